@@ -89,7 +89,7 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 func (s *source) followACLs(ctx context.Context) error {
 	tick := time.NewTicker(s.o.Refresh)
 	defer tick.Stop()
-	owner := ledger.ACLsOwner(s.o.Name)
+	owner := ledger.ACLsPartition(s.o.Name)
 	var was map[string]bool
 	var told string
 	var watch aclWatch
@@ -160,7 +160,7 @@ const aclPause = time.Second
 func (s *source) mirrored() map[string]bool {
 	out := map[string]bool{}
 	s.m.opts.View.Each(func(e *ledger.Partition) {
-		if ledger.DrillTopic(e.Topic) {
+		if ledger.IsDrillTopic(e.Topic) {
 			return // a drill must not take a rule for * away from the writers of STOPPED topics
 		}
 		out[e.Topic] = out[e.Topic] || s.closedForWrites(e)
@@ -177,7 +177,7 @@ func (s *source) closedForWrites(e *ledger.Partition) bool {
 		return false // It has failed over.
 	}
 	// A due partition counts as open: a switch has moved the clients here for good, and the partition is about to fail over.
-	return !s.m.opts.View.Due(e)
+	return !s.m.opts.View.FailoverDue(e)
 }
 
 // aclsRest reports whether the sync of ACLs must pause, because the clients are on this cluster and no rule is still held back. A sync
@@ -191,7 +191,7 @@ func (s *source) aclsRest() bool {
 	// theirs is the ledger of the source's own Lockstep, or nil. A mirror leads while it still copies a topic, and its waves may have all
 	// the topics. The waves count only at two sites (SourceLedger is set), where one direction always pauses because the clients are there.
 	leads := s.leads() || (s.o.SourceLedger != nil && s.anyLeads())
-	if s.m.opts.View.Clients(s.o.Name).Here {
+	if s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster {
 		return true // This cluster's ledger says that the clients are here.
 	}
 	// They are also here if this mirror carries no records, while the source's own Lockstep mirrors from this cluster.

@@ -35,7 +35,7 @@ func TestLedgerPartitionsTakeTurnsAtCheckpoints(t *testing.T) {
 			written := map[int32]bool{}
 			x.view.EachOf("t", func(p *ledger.Partition) {
 				if !saved[p.Partition] && p.Checkpoint != nil && p.Checkpoint.Position == 1 {
-					saved[p.Partition], written[p.Home] = true, true
+					saved[p.Partition], written[p.LedgerPartition] = true, true
 				}
 			})
 			if len(written) > 0 {

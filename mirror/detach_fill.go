@@ -53,7 +53,7 @@ func (x *sweeper) round(ctx context.Context, parts map[partkey.Key]*ledger.Parti
 	for k, e := range parts {
 		note := m.opts.View.Fill(k.Topic, k.Partition)
 		start := starts.Of(k.Topic, k.Partition).Offset
-		if note == nil || start < 0 || !mine[e.Home] {
+		if note == nil || start < 0 || !mine[e.LedgerPartition] {
 			continue
 		}
 		var err error
@@ -68,9 +68,9 @@ func (x *sweeper) round(ctx context.Context, parts map[partkey.Key]*ledger.Parti
 		next := *note
 		switch {
 		case errors.Is(err, kerr.PolicyViolation):
-			next.At = ledger.FillerIsBack
-		case err == nil && note.At == ledger.FillerIsBack:
-			next.At = note.Target
+			next.Reached = ledger.FillerAwaitsDeletion
+		case err == nil && note.Reached == ledger.FillerAwaitsDeletion:
+			next.Reached = note.Target
 		}
 		if next != *note {
 			err = m.opts.Writer.PutNotes(ctx, ledger.FillNote.New(e.Record.Key(), next))

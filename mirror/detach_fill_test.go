@@ -164,7 +164,7 @@ func TestFillerThatIsBackIsDeletedAgain(t *testing.T) {
 		crashed.Store(true)
 		x = startFilling(t, src, dst, 1000)
 		eventually(t, "the filler is gone, and the policy is back", func() bool {
-			return dst.PartitionInfo("t", 0).LogStartOffset == 1000 && x.view.Fill("t", 0).At == 1000 && policyOf(t, adm) == "compact"
+			return dst.PartitionInfo("t", 0).LogStartOffset == 1000 && x.view.Fill("t", 0).Reached == 1000 && policyOf(t, adm) == "compact"
 		})
 	})
 }
@@ -177,7 +177,7 @@ func TestATopicThatCannotBeFilledIsMirrored(t *testing.T) {
 		refusePolicy(dst, func(string, bool) bool { return true })
 		x := startFilling(t, src, dst, 1000)
 		eventually(t, "mirrored", func() bool { return x.state("t", 0) == epoch.StateMirroring && x.state("t", 1) == epoch.StateMirroring })
-		require.False(t, x.view.Prepared("t"))
+		require.False(t, x.view.FilledForDetach("t"))
 		require.NoError(t, x.m.sources[0].topics.Now(t.Context()))
 		require.NoError(t, x.m.sources[0].topics.Err("t"))
 	})

@@ -32,7 +32,7 @@ func (s *bareStore) Partition(topic string, p int32) *ledger.Partition {
 	return s.parts[partkey.Of(topic, p)]
 }
 
-func (s *bareStore) Put(_ context.Context, r *ledger.Record) error {
+func (s *bareStore) Put(_ context.Context, r *ledger.PartitionState) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := partkey.Of(r.Topic, r.Partition)
@@ -67,8 +67,8 @@ func startBare(t testing.TB, parts int32) *bare {
 		x.clusters, x.clients = append(x.clusters, c), append(x.clients, cl)
 	}
 	for p := range parts {
-		rec := &ledger.Record{Mirror: "m", Topic: "t", Partition: p, State: epoch.StateLogAlignment, StateEpoch: 1, Lineage: "l"}
-		store.parts[partkey.Of("t", p)] = &ledger.Partition{Topic: "t", Partition: p, Live: &ledger.Live{}, Record: rec, Log: &rec.Log}
+		rec := &ledger.PartitionState{Mirror: "m", Topic: "t", Partition: p, State: epoch.StateLogAlignment, StateEpoch: 1, Lineage: "l"}
+		store.parts[partkey.Of("t", p)] = &ledger.Partition{Topic: "t", Partition: p, Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
 	}
 	x.Engine = NewEngine(EngineOptions{
 		Mirror: "m", Source: dialer(t), Dest: dialer(t), Store: store,

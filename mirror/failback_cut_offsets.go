@@ -15,7 +15,7 @@ import (
 
 // Shared returns for each STOPPED record the offset up to which its source has the same log, so that a start would cut
 // what lies above. It is -1 where the source would make a start fail. Any instance that runs the mirror can answer.
-func (m *Manager) Shared(ctx context.Context, recs []*ledger.Record) ([]int64, error) {
+func (m *Manager) Shared(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error) {
 	out := make([]int64, len(recs))
 	since := time.Now()
 	ids := map[string]*engine.Cluster{} // the sources' topics, by mirror

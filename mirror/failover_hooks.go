@@ -32,7 +32,7 @@ func (m *Manager) addToStops(s *source) {
 // stopsHost implements [failover.Source] and [failover.Host].
 type stopsHost struct{ s *source }
 
-func (h stopsHost) Ends(ctx context.Context, recs []*ledger.Record, wait failover.Patience) *failover.Ends {
+func (h stopsHost) Ends(ctx context.Context, recs []*ledger.PartitionState, wait failover.Patience) *failover.Ends {
 	return h.s.askHigh(ctx, recs, wait)
 }
 

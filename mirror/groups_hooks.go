@@ -67,7 +67,7 @@ func (m *Manager) groupSyncOf(s *source) {
 		}
 		return why == 0
 	}
-	o.Due = func(k partkey.Key) bool { return m.opts.View.Due(m.opts.View.Partition(k.Topic, k.Partition)) }
+	o.Due = func(k partkey.Key) bool { return m.opts.View.FailoverDue(m.opts.View.Partition(k.Topic, k.Partition)) }
 	s.groups = groups.New(o)
 }
 
@@ -86,16 +86,16 @@ func (s *source) sourceNotes(ctx context.Context) (ledger.Notes, error) {
 
 // mirroredBack tells the partitions that the source mirrors from here, or is about to.
 func (s *source) mirroredBack(ctx context.Context) (func(partkey.Key) bool, error) {
-	return s.wayBack(ctx, func(ledger.Clients) bool { return true })
+	return s.wayBack(ctx, func(ledger.ClientLocation) bool { return true })
 }
 
 // failedBack tells those of them whose clients have left the source without a fence.
 func (s *source) failedBack(ctx context.Context) (func(partkey.Key) bool, error) {
-	return s.wayBack(ctx, func(there ledger.Clients) bool { return !there.Known || there.Here || there.Unfenced })
+	return s.wayBack(ctx, func(there ledger.ClientLocation) bool { return !there.Known || there.OnThisCluster || there.Unfenced })
 }
 
 // wayBack picks among them by what the source's ledger says about their clients.
-func (s *source) wayBack(ctx context.Context, pick func(there ledger.Clients) bool) (func(partkey.Key) bool, error) {
+func (s *source) wayBack(ctx context.Context, pick func(there ledger.ClientLocation) bool) (func(partkey.Key) bool, error) {
 	since := time.Now()
 	v, bare, err := s.sourceView(ctx, since)
 	if err == nil && v != nil {
@@ -109,13 +109,13 @@ func (s *source) wayBack(ctx context.Context, pick func(there ledger.Clients) bo
 		if p == nil || p.Record == nil || p.Record.SourceCluster != s.m.self() {
 			return false
 		}
-		return v.Role(p).Follows() && pick(v.Clients(p.Record.Mirror))
+		return v.Role(p).Follows() && pick(v.ClientLocation(p.Record.Mirror))
 	}, err
 }
 
 func (s *source) gone() bool {
 	why, _ := s.reach.cause()
-	return why != "" && s.m.opts.View.Clients(s.o.Name).Lost
+	return why != "" && s.m.opts.View.ClientLocation(s.o.Name).Lost
 }
 
 // behindFence reports whether a switch keeps clients from a source that lives.

@@ -54,8 +54,8 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		r := storedReach(e)
 		// InHand is the source offset up to which the destination has the records. It begins as the position that the ledger has stored.
 		r.InHand = r.Stored
-		r.Mine = mine[e.Home]     // Each partition is copied by the instance that owns its ledger partition.
-		r.Switched = e.Mark() > 0 // The partition's newest command comes from a switch.
+		r.Mine = mine[e.LedgerPartition] // Each partition is copied by the instance that owns its ledger partition.
+		r.Switched = e.Mark() > 0        // The partition's newest command comes from a switch.
 
 		// When a switch is FENCED, it lists in the drained note the partitions whose copies are not yet at the source's end. The others are
 		// quiet: offsets need not wait for them. The note holds only for this mirror, and for the failover command that the switch has
@@ -104,9 +104,9 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 	view := s.m.opts.View
 	theirs := cmp.Or(s.o.SourceLedger, s.followed())
-	c := view.Clients(s.o.Name)
+	c := view.ClientLocation(s.o.Name)
 	switch {
-	case c.Here:
+	case c.OnThisCluster:
 		return // The clients are not on the source.
 	case c.Unfenced:
 		return // They have left this cluster by a failover, after which nothing is mirrored back before an operator asks.

@@ -159,7 +159,7 @@ func (t topicCleaner) Release(ctx context.Context, topic string, partition int32
 }
 
 // held returns the records of those partitions of a topic that have suspended compaction.
-func (m *Manager) held(topic string) (rs []*ledger.Record) {
+func (m *Manager) held(topic string) (rs []*ledger.PartitionState) {
 	m.opts.View.EachOf(topic, func(e *ledger.Partition) {
 		if e.Record != nil && e.Record.Cleaner != nil {
 			rs = append(rs, e.Record)

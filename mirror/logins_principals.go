@@ -77,7 +77,7 @@ func (s *source) opposite() *ledger.View {
 
 // oppositeACLs returns that mirror's memory. A rule that the source has just listed counts as an original if the memory lacks it,
 // which only now can show. Without now, the result is what has been read so far.
-func (s *source) oppositeACLs(now *ledger.Current) ([]ledger.ACL, error) {
+func (s *source) oppositeACLs(now *ledger.SyncedView) ([]ledger.ACL, error) {
 	if now != nil {
 		return now.ACLs(s.o.Name)
 	}
@@ -89,7 +89,7 @@ func (s *source) oppositeACLs(now *ledger.Current) ([]ledger.ACL, error) {
 
 // sourceACLs lists the source's rules. theirs is the opposite ledger, and knows of each copy among them that still exists. It is nil
 // if there is no such ledger, and after an error.
-func (s *source) sourceACLs(ctx context.Context) (all []ledger.ACL, notUnderstood int, theirs *ledger.Current, err error) {
+func (s *source) sourceACLs(ctx context.Context) (all []ledger.ACL, notUnderstood int, theirs *ledger.SyncedView, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sourceACLWait)
 	defer cancel()
 	all, notUnderstood, err = acls.List(ctx, s.forChores())

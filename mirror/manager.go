@@ -233,9 +233,9 @@ func (m *Manager) absent() []engine.Place {
 		switch {
 		case r == nil || r.State == epoch.StateStopped:
 			return // The partition's ledger entry can't be read, or it has failed over.
-		case ledger.DrillTopic(e.Topic):
+		case ledger.IsDrillTopic(e.Topic):
 			return // A drill's topic has no records of clients.
-		case !lost && !mine[e.Home]:
+		case !lost && !mine[e.LedgerPartition]:
 			return // Another instance copies the partition, because it owns the partition's ledger partition (Home).
 		}
 		for _, s := range m.sources {
@@ -286,7 +286,7 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, m
 		Memory: memory, Metrics: metrics, Logger: m.log, Tuning: engine.Tuning(o.Tuning),
 		RefreshDest: m.dest.refresh, Fenced: m.fenced, EndTxns: m.endTxns,
 		Spools: newSpools(m.clients), AbortTxns: m.abortTxns,
-		Cleaner: topicCleaner{m}, SplitsTimes: func() bool { return ledger.AllServePrepared(m.opts.View.Instances(), time.Now()) },
+		Cleaner: topicCleaner{m}, SplitsTimes: func() bool { return ledger.AllSupportPrepared(m.opts.View.Instances(), time.Now()) },
 		Clusters: func() (string, string) { return m.self(), "" },
 	}
 	if s != nil {
@@ -294,7 +294,7 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, m
 			eo.LastGroups = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
 				notes, err := s.groups.Last(ctx, k, b)
 				// An entry that can't be read is never overwritten, and must not hold up the stop.
-				return slices.DeleteFunc(notes, func(n *ledger.Note) bool { return m.opts.View.Broken()[n.Key()] != nil }), err
+				return slices.DeleteFunc(notes, func(n *ledger.Note) bool { return m.opts.View.UnreadableEntries()[n.Key()] != nil }), err
 			}
 		}
 		eo.UnlessLost = s.unlessLost
@@ -362,7 +362,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return m.owner.Run(ctx) })
 	if !m.opts.Guest { // while the instance joins the group
 		g.Go(func() error {
-			m.opts.Writer.Prepare(ctx)
+			m.opts.Writer.WarmUp(ctx)
 			return nil
 		})
 	}

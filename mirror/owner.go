@@ -143,7 +143,7 @@ func (m *Manager) takeFilled(ctx context.Context, owns []int32) (empty []int32) 
 	var filled [ledger.Partitions]bool
 	missing := slices.DeleteFunc(slices.Clone(owns), m.owned.Has)
 	if len(missing) > 0 {
-		m.opts.View.Each(func(e *ledger.Partition) { filled[e.Home] = true })
+		m.opts.View.Each(func(e *ledger.Partition) { filled[e.LedgerPartition] = true })
 		for _, s := range m.sources {
 			for name, t := range s.topics.State().Topics {
 				for p := range t.Source.Partitions {

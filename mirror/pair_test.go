@@ -210,7 +210,7 @@ func TestM20PausedInstanceComesBack(t *testing.T) {
 				left[o.Partition] = o.Offset
 			}
 		})
-		last := map[string]*ledger.Record{}
+		last := map[string]*ledger.PartitionState{}
 		for len(left) > 0 {
 			fs := reader.PollFetches(t.Context())
 			require.NoError(t, fs.Err0())
@@ -223,7 +223,7 @@ func TestM20PausedInstanceComesBack(t *testing.T) {
 				}
 				v, err := ledger.Decode(kr.Key, kr.Value)
 				require.NoError(t, err)
-				r, ok := v.(*ledger.Record)
+				r, ok := v.(*ledger.PartitionState)
 				if !ok {
 					return
 				}
@@ -381,11 +381,11 @@ func refuse(c *kfake.Cluster, key kmsg.Key, answer func(kmsg.Request) kmsg.Respo
 	})
 }
 
-func firstRecord(t testing.TB) *ledger.Record {
+func firstRecord(t testing.TB) *ledger.PartitionState {
 	t.Helper()
 	l, err := (&epoch.Log{}).Restart(0, 0, 0, 1)
 	require.NoError(t, err)
-	return &ledger.Record{
+	return &ledger.PartitionState{
 		Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Log: *l,
 		Lineage: "l", SourceCluster: "s", Path: []string{"s"},
 	}

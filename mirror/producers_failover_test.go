@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 )
 
-func (x *managed) reaches(t testing.TB, topic string, state epoch.State) *ledger.Record {
+func (x *managed) reaches(t testing.TB, topic string, state epoch.State) *ledger.PartitionState {
 	t.Helper()
 	eventually(t, topic+" is "+string(state), func() bool {
 		p := x.view.Partition(topic, 0)
@@ -53,13 +53,13 @@ func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 		}))
 		rec := b.reaches(t, "t", epoch.StateStopped)
 		require.NoError(t, b.m.stops.Expire(t.Context(), time.Now()))
-		require.Contains(t, b.view.StopOf(rec).Producers, r.ProducerID&(1<<53-1)) // kfake uses all bits
+		require.Contains(t, b.view.FailoverProducers(rec).Producers, r.ProducerID&(1<<53-1)) // kfake uses all bits
 
-		id, later := b.view.StopOf(rec).IDFor(r.ProducerID), time.Now().Add(producers.Retention)
+		id, later := b.view.FailoverProducers(rec).IDFor(r.ProducerID), time.Now().Add(producers.Retention)
 		require.NoError(t, b.m.stops.Expire(t.Context(), later))
 		require.Empty(t, failover.SavedNote.All(b.view))
-		require.Empty(t, b.view.StopOf(rec).Producers)
-		require.Equal(t, id, b.view.StopOf(rec).IDFor(r.ProducerID))
+		require.Empty(t, b.view.FailoverProducers(rec).Producers)
+		require.Equal(t, id, b.view.FailoverProducers(rec).IDFor(r.ProducerID))
 	})
 }
 

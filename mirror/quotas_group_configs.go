@@ -87,7 +87,7 @@ func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, er
 }
 
 func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
-	return entities.Groups(func(name string) bool { return name != Group && !ledger.DrillTopic(name) && selects(name) }, keys.rules())
+	return entities.Groups(func(name string) bool { return name != Group && !ledger.IsDrillTopic(name) && selects(name) }, keys.rules())
 }
 
 // entitySync keeps one kind in step. It implements [failover.Entities].
@@ -120,7 +120,7 @@ func (s *source) newEntitySyncs() (all []failover.Entities) {
 func (s *source) leads() bool {
 	view := s.m.opts.View
 	from := s.cluster()
-	return !view.Clients(s.o.Name).Here && !s.topics.Deleted() && anyMirrored(view, func(r *ledger.Record) bool {
+	return !view.ClientLocation(s.o.Name).OnThisCluster && !s.topics.Deleted() && anyMirrored(view, func(r *ledger.PartitionState) bool {
 		return r.Mirror == s.o.Name && cmp.Or(r.SourceCluster, from) == from && s.o.Filter.Match(r.Topic)
 	})
 }
@@ -140,16 +140,16 @@ func (c *common) armed(view *ledger.View) (attempts int64, now bool) {
 }
 
 // anyMirrored reports whether a ledger has a partition that counts and is not STOPPED.
-func anyMirrored(view *ledger.View, counts func(*ledger.Record) bool) (found bool) {
+func anyMirrored(view *ledger.View, counts func(*ledger.PartitionState) bool) (found bool) {
 	view.Each(func(p *ledger.Partition) {
 		switch r := p.Record; {
 		case found:
 			// One such partition is enough.
 		case r == nil || r.State == epoch.StateStopped:
 			// The partition's ledger entry can't be read, or it has failed over.
-		case view.Due(p):
+		case view.FailoverDue(p):
 			// A switch has moved the clients for good, and the partition is about to fail over.
-		case ledger.DrillTopic(p.Topic):
+		case ledger.IsDrillTopic(p.Topic):
 			// A drill's topic says nothing about where the clients are.
 		default:
 			found = counts(r)
@@ -178,7 +178,7 @@ func (e *entitySync) Follow(ctx context.Context) {
 		attempts, armed := s.armed(view)
 		armed = armed && attempts != served
 		switch {
-		case !s.m.owned.Has(ledger.ACLsOwner(s.o.Name)):
+		case !s.m.owned.Has(ledger.ACLsPartition(s.o.Name)):
 			if !looked.IsZero() {
 				looked = time.Time{}
 				synced = time.Time{}
@@ -300,8 +300,8 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 // mirrorsBack is leads for the source's own Lockstep, whose ledger is theirs.
 func (s *source) mirrorsBack(theirs *ledger.View) bool {
 	self := s.m.self()
-	return anyMirrored(theirs, func(r *ledger.Record) bool {
-		return r.SourceCluster == self && !theirs.Clients(r.Mirror).Here
+	return anyMirrored(theirs, func(r *ledger.PartitionState) bool {
+		return r.SourceCluster == self && !theirs.ClientLocation(r.Mirror).OnThisCluster
 	})
 }
 

@@ -63,7 +63,7 @@ func (s *source) each(f func(partkey.Key, plan) bool) {
 	}
 	more := true
 	s.m.opts.View.Each(func(e *ledger.Partition) {
-		if !more || !mine[e.Home] {
+		if !more || !mine[e.LedgerPartition] {
 			return
 		}
 		if w, ok := s.plan(st, e.Topic, e.Partition, e); ok && w.topic == nil {
@@ -76,7 +76,7 @@ func (s *source) each(f func(partkey.Key, plan) bool) {
 // nil.
 func home(topic string, p int32, e *ledger.Partition) int32 {
 	if e != nil {
-		return e.Home
+		return e.LedgerPartition
 	}
 	return ledger.PartitionOf(topic, p)
 }
@@ -236,7 +236,7 @@ func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, r
 		s.engine.Add(engine.Spec{Topic: k.Topic, Partition: k.Partition, Compacted: d.Compacted, KeepsTombs: d.KeepsTombs})
 	}
 	var adopted []partkey.Key
-	var records []*ledger.Record
+	var records []*ledger.PartitionState
 	for k, t := range group {
 		switch r, err := s.adopt(k, t); {
 		case err != nil:
@@ -306,7 +306,7 @@ func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
 		return false // The partition's entry can't be read, or its topic was never created on the destination.
 	case names[e.Record.Mirror]:
 		return false // Its mirror is still configured.
-	case ledger.DrillTopic(e.Topic):
+	case ledger.IsDrillTopic(e.Topic):
 		return false // A drill's stand-in topic is deleted when the drill ends.
 	}
 	return !m.local.Leaving(e.Topic) // A partition whose ledger entries are being removed must not run.
@@ -320,7 +320,7 @@ func (m *Manager) keep(ctx context.Context) (all bool) {
 	want := map[partkey.Key]bool{}
 	mine := m.owned.Mine()
 	m.opts.View.Each(func(e *ledger.Partition) {
-		if mine[e.Home] && m.kept(e, names) {
+		if mine[e.LedgerPartition] && m.kept(e, names) {
 			want[partkey.Of(e.Topic, e.Partition)] = true
 		}
 	})
@@ -385,7 +385,7 @@ const reconcilers = 16
 
 // adopt returns the partition's record with the destination topic's id filled in,
 // or nil if nothing has to be written.
-func (s *source) adopt(k partkey.Key, t *topics.Topic) (*ledger.Record, error) {
+func (s *source) adopt(k partkey.Key, t *topics.Topic) (*ledger.PartitionState, error) {
 	e := s.m.opts.View.Partition(k.Topic, k.Partition)
 	if e == nil {
 		return nil, topics.ErrPending

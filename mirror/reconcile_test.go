@@ -38,7 +38,7 @@ func looked(tb testing.TB, n int) *source {
 	s := &source{common: &common{}, o: MirrorOptions{Name: "m"}, log: quiet, wake: make(jobs.Wake, 1)}
 	synced := map[string]*topics.Topic{}
 	for i := range n {
-		r := &ledger.Record{
+		r := &ledger.PartitionState{
 			Mirror:        "m",
 			Topic:         fmt.Sprintf("orders-%06d", i/100),
 			Partition:     int32(i % 100),
@@ -145,7 +145,7 @@ func TestLooksFindWhatDoesNotFit(t *testing.T) {
 		st.Bare = map[string]bool{k.Topic: true}
 		check(false)
 		st.Bare = nil
-		s.m.owned.Fence(e.Home) // another instance's now
+		s.m.owned.Fence(e.LedgerPartition) // another instance's now
 		mine = s.m.owned.Mine()
 		check(false)
 		s.engine.Remove(t.Context(), k.Topic, k.Partition)

@@ -21,7 +21,7 @@ const auditLeast = time.Second
 
 // notice follows the ledger for commands, and for partitions that move between mirrors.
 func (m *Manager) notice(ctx context.Context) error {
-	feed := m.opts.View.Feed()
+	feed := m.opts.View.NewChangeFeed()
 	defer feed.Close()
 	tick := time.NewTicker(metadataEvery)
 	audit := time.NewTimer(auditLeast)
@@ -68,7 +68,7 @@ func (m *Manager) premises() *premises {
 		x.synced = append(x.synced, s.topics.State())
 	}
 	for topic := range m.opts.View.Topics() {
-		if ledger.DrillTopic(topic) {
+		if ledger.IsDrillTopic(topic) {
 			x.leaving[topic] = m.local.Leaving(topic)
 		}
 	}
@@ -101,7 +101,7 @@ func (m *Manager) fit(ctx context.Context, fitted *premises) *premises {
 }
 
 // audit looks for work that no wake-up has announced. It returns fitted if that still counts, and the number of partitions.
-func (m *Manager) audit(ctx context.Context, feed *ledger.Feed, fitted *premises) (_ *premises, partitions int) {
+func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, fitted *premises) (_ *premises, partitions int) {
 	var missed []engine.Missed
 	for _, e := range m.engines() {
 		missed = append(missed, e.Audit()...)
@@ -124,7 +124,7 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.Feed, fitted *premises
 }
 
 // noticed looks at the partitions that have changed in the ledger. It reports whether all run as planned.
-func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) (fit bool) {
+func (m *Manager) noticed(ctx context.Context, feed *ledger.ChangeFeed) (fit bool) {
 	mine := m.owned.Mine()
 	names := m.names()
 	keep, fit := false, true
@@ -143,7 +143,7 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) (fit bool) {
 			switch {
 			case e == nil && s.commanded(k):
 				s.topics.Soon()
-			case e == nil || mine[e.Home]:
+			case e == nil || mine[e.LedgerPartition]:
 			case s.newElsewhere(e):
 				s.topics.Soon()
 			case e.Record != nil && e.Record.Mirror == s.o.Name && e.Log.Open() == nil:
@@ -154,7 +154,7 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) (fit bool) {
 		if p != nil {
 			p.Poke()
 		}
-		keep = keep || (p != nil) != (e != nil && mine[e.Home] && m.kept(e, names))
+		keep = keep || (p != nil) != (e != nil && mine[e.LedgerPartition] && m.kept(e, names))
 	})
 	if keep {
 		m.keep(ctx)

@@ -391,7 +391,7 @@ func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*
 		cp := e.Checkpoint
 		physical := starts.Of(k.Topic, k.Partition).Offset
 		switch {
-		case !m.owned.Has(e.Home):
+		case !m.owned.Has(e.LedgerPartition):
 			continue // Another instance owns the partition.
 		case e.Log.Open().Kind != epoch.Mirrored || e.Record.Shadow != nil:
 			continue // The log ends in what clients have written here, or it is compacted and is being copied again.

@@ -38,10 +38,12 @@ func (s *source) purgeRecords(ctx context.Context) {
 	}
 }
 
-func purgeKey(r *ledger.Record) frontKey { return frontKey{r.Log.Start, r.Lineage, r.Log.LastGen} }
+func purgeKey(r *ledger.PartitionState) frontKey {
+	return frontKey{r.Log.Start, r.Lineage, r.Log.LastGen}
+}
 
 // due returns the records of this instance's partitions whose start has moved since their last purge.
-func (x *purger) due() (recs []*ledger.Record, names map[string]bool) {
+func (x *purger) due() (recs []*ledger.PartitionState, names map[string]bool) {
 	synced := x.s.topics.State().Topics
 	done := map[partkey.Key]frontKey{}
 	mine := x.s.m.owned.Mine()
@@ -51,7 +53,7 @@ func (x *purger) due() (recs []*ledger.Record, names map[string]bool) {
 		r := e.Record
 		k := partkey.Of(e.Topic, e.Partition)
 		switch {
-		case !mine[e.Home]:
+		case !mine[e.LedgerPartition]:
 			// Another instance copies the partition, and purges it too.
 		case t == nil || t.Err != nil || t.Dest == nil:
 			// The last sync of the topics has failed for this one, or has not found it on both clusters.

@@ -59,7 +59,7 @@ func (s *source) unclean(topic string) bool {
 		}
 	}
 	s.mu.Unlock()
-	return s.m.opts.View.MirrorSettings(s.o.Name).Unclean(topic, on)
+	return s.m.opts.View.MirrorSettings(s.o.Name).SupportsUnclean(topic, on)
 }
 
 // clusters returns the ids of destination and source, "" while not known.

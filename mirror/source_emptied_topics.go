@@ -91,14 +91,14 @@ func (w *sweeps) shown() map[string][]shownRange {
 		// The partitions of one failback don't start at the same moment, and the first few must not stand for all. So those that are about
 		// to be mirrored are returned too. They have been told to mirror, or they are STOPPED while a switch keeps clients from writing to
 		// them (Held), as it does when the clients have moved to the other cluster.
-		starts := e.Record != nil && (view.Held(e) || toldToMirror(e))
+		starts := e.Record != nil && (view.WritesBlocked(e) || toldToMirror(e))
 		switch {
 		case !topics.Bound(e) && !starts:
 			// No ledger entry ties the partition to a source: it has none, has failed over, or has yet to cut its log for a failback.
 			return
 		case e.Record.Mirror != s.o.Name:
 			return // It belongs to another mirror.
-		case ledger.DrillTopic(e.Topic) || lossnote.Transient(e.Topic):
+		case ledger.IsDrillTopic(e.Topic) || lossnote.Transient(e.Topic):
 			return // The records of a drill and of a repartition topic of Kafka Streams are deleted on purpose.
 		}
 

@@ -24,7 +24,7 @@ import (
 )
 
 // askHigh asks the source for the high watermarks of some partitions.
-func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait failover.Patience) *failover.Ends {
+func (s *source) askHigh(ctx context.Context, recs []*ledger.PartitionState, wait failover.Patience) *failover.Ends {
 	ctx, cancel := transit.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence), s.client)
 	defer cancel()
 	topics := map[string]bool{}
@@ -49,7 +49,7 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait failov
 		if len(e.Silent) == 0 || time.Since(e.At) >= wait.Errors || ctx.Err() != nil {
 			return e
 		}
-		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.Record) bool {
+		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.PartitionState) bool {
 			return e.Silent[partkey.Of(r.Topic, r.Partition)] == nil
 		})
 		backoff.Sleep(ctx, fault.PauseMin)
@@ -57,7 +57,7 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait failov
 }
 
 // routeEnds sorts the partitions by their leader's address, and notes those without one.
-func routeEnds(e *failover.Ends, resp *ask.Picture, recs []*ledger.Record) map[string][]conns.Target {
+func routeEnds(e *failover.Ends, resp *ask.Picture, recs []*ledger.PartitionState) map[string][]conns.Target {
 	meta := clusterOf(resp)
 	for name, t := range meta.Topics {
 		e.Partitions[name] = int32(len(t.Partitions))

@@ -59,7 +59,7 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	if err == nil && bare[topic] {
 		err = ErrBareMirror
 	}
-	var now ledger.Current
+	var now ledger.SyncedView
 	if err == nil && v != nil {
 		now, err = s.readSince(ctx, v, since)
 	}
@@ -73,19 +73,19 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 }
 
 // recordIn looks a partition up in the source's ledger. Whether a log here is cut or taken over depends on what that lacks.
-func (s *source) recordIn(v ledger.Current, topic string, partition int32) epoch.SourceRecord {
+func (s *source) recordIn(v ledger.SyncedView, topic string, partition int32) epoch.SourceRecord {
 	p := v.Partition(topic, partition)
 	r := epochstate.Source(p)
 	if r.Reading == epoch.Absent && s.ledgerIsNew(v) {
 		return epoch.SourceRecord{Reading: epoch.Unreadable, Err: "no instance has begun to use that ledger yet"}
 	}
 
-	if v.Held(p) && r.From == s.m.self() && !handsOver(v.Switch(p.Record.Mirror)) {
+	if v.WritesBlocked(p) && r.From == s.m.self() && !handsOver(v.Switch(p.Record.Mirror)) {
 		// The source has stopped its copy of this cluster's partition, but the stop must not count yet. The source's switch may
 		// still be given up, and clients would then write here (W15).
 		r.State = epoch.StateStopping
 	}
-	r.Opening = v.Due(p)
+	r.Opening = v.FailoverDue(p)
 	if r.Opening {
 		// The source's switch has been decided, and only the partition's stop is left to do.
 		r.State = epoch.StateStopping
@@ -95,7 +95,7 @@ func (s *source) recordIn(v ledger.Current, topic string, partition int32) epoch
 
 // ledgerIsNew reports whether a source that is behind a proxy has no instance in its ledger. One that was deleted and created again
 // lacks records until an import or the first instance has filled it, and this cluster's originals would look like strangers meanwhile.
-func (s *source) ledgerIsNew(v ledger.Current) bool {
+func (s *source) ledgerIsNew(v ledger.SyncedView) bool {
 	s.led.mu.Lock()
 	proxied := s.led.proxied
 	s.led.mu.Unlock()
@@ -109,7 +109,7 @@ func (s *source) unlessLost(ctx context.Context) (_ context.Context, done func()
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		view := s.m.opts.View
-		lost := view.UntilSwitch(ctx, func() bool { return view.Clients(s.o.Name).Lost })
+		lost := view.UntilSwitch(ctx, func() bool { return view.ClientLocation(s.o.Name).Lost })
 		if lost && backoff.Sleep(ctx, time.Second) {
 			cancel(errors.New("the source was declared lost"))
 		}
@@ -132,7 +132,7 @@ func handsOver(st ledger.Switch) bool {
 }
 
 // readSince waits until v has read everything that was written before since.
-func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time) (ledger.Current, error) {
+func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time) (ledger.SyncedView, error) {
 	ctx, cancel := transit.WithTimeout(ctx, ledgerWait)
 	defer cancel()
 	f := s.theirs.Load()
@@ -145,7 +145,7 @@ func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time)
 	case !errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return read, context.Cause(ctx)
 	}
-	return ledger.Current{},
+	return ledger.SyncedView{},
 		fmt.Errorf("the source's ledger (topic %s there) could not be read to its end within %v: grant Read and Describe on it",
 			v.Name(), ledgerWait)
 }

@@ -169,9 +169,9 @@ func (c *common) findHidden(ctx context.Context) ([]string, error) {
 }
 
 // hasClients reports whether the mirror's clients have not left the source.
-func (s *source) hasClients() bool { return !s.m.opts.View.Clients(s.o.Name).Here }
+func (s *source) hasClients() bool { return !s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster }
 
 // selects reports whether a bound on the loss has to cover a topic of the source.
 func (s *source) selects(topic string, internal bool) bool {
-	return !ledger.DrillTopic(topic) && s.topics.Selects(topic, internal)
+	return !ledger.IsDrillTopic(topic) && s.topics.Selects(topic, internal)
 }

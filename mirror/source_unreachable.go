@@ -87,7 +87,7 @@ func (m *Manager) SourceAway(mirror string) (since time.Time, why string) {
 
 // SourceEnd returns the last known end of a partition's source, or -1. current reports whether the source has just
 // confirmed it, and here whether this instance is responsible for measuring it.
-func (m *Manager) SourceEnd(r *ledger.Record) (end int64, current, here bool) {
+func (m *Manager) SourceEnd(r *ledger.PartitionState) (end int64, current, here bool) {
 	s := m.source(r.Mirror)
 	if s == nil {
 		return -1, false, false

@@ -60,9 +60,9 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 		for _, e := range entries {
 			switch {
 			case !s.measures(e):
-			case mine[e.Home]:
+			case mine[e.LedgerPartition]:
 				own = append(own, e)
-				last.homes[e.Home]++
+				last.homes[e.LedgerPartition]++
 			default:
 				last.elsewhere = true
 			}
@@ -105,11 +105,11 @@ func (s *source) glance(mine [ledger.Partitions]bool, now time.Time) (_ judged.S
 	var own []*ledger.Partition
 	for k := range last.single {
 		i, counted := slices.BinarySearchFunc(last.entries, k, compareEntry)
-		counted = counted && s.measures(last.entries[i]) && mine[last.entries[i].Home]
+		counted = counted && s.measures(last.entries[i]) && mine[last.entries[i].LedgerPartition]
 		if counted {
-			rest.Homes[last.entries[i].Home]--
+			rest.Homes[last.entries[i].LedgerPartition]--
 		}
-		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && s.measures(e) && mine[e.Home] {
+		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && s.measures(e) && mine[e.LedgerPartition] {
 			own = append(own, e)
 			if counted {
 				delete(last.single, k) // sample puts it back unless it is plain
@@ -206,8 +206,8 @@ func (m *Manager) GroupSums(mirror string) []judged.Group {
 // findings returns the mirror's failed topics and its warnings.
 func (s *source) findings() (out judged.Findings) {
 	for _, t := range s.topics.Failed() {
-		if t.State == TopicFailed && !ledger.DrillTopic(t.Topic) && deletenote.Orphan(s.m.opts.View, t.Topic) == nil {
-			out.Add("topic", t.Topic, t.Trouble(s.m.opts.View.Clients(s.o.Name).Here != s.m.opts.View.Clients(s.whole().o.Name).Here))
+		if t.State == TopicFailed && !ledger.IsDrillTopic(t.Topic) && deletenote.Orphan(s.m.opts.View, t.Topic) == nil {
+			out.Add("topic", t.Topic, t.Trouble(s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster != s.m.opts.View.ClientLocation(s.whole().o.Name).OnThisCluster))
 		}
 	}
 	for _, t := range s.m.warnings.sorted() {

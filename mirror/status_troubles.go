@@ -19,7 +19,7 @@ import (
 // an expression is spelt right.
 func (s *source) noteIdleIncludes(listed kadm.TopicDetails) {
 	names := slices.AppendSeq(listed.Names(), maps.Keys(s.m.opts.View.Topics()))
-	s.m.warnings.idle.Store(s.o.Name, topicrules.IdleIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.DrillTopic)))
+	s.m.warnings.idle.Store(s.o.Name, topicrules.IdleIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.IsDrillTopic)))
 }
 
 // addUncovered names the reasons why topics may be missing from a sample whose partitions are well. elsewhere says that

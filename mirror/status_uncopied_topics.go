@@ -53,7 +53,7 @@ func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []unc
 	if mayReturn {
 		x.Coverage.Listed = slices.MinFunc([]time.Time{list.asked, theirs.FreshAt()}, time.Time.Compare)
 	}
-	fronted := view.Fronted(s.o.Name, now) && !left
+	fronted := view.HasFront(s.o.Name, now) && !left
 	var all []uncopied
 	for name, t := range list.topics {
 		if !s.selects(name, t.internal) {

@@ -96,7 +96,7 @@ func (h topicsHost) Followed() (*ledger.View, bool) {
 	return view, h.s.led.proxied
 }
 
-func (h topicsHost) Sync(ctx context.Context, view *ledger.View, since time.Time) (ledger.Current, error) {
+func (h topicsHost) Sync(ctx context.Context, view *ledger.View, since time.Time) (ledger.SyncedView, error) {
 	return h.s.readSince(ctx, view, since)
 }
 

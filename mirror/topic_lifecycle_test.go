@@ -68,7 +68,7 @@ func (r *lifeRig) until(what string, done func() bool) {
 	r.t.Helper()
 	eventually(r.t, what, func() bool {
 		for _, x := range r.all {
-			x.view.Nudge()
+			x.view.NotifyTopicsChanged()
 		}
 		return done()
 	})
@@ -175,7 +175,7 @@ func (r *lifeRig) ended(cause deletenote.Cause) {
 	r.t.Helper()
 	r.until("the topic has ended", func() bool {
 		f := deletenote.Of(r.view, "t")
-		return f != nil && f.Step == deletenote.Ended && !r.view.Topic("t")
+		return f != nil && f.Step == deletenote.Ended && !r.view.HasTopic("t")
 	})
 	require.Equal(r.t, cause, deletenote.Of(r.view, "t").Cause)
 }
@@ -239,7 +239,7 @@ func TestTopicDeletedAfterFailoverStaysDeleted(t *testing.T) {
 
 		r.create(r.here, 3)
 		r.sync()
-		require.False(t, r.view.Topic("t"), "an empty topic of that name is not taken over")
+		require.False(t, r.view.HasTopic("t"), "an empty topic of that name is not taken over")
 
 		r.remove(r.here)
 		r.command(3, epoch.StateMirroring)
@@ -309,7 +309,7 @@ func TestKeptTopicIsNotCutByAStart(t *testing.T) {
 		r.orphan(true)
 		r.failOver()
 		r.until("the warning ends", func() bool { return deletenote.Of(r.view, "t") == nil })
-		r.order(ledger.StopOrder{LookOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
+		r.order(ledger.FailoverOrder{DiscoverOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
 		r.command(3, epoch.StateMirroring)
 		r.until("the refusal", func() bool { return r.view.Partition("t", 0).Record.Error != "" })
 		require.Contains(t, r.view.Partition("t", 0).Record.Error, "--discard-local")
@@ -326,7 +326,7 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
 				r := newLifeRig(t, 1, time.Millisecond)
 				r.remove(r.there)
-				r.until("the name is free", func() bool { return !r.view.Topic("t") && deletenote.Of(r.view, "t") == nil })
+				r.until("the name is free", func() bool { return !r.view.HasTopic("t") && deletenote.Of(r.view, "t") == nil })
 				var held atomic.Bool
 				release := make(chan struct{})
 				goOn := sync.OnceFunc(func() { close(release) })
@@ -339,34 +339,34 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 				})
 				r.until("the sync is held", held.Load)
 				r.create(r.there, 5)
-				require.NoError(t, r.writer.PutNotes(t.Context(), ledger.StopOrderNote.New("o", ledger.StopOrder{
-					Mirror:   "m",
-					LookOnly: true,
-					At:       time.Now().UTC(),
+				require.NoError(t, r.writer.PutNotes(t.Context(), ledger.FailoverOrderNote.New("o", ledger.FailoverOrder{
+					Mirror:       "m",
+					DiscoverOnly: true,
+					At:           time.Now().UTC(),
 				})))
-				var a ledger.StopTopics
-				r.until("the order has found the topic", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.New["t"] == 5 })
+				var a ledger.FailoverTopics
+				r.until("the order has found the topic", func() bool { _, a = r.view.FailoverOrder("o", time.Now()); return a.New["t"] == 5 })
 				r.remove(r.there)
 				if partitionsAfterwards > 0 {
 					r.create(r.there, partitionsAfterwards)
 				}
 				goOn()
-				r.until("the answer", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.Done })
+				r.until("the answer", func() bool { _, a = r.view.FailoverOrder("o", time.Now()); return a.Done })
 				require.Empty(t, a.Error)
 				require.Empty(t, a.LeftOut)
-				require.Equal(t, partitionsAfterwards > 0, r.view.Topic("t"))
+				require.Equal(t, partitionsAfterwards > 0, r.view.HasTopic("t"))
 			})
 		})
 	}
 }
 
 // order gives an order and waits for its answer.
-func (r *lifeRig) order(o ledger.StopOrder) {
+func (r *lifeRig) order(o ledger.FailoverOrder) {
 	r.t.Helper()
 	o.Mirror, o.At = "m", time.Now().UTC()
-	require.NoError(r.t, r.writer.PutNotes(r.t.Context(), ledger.StopOrderNote.New("o", o)))
-	var a ledger.StopTopics
-	r.until("the answer", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.Done })
+	require.NoError(r.t, r.writer.PutNotes(r.t.Context(), ledger.FailoverOrderNote.New("o", o)))
+	var a ledger.FailoverTopics
+	r.until("the answer", func() bool { _, a = r.view.FailoverOrder("o", time.Now()); return a.Done })
 	require.Empty(r.t, a.Error)
 }
 
@@ -377,7 +377,7 @@ func TestDeletionsFollow(t *testing.T) {
 			r := newLifeRig(t, 1, time.Millisecond)
 			r.remove(r.there)
 			r.until("nothing is left", func() bool {
-				return r.id(r.dst).IsZero() && !r.view.Topic("t") && deletenote.Of(r.view, "t") == nil
+				return r.id(r.dst).IsZero() && !r.view.HasTopic("t") && deletenote.Of(r.view, "t") == nil
 			})
 			r.create(r.there, 1)
 			r.write("new")
@@ -390,13 +390,13 @@ func TestDeletionsFollow(t *testing.T) {
 			r.remove(r.there)
 			r.create(r.there, 2)
 			r.write("new")
-			r.order(ledger.StopOrder{LookOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
+			r.order(ledger.FailoverOrder{DiscoverOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
 			require.Equal(t, deletenote.Orphaned, deletenote.Orphan(r.view, "t").Step, "no client is known to have deleted it")
 			witness := deletenote.Witness("t", deletenote.CopyOf(r.view, "t").Source, time.Now())
 			require.NoError(t, r.writer.PutNotes(t.Context(), witness))
-			r.order(ledger.StopOrder{LookOnly: true, By: ledger.Origin{Verb: ledger.VerbSwitch}})
+			r.order(ledger.FailoverOrder{DiscoverOnly: true, By: ledger.Origin{Verb: ledger.VerbSwitch}})
 			require.Equal(t, deletenote.Orphaned, deletenote.Orphan(r.view, "t").Step, "a switch may still be refused")
-			r.order(ledger.StopOrder{LookOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
+			r.order(ledger.FailoverOrder{DiscoverOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
 			require.Equal(t, r.id(r.src), deletenote.CopyOf(r.view, "t").Source)
 			r.mirrors(2, "new")
 		})
@@ -423,7 +423,7 @@ func TestTopicDeletedBeforeItsCopyBeganLeavesNothing(t *testing.T) {
 		r.remove(r.here)
 		r.create(r.here, 3)
 		x = startManaged(t, r.src, r.dst, "t")
-		eventually(t, "nothing is left", func() bool { return r.id(r.dst).IsZero() && x.view.Fresh() && !x.view.Topic("t") })
+		eventually(t, "nothing is left", func() bool { return r.id(r.dst).IsZero() && x.view.Fresh() && !x.view.HasTopic("t") })
 	})
 }
 

@@ -55,7 +55,7 @@ func (m *Manager) Topics() (rows []TopicStatus, left int) {
 
 // Unselected reports whether a partition's topic is [TopicUnselected]. No instance
 // mirrors it then, whatever its state says.
-func (m *Manager) Unselected(r *ledger.Record) bool {
+func (m *Manager) Unselected(r *ledger.PartitionState) bool {
 	s := m.source(r.Mirror)
 	return s != nil && s.topics.Unselected(r)
 }

@@ -61,9 +61,9 @@ func (s *source) misplaced() map[*ledger.Partition]string {
 	view.Each(func(e *ledger.Partition) {
 		r := e.Record
 		switch {
-		case !mine[e.Home] || r == nil:
+		case !mine[e.LedgerPartition] || r == nil:
 			return // Only the instance that copies a partition may rewrite its ledger record, and only if it can read that.
-		case ledger.DrillTopic(e.Topic):
+		case ledger.IsDrillTopic(e.Topic):
 			return // A drill's topic stays with the mirror that it was made for.
 		case r.Mirror == s.o.Name:
 			// Each mirror and each wave hands over its own partitions.
@@ -88,7 +88,7 @@ func portable(view *ledger.View, e *ledger.Partition, to string) bool {
 		return false
 	}
 	was := view.Role(e)
-	now := view.Clients(to).Of(e)
+	now := view.ClientLocation(to).RoleOf(e)
 	if r.State != epoch.StateStopped {
 		return true // The partition is still a copy, so clients can't write to it under either mirror.
 	}
@@ -121,7 +121,7 @@ func (s *source) handOver(ctx context.Context) error {
 		})
 	}
 	_ = ending.Wait()
-	var records []*ledger.Record
+	var records []*ledger.PartitionState
 	for was, to := range leaving {
 		e := s.m.opts.View.Partition(was.Topic, was.Partition)
 		if e == nil || e.Record == nil {
@@ -198,7 +198,7 @@ func (s *source) alongside(fenced bool) map[string]*source {
 	}
 	out := map[string]*source{}
 	for _, o := range s.parts {
-		if o != s && !s.m.opts.View.Clients(o.o.Name).Here {
+		if o != s && !s.m.opts.View.ClientLocation(o.o.Name).OnThisCluster {
 			out[o.o.Name] = o
 		}
 	}

@@ -31,11 +31,11 @@ func (s *source) hasMoved() func(group string) bool {
 	switched := wavenote.Siblings(view, "", s.cluster())
 	return func(group string) bool {
 		for _, o := range switched {
-			if _, along := slices.BinarySearch(o.Groups, group); along && view.Clients(o.Name).Here {
+			if _, along := slices.BinarySearch(o.Groups, group); along && view.ClientLocation(o.Name).OnThisCluster {
 				return true
 			}
 		}
-		return s.o.Waves != nil && view.Clients(s.o.Waves.OfGroup(group)).Here
+		return s.o.Waves != nil && view.ClientLocation(s.o.Waves.OfGroup(group)).OnThisCluster
 	}
 }
 
@@ -43,7 +43,7 @@ func (s *source) hasMoved() func(group string) bool {
 // only a change of a switch makes it so.
 func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
 	for _, s := range m.sources {
-		raise := m.opts.View.Clients(s.o.Name).Raise
+		raise := m.opts.View.ClientLocation(s.o.Name).EpochRaise
 		var inputs []string
 		for _, x := range s.siblings() {
 			raise = max(raise, x.Switch.Raise)

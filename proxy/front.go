@@ -253,11 +253,11 @@ func (f *Front) stayOn(book txnnote.Book, side epoch.Side, moving bool) *txnnote
 		f.p.log.Error("transactional producers that have come with a switch get an error: restart them", "mirror", f.mirror, "err", err)
 	}
 
-	now := book.View.Clients(book.Mirror)
+	now := book.View.ClientLocation(book.Mirror)
 	if stay == nil || !moving {
 		return stay
 	}
-	newestSucceeded := !now.Moving && !now.GivenUp // The newest try of a switch has ended, and was not given up.
+	newestSucceeded := !now.Moving && !now.Aborted // The newest try of a switch has ended, and was not given up.
 	if newestSucceeded && stay.Attempt != now.Attempt {
 		// That try is the one that brings the clients here. A note from another try describes the producers as they were at another time.
 		return nil

@@ -145,7 +145,7 @@ func (w *witness) shown(topic string, id ledger.ID) ledger.ID {
 
 // copied reports whether the other cluster may have records of a topic. Only the source's are known here.
 func (w *witness) copied(topic string) bool {
-	return w.side == epoch.SideDestination || w.view.Topic(topic)
+	return w.side == epoch.SideDestination || w.view.HasTopic(topic)
 }
 
 // deletion is the exchange of one DeleteTopics, DeleteRecords or DeleteAcls. It sees the answer, whether a handler or the broker makes it.

@@ -31,14 +31,14 @@ func (c *cluster) Seated(group string) bool {
 	if g == nil {
 		return false
 	}
-	clients := c.seats.View.Clients(g.Mirror)
+	clients := c.seats.View.ClientLocation(g.Mirror)
 	switch clients.Attempt {
 	case g.Number:
 		// The newest attempt of a switch has made the seats.
 		return true
 	case g.Number + 1:
 		// One more attempt has followed. It has moved no client while it is under way, or if it has been given up.
-		return clients.Moving || clients.GivenUp
+		return clients.Moving || clients.Aborted
 	}
 	return false
 }

@@ -249,8 +249,8 @@ var eventually = await.Poll{Every: 2 * time.Millisecond, Limit: testPatience}.Ev
 // liveView is a view that has always just been read, by the real clock.
 type liveView struct{ *proxytest.View }
 
-func (liveView) Since(t time.Time) (ledger.Current, bool) {
-	return ledger.Current{}, time.Now().After(t)
+func (liveView) SyncedSince(t time.Time) (ledger.SyncedView, bool) {
+	return ledger.SyncedView{}, time.Now().After(t)
 }
 
 // liveHandlers serves the mirror topics of d.

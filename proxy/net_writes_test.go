@@ -26,8 +26,8 @@ func (v *switchView) Partition(string, int32) *ledger.Partition { return v.part.
 func (v *switchView) Each(f func(*ledger.Partition))            { f(v.part.Load()) }
 
 func (v *switchView) set(l *epoch.Log, s epoch.State) {
-	rec := &ledger.Record{Mirror: "dc1", Topic: "m", State: s, Lineage: "a", Log: *l}
-	v.part.Store(&ledger.Partition{Topic: "m", Record: rec, Log: &rec.Log, Live: &ledger.Live{}})
+	rec := &ledger.PartitionState{Mirror: "dc1", Topic: "m", State: s, Lineage: "a", Log: *l}
+	v.part.Store(&ledger.Partition{Topic: "m", Record: rec, Log: &rec.Log, Live: &ledger.LocalState{}})
 }
 
 // Leaving STOPPED: writes under way are waited for, also when the broker is

@@ -303,7 +303,7 @@ func (p *Proxy) putTrim(w *ledger.Writer) virtual.PutTrim {
 		if !p.background(func(ctx context.Context) {
 			ctx, cancel := context.WithTimeout(ctx, trimWait)
 			defer cancel()
-			done(w.PutNotes(ctx, trimnote.Subject.New(ledger.RecordKey(k.Topic, k.Partition), t)))
+			done(w.PutNotes(ctx, trimnote.Subject.New(ledger.PartitionKey(k.Topic, k.Partition), t)))
 		}) {
 			done(context.Canceled)
 		}

@@ -25,15 +25,15 @@ const (
 // passedCounts is what one loop has counted for one side.
 type passedCounts struct {
 	run    string // tells these counts from all earlier ones
-	topics map[ledger.TopicHash]ledger.Count
+	topics map[ledger.TopicHash]ledger.RecordCount
 }
 
 func newPassedCounts() passedCounts {
-	return passedCounts{run: rand.Text(), topics: map[ledger.TopicHash]ledger.Count{}}
+	return passedCounts{run: rand.Text(), topics: map[ledger.TopicHash]ledger.RecordCount{}}
 }
 
 // Sends implements [guard.Writer].
-func (s *session) Sends(c ledger.Count) {
+func (s *session) Sends(c ledger.RecordCount) {
 	counts := &s.l.passed[s.route.side]
 	if len(counts.topics) >= mostCounted {
 		*counts = newPassedCounts()
@@ -45,7 +45,7 @@ func (s *session) Sends(c ledger.Count) {
 // them all, or until ctx ends. It holds no client back.
 func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, error) {
 	var mu sync.Mutex
-	passed := ledger.Passed{Topics: map[ledger.TopicHash]ledger.Count{}}
+	passed := ledger.Passed{Topics: map[ledger.TopicHash]ledger.RecordCount{}}
 	runs := map[*loop]string{}
 	waits := map[*loop]*writesUnderWay{}
 	_, err := p.onLoops(func(l *loop) int {

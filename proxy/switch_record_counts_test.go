@@ -42,7 +42,7 @@ func TestPassedNamesTheWritesThatTheBrokerHasNotHandled(t *testing.T) {
 			r.sendSlow(c, produce(slow, acks, "under way"))
 			require.Equal(t, ledger.Passed{
 				Run:       first.Run,
-				Topics:    map[ledger.TopicHash]ledger.Count{answered: {Offsets: 3}, underWay: {Offsets: 3}},
+				Topics:    map[ledger.TopicHash]ledger.RecordCount{answered: {Offsets: 3}, underWay: {Offsets: 3}},
 				Unsettled: ledger.Touched{Topics: []ledger.TopicHash{underWay}},
 			}, passed(epoch.SideSource))
 			require.Empty(t, passed(epoch.SideDestination).Topics)
@@ -52,12 +52,12 @@ func TestPassedNamesTheWritesThatTheBrokerHasNotHandled(t *testing.T) {
 
 func TestCountingAllocatesNothingAndIsBounded(t *testing.T) {
 	s := &session{l: newLoop(nil), route: &route{cluster: &cluster{}}}
-	require.Zero(t, testing.AllocsPerRun(100, func() { s.Sends(ledger.Count{Offsets: 1}) }))
+	require.Zero(t, testing.AllocsPerRun(100, func() { s.Sends(ledger.RecordCount{Offsets: 1}) }))
 	counts := &s.l.passed[s.route.side]
 	run := counts.run
 	for topic := range ledger.TopicHash(mostCounted + 1) {
 		s.writesTo = topic
-		s.Sends(ledger.Count{Offsets: 1})
+		s.Sends(ledger.RecordCount{Offsets: 1})
 	}
 	require.Len(t, counts.topics, 1)
 	require.NotEqual(t, run, counts.run)

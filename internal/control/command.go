@@ -340,7 +340,7 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 			Seq: now.UnixMilli(), Recover: r.Verb == Recover, DiscardLocal: r.discards(p),
 			CatchUp: r.Verb == Stop && !r.Now, By: r.by(), At: now.UTC(),
 		}
-		if s.o.View.Held(p) && p.Mark() > 0 {
+		if s.o.View.WritesBlocked(p) && p.Mark() > 0 {
 			// A switch keeps the partition read-only, because its clients write to the other cluster. Without the switch's mark, the
 			// partition would take writes while this command waits, and if the command is refused.
 			c.By.Mark = p.Mark()
@@ -490,7 +490,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 // overtakes reports whether c, the newest command of the partition with ledger record r, has taken the place of verb v. The caller
 // then reports v as failed, instead of waiting for a state that will not come. seq is the sequence number of v's own command, or 0 if
 // none is known.
-func overtakes(c *ledger.Command, r *ledger.Record, v Verb, seq int64) bool {
+func overtakes(c *ledger.Command, r *ledger.PartitionState, v Verb, seq int64) bool {
 	switch {
 	case c.Seq <= r.CommandSeq && r.Desired == goals[v] && r.State == goals[v]:
 		// The owner has handled c, and the partition still stands at v's goal. A command that was refused has overtaken nothing.
@@ -540,7 +540,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 
 	for _, p := range s.o.View.All() { // its waves end with it
 		wave := mirrorOf(p)
-		if wave == r.Mirror || wavenote.Whole(s.o.View, wave) != r.Mirror || ledger.DrillTopic(p.Topic) {
+		if wave == r.Mirror || wavenote.Whole(s.o.View, wave) != r.Mirror || ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
 		if !epoch.CanDelete(stateOf(p)) {

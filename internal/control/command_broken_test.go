@@ -13,12 +13,12 @@ import (
 func TestAFailedTopicBlocksNoOther(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
-		s.owner = func(r *ledger.Record, c *ledger.Command) {
+		s.owner = func(r *ledger.PartitionState, c *ledger.Command) {
 			if r.Topic != "bad" {
 				obey(r, c)
 			}
 		}
-		s.partition("bad", 0, epoch.StateFailed, func(r *ledger.Record) { r.Previous, r.Error = epoch.StateMirroring, "no way" })
+		s.partition("bad", 0, epoch.StateFailed, func(r *ledger.PartitionState) { r.Previous, r.Error = epoch.StateMirroring, "no way" })
 		s.partition("good", 0, epoch.StateMirroring)
 		for _, verb := range []Verb{Pause, Resume, Stop, Start} {
 			before := s.seq("bad", 0)

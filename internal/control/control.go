@@ -41,15 +41,15 @@ type Options struct {
 	// has left out of the list.
 	Topics func() (rows []Topic, left int)
 	// Unselected reports whether topics.include no longer matches a partition's topic, so that no instance mirrors it.
-	Unselected func(r *ledger.Record) bool
+	Unselected func(r *ledger.PartitionState) bool
 	// SourceAway returns when and why a mirror's source stopped answering this instance. The time is zero while the
 	// source answers.
 	SourceAway func(mirror string) (since time.Time, why string)
 	// SourceEnd returns the last known end of a partition's source. It reports whether that end is current, and whether
 	// this instance should be measuring it. By default the partition's live status counts as current.
-	SourceEnd func(r *ledger.Record) (end int64, current, here bool)
+	SourceEnd func(r *ledger.PartitionState) (end int64, current, here bool)
 	// Shared returns for each record the offset up to which its source has this log, or -1 if a start would be refused.
-	Shared     func(ctx context.Context, recs []*ledger.Record) ([]int64, error)
+	Shared     func(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error)
 	GroupHooks GroupHooks
 	// Warnings returns this instance's warnings.
 	Warnings func() []Warning
@@ -96,7 +96,7 @@ func New(o Options) *Service {
 		o.UncleanElections = func(string, string) bool { return false }
 	}
 	if o.Unselected == nil {
-		o.Unselected = func(*ledger.Record) bool { return false }
+		o.Unselected = func(*ledger.PartitionState) bool { return false }
 	}
 	if o.Ends == nil {
 		o.Ends = func(context.Context, []string) map[string]map[int32]int64 { return nil }

@@ -27,7 +27,7 @@ type stand struct {
 	view   *ledger.View
 	writer *ledger.Writer
 	svc    *Service
-	owner  func(r *ledger.Record, c *ledger.Command) // changes the record; nil: it is away
+	owner  func(r *ledger.PartitionState, c *ledger.Command) // changes the record; nil: it is away
 }
 
 func newStand(t *bubble.T) *stand {
@@ -48,7 +48,7 @@ func newStand(t *bubble.T) *stand {
 	s.svc = New(Options{
 		View: s.view, Writer: s.writer, ID: "me",
 		Mirrors:          []Mirror{{Name: "dc1", Source: "a:1", Fingerprint: map[string]string{"acks": "1", "bump_step": "2"}}},
-		UncleanElections: func(m, topic string) bool { return s.view.MirrorSettings(m).Unclean(topic, false) },
+		UncleanElections: func(m, topic string) bool { return s.view.MirrorSettings(m).SupportsUnclean(topic, false) },
 	})
 	return s
 }
@@ -76,10 +76,10 @@ func (s *stand) play(ctx context.Context) {
 	}
 }
 
-func (s *stand) partition(topic string, p int32, state ledger.State, more ...func(*ledger.Record)) {
+func (s *stand) partition(topic string, p int32, state ledger.State, more ...func(*ledger.PartitionState)) {
 	s.t.Helper()
 	require.NoError(s.t, s.writer.Acquire(s.t.Context(), ledger.PartitionOf(topic, p)))
-	r := &ledger.Record{
+	r := &ledger.PartitionState{
 		Mirror:        "dc1",
 		Topic:         topic,
 		Partition:     p,
@@ -120,7 +120,7 @@ func kind(t testing.TB, err error) string {
 	return e.Kind
 }
 
-func obey(r *ledger.Record, c *ledger.Command) {
+func obey(r *ledger.PartitionState, c *ledger.Command) {
 	if c.Desired != "" {
 		r.State = c.Desired
 	}
@@ -279,7 +279,7 @@ func TestRefusals(t *testing.T) {
 func TestFailedAndRecover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
-		s.partition("a", 0, epoch.StateFailed, func(r *ledger.Record) {
+		s.partition("a", 0, epoch.StateFailed, func(r *ledger.PartitionState) {
 			r.Previous = epoch.StateMirroring
 			r.Error = "truncation: switch unclean_leader_election on"
 		})
@@ -291,7 +291,7 @@ func TestFailedAndRecover(t *testing.T) {
 		require.Equal(t, epoch.StateMirroring, s.view.Partition("a", 0).Record.State)
 		require.Nil(t, s.view.Partition("b", 0).Command)
 
-		s.owner = func(r *ledger.Record, _ *ledger.Command) {
+		s.owner = func(r *ledger.PartitionState, _ *ledger.Command) {
 			r.Previous = epoch.StateStopping
 			r.State = epoch.StateFailed
 			r.Error = "compaction_order: no"
@@ -311,7 +311,7 @@ func TestRecoverKeepsACommandThatWaits(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateMirroring)
-		stop := ledger.Command{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, CatchUp: true, By: ledger.Marked(3)}
+		stop := ledger.Command{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, CatchUp: true, By: ledger.SwitchOrigin(3)}
 		require.NoError(t, s.svc.store(t.Context(), []ledger.Command{stop}))
 		res, err := s.do(Request{Verb: Recover})
 		require.NoError(t, err)
@@ -340,8 +340,8 @@ func TestDeleteKeepsRecords(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.owner = obey
-		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) {
-			r.Pairs = []ledger.Pair{{Cluster: "S", Lineage: "x", LME: 1, LMO: 2}}
+		s.partition("a", 0, epoch.StateStopped, func(r *ledger.PartitionState) {
+			r.Pairs = []ledger.LastMirrored{{Cluster: "S", Lineage: "x", LME: 1, LMO: 2}}
 		})
 		res, err := s.do(Request{Verb: Delete, Selection: Selection{Mirror: "dc1"}})
 		require.NoError(t, err)
@@ -361,14 +361,14 @@ func TestDescribe(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		now := time.Now()
-		s.partition("orders", 0, epoch.StateMirroring, func(r *ledger.Record) {
+		s.partition("orders", 0, epoch.StateMirroring, func(r *ledger.PartitionState) {
 			r.Log.Bump = 4
 			r.Log.Chain = epoch.Chain{{Epoch: 3, Start: 5}}
 			r.Log.MaxEpoch = 9
-			r.Pairs = []ledger.Pair{{Cluster: "X", Lineage: "x", LME: 7, LMO: 8}, {Cluster: "S", Lineage: "x", LME: 1, LMO: 2}}
+			r.Pairs = []ledger.LastMirrored{{Cluster: "X", Lineage: "x", LME: 7, LMO: 8}, {Cluster: "S", Lineage: "x", LME: 1, LMO: 2}}
 		})
 		s.partition("orders", 1, epoch.StateLogAlignment)
-		s.partition("zoo", 0, epoch.StateFailed, func(r *ledger.Record) { r.Error, r.Retries = "why", 3 })
+		s.partition("zoo", 0, epoch.StateFailed, func(r *ledger.PartitionState) { r.Error, r.Retries = "why", 3 })
 		require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{
 			ID:      "other",
 			Started: now,
@@ -378,7 +378,7 @@ func TestDescribe(t *testing.T) {
 		require.Eventually(t, func() bool { return len(s.view.Instances()) == 1 }, time.Minute, 10*time.Millisecond)
 		live := s.view.Partition("orders", 0).Live
 		live.Publish(ledger.Tail{VEnd: 20, Position: 21, PEpoch: 1})
-		live.SetStatus(ledger.Status{SourceEnd: 30, SourceEpoch: 3})
+		live.SetStatus(ledger.PartitionStatus{SourceEnd: 30, SourceEpoch: 3})
 
 		ps, err := s.svc.Partitions(t.Context(), Selection{Regex: "ord.*"})
 		require.NoError(t, err)
@@ -405,11 +405,11 @@ func TestDescribeCut(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		for i, state := range []epoch.State{epoch.StateMirroring, epoch.StateStopped, epoch.StateLogAlignment} {
-			s.partition("orders", int32(i), state, func(r *ledger.Record) { r.Cut = &ledger.Cut{From: 12, End: 20} })
+			s.partition("orders", int32(i), state, func(r *ledger.PartitionState) { r.Cut = &ledger.Truncation{From: 12, End: 20} })
 		}
 		ps, err := s.svc.Partitions(t.Context(), Selection{Topics: []string{"orders"}})
 		require.NoError(t, err)
-		require.Equal(t, &ledger.Cut{From: 12, End: 20}, ps[0].Cut, "without a number from its owner")
+		require.Equal(t, &ledger.Truncation{From: 12, End: 20}, ps[0].Cut, "without a number from its owner")
 		require.Empty(t, ps[0].Instance)
 		require.Nil(t, ps[1].Cut)
 		require.Nil(t, ps[2].Cut)
@@ -422,7 +422,7 @@ func TestDescribeLocalEnd(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		for i, state := range []ledger.State{epoch.StateStopped, epoch.StateLogAlignment, epoch.StateFailed} {
-			s.partition("orders", int32(i), state, func(r *ledger.Record) {
+			s.partition("orders", int32(i), state, func(r *ledger.PartitionState) {
 				r.Log.Spans = []epoch.Span{
 					{Kind: epoch.Mirrored, Gen: 3, VStart: 5, PEpoch: 1, PEnd: 40},
 					{Kind: epoch.Native, VStart: 20, PStart: 40, PEpoch: 1, PEnd: -1},
@@ -430,7 +430,7 @@ func TestDescribeLocalEnd(t *testing.T) {
 			})
 			live := s.view.Partition("orders", int32(i)).Live
 			live.Publish(ledger.Tail{VEnd: 20, Position: 20, PEpoch: 1})
-			live.SetStatus(ledger.Status{SourceEnd: 30, SourceEpoch: 3})
+			live.SetStatus(ledger.PartitionStatus{SourceEnd: 30, SourceEpoch: 3})
 		}
 		s.svc.o.Ends = func(context.Context, []string) map[string]map[int32]int64 {
 			return map[string]map[int32]int64{"orders": {0: 47, 1: 47, 2: 47}}
@@ -474,10 +474,10 @@ func TestLeaveToDiscardForAnAlignmentThatNobodyHasAskedFor(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.svc.o.PartitionCount = func(context.Context, string) (int32, error) { return 2, nil }
-		s.partition("failed", 0, epoch.StateFailed, func(r *ledger.Record) {
+		s.partition("failed", 0, epoch.StateFailed, func(r *ledger.PartitionState) {
 			r.Previous, r.Error = epoch.StateLogAlignment, epoch.OwnRecords
 		})
-		s.partition("announced", 1, epoch.StateLogAlignment, func(r *ledger.Record) { r.TopicID, r.Log = ledger.ID{}, epoch.Log{} })
+		s.partition("announced", 1, epoch.StateLogAlignment, func(r *ledger.PartitionState) { r.TopicID, r.Log = ledger.ID{}, epoch.Log{} })
 		for topic, partitions := range map[string]int32{"failed": 1, "announced": 2} {
 			r := Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{topic}}}
 			_, err := s.svc.Command(t.Context(), r)
@@ -517,8 +517,8 @@ func TestStartOfAnUnknownTopic(t *testing.T) {
 		_, err = s.svc.Command(t.Context(), r)
 		require.NoError(t, err)
 		require.Equal(t, c.Seq, s.view.Command("junk", 1).Seq, "again waits for the same command")
-		s.partition("junk", 0, epoch.StateMirroring, func(r *ledger.Record) { r.CommandSeq = c.Seq })
-		s.partition("junk", 1, epoch.StateMirroring, func(r *ledger.Record) { r.CommandSeq = c.Seq })
+		s.partition("junk", 0, epoch.StateMirroring, func(r *ledger.PartitionState) { r.CommandSeq = c.Seq })
+		s.partition("junk", 1, epoch.StateMirroring, func(r *ledger.PartitionState) { r.CommandSeq = c.Seq })
 		res, err = s.svc.Command(t.Context(), r)
 		require.NoError(t, err)
 		require.True(t, res.Done, "%+v", res)
@@ -569,12 +569,12 @@ func TestForget(t *testing.T) {
 // A start that the owner refuses, or holds until the source can be asked, says why; the partition stays STOPPED, and the
 // next start is a new try.
 func TestStartRefusedOrHeld(t *testing.T) {
-	stopped := func(r *ledger.Record) { r.Desired = epoch.StateStopped }
+	stopped := func(r *ledger.PartitionState) { r.Desired = epoch.StateStopped }
 	t.Run("held", func(t *testing.T) {
 		bubble.Test(t, func(t *bubble.T) {
 			s := newStand(t)
 			s.partition("a", 0, epoch.StateStopped, stopped)
-			s.view.Partition("a", 0).Live.SetStatus(ledger.Status{Error: "the start waits: source away"})
+			s.view.Partition("a", 0).Live.SetStatus(ledger.PartitionStatus{Error: "the start waits: source away"})
 			res, err := s.svc.Command(t.Context(), Request{Verb: Start, Selection: Selection{Topics: []string{"a"}}, WaitMillis: 10})
 			require.NoError(t, err)
 			require.False(t, res.Done)
@@ -588,7 +588,7 @@ func TestStartRefusedOrHeld(t *testing.T) {
 		bubble.Test(t, func(t *bubble.T) {
 			s := newStand(t)
 			tries := 0
-			s.owner = func(r *ledger.Record, _ *ledger.Command) {
+			s.owner = func(r *ledger.PartitionState, _ *ledger.Command) {
 				tries++
 				if tries == 1 {
 					r.Desired, r.Error = epoch.StateStopped, "use the proxy"
@@ -636,11 +636,11 @@ func TestSourceAway(t *testing.T) {
 func TestARefusedStartKeepsASwitchsHold(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
-		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) { r.Desired, r.CommandSeq = epoch.StateStopped, 1 })
+		s.partition("a", 0, epoch.StateStopped, func(r *ledger.PartitionState) { r.Desired, r.CommandSeq = epoch.StateStopped, 1 })
 		require.NoError(t, s.svc.store(t.Context(), []ledger.Command{
-			{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, By: ledger.Marked(3)},
+			{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, By: ledger.SwitchOrigin(3)},
 		}))
-		s.owner = func(r *ledger.Record, _ *ledger.Command) {
+		s.owner = func(r *ledger.PartitionState, _ *ledger.Command) {
 			r.Desired, r.Error = epoch.StateStopped, "the source has another topic"
 		}
 		for range 2 {
@@ -648,7 +648,7 @@ func TestARefusedStartKeepsASwitchsHold(t *testing.T) {
 			require.NoError(t, err)
 			require.True(t, res.Failed)
 			require.Equal(t, "the source has another topic", res.Partitions[0].Text)
-			require.True(t, s.view.Held(s.view.Partition("a", 0)))
+			require.True(t, s.view.WritesBlocked(s.view.Partition("a", 0)))
 		}
 	})
 }
@@ -659,7 +659,7 @@ func TestAPartitionThatWasAddedMeanwhileRefusesNothing(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
 				s := newStand(t)
 				s.owner = obey
-				s.partition("a", 0, state, func(r *ledger.Record) { r.Desired = state })
+				s.partition("a", 0, state, func(r *ledger.PartitionState) { r.Desired = state })
 				s.partition("a", 1, epoch.StateMirroring)
 				res, err := s.do(Request{Verb: verb, Selection: Selection{Topics: []string{"a"}}})
 				require.NoError(t, err, verb)
@@ -673,10 +673,10 @@ func TestAPartitionThatWasAddedMeanwhileRefusesNothing(t *testing.T) {
 func TestAStopAfterARefusedStartIsDone(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
-		s.owner = func(r *ledger.Record, _ *ledger.Command) {
+		s.owner = func(r *ledger.PartitionState, _ *ledger.Command) {
 			r.Desired, r.Error = epoch.StateStopped, "the source has no such topic"
 		}
-		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) { r.Desired = epoch.StateStopped })
+		s.partition("a", 0, epoch.StateStopped, func(r *ledger.PartitionState) { r.Desired = epoch.StateStopped })
 		res, err := s.do(Request{Verb: Start})
 		require.NoError(t, err)
 		require.True(t, res.Failed)
@@ -692,7 +692,7 @@ func TestAVerbTakesAllOfATopicThatIsGoingToAWave(t *testing.T) {
 		s.owner = obey
 		require.NoError(t, s.writer.PutNotes(t.Context(), wavenote.WaveNote.New("shop", wavenote.Wave{Of: "dc1"})))
 		s.partition("orders", 0, epoch.StateMirroring)
-		s.partition("orders", 1, epoch.StateMirroring, func(r *ledger.Record) { r.Mirror = "shop" })
+		s.partition("orders", 1, epoch.StateMirroring, func(r *ledger.PartitionState) { r.Mirror = "shop" })
 		s.partition("clicks", 0, epoch.StateMirroring)
 		result, err := s.do(Request{Verb: Pause, Selection: Selection{Mirror: "shop", All: true}})
 		require.NoError(t, err)

@@ -141,7 +141,7 @@ func notDeleted(r Request, found []*deletenote.Fate) error {
 // them has the topic mirrored again.
 func (s *Service) retired(sel Selection) (out []*ledger.Partition) {
 	for _, f := range s.fates(sel) {
-		if f.Step != deletenote.Ended || f.Cause != deletenote.Retired || s.o.View.Topic(f.Topic) {
+		if f.Step != deletenote.Ended || f.Cause != deletenote.Retired || s.o.View.HasTopic(f.Topic) {
 			continue
 		}
 		for p := range f.Partitions {
@@ -194,12 +194,12 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 		case deletenote.Orphan(s.o.View, f.Topic) == nil:
 			// The topic is no orphan: the source still has it, or its copy has been failed over or dropped already.
 			continue
-		case s.o.View.Clients(f.Mirror).Moving:
+		case s.o.View.ClientLocation(f.Mirror).Moving:
 			// A switch is under way. Its partitions must stay read-only until it has moved the clients or has been given up.
 			continue
 		}
 		s.o.View.EachOf(f.Topic, func(p *ledger.Partition) {
-			if s.o.View.Held(p) {
+			if s.o.View.WritesBlocked(p) {
 				cs = append(cs, ledger.Command{
 					Mirror: f.Mirror, Topic: p.Topic, Partition: p.Partition, Desired: epoch.StateStopped,
 					Seq: max(now.UnixMilli(), p.Command.Seq+1), By: r.by(), At: now.UTC(),

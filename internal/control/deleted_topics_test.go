@@ -41,13 +41,13 @@ func TestADeletedTopicIsToldOnceWhicheverOwnerHasAnswered(t *testing.T) {
 	for _, cause := range []deletenote.Cause{deletenote.ByClient, deletenote.Disaster} {
 		bubble.Test(t, func(t *bubble.T) {
 			s := newStand(t)
-			s.owner = func(r *ledger.Record, _ *ledger.Command) {
+			s.owner = func(r *ledger.PartitionState, _ *ledger.Command) {
 				if r.Partition == 1 {
 					r.State, r.Previous, r.Error = epoch.StateFailed, r.State, "it is gone: `lockstep delete --topic a` drops it"
 				}
 			}
 			for p := range int32(2) {
-				s.partition("a", p, epoch.StatePaused, func(r *ledger.Record) { r.Desired, r.TopicID = epoch.StatePaused, ledger.ID{1} })
+				s.partition("a", p, epoch.StatePaused, func(r *ledger.PartitionState) { r.Desired, r.TopicID = epoch.StatePaused, ledger.ID{1} })
 			}
 			f := deletenote.CopyOf(s.view, "a").Fate(deletenote.Orphaned)
 			f.Cause = cause

@@ -61,9 +61,9 @@ type Partition struct {
 	Left     *ledger.Left `json:"left,omitempty"`     // the result of the latest stop
 	// Lacks says that the latest stop rebuilt a compacted log without the source. Some values may be missing until the
 	// mirror is started again.
-	Lacks bool         `json:"lacks,omitempty"`
-	Held  *ledger.Held `json:"held,omitempty"` // a transaction open on the source holds it back
-	Cut   *ledger.Cut  `json:"cut,omitempty"`  // the latest start's cut, while MIRRORING; nil if an older release made it
+	Lacks bool               `json:"lacks,omitempty"`
+	Held  *ledger.TxnStall   `json:"held,omitempty"` // a transaction open on the source holds it back
+	Cut   *ledger.Truncation `json:"cut,omitempty"`  // the latest start's cut, while MIRRORING; nil if an older release made it
 }
 
 // stateUnselected is the state under which a mirror counts its unselected partitions.
@@ -191,7 +191,7 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 			d.CatchingUp = c.CatchUp
 		}
 		d.WaitingFor = s.WaitingFor(p, instances)
-		d.Filling = s.o.View.Filling(p) != nil
+		d.Filling = s.o.View.ActiveFill(p) != nil
 		switch r.State {
 		case epoch.StateStopped:
 			if r.Left != nil {
@@ -244,13 +244,13 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 // WaitingFor returns the instances that must acknowledge a partition's record before it can go on.
 func (s *Service) WaitingFor(p *ledger.Partition, instances []*ledger.Instance) []string {
 	if r := p.Record; r.State == epoch.StateLogAlignment || r.State == epoch.StateULERecovery {
-		return ledger.Waiting(instances, p, s.o.UncleanElections(r.Mirror, r.Topic), s.o.Now())
+		return ledger.MissingAcks(instances, p, s.o.UncleanElections(r.Mirror, r.Topic), s.o.Now())
 	}
 	return nil
 }
 
 // measure fills in the lag if it is known.
-func (s *Service) measure(d *Partition, r *ledger.Record) {
+func (s *Service) measure(d *Partition, r *ledger.PartitionState) {
 	if r == nil || d.Unselected || d.State == epoch.StateStopped {
 		return
 	}

@@ -98,7 +98,7 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 // the offsets at which the partitions stopped.
 func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partition) ([]int64, error) {
 	out := make([]int64, len(found))
-	var recs []*ledger.Record
+	var recs []*ledger.PartitionState
 	var places []int
 	for i, p := range found {
 		if p.Record == nil {

@@ -56,7 +56,7 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 			return nil, err
 		}
 		// The first partition's owner is to carry the orders out, because the stop has to wait for that instance anyway.
-		if err := s.order(ctx, r, mirrors, ledger.StopOrder{Home: found[0].Home, At: now.UTC()}); err != nil {
+		if err := s.order(ctx, r, mirrors, ledger.FailoverOrder{LedgerPartition: found[0].LedgerPartition, At: now.UTC()}); err != nil {
 			return nil, err
 		}
 	}
@@ -65,7 +65,9 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 
 // olderInstance reports whether a live instance could not read a command that
 // catches up. A source may die in the middle of a rolling upgrade.
-func (s *Service) olderInstance() bool { return !ledger.AllServeMoves(s.o.View.Instances(), s.o.Now()) }
+func (s *Service) olderInstance() bool {
+	return !ledger.AllSupportMoves(s.o.View.Instances(), s.o.Now())
+}
 
 // awaitStop waits, for as long as the request allows, until the sources' new topics are known and all partitions have stopped.
 // seqs has the sequence numbers of the commands that this request has written.
@@ -118,7 +120,7 @@ func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 	}
 	for _, i := range s.o.View.Instances() {
 		for m := range i.MirrorNames {
-			set[m] = set[m] || s.o.Now().Before(i.Lease.Add(ledger.StopOrderLife))
+			set[m] = set[m] || s.o.Now().Before(i.Lease.Add(ledger.FailoverOrderTTL))
 		}
 	}
 	// Each true result leaves a mirror out.
@@ -150,20 +152,20 @@ func orderID(mirror string, sel Selection) string {
 
 // order writes o for each mirror, unless the same order is under way. A stop
 // that is not to catch up takes the orders back instead.
-func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledger.StopOrder) error {
+func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledger.FailoverOrder) error {
 	o.Topics = r.Topics
 	o.Regex = r.Regex
 	o.By = r.by()
 	for _, o.Mirror = range mirrors {
 		id := orderID(o.Mirror, r.Selection)
 		var err error
-		switch old, a := s.o.View.StopOrder(id, s.o.Now()); {
+		switch old, a := s.o.View.FailoverOrder(id, s.o.Now()); {
 		case r.Now && old != nil:
 			// This stop doesn't wait for the source, so it takes the earlier order and its result back.
-			err = s.o.Writer.PutNotes(ctx, ledger.StopOrderNote.Tombstone(id), ledger.StopTopicsNote.Tombstone(id))
-		case !r.Now && !underWay(old, a, o.LookOnly):
+			err = s.o.Writer.PutNotes(ctx, ledger.FailoverOrderNote.Tombstone(id), ledger.FailoverTopicsNote.Tombstone(id))
+		case !r.Now && !underWay(old, a, o.DiscoverOnly):
 			// An order that is under way is not written again, because an instance would then begin its search anew.
-			err = s.o.Writer.PutNotes(ctx, ledger.StopOrderNote.New(id, o))
+			err = s.o.Writer.PutNotes(ctx, ledger.FailoverOrderNote.New(id, o))
 		}
 		if err != nil {
 			return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
@@ -174,14 +176,14 @@ func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledg
 
 // underWay reports whether the stored order old, which may be nil, will still do what a new one would. response is its result
 // so far, and lookOnly says that the new order would only mirror new partitions, and not stop them.
-func underWay(old *ledger.StopOrder, response ledger.StopTopics, lookOnly bool) bool {
+func underWay(old *ledger.FailoverOrder, response ledger.FailoverTopics, lookOnly bool) bool {
 	switch {
 	case old == nil:
 		return false
 	case response.Done:
 		// The old order is over, and the source may have got more topics since.
 		return false
-	case old.LookOnly && !lookOnly:
+	case old.DiscoverOnly && !lookOnly:
 		// The old order would mirror the new partitions, but not stop them.
 		return false
 	}
@@ -190,13 +192,13 @@ func underWay(old *ledger.StopOrder, response ledger.StopTopics, lookOnly bool) 
 
 // awaitOrders waits until ctx ends for the answers to a selection's orders. It
 // returns them by mirror, and reports whether all are final.
-func (s *Service) awaitOrders(ctx context.Context, sel Selection, mirrors []string) (map[string]ledger.StopTopics, bool) {
-	var answers map[string]ledger.StopTopics
+func (s *Service) awaitOrders(ctx context.Context, sel Selection, mirrors []string) (map[string]ledger.FailoverTopics, bool) {
+	var answers map[string]ledger.FailoverTopics
 	done := s.o.View.Until(ctx, func() (done bool) {
-		answers = map[string]ledger.StopTopics{}
+		answers = map[string]ledger.FailoverTopics{}
 		done = true
 		for _, m := range mirrors {
-			if o, a := s.o.View.StopOrder(orderID(m, sel), s.o.Now()); o != nil {
+			if o, a := s.o.View.FailoverOrder(orderID(m, sel), s.o.Now()); o != nil {
 				answers[m] = a
 				done = done && a.Done
 			}
@@ -215,7 +217,7 @@ func (s *Service) lookAtSources(ctx context.Context, r Request) error {
 	ctx, cancel := context.WithTimeout(ctx, lookWait)
 	defer cancel()
 	mirrors := s.mirrorsOf(r.Selection, nil)
-	if err := s.order(ctx, r, mirrors, ledger.StopOrder{LookOnly: true, At: s.o.Now().UTC()}); err != nil {
+	if err := s.order(ctx, r, mirrors, ledger.FailoverOrder{DiscoverOnly: true, At: s.o.Now().UTC()}); err != nil {
 		return err
 	}
 	s.awaitOrders(ctx, r.Selection, mirrors) // the caller looks at the ledger either way
@@ -227,7 +229,7 @@ func (s *Service) lookAtSources(ctx context.Context, r Request) error {
 // partition that an order found.
 func (rep *StopReport) takeOutNewcomers(
 	found []*ledger.Partition,
-	answers map[string]ledger.StopTopics,
+	answers map[string]ledger.FailoverTopics,
 ) (kept []*ledger.Partition, whole bool) {
 	count := map[string]int32{}
 	var newcomers []*ledger.Partition

@@ -22,7 +22,7 @@ type StopReport struct {
 	// Request.Now.
 	OlderRelease bool `json:"older_release,omitempty"`
 	// Writers are the topics that are still written to on the source.
-	Writers map[string]ledger.Writing `json:"writers,omitempty"`
+	Writers map[string]ledger.WriteActivity `json:"writers,omitempty"`
 	// NewTopics had partitions that were first mirrored by this stop.
 	NewTopics []string `json:"new_topics,omitempty"`
 	// LeftOut are selected topics of a source that are not here or not stopped,
@@ -84,8 +84,8 @@ func (p *Partition) Report() Report {
 }
 
 // topicsOf begins a report with the answers to the stop's orders.
-func topicsOf(answers map[string]ledger.StopTopics, mirrors []string, now bool) *StopReport {
-	rep := &StopReport{Writers: map[string]ledger.Writing{}, LeftOut: map[string]string{}, Unlisted: map[string]string{}}
+func topicsOf(answers map[string]ledger.FailoverTopics, mirrors []string, now bool) *StopReport {
+	rep := &StopReport{Writers: map[string]ledger.WriteActivity{}, LeftOut: map[string]string{}, Unlisted: map[string]string{}}
 	for _, m := range mirrors {
 		a, ordered := answers[m]
 		switch {
@@ -101,7 +101,7 @@ func topicsOf(answers map[string]ledger.StopTopics, mirrors []string, now bool) 
 	return rep
 }
 
-func (rep *StopReport) addWriter(topic string, w ledger.Writing) {
+func (rep *StopReport) addWriter(topic string, w ledger.WriteActivity) {
 	sum := rep.Writers[topic]
 	sum.Add(w)
 	rep.Writers[topic] = sum
@@ -149,8 +149,8 @@ func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 	}
 
 	rep.Behind = -1
-	for _, n := range ledger.StopProgressNote.All(s.o.View) {
-		p, err := ledger.StopProgressNote.Read(n) // like a note that is not written yet, it only leaves a count out
+	for _, n := range ledger.FailoverProgressNote.All(s.o.View) {
+		p, err := ledger.FailoverProgressNote.Read(n) // like a note that is not written yet, it only leaves a count out
 		switch {
 		case err != nil:
 			continue
@@ -168,7 +168,7 @@ func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 			}
 			rep.Behind += t.Behind
 			if t.Rate > 0 {
-				rep.addWriter(topic, t.Writing)
+				rep.addWriter(topic, t.WriteActivity)
 			}
 		}
 	}

@@ -31,7 +31,7 @@ func TestStopNowOvertakes(t *testing.T) {
 func TestStopWaitsForTheSourcesTopics(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
-		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) {
+		s.partition("a", 0, epoch.StateStopped, func(r *ledger.PartitionState) {
 			r.Desired = epoch.StateStopped
 			r.Left = &ledger.Left{Offset: 5, SourceEnd: 5, Asked: true, Heard: time.Now()}
 		})
@@ -42,21 +42,21 @@ func TestStopWaitsForTheSourcesTopics(t *testing.T) {
 		require.False(t, res.Done)
 		r.Poll = true
 		id := orderID("dc1", r.Selection)
-		order, _ := s.view.StopOrder(id, time.Now())
-		_, expired := s.view.StopOrder(id, time.Now().Add(ledger.StopOrderLife))
-		after := func(a ledger.StopTopics) [2]bool {
-			a.Order, a.Done = order.At, true
-			require.NoError(t, s.writer.PutNotes(t.Context(), ledger.StopTopicsNote.New(id, a)))
+		order, _ := s.view.FailoverOrder(id, time.Now())
+		_, expired := s.view.FailoverOrder(id, time.Now().Add(ledger.FailoverOrderTTL))
+		after := func(a ledger.FailoverTopics) [2]bool {
+			a.OrderAt, a.Done = order.At, true
+			require.NoError(t, s.writer.PutNotes(t.Context(), ledger.FailoverTopicsNote.New(id, a)))
 			res, err = s.svc.Command(t.Context(), r)
 			require.NoError(t, err)
 			return [2]bool{res.Done, res.Complete}
 		}
-		require.Equal(t, [2]bool{true, true}, after(ledger.StopTopics{}))
+		require.Equal(t, [2]bool{true, true}, after(ledger.FailoverTopics{}))
 		require.Equal(t, [2]bool{true, false}, after(expired))
-		require.Equal(t, [2]bool{true, false}, after(ledger.StopTopics{LeftOut: map[string]string{"b": "refused"}}))
-		require.Equal(t, [2]bool{false, false}, after(ledger.StopTopics{New: map[string]int32{"b": 1}}), "the view doesn't have b yet")
+		require.Equal(t, [2]bool{true, false}, after(ledger.FailoverTopics{LeftOut: map[string]string{"b": "refused"}}))
+		require.Equal(t, [2]bool{false, false}, after(ledger.FailoverTopics{New: map[string]int32{"b": 1}}), "the view doesn't have b yet")
 		s.partition("later", 0, epoch.StateMirroring)
-		require.Equal(t, [2]bool{true, false}, after(ledger.StopTopics{}))
+		require.Equal(t, [2]bool{true, false}, after(ledger.FailoverTopics{}))
 		require.Contains(t, res.LeftOut["later"], "appeared meanwhile")
 	})
 }
@@ -78,6 +78,6 @@ func TestStopDuringAnUpgrade(t *testing.T) {
 		value, err := s.view.Command("a", 0).Encode()
 		require.NoError(t, err)
 		require.Contains(t, string(value), `{"v":2,`)
-		require.Empty(t, ledger.StopOrderNote.All(s.view))
+		require.Empty(t, ledger.FailoverOrderNote.All(s.view))
 	})
 }

@@ -60,7 +60,7 @@ func (s *Service) Instances() []Instance {
 			}
 			x.AwaitedCount++
 			if len(x.Awaited) < maxAwaited {
-				x.Awaited = append(x.Awaited, ledger.RecordKey(p.Topic, p.Partition))
+				x.Awaited = append(x.Awaited, ledger.PartitionKey(p.Topic, p.Partition))
 			}
 		}
 		out = append(out, x)

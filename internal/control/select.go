@@ -74,7 +74,7 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 		if err != nil {
 			return nil, &Error{Kind: BadRequest, Cause: err.Error(), Remedy: "write an RE2 expression that matches whole topic names"}
 		}
-		return func(t string) bool { return !ledger.DrillTopic(t) && re.MatchString(t) }, nil
+		return func(t string) bool { return !ledger.IsDrillTopic(t) && re.MatchString(t) }, nil
 	case len(s.Topics) > 0:
 		set := map[string]bool{}
 		for _, t := range s.Topics {
@@ -82,7 +82,7 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 		}
 		return func(t string) bool { return set[t] }, nil
 	}
-	return func(t string) bool { return !ledger.DrillTopic(t) }, nil
+	return func(t string) bool { return !ledger.IsDrillTopic(t) }, nil
 }
 
 // selected returns the partitions that a verb is to change. At two sites a failback also takes the topics that were never

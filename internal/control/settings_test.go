@@ -17,7 +17,7 @@ func TestSitesMayReachTheSourceAtOtherAddresses(t *testing.T) {
 		for id, c := range map[string]struct{ site, bootstrap, acks string }{
 			"me": {"primary", "1", "1"}, "near": {"primary", "2", "1"}, "far": {"standby", "2", "1"}, "odd": {"standby", "2", "2"},
 		} {
-			mirrors := ledger.AtSite(map[string]map[string]string{"dc1": {"source.bootstrap": c.bootstrap, "acks": c.acks}}, c.site)
+			mirrors := ledger.WithSite(map[string]map[string]string{"dc1": {"source.bootstrap": c.bootstrap, "acks": c.acks}}, c.site)
 			require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{
 				ID:      id,
 				Lease:   time.Now().Add(time.Hour),

@@ -24,10 +24,10 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 	stopsAll := r.Verb == Stop && r.All
 	for _, p := range found {
 		mirror := mirrorOf(p)
-		switch clients := s.o.View.Clients(mirror); {
+		switch clients := s.o.View.ClientLocation(mirror); {
 		case r.Poll:
 			// A poll only waits for a request that was allowed earlier.
-		case ledger.DrillTopic(p.Topic):
+		case ledger.IsDrillTopic(p.Topic):
 			// A drill's stand-in topic has none of the mirror's clients.
 		case r.Verb == Recover && clients.Moving && clients.Lost:
 			// Its command could cross the failover's stop and replace it. The failover never gives up, so it would wait for ever.
@@ -41,12 +41,12 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 			return Error{
 				Kind: Refused, Cause: fmt.Sprintf("%s is refused: the switch of mirror %s is under way", r.Verb.Name(), mirror),
 			}.Advise("wait for its end; if the source is lost, run %s", problem.Run("switch --mirror", mirror, "--source-lost"))
-		case r.Verb == Start && clients.Here:
+		case r.Verb == Start && clients.OnThisCluster:
 			return Error{
 				Kind:  Refused,
 				Cause: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
 			}.Advise("%s moves them to the source, and mirrors that again", problem.Run("switch --mirror", mirror, "--back"))
-		case stopsAll && !clients.Here && s.hasFront(mirror):
+		case stopsAll && !clients.OnThisCluster && s.hasFront(mirror):
 			// The mirror's clients are still on the source, and connect through a front. A failover moves no client, so that front
 			// would go on passing their writes to the source, and nothing would copy them.
 			return Error{
@@ -54,7 +54,7 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 				Cause: fmt.Sprintf("failover is refused: the clients of mirror %s would go on writing to the source", mirror),
 			}.Advise("run %s, or %s if the source is lost",
 				problem.Run("switch --mirror", mirror), problem.Run("switch --mirror", mirror, "--source-lost"))
-		case r.Verb == Stop && s.o.View.Held(p):
+		case r.Verb == Stop && s.o.View.WritesBlocked(p):
 			return Error{
 				Kind: Refused,
 				Cause: fmt.Sprintf("%s is STOPPED already, but takes no writes while the clients of mirror %s are on the source",
@@ -66,7 +66,7 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 }
 
 func (s *Service) hasFront(mirror string) bool {
-	for _, m := range s.o.View.Members(mirror) {
+	for _, m := range s.o.View.SwitchAcks(mirror) {
 		if m.Front {
 			return true
 		}

@@ -49,9 +49,9 @@ func TestUnselected(t *testing.T) {
 			s.partition(topic, 0, epoch.StateMirroring)
 			live := s.view.Partition(topic, 0).Live
 			live.Publish(ledger.Tail{Known: true, Position: 7, VEnd: 7})
-			live.SetStatus(ledger.Status{SourceEnd: 7})
+			live.SetStatus(ledger.PartitionStatus{SourceEnd: 7})
 		}
-		s.svc.o.Unselected = func(r *ledger.Record) bool { return r.Topic == "gone" }
+		s.svc.o.Unselected = func(r *ledger.PartitionState) bool { return r.Topic == "gone" }
 		ms, err := s.svc.Mirrors(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, map[ledger.State]int{epoch.StateMirroring: 1, "UNSELECTED": 1}, ms[0].States)

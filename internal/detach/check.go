@@ -138,10 +138,10 @@ func (s *Session) look(r *Report) {
 	d := s.view.Detachment(r.Topic)
 	r.State = s.state(r.Topic)
 	r.Unfinished = d.Unfinished()
-	r.SameFrom = d.Same
+	r.SameFrom = d.SameOffsetsFrom
 	r.Keeps = s.keepsOffsets(r.Topic, d)
-	if d.Same != nil {
-		r.Jumps = slices.ContainsFunc(d.Same, func(level int64) bool { return level > 0 })
+	if d.SameOffsetsFrom != nil {
+		r.Jumps = slices.ContainsFunc(d.SameOffsetsFrom, func(level int64) bool { return level > 0 })
 	}
 }
 
@@ -149,13 +149,13 @@ func (s *Session) look(r *Report) {
 // detach must translate their groups' offsets. d says how far an earlier detach of the topic has come.
 func (s *Session) keepsOffsets(topic string, d ledger.Detachment) bool {
 	switch {
-	case d.Keeps():
+	case d.KeepsOffsets():
 		// An earlier command has begun or finished a detach that keeps them.
 		return true
 	case d.Step != "":
 		// An earlier command has begun or finished a detach that doesn't keep them.
 		return false
-	case !s.view.Prepared(topic):
+	case !s.view.FilledForDetach(topic):
 		// The topic was not filled to the source's offsets before it was mirrored, so the brokers' offsets may be lower than the
 		// clients'.
 		return false
@@ -296,7 +296,7 @@ func (s *Session) checkInstances(r *Report) {
 	own := version.Release(version.String())
 	for _, i := range s.view.Instances() {
 		serves := now.Before(i.ServesUntil.Add(timing.LateWrite))
-		if serves && (i.Release() != own || !ledger.AllServeMoves([]*ledger.Instance{i}, now)) {
+		if serves && (i.Release() != own || !ledger.AllSupportMoves([]*ledger.Instance{i}, now)) {
 			r.object("instance %q runs another release (%s) than this command (%s): use one release for both", i.ID, i.Release(), own)
 		}
 	}

@@ -44,7 +44,7 @@ type Options struct {
 // Session is one command's access to the destination.
 type Session struct {
 	o      Options
-	run    string // see ledger.Detachment.Run
+	run    string // see ledger.Detachment.RunID
 	cl     *kgo.Client
 	adm    *kadm.Client
 	topics *ask.Shared
@@ -70,7 +70,7 @@ func With(ctx context.Context, o Options, f func(context.Context, *Session) erro
 		return err
 	}
 	defer s.writer.Close()
-	if at, err := ledger.Find(ctx, s.adm, 0); err != nil || at.Err != nil {
+	if at, err := ledger.FindTopic(ctx, s.adm, 0); err != nil || at.Err != nil {
 		return fmt.Errorf("read the destination's ledger, topic %s: %w", at.Name, errors.Join(err, at.Err))
 	}
 	g, ctx := errgroup.WithContext(ctx)

@@ -18,10 +18,10 @@ import (
 )
 
 // Move is the translation of one group's offsets in one topic.
-type Move = ledger.Move
+type Move = ledger.GroupTranslation
 
 // Offset is a group's offset in one partition, through Lockstep and at the brokers.
-type Offset = ledger.MovedOffset
+type Offset = ledger.TranslatedOffset
 
 // group is a group that has offsets in a topic now.
 type group struct {
@@ -169,10 +169,10 @@ func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string
 // moves returns the moves that are stored for a topic.
 func (s *Session) moves(topic string) ([]Move, error) {
 	out := []Move{}
-	prefix := s.view.MoveID(topic, "")
-	for _, n := range ledger.MoveNote.All(s.view) {
+	prefix := s.view.GroupTranslationID(topic, "")
+	for _, n := range ledger.GroupTranslationNote.All(s.view) {
 		if strings.HasPrefix(n.ID, prefix) {
-			m, err := ledger.MoveNote.Read(n)
+			m, err := ledger.GroupTranslationNote.Read(n)
 			if err != nil {
 				return nil, err
 			}
@@ -185,7 +185,7 @@ func (s *Session) moves(topic string) ([]Move, error) {
 // storeMoves writes moves to the ledger, or deletes them there unless keep is set.
 func (s *Session) storeMoves(ctx context.Context, topic string, moves []Move, keep bool) error {
 	return inParallel(ctx, moves, func(ctx context.Context, _ int, m Move) error {
-		n := ledger.MoveNote.New(s.view.MoveID(topic, m.Group), m)
+		n := ledger.GroupTranslationNote.New(s.view.GroupTranslationID(topic, m.Group), m)
 		if !keep {
 			n = n.Tombstone()
 		}

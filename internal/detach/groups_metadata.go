@@ -37,7 +37,7 @@ func (r *Report) findGroupWaits(moved func(group string, partition int32, offset
 // findGroupWaitsAtLevel is for a topic that is detached with its offsets. The level itself counts as moved, because the
 // end of the old offsets is stored as that.
 func (r *Report) findGroupWaitsAtLevel() {
-	d := ledger.Detachment{Same: r.SameFrom}
+	d := ledger.Detachment{SameOffsetsFrom: r.SameFrom}
 	r.findGroupWaits(func(_ string, partition int32, offset int64) bool {
 		level := d.SameFrom(partition)
 		return level > 0 && offset <= level

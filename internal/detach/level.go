@@ -82,8 +82,8 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 			if d.Step != ledger.Detached {
 				skipped := s.skipped(r.Topic, same[r.Topic])
 				d.Step = ledger.Detached
-				d.Same = same[r.Topic]
-				d.Skipped = skipped
+				d.SameOffsetsFrom = same[r.Topic]
+				d.JumpStarts = skipped
 			}
 		}); err != nil {
 			return err
@@ -101,7 +101,7 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 	})
 }
 
-// sameFrom returns ledger.Detachment.Same for a topic whose logs are level.
+// sameFrom returns ledger.Detachment.SameOffsetsFrom for a topic whose logs are level.
 func (s *Session) sameFrom(r *Report) []int64 {
 	if r.State == ledger.Detached {
 		return r.SameFrom
@@ -115,7 +115,7 @@ func (s *Session) sameFrom(r *Report) []int64 {
 	return same
 }
 
-// skipped returns ledger.Detachment.Skipped for a topic whose logs are level.
+// skipped returns ledger.Detachment.JumpStarts for a topic whose logs are level.
 func (s *Session) skipped(topic string, same []int64) []int64 {
 	skipped := slices.Clone(same)
 	for i := range same {
@@ -162,7 +162,7 @@ func (h *hold) levelLogs(ctx context.Context, parts []*ledger.Partition) error {
 	s.say("levelling %s", plural.Of(len(parts), "partition"))
 	homes := map[int32][]int{}
 	for i, p := range parts {
-		homes[p.Home] = append(homes[p.Home], i)
+		homes[p.LedgerPartition] = append(homes[p.LedgerPartition], i)
 	}
 	earlier := h.doubt
 	h.doubt = true
@@ -186,7 +186,7 @@ func (h *hold) levelLogs(ctx context.Context, parts []*ledger.Partition) error {
 		return err
 	}
 	h.doubt = earlier
-	return h.change(ctx, func(_ *Report, d *ledger.Detachment) { d.HoldWrites = false })
+	return h.change(ctx, func(_ *Report, d *ledger.Detachment) { d.PauseWrites = false })
 }
 
 // levelled returns a partition's log as it is, and as it is to be.

@@ -35,7 +35,7 @@ func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Par
 	}
 	for _, p := range parts {
 		switch lead := p.Log.Lead(); {
-		case s.view.Held(p) || s.view.Provisional(p):
+		case s.view.WritesBlocked(p) || s.view.ReadersMustWait(p):
 			r.object("a switch is not decided yet: look at %s", problem.Run("status"))
 			return nil
 		case lead < 0:

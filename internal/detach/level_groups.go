@@ -42,17 +42,17 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 		}
 		r.Groups = stored
 		if r.State != ledger.Detached {
-			r.Groups, err = s.translated(ctx, r.Topic, groups[r.Topic], ledger.Detachment{Same: same[r.Topic]})
+			r.Groups, err = s.translated(ctx, r.Topic, groups[r.Topic], ledger.Detachment{SameOffsetsFrom: same[r.Topic]})
 			if err != nil {
 				return nil, err
 			}
 			for _, m := range stored { // of a command that was interrupted
-				id := s.view.MoveID(r.Topic, m.Group)
-				notes[id] = ledger.MoveNote.Tombstone(id)
+				id := s.view.GroupTranslationID(r.Topic, m.Group)
+				notes[id] = ledger.GroupTranslationNote.Tombstone(id)
 			}
 			for _, m := range r.Groups {
-				id := s.view.MoveID(r.Topic, m.Group)
-				notes[id] = ledger.MoveNote.New(id, m)
+				id := s.view.GroupTranslationID(r.Topic, m.Group)
+				notes[id] = ledger.GroupTranslationNote.New(id, m)
 			}
 		}
 		moves := map[string][]*Offset{}
@@ -123,7 +123,7 @@ func (h *hold) forgetMoves(ctx context.Context) error {
 			return err
 		}
 		for _, m := range stored {
-			notes = append(notes, ledger.MoveNote.Tombstone(h.s.view.MoveID(r.Topic, m.Group)))
+			notes = append(notes, ledger.GroupTranslationNote.Tombstone(h.s.view.GroupTranslationID(r.Topic, m.Group)))
 		}
 	}
 	return h.put(ctx, notes)
@@ -182,7 +182,7 @@ func commitInTransaction(ctx context.Context, cl *kgo.Client, id string, commits
 	err := retry(ctx, func() (err error) {
 		req := kmsg.NewPtrInitProducerIDRequest()
 		req.TransactionalID = new(id)
-		req.TransactionTimeoutMillis = int32(ledger.HoldFor.Milliseconds() / 3)
+		req.TransactionTimeoutMillis = int32(ledger.MaxDetachPause.Milliseconds() / 3)
 		producer, err = req.RequestWith(ctx, cl)
 		if err != nil {
 			return err

@@ -134,7 +134,7 @@ func (s *Session) deleteFronts(ctx context.Context, r *Report) error {
 		}
 		s.say("%s: deleting what lies in front of the log's start", l)
 		if l.front.records > 0 && l.firstShown > l.Log.Start { // the start lies in a hole, and would move to the next record
-			if err := s.writer.PutNotes(ctx, trimnote.Subject.New(l.Key(), trimnote.Of(l.Record, l.Log.Start, l.front.end))); err != nil {
+			if err := s.writer.PutNotes(ctx, trimnote.Subject.New(l.Key(), trimnote.Of(l.PartitionState, l.Log.Start, l.front.end))); err != nil {
 				return err
 			}
 		}

@@ -14,9 +14,9 @@ import (
 )
 
 var errHoldOver = fmt.Errorf("clients may wait for %v, and that was not enough: run the command again, on a machine near the brokers",
-	ledger.HoldFor/2)
+	ledger.MaxDetachPause/2)
 
-// hold is a short time in which the proxies let some topics' clients wait. It ends by itself (ledger.HoldFor).
+// hold is a short time in which the proxies let some topics' clients wait. It ends by itself (ledger.MaxDetachPause).
 type hold struct {
 	s       *Session
 	reports []*Report
@@ -33,12 +33,12 @@ func (s *Session) holding(ctx context.Context, reports []*Report, writes bool, w
 	if err := h.takeCharge(ctx); err != nil {
 		return err
 	}
-	limited, cancel := context.WithTimeoutCause(ctx, ledger.HoldFor/2, errHoldOver)
+	limited, cancel := context.WithTimeoutCause(ctx, ledger.MaxDetachPause/2, errHoldOver)
 	defer cancel()
 	id := rand.Text()
 	err := h.change(limited, func(_ *Report, d *ledger.Detachment) {
-		d.Hold = id
-		d.HoldWrites = writes
+		d.PauseID = id
+		d.PauseWrites = writes
 	})
 	if err == nil {
 		err = h.awaitInstances(limited)
@@ -55,8 +55,8 @@ func (s *Session) holding(ctx context.Context, reports []*Report, writes bool, w
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
 	return errors.Join(err, h.change(last, func(_ *Report, d *ledger.Detachment) {
-		d.Hold = ""
-		d.HoldWrites = false
+		d.PauseID = ""
+		d.PauseWrites = false
 	}))
 }
 
@@ -70,12 +70,12 @@ func (h *hold) takeCharge(ctx context.Context) error {
 			return errTakenOver
 		}
 		d := h.s.view.Detachment(r.Topic)
-		d.Run = h.s.run
+		d.RunID = h.s.run
 		d.TopicID = h.s.view.TopicIDs(r.Topic).Own
 		if d.Step == "" {
 			d.Step = ledger.Levelling
 		}
-		h.doubt = h.doubt || d.Hold != "" // an earlier command has left its work in doubt
+		h.doubt = h.doubt || d.PauseID != "" // an earlier command has left its work in doubt
 		notes = append(notes, ledger.DetachedNote.New(r.Topic, d))
 	}
 	if err := h.s.writer.PutNotes(ctx, notes...); err != nil {
@@ -123,7 +123,7 @@ func (h *hold) awaitInstances(ctx context.Context) error {
 	for {
 		var behind []string
 		for _, r := range h.reports {
-			behind = view.Unaware(r.Topic)
+			behind = view.MissingDetachAcks(r.Topic)
 			if len(behind) > 0 {
 				break
 			}

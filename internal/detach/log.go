@@ -31,7 +31,7 @@ func (s *Session) describe(ctx context.Context, topic string) (kadm.TopicDetail,
 // log is a STOPPED partition's physical log at one moment.
 type log struct {
 	s *Session
-	*ledger.Record
+	*ledger.PartitionState
 	leader             kadm.PartitionDetail
 	start, stable, end int64
 }
@@ -63,7 +63,7 @@ func (s *Session) open(ctx context.Context, topic string, partition int32) (*log
 	if !stopped(p) {
 		return nil, problem.Errorf("%s is not STOPPED: run %s first", partkey.Of(topic, partition), problem.Run("failover --topic", topic))
 	}
-	l := &log{s: s, Record: p.Record}
+	l := &log{s: s, PartitionState: p.Record}
 	err := retry(ctx, func() error {
 		if err := l.findLeader(ctx); err != nil {
 			return err

@@ -75,7 +75,7 @@ func (t *tabulator) finish() error {
 	open := Row{From: t.Log.NativeEnd(p), To: math.MaxInt64, New: p, Step: 1}
 	if d := t.s.view.Detachment(t.Topic); d.InJump(t.Partition, &t.Log, t.Log.Open().VStart-1) {
 		// The old end leads to the open span, and the offsets after it are the brokers' already.
-		end := d.Skipped[t.Partition]
+		end := d.JumpStarts[t.Partition]
 		if err := t.add(Row{From: end, To: end, New: p}); err != nil {
 			return err
 		}

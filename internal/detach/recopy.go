@@ -100,7 +100,7 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 	if len(r.Obstacles) > 0 || o.Check {
 		return nil
 	}
-	if err := (&log{s: s, Record: parts[0].Record}).findLeader(ctx); err != nil {
+	if err := (&log{s: s, PartitionState: parts[0].Record}).findLeader(ctx); err != nil {
 		return err
 	}
 	if _, err := s.mirrored(r.Topic); err != nil {
@@ -154,7 +154,7 @@ func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
 		case r.State != epoch.StateMirroring || p.Log.Open() == nil:
 			return nil, problem.Errorf("partition %d is in %s, and only MIRRORING shows that the source has its records: look at %s",
 				p.Partition, r.State, problem.Run("describe --topic", topic))
-		case s.view.Clients(r.Mirror).Moving:
+		case s.view.ClientLocation(r.Mirror).Moving:
 			return nil, problem.Errorf("a switch is not decided yet: look at %s", problem.Run("status"))
 		}
 	}
@@ -223,7 +223,7 @@ func (s *Session) hiddenHere(ctx context.Context, r *Recopy, parts []*ledger.Par
 	counts := make([]int64, len(parts))
 	s.say("%s: reading the log", topic)
 	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) error {
-		l := &log{s: s, Record: p.Record}
+		l := &log{s: s, PartitionState: p.Record}
 		err := retry(ctx, func() error {
 			if err := l.findLeader(ctx); err != nil {
 				return err
@@ -235,7 +235,7 @@ func (s *Session) hiddenHere(ctx context.Context, r *Recopy, parts []*ledger.Par
 		}
 		// The mirror goes on, and only a record that is newer than the end knows all epochs below that.
 		if now := s.view.Partition(topic, p.Partition); now != nil && now.Record != nil && now.Log.Open() != nil {
-			l.Record = now.Record
+			l.PartitionState = now.Record
 		}
 		return l.each(ctx, l.end, false, func(b batch) error {
 			if !b.live() && !b.IsControl() && l.hiddenKind(b) == Cut {

@@ -186,7 +186,7 @@ func (c *copier) replace(ctx context.Context) error {
 // store replaces the virtual log in the ledger.
 func (l *log) store(ctx context.Context, next *epoch.Log) error {
 	s := l.s
-	note := ledger.RewrittenNote.New(l.Key(), ledger.Rewrite{Lineage: l.Lineage, Gen: l.Log.LastGen})
+	note := ledger.RewrittenNote.New(l.Key(), ledger.RewrittenLog{Lineage: l.Lineage, Gen: l.Log.LastGen})
 	if err := s.putNote(ctx, l.Topic, note); err != nil {
 		return err
 	}

@@ -225,7 +225,7 @@ func (c *copier) verified(ctx context.Context) (*epoch.Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	copied := &log{s: c.s, Record: c.Next(), leader: c.leader, start: c.span.PStart, end: c.span.PEnd}
+	copied := &log{s: c.s, PartitionState: c.Next(), leader: c.leader, start: c.span.PStart, end: c.span.PEnd}
 	copied.Log = *next
 	_, all, err := copied.digest(ctx, nil, 0, nil)
 	if err == nil && all != c.read {

@@ -77,7 +77,7 @@ func (s *Session) dropStops(ctx context.Context, detached []*Report) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	if err := rescue.DropStops(ctx, s.cl, topics...); err != nil {
-		s.say("topic %s still describes the old offsets, until an instance runs: %v", ledger.StopsTopic, err)
+		s.say("topic %s still describes the old offsets, until an instance runs: %v", ledger.FailoversTopic, err)
 	}
 }
 
@@ -222,7 +222,7 @@ func (s *Session) takeCharge(ctx context.Context, reports []*Report, step ledger
 			return errTakenOver
 		}
 		d := s.view.Detachment(r.Topic)
-		d.Run = s.run
+		d.RunID = s.run
 		d.TopicID = s.view.TopicIDs(r.Topic).Own
 		if d.Step != ledger.Rewriting {
 			d.Step = step
@@ -247,7 +247,7 @@ func (s *Session) inCharge(ctx context.Context, topic string) error {
 			return context.Cause(ctx)
 		case !s.view.Fresh():
 			return passingError{errStale}
-		case s.view.Detachment(topic).Run != s.run:
+		case s.view.Detachment(topic).RunID != s.run:
 			return errTakenOver
 		}
 		return nil
@@ -280,7 +280,7 @@ func (s *Session) awaitInstances(ctx context.Context) error {
 	}
 	began := time.Now()
 	return retry(ctx, func() error {
-		view, read := s.view.Since(began) // an instance may have just registered
+		view, read := s.view.SyncedSince(began) // an instance may have just registered
 		if !read || !view.Fresh() {
 			return passingError{errStale}
 		}

@@ -7,65 +7,71 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Checkpoint records a mirror partition's progress. It limits how much a recovery must read, and preserves the end of a
-// log that retention has emptied (M22). As long as live batches remain, they take precedence.
+// Checkpoint is the ledger entry that stores how far a partition has been mirrored. It limits how much of the log must be read when
+// mirroring resumes, and it preserves the end offset of a log that retention has emptied (M22). As long as the log has batches that are
+// visible to clients, those batches take precedence over the checkpoint.
 type Checkpoint struct {
 	Topic     string
 	Partition int32
-	Lineage   string // a checkpoint of another lineage than the log's is ignored
-	Gen       int16  // generation of the last live batch
-	Under     int16  // generation that was open
+	Lineage   string // Lineage is the id of the log's history. The checkpoint is ignored if the log now has another id.
+	Gen       int16  // Gen is the generation number in the header of the last batch that is visible to clients.
+	Under     int16  // Under is the generation number with which the mirror was writing batches at the time of the checkpoint.
 
-	V        int64 // true virtual end of the last live batch, even if that is renumbered
-	ChainEnd int64 // where the next batch's hole counts from
-	P        int64 // physical end of that batch
-	Position int64 // first source offset not yet mirrored, skipped ones counted
-	// LastEpoch is the source's leader epoch of the last batch seen, including skipped batches, or -1.
+	// V is the source offset at which the last visible batch really ends, even if the mirror has renumbered that batch's records.
+	V        int64
+	ChainEnd int64 // ChainEnd is the source offset from which the hole before the next batch is measured.
+	P        int64 // P is the destination broker's offset at which the last visible batch ends.
+	// Position is the first source offset that is not mirrored yet. Offsets that the mirror has skipped count as mirrored.
+	Position int64
+	// LastEpoch is the source's leader epoch of the last batch that the mirror has copied or skipped, or -1.
 	LastEpoch int32
-	EndShown  int64 // nothing above it was ever shown to a client (H12), if SourceEnd is known
-	SourceEnd int64 // the source's last known end, -1: none
-	Open      bool  // a source transaction was open at Position (M11)
+	// EndShown is an offset above which no client has ever been shown anything (H12). This is certain only if SourceEnd is known.
+	EndShown  int64
+	SourceEnd int64 // the source's last known end offset, or -1
+	Open      bool  // whether a source transaction was open at Position (M11)
 
-	// StateEpoch is the record's state epoch at the time of the checkpoint. EndShown is valid only if the log has not
-	// been cut since ([Record.CutAt]).
+	// StateEpoch is the [PartitionState.StateEpoch] at the time of the checkpoint. EndShown is valid only if the log has not been truncated
+	// since then ([PartitionState.CutAt]).
 	StateEpoch int64
-	// CaughtUp is when the position last reached the source's end. It is zero if this log has never caught up (M26). The log or the
-	// spool has every record that the source had committed by then.
+	// CaughtUp is when the mirror last reached the source's end offset. It is zero if this log has never caught up (M26). Every record that
+	// the source had committed by that time is in the log or in the spool.
 	CaughtUp time.Time
 
 	At time.Time
-	// Released marks a clean hand-over with nothing in flight. The next owner then needs no new generation.
+	// Released is set if the instance handed the partition over cleanly, with no write in flight. The next instance can then go on writing
+	// with the same generation number.
 	Released bool
 }
 
-// Shown returns EndShown, or -1 if r says that the log has been cut since.
-func (c *Checkpoint) Shown(r *Record) int64 {
+// Shown returns EndShown. It returns -1 if the partition's state r shows that the log was truncated after the checkpoint.
+func (c *Checkpoint) Shown(r *PartitionState) int64 {
 	if c.StateEpoch < r.CutAt {
 		return -1
 	}
 	return c.EndShown
 }
 
-// Stands reports whether the checkpoint's Position still holds for the log that the ledger record r describes. The mirror has skipped
-// the offsets from V, the end of the last copied batch, to Position, because the source has no records to copy there. That is a fact
-// about the source's log, so it outlasts restarts of the mirroring. Only a cut ends it.
-func (c *Checkpoint) Stands(r *Record) bool {
+// Stands reports whether the checkpoint's Position is still valid for the log that r describes. The mirror has skipped the offsets from V,
+// the end of the last copied batch, to Position, because the source has no records to copy in that range. This is a fact about the source's
+// log, so it stays true when mirroring restarts. Only a truncation invalidates it.
+func (c *Checkpoint) Stands(r *PartitionState) bool {
 	switch {
 	case c.Lineage != r.Lineage:
 		return false // A lineage is the id of one unbroken history of a log, so the checkpoint is about other records.
 	case r.Shadow != nil || c.StateEpoch < r.CutAt:
-		// A compacted log is being copied anew (Shadow), or the log was cut after the checkpoint. Position may then no longer be its
-		// end.
+		// A compacted log is being copied anew (Shadow), or the log was truncated after the checkpoint. Position may then no longer be the
+		// log's end.
 		return false
 	}
-	// The chain holds the log's leader epochs by offset. Another epoch just below Position would mean that the source's log has
-	// diverged from the one that the checkpoint saw, and may have records at the skipped offsets.
+	// Chain is the log's leader epoch history. If it has another epoch just below Position, the source's log has diverged since the
+	// checkpoint, and may now have records at the skipped offsets.
 	return r.Log.Chain.At(c.Position-1) == c.LastEpoch
 }
 
 // Key is the checkpoint's key in the ledger topic.
 func (c *Checkpoint) Key() string { return CheckpointKey(c.Topic, c.Partition) }
 
+// checkpointJSON is the JSON form in which a [Checkpoint], a partition's mirroring progress, is stored in the ledger topic.
 type checkpointJSON struct {
 	V         int    `json:"v"`
 	Topic     string `json:"topic"`
@@ -119,7 +125,7 @@ func decodeCheckpoint(k Key, value []byte) (*Checkpoint, error) {
 	}, nil
 }
 
-// Encode writes a value in the oldest format that holds it.
+// Encode returns the checkpoint as JSON, in the oldest format version that can represent it.
 func (c *Checkpoint) Encode() ([]byte, error) {
 	return marshal(KindCheckpoint, c.Key(), &checkpointJSON{
 		Topic:      c.Topic,
@@ -142,7 +148,7 @@ func (c *Checkpoint) Encode() ([]byte, error) {
 	})
 }
 
-// Position returns the first offset that the ledger does not know to be mirrored. The partition must have a record.
+// Position returns the first source offset that, according to the ledger, is not mirrored yet. p.Record must not be nil.
 func (p *Partition) Position() int64 {
 	r := p.Record
 	if r.Left != nil && r.State == epoch.StateStopped {

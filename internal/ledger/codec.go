@@ -14,12 +14,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// ErrNewer means that a newer program wrote the value. The entry counts as broken and is never read in part, because
-// this program can't know what the other fields mean.
+// ErrNewer means that a newer release of Lockstep wrote the value. The whole entry is treated as unreadable. It is never read in part,
+// because this release can't know what the other fields mean.
 var ErrNewer = errors.New("written in a newer format; run the same version of lockstep everywhere")
 
-// recordJSON is the stored form of a [Record].
-type recordJSON struct {
+// partitionStateJSON is the JSON form in which a mirrored partition's [PartitionState] is stored in the ledger topic.
+type partitionStateJSON struct {
 	V         int    `json:"v"`
 	Mirror    string `json:"mirror"`
 	Topic     string `json:"topic"`
@@ -32,7 +32,7 @@ type recordJSON struct {
 	Error      string `json:"error,omitempty"`
 	Retries    int    `json:"retries,omitempty"`
 
-	epoch.Log               // inlined; a golden test pins its fields for each format
+	epoch.Log               // The log's fields are inlined in the JSON. A golden test pins them for each format version.
 	Shadow    *epoch.Shadow `json:"shadow,omitempty"`
 
 	Lacks    bool              `json:"lacks,omitempty"`
@@ -40,44 +40,48 @@ type recordJSON struct {
 	CopyFrom time.Time         `json:"copyFrom,omitzero"`
 	Plain    bool              `json:"plain,omitempty"`
 
-	Lineage       string   `json:"lineage"`
-	TopicID       ID       `json:"topicId"`
-	SourceTopicID ID       `json:"sourceTopicId"`
-	SourceCluster string   `json:"sourceCluster"`
-	Path          []string `json:"path,omitempty"`
-	Pairs         []Pair   `json:"pairs,omitempty"`
-	DiscardLocal  bool     `json:"discardLocal,omitempty"`
+	Lineage       string         `json:"lineage"`
+	TopicID       ID             `json:"topicId"`
+	SourceTopicID ID             `json:"sourceTopicId"`
+	SourceCluster string         `json:"sourceCluster"`
+	Path          []string       `json:"path,omitempty"`
+	Pairs         []LastMirrored `json:"pairs,omitempty"`
+	DiscardLocal  bool           `json:"discardLocal,omitempty"`
 
 	CommandSeq    int64        `json:"commandSeq,omitempty"`
 	Past          []epoch.Past `json:"past,omitempty"`
 	SourceLineage string       `json:"sourceLineage,omitempty"`
 	SourcePast    []epoch.Past `json:"sourcePast,omitempty"`
 	Left          *Left        `json:"left,omitempty"`
-	Cut           *Cut         `json:"cut,omitempty"`
+	Cut           *Truncation  `json:"cut,omitempty"`
 	Checked       int32        `json:"checked,omitempty"`
 	CutAt         int64        `json:"cutAt,omitempty"`
 }
 
+// mirrorSettingsJSON is the JSON form in which [MirrorSettings] are stored in the ledger topic. It adds the format version.
 type mirrorSettingsJSON struct {
 	V int `json:"v"`
 	MirrorSettings
 }
 
+// topicConfigsJSON is the JSON form in which the ledger stores the configs that Lockstep has set on a topic. It adds the format version to
+// [TopicConfigs].
 type topicConfigsJSON struct {
 	V int `json:"v"`
 	TopicConfigs
 }
 
+// aclsJSON is the JSON form in which the ledger stores one shard of a mirror's ACLs. It adds the format version to [ACLs].
 type aclsJSON struct {
 	V int `json:"v"`
 	ACLs
 }
 
-// Decode reads an entry of the ledger topic. Depending on the key, it returns a *[Record], *[Checkpoint], *[Command],
+// Decode decodes an entry of the ledger topic. Depending on the key, it returns a *[PartitionState], *[Checkpoint], *[Command],
 // *[Instance], *[MirrorSettings], *[TopicConfigs], *[ACLs] or *[Note]. It returns nil for a tombstone.
 //
-// Decode refuses an unknown format ([ErrNewer]), an unknown field, a value that belongs to another key, and a virtual
-// log that breaks its invariants. Every error names the key.
+// Decode refuses an unknown format version ([ErrNewer]), an unknown field, a value that belongs to another key, and an offset mapping
+// ([epoch.Log]) that breaks its invariants. Every error contains the key.
 func Decode(key, value []byte) (any, error) {
 	k, err := ParseKey(key)
 	if err != nil {
@@ -110,21 +114,21 @@ func decodeAs(k Key, value []byte) (any, error) {
 	case KindNote:
 		return decodeNote(k, value)
 	}
-	return decodeRecord(k, value)
+	return decodePartitionState(k, value)
 }
 
-func decodeRecord(k Key, value []byte) (*Record, error) {
+func decodePartitionState(k Key, value []byte) (*PartitionState, error) {
 	if lost := decodeLost(value); lost != nil {
 		return nil, lost
 	}
-	var j recordJSON
+	var j partitionStateJSON
 	if err := unmarshal(value, k.Kind, &j); err != nil {
 		return nil, err
 	}
 	if j.Topic != k.Topic || j.Partition != k.Partition {
-		return nil, fmt.Errorf("the value is about %s", RecordKey(j.Topic, j.Partition))
+		return nil, fmt.Errorf("the value is about %s", PartitionKey(j.Topic, j.Partition))
 	}
-	r := &Record{
+	r := &PartitionState{
 		V:             j.V,
 		Mirror:        j.Mirror,
 		Topic:         j.Topic,
@@ -164,8 +168,8 @@ func decodeRecord(k Key, value []byte) (*Record, error) {
 	return r, nil
 }
 
-// validate has the rules for a record that is read or written.
-func (r *Record) validate() error {
+// validate checks the rules that a partition's state must satisfy, both when it is read and when it is written.
+func (r *PartitionState) validate() error {
 	switch {
 	case !r.State.Valid():
 		return fmt.Errorf("unknown state %q", r.State)
@@ -217,7 +221,7 @@ func decodeACLs(k Key, value []byte) (*ACLs, error) {
 	return &j.ACLs, nil
 }
 
-// unmarshal reads one JSON object of a format this program knows, strictly.
+// unmarshal decodes one JSON object. It refuses an unknown format version, an unknown field, and any data after the object.
 func unmarshal(value []byte, kind Kind, into any) error {
 	if !utf8.Valid(value) {
 		return errors.New("garbled: not UTF-8")
@@ -246,7 +250,7 @@ func unmarshal(value []byte, kind Kind, into any) error {
 	return nil
 }
 
-// formatOf returns a value's format number. Lockstep always writes it as the first field.
+// formatOf returns a value's format version. Lockstep always writes the version as the first field.
 func formatOf(value []byte) (int, error) {
 	if rest, ok := bytes.CutPrefix(value, []byte(`{"v":`)); ok {
 		if digits, _, ok := bytes.Cut(rest, []byte{','}); ok {
@@ -266,19 +270,19 @@ func formatOf(value []byte) (int, error) {
 	return format, nil
 }
 
-// Encode writes a value in the oldest format that holds it. It refuses a record that [Decode] would refuse, so that an
-// unreadable one never reaches the ledger.
-func (r *Record) Encode() ([]byte, error) {
+// Encode returns the state as JSON, in the oldest format version that can represent it. Encode refuses a state that [Decode] would refuse,
+// so that an unreadable entry never reaches the ledger.
+func (r *PartitionState) Encode() ([]byte, error) {
 	key := r.Key()
 	k, err := ParseKey([]byte(key))
-	if err == nil && k.Kind != KindRecord {
+	if err == nil && k.Kind != KindPartitionState {
 		err = fmt.Errorf("%q is no topic", r.Topic)
 	}
 	err = cmp.Or(err, r.validate())
 	if err != nil {
 		return nil, fmt.Errorf("not written: ledger entry %q: %w", key, err)
 	}
-	return marshal(KindRecord, key, &recordJSON{
+	return marshal(KindPartitionState, key, &partitionStateJSON{
 		Mirror:        r.Mirror,
 		Topic:         r.Topic,
 		Partition:     r.Partition,
@@ -312,17 +316,17 @@ func (r *Record) Encode() ([]byte, error) {
 	})
 }
 
-// Encode writes a value in the oldest format that holds it.
+// Encode returns the settings as JSON, in the oldest format version that can represent them.
 func (m *MirrorSettings) Encode() ([]byte, error) {
 	return marshal(KindMirror, m.Key(), &mirrorSettingsJSON{MirrorSettings: *m})
 }
 
-// Encode writes a value in the oldest format that holds it.
+// Encode returns the configs as JSON, in the oldest format version that can represent them.
 func (c *TopicConfigs) Encode() ([]byte, error) {
 	return marshal(KindConfigs, c.Key(), &topicConfigsJSON{TopicConfigs: *c})
 }
 
-// Encode writes a value in the oldest format that holds it.
+// Encode returns the ACLs as JSON, in the oldest format version that can represent them.
 func (a *ACLs) Encode() ([]byte, error) {
 	return marshal(KindACLs, a.Key(), &aclsJSON{ACLs: *a})
 }

@@ -18,9 +18,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-func sampleRecord() *Record {
-	return &Record{
-		V:          KindRecord.baseFormat(),
+func sampleRecord() *PartitionState {
+	return &PartitionState{
+		V:          KindPartitionState.baseFormat(),
 		Mirror:     "dc1",
 		Topic:      "orders",
 		Partition:  3,
@@ -58,13 +58,13 @@ func sampleRecord() *Record {
 		SourceTopicID: ID{15: 9},
 		SourceCluster: "srcCluster",
 		Path:          []string{"a", "srcCluster"},
-		Pairs:         []Pair{{Cluster: "a", TopicID: ID{9}, Lineage: "x", LME: -1, LMO: -1}},
+		Pairs:         []LastMirrored{{Cluster: "a", TopicID: ID{9}, Lineage: "x", LME: -1, LMO: -1}},
 		DiscardLocal:  true,
 		CommandSeq:    5,
 		Past:          []epoch.Past{{Lineage: "l0", Below: 9}},
 		SourceLineage: "sl",
 		SourcePast:    []epoch.Past{{Lineage: "sl0", Below: 3}},
-		Cut:           &Cut{From: 50, End: 58},
+		Cut:           &Truncation{From: 50, End: 58},
 		Left:          &Left{Offset: 60, Epoch: 4, Timestamp: 1700000000000, SourceEnd: 70, At: time.Unix(3, 0).UTC()},
 		Checked:       3,
 		CutAt:         6,
@@ -195,10 +195,10 @@ func TestFormatIsPinned(t *testing.T) {
 // A field more, at any depth, is a new format number too: what a sample leaves
 // out would be refused by a program that doesn't know it, as garbled.
 func TestFieldsArePinned(t *testing.T) {
-	for kind := KindRecord; kind <= KindNote; kind++ {
+	for kind := KindPartitionState; kind <= KindNote; kind++ {
 		for format := kind.baseFormat(); format <= kind.Format(); format++ {
 			var lines []string
-			fieldsOf(kind.stored(), "", format, &lines)
+			fieldsOf(kind.storedType(), "", format, &lines)
 			now := strings.Join(lines, "\n") + "\n"
 			require.Equal(t, string(golden(t, []byte(now), fmt.Sprint("format", format), fmt.Sprintf("fields-%d.txt", kind))), now,
 				"kind %d has other fields than format %d: give a new field the tag since:\"%d\"", kind, format, kind.Format()+1)
@@ -298,7 +298,7 @@ func TestDecodeRefuses(t *testing.T) {
 		"no format": {edit(func(m map[string]any) { delete(m, "v") }), "no format number"},
 		"format 0":  {edit(func(m map[string]any) { m["v"] = 0 }), "format 0"},
 		"newer": {
-			edit(func(m map[string]any) { m["v"] = KindRecord.Format() + 1; m["state"] = map[string]any{} }), "newer format",
+			edit(func(m map[string]any) { m["v"] = KindPartitionState.Format() + 1; m["state"] = map[string]any{} }), "newer format",
 		},
 		"unknown field":   {edit(func(m map[string]any) { m["shade"] = 1 }), "shade"},
 		"unknown state":   {edit(func(m map[string]any) { m["state"] = "RESTING" }), "RESTING"},
@@ -391,7 +391,7 @@ func FuzzDecode(f *testing.F) {
 }
 
 func asJSON(t *testing.T, v any) string {
-	if r, ok := v.(*Record); ok { // the format read is not what is written
+	if r, ok := v.(*PartitionState); ok { // the format read is not what is written
 		c := *r
 		c.V = 0
 		v = &c

@@ -8,60 +8,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Earlier releases refuse a field that they don't know, so a few facts are stored inside texts. Decoding turns them into fields,
-// and nothing else parses them. Their words are a stored format and must not change.
+// Earlier releases refuse an entry with an unknown field, so a few newer facts are stored inside existing text fields. Decoding turns these
+// texts into struct fields, and no other code parses them. Their wording is a stored format and must not change.
 
-// These are the words of an [Origin]. Its forms are:
+// These constants make up the stored text of an [Origin], which says who gave a command. The text has one of these forms:
 //
-//	stop ann@host
-//	stop ann@host under switch #7
-//	switch #7
-//	switch prepared under switch #7
-//	switch prepared --lost under switch #7
+//   - stop ann@host
+//   - stop ann@host under switch #7
+//   - switch #7
+//   - switch prepared under switch #7
+//   - switch prepared --lost under switch #7
 const (
-	markPrefix   = VerbSwitch + " #"
-	keptMark     = " under " + markPrefix
-	prepared     = VerbSwitch + " prepared"
-	preparedLost = prepared + " --lost"
-	// noMark replaces keptMark in an operator's name, where every release would take it for a mark. It must not end in a space,
-	// which could begin another keptMark.
-	noMark = " under switch no."
+	switchSeqPrefix    = VerbSwitch + " #"
+	underSwitch        = " under " + switchSeqPrefix
+	preparedPrefix     = VerbSwitch + " prepared"
+	preparedLostPrefix = preparedPrefix + " --lost"
+	// underSwitchEscaped replaces underSwitch inside an operator's name, because every release would parse the rest of the name as a switch
+	// sequence number. The replacement must not end in a space, which could begin another underSwitch.
+	underSwitchEscaped = " under switch no."
 )
 
-// String returns the stored text. An origin that was decoded and not changed has the text that it came from.
+// String returns the origin's stored text. If the origin was decoded and not changed since, the result is exactly the decoded text.
 func (o Origin) String() string {
-	if o.odd != "" && decodeOrigin(o.odd) == o {
-		return o.odd
+	if o.rawText != "" && decodeOrigin(o.rawText) == o {
+		return o.rawText
 	}
-	return o.usual()
+	return o.canonicalText()
 }
 
-func (o Origin) usual() string {
-	mark := strconv.FormatInt(o.Mark, 10)
+func (o Origin) canonicalText() string {
+	seq := strconv.FormatInt(o.Mark, 10)
 	switch {
 	case o.Verb == VerbSwitch && o.Prepared && o.Lost:
-		return preparedLost + keptMark + mark
+		return preparedLostPrefix + underSwitch + seq
 	case o.Verb == VerbSwitch && o.Prepared:
-		return prepared + keptMark + mark
+		return preparedPrefix + underSwitch + seq
 	case o.Verb == VerbSwitch && o.Mark == 0:
 		return VerbSwitch
 	case o.Verb == VerbSwitch:
-		return markPrefix + mark
+		return switchSeqPrefix + seq
 	}
-	text := o.Verb + strings.TrimRightFunc(strings.ReplaceAll(" "+o.Who, keptMark, noMark), unicode.IsSpace)
+	text := o.Verb + strings.TrimRightFunc(strings.ReplaceAll(" "+o.Who, underSwitch, underSwitchEscaped), unicode.IsSpace)
 	if o.Mark != 0 {
-		text += keptMark + mark
+		text += underSwitch + seq
 	}
 	return text
 }
 
-// decodeOrigin accepts any text, because the releases have stored operators' names unchecked.
+// decodeOrigin parses an origin's stored text. It accepts any text, because releases have stored operators' names without checking them.
 func decodeOrigin(text string) Origin {
-	o := Origin{Prepared: strings.HasPrefix(text, prepared), Lost: strings.HasPrefix(text, preparedLost)}
+	o := Origin{Prepared: strings.HasPrefix(text, preparedPrefix), Lost: strings.HasPrefix(text, preparedLostPrefix)}
 	name := text
-	if number, ok := strings.CutPrefix(text, markPrefix); ok {
-		o.Mark, _ = strconv.ParseInt(number, 10, 64) // what is no number is no mark
-	} else if before, number, ok := strings.Cut(text, keptMark); ok {
+	if number, ok := strings.CutPrefix(text, switchSeqPrefix); ok {
+		o.Mark, _ = strconv.ParseInt(number, 10, 64) // Text that isn't a number yields 0, which means no switch sequence number.
+	} else if before, number, ok := strings.Cut(text, underSwitch); ok {
 		o.Mark, _ = strconv.ParseInt(number, 10, 64)
 		if o.Mark != 0 {
 			name = before
@@ -71,8 +71,8 @@ func decodeOrigin(text string) Origin {
 	if o.Verb == VerbSwitch {
 		o.Who = ""
 	}
-	if o.usual() != text {
-		o.odd = text
+	if o.canonicalText() != text {
+		o.rawText = text
 	}
 	return o
 }
@@ -86,21 +86,24 @@ func (o *Origin) UnmarshalText(text []byte) error {
 	return nil
 }
 
-const wasFailed = "it was FAILED: "
+const wasFailedPrefix = "it was FAILED: "
 
-// WhyFailed returns the [Left.Why] that is decoded as [Causes.LeftFailed].
-func WhyFailed(cause string) string { return wasFailed + cause }
+// WhyFailed returns the [Left.Why] for a partition that was FAILED when it was failed over. Decoding that text sets
+// [FailureCauses.LeftFailed].
+func WhyFailed(cause string) string { return wasFailedPrefix + cause }
 
-const recordsLost = "the source has lost many records at once"
+const recordsLostPhrase = "the source has lost many records at once"
 
-// RecordsLost returns the part of a [Record.Error] that is decoded as [Causes.LostRecords].
-func RecordsLost(detail string) string { return recordsLost + ": " + detail }
+// RecordsLost returns the text for a [PartitionState.Error] that says that the source has lost many records at once. Decoding that text
+// sets [FailureCauses.LostRecords].
+func RecordsLost(detail string) string { return recordsLostPhrase + ": " + detail }
 
-// decodeCauses finds the words anywhere in an error, because errors are wrapped on their way into a record.
-func decodeCauses(failure string, left *Left) Causes {
-	return Causes{
-		LostRecords: strings.Contains(failure, recordsLost),
+// decodeCauses derives the causes from the stored texts. It searches the whole error text for each phrase, because errors are wrapped
+// before they are stored in the ledger.
+func decodeCauses(failure string, left *Left) FailureCauses {
+	return FailureCauses{
+		LostRecords: strings.Contains(failure, recordsLostPhrase),
 		OwnRecords:  strings.Contains(failure, epoch.OwnRecords),
-		LeftFailed:  left != nil && strings.HasPrefix(left.Why, wasFailed),
+		LeftFailed:  left != nil && strings.HasPrefix(left.Why, wasFailedPrefix),
 	}
 }

@@ -68,10 +68,10 @@ func keepsItsText(t *testing.T, text string) Origin {
 	require.Equal(t, stored, string(again))
 
 	stored = `{"mirror":"m","topics":["t"],"home":4,"lookOnly":true,` + by + `"at":"2026-05-01T08:00:00Z"}`
-	o, err := StopOrderNote.Read(&Note{Value: []byte(stored)})
+	o, err := FailoverOrderNote.Read(&Note{Value: []byte(stored)})
 	require.NoError(t, err)
 	require.Equal(t, c.By, o.By)
-	require.Equal(t, stored, string(StopOrderNote.New("o", *o).Value))
+	require.Equal(t, stored, string(FailoverOrderNote.New("o", *o).Value))
 	// The releases look for a prefix, and have stored no other verb that begins with it.
 	if verb := released(text).verb; verb == "fence" || !strings.HasPrefix(verb, "fence") {
 		require.Equal(t, strings.HasPrefix(text, "fence"), o.AtFence(), "%q", text)
@@ -90,9 +90,9 @@ func TestTheReleasesTextsAreOrigins(t *testing.T) {
 		"recover under switch #7":                {Verb: "recover", Mark: 7},
 		"switch":                                 {Verb: VerbSwitch},
 		"fence":                                  {Verb: VerbFence},
-		"switch #3":                              Marked(3),
-		"switch prepared under switch #7":        Preparing(7, false),
-		"switch prepared --lost under switch #7": Preparing(7, true),
+		"switch #3":                              SwitchOrigin(3),
+		"switch prepared under switch #7":        PreparedOrigin(7, false),
+		"switch prepared --lost under switch #7": PreparedOrigin(7, true),
 	} {
 		require.Equal(t, want, keepsItsText(t, text))
 		require.Equal(t, text, want.String())
@@ -169,15 +169,15 @@ func TestARecordsCausesComeFromItsTexts(t *testing.T) {
 	require.Equal(t, "the source has lost many records at once: x", RecordsLost("x"))
 	for _, c := range []struct {
 		failure, why string
-		want         Causes
+		want         FailureCauses
 	}{
-		{"", "", Causes{}},
-		{"source: TLS", "the source did not answer: it was FAILED: x", Causes{}},
-		{RecordsLost("x") + ". They are kept here", "", Causes{LostRecords: true}},
-		{"align: " + RecordsLost("x"), "", Causes{LostRecords: true}},
-		{own + ": lockstep failback --discard-local cuts them", "", Causes{OwnRecords: true}},
-		{"", WhyFailed(RecordsLost("x")), Causes{LeftFailed: true}},
-		{WhyFailed(own + recordsLost), WhyFailed(""), Causes{LostRecords: true, OwnRecords: true, LeftFailed: true}},
+		{"", "", FailureCauses{}},
+		{"source: TLS", "the source did not answer: it was FAILED: x", FailureCauses{}},
+		{RecordsLost("x") + ". They are kept here", "", FailureCauses{LostRecords: true}},
+		{"align: " + RecordsLost("x"), "", FailureCauses{LostRecords: true}},
+		{own + ": lockstep failback --discard-local cuts them", "", FailureCauses{OwnRecords: true}},
+		{"", WhyFailed(RecordsLost("x")), FailureCauses{LeftFailed: true}},
+		{WhyFailed(own + recordsLostPhrase), WhyFailed(""), FailureCauses{LostRecords: true, OwnRecords: true, LeftFailed: true}},
 	} {
 		r := sampleRecord()
 		r.Error, r.Left.Why = c.failure, c.why
@@ -185,7 +185,7 @@ func TestARecordsCausesComeFromItsTexts(t *testing.T) {
 		require.NoError(t, err)
 		read, err := Decode([]byte(r.Key()), stored)
 		require.NoError(t, err)
-		r = read.(*Record)
+		r = read.(*PartitionState)
 		require.Equal(t, c.want, r.Causes, c)
 		require.Zero(t, r.Next().Causes)
 		again, err := r.Encode()
@@ -209,6 +209,6 @@ func TestAnInstancesTextsAreDecoded(t *testing.T) {
 		require.NoError(t, err)
 		i = read.(*Instance)
 		require.Equal(t, "lockstep 0.5", i.Release())
-		require.Equal(t, want, AllServeSeats([]*Instance{i}, now))
+		require.Equal(t, want, AllSupportSeats([]*Instance{i}, now))
 	}
 }

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Command holds the state that the operator wants for a mirror partition. Any instance may write it. The partition's
-// owner obeys it once, if Seq is above the record's CommandSeq, and then updates CommandSeq.
+// Command is the ledger entry that asks for a change of a mirrored partition's state, such as a failover or a pause. Any instance may write
+// a command. The instance that mirrors the partition carries the command out once, if Seq is above [PartitionState.CommandSeq], and then
+// updates CommandSeq.
 type Command struct {
 	Mirror    string
 	Topic     string
@@ -16,18 +17,18 @@ type Command struct {
 	// Seq rises with each command. It is the Unix time in ms, or the previous Seq plus one if that is higher.
 	Seq          int64
 	Recover      bool // return from FAILED to the previous state, and reset the retries
-	DiscardLocal bool // start: drop local records that the source lacks
+	DiscardLocal bool // in a failback, drop this cluster's diverged records
 	By           Origin
 	At           time.Time
-	// CatchUp makes a stop wait until the partition has reached the source's
-	// end. The command stays pending meanwhile, so a new owner starts over with it.
+	// CatchUp makes a failover wait until the partition is mirrored up to the source's end offset. The command stays pending meanwhile. So
+	// if another instance takes the partition over, that instance carries the command out from the beginning.
 	CatchUp bool
 }
 
 // Key is the command's key in the ledger topic.
 func (c *Command) Key() string { return CommandKey(c.Topic, c.Partition) }
 
-// commandJSON is the stored form of a [Command].
+// commandJSON is the JSON form in which a [Command] for a mirrored partition is stored in the ledger topic.
 type commandJSON struct {
 	V         int    `json:"v"`
 	Mirror    string `json:"mirror"`
@@ -60,7 +61,7 @@ func decodeCommand(k Key, value []byte) (*Command, error) {
 	}, nil
 }
 
-// Encode writes a value in the oldest format that holds it.
+// Encode returns the command as JSON, in the oldest format version that can represent it.
 func (c *Command) Encode() ([]byte, error) {
 	return marshal(KindCommand, c.Key(), &commandJSON{
 		Mirror: c.Mirror, Topic: c.Topic, Partition: c.Partition, Desired: c.Desired, Seq: c.Seq,

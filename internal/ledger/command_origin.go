@@ -5,39 +5,42 @@ import (
 	"strings"
 )
 
-// These are the verbs that no operator gives.
+// These values of [Origin.Verb] come from a switch, never from an operator.
 const (
-	VerbSwitch = "switch" // a switch has given the command or the order
-	VerbFence  = "fence"  // a switch has given the order behind its fence
+	VerbSwitch = "switch" // a switch gave the command or the [FailoverOrder]
+	VerbFence  = "fence"  // A switch gave the [FailoverOrder] while the fronts were making requests wait.
 )
 
-// Origin says who has given a [Command] or a [StopOrder], and for which switch. It is stored as one text (see codec_texts.go).
+// Origin identifies the operator or the switch that gave a [Command] or a [FailoverOrder], such as a request to fail a partition over. It
+// is stored in the ledger as one text (see codec_texts.go).
 type Origin struct {
-	Verb string // one word, such as stop
-	Who  string // any text by which an operator is known; a switch has none
-	// Mark is the Seq of the state in which a switch gave the command, or 0. An operator's command keeps the mark of a partition
-	// that a switch holds. That partition must stay read-only while the command waits, and if it is refused, because the clients
-	// write to the other cluster.
+	Verb string // one word, such as "stop"
+	Who  string // any text that identifies the operator; empty for a switch
+	// Mark is the sequence number of the switch state in which a switch gave the command, or 0. If a switch keeps a partition read-only, an
+	// operator's command for that partition inherits the number. Clients write to the other cluster, so the partition must stay read-only
+	// while the command is pending, and also if the command is refused.
 	Mark int64
-	// Prepared says that a switch's stop waits for the attempt's decision. Earlier releases take it for any stop of that switch.
+	// Prepared is set on a switch's failover command that must not be carried out until the switch is decided. Earlier releases treat such
+	// a command like any other failover command of that switch.
 	Prepared bool
-	Lost     bool // the prepared stop is that of an attempt which expects no answer from the source
+	Lost     bool // Lost is set if the prepared failover belongs to a switch that expects no response from the source.
 
-	odd string // the stored text, if the fields above would be written differently
+	rawText string // rawText is the stored text, if encoding the fields above would give a different text.
 }
 
-// Marked returns the origin of a command that a switch gives in the state seq.
-func Marked(seq int64) Origin { return Origin{Verb: VerbSwitch, Mark: seq} }
+// SwitchOrigin returns the origin of a command that a switch gives while its state has the sequence number seq.
+func SwitchOrigin(seq int64) Origin { return Origin{Verb: VerbSwitch, Mark: seq} }
 
-// Preparing returns the origin of a stop that may follow the decision of the attempt whose fence has the state seq.
-func Preparing(seq int64, lost bool) Origin {
+// PreparedOrigin returns the origin of a failover command that may be carried out only after a switch is decided. seq is the sequence
+// number of the switch's state FENCED.
+func PreparedOrigin(seq int64, lost bool) Origin {
 	return Origin{Verb: VerbSwitch, Mark: seq, Prepared: true, Lost: lost}
 }
 
-// Named returns the origin as people read it, with another name for its verb.
+// Named returns the origin's text for display, with its verb replaced by the given word.
 func (o Origin) Named(verb string) string { return verb + o.String()[len(o.Verb):] }
 
-// Requester names who gave the command, which may be nil. It is only for people.
+// Requester returns who gave the command, for use in messages only. c may be nil.
 func (c *Command) Requester() string {
 	switch {
 	case c == nil:
@@ -46,5 +49,5 @@ func (c *Command) Requester() string {
 		return "a switch"
 	}
 	who := strings.TrimPrefix(c.By.Named(""), " ")
-	return cmp.Or(strings.TrimPrefix(who, "by "), "an operator") // the sentence around it has its own "by"
+	return cmp.Or(strings.TrimPrefix(who, "by "), "an operator") // The caller's message already contains the word "by".
 }

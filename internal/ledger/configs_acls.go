@@ -13,11 +13,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// The entries in this file record the configs and ACLs that Lockstep has set on the destination, so that it never
-// removes any others. An instance writes them before it acts on them, outside of the owners' transactions.
+// The entries in this file list the configs and ACLs that Lockstep has set on the destination, so that Lockstep never removes any others.
+// An instance writes such an entry before it changes the configs or ACLs. These writes use no transaction.
 
-// TopicConfigs are the configs that Lockstep has set on a destination topic,
-// with the values it gave them.
+// TopicConfigs is the ledger entry that lists the configs that Lockstep has set on a destination topic, with their values. With this list,
+// Lockstep never removes a config that somebody else has set.
 type TopicConfigs struct {
 	Topic string            `json:"topic"`
 	Set   map[string]string `json:"set"`
@@ -26,12 +26,11 @@ type TopicConfigs struct {
 // Key returns the entry's key in the ledger topic.
 func (c *TopicConfigs) Key() string { return ConfigsKey(c.Topic) }
 
-// ACLShards is the number of entries over which a mirror's ACLs are spread, so that a change of one rule doesn't
-// rewrite thousands.
+// ACLShards is the number of ledger entries over which a mirror's ACLs are spread, so that a change of one ACL doesn't rewrite thousands.
 const ACLShards = 32
 
-// ACLs are the rules of one shard that a mirror has added to the destination,
-// or holds back until a failover.
+// ACLs is a ledger entry with one shard of the ACLs that a mirror has added to the destination, or will add at a failover. With these
+// entries, Lockstep never removes an ACL that somebody else has added.
 type ACLs struct {
 	Mirror string `json:"mirror"`
 	Shard  int    `json:"shard"`
@@ -41,7 +40,8 @@ type ACLs struct {
 // Key returns the entry's key in the ledger topic.
 func (a *ACLs) Key() string { return ACLsKey(a.Mirror, a.Shard) }
 
-// ACL is one rule, in Kafka's words.
+// ACL is one Kafka access control rule, as the ledger stores it for mirroring. It also says whether the source has the rule, and whether
+// Lockstep has added the rule to the destination.
 type ACL struct {
 	Resource   string `json:"resource"` // TOPIC, GROUP, …
 	Name       string `json:"name"`
@@ -75,7 +75,7 @@ func (v *View) ACLs(mirror string) ([]ACL, error) {
 	var out []ACL
 	for n := range ACLShards {
 		key := ACLsKey(mirror, n)
-		if err := v.broken[key]; err != nil {
+		if err := v.unreadable[key]; err != nil {
 			return nil, err
 		}
 		if a := v.acls[strings.TrimPrefix(key, aclsPrefix)]; a != nil {
@@ -85,44 +85,44 @@ func (v *View) ACLs(mirror string) ([]ACL, error) {
 	return out, nil
 }
 
-// PutTopicConfigs stores the configs that Lockstep has set on a topic, and returns when the view shows them.
+// PutTopicConfigs stores the configs that Lockstep has set on a topic. It returns when this instance has read the entry back.
 func (w *Writer) PutTopicConfigs(ctx context.Context, topic string, set map[string]string) error {
 	c := &TopicConfigs{Topic: topic, Set: set}
 	value, err := c.Encode()
 	if err != nil {
 		return err
 	}
-	return w.putNamed(ctx, c.Key(), value)
+	return w.putGlobal(ctx, c.Key(), value)
 }
 
-// PutACLs writes one shard of a mirror's rules and returns when the view shows
-// it.
+// PutACLs stores one shard of a mirror's ACLs. It returns when this instance has read the entry back.
 func (w *Writer) PutACLs(ctx context.Context, a *ACLs) error {
 	value, err := a.Encode()
 	if err != nil {
 		return err
 	}
-	return w.putNamed(ctx, a.Key(), value)
+	return w.putGlobal(ctx, a.Key(), value)
 }
 
-// putNamed writes an entry that belongs to no mirror partition, and waits until the view has it. It refuses to
-// overwrite an entry that this instance can't read.
-func (w *Writer) putNamed(ctx context.Context, key string, value []byte) error {
-	var by byPartition
+// putGlobal writes an entry that belongs to no mirrored partition, and waits until this instance has read the entry back. It refuses to
+// overwrite an entry that this instance can't decode.
+func (w *Writer) putGlobal(ctx context.Context, key string, value []byte) error {
+	var by entriesByPartition
 	by.add(PartitionFor(key, Partitions), entry{key: key, value: value})
-	return w.putAllNamed(ctx, &by)
+	return w.putAllGlobal(ctx, &by)
 }
 
-// putAllNamed is putNamed for many entries. A ledger partition that fails keeps no other from being written.
-func (w *Writer) putAllNamed(ctx context.Context, by *byPartition) (refused error) {
-	broken := w.view.Broken()
+// putAllGlobal is like putGlobal for many entries. If the write to one ledger partition fails, the other ledger partitions are still
+// written.
+func (w *Writer) putAllGlobal(ctx context.Context, by *entriesByPartition) (refused error) {
+	broken := w.view.UnreadableEntries()
 	for n, es := range by {
 		if i := slices.IndexFunc(es, func(e entry) bool { return broken[e.key] != nil }); i >= 0 {
 			refused = fmt.Errorf("not overwritten: %w", broken[es[i].key])
 			by[n] = nil
 		}
 	}
-	ends, err := w.plainAll(ctx, by)
+	ends, err := w.writeAllWithoutTxn(ctx, by)
 	for n, end := range ends {
 		if end > 0 {
 			err = cmp.Or(err, w.view.WaitFor(ctx, int32(n), end))
@@ -131,13 +131,14 @@ func (w *Writer) putAllNamed(ctx context.Context, by *byPartition) (refused erro
 	return cmp.Or(refused, err)
 }
 
-// ACLsOwner is the ledger partition whose owner keeps a mirror's ACLs in step.
-func ACLsOwner(mirror string) int32 { return PartitionFor(aclsPrefix+mirror, Partitions) }
+// ACLsPartition returns the ledger partition for a mirror's ACL work. The instance that is assigned this ledger partition copies the
+// mirror's ACLs.
+func ACLsPartition(mirror string) int32 { return PartitionFor(aclsPrefix+mirror, Partitions) }
 
-// applyNamed applies an entry that belongs to no mirror partition.
-func (v *View) applyNamed(c change) {
+// applyGlobal updates the in-memory copy of the ledger with an entry that belongs to no mirrored partition.
+func (v *View) applyGlobal(c decodedEntry) {
 	key := c.key.String()
-	delete(v.broken, key)
+	delete(v.unreadable, key)
 	switch x := c.val.(type) {
 	case *Instance:
 		v.instances[c.key.ID] = x
@@ -151,34 +152,34 @@ func (v *View) applyNamed(c change) {
 		v.applyNote(c, x)
 	default:
 		if c.err != nil {
-			v.markBroken(key, c.err)
+			v.markUnreadable(key, c.err)
 			switch c.key.Kind {
-			case KindMirror: // keep the last known settings, so that no switch reverts by itself
+			case KindMirror: // Keep the last readable settings, so that no setting reverts without a command.
 				return
 			case KindNote:
 				k := noteKeyOf(c.key)
 				v.applyNote(c, &Note{Subject: k.subject, ID: k.id, err: c.err})
 				return
-			case KindInstance: // the instance exists, but its acknowledgements are unknown
-				v.instances[c.key.ID] = unreadable(c.key.ID, time.Now().Add(v.opts.Lease))
+			case KindInstance: // The instance exists, but how far it has read the ledger is unknown.
+				v.instances[c.key.ID] = unreadableInstance(c.key.ID, time.Now().Add(v.opts.Lease))
 				return
 			}
 		}
-		v.dropNamed(c.key)
+		v.dropGlobal(c.key)
 	}
 }
 
-// applyNote takes in a note, whether or not it can be read.
-func (v *View) applyNote(c change, n *Note) {
+// applyNote stores a note in the in-memory copy of the ledger, even if the note can't be decoded.
+func (v *View) applyNote(c decodedEntry, n *Note) {
 	k := noteKeyOf(c.key)
 	v.notes.Store(k, n)
-	v.file(k, n)
-	v.noted(k, n)
-	v.awaitDetachment(c)
+	v.indexBySubject(k, n)
+	v.cacheNote(k, n)
+	v.requireDetachAck(c)
 	v.switches.apply(k, n, c.offset)
 }
 
-func (v *View) dropNamed(k Key) {
+func (v *View) dropGlobal(k Key) {
 	switch k.Kind {
 	case KindInstance:
 		delete(v.instances, k.ID)
@@ -190,14 +191,14 @@ func (v *View) dropNamed(k Key) {
 		delete(v.acls, k.ID)
 	case KindNote:
 		v.notes.Delete(noteKeyOf(k))
-		v.file(noteKeyOf(k), nil)
-		v.noted(noteKeyOf(k), nil)
+		v.indexBySubject(noteKeyOf(k), nil)
+		v.cacheNote(noteKeyOf(k), nil)
 		v.switches.apply(noteKeyOf(k), nil, 0)
 	}
 }
 
-// named returns the keys of all entries that belong to no mirror partition.
-func (v *View) named() []Key {
+// globalKeys returns the keys of all entries that belong to no mirrored partition.
+func (v *View) globalKeys() []Key {
 	var out []Key
 	add := func(kind Kind, id string) { out = append(out, Key{Kind: kind, ID: id}) }
 	for id := range maps.Keys(v.instances) {
@@ -225,17 +226,18 @@ func (a *ACL) ACLShard() int {
 	}, "\x00")) % ACLShards)
 }
 
-// String is the rule in one line.
+// String formats the rule as one line.
 func (a *ACL) String() string {
-	name := quotedIfOdd(a.Name)
+	name := quoteIfUnusual(a.Name)
 	if a.Pattern == "PREFIXED" {
 		name = problem.Quoted(a.Name) + "…"
 	}
-	return fmt.Sprintf("%s %s %s %s %s from %s", quotedIfOdd(a.Principal), a.Permission, a.Operation, a.Resource, name, quotedIfOdd(a.Host))
+	return fmt.Sprintf("%s %s %s %s %s from %s", quoteIfUnusual(a.Principal), a.Permission, a.Operation, a.Resource, name, quoteIfUnusual(a.Host))
 }
 
-// quotedIfOdd leaves an ordinary name as it is, because programs read the admin API's lines for ACLs.
-func quotedIfOdd(name string) string {
+// quoteIfUnusual quotes a name that contains quotes or unprintable characters. An ordinary name stays unquoted, because programs parse the
+// ACL lines that the admin API returns.
+func quoteIfUnusual(name string) string {
 	odd := func(r rune) bool { return r == '`' || r == '"' || !strconv.IsPrint(r) }
 	if strings.ContainsFunc(name, odd) {
 		return problem.Quoted(name)

@@ -8,100 +8,108 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// FillNote holds how far an empty log was advanced.
+// FillNote holds how far the fill has advanced an empty log's offsets.
 var FillNote = Declare[Fill]("fill", PerPartition, "fa9c864")
 
-// Fill says that a partition's empty log was advanced before its first mirrored batch, so that the brokers' offsets are
-// not behind the source's. It is stored before the first filler is written.
+// Fill is the ledger note that describes a partition's fill. The fill advances the empty log before the first batch is mirrored, so that
+// the destination's offsets are not behind the source's. The note is stored before the first empty record is written.
 type Fill struct {
 	TopicID ID    `json:"topicId"`
 	Target  int64 `json:"target"`
-	At      int64 `json:"at"` // how far it had got when the note was written, or FillerIsBack
-	// Room is how many holes the source's log may still get after the fill began. It is 0 for a log that has none.
+	Reached int64 `json:"at"` // Reached is the offset that the fill had reached when the note was written, or FillerAwaitsDeletion.
+	// Room is how far the log was filled beyond the source's offsets. The source's log may get that many more holes after the fill began.
+	// Room is 0 if no such reserve was made.
 	Room int64 `json:"room,omitempty"`
-	// [View.Fill] adds these from the partition's [Holes], because earlier releases refuse a fill with more fields.
-	Anew bool   `json:"-"`
-	Kept string `json:"-"`
+	// [View.Fill] sets these fields from the partition's [HoleRecopy] note. They are not stored in this note, because earlier releases
+	// refuse a fill note with more fields.
+	Recopying      bool   `json:"-"`
+	NoRecopyReason string `json:"-"`
 }
 
-// HolesNote holds what has become of a log that has got holes without having room for them.
-var HolesNote = Declare[Holes]("holes", PerOriginal, "1680217f").Loose()
+// HolesNote holds whether a log is copied again because its fill left no room for the source's holes.
+var HolesNote = Declare[HoleRecopy]("holes", PerOriginal, "1680217f").Loose()
 
-// Holes says that a partition's owner copies it again with room, or why not. It outlasts the copy, so that the next one
-// gets room from the start.
-type Holes struct {
-	TopicID ID     `json:"topicId"`
-	Kept    string `json:"kept,omitempty"` // why the owner leaves the copy to the operator
+// HoleRecopy is the ledger note for a partition whose offsets have fallen behind the source's, because its fill left no room for holes. The
+// note says that the partition is being copied again with a larger fill, or why it is not. The note outlives the copy, so that the next
+// copy gets the larger fill from the start.
+type HoleRecopy struct {
+	TopicID        ID     `json:"topicId"`
+	NoRecopyReason string `json:"kept,omitempty"` // why Lockstep doesn't copy the partition again without an operator
 }
 
-// HadHoles reports whether a topic's copy, or an earlier one, has lacked room for holes.
-func (v *View) HadHoles(topic string) (had bool) {
+// LackedRoom reports whether the fill of a topic's current copy, or of an earlier copy, left too little room for the source's holes.
+func (v *View) LackedRoom(topic string) (had bool) {
 	if HolesNote.Any(v) {
-		v.EachOf(topic, func(p *Partition) { had = had || HolesNote.Find(v, RecordKey(topic, p.Partition)) != nil })
+		v.EachOf(topic, func(p *Partition) { had = had || HolesNote.Find(v, PartitionKey(topic, p.Partition)) != nil })
 	}
 	return had
 }
 
-// FillerIsBack is the [Fill].At of a log in front of which filler waits to be deleted again. A compacted topic gets the
-// policy for that meanwhile.
-const FillerIsBack = -1
+// FillerAwaitsDeletion is the value of [Fill.Reached] while the fill's empty records are at the start of the log again, and have yet to be
+// deleted. Meanwhile a compacted topic gets a cleanup policy that allows the deletion.
+const FillerAwaitsDeletion = -1
 
-// Filling returns the fill of a partition while it is under way, or else nil.
-func (v *View) Filling(p *Partition) *Fill {
-	if f := v.Fill(p.Topic, p.Partition); f.UnderWay(p) {
+// ActiveFill returns a partition's fill if that fill is in progress, and nil otherwise.
+func (v *View) ActiveFill(p *Partition) *Fill {
+	if f := v.Fill(p.Topic, p.Partition); f.InProgress(p) {
 		return f
 	}
 	return nil
 }
 
-// UnderWay reports whether a partition is still being filled, so that its copy has yet to begin. f is nil if it has had no fill.
-func (f *Fill) UnderWay(p *Partition) bool {
+// InProgress reports whether a partition is still being filled, so that mirroring has yet to begin. f is nil if the partition has had no
+// fill.
+func (f *Fill) InProgress(p *Partition) bool {
 	switch {
 	case f == nil || p.Record == nil:
 		return false
 	case p.Log.Open() == nil:
-		// A span is a stretch of the log with one mapping from the source's offsets to the brokers'. The first one opens when the
-		// fill is done.
+		// A span is a range of the log with one mapping from the source's offsets to the brokers'. The first span opens when the fill is
+		// done.
 		return true
 	}
-	// Anew says that the log is being emptied, filled further and copied again. It has a span already, so that fill is done only when
-	// the newest span begins at the fill's target or above.
-	return f.Anew && f.AwaitsRoom(p.Log.Open(), 0)
+	// Recopying means that the log is being emptied, filled further and copied again. Such a log already has an offset mapping. So this
+	// fill is done only when the newest mapping begins at or above the fill's target.
+	return f.Recopying && f.AwaitsRoom(p.Log.Open(), 0)
 }
 
-// AwaitsRoom reports whether the instance that mirrors a log has yet to give it room, or to say why it doesn't. Room means filling
-// beyond the source's offsets, because each hole in the source's log brings the brokers' offsets down by one against the source's.
-// open is the log's newest span, and lead is how far the brokers' offsets are ahead ([Partition.Lead]). f may be nil.
+// AwaitsRoom reports whether a log still needs room for holes, and the instance that mirrors it has stored no reason against that. Room
+// means filling beyond the source's offsets. It is needed because each hole in the source's log lowers the brokers' offsets by one relative
+// to the source's.
+//
+// open is the log's newest range of mapped offsets. lead is how far the brokers' offsets are ahead of the source's ([Partition.Lead]). f
+// may be nil.
 func (f *Fill) AwaitsRoom(open *epoch.Span, lead int64) bool {
 	switch {
-	case f == nil || f.Kept != "":
-		return false // The log has had no fill, or Kept says why only an operator may have it copied again.
+	case f == nil || f.NoRecopyReason != "":
+		return false // The log has had no fill, or only an operator may have it copied again.
 	case open.Kind != epoch.Mirrored:
-		return false // The log has been failed over and takes clients' writes, which copying it again would delete.
+		return false // The log has been failed over and accepts clients' records. Copying it again would delete those records.
 	case f.Room == 0 && lead < 0:
-		return true // The log has no room, and holes have left the brokers' offsets behind the source's.
+		// The log was not filled beyond the source's offsets, and holes have left the brokers' offsets behind the source's.
+		return true
 	}
-	// The log is being copied again (Anew), and gets its room when the newest span begins at the fill's target in the brokers'
-	// offsets.
-	return f.Anew && open.PStart < f.Target
+	// A log that is being copied again has enough room once its newest range begins at the fill's target. Both are the brokers' offsets.
+	return f.Recopying && open.PStart < f.Target
 }
 
-// Tight reports whether less than a tenth of the room is left at the given [Partition.Lead]. f may be nil.
-func (f *Fill) Tight(lead int64) bool { return f != nil && lead < f.Room/10 }
+// LowOnRoom reports whether less than a tenth of the fill's reserve for holes is left. lead is the result of [Partition.Lead]. f may be
+// nil.
+func (f *Fill) LowOnRoom(lead int64) bool { return f != nil && lead < f.Room/10 }
 
-// fills holds those notes decoded, so that the proxy's event loops parse nothing.
-type fills struct {
-	topics sync.Map // topic → *sync.Map of record key → *Fill
+// fillCache holds each partition's [Fill] from the ledger in decoded form, so that the proxy's event loops don't have to parse JSON.
+type fillCache struct {
+	topics sync.Map // topic → *sync.Map of PartitionKey → *Fill
 	any    atomic.Bool
 }
 
-func (fs *fills) noted(key string, n *Note) error {
+func (fs *fillCache) apply(key string, n *Note) error {
 	topic, _, _ := strings.Cut(key, "/")
 	found, _ := fs.topics.LoadOrStore(topic, &sync.Map{})
 	parts := found.(*sync.Map)
 	if n == nil {
 		parts.Delete(key)
-		if key == RecordKey(topic, 0) { // the topic has ended
+		if key == PartitionKey(topic, 0) { // The removal of partition 0's note means that the whole topic is gone.
 			fs.topics.Delete(topic)
 		}
 		return nil
@@ -116,15 +124,15 @@ func (fs *fills) noted(key string, n *Note) error {
 }
 
 // AnyFilled reports whether any partition may have a [Fill].
-func (v *View) AnyFilled() bool { return v.index.moves.fills.any.Load() }
+func (v *View) AnyFilled() bool { return v.index.notes.fills.any.Load() }
 
 // Fill returns a partition's fill, or nil if it has had none.
 func (v *View) Fill(topic string, partition int32) *Fill {
-	parts, ok := v.index.moves.fills.topics.Load(topic)
+	parts, ok := v.index.notes.fills.topics.Load(topic)
 	if !ok {
 		return nil
 	}
-	key := RecordKey(topic, partition)
+	key := PartitionKey(topic, partition)
 	found, _ := parts.(*sync.Map).Load(key)
 	f, _ := found.(*Fill)
 	switch own := v.TopicIDs(topic).Own; {
@@ -136,21 +144,21 @@ func (v *View) Fill(topic string, partition int32) *Fill {
 
 	h, err := HolesNote.Shared(v, key)
 	if err != nil {
-		h = &Holes{TopicID: f.TopicID, Kept: "the ledger's note about its holes can't be read"}
+		h = &HoleRecopy{TopicID: f.TopicID, NoRecopyReason: "the ledger's note about its holes can't be read"}
 	}
 	if h != nil && h.TopicID == f.TopicID {
 		f = new(*f)
-		f.Anew = h.Kept == ""
-		f.Kept = h.Kept
+		f.Recopying = h.NoRecopyReason == ""
+		f.NoRecopyReason = h.NoRecopyReason
 	}
 	return f
 }
 
-// Prepared reports whether a topic was mirrored so that it can leave with its offsets.
-func (v *View) Prepared(topic string) bool { return v.Fill(topic, 0) != nil }
+// FilledForDetach reports whether a topic was filled before it was mirrored, so that it can be detached with its offsets unchanged.
+func (v *View) FilledForDetach(topic string) bool { return v.Fill(topic, 0) != nil }
 
-// Lead returns by how many offsets the brokers' log is ahead of the one that clients see, as of the newest checkpoint.
-// Each hole in the source's log takes one away. ok is false while the log has no span or is being rebuilt.
+// Lead returns how far the brokers' offsets are ahead of the offsets that clients see, as of the newest checkpoint. Each hole in the
+// source's log reduces the lead by one. ok is false while the log has no offset mapping yet, or is being rebuilt.
 func (p *Partition) Lead() (lead int64, ok bool) {
 	if p.Record == nil || p.Log.Open() == nil || p.Record.Shadow != nil {
 		return 0, false
@@ -159,12 +167,11 @@ func (p *Partition) Lead() (lead int64, ok bool) {
 	cp := p.Checkpoint
 	switch {
 	case cp == nil || cp.Lineage != p.Record.Lineage:
-		// No checkpoint records the mirror's progress in this history (lineage) of the log, so the lead at the newest span's start is
-		// all that is known.
+		// No checkpoint belongs to the log's current history (lineage). So only the lead at the start of the log's newest range is known.
 		return p.Log.Lead(), true
 	case s.Kind != epoch.Mirrored || cp.Under != s.Gen:
-		// The lead at the newest span's start counts here too. After a failover it no longer changes. A checkpoint with another
-		// generation number than the span's was made under another span, whose lead may differ.
+		// Use the lead at the start of the log's newest range (span) in two more cases. After a failover, the lead no longer changes. And a
+		// checkpoint with another generation number was made for another range, whose lead may differ.
 		return p.Log.Lead(), true
 	}
 	// P and PStart are the brokers' offsets, and Position and VStart are the source's.

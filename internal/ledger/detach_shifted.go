@@ -6,9 +6,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Shifted reports whether a partition was filled to have the source's offsets at the brokers, and has records at higher
-// ones. It compares only offsets, so it finds every cause: a repeated batch, another writer, or a cut. A log with room
-// for holes never has the source's offsets. f may be nil.
+// Shifted reports whether a partition has records at higher broker offsets than on the source, although it was filled to have the same
+// offsets. Shifted compares only offsets, so it detects every cause: a repeated batch, another writer, or a truncation. It returns false
+// for a log that was filled further to leave room for holes, because such a log never has the source's offsets. f may be nil.
 func (f *Fill) Shifted(p *Partition) bool {
 	lead, known := p.Lead() // by how much the brokers' offsets are above the source's
 	switch {
@@ -17,7 +17,7 @@ func (f *Fill) Shifted(p *Partition) bool {
 	case !known || lead < 0:
 		return false // The lead is unknown, or holes have left the brokers' offsets below the source's.
 	}
-	// A later hole can bring the lead back to 0, but the records in between stay shifted. So each span, a stretch of the log with one
-	// mapping of offsets, is checked for a start that is higher at the brokers (PStart) than on the source (VStart).
+	// A later hole can bring the lead back to 0, but the records before that hole stay shifted. So check whether any range of the log
+	// (span) begins at a higher offset at the brokers (PStart) than on the source (VStart).
 	return lead > 0 || slices.ContainsFunc(p.Log.Spans, func(s epoch.Span) bool { return s.PStart > s.VStart })
 }

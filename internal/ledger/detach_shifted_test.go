@@ -29,7 +29,7 @@ func TestShifted(t *testing.T) {
 		"no fill":                        {nil, []epoch.Span{span(1, 0, 5)}, 200, 205, false},
 		"a fill that is under way":       {&Fill{}, nil, 0, 0, false},
 	} {
-		r := &Record{Log: epoch.Log{Spans: x.spans}}
+		r := &PartitionState{Log: epoch.Log{Spans: x.spans}}
 		p := &Partition{Record: r, Log: &r.Log, Checkpoint: &Checkpoint{Under: int16(len(x.spans)), Position: x.position, P: x.p}}
 		require.Equal(t, x.want, x.fill.Shifted(p), name)
 	}

@@ -10,128 +10,141 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// These notes belong to topics that leave Lockstep (package detach).
+// These ledger notes describe topics that are detached or being detached (package detach).
 var (
-	// DetachedNote holds how far a topic has left Lockstep.
+	// DetachedNote holds how far the detach of a topic has got.
 	DetachedNote = Declare[Detachment]("detached", PerTopic, "9fd705b")
-	// RewrittenNote holds which log was rewritten.
-	RewrittenNote = Declare[Rewrite]("rewritten", PerPartition, "9fd705b")
-	// MoveNote holds a group's offsets before and after a detach. Its id is the [View.MoveID].
-	MoveNote = Declare[Move]("detached-group", PerTopicID, "9fd705b")
+	// RewrittenNote holds which log a detach has rewritten.
+	RewrittenNote = Declare[RewrittenLog]("rewritten", PerPartition, "9fd705b")
+	// GroupTranslationNote holds a group's offsets before and after a detach. The note's id is the [View.GroupTranslationID].
+	GroupTranslationNote = Declare[GroupTranslation]("detached-group", PerTopicID, "9fd705b")
 )
 
-// DetachStep says how far a topic is on its way out. Unless the topic keeps its offsets, the proxy refuses reads and
-// commits in every step, because a request doesn't show whether its offset is the source's or the brokers'.
+// DetachStep is the stage that the detach of a topic has reached. Unless the topic keeps its offsets, the proxy refuses reads and offset
+// commits in every stage. The reason is that a request doesn't show whether its offset is the source's or the brokers'.
 type DetachStep string
 
-// These are the steps. A topic that is attached has none.
+// These are the steps of a detach. A topic that is not being detached has the empty step.
 const (
-	Levelling   DetachStep = "levelling"   // the offsets are being made the same; those of groups are still the old ones
+	// The brokers' offsets and the clients' offsets are being made the same. Groups still have their old offsets.
+	Levelling   DetachStep = "levelling"
 	Detaching   DetachStep = "detaching"   // the groups' offsets are being translated
-	Rewriting   DetachStep = "rewriting"   // the log is being copied, so writes wait too
+	Rewriting   DetachStep = "rewriting"   // the log is being copied, so writes must wait too
 	Detached    DetachStep = "detached"    // the groups have the brokers' offsets
 	Reattaching DetachStep = "reattaching" // the groups are getting their old offsets back
 )
 
-// Detachment is the state of a topic that has left Lockstep or is leaving it.
+// Detachment is the ledger note with the state of a topic that is detached or being detached. The proxy uses it to decide whether to serve
+// the topic, and with which offsets.
 type Detachment struct {
 	Step    DetachStep `json:"step"`
-	TopicID ID         `json:"topicId"` // a later topic of the same name is not detached
-	Run     string     `json:"run"`     // the command at work; one that reads another's name here gives up
-	// Configs holds the original values of the topic configs that a rewrite changes. "" stands for one that was not set.
+	TopicID ID         `json:"topicId"` // TopicID makes sure that a later topic of the same name is not treated as detached.
+	// RunID identifies the run of the command that is working on the topic. A run that finds another run's id here gives up.
+	RunID string `json:"run"`
+	// Configs holds the original values of the topic configs that are changed while the log is rewritten. "" means that the config was not
+	// set.
 	Configs map[string]string `json:"configs,omitempty"`
-	// Same holds, by partition, the offset from which Lockstep and the brokers have the same offsets. It is set if the
+	// SameOffsetsFrom holds, by partition, the offset from which Lockstep's clients and the brokers use the same offsets. It is set if the
 	// topic is detached and keeps its offsets. Groups then store the brokers' offsets, without a leader epoch.
-	Same []int64 `json:"same,omitempty"`
-	// Skipped holds, by partition, where the old offsets end and the jump to Same begins. The offsets in between are the
-	// brokers'. It is nil if no log has jumped. Earlier releases refuse the note, rather than skip a reader's records.
-	Skipped []int64 `json:"skipped,omitempty"`
-	// Hold asks the proxies to let groups wait while the command changes what their offsets mean. With HoldWrites,
-	// producers wait too. Each hold has a new value.
-	Hold       string `json:"hold,omitempty"`
-	HoldWrites bool   `json:"holdWrites,omitempty"`
+	SameOffsetsFrom []int64 `json:"same,omitempty"`
+	// JumpStarts holds, by partition, the offset at which clients' offsets jump forward to SameOffsetsFrom. An offset inside the jump is
+	// treated as a broker's offset. JumpStarts is nil if no log has jumped. Earlier releases refuse a note with this field, and so don't
+	// make a consumer skip records.
+	JumpStarts []int64 `json:"skipped,omitempty"`
+	// PauseID, if set, makes the proxies delay groups' requests while the detach changes what the groups' offsets mean. With PauseWrites,
+	// producers must wait too. Each pause has a new id.
+	PauseID     string `json:"hold,omitempty"`
+	PauseWrites bool   `json:"holdWrites,omitempty"`
 
-	seen time.Time // when this process first read Hold
+	pauseReadAt time.Time // when this process first read the current PauseID
 }
 
-// HoldFor is how long a proxy obeys a hold, so that a command that is killed stops nobody for good. The command has half
-// of that time, counted from before its write. The other half covers an instance that reads the ledger late.
-const HoldFor = 30 * time.Second
+// MaxDetachPause is the longest time for which a proxy makes clients wait for a detach, so that a killed command doesn't block them for
+// ever. The command may use half of that time, counted from before it writes the pause to the ledger. The other half allows for an instance
+// that reads the ledger late.
+const MaxDetachPause = 30 * time.Second
 
-// Keeps reports whether the topic leaves with its offsets, so that the proxy goes on serving it.
-func (d Detachment) Keeps() bool {
-	// Only a detach that keeps the offsets has the step Levelling. Once it is finished, Same is set.
-	return d.Step == Levelling || (d.Step == Detached && d.Same != nil)
+// KeepsOffsets reports whether the topic is detached with its offsets unchanged, so that the proxy goes on serving it.
+func (d Detachment) KeepsOffsets() bool {
+	// Only a detach that keeps the offsets has the step Levelling. When such a detach is finished, SameOffsetsFrom is set.
+	return d.Step == Levelling || (d.Step == Detached && d.SameOffsetsFrom != nil)
 }
 
-// Unfinished reports whether a command is at work on the topic, or has been interrupted.
+// Unfinished reports whether a detach command is still working on the topic, or was interrupted.
 func (d Detachment) Unfinished() bool {
 	midway := d.Step != "" && d.Step != Detached // The topic is neither attached nor detached.
-	// A command still has groups' offsets to commit after it has stored Detached, and clears Hold only when it is done.
-	return midway || d.Hold != ""
+	// After the command has stored the step Detached, it must still commit the groups' offsets. It clears PauseID only when that is done.
+	return midway || d.PauseID != ""
 }
 
-// Holds reports whether clients must wait now.
-func (d Detachment) Holds(now time.Time) bool { return d.Hold != "" && now.Sub(d.seen) < HoldFor }
+// PausesClients reports whether clients must wait for the detach at the given time.
+func (d Detachment) PausesClients(now time.Time) bool {
+	return d.PauseID != "" && now.Sub(d.pauseReadAt) < MaxDetachPause
+}
 
-// SameFrom returns a partition's entry of Same. A partition that was added later has never had other offsets.
+// SameFrom returns the offset from which clients and brokers use the same offsets in a partition. It returns 0 for a partition that was
+// added after the detach, because its offsets have never differed.
 func (d Detachment) SameFrom(partition int32) int64 {
-	if partition < 0 || int(partition) >= len(d.Same) {
+	if partition < 0 || int(partition) >= len(d.SameOffsetsFrom) {
 		return 0
 	}
-	return d.Same[partition]
+	return d.SameOffsetsFrom[partition]
 }
 
 // InJump reports whether an offset lies within the jump of a partition whose log is l. The jump is the range of offsets that a detach
-// skips, so that those which clients see catch up with the brokers'. No record has had such an offset through Lockstep, so it can
-// mean what it means at the brokers. A group that lags is shown such an offset, so that its lag doesn't count the jump (H26).
+// skips, so that clients' offsets catch up with the brokers'. Lockstep has never shown a record at such an offset, so the offset can be
+// treated as the brokers' own. A group that lags is shown such an offset, so that its lag doesn't include the jump (H26).
 func (d Detachment) InJump(partition int32, l *epoch.Log, offset int64) bool {
 	switch {
-	case partition < 0 || int(partition) >= len(d.Skipped):
+	case partition < 0 || int(partition) >= len(d.JumpStarts):
 		return false // The partition's log has not jumped.
-	case offset <= d.Skipped[partition] || offset >= d.SameFrom(partition):
+	case offset <= d.JumpStarts[partition] || offset >= d.SameFrom(partition):
 		return false // The offset is from before the jump, or at or above its end.
 	}
-	// An unclean election can take the jump back. It stands while the log's newest stretch begins at its end, with the same offsets
-	// for clients and brokers.
-	return l.Open().VStart == d.Same[partition] && l.Lead() == 0
+	// An unclean leader election can undo the jump. The jump is still valid if the log's newest range begins at the jump's end, and has the
+	// same offsets for clients and brokers.
+	return l.Open().VStart == d.SameOffsetsFrom[partition] && l.Lead() == 0
 }
 
-// Move is the translation of one group's offsets in one topic.
-type Move struct {
-	Group   string         `json:"group"`
-	Offsets []*MovedOffset `json:"offsets"`
+// GroupTranslation is the ledger note that lists one consumer group's committed offsets in one topic, before and after a detach translates
+// them to the brokers' offsets.
+type GroupTranslation struct {
+	Group   string              `json:"group"`
+	Offsets []*TranslatedOffset `json:"offsets"`
 }
 
-// MovedOffset is a group's offset in one partition, through Lockstep and at the brokers.
-type MovedOffset struct {
+// TranslatedOffset is a group's committed offset in one partition, in two forms: as clients saw it through Lockstep before a detach, and as
+// the brokers count it.
+type TranslatedOffset struct {
 	Partition int32 `json:"partition"`
 	Old       int64 `json:"old"`
 	OldEpoch  int32 `json:"old_epoch"`
 	New       int64 `json:"new"`
 }
 
-// MoveID returns the id of the note with a group's [Move] in a topic.
-func (v *View) MoveID(topic, group string) string {
+// GroupTranslationID returns the id of the ledger note that holds a group's [GroupTranslation] for a topic.
+func (v *View) GroupTranslationID(topic, group string) string {
 	return v.TopicIDs(topic).Own.String() + "/" + url.PathEscape(group)
 }
 
-// Rewrite names a log whose mirrored span may hold records that clients wrote here. It lapses with the next start,
-// which opens a new generation.
-type Rewrite struct {
+// RewrittenLog is the ledger note that identifies a partition's log which a detach has rewritten. In such a log, records that clients wrote
+// to this cluster may lie in the range of the mirrored records. The note stops applying at the next failback, which raises the log's
+// generation number.
+type RewrittenLog struct {
 	Lineage string `json:"lineage"`
 	Gen     int16  `json:"gen"`
 }
 
-// detachments holds those notes decoded, so that the proxy's event loops parse nothing.
-type detachments struct {
+// detachmentCache holds each topic's detach state ([Detachment]) from the ledger in decoded form, so that the proxy's event loops don't
+// have to parse JSON.
+type detachmentCache struct {
 	topics  sync.Map // topic → *Detachment
 	count   atomic.Int64
 	version atomic.Uint64
 }
 
-// noted applies a note, or its removal if n is nil. A note that can't be read closes its topic to all clients.
-func (ds *detachments) noted(topic string, n *Note) error {
+// apply caches a topic's detach note, or removes it if n is nil. If the note can't be decoded, the topic is closed to all clients.
+func (ds *detachmentCache) apply(topic string, n *Note) error {
 	defer ds.version.Add(1)
 	if n == nil {
 		if _, had := ds.topics.LoadAndDelete(topic); had {
@@ -143,9 +156,9 @@ func (ds *detachments) noted(topic string, n *Note) error {
 	if err != nil {
 		d = &Detachment{Step: Rewriting}
 	}
-	d.seen = time.Now()
-	if was, had := ds.topics.Load(topic); had && was.(*Detachment).Hold == d.Hold {
-		d.seen = was.(*Detachment).seen
+	d.pauseReadAt = time.Now()
+	if was, had := ds.topics.Load(topic); had && was.(*Detachment).PauseID == d.PauseID {
+		d.pauseReadAt = was.(*Detachment).pauseReadAt
 	}
 	if _, had := ds.topics.Swap(topic, d); !had {
 		ds.count.Add(1)
@@ -153,26 +166,28 @@ func (ds *detachments) noted(topic string, n *Note) error {
 	return err
 }
 
-// awaitDetachment has this instance acknowledge a detachment at once, because clients may be waiting. v.mu is held.
-func (v *View) awaitDetachment(c change) {
+// requireDetachAck makes this instance acknowledge a new detach note in the ledger at once, because clients may be waiting. The caller
+// holds v.mu.
+func (v *View) requireDetachAck(c decodedEntry) {
 	if noteKeyOf(c.key).subject == DetachedNote.name {
 		st := &v.parts[c.key.LedgerPartition()]
-		st.awaited = max(st.awaited, c.offset)
+		st.ackRequiredOffset = max(st.ackRequiredOffset, c.offset)
 	}
 }
 
-// Unaware returns the instances that may serve clients and have not acknowledged a topic's newest [Detachment], or a
-// record that was written while that holds the topic's writes. One that has done so has no earlier write in flight (H10).
-func (v *View) Unaware(topic string) (ids []string) {
+// MissingDetachAcks returns the instances that may be serving clients and have not yet acknowledged a topic's newest [Detachment]. The
+// instances must also acknowledge each partition state that was written while the detach was pausing the topic's writes. An instance that
+// has acknowledged an entry has no earlier client write in flight (H10).
+func (v *View) MissingDetachAcks(topic string) (ids []string) {
 	k, err := ParseKey([]byte(DetachedNote.Tombstone(topic).Key()))
 	if err != nil {
 		return []string{err.Error()}
 	}
 	awaited := map[int32]int64{k.LedgerPartition(): -1}
-	v.EachOf(topic, func(p *Partition) { awaited[p.Home] = -1 })
+	v.EachOf(topic, func(p *Partition) { awaited[p.LedgerPartition] = -1 })
 	v.mu.Lock()
 	for n := range awaited {
-		awaited[n] = v.parts[n].awaited
+		awaited[n] = v.parts[n].ackRequiredOffset
 	}
 	v.mu.Unlock()
 	for _, i := range v.Instances() {
@@ -187,18 +202,18 @@ func (v *View) Unaware(topic string) (ids []string) {
 	return ids
 }
 
-// DetachVersion returns a number that changes with any [Detachment].
-func (v *View) DetachVersion() uint64 { return v.index.moves.detached.version.Load() }
+// DetachVersion returns a number that changes whenever any topic's [Detachment] changes.
+func (v *View) DetachVersion() uint64 { return v.index.notes.detached.version.Load() }
 
 // AnyDetached reports whether any topic may have a [Detachment].
-func (v *View) AnyDetached() bool { return v.index.moves.detached.count.Load() > 0 }
+func (v *View) AnyDetached() bool { return v.index.notes.detached.count.Load() > 0 }
 
-// Detachment returns a mirror topic's state. Its Step is empty while the topic is attached.
+// Detachment returns a mirrored topic's detach state. Its Step is empty while the topic is attached.
 func (v *View) Detachment(topic string) Detachment {
-	if !v.AnyDetached() || !v.Topic(topic) {
+	if !v.AnyDetached() || !v.HasTopic(topic) {
 		return Detachment{}
 	}
-	found, _ := v.index.moves.detached.topics.Load(topic)
+	found, _ := v.index.notes.detached.topics.Load(topic)
 	d, ok := found.(*Detachment)
 	switch {
 	case !ok:
@@ -209,14 +224,14 @@ func (v *View) Detachment(topic string) Detachment {
 	return *d
 }
 
-// Rewritten reports whether a partition was rewritten since its stop. Its open span then no longer begins at the first
-// record that clients wrote here.
+// Rewritten reports whether a detach has rewritten a partition since its failover. If so, the log's newest range (span) no longer begins at
+// the first record that clients wrote to this cluster.
 func (v *View) Rewritten(topic string, partition int32) bool {
-	n := RewrittenNote.Find(v, RecordKey(topic, partition))
+	n := RewrittenNote.Find(v, PartitionKey(topic, partition))
 	p := v.Partition(topic, partition)
 	if n == nil || p == nil || p.Record == nil {
 		return false
 	}
 	r, err := RewrittenNote.Read(n)
-	return err != nil || *r == Rewrite{Lineage: p.Record.Lineage, Gen: p.Log.LastGen}
+	return err != nil || *r == RewrittenLog{Lineage: p.Record.Lineage, Gen: p.Log.LastGen}
 }

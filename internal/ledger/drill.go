@@ -12,18 +12,19 @@ import (
 // DrillPrefix begins the name of every topic and consumer group that a drill creates.
 const DrillPrefix = "__lockstep_drill_"
 
-// DrillTopic reports whether a topic is a drill's stand-in. Stand-ins are stopped, started and deleted on purpose, so
-// whatever judges or changes "all topics" leaves them out.
-func DrillTopic(name string) bool { return strings.HasPrefix(name, DrillPrefix) }
+// IsDrillTopic reports whether a topic is a drill's stand-in topic. A drill fails such topics over and back, and deletes them, on purpose.
+// So code that checks or changes "all topics" must skip them.
+func IsDrillTopic(name string) bool { return strings.HasPrefix(name, DrillPrefix) }
 
-// DrillOf returns the id of the drill whose stand-in or group is named anywhere in s, or "".
+// DrillOf returns the id of the drill whose stand-in topic or group is named anywhere in s, or "".
 func DrillOf(s string) string {
 	_, rest, _ := strings.Cut(s, DrillPrefix)
 	id, _, _ := strings.Cut(rest, "_")
 	return id
 }
 
-// These notes belong to a drill. The end has a note of its own, so that a late heartbeat can't undo it.
+// These ledger notes describe a drill. The end of a drill has a separate note, so that a delayed heartbeat, which rewrites DrillNote, can't
+// undo the end.
 var (
 	// DrillNote holds a running drill. Its id is the drill's.
 	DrillNote = Declare[Drill]("drill", PerTask, "9fd705b")
@@ -33,7 +34,8 @@ var (
 	DrillResultNote = Declare[DrillResult]("drill-result", PerMirror, "9fd705b")
 )
 
-// Drill announces a drill before it creates anything. The command writes it again as its heartbeat.
+// Drill is the ledger note that announces a running drill. The drill command stores the note before it creates anything, and rewrites it
+// regularly as a heartbeat.
 type Drill struct {
 	ID     string    `json:"id"` // it contains no underscore
 	Mirror string    `json:"mirror"`
@@ -41,11 +43,11 @@ type Drill struct {
 	Began  time.Time `json:"began"`
 	Topics []string  `json:"topics,omitempty"` // the real topics that the operator named
 	Step   string    `json:"step"`
-	// Silence is how long the instances wait for a heartbeat before they end the drill.
-	Silence time.Duration `json:"silence"`
+	// HeartbeatTimeout is how long the instances wait for a heartbeat before they end the drill.
+	HeartbeatTimeout time.Duration `json:"silence"`
 }
 
-// StandIns returns the names of the drill's topics: one for each named topic, and at least one.
+// StandIns returns the names of the drill's stand-in topics. There is one for each real topic that the operator named, and at least one.
 func (d *Drill) StandIns() []string {
 	out := make([]string, max(len(d.Topics), 1))
 	for i := range out {
@@ -57,30 +59,31 @@ func (d *Drill) StandIns() []string {
 // Group returns the name of the drill's consumer group.
 func (d *Drill) Group() string { return DrillPrefix + d.ID + "_group" }
 
-// DrillEnd tells the instances to remove what a drill has created, and holds their answer.
+// DrillEnd is the ledger note that asks the instances to remove the topics and the group that a drill has created. The instances store the
+// result in the same note.
 type DrillEnd struct {
 	Removed bool   `json:"removed,omitempty"`
-	Error   string `json:"error,omitempty"` // why something is still there
+	Error   string `json:"error,omitempty"` // why something could not be removed
 }
 
-// DrillResult is the result of a mirror's latest drill.
+// DrillResult is the ledger note with the result of a mirror's latest drill: whether the drill passed, and how each step went.
 type DrillResult struct {
 	ID     string      `json:"id"`
 	Mirror string      `json:"mirror"`
 	By     string      `json:"by"`
-	At     time.Time   `json:"at"` // when it began
+	At     time.Time   `json:"at"` // when the drill began
 	Passed bool        `json:"passed"`
 	Text   string      `json:"text"`             // the result in a sentence, for people
 	Topics []string    `json:"topics,omitempty"` // the real topics that the operator named
 	Steps  []DrillStep `json:"steps"`
-	// LostRecords is the most that a loss of the source would have cost the named topics, or else the stand-in. It is
-	// -1 if the drill did not get that far.
+	// LostRecords is the highest number of records that would have been lost with the source. It covers the topics that the operator named,
+	// or the stand-in topic if none was named. It is -1 if the drill ended before measuring this.
 	LostRecords int64 `json:"lost_records"`
-	// Commands are those that the texts name. They are not stored.
+	// Commands are the command lines that the result's texts suggest. They are not stored in the ledger.
 	Commands problem.Commands `json:"-"`
 }
 
-// DrillStep is one step that a drill has run.
+// DrillStep is the result of one step of a drill, with its name and duration, for the drill's report.
 type DrillStep struct {
 	Name    string  `json:"name"`
 	Seconds float64 `json:"seconds"`
@@ -88,12 +91,12 @@ type DrillStep struct {
 	Text    string  `json:"text"`
 }
 
-// RunningDrill returns the drill that a stand-in or group belongs to, or nil if that drill is unknown or has ended.
+// RunningDrill returns the drill that a stand-in topic or a group belongs to. It returns nil if that drill is unknown or has ended.
 func (v *View) RunningDrill(name string) *Drill {
-	if !DrillTopic(name) {
+	if !IsDrillTopic(name) {
 		return nil
 	}
-	d, _ := DrillNote.Get(v, DrillOf(name)) // a drill that can't be read gets no stand-ins, and fails
+	d, _ := DrillNote.Get(v, DrillOf(name)) // If the note is unreadable, the drill gets no stand-in topics, and fails.
 	if DrillEndNote.Find(v, DrillOf(name)) != nil {
 		return nil
 	}
@@ -109,17 +112,18 @@ func (v *View) LastDrill(mirror string) *DrillResult {
 	return r
 }
 
-// StandInNotes returns the notes, of any subject, whose ids begin with one of a drill's stand-ins.
+// StandInNotes returns all ledger notes, of any subject, whose ids begin with the name of one of a drill's stand-in topics.
 func (v *View) StandInNotes(id string) (out []*Note) {
 	for k, n := range v.notes.Range {
-		if about := k.(noteKey).id; DrillTopic(about) && DrillOf(about) == id {
+		if about := k.(noteKey).id; IsDrillTopic(about) && DrillOf(about) == id {
 			out = append(out, n.(*Note))
 		}
 	}
 	return out
 }
 
-// DeleteTopicConfigs forgets which configs Lockstep has set on a topic that is gone.
+// DeleteTopicConfigs removes the ledger entry that lists the configs which Lockstep has set on a topic. It is for a topic that no longer
+// exists.
 func (w *Writer) DeleteTopicConfigs(ctx context.Context, topic string) error {
-	return w.putNamed(ctx, ConfigsKey(topic), nil)
+	return w.putGlobal(ctx, ConfigsKey(topic), nil)
 }

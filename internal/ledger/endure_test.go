@@ -150,7 +150,7 @@ func endureOnce(t testing.TB, w *Writer, v *View, p int32, tag string, log *acks
 }
 
 // readAll reads the records of the topic as a plain read_committed consumer.
-func (c *cluster) readAll(ctx context.Context, v *View) []*Record {
+func (c *cluster) readAll(ctx context.Context, v *View) []*PartitionState {
 	cl, err := kgo.NewClient(append(c.opts(), kgo.ConsumeTopics(Topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())...)
 	require.NoError(c.t, err)
 	defer cl.Close()
@@ -160,7 +160,7 @@ func (c *cluster) readAll(ctx context.Context, v *View) []*Record {
 			want[n] = end
 		}
 	}
-	var out []*Record
+	var out []*PartitionState
 	for len(want) > 0 {
 		fs := cl.PollFetches(ctx)
 		require.NoError(c.t, ctx.Err())
@@ -173,7 +173,7 @@ func (c *cluster) readAll(ctx context.Context, v *View) []*Record {
 			}
 			val, err := Decode(r.Key, r.Value)
 			require.NoError(c.t, err)
-			if rec, ok := val.(*Record); ok {
+			if rec, ok := val.(*PartitionState); ok {
 				out = append(out, rec)
 			}
 		})

@@ -7,37 +7,38 @@ import (
 	"time"
 )
 
-// These notes belong to a stop.
+// These ledger notes coordinate a failover.
 var (
-	// StopOrderNote holds the order to stop the source's new partitions too.
-	StopOrderNote = Declare[StopOrder]("stop-order", PerTask, "9fd705b")
-	// StopTopicsNote holds the topics that a stop's order has found. Its id is the order's.
-	StopTopicsNote = Declare[StopTopics]("stop-topics", PerTask, "9fd705b")
-	// StopProgressNote holds how far an instance has caught up for a stop.
-	StopProgressNote = Declare[StopProgress]("stop-progress", PerTask, "9fd705b")
+	// FailoverOrderNote holds the order to fail over the source's new partitions too.
+	FailoverOrderNote = Declare[FailoverOrder]("stop-order", PerTask, "9fd705b")
+	// FailoverTopicsNote holds the new topics that were found for a failover order. The note has the same id as the order.
+	FailoverTopicsNote = Declare[FailoverTopics]("stop-topics", PerTask, "9fd705b")
+	// FailoverProgressNote holds how far an instance has caught up with the source for a failover.
+	FailoverProgressNote = Declare[FailoverProgress]("stop-progress", PerTask, "9fd705b")
 )
 
-// StopOrderLife bounds how long an order is acted on and waited for, so that a
-// forgotten one can't stop a topic that is created later.
-const StopOrderLife = 90 * time.Second
+// FailoverOrderTTL limits how long a [FailoverOrder] is carried out and waited for, so that a forgotten order can't fail over a topic that
+// is created later.
+const FailoverOrderTTL = 90 * time.Second
 
-// StopOrder extends a stop to the source's partitions that the ledger doesn't
-// know yet, for which no [Command] can be written.
-type StopOrder struct {
+// FailoverOrder is the ledger note that extends a failover to source partitions that are not in the ledger yet. It is needed because no
+// [Command] can be written for those partitions.
+type FailoverOrder struct {
 	Mirror string   `json:"mirror"`
 	Topics []string `json:"topics,omitempty"`
-	Regex  string   `json:"regex,omitempty"` // without topics and expression, all topics are meant
-	// Home is the ledger partition whose owner answers the order.
-	Home int32 `json:"home"`
-	// LookOnly has new partitions mirrored, but not stopped.
-	LookOnly bool      `json:"lookOnly,omitempty"`
-	By       Origin    `json:"by,omitempty"`
-	At       time.Time `json:"at"`
+	Regex  string   `json:"regex,omitempty"` // If Topics and Regex are both empty, the order covers all topics.
+	// LedgerPartition selects who carries the order out: the instance that is assigned this ledger partition.
+	LedgerPartition int32 `json:"home"`
+	// DiscoverOnly means that the new partitions are mirrored, but not failed over.
+	DiscoverOnly bool      `json:"lookOnly,omitempty"`
+	By           Origin    `json:"by,omitempty"`
+	At           time.Time `json:"at"`
 }
 
-// MarshalJSON leaves an empty By out, which omitempty does not do for a struct. At is repeated so that it stays the last field.
-func (o StopOrder) MarshalJSON() ([]byte, error) {
-	type fields StopOrder
+// MarshalJSON omits an empty By, which omitempty does not do for a struct. At is declared again so that it stays the last field in the
+// JSON.
+func (o FailoverOrder) MarshalJSON() ([]byte, error) {
+	type fields FailoverOrder
 	return json.Marshal(struct {
 		fields
 		By string    `json:"by,omitempty"`
@@ -45,15 +46,15 @@ func (o StopOrder) MarshalJSON() ([]byte, error) {
 	}{fields(o), o.By.String(), o.At})
 }
 
-// AtFence reports whether a switch has given the order behind its fence.
-func (o *StopOrder) AtFence() bool { return o.LookOnly && o.By.Verb == VerbFence }
+// AtFence reports whether a switch gave the order while the fronts were making requests wait.
+func (o *FailoverOrder) AtFence() bool { return o.DiscoverOnly && o.By.Verb == VerbFence }
 
-// Matcher returns a function that reports whether the order means a topic.
-func (o *StopOrder) Matcher() (func(topic string) bool, error) {
+// Matcher returns a function that reports whether the order covers a topic.
+func (o *FailoverOrder) Matcher() (func(topic string) bool, error) {
 	if o.Regex == "" {
 		return func(t string) bool {
-			if len(o.Topics) == 0 && !DrillTopic(t) {
-				// An order that names no topic means all, except for the stand-in topics of drills, which must be named.
+			if len(o.Topics) == 0 && !IsDrillTopic(t) {
+				// An order that lists no topic covers all topics except drills' stand-in topics, which must be listed explicitly.
 				return true
 			}
 			return slices.Contains(o.Topics, t)
@@ -63,39 +64,41 @@ func (o *StopOrder) Matcher() (func(topic string) bool, error) {
 	if err != nil {
 		return nil, err
 	}
-	return func(t string) bool { return re.MatchString(t) && !DrillTopic(t) }, nil
+	return func(t string) bool { return re.MatchString(t) && !IsDrillTopic(t) }, nil
 }
 
-// StopTopics answers a [StopOrder].
-type StopTopics struct {
-	Order time.Time `json:"order"` // the order's At
-	Done  bool      `json:"done"`
-	Error string    `json:"error,omitempty"` // why the source's topics could not be listed
-	// New are the topics with partitions that the ledger didn't know, each with
-	// its number of partitions.
+// FailoverTopics is the ledger note with the result of a [FailoverOrder]. It lists the source's topics with new partitions that were found
+// during a failover, and the topics that could not be mirrored.
+type FailoverTopics struct {
+	OrderAt time.Time `json:"order"` // the At of the order that this result belongs to
+	Done    bool      `json:"done"`
+	Error   string    `json:"error,omitempty"` // why the source's topics could not be listed
+	// New maps each topic with partitions that were not in the ledger to its number of partitions.
 	New map[string]int32 `json:"new,omitempty"`
 	// LeftOut are the topics that could not be mirrored, each with the reason.
 	LeftOut map[string]string `json:"leftOut,omitempty"`
 }
 
-// StopProgress is how far one instance has caught up for one stop.
-type StopProgress struct {
-	At      time.Time                `json:"at"` // of the stop's commands
+// FailoverProgress is the ledger note in which one instance reports, for each topic, how much it must still copy from the source before a
+// failover.
+type FailoverProgress struct {
+	At      time.Time                `json:"at"` // when the failover's commands were given
 	Written time.Time                `json:"written"`
 	Topics  map[string]TopicProgress `json:"topics"`
 }
 
-// TopicProgress is a topic's share of a [StopProgress].
+// TopicProgress is one topic's part of a [FailoverProgress] report. It says how many offsets must still be copied before the failover, and
+// who is still writing to the topic on the source.
 type TopicProgress struct {
 	Behind int64 `json:"behind"` // offsets that are still to be mirrored
-	Writing
+	WriteActivity
 }
 
-// maxProducers bounds how many writers are named.
+// maxProducers limits how many producer ids a [WriteActivity] lists.
 const maxProducers = 5
 
-// Add counts the writers of another partition in.
-func (w *Writing) Add(o Writing) {
+// Add adds another partition's write rate and producer ids to w.
+func (w *WriteActivity) Add(o WriteActivity) {
 	w.Rate += o.Rate
 	ids := slices.Concat(w.Producers, o.Producers)
 	slices.Sort(ids)
@@ -103,21 +106,23 @@ func (w *Writing) Add(o Writing) {
 	w.Producers = ids[:min(len(ids), maxProducers)]
 }
 
-// StopOrder returns an order, or nil, and its answer so far. An order that has
-// outlived [StopOrderLife] without an answer gets one that says so. One that can't be read is empty, and has failed.
-func (v *View) StopOrder(id string, now time.Time) (*StopOrder, StopTopics) {
-	o, err := StopOrderNote.Get(v, id)
+// FailoverOrder returns the order with the given id, or nil, and the order's result so far. If the order is still unfinished after
+// [FailoverOrderTTL], the result reports a timeout. If the order can't be decoded, the returned order is empty and the result reports the
+// error.
+func (v *View) FailoverOrder(id string, now time.Time) (*FailoverOrder, FailoverTopics) {
+	o, err := FailoverOrderNote.Get(v, id)
 	if err != nil {
-		return &StopOrder{}, StopTopics{Done: true, Error: err.Error()}
+		return &FailoverOrder{}, FailoverTopics{Done: true, Error: err.Error()}
 	} else if o == nil {
-		return nil, StopTopics{}
+		return nil, FailoverTopics{}
 	}
-	a, err := StopTopicsNote.Value(v, id)
-	if err != nil || !a.Order.Equal(o.At) { // it is answered anew, or fails in time
-		a = StopTopics{Order: o.At}
+	a, err := FailoverTopicsNote.Value(v, id)
+	if err != nil || !a.OrderAt.Equal(o.At) {
+		// The result is unreadable or is for another order. An instance will store a new result, or the order will time out.
+		a = FailoverTopics{OrderAt: o.At}
 	}
-	if !a.Done && now.Sub(o.At) > StopOrderLife {
-		a = StopTopics{Order: o.At, Done: true, Error: "no instance did it within " + StopOrderLife.String()}
+	if !a.Done && now.Sub(o.At) > FailoverOrderTTL {
+		a = FailoverTopics{OrderAt: o.At, Done: true, Error: "no instance did it within " + FailoverOrderTTL.String()}
 	}
 	return o, a
 }

@@ -7,15 +7,14 @@ import (
 	"strconv"
 )
 
-// A program refuses a value whose format it doesn't know. So that old and new
-// instances can run side by side, every value is written in the oldest format
-// that holds it: a field that was added after the base format carries the tag
-// since:"N", is omitted when empty, and raises the value's format to N when set.
+// A release refuses a value whose format version it doesn't know. To let old and new instances run side by side, every value is written in
+// the oldest format version that can represent it. A field that was added after the base version has the tag since:"N". Such a field is
+// omitted when it is empty, and raises the value's version to N when it is set.
 
-// baseFormat is the oldest format of a kind that this program writes.
+// baseFormat returns the oldest format version in which this release writes entries of the kind.
 func (k Kind) baseFormat() int {
 	switch k {
-	case KindRecord:
+	case KindPartitionState:
 		return 4
 	case KindNote:
 		return 1
@@ -23,8 +22,8 @@ func (k Kind) baseFormat() int {
 	return 2
 }
 
-// stored is the type of a kind's values as they stand in the topic.
-func (k Kind) stored() reflect.Type {
+// storedType returns the Go type that defines the JSON form of the kind's values.
+func (k Kind) storedType() reflect.Type {
 	switch k {
 	case KindCheckpoint:
 		return reflect.TypeFor[checkpointJSON]()
@@ -41,43 +40,47 @@ func (k Kind) stored() reflect.Type {
 	case KindNote:
 		return reflect.TypeFor[noteJSON]()
 	}
-	return reflect.TypeFor[recordJSON]()
+	return reflect.TypeFor[partitionStateJSON]()
 }
 
-// Format is the newest format of a kind that this program reads. It refuses a
-// newer one with [ErrNewer]. Files under testdata pin the fields of each format.
-func (k Kind) Format() int { return max(k.baseFormat(), layouts[k.stored()].newest) }
+// Format returns the newest format version in which this release can read entries of the kind. A newer version is refused with [ErrNewer].
+// Files under testdata pin the fields of each version.
+func (k Kind) Format() int { return max(k.baseFormat(), layouts[k.storedType()].newest) }
 
 func sinceOf(f reflect.StructField) int {
 	tag, ok := f.Tag.Lookup("since")
 	if !ok {
 		return 0
 	}
-	n, _ := strconv.Atoi(tag) // TestFieldsArePinned finds a tag that is no number
+	n, _ := strconv.Atoi(tag) // TestFieldsArePinned catches a tag that is not a number.
 	return n
 }
 
-// layout lists the fields of a struct that can raise a value's format.
-type layout struct {
-	newest int // the highest format that one of them names, at any depth
-	fields []laterField
+// formatLayout lists the fields of a stored struct that were added in later format versions. It is used to find the oldest format version
+// in which a ledger value can be written.
+type formatLayout struct {
+	newest int // the highest format version that any of the fields needs, at any depth
+	fields []versionedField
 }
 
-type laterField struct {
+// versionedField describes one struct field that was added to a ledger entry in a later format version, or that contains such a field.
+// Setting the field raises the version in which the entry is written.
+type versionedField struct {
 	index, since int
-	inner        layout
+	inner        formatLayout
 }
 
-// layouts has one for each stored type, and never changes. Reading the tags for each value would cost more than its JSON.
-var layouts = func() map[reflect.Type]layout {
-	all := map[reflect.Type]layout{}
-	for _, k := range []Kind{KindRecord, KindCheckpoint, KindInstance, KindCommand, KindMirror, KindConfigs, KindACLs, KindNote} {
-		all[k.stored()] = layoutOf(k.stored())
+// layouts holds the formatLayout of each stored type, and never changes. Reading the struct tags for each value would cost more than
+// encoding its JSON.
+var layouts = func() map[reflect.Type]formatLayout {
+	all := map[reflect.Type]formatLayout{}
+	for _, k := range []Kind{KindPartitionState, KindCheckpoint, KindInstance, KindCommand, KindMirror, KindConfigs, KindACLs, KindNote} {
+		all[k.storedType()] = layoutOf(k.storedType())
 	}
 	return all
 }()
 
-func layoutOf(t reflect.Type) (l layout) {
+func layoutOf(t reflect.Type) (l formatLayout) {
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice:
 		return layoutOf(t.Elem())
@@ -86,7 +89,7 @@ func layoutOf(t reflect.Type) (l layout) {
 			if !f.IsExported() {
 				continue
 			}
-			if x := (laterField{f.Index[0], sinceOf(f), layoutOf(f.Type)}); x.since+x.inner.newest > 0 {
+			if x := (versionedField{f.Index[0], sinceOf(f), layoutOf(f.Type)}); x.since+x.inner.newest > 0 {
 				l.newest = max(l.newest, x.since, x.inner.newest)
 				l.fields = append(l.fields, x)
 			}
@@ -95,20 +98,20 @@ func layoutOf(t reflect.Type) (l layout) {
 	return l
 }
 
-// neededBy is the highest format that a field which is set in v names.
-func (l layout) neededBy(v reflect.Value) (format int) {
+// requiredFormat returns the highest format version that any non-empty field of v needs.
+func (l formatLayout) requiredFormat(v reflect.Value) (format int) {
 	switch v.Kind() {
 	case reflect.Pointer:
-		return l.neededBy(v.Elem())
+		return l.requiredFormat(v.Elem())
 	case reflect.Slice:
 		for i := 0; i < v.Len() && l.newest > 0; i++ {
-			format = max(format, l.neededBy(v.Index(i)))
+			format = max(format, l.requiredFormat(v.Index(i)))
 		}
 	case reflect.Struct:
 		for _, f := range l.fields {
 			x := v.Field(f.index)
 			if !isUnset(x) {
-				format = max(format, f.since, f.inner.neededBy(x))
+				format = max(format, f.since, f.inner.requiredFormat(x))
 			}
 		}
 	}
@@ -125,10 +128,10 @@ func isUnset(x reflect.Value) bool {
 	return (x.Kind() == reflect.Slice || x.Kind() == reflect.Map) && x.Len() == 0
 }
 
-// marshal encodes a pointer to a kind's stored type, and fills in its format.
+// marshal sets the format version of a value and encodes the value as JSON. stored must be a pointer to the kind's storedType.
 func marshal(kind Kind, key string, stored any) ([]byte, error) {
 	v := reflect.ValueOf(stored).Elem()
-	v.FieldByName("V").SetInt(int64(max(kind.baseFormat(), layouts[v.Type()].neededBy(v))))
+	v.FieldByName("V").SetInt(int64(max(kind.baseFormat(), layouts[v.Type()].requiredFormat(v))))
 	b, err := json.Marshal(stored)
 	if err != nil {
 		return nil, fmt.Errorf("ledger entry %q: %w", key, err)

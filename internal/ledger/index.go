@@ -7,47 +7,48 @@ import (
 	"sync/atomic"
 )
 
-// index finds the slots of mirror partitions. Readers take no lock, and the view changes it under View.mu. Changes stay
-// cheap in a large index, because a topic's partitions lie in a growing slice, and adding or removing a topic or id
-// copies only one shard.
-type index struct {
-	seed    maphash.Seed
-	topics  [indexShards]atomic.Pointer[map[string]*topicSlots]
-	ids     idSet        // the destination's own topic ids
-	aliases idSet        // the sources' topic ids, and those that are shown
-	shown   atomic.Int64 // topics with an entry
+// partitionIndex looks up the in-memory ledger state of mirrored partitions by topic name or topic id. Readers take no lock, and changes
+// are made under View.mu. Changes stay cheap in a large index, because a topic's partitions lie in a growing slice, and adding or removing
+// a topic or an id copies only one shard.
+type partitionIndex struct {
+	seed       maphash.Seed
+	topics     [indexShards]atomic.Pointer[map[string]*topicSlots]
+	ids        topicIDIndex // the destination's own topic ids
+	aliases    topicIDIndex // the topic ids on the sources, and the ids that clients see
+	topicCount atomic.Int64 // the number of topics with a ledger entry
 
-	moves  moves
-	nudged chan struct{} // see View.Nudge
-	wanted sync.Map      // the keys that View.Want has noted
-	wants  chan struct{}
+	notes         noteCache
+	topicsChanged chan struct{} // signalled by View.NotifyTopicsChanged
+	awaited       sync.Map      // the partitions that were passed to View.MarkAwaited
+	awaitedWake   chan struct{}
 }
 
 const indexShards = 256
 
-// topicSlots are a topic's slots by partition; nil where there is none.
+// topicSlots holds the in-memory ledger state of one mirrored topic, in a slice that is indexed by partition number and can be read without
+// a lock. The slice has nil for a partition without ledger entries.
 type topicSlots struct {
-	slots   atomic.Pointer[[]atomic.Pointer[slot]]
-	entries atomic.Int32       // partitions with an entry
-	version atomic.Uint64      // see View.TopicVersion
-	own     atomic.Pointer[ID] // the id that a record last named as the destination's
+	slots   atomic.Pointer[[]atomic.Pointer[partitionSlot]]
+	entries atomic.Int32       // the number of partitions with a ledger entry
+	version atomic.Uint64      // the result of View.TopicVersion
+	ownID   atomic.Pointer[ID] // the destination's topic id, as last stored in a partition's state
 }
 
-func newIndex() *index {
-	x := &index{seed: maphash.MakeSeed(), nudged: make(chan struct{}, 1), wants: make(chan struct{}, 1)}
+func newIndex() *partitionIndex {
+	x := &partitionIndex{seed: maphash.MakeSeed(), topicsChanged: make(chan struct{}, 1), awaitedWake: make(chan struct{}, 1)}
 	for i := range indexShards {
 		x.topics[i].Store(&map[string]*topicSlots{})
 	}
 	return x
 }
 
-func (x *index) shard(topic string) *atomic.Pointer[map[string]*topicSlots] {
+func (x *partitionIndex) shard(topic string) *atomic.Pointer[map[string]*topicSlots] {
 	return &x.topics[maphash.String(x.seed, topic)%indexShards]
 }
 
-func (x *index) topic(topic string) *topicSlots { return (*x.shard(topic).Load())[topic] }
+func (x *partitionIndex) topic(topic string) *topicSlots { return (*x.shard(topic).Load())[topic] }
 
-func (x *index) slot(topic string, p int32) *slot {
+func (x *partitionIndex) slot(topic string, p int32) *partitionSlot {
 	t := x.topic(topic)
 	if t == nil {
 		return nil
@@ -58,16 +59,16 @@ func (x *index) slot(topic string, p int32) *slot {
 	return nil
 }
 
-func (x *index) byID(id ID) (string, bool) { return x.ids.topic(id) }
+func (x *partitionIndex) byID(id ID) (string, bool) { return x.ids.topic(id) }
 
-// has reports whether a topic has an entry.
-func (x *index) has(topic string) bool {
+// has reports whether any partition of a topic has a ledger entry.
+func (x *partitionIndex) has(topic string) bool {
 	t := x.topic(topic)
 	return t != nil && t.entries.Load() > 0
 }
 
 // each calls f for every slot, in no order.
-func (x *index) each(f func(*slot)) {
+func (x *partitionIndex) each(f func(*partitionSlot)) {
 	for i := range indexShards {
 		for _, t := range *x.topics[i].Load() {
 			slots := *t.slots.Load()
@@ -80,8 +81,8 @@ func (x *index) each(f func(*slot)) {
 	}
 }
 
-// names are the topics with an entry.
-func (x *index) names() map[string]bool {
+// names returns the topics that have a ledger entry.
+func (x *partitionIndex) names() map[string]bool {
 	out := map[string]bool{}
 	for i := range indexShards {
 		for name, t := range *x.topics[i].Load() {
@@ -93,11 +94,11 @@ func (x *index) names() map[string]bool {
 	return out
 }
 
-func (x *index) add(sl *slot) {
+func (x *partitionIndex) add(sl *partitionSlot) {
 	t := x.topic(sl.topic)
 	if t == nil {
 		t = &topicSlots{}
-		t.slots.Store(&[]atomic.Pointer[slot]{})
+		t.slots.Store(&[]atomic.Pointer[partitionSlot]{})
 		sh := x.shard(sl.topic)
 		n := maps.Clone(*sh.Load())
 		n[sl.topic] = t
@@ -105,7 +106,7 @@ func (x *index) add(sl *slot) {
 	}
 	slots := *t.slots.Load()
 	if need := int(sl.partition) + 1; need > len(slots) {
-		grown := make([]atomic.Pointer[slot], max(need, min(2*len(slots), maxPartition)))
+		grown := make([]atomic.Pointer[partitionSlot], max(need, min(2*len(slots), maxPartition)))
 		for i := range slots {
 			grown[i].Store(slots[i].Load())
 		}
@@ -115,18 +116,18 @@ func (x *index) add(sl *slot) {
 	slots[sl.partition].Store(sl)
 }
 
-// moved updates the index after a slot's snapshot has changed. It reports whether the set of topics or of their ids has
+// update adjusts the index after a partition's snapshot has changed. It reports whether the set of topics or the set of their ids has
 // changed.
-func (x *index) moved(sl *slot, before, after *Partition) (changed bool) {
+func (x *partitionIndex) update(sl *partitionSlot, before, after *Partition) (changed bool) {
 	t := x.topic(sl.topic)
 	t.version.Add(1)
 	if had, has := before != nil, after != nil; had != has {
 		switch {
 		case has && t.entries.Add(1) == 1:
-			x.shown.Add(1)
+			x.topicCount.Add(1)
 			changed = true
 		case had && t.entries.Add(-1) == 0:
-			x.shown.Add(-1)
+			x.topicCount.Add(-1)
 			changed = true
 		}
 	}
@@ -134,7 +135,7 @@ func (x *index) moved(sl *slot, before, after *Partition) (changed bool) {
 	was := topicID(before)
 	is := topicID(after)
 	if was != is && !is.IsZero() {
-		t.own.Store(new(is))
+		t.ownID.Store(new(is))
 	}
 	return x.ids.replace(was, is, sl.topic) || changed
 }
@@ -146,22 +147,22 @@ func sourceTopicID(p *Partition) ID {
 	return p.Record.SourceTopicID
 }
 
-// idSet finds topics by id. Its zero value is empty.
-type idSet struct {
+// topicIDIndex maps Kafka topic ids to the names of mirrored topics, and can be read without a lock. Its zero value is empty.
+type topicIDIndex struct {
 	shards [indexShards]atomic.Pointer[map[ID]string]
-	uses   map[ID]int // how many entries name an id; guarded by the view's lock
+	uses   map[ID]int // how many ledger entries contain each id; guarded by View.mu
 }
 
-func (s *idSet) topic(id ID) (topic string, ok bool) {
+func (s *topicIDIndex) topic(id ID) (topic string, ok bool) {
 	if m := s.shards[id[0]].Load(); m != nil {
 		topic, ok = (*m)[id]
 	}
 	return topic, ok
 }
 
-// replace records that an entry now names another id, and reports whether the set has changed. A zero id stands for
-// none.
-func (s *idSet) replace(was, is ID, topic string) (changed bool) {
+// replace updates the index for a ledger entry whose topic id has changed from was to is. It reports whether an id was added to the index
+// or removed from it. A zero id means no id.
+func (s *topicIDIndex) replace(was, is ID, topic string) (changed bool) {
 	if was == is {
 		return false
 	}
@@ -170,7 +171,7 @@ func (s *idSet) replace(was, is ID, topic string) (changed bool) {
 	return added || removed
 }
 
-func (s *idSet) count(id ID, topic string, by int) (changed bool) {
+func (s *topicIDIndex) count(id ID, topic string, by int) (changed bool) {
 	if id.IsZero() {
 		return false
 	}

@@ -11,53 +11,57 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
-// Instance is the ledger entry of one running Lockstep process, which is its only writer.
+// Instance is the ledger entry with which a running Lockstep process registers itself. The entry holds the process's lease, and how far the
+// process has read the ledger. Only that process writes the entry.
 type Instance struct {
 	ID      string    `json:"id"`
-	Version string    `json:"version,omitempty"` // of the program
+	Version string    `json:"version,omitempty"` // the version of Lockstep
 	Address string    `json:"address,omitempty"` // where its admin API listens
 	Started time.Time `json:"started"`
-	Lease   time.Time `json:"lease"` // it counts as live until then
+	Lease   time.Time `json:"lease"` // the instance is considered alive until this time
 	// Mirrors holds a digest of each setting that must be equal on all instances, by mirror name and configuration key.
 	Mirrors map[string]map[string]string `json:"mirrors,omitempty"`
-	// ServesUntil is when the instance stops serving mirror topics unless it renews this entry. Its own view enforces
-	// that ([View.ServeUntil]).
+	// ServesUntil is when the instance stops serving mirrored topics unless it renews this entry. The instance enforces this time itself
+	// ([View.ServeUntil]).
 	ServesUntil time.Time `json:"servesUntil"`
-	// Applied holds, for each ledger partition, the offset up to which the instance has applied the ledger. All client
-	// writes that it forwarded before then have been answered (H10). It is empty until the first acknowledgement.
+	// Applied holds, for each ledger partition, the offset up to which the instance has applied the ledger. All client writes that the
+	// instance forwarded before reaching these offsets have got their responses (H10). Applied is empty until the instance first reports
+	// its offsets.
 	Applied []int64 `json:"applied,omitempty"`
 
-	moves    bool // see servesMoves
-	prepares bool // see servesPrepared
-	seats    bool // see AllServeSeats
-	release  string
+	supportsMoves    bool // stored as movesSuffix in the version
+	supportsPrepared bool // stored as preparedSuffix in the version
+	supportsSeats    bool // whether the instance translates group members to their seats
+	release          string
 }
 
-// unreadable returns a placeholder for an instance whose entry can't be read, such as a newer program's. That instance
-// has just renewed its entry, so owners wait for it as for any other (H10).
-func unreadable(id string, until time.Time) *Instance {
+// unreadableInstance returns a placeholder for an instance whose ledger entry can't be decoded, for example because a newer release wrote
+// it. That instance has just renewed its entry, so it is running. The other instances must therefore wait for its acknowledgements as usual
+// (H10).
+func unreadableInstance(id string, until time.Time) *Instance {
 	const unknown = "not known: its record can't be read here"
-	return &Instance{ID: id, Version: unknown, Lease: until, ServesUntil: until, moves: true, release: unknown}
+	return &Instance{ID: id, Version: unknown, Lease: until, ServesUntil: until, supportsMoves: true, release: unknown}
 }
 
 // Release returns the [version.Release] of an instance that was read from the ledger.
 func (i *Instance) Release() string { return i.release }
 
-// siteEntry stands among the mirrors, whose names have no @. It is no field, so that earlier releases can read the entry.
+// siteEntry is the key in [Instance.Mirrors] under which an instance's site is stored. No mirror's name contains an @. The site has no
+// field of its own, so that earlier releases can still read the entry.
 const siteEntry = "@site"
 
-// Site returns the cluster next to which the instance runs, or "" if it has not said so. paired reports whether it
+// Site returns the cluster next to which the instance runs, or "" if the instance has not stored one. paired reports whether the instance
 // belongs to an installation at two sites.
 func (i *Instance) Site() (cluster string, paired bool) {
 	cluster, paired = i.Mirrors[siteEntry]["cluster"]
 	return cluster, paired
 }
 
-// KeepsLifts reports whether the instance lets a lift of zero_loss last for the time that an operator has given.
-func (i *Instance) KeepsLifts() bool { return i.Mirrors[siteEntry]["lifts"] != "" }
+// SupportsTimedLifts reports whether the instance lets a lift of zero_loss last for the time that an operator has given.
+func (i *Instance) SupportsTimedLifts() bool { return i.Mirrors[siteEntry]["lifts"] != "" }
 
-// KeepsBounds reports whether the instance obeys a note of zero_loss on how much it shows.
-func (i *Instance) KeepsBounds() bool { return i.Mirrors[siteEntry]["bounds"] != "" }
+// SupportsBounds reports whether the instance obeys the zero_loss note in the ledger that limits how many records it may show to clients.
+func (i *Instance) SupportsBounds() bool { return i.Mirrors[siteEntry]["bounds"] != "" }
 
 // MirrorNames yields the names of the mirrors that the instance declares.
 func (i *Instance) MirrorNames(yield func(string) bool) {
@@ -68,8 +72,9 @@ func (i *Instance) MirrorNames(yield func(string) bool) {
 	}
 }
 
-// AtSite returns [Instance.Mirrors] for an instance of an installation at two sites.
-func AtSite(mirrors map[string]map[string]string, cluster string) map[string]map[string]string {
+// WithSite returns a copy of mirrors with the instance's site added. The result is the [Instance.Mirrors] of an instance in an installation
+// at two sites.
+func WithSite(mirrors map[string]map[string]string, cluster string) map[string]map[string]string {
 	out := map[string]map[string]string{siteEntry: {"cluster": cluster, "lifts": "last", "bounds": "kept", "seats": "classic consumer"}}
 	maps.Copy(out, mirrors)
 	return out
@@ -78,6 +83,8 @@ func AtSite(mirrors map[string]map[string]string, cluster string) map[string]map
 // Key is the instance's key in the ledger topic.
 func (i *Instance) Key() string { return InstanceKey(i.ID) }
 
+// instanceJSON is the JSON form in which an instance's registration is stored in the ledger topic. It adds the format version to
+// [Instance].
 type instanceJSON struct {
 	V int `json:"v"`
 	Instance
@@ -94,49 +101,48 @@ func decodeInstance(k Key, value []byte) (*Instance, error) {
 	if n := len(j.Applied); n != 0 && n != Partitions {
 		return nil, fmt.Errorf("%d acknowledged offsets, want %d", n, Partitions)
 	}
-	j.Version, j.moves = strings.CutSuffix(j.Version, servesMoves)
-	j.Version, j.prepares = strings.CutSuffix(j.Version, servesPrepared)
+	j.Version, j.supportsMoves = strings.CutSuffix(j.Version, movesSuffix)
+	j.Version, j.supportsPrepared = strings.CutSuffix(j.Version, preparedSuffix)
 	j.release = version.Release(j.Version)
-	j.seats = strings.Contains(j.Mirrors[siteEntry]["seats"], "consumer")
+	j.supportsSeats = strings.Contains(j.Mirrors[siteEntry]["seats"], "consumer")
 	return &j.Instance, nil
 }
 
-// Encode writes a value in the oldest format that holds it.
+// Encode returns the entry as JSON, in the oldest format version that can represent it.
 func (i *Instance) Encode() ([]byte, error) {
 	j := instanceJSON{Instance: *i}
-	if i.prepares {
-		j.Version += servesPrepared
+	if i.supportsPrepared {
+		j.Version += preparedSuffix
 	}
-	if i.moves {
-		j.Version += servesMoves
+	if i.supportsMoves {
+		j.Version += movesSuffix
 	}
 	return marshal(KindInstance, i.Key(), &j)
 }
 
-// servesMoves ends the version of an instance that reads the notes about topic ids
-// and producers. It is not a field, because earlier programs refuse a record with
-// a field that they don't know.
-const servesMoves = "+moves"
+// movesSuffix is appended to the stored version of an instance that reads the ledger notes about topic ids and producers. Clients need
+// those notes to move between clusters. The suffix is not a field, because earlier releases refuse an entry with an unknown field.
+const movesSuffix = "+moves"
 
-// AllServeMoves reports whether every instance that may be serving clients reads
-// the notes about topic ids and producers. Before that, such a note would make ids
-// differ from one connection to the next (W2).
-func AllServeMoves(instances []*Instance, now time.Time) bool {
-	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.moves && i.mayServe(now) })
+// AllSupportMoves reports whether every instance that may be serving clients reads the ledger notes about topic ids and producers. Until
+// all do, writing such a note would make clients see different ids on different connections (W2).
+func AllSupportMoves(instances []*Instance, now time.Time) bool {
+	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsMoves && i.mayServe(now) })
 }
 
-// servesPrepared stands before servesMoves in the version of an instance that holds a prepared stop back. Any other would
-// obey it before the fence.
-const servesPrepared = "+prepared"
+// preparedSuffix is appended, before movesSuffix, to the stored version of an instance that delays a prepared failover ([Origin.Prepared])
+// until the switch is decided. Any other instance would carry the failover out before the fronts make requests wait.
+const preparedSuffix = "+prepared"
 
-// AllServePrepared reports whether every instance that may be running does so.
-func AllServePrepared(instances []*Instance, now time.Time) bool {
-	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.prepares && i.mayServe(now) })
+// AllSupportPrepared reports whether every instance that may be running delays a prepared failover ([Origin.Prepared]) until the switch is
+// decided.
+func AllSupportPrepared(instances []*Instance, now time.Time) bool {
+	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsPrepared && i.mayServe(now) })
 }
 
-// AllServeSeats reports whether every instance that may still serve translates members to their seats.
-func AllServeSeats(instances []*Instance, now time.Time) bool {
-	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.seats && i.mayServe(now) })
+// AllSupportSeats reports whether every instance that may still be serving clients translates group members to their seats.
+func AllSupportSeats(instances []*Instance, now time.Time) bool {
+	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsSeats && i.mayServe(now) })
 }
 
 func (i *Instance) mayServe(now time.Time) bool {

@@ -12,10 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// Waiting returns the ids of the instances that have not applied the partition's newest record, or still have earlier
-// client writes in flight. It skips an instance whose lease and [timing.LateWrite] have run out, unless all is set. The
-// support for unclean elections sets it.
-func Waiting(instances []*Instance, p *Partition, all bool, now time.Time) []string {
+// MissingAcks returns the ids of the instances that have not yet applied a partition's newest state from the ledger, or that still have
+// earlier client writes in flight. It skips an instance whose lease ended more than [timing.LateWrite] ago, unless all is set. Callers set
+// all for topics that are mirrored with support for unclean leader elections.
+func MissingAcks(instances []*Instance, p *Partition, all bool, now time.Time) []string {
 	n := PartitionOf(p.Topic, p.Partition)
 	var ids []string
 	for _, i := range instances {
@@ -36,34 +36,35 @@ func latest(a, b time.Time) time.Time {
 	return b
 }
 
-// RegistrarOptions configures a [Registrar]. ID, View and Writer are required.
+// RegistrarOptions configures a [Registrar], which keeps this instance registered in the ledger. ID, View and Writer are required.
 type RegistrarOptions struct {
 	ID, Version, Address string
-	Mirrors              map[string]map[string]string // [Instance.Mirrors]
+	Mirrors              map[string]map[string]string // the value for [Instance.Mirrors]
 	View                 *View
 	Writer               *Writer
-	// Drain returns when every client write that was forwarded before the call has been answered or has lost its
-	// connection. It may be nil if the instance forwards no writes.
+	// Drain returns when every client write that was forwarded before the call has got its response or has lost its connection. Drain may
+	// be nil if the instance forwards no writes.
 	Drain  func(context.Context) error
-	Lease  time.Duration // default: the view's
+	Lease  time.Duration // defaults to the View's lease
 	Logger *slog.Logger
 }
 
-// Registrar maintains this instance's ledger entry, which holds its lease and the offsets that it has applied.
+// Registrar keeps this instance registered in the ledger. It regularly rewrites the instance's entry, to renew the lease and to report how
+// far the instance has read the ledger.
 type Registrar struct {
-	o       RegistrarOptions
-	self    Instance
-	mirrors atomic.Pointer[map[string]map[string]string]
-	stay    atomic.Bool
+	o              RegistrarOptions
+	self           Instance
+	mirrors        atomic.Pointer[map[string]map[string]string]
+	keepRegistered atomic.Bool
 }
 
-// Stay makes Run leave the instance's entries in the ledger at its end, so that switches go on waiting for it.
-func (r *Registrar) Stay() { r.stay.Store(true) }
+// KeepRegistered makes Run leave the instance's entries in the ledger when Run returns, so that switches go on waiting for the instance.
+func (r *Registrar) KeepRegistered() { r.keepRegistered.Store(true) }
 
 // SetMirrors sets [Instance.Mirrors] for the next renewals.
 func (r *Registrar) SetMirrors(m map[string]map[string]string) { r.mirrors.Store(&m) }
 
-// NewRegistrar returns a registrar, which writes nothing until Run.
+// NewRegistrar returns a Registrar, which writes nothing until Run is called.
 func NewRegistrar(o RegistrarOptions) *Registrar {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.Lease = cmp.Or(o.Lease, o.View.opts.Lease)
@@ -73,19 +74,19 @@ func NewRegistrar(o RegistrarOptions) *Registrar {
 	return &Registrar{
 		o: o,
 		self: Instance{
-			ID:       o.ID,
-			Version:  o.Version,
-			Address:  o.Address,
-			Mirrors:  o.Mirrors,
-			Started:  time.Now().UTC(),
-			moves:    true,
-			prepares: true,
+			ID:               o.ID,
+			Version:          o.Version,
+			Address:          o.Address,
+			Mirrors:          o.Mirrors,
+			Started:          time.Now().UTC(),
+			supportsMoves:    true,
+			supportsPrepared: true,
 		},
 	}
 }
 
-// Run registers the instance when the view is ready, renews its lease, and acknowledges the records that owners wait
-// for. When ctx ends it deregisters the instance, and the view stops being fresh.
+// Run registers the instance once the ledger has been read to its end, and then keeps renewing the lease. Run also acknowledges the ledger
+// entries for which other instances wait. When ctx ends, Run deregisters the instance, and [View.Fresh] becomes false.
 func (r *Registrar) Run(ctx context.Context) error {
 	if err := r.o.View.WaitReady(ctx); err != nil {
 		return nil
@@ -93,7 +94,7 @@ func (r *Registrar) Run(ctx context.Context) error {
 	defer r.deregister(ctx)
 	every := r.o.Lease / 3
 	for ctx.Err() == nil {
-		wait, least := every, minRenew
+		wait, least := every, minRenewInterval
 		if err := r.renew(ctx); err != nil && ctx.Err() == nil {
 			r.o.Logger.Warn("this instance's record in the ledger is not renewed: mirror topics are refused when its lease ends",
 				"instance", r.o.ID, "err", err)
@@ -102,18 +103,18 @@ func (r *Registrar) Run(ctx context.Context) error {
 		}
 		if backoff.Sleep(ctx, least) {
 			pause, cancel := context.WithTimeout(ctx, wait)
-			r.o.View.Until(pause, r.due)
+			r.o.View.Until(pause, r.ackNeeded)
 			cancel()
 		}
 	}
 	return nil
 }
 
-// minRenew bounds how often the record is written.
-const minRenew = 20 * time.Millisecond
+// minRenewInterval is the shortest time between two writes of the instance's ledger entry.
+const minRenewInterval = 20 * time.Millisecond
 
-// due reports whether the view has applied a record that still needs this instance's acknowledgement.
-func (r *Registrar) due() bool {
+// ackNeeded reports whether this instance has read a ledger entry that it must acknowledge and has not acknowledged yet.
+func (r *Registrar) ackNeeded() bool {
 	if len(r.self.Applied) == 0 {
 		return false
 	}
@@ -121,15 +122,15 @@ func (r *Registrar) due() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for n := range v.parts {
-		if r.self.Applied[n] <= v.parts[n].awaited {
+		if r.self.Applied[n] <= v.parts[n].ackRequiredOffset {
 			return true
 		}
 	}
 	return false
 }
 
-// renew writes the entry with a new lease. It acknowledges only offsets that the view had applied before the drain
-// began.
+// renew writes the instance's entry with a new lease. The entry acknowledges only the ledger offsets that the instance had applied before
+// it began to wait for client writes in flight.
 func (r *Registrar) renew(ctx context.Context) error {
 	v := r.o.View
 	applied := make([]int64, Partitions)
@@ -148,7 +149,7 @@ func (r *Registrar) renew(ctx context.Context) error {
 	err := r.o.Drain(dctx)
 	cancel()
 	if err != nil {
-		// The lease is renewed all the same; the acknowledgement comes later.
+		// Renew the lease anyway. A later renewal will acknowledge the offsets.
 		r.o.Logger.Warn("client writes forwarded before are not answered yet", "instance", r.o.ID, "err", err)
 	} else {
 		next.Applied = applied
@@ -162,14 +163,14 @@ func (r *Registrar) renew(ctx context.Context) error {
 		return fmt.Errorf("instance %s: %w", r.o.ID, err)
 	}
 	r.self = next
-	// Monotonic: a clock that is set does not stretch it.
+	// until has a monotonic clock reading, so setting the system clock can't extend the lease.
 	v.ServeUntil(until)
 	return nil
 }
 
 func (r *Registrar) deregister(ctx context.Context) {
 	r.o.View.ServeUntil(time.Now())
-	if r.stay.Load() {
+	if r.keepRegistered.Load() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)

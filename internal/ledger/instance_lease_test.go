@@ -45,13 +45,13 @@ func TestRegistrarAcknowledges(t *testing.T) {
 		rec.State = epoch.StateLogAlignment
 		require.NoError(t, acquireAndPut(ctx, w, rec))
 		p := v.Partition("orders", 0)
-		require.Equal(t, []string{"x"}, Waiting(v.Instances(), p, false, time.Now()), "not drained yet")
+		require.Equal(t, []string{"x"}, MissingAcks(v.Instances(), p, false, time.Now()), "not drained yet")
 		time.Sleep(50 * time.Millisecond)
-		require.Equal(t, []string{"x"}, Waiting(v.Instances(), p, true, time.Now()))
+		require.Equal(t, []string{"x"}, MissingAcks(v.Instances(), p, true, time.Now()))
 		for range 90 {
 			gate <- struct{}{}
 		}
-		c.until(ctx, func() bool { return len(Waiting(v.Instances(), p, true, time.Now())) == 0 })
+		c.until(ctx, func() bool { return len(MissingAcks(v.Instances(), p, true, time.Now())) == 0 })
 		n := drained.Load()
 		time.Sleep(200 * time.Millisecond)
 		require.LessOrEqual(t, drained.Load(), n+1, "nothing to acknowledge, nothing written")
@@ -78,8 +78,8 @@ func TestWaiting(t *testing.T) {
 		{ID: "over", Lease: now.Add(-timing.LateWrite + time.Second), Applied: applied(0)},
 		{ID: "gone", Lease: now.Add(-timing.LateWrite - time.Second), Applied: applied(0)},
 	}
-	require.Equal(t, []string{"behind", "new", "over"}, Waiting(all, p, false, now))
-	require.Equal(t, []string{"behind", "new", "over", "gone"}, Waiting(all, p, true, now))
+	require.Equal(t, []string{"behind", "new", "over"}, MissingAcks(all, p, false, now))
+	require.Equal(t, []string{"behind", "new", "over", "gone"}, MissingAcks(all, p, true, now))
 }
 
 // A command is seen with its partition, newest first, and goes with it.
@@ -122,7 +122,7 @@ func TestCommandsGoTogether(t *testing.T) {
 				Topic:   "large",
 				Desired: epoch.StateStopped,
 				Seq:     int64(len(cs)),
-				By:      Origin{Verb: "stop", Who: strings.Repeat("x", groupBytes*2/3)},
+				By:      Origin{Verb: "stop", Who: strings.Repeat("x", maxTxnBytes*2/3)},
 			})
 		}
 		var requests, largest atomic.Int32
@@ -147,7 +147,7 @@ func TestCommandsGoTogether(t *testing.T) {
 			return last != nil && last.Seq == 1002
 		})
 		require.LessOrEqual(t, requests.Load(), int32(Partitions+3))
-		require.LessOrEqual(t, largest.Load(), int32(groupBytes), "a batch that every broker takes")
+		require.LessOrEqual(t, largest.Load(), int32(maxTxnBytes), "a batch that every broker takes")
 		require.Error(t, w.PutCommands(ctx, cs[0], Command{Topic: "orders"}))
 	})
 }
@@ -161,5 +161,5 @@ func TestLeaseIsMonotonic(t *testing.T) {
 	require.NoError(t, v.WaitReady(c.ctx()))
 	r := NewRegistrar(RegistrarOptions{ID: "a", View: v, Writer: c.writer(v), Drain: func(context.Context) error { return nil }})
 	require.NoError(t, r.renew(c.ctx()))
-	require.Contains(t, v.until.Load().String(), " m=+", "the time has lost its monotonic reading")
+	require.Contains(t, v.serveUntil.Load().String(), " m=+", "the time has lost its monotonic reading")
 }

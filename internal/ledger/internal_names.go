@@ -2,18 +2,18 @@ package ledger
 
 import "strings"
 
-// These are Lockstep's other names in a cluster, beside the ledger's topics and [TransactionalIDPrefix].
+// These are the names that Lockstep uses in a cluster, besides the ledger's topics and [TransactionalIDPrefix].
 const (
 	// Group is the consumer group in which the instances share their work.
 	Group = "__lockstep"
 	// SpoolPrefix begins the names of the topics in which records wait behind an open transaction.
 	SpoolPrefix = "__lockstep_spool"
-	// ProbeTopic holds the one batch of `lockstep check`.
+	// ProbeTopic is the topic to which `lockstep check` writes its single test batch.
 	ProbeTopic = "__lockstep_probe"
 )
 
-// OwnTopic reports whether a Lockstep keeps its own data in a topic. Such a topic is never mirrored, and clients can only
-// read it. A drill's topics stand in for applications' topics, so they are not among them.
-func OwnTopic(topic string) bool {
-	return Owns(topic) || topic == ProbeTopic || strings.HasPrefix(topic, SpoolPrefix)
+// IsLockstepTopic reports whether Lockstep keeps its own data in a topic. Such a topic is never mirrored, and clients can only read it. The
+// result is false for a drill's topics, because they stand in for applications' topics.
+func IsLockstepTopic(topic string) bool {
+	return IsLedgerTopic(topic) || topic == ProbeTopic || strings.HasPrefix(topic, SpoolPrefix)
 }

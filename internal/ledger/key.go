@@ -7,23 +7,26 @@ import (
 	"strings"
 )
 
-// Kind is the type of entry that a key names.
+// Kind is the type of a ledger entry, such as a partition's state, a command or an instance's registration. The form of the entry's key
+// determines the kind, and the kind determines how the value is decoded.
 type Kind uint8
 
 // These are the kinds of entry, each with the form of its key.
 const (
-	KindRecord     Kind = iota + 1 // topic/partition
-	KindCheckpoint                 // c/topic/partition
-	KindInstance                   // i//id
-	KindCommand                    // d/topic/partition
-	KindMirror                     // m//name
-	KindConfigs                    // t//topic
-	KindACLs                       // a//mirror/shard
-	KindNote                       // n//subject/id
+	KindPartitionState Kind = iota + 1 // topic/partition
+	KindCheckpoint                     // c/topic/partition
+	KindInstance                       // i//id
+	KindCommand                        // d/topic/partition
+	KindMirror                         // m//name
+	KindConfigs                        // t//topic
+	KindACLs                           // a//mirror/shard
+	KindNote                           // n//subject/id
 )
 
-// named reports whether entries of the kind belong to no mirror partition.
-func (k Kind) named() bool { return k != KindRecord && k != KindCheckpoint && k != KindCommand }
+// isGlobal reports whether entries of the kind belong to no mirrored partition.
+func (k Kind) isGlobal() bool {
+	return k != KindPartitionState && k != KindCheckpoint && k != KindCommand
+}
 
 // Key is a parsed key of the ledger topic. Topic names can't contain a slash, so the slashes identify the kind for any
 // topic name. For example, "i/3" is partition 3 of a topic named i.
@@ -44,19 +47,19 @@ const (
 	notePrefix       = "n//"
 )
 
-// RecordKey is the key of a mirror partition's [Record].
-func RecordKey(topic string, partition int32) string {
+// PartitionKey returns the key of a mirrored partition's [PartitionState].
+func PartitionKey(topic string, partition int32) string {
 	return topic + "/" + strconv.FormatInt(int64(partition), 10)
 }
 
-// CheckpointKey is the key of a mirror partition's [Checkpoint].
+// CheckpointKey returns the key of a mirrored partition's [Checkpoint].
 func CheckpointKey(topic string, partition int32) string {
-	return checkpointPrefix + RecordKey(topic, partition)
+	return checkpointPrefix + PartitionKey(topic, partition)
 }
 
-// CommandKey is the key of the newest [Command] for a mirror partition.
+// CommandKey returns the key of the newest [Command] for a mirrored partition.
 func CommandKey(topic string, partition int32) string {
-	return commandPrefix + RecordKey(topic, partition)
+	return commandPrefix + PartitionKey(topic, partition)
 }
 
 // InstanceKey is the key of an [Instance].
@@ -65,7 +68,7 @@ func InstanceKey(id string) string { return instancePrefix + id }
 // ConfigsKey is the key of a topic's [TopicConfigs].
 func ConfigsKey(topic string) string { return configsPrefix + topic }
 
-// ACLsKey is the key of a part of a mirror's [ACLs].
+// ACLsKey returns the key of one shard of a mirror's [ACLs].
 func ACLsKey(mirror string, shard int) string {
 	return aclsPrefix + mirror + "/" + strconv.Itoa(shard)
 }
@@ -98,7 +101,7 @@ func ParseKey(b []byte) (Key, error) {
 		mirror, num, _ := strings.Cut(id, "/")
 		n, err := strconv.Atoi(num)
 		validShard := err == nil && n >= 0 && n < ACLShards
-		// A mirror's ACLs are spread over ACLShards entries. A number such as "01" or "+1" would give one of them a second key.
+		// A mirror's ACLs are spread over ACLShards entries. Accepting a number such as "01" or "+1" would give one shard a second key.
 		if mirror == "" || !validShard || strconv.Itoa(n) != num {
 			return Key{}, errors.New("ledger key " + strconv.Quote(s) + ": want a//mirror/shard")
 		}
@@ -110,7 +113,7 @@ func ParseKey(b []byte) (Key, error) {
 		}
 		return Key{Kind: KindNote, ID: id}, nil
 	}
-	k := Key{Kind: KindRecord}
+	k := Key{Kind: KindPartitionState}
 	rest := s
 	if strings.Count(s, "/") == 2 {
 		switch s[:2] {
@@ -136,7 +139,7 @@ func ParseKey(b []byte) (Key, error) {
 	return k, nil
 }
 
-// String is the key as it stands in the topic.
+// String returns the key as it is stored in the ledger topic.
 func (k Key) String() string {
 	switch k.Kind {
 	case KindCheckpoint:
@@ -154,29 +157,30 @@ func (k Key) String() string {
 	case KindNote:
 		return notePrefix + k.ID
 	}
-	return RecordKey(k.Topic, k.Partition)
+	return PartitionKey(k.Topic, k.Partition)
 }
 
-// LedgerPartition returns the ledger partition that stores the key. A checkpoint shares its record's partition, so that
-// one owner writes both with one transactional id.
+// LedgerPartition returns the ledger partition that stores the key. A mirrored partition's checkpoint and state share a ledger partition,
+// so that one instance writes both with one transactional id.
 func (k Key) LedgerPartition() int32 {
 	if k.Kind == KindNote {
-		// A note whose id is a RecordKey shares that record's partition, so every view applies the two in the order in
-		// which they were written.
+		// A note whose id is a PartitionKey goes to the same ledger partition as that partition's state. So every instance applies the note
+		// and the state in the order in which they were written.
 		return PartitionFor(noteKeyOf(k).id, Partitions)
 	}
-	if k.Kind.named() {
+	if k.Kind.isGlobal() {
 		return PartitionFor(k.String(), Partitions)
 	}
-	return PartitionFor(RecordKey(k.Topic, k.Partition), Partitions)
+	return PartitionFor(PartitionKey(k.Topic, k.Partition), Partitions)
 }
 
-// PartitionOf returns the ledger partition of a mirror partition. The same instance owns both.
+// PartitionOf returns the ledger partition that stores a mirrored partition's entries. The instance that is assigned this ledger partition
+// mirrors the partition.
 func PartitionOf(topic string, partition int32) int32 {
-	return PartitionFor(RecordKey(topic, partition), Partitions)
+	return PartitionFor(PartitionKey(topic, partition), Partitions)
 }
 
-// validTopic is org.apache.kafka.common.internals.Topic.validate.
+// validTopic reports whether t is a legal topic name, by the rules of org.apache.kafka.common.internals.Topic.validate.
 func validTopic(t string) bool {
 	if t == "" || len(t) > 249 || t == "." || t == ".." {
 		return false
@@ -192,9 +196,8 @@ func validTopic(t string) bool {
 	return true
 }
 
-// PartitionFor is the partition of n that Kafka's default partitioner gives to
-// a key: (murmur2(key) & 0x7fffffff) mod n, as in
-// org.apache.kafka.clients.producer.internals.BuiltInPartitioner.
+// PartitionFor returns the partition that Kafka's default partitioner chooses for a key in a topic with n partitions. The formula is
+// (murmur2(key) & 0x7fffffff) mod n, as in org.apache.kafka.clients.producer.internals.BuiltInPartitioner.
 func PartitionFor(key string, n int) int32 {
 	return int32((murmur2(key) & 0x7fffffff) % uint32(n))
 }

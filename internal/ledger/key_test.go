@@ -43,9 +43,9 @@ func TestPartitionForIsTheDefaultPartitioner(t *testing.T) {
 
 func TestKeys(t *testing.T) {
 	for _, k := range []Key{
-		{Kind: KindRecord, Topic: "orders", Partition: 12},
-		{Kind: KindRecord, Topic: "i", Partition: 3},
-		{Kind: KindRecord, Topic: "c", Partition: 0},
+		{Kind: KindPartitionState, Topic: "orders", Partition: 12},
+		{Kind: KindPartitionState, Topic: "i", Partition: 3},
+		{Kind: KindPartitionState, Topic: "c", Partition: 0},
 		{Kind: KindCheckpoint, Topic: "c", Partition: 0},
 		{Kind: KindCheckpoint, Topic: "i", Partition: 7},
 		{Kind: KindCheckpoint, Topic: "orders", Partition: 12},
@@ -54,7 +54,7 @@ func TestKeys(t *testing.T) {
 		{Kind: KindInstance, ID: "a/b"},
 		{Kind: KindMirror, ID: "dc1"},
 		{Kind: KindConfigs, ID: "t"},
-		{Kind: KindRecord, Topic: "t", Partition: 1},
+		{Kind: KindPartitionState, Topic: "t", Partition: 1},
 		{Kind: KindACLs, ID: "dc1/31"},
 	} {
 		got, err := ParseKey([]byte(k.String()))

@@ -11,54 +11,56 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// heardNote holds the members of groups that an instance has heard, for a switch. Its subject is heard.INSTANCE.
-var heardNote = Declare[Heard]("heard.*", PerInstance, "9952a59d")
+// memberReportNote holds the group members that an instance has seen in clients' requests, for a switch. Its subject is heard.INSTANCE.
+var memberReportNote = Declare[MemberReport]("heard.*", PerInstance, "9952a59d")
 
-// Heard is an instance's answer to a state of an attempt.
-type Heard struct {
+// MemberReport is the ledger note in which an instance lists the consumer group members that use its fronts. The instance writes the report
+// in response to a state of a switch, so that the switch can create seats for those members.
+type MemberReport struct {
 	Attempt int64 `json:"attempt"`
-	Seq     int64 `json:"seq"` // in the ledger that leads the attempt
+	// Seq is the sequence number of the switch state that the report responds to, in the ledger that leads the switch.
+	Seq     int64 `json:"seq"`
 	Partial bool  `json:"partial,omitempty"`
 	// Members is a list of [seats.Sighting] in JSON, compressed with gzip.
 	Members []byte `json:"members,omitempty"`
 }
 
-// mostUnpacked is far above what a [seats.Roll] holds.
-const mostUnpacked = 64 << 20
+// maxUnpackedBytes limits the size of a decompressed list of group members. The limit is far above what a [seats.Roll] holds.
+const maxUnpackedBytes = 64 << 20
 
-// Note makes an instance's note, with as many of the sightings as fit.
-func (h Heard) Note(mirror, instance string, news seats.News) *Note {
+// Note returns the report as an instance's ledger note, with as many of the group members in news as fit into a note.
+func (h MemberReport) Note(mirror, instance string, news seats.News) *Note {
 	h.Partial = news.Partial
 	for all := news.Sightings; ; all, h.Partial = all[:len(all)*3/4], true {
 		var packed bytes.Buffer
 		if len(all) > 0 {
 			w := gzip.NewWriter(&packed)
-			_ = json.NewEncoder(w).Encode(all) // neither these types nor a buffer can fail
+			_ = json.NewEncoder(w).Encode(all) // Encoding these types into a buffer can't fail.
 			_ = w.Close()
 		}
 		h.Members = packed.Bytes()
-		if n := heardNote.With(url.PathEscape(instance)).New(mirror, h); len(n.Value) <= MaxNoteBytes {
+		if n := memberReportNote.With(url.PathEscape(instance)).New(mirror, h); len(n.Value) <= MaxNoteBytes {
 			return n
 		}
 	}
 }
 
-// Heard returns an instance's newest answer.
-func (v *View) Heard(mirror, instance string) Heard {
-	if h, _ := heardNote.With(url.PathEscape(instance)).Shared(v, mirror); h != nil { // one that can't be read answers nothing
+// MemberReport returns an instance's newest report of group members, or an empty report.
+func (v *View) MemberReport(mirror, instance string) MemberReport {
+	if h, _ := memberReportNote.With(url.PathEscape(instance)).Shared(v, mirror); h != nil { // An unreadable report is treated as no report.
 		return *h
 	}
-	return Heard{}
+	return MemberReport{}
 }
 
-// Sightings unpacks the members.
-func (h Heard) Sightings() (all []seats.Sighting, _ error) {
+// UnpackMembers decompresses and decodes the report's list of group members.
+func (h MemberReport) UnpackMembers() (all []seats.Sighting, _ error) {
 	if len(h.Members) == 0 {
 		return nil, nil
 	}
 	r, err := gzip.NewReader(bytes.NewReader(h.Members))
 	if err == nil {
-		err = json.NewDecoder(io.LimitReader(r, mostUnpacked)).Decode(&all)
+		err = json.NewDecoder(io.LimitReader(r, maxUnpackedBytes)).Decode(&all)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("its list of groups' members can't be read: %w", err)

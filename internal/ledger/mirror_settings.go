@@ -6,28 +6,28 @@ import (
 	"time"
 )
 
-// MirrorSettings holds the settings that an operator has given a mirror with verbs. They override the configuration
-// files on every instance. Any instance may write them, outside of the owners' transactions.
+// MirrorSettings is the ledger entry with the settings that an operator has given a mirror through commands. These settings override the
+// configuration files on every instance. Any instance may write the entry, without a transaction.
 type MirrorSettings struct {
 	Name string `json:"name"`
-	// Deleted says that the mirror no longer runs. Its partitions' records stay, because a later start in either
-	// direction needs them.
+	// Deleted says that the mirror no longer runs. The states of its partitions stay in the ledger, because they are needed if mirroring
+	// later starts again in either direction.
 	Deleted bool `json:"deleted,omitempty"`
-	// UncleanElections switches the support for the source's unclean leader elections. If it is nil, the configuration
-	// applies. TopicUncleanElections overrides it per topic.
+	// UncleanElections turns the support for the source's unclean leader elections on or off. If it is nil, the configuration applies.
+	// TopicUncleanElections overrides it per topic.
 	UncleanElections      *bool           `json:"uncleanElections,omitempty"`
 	TopicUncleanElections map[string]bool `json:"topicUncleanElections,omitempty"`
 
-	By string    `json:"by,omitempty"` // the requester
+	By string    `json:"by,omitempty"` // who changed the settings
 	At time.Time `json:"at"`
 }
 
 // Key returns the entry's key in the ledger topic.
 func (m *MirrorSettings) Key() string { return MirrorKey(m.Name) }
 
-// Unclean reports whether a topic is mirrored with support for unclean leader elections. configured is the
-// configuration's value. m may be nil.
-func (m *MirrorSettings) Unclean(topic string, configured bool) bool {
+// SupportsUnclean reports whether a topic is mirrored with support for unclean leader elections. configured is the value from the
+// configuration file. m may be nil.
+func (m *MirrorSettings) SupportsUnclean(topic string, configured bool) bool {
 	if m == nil {
 		return configured
 	}
@@ -54,11 +54,11 @@ func (v *View) MirrorSettings(name string) *MirrorSettings {
 	return v.settings[name]
 }
 
-// PutMirrorSettings stores a mirror's settings and returns when the view shows them.
+// PutMirrorSettings stores a mirror's settings. It returns when this instance has read them back.
 func (w *Writer) PutMirrorSettings(ctx context.Context, m *MirrorSettings) error {
 	value, err := m.Encode()
 	if err != nil {
 		return err
 	}
-	return w.putNamed(ctx, m.Key(), value)
+	return w.putGlobal(ctx, m.Key(), value)
 }

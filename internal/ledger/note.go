@@ -8,27 +8,32 @@ import (
 	"sync/atomic"
 )
 
-// Note is an entry whose value belongs to another package, which declares its [Subject]. Any instance may write one, and
-// the last write wins. A value that changes its meaning needs a new subject.
+// Note is a general-purpose ledger entry with a JSON value, identified by a subject and an id. Other packages use notes to share their own
+// state between instances, and define the value's type by declaring a [Subject]. Any instance may write a note, and the last write wins. If
+// the meaning of a value changes, it needs a new subject.
 //
-// A view hands out the same *Note until the entry is written again.
+// A [View] returns the same *Note until the entry is written again.
 type Note struct {
-	Subject string // what the note is about; it contains no slash
+	Subject string // the kind of note; it contains no slash
 	ID      string
 	Value   json.RawMessage // nil deletes the note
 
 	err    error        // why the entry can't be read or written
-	shared atomic.Value // see [Subject.Shared]
+	shared atomic.Value // the decoded value, cached by [Subject.Shared]
 }
 
 // MaxNoteBytes bounds a note's value, below the 1 MiB that brokers accept by default.
 const MaxNoteBytes = 900 << 10
 
+// noteJSON is the JSON form in which a general-purpose entry ([Note]) is stored in the ledger topic. It wraps the note's value and adds the
+// format version.
 type noteJSON struct {
 	V     int             `json:"v"`
 	Value json.RawMessage `json:"value"`
 }
 
+// noteKey identifies a general-purpose ledger entry ([Note]) by its subject and its id. It is the key of the maps that keep notes in
+// memory.
 type noteKey struct{ subject, id string }
 
 func noteKeyOf(k Key) noteKey {
@@ -39,16 +44,17 @@ func noteKeyOf(k Key) noteKey {
 // Key is the note's key in the ledger topic.
 func (n *Note) Key() string { return notePrefix + n.Subject + "/" + n.ID }
 
-// matches reports whether the note's subject fits a pattern with a *.
+// matches reports whether the note's subject matches a pattern that contains one * as a wildcard.
 func (n *Note) matches(pattern string) bool {
-	_, ok := partOf(pattern, n.Subject)
+	_, ok := matchWildcard(pattern, n.Subject)
 	return ok
 }
 
 // Tombstone returns the note that deletes n.
 func (n *Note) Tombstone() *Note { return &Note{Subject: n.Subject, ID: n.ID} }
 
-// Topic returns the name of the topic that the note is about, or "". For an undeclared subject it goes by the id alone.
+// Topic returns the name of the topic that the note is about, or "". If this release has not declared the note's subject, Topic returns the
+// id up to its first slash.
 func (n *Note) Topic() (topic string) {
 	switch n.Scope() {
 	case PerTopic, PerPartition, PerOriginal, AfterTopic, Undeclared:
@@ -57,7 +63,7 @@ func (n *Note) Topic() (topic string) {
 	return topic
 }
 
-// Encode writes the entry's value, which is nil for a note that is deleted.
+// Encode returns the value to store in the ledger topic. The value is nil for a tombstone.
 func (n *Note) Encode() ([]byte, error) {
 	if n.Value == nil {
 		return nil, n.err
@@ -81,10 +87,10 @@ func (v *View) Note(subject, id string) *Note {
 	return n
 }
 
-// PutNotes writes notes and returns when the view shows them. After an error
-// some of them may be stored.
+// PutNotes writes notes to the ledger, and returns when this instance has read them back. After an error, some of the notes may have been
+// stored.
 func (w *Writer) PutNotes(ctx context.Context, notes ...*Note) error {
-	var by byPartition
+	var by entriesByPartition
 	for _, n := range notes {
 		k, err := ParseKey([]byte(n.Key()))
 		if err != nil {
@@ -102,5 +108,5 @@ func (w *Writer) PutNotes(ctx context.Context, notes ...*Note) error {
 	if len(notes) == 0 {
 		return nil
 	}
-	return w.putAllNamed(ctx, &by)
+	return w.putAllGlobal(ctx, &by)
 }

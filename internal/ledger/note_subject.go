@@ -9,52 +9,56 @@ import (
 	"strings"
 )
 
-// Scope says what a note is about, and so when it ends and whether it goes along into another ledger.
+// Scope says what a general-purpose ledger entry ([Note]) belongs to, such as a topic, a mirror or an instance. The scope determines when
+// the note is removed, and whether the note is copied when the ledger is moved or imported.
 type Scope uint8
 
-// These are the scopes. The design shows the comment of each.
+// These are the scopes. The comment of each scope is printed in docs/internals/notes.md.
 const (
-	Undeclared   Scope = iota // Another release has written it.
-	PerTopic                  // Its id is a topic, or begins with one and a slash. It ends with that topic.
-	PerPartition              // Its id is a partition's record key. It ends with that topic.
-	PerTopicID                // Its id begins with the brokers' id of a topic and a slash. It ends with that topic.
-	PerOriginal               // Like `PerTopic`, but it stays if the copy is lost, because the records come back.
-	AfterTopic                // Its id begins with a topic, which it outlives. Its writer removes it.
-	PerMirror                 // Its id names a mirror. It stays until its writer replaces or removes it.
-	PerInstance               // It belongs to an instance, and is removed when that has ended.
-	PerTask                   // It belongs to a stop, a switch, a drill, a creation or a deletion, and is removed when that is long over.
-	PerCluster                // There is only one, and it stays.
-	PerLedger                 // It describes the ledger's own topic, so no import or move takes it along as it is.
+	Undeclared   Scope = iota // Another release wrote the note, and this release doesn't know its subject.
+	PerTopic                  // The note's id is a topic, alone or followed by a slash. The note ends with that topic.
+	PerPartition              // The note's id is a partition's key. The note ends with the partition's topic.
+	PerTopicID                // The note's id begins with the brokers' id of a topic and a slash. The note ends with that topic.
+	PerOriginal               // Like `PerTopic`, but the note stays if the copy is lost, as the records are mirrored again.
+	AfterTopic                // The note's id begins with a topic. The note outlives the topic, and its writer removes it.
+	PerMirror                 // The note's id names a mirror. The note stays until its writer replaces or removes it.
+	PerInstance               // The note belongs to an instance, and is removed when the instance has ended.
+	PerTask                   // The note is for one failover, switch, drill, creation or deletion, and is removed long after it.
+	PerCluster                // The ledger has only one such note, which is never removed.
+	PerLedger                 // The note describes the ledger's own topic, so an import or a move doesn't copy it unchanged.
 )
 
-// Subject reads and makes the notes of one subject, whose values are of type T. It never changes.
+// Subject is a typed handle for one kind of general-purpose ledger entry ([Note]). It creates, looks up and decodes the notes of that kind,
+// whose values are of type T. A Subject is immutable.
 type Subject[T any] struct {
 	name  string
 	loose bool
 }
 
-// Declare declares a subject. A * in its name stands for a part that [Subject.With] fills in. since is the commit that
-// first wrote such notes.
+// Declare declares a kind of ledger note. A * in the name is a placeholder that [Subject.With] fills in. since is the Git commit that first
+// wrote such notes.
 //
-// Assign the result to a package's variable, whose comment begins "NAME holds". `make docs` finds it there, and writes
-// [Note.Scope] and the design's table. So every program knows each scope, whichever packages it links.
+// Assign the result to a package-level variable whose comment begins "NAME holds". `make docs` finds these variables, and generates
+// [Note.Scope] and the table in docs/internals/notes.md from them. So every program knows the scope of each subject, whichever packages it
+// links.
 func Declare[T any](name string, scope Scope, since string) Subject[T] { //nolint:revive // the generator reads scope and since
 	return Subject[T]{name: name}
 }
 
-// Loose lets values have unknown fields, so that a later release can add some. Otherwise such a note is unreadable.
+// Loose returns a subject that ignores unknown fields in its notes, so that a later release can add fields. Without Loose, a note with an
+// unknown field is unreadable.
 func (s Subject[T]) Loose() Subject[T] { return Subject[T]{s.name, true} }
 
-// With fills in the * of the subject's name.
+// With returns the subject whose name has part in place of the *.
 func (s Subject[T]) With(part string) Subject[T] {
 	return Subject[T]{strings.Replace(s.name, "*", part, 1), s.loose}
 }
 
-// Name returns the subject as it stands in a note's key.
+// Name returns the subject's name, as it appears in a note's key.
 func (s Subject[T]) Name() string { return s.name }
 
-// partOf returns what subject has in place of the * in pattern.
-func partOf(pattern, subject string) (part string, ok bool) {
+// matchWildcard returns the part of subject that matches the * in pattern. ok is false if subject doesn't match the pattern.
+func matchWildcard(pattern, subject string) (part string, ok bool) {
 	before, after, _ := strings.Cut(pattern, "*")
 	part, ok = strings.CutPrefix(subject, before)
 	if ok {
@@ -63,7 +67,7 @@ func partOf(pattern, subject string) (part string, ok bool) {
 	return part, ok
 }
 
-// New makes a note for [Writer.PutNotes], which reports it if the value can't be encoded.
+// New returns a note to pass to [Writer.PutNotes]. If the value can't be encoded, PutNotes returns that error.
 func (s Subject[T]) New(id string, value T) *Note {
 	n := s.Tombstone(id)
 	n.Value, n.err = json.Marshal(value)
@@ -73,10 +77,11 @@ func (s Subject[T]) New(id string, value T) *Note {
 	return n
 }
 
-// Tombstone makes the note that deletes the one with an id.
+// Tombstone returns a note that, when written, deletes the subject's note with the given id.
 func (s Subject[T]) Tombstone(id string) *Note { return &Note{Subject: s.name, ID: id} }
 
-// Notes looks up notes, as a [View] does.
+// Notes is an interface for looking up general-purpose ledger entries ([Note]) by subject and id. [View], an instance's in-memory copy of
+// the ledger, implements it.
 type Notes interface {
 	Note(subject, id string) *Note
 }
@@ -91,13 +96,14 @@ func (s Subject[T]) Find(v Notes, id string) *Note {
 
 // Any reports whether [Subject.All] would return a note.
 func (s Subject[T]) Any(v *View) bool {
-	_, ok := v.about.Load(s.name)
+	_, ok := v.notesBySubject.Load(s.name)
 	return ok
 }
 
-// All returns the subject's notes, sorted by id. If its name ends with .*, those are the notes of every part.
+// All returns the subject's notes, sorted by id. If the subject's name ends with .*, All returns the notes of every subject that matches
+// the name.
 func (s Subject[T]) All(v *View) (out []*Note) {
-	if notes, ok := v.about.Load(s.name); ok {
+	if notes, ok := v.notesBySubject.Load(s.name); ok {
 		for _, n := range notes.(*subjectNotes).Range {
 			out = append(out, n.(*Note))
 		}
@@ -106,8 +112,8 @@ func (s Subject[T]) All(v *View) (out []*Note) {
 	return out
 }
 
-// Read decodes a note into a value that belongs to the caller. It returns neither a value nor an error if n is nil.
-// A note that can't be read may say anything, so whoever drops the error must say why that is safe.
+// Read decodes a note into a new value that belongs to the caller. It returns nil and no error if n is nil. An unreadable note could
+// contain anything, so a caller that ignores the error must say in a comment why that is safe.
 func (s Subject[T]) Read(n *Note) (*T, error) {
 	if n == nil {
 		return nil, nil
@@ -126,7 +132,7 @@ func (s Subject[T]) Read(n *Note) (*T, error) {
 	return value, nil
 }
 
-// Get finds a note and reads it. It takes no lock.
+// Get looks up a note and decodes it. It takes no lock.
 func (s Subject[T]) Get(v Notes, id string) (*T, error) { return s.Read(s.Find(v, id)) }
 
 // Value is like Get, but returns the zero value if there is no note.
@@ -138,7 +144,7 @@ func (s Subject[T]) Value(v Notes, id string) (value T, _ error) {
 	return value, err
 }
 
-// Shared is like Get, but decodes each note only once. Nobody may change the value.
+// Shared is like Get, but decodes each note only once. All callers share the value, and must not change it.
 func (s Subject[T]) Shared(v Notes, id string) (*T, error) {
 	n := s.Find(v, id)
 	if n == nil {
@@ -156,10 +162,10 @@ func (s Subject[T]) Shared(v Notes, id string) (*T, error) {
 	return value, nil
 }
 
-// Expired returns tombstones for the notes that over selects. Those that can't be read stay.
-func (s Subject[T]) Expired(v *View, over func(id string, value *T) bool) (out []*Note) {
+// Expired returns tombstones for the subject's notes for which isExpired returns true. It skips unreadable notes.
+func (s Subject[T]) Expired(v *View, isExpired func(id string, value *T) bool) (out []*Note) {
 	for _, n := range s.All(v) {
-		if value, err := s.Read(n); err == nil && over(n.ID, value) {
+		if value, err := s.Read(n); err == nil && isExpired(n.ID, value) {
 			out = append(out, n.Tombstone())
 		}
 	}

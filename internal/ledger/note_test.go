@@ -41,7 +41,7 @@ func TestNotes(t *testing.T) {
 		for topic, value := range map[string]string{"field": `{"v":1,"value":{"later":1}}`, "format": `{"v":2,"value":{}}`} {
 			n := PartitionFor(topic, Partitions)
 			require.NoError(t, v.WaitFor(ctx, n, c.put(n, DetachedNote.Tombstone(topic).Key(), []byte(value))+1))
-			d, ok := v.index.moves.detached.topics.Load(topic)
+			d, ok := v.index.notes.detached.topics.Load(topic)
 			require.True(t, ok && d.(*Detachment).Step == Rewriting, topic)
 		}
 	})
@@ -52,8 +52,8 @@ type oneNote struct{ n *Note }
 func (o oneNote) Note(string, string) *Note { return o.n }
 
 func TestSubjects(t *testing.T) {
-	s := Declare[Rewrite]("a.*.b", PerTopic, "").With("7")
-	n := s.New("orders/3", Rewrite{Lineage: "<", Gen: 2})
+	s := Declare[RewrittenLog]("a.*.b", PerTopic, "").With("7")
+	n := s.New("orders/3", RewrittenLog{Lineage: "<", Gen: 2})
 	e, err := EntryOf(n)
 	require.NoError(t, err)
 	require.Equal(t, Entry{"n//a.7.b/orders/3", []byte(`{"v":1,"value":{"lineage":"\u003c","gen":2}}`)}, e)
@@ -70,5 +70,5 @@ func TestSubjects(t *testing.T) {
 	require.ErrorContains(t, err, "later")
 	value, err := s.Loose().Value(later, "")
 	require.NoError(t, err)
-	require.Equal(t, Rewrite{Gen: 2}, value)
+	require.Equal(t, RewrittenLog{Gen: 2}, value)
 }

@@ -5,85 +5,90 @@ import (
 	"time"
 )
 
-// Tail is the current end of a mirror partition that this instance owns. Other instances must read the end from the
-// log.
+// Tail is the current end of a mirrored partition's log, as kept in memory by the instance that mirrors the partition. That instance's
+// proxy uses it to serve clients. Other instances must read the end from the log.
 type Tail struct {
 	Known     bool
-	VEnd      int64 // virtual end of the last live batch
-	Position  int64 // first source offset not yet mirrored, >= VEnd
-	PEnd      int64 // physical end of the last live batch
-	PEpoch    int32 // the destination's leader epoch under which this was seen
-	EverShown int64 // nothing above it was ever shown; at least Position
-	Sure      bool  // EverShown is certain, because the owner has asked the source for its end
-	Gen       int16 // the open generation at the time; see [Partition.Tail]
-	Newest    int32 // the chain's newest epoch at the time; see [Partition.Tail]
+	VEnd      int64 // the source offset at which the last batch that is visible to clients ends
+	Position  int64 // the first source offset that is not mirrored yet; at least VEnd
+	PEnd      int64 // the destination broker's offset at which the last visible batch ends
+	PEpoch    int32 // the destination's leader epoch when this end was observed
+	EverShown int64 // EverShown is an offset above which no client has ever been shown anything. It is at least Position.
+	Sure      bool  // Sure is set if EverShown is certain, because the mirror has requested the source's end offset.
+	// Gen is the generation number with which the mirror was writing batches. [Partition.Tail] uses it to detect an outdated Tail.
+	Gen int16
+	// Newest is the newest epoch in the log's leader epoch history at the time. [Partition.Tail] uses it to detect a Tail that is newer
+	// than its snapshot.
+	Newest int32
 }
 
-// Status holds the figures that describe and the metrics show for a partition that this instance owns.
-type Status struct {
-	SourceStart, SourceEnd int64  // of the source's log; -1: not known
-	SourceEpoch            int32  // the source's leader epoch, -1: not known
-	Position               int64  // first source offset not yet mirrored
-	Error                  string // of the last failed try, "" after a good one
-	Held                   *Held  // nil unless a source transaction has held the partition back for long
+// PartitionStatus holds the current offsets and errors of a partition that this instance mirrors. They are kept only in memory, for the
+// metrics and for describing the mirror.
+type PartitionStatus struct {
+	SourceStart, SourceEnd int64     // the source's log start and end offsets, or -1 if unknown
+	SourceEpoch            int32     // the source's leader epoch, or -1 if unknown
+	Position               int64     // the first source offset that is not mirrored yet
+	Error                  string    // the error of the last try, or "" if that try succeeded
+	Held                   *TxnStall // nil unless an open source transaction has blocked mirroring for a long time
 }
 
-// Held says that the source's last stable offset is stuck below its high watermark. The records in between can't be
-// mirrored until a transaction ends.
-type Held struct {
+// TxnStall reports that open transactions keep a source partition's last stable offset stuck below its high watermark. The records between
+// the two offsets can't be mirrored until a transaction ends.
+type TxnStall struct {
 	Offset        int64       `json:"offset"` // the last stable offset
 	HighWatermark int64       `json:"high_watermark"`
 	Since         time.Time   `json:"since"`           // when this instance first saw that offset
-	Transactions  []SourceTxn `json:"transactions"`    // open ones, by first offset
+	Transactions  []SourceTxn `json:"transactions"`    // the open transactions, sorted by first offset
 	Error         string      `json:"error,omitempty"` // why Transactions is empty or incomplete
 }
 
-// SourceTxn is a transaction open on the source.
+// SourceTxn describes a transaction that is open on the source. It shows operators which producer is blocking the mirroring of a partition.
 type SourceTxn struct {
 	ProducerID      int64  `json:"producer_id"`
 	ProducerEpoch   int16  `json:"producer_epoch"`
-	TransactionalID string `json:"transactional_id,omitempty"` // "": not known
-	State           string `json:"state,omitempty"`            // as its coordinator has it
-	// Hanging says that no coordinator lists this partition in a transaction of the producer. Either the transaction
-	// will never end by itself, or Lockstep lacks the right to describe its transactional id.
+	TransactionalID string `json:"transactional_id,omitempty"` // "" if unknown
+	State           string `json:"state,omitempty"`            // the state that the transaction coordinator reports
+	// Hanging is set if no coordinator lists this partition in a transaction of the producer. Either the transaction will never end by
+	// itself, or Lockstep is not authorised to describe its transactional id.
 	Hanging     bool      `json:"hanging"`
 	FirstOffset int64     `json:"first_offset"`
-	Started     time.Time `json:"started,omitzero"` // zero: not known
+	Started     time.Time `json:"started,omitzero"` // zero if unknown
 	LastWrite   time.Time `json:"last_write,omitzero"`
 }
 
-// Live holds this instance's knowledge of a mirror partition that is not in the ledger. All snapshots of the partition
-// share it, and it is safe for concurrent use.
-type Live struct {
+// LocalState holds the facts about a mirrored partition that this instance keeps only in memory, not in the ledger: the log's current end,
+// the mirroring status, and hints for offset look-ups. All snapshots of the partition share one LocalState, which is safe for concurrent
+// use.
+type LocalState struct {
 	tail   atomic.Pointer[Tail]
-	status atomic.Pointer[Status]
-	lookup
+	status atomic.Pointer[PartitionStatus]
+	offsetHints
 }
 
-// Publish makes t the tail that readers see. [Live.Retract] takes it back.
-func (l *Live) Publish(t Tail) {
+// Publish makes t the log end that readers see. [LocalState.Retract] withdraws it.
+func (l *LocalState) Publish(t Tail) {
 	t.Known = true
 	l.tail.Store(&t)
 }
 
-// Retract withdraws the tail, for example when this instance loses the partition.
-func (l *Live) Retract() { l.tail.Store(nil) }
+// Retract withdraws the published log end, for example when this instance stops mirroring the partition.
+func (l *LocalState) Retract() { l.tail.Store(nil) }
 
-// Tail returns the latest published tail. Its Known is false if there is none.
-func (l *Live) Tail() Tail {
+// Tail returns the latest published log end. The result's Known is false if none is published.
+func (l *LocalState) Tail() Tail {
 	if t := l.tail.Load(); t != nil {
 		return *t
 	}
 	return Tail{}
 }
 
-// SetStatus replaces the status numbers.
-func (l *Live) SetStatus(s Status) { l.status.Store(&s) }
+// SetStatus replaces the partition's status.
+func (l *LocalState) SetStatus(s PartitionStatus) { l.status.Store(&s) }
 
 // Status returns the latest status. ok is false if none has been set.
-func (l *Live) Status() (s Status, ok bool) {
+func (l *LocalState) Status() (s PartitionStatus, ok bool) {
 	if p := l.status.Load(); p != nil {
 		return *p, true
 	}
-	return Status{SourceStart: -1, SourceEnd: -1, SourceEpoch: -1}, false
+	return PartitionStatus{SourceStart: -1, SourceEnd: -1, SourceEpoch: -1}, false
 }

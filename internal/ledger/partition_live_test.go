@@ -10,7 +10,7 @@ import (
 )
 
 func TestLive(t *testing.T) {
-	l := newLive()
+	l := newLocalState()
 	require.False(t, l.Tail().Known)
 	_, ok := l.Status()
 	require.False(t, ok)
@@ -35,7 +35,7 @@ func TestLive(t *testing.T) {
 			for j := range int64(100) {
 				l.Sample(i*100+j, i*100+j)
 				l.Publish(Tail{VEnd: j})
-				l.SetStatus(Status{Position: j})
+				l.SetStatus(PartitionStatus{Position: j})
 				_, _, _ = l.Seek(log, j)
 				_ = l.Tail()
 				_, _ = l.Status()

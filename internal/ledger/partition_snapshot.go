@@ -8,36 +8,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// ErrLost means that the ledger topic has lost writes that were already read. An unclean election can cause that, and
-// so can deleting the topic or its records. The remaining entries are older than the logs that they describe, and can't
-// be trusted (H3).
+// ErrLost means that the ledger topic has lost writes that were already read. An unclean leader election can cause that, and so can
+// deleting the topic or its records. The remaining entries are older than the logs that they describe, and can't be trusted (H3).
 var ErrLost = errors.New("the ledger topic lost writes; compare the partition with its source, then recover or delete the mirror")
 
-// Partition is an immutable snapshot of a mirror partition's ledger entries. Only Live changes, and all snapshots of a
-// partition share it.
+// Partition is an immutable snapshot of what the ledger stores about one mirrored partition: its state, its newest checkpoint of progress
+// and its newest command. The mirror and the proxy read snapshots without a lock. Only the contents of the field Live change, and all
+// snapshots of a partition share them.
 type Partition struct {
 	Topic     string
 	Partition int32
 
-	// Err is set if an entry of this partition is unreadable or can't be trusted. Check it first, because Record and
-	// Log are then nil. The proxy answers with a retriable error, and the mirror goes to FAILED.
+	// Err is set if a ledger entry of this partition is unreadable or can't be trusted. Check Err first, because Record and Log are then
+	// nil. The proxy responds with a retriable error, and the mirror treats the partition as FAILED.
 	Err error
 
-	Record     *Record
-	Log        *epoch.Log  // = &Record.Log
-	Checkpoint *Checkpoint // nil: none
-	Command    *Command    // the newest, nil: none
-	// RecordOffset is the record's offset in its ledger partition. An instance that has read past it has the record.
+	Record     *PartitionState
+	Log        *epoch.Log  // points to Record.Log
+	Checkpoint *Checkpoint // nil if there is none
+	Command    *Command    // the newest command, or nil
+	// RecordOffset is the offset at which Record is stored in its ledger partition. An instance that has read past this offset has seen
+	// this state.
 	RecordOffset int64
-	Live         *Live
-	// Home is the ledger partition of the partition's entries.
-	Home int32
+	Live         *LocalState
+	// LedgerPartition is the partition of the ledger topic that stores this partition's entries.
+	LedgerPartition int32
 }
 
-// Pending reports whether the partition, which must have a record, has a command that its owner has not obeyed yet.
+// Pending reports whether the partition has a command that has not been carried out yet. p.Record must not be nil.
 func (p *Partition) Pending() bool { return p.Command != nil && p.Command.Seq > p.Record.CommandSeq }
 
-// Desired returns the state that such a partition is in, or on its way to.
+// Desired returns the state that was last requested for the partition, also by a command that is still pending. p.Record must not be nil.
 func (p *Partition) Desired() State {
 	if p.Pending() && p.Command.Desired != "" {
 		return p.Command.Desired
@@ -45,28 +46,30 @@ func (p *Partition) Desired() State {
 	return p.Record.Desired
 }
 
-// Stopped reports whether such a partition is STOPPED, and is to stay so.
+// Stopped reports whether the partition is STOPPED, and no other state has been requested. p.Record must not be nil.
 func (p *Partition) Stopped() bool {
 	return p.Record.State == epoch.StateStopped && p.Desired() == epoch.StateStopped
 }
 
-// Flows reports whether the partition, which may be nil, is being copied.
+// Flows reports whether the mirror is currently copying new records into the partition. p may be nil.
 func (p *Partition) Flows() bool {
 	switch {
 	case p == nil || p.Record == nil:
 		return false
 	case p.Record.Shadow != nil:
-		// A compacted log is being copied anew into Shadow. Clients see the old log meanwhile, and that gets no new records.
+		// A compacted log is being copied anew into Shadow. Meanwhile clients see the old log, which gets no new records.
 		return false
 	}
 	// EPOCH_FENCING only raises the leader epoch that clients see, and then goes on mirroring.
 	return p.Record.State == epoch.StateMirroring || p.Record.State == epoch.StateEpochFencing
 }
 
-// Tail returns the owner's published tail if it matches this snapshot. Otherwise the result's Known is false.
+// Tail returns the log end that this instance's mirror has published, if that end matches this snapshot. Otherwise the result's Known is
+// false.
 //
-// A tail from before a cut or a change of owner may include batches that are now dead. A tail that is newer than this
-// snapshot's chain may include records of a new epoch, which the snapshot would assign to the previous epoch.
+// An end can fail to match in two ways. An end from before a truncation, or from before another instance mirrored the partition, may
+// include batches that are now hidden. An end that is newer than the snapshot may include records of a new leader epoch, which the snapshot
+// would assign to the previous epoch.
 func (p *Partition) Tail() Tail {
 	if p.Live == nil || p.Log == nil || p.Log.Open() == nil {
 		return Tail{}
@@ -77,93 +80,95 @@ func (p *Partition) Tail() Tail {
 	return Tail{}
 }
 
-// slot holds one partition's current snapshot and the entries from which the view builds the next.
-type slot struct {
-	topic     string
-	partition int32
-	home      int32 // ledger partition
-	live      *Live
-	cur       atomic.Pointer[Partition] // nil: not a mirror partition
+// partitionSlot is the mutable in-memory holder of one mirrored partition's ledger entries. It builds an immutable [Partition] snapshot
+// from the entries after each change, and keeps the current snapshot for readers that take no lock.
+type partitionSlot struct {
+	topic           string
+	partition       int32
+	ledgerPartition int32
+	local           *LocalState
+	cur             atomic.Pointer[Partition] // the current snapshot; nil if the partition is not mirrored
 
 	// View.mu guards the fields below.
-	record     *Record
-	recordErr  error
-	highest    int64 // newest state epoch read since the last tombstone
-	checkpoint *Checkpoint
-	cpErr      error
-	command    *Command
-	commandErr error
-	recordAt   int64
+	state             *PartitionState
+	stateErr          error
+	highestStateEpoch int64 // the highest state epoch that was read since the last tombstone
+	checkpoint        *Checkpoint
+	cpErr             error
+	command           *Command
+	commandErr        error
+	stateOffset       int64
 }
 
-// maxPartition limits the memory that a garbled key can make the view allocate.
+// maxPartition is the limit for partition numbers in keys. It bounds the memory that a garbled key can make an instance allocate.
 const maxPartition = 1 << 17
 
-// setRecord applies a record entry. err is set for an unreadable entry, and both arguments are nil for a tombstone.
-func (s *slot) setRecord(r *Record, err error) {
+// setState stores a partition state that was read from the ledger. err is set for an unreadable entry, and both arguments are nil for a
+// tombstone.
+func (s *partitionSlot) setState(r *PartitionState, err error) {
 	switch {
 	case err != nil:
-		s.record = nil
-		s.recordErr = err
+		s.state = nil
+		s.stateErr = err
 	case r == nil:
-		s.record = nil
-		s.recordErr = nil
-		s.highest = 0
-		s.live = newLive() // a later record is about another log
-	case r.StateEpoch <= s.highest:
-		// A Writer always raises the state epoch by one, so the ledger must have lost writes.
-		s.record = nil
-		s.recordErr = fmt.Errorf("ledger entry %q: state epoch %d follows %d: %w", r.Key(), r.StateEpoch, s.highest, ErrLost)
+		s.state = nil
+		s.stateErr = nil
+		s.highestStateEpoch = 0
+		s.local = newLocalState() // A later state under this key will describe another log.
+	case r.StateEpoch <= s.highestStateEpoch:
+		// A Writer always raises the state epoch by one. This epoch has not risen, so the ledger must have lost writes.
+		s.state = nil
+		s.stateErr = fmt.Errorf("ledger entry %q: state epoch %d follows %d: %w", r.Key(), r.StateEpoch, s.highestStateEpoch, ErrLost)
 	default:
-		s.record = r
-		s.recordErr = nil
-		s.highest = r.StateEpoch
+		s.state = r
+		s.stateErr = nil
+		s.highestStateEpoch = r.StateEpoch
 	}
 }
 
-func (s *slot) setCommand(c *Command, err error) {
+func (s *partitionSlot) setCommand(c *Command, err error) {
 	s.command = c
 	s.commandErr = err
 }
 
-func (s *slot) setCheckpoint(c *Checkpoint, err error) {
+func (s *partitionSlot) setCheckpoint(c *Checkpoint, err error) {
 	s.checkpoint = c
 	s.cpErr = err
 }
 
-// setLost marks a record that has vanished with the ledger's tail.
-func (s *slot) setLost() {
-	if s.record != nil || s.recordErr != nil {
-		s.record = nil
-		s.recordErr = fmt.Errorf("ledger entry %q: gone, it had state epoch %d: %w", RecordKey(s.topic, s.partition), s.highest, ErrLost)
+// setLost replaces the partition's state with [ErrLost], because the ledger topic has lost the entry.
+func (s *partitionSlot) setLost() {
+	if s.state != nil || s.stateErr != nil {
+		s.state = nil
+		s.stateErr = fmt.Errorf("ledger entry %q: gone, it had state epoch %d: %w", PartitionKey(s.topic, s.partition), s.highestStateEpoch, ErrLost)
 	}
 }
 
 // publish builds the partition's next snapshot.
-func (s *slot) publish() {
-	if s.record == nil && s.recordErr == nil {
+func (s *partitionSlot) publish() {
+	if s.state == nil && s.stateErr == nil {
 		s.cur.Store(nil)
 		return
 	}
 	p := &Partition{
-		Topic:        s.topic,
-		Partition:    s.partition,
-		Live:         s.live,
-		Checkpoint:   s.checkpoint,
-		Command:      s.command,
-		RecordOffset: s.recordAt,
-		Home:         s.home,
+		Topic:           s.topic,
+		Partition:       s.partition,
+		Live:            s.local,
+		Checkpoint:      s.checkpoint,
+		Command:         s.command,
+		RecordOffset:    s.stateOffset,
+		LedgerPartition: s.ledgerPartition,
 	}
 	switch {
-	case s.recordErr != nil:
-		p.Err = s.recordErr
+	case s.stateErr != nil:
+		p.Err = s.stateErr
 	case s.cpErr != nil:
 		p.Err = s.cpErr
 	case s.commandErr != nil:
 		p.Err = s.commandErr
 	default:
-		p.Record = s.record
-		p.Log = &s.record.Log
+		p.Record = s.state
+		p.Log = &s.state.Log
 	}
 	s.cur.Store(p)
 }

@@ -9,22 +9,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Partitions is how many partitions the topic has. The key decides the
-// partition, so the number never changes ([EnsureTopic] and [View] check it).
+// Partitions is the number of partitions of the ledger topic. An entry's key determines its partition, so the number must never change.
+// [EnsureTopic] and [View] check it.
 const Partitions = 50
 
-// State is the state of a mirror partition.
+// State is the stage of mirroring that a partition is in, such as MIRRORING, PAUSED or STOPPED.
 type State = epoch.State
 
-// ID is a Kafka topic id.
+// ID is a Kafka topic id. The ledger stores it, in hex, to tell a topic from a later topic of the same name.
 type ID [16]byte
 
-// IsZero reports whether the id is absent: clusters older than 2.8 have none.
+// IsZero reports whether the id is absent. Clusters older than Kafka 2.8 have no topic ids.
 func (id ID) IsZero() bool { return id == ID{} }
 
 func (id ID) String() string { return hex.EncodeToString(id[:]) }
 
-// MarshalText writes 32 hex digits, nothing for the zero id.
+// MarshalText returns 32 hex digits, or an empty text for the zero id.
 func (id ID) MarshalText() ([]byte, error) {
 	if id.IsZero() {
 		return []byte{}, nil
@@ -45,10 +45,11 @@ func (id *ID) UnmarshalText(b []byte) error {
 	return err
 }
 
-// Record is the ledger entry of one mirror partition. Records from a [View] are shared, so change only the copy that
-// [Record.Next] returns.
-type Record struct {
-	V         int // the format that was read; Encode ignores it
+// PartitionState is the main ledger entry of one mirrored partition. It holds the partition's state, such as MIRRORING, the mapping between
+// the brokers' offsets and those that clients see, and the results of the last failover and failback. The values that a [View] returns are
+// shared, so change only the copy that [PartitionState.Next] returns.
+type PartitionState struct {
+	V         int // the format version that was read; Encode ignores it
 	Mirror    string
 	Topic     string
 	Partition int32
@@ -56,101 +57,111 @@ type Record struct {
 	State    State
 	Desired  State // the state that the operator wants
 	Previous State // the state before FAILED, to which a retry returns (F13)
-	// StateEpoch counts the writes of this record, from 1. A write carries
-	// the epoch of the record it replaces plus one.
+	// StateEpoch counts the writes of this ledger entry, from 1. Each write must have the StateEpoch of the entry that it replaces, plus
+	// one.
 	StateEpoch int64
-	Error      string // why FAILED; while STOPPED, why the newest start was refused
+	Error      string // why the partition is FAILED; while STOPPED, why the newest failback was refused
 	Retries    int    // tries since the last success
-	// Causes are what decoding has found in Error and Left.Why. Encode ignores them, so only a record that was read has any.
-	Causes Causes
+	// Causes is derived from Error and Left.Why when the entry is decoded. Encode ignores it, so it is set only in a state that was read
+	// from the ledger.
+	Causes FailureCauses
 
-	Log epoch.Log // start, spans, chain, bump, maxEpoch
-	// Shadow is the log that will replace Log while a compacted topic is being rebuilt, and nil otherwise (H15). The
-	// owner writes to it, while readers see Log.
+	Log epoch.Log // Log maps the brokers' offsets and leader epochs to those that clients see.
+	// Shadow is the new log that will replace Log while a compacted topic is being copied anew, and nil otherwise (H15). The mirror writes
+	// to Shadow, while clients still read Log.
 	Shadow *epoch.Shadow
-	// Lacks says that the log may lack values that the source still has (epoch.Book.Lacks).
+	// Lacks is set if a compacted log may be missing values that the source still has ([epoch.Book.Lacks]).
 	Lacks bool
-	// Cleaner holds the original values of the topic configs that the owner has changed to keep the cleaner off for a
-	// shadow. "" stands for a config that was not set. The owner restores them before it resets Cleaner to nil.
+	// Cleaner holds the original values of the topic configs that the mirror has changed to keep the log cleaner off while it writes
+	// Shadow. "" means that the config was not set. The mirror restores the configs before it resets Cleaner to nil.
 	Cleaner map[string]string
-	// CopyFrom is when a compacted topic's latest copy from the source's log start began, whether or not that copy is
+	// CopyFrom is when the mirror last began to copy a compacted topic from the source's log start offset, whether or not that copy is
 	// finished. It is zero if unknown (M26).
 	CopyFrom time.Time
-	// Plain says that the topic was uncompacted for a while (epoch.Book.Plain).
+	// Plain is set if the topic may have been uncompacted at some time since the log was begun or last rebuilt in full
+	// ([epoch.Book.Plain]).
 	Plain bool
 
-	Lineage       string // random id of one unbroken history of the log (H7)
-	TopicID       ID     // of the topic in this (the destination) cluster (M22)
+	Lineage       string // a random id for one unbroken history of the log (H7)
+	TopicID       ID     // the topic's id in this cluster, the destination (M22)
 	SourceTopicID ID     // zero when the source has no topic ids
-	SourceCluster string // cluster id
+	SourceCluster string // the source's cluster id
 	Path          []string
-	Pairs         []Pair
+	Pairs         []LastMirrored
 
-	DiscardLocal bool // start was told to drop local records
+	DiscardLocal bool // whether the failback may drop this cluster's diverged records
 
-	CommandSeq int64 // Seq of the newest [Command] that the owner has handled
-	// Past and SourcePast list the earlier lineages of this log and of the source's log, and how much of each remains.
-	// SourceLineage is the source's lineage, or "" if the source had no record at the alignment.
+	CommandSeq int64 // the Seq of the newest [Command] that has been handled
+	// Past lists the earlier histories (lineages) of this log, and how much of each remains. SourcePast does the same for the source's log.
+	// SourceLineage is the id of the source log's current history. It is "" if the source's ledger had no state for the partition during
+	// LOG_ALIGNMENT.
 	Past          []epoch.Past
 	SourceLineage string
 	SourcePast    []epoch.Past
-	Left          *Left // the result of the latest stop
-	Cut           *Cut  // the latest start's cut; nil before the first, or if an older version made it
-	// CutAt is the state epoch of the latest write that cut the log. The offsets that an earlier checkpoint reports as
-	// shown may be gone.
+	Left          *Left // where mirroring ended at the latest failover
+	// Cut is the range that the latest failback truncated. It is nil before the first failback, or if an older release made that failback.
+	Cut *Truncation
+	// CutAt is the StateEpoch of the latest write that truncated the log. Offsets that an earlier checkpoint reports as shown to clients
+	// may no longer exist.
 	CutAt int64
-	// Checked is the latest physical leader epoch under which the owner found a STOPPED partition's native span whole
-	// (H4, F5). Under a later epoch, clients get retriable errors until the owner has checked again.
+	// Checked applies to a STOPPED partition. It is the broker's latest leader epoch under which Lockstep verified that the log still
+	// reaches the offset at which clients' writes begin (H4, F5). Under a later leader epoch, clients get retriable errors until Lockstep
+	// has verified this again.
 	Checked int32
 }
 
-// Causes are the reasons for a record's state on which code acts. People read them in the record's texts.
-type Causes struct {
-	LostRecords bool // the partition is FAILED because it keeps what its source has lost at once
-	OwnRecords  bool // an alignment may not cut the partition's records unasked
-	LeftFailed  bool // the latest stop could not catch up, because the partition was FAILED
+// FailureCauses is a set of flags that say why a partition's mirroring failed, or why its failover could not catch up. The flags are
+// derived from the error texts in the ledger, so that code can act on a cause without parsing the texts.
+type FailureCauses struct {
+	// LostRecords is set if the partition is FAILED in order to keep the many records that its source has lost at once.
+	LostRecords bool
+	// OwnRecords is set if LOG_ALIGNMENT would have to truncate the partition's own records, and no operator has allowed that.
+	OwnRecords bool
+	LeftFailed bool // LeftFailed is set if the latest failover could not catch up, because the partition was FAILED.
 }
 
-// Cut holds the offsets [From, End) that a start removed from the log shown. The range may be empty.
-type Cut struct {
+// Truncation is the range of offsets [From, End) that a failback has hidden from clients at the end of a partition's log. The range may be
+// empty.
+type Truncation struct {
 	From int64 `json:"from"`
 	End  int64 `json:"end"`
-	// Same is the offset up to which both logs had the same offsets, if a
-	// transaction took the cut below it (R7); else it is 0.
+	// Same is the offset up to which both clusters' logs agreed, if the log had to be truncated below that offset to remove a whole
+	// transaction (R7). Otherwise Same is 0.
 	Same int64 `json:"same,omitempty" since:"5"`
 }
 
-// Pair records how much of this log equals another cluster's log after a stop. It is valid only while that log keeps
-// its cluster id, topic id and lineage (H7).
-type Pair struct {
+// LastMirrored holds the leader epoch and the offset up to which a partition had been copied from another cluster when it was failed over.
+// A failback uses them to find the records that both clusters share. They are valid only while the other cluster's log keeps its cluster
+// id, its topic id and the id of its history (H7).
+type LastMirrored struct {
 	Cluster string `json:"cluster"`
 	TopicID ID     `json:"topicId"`
 	Lineage string `json:"lineage"`
-	LME     int32  `json:"lme"` // last mirrored leader epoch, -1: nothing
-	LMO     int64  `json:"lmo"` // the position at stop, -1: nothing
-	// Unsettled is nil if every transaction below the LMO had ended there.
+	LME     int32  `json:"lme"` // the last mirrored leader epoch, or -1 if nothing was mirrored
+	LMO     int64  `json:"lmo"` // the first offset that was not mirrored, or -1 if nothing was mirrored
+	// Unsettled describes the source transactions below LMO whose outcome was unknown at the failover. It is nil if there were none.
 	Unsettled *epoch.Unsettled `json:"unsettled,omitempty" since:"5"`
 }
 
-// Work returns the log that the owner writes to, which is the shadow if there is one.
-func (r *Record) Work() *epoch.Log {
+// Work returns the log that the mirror writes to. That is Shadow's log while a compacted topic is being copied anew, and Log otherwise.
+func (r *PartitionState) Work() *epoch.Log {
 	if r.Shadow != nil {
 		return &r.Shadow.Log
 	}
 	return &r.Log
 }
 
-// Key is the record's key in the ledger topic.
-func (r *Record) Key() string { return RecordKey(r.Topic, r.Partition) }
+// Key returns the entry's key in the ledger topic.
+func (r *PartitionState) Key() string { return PartitionKey(r.Topic, r.Partition) }
 
-// Begun reports whether the record refers to a topic that the destination has had.
-func (r *Record) Begun() bool { return !r.TopicID.IsZero() || len(r.Log.Spans) > 0 }
+// Begun reports whether the partition's topic exists on the destination, or has existed there, according to this entry.
+func (r *PartitionState) Begun() bool { return !r.TopicID.IsZero() || len(r.Log.Spans) > 0 }
 
 // Next returns a copy of r for the caller to change, with the next state epoch.
-func (r *Record) Next() *Record {
+func (r *PartitionState) Next() *PartitionState {
 	n := *r
 	n.StateEpoch++
-	n.Causes = Causes{} // they would outlive a change of the texts
+	n.Causes = FailureCauses{} // The causes would become wrong if the caller changed the texts from which they are derived.
 	n.Path = slices.Clone(r.Path)
 	n.Pairs = slices.Clone(r.Pairs)
 	n.Past = slices.Clone(r.Past)

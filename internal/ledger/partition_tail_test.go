@@ -19,7 +19,7 @@ func TestTailIsOfTheOpenGeneration(t *testing.T) {
 	require.NoError(t, err)
 	p := &Partition{Log: first}
 	require.False(t, p.Tail().Known, "not this instance's")
-	p.Live = newLive()
+	p.Live = newLocalState()
 	require.False(t, p.Tail().Known)
 	p.Live.Publish(Tail{VEnd: 5, Gen: 1, Newest: -1})
 	require.EqualValues(t, 5, p.Tail().VEnd)

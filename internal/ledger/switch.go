@@ -18,73 +18,77 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// The notes of a switch all have the mirror's name as their id. They therefore share a ledger partition, and an
-// instance that has read its own note back has read all earlier ones.
+// All ledger notes of a switch have the mirror's name as their id, so they share a ledger partition. An instance that has read its own note
+// back has therefore read all earlier notes of that switch.
 var (
-	// switchNote holds a proposal for a switch's state. Each has its own subject, switch.SEQ.RANDOM, so that compaction
-	// can't change which was first.
+	// switchNote holds a proposal for a switch's state. Each proposal has its own subject, switch.SEQ.RANDOM, so that compaction can't
+	// change which proposal came first.
 	switchNote = Declare[Switch]("switch.*", PerMirror, "9fd705b")
-	// memberNote holds an instance's acknowledgement of a switch's state. Its subject is member.INSTANCE.
-	memberNote = Declare[Member]("member.*", PerInstance, "9fd705b")
+	// switchAckNote holds an instance's acknowledgement of a switch's state. Its subject is member.INSTANCE.
+	switchAckNote = Declare[SwitchAck]("member.*", PerInstance, "9fd705b")
 )
 
-// Switch is the stored state of a mirror's switch.
+// Switch is the state of a mirror's switch as the ledger stores it. It says which cluster the clients use, how far a switch in progress has
+// got, and who set this state. All fronts follow it.
 type Switch struct {
 	epoch.Switch
-	Token    string    `json:"token"`    // tells its writer whether this proposal has won
-	Instance string    `json:"instance"` // its writer
+	Token    string    `json:"token"`    // a random value by which the writer recognises whether its proposal has won
+	Instance string    `json:"instance"` // the instance that wrote this state
 	By       string    `json:"by,omitempty"`
 	At       time.Time `json:"at"`
-	// LimitMillis is how long the state may last before any instance gives the attempt up.
+	// LimitMillis is how long the state may last before any instance may abort the switch.
 	LimitMillis int64  `json:"limitMs,omitempty"`
-	Peer        bool   `json:"peer,omitempty"` // a Lockstep in front of the source takes part
-	Why         string `json:"why,omitempty"`  // why the attempt was given up
+	Peer        bool   `json:"peer,omitempty"` // whether a Lockstep in front of the source takes part
+	AbortReason string `json:"why,omitempty"`  // why the switch was aborted
 
-	Err    error `json:"-"` // the state can't be read, and counts as FENCED
+	Err    error `json:"-"` // set if the stored state is unreadable; it is then treated as FENCED
 	offset int64
 }
 
-// Member is an instance's acknowledgement of a mirror's switch.
-type Member struct {
-	Seq   int64 `json:"seq"`             // the state that the instance has put into effect
-	Front bool  `json:"front,omitempty"` // it serves a front, so every attempt waits for it
-	// Error says why it can't take part in that state. If the state is settled, or a later one is not in effect yet, Error
-	// names a client whose writes hold a fence up.
+// SwitchAck is the ledger note with which an instance confirms that it has put a state of a switch into effect, or reports why it can't.
+// The instance that runs the switch waits for these notes before it goes on.
+type SwitchAck struct {
+	Seq   int64 `json:"seq"`             // the sequence number of the state that the instance has put into effect
+	Front bool  `json:"front,omitempty"` // whether the instance serves a front; if so, every switch waits for it
+	// Error says why the instance can't take part in the state Seq. Error has another meaning if that state is FREE or POINTED, or if a
+	// later state is not in effect yet. It then names a client whose writes delay the switch's fence.
 	Error string `json:"error,omitempty"`
-	// These describe its fronts' clients since the last fence began.
+	// These fields describe the clients of the instance's fronts, since the fronts last began to make requests wait for a switch.
 	Connections int   `json:"connections,omitempty"`
 	Moved       int   `json:"moved,omitempty"`
 	Unread      int   `json:"unread,omitempty"`
 	WaitMillis  int64 `json:"waitMs,omitempty"`
 }
 
-// readSwitch is a state, and when the view has read it.
-type readSwitch struct {
+// cachedSwitch is the in-memory copy of a mirror's switch state, together with the time at which this instance read that state from the
+// ledger.
+type cachedSwitch struct {
 	Switch
-	read time.Time
+	readAt time.Time
 }
 
-// switches holds the notes of all switches. The view's lock guards the plain maps.
-type switches struct {
-	states    sync.Map                     // mirror → *readSwitch
-	proposals map[noteKey]int64            // the Seq of each proposal in the ledger
-	members   map[string]map[string]Member // by mirror and instance
-	frontLeft map[string]time.Time         // by mirror, when this view last saw a front's acknowledgement go
-	changed   chan struct{}
-	arrived   atomic.Int64 // when a switch was last about to bring clients here, in ms
+// switchCache holds each mirror's current switch state and the instances' acknowledgements of it, decoded from the ledger. View.mu guards
+// the ordinary maps.
+type switchCache struct {
+	states              sync.Map                        // mirror → *cachedSwitch
+	proposals           map[noteKey]int64               // the Seq of each proposal in the ledger
+	acks                map[string]map[string]SwitchAck // by mirror and instance
+	frontDeregisteredAt map[string]time.Time            // by mirror, when this instance last read the removal of a front's acknowledgement
+	changed             chan struct{}
+	lastInboundMillis   atomic.Int64 // when a switch was last about to move clients to this cluster, in Unix ms
 }
 
-// apply takes in a note, which is a ledger entry, or its removal if n is nil. An instance changes a switch's state by writing a
-// proposal with the next sequence number, Seq. A state never goes back, not even if the ledger loses writes.
-func (s *switches) apply(k noteKey, n *Note, offset int64) {
-	if id, ok := partOf(memberNote.name, k.subject); ok {
-		s.applyMember(k.id, id, n)
-		s.announce()
+// apply updates the cache with a ledger note, or with its removal if n is nil. An instance changes a switch's state by writing a proposal
+// with the next sequence number, Seq. The cached state never goes back, not even if the ledger loses writes.
+func (s *switchCache) apply(k noteKey, n *Note, offset int64) {
+	if id, ok := matchWildcard(switchAckNote.name, k.subject); ok {
+		s.applyAck(k.id, id, n)
+		s.notifyChanged()
 	}
-	if isAboutPassed(k.subject) {
-		s.announce()
+	if isPassedSubject(k.subject) {
+		s.notifyChanged()
 	}
-	rest, ok := partOf(switchNote.name, k.subject)
+	rest, ok := matchWildcard(switchNote.name, k.subject)
 	if !ok {
 		return
 	}
@@ -100,16 +104,15 @@ func (s *switches) apply(k noteKey, n *Note, offset int64) {
 	case seq < now.Seq:
 		return // The proposal is for an earlier state.
 	case seq == now.Seq && offset >= now.offset:
-		// Two instances may propose different states with one Seq. The first in the ledger counts, so that all instances agree on it
+		// Two instances may propose different states with the same Seq. The first proposal in the ledger wins, so that all instances agree
 		// (W8).
 		return
 	}
 
 	next, err := switchNote.Read(n)
 	if err == nil {
-		// The value must have the Seq that its key names. Side (the clients' cluster) and Step (the switch's progress) must not be
-		// above the highest values that this release knows. Otherwise the state counts as FENCED, so that the fronts don't guess a
-		// cluster.
+		// The value must have the same Seq as its key. Side (the clients' cluster) and Step (the switch's progress) must not be above the
+		// highest values that this release knows. Otherwise the state is treated as FENCED, so that the fronts don't guess a cluster.
 		known := next.Seq == seq && next.Side <= epoch.SideDestination && next.Step <= epoch.SwitchHeld
 		if !known {
 			err = fmt.Errorf("ledger entry %q holds no known state", n.Key())
@@ -120,40 +123,41 @@ func (s *switches) apply(k noteKey, n *Note, offset int64) {
 	}
 	next.offset = offset
 	if next.Step == epoch.SwitchHeld && next.Side == epoch.SideSource {
-		s.arrived.Store(max(s.arrived.Load(), next.At.UnixMilli()))
+		s.lastInboundMillis.Store(max(s.lastInboundMillis.Load(), next.At.UnixMilli()))
 	}
-	s.states.Store(k.id, &readSwitch{*next, time.Now()})
-	s.announce()
+	s.states.Store(k.id, &cachedSwitch{*next, time.Now()})
+	s.notifyChanged()
 }
 
-func (s *switches) announce() {
+func (s *switchCache) notifyChanged() {
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
 
-func (s *switches) applyMember(mirror, escaped string, n *Note) {
+func (s *switchCache) applyAck(mirror, escaped string, n *Note) {
 	id, err := url.PathUnescape(escaped)
 	if n == nil || err != nil {
-		// Compaction, or a view that has begun later, leaves only the tombstone, and that may be a front's.
-		if was, known := s.members[mirror][id]; was.Front || !known {
-			s.frontLeft[mirror] = time.Now()
+		// This instance may never have read the deleted acknowledgement, because of compaction or because it began reading later. In that
+		// case, assume that the acknowledgement came from a front.
+		if was, known := s.acks[mirror][id]; was.Front || !known {
+			s.frontDeregisteredAt[mirror] = time.Now()
 		}
-		delete(s.members[mirror], id)
+		delete(s.acks[mirror], id)
 		return
 	}
-	m, err := memberNote.Read(n)
+	m, err := switchAckNote.Read(n)
 	if err != nil {
-		m = &Member{Seq: -1, Front: true, Error: err.Error()}
+		m = &SwitchAck{Seq: -1, Front: true, Error: err.Error()}
 	}
-	if s.members[mirror] == nil {
-		s.members[mirror] = map[string]Member{}
+	if s.acks[mirror] == nil {
+		s.acks[mirror] = map[string]SwitchAck{}
 	}
-	s.members[mirror][id] = *m
+	s.acks[mirror][id] = *m
 }
 
-func (s *switches) state(mirror string) Switch {
+func (s *switchCache) state(mirror string) Switch {
 	if found, ok := s.states.Load(mirror); ok {
-		return found.(*readSwitch).Switch
+		return found.(*cachedSwitch).Switch
 	}
 	return Switch{}
 }
@@ -161,18 +165,19 @@ func (s *switches) state(mirror string) Switch {
 // Switch returns the state of a mirror's switch. It takes no lock.
 func (v *View) Switch(mirror string) Switch { return v.switches.state(mirror) }
 
-// SwitchChanged is [View.Changed] for the states and members of switches, and for the notes about [Passed].
+// SwitchChanged returns a channel that is closed at the next change of a switch's state, of an acknowledgement, or of a query or report
+// about [Passed].
 func (v *View) SwitchChanged() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.switches.changed
 }
 
-// Switched returns the sorted names of the mirrors that have had a front or a switch.
-func (v *View) Switched() []string {
+// SwitchedMirrors returns the sorted names of the mirrors that have had a front or a switch.
+func (v *View) SwitchedMirrors() []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	names := slices.Collect(maps.Keys(v.switches.members))
+	names := slices.Collect(maps.Keys(v.switches.acks))
 	for mirror := range v.switches.states.Range {
 		names = append(names, mirror.(string))
 	}
@@ -180,23 +185,24 @@ func (v *View) Switched() []string {
 	return slices.Compact(names)
 }
 
-// Members returns the acknowledgements of a mirror's switch by instance, in a new map.
-func (v *View) Members(mirror string) map[string]Member {
+// SwitchAcks returns the acknowledgements of a mirror's switch by instance, in a new map.
+func (v *View) SwitchAcks(mirror string) map[string]SwitchAck {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return maps.Clone(v.switches.members[mirror])
+	return maps.Clone(v.switches.acks[mirror])
 }
 
-// Fronted reports whether a mirror has a front, or has had one that may only be restarting (W38).
+// HasFront reports whether a mirror has a front, or had a front that may only be restarting (W38).
 //
-// An instance takes its acknowledgement away when it ends, and its successor answers for the ledger before it has stored a
-// new one. So a missing acknowledgement proves nothing by itself: a front is gone only once an instance has run for a while
-// without it. The view notes each departure as it reads the ledger, so the answer is the same whenever the caller first asks.
-func (v *View) Fronted(mirror string, now time.Time) bool {
+// An instance removes its [SwitchAck] when it shuts down. Its successor serves requests from the ledger before it has stored a new
+// SwitchAck. So a missing SwitchAck alone doesn't show that the front is gone. The front is treated as gone only after some instance has
+// run for a while without it. Each removal is remembered when it is read from the ledger, so the result doesn't depend on when HasFront is
+// first called.
+func (v *View) HasFront(mirror string, now time.Time) bool {
 	v.mu.Lock()
-	left := v.switches.frontLeft[mirror]
+	left := v.switches.frontDeregisteredAt[mirror]
 	registered := false
-	for _, m := range v.switches.members[mirror] {
+	for _, m := range v.switches.acks[mirror] {
 		registered = registered || m.Front
 	}
 	v.mu.Unlock()
@@ -208,30 +214,32 @@ func (v *View) Fronted(mirror string, now time.Time) bool {
 	})
 }
 
-// Prepared reports whether the partition, which may be nil, has a stop that is [Origin.Prepared], and is not STOPPED yet.
+// Prepared reports whether the partition has a failover command that a switch gave ahead of its decision ([Origin.Prepared]), and is not
+// STOPPED yet. p may be nil.
 func (p *Partition) Prepared() bool {
 	return p.Mark() > 0 && p.Command.By.Prepared && p.Record.State != epoch.StateStopped
 }
 
-// Mark returns the [Origin.Mark] of the partition's newest command: the Seq of the state in which a switch has given that command. It
-// is 0 if no switch has a part in the command.
+// Mark returns the sequence number of the switch state in which the partition's newest command was given ([Origin.Mark]). It returns 0 if
+// the command has nothing to do with a switch.
 func (p *Partition) Mark() int64 {
 	switch {
 	case p == nil || p.Command == nil || p.Record == nil:
 		return 0
 	case p.Command.Seq < p.Record.CommandSeq:
-		// The instance that mirrors the partition has handled a newer command. This one has reached the ledger late, and is never
-		// obeyed.
+		// The instance that mirrors the partition has already handled a newer command. This command reached the ledger late, and is never
+		// carried out.
 		return 0
 	}
 	return p.Command.By.Mark
 }
 
-// ErrOvertaken means that the ledger holds another state than the one proposed.
+// ErrOvertaken means that another proposal for the switch's state reached the ledger first.
 var ErrOvertaken = errors.New("another change of the switch came first")
 
-// Propose stores next, which must derive from the view's state, and returns when the view shows it. After any other
-// error than [ErrOvertaken] the proposal may still win, so only the view can tell the state (W8).
+// Propose tries to make next the state of a mirror's switch, and returns when this instance has read the proposal back. next must be
+// derived from the state that [View.Switch] returns. After any error other than [ErrOvertaken], the proposal may still win. The caller must
+// then read the state from the ledger to find out (W8).
 func (w *Writer) Propose(ctx context.Context, mirror string, next Switch) error {
 	if now := w.view.Switch(mirror); now.Err != nil {
 		return fmt.Errorf("not overwritten: %w", now.Err)
@@ -243,17 +251,18 @@ func (w *Writer) Propose(ctx context.Context, mirror string, next Switch) error 
 	if err != nil {
 		return err
 	}
-	home := PartitionFor(mirror, Partitions)
+	ledgerPartition := PartitionFor(mirror, Partitions)
 	var base int64
 	err = w.retry(ctx, func() (err error) {
-		// A second write of one key would move that proposal behind a rival at the next compaction.
+		// Each try uses a new key. If one key were written twice, compaction would remove the first write, and a competing proposal could
+		// then come first.
 		n.Subject = switchNote.With(fmt.Sprintf("%d.%s", next.Seq, rand.Text()[:13])).name
-		es := append([]entry{{key: n.Key(), value: value}}, w.view.outdated(mirror)...)
-		base, err = w.produceOnce(ctx, home, batch{bytes: encodeBatch(-1, -1, -1, false, es)})
+		es := append([]entry{{key: n.Key(), value: value}}, w.view.outdatedProposals(mirror)...)
+		base, err = w.produceOnce(ctx, ledgerPartition, batch{bytes: encodeBatch(-1, -1, -1, false, es)})
 		return err
 	})
 	if err == nil {
-		err = w.view.WaitFor(ctx, home, base+1)
+		err = w.view.WaitFor(ctx, ledgerPartition, base+1)
 	}
 	switch {
 	case w.view.Switch(mirror).Token == next.Token:
@@ -264,8 +273,8 @@ func (w *Writer) Propose(ctx context.Context, mirror string, next Switch) error 
 	return ErrOvertaken
 }
 
-// outdated returns tombstones for the proposals of earlier states.
-func (v *View) outdated(mirror string) (es []entry) {
+// outdatedProposals returns tombstones for the proposals of a switch's earlier states.
+func (v *View) outdatedProposals(mirror string) (es []entry) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := v.Switch(mirror).Seq
@@ -277,26 +286,28 @@ func (v *View) outdated(mirror string) (es []entry) {
 	return es
 }
 
-// PutMember stores an instance's acknowledgement, after any notes that go with it, and returns when the view shows it.
-func (w *Writer) PutMember(ctx context.Context, mirror, instance string, m Member, with ...*Note) error {
-	return w.PutNotes(ctx, append(with, memberNote.With(url.PathEscape(instance)).New(mirror, m))...)
+// PutSwitchAck stores the notes in with, and then an instance's acknowledgement of a switch's state. It returns when this instance has read
+// them back.
+func (w *Writer) PutSwitchAck(ctx context.Context, mirror, instance string, m SwitchAck, with ...*Note) error {
+	return w.PutNotes(ctx, append(with, switchAckNote.With(url.PathEscape(instance)).New(mirror, m))...)
 }
 
-// memberships returns tombstones for an instance's acknowledgements.
-func (v *View) memberships(instance string) (es []entry) {
-	es = v.passedOf(instance)
+// instanceTombstones returns tombstones for the notes that an instance has written for switches: its acknowledgements, its reports and its
+// queries.
+func (v *View) instanceTombstones(instance string) (es []entry) {
+	es = v.passedTombstones(instance)
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for mirror, members := range v.switches.members {
+	for mirror, acks := range v.switches.acks {
 		for _, n := range []*Note{
-			touchedNote.With(url.PathEscape(instance)).Find(v, mirror), heardNote.With(url.PathEscape(instance)).Find(v, mirror),
+			touchedNote.With(url.PathEscape(instance)).Find(v, mirror), memberReportNote.With(url.PathEscape(instance)).Find(v, mirror),
 		} {
 			if n != nil {
 				es = append(es, entry{key: n.Key()})
 			}
 		}
-		if _, ok := members[instance]; ok {
-			es = append(es, entry{key: memberNote.With(url.PathEscape(instance)).Tombstone(mirror).Key()})
+		if _, ok := acks[instance]; ok {
+			es = append(es, entry{key: switchAckNote.With(url.PathEscape(instance)).Tombstone(mirror).Key()})
 		}
 	}
 	return es

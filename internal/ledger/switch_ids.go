@@ -9,67 +9,68 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// These notes let clients move from the source to this cluster.
+// These ledger notes let running clients move from the source to this cluster.
 var (
 	// TopicIDNote holds the topic id that clients see.
 	TopicIDNote = Declare[ID]("topic-id", PerTopic, "9fd705b")
-	// ProducersNote holds the source's producers at a stop.
+	// ProducersNote holds the state of the source's producers at a failover.
 	ProducersNote = Declare[producers.Stop]("producers", PerPartition, "9fd705b")
 )
 
-// moves holds those notes decoded, so that the proxy's event loops parse nothing.
-type moves struct {
-	shown    sync.Map     // topic → ID
-	stops    sync.Map     // record key → *producers.Stop
-	lastStop atomic.Int64 // in ms
-	detached detachments
-	fills    fills
+// noteCache holds, in decoded form, the ledger notes that the proxy needs for clients' requests: the topic ids that clients see, the
+// producers' states at a failover, the detaches and the fills. With the cache, the proxy's event loops don't have to parse JSON.
+type noteCache struct {
+	shownIDs           sync.Map     // topic → ID
+	failoverProducers  sync.Map     // PartitionKey → the producers' states at the failover
+	lastFailoverMillis atomic.Int64 // the time of the latest failover, in Unix ms
+	detached           detachmentCache
+	fills              fillCache
 }
 
-// noted applies a note, or its removal if n is nil. If the note is unreadable, the previous one stays in use. v.mu is
-// held.
-func (v *View) noted(k noteKey, n *Note) {
+// cacheNote updates the cache of decoded notes with a note, or with its removal if n is nil. If the note is unreadable, the previous note
+// stays in use, except that an unreadable detach note closes its topic. The caller holds v.mu.
+func (v *View) cacheNote(k noteKey, n *Note) {
 	var err error
 	switch k.subject {
 	case TopicIDNote.name:
-		err = v.index.show(k.id, n)
+		err = v.index.applyShownID(k.id, n)
 	case DetachedNote.name:
-		err = v.index.moves.detached.noted(k.id, n)
+		err = v.index.notes.detached.apply(k.id, n)
 	case FillNote.name:
-		err = v.index.moves.fills.noted(k.id, n)
+		err = v.index.notes.fills.apply(k.id, n)
 	case ProducersNote.name:
-		err = v.index.moves.stopped(k.id, n)
+		err = v.index.notes.applyProducers(k.id, n)
 	}
 	if err != nil {
-		v.markBroken(n.Key(), err)
+		v.markUnreadable(n.Key(), err)
 		v.log.Error("ledger entry can't be read", "key", n.Key(), "err", err)
 	}
 }
 
-func (x *index) show(topic string, n *Note) error {
+func (x *partitionIndex) applyShownID(topic string, n *Note) error {
 	found, err := TopicIDNote.Read(n)
 	if err != nil {
 		return err
 	}
 	id := *cmp.Or(found, &ID{})
-	x.aliases.replace(x.moves.shownID(topic), id, topic)
+	x.aliases.replace(x.notes.shownID(topic), id, topic)
 	if id.IsZero() {
-		x.moves.shown.Delete(topic)
+		x.notes.shownIDs.Delete(topic)
 	} else {
-		x.moves.shown.Store(topic, id)
+		x.notes.shownIDs.Store(topic, id)
 	}
 	return nil
 }
 
-func (m *moves) shownID(topic string) ID {
-	found, _ := m.shown.Load(topic)
+func (m *noteCache) shownID(topic string) ID {
+	found, _ := m.shownIDs.Load(topic)
 	id, _ := found.(ID)
 	return id
 }
 
-func (m *moves) stopped(key string, n *Note) error {
+func (m *noteCache) applyProducers(key string, n *Note) error {
 	if n == nil {
-		m.stops.Delete(key)
+		m.failoverProducers.Delete(key)
 		return nil
 	}
 	s, err := ProducersNote.Read(n)
@@ -79,31 +80,33 @@ func (m *moves) stopped(key string, n *Note) error {
 	if err := s.Producers.Check(); err != nil {
 		return err
 	}
-	if DrillTopic(key) {
-		return nil // no client moves in a drill, and the proxy must go on fencing the members of real groups
+	if IsDrillTopic(key) {
+		// No client moves in a drill. So a drill must not count as a failover, and the proxy must go on fencing the members of real groups.
+		return nil
 	}
-	m.stops.Store(key, s)
-	m.lastStop.Store(max(m.lastStop.Load(), s.At.UnixMilli()))
+	m.failoverProducers.Store(key, s)
+	m.lastFailoverMillis.Store(max(m.lastFailoverMillis.Load(), s.At.UnixMilli()))
 	return nil
 }
 
-// TopicIDs are the ids of a mirror topic.
+// TopicIDs holds the two Kafka topic ids of a mirrored topic: the id that this cluster's brokers use, and the id that the proxy shows to
+// clients in its place.
 type TopicIDs struct {
-	Own   ID // the brokers' id; zero while no record names it
+	Own   ID // the brokers' id; zero while no partition's state in the ledger contains it
 	Shown ID // the id that clients see; zero if they see Own
 }
 
-// TopicIDs returns a topic's ids. Both are zero unless it is a mirror topic.
+// TopicIDs returns a topic's ids. Both are zero unless the topic is mirrored.
 func (v *View) TopicIDs(topic string) (ids TopicIDs) {
-	if !v.Topic(topic) {
+	if !v.HasTopic(topic) {
 		return ids
 	}
-	if own := v.index.topic(topic).own.Load(); own != nil {
+	if own := v.index.topic(topic).ownID.Load(); own != nil {
 		if _, named := v.index.byID(*own); named {
 			ids.Own = *own
 		}
 	}
-	ids.Shown = v.index.moves.shownID(topic)
+	ids.Shown = v.index.notes.shownID(topic)
 	return ids
 }
 
@@ -115,17 +118,16 @@ func (v *View) OwnID(topic string, seen ID) ID {
 	return seen
 }
 
-// TopicByAlias finds a mirror topic by the id that is shown for it or by its
-// source's id.
+// TopicByAlias finds a mirrored topic by the topic id that clients see, or by its topic id on the source.
 func (v *View) TopicByAlias(id [16]byte) (string, bool) {
 	topic, ok := v.index.aliases.topic(id)
-	return topic, ok && v.Topic(topic)
+	return topic, ok && v.HasTopic(topic)
 }
 
-// StopOf returns the producers that were noted at the latest stop of r's partition. It returns nil if the note is
-// missing or belongs to an earlier stop.
-func (v *View) StopOf(r *Record) *producers.Stop {
-	found, _ := v.index.moves.stops.Load(r.Key())
+// FailoverProducers returns the producers' states that were stored in the ledger at the latest failover of r's partition. It returns nil if
+// that note is missing or belongs to an earlier failover.
+func (v *View) FailoverProducers(r *PartitionState) *producers.Stop {
+	found, _ := v.index.notes.failoverProducers.Load(r.Key())
 	s, _ := found.(*producers.Stop)
 	if s == nil || s.Lineage != r.Lineage || s.Generation != r.Log.LastGen {
 		return nil
@@ -133,21 +135,21 @@ func (v *View) StopOf(r *Record) *producers.Stop {
 	return s
 }
 
-// Stops yields [View.StopOf] of every partition that has one.
-func (v *View) Stops(yield func(*producers.Stop) bool) {
+// EachFailoverProducers yields the result of [View.FailoverProducers] for every partition where it is not nil.
+func (v *View) EachFailoverProducers(yield func(*producers.Stop) bool) {
 	more := true
 	v.Each(func(p *Partition) {
 		if more && p.Record != nil {
-			if s := v.StopOf(p.Record); s != nil {
+			if s := v.FailoverProducers(p.Record); s != nil {
 				more = yield(s)
 			}
 		}
 	})
 }
 
-// StoppedWithin reports whether a partition was stopped less than d ago, or a switch has decided to stop it. It reads
-// no clock while none was ever stopped.
+// ClientsMovedWithin reports whether clients may have moved to this cluster less than d ago. That is so if, in that time, any partition was
+// failed over or a switch decided to fail partitions over. It doesn't read the clock if neither has ever happened.
 func (v *View) StoppedWithin(d time.Duration) bool {
-	at := max(v.index.moves.lastStop.Load(), v.switches.arrived.Load())
+	at := max(v.index.notes.lastFailoverMillis.Load(), v.switches.lastInboundMillis.Load())
 	return at > 0 && time.Since(time.UnixMilli(at)) < d
 }

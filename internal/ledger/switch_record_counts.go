@@ -8,109 +8,116 @@ import (
 )
 
 var (
-	// passedAskedNote holds an instance's question of what the others have passed on. Its subject is passed-asked.INSTANCE.
-	passedAskedNote = Declare[PassedAsked]("passed-asked.*", PerInstance, "94692f31")
-	// passedNote holds how many records an instance has passed on for each topic. Its subject is passed.INSTANCE.
-	passedNote = Declare[PassedAnswer]("passed.*", PerInstance, "94692f31")
+	// passedQueryNote holds an instance's query for the number of records that the other instances have forwarded. Its subject is
+	// passed-asked.INSTANCE.
+	passedQueryNote = Declare[PassedQuery]("passed-asked.*", PerInstance, "94692f31")
+	// passedReportNote holds how many records an instance has forwarded for each topic. Its subject is passed.INSTANCE.
+	passedReportNote = Declare[PassedReport]("passed.*", PerInstance, "94692f31")
 )
 
-// Passed counts what the clients of one process have sent to a cluster.
+// Passed counts, by topic, the records that one instance's fronts have forwarded from clients to a cluster. Comparing the counts with the
+// growth of the logs shows whether producers are bypassing the fronts.
 type Passed struct {
 	// Run changes whenever the counts begin again at 0.
-	Run    string              `json:"run"`
-	Topics map[TopicHash]Count `json:"topics,omitempty"`
-	// Unsettled names the topics of counted records that the brokers may not have handled yet.
+	Run    string                    `json:"run"`
+	Topics map[TopicHash]RecordCount `json:"topics,omitempty"`
+	// Unsettled lists the topics with records that are already counted, but that the brokers may not have handled yet.
 	Unsettled Touched `json:"unsettled,omitzero"`
 }
 
-// Count is the part of one topic.
-type Count struct {
-	// Offsets is how far the logs may have grown by that. It has each record, and a marker for each batch of a transaction.
+// RecordCount is the number of records that fronts have forwarded to one topic. It gives an upper limit for how far those writes have
+// advanced the topic's offsets.
+type RecordCount struct {
+	// Offsets is how far the forwarded writes may have advanced the topic's logs. It counts each record, plus one transaction marker for
+	// each transactional batch.
 	Offsets int64 `json:"n,omitempty"`
-	// Uncounted is the number of writes in a format from before Kafka 0.11, which doesn't tell the number of its records.
+	// Uncounted is the number of writes in a message format from before Kafka 0.11, which doesn't state its number of records.
 	Uncounted int64 `json:"uncounted,omitempty"`
 }
 
 // Plus returns the sum of two counts.
-func (c Count) Plus(o Count) Count {
-	return Count{Offsets: c.Offsets + o.Offsets, Uncounted: c.Uncounted + o.Uncounted}
+func (c RecordCount) Plus(o RecordCount) RecordCount {
+	return RecordCount{Offsets: c.Offsets + o.Offsets, Uncounted: c.Uncounted + o.Uncounted}
 }
 
-// Question identifies one question of a process. Its later questions have higher numbers.
-type Question struct {
+// QueryID identifies one query in which a process asks the other instances how many records their fronts have forwarded. Later queries of
+// the same process have higher numbers.
+type QueryID struct {
 	Process string `json:"process"`
 	Number  int64  `json:"number"`
 }
 
-// Covers reports whether an answer to q was given after another question had been asked.
-func (q Question) Covers(o Question) bool { return q.Process == o.Process && q.Number >= o.Number }
+// Covers reports whether q is the query o or a later query of the same process. A response to q is then also a valid response to o.
+func (q QueryID) Covers(o QueryID) bool { return q.Process == o.Process && q.Number >= o.Number }
 
-// PassedAsked asks all other instances for their [Passed].
-type PassedAsked struct {
-	Instance string   `json:"instance"`
-	Question Question `json:"question"`
+// PassedQuery is the ledger note with which an instance asks all other instances how many records their fronts have forwarded to a cluster
+// ([Passed]).
+type PassedQuery struct {
+	Instance string  `json:"instance"`
+	Query    QueryID `json:"question"`
 }
 
-// PassedAnswer answers the newest questions of all instances at once.
-type PassedAnswer struct {
-	To     map[string]Question `json:"to"`               // by the instance that has asked
-	Passed *Passed             `json:"passed,omitempty"` // nil if the instance can't tell
+// PassedReport is the ledger note in which an instance reports how many records its fronts have forwarded to a cluster. One report responds
+// to the newest [PassedQuery] of every instance.
+type PassedReport struct {
+	Queries map[string]QueryID `json:"to"`               // the queries that the report responds to, by querying instance
+	Passed  *Passed            `json:"passed,omitempty"` // nil if the instance can't give its counts
 }
 
-// Note makes the note that asks about one side of the fronts.
-func (a PassedAsked) Note(side epoch.Side) *Note {
-	return passedAskedNote.With(url.PathEscape(a.Instance)).New(side.String(), a)
+// Note returns the query as a ledger note. side selects the cluster whose counts are wanted.
+func (a PassedQuery) Note(side epoch.Side) *Note {
+	return passedQueryNote.With(url.PathEscape(a.Instance)).New(side.String(), a)
 }
 
-// Note makes an instance's note. It leaves the counts out if they don't fit.
-func (a PassedAnswer) Note(side epoch.Side, instance string) *Note {
-	subject := passedNote.With(url.PathEscape(instance))
+// Note returns the report as an instance's ledger note. The counts are omitted if they don't fit into a note.
+func (a PassedReport) Note(side epoch.Side, instance string) *Note {
+	subject := passedReportNote.With(url.PathEscape(instance))
 	n := subject.New(side.String(), a)
 	if len(n.Value) > MaxNoteBytes {
-		return subject.New(side.String(), PassedAnswer{To: a.To})
+		return subject.New(side.String(), PassedReport{Queries: a.Queries})
 	}
 	return n
 }
 
-// PassedAsked returns the newest question of each instance.
-func (v *View) PassedAsked(side epoch.Side) map[string]Question {
-	all := map[string]Question{}
-	for _, n := range passedAskedNote.All(v) {
-		asked, _ := passedAskedNote.Read(n) // whoever gets no answer says so
-		if asked != nil && n.ID == side.String() {
-			all[asked.Instance] = asked.Question
+// PassedQueries returns each instance's newest query for the record counts of one cluster.
+func (v *View) PassedQueries(side epoch.Side) map[string]QueryID {
+	all := map[string]QueryID{}
+	for _, n := range passedQueryNote.All(v) {
+		query, _ := passedQueryNote.Read(n) // An unreadable query gets no response, and the querying instance reports that.
+		if query != nil && n.ID == side.String() {
+			all[query.Instance] = query.Query
 		}
 	}
 	return all
 }
 
-// PassedAnswer returns an instance's newest answer, which the caller must not change.
-func (v *View) PassedAnswer(side epoch.Side, instance string) PassedAnswer {
-	a, _ := passedNote.With(url.PathEscape(instance)).Shared(v, side.String()) // one that can't be read answers nothing
+// PassedReport returns an instance's newest report of record counts. The caller must not change it.
+func (v *View) PassedReport(side epoch.Side, instance string) PassedReport {
+	a, _ := passedReportNote.With(url.PathEscape(instance)).Shared(v, side.String()) // An unreadable report is treated as no report.
 	if a == nil {
-		return PassedAnswer{}
+		return PassedReport{}
 	}
 	return *a
 }
 
-// FrontLeft returns when this view last saw a front of a mirror end its registration.
-func (v *View) FrontLeft(mirror string) time.Time {
+// FrontDeregisteredAt returns when this instance last read from the ledger that a front of the mirror had deregistered.
+func (v *View) FrontDeregisteredAt(mirror string) time.Time {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.switches.frontLeft[mirror]
+	return v.switches.frontDeregisteredAt[mirror]
 }
 
-func isAboutPassed(subject string) bool {
-	_, asks := partOf(passedAskedNote.name, subject)
-	_, answers := partOf(passedNote.name, subject)
-	return asks || answers
+func isPassedSubject(subject string) bool {
+	_, isQuery := matchWildcard(passedQueryNote.name, subject)
+	_, isReport := matchWildcard(passedReportNote.name, subject)
+	return isQuery || isReport
 }
 
-// passedOf returns tombstones for an instance's questions and answers.
-func (v *View) passedOf(instance string) (es []entry) {
+// passedTombstones returns tombstones for an instance's queries and reports of record counts.
+func (v *View) passedTombstones(instance string) (es []entry) {
 	part := url.PathEscape(instance)
 	for _, side := range []epoch.Side{epoch.SideSource, epoch.SideDestination} {
-		for _, n := range []*Note{passedAskedNote.With(part).Find(v, side.String()), passedNote.With(part).Find(v, side.String())} {
+		for _, n := range []*Note{passedQueryNote.With(part).Find(v, side.String()), passedReportNote.With(part).Find(v, side.String())} {
 			if n != nil {
 				es = append(es, entry{key: n.Key()})
 			}

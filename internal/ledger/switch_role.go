@@ -8,34 +8,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// Clients says where a mirror's clients are, by one ledger. Only the switch itself needs more of its state.
-type Clients struct {
-	Known    bool // the ledger has a state; without one they count as on the source
-	Here     bool // they are on this ledger's cluster
-	Moving   bool // an attempt is under way
-	Lost     bool // it expects no answer from the source
-	GivenUp  bool // the newest attempt has left them where they were
-	Unfenced bool // they have last left this cluster without a fence
-	Attempt  int64
-	Raise    int32     // see [epoch.Switch]
-	Since    time.Time // of the state
-	Err      error     // the state can't be read
-	state    epoch.Switch
+// ClientLocation says which cluster a mirror's clients use and whether a switch is moving them, according to one cluster's ledger. It is a
+// summary of the switch's state, for all code outside the switch itself.
+type ClientLocation struct {
+	Known         bool // Known is set if the ledger has a switch state. Without one, the clients are assumed to use the source.
+	OnThisCluster bool // the clients use the cluster that has this ledger
+	Moving        bool // a switch is in progress
+	Lost          bool // the switch expects no response from the source
+	Aborted       bool // the newest switch was aborted, and did not move the clients
+	// Unfenced is set if the clients last left this cluster without the switch's fence, in which fronts make requests wait.
+	Unfenced   bool
+	Attempt    int64
+	EpochRaise int32     // what is added to the source's leader epochs ([epoch.Switch])
+	Since      time.Time // when the switch's state was set
+	Err        error     // set if the switch's state is unreadable
+	state      epoch.Switch
 }
 
-// Clients sums the state up.
-func (s Switch) Clients() Clients {
-	return Clients{
-		Known: s.Seq > 0, Here: s.Side == epoch.SideDestination, Moving: !s.Settled(), Lost: s.Lost, GivenUp: s.Why != "",
-		Unfenced: s.Unfenced, Attempt: s.Attempt, Raise: s.Raise, Since: s.At, Err: s.Err, state: s.Switch,
+// ClientLocation returns a summary of the switch's state.
+func (s Switch) ClientLocation() ClientLocation {
+	return ClientLocation{
+		Known: s.Seq > 0, OnThisCluster: s.Side == epoch.SideDestination, Moving: !s.Settled(), Lost: s.Lost, Aborted: s.AbortReason != "",
+		Unfenced: s.Unfenced, Attempt: s.Attempt, EpochRaise: s.Raise, Since: s.At, Err: s.Err, state: s.Switch,
 	}
 }
 
-// Clients says where a mirror's clients are. It takes no lock.
-func (v *View) Clients(mirror string) Clients { return v.Switch(mirror).Clients() }
+// ClientLocation returns which cluster a mirror's clients use. It takes no lock.
+func (v *View) ClientLocation(mirror string) ClientLocation { return v.Switch(mirror).ClientLocation() }
 
-// States returns a mirror's states in the ledgers of two sites. A view that could not be read is nil.
-func States(mirror string, views [2]*View) (s sites.States) {
+// SwitchStates returns a mirror's switch states from the ledgers of two sites. Pass nil for a ledger that could not be read.
+func SwitchStates(mirror string, views [2]*View) (s sites.States) {
 	for c, v := range views {
 		if v != nil {
 			s[c] = v.Switch(mirror).Switch
@@ -44,15 +46,18 @@ func States(mirror string, views [2]*View) (s sites.States) {
 	return s
 }
 
-// Step says how far the attempt has come.
-func (c Clients) Step() epoch.SwitchStep { return c.state.Step }
+// Step returns how far the switch in progress has got.
+func (c ClientLocation) Step() epoch.SwitchStep { return c.state.Step }
 
-// Under returns the role of a partition whose newest command has a mark.
-func (c Clients) Under(mark int64) sites.Partition { return sites.Under(c.state, mark) }
+// RoleForSeq returns the role of a partition whose newest command has the given switch sequence number. The role says who may write to the
+// partition and who may truncate it.
+func (c ClientLocation) RoleForSeq(switchSeq int64) sites.Partition {
+	return sites.Under(c.state, switchSeq)
+}
 
-// Of returns the role of a partition that has a record.
-func (c Clients) Of(p *Partition) sites.Partition {
-	r := c.Under(p.Mark())
+// RoleOf returns a partition's role, which says who may write to the partition and who may truncate it. p.Record must not be nil.
+func (c ClientLocation) RoleOf(p *Partition) sites.Partition {
+	r := c.RoleForSeq(p.Mark())
 	r.State = p.Record.State
 	if p.Command != nil {
 		r.Asked = p.Command.Desired
@@ -62,36 +67,38 @@ func (c Clients) Of(p *Partition) sites.Partition {
 	return r
 }
 
-// Role is [Clients.Of] under the partition's own mirror. It takes no lock.
-func (v *View) Role(p *Partition) sites.Partition { return v.Clients(p.Record.Mirror).Of(p) }
+// Role returns [ClientLocation.RoleOf] for a partition, using the switch state of the partition's own mirror. It takes no lock.
+func (v *View) Role(p *Partition) sites.Partition { return v.ClientLocation(p.Record.Mirror).RoleOf(p) }
 
-// Held reports whether a switch keeps clients from writing to a STOPPED partition, for example because they write to the other
+// WritesBlocked reports whether a switch keeps clients from writing to a STOPPED partition, for example because they write to the other
 // cluster. p may be nil. It takes no lock.
-func (v *View) Held(p *Partition) bool {
+func (v *View) WritesBlocked(p *Partition) bool {
 	stopped := p != nil && p.Record != nil && p.Record.State == epoch.StateStopped
 	return stopped && v.Role(p).Held()
 }
 
-// Due is [sites.Partition.Due] for a partition that may be nil. It takes no lock.
-func (v *View) Due(p *Partition) bool { return p.Prepared() && v.Role(p).Due() }
+// FailoverDue reports whether a switch has been decided, and only the partition's failover is left to do ([sites.Partition.Due]). p may be
+// nil. It takes no lock.
+func (v *View) FailoverDue(p *Partition) bool { return p.Prepared() && v.Role(p).Due() }
 
-// Complete reports whether a partition only awaits the stop of a planned switch, and p says where its copy ends. The last
-// checkpoint lies in another ledger partition than the decision, so the view must have been read to its end since. It takes no lock.
-func (v *View) Complete(p *Partition) bool {
-	if !v.Due(p) || v.Provisional(p) || p.Record.State != epoch.StateMirroring {
+// CopyComplete reports whether a partition only waits for the failover of a planned switch, and the snapshot p shows where its copy ends.
+// The last checkpoint and the switch's decision are stored in different ledger partitions. So the result is true only if this instance has
+// read the whole ledger since it read the decision. CopyComplete takes no lock.
+func (v *View) CopyComplete(p *Partition) bool {
+	if !v.FailoverDue(p) || v.ReadersMustWait(p) || p.Record.State != epoch.StateMirroring {
 		return false
 	}
-	decision, _ := v.switches.states.Load(p.Record.Mirror) // no stop is due without one
-	now, read := v.Since(decision.(*readSwitch).read)
+	decision, _ := v.switches.states.Load(p.Record.Mirror) // A failover is due only after a decision, so the state exists.
+	now, read := v.SyncedSince(decision.(*cachedSwitch).readAt)
 	return read && now.Partition(p.Topic, p.Partition) == p
 }
 
-// Provisional reports whether readers of a partition must wait for a switch, which fails each partition over with a stop command. It
-// takes no lock.
-func (v *View) Provisional(p *Partition) bool {
-	if v.Due(p) {
-		// The switch has moved the clients here, and the stop has yet to be carried out. Readers from a lost source may be ahead of
-		// this log, and only the stop can tell them where it ends (W35).
+// ReadersMustWait reports whether a partition's consumers must wait, because a switch is failing the partition over and the log's end is
+// not final yet. It takes no lock.
+func (v *View) ReadersMustWait(p *Partition) bool {
+	if v.FailoverDue(p) {
+		// The switch has moved the clients to this cluster, but the failover has yet to be carried out. Consumers from a lost source may be
+		// ahead of this log, and only the failover determines where the log ends (W35).
 		return p.Command.By.Lost
 	}
 
@@ -99,14 +106,14 @@ func (v *View) Provisional(p *Partition) bool {
 	case p.Mark() <= 0:
 		return false // The partition's newest command doesn't come from a switch.
 	case !(epoch.Book{Log: &p.Record.Log}).BeforeCut():
-		return false // The log is not open for clients' records, so the stop has not been stored, or has been undone.
+		return false // The log is not open for clients' records, so the failover has not been stored, or has been undone.
 	case !v.Role(p).Undecided():
-		return false // The switch can no longer be given up, so what its stop has appended stays.
+		return false // The switch can no longer be aborted, so the records that the failover has appended will stay.
 	}
-	// The stop has stored a pair, which says how much this log shares with the source's. Unsettled is set if a source transaction may
-	// have been open there. The stop has then appended the records that waited for that transaction. They are cut again if the switch
-	// is given up, so nobody may read them yet (W15).
-	return slices.ContainsFunc(p.Record.Pairs, func(pair Pair) bool {
+	// The failover has stored where the copy ended. Unsettled is set if a source transaction may have been open at that offset. In that
+	// case the failover has appended the records that were waiting behind the transaction. Those records are truncated if the switch is
+	// aborted, so nobody may read them yet (W15).
+	return slices.ContainsFunc(p.Record.Pairs, func(pair LastMirrored) bool {
 		return pair.Cluster == p.Record.SourceCluster && pair.Unsettled != nil
 	})
 }

@@ -73,10 +73,10 @@ func TestStoredSwitch(t *testing.T) {
 		require.False(t, v.Switch("m").Passes(true))
 		require.ErrorContains(t, w.Propose(ctx, "m", Switch{Switch: v.Switch("m").GiveUp()}), "not overwritten")
 
-		require.NoError(t, w.PutMember(ctx, "m", "pod/1", Member{Seq: 4, Front: true}))
-		require.Equal(t, map[string]Member{"pod/1": {Seq: 4, Front: true}}, v.Members("m"))
+		require.NoError(t, w.PutSwitchAck(ctx, "m", "pod/1", SwitchAck{Seq: 4, Front: true}))
+		require.Equal(t, map[string]SwitchAck{"pod/1": {Seq: 4, Front: true}}, v.SwitchAcks("m"))
 		require.NoError(t, w.DeleteInstance(ctx, "pod/1"))
-		c.until(ctx, func() bool { return len(v.Members("m")) == 0 })
+		c.until(ctx, func() bool { return len(v.SwitchAcks("m")) == 0 })
 	})
 }
 
@@ -88,11 +88,11 @@ func TestW38AFrontOutlastsItsRestart(t *testing.T) {
 		require.NoError(t, v.WaitReady(ctx))
 		w := c.writer(v)
 		for _, id := range []string{"front", "plain"} {
-			require.NoError(t, w.PutMember(ctx, id, "a", Member{Front: id == "front"}))
+			require.NoError(t, w.PutSwitchAck(ctx, id, "a", SwitchAck{Front: id == "front"}))
 		}
-		require.NoError(t, w.PutNotes(ctx, memberNote.With("c").Tombstone("compacted")))
+		require.NoError(t, w.PutNotes(ctx, switchAckNote.With("c").Tombstone("compacted")))
 		require.NoError(t, w.DeleteInstance(ctx, "a"))
-		c.until(ctx, func() bool { return len(v.Members("front"))+len(v.Members("plain")) == 0 })
+		c.until(ctx, func() bool { return len(v.SwitchAcks("front"))+len(v.SwitchAcks("plain")) == 0 })
 
 		// Nobody has asked while the fronts were there, and the second view has not even run then.
 		late, err := ReadOnce(ctx, ViewOptions{Client: c.opts()})
@@ -100,21 +100,21 @@ func TestW38AFrontOutlastsItsRestart(t *testing.T) {
 		back := time.Now().Add(time.Hour)
 		for _, view := range []*View{v, late} {
 			for _, mirror := range []string{"front", "compacted"} {
-				require.True(t, view.Fronted(mirror, time.Now()), mirror)
-				require.True(t, view.Fronted(mirror, back), "no instance has run without it")
+				require.True(t, view.HasFront(mirror, time.Now()), mirror)
+				require.True(t, view.HasFront(mirror, back), "no instance has run without it")
 			}
-			require.False(t, view.Fronted("unknown", time.Now()))
+			require.False(t, view.HasFront("unknown", time.Now()))
 		}
-		require.False(t, v.Fronted("plain", time.Now()))
+		require.False(t, v.HasFront("plain", time.Now()))
 
 		run := func(id string, from, until time.Time) {
 			require.NoError(t, w.PutInstance(ctx, &Instance{ID: id, Started: from, Lease: until}))
 			c.until(ctx, func() bool { return slices.ContainsFunc(v.Instances(), func(i *Instance) bool { return i.ID == id }) })
 		}
 		run("killed", back.Add(-2*time.Hour), back.Add(-time.Minute))
-		require.True(t, v.Fronted("front", time.Now()), "it restarts beside an instance without a front")
+		require.True(t, v.HasFront("front", time.Now()), "it restarts beside an instance without a front")
 		run("a", back, back.Add(time.Hour))
-		require.True(t, v.Fronted("front", back.Add(timing.FrontReturns/2)), "its instance has only just come back")
-		require.False(t, v.Fronted("front", back.Add(timing.FrontReturns)))
+		require.True(t, v.HasFront("front", back.Add(timing.FrontReturns/2)), "its instance has only just come back")
+		require.False(t, v.HasFront("front", back.Add(timing.FrontReturns)))
 	})
 }

@@ -5,21 +5,25 @@ import (
 	"slices"
 )
 
-// touchedNote holds what an instance's clients have written between ARMED and the fence. Its subject is touched.INSTANCE.
+// touchedNote holds the topics that an instance's clients have written between ARMED and FENCED. Its subject is touched.INSTANCE.
 var touchedNote = Declare[Touched]("touched.*", PerInstance, "fb384cb9")
 
-// Touched names the topics whose logs clients may have changed.
+// Touched is a set of topics whose logs clients may have changed through a front. A switch uses it to find the topics that were written
+// between the states ARMED and FENCED.
 type Touched struct {
-	Seq    int64       `json:"seq,omitempty"`    // of the state behind the fence, in a note
+	Seq    int64       `json:"seq,omitempty"`    // in a ledger note, the sequence number of the switch's state FENCED
 	Topics []TopicHash `json:"topics,omitempty"` // sorted
-	// All replaces them if they are too many or not known, or if a client has created or deleted any.
+	// All means that every topic must be treated as changed. It replaces Topics if the topics are too many or unknown, or if a client has
+	// created or deleted a topic.
 	All bool `json:"all,omitempty"`
 }
 
-// TopicHash stands for a topic's name or id, whichever a request has.
+// TopicHash is a hash of a topic's name or id, whichever a request contains. Fronts use it to keep track of the topics that clients write
+// to, without storing names.
 type TopicHash uint64
 
-// HashTopic is FNV-1a. It is written out, because every Produce takes it and must not allocate.
+// HashTopic returns the FNV-1a hash of a topic's name or id. The algorithm is written out here, because it runs for every Produce request
+// and must not allocate.
 func HashTopic(nameOrID []byte) TopicHash {
 	h := TopicHash(14695981039346656037)
 	for _, c := range nameOrID {
@@ -28,7 +32,8 @@ func HashTopic(nameOrID []byte) TopicHash {
 	return h
 }
 
-// maxTouched bounds a connection's memory, and keeps the list within a note and a peer's request.
+// maxTouched is the most topics that a [Touched] lists. It bounds a connection's memory, and keeps the list small enough for a ledger note
+// and for a request to the other cluster's Lockstep.
 const maxTouched = 2048
 
 // Add adds one topic.
@@ -43,7 +48,7 @@ func (t *Touched) Add(h TopicHash) {
 	}
 }
 
-// Join adds all that o names.
+// Join adds all topics of o to t.
 func (t *Touched) Join(o Touched) {
 	t.All = t.All || o.All
 	for _, h := range o.Topics {
@@ -51,12 +56,13 @@ func (t *Touched) Join(o Touched) {
 	}
 }
 
-// Note makes the note that goes with an instance's acknowledgement of a fence.
+// Note returns the set as the ledger note that an instance stores together with its acknowledgement of the state FENCED.
 func (t Touched) Note(mirror, instance string) *Note {
 	return touchedNote.With(url.PathEscape(instance)).New(mirror, t)
 }
 
-// Touched returns what an instance has noted for the fence with a number. Without such a note, that is everything.
+// Touched returns the changed topics that an instance has reported for the FENCED state with the sequence number seq. If the ledger has no
+// such report, the result has All set.
 func (v *View) Touched(mirror, instance string, seq int64) Touched {
 	t, err := touchedNote.With(url.PathEscape(instance)).Value(v, mirror)
 	t.All = t.All || err != nil || t.Seq != seq

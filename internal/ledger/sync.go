@@ -14,58 +14,63 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// The ledger's partitions have no common order, so an entry that a view lacks may only be unread. This file has the one way to
-// tell that from an entry which doesn't exist.
+// The ledger's partitions have no common order. So an entry that is missing from an instance's copy of the ledger may merely be unread.
+// This file has the only way to distinguish an unread entry from an entry that doesn't exist.
 
+// view is an unexported alias of [View], an instance's in-memory copy of the ledger. [SyncedView] embeds the alias, so that other packages
+// can't set the embedded field.
 type view = View
 
-// Current is a view that has read all that was written before some moment. Only [View.Sync] and [View.Since] make one. It is
-// no snapshot, so it shows later entries too.
+// SyncedView is an instance's in-memory copy of the ledger ([View]) that is known to contain everything written before some moment. It lets
+// code conclude that a missing entry really doesn't exist. Only [View.Sync] and [View.SyncedSince] create one. It is not a snapshot, so it
+// shows later entries too.
 //
-// A function that cuts, deletes or adopts something because an entry is absent reads that entry through a Current. It takes one as
-// an argument, or makes its own if only it knows the moment. A caller that drops the Current says why.
+// A function that truncates, deletes or adopts something because an entry is missing must look that entry up through a SyncedView. The
+// function takes the SyncedView as an argument, or creates it if only the function knows the right moment. A caller that discards the
+// SyncedView says why in a comment.
 //
-// Some absences need no such proof. The owner of a ledger partition has read all of that partition's records, and an entry that
-// has been read proves all earlier ones of its ledger partition.
-type Current struct{ *view }
+// Two cases need no SyncedView. The instance that is assigned a ledger partition has read all partition states in it. And an instance that
+// has read an entry has also read all earlier entries of the same ledger partition.
+type SyncedView struct{ *view }
 
-// View is for the functions that serve both kinds of readers, such as [Subject.All].
-func (c Current) View() *View { return c.view }
+// View returns the underlying [View], for functions that take a plain View, such as [Subject.All].
+func (c SyncedView) View() *View { return c.view }
 
-// Since reports whether the view, this instance's copy of the ledger, has all that was written before t. It asks no broker and takes
-// no lock, so an event loop can use it.
-func (v *View) Since(t time.Time) (Current, bool) {
-	read := v.fresh.Load()   // when its fetches last reached the end of every ledger partition
-	asked := v.synced.Load() // when Sync last asked the leaders for ends that have been reached since
+// SyncedSince reports whether this instance's copy of the ledger contains everything that was written before t. It sends no request and
+// takes no lock, so an event loop can call it.
+func (v *View) SyncedSince(t time.Time) (SyncedView, bool) {
+	read := v.freshAt.Load()   // when the fetches last reached the end of every ledger partition
+	asked := v.syncedAt.Load() // when Sync last requested end offsets that have since been reached
 	switch {
 	case read == nil:
-		// The view proves nothing: a ledger partition is still being read from its start, or the topic may not be the valid ledger.
+		// The copy can't be relied on. A ledger partition is still being read from its start, or the topic may not be the valid ledger.
 	case read.After(t):
-		return Current{v}, true // Fetches that were sent after t have reached the ledger's end.
+		return SyncedView{v}, true // Fetches that were sent after t have reached the ledger's end.
 	case asked != nil && asked.After(t):
-		return Current{v}, true // The leaders were asked for their ends after t, and the view has read that far.
+		return SyncedView{v}, true // The leaders' end offsets were requested after t, and the ledger has been read that far.
 	}
-	return Current{}, false
+	return SyncedView{}, false
 }
 
-// Sync waits until the view has all that was written before t. Callers that wait together share their requests.
-func (v *View) Sync(ctx context.Context, t time.Time) (Current, error) {
+// Sync waits until this instance's copy of the ledger contains everything that was written before t. Concurrent callers share the requests
+// to the brokers.
+func (v *View) Sync(ctx context.Context, t time.Time) (SyncedView, error) {
 	defer v.reading.Await(ctx).End()
 	for {
 		read := v.nextRead()
-		if c, ok := v.Since(t); ok {
+		if c, ok := v.SyncedSince(t); ok {
 			return c, nil
 		}
 		if !t.After(time.Now()) {
-			turn.Wake(v.wanted)
+			turn.Wake(v.syncWanted)
 		}
 		if !turn.Wait(ctx, read) {
-			return Current{}, fmt.Errorf("the ledger is not read to its end: %w", context.Cause(ctx))
+			return SyncedView{}, fmt.Errorf("the ledger is not read to its end: %w", context.Cause(ctx))
 		}
 	}
 }
 
-// nextRead returns a channel that is closed when the view has next reached the end at some broker.
+// nextRead returns a channel that is closed the next time this instance has read to the ledger's end at some broker.
 func (v *View) nextRead() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -75,35 +80,35 @@ func (v *View) nextRead() <-chan struct{} {
 	return v.read
 }
 
-// noteRead wakes the callers of Sync. v.mu is held.
-func (v *View) noteRead() {
+// wakeSyncs wakes the callers of Sync. The caller holds v.mu.
+func (v *View) wakeSyncs() {
 	if v.read != nil {
 		close(v.read)
 		v.read = nil
 	}
 }
 
-// serveSyncs asks for the ledger's ends on behalf of Sync, because the fetches of an idle ledger tell them only after their wait.
-// Those fetches still end every Sync for which this fails.
+// serveSyncs requests the ledger's end offsets whenever a Sync is waiting. This is faster than relying on the regular fetches, which return
+// from an idle ledger only after their maximum wait. If a request fails, the regular fetches still complete the Sync.
 func (r *reader) serveSyncs(ctx context.Context) {
 	for v := r.v; ; {
-		if !turn.Wait(ctx, v.wanted) {
+		if !turn.Wait(ctx, v.syncWanted) {
 			return
 		}
-		backoff.Sleep(ctx, time.Millisecond) // the question must come after the callers' times, also by a coarse clock
+		backoff.Sleep(ctx, time.Millisecond) // The request must come after the times that the callers passed, even by a coarse clock.
 		asked := time.Now()
 		if !v.Ready() || r.reachEnds(ctx) != nil {
 			backoff.Sleep(ctx, retryPause)
 			continue
 		}
 		v.mu.Lock()
-		v.synced.Store(&asked)
-		v.noteRead()
+		v.syncedAt.Store(&asked)
+		v.wakeSyncs()
 		v.mu.Unlock()
 	}
 }
 
-// reachEnds returns nil when the view has reached the stable ends that the leaders have now.
+// reachEnds requests the current last stable offset of each ledger partition, and waits until this instance has read up to those offsets.
 func (r *reader) reachEnds(ctx context.Context) error {
 	v := r.v
 	led := map[int32][]logread.Target{}
@@ -131,18 +136,18 @@ func (r *reader) reachEnds(ctx context.Context) error {
 			return err
 		})
 	}
-	return cmp.Or(all.Wait(), v.halted())
+	return cmp.Or(all.Wait(), v.checkUsable())
 }
 
 var errShorter = errors.New("the log ends below what was read")
 
-// untilPause is the time between two looks at a condition while no entry changes.
-const untilPause = 500 * time.Millisecond
+// untilPollInterval is the time between two checks of a condition while no ledger entry changes.
+const untilPollInterval = 500 * time.Millisecond
 
-// Until waits until done returns true, and asks it at each change of an entry. It returns false if ctx ends first.
+// Until waits until done returns true, and calls done again whenever a ledger entry changes. Until returns false if ctx ends first.
 func (v *View) Until(ctx context.Context, done func() bool) bool { return until(ctx, v.Changed, done) }
 
-// UntilSwitch is Until for a condition on the states and members of switches.
+// UntilSwitch is like Until, for a condition on the states and acknowledgements of switches.
 func (v *View) UntilSwitch(ctx context.Context, done func() bool) bool {
 	return until(ctx, v.SwitchChanged, done)
 }
@@ -155,7 +160,7 @@ func until(ctx context.Context, changes func() <-chan struct{}, done func() bool
 		}
 		select {
 		case <-changed:
-		case <-time.After(untilPause):
+		case <-time.After(untilPollInterval):
 		case <-ctx.Done():
 			return false
 		}

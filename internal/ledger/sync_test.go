@@ -24,7 +24,7 @@ func TestSyncWaitsForNoLongPoll(t *testing.T) {
 		time.Sleep(time.Second)
 
 		began := time.Now()
-		_, read := v.Since(began)
+		_, read := v.SyncedSince(began)
 		require.False(t, read)
 		_, err := v.Sync(ctx, began)
 		require.NoError(t, err)

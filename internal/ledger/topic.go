@@ -19,15 +19,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// TopicError is a problem with the ledger's topic. Retrying doesn't help.
+// TopicError is an error that says why the ledger's topic is unusable, for example because of its configs or its number of partitions, and
+// how to fix that. Retrying doesn't help.
 type TopicError problem.Problem
 
-// WrongConfigs is the kind of the [TopicError] for configs under which the topic loses entries.
+// WrongConfigs is the Kind of a [TopicError] about topic configs under which the ledger could lose entries.
 const WrongConfigs = "ledger_config"
 
 func (e *TopicError) Error() string { return e.Cause + ": " + (*problem.Problem)(e).ToDo().Words }
 
-// Suggested serves [problem.CommandsOf].
+// Suggested returns the commands that the error's message suggests, for [problem.CommandsOf].
 func (e *TopicError) Suggested() problem.Commands { return (*problem.Problem)(e).Suggested() }
 
 func wrongPartitions(n int) error {
@@ -38,18 +39,19 @@ func wrongPartitions(n int) error {
 	}
 }
 
-// topicConfigs returns the configs for a new ledger topic. Its segments roll early, because the cleaner skips the
-// active segment. Only cleanup.policy must be set, and [judgeConfigs] has the last word.
+// topicConfigs returns the configs for a new ledger topic. The segments roll early, because the log cleaner skips the active segment. Only
+// cleanup.policy is required. The brokers may refuse the other configs, as long as the result passes [validateConfigs].
 func topicConfigs(rf int) map[string]string {
 	c := map[string]string{
 		"cleanup.policy":                 "compact",
 		"unclean.leader.election.enable": "false",
 		"compression.type":               "producer",
-		"max.message.bytes":              strconv.Itoa(8 << 20), // a record with epoch.MaxSpans spans
-		"segment.bytes":                  strconv.Itoa(16 << 20),
-		"segment.ms":                     strconv.FormatInt((24 * time.Hour).Milliseconds(), 10),
-		"min.cleanable.dirty.ratio":      "0.1",
-		"min.insync.replicas":            "1",
+		// enough for a partition's state with the most offset ranges (epoch.MaxSpans)
+		"max.message.bytes":         strconv.Itoa(8 << 20),
+		"segment.bytes":             strconv.Itoa(16 << 20),
+		"segment.ms":                strconv.FormatInt((24 * time.Hour).Milliseconds(), 10),
+		"min.cleanable.dirty.ratio": "0.1",
+		"min.insync.replicas":       "1",
 	}
 	if rf >= 3 {
 		c["min.insync.replicas"] = "2"
@@ -61,8 +63,8 @@ func topicConfigs(rf int) map[string]string {
 // is the replication factor, and 0 means the lower of 3 and the number of brokers. It retries temporary errors, such as
 // a broker that is down, until ctx ends. It returns a [*TopicError] for an unusable topic.
 func EnsureTopic(ctx context.Context, adm *kadm.Client, rf int) error {
-	return persist(ctx, func() (name string, done bool, err error) {
-		at, err := Find(ctx, adm, rf)
+	return retryUntilDone(ctx, func() (name string, done bool, err error) {
+		at, err := FindTopic(ctx, adm, rf)
 		if err == nil {
 			done, err = at.ensure(ctx, adm)
 		}
@@ -70,11 +72,12 @@ func EnsureTopic(ctx context.Context, adm *kadm.Client, rf int) error {
 	})
 }
 
-// EnsureNamed is [EnsureTopic] for [Topic] or [StopsTopic], whatever else the cluster has.
+// EnsureNamed is like [EnsureTopic], but creates or checks exactly the named topic, whichever other ledger topics the cluster has. name is
+// [Topic] or [FailoversTopic].
 func EnsureNamed(ctx context.Context, adm *kadm.Client, name string, rf int) error {
-	return persist(ctx, func() (string, bool, error) {
-		at := Look(ctx, adm, name, rf)
-		if at.Err != nil && !at.sight().absent() {
+	return retryUntilDone(ctx, func() (string, bool, error) {
+		at := DescribeTopic(ctx, adm, name, rf)
+		if at.Err != nil && !at.status().absent() {
 			return name, false, at.Err
 		}
 		done, err := at.ensure(ctx, adm)
@@ -82,17 +85,17 @@ func EnsureNamed(ctx context.Context, adm *kadm.Client, name string, rf int) err
 	})
 }
 
-// persist repeats try until that is done, or fails for good.
-func persist(ctx context.Context, try func() (name string, done bool, err error)) error {
+// retryUntilDone calls try until try reports that it is done, try fails permanently, or ctx ends.
+func retryUntilDone(ctx context.Context, try func() (name string, done bool, err error)) error {
 	var last error
 	for pauses := backoff.New(10*time.Millisecond, 2*time.Second); ; { // a new topic appears within milliseconds
 		name, done, err := try()
 		switch {
 		case err == nil && done:
 			return nil
-		case denied(err):
+		case isDenied(err):
 			return fmt.Errorf("ledger topic %s: grant Create, Describe, DescribeConfigs, Read and Write on it: %w", name, err)
-		case permanent(err):
+		case isPermanent(err):
 			return fmt.Errorf("ledger topic %s: %w", name, err)
 		case err != nil && ctx.Err() == nil:
 			last = err
@@ -106,31 +109,33 @@ func persist(ctx context.Context, try func() (name string, done bool, err error)
 	}
 }
 
-func denied(err error) bool {
+func isDenied(err error) bool {
 	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed)
 }
 
-func permanent(err error) bool {
+func isPermanent(err error) bool {
 	var te *TopicError
 	var ae *kadm.AuthError
-	return errors.As(err, &te) || errors.As(err, &ae) || denied(err) ||
+	return errors.As(err, &te) || errors.As(err, &ae) || isDenied(err) ||
 		errors.Is(err, kerr.SaslAuthenticationFailed) || errors.Is(err, kerr.PolicyViolation) || errors.Is(err, kerr.InvalidConfig)
 }
 
-// Place is one of the ledger's topics on a cluster. Its Err is nil if it exists.
-type Place struct {
+// TopicInfo is the metadata of one of the ledger's topics on a cluster, together with the name and the replication factor that are needed
+// to create the topic. Its Err is nil if the topic exists.
+type TopicInfo struct {
 	kadm.TopicDetail
 	Name     string
-	Replicas int // with which it would be created
+	Replicas int // the replication factor with which the topic would be created
 }
 
-func (p Place) sight() sight { return sight{p.Err, len(p.Partitions), p.IsInternal} }
+func (p TopicInfo) status() topicStatus { return topicStatus{p.Err, len(p.Partitions), p.IsInternal} }
 
-// Look asks for one topic, with the user's rights on it. rf is as for [EnsureTopic].
-func Look(ctx context.Context, adm *kadm.Client, name string, rf int) Place {
+// DescribeTopic requests the metadata of one topic, including the operations that the user is authorised for. rf has the same meaning as
+// for [EnsureTopic].
+func DescribeTopic(ctx context.Context, adm *kadm.Client, name string, rf int) TopicInfo {
 	// Asking for the authorised operations bypasses kadm's cache, which can be 5 s old.
 	md, err := adm.Metadata(kadm.WithAuthorizedOps(ctx), name)
-	p := Place{TopicDetail: md.Topics[name], Name: name, Replicas: Replicas(rf, len(md.Brokers))}
+	p := TopicInfo{TopicDetail: md.Topics[name], Name: name, Replicas: Replicas(rf, len(md.Brokers))}
 	p.Err = cmp.Or(err, p.Err)
 	if p.Err == nil && len(p.Partitions) == 0 {
 		p.Err = kerr.UnknownTopicOrPartition
@@ -138,18 +143,18 @@ func Look(ctx context.Context, adm *kadm.Client, name string, rf int) Place {
 	return p
 }
 
-// Find returns the destination's ledger, or the one that [EnsureTopic] would create. That has the former name if the
-// user's rights cover only that one. The result has a Name even after an error.
-func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
-	former := Look(ctx, adm, FormerTopic, rf) // first, because a move deletes it last
-	own := Look(ctx, adm, Topic, rf)
-	f := former.sight()
-	o := own.sight()
-	name, err := choose(ctx, adm, f, o)
+// FindTopic returns the destination's ledger topic, or the topic that [EnsureTopic] would create. A topic that would be created has the
+// name [FormerTopic] if the user is authorised only for that name. The result has a Name even after an error.
+func FindTopic(ctx context.Context, adm *kadm.Client, rf int) (TopicInfo, error) {
+	former := DescribeTopic(ctx, adm, FormerTopic, rf) // Check the former name first, because moving the ledger deletes that topic last.
+	own := DescribeTopic(ctx, adm, Topic, rf)
+	f := former.status()
+	o := own.status()
+	name, err := chooseName(ctx, adm, f, o)
 	free := f.absent() && !f.internal
 	switch {
 	case f.denied() && o.absent():
-		// The brokers may still tell whether the hidden topic exists.
+		// The user may not describe the former topic, but a validate-only CreateTopics request may still show whether it exists.
 		all, _ := adm.ValidateCreateTopics(ctx, 1, int16(own.Replicas), nil, FormerTopic)
 		if errors.Is(all[FormerTopic].Err, kerr.TopicAlreadyExists) {
 			return former, err
@@ -160,8 +165,8 @@ func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
 	case name == FormerTopic, free && o.denied():
 		return former, nil
 	case free && o.absent():
-		if _, _, err := own.Try(ctx, adm); denied(err) {
-			if _, _, err := former.Try(ctx, adm); !denied(err) {
+		if _, _, err := own.ValidateCreate(ctx, adm); isDenied(err) {
+			if _, _, err := former.ValidateCreate(ctx, adm); !isDenied(err) {
 				return former, nil
 			}
 		}
@@ -169,35 +174,35 @@ func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
 	return own, nil
 }
 
-// HoldFormerName creates an empty topic under the name that earlier releases gave the ledger. Once the ledger has moved to its new
-// name, such a release would otherwise create an empty ledger there and believe it.
-func HoldFormerName(ctx context.Context, adm *kadm.Client, rf int) error {
+// ReserveFormerName creates an empty topic under the name that earlier releases gave the ledger. Without that topic, an earlier release
+// would create an empty ledger under the name after the ledger has moved, and would treat it as valid.
+func ReserveFormerName(ctx context.Context, adm *kadm.Client, rf int) error {
 	_, err := adm.CreateTopic(ctx, 1, int16(rf), nil, FormerTopic)
 	switch {
 	case err == nil || errors.Is(err, kerr.TopicAlreadyExists):
 		return nil // The topic exists, so no earlier release can create it.
-	case denied(err) || trial.Refused(err) || errors.Is(err, kerr.InvalidReplicationFactor):
+	case isDenied(err) || trial.Refused(err) || errors.Is(err, kerr.InvalidReplicationFactor):
 		return nil // The brokers would not let an earlier release create the topic either.
 	}
 	return fmt.Errorf("create topic %s: %w", FormerTopic, err)
 }
 
-func (p Place) partitions() int32 {
-	if p.Name == StopsTopic {
+func (p TopicInfo) partitions() int32 {
+	if p.Name == FailoversTopic {
 		return 1
 	}
 	return Partitions
 }
 
-// ensure is one try; done is false when there is more to wait for.
-func (p Place) ensure(ctx context.Context, adm *kadm.Client) (done bool, err error) {
+// ensure makes one try to create or check the topic. done is false if the caller must try again.
+func (p TopicInfo) ensure(ctx context.Context, adm *kadm.Client) (done bool, err error) {
 	if p.Err == nil {
 		for _, x := range p.Partitions.Sorted() {
 			if x.Leader < 0 && len(p.Partitions) == int(p.partitions()) {
 				return false, fmt.Errorf("partition %d has no leader; are its brokers up?", x.Partition)
 			}
 		}
-		if p.Name == StopsTopic { // its descriptions are worth writing under any configs
+		if p.Name == FailoversTopic { // The descriptions of failovers in this topic are worth writing whatever its configs are.
 			return true, nil
 		}
 		return true, CheckTopic(ctx, adm, p.TopicDetail)
@@ -210,14 +215,14 @@ func (p Place) ensure(ctx context.Context, adm *kadm.Client) (done bool, err err
 	err = create(topicConfigs(rf))
 	if trial.Refused(err) {
 		var granted map[string]string
-		granted, _, err = p.Try(ctx, adm)
+		granted, _, err = p.ValidateCreate(ctx, adm)
 		if err == nil {
 			err = create(granted)
 		}
 	}
 	switch {
 	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
-		// The broker answers before Metadata shows the topic, so check again.
+		// The broker responds before Metadata shows the topic, so check again.
 		return false, nil
 	case errors.Is(err, kerr.InvalidReplicationFactor):
 		return false, fmt.Errorf("create with replication factor %d: %w: bring the brokers up, or set destination.ledger_replication_factor", rf, err)
@@ -233,14 +238,14 @@ func Replicas(configured, brokers int) int {
 	return min(3, max(1, brokers))
 }
 
-// Try has the brokers validate the topic's creation. It returns the configs with which
-// [EnsureTopic] would create it, and the keys that it would do without.
-func (p Place) Try(ctx context.Context, adm *kadm.Client) (granted map[string]string, refused []string, err error) {
+// ValidateCreate has the brokers validate the topic's creation, without creating it. It returns the configs with which [EnsureTopic] would
+// create the topic, and the keys of the configs that the brokers refuse.
+func (p TopicInfo) ValidateCreate(ctx context.Context, adm *kadm.Client) (granted map[string]string, refused []string, err error) {
 	const needed = "cleanup.policy"
 	wanted := topicConfigs(p.Replicas)
 	policy := map[string]string{needed: wanted[needed]}
 	delete(wanted, needed)
-	var outcome map[string]kadm.Config // with the brokers' defaults
+	var outcome map[string]kadm.Config // the configs that the topic would get, including the brokers' defaults
 	granted, refused, err = trial.Configs(policy, wanted, func(configs map[string]string) error {
 		all, err := adm.ValidateCreateTopics(ctx, p.partitions(), int16(p.Replicas), pointers(configs), p.Name)
 		resp := all[p.Name]
@@ -256,7 +261,7 @@ func (p Place) Try(ctx context.Context, adm *kadm.Client) (granted map[string]st
 	if err != nil {
 		return nil, nil, err
 	}
-	return granted, refused, judgeConfigs(p.Name, slices.Collect(maps.Values(outcome)))
+	return granted, refused, validateConfigs(p.Name, slices.Collect(maps.Values(outcome)))
 }
 
 func pointers(configs map[string]string) map[string]*string {
@@ -267,7 +272,7 @@ func pointers(configs map[string]string) map[string]*string {
 	return out
 }
 
-// CheckTopic returns the error that [EnsureTopic] would have for the existing topic t.
+// CheckTopic checks the number of partitions and the configs of an existing ledger topic, as [EnsureTopic] does.
 func CheckTopic(ctx context.Context, adm *kadm.Client, t kadm.TopicDetail) error {
 	if n := len(t.Partitions); n != Partitions {
 		return wrongPartitions(n)
@@ -275,18 +280,17 @@ func CheckTopic(ctx context.Context, adm *kadm.Client, t kadm.TopicDetail) error
 	return checkConfigs(ctx, adm, t.Topic)
 }
 
-// checkConfigs refuses a topic whose policy would delete entries or let a
-// stale replica lead.
+// checkConfigs returns an error if the topic's configs would let the brokers delete entries or elect a stale replica as leader.
 func checkConfigs(ctx context.Context, adm *kadm.Client, topic string) error {
 	rcs, err := adm.DescribeTopicConfigs(ctx, topic)
 	rc, absent := rcs.On(topic, nil)
 	if err := cmp.Or(err, absent, rc.Err); err != nil {
 		return fmt.Errorf("describe configs: %w", err)
 	}
-	return judgeConfigs(topic, rc.Configs)
+	return validateConfigs(topic, rc.Configs)
 }
 
-func judgeConfigs(topic string, configs []kadm.Config) error {
+func validateConfigs(topic string, configs []kadm.Config) error {
 	have := map[string]string{}
 	for _, c := range configs {
 		have[c.Key] = c.MaybeValue()

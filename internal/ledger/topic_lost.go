@@ -14,16 +14,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// This file holds what the ledger needs on the day on which its topic is deleted. Package rescue does the rest.
+// This file has the ledger's support for recovering from the deletion of its topic. Package rescue does the rest.
 
-// LostError is the [Partition.Err] of a partition whose record went with an earlier ledger.
+// LostError is the error ([Partition.Err]) of a mirrored partition whose state was lost together with an earlier ledger topic. Lockstep
+// refuses to serve such a partition until the ledger is imported or rebuilt.
 type LostError struct {
 	TopicID ID `json:"topicId"`
 }
 
 func (e *LostError) Error() string { return e.text().Words }
 
-// Suggested serves [problem.CommandsOf].
+// Suggested returns the commands that the error's message suggests, for [problem.CommandsOf].
 func (e *LostError) Suggested() problem.Commands { return e.text().Commands }
 
 func (*LostError) text() problem.Text {
@@ -31,13 +32,13 @@ func (*LostError) text() problem.Text {
 		"import an export of the ledger, or run %s", problem.Run("ledger rebuild"))
 }
 
-// lostPrefix begins the value that takes the place of a lost record. No release can read it as a record, so the earlier
-// ones refuse the partition too.
+// lostPrefix begins the value that is stored in place of a partition's lost state. No release can decode this value as a state, so earlier
+// releases refuse the partition too.
 const lostPrefix = `{"v":4,"lost":`
 
 // Entry returns the entry that marks a partition as lost.
 func (e *LostError) Entry(topic string, partition int32) Entry {
-	return Entry{RecordKey(topic, partition), fmt.Appendf(nil, `%s{"topicId":"%s"}}`, lostPrefix, e.TopicID)}
+	return Entry{PartitionKey(topic, partition), fmt.Appendf(nil, `%s{"topicId":"%s"}}`, lostPrefix, e.TopicID)}
 }
 
 // decodeLost returns nil unless value marks a partition as lost.
@@ -49,7 +50,7 @@ func decodeLost(value []byte) *LostError {
 	return nil
 }
 
-// Lost returns the partition's mark, or nil if it has none. p may be nil.
+// Lost returns the partition's [LostError] if its state was lost with an earlier ledger, and nil otherwise. p may be nil.
 func (p *Partition) Lost() *LostError {
 	if p == nil || p.Err == nil {
 		return nil
@@ -64,28 +65,29 @@ func (v *View) Lost(topic string) (lost bool) {
 	return lost
 }
 
-// vouch lets a guarded view become ready.
-func (v *View) vouch() {
+// markTrusted declares that the ledger is not an unnoticed replacement of a lost ledger. A View with a [ViewOptions.Guard] becomes ready
+// only after this call.
+func (v *View) markTrusted() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.vouched = true
-	v.markFresh()
+	v.trusted = true
+	v.updateFreshness()
 }
 
-// Gone reports whether the topic that a guarded view has read is missing, or has been replaced. The view then keeps
-// its entries as they were, and they may be the last copy.
+// Gone reports whether the ledger topic that this View has read is missing or has been replaced. The View then keeps its entries unchanged,
+// and they may be the last copy. Only a View with a [ViewOptions.Guard] detects this.
 func (v *View) Gone() bool { return v.gone.Load() }
 
-// TopicID returns the id of the topic that a guarded view reads. It is zero before the first look, and on brokers without ids.
-// It takes no lock.
+// TopicID returns the id of the ledger topic, for a View with a [ViewOptions.Guard]. The id is zero before the first Metadata response, and
+// on brokers without topic ids. TopicID takes no lock.
 func (v *View) TopicID() ID { return *cmp.Or(v.topicID.Load(), &ID{}) }
 
-// errGone is retriable, because a broker that has just started may know no topics.
+// errGone is retriable, because a broker that has just started may report that no topics exist.
 var errGone = fmt.Errorf("the ledger's topic was deleted: %w", kerr.UnknownTopicOrPartition)
 
-// sawTopic takes in the result of a look-up. id is nil if the view's topic is missing, or if a topic with the other name
-// has replaced it.
-func (v *View) sawTopic(id *ID, replaced bool) {
+// observeTopic uses the topic id from a Metadata response to decide whether the ledger topic is gone. id is nil if the topic is missing, or
+// if a topic with the ledger's other name has replaced it.
+func (v *View) observeTopic(id *ID, replaced bool) {
 	if v.opts.Guard == nil {
 		return
 	}
@@ -95,39 +97,40 @@ func (v *View) sawTopic(id *ID, replaced bool) {
 	first := v.topicID.Load()
 	gone := first != nil && (id == nil || *id != *first)
 	if gone && (id != nil || replaced) {
-		v.fresh.Store(nil)
+		v.freshAt.Store(nil)
 	}
-	if !v.gone.Swap(gone) && gone && !v.twice.Load() {
+	if !v.gone.Swap(gone) && gone && !v.twoLedgers.Load() {
 		v.log.Error("the ledger's topic is gone, so mirror topics are refused. If it was deleted, this instance may hold its last copy: "+
 			"before you end the instance, save that with this command",
 			"command", problem.Run("ledger export --output ledger.json"), "topic", v.name)
 	}
 	if !gone {
-		v.twice.Store(false)
+		v.twoLedgers.Store(false)
 	}
 }
 
-// Entry is a key of the ledger's topic with its value. A nil value deletes the key.
+// Entry is a raw key and value of the ledger topic, as used to export, import and rebuild a ledger. A nil value deletes the key.
 type Entry struct {
 	Key   string          `json:"key"`
 	Value json.RawMessage `json:"value"`
 }
 
-// Content is a record, a note or anything else that the ledger stores.
-type Content interface {
+// Encodable is any value that can be stored as a ledger entry, such as a partition's state or a command. It provides the entry's key and
+// its encoded value.
+type Encodable interface {
 	Key() string
 	Encode() ([]byte, error)
 }
 
-// EntryOf encodes x.
-func EntryOf(x Content) (Entry, error) {
+// EntryOf encodes x as a raw ledger entry.
+func EntryOf(x Encodable) (Entry, error) {
 	value, err := x.Encode()
 	return Entry{x.Key(), value}, err
 }
 
-// Entries returns all readable entries, sorted by key. It leaves out those of instances, which write theirs again.
+// Entries returns all readable entries, sorted by key. It omits the instances' registrations, because each instance writes its own again.
 func (v *View) Entries() ([]Entry, error) {
-	var all []Content
+	var all []Encodable
 	v.mu.Lock()
 	v.Each(func(p *Partition) {
 		if p.Record == nil {
@@ -151,7 +154,7 @@ func (v *View) Entries() ([]Entry, error) {
 		all = append(all, x)
 	}
 	for k, x := range v.notes.Range {
-		if n := x.(*Note); n.err == nil && v.switches.counts(k.(noteKey), n) {
+		if n := x.(*Note); n.err == nil && v.switches.shouldExport(k.(noteKey), n) {
 			all = append(all, n)
 		}
 	}
@@ -168,21 +171,21 @@ func (v *View) Entries() ([]Entry, error) {
 	return out, nil
 }
 
-// counts is false for acknowledgements, and for proposals that have not won. The order of proposals doesn't survive an
-// export.
-func (s *switches) counts(k noteKey, n *Note) bool {
+// shouldExport reports whether a note belongs in an export of the ledger. It is false for the acknowledgements of switches. It is also
+// false for proposed switch states that have not won, because an export doesn't keep the order of the proposals.
+func (s *switchCache) shouldExport(k noteKey, n *Note) bool {
 	if _, proposal := s.proposals[k]; proposal {
 		st, err := switchNote.Read(n)
 		return err == nil && st.Token == s.state(k.id).Token
 	}
-	return !n.matches(memberNote.name)
+	return !n.matches(switchAckNote.name)
 }
 
 // OfSwitch reports whether a note holds the state of a switch. Its ID is then the mirror's name.
 func (n *Note) OfSwitch() bool { return n.matches(switchNote.name) }
 
-// PutEntries writes entries as they are, outside of the owners' transactions, and returns when the view shows them.
-// It is only for keys that no owner can be writing.
+// PutEntries writes raw entries without a transaction, and returns when this instance has read them back. Use it only for keys that no
+// mirroring instance can be writing at the same time.
 func (w *Writer) PutEntries(ctx context.Context, entries ...Entry) error {
 	var by [Partitions][]entry
 	for _, e := range entries {
@@ -195,7 +198,7 @@ func (w *Writer) PutEntries(ctx context.Context, entries ...Entry) error {
 	var ends [Partitions]int64
 	for n, es := range by {
 		var err error
-		ends[n], err = w.plain(ctx, int32(n), es...)
+		ends[n], err = w.writeWithoutTxn(ctx, int32(n), es...)
 		if err != nil {
 			return err
 		}
@@ -203,15 +206,14 @@ func (w *Writer) PutEntries(ctx context.Context, entries ...Entry) error {
 	return w.view.WaitForAll(ctx, ends)
 }
 
-// PutOwned writes entries as they are and in their order, in transactions of ledger partition n, which must have been
-// acquired.
+// PutOwned writes raw entries, in order, in transactions of ledger partition n. The caller must have acquired n with [Writer.Acquire].
 func (w *Writer) PutOwned(ctx context.Context, n int32, entries []Entry) error {
 	var some []entry
 	size := 0
 	for i, e := range entries {
 		some = append(some, entry{key: e.Key, value: e.Value})
 		size += some[len(some)-1].size()
-		if i+1 < len(entries) && size+len(entries[i+1].Value) < groupBytes {
+		if i+1 < len(entries) && size+len(entries[i+1].Value) < maxTxnBytes {
 			continue
 		}
 		if err := w.submit(ctx, n, nil, some...); err != nil {
@@ -222,7 +224,8 @@ func (w *Writer) PutOwned(ctx context.Context, n int32, entries []Entry) error {
 	return nil
 }
 
-// WaitForAll is [View.WaitFor] for every ledger partition. With zeros it waits for the first read.
+// WaitForAll calls [View.WaitFor] for every ledger partition. If all offsets are zero, it waits until the ledger has been read to its end
+// once.
 func (v *View) WaitForAll(ctx context.Context, offsets [Partitions]int64) error {
 	for n, offset := range offsets {
 		if err := v.WaitFor(ctx, int32(n), offset); err != nil {

@@ -18,7 +18,7 @@ func TestLostMarkIsPinned(t *testing.T) {
 	require.Equal(t, strings.TrimSpace(string(golden)), string(e.Value))
 	_, err = Decode([]byte(e.Key), e.Value)
 	require.Equal(t, &LostError{TopicID: ID{7}}, (&Partition{Err: err}).Lost())
-	require.ErrorContains(t, unmarshal(e.Value, KindRecord, &recordJSON{}), "garbled", "earlier releases refuse the partition")
+	require.ErrorContains(t, unmarshal(e.Value, KindPartitionState, &partitionStateJSON{}), "garbled", "earlier releases refuse the partition")
 }
 
 // A guarded view serves nothing until its guard agrees. When its topic is replaced it keeps what it has read, and its
@@ -43,7 +43,7 @@ func TestGuardedView(t *testing.T) {
 
 		require.NoError(t, w.Acquire(ctx, PartitionOf("orders", 0)))
 		require.NoError(t, w.Put(ctx, newRecord(0)))
-		require.NoError(t, w.PutMember(ctx, "m", "one", Member{Front: true}))
+		require.NoError(t, w.PutSwitchAck(ctx, "m", "one", SwitchAck{Front: true}))
 		require.NoError(t, w.Propose(ctx, "m", Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))
 		require.ErrorIs(t, w.Propose(ctx, "m", Switch{Switch: epoch.Switch{Seq: 1}}), ErrOvertaken)
 		c.deleteTopic()

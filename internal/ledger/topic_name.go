@@ -14,84 +14,91 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// A cluster's ledger has one of two names, and its topics tell which.
+// A cluster's ledger has one of two names. The topics that exist on the cluster determine which name is in use.
 //
-// Earlier releases know only the former name. Where that is free, they make an empty ledger and believe it, or take the
-// cluster for one without mirrors. So a move leaves an empty topic with one partition under that name, which they refuse.
-// A new installation has no earlier release to keep away, and leaves the name to Kafka.
+// Earlier releases know only the former name. If no topic has that name, they create an empty ledger and treat it as valid, or they assume
+// that the cluster has no mirrors. So moving the ledger leaves an empty topic with one partition under the former name, which earlier
+// releases refuse. A new installation has no earlier release to guard against, and leaves the former name free for Kafka.
 const (
-	// Topic is the name of a new ledger. [View.Name] returns the one in use.
+	// Topic is the name of a new ledger. [View.Name] returns the name in use.
 	Topic = "__lockstep_ledger"
-	// FormerTopic is the name that earlier releases gave the ledger. KIP-1279 takes it for a topic of Kafka's own.
+	// FormerTopic is the name that earlier releases gave the ledger. KIP-1279 uses this name for an internal topic of Kafka.
 	FormerTopic = "__mirror_state"
-	// StopsTopic keeps what only the ledger knows of each stop, for the day on which the ledger is lost (H3).
-	StopsTopic = "__lockstep_stops"
+	// FailoversTopic keeps a second copy of the facts about each failover that otherwise only the ledger has. They are needed if the ledger
+	// is lost (H3).
+	FailoversTopic = "__lockstep_stops"
 )
 
-// Names returns the topics for which a Metadata request must ask, so that [NameIn] can judge its answer.
+// Names returns the topics that a Metadata request must list, so that [NameIn] can find the ledger's name in the response.
 func Names() []string { return []string{FormerTopic, Topic} }
 
-// Owns reports whether a topic is one of those above.
-func Owns(topic string) bool { return topic == Topic || topic == FormerTopic || topic == StopsTopic }
-
-// These are the kind and the cause of a [TopicError] that a move of the ledger brings for a while.
-const kindTwice, twoLedgers = "two_ledgers", "both " + FormerTopic + " and " + Topic + " hold a ledger, so neither is believed"
-
-// Twice reports whether err says that both names hold a ledger.
-func Twice(err error) bool {
-	e, ok := errors.AsType[*TopicError](err)
-	return ok && e.Kind == kindTwice
+// IsLedgerTopic reports whether a topic is [Topic], [FormerTopic] or [FailoversTopic].
+func IsLedgerTopic(topic string) bool {
+	return topic == Topic || topic == FormerTopic || topic == FailoversTopic
 }
 
-// sight is what Metadata says of one name.
-type sight struct {
+// These are the Kind and the Cause of the [TopicError] that occurs temporarily while the ledger is moved to its new name.
+const kindTwoLedgers, twoLedgers = "two_ledgers", "both " + FormerTopic + " and " + Topic + " hold a ledger, so neither is believed"
+
+// IsTwoLedgers reports whether err says that the topics with the current and the former name both contain a ledger.
+func IsTwoLedgers(err error) bool {
+	e, ok := errors.AsType[*TopicError](err)
+	return ok && e.Kind == kindTwoLedgers
+}
+
+// topicStatus summarises a Metadata response for one of the ledger's two possible topic names: the error, the number of partitions, and
+// whether the topic is internal. It is used to decide which of the two topics is the ledger.
+type topicStatus struct {
 	err        error
 	partitions int
-	internal   bool // Kafka's own, whether or not it exists yet
+	internal   bool // whether Kafka reserves the name for an internal topic, even if that doesn't exist yet
 }
 
-func (s sight) absent() bool { return errors.Is(s.err, kerr.UnknownTopicOrPartition) }
+func (s topicStatus) absent() bool { return errors.Is(s.err, kerr.UnknownTopicOrPartition) }
 
-func (s sight) denied() bool { return errors.Is(s.err, kerr.TopicAuthorizationFailed) }
+func (s topicStatus) denied() bool { return errors.Is(s.err, kerr.TopicAuthorizationFailed) }
 
-func sightOf(t kadm.TopicDetail) sight { return sight{t.Err, len(t.Partitions), t.IsInternal} }
+func topicStatusOf(t kadm.TopicDetail) topicStatus {
+	return topicStatus{t.Err, len(t.Partitions), t.IsInternal}
+}
 
-// askFor outlasts a restart of the brokers, as the ledger's readers and writers do.
-func askFor(ctx context.Context, cl *kgo.Client, names ...string) (*ask.Picture, error) {
+// fetchMetadata requests the metadata of topics. It keeps trying through a restart of the brokers, as the ledger's readers and writers do.
+func fetchMetadata(ctx context.Context, cl *kgo.Client, names ...string) (*ask.Picture, error) {
 	return ask.Question{Topics: names, Patient: true}.Ask(ctx, cl)
 }
 
-// Locate returns the name of a cluster's ledger, or "" if it has none. A ledger that may be hidden from the user is an
-// error, never an absent one (M5).
+// Locate returns the name of a cluster's ledger, or "" if the cluster has none. If a ledger might exist that the user is not authorised to
+// describe, Locate returns an error instead of "" (M5).
 func Locate(ctx context.Context, cl *kgo.Client) (string, error) {
-	md, err := askFor(ctx, cl, Names()...)
+	md, err := fetchMetadata(ctx, cl, Names()...)
 	if err != nil {
 		return "", err
 	}
 	return NameIn(ctx, cl, md)
 }
 
-// NameIn is [Locate] for a caller that has asked for [Names] already.
+// NameIn is like [Locate], for a caller that already has the metadata of the topics in [Names].
 func NameIn(ctx context.Context, cl *kgo.Client, md *ask.Picture) (string, error) {
-	return choose(ctx, kadm.NewClient(cl), sightOf(md.Topic(FormerTopic)), sightOf(md.Topic(Topic)))
+	return chooseName(ctx, kadm.NewClient(cl), topicStatusOf(md.Topic(FormerTopic)), topicStatusOf(md.Topic(Topic)))
 }
 
-func choose(ctx context.Context, adm *kadm.Client, former, own sight) (string, error) {
-	for _, s := range []sight{former, own} {
+func chooseName(ctx context.Context, adm *kadm.Client, former, own topicStatus) (string, error) {
+	for _, s := range []topicStatus{former, own} {
 		if s.err != nil && !s.absent() && !s.denied() {
 			return "", s.err
 		}
 	}
-	// A wrong number of partitions doesn't make a ledger absent, and is refused later.
+	// A topic with a wrong number of partitions still counts as the ledger here, and is refused later. The exception is one partition,
+	// which marks the placeholder that a move leaves.
 	formerly := former.err == nil && !former.internal && former.partitions != 1
 	switch {
 	case formerly && own.err == nil && former.partitions == Partitions:
-		// An administrator may have created the topic ahead of a move.
+		// An administrator may have created the topic with the new name before moving the ledger. That topic is then still empty.
 		if empty, err := isEmpty(ctx, adm, Topic); err != nil || empty {
 			return FormerTopic, err
 		}
 		remedy := problem.Say("%s finishes a move that was interrupted, and otherwise says what to do", problem.Run("ledger move"))
-		return "", &TopicError{Kind: kindTwice, Cause: twoLedgers, Remedy: remedy.Words, Named: remedy.Commands}
+		return "", &TopicError{Kind: kindTwoLedgers, Cause: twoLedgers, Remedy: remedy.Words, Named: remedy.Commands}
 	case own.err == nil:
 		return Topic, nil
 	case formerly:
@@ -101,7 +108,8 @@ func choose(ctx context.Context, adm *kadm.Client, former, own sight) (string, e
 	case former.denied():
 		return "", fmt.Errorf("topic %s: %w", FormerTopic, former.err)
 	}
-	return "", nil // rights that cover only the former name are enough to see that nothing holds it
+	// The cluster has no ledger. A user who is authorised only for the former name gets here too, if no topic has that name.
+	return "", nil
 }
 
 func isEmpty(ctx context.Context, adm *kadm.Client, topic string) (empty bool, err error) {
@@ -115,7 +123,7 @@ func isEmpty(ctx context.Context, adm *kadm.Client, topic string) (empty bool, e
 	return empty, nil
 }
 
-// Name returns the name of the ledger that the view reads. It is settled when the view has read anything.
+// Name returns the name of the ledger topic that the View reads. The name is final once the View has read anything.
 func (v *View) Name() string {
 	select {
 	case <-v.located:
@@ -125,14 +133,14 @@ func (v *View) Name() string {
 	}
 }
 
-// settle gives the view its name, once.
-func (v *View) settle(name string) {
+// setName sets the name of the ledger topic that the View reads. It must be called only once.
+func (v *View) setName(name string) {
 	v.name = name
 	close(v.located)
 }
 
-// settled waits for the view's name.
-func (v *View) settled(ctx context.Context) (string, error) {
+// waitForName waits until the ledger topic has been found, and returns its name.
+func (v *View) waitForName(ctx context.Context) (string, error) {
 	select {
 	case <-v.located:
 		return v.name, nil
@@ -141,42 +149,44 @@ func (v *View) settled(ctx context.Context) (string, error) {
 	}
 }
 
-// Moved reports whether a guarded view's ledger is [View.Gone] because it has got the other name.
-func (v *View) Moved() bool { return v.Gone() && v.twice.Load() }
+// Moved reports whether the ledger topic is gone ([View.Gone]) because the ledger was moved to its other name.
+func (v *View) Moved() bool { return v.Gone() && v.twoLedgers.Load() }
 
-// halted returns an error while nothing may be read from or written to the view's topic.
-func (v *View) halted() error {
+// checkUsable returns an error while the ledger topic must not be read or written, because it is gone or because the cluster has two
+// ledgers.
+func (v *View) checkUsable() error {
 	switch {
 	case v.Gone():
 		return errGone
-	case v.twice.Load():
-		return errTwice
+	case v.twoLedgers.Load():
+		return errTwoLedgers
 	}
 	return nil
 }
 
-// errTwice is retriable, because a move can be given up.
-var errTwice = fmt.Errorf("%s: %w", twoLedgers, kerr.LeaderNotAvailable)
+// errTwoLedgers is retriable, because a move of the ledger can be aborted.
+var errTwoLedgers = fmt.Errorf("%s: %w", twoLedgers, kerr.LeaderNotAvailable)
 
-// deniedLooks is how many look-ups leave out a name that the user may not describe, because brokers log each denial.
-const deniedLooks = 7
+// lookupsAfterDenial is how many Metadata requests omit a topic name after the user was not authorised to describe it. Brokers log each
+// denial.
+const lookupsAfterDenial = 7
 
-// look returns the metadata of the topic that the view, this instance's copy of the ledger, reads. It normally asks for both names
-// that a ledger can have, to find out whether that topic is still the cluster's ledger.
-func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
+// lookUpTopic returns the metadata of the ledger topic that this instance reads. It normally requests both names that a ledger can have, to
+// find out whether that topic is still the cluster's ledger.
+func (r *reader) lookUpTopic(ctx context.Context) (*kadm.TopicDetail, error) {
 	v := r.v
 	names := Names()
-	r.skip--
+	r.shortLookupsLeft--
 	switch {
 	case v.opts.Topic != "":
-		names = []string{v.name} // The view reads a given topic, whether or not that is the cluster's ledger.
-	case r.skip >= 0 && !v.Gone():
-		// A recent look-up was denied one of the names, and brokers log each denial. So the next deniedLooks ask only for the view's
-		// own, unless that topic is gone and the ledger may have moved.
+		names = []string{v.name} // The caller has chosen the topic to read, whether or not it is the cluster's ledger.
+	case r.shortLookupsLeft >= 0 && !v.Gone():
+		// A recent request was not authorised for one of the two names, and brokers log each denial. So the next few requests list only the
+		// topic that is being read. If that topic is gone, both names are requested, because the ledger may have moved.
 		names = []string{v.name}
 	}
 
-	md, err := askFor(ctx, r.cl, names...)
+	md, err := fetchMetadata(ctx, r.cl, names...)
 	if err != nil {
 		return nil, err
 	}
@@ -185,46 +195,47 @@ func (r *reader) look(ctx context.Context) (*kadm.TopicDetail, error) {
 		name, err = NameIn(ctx, r.cl, md)
 	}
 	switch {
-	case Twice(err) && v.opts.Guard != nil:
-		v.sawTwo(err)
-		return nil, errTwice
+	case IsTwoLedgers(err) && v.opts.Guard != nil:
+		v.markTwoLedgers(err)
+		return nil, errTwoLedgers
 	case err != nil:
 		return nil, err
 	case name == "":
-		v.sawTopic(nil, false)
+		v.observeTopic(nil, false)
 		return nil, kerr.UnknownTopicOrPartition
 	case v.name == "":
-		v.settle(name)
+		v.setName(name)
 	case name != v.name && v.opts.Guard == nil:
 		return nil, &TopicError{Cause: "the ledger has moved to " + name, Remedy: "try again"}
 	case name != v.name:
-		v.sawTopic(nil, true)
+		v.observeTopic(nil, true)
 		return nil, errGone
 	}
-	if len(names) > 1 && (sightOf(md.Topic(Topic)).denied() || sightOf(md.Topic(FormerTopic)).denied()) {
-		r.skip = deniedLooks
+	if len(names) > 1 && (topicStatusOf(md.Topic(Topic)).denied() || topicStatusOf(md.Topic(FormerTopic)).denied()) {
+		r.shortLookupsLeft = lookupsAfterDenial
 	}
 	t := md.Topic(name)
-	switch s := sightOf(t); {
+	switch s := topicStatusOf(t); {
 	case s.absent():
-		v.sawTopic(nil, false)
+		v.observeTopic(nil, false)
 	case s.err == nil && v.opts.Guard == nil:
-		// The view's offsets mean nothing in another topic, and it would skip that one's first entries unnoticed.
+		// Fail if the topic was recreated. The fetch offsets belong to the old topic, so the new topic's first entries would be skipped
+		// unnoticed.
 		r.topicID = cmp.Or(r.topicID, ID(t.ID))
 		if r.topicID != ID(t.ID) && !ID(t.ID).IsZero() {
 			return nil, &TopicError{Cause: "it was deleted and created again", Remedy: "try again"}
 		}
 	case s.err == nil:
-		v.sawTopic(new(ID(t.ID)), false)
+		v.observeTopic(new(ID(t.ID)), false)
 	}
 	return &t, nil
 }
 
-func (v *View) sawTwo(err error) {
+func (v *View) markTwoLedgers(err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.fresh.Store(nil)
-	if !v.twice.Swap(true) {
+	v.freshAt.Store(nil)
+	if !v.twoLedgers.Swap(true) {
 		v.log.Warn("mirror topics are refused until the ledger has moved", "why", err)
 	}
 }

@@ -127,11 +127,11 @@ func TestTwoLedgersAreNotBelieved(t *testing.T) {
 		c.until(ctx, func() bool { return !v.Fresh() })
 		require.False(t, v.Gone())
 		_, err := ReadOnce(ctx, o)
-		require.True(t, Twice(err), "%v", err)
-		require.True(t, Twice(EnsureTopic(ctx, kadm.NewClient(cl), 1)))
+		require.True(t, IsTwoLedgers(err), "%v", err)
+		require.True(t, IsTwoLedgers(EnsureTopic(ctx, kadm.NewClient(cl), 1)))
 		late := NewView(guarded)
 		g.Go(func() error { return late.Run(ctx) })
-		c.until(ctx, late.twice.Load)
+		c.until(ctx, late.twoLedgers.Load)
 		require.False(t, late.Fresh())
 
 		_, err = kadm.NewClient(cl).DeleteTopic(ctx, FormerTopic)
@@ -156,14 +156,14 @@ func TestNobodyFencesAMove(t *testing.T) {
 
 		_, err := c.adm.CreateTopic(ctx, Partitions, 1, nil, FormerTopic)
 		require.NoError(t, err)
-		c.until(ctx, v.twice.Load)
+		c.until(ctx, v.twoLedgers.Load)
 		require.NoError(t, mover.Acquire(ctx, n))
 
 		soon, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		refused := owner.Acquire(soon, n)
 		require.NoError(t, mover.Put(ctx, newRecord(0).Next()))
-		require.ErrorIs(t, refused, errTwice)
+		require.ErrorIs(t, refused, errTwoLedgers)
 
 		_, err = c.adm.DeleteTopic(ctx, FormerTopic)
 		require.NoError(t, err)

@@ -19,107 +19,112 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// ViewOptions configures a [View]. Only Client is required.
+// ViewOptions configures a [View], an instance's in-memory copy of the ledger. Only Client is required.
 type ViewOptions struct {
 	// Client says how the destination is reached: seed brokers, TLS, SASL.
 	Client []kgo.Opt
 	Logger *slog.Logger
-	// Topic makes the view read that topic, whether or not it is the cluster's ledger. Only a move needs that.
+	// Topic makes the View read the named topic, whether or not that is the cluster's ledger. This is needed only to move the ledger to its
+	// new name.
 	Topic string
-	// Lease is how long the view counts as fresh after the ledger was read to
-	// its end; default [timing.Lease].
+	// Lease is how long the copy is considered up to date after the ledger was last read to its end. The default is [timing.Lease].
 	Lease time.Duration
-	// FetchWait is how long a broker may hold a fetch when nothing is new, 500 ms by default. The view of an idle
-	// ledger is refreshed at this interval, so it must be well below Lease.
+	// FetchWait is how long a broker may delay a Fetch response when nothing is new, 500 ms by default. The copy of an idle ledger is
+	// confirmed as up to date at this interval, so FetchWait must be well below Lease.
 	FetchWait time.Duration
-	// Guard is set for a view from which clients are served, and runs beside it. The view becomes ready only when Guard
-	// has called vouch, because an empty ledger may stand in for a lost one. A guarded view never goes on with another
-	// topic of the same name ([View.Gone]).
+	// Guard is set if clients are served from the View. It runs in its own goroutine, and checks that an empty ledger is not the
+	// replacement of a lost ledger. The View becomes ready only after Guard has called vouch. A View with a Guard never goes on to read a
+	// recreated topic of the same name ([View.Gone]).
 	Guard func(ctx context.Context, vouch func())
 }
 
-// View is this instance's copy of the ledger, which Run keeps current. Looking up a partition takes no lock and
-// allocates nothing. A process needs only one View.
+// View is this instance's in-memory copy of the ledger, from which the mirror and the proxy read the shared state. Run keeps the copy up to
+// date. Looking up a partition takes no lock and allocates nothing. A process needs only one View.
 type View struct {
 	opts ViewOptions
 	log  *slog.Logger
 
-	index   *index
-	notes   sync.Map // noteKey to *Note
-	about   sync.Map // a subject to its *subjectNotes
-	version atomic.Uint64
-	fresh   atomic.Pointer[time.Time] // every partition was read to its end at or after this
-	resumed atomic.Pointer[time.Time] // the end of the last silence; nil: none
-	until   atomic.Pointer[time.Time] // not fresh from then on; nil: no bound
-	synced  atomic.Pointer[time.Time] // the ends that the leaders had then are reached; it renews no lease
-	wanted  chan struct{}             // Sync is waiting
-	ready   chan struct{}             // closed after the first full read
-	gone    atomic.Bool
-	twice   atomic.Bool // the other name holds a ledger too
-	name    string      // of the topic; set once, before located is closed
-	located chan struct{}
-	reading transit.Meter // its fetches
+	index          *partitionIndex
+	notes          sync.Map // noteKey → *Note
+	notesBySubject sync.Map // subject → *subjectNotes
+	version        atomic.Uint64
+	freshAt        atomic.Pointer[time.Time] // every ledger partition was read to its end at or after this time
+	resumedAt      atomic.Pointer[time.Time] // when reading last resumed after a long interruption, or nil
+	serveUntil     atomic.Pointer[time.Time] // the time from which Fresh returns false, or nil for no limit
+	// syncedAt is when Sync last requested end offsets that have since been reached. Unlike freshAt, it doesn't renew the lease.
+	syncedAt   atomic.Pointer[time.Time]
+	syncWanted chan struct{} // signalled while a Sync is waiting
+	ready      chan struct{} // closed after the first full read
+	gone       atomic.Bool
+	twoLedgers atomic.Bool // set while the topics with the current and the former name both contain a ledger
+	name       string      // the ledger topic's name; set once, before located is closed
+	located    chan struct{}
+	reading    transit.Meter // measures the progress of the fetches
 
-	mu         sync.Mutex // guards the fields below, and writes to those above
+	mu         sync.Mutex // guards the fields below, and writes to the fields above
 	changed    chan struct{}
-	moved      chan struct{} // closed and replaced when a position moves
-	read       chan struct{} // see nextRead
-	parts      [Partitions]follower
+	advanced   chan struct{} // closed and replaced when a ledger partition has been read further
+	read       chan struct{} // the channel that nextRead returns
+	parts      [Partitions]fetchState
 	instances  map[string]*Instance
 	settings   map[string]*MirrorSettings
 	configs    map[string]*TopicConfigs
 	acls       map[string]*ACLs
-	broken     map[string]error // entries that belong to no mirror partition
-	everBroken atomic.Bool      // broken has had an entry; until then, a thousand stops that ask about it need no lock
-	feeds      map[*Feed]bool
-	switches   switches
-	vouched    bool
-	topicID    atomic.Pointer[ID] // of the topic that a guarded view reads; nil before the first look
+	unreadable map[string]error // the errors of unreadable entries that belong to no mirrored partition
+	// everUnreadable is set once unreadable has had an entry. Until then, UnreadableEntries needs no lock, which matters when a thousand
+	// partitions fail over at once.
+	everUnreadable atomic.Bool
+	feeds          map[*ChangeFeed]bool
+	switches       switchCache
+	trusted        bool
+	// topicID is the ledger topic's id, if the View has a Guard. It is nil before the first Metadata response.
+	topicID atomic.Pointer[ID]
 }
 
-// NewView makes a view; nothing is read until [View.Run].
+// NewView returns a View, which reads nothing until [View.Run] is called.
 func NewView(o ViewOptions) *View {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.Lease = cmp.Or(o.Lease, timing.Lease)
 	o.FetchWait = cmp.Or(o.FetchWait, 500*time.Millisecond)
 	v := &View{
-		opts:      o,
-		log:       o.Logger,
-		index:     newIndex(),
-		wanted:    make(chan struct{}, 1),
-		located:   make(chan struct{}),
-		ready:     make(chan struct{}),
-		changed:   make(chan struct{}),
-		moved:     make(chan struct{}),
-		instances: map[string]*Instance{},
-		settings:  map[string]*MirrorSettings{},
-		configs:   map[string]*TopicConfigs{},
-		acls:      map[string]*ACLs{},
-		broken:    map[string]error{},
-		feeds:     map[*Feed]bool{},
-		switches: switches{
-			proposals: map[noteKey]int64{},
-			members:   map[string]map[string]Member{},
-			frontLeft: map[string]time.Time{},
-			changed:   make(chan struct{}),
+		opts:       o,
+		log:        o.Logger,
+		index:      newIndex(),
+		syncWanted: make(chan struct{}, 1),
+		located:    make(chan struct{}),
+		ready:      make(chan struct{}),
+		changed:    make(chan struct{}),
+		advanced:   make(chan struct{}),
+		instances:  map[string]*Instance{},
+		settings:   map[string]*MirrorSettings{},
+		configs:    map[string]*TopicConfigs{},
+		acls:       map[string]*ACLs{},
+		unreadable: map[string]error{},
+		feeds:      map[*ChangeFeed]bool{},
+		switches: switchCache{
+			proposals:           map[noteKey]int64{},
+			acks:                map[string]map[string]SwitchAck{},
+			frontDeregisteredAt: map[string]time.Time{},
+			changed:             make(chan struct{}),
 		},
 	}
 	for i := range v.parts {
 		v.parts[i].reset(0)
 	}
 	if o.Topic != "" {
-		v.settle(o.Topic)
+		v.setName(o.Topic)
 	}
 	return v
 }
 
-// Follow waits for a new view to read the ledger to its end, and keeps it current. The caller must call end, also after an error.
+// Follow creates a View, waits until it has read the ledger to its end, and keeps it up to date. The caller must call end, even after an
+// error.
 func Follow(ctx context.Context, o ViewOptions) (v *View, end func(), err error) {
 	v = NewView(o)
 	life, stop := context.WithCancel(context.WithoutCancel(ctx))
 	ctx, fail := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
-	wg.Go(func() { fail(v.Run(life)) }) // a topic that is no ledger ends the wait, too
+	wg.Go(func() { fail(v.Run(life)) }) // If the topic is not a valid ledger, Run fails, which also ends the wait.
 	err = v.WaitReady(ctx)
 	if errors.As(err, new(*TopicError)) {
 		err = context.Cause(ctx)
@@ -130,14 +135,14 @@ func Follow(ctx context.Context, o ViewOptions) (v *View, end func(), err error)
 	}, err
 }
 
-// ReadOnce reads the ledger to its end and returns a view that is no longer updated.
+// ReadOnce reads the ledger to its end, and returns a copy that is no longer updated.
 func ReadOnce(ctx context.Context, o ViewOptions) (*View, error) {
 	v, end, err := Follow(ctx, o)
 	end()
 	return v, err
 }
 
-// WaitReady waits for the first full read. Until then, a missing entry may simply be unread.
+// WaitReady waits until the ledger has been read to its end once. Until then, a missing entry may simply be unread.
 func (v *View) WaitReady(ctx context.Context) error {
 	defer v.reading.Await(ctx).End()
 	select {
@@ -158,11 +163,11 @@ func (v *View) Ready() bool {
 	}
 }
 
-// Fresh reports whether the whole ledger was read to its end within the lease. Nothing may be served from a view that
-// is not fresh (H10). After the clock is set back, Fresh is false until the next full read. Time during which the
-// machine slept counts against the lease.
+// Fresh reports whether the whole ledger was read to its end within the lease. While Fresh is false, no client may be served from this copy
+// of the ledger (H10). After the clock is set back, Fresh is false until the next full read. Time during which the machine slept counts
+// against the lease.
 func (v *View) Fresh() bool {
-	at := v.fresh.Load()
+	at := v.freshAt.Load()
 	if at == nil {
 		return false
 	}
@@ -170,39 +175,39 @@ func (v *View) Fresh() bool {
 	if d := now.Sub(*at); d < 0 || d >= v.opts.Lease {
 		return false
 	}
-	if until := v.until.Load(); until != nil && (!now.Before(*until) || now.UnixNano() >= until.UnixNano()) {
+	if until := v.serveUntil.Load(); until != nil && (!now.Before(*until) || now.UnixNano() >= until.UnixNano()) {
 		return false
 	}
 	wall := now.UnixNano() - at.UnixNano()
 	return wall >= 0 && wall < int64(v.opts.Lease)
 }
 
-// ServeUntil sets the time after which the view is not fresh, even if it keeps reading. The [Registrar] passes the time
-// that this instance has promised in its ledger entry.
-func (v *View) ServeUntil(t time.Time) { v.until.Store(&t) }
+// ServeUntil sets the time after which Fresh returns false, even if the ledger is still being read. The [Registrar] passes the time that
+// this instance has stored in its ledger entry as [Instance.ServesUntil].
+func (v *View) ServeUntil(t time.Time) { v.serveUntil.Store(&t) }
 
-// FreshAt returns when the view last reached the ledger's end, or zero if it never has. The lease counts from then.
-// It is for what people are told. To wait for the ledger, use [View.Sync].
+// FreshAt returns when this instance last reached the ledger's end, or zero if it never has. The lease counts from that time. Use FreshAt
+// only for messages to people. To wait for the ledger, use [View.Sync].
 func (v *View) FreshAt() time.Time {
-	if at := v.fresh.Load(); at != nil {
+	if at := v.freshAt.Load(); at != nil {
 		return *at
 	}
 	return time.Time{}
 }
 
-// SilentAt returns the last time at which the ledger had not been read for [timing.UnheardAfter], or zero. That is now while
-// the silence lasts.
+// SilentAt returns the latest time at which the ledger had gone unread for longer than [timing.UnheardAfter], or zero if that never
+// happened. While such an interruption lasts, SilentAt returns the current time.
 func (v *View) SilentAt() time.Time {
-	if at := v.fresh.Load(); at != nil && time.Since(*at) > timing.UnheardAfter {
+	if at := v.freshAt.Load(); at != nil && time.Since(*at) > timing.UnheardAfter {
 		return time.Now()
 	}
-	return *cmp.Or(v.resumed.Load(), new(time.Time))
+	return *cmp.Or(v.resumedAt.Load(), new(time.Time))
 }
 
-// TopicsVersion grows when the set of mirror topics, or of their ids, changes.
+// TopicsVersion returns a number that rises whenever the set of mirrored topics, or the set of their ids, changes.
 func (v *View) TopicsVersion() uint64 { return v.version.Load() }
 
-// Partition returns a mirror partition's newest snapshot, or nil if the ledger has no record of it. Check its Err
+// Partition returns a mirrored partition's newest snapshot, or nil if the ledger has no state for the partition. Check the snapshot's Err
 // first.
 func (v *View) Partition(topic string, p int32) *Partition {
 	if sl := v.index.slot(topic, p); sl != nil {
@@ -211,7 +216,7 @@ func (v *View) Partition(topic string, p int32) *Partition {
 	return nil
 }
 
-// Command returns the newest command for a partition, or nil. The partition need not have a record yet.
+// Command returns the newest command for a partition, or nil. The partition need not have a state in the ledger yet.
 func (v *View) Command(topic string, p int32) *Command {
 	sl := v.index.slot(topic, p)
 	if sl == nil {
@@ -222,23 +227,21 @@ func (v *View) Command(topic string, p int32) *Command {
 	return sl.command
 }
 
-// Topic reports whether a partition of the topic has a record, a broken one
-// included.
-func (v *View) Topic(topic string) bool { return v.index.has(topic) }
+// HasTopic reports whether any partition of the topic has a state in the ledger, even an unreadable one.
+func (v *View) HasTopic(topic string) bool { return v.index.has(topic) }
 
-// Any reports whether there is a mirror topic at all.
-func (v *View) Any() bool { return v.index.shown.Load() > 0 }
+// HasAnyTopic reports whether the ledger has at least one mirrored topic.
+func (v *View) HasAnyTopic() bool { return v.index.topicCount.Load() > 0 }
 
-// Topics returns the mirror topics in a new map.
+// Topics returns the mirrored topics in a new map.
 func (v *View) Topics() map[string]bool { return v.index.names() }
 
-// TopicByID finds a mirror topic by its id in this (the destination) cluster,
-// as the records have it.
+// TopicByID finds a mirrored topic by its topic id on this cluster, the destination. It uses the ids that are stored in the ledger.
 func (v *View) TopicByID(id [16]byte) (string, bool) {
 	return v.index.byID(ID(id))
 }
 
-// All returns the newest snapshots of all mirror partitions, sorted by topic and partition.
+// All returns the newest snapshots of all mirrored partitions, sorted by topic and partition.
 func (v *View) All() []*Partition {
 	var all []*Partition
 	for _, topic := range slices.Sorted(maps.Keys(v.Topics())) {
@@ -247,16 +250,16 @@ func (v *View) All() []*Partition {
 	return all
 }
 
-// Each calls f with the newest snapshot of every mirror partition, in no order.
+// Each calls f with the newest snapshot of every mirrored partition, in no particular order.
 func (v *View) Each(f func(*Partition)) {
-	v.index.each(func(sl *slot) {
+	v.index.each(func(sl *partitionSlot) {
 		if p := sl.cur.Load(); p != nil {
 			f(p)
 		}
 	})
 }
 
-// EachOf is Each for the partitions of one topic, in order.
+// EachOf calls f with the newest snapshot of each partition of one topic, in order.
 func (v *View) EachOf(topic string, f func(*Partition)) {
 	t := v.index.topic(topic)
 	if t == nil {
@@ -272,7 +275,8 @@ func (v *View) EachOf(topic string, f func(*Partition)) {
 	}
 }
 
-// TopicVersion rises after each change of a record, a checkpoint or a command of a topic. It takes no lock.
+// TopicVersion returns a number that rises whenever the state, the checkpoint or the command of one of a topic's partitions changes. It
+// takes no lock.
 func (v *View) TopicVersion(topic string) uint64 {
 	if t := v.index.topic(topic); t != nil {
 		return t.version.Load()
@@ -280,54 +284,53 @@ func (v *View) TopicVersion(topic string) uint64 {
 	return 0
 }
 
-// Instances are the registered instances, sorted by id.
+// Instances returns the registered instances, sorted by id.
 func (v *View) Instances() []*Instance {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return slices.SortedFunc(maps.Values(v.instances), func(a, b *Instance) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// Instance returns one of them, or nil.
+// Instance returns the registered instance with the given id, or nil.
 func (v *View) Instance(id string) *Instance {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.instances[id]
 }
 
-// Broken returns, by key, the unreadable entries that belong to no mirror partition. The others appear in
-// [Partition.Err].
-func (v *View) Broken() map[string]error {
-	if !v.everBroken.Load() {
+// UnreadableEntries returns, by key, the errors of the unreadable entries that belong to no mirrored partition. An unreadable entry of a
+// mirrored partition appears in [Partition.Err] instead.
+func (v *View) UnreadableEntries() map[string]error {
+	if !v.everUnreadable.Load() {
 		return map[string]error{}
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return maps.Clone(v.broken)
+	return maps.Clone(v.unreadable)
 }
 
-// markBroken adds to [View.Broken]. mu is held.
-func (v *View) markBroken(key string, err error) {
-	v.broken[key] = err
-	v.everBroken.Store(true)
+// markUnreadable adds an entry to [View.UnreadableEntries]. The caller holds v.mu.
+func (v *View) markUnreadable(key string, err error) {
+	v.unreadable[key] = err
+	v.everUnreadable.Store(true)
 }
 
-// Changed returns a channel that is closed at the next change of any entry. To miss no change, call it before reading
-// the view.
+// Changed returns a channel that is closed at the next change of any ledger entry. To miss no change, call Changed before reading the
+// entries.
 func (v *View) Changed() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.changed
 }
 
-// Position is the next offset to be read of a ledger partition.
+// Position returns the next offset that this instance will read from a ledger partition.
 func (v *View) Position(ledgerPartition int32) int64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.parts[ledgerPartition].position
 }
 
-// WaitFor waits until everything below offset in a ledger partition has been
-// read and is shown.
+// WaitFor waits until all entries below offset in a ledger partition have been read, and are visible through the View.
 func (v *View) WaitFor(ctx context.Context, ledgerPartition int32, offset int64) error {
 	if ledgerPartition < 0 || ledgerPartition >= Partitions {
 		return fmt.Errorf("ledger: no partition %d, it has %d", ledgerPartition, Partitions)
@@ -335,7 +338,7 @@ func (v *View) WaitFor(ctx context.Context, ledgerPartition int32, offset int64)
 	defer v.reading.Await(ctx).End()
 	for {
 		v.mu.Lock()
-		st, moved := &v.parts[ledgerPartition], v.moved
+		st, moved := &v.parts[ledgerPartition], v.advanced
 		pos := st.position
 		done := st.loading == nil && st.position >= offset
 		v.mu.Unlock()
@@ -352,47 +355,48 @@ func (v *View) WaitFor(ctx context.Context, ledgerPartition int32, offset int64)
 	}
 }
 
-// change is one entry as read.
-type change struct {
+// decodedEntry is one record that was fetched from the ledger topic and decoded, ready to be applied to the in-memory copy of the ledger.
+// It holds either the value or the decoding error.
+type decodedEntry struct {
 	key    Key
 	val    any // a result of Decode; nil for a tombstone
 	err    error
 	offset int64
 }
 
-// readEntry decodes a record of the topic. It fails if this program would never write that key to that partition. An
-// unreadable value sets c.err instead.
-func readEntry(ledgerPartition int32, key, value []byte, offset int64) (c change, err error) {
+// readEntry decodes a record of the ledger topic. It returns an error if Lockstep would never write that key to that ledger partition. If
+// only the value is unreadable, it sets c.err instead.
+func readEntry(ledgerPartition int32, key, value []byte, offset int64) (c decodedEntry, err error) {
 	k, err := ParseKey(key)
 	if err != nil {
-		return change{}, err
+		return decodedEntry{}, err
 	}
 	if want := k.LedgerPartition(); want != ledgerPartition {
-		return change{}, fmt.Errorf("ledger entry %q: in partition %d, belongs in %d: not written by lockstep", k, ledgerPartition, want)
+		return decodedEntry{}, fmt.Errorf("ledger entry %q: in partition %d, belongs in %d: not written by lockstep", k, ledgerPartition, want)
 	}
 	if k.Partition >= maxPartition {
-		return change{}, fmt.Errorf("ledger entry %q: partition number above %d", k, maxPartition)
+		return decodedEntry{}, fmt.Errorf("ledger entry %q: partition number above %d", k, maxPartition)
 	}
-	c = change{key: k, offset: offset}
+	c = decodedEntry{key: k, offset: offset}
 	c.val, c.err = Decode(key, value)
 	return c, nil
 }
 
-// apply stores changes and publishes them. v.mu is held.
-func (v *View) apply(changes []change) {
+// apply stores decoded entries in the in-memory copy of the ledger, and makes them visible to readers. The caller holds v.mu.
+func (v *View) apply(changes []decodedEntry) {
 	if len(changes) == 0 {
 		return
 	}
-	var fresh []*slot
-	added := map[string]*slot{}
-	touched := map[*slot]bool{} // true if more than the checkpoint changed
+	var fresh []*partitionSlot
+	added := map[string]*partitionSlot{}
+	touched := map[*partitionSlot]bool{} // true if more than the checkpoint changed
 	for _, c := range changes {
-		if c.key.Kind.named() {
-			v.applyNamed(c)
+		if c.key.Kind.isGlobal() {
+			v.applyGlobal(c)
 			continue
 		}
 		sl := v.index.slot(c.key.Topic, c.key.Partition)
-		name := RecordKey(c.key.Topic, c.key.Partition)
+		name := PartitionKey(c.key.Topic, c.key.Partition)
 		if sl == nil {
 			sl = added[name]
 		}
@@ -400,34 +404,35 @@ func (v *View) apply(changes []change) {
 			if c.val == nil && c.err == nil {
 				continue
 			}
-			sl = &slot{topic: c.key.Topic, partition: c.key.Partition, home: c.key.LedgerPartition(), live: newLive()}
+			sl = &partitionSlot{topic: c.key.Topic, partition: c.key.Partition, ledgerPartition: c.key.LedgerPartition(), local: newLocalState()}
 			added[name] = sl
 			fresh = append(fresh, sl)
 		}
-		if c.err != nil && !errors.As(c.err, new(*LostError)) { // whoever finds a loss names its topics once
+		if c.err != nil && !errors.As(c.err, new(*LostError)) {
+			// A lost state is not logged here, because the code that detects the loss logs the affected topics once.
 			v.log.Error("ledger entry can't be read", "topic", c.key.Topic, "partition", c.key.Partition, "offset", c.offset, "err", c.err)
 		}
 		switch val := c.val.(type) {
-		case *Record:
-			sl.setRecord(val, c.err)
-			sl.recordAt = c.offset
-			if val.State == epoch.StateLogAlignment || val.State == epoch.StateULERecovery || v.Detachment(val.Topic).HoldWrites {
+		case *PartitionState:
+			sl.setState(val, c.err)
+			sl.stateOffset = c.offset
+			if val.State == epoch.StateLogAlignment || val.State == epoch.StateULERecovery || v.Detachment(val.Topic).PauseWrites {
 				st := &v.parts[c.key.LedgerPartition()]
-				st.awaited = max(st.awaited, c.offset)
+				st.ackRequiredOffset = max(st.ackRequiredOffset, c.offset)
 			}
 		case *Checkpoint:
 			sl.setCheckpoint(val, c.err)
 		case *Command:
 			sl.setCommand(val, c.err)
-		default: // broken, or a tombstone
+		default: // an unreadable entry or a tombstone
 			switch c.key.Kind {
 			case KindCheckpoint:
 				sl.setCheckpoint(nil, c.err)
 			case KindCommand:
 				sl.setCommand(nil, c.err)
 			default:
-				sl.setRecord(nil, c.err)
-				sl.recordAt = c.offset
+				sl.setState(nil, c.err)
+				sl.stateOffset = c.offset
 			}
 		}
 		touched[sl] = touched[sl] || c.key.Kind != KindCheckpoint
@@ -435,10 +440,10 @@ func (v *View) apply(changes []change) {
 	v.publish(fresh, touched)
 }
 
-// publish makes the touched slots visible. It updates the slots before the set of topics, so that a visible topic
-// always has its partitions.
-func (v *View) publish(add []*slot, touched map[*slot]bool) {
-	before := make(map[*slot]*Partition, len(touched))
+// publish makes new snapshots of the changed partitions visible to readers. It updates the partitions before the set of topics, so that a
+// visible topic always has its partitions.
+func (v *View) publish(add []*partitionSlot, touched map[*partitionSlot]bool) {
+	before := make(map[*partitionSlot]*Partition, len(touched))
 	for sl := range touched {
 		before[sl] = sl.cur.Load()
 		sl.publish()
@@ -448,7 +453,7 @@ func (v *View) publish(add []*slot, touched map[*slot]bool) {
 	}
 	renamed := false
 	for sl, was := range before {
-		renamed = v.index.moved(sl, was, sl.cur.Load()) || renamed
+		renamed = v.index.update(sl, was, sl.cur.Load()) || renamed
 	}
 	if renamed {
 		v.version.Add(1)
@@ -462,7 +467,7 @@ func (v *View) publish(add []*slot, touched map[*slot]bool) {
 
 func topicID(p *Partition) ID {
 	if lost := p.Lost(); lost != nil {
-		return lost.TopicID // a Fetch may name the topic by nothing else
+		return lost.TopicID // A lost partition still needs its topic id, because a Fetch may identify the topic only by that id.
 	}
 	if p == nil || p.Record == nil {
 		return ID{}
@@ -470,9 +475,9 @@ func topicID(p *Partition) ID {
 	return p.Record.TopicID
 }
 
-// markFresh recomputes when all ledger partitions were last read to their ends. It stores nil if the view must not be used, so that
-// no client is served from it. v.mu is held.
-func (v *View) markFresh() {
+// updateFreshness recomputes when all ledger partitions were last read to their ends. It stores nil if the copy of the ledger must not be
+// used, so that no client is served from it. The caller holds v.mu.
+func (v *View) updateFreshness() {
 	oldest := v.parts[0].endAt
 	for i := range v.parts {
 		if at := v.parts[i].endAt; at.Before(oldest) {
@@ -482,24 +487,25 @@ func (v *View) markFresh() {
 
 	switch {
 	case oldest.IsZero():
-		v.fresh.Store(nil) // A ledger partition has not been read to its end yet, so entries may be missing.
+		v.freshAt.Store(nil) // A ledger partition has not been read to its end yet, so entries may be missing.
 		return
-	case v.opts.Guard != nil && !v.vouched:
-		// The ledger may be an empty replacement of a lost one, and mirror topics would then pass for ordinary ones.
+	case v.opts.Guard != nil && !v.trusted:
+		// The ledger may be an empty replacement of a lost ledger, and mirrored topics would then look like ordinary topics.
 		// ViewOptions.Guard has yet to rule that out.
-		v.fresh.Store(nil)
+		v.freshAt.Store(nil)
 		return
-	case v.halted() != nil:
-		// The ledger's topic is gone, or its current and its former name both hold a ledger, so neither can be believed.
-		v.fresh.Store(nil)
+	case v.checkUsable() != nil:
+		// The ledger's topic is gone, or the topics with the current and the former name both contain a ledger, so neither can be trusted.
+		v.freshAt.Store(nil)
 		return
 	}
 
-	if was := v.fresh.Load(); was != nil && oldest.Sub(*was) > timing.UnheardAfter {
-		v.resumed.Store(new(time.Now())) // first, or SilentAt could see neither the silence nor its end
+	if was := v.freshAt.Load(); was != nil && oldest.Sub(*was) > timing.UnheardAfter {
+		// Store resumedAt before freshAt. Otherwise SilentAt could miss both the interruption and its end.
+		v.resumedAt.Store(new(time.Now()))
 	}
-	v.fresh.Store(&oldest)
-	v.noteRead()
+	v.freshAt.Store(&oldest)
+	v.wakeSyncs()
 	select {
 	case <-v.ready:
 	default:

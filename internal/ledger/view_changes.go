@@ -2,17 +2,17 @@ package ledger
 
 import "github.com/lockstep-kafka/lockstep/internal/turn"
 
-// Feed reports the mirror partitions that have a new record or command, so that its reader need not scan all
-// partitions. It ignores checkpoints.
-type Feed struct {
+// ChangeFeed is a subscription to changes in the ledger. It reports the mirrored partitions that have a new state or a new command, so that
+// the subscriber need not scan all partitions. It ignores checkpoints.
+type ChangeFeed struct {
 	v       *View
 	wake    chan struct{}
-	changed map[*slot]bool // under View.mu
+	changed map[*partitionSlot]bool // guarded by View.mu
 }
 
-// Feed returns a feed of the changes from now on.
-func (v *View) Feed() *Feed {
-	f := &Feed{v: v, wake: make(chan struct{}, 1), changed: map[*slot]bool{}}
+// NewChangeFeed returns a feed of the changes from now on.
+func (v *View) NewChangeFeed() *ChangeFeed {
+	f := &ChangeFeed{v: v, wake: make(chan struct{}, 1), changed: map[*partitionSlot]bool{}}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.feeds[f] = true
@@ -20,29 +20,29 @@ func (v *View) Feed() *Feed {
 }
 
 // Close ends the feed.
-func (f *Feed) Close() {
+func (f *ChangeFeed) Close() {
 	f.v.mu.Lock()
 	defer f.v.mu.Unlock()
 	delete(f.v.feeds, f)
 }
 
-// Wake returns a channel that becomes ready when Take has changes.
-func (f *Feed) Wake() <-chan struct{} { return f.wake }
+// Wake returns a channel that becomes ready when Take has changes to report.
+func (f *ChangeFeed) Wake() <-chan struct{} { return f.wake }
 
-// Take passes each partition that has changed since the last call to the given function. p is nil if the partition's
-// record was deleted.
-func (f *Feed) Take(with func(topic string, partition int32, p *Partition)) {
+// Take passes each partition that has changed since the last call to the given function. p is nil if the partition's state was deleted from
+// the ledger.
+func (f *ChangeFeed) Take(with func(topic string, partition int32, p *Partition)) {
 	f.v.mu.Lock()
 	list := f.changed
-	f.changed = map[*slot]bool{}
+	f.changed = map[*partitionSlot]bool{}
 	f.v.mu.Unlock()
 	for sl := range list {
 		with(sl.topic, sl.partition, sl.cur.Load())
 	}
 }
 
-// add queues the slots that the view has just published. View.mu is held.
-func (f *Feed) add(touched map[*slot]bool) {
+// add queues the partitions whose snapshots have just changed, unless only their checkpoints changed. The caller holds View.mu.
+func (f *ChangeFeed) add(touched map[*partitionSlot]bool) {
 	for sl, counts := range touched {
 		if counts {
 			f.changed[sl] = true

@@ -21,40 +21,42 @@ import (
 )
 
 const (
-	// retryPause is how long a view waits after an error before it asks again.
+	// retryPause is how long the ledger's reader waits after an error before it sends the next request.
 	retryPause = 200 * time.Millisecond
-	// fetchPartitionBytes and fetchBytes bound one answer. A larger batch is
-	// still returned whole (KIP-74), so nothing gets stuck.
+	// fetchPartitionBytes and fetchBytes limit the size of one Fetch response. A larger batch is still returned whole (KIP-74), so reading
+	// never gets stuck.
 	fetchPartitionBytes = 1 << 20
 	fetchBytes          = 8 << 20
 )
 
-// follower is the view's progress in one ledger partition. View.mu guards it.
-type follower struct {
-	leader   int32 // broker that is asked now; -1: none
-	position int64 // next offset to read
-	epoch    int32 // leader epoch of the batch before it, -1: none
-	started  bool  // something was read, or the log start found
-	awaited  int64 // offset of the newest record in a state that waits for acknowledgements, -1: none
-	endAt    time.Time
+// fetchState is this instance's progress in reading one partition of the ledger topic: the leader to fetch from, the next offset, and when
+// the end was last reached. View.mu guards it.
+type fetchState struct {
+	leader            int32 // the broker to fetch from, or -1
+	position          int64 // the next offset to read
+	epoch             int32 // the leader epoch of the batch before position, or -1
+	started           bool  // whether anything was read, or the log start offset was found
+	ackRequiredOffset int64 // the offset of the newest entry that every instance must acknowledge, or -1
+	endAt             time.Time
 
-	// loading collects entries until the follower first reaches the end, and is nil after that. So the view never shows
-	// a half-read partition.
-	loading map[string]change
-	reload  bool // the topic lost writes, so entries that don't reappear are lost
+	// loading collects the entries until the ledger partition has first been read to its end, and is nil after that. So readers never see a
+	// half-read ledger partition.
+	loading map[string]decodedEntry
+	// reload is set if the ledger partition is being read again because it has lost writes. Entries that don't reappear are lost.
+	reload bool
 }
 
-func (f *follower) reset(position int64) {
+func (f *fetchState) reset(position int64) {
 	f.position = position
 	f.epoch = -1
 	f.started = false
-	f.awaited = -1
+	f.ackRequiredOffset = -1
 	f.endAt = time.Time{}
-	f.loading = map[string]change{}
+	f.loading = map[string]decodedEntry{}
 }
 
-// Run follows the ledger until ctx ends, and then returns nil. It fails if the topic turns out not to be a ledger. It
-// retries after all other errors, and meanwhile the view merely stops being fresh.
+// Run keeps reading the ledger until ctx ends, and then returns nil. It fails if the topic turns out not to be a valid ledger. After any
+// other error it retries, and meanwhile [View.Fresh] may become false.
 func (v *View) Run(ctx context.Context) error {
 	opts := append(slices.Clone(v.opts.Client), ledgerVersions(), kgo.ClientID(clientid.Ledger), kgo.RequestRetries(2))
 	cl, err := transit.NewClient(opts...)
@@ -62,21 +64,21 @@ func (v *View) Run(ctx context.Context) error {
 		return fmt.Errorf("ledger: client for the destination: %w", err)
 	}
 	defer cl.Close()
-	r := &reader{v: v, cl: cl, kick: make(chan struct{}, 1), running: map[int32]bool{}, decomp: kgo.DefaultDecompressor()}
-	// Fetchers end by themselves when ctx does; the cancel is for the case
-	// that the topic is not usable.
+	r := &reader{v: v, cl: cl, refresh: make(chan struct{}, 1), running: map[int32]bool{}, decomp: kgo.DefaultDecompressor()}
+	// The fetching goroutines end by themselves when the caller's ctx ends. cancel also ends them if Run returns because the topic is
+	// unusable.
 	ctx, cancel := context.WithCancel(ctx)
 	defer r.wg.Wait()
 	defer cancel()
 	r.wg.Go(func() { r.serveSyncs(ctx) })
 	if guard := v.opts.Guard; guard != nil {
-		r.wg.Go(func() { guard(ctx, v.vouch) })
+		r.wg.Go(func() { guard(ctx, v.markTrusted) })
 	}
 	for {
-		// Look up the leaders even without an error, because a replaced leader may keep answering with a stale end.
+		// Look up the leaders even without an error, because a replaced leader may keep responding with a stale end offset.
 		wait := v.opts.Lease / 4
 		var leaders [Partitions]int32
-		t, err := r.look(ctx)
+		t, err := r.lookUpTopic(ctx)
 		if err == nil {
 			leaders, err = leadersOf(*t)
 		}
@@ -86,7 +88,7 @@ func (v *View) Run(ctx context.Context) error {
 			return nil
 		case errors.As(err, &perm):
 			return fmt.Errorf("ledger topic %s: %w", v.Name(), err)
-		case v.twice.Load():
+		case v.twoLedgers.Load():
 			wait = retryPause
 		case err != nil:
 			v.log.Warn("ledger: can't look up the topic's leaders", "topic", v.Name(), "err", err)
@@ -99,7 +101,7 @@ func (v *View) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-r.kick:
+		case <-r.refresh:
 			if !backoff.Sleep(ctx, retryPause) {
 				return nil
 			}
@@ -108,22 +110,23 @@ func (v *View) Run(ctx context.Context) error {
 	}
 }
 
-// reader is one run of a view.
+// reader is the consumer that fetches the ledger topic into an instance's in-memory copy, with one goroutine for each leading broker. It
+// exists for the duration of one [View.Run].
 type reader struct {
-	v       *View
-	cl      *kgo.Client
-	decomp  kgo.Decompressor
-	kick    chan struct{} // look up the leaders again
-	skip    int           // so many more look-ups ask only for the view's own topic
-	topicID ID            // as it was first seen; a guarded view keeps its own
+	v                *View
+	cl               *kgo.Client
+	decomp           kgo.Decompressor
+	refresh          chan struct{} // signals that the leaders must be looked up again
+	shortLookupsLeft int           // how many more Metadata requests omit the ledger's other name
+	topicID          ID            // topicID is the ledger topic's id as it was first seen. A View with a Guard uses View.topicID instead.
 
 	wg      sync.WaitGroup
-	running map[int32]bool // brokers with a fetcher; under View.mu
+	running map[int32]bool // the brokers that have a fetching goroutine; guarded by View.mu
 }
 
-func (r *reader) again() { turn.Wake(r.kick) }
+func (r *reader) refreshLeaders() { turn.Wake(r.refresh) }
 
-// assign gives each partition to its leader's fetcher, and reports whether all partitions have a leader.
+// assign gives each ledger partition to the goroutine that fetches from its leader. It reports whether all partitions have a leader.
 func (r *reader) assign(ctx context.Context, leaders [Partitions]int32) (complete bool) {
 	r.v.mu.Lock()
 	defer r.v.mu.Unlock()
@@ -142,17 +145,17 @@ func (r *reader) assign(ctx context.Context, leaders [Partitions]int32) (complet
 	return complete
 }
 
-// movingTries is how often a read may fail before it is logged, while leaders move or are first elected. It amounts to
-// about two seconds.
-const movingTries = 3 + int(2*time.Second/retryPause)
+// leaderChangeTries is how many fetches in a row may fail before the failure is logged, while leaders move or are first elected. It amounts
+// to about two seconds.
+const leaderChangeTries = 3 + int(2*time.Second/retryPause)
 
-// firstPause is the first retry pause of a fetcher that has never had an answer. It is short, because a new topic gets
-// its leaders within milliseconds.
+// firstPause is the first retry pause for a broker that has never responded successfully. It is short, because a new topic gets its leaders
+// within milliseconds.
 const firstPause = 20 * time.Millisecond
 
-// triesUnsaid returns the number of consecutive failures at which err is logged. loading says that this is the first
-// read, for which busy brokers may still be creating the topic's partitions.
-func triesUnsaid(err error, loading bool) int {
+// failuresBeforeLog returns the number of consecutive failures at which err is logged. loading is true during the first read of the ledger,
+// when busy brokers may still be creating the topic's partitions.
+func failuresBeforeLog(err error, loading bool) int {
 	if loading && kerr.IsRetriable(err) {
 		return int(30 * time.Second / retryPause)
 	}
@@ -160,21 +163,21 @@ func triesUnsaid(err error, loading bool) int {
 		kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.UnknownTopicOrPartition, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch,
 	} {
 		if errors.Is(err, moving) {
-			return movingTries
+			return leaderChangeTries
 		}
 	}
 	return 1
 }
 
-// fetchFrom reads the partitions that a broker leads, until it leads none.
+// fetchFrom keeps fetching the ledger partitions that a broker leads, until the broker leads none.
 func (r *reader) fetchFrom(ctx context.Context, broker int32) {
-	failed, told := 0, false // failures in a row, and whether they were logged
-	quota := throttling{maxBytes: fetchBytes}
+	failed, logged := 0, false // failures in a row, and whether they were logged
+	quota := fetchSizer{maxBytes: fetchBytes}
 	pause := firstPause
 	// Fetches don't wait for new records as long as the first read makes progress.
-	soon := true
+	noWait := true
 	for {
-		req, n := r.request(broker, soon)
+		req, n := r.buildFetch(broker, noWait)
 		if n == 0 || ctx.Err() != nil {
 			r.v.mu.Lock()
 			// Check again under the lock, because assign may just have run.
@@ -189,41 +192,40 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 		req.MaxBytes = quota.maxBytes
 		moved, err := r.fetch(ctx, broker, req)
 		if wait, ok := errors.AsType[throttledError](err); ok {
-			if quota.hit(time.Duration(wait)) > r.v.opts.Lease/2 && !told {
-				told = true
+			if quota.onThrottled(time.Duration(wait)) > r.v.opts.Lease/2 && !logged {
+				logged = true
 				r.v.log.Warn("ledger: a quota holds back its reading, and mirror topics are refused if that outlasts the lease: "+
 					"give this client id a quota of its own",
 					"broker", broker, "client_id", clientid.Ledger, "throttle", time.Duration(wait), "lease", r.v.opts.Lease)
 			}
-			// The client would wait too, but within the next fetch's time limit.
+			// The Kafka client would wait out the throttle time too, but that wait would count against the next fetch's timeout.
 			backoff.Sleep(ctx, time.Duration(wait))
-			soon = true
+			noWait = true
 			continue
 		}
-		quota.passed()
+		quota.onUnthrottled()
 		if err != nil && ctx.Err() == nil {
 			failed++
-			if !told && failed >= triesUnsaid(err, r.loading(broker)) {
-				told = true
+			if !logged && failed >= failuresBeforeLog(err, r.loading(broker)) {
+				logged = true
 				r.v.log.Warn("ledger: can't read", "broker", broker, "partitions", n, "err", err)
 			}
-			r.again()
+			r.refreshLeaders()
 			backoff.Sleep(ctx, pause)
 			pause = backoff.After(pause, firstPause, retryPause)
-			soon = true
+			noWait = true
 			continue
 		}
 		pause = retryPause
-		soon = moved && r.loading(broker)
-		if told && err == nil {
+		noWait = moved && r.loading(broker)
+		if logged && err == nil {
 			r.v.log.Info("ledger: read again", "broker", broker, "partitions", n)
 		}
-		failed, told = 0, false
+		failed, logged = 0, false
 	}
 }
 
-// loading reports whether a partition that broker leads has not been read to its
-// end.
+// loading reports whether the broker leads a ledger partition that has not yet been read to its end.
 func (r *reader) loading(broker int32) bool {
 	r.v.mu.Lock()
 	defer r.v.mu.Unlock()
@@ -244,12 +246,12 @@ func (r *reader) leads(broker int32) bool {
 	return false
 }
 
-// request builds a Fetch for all partitions that broker leads. It uses no fetch session, so that every answer names
-// each partition's end. With soon, the broker answers at once even if nothing is new.
-func (r *reader) request(broker int32, soon bool) (*kmsg.FetchRequest, int) {
+// buildFetch builds a Fetch request for all ledger partitions that the broker leads. It uses no fetch session, so that every response
+// contains each partition's end offset. With noWait, the broker responds at once even if nothing is new.
+func (r *reader) buildFetch(broker int32, noWait bool) (*kmsg.FetchRequest, int) {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
-	if !soon {
+	if !noWait {
 		req.MaxWaitMillis = int32(r.v.opts.FetchWait.Milliseconds())
 	}
 	req.MinBytes = 1
@@ -268,7 +270,7 @@ func (r *reader) request(broker int32, soon bool) (*kmsg.FetchRequest, int) {
 		p.Partition = int32(i)
 		p.FetchOffset = st.position
 		p.CurrentLeaderEpoch = -1
-		p.LastFetchedEpoch = st.epoch // a lost tail is then answered as diverging
+		p.LastFetchedEpoch = st.epoch // With this epoch, the broker reports a diverging epoch if the log has lost its end.
 		p.LogStartOffset = -1
 		p.PartitionMaxBytes = fetchPartitionBytes
 		t.Partitions = append(t.Partitions, p)
@@ -277,16 +279,16 @@ func (r *reader) request(broker int32, soon bool) (*kmsg.FetchRequest, int) {
 	return req, len(t.Partitions)
 }
 
-// fetch sends one request and applies the answer. It returns the first error of the request or of a partition. moved
-// reports whether a partition advanced or finished loading.
+// fetch sends one Fetch request and applies the response. It returns the first error of the request or of a partition. moved reports
+// whether any ledger partition was read further or finished its first read.
 func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest) (moved bool, _ error) {
 	asked := make(map[int32]int64, Partitions)
 	for _, p := range req.Topics[0].Partitions {
 		asked[p.Partition] = p.FetchOffset
 	}
-	// The lease counts from before the request, because the answer may be that old.
+	// The lease counts from before the request was sent, because the data in the response may be that old.
 	sent := time.Now()
-	// A broker that hangs is given up well within the lease.
+	// The request times out well within the lease if the broker hangs.
 	ctx, cancel := transit.WithTimeoutCause(transit.Observe(ctx, r.v.reading.Moved),
 		r.v.opts.FetchWait+max(r.v.opts.Lease/4, time.Second), errHangs)
 	defer cancel()
@@ -294,7 +296,7 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	if err != nil {
 		return false, err
 	}
-	if err := r.v.halted(); err != nil {
+	if err := r.v.checkUsable(); err != nil {
 		return false, err
 	}
 	resp := kresp.(*kmsg.FetchResponse)
@@ -305,7 +307,7 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 		return false, throttledError(kconn.ThrottleOf(resp))
 	}
 	var first error
-	var all []*stretch
+	var all []*fetchedRange
 	some := false
 	for ti := range resp.Topics {
 		if resp.Topics[ti].Topic != r.v.name {
@@ -328,32 +330,34 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 			}
 		}
 	}
-	moved = r.v.takeAll(broker, all, sent)
-	if len(asked) > 0 && !some && first == nil { // an answer with records may have been full
-		return moved, fmt.Errorf("%w: %d of %d partitions are not in it", errNonsense, len(asked), len(req.Topics[0].Partitions))
+	moved = r.v.applyFetch(broker, all, sent)
+	if len(asked) > 0 && !some && first == nil {
+		// A response with records may omit partitions because it was full. An empty response must list them all.
+		return moved, fmt.Errorf("%w: %d of %d partitions are not in it", errBadResponse, len(asked), len(req.Topics[0].Partitions))
 	}
 	return moved, first
 }
 
-// stretch is what one fetch has brought of a ledger partition.
-type stretch struct {
+// fetchedRange holds the decoded entries and the offsets that one Fetch response contained for one ledger partition, until they are applied
+// to the in-memory copy of the ledger.
+type fetchedRange struct {
 	partition          int32
 	from, next, stable int64
-	epoch              int32 // of the last batch, or -1
-	changes            []change
-	foreign            error // names the last record that Lockstep has not written
+	epoch              int32 // the leader epoch of the last batch, or -1
+	changes            []decodedEntry
+	foreign            error // the error for the last record in the range that Lockstep did not write
 }
 
-// decode reads one partition's answer to a fetch at offset off. It returns nil if the fetch must be repeated.
-func (r *reader) decode(ctx context.Context, broker int32, rp *kmsg.FetchResponseTopicPartition, off int64) (*stretch, error) {
+// decode decodes one partition of the response to a Fetch at offset off. It returns nil if the fetch must be repeated.
+func (r *reader) decode(ctx context.Context, broker int32, rp *kmsg.FetchResponseTopicPartition, off int64) (*fetchedRange, error) {
 	err := kerr.ErrorForCode(rp.ErrorCode)
 	switch {
 	case errors.Is(err, kerr.OffsetOutOfRange):
-		return nil, r.outOfRange(ctx, broker, rp.Partition, off)
+		return nil, r.handleOutOfRange(ctx, broker, rp.Partition, off)
 	case err != nil:
 		return nil, err
 	case rp.DivergingEpoch.EndOffset >= 0:
-		r.lost(rp.Partition, broker, off, 0, fmt.Sprintf("it ends epoch %d at %d", rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset))
+		r.restartAfterLoss(rp.Partition, broker, off, 0, fmt.Sprintf("it ends epoch %d at %d", rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset))
 		return nil, nil
 	}
 	fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
@@ -363,21 +367,21 @@ func (r *reader) decode(ctx context.Context, broker int32, rp *kmsg.FetchRespons
 		return nil, fmt.Errorf("batch at or after offset %d: %w", off, fp.Err)
 	}
 	end, epoch := lastBatch(rp.RecordBatches)
-	if end > next { // batches with no records left in them
+	if end > next { // Skip batches that have no records left in them.
 		next = end
 	}
-	s := &stretch{
+	s := &fetchedRange{
 		partition: rp.Partition,
 		from:      off,
 		next:      next,
 		stable:    rp.LastStableOffset,
 		epoch:     epoch,
-		changes:   make([]change, 0, len(fp.Records)),
+		changes:   make([]decodedEntry, 0, len(fp.Records)),
 	}
 	for _, rec := range fp.Records {
 		c, err := readEntry(rp.Partition, rec.Key, rec.Value, rec.Offset)
 		if err != nil && rec.Value == nil {
-			continue // stock tools put tombstones into the wrong partition, where they delete nothing
+			continue // Kafka's own tools put tombstones into the wrong partition, where they delete nothing.
 		}
 		if err != nil {
 			r.v.log.Error("ledger: foreign record", "ledgerPartition", rp.Partition, "offset", rec.Offset, "err", err)
@@ -389,29 +393,30 @@ func (r *reader) decode(ctx context.Context, broker int32, rp *kmsg.FetchRespons
 	return s, nil
 }
 
-// takeAll applies a whole answer under one lock. Otherwise each ledger partition would wait for that lock behind all whom the
-// one before has woken. moved reports whether a partition advanced or finished loading.
-func (v *View) takeAll(broker int32, all []*stretch, sent time.Time) (moved bool) {
+// applyFetch applies all partitions of a Fetch response while holding v.mu once. If the lock were taken for each partition, each partition
+// would wait behind all goroutines that the previous partition had woken. moved reports whether any ledger partition was read further or
+// finished its first read.
+func (v *View) applyFetch(broker int32, all []*fetchedRange, sent time.Time) (moved bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, s := range all {
-		if st := &v.parts[s.partition]; st.position == s.from && st.leader == broker { // otherwise the answer is stale
-			moved = v.take(s, sent) || moved
+		if st := &v.parts[s.partition]; st.position == s.from && st.leader == broker { // otherwise the response is stale
+			moved = v.applyRange(s, sent) || moved
 		}
 	}
-	v.markFresh()
+	v.updateFreshness()
 	if moved { // wake WaitFor
-		close(v.moved)
-		v.moved = make(chan struct{})
+		close(v.advanced)
+		v.advanced = make(chan struct{})
 	}
 	return moved
 }
 
-// take applies a stretch that begins at its partition's position. mu is held.
-func (v *View) take(s *stretch, sent time.Time) (moved bool) {
+// applyRange applies fetched entries that begin at their ledger partition's current position. The caller holds v.mu.
+func (v *View) applyRange(s *fetchedRange, sent time.Time) (moved bool) {
 	st := &v.parts[s.partition]
 	if s.foreign != nil {
-		v.markBroken(fmt.Sprintf("%s-%d", v.name, s.partition), s.foreign)
+		v.markUnreadable(fmt.Sprintf("%s-%d", v.name, s.partition), s.foreign)
 	}
 	if s.next > s.from {
 		st.position = s.next
@@ -421,8 +426,8 @@ func (v *View) take(s *stretch, sent time.Time) (moved bool) {
 		}
 	}
 	atEnd := st.position >= s.stable
-	// The first read of a partition collects its entries in st.loading, and shows them only at the end. Reaching that end counts as a
-	// move even without new records, because WaitFor waits for it.
+	// The first read of a ledger partition collects its entries in st.loading, and publishes them only at the partition's end. Reaching
+	// that end counts as progress even without new records, because WaitFor waits for it.
 	finishesLoading := atEnd && st.loading != nil
 	moved = s.next > s.from || finishesLoading
 	if st.loading == nil {
@@ -432,7 +437,7 @@ func (v *View) take(s *stretch, sent time.Time) (moved bool) {
 			st.loading[c.key.String()] = c
 		}
 		if atEnd {
-			v.loaded(s.partition)
+			v.finishLoading(s.partition)
 		}
 	}
 	if atEnd {
@@ -441,28 +446,29 @@ func (v *View) take(s *stretch, sent time.Time) (moved bool) {
 	return moved
 }
 
-// loaded publishes the entries that a first or repeated read of a partition has found. mu is held.
-func (v *View) loaded(p int32) {
+// finishLoading publishes the entries that were collected while a ledger partition was read from its start. The caller holds v.mu.
+func (v *View) finishLoading(p int32) {
 	st := &v.parts[p]
 	found := st.loading
 	st.loading = nil
-	changes := make([]change, 0, len(found))
+	changes := make([]decodedEntry, 0, len(found))
 	for _, c := range found {
 		changes = append(changes, c)
 	}
 	if st.reload {
-		v.compare(p, found)
+		v.reconcileReload(p, found)
 	}
 	st.reload = false
 	v.apply(changes)
 }
 
-// compare marks or drops the entries that a repeated read did not find. A record that reappears with the same state
-// epoch counts as unchanged. mu is held.
-func (v *View) compare(p int32, found map[string]change) {
-	touched := map[*slot]bool{}
-	v.index.each(func(sl *slot) {
-		if sl.home != p {
+// reconcileReload handles the entries that were not found when ledger partition p was read again. It marks a missing partition state as
+// lost, and drops other missing entries. A partition state that reappears with the same state epoch is treated as unchanged. The caller
+// holds v.mu.
+func (v *View) reconcileReload(p int32, found map[string]decodedEntry) {
+	touched := map[*partitionSlot]bool{}
+	v.index.each(func(sl *partitionSlot) {
+		if sl.ledgerPartition != p {
 			return
 		}
 		if _, ok := found[CheckpointKey(sl.topic, sl.partition)]; !ok {
@@ -471,26 +477,26 @@ func (v *View) compare(p int32, found map[string]change) {
 		if _, ok := found[CommandKey(sl.topic, sl.partition)]; !ok {
 			sl.setCommand(nil, nil)
 		}
-		c, ok := found[RecordKey(sl.topic, sl.partition)]
-		switch rec, _ := c.val.(*Record); {
+		c, ok := found[PartitionKey(sl.topic, sl.partition)]
+		switch rec, _ := c.val.(*PartitionState); {
 		case !ok:
 			sl.setLost()
-		case rec != nil && rec.StateEpoch == sl.highest:
-			sl.highest-- // lets setRecord accept the same record again
+		case rec != nil && rec.StateEpoch == sl.highestStateEpoch:
+			sl.highestStateEpoch-- // lets setState accept the same state again
 		}
 		touched[sl] = true
 	})
 	v.publish(nil, touched)
-	for _, key := range v.named() {
+	for _, key := range v.globalKeys() {
 		if _, ok := found[key.String()]; !ok && key.LedgerPartition() == p {
-			v.dropNamed(key)
+			v.dropGlobal(key)
 		}
 	}
 }
 
-// outOfRange handles OFFSET_OUT_OF_RANGE for a fetch at off. Either records were deleted before the view's first read,
-// or the log has lost records that the view has read.
-func (r *reader) outOfRange(ctx context.Context, broker, p int32, off int64) error {
+// handleOutOfRange handles OFFSET_OUT_OF_RANGE for a fetch at off. Either records were deleted before this instance began to read, or the
+// log has lost records that this instance has already read.
+func (r *reader) handleOutOfRange(ctx context.Context, broker, p int32, off int64) error {
 	start, err := logread.OffsetOf(ctx, r.cl.Broker(int(broker)), logread.Start, logread.Target{Topic: r.v.name, Partition: p, Epoch: -1})
 	if err != nil {
 		return fmt.Errorf("log start: %w", err)
@@ -504,12 +510,13 @@ func (r *reader) outOfRange(ctx context.Context, broker, p int32, off int64) err
 		return nil
 	}
 	r.v.mu.Unlock()
-	r.lost(p, broker, off, start, fmt.Sprintf("it begins at %d", start))
+	r.restartAfterLoss(p, broker, off, start, fmt.Sprintf("it begins at %d", start))
 	return nil
 }
 
-// lost restarts the reading of a partition at start.
-func (r *reader) lost(p, broker int32, off, start int64, why string) {
+// restartAfterLoss makes this instance read a ledger partition again from the offset start, because the partition has lost records that
+// were already read.
+func (r *reader) restartAfterLoss(p, broker int32, off, start int64, why string) {
 	v := r.v
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -521,7 +528,7 @@ func (r *reader) lost(p, broker int32, off, start int64, why string) {
 		"topic", v.name, "ledgerPartition", p, "offset", off, "why", why)
 	st.reset(start)
 	st.reload = true
-	v.fresh.Store(nil)
+	v.freshAt.Store(nil)
 }
 
 var errHangs = errors.New("the broker does not answer")

@@ -2,32 +2,33 @@ package ledger
 
 import "time"
 
-// throttledError is the time for which a broker that enforces a quota reads no
-// request (KIP-219).
+// throttledError is the error for a Fetch of the ledger that a broker has throttled because of a quota. Its value is the throttle time,
+// during which the broker reads no further request (KIP-219).
 type throttledError time.Duration
 
 func (e throttledError) Error() string { return "throttled for " + time.Duration(e).String() }
 
-// throttling fits one broker's fetches to its quota. The broker drops an answer
-// whole if it exceeds what is left of the quota, so a large one may never come.
-type throttling struct {
-	since    time.Time // first throttled answer in a row
+// fetchSizer adapts the size limit of the ledger's Fetch requests to one broker's quota. The broker drops all records of a response that
+// exceeds the remaining quota, so a large response might never arrive.
+type fetchSizer struct {
+	since    time.Time // when the current series of throttled responses began
 	maxBytes int32
 }
 
-const leastFetchBytes = 1 << 10
+const minFetchBytes = 1 << 10
 
-// hit notes a throttled answer. It returns the time from the first throttled answer in a row to the end of this wait.
-func (t *throttling) hit(wait time.Duration) time.Duration {
+// onThrottled lowers the size limit after a throttled response. It returns the time from the first of the consecutive throttled responses
+// to the end of this wait.
+func (t *fetchSizer) onThrottled(wait time.Duration) time.Duration {
 	if t.since.IsZero() {
 		t.since = time.Now()
 	}
-	t.maxBytes = max(t.maxBytes/4, leastFetchBytes)
+	t.maxBytes = max(t.maxBytes/4, minFetchBytes)
 	return time.Since(t.since) + wait
 }
 
-// passed notes any other outcome.
-func (t *throttling) passed() {
+// onUnthrottled raises the size limit again after a fetch that was not throttled.
+func (t *fetchSizer) onUnthrottled() {
 	t.since = time.Time{}
 	t.maxBytes = min(2*t.maxBytes, fetchBytes)
 }

@@ -17,12 +17,12 @@ import (
 // At the first start, and while leaders move, reads fail for a moment: no news
 // until it has lasted. Anything else is told at once.
 func TestMovingLeadersAreNoNews(t *testing.T) {
-	require.Greater(t, movingTries, 5)
-	require.Equal(t, movingTries, triesUnsaid(fmt.Errorf("ledger partition 3: %w", kerr.NotLeaderForPartition), false))
-	require.Equal(t, movingTries, triesUnsaid(kerr.LeaderNotAvailable, false))
-	require.Equal(t, 1, triesUnsaid(kerr.TopicAuthorizationFailed, true))
-	require.Greater(t, triesUnsaid(kerr.NotLeaderForPartition, true), movingTries)
-	require.Equal(t, 1, triesUnsaid(errors.New("connection refused"), false))
+	require.Greater(t, leaderChangeTries, 5)
+	require.Equal(t, leaderChangeTries, failuresBeforeLog(fmt.Errorf("ledger partition 3: %w", kerr.NotLeaderForPartition), false))
+	require.Equal(t, leaderChangeTries, failuresBeforeLog(kerr.LeaderNotAvailable, false))
+	require.Equal(t, 1, failuresBeforeLog(kerr.TopicAuthorizationFailed, true))
+	require.Greater(t, failuresBeforeLog(kerr.NotLeaderForPartition, true), leaderChangeTries)
+	require.Equal(t, 1, failuresBeforeLog(errors.New("connection refused"), false))
 }
 
 // A broker whose answers say nothing of the partitions it was asked for is asked

@@ -9,28 +9,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// Nudge tells this instance's mirrors that a client has deleted a mirror topic or added partitions to it, so that they
-// look at the destination soon. It doesn't block.
-func (v *View) Nudge() { turn.Wake(v.index.nudged) }
+// NotifyTopicsChanged signals to this instance's mirrors that a client has deleted a mirrored topic or added partitions to it, so that they
+// soon check the destination's topics. It doesn't block.
+func (v *View) NotifyTopicsChanged() { turn.Wake(v.index.topicsChanged) }
 
-// Nudged fires after [View.Nudge], for one receiver.
-func (v *View) Nudged() <-chan struct{} { return v.index.nudged }
+// TopicsChanged returns a channel that becomes ready after [View.NotifyTopicsChanged]. The channel is meant for a single receiver.
+func (v *View) TopicsChanged() <-chan struct{} { return v.index.topicsChanged }
 
-// Want notes that a client of this instance waits for a partition whose stop is due. It doesn't block.
-func (v *View) Want(p *Partition) {
+// MarkAwaited remembers that a client of this instance is waiting for a partition that a decided switch has yet to fail over. It doesn't
+// block.
+func (v *View) MarkAwaited(p *Partition) {
 	if p.Command.CatchUp {
-		v.index.wanted.Store(partkey.Of(p.Topic, p.Partition), nil)
-		turn.Wake(v.index.wants)
+		v.index.awaited.Store(partkey.Of(p.Topic, p.Partition), nil)
+		turn.Wake(v.index.awaitedWake)
 	}
 }
 
-// Wanted waits for such partitions, and returns each once. It serves one caller, and returns none when ctx has ended.
-func (v *View) Wanted(ctx context.Context) (parts []*Partition) {
-	for len(parts) == 0 && turn.Wait(ctx, v.index.wants) {
-		for key := range v.index.wanted.Range {
-			v.index.wanted.Delete(key)
+// NextAwaited waits for partitions that were passed to [View.MarkAwaited] and still need their failover, and returns each of them once. It
+// is meant for a single caller. It returns nil when ctx has ended.
+func (v *View) NextAwaited(ctx context.Context) (parts []*Partition) {
+	for len(parts) == 0 && turn.Wait(ctx, v.index.awaitedWake) {
+		for key := range v.index.awaited.Range {
+			v.index.awaited.Delete(key)
 			k := key.(partkey.Key)
-			if p := v.Partition(k.Topic, k.Partition); v.Due(p) && p.Command.CatchUp && p.Pending() {
+			if p := v.Partition(k.Topic, k.Partition); v.FailoverDue(p) && p.Command.CatchUp && p.Pending() {
 				parts = append(parts, p)
 			}
 		}
@@ -43,22 +45,23 @@ func (v *View) EachNote(yield func(*Note) bool) {
 	v.notes.Range(func(_, n any) bool { return yield(n.(*Note)) })
 }
 
-// subjectNotes are one subject's notes by their ids. Loops ask for some subjects often, and others have a note for each
-// partition.
+// subjectNotes holds all general-purpose ledger entries ([Note]) of one subject in memory, by id. It lets loops list a subject's notes
+// often without scanning all notes, of which some subjects have one for each partition.
 type subjectNotes struct {
 	sync.Map
-	n int // under View.mu
+	n int // the number of notes; guarded by View.mu
 }
 
-// file enters a note under its subject, or removes it if n is nil. A subject such as a.b also counts as a.*. v.mu is held.
-func (v *View) file(k noteKey, n *Note) {
+// indexBySubject adds a note to the notes of its subject, or removes it if n is nil. A note with a subject such as a.b is also listed under
+// a.*. The caller holds v.mu.
+func (v *View) indexBySubject(k noteKey, n *Note) {
 	if family, part, ok := strings.Cut(k.subject, "."); ok && part != "*" {
-		v.file(noteKey{family + ".*", part + "/" + k.id}, n)
+		v.indexBySubject(noteKey{family + ".*", part + "/" + k.id}, n)
 	}
-	found, ok := v.about.Load(k.subject)
+	found, ok := v.notesBySubject.Load(k.subject)
 	if !ok {
 		found = &subjectNotes{}
-		v.about.Store(k.subject, found)
+		v.notesBySubject.Store(k.subject, found)
 	}
 	notes := found.(*subjectNotes)
 	if n == nil {
@@ -69,6 +72,6 @@ func (v *View) file(k noteKey, n *Note) {
 		notes.n++
 	}
 	if notes.n == 0 {
-		v.about.Delete(k.subject)
+		v.notesBySubject.Delete(k.subject)
 	}
 }

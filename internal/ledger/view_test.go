@@ -65,7 +65,7 @@ func TestBrokenEntries(t *testing.T) {
 		require.Nil(t, p.Record)
 		require.Nil(t, p.Log)
 		require.Same(t, live, p.Live)
-		require.True(t, v.Topic("orders"))
+		require.True(t, v.HasTopic("orders"))
 		require.ErrorContains(t, w.Put(ctx, newRecord(0)), "not overwritten")
 
 		// One that never was readable is there too.
@@ -81,9 +81,9 @@ func TestBrokenEntries(t *testing.T) {
 		wrong := (n2 + 1) % Partitions
 		wait(wrong, c.put(wrong, "orders/2", good))
 		require.Nil(t, v.Partition("orders", 2))
-		require.Len(t, v.Broken(), 1)
+		require.Len(t, v.UnreadableEntries(), 1)
 		wait(n2, c.put(n2, "orders/2/x", good))
-		require.Len(t, v.Broken(), 2)
+		require.Len(t, v.UnreadableEntries(), 2)
 
 		// A writer of another program that goes back in state epochs.
 		n3 := PartitionOf("orders", 3)
@@ -110,7 +110,7 @@ func TestBrokenEntries(t *testing.T) {
 		n4 := PartitionFor("m//dc1", Partitions)
 		wait(n4, c.put(n4, "m//dc1", []byte(`{"v":99}`)))
 		require.ErrorContains(t, w.PutMirrorSettings(ctx, sampleSettings()), "not overwritten")
-		require.ErrorIs(t, v.Broken()["m//dc1"], ErrNewer)
+		require.ErrorIs(t, v.UnreadableEntries()["m//dc1"], ErrNewer)
 
 		// H10: an instance that can't be read is one to wait for, a while from when its
 		// record was written; its own next one, or its end, is taken in.
@@ -119,14 +119,14 @@ func TestBrokenEntries(t *testing.T) {
 		wait(n5, c.put(n5, "i//new", []byte(`{"v":99}`)))
 		require.Len(t, v.Instances(), 1)
 		at := &Partition{Topic: "orders", Partition: 3}
-		require.Equal(t, []string{"new"}, Waiting(v.Instances(), at, false, began))
-		require.Empty(t, Waiting(v.Instances(), at, false, time.Now().Add(timing.Lease+timing.LateWrite+time.Second)))
-		require.Equal(t, []string{"new"}, Waiting(v.Instances(), at, true, began.Add(time.Hour)), "with support for unclean elections")
+		require.Equal(t, []string{"new"}, MissingAcks(v.Instances(), at, false, began))
+		require.Empty(t, MissingAcks(v.Instances(), at, false, time.Now().Add(timing.Lease+timing.LateWrite+time.Second)))
+		require.Equal(t, []string{"new"}, MissingAcks(v.Instances(), at, true, began.Add(time.Hour)), "with support for unclean elections")
 		good5, err := (&Instance{ID: "new", Lease: began}).Encode()
 		require.NoError(t, err)
 		wait(n5, c.put(n5, "i//new", good5))
 		require.True(t, began.Equal(v.Instances()[0].Lease))
-		require.NotContains(t, v.Broken(), "i//new")
+		require.NotContains(t, v.UnreadableEntries(), "i//new")
 		require.NoError(t, w.DeleteInstance(ctx, "new"))
 		require.Eventually(t, func() bool { return len(v.Instances()) == 0 }, 10*time.Second, 5*time.Millisecond)
 		wait(n4, c.put(n4, "m//dc1", nil))
@@ -159,7 +159,7 @@ func TestLostTopic(t *testing.T) {
 		c.until(ctx, func() bool { return v.Partition("orders", 0).Err != nil })
 		require.ErrorIs(t, v.Partition("orders", 0).Err, ErrLost)
 		c.until(ctx, v.Fresh)
-		require.True(t, v.Topic("orders"))
+		require.True(t, v.HasTopic("orders"))
 	})
 }
 
@@ -197,10 +197,10 @@ func TestChanged(t *testing.T) {
 func TestReadsDoNotAllocate(t *testing.T) {
 	v := NewView(ViewOptions{})
 	now := time.Now()
-	v.fresh.Store(&now)
+	v.freshAt.Store(&now)
 	v.mu.Lock()
 	r := newRecord(4)
-	v.apply([]change{{key: Key{Kind: KindRecord, Topic: "orders", Partition: 4}, val: r}})
+	v.apply([]decodedEntry{{key: Key{Kind: KindPartitionState, Topic: "orders", Partition: 4}, val: r}})
 	v.mu.Unlock()
 	require.NotNil(t, v.Partition("orders", 4))
 	require.Nil(t, v.Partition("orders", 5))
@@ -210,7 +210,7 @@ func TestReadsDoNotAllocate(t *testing.T) {
 		p := v.Partition("orders", 4)
 		_ = v.Fresh() && p.Live.Tail().Known
 		_, _ = v.TopicByID(r.TopicID)
-		_ = v.Topic("orders")
+		_ = v.HasTopic("orders")
 	}))
 }
 
@@ -220,11 +220,11 @@ func TestReloadCompares(t *testing.T) {
 	v := NewView(ViewOptions{Logger: slog.New(slog.DiscardHandler)})
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	read := func(n int32, rs ...*Record) map[string]change {
-		m := map[string]change{}
+	read := func(n int32, rs ...*PartitionState) map[string]decodedEntry {
+		m := map[string]decodedEntry{}
 		for _, r := range rs {
-			if k := (Key{Kind: KindRecord, Topic: r.Topic, Partition: r.Partition}); k.LedgerPartition() == n {
-				m[k.String()] = change{key: k, val: r}
+			if k := (Key{Kind: KindPartitionState, Topic: r.Topic, Partition: r.Partition}); k.LedgerPartition() == n {
+				m[k.String()] = decodedEntry{key: k, val: r}
 			}
 		}
 		return m
@@ -239,13 +239,13 @@ func TestReloadCompares(t *testing.T) {
 	back.StateEpoch = 4
 	for n := range int32(Partitions) {
 		v.parts[n].loading = read(n, same, older, gone)
-		v.loaded(n)
+		v.finishLoading(n)
 	}
 	for n := range int32(Partitions) {
 		v.parts[n].reset(0)
 		v.parts[n].reload = true
 		v.parts[n].loading = read(n, same, back)
-		v.loaded(n)
+		v.finishLoading(n)
 	}
 	require.NoError(t, v.Partition("orders", 0).Err)
 	require.Same(t, same, v.Partition("orders", 0).Record)

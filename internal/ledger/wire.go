@@ -11,9 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
-// ledgerVersions caps the API versions of the ledger's clients. Fetch and Produce go by topic name, and transactions
-// stay below the second part of KIP-890, where EndTxn changes the producer's epoch. These caps work with brokers from
-// 2.8 to 4.x.
+// ledgerVersions caps the API versions of the ledger's Kafka clients. With these caps, Fetch and Produce identify topics by name, and
+// transactions don't use the second part of KIP-890, in which EndTxn changes the producer's epoch. The caps work with brokers from 2.8 to
+// 4.x.
 func ledgerVersions() kgo.Opt {
 	v := kconn.ClientVersions()
 	v.SetMaxKeyVersion(int16(kmsg.Produce), 11)
@@ -45,8 +45,8 @@ func leadersOf(t kadm.TopicDetail) (leaders [Partitions]int32, err error) {
 	return leaders, nil
 }
 
-// lastBatch returns the end offset and leader epoch of the last whole batch in b, or (-1, -1). It counts emptied
-// batches, because the reader must pass their offsets too.
+// lastBatch returns the end offset and leader epoch of the last whole batch in b, or (-1, -1). It includes batches without records, because
+// the reader must advance past their offsets too.
 func lastBatch(b []byte) (end int64, epoch int32) {
 	end, epoch = -1, -1
 	for len(b) >= 61 {

@@ -18,58 +18,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
-// A broker reads a connection's next request only when it has answered the one before (Processor.processCompletedReceives
-// in Kafka's SocketServer), and each step of a transaction waits for replicas. On one connection, the transactions of
-// fifty ledger partitions would wait for each other until they time out. So each request gets a connection to itself.
+// A broker reads a connection's next request only after it has responded to the previous request (Processor.processCompletedReceives in
+// Kafka's SocketServer). Each step of a transaction waits for replicas. So on a single connection, the transactions of fifty ledger
+// partitions would wait for each other until they time out. Each request therefore gets a connection to itself.
 
 const (
-	// maxLanes bounds the concurrent requests to one broker.
-	maxLanes = 16
-	// lanePatience is how long a request waits for a busy lane before it opens another one. A broker that answers
-	// within this time needs no further connections and logins.
-	lanePatience = 5 * time.Millisecond
-	// maxJoining bounds the new lanes to one broker that are logging in. With TLS and SASL a login costs both sides more than
-	// several requests, so a short burst is over before it has opened many.
-	maxJoining = 2
+	// maxConnsPerBroker limits the connections, and so the concurrent requests, to one broker.
+	maxConnsPerBroker = 16
+	// newConnDelay is how long a request waits for a busy connection before it opens another connection. A broker that responds within this
+	// time needs no further connections and logins.
+	newConnDelay = 5 * time.Millisecond
+	// maxConcurrentLogins limits how many new connections to one broker may be logging in at once. With TLS and SASL, a login costs both
+	// sides more than several requests. With this limit, a short burst of requests is over before it has opened many connections.
+	maxConcurrentLogins = 2
 )
 
-var errLanesBusy = errors.New("the broker has not answered earlier requests")
+var errConnsBusy = errors.New("the broker has not answered earlier requests")
 
-// lanes holds the connections of a [Writer]. A lane is a client that talks to one broker.
-type lanes struct {
+// connPools holds the connections with which the ledger is written, in one pool for each broker address. Each connection is a separate
+// Kafka client that talks only to that broker.
+type connPools struct {
 	opts []kgo.Opt
 
 	mu      sync.Mutex
 	closed  bool
-	brokers map[string]*broker // by address
+	brokers map[string]*brokerPool // by address
 }
 
-// broker sends requests to one address.
-type broker struct {
-	of      *lanes
-	addr    string
-	free    chan struct{} // has a token for each idle lane
-	joining chan struct{} // has one for each new lane that is logging in
+// brokerPool is a pool of connections to one broker, for writing the ledger. It sends each request on a connection that no other request is
+// using, so that requests don't wait for each other.
+type brokerPool struct {
+	pools      *connPools
+	addr       string
+	free       chan struct{} // has a token for each idle connection
+	loginSlots chan struct{} // has a token for each new connection that is logging in
 
-	// lanes.mu guards these. The lane that came back last is lent first: a retry then finds the connection that has
-	// just failed replaced, and the clients close the connections of lanes that are not needed.
+	// connPools.mu guards these fields. The connection that was released last is reused first. So a retry uses the client that has just
+	// failed, which has replaced its broken connection. And clients that are not needed stay idle, and close their connections.
 	all, idle []*kgo.Client
 }
 
 func address(host string, port int32) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
 
-func (l *lanes) to(host string, port int32) *broker {
+func (l *connPools) poolFor(host string, port int32) *brokerPool {
 	addr := address(host, port)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.brokers[addr] == nil {
-		l.brokers[addr] = &broker{of: l, addr: addr, free: make(chan struct{}, maxLanes), joining: make(chan struct{}, maxJoining)}
+		l.brokers[addr] = &brokerPool{pools: l, addr: addr, free: make(chan struct{}, maxConnsPerBroker), loginSlots: make(chan struct{}, maxConcurrentLogins)}
 	}
 	return l.brokers[addr]
 }
 
-// keepOnly closes the idle lanes to addresses that the cluster no longer has.
-func (l *lanes) keepOnly(live kadm.BrokerDetails) {
+// keepOnly closes the idle connections to addresses that the cluster no longer has.
+func (l *connPools) keepOnly(live kadm.BrokerDetails) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	gone := maps.Clone(l.brokers)
@@ -89,7 +91,7 @@ func (l *lanes) keepOnly(live kadm.BrokerDetails) {
 	}
 }
 
-func (l *lanes) close() {
+func (l *connPools) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.closed = true
@@ -101,89 +103,90 @@ func (l *lanes) close() {
 	}
 }
 
-// Request sends req once. The wait for a lane doesn't count against the request's timeout.
-func (b *broker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	cl, joined, err := b.borrow(ctx)
+// Request sends req once. The wait for a free connection doesn't count against the request's timeout.
+func (b *brokerPool) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	cl, loginDone, err := b.borrow(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer joined()
-	defer b.giveBack(cl)
-	ctx, cancel := transit.WithTimeout(ctx, attempt, cl)
+	defer loginDone()
+	defer b.release(cl)
+	ctx, cancel := transit.WithTimeout(ctx, requestTimeout, cl)
 	defer cancel()
 	return cl.SeedBrokers()[0].Request(ctx, req)
 }
 
-// borrow returns an idle lane or a new one. The caller must call joined when its request has ended.
-func (b *broker) borrow(ctx context.Context) (cl *kgo.Client, joined func(), err error) {
-	var mayOpen chan struct{} // nil while the request opens no lane
-	b.of.mu.Lock()
+// borrow returns an idle connection or a new connection. The caller must call loginDone when its request has ended.
+func (b *brokerPool) borrow(ctx context.Context) (cl *kgo.Client, loginDone func(), err error) {
+	var mayOpen chan struct{} // nil while this request may not open a connection
+	b.pools.mu.Lock()
 	if len(b.all) == 0 {
-		mayOpen = b.joining
+		mayOpen = b.loginSlots
 	}
-	b.of.mu.Unlock()
-	for impatient, late := time.After(lanePatience), time.After(attempt); ; {
+	b.pools.mu.Unlock()
+	for openAfter, timeout := time.After(newConnDelay), time.After(requestTimeout); ; {
 		select {
 		case <-b.free:
-			b.of.mu.Lock()
-			defer b.of.mu.Unlock()
+			b.pools.mu.Lock()
+			defer b.pools.mu.Unlock()
 			return b.pop(), func() {}, nil
-		case <-impatient:
-			mayOpen = b.joining
+		case <-openAfter:
+			mayOpen = b.loginSlots
 		case mayOpen <- struct{}{}:
-			joined = sync.OnceFunc(func() { <-b.joining })
+			loginDone = sync.OnceFunc(func() { <-b.loginSlots })
 			mayOpen = nil
-			cl, err = b.open(joined)
+			cl, err = b.open(loginDone)
 			if cl != nil {
-				return cl, joined, nil
+				return cl, loginDone, nil
 			}
-			joined()
+			loginDone()
 			if err != nil {
 				return nil, nil, err
 			}
-		case <-late:
-			return nil, nil, errLanesBusy
+		case <-timeout:
+			return nil, nil, errConnsBusy
 		case <-ctx.Done():
 			return nil, nil, context.Cause(ctx)
 		}
 	}
 }
 
-// loggedIn is a [kgo.HookBrokerWrite] that is called for each request after a connection's login.
-type loggedIn func()
+// loginHook is a callback ([kgo.HookBrokerWrite]) that runs whenever a connection sends a request that is not part of its login. The
+// connection pool uses it to learn that a new connection has finished logging in.
+type loginHook func()
 
-func (f loggedIn) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+func (f loginHook) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
 	if k := kmsg.Key(key); k != kmsg.ApiVersions && k != kmsg.SASLHandshake && k != kmsg.SASLAuthenticate {
 		f()
 	}
 }
 
-// pop takes an idle lane. The caller holds its token and lanes.mu.
-func (b *broker) pop() *kgo.Client {
+// pop removes and returns an idle connection. The caller has received a token from b.free, and holds connPools.mu.
+func (b *brokerPool) pop() *kgo.Client {
 	cl := b.idle[len(b.idle)-1]
 	b.idle = b.idle[:len(b.idle)-1]
 	return cl
 }
 
-func (b *broker) giveBack(cl *kgo.Client) {
-	b.of.mu.Lock()
-	defer b.of.mu.Unlock()
+func (b *brokerPool) release(cl *kgo.Client) {
+	b.pools.mu.Lock()
+	defer b.pools.mu.Unlock()
 	b.idle = append(b.idle, cl)
 	b.free <- struct{}{}
 }
 
-// open returns a new lane, or nil if there are already maxLanes.
-func (b *broker) open(joined loggedIn) (*kgo.Client, error) {
-	b.of.mu.Lock()
-	defer b.of.mu.Unlock()
+// open returns a new connection, or nil if the pool already has maxConnsPerBroker.
+func (b *brokerPool) open(loginDone loginHook) (*kgo.Client, error) {
+	b.pools.mu.Lock()
+	defer b.pools.mu.Unlock()
 	switch {
-	case b.of.closed:
+	case b.pools.closed:
 		return nil, kgo.ErrClientClosed
-	case len(b.all) >= maxLanes:
+	case len(b.all) >= maxConnsPerBroker:
 		return nil, nil
 	}
-	cl, err := transit.NewClient(append(slices.Clone(b.of.opts), kgo.SeedBrokers(b.addr),
-		kgo.DisableClientMetrics(), kgo.MetadataMaxAge(time.Hour), kgo.WithHooks(joined))...)
+	cl, err := transit.NewClient(append(slices.Clone(b.pools.opts), kgo.SeedBrokers(b.addr),
+		kgo.DisableClientMetrics(), kgo.MetadataMaxAge(time.Hour), kgo.WithHooks(loginDone))...)
 	if err != nil {
 		return nil, fmt.Errorf("client for the broker at %s: %w", b.addr, err)
 	}

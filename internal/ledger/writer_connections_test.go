@@ -25,7 +25,7 @@ func TestTransactionsAtOneBrokerDoNotWaitForEachOther(t *testing.T) {
 		c := newFake(t)
 		c.ensure()
 		ctx, w := c.ctx(), c.writer(c.view(ViewOptions{}))
-		records := map[int32]*Record{}
+		records := map[int32]*PartitionState{}
 		for p := int32(0); len(records) < concurrent; p++ {
 			if n := PartitionOf("orders", p); c.fake.CoordinatorFor(txnID(n)) == 0 {
 				require.NoError(t, w.Acquire(ctx, n))
@@ -53,8 +53,8 @@ func TestTransactionsAtOneBrokerDoNotWaitForEachOther(t *testing.T) {
 		wg.Wait()
 		require.EqualValues(t, concurrent, arrived.Load(), "none was sent again")
 
-		w.lanes.keepOnly(nil)
-		for _, b := range w.lanes.brokers {
+		w.conns.keepOnly(nil)
+		for _, b := range w.conns.brokers {
 			require.Empty(t, b.all, "brokers that are gone keep no lanes")
 		}
 		for _, r := range records {
@@ -82,7 +82,7 @@ func TestAcquiringAllNeedsFewLogins(t *testing.T) {
 		require.NoError(t, err)
 		defer w.Close()
 		ctx := c.ctx()
-		w.Prepare(ctx)
+		w.WarmUp(ctx)
 		logins.Store(0)
 		var wg sync.WaitGroup
 		for n := range int32(Partitions) {
@@ -94,13 +94,13 @@ func TestAcquiringAllNeedsFewLogins(t *testing.T) {
 }
 
 func TestLatecomersJoinUnlessTheyRepeatAKeyOrDoNotFit(t *testing.T) {
-	of := func(key string, size int) *write {
-		return &write{entries: []entry{{key: key, value: make([]byte, size)}}}
+	of := func(key string, size int) *pendingWrite {
+		return &pendingWrite{entries: []entry{{key: key, value: make([]byte, size)}}}
 	}
 	same := of("a", 1)
 	other := of("b", 1)
-	large := of("c", groupBytes/2)
-	c := commits{waiting: []*write{same, other, large}}
-	require.Equal(t, []*write{other}, c.latecomers([]*write{of("a", groupBytes/2)}))
-	require.Equal(t, []*write{same, large}, c.next())
+	large := of("c", maxTxnBytes/2)
+	c := commitQueue{waiting: []*pendingWrite{same, other, large}}
+	require.Equal(t, []*pendingWrite{other}, c.takeJoining([]*pendingWrite{of("a", maxTxnBytes/2)}))
+	require.Equal(t, []*pendingWrite{same, large}, c.next())
 }

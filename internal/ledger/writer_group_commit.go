@@ -11,50 +11,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
-// Writes that arrive while their ledger partition has a transaction under way share the next one (group commit). A
-// transaction costs four round trips and three flushes, regardless of its size. Each write is checked against the view
-// when its transaction begins, and the writer holds the partition's turn until the view has read the transaction back.
-// All writes in a transaction share its outcome.
+// Writes that arrive while their ledger partition has a transaction in progress share the next transaction (group commit). A transaction
+// costs four round trips and three flushes, regardless of its size. When a transaction begins, each write is checked against the instance's
+// copy of the ledger. The producer's lock is held until the transaction has been read back into that copy. All writes in a transaction
+// share its outcome.
 
-// groupBytes bounds a transaction, so that it fits into one batch of a topic
-// with Kafka's own max.message.bytes; a larger write goes alone.
-const groupBytes = 512 << 10
+// maxTxnBytes limits the size of a transaction, so that it fits into one batch under Kafka's default max.message.bytes. A larger write gets
+// a transaction of its own.
+const maxTxnBytes = 512 << 10
 
 var errClosed = errors.New("the ledger's writer is closed")
 
-// write holds one caller's entries, which are stored all or not at all.
-type write struct {
+// pendingWrite is one caller's request to store entries in the ledger. It waits in a queue for the next transaction, and then carries the
+// result back to the caller. Either all of its entries are stored, or none.
+type pendingWrite struct {
 	ctx     context.Context
 	entries []entry
-	check   func() error // optional; runs with the turn held, and its error fails only this write
+	check   func() error // check is optional, and runs while the producer's lock is held. An error from check fails only this write.
 
 	done chan struct{} // closed when err is set
 	err  error
 }
 
-func (x *write) size() (n int) {
+func (x *pendingWrite) size() (n int) {
 	for i := range x.entries {
 		n += x.entries[i].size()
 	}
 	return n
 }
 
-func (x *write) settle(err error) {
+func (x *pendingWrite) finish(err error) {
 	x.err = err
 	close(x.done)
 }
 
-// commits are the writes of one ledger partition that wait for a transaction.
-type commits struct {
+// commitQueue is the queue of writes that wait for the next transaction of one ledger partition, so that several writes can share a
+// transaction.
+type commitQueue struct {
 	mu      sync.Mutex
-	waiting []*write
+	waiting []*pendingWrite
 	running bool // a goroutine is committing the waiting writes
 }
 
-// next removes and returns the writes of the next transaction, in the order of their arrival. If two share a key, the
-// later one keeps waiting, so that its check sees the earlier one in the view. If next returns none, the calling
-// goroutine must end.
-func (c *commits) next() (group []*write) {
+// next removes and returns the writes for the next transaction, in the order of their arrival. If two writes have the same key, the later
+// write stays queued, so that it is checked against the result of the earlier write. If next returns no writes, the calling goroutine must
+// end.
+func (c *commitQueue) next() (group []*pendingWrite) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	group = c.take(nil)
@@ -62,16 +64,17 @@ func (c *commits) next() (group []*write) {
 	return group
 }
 
-// latecomers removes and returns the writes that can join a transaction which has begun with in.
-func (c *commits) latecomers(in []*write) []*write {
+// takeJoining removes and returns the queued writes that can still join a transaction. in holds the writes that the transaction already
+// has.
+func (c *commitQueue) takeJoining(in []*pendingWrite) []*pendingWrite {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.take(in)
 }
 
-func (c *commits) take(in []*write) (group []*write) {
+func (c *commitQueue) take(in []*pendingWrite) (group []*pendingWrite) {
 	var (
-		left []*write
+		left []*pendingWrite
 		size int
 		full bool
 		seen = map[string]bool{}
@@ -83,8 +86,8 @@ func (c *commits) take(in []*write) (group []*write) {
 		}
 	}
 	for _, x := range c.waiting {
-		fits := size == 0 || size+x.size() <= groupBytes
-		full = full || !fits // later writes must not overtake one that doesn't fit
+		fits := size == 0 || size+x.size() <= maxTxnBytes
+		full = full || !fits // later writes must not overtake a write that doesn't fit
 		if full || slices.ContainsFunc(x.entries, func(e entry) bool { return seen[e.key] }) {
 			left = append(left, x)
 		} else {
@@ -99,8 +102,8 @@ func (c *commits) take(in []*write) (group []*write) {
 	return group
 }
 
-// drop withdraws a write, and reports whether it was still waiting.
-func (c *commits) drop(x *write) bool {
+// withdraw removes a write from the queue, and reports whether the write was still queued.
+func (c *commitQueue) withdraw(x *pendingWrite) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := slices.Index(c.waiting, x)
@@ -110,25 +113,26 @@ func (c *commits) drop(x *write) bool {
 	return i >= 0
 }
 
-// submit writes entries in the next transaction of ledger partition n, and returns when the view shows them. If ctx
-// ends before that transaction begins, nothing is written. If it ends later, the outcome is unknown.
+// submit writes entries in the next transaction of ledger partition n, and returns when this instance has read them back. If ctx ends
+// before that transaction begins, nothing is written. If ctx ends later, the outcome is unknown.
 func (w *Writer) submit(ctx context.Context, n int32, check func() error, es ...entry) error {
-	x := &write{ctx: ctx, entries: es, check: check, done: make(chan struct{})}
+	x := &pendingWrite{ctx: ctx, entries: es, check: check, done: make(chan struct{})}
 	if err := w.enqueue(n, x); err != nil {
 		return err
 	}
-	return w.settled(n, x)
+	return w.awaitWrite(n, x)
 }
 
-// settled waits for a queued write. It treats the end of the write's context as submit does.
-func (w *Writer) settled(n int32, x *write) error {
+// awaitWrite waits for the result of a queued write. If the write's context ends while the write is still queued, the write is withdrawn.
+// If the context ends later, the outcome is unknown.
+func (w *Writer) awaitWrite(n int32, x *pendingWrite) error {
 	ctx := x.ctx
 	select {
 	case <-x.done:
 		return x.err
 	case <-ctx.Done():
 	}
-	if w.parts[n].commits.drop(x) {
+	if w.parts[n].queue.withdraw(x) {
 		return fmt.Errorf("ledger partition %d: waiting for an earlier write: %w", n, context.Cause(ctx))
 	}
 	select {
@@ -140,32 +144,32 @@ func (w *Writer) settled(n int32, x *write) error {
 }
 
 // enqueue queues writes, which share a transaction as far as they fit.
-func (w *Writer) enqueue(n int32, xs ...*write) error {
-	c := &w.parts[n].commits
+func (w *Writer) enqueue(n int32, xs ...*pendingWrite) error {
+	c := &w.parts[n].queue
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.running {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.life.Err() != nil {
+		if w.closeCtx.Err() != nil {
 			return fmt.Errorf("ledger partition %d: %w", n, errClosed)
 		}
 		c.running = true
-		w.working.Go(func() { w.work(n) })
+		w.committers.Go(func() { w.commitLoop(n) })
 	}
 	c.waiting = append(c.waiting, xs...)
 	return nil
 }
 
-// work commits the waiting writes of ledger partition n until none is left.
-func (w *Writer) work(n int32) {
+// commitLoop commits the queued writes of ledger partition n until the queue is empty.
+func (w *Writer) commitLoop(n int32) {
 	p := &w.parts[n]
 	for {
-		_, err := w.lock(w.life, n)
-		group := p.commits.next()
+		_, err := w.lock(w.closeCtx, n)
+		group := p.queue.next()
 		if err != nil {
 			for _, x := range group {
-				x.settle(fmt.Errorf("ledger partition %d: %w", n, errClosed))
+				x.finish(fmt.Errorf("ledger partition %d: %w", n, errClosed))
 			}
 		} else {
 			w.commitGroup(n, p, group)
@@ -177,53 +181,53 @@ func (w *Writer) work(n int32) {
 	}
 }
 
-// commitGroup writes a group in one transaction; the turn on n is held.
-func (w *Writer) commitGroup(n int32, p *producer, group []*write) {
+// commitGroup stores a group of writes in one transaction. The caller holds p's lock.
+func (w *Writer) commitGroup(n int32, p *producer, group []*pendingWrite) {
 	in := p.admit(n, group)
 	if len(in) == 0 {
 		return
 	}
 	// Give up before the coordinator's timeout, after which the outcome would be unknown.
-	inTime, cancel := context.WithTimeoutCause(w.life, TransactionTimeout*4/5, errSlow)
+	inTime, cancel := context.WithTimeoutCause(w.closeCtx, TransactionTimeout*4/5, errSlow)
 	defer cancel()
 	var end int64
-	err := together(inTime, in, func(ctx context.Context) error { return w.addPartition(ctx, n, p) })
+	err := runWithSharedContext(inTime, in, func(ctx context.Context) error { return w.addPartition(ctx, n, p) })
 	if err != nil {
 		err = fmt.Errorf("partition %d: begin: %w", n, err)
 	} else {
-		// Partitions that stop or start together arrive just behind the first one.
-		in = append(in, p.admit(n, p.commits.latecomers(in))...)
-		err = together(inTime, in, func(ctx context.Context) (err error) {
-			end, err = w.store(ctx, n, p, in)
+		// When partitions fail over or fail back together, their writes arrive just after the first write. Let them join this transaction.
+		in = append(in, p.admit(n, p.queue.takeJoining(in))...)
+		err = runWithSharedContext(inTime, in, func(ctx context.Context) (err error) {
+			end, err = w.produceAndCommit(ctx, n, p, in)
 			return err
 		})
 	}
 	if err == nil {
-		err = together(w.life, in, func(ctx context.Context) error { return w.readBack(ctx, n, end) })
+		err = runWithSharedContext(w.closeCtx, in, func(ctx context.Context) error { return w.readBack(ctx, n, end) })
 	}
 	p.acquired = err == nil
 	p.fenced = errors.Is(err, ErrFenced)
 	for _, x := range in {
-		x.settle(err)
+		x.finish(err)
 	}
 }
 
 var errSlow = fmt.Errorf("the destination took longer than %v", TransactionTimeout*4/5)
 
-// admit returns the writes that may be stored, and settles the others.
-func (p *producer) admit(n int32, group []*write) (in []*write) {
+// admit returns the writes that may be stored, and fails the other writes.
+func (p *producer) admit(n int32, group []*pendingWrite) (in []*pendingWrite) {
 	for _, x := range group {
 		err := context.Cause(x.ctx)
 		switch {
 		case err != nil:
 			err = fmt.Errorf("ledger partition %d: waiting for an earlier write: %w", n, err)
 		case !p.acquired:
-			err = p.refused(n)
+			err = p.notAcquiredError(n)
 		case x.check != nil:
 			err = x.check()
 		}
 		if err != nil {
-			x.settle(err)
+			x.finish(err)
 		} else {
 			in = append(in, x)
 		}
@@ -231,13 +235,13 @@ func (p *producer) admit(n int32, group []*write) (in []*write) {
 	return in
 }
 
-// store appends the writes to the open transaction and commits it. It returns the offset behind them.
-func (w *Writer) store(ctx context.Context, n int32, p *producer, in []*write) (end int64, _ error) {
+// produceAndCommit appends the writes to the open transaction and commits it. It returns the offset after the last entry.
+func (w *Writer) produceAndCommit(ctx context.Context, n int32, p *producer, in []*pendingWrite) (end int64, _ error) {
 	var es []entry
 	for _, x := range in {
 		es = append(es, x.entries...)
 	}
-	base, err := w.produce(ctx, n, transactional(n, p, es))
+	base, err := w.produce(ctx, n, transactionalBatch(n, p, es))
 	if err != nil {
 		return 0, fmt.Errorf("partition %d: produce: %w", n, err)
 	}
@@ -249,7 +253,8 @@ func (w *Writer) store(ctx context.Context, n int32, p *producer, in []*write) (
 }
 
 func (w *Writer) readBack(ctx context.Context, n int32, end int64) error {
-	ctx, cancel := transit.WithTimeout(ctx, TransactionTimeout) // a marker that never comes must lead to Renew
+	// If the commit marker never arrives, the write must fail, so that the caller calls Renew.
+	ctx, cancel := transit.WithTimeout(ctx, TransactionTimeout)
 	defer cancel()
 	if err := w.view.WaitFor(ctx, n, end); err != nil {
 		return fmt.Errorf("partition %d: written, but not read back: %w", n, errors.Join(ErrUnknownOutcome, err))
@@ -257,17 +262,17 @@ func (w *Writer) readBack(ctx context.Context, n int32, end int64) error {
 	return nil
 }
 
-// together runs f with a context that ends with life, or when the contexts of all writes have ended. So one caller that
-// gives up doesn't cancel the others.
-func together(life context.Context, in []*write, f func(context.Context) error) error {
-	ctx, cancel := context.WithCancelCause(life)
+// runWithSharedContext runs f with a context that ends when parent ends, or when the contexts of all writes have ended. So one caller that
+// gives up doesn't cancel the other callers' writes.
+func runWithSharedContext(parent context.Context, in []*pendingWrite, f func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
-	var here atomic.Int32
-	here.Store(int32(len(in)))
+	var remaining atomic.Int32
+	remaining.Store(int32(len(in)))
 	stops := make([]func() bool, len(in))
 	for i, x := range in {
 		stops[i] = context.AfterFunc(x.ctx, func() {
-			if here.Add(-1) == 0 {
+			if remaining.Add(-1) == 0 {
 				cancel(context.Cause(x.ctx))
 			}
 		})

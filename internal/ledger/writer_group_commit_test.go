@@ -64,7 +64,7 @@ func newGroupRig(t testing.TB, count int) *groupRig {
 
 // put puts records of all partitions at once, each with its own context, and
 // returns what became of each. ready is called when all of them wait.
-func (g *groupRig) put(recs []*Record, ctx func(i int) context.Context, ready func()) []error {
+func (g *groupRig) put(recs []*PartitionState, ctx func(i int) context.Context, ready func()) []error {
 	p, err := g.w.lock(g.ctx(), g.n)
 	require.NoError(g.t, err)
 	errs := make([]error, len(recs))
@@ -73,9 +73,9 @@ func (g *groupRig) put(recs []*Record, ctx func(i int) context.Context, ready fu
 		wg.Go(func() { errs[i] = g.w.Put(ctx(i), r) })
 	}
 	g.until(g.ctx(), func() bool {
-		p.commits.mu.Lock()
-		defer p.commits.mu.Unlock()
-		return len(p.commits.waiting) == len(recs)
+		p.queue.mu.Lock()
+		defer p.queue.mu.Unlock()
+		return len(p.queue.waiting) == len(recs)
 	})
 	if ready != nil {
 		ready()
@@ -85,14 +85,14 @@ func (g *groupRig) put(recs []*Record, ctx func(i int) context.Context, ready fu
 	return errs
 }
 
-func (g *groupRig) first() (recs []*Record) {
+func (g *groupRig) first() (recs []*PartitionState) {
 	for _, p := range g.ps {
 		recs = append(recs, newRecord(p))
 	}
 	return recs
 }
 
-func (g *groupRig) next() (recs []*Record) {
+func (g *groupRig) next() (recs []*PartitionState) {
 	for _, p := range g.ps {
 		recs = append(recs, g.v.Partition("orders", p).Record.Next())
 	}
@@ -154,16 +154,16 @@ func TestNoteSharesItsRecordsTransaction(t *testing.T) {
 			require.NoError(t, err)
 			return text
 		}
-		require.NoError(t, g.w.PutNoted(g.ctx(), r, note("first")))
+		require.NoError(t, g.w.PutWithNotes(g.ctx(), r, note("first")))
 		require.Equal(t, "first", stored())
 		require.EqualValues(t, 3, g.v.Position(g.n), "a note, a record and one marker")
 
-		require.ErrorIs(t, g.w.PutNoted(g.ctx(), r, note("outdated")), ErrConflict)
-		require.ErrorContains(t, g.w.PutNoted(g.ctx(), g.first()[1], note("another's")), "doesn't belong")
+		require.ErrorIs(t, g.w.PutWithNotes(g.ctx(), r, note("outdated")), ErrConflict)
+		require.ErrorContains(t, g.w.PutWithNotes(g.ctx(), g.first()[1], note("another's")), "doesn't belong")
 		require.Equal(t, "first", stored())
 
-		large := strings.Repeat("x", groupBytes)
-		require.NoError(t, g.w.PutNoted(g.ctx(), r.Next(), note(large)))
+		large := strings.Repeat("x", maxTxnBytes)
+		require.NoError(t, g.w.PutWithNotes(g.ctx(), r.Next(), note(large)))
 		require.Equal(t, large, stored())
 		require.Equal(t, []int64{2, 0}, g.states())
 	})
@@ -184,7 +184,7 @@ func TestGroupLeavesOutAlone(t *testing.T) {
 			return g.ctx()
 		}, func() {
 			cancel()
-			c := &g.w.parts[g.n].commits
+			c := &g.w.parts[g.n].queue
 			g.until(g.ctx(), func() bool {
 				c.mu.Lock()
 				defer c.mu.Unlock()
@@ -323,7 +323,7 @@ func TestGroupClose(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		g := newGroupRig(t, 4)
 		var closed sync.WaitGroup
-		errs := g.put(g.first(), g.all, func() { closed.Go(g.w.Close); <-g.w.life.Done() })
+		errs := g.put(g.first(), g.all, func() { closed.Go(g.w.Close); <-g.w.closeCtx.Done() })
 		closed.Wait()
 		for _, err := range errs {
 			require.Error(t, err)
@@ -336,11 +336,11 @@ func TestGroupClose(t *testing.T) {
 // key keep their order and are in different ones, a group is bounded.
 func TestGroupModel(t *testing.T) {
 	histories.Check(t, func(t *rapid.T) {
-		c := &commits{}
-		var came, taken []*write
+		c := &commitQueue{}
+		var came, taken []*pendingWrite
 		inGroup := map[string]int{}
 		last := map[string]int{}
-		order := map[*write]int{}
+		order := map[*pendingWrite]int{}
 		groups := 0
 		take := func() bool {
 			group := c.next()
@@ -359,7 +359,7 @@ func TestGroupModel(t *testing.T) {
 					last[e.key] = order[x]
 				}
 			}
-			if size > groupBytes && len(group) > 1 {
+			if size > maxTxnBytes && len(group) > 1 {
 				t.Fatalf("%d bytes in a transaction", size)
 			}
 			taken = append(taken, group...)
@@ -375,16 +375,16 @@ func TestGroupModel(t *testing.T) {
 			case 1:
 				if len(came) > 0 {
 					x := rapid.SampledFrom(came).Draw(t, "who goes")
-					if c.drop(x) {
+					if c.withdraw(x) {
 						taken = append(taken, x)
 					}
 				}
 			default:
-				x := &write{}
+				x := &pendingWrite{}
 				for range rapid.IntRange(1, 3).Draw(t, "entries") {
 					x.entries = append(x.entries, entry{
 						key:   fmt.Sprint(rapid.IntRange(0, 5).Draw(t, "key")),
-						value: make([]byte, rapid.SampledFrom([]int{1, groupBytes / 3, groupBytes * 2}).Draw(t, "size")),
+						value: make([]byte, rapid.SampledFrom([]int{1, maxTxnBytes / 3, maxTxnBytes * 2}).Draw(t, "size")),
 					})
 				}
 				x.entries = unique(x.entries)

@@ -24,7 +24,7 @@ func TestRenewFencesNobody(t *testing.T) {
 			require.NoError(t, err)
 			if open {
 				require.NoError(t, a.addPartition(ctx, n, p))
-				_, err = a.produce(ctx, n, transactional(n, p, []entry{{key: CommandKey("x", 1)}}))
+				_, err = a.produce(ctx, n, transactionalBatch(n, p, []entry{{key: CommandKey("x", 1)}}))
 				require.NoError(t, err)
 			}
 			p.acquired = false

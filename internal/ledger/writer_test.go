@@ -28,7 +28,7 @@ func TestPutIsReadBackAndViewsAgree(t *testing.T) {
 		require.NoError(t, v1.WaitReady(ctx))
 		require.True(t, v1.Fresh())
 		require.Nil(t, v1.Partition("orders", 0))
-		require.False(t, v1.Topic("orders"))
+		require.False(t, v1.HasTopic("orders"))
 		w := c.writer(v1)
 
 		const n = 12
@@ -55,7 +55,7 @@ func TestPutIsReadBackAndViewsAgree(t *testing.T) {
 			require.Equal(t, epoch.StateMirroring, got.Record.State, "a snapshot never changes")
 			require.Same(t, got.Live, again.Live)
 		}
-		require.True(t, v1.Topic("orders"))
+		require.True(t, v1.HasTopic("orders"))
 		topic, ok := v1.TopicByID(newRecord(0).TopicID)
 		require.True(t, ok)
 		require.Equal(t, "orders", topic)
@@ -83,7 +83,7 @@ func TestPutIsReadBackAndViewsAgree(t *testing.T) {
 			require.NoError(t, w.Delete(ctx, "orders", p))
 			require.Nil(t, v1.Partition("orders", p))
 		}
-		require.False(t, v1.Topic("orders"))
+		require.False(t, v1.HasTopic("orders"))
 		require.Greater(t, v1.TopicsVersion(), version)
 		require.NoError(t, w.Put(ctx, newRecord(0)), "a deleted one begins again at state epoch 1")
 		v3 := c.view(ViewOptions{}) // reads it all from the start
@@ -92,7 +92,7 @@ func TestPutIsReadBackAndViewsAgree(t *testing.T) {
 	})
 }
 
-func acquireAndPut(ctx context.Context, w *Writer, r *Record) error {
+func acquireAndPut(ctx context.Context, w *Writer, r *PartitionState) error {
 	for {
 		err := w.Put(ctx, r)
 		if !errors.Is(err, ErrNotAcquired) {
@@ -166,7 +166,7 @@ func TestOpenTransactionOfDeadOwner(t *testing.T) {
 		require.NoError(t, err)
 		es := []entry{{key: r.Key(), value: value}}
 		require.NoError(t, a.addPartition(ctx, n, p))
-		base, err := a.produce(ctx, n, transactional(n, p, es))
+		base, err := a.produce(ctx, n, transactionalBatch(n, p, es))
 		require.NoError(t, err)
 
 		require.NoError(t, b.Acquire(ctx, n))
@@ -176,7 +176,7 @@ func TestOpenTransactionOfDeadOwner(t *testing.T) {
 		require.Equal(t, "m", vb.Partition("orders", 0).Record.Mirror)
 
 		p.seq++
-		_, err = a.produce(ctx, n, transactional(n, p, es))
+		_, err = a.produce(ctx, n, transactionalBatch(n, p, es))
 		require.Error(t, err) // kfake: INVALID_TXN_STATE; Kafka: fenced
 		require.ErrorIs(t, a.commit(ctx, n, p), ErrFenced)
 		p.unlock()
@@ -259,7 +259,7 @@ func TestAcquireHasAnEnd(t *testing.T) {
 		n := PartitionOf("orders", 0)
 		require.NoError(t, w.Acquire(ctx, n))
 		require.NoError(t, w.Put(ctx, newRecord(0)))
-		w.acquiring = 300 * time.Millisecond
+		w.acquireTimeout = 300 * time.Millisecond
 		var hang atomic.Bool
 		hang.Store(true)
 		c.fake.ControlKey(int16(kmsg.InitProducerID), func(req kmsg.Request) (kmsg.Response, error, bool) {
@@ -276,7 +276,7 @@ func TestAcquireHasAnEnd(t *testing.T) {
 		next := v.Partition("orders", 0).Record.Next()
 		require.ErrorIs(t, w.Put(ctx, next), ErrNotAcquired)
 		hang.Store(false)
-		w.acquiring = AcquireTimeout
+		w.acquireTimeout = AcquireTimeout
 		require.NoError(t, w.Renew(ctx, n), "it was ours all the time")
 		require.NoError(t, w.Put(ctx, next))
 	})

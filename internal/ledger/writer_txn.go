@@ -17,11 +17,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 )
 
-// attempt is the timeout of one request. After it the writer looks the broker up again, because a hanging one may have
-// been replaced.
-const attempt = 3 * time.Second
+// requestTimeout is the timeout of one request. After a timeout, the writer looks the leader or coordinator up again, because a broker that
+// hangs may have been replaced.
+const requestTimeout = 3 * time.Second
 
-// entry is a record to be written; a nil value is a tombstone.
+// entry is the key and the encoded value of a record that is about to be written to the ledger topic. A nil value is a tombstone.
 type entry struct {
 	key   string
 	value []byte
@@ -30,15 +30,16 @@ type entry struct {
 // size estimates the entry's size in a batch.
 func (e *entry) size() int { return len(e.key) + len(e.value) + 32 }
 
-// outcome reports whether a broker's error is worth a retry, and adds advice to it.
-func outcome(err error) (retry bool, _ error) {
+// classifyError reports whether a broker's error is worth a retry. It returns the error with advice or [ErrFenced] added where that
+// applies.
+func classifyError(err error) (retry bool, _ error) {
 	switch {
 	case err == nil:
 		return false, nil
 	case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.ProducerFenced),
 		errors.Is(err, kerr.InvalidTxnState): // another writer or the coordinator has ended the transaction
 		return false, fmt.Errorf("%w (%w)", ErrFenced, err)
-	case errors.Is(err, kerr.ConcurrentTransactions): // the transaction before is still being ended
+	case errors.Is(err, kerr.ConcurrentTransactions): // the previous transaction is still being ended
 		return true, err
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
 		return false, fmt.Errorf("%w: grant Write and Describe on transactional ids with the prefix %q", err, TransactionalIDPrefix)
@@ -51,14 +52,14 @@ func outcome(err error) (retry bool, _ error) {
 // retry calls try until it succeeds, fails for good, or ctx ends.
 func (w *Writer) retry(ctx context.Context, try func() error) error {
 	for pauses := backoff.New(5*time.Millisecond, 250*time.Millisecond); ; {
-		again, err := outcome(try())
+		again, err := classifyError(try())
 		if err == nil {
 			return nil
 		}
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w (last: %w)", context.Cause(ctx), err)
 		}
-		if !again && !connection(err) {
+		if !again && !isConnectionError(err) {
 			return err
 		}
 		if !pauses.Sleep(ctx) {
@@ -67,20 +68,20 @@ func (w *Writer) retry(ctx context.Context, try func() error) error {
 	}
 }
 
-// connection reports whether err comes from a failed connection or an unknown broker, rather than from a broker's
-// answer.
-func connection(err error) bool {
+// isConnectionError reports whether err comes from a failed connection or an unknown broker, rather than from a broker's response.
+func isConnectionError(err error) bool {
 	var ke *kerr.Error
-	return !errors.As(err, &ke) && !errors.Is(err, errNonsense) && !errors.Is(err, kgo.ErrClientClosed)
+	return !errors.As(err, &ke) && !errors.Is(err, errBadResponse) && !errors.Is(err, kgo.ErrClientClosed)
 }
 
-// errNonsense means that an answer lacks the requested data.
-var errNonsense = errors.New("the broker's answer does not fit the question")
+// errBadResponse means that a response doesn't contain the requested data.
+var errBadResponse = errors.New("the broker's answer does not fit the question")
 
 func (w *Writer) initProducer(ctx context.Context, n int32, oldID int64, oldEpoch int16) (id int64, epoch int16, err error) {
 	err = w.retry(ctx, func() error {
-		// A move of the ledger and the owners of a new one have the same transactional ids, and must not be fenced.
-		if err := w.view.halted(); err != nil {
+		// Don't send InitProducerId while the ledger is being moved or is gone. The command that moves the ledger, and the writers of a new
+		// ledger, use the same transactional ids and must not be fenced.
+		if err := w.view.checkUsable(); err != nil {
 			return err
 		}
 		req := kmsg.NewPtrInitProducerIDRequest()
@@ -88,7 +89,7 @@ func (w *Writer) initProducer(ctx context.Context, n int32, oldID int64, oldEpoc
 		req.TransactionTimeoutMillis = int32(TransactionTimeout.Milliseconds())
 		req.ProducerID = oldID
 		req.ProducerEpoch = oldEpoch
-		return w.ask(ctx, n, req, func(r kmsg.Response) error {
+		return w.requestCoordinator(ctx, n, req, func(r kmsg.Response) error {
 			resp := r.(*kmsg.InitProducerIDResponse)
 			id, epoch = resp.ProducerID, resp.ProducerEpoch
 			return kerr.ErrorForCode(resp.ErrorCode)
@@ -107,10 +108,10 @@ func (w *Writer) addPartition(ctx context.Context, n int32, p *producer) error {
 		t.Topic = w.view.Name()
 		t.Partitions = []int32{n}
 		req.Topics = append(req.Topics, t)
-		return w.ask(ctx, n, req, func(r kmsg.Response) error {
+		return w.requestCoordinator(ctx, n, req, func(r kmsg.Response) error {
 			resp := r.(*kmsg.AddPartitionsToTxnResponse)
 			if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-				return errNonsense
+				return errBadResponse
 			}
 			return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
 		})
@@ -124,8 +125,9 @@ func (w *Writer) abort(ctx context.Context, n int32, p *producer) error {
 		req.TransactionalID = txnID(n)
 		req.ProducerID = p.id
 		req.ProducerEpoch = p.epoch
-		return w.ask(ctx, n, req, func(r kmsg.Response) error {
-			if err := kerr.ErrorForCode(r.(*kmsg.EndTxnResponse).ErrorCode); !errors.Is(err, kerr.InvalidTxnState) { // none is open
+		return w.requestCoordinator(ctx, n, req, func(r kmsg.Response) error {
+			if err := kerr.ErrorForCode(r.(*kmsg.EndTxnResponse).ErrorCode); !errors.Is(err, kerr.InvalidTxnState) {
+				// INVALID_TXN_STATE means that no transaction is open.
 				return err
 			}
 			return nil
@@ -137,31 +139,32 @@ func (w *Writer) abort(ctx context.Context, n int32, p *producer) error {
 	return nil
 }
 
-// errNoAnswer means that a request was sent and its outcome is unknown.
-var errNoAnswer = errors.New("no answer")
+// errNoResponse means that a request was sent and its outcome is unknown.
+var errNoResponse = errors.New("no answer")
 
-// ask sends one request to the coordinator of ledger partition n, and judge turns the answer into an error. It returns
-// errNoAnswer if the outcome is unknown. After an error it looks the coordinator up again, whereas kgo's own Request
-// would dial a dead one until its timeout (LA-07).
-func (w *Writer) ask(ctx context.Context, n int32, req kmsg.Request, judge func(kmsg.Response) error) error {
+// requestCoordinator sends one request to the transaction coordinator of ledger partition n. errorOf extracts the error from the response.
+// The result is errNoResponse if the outcome is unknown. After an error, the next request looks the coordinator up again. kgo's own Request
+// would instead keep dialling a dead coordinator until its timeout (LA-07).
+func (w *Writer) requestCoordinator(ctx context.Context, n int32, req kmsg.Request, errorOf func(kmsg.Response) error) error {
 	to, err := w.coordinator(ctx, n)
 	if err != nil {
 		return err
 	}
 	resp, err := to.Request(ctx, req)
 	if err != nil {
-		err = fmt.Errorf("%w: %w", errNoAnswer, err)
+		err = fmt.Errorf("%w: %w", errNoResponse, err)
 	} else {
-		err = judge(resp)
+		err = errorOf(resp)
 	}
-	if err != nil && !errors.Is(err, kerr.ConcurrentTransactions) { // only the coordinator says that
+	if err != nil && !errors.Is(err, kerr.ConcurrentTransactions) {
+		// Only the current coordinator returns this error, so it need not be looked up again.
 		w.forgetCoordinator(n)
 	}
 	return err
 }
 
-// commit commits the transaction. Once an answer is lost or unclear, the commit may have been stored, regardless of
-// later answers. So commit must see every try, and can't use kgo's Request, which retries silently.
+// commit commits the transaction. Once a response is lost or unclear, the commit may have been stored, regardless of later responses. So
+// commit must see the result of every try, and can't use kgo's Request, which retries silently.
 func (w *Writer) commit(ctx context.Context, n int32, p *producer) error {
 	unclear := false
 	err := w.retry(ctx, func() error {
@@ -170,16 +173,16 @@ func (w *Writer) commit(ctx context.Context, n int32, p *producer) error {
 		req.ProducerID = p.id
 		req.ProducerEpoch = p.epoch
 		req.Commit = true
-		err := w.ask(ctx, n, req, func(r kmsg.Response) error {
+		err := w.requestCoordinator(ctx, n, req, func(r kmsg.Response) error {
 			err := kerr.ErrorForCode(r.(*kmsg.EndTxnResponse).ErrorCode)
-			if !unclear && err != nil && !refused(err) {
+			if !unclear && err != nil && !isDefiniteRefusal(err) {
 				// The coordinator may have stored the commit in spite of this error, so a later refusal doesn't prove that the write
 				// failed.
 				unclear = true
 			}
 			return err
 		})
-		unclear = unclear || errors.Is(err, errNoAnswer)
+		unclear = unclear || errors.Is(err, errNoResponse)
 		return err
 	})
 	if err != nil && unclear {
@@ -188,9 +191,8 @@ func (w *Writer) commit(ctx context.Context, n int32, p *producer) error {
 	return err
 }
 
-// refused reports whether an answer to EndTxn says for certain that this request
-// stored nothing.
-func refused(err error) bool {
+// isDefiniteRefusal reports whether an error in an EndTxn response means for certain that this request stored nothing.
+func isDefiniteRefusal(err error) bool {
 	for _, e := range []*kerr.Error{
 		kerr.InvalidProducerEpoch, kerr.ProducerFenced, kerr.InvalidTxnState, kerr.InvalidProducerIDMapping,
 		kerr.ConcurrentTransactions, kerr.NotCoordinator, kerr.CoordinatorLoadInProgress, kerr.TransactionalIDAuthorizationFailed,
@@ -202,8 +204,8 @@ func refused(err error) bool {
 	return false
 }
 
-// coordinator is the broker that keeps the transactions of ledger partition n.
-func (w *Writer) coordinator(ctx context.Context, n int32) (*broker, error) {
+// coordinator returns the connections to the transaction coordinator of ledger partition n.
+func (w *Writer) coordinator(ctx context.Context, n int32) (*brokerPool, error) {
 	w.mu.Lock()
 	b, ok := w.coordinators[n]
 	w.mu.Unlock()
@@ -225,7 +227,7 @@ func (w *Writer) forgetCoordinator(n int32) {
 	delete(w.coordinators, n)
 }
 
-func (w *Writer) findCoordinator(ctx context.Context, n int32) (*broker, error) {
+func (w *Writer) findCoordinator(ctx context.Context, n int32) (*brokerPool, error) {
 	req := kmsg.NewPtrFindCoordinatorRequest()
 	req.CoordinatorKey = txnID(n)
 	req.CoordinatorType = 1
@@ -243,11 +245,11 @@ func (w *Writer) findCoordinator(ctx context.Context, n int32) (*broker, error) 
 	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
 		return nil, err
 	}
-	return w.lanes.to(resp.Host, resp.Port), nil
+	return w.conns.poolFor(resp.Host, resp.Port), nil
 }
 
-// produce writes one batch to ledger partition n and returns its base offset. Retrying a transactional batch is safe,
-// because the broker knows its sequence number.
+// produce writes one batch to ledger partition n and returns its base offset. Retrying a transactional batch is safe, because the broker
+// recognises a duplicate by its sequence number.
 func (w *Writer) produce(ctx context.Context, n int32, b batch) (base int64, err error) {
 	err = w.retry(ctx, func() error {
 		base, err = w.produceOnce(ctx, n, b)
@@ -257,16 +259,16 @@ func (w *Writer) produce(ctx context.Context, n int32, b batch) (base int64, err
 }
 
 func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, error) {
-	answers, err := w.send(ctx, n, b.txn, map[int32][]byte{n: b.bytes})
+	responses, err := w.sendProduce(ctx, n, b.txn, map[int32][]byte{n: b.bytes})
 	if err != nil {
 		return 0, err
 	}
-	a, ok := answers[n]
+	a, ok := responses[n]
 	if !ok {
-		return 0, errNonsense
+		return 0, errBadResponse
 	}
 	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
-		w.forget(n)
+		w.forgetLeader(n)
 		if a.ErrorMessage != nil {
 			return 0, fmt.Errorf("%w: %s", err, *a.ErrorMessage)
 		}
@@ -275,14 +277,16 @@ func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, erro
 	return a.BaseOffset, nil
 }
 
-// send sends one Produce request to the leader of ledger partition n, with a batch for each of some that it leads.
-func (w *Writer) send(
+// sendProduce sends one Produce request to the leader of ledger partition n. batches has one batch for each ledger partition to write, and
+// that broker must lead all of those partitions.
+func (w *Writer) sendProduce(
 	ctx context.Context,
 	n int32,
 	txn *string,
 	batches map[int32][]byte,
 ) (map[int32]kmsg.ProduceResponseTopicPartition, error) {
-	if err := w.view.halted(); err != nil { // the write must not land in a new ledger, or in one that is being copied
+	if err := w.view.checkUsable(); err != nil {
+		// The write must not land in a recreated ledger topic, or in a ledger that is being moved.
 		return nil, err
 	}
 	leader, err := w.leader(ctx, n)
@@ -292,7 +296,7 @@ func (w *Writer) send(
 	req := kmsg.NewPtrProduceRequest()
 	req.TransactionID = txn
 	req.Acks = -1
-	req.TimeoutMillis = int32(attempt.Milliseconds())
+	req.TimeoutMillis = int32(requestTimeout.Milliseconds())
 	t := kmsg.NewProduceRequestTopic()
 	t.Topic = w.view.Name()
 	for partition, bytes := range batches {
@@ -304,20 +308,20 @@ func (w *Writer) send(
 	req.Topics = append(req.Topics, t)
 	resp, err := leader.Request(ctx, req)
 	if err != nil {
-		w.forget(n)
+		w.forgetLeader(n)
 		return nil, err
 	}
-	answers := map[int32]kmsg.ProduceResponseTopicPartition{}
+	responses := map[int32]kmsg.ProduceResponseTopicPartition{}
 	for _, t := range resp.(*kmsg.ProduceResponse).Topics {
 		for _, a := range t.Partitions {
-			answers[a.Partition] = a
+			responses[a.Partition] = a
 		}
 	}
-	return answers, nil
+	return responses, nil
 }
 
-// end returns the current high watermark of ledger partition n.
-func (w *Writer) end(ctx context.Context, n int32) (end int64, err error) {
+// highWatermark returns the current high watermark of ledger partition n.
+func (w *Writer) highWatermark(ctx context.Context, n int32) (end int64, err error) {
 	err = w.retry(ctx, func() error {
 		leader, err := w.leader(ctx, n)
 		if err != nil {
@@ -326,25 +330,25 @@ func (w *Writer) end(ctx context.Context, n int32) (end int64, err error) {
 		target := logread.Target{Topic: w.view.Name(), Partition: n, Epoch: -1}
 		end, err = logread.OffsetOf(ctx, leader, logread.HighWatermark, target)
 		if err != nil {
-			w.forget(n)
+			w.forgetLeader(n)
 		}
 		return err
 	})
 	return end, err
 }
 
-func (w *Writer) leader(ctx context.Context, n int32) (*broker, error) {
+func (w *Writer) leader(ctx context.Context, n int32) (*brokerPool, error) {
 	w.mu.Lock()
 	b, ok := w.leaders[n]
 	w.mu.Unlock()
 	if ok {
 		return b, nil
 	}
-	name, err := w.view.settled(ctx)
+	name, err := w.view.waitForName(ctx)
 	if err != nil {
 		return nil, err
 	}
-	md, err := askFor(ctx, w.cl, name)
+	md, err := fetchMetadata(ctx, w.cl, name)
 	if err != nil {
 		return nil, err
 	}
@@ -353,12 +357,12 @@ func (w *Writer) leader(ctx context.Context, n int32) (*broker, error) {
 		return nil, err
 	}
 	brokers := md.Brokers
-	w.lanes.keepOnly(brokers)
+	w.conns.keepOnly(brokers)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, id := range all {
 		if at := slices.IndexFunc(brokers, func(b kadm.BrokerDetail) bool { return b.NodeID == id }); at >= 0 {
-			w.leaders[int32(i)] = w.lanes.to(brokers[at].Host, brokers[at].Port)
+			w.leaders[int32(i)] = w.conns.poolFor(brokers[at].Host, brokers[at].Port)
 		} else {
 			delete(w.leaders, int32(i))
 		}
@@ -370,19 +374,20 @@ func (w *Writer) leader(ctx context.Context, n int32) (*broker, error) {
 	return b, nil
 }
 
-func (w *Writer) forget(n int32) {
+func (w *Writer) forgetLeader(n int32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.leaders, n)
 }
 
-// batch is an encoded record batch and the transaction it belongs to.
+// batch is an encoded Kafka record batch that is ready to be produced to the ledger topic, together with its transactional id, if it has
+// one.
 type batch struct {
 	txn   *string
 	bytes []byte
 }
 
-func transactional(n int32, p *producer, es []entry) batch {
+func transactionalBatch(n int32, p *producer, es []entry) batch {
 	return batch{txn: kmsg.StringPtr(txnID(n)), bytes: encodeBatch(p.id, p.epoch, p.seq, true, es)}
 }
 
@@ -414,7 +419,7 @@ func encodeBatch(pid int64, epoch int16, seq int32, txn bool, es []entry) []byte
 		rec.Length = int32(len(trial) - 1)
 		rb.Records = rec.AppendTo(rb.Records)
 	}
-	// 49 bytes from partitionLeaderEpoch to the number of records.
+	// The header has 49 bytes from partitionLeaderEpoch to the number of records.
 	rb.Length = int32(49 + len(rb.Records))
 	b := rb.AppendTo(nil)
 	crc := crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli))

@@ -7,18 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// primeTimeout bounds how long a broker that hangs can delay the first Acquire.
-const primeTimeout = 500 * time.Millisecond
+// warmUpTimeout bounds how long a broker that hangs can delay the first Acquire.
+const warmUpTimeout = 500 * time.Millisecond
 
-// Prepare does ahead what the first [Writer.Acquire] would have to do. It writes nothing.
-func (w *Writer) Prepare(ctx context.Context) { w.primed.Do(ctx, func() { w.prime(ctx) }) }
+// WarmUp looks up the ledger's leaders and coordinators in advance, which the first [Writer.Acquire] would otherwise do. It writes nothing.
+func (w *Writer) WarmUp(ctx context.Context) { w.warmUpOnce.Do(ctx, func() { w.lookUpBrokers(ctx) }) }
 
-// prime looks up the leaders and coordinators of all ledger partitions in two
-// requests. A starting instance acquires all partitions at once, and mirrors
-// nothing while a broker answers a hundred single look-ups one by one. Whatever
-// fails here is looked up again when it is needed.
-func (w *Writer) prime(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, primeTimeout)
+// lookUpBrokers looks up the leaders and coordinators of all ledger partitions in two requests. A starting instance acquires all partitions
+// at once. It would otherwise mirror nothing until a broker had responded to a hundred single look-ups, one by one. A look-up that fails
+// here is repeated when its result is needed.
+func (w *Writer) lookUpBrokers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, warmUpTimeout)
 	defer cancel()
 	_, _ = w.leader(ctx, 0)
 	req := kmsg.NewPtrFindCoordinatorRequest()
@@ -28,7 +27,7 @@ func (w *Writer) prime(ctx context.Context) {
 		partitions[txnID(n)] = n
 		req.CoordinatorKeys = append(req.CoordinatorKeys, txnID(n))
 	}
-	resp, err := req.RequestWith(ctx, w.cl) // kgo splits it for brokers before 3.0
+	resp, err := req.RequestWith(ctx, w.cl) // kgo splits the request for brokers before 3.0
 	if err != nil {
 		return
 	}
@@ -36,7 +35,7 @@ func (w *Writer) prime(ctx context.Context) {
 	defer w.mu.Unlock()
 	for _, c := range resp.Coordinators {
 		if n, ok := partitions[c.Key]; ok && c.ErrorCode == 0 {
-			w.coordinators[n] = w.lanes.to(c.Host, c.Port)
+			w.coordinators[n] = w.conns.poolFor(c.Host, c.Port)
 		}
 	}
 }

@@ -7,24 +7,24 @@ import (
 	"sync"
 )
 
-// Commands and notes need no transaction, so one Produce request can hold those of many ledger partitions. A broker then
-// replicates them in one round instead of fifty, and the clients of a switch wait for several such writes in a row.
+// Commands and notes need no transaction, so one Produce request can carry them for many ledger partitions. A broker then replicates them
+// in one round instead of fifty. This matters because, during a switch, clients wait for several such writes in a row.
 
-// spreadBytes bounds such a request.
-const spreadBytes = 8 * groupBytes
+// maxProduceBytes limits the size of a Produce request for several ledger partitions.
+const maxProduceBytes = 8 * maxTxnBytes
 
-// byPartition holds entries by their ledger partition.
-type byPartition [Partitions][]entry
+// entriesByPartition collects entries that are about to be written to the ledger topic, grouped by the partition that each entry goes to.
+type entriesByPartition [Partitions][]entry
 
-func (b *byPartition) add(n int32, e entry) { b[n] = append(b[n], e) }
+func (b *entriesByPartition) add(n int32, e entry) { b[n] = append(b[n], e) }
 
-// plainAll is plain for many ledger partitions. The error joins those of the partitions that failed, and the others'
-// entries are stored.
-func (w *Writer) plainAll(ctx context.Context, by *byPartition) (ends [Partitions]int64, _ error) {
+// writeAllWithoutTxn is like writeWithoutTxn for many ledger partitions. If some ledger partitions fail, their errors are joined, and the
+// other entries are still stored.
+func (w *Writer) writeAllWithoutTxn(ctx context.Context, by *entriesByPartition) (ends [Partitions]int64, _ error) {
 	var errs [Partitions]error
 	var wg sync.WaitGroup
-	alone := func(n int32) { wg.Go(func() { ends[n], errs[n] = w.plain(ctx, n, by[n]...) }) }
-	for _, some := range w.byLeader(by) {
+	alone := func(n int32) { wg.Go(func() { ends[n], errs[n] = w.writeWithoutTxn(ctx, n, by[n]...) }) }
+	for _, some := range w.groupByLeader(by) {
 		if len(some) == 1 {
 			alone(some[0])
 			continue
@@ -34,12 +34,13 @@ func (w *Writer) plainAll(ctx context.Context, by *byPartition) (ends [Partition
 			for _, n := range some {
 				batches[n] = encodeBatch(-1, -1, -1, false, by[n])
 			}
-			answers, _ := w.send(ctx, some[0], nil, batches) // each partition meets the error again by itself
+			// The error can be ignored, because each failed partition is retried by itself below.
+			responses, _ := w.sendProduce(ctx, some[0], nil, batches)
 			for _, n := range some {
-				if a, ok := answers[n]; ok && a.ErrorCode == 0 {
+				if a, ok := responses[n]; ok && a.ErrorCode == 0 {
 					ends[n] = a.BaseOffset + int64(len(by[n]))
 				} else {
-					w.forget(n)
+					w.forgetLeader(n)
 					alone(n)
 				}
 			}
@@ -49,13 +50,15 @@ func (w *Writer) plainAll(ctx context.Context, by *byPartition) (ends [Partition
 	return ends, errors.Join(errs[:]...)
 }
 
-// byLeader groups the ledger partitions that have entries into requests. One whose leader is not known, or whose entries
-// fill more than a batch, stays alone.
-func (w *Writer) byLeader(by *byPartition) (groups [][]int32) {
+// groupByLeader groups the ledger partitions that have entries, with one group for each Produce request. A partition gets a group of its
+// own if its leader is unknown, or if its entries need more than one batch.
+// +Writer.byLeader/request request tracks a Produce request that is being assembled for one broker: its index in groups, and its size so
+// far.
+func (w *Writer) groupByLeader(by *entriesByPartition) (groups [][]int32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	type request struct{ at, size int }
-	open := map[*broker]*request{}
+	open := map[*brokerPool]*request{}
 	for n := range int32(Partitions) {
 		size := 0
 		for i := range by[n] {
@@ -63,9 +66,9 @@ func (w *Writer) byLeader(by *byPartition) (groups [][]int32) {
 		}
 		switch leader := w.leaders[n]; {
 		case size == 0:
-		case leader == nil || size > groupBytes:
+		case leader == nil || size > maxTxnBytes:
 			groups = append(groups, []int32{n})
-		case open[leader] == nil || open[leader].size+size > spreadBytes:
+		case open[leader] == nil || open[leader].size+size > maxProduceBytes:
 			open[leader] = &request{len(groups), size}
 			groups = append(groups, []int32{n})
 		default:
@@ -77,23 +80,23 @@ func (w *Writer) byLeader(by *byPartition) (groups [][]int32) {
 	return groups
 }
 
-// named writes one entry outside transactions.
-func (w *Writer) named(ctx context.Context, e entry) error {
+// writeOneWithoutTxn writes one entry to its ledger partition without a transaction.
+func (w *Writer) writeOneWithoutTxn(ctx context.Context, e entry) error {
 	k, err := ParseKey([]byte(e.key))
 	if err != nil {
 		return err
 	}
-	_, err = w.plain(ctx, k.LedgerPartition(), e)
+	_, err = w.writeWithoutTxn(ctx, k.LedgerPartition(), e)
 	return err
 }
 
-// plain writes entries to ledger partition n without a transaction, in as few batches as possible. It returns the
-// offset behind the last one.
-func (w *Writer) plain(ctx context.Context, n int32, es ...entry) (end int64, _ error) {
+// writeWithoutTxn writes entries to ledger partition n without a transaction, in as few batches as possible. It returns the offset after
+// the last entry.
+func (w *Writer) writeWithoutTxn(ctx context.Context, n int32, es ...entry) (end int64, _ error) {
 	for len(es) > 0 {
 		some := 1
 		size := es[0].size()
-		for some < len(es) && size+es[some].size() <= groupBytes {
+		for some < len(es) && size+es[some].size() <= maxTxnBytes {
 			size += es[some].size()
 			some++
 		}

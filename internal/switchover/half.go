@@ -122,9 +122,9 @@ func (s *Half) EachState(ctx context.Context, mirror string, f func(context.Cont
 }
 
 // Fronts returns the acknowledgements of the instances that serve a front of a mirror.
-func (s *Half) Fronts(mirror string) map[string]ledger.Member {
-	members := s.View.Members(mirror)
-	maps.DeleteFunc(members, func(_ string, m ledger.Member) bool { return !m.Front })
+func (s *Half) Fronts(mirror string) map[string]ledger.SwitchAck {
+	members := s.View.SwitchAcks(mirror)
+	maps.DeleteFunc(members, func(_ string, m ledger.SwitchAck) bool { return !m.Front })
 	return members
 }
 

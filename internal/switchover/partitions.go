@@ -17,7 +17,7 @@ func (s *Half) Partitions(mirror string) []*ledger.Partition {
 // PartitionsOf is Partitions for some topics.
 func (s *Half) PartitionsOf(mirror string, topics iter.Seq[string]) (out []*ledger.Partition) {
 	for topic := range topics {
-		if ledger.DrillTopic(topic) {
+		if ledger.IsDrillTopic(topic) {
 			continue
 		}
 		s.View.EachOf(topic, func(p *ledger.Partition) {

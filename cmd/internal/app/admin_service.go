@@ -29,10 +29,12 @@ func newControl(c *config.Config, h *half) *control.Service {
 		Groups:            h.groups,
 		Warnings:          h.warnings,
 		SourceAway:        func(name string) (time.Time, string) { return m().SourceAway(name) },
-		Unselected:        func(r *ledger.Record) bool { return m().Unselected(r) },
-		SourceEnd:         func(r *ledger.Record) (end int64, current, here bool) { return m().SourceEnd(r) },
-		Shared:            func(ctx context.Context, recs []*ledger.Record) ([]int64, error) { return m().Shared(ctx, recs) },
-		GroupHooks:        control.GroupHooks{Off: func(name string) bool { return m().LeavesGroups(name) }},
+		Unselected:        func(r *ledger.PartitionState) bool { return m().Unselected(r) },
+		SourceEnd:         func(r *ledger.PartitionState) (end int64, current, here bool) { return m().SourceEnd(r) },
+		Shared: func(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error) {
+			return m().Shared(ctx, recs)
+		},
+		GroupHooks: control.GroupHooks{Off: func(name string) bool { return m().LeavesGroups(name) }},
 	}
 	o.Mirrors = declared(c)
 	if c.Paired() {

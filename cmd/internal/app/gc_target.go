@@ -21,7 +21,7 @@ const (
 
 // fitHeap sets the collector's target as the ledger changes, until ctx ends.
 func fitHeap(ctx context.Context, view *ledger.View, set func(percent int)) {
-	feed := view.Feed()
+	feed := view.NewChangeFeed()
 	defer feed.Close()
 	var commanded time.Time
 	for percent, partitions := roomyGCPercent, 0; ctx.Err() == nil; {

@@ -50,7 +50,7 @@ func TestALargeMirrorHasATightHeapUnlessItObeysCommands(t *testing.T) {
 			if n == tightFrom-1 {
 				require.Zero(t, after(2*time.Second), "a small mirror sets nothing")
 			}
-			write(n, &ledger.Record{
+			write(n, &ledger.PartitionState{
 				Mirror:     "m",
 				Topic:      "t",
 				Partition:  n,

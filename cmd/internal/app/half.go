@@ -154,7 +154,7 @@ func (h *half) ensureLedger(ctx context.Context) error {
 		if err == nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if errors.As(err, &wrong) && !ledger.Twice(err) {
+		if errors.As(err, &wrong) && !ledger.IsTwoLedgers(err) {
 			return h.despitePolicy(ctx, err)
 		}
 		wait := pauses.Next()

@@ -130,7 +130,7 @@ func (h *half) left(ctx context.Context) (topics []string, _ error) {
 		return nil, err
 	}
 	h.view.UntilSwitch(ctx, func() bool { // if it never does, the verb refuses to cut
-		return !slices.ContainsFunc(h.other().view.Switched(), func(name string) bool {
+		return !slices.ContainsFunc(h.other().view.SwitchedMirrors(), func(name string) bool {
 			return h.fronts.Lags(name, sites.Cluster(h.index))
 		})
 	})

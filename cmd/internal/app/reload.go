@@ -59,7 +59,7 @@ func (s *switches) maxBytesPerSecond(mirror string) int64 { return (*s.rates.Loa
 // verb overrides the configuration, and a wave has its mirror's until it gets one.
 func (h *half) uncleanElections(mirror, topic string) bool {
 	set := cmp.Or(h.view.MirrorSettings(mirror), h.view.MirrorSettings(wavenote.Whole(h.view, mirror)))
-	return set.Unclean(topic, (*h.switches.unclean.Load())[mirror])
+	return set.SupportsUnclean(topic, (*h.switches.unclean.Load())[mirror])
 }
 
 // reload follows the configuration file until ctx ends, and returns the
@@ -185,7 +185,7 @@ func fingerprints(c *config.Config) map[string]map[string]string {
 		out[m.Name] = m.Fingerprint()
 	}
 	if c.Paired() {
-		return ledger.AtSite(out, c.Instance.Site)
+		return ledger.WithSite(out, c.Instance.Site)
 	}
 	return out
 }

@@ -214,7 +214,7 @@ func (a *app) relievePredecessor(ctx context.Context, adminAddress string) bool 
 	// until its removal has been read.
 	gone := time.Now()
 	doubled := func(h *half) bool {
-		_, read := h.view.Since(gone)
+		_, read := h.view.SyncedSince(gone)
 		return !read && h.view.Fresh() && h.onlyOne(adminAddress) != nil
 	}
 	for ctx.Err() == nil && slices.ContainsFunc(a.halves, doubled) {

@@ -28,7 +28,7 @@ func (h *half) status() any {
 	parts := h.view.All()
 	rows := make([]partitionStatus, 0, len(parts))
 	for _, p := range parts {
-		if ledger.DrillTopic(p.Topic) {
+		if ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
 		r := partitionStatus{
@@ -77,7 +77,7 @@ func (h *half) status() any {
 		"topics_left_out": left,
 		"ledger_read_at":  h.view.FreshAt().UTC().Format(time.RFC3339Nano),
 		"partitions":      rows,
-		"broken_entries":  len(h.view.Broken()),
+		"broken_entries":  len(h.view.UnreadableEntries()),
 		"warnings":        h.warnings(),
 		"instance":        h.id,
 		"instances":       h.control.Instances(),

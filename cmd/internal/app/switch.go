@@ -70,7 +70,7 @@ func (a *app) newSwitch(c *config.Config) {
 	})
 	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":") // systemd's name, which may hold a list
 	a.attempts = attempt.New(halves, front.Options{
-		Logger: a.log, Dir: dir, StayRegistered: second.registrar.Stay, WatchWrites: a.proxy.WatchWrites, Passed: a.proxy.Passed,
+		Logger: a.log, Dir: dir, StayRegistered: second.registrar.KeepRegistered, WatchWrites: a.proxy.WatchWrites, Passed: a.proxy.Passed,
 	})
 	a.fronts = a.attempts.Fronts
 	a.reg.MustRegister(a.attempts)

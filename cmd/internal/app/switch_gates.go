@@ -22,7 +22,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 				Config: m, Login: running.Destination, Source: c.Source, Destination: c.Destination, Notes: h.view,
 				MostGroups: gates.GroupsCompared, Renaming: h.renaming(running),
 			},
-			Unfenced: h.view.Clients(c.Mirror).Unfenced,
+			Unfenced: h.view.ClientLocation(c.Mirror).Unfenced,
 			Seats:    seatnote.Book{View: h.view}, Paired: running.Paired(), Clients: h.clients,
 			Clusters: c, Config: m, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
 		})

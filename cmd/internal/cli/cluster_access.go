@@ -107,7 +107,7 @@ func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo
 // takesTopic reports whether the flags select a topic.
 func (d *partitionFlags) takesTopic(topic string) bool {
 	switch {
-	case ledger.DrillTopic(topic):
+	case ledger.IsDrillTopic(topic):
 		// A drill fails its stand-in topic over and deletes it on purpose, so its records are nothing to export or repair.
 		return false
 	case len(d.sel.Topics) > 0 && !slices.Contains(d.sel.Topics, topic):

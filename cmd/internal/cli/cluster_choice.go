@@ -140,7 +140,7 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 			}
 			errs[i] = err
 			if err == nil {
-				errs[i] = v.Clients(mirror).Err
+				errs[i] = v.ClientLocation(mirror).Err
 				views[i] = v
 				oneRead.Do(func() {
 					late, end := transit.WithTimeout(ctx, secondLedgerWait)
@@ -155,7 +155,7 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 		})
 	}
 	wg.Wait()
-	states := ledger.States(mirror, views)
+	states := ledger.SwitchStates(mirror, views)
 	later, ok := states.Later()
 	switch {
 	case errs[0] != nil && errs[1] != nil:

@@ -321,7 +321,7 @@ func lagOf(p control.Partition) string {
 }
 
 // heldNotes names the source's transactions that hold a partition back.
-func heldNotes(h *ledger.Held) string {
+func heldNotes(h *ledger.TxnStall) string {
 	var txns []string
 	for i, t := range h.Transactions {
 		if i == 3 {

@@ -116,7 +116,7 @@ func stopActivity(cmd *cobra.Command, r *control.Result, done, catching, filling
 }
 
 // writing describes a topic's writers.
-func writing(w ledger.Writing) string {
+func writing(w ledger.WriteActivity) string {
 	s := fmt.Sprintf("at about %.0f records a second", w.Rate)
 	if w.Rate < 10 {
 		s = fmt.Sprintf("at about %.1f records a second", w.Rate)

@@ -47,7 +47,7 @@ func TestLeftBehind(t *testing.T) {
 func TestLeftBehindWithoutATime(t *testing.T) {
 	r := result(true, false)
 	r.Partitions[0].Left = &ledger.Left{Offset: 7, SourceEnd: 9, Asked: true}
-	r.StopReport = &control.StopReport{Writers: map[string]ledger.Writing{"orders": {}}}
+	r.StopReport = &control.StopReport{Writers: map[string]ledger.WriteActivity{"orders": {}}}
 	require.Equal(t, "Not here: at least 2 offsets of the source; what was written to orders on the source after the failover.",
 		sumUp(r).verdict())
 }
@@ -56,7 +56,7 @@ func TestStopShowsProgress(t *testing.T) {
 	behind := func(n int64) *control.Result {
 		r := result(false, false)
 		r.Partitions[0].Outcome, r.Partitions[0].CatchingUp = control.OutcomeWaiting, true
-		r.StopReport = &control.StopReport{Behind: n, Writers: map[string]ledger.Writing{"orders": {Rate: 250.2, Producers: []int64{7}}}}
+		r.StopReport = &control.StopReport{Behind: n, Writers: map[string]ledger.WriteActivity{"orders": {Rate: 250.2, Producers: []int64{7}}}}
 		return r
 	}
 	url, got := answers(t, behind(3000), behind(12), result(true, false))

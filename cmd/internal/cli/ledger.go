@@ -143,7 +143,7 @@ func (t *target) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Op
 		}
 		isRecord := func(e ledger.Entry) bool {
 			k, _ := ledger.ParseKey([]byte(e.Key))
-			return k.Kind == ledger.KindRecord
+			return k.Kind == ledger.KindPartitionState
 		}
 		if !slices.ContainsFunc(entries, isRecord) {
 			return nil, false, fmt.Errorf("the ledger is missing or lost at the brokers, and no copy came from an instance: %w", err)

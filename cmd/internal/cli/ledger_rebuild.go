@@ -94,7 +94,7 @@ func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *led
 		}
 	}
 	for _, topic := range d.sel.Topics {
-		if !view.Topic(topic) {
+		if !view.HasTopic(topic) {
 			return nil, fmt.Errorf("topic %q shows no sign of a lost ledger, so only an import can bring it back", topic)
 		}
 	}
@@ -153,7 +153,7 @@ func sides(c *config.Config, view *ledger.View, result *rescue.Rebuilt, told str
 			// Cutover names the mirror of a front. Any other listener always leads to the destination.
 		case c.Paired():
 			// Both clusters have a ledger, and the other one still knows where the clients are.
-		case view.Clients(l.Cutover).Known:
+		case view.ClientLocation(l.Cutover).Known:
 			// This ledger still knows where the clients are, and a guess must not replace that.
 		case len(result.Outcomes) == 0:
 			// The rebuild has found no partition to bring back.

@@ -149,7 +149,7 @@ func (d *partitionFlags) originals(
 		switch {
 		case !d.selects(p), !filter.Match(p.Topic), here.Partition(p.Topic, p.Partition) != nil:
 		case !there.Role(p).Awaited(): // the clients are still here
-		case here.Clients(p.Record.Mirror).Unfenced: // it waits for an operator's failback
+		case here.ClientLocation(p.Record.Mirror).Unfenced: // it waits for an operator's failback
 		default:
 			keys = append(keys, partkey.Of(p.Topic, p.Partition))
 		}
@@ -178,8 +178,8 @@ func (d *partitionFlags) awaitFailback(here, there *ledger.View) bool {
 		if !d.selects(p) || p.Mark() == 0 || here.Partition(p.Topic, p.Partition) != nil {
 			return false
 		}
-		clients := here.Clients(p.Record.Mirror)
-		return clients.Unfenced && !clients.Here
+		clients := here.ClientLocation(p.Record.Mirror)
+		return clients.Unfenced && !clients.OnThisCluster
 	}
 	if slices.ContainsFunc(here.All(), kept) {
 		// The partition may hold records that the other cluster lacks, so it stays STOPPED until an operator asks for a failback.

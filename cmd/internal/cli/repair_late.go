@@ -98,7 +98,7 @@ func (l *lateRun) mirrors() []string {
 		case !latenote.Stopped(r):
 			// Late records begin at the offset up to which the partition was mirrored when it failed over. This one has not
 			// failed over, or the ledger lacks that offset.
-		case ledger.DrillTopic(p.Topic):
+		case ledger.IsDrillTopic(p.Topic):
 			// A drill fails over only its stand-in topic. The mirror's real topics are still mirrored, and have no late records.
 		case l.sel.Mirror != "" && r.Mirror != l.sel.Mirror:
 			// --mirror names another mirror.
@@ -109,7 +109,7 @@ func (l *lateRun) mirrors() []string {
 			all = append(all, r.Mirror)
 		}
 	}
-	if len(chosen) == 0 || slices.ContainsFunc(l.sel.Topics, func(t string) bool { return !l.view.Topic(t) }) {
+	if len(chosen) == 0 || slices.ContainsFunc(l.sel.Topics, func(t string) bool { return !l.view.HasTopic(t) }) {
 		chosen = all // only the sources know who has it
 	}
 	slices.Sort(chosen)
@@ -143,7 +143,7 @@ func (l *lateRun) failure() error {
 	}
 	if len(l.troubles) == 0 {
 		for _, t := range l.sel.Topics {
-			if !l.view.Topic(t) && !slices.ContainsFunc(l.rows, func(r lateRow) bool { return r.Topic == t }) {
+			if !l.view.HasTopic(t) && !slices.ContainsFunc(l.rows, func(r lateRow) bool { return r.Topic == t }) {
 				l.troubles = append(l.troubles,
 					problem.Errorf("the ledger has no topic %s: %s shows those that are mirrored", t, problem.Run("describe")))
 			}

@@ -151,7 +151,7 @@ func TestStatusLastLine(t *testing.T) {
 // What a start cut, and where to find it: also when the ledger doesn't
 // say.
 func TestStartSaysWhatWasCut(t *testing.T) {
-	of := func(cuts ...*ledger.Cut) *control.Result {
+	of := func(cuts ...*ledger.Truncation) *control.Result {
 		r := &control.Result{Verb: control.Start, Done: true}
 		for i, c := range cuts {
 			r.Partitions = append(r.Partitions, control.Outcome{
@@ -161,7 +161,7 @@ func TestStartSaysWhatWasCut(t *testing.T) {
 		}
 		return r
 	}
-	none, some := &ledger.Cut{From: 4, End: 4}, &ledger.Cut{From: 40, End: 52}
+	none, some := &ledger.Truncation{From: 4, End: 4}, &ledger.Truncation{From: 40, End: 52}
 	url, _ := answers(t, of(none, some, nil))
 	out, code := runCLI(t, "start", "--all", "--wide", "--admin", url)
 	require.Zero(t, code, out)
@@ -172,14 +172,14 @@ func TestStartSaysWhatWasCut(t *testing.T) {
 	require.Contains(t, out, "`lockstep diverged export --all --output cut.jsonl --config FILE`")
 	require.Contains(t, out, "An older release did this for 1 partition, and did not note whether it cut records")
 
-	says := func(cuts ...*ledger.Cut) string {
+	says := func(cuts ...*ledger.Truncation) string {
 		url, _ := answers(t, of(cuts...))
 		out, _ := runCLI(t, "failback", "--all", "--admin", url)
 		return out
 	}
 	require.Regexp(t, `^Mirroring again: .* 2 partitions of 2 topics .*\nNothing was cut\.\n$`, says(none, none))
 	require.NotContains(t, says(none, nil), "Nothing was cut")
-	many := says(append(slices.Repeat([]*ledger.Cut{some}, 12), none)...)
+	many := says(append(slices.Repeat([]*ledger.Truncation{some}, 12), none)...)
 	require.Regexp(t, `(?s)144 offsets.* te .*… and 7 more`, many)
 	require.NotContains(t, many, " tm ")
 }

@@ -123,17 +123,17 @@ func (s *Service) judge(mirror string) judged {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	where := s.o.View.Clients(mirror)
+	where := s.o.View.ClientLocation(mirror)
 	if now.Sub(s.judged) >= judgeEach*time.Duration(len(s.all.Rows)) {
 		s.all = s.seen(now)
 		s.judged = now
 		s.troubles = map[judgement]judged{}
 	}
-	k := judgement{mirror, where.Here}
+	k := judgement{mirror, where.OnThisCluster}
 	if _, known := s.troubles[k]; !known {
 		c := s.caseOf(mirror, s.all, now)
 		c.Source.Keeping = nil // only a check shows what all topics' configs would be compared for
-		if where.Here {
+		if where.OnThisCluster {
 			s.troubles[k] = judged{troubles: needs.Troubles(needs.Arrived(c, where.Since), now)}
 		} else {
 			found := needs.Judge(c)

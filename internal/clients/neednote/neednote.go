@@ -110,8 +110,8 @@ func Read(v *ledger.View, self string, now time.Time) needs.Seen {
 		}
 	}
 	for _, i := range v.Instances() {
-		hasFront := func(mirror string) bool { return v.Members(mirror)[i.ID].Front }
-		if told[i.ID] || !now.Before(i.Lease) || !slices.ContainsFunc(v.Switched(), hasFront) {
+		hasFront := func(mirror string) bool { return v.SwitchAcks(mirror)[i.ID].Front }
+		if told[i.ID] || !now.Before(i.Lease) || !slices.ContainsFunc(v.SwitchedMirrors(), hasFront) {
 			continue
 		}
 		parts[0].Proofs = append(parts[0].Proofs, needs.Proof{Instance: i.ID, Untold: true})

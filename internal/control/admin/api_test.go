@@ -53,7 +53,7 @@ func served(t *testing.T, token string) (base string, view *ledger.View) {
 	t.Cleanup(func() { cancel(); _, _ = <-done, <-done; w.Close(); c.Close() })
 	require.NoError(t, view.WaitReady(t.Context()))
 	require.NoError(t, w.Acquire(t.Context(), ledger.PartitionOf("orders", 0)))
-	require.NoError(t, w.Put(t.Context(), &ledger.Record{
+	require.NoError(t, w.Put(t.Context(), &ledger.PartitionState{
 		Mirror: "dc1", Topic: "orders", State: epoch.StateMirroring, Desired: epoch.StateMirroring, StateEpoch: 1, Lineage: "l",
 	}))
 	return "http://" + s.Addr().String(), view

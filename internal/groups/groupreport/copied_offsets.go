@@ -60,7 +60,7 @@ func (c *Copies) With(groups []string) *Copies {
 // ReadCopies returns a partition's note, or nil if it has no readable one. All offsets then count as clients' own, which
 // Lockstep neither sets back nor deletes.
 func ReadCopies(v ledger.Notes, topic string, partition int32) *Copies {
-	c, _ := CopiesNote.Get(v, ledger.RecordKey(topic, partition))
+	c, _ := CopiesNote.Get(v, ledger.PartitionKey(topic, partition))
 	return c
 }
 

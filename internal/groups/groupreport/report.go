@@ -109,7 +109,7 @@ func (stop *Stop) opened(l *epoch.Log) bool {
 
 // Read returns a partition's report, or nil if it has no readable one. Where its groups stand is then unknown.
 func Read(v ledger.Notes, topic string, partition int32) *Report {
-	r, _ := ReportNote.Get(v, ledger.RecordKey(topic, partition))
+	r, _ := ReportNote.Get(v, ledger.PartitionKey(topic, partition))
 	return r
 }
 

@@ -51,7 +51,7 @@ func NewExport(ctx context.Context, cl *kgo.Client, read func() (entries []ledge
 	}
 	for _, e := range x.Entries {
 		k, _ := ledger.ParseKey([]byte(e.Key))
-		if of := logs[k.Topic]; k.Kind == ledger.KindRecord && int(k.Partition) < len(of) && of[k.Partition].err == nil {
+		if of := logs[k.Topic]; k.Kind == ledger.KindPartitionState && int(k.Partition) < len(of) && of[k.Partition].err == nil {
 			x.Ends[e.Key] = of[k.Partition].end
 		}
 	}
@@ -75,14 +75,14 @@ func (x *Export) Covers(earlier *Export) bool {
 	}
 	return !slices.ContainsFunc(earlier.Entries, func(e ledger.Entry) bool {
 		k, _ := ledger.ParseKey([]byte(e.Key))
-		return k.Kind == ledger.KindRecord && !has[e.Key]
+		return k.Kind == ledger.KindPartitionState && !has[e.Key]
 	})
 }
 
 // imported is a record of an export that the ledger lacks.
 type imported struct {
 	Outcome
-	record *ledger.Record
+	record *ledger.PartitionState
 	own    []ledger.Entry // its checkpoint and command
 }
 
@@ -173,19 +173,19 @@ func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, swit
 			continue
 		}
 		switch c := content.(type) {
-		case *ledger.Record:
-			if !ledger.DrillTopic(c.Topic) {
+		case *ledger.PartitionState:
+			if !ledger.IsDrillTopic(c.Topic) {
 				parts = append(parts, &imported{Outcome: Outcome{Topic: c.Topic, Partition: c.Partition}, record: c})
 			}
 		case *ledger.Checkpoint, *ledger.Command:
 			k, _ := ledger.ParseKey([]byte(e.Key))
-			key := ledger.RecordKey(k.Topic, k.Partition)
+			key := ledger.PartitionKey(k.Topic, k.Partition)
 			own[key] = append(own[key], e)
 		case *ledger.Note:
 			switch topic := c.Topic(); {
-			case c.OfSwitch() && !s.View.Clients(c.ID).Known:
+			case c.OfSwitch() && !s.View.ClientLocation(c.ID).Known:
 				switches[c.ID] = e
-			case c.OfSwitch(), c.Scope() == ledger.PerLedger, s.View.Topic(topic) && !s.View.Lost(topic): // the ledger knows better
+			case c.OfSwitch(), c.Scope() == ledger.PerLedger, s.View.HasTopic(topic) && !s.View.Lost(topic): // the ledger knows better
 			default:
 				others = append(others, e)
 			}

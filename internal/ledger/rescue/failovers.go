@@ -17,7 +17,7 @@ import (
 )
 
 // Clients' batches have no stamps, so only the ledger knows their offsets and epochs (H3). Each native span is therefore
-// described once more, in the compacted topic ledger.StopsTopic. A description copies what the ledger has committed. So
+// described once more, in the compacted topic ledger.FailoversTopic. A description copies what the ledger has committed. So
 // it is true whoever writes it, and however late, and a failover never waits for it.
 
 // stopFormat is the only format of a Stop so far.
@@ -89,10 +89,10 @@ func (all Stops) put(s *Stop) {
 // ReadStops returns the destination's descriptions. There are none if their topic is missing or hidden from the user.
 func ReadStops(ctx context.Context, cl *kgo.Client) (Stops, error) {
 	all := Stops{}
-	if at := ledger.Look(ctx, kadm.NewClient(cl), ledger.StopsTopic, 0); errors.Is(at.Err, kerr.UnknownTopicOrPartition) {
+	if at := ledger.DescribeTopic(ctx, kadm.NewClient(cl), ledger.FailoversTopic, 0); errors.Is(at.Err, kerr.UnknownTopicOrPartition) {
 		return all, nil
 	}
-	entries, err := latest(ctx, cl, ledger.StopsTopic)
+	entries, err := latest(ctx, cl, ledger.FailoversTopic)
 	if err != nil && !errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return nil, err
 	}
@@ -100,7 +100,7 @@ func ReadStops(ctx context.Context, cl *kgo.Client) (Stops, error) {
 		s := &Stop{}
 		switch err := json.Unmarshal(e.Value, s); {
 		case s.Format > stopFormat:
-			return nil, fmt.Errorf("the entry %q of topic %s: %w", e.Key, ledger.StopsTopic, ledger.ErrNewer)
+			return nil, fmt.Errorf("the entry %q of topic %s: %w", e.Key, ledger.FailoversTopic, ledger.ErrNewer)
 		case err != nil || s.key() != e.Key:
 			// The entry is skipped, because it is no Stop in JSON, or not the one that its key names.
 		case s.Log.Open() != nil && s.Log.Validate() == nil:
@@ -113,7 +113,7 @@ func ReadStops(ctx context.Context, cl *kgo.Client) (Stops, error) {
 }
 
 // outdate fails if a description shows that the partition has gone on from the record.
-func (all Stops) outdate(r *ledger.Record) error {
+func (all Stops) outdate(r *ledger.PartitionState) error {
 	for _, s := range all.Of(r.TopicID, r.Partition) {
 		switch {
 		case !s.precedes(&r.Log):
@@ -129,11 +129,11 @@ func (all Stops) outdate(r *ledger.Record) error {
 type changes map[string]*Stop
 
 // follow brings a partition's descriptions up to its record.
-func (all Stops) follow(r *ledger.Record, due changes) {
+func (all Stops) follow(r *ledger.PartitionState, due changes) {
 	l := &r.Log
 	open := l.Open()
 	described := false
-	if open == nil || r.TopicID.IsZero() || ledger.DrillTopic(r.Topic) {
+	if open == nil || r.TopicID.IsZero() || ledger.IsDrillTopic(r.Topic) {
 		return
 	}
 	note := func(s Stop) {
@@ -191,12 +191,12 @@ func (due changes) write(ctx context.Context, dest *kgo.Client, rf int) error {
 	if len(due) == 0 {
 		return nil
 	}
-	if err := ledger.EnsureNamed(ctx, kadm.NewClient(dest), ledger.StopsTopic, rf); err != nil {
+	if err := ledger.EnsureNamed(ctx, kadm.NewClient(dest), ledger.FailoversTopic, rf); err != nil {
 		return err
 	}
 	var records []*kgo.Record
 	for key, s := range due {
-		r := &kgo.Record{Topic: ledger.StopsTopic, Key: []byte(key)}
+		r := &kgo.Record{Topic: ledger.FailoversTopic, Key: []byte(key)}
 		records = append(records, r)
 		if s != nil {
 			var err error
@@ -214,7 +214,7 @@ func (due changes) write(ctx context.Context, dest *kgo.Client, rf int) error {
 	}
 	defer cl.Close()
 	if err := cl.ProduceSync(ctx, records...).FirstErr(); err != nil {
-		return fmt.Errorf("write to topic %s: %w", ledger.StopsTopic, err)
+		return fmt.Errorf("write to topic %s: %w", ledger.FailoversTopic, err)
 	}
 	return nil
 }

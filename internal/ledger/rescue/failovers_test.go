@@ -19,7 +19,7 @@ import (
 type described struct {
 	history
 	t      *testing.T
-	record ledger.Record
+	record ledger.PartitionState
 	all    Stops
 }
 
@@ -95,7 +95,7 @@ func TestH3ReplayFromADescription(t *testing.T) {
 			d := &described{
 				history: history{stops: map[int64]*epoch.Opening{}},
 				t:       t,
-				record:  ledger.Record{TopicID: ledger.ID{1}},
+				record:  ledger.PartitionState{TopicID: ledger.ID{1}},
 				all:     Stops{},
 			}
 			tc.write(d)
@@ -114,7 +114,7 @@ func TestH3ReplayFromADescription(t *testing.T) {
 
 // An instance whose view lags must not end a newer span, and an export must not bring an older state back.
 func TestH3OlderRecordsChangeNothing(t *testing.T) {
-	d := &described{t: t, record: ledger.Record{TopicID: ledger.ID{1}}, all: Stops{}}
+	d := &described{t: t, record: ledger.PartitionState{TopicID: ledger.ID{1}}, all: Stops{}}
 	d.start(1, 0, 500, 500)
 	mirroring := d.record
 	d.stopAt(510)
@@ -183,7 +183,7 @@ func TestH3KeeperOutlivesTheLedger(t *testing.T) {
 		require.Equal(t, r.Log, *s.View.Partition("aged", 0).Log)
 		lose(true)
 		stored(0)
-		require.Equal(t, "compact", configOf(ctx, t, kadm.NewClient(s.Client), ledger.StopsTopic, "cleanup.policy"))
+		require.Equal(t, "compact", configOf(ctx, t, kadm.NewClient(s.Client), ledger.FailoversTopic, "cleanup.policy"))
 	})
 }
 

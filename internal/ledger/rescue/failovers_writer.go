@@ -37,7 +37,7 @@ type keeper struct {
 // with which the topic is created. Keep looks at the view also while it writes, so that it misses no failover.
 func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 	k := &keeper{Site: s, stops: Stops{}, due: changes{}, ids: map[string]ledger.ID{}, away: map[string]bool{}}
-	feed := s.View.Feed()
+	feed := s.View.NewChangeFeed()
 	defer feed.Close()
 	k.seeAll()
 	tick := time.NewTicker(keepEvery)
@@ -95,13 +95,13 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 // createAhead creates the topic when a switch to this cluster begins, so that the brokers need not do it while producers wait.
 func (s Site) createAhead(ctx context.Context, rf int) {
 	coming := func(mirror string) bool {
-		c := s.View.Clients(mirror)
-		return c.Moving && !c.Here && !c.Lost
+		c := s.View.ClientLocation(mirror)
+		return c.Moving && !c.OnThisCluster && !c.Lost
 	}
-	if s.View.UntilSwitch(ctx, func() bool { return slices.ContainsFunc(s.View.Switched(), coming) }) {
+	if s.View.UntilSwitch(ctx, func() bool { return slices.ContainsFunc(s.View.SwitchedMirrors(), coming) }) {
 		ctx, cancel := context.WithTimeout(ctx, keepWait)
 		defer cancel()
-		_ = ledger.EnsureNamed(ctx, kadm.NewClient(s.Client), ledger.StopsTopic, rf) // the first write tries again, and reports
+		_ = ledger.EnsureNamed(ctx, kadm.NewClient(s.Client), ledger.FailoversTopic, rf) // the first write tries again, and reports
 	}
 }
 
@@ -178,7 +178,7 @@ func (k *keeper) see(topic string, partition int32, p *ledger.Partition) {
 // hasLeft reports whether Lockstep no longer serves a topic. A rebuild must not bring its old offsets back.
 func (k *keeper) hasLeft(topic string) bool {
 	d := k.View.Detachment(topic)
-	return d.Step == ledger.Detached && !d.Keeps()
+	return d.Step == ledger.Detached && !d.KeepsOffsets()
 }
 
 // seeDetached looks at the topics that were detached or attached again.

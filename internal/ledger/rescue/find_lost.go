@@ -152,7 +152,7 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	maps.DeleteFunc(topics, func(name string, t kadm.TopicDetail) bool {
 		known := 0
 		view.EachOf(name, func(*ledger.Partition) { known++ })
-		if t.IsInternal || ledger.Owns(name) || strings.HasPrefix(name, "__lockstep") {
+		if t.IsInternal || ledger.IsLedgerTopic(name) || strings.HasPrefix(name, "__lockstep") {
 			return true // Kafka's and Lockstep's own topics are not searched.
 		}
 		return known >= len(t.Partitions) // A topic is not searched either if the ledger has an entry for each of its partitions.
@@ -175,7 +175,7 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	}
 	for _, e := range remembered {
 		x, _ := ledger.Decode([]byte(e.Key), e.Value)
-		if r, ok := x.(*ledger.Record); ok && r.Log.Open() != nil && r.TopicID == ledger.ID(topics[r.Topic].ID) {
+		if r, ok := x.(*ledger.PartitionState); ok && r.Log.Open() != nil && r.TopicID == ledger.ID(topics[r.Topic].ID) {
 			was[r.Topic] = true
 		}
 	}
@@ -188,7 +188,7 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 		for i, name := range names {
 			// by[i] holds the topic's lost partitions, and is set if the first pass has found some.
 			undecidedWithoutRecord := by[i] == nil && unknown(view, name)
-			if undecidedWithoutRecord && (was[name] || view.Topic(name)) {
+			if undecidedWithoutRecord && (was[name] || view.HasTopic(name)) {
 				// The topic was mirrored: was has a sign of that, or an earlier search has marked some of its partitions as lost. The
 				// ledger knows nothing else about it, so all its partitions are lost, and none needs to be read.
 				by[i] = logs[name]

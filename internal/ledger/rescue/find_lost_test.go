@@ -23,7 +23,7 @@ import (
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // agedSite has an empty ledger, and a topic with ten records of clients, of which retention has left five.
-func agedSite(t *bubble.T) (context.Context, Site, *ledger.Record) {
+func agedSite(t *bubble.T) (context.Context, Site, *ledger.PartitionState) {
 	fake := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "aged"))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	opts, quiet := fakekafka.Options(t, fake.ListenAddrs()), slog.New(slog.DiscardHandler)
@@ -41,7 +41,7 @@ func agedSite(t *bubble.T) (context.Context, Site, *ledger.Record) {
 		require.NoError(t, s.Client.ProduceSync(ctx, &kgo.Record{Topic: "aged"}).FirstErr())
 	}
 	require.NoError(t, fake.DeleteRecords("aged", 0, 5))
-	return ctx, s, &ledger.Record{
+	return ctx, s, &ledger.PartitionState{
 		Mirror: "m", Topic: "aged", TopicID: fake.TopicInfo("aged").TopicID, State: epoch.StateStopped, StateEpoch: 9,
 		Log: *epoch.Opening{LMO: 700, Bump: 1000}.Log(1, 0),
 	}
@@ -68,7 +68,7 @@ func TestSurveyRemembers(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, s.Store(ctx, rebuilt, nil))
 		require.Empty(t, survey())
-		require.False(t, s.View.Topic("aged"))
+		require.False(t, s.View.HasTopic("aged"))
 	})
 }
 
@@ -111,7 +111,7 @@ func TestImportProves(t *testing.T) {
 			outcomes, err := s.Import(ctx, x, false)
 			require.NoError(t, err)
 			require.Contains(t, outcomes[0].Problem, problem)
-			require.False(t, s.View.Topic("aged"))
+			require.False(t, s.View.HasTopic("aged"))
 		}
 		x.Ends["aged/0"] = 3
 		for _, want := range [][]Outcome{{{Topic: "aged", State: epoch.StateStopped}}, {}} { // the second time there is nothing to do

@@ -26,7 +26,7 @@ type Origin struct {
 // Rebuilt is the result of reading lost partitions. Nothing is written until [Site.Store].
 type Rebuilt struct {
 	Outcomes []Outcome
-	Records  []*ledger.Record
+	Records  []*ledger.PartitionState
 
 	released []ledger.Entry
 	void     []*Stop // of partitions that get the brokers' offsets
@@ -161,7 +161,7 @@ func (out *Rebuilt) add(view *ledger.View, parts []*part, from Origin, asIs bool
 		case asIs && (x.at == nil || stateUnknown):
 			// The operator accepts the brokers' offsets, and the partition is gone or nothing is known of its topic. It gets no new
 			// ledger entry. The entry that marks it as lost is deleted, so that Lockstep treats it as an ordinary partition.
-			out.released = append(out.released, ledger.Entry{Key: ledger.RecordKey(x.Topic, x.Partition)})
+			out.released = append(out.released, ledger.Entry{Key: ledger.PartitionKey(x.Topic, x.Partition)})
 		case x.log == nil && stateUnknown:
 			x.Problem = "it holds nothing of Lockstep's, and no other partition tells the topic's state"
 		case from.Mirror == "":
@@ -178,8 +178,8 @@ func (out *Rebuilt) add(view *ledger.View, parts []*part, from Origin, asIs bool
 	}
 }
 
-func (x *part) record(from Origin, othersStopped bool) *ledger.Record {
-	r := &ledger.Record{
+func (x *part) record(from Origin, othersStopped bool) *ledger.PartitionState {
+	r := &ledger.PartitionState{
 		Mirror: from.Mirror, Topic: x.Topic, Partition: x.Partition, TopicID: x.at.TopicID, StateEpoch: 1, State: epoch.StateStopped,
 		SourceCluster: from.Cluster, SourceTopicID: from.TopicID,
 	}

@@ -63,9 +63,9 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	}
 	defer m.cl.Close()
 	adm := kadm.NewClient(m.cl)
-	former := ledger.Look(ctx, adm, ledger.FormerTopic, m.Replicas)
-	switch at, err := ledger.Find(ctx, adm, m.Replicas); {
-	case ledger.Twice(err):
+	former := ledger.DescribeTopic(ctx, adm, ledger.FormerTopic, m.Replicas)
+	switch at, err := ledger.FindTopic(ctx, adm, m.Replicas); {
+	case ledger.IsTwoLedgers(err):
 	case err != nil:
 		return false, fmt.Errorf("look up the ledger: %w", err)
 	case at.Err != nil:
@@ -76,7 +76,7 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 		}
 		v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: m.Destination, Logger: slog.New(slog.DiscardHandler)})
 		if err == nil && moveNote.Find(v, surveyID) != nil { // a move may have ended just before its last step
-			err = ledger.HoldFormerName(ctx, adm, former.Replicas)
+			err = ledger.ReserveFormerName(ctx, adm, former.Replicas)
 		}
 		return false, err
 	}
@@ -89,7 +89,7 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	if err := ledger.EnsureNamed(ctx, adm, ledger.Topic, len(former.Partitions[0].Replicas)); err != nil {
 		return false, err
 	}
-	created := ledger.Look(ctx, adm, ledger.Topic, 0)
+	created := ledger.DescribeTopic(ctx, adm, ledger.Topic, 0)
 	if lacks := trial.Lacking(created.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite); lacks != "" {
 		return false, fmt.Errorf("the user lacks %s on topic %s: grant that", lacks, ledger.Topic)
 	}
@@ -100,7 +100,7 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	if _, err := adm.DeleteTopic(ctx, former.Name); err != nil {
 		return false, unfinished(fmt.Errorf("delete topic %s: %w", former.Name, err))
 	}
-	return true, ledger.HoldFormerName(ctx, adm, former.Replicas)
+	return true, ledger.ReserveFormerName(ctx, adm, former.Replicas)
 }
 
 func unfinished(err error) error {
@@ -183,7 +183,7 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 }
 
 // awaitUnused waits until no instance uses the former topic, which may then be taken from its owners.
-func awaitUnused(ctx context.Context, former ledger.Current) error {
+func awaitUnused(ctx context.Context, former ledger.SyncedView) error {
 	for len(running(former.View())) > 0 {
 		if !backoff.Sleep(ctx, 100*time.Millisecond) {
 			var ids []string

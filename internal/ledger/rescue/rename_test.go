@@ -40,7 +40,7 @@ func TestMoveLedger(t *testing.T) {
 				Value:     value,
 			}).FirstErr())
 		}
-		put := func(c ledger.Content) {
+		put := func(c ledger.Encodable) {
 			e, err := ledger.EntryOf(c)
 			require.NoError(t, err)
 			write(e.Key, e.Value)
@@ -54,8 +54,8 @@ func TestMoveLedger(t *testing.T) {
 				}
 			}}).Move(ctx)
 		}
-		record := func(topic string) *ledger.Record {
-			return &ledger.Record{
+		record := func(topic string) *ledger.PartitionState {
+			return &ledger.PartitionState{
 				Mirror:     "m",
 				Topic:      topic,
 				State:      epoch.StateStopped,
@@ -91,7 +91,7 @@ func TestMoveLedger(t *testing.T) {
 			_, err = move(step)
 			require.Error(t, err, step)
 			_, err = ledger.Locate(ctx, cl)
-			require.True(t, ledger.Twice(err), "%s: %v", step, err)
+			require.True(t, ledger.IsTwoLedgers(err), "%s: %v", step, err)
 		}
 		write("deleted/0", nil) // by a write that was late
 		for _, want := range []bool{true, false} {

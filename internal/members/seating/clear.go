@@ -24,7 +24,7 @@ func (c Cluster) ended() (all []seatnote.Attempt) {
 
 // over reports whether an attempt, which is one try of a switch, has ended. Until then, its clients may still come for its seats.
 func (c Cluster) over(a seatnote.Attempt) bool {
-	st := c.Book.View.Clients(a.Mirror)
+	st := c.Book.View.ClientLocation(a.Mirror)
 	laterAttemptBegun := st.Attempt > a.Number
 	movedOrGivenUp := st.Attempt == a.Number && !st.Moving
 	return laterAttemptBegun || movedOrGivenUp

@@ -24,7 +24,7 @@ type Source struct {
 	Unable string
 }
 
-func ofClients(group string) bool { return group != ledger.Group && !ledger.DrillTopic(group) }
+func ofClients(group string) bool { return group != ledger.Group && !ledger.IsDrillTopic(group) }
 
 // matters reports whether a group is taken for one of the fronts' clients, even if no front has heard of it.
 func (s Source) matters(g groupmove.Group) bool {

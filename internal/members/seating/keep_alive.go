@@ -112,7 +112,7 @@ func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) e
 // owner that gets no response stores a DoubtNote in the ledger before it reports that its partitions have caught up.
 func (m *Move) mayCommitLate(ctx context.Context) bool {
 	var reading errgroup.Group
-	var now ledger.Current
+	var now ledger.SyncedView
 	reading.Go(func() (err error) {
 		now, err = m.To.Book.View.Sync(ctx, time.Now())
 		return err

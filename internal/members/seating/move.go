@@ -70,8 +70,8 @@ func New(o Options) *Move {
 func (m *Move) Close() { m.to.close("") }
 
 // Hear takes in a front's answer.
-func (m *Move) Hear(h ledger.Heard) error {
-	all, err := h.Sightings()
+func (m *Move) Hear(h ledger.MemberReport) error {
+	all, err := h.UnpackMembers()
 	m.heard.Add(all...)
 	m.partial = m.partial || h.Partial
 	return err
@@ -362,7 +362,7 @@ func (m *Move) ownMembers(ctx context.Context, group string, list func(context.C
 	if err != nil {
 		return nil, err
 	}
-	if st := view.Clients(m.Attempt.Mirror); st.Attempt != m.Attempt.Number || !st.Moving {
+	if st := view.ClientLocation(m.Attempt.Mirror); st.Attempt != m.Attempt.Number || !st.Moving {
 		return nil, ledger.ErrOvertaken
 	}
 	return ids, nil

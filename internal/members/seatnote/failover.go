@@ -21,7 +21,7 @@ func (b Book) FailedOver(mirror string) (at time.Time, ok bool) {
 		return at, false
 	}
 	f, _ := FailoverNote.Shared(b.View, mirror) // without it, members hear what the coordinator says
-	if f == nil || !b.View.Clients(mirror).Here {
+	if f == nil || !b.View.ClientLocation(mirror).OnThisCluster {
 		return at, false
 	}
 	return f.At, true

@@ -94,7 +94,7 @@ func (b Book) Vacant(group string) bool {
 
 // Untaken reports whether an attempt has made seats, and no clients have come since.
 func (b Book) Untaken(a Attempt) bool {
-	return VacantNote.Find(b.View, a.ID()) != nil && !b.View.Clients(a.Mirror).Here
+	return VacantNote.Find(b.View, a.ID()) != nil && !b.View.ClientLocation(a.Mirror).OnThisCluster
 }
 
 // Committer returns the seat as which the source's offsets may be committed now, and its attempt. Brokers refuse a commit
@@ -107,7 +107,7 @@ func (b Book) Committer(group string, last bool) (seat seats.Name, of Attempt, o
 	if g == nil || g.Sealed || len(g.Seats) == 0 {
 		return seat, of, false
 	}
-	st := b.View.Clients(g.Mirror)
+	st := b.View.ClientLocation(g.Mirror)
 	switch {
 	case st.Attempt != g.Number:
 		// The attempt that made the seats is not the current one, so clients may be using them by now.

@@ -33,7 +33,7 @@ var (
 )
 
 // In returns the book that reads through now.
-func (b Book) In(now ledger.Current) Book {
+func (b Book) In(now ledger.SyncedView) Book {
 	b.View = now.View()
 	return b
 }
@@ -117,7 +117,7 @@ type first struct {
 
 // First returns the sequence of an adopted producer's first batch to a partition, if it was stored. It takes no lock.
 func (b Book) First(s *Stay, id, topic string, partition int32) (sequence int32, ok bool) {
-	f, _ := b.firsts(s, id).Shared(b.View, ledger.RecordKey(topic, partition)) // PutFirst refuses what can't be read
+	f, _ := b.firsts(s, id).Shared(b.View, ledger.PartitionKey(topic, partition)) // PutFirst refuses what can't be read
 	if f == nil {
 		return 0, false
 	}
@@ -143,7 +143,7 @@ func (b Book) PutFirst(ctx context.Context, s *Stay, id string, all Sequences) e
 	var notes []*ledger.Note
 	for topic, partitions := range all {
 		for partition, sequence := range partitions {
-			key := ledger.RecordKey(topic, partition)
+			key := ledger.PartitionKey(topic, partition)
 			if _, err := b.firsts(s, id).Get(b.View, key); err != nil {
 				return err
 			}

@@ -87,7 +87,7 @@ func (x *phys) list(l *epoch.Log) (recs []string, ranges []Range, unknown int) {
 	x.t.Helper()
 	require.NoError(x.t, l.Validate())
 	log := &memlog.Log{All: x.batch, Start: x.batch[0].BaseOffset(), End: x.p}
-	f, err := newScan(&ledger.Record{Log: *l}, nil, false).run(x.t.Context(), log)
+	f, err := newScan(&ledger.PartitionState{Log: *l}, nil, false).run(x.t.Context(), log)
 	require.NoError(x.t, err)
 	var pts []point
 	require.NoError(x.t, f.each(x.t.Context(), log, func(r Record) error {
@@ -225,7 +225,7 @@ func TestALogWithoutSpansIsNotJudged(t *testing.T) {
 	x := &phys{t: t}
 	x.native(0, "a0", "a1")
 	log := &memlog.Log{All: x.batch, End: x.p}
-	f, err := newScan(&ledger.Record{State: epoch.StateLogAlignment}, nil, false).run(t.Context(), log)
+	f, err := newScan(&ledger.PartitionState{State: epoch.StateLogAlignment}, nil, false).run(t.Context(), log)
 	require.NoError(t, err)
 	require.Empty(t, f.dead)
 	require.Zero(t, f.unknown)
@@ -239,7 +239,7 @@ func TestOnlyTheSourceKnowsWhatACopyHasNotReached(t *testing.T) {
 		x.native(0, value)
 	}
 	log := &memlog.Log{All: x.batch, End: x.p}
-	r := &ledger.Record{Cut: &ledger.Cut{From: 1, Same: 3, End: 4}, Log: epoch.Log{
+	r := &ledger.PartitionState{Cut: &ledger.Truncation{From: 1, Same: 3, End: 4}, Log: epoch.Log{
 		Spans: []epoch.Span{{Kind: epoch.Native, PEnd: -1}, {Kind: epoch.Mirrored, Gen: 1, VStart: 1, PStart: 4, PEnd: -1}},
 		Chain: epoch.Chain{{Epoch: 0, Start: 0}}, LastGen: 1,
 	}}

@@ -21,7 +21,7 @@ type branch struct {
 	// emptied says that the log has once been dropped as a whole. Its epochs may then have been those of another topic.
 	emptied bool
 	starts  []start
-	record  *ledger.Record
+	record  *ledger.PartitionState
 	stopped bool // a stop is described
 	// bornMirror says that the first start has ended a stop, so no topic was taken over.
 	bornMirror bool
@@ -44,7 +44,7 @@ type step struct {
 	end         int64
 }
 
-func newBranch(r *ledger.Record, stops []*rescue.Stop) *branch {
+func newBranch(r *ledger.PartitionState, stops []*rescue.Stop) *branch {
 	b := &branch{reach: map[int32]int64{}, last: map[int16]place{}, steps: map[step]bool{}, record: r, stopped: len(stops) > 0}
 	b.emptied = r.Lineage != "" && (len(r.Past) == 0 || r.Past[0].Lineage != "")
 	var newest *rescue.Stop
@@ -146,7 +146,7 @@ func (b *branch) adoptedKept() int64 {
 }
 
 // endsWithAdopted reports whether the log that a cut has shortened ended where the adopted batches do, apart from markers.
-func (b *branch) endsWithAdopted(cut *ledger.Cut) bool {
+func (b *branch) endsWithAdopted(cut *ledger.Truncation) bool {
 	return b.adoptedData <= cut.End && cut.End <= b.adoptedEnd
 }
 

@@ -37,7 +37,7 @@ type Import struct {
 	sources map[string]*Source // by mirror
 	splits  writeback.Splits
 	retries map[partkey.Key]*writeback.Retries
-	awaited map[partkey.Key]*ledger.Record // the partitions in which retries may still arrive
+	awaited map[partkey.Key]*ledger.PartitionState // the partitions in which retries may still arrive
 	here    *lookup
 	risks   risks
 }
@@ -94,9 +94,9 @@ func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
 	var topics kadm.TopicsSet
 	var units writeback.Units
 	plan := writeback.NewWritten(im.View)
-	stops := map[*ledger.Record]bool{}
+	stops := map[*ledger.PartitionState]bool{}
 	plain := map[string]bool{}
-	n, err := im.each(ctx, plan, func(stop *ledger.Record, r writeback.Record, f fate) error {
+	n, err := im.each(ctx, plan, func(stop *ledger.PartitionState, r writeback.Record, f fate) error {
 		if f == write {
 			if err := im.risks.refuses(r); err != nil {
 				return err
@@ -156,7 +156,7 @@ func (im *Import) write(ctx context.Context, topics kadm.TopicsSet, units *write
 		}
 		return err
 	}
-	n, err := im.each(ctx, w.Written, func(stop *ledger.Record, r writeback.Record, f fate) error {
+	n, err := im.each(ctx, w.Written, func(stop *ledger.PartitionState, r writeback.Record, f fate) error {
 		switch _, checked := topics[r.Topic]; {
 		case f == skip:
 			w.Pass(r)
@@ -200,8 +200,8 @@ func (im *Import) survey(ctx context.Context) error {
 	im.splits = writeback.Splits{}
 	im.retries = map[partkey.Key]*writeback.Retries{}
 	here := writeback.NewWritten(im.View)
-	stops := map[partkey.Key]*ledger.Record{}
-	im.awaited = map[partkey.Key]*ledger.Record{}
+	stops := map[partkey.Key]*ledger.PartitionState{}
+	im.awaited = map[partkey.Key]*ledger.PartitionState{}
 	err := im.lines(ctx, func(l *Line) error {
 		if !im.Selected(l) {
 			return nil
@@ -239,11 +239,11 @@ func (im *Import) survey(ctx context.Context) error {
 	return nil
 }
 
-func (im *Import) searchHere(ctx context.Context, x *writeback.Retries, stop *ledger.Record) error {
+func (im *Import) searchHere(ctx context.Context, x *writeback.Retries, stop *ledger.PartitionState) error {
 	return x.Search(ctx, writeback.LogOf(im.cl, stop.Topic, stop.Partition), &stop.Log)
 }
 
-func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger.Record) error {
+func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger.PartitionState) error {
 	err := im.searchHere(ctx, x, stop)
 	if err != nil {
 		return err
@@ -267,7 +267,7 @@ func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger
 func (im *Import) each(
 	ctx context.Context,
 	here *writeback.Written,
-	f func(stop *ledger.Record, _ writeback.Record, _ fate) error,
+	f func(stop *ledger.PartitionState, _ writeback.Record, _ fate) error,
 ) (n Imported, _ error) {
 	err := im.lines(ctx, func(l *Line) error {
 		if !im.Selected(l) || !im.Chosen(l) {
@@ -296,7 +296,7 @@ func (im *Import) unwritten(
 	r writeback.Record,
 	chosen bool,
 	n *Imported,
-) (*ledger.Record, error) {
+) (*ledger.PartitionState, error) {
 	if has, err := here.Has(r.Record); has || err != nil {
 		n.Before++
 		return nil, err
@@ -319,7 +319,7 @@ func (im *Import) unwritten(
 }
 
 // judge decides about a record that was not written back yet, and counts it.
-func (im *Import) judge(ctx context.Context, stop *ledger.Record, r writeback.Record, n *Imported) (fate, error) {
+func (im *Import) judge(ctx context.Context, stop *ledger.PartitionState, r writeback.Record, n *Imported) (fate, error) {
 	k := partkey.Of(r.Topic, r.Partition)
 	shown, err := im.shows(ctx, stop, identity{r.Offset, r.LeaderEpoch, r.Content()})
 	if shown || err != nil {
@@ -362,7 +362,7 @@ func (im *Import) judge(ctx context.Context, stop *ledger.Record, r writeback.Re
 
 // shows reports whether clients find a record here at its own offset. An export of an earlier release may have taken such records for
 // diverged ones, even with the origin direct and without their leader epoch.
-func (im *Import) shows(ctx context.Context, stop *ledger.Record, id identity) (bool, error) {
+func (im *Import) shows(ctx context.Context, stop *ledger.PartitionState, id identity) (bool, error) {
 	if id.epoch >= 0 && stop.Log.Chain.At(id.v) > id.epoch { // a later leader has written that offset here
 		return false, nil
 	}
@@ -379,7 +379,7 @@ func (im *Import) shows(ctx context.Context, stop *ledger.Record, id identity) (
 }
 
 // stopped returns the ledger record of a record's partition, if clients may write to it.
-func (im *Import) stopped(r writeback.Record) (*ledger.Record, error) {
+func (im *Import) stopped(r writeback.Record) (*ledger.PartitionState, error) {
 	p := im.View.Partition(r.Topic, r.Partition)
 	switch {
 	case p == nil:
@@ -397,12 +397,12 @@ func (im *Import) stopped(r writeback.Record) (*ledger.Record, error) {
 
 // original returns a record without a state and a log for a partition that the other site copies from here. Clients may have
 // been sent back to it before it had followed them. Any other partition that the ledger lacks may be unrelated.
-func (im *Import) original(ctx context.Context, r writeback.Record, otherwise error) (*ledger.Record, error) {
+func (im *Import) original(ctx context.Context, r writeback.Record, otherwise error) (*ledger.PartitionState, error) {
 	s, err := im.source(ctx, im.Paired)
 	if s == nil || s.Ledger == nil || s.Ledger.Partition(r.Topic, r.Partition) == nil {
 		return nil, cmp.Or(err, otherwise)
 	}
-	return &ledger.Record{Mirror: im.Paired, Topic: r.Topic, Partition: r.Partition}, nil
+	return &ledger.PartitionState{Mirror: im.Paired, Topic: r.Topic, Partition: r.Partition}, nil
 }
 
 // source returns nil if a mirror's source is not to be asked.

@@ -30,7 +30,7 @@ type world struct {
 	phys    memlog.Log
 	stored  map[int64]*entry // what each physical batch was made from, with the records that it has
 	book    epoch.Book
-	cut     *ledger.Cut
+	cut     *ledger.Truncation
 	stops   []*rescue.Stop
 	shown   map[int64]bool // the live physical batches
 	shadow  map[int64]bool // those that will be
@@ -332,7 +332,7 @@ func (w *world) failback(lmo int64) {
 	w.epoch, w.highest = w.highest+100, w.highest+100
 	live := w.cutTo(t)
 	w.book.Self = w.book.Self.Renew(w.name(), w.position)
-	w.cut = &ledger.Cut{From: w.position, End: end}
+	w.cut = &ledger.Truncation{From: w.position, End: end}
 	w.started()
 	if live && w.compacted {
 		w.rebuild()
@@ -348,7 +348,7 @@ func (w *world) empty(start int64) {
 
 // discard follows a source that has nothing in common with this log, and counts its epochs and offsets from 0.
 func (w *world) discard() {
-	w.cut = &ledger.Cut{From: w.book.Log.Start, End: w.closeNative()}
+	w.cut = &ledger.Truncation{From: w.book.Log.Start, End: w.closeNative()}
 	w.history = nil
 	w.start = 0
 	w.end = 0
@@ -416,8 +416,8 @@ func (w *world) clean(i int) {
 	}
 }
 
-func (w *world) record() *ledger.Record {
-	return &ledger.Record{Log: *w.book.Log, Shadow: w.book.Shadow, Lineage: w.book.Self.Lineage, Past: w.book.Self.Before, Cut: w.cut}
+func (w *world) record() *ledger.PartitionState {
+	return &ledger.PartitionState{Log: *w.book.Log, Shadow: w.book.Shadow, Lineage: w.book.Self.Lineage, Past: w.book.Self.Before, Cut: w.cut}
 }
 
 // diverged returns the records that the product reports.

@@ -54,13 +54,13 @@ func (r *Reader) Current(ctx context.Context, view *ledger.View, p *ledger.Parti
 	if p.Err != nil {
 		return nil, fmt.Errorf("%s: %w", out.key, p.Err)
 	}
-	scan := func(rec *ledger.Record) (*found, error) {
+	scan := func(rec *ledger.PartitionState) (*found, error) {
 		if rec != p.Record {
 			r.stops = nil // the change may have been a stop or a start
 		}
 		return r.scan(ctx, rec, out.log)
 	}
-	f, err := settled(p.Record, scan, func() (*ledger.Record, error) { return newestRecord(ctx, view, out.key) })
+	f, err := settled(p.Record, scan, func() (*ledger.PartitionState, error) { return newestRecord(ctx, view, out.key) })
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", out.key, err)
 	}
@@ -105,7 +105,7 @@ const mostScans = 8
 // settled scans a log until the partition's ledger entry, its Record, is the same before and after. The entry lists the spans, which are
 // the stretches of the log that clients see. By an outdated entry, all batches of a newer span would seem hidden (dead), and be exported
 // as diverged although clients read them.
-func settled(rec *ledger.Record, scan func(*ledger.Record) (*found, error), newest func() (*ledger.Record, error)) (*found, error) {
+func settled(rec *ledger.PartitionState, scan func(*ledger.PartitionState) (*found, error), newest func() (*ledger.PartitionState, error)) (*found, error) {
 	for range mostScans {
 		f, err := scan(rec)
 		if err != nil || len(f.dead) == 0 {
@@ -124,7 +124,7 @@ func settled(rec *ledger.Record, scan func(*ledger.Record) (*found, error), newe
 }
 
 // sameSpans reports whether a scan by ledger entry a still holds under the later entry b. Log.Open is the newest span, or nil.
-func sameSpans(a, b *ledger.Record) bool {
+func sameSpans(a, b *ledger.PartitionState) bool {
 	x := a.Log.Open()
 	y := b.Log.Open()
 	switch {
@@ -139,7 +139,7 @@ func sameSpans(a, b *ledger.Record) bool {
 // ledgerWait bounds the wait for the ledger's end.
 const ledgerWait = time.Minute
 
-func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledger.Record, error) {
+func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledger.PartitionState, error) {
 	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
 	defer cancel()
 	now, err := view.Sync(ctx, time.Now())
@@ -154,7 +154,7 @@ func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledge
 	return p.Record, p.Err
 }
 
-func (r *Reader) scan(ctx context.Context, rec *ledger.Record, physical writeback.Log) (*found, error) {
+func (r *Reader) scan(ctx context.Context, rec *ledger.PartitionState, physical writeback.Log) (*found, error) {
 	id, compacted, err := r.look(ctx, rec.Topic)
 	if err == nil && r.stops == nil {
 		r.stops, err = rescue.ReadStops(ctx, r.cl)

@@ -49,9 +49,9 @@ func TestTheLedgerChangesWhileTheLogIsRead(t *testing.T) {
 			w.mirror(2)
 			old := w.record()
 			change(w)
-			f, err := settled(old, func(r *ledger.Record) (*found, error) {
+			f, err := settled(old, func(r *ledger.PartitionState) (*found, error) {
 				return newScan(r, w.stops, true).run(t.Context(), &w.phys)
-			}, func() (*ledger.Record, error) { return w.record(), nil })
+			}, func() (*ledger.PartitionState, error) { return w.record(), nil })
 			require.NoError(t, err)
 			var keys []string
 			require.NoError(t, f.each(t.Context(), &w.phys, func(r Record) error { keys = append(keys, string(r.Key)); return nil }))

@@ -72,7 +72,7 @@ type zone struct {
 
 // newScan returns a scan that begins at a partition's physical log start. stops are the partition's descriptions. If
 // compacted is set, it tolerates gaps, because the cleaner may have removed batches.
-func newScan(r *ledger.Record, stops []*rescue.Stop, compacted bool) *scan {
+func newScan(r *ledger.PartitionState, stops []*rescue.Stop, compacted bool) *scan {
 	// The chain has collapsed at the log start, and would make the deleted batches of a closed native span look cut.
 	whole := r.Log
 	whole.Start = 0
@@ -171,7 +171,7 @@ func (z *zone) endsAtLiveBatch() bool { return z != nil && z.end == 0 && !z.adop
 // coming reports whether a batch is hidden only because the mirror writes its generation first and shows it later. It does so when it
 // rebuilds a compacted topic, writes its buffered records at a failover, or writes batches again after a change of the leader epoch. No
 // cut has removed such a batch, so it has not diverged.
-func coming(r *ledger.Record, h epoch.Batch) bool {
+func coming(r *ledger.PartitionState, h epoch.Batch) bool {
 	open := r.Log.Open()
 	switch {
 	case !h.Stamped:

@@ -54,7 +54,7 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	}
 	l := look{meta: p.Metadata}
 	known := false
-	stopped := map[string][]*ledger.Record{}
+	stopped := map[string][]*ledger.PartitionState{}
 	for _, p := range s.View.All() {
 		if r := p.Record; latenote.Stopped(r) && r.Mirror == s.Mirror {
 			if s.Topic(p.Topic) {
@@ -87,14 +87,14 @@ func (s *Source) choose(
 	ctx context.Context,
 	cl *kgo.Client,
 	l *look,
-	stopped map[string][]*ledger.Record,
-) (topics []string, led []*ledger.Record) {
+	stopped map[string][]*ledger.PartitionState,
+) (topics []string, led []*ledger.PartitionState) {
 	topics = slices.Collect(maps.Keys(stopped))
 	for name, t := range l.meta.Topics {
 		f := deletenote.Of(s.View, name)
 		retired := f.Over() && f.Cause == deletenote.Retired && f.Source == ledger.ID(t.ID)
 		switch {
-		case s.View.Topic(name):
+		case s.View.HasTopic(name):
 			// The topic was mirrored here. It has late records only if it has failed over, and then topics lists it already.
 		case retired:
 			// The records of a topic that clients have deleted here are not late.
@@ -128,7 +128,7 @@ func list(ctx context.Context, p *ask.Picture, topics []string, mark logread.Whi
 
 // rangesOf returns a range for each partition of a topic that has failed over (stopped). It adds one for each that the source has gained,
 // which is a partition that was never mirrored here.
-func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.Record) (out []Range) {
+func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.PartitionState) (out []Range) {
 	for _, r := range stopped {
 		out = append(out, s.stoppedRange(l, r))
 	}
@@ -189,7 +189,7 @@ func (g *Range) leaveOutOwn(self string, theirs *ledger.Partition) {
 
 // copiesFromHere reports whether the source's topic is a mirror of this cluster's, so that its records came from here.
 func (s *Source) copiesFromHere(l *look, topic string) (copies bool) {
-	if l.ledger == nil || s.View.Topic(topic) {
+	if l.ledger == nil || s.View.HasTopic(topic) {
 		return false
 	}
 	l.ledger.EachOf(topic, func(p *ledger.Partition) {
@@ -214,7 +214,7 @@ var (
 	errSilent = errors.New("the source does not answer for the partition: run the command again when it has a leader there")
 )
 
-func (s *Source) stoppedRange(l *look, r *ledger.Record) Range {
+func (s *Source) stoppedRange(l *look, r *ledger.PartitionState) Range {
 	t := l.meta.Topics[r.Topic]
 	g := Range{Topic: r.Topic, Partition: r.Partition, here: r, open: r.Left.Open, partitions: len(t.Partitions)}
 	g.progress = func(next, records int64) *ledger.Note {
@@ -227,7 +227,7 @@ func (s *Source) stoppedRange(l *look, r *ledger.Record) Range {
 		g.Err = fmt.Errorf("source.bootstrap leads to cluster %s, but the partition was mirrored from %s", l.meta.Cluster, r.SourceCluster)
 	case latenote.SeenOf(s.View, r).Over, l.ledger != nil && latenote.FailedBack(s.Self, r, l.ledger.Partition(r.Topic, r.Partition)):
 		g.FailedBack = true
-	case s.View.Held(s.View.Partition(r.Topic, r.Partition)): // the source's newer records are the clients' ordinary ones
+	case s.View.WritesBlocked(s.View.Partition(r.Topic, r.Partition)): // the source's newer records are the clients' ordinary ones
 		g.Err = errHeld
 	case unread != nil: // it may say that the source has failed back, and its records are then our own
 		g.Err = unread
@@ -296,7 +296,7 @@ func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad
 			return bad, err
 		}
 		for _, g := range ranges {
-			key := ledger.RecordKey(g.Topic, g.Partition)
+			key := ledger.PartitionKey(g.Topic, g.Partition)
 			if seen[key] {
 				continue
 			}

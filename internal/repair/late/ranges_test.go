@@ -11,8 +11,8 @@ import (
 
 func TestWhatTheSourceHasCopiedFromHereIsNotLate(t *testing.T) {
 	judge := func(from string, topic byte, state epoch.State) Range {
-		g := Range{Gained: true, here: &ledger.Record{TopicID: ledger.ID{1}}}
-		theirs := &ledger.Record{State: state, SourceCluster: from, SourceTopicID: ledger.ID{topic}, Left: &ledger.Left{Offset: 28}}
+		g := Range{Gained: true, here: &ledger.PartitionState{TopicID: ledger.ID{1}}}
+		theirs := &ledger.PartitionState{State: state, SourceCluster: from, SourceTopicID: ledger.ID{topic}, Left: &ledger.Left{Offset: 28}}
 		g.leaveOutOwn("here", &ledger.Partition{Record: theirs})
 		g.here = nil
 		return g

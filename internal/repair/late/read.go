@@ -50,7 +50,7 @@ type Range struct {
 	// leaderEpoch is the source's when the range was placed, or -1 if it has none.
 	leaderEpoch int32
 	// here is the record that must stay STOPPED during an append. It is nil for a topic that the ledger doesn't know.
-	here *ledger.Record
+	here *ledger.PartitionState
 	// done reads the note that says how far the records have been appended, and progress returns a new one.
 	done       func() (latenote.Appended, error)
 	progress   func(next, records int64) *ledger.Note

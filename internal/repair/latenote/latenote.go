@@ -40,13 +40,13 @@ type Appended struct {
 }
 
 // Stopped reports whether r is a STOPPED partition that knows where it left its source.
-func Stopped(r *ledger.Record) bool {
+func Stopped(r *ledger.PartitionState) bool {
 	return r != nil && r.State == epoch.StateStopped && r.Left != nil && r.Left.Offset >= 0
 }
 
 // SeenOf returns what is known about the source of a [Stopped] partition. In place of a note that can't be read it
 // returns what the stop knew, so the owner notes anew what the source has gained since.
-func SeenOf(v *ledger.View, r *ledger.Record) Seen {
+func SeenOf(v *ledger.View, r *ledger.PartitionState) Seen {
 	if s, _ := SeenNote.Get(v, r.Key()); s != nil && s.Stop.Equal(r.Left.At) {
 		return *s
 	}
@@ -54,7 +54,7 @@ func SeenOf(v *ledger.View, r *ledger.Record) Seen {
 }
 
 // AppendedOf returns how far the late records of a [Stopped] partition have been appended.
-func AppendedOf(v *ledger.View, r *ledger.Record) (Appended, error) {
+func AppendedOf(v *ledger.View, r *ledger.PartitionState) (Appended, error) {
 	if a, err := AppendedNote.Value(v, r.Key()); err != nil || a.Stop.Equal(r.Left.At) {
 		return a, err
 	}
@@ -72,7 +72,7 @@ type Count struct {
 }
 
 // CountOf returns a partition's count, or nil if no late record is known.
-func CountOf(v *ledger.View, r *ledger.Record) *Count {
+func CountOf(v *ledger.View, r *ledger.PartitionState) *Count {
 	if !Stopped(r) {
 		return nil
 	}
@@ -89,7 +89,7 @@ func CountOf(v *ledger.View, r *ledger.Record) *Count {
 
 // FailedBack reports whether the source has mirrored a partition from cluster
 // self since it stopped here. theirs is its entry in the source's ledger, or nil.
-func FailedBack(self string, ours *ledger.Record, theirs *ledger.Partition) bool {
+func FailedBack(self string, ours *ledger.PartitionState, theirs *ledger.Partition) bool {
 	if theirs == nil || theirs.Record == nil {
 		return false
 	}
@@ -108,7 +108,7 @@ func FailedBack(self string, ours *ledger.Record, theirs *ledger.Partition) bool
 // from what was mirrored. That is below the stop's offset if the source lost
 // the end of its log in a crash, and gave the same offsets to new records.
 // A partition for which the source gave no answer is missing.
-func Forks(ctx context.Context, source *kadm.Client, recs []*ledger.Record) map[string]int64 {
+func Forks(ctx context.Context, source *kadm.Client, recs []*ledger.PartitionState) map[string]int64 {
 	out := map[string]int64{}
 	var req kadm.OffsetForLeaderEpochRequest
 	for _, r := range recs {

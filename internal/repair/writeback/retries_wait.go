@@ -28,14 +28,14 @@ type Wait struct {
 }
 
 // Moved returns when the clients of a partition came to this cluster. r may be nil.
-func Moved(view *ledger.View, r *ledger.Record) time.Time {
+func Moved(view *ledger.View, r *ledger.PartitionState) time.Time {
 	switch {
 	case r == nil:
 		return time.Time{}
 	case r.Left != nil:
 		return r.Left.At
 	}
-	return view.Clients(r.Mirror).Since
+	return view.ClientLocation(r.Mirror).Since
 }
 
 // For repeats a search until each producer has sent its wanted records again or has gone beyond them, or can't be trying any

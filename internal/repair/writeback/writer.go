@@ -69,7 +69,7 @@ type Writer struct {
 	pending int64
 	chunk   []*kgo.Record // not sent yet
 	size    int
-	stops   map[*ledger.Record]bool
+	stops   map[*ledger.PartitionState]bool
 	plain   map[string]bool // topics that were never mirrored
 }
 
@@ -90,7 +90,7 @@ func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string
 		patience: patience,
 		limits:   map[string]int32{},
 		Written:  NewWritten(view),
-		stops:    map[*ledger.Record]bool{},
+		stops:    map[*ledger.PartitionState]bool{},
 		plain:    map[string]bool{},
 	}
 	if err := w.readConfigs(ctx, dest, topics, compacted); err != nil {
@@ -184,7 +184,7 @@ func (w *Writer) disconnect() {
 
 // Add puts a copy of a record into the next transaction, with its key, headers and timestamp. stop is its partition here,
 // or nil if the ledger doesn't know the topic. Add reports whether the caller should commit now.
-func (w *Writer) Add(ctx context.Context, stop *ledger.Record, r Record) (due bool, _ error) {
+func (w *Writer) Add(ctx context.Context, stop *ledger.PartitionState, r Record) (due bool, _ error) {
 	if err := w.Written.Add(r.Record); err != nil {
 		return false, err
 	}
@@ -303,12 +303,12 @@ func (w *Writer) step(ctx context.Context, f func(context.Context) error) error 
 func (w *Writer) writable() error { return Writable(w.view, w.stops, w.plain) }
 
 // Writable says why a Writer would refuse records for some STOPPED partitions, or for topics that were never mirrored.
-func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string]bool) error {
+func Writable(view *ledger.View, stops map[*ledger.PartitionState]bool, plain map[string]bool) error {
 	if !view.Fresh() {
 		return errors.New("the ledger can't be read to its end")
 	}
 	for topic := range plain {
-		if view.Topic(topic) {
+		if view.HasTopic(topic) {
 			return fmt.Errorf("topic %s is being mirrored now, and takes no writes", topic)
 		}
 	}
@@ -317,7 +317,7 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 		if !stillStopped(p, was) {
 			return fmt.Errorf("%s is failing back, and takes no more writes", partkey.Of(was.Topic, was.Partition))
 		}
-		if view.Held(p) {
+		if view.WritesBlocked(p) {
 			return problem.Errorf("%s takes no writes, because a switch is under way or has left the clients on the source: %s shows where they are",
 				partkey.Of(was.Topic, was.Partition), problem.Run("status"))
 		}
@@ -334,7 +334,7 @@ func Writable(view *ledger.View, stops map[*ledger.Record]bool, plain map[string
 
 // stillStopped reports whether a partition is known to have stayed STOPPED since its ledger entry was as in was. If it has not, the
 // brokers would acknowledge records that clients may never see. p may be nil.
-func stillStopped(p *ledger.Partition, was *ledger.Record) bool {
+func stillStopped(p *ledger.Partition, was *ledger.PartitionState) bool {
 	switch {
 	case p == nil || p.Err != nil:
 		return false // Its ledger entry is gone, or can't be read.

@@ -64,7 +64,7 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 		})
 		require.NoError(t, err)
 		defer to.Close()
-		stop := &ledger.Record{Mirror: "dc1", Topic: "orders", Partition: 1, State: epoch.StateStopped, StateEpoch: 1, CommandSeq: 1}
+		stop := &ledger.PartitionState{Mirror: "dc1", Topic: "orders", Partition: 1, State: epoch.StateStopped, StateEpoch: 1, CommandSeq: 1}
 		require.NoError(t, to.Acquire(ctx, ledger.PartitionOf("orders", 1)))
 		require.NoError(t, to.Put(ctx, stop))
 		refused := func(why string) {
@@ -85,7 +85,7 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 		refused("while a detach rewrites it")
 		require.NoError(t, to.PutNotes(ctx, ledger.DetachedNote.New("orders", ledger.Detachment{Step: ledger.Levelling})))
 		refused("while a detach levels it")
-		command(1, ledger.Marked(3))
+		command(1, ledger.SwitchOrigin(3))
 		refused("because a switch")
 		command(2, ledger.Origin{Verb: "start"})
 		refused("is failing back")

@@ -22,7 +22,7 @@ type Event struct {
 	Partitions int       `json:"partitions,omitempty"`
 	Topics     []string  `json:"topics,omitempty"` // the first few
 
-	counted map[*ledger.Live]bool // its partitions, while more may join
+	counted map[*ledger.LocalState]bool // its partitions, while more may join
 }
 
 const (
@@ -45,14 +45,14 @@ type journal struct {
 	version int
 
 	looks      int
-	partitions map[*ledger.Live]*seen
+	partitions map[*ledger.LocalState]*seen
 	mirrors    map[string]*seenMirror
 	live       []string
 }
 
 type seen struct {
 	look   int
-	record *ledger.Record
+	record *ledger.PartitionState
 	failed time.Time // when it was last seen to fail
 }
 
@@ -92,7 +92,7 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 		for i = 0; i < len(j.events) && j.events[i].At.After(e.At); {
 			i++
 		}
-		e.counted = map[*ledger.Live]bool{}
+		e.counted = map[*ledger.LocalState]bool{}
 		j.events = slices.Insert(j.events, i, e)
 	}
 	if to := &j.events[i]; p != nil && !to.counted[p.Live] {
@@ -109,7 +109,7 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 func (j *journal) observe(l *look, view *ledger.View, live []string, born time.Time) {
 	j.looks++
 	if j.looks == 1 {
-		j.partitions = map[*ledger.Live]*seen{}
+		j.partitions = map[*ledger.LocalState]*seen{}
 		j.mirrors = map[string]*seenMirror{}
 		j.live = live
 		j.events, _ = eventsNote.Value(view, eventsID) // the journal then begins anew
@@ -128,17 +128,17 @@ func (j *journal) observe(l *look, view *ledger.View, live []string, born time.T
 		takers[l.Mirrors[i].Name] = j.observeMirror(l, &l.Mirrors[i], view)
 	}
 	for _, p := range l.entries {
-		if p.Record == nil || ledger.DrillTopic(p.Topic) {
+		if p.Record == nil || ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
-		if text := takers[p.Record.Mirror][p.Home]; text != "" {
+		if text := takers[p.Record.Mirror][p.LedgerPartition]; text != "" {
 			j.add(Event{At: l.At, Kind: "take-over", Mirror: p.Record.Mirror, Text: text}, p)
 		}
 		s := j.partitions[p.Live]
 		if s == nil {
 			s = &seen{record: p.Record}
 			if j.looks > 1 && failsBack(p, l.At) { // the cluster that had the clients first has no record until then
-				s.record = &ledger.Record{State: epoch.StateStopped}
+				s.record = &ledger.PartitionState{State: epoch.StateStopped}
 			}
 			j.partitions[p.Live] = s
 		}
@@ -148,7 +148,7 @@ func (j *journal) observe(l *look, view *ledger.View, live []string, born time.T
 		s.look = j.looks
 		s.record = p.Record
 	}
-	maps.DeleteFunc(j.partitions, func(_ *ledger.Live, s *seen) bool { return s.look != j.looks })
+	maps.DeleteFunc(j.partitions, func(_ *ledger.LocalState, s *seen) bool { return s.look != j.looks })
 	for i := range j.events {
 		if e := &j.events[i]; l.At.Sub(e.At) > 2*eventPeriod {
 			e.counted = nil
@@ -175,8 +175,8 @@ func switchText(was epoch.Switch, sw ledger.Switch) string {
 	switch {
 	case sw.Attempt == 0:
 		return ""
-	case sw.Why != "":
-		return fmt.Sprintf("A switch was given up: %.200s", sw.Why)
+	case sw.AbortReason != "":
+		return fmt.Sprintf("A switch was given up: %.200s", sw.AbortReason)
 	case sw.Claim > was.Claim && !moved:
 		return "The other cluster was declared lost, and the clients stay on the " + sw.Side.String()
 	case sw.Claim > was.Claim:

@@ -107,7 +107,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 	shown := map[string]string{}
 	for _, p := range l.entries {
 		r := p.Record
-		if ledger.DrillTopic(p.Topic) {
+		if ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
 		if p.Lost() != nil {
@@ -140,7 +140,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			by[mirror] = m.newCensus(mirror, declared)
 		}
 		c := by[mirror]
-		e := verdict.Entry{Partition: p, Held: view.Held(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
+		e := verdict.Entry{Partition: p, Held: view.WritesBlocked(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
 		e.Kept = e.Held && view.Role(p).Kept()
 		e.Restarts = e.Held && view.Role(p).Restarts()
 		if verdict.Measured(p) && p.Topic != topic {
@@ -159,9 +159,9 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		d := view.Detachment(p.Topic)
 		e.Unselected = unselected && verdict.Measured(p)
 		e.Detach = d.Step
-		e.Levelling = d.Keeps() && d.Unfinished()
+		e.Levelling = d.KeepsOffsets() && d.Unfinished()
 		e.Fill = view.Fill(p.Topic, p.Partition)
-		if d.Keeps() && f.Clients == nil {
+		if d.KeepsOffsets() && f.Clients == nil {
 			f.Clients = new(clientnote.All(view, l.now))
 		}
 		if n := latenote.CountOf(view, r); n != nil {
@@ -181,7 +181,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		if m.fills[name] == nil {
 			m.fills[name] = &verdict.FillWatch{}
 		}
-		if groups, _ := seatnote.SkippingNote.Shared(view, name); groups != nil && !view.Clients(name).Here { // the next check replaces an unreadable one
+		if groups, _ := seatnote.SkippingNote.Shared(view, name); groups != nil && !view.ClientLocation(name).OnThisCluster { // the next check replaces an unreadable one
 			by[name].CountUncommitted(*groups)
 		}
 		m.fills[name].Time(by[name], l.now)
@@ -235,11 +235,11 @@ func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Cen
 		Deleted: wavenote.Deleted(m.o.View, name),
 		WaveOf:  control.WaveOf(m.o.View, declared, name),
 	}
-	c.Retired = len(declared) == 0 && m.o.View.Clients(name).Here
-	for _, member := range m.o.View.Members(name) {
+	c.Retired = len(declared) == 0 && m.o.View.ClientLocation(name).OnThisCluster
+	for _, member := range m.o.View.SwitchAcks(name) {
 		// Each member is an instance's entry for the mirror's switch. With c.Front, the verdict advises a switch in place of a failover.
 		// That helps only until the clients are here, on the destination.
-		c.Front = c.Front || (member.Front && !m.o.View.Clients(name).Here)
+		c.Front = c.Front || (member.Front && !m.o.View.ClientLocation(name).OnThisCluster)
 	}
 	differing := m.o.Control.Differing()[name]
 	for _, id := range slices.Sorted(maps.Keys(differing)) {

@@ -31,7 +31,7 @@ type Mirrors interface {
 	// Glance is Measure at the cost of what has changed since then. It returns nil if Measure has to be called.
 	Glance() []verdict.Sample
 	GroupSums(mirror string) []verdict.Group
-	Unselected(r *ledger.Record) bool
+	Unselected(r *ledger.PartitionState) bool
 }
 
 // Options configures a [Monitor]. All fields are required.
@@ -223,7 +223,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 	if err := m.o.View.WaitReady(ctx); err != nil {
 		return err
 	}
-	feed := m.o.View.Feed()
+	feed := m.o.View.NewChangeFeed()
 	defer feed.Close()
 	tick := time.NewTicker(sharedPace)
 	defer tick.Stop()

@@ -55,12 +55,12 @@ func TestMetricsAreTheVerdictsNumbers(t *testing.T) {
 
 func TestEventsOfAPartition(t *testing.T) {
 	s := &seen{
-		record: &ledger.Record{
+		record: &ledger.PartitionState{
 			State: epoch.StateMirroring,
 			Log:   epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored}}, Chain: epoch.Chain{{Epoch: 1}}},
 		},
 	}
-	step := func(change func(*ledger.Record), want ...string) {
+	step := func(change func(*ledger.PartitionState), want ...string) {
 		t.Helper()
 		var j journal
 		p := &ledger.Partition{
@@ -77,14 +77,16 @@ func TestEventsOfAPartition(t *testing.T) {
 		}
 		require.ElementsMatch(t, want, got)
 	}
-	step(func(r *ledger.Record) { r.Log.Start = 5 })
-	step(func(r *ledger.Record) { r.Log.Chain[0].Epoch++ }, "Records of a new leader of the source arrived")
-	step(func(r *ledger.Record) { r.Log.Spans[0].PEpoch++ }, "The destination elected a new leader")
-	step(func(r *ledger.Record) { r.CutAt = r.StateEpoch }, "The log was cut back to follow the source")
-	step(func(r *ledger.Record) { r.State = epoch.StateFailed }, "Mirroring failed")
-	step(func(r *ledger.Record) { r.Retries++ })
-	step(func(r *ledger.Record) { r.State, r.Left = epoch.StateStopped, &ledger.Left{At: time.Now()} }, "Failed over by ann@host")
-	step(func(r *ledger.Record) { r.State, r.Cut = epoch.StateMirroring, &ledger.Cut{From: 3, End: 9} },
+	step(func(r *ledger.PartitionState) { r.Log.Start = 5 })
+	step(func(r *ledger.PartitionState) { r.Log.Chain[0].Epoch++ }, "Records of a new leader of the source arrived")
+	step(func(r *ledger.PartitionState) { r.Log.Spans[0].PEpoch++ }, "The destination elected a new leader")
+	step(func(r *ledger.PartitionState) { r.CutAt = r.StateEpoch }, "The log was cut back to follow the source")
+	step(func(r *ledger.PartitionState) { r.State = epoch.StateFailed }, "Mirroring failed")
+	step(func(r *ledger.PartitionState) { r.Retries++ })
+	step(func(r *ledger.PartitionState) { r.State, r.Left = epoch.StateStopped, &ledger.Left{At: time.Now()} }, "Failed over by ann@host")
+	step(func(r *ledger.PartitionState) {
+		r.State, r.Cut = epoch.StateMirroring, &ledger.Truncation{From: 3, End: 9}
+	},
 		"Mirroring began again after a failback by ann@host", "Records that the source lacks were cut")
 }
 
@@ -99,8 +101,8 @@ func TestOnlyUnneededReportsAreDeleted(t *testing.T) {
 
 func TestAnEventCountsEachPartitionOnce(t *testing.T) {
 	var j journal
-	a := &ledger.Partition{Topic: "a", Live: &ledger.Live{}}
-	b := &ledger.Partition{Topic: "b", Live: &ledger.Live{}}
+	a := &ledger.Partition{Topic: "a", Live: &ledger.LocalState{}}
+	b := &ledger.Partition{Topic: "b", Live: &ledger.LocalState{}}
 	for _, p := range []*ledger.Partition{a, b, a} {
 		j.add(Event{Text: "an election"}, p)
 	}

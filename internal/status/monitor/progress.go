@@ -52,7 +52,7 @@ func placeOf(p *ledger.Partition, fill *ledger.Fill) (at place, underWay bool) {
 	r := p.Record
 	at = place{state: r.State, command: r.CommandSeq}
 	if fill != nil {
-		at.filled = fill.At
+		at.filled = fill.Reached
 	}
 	if p.Checkpoint != nil {
 		at.copied = p.Checkpoint.Position
@@ -72,8 +72,8 @@ func hasWorkLeft(p *ledger.Partition, fill *ledger.Fill) bool {
 		// A compacted topic is being copied anew, into a shadow log that will replace the one that clients see.
 		return true
 	}
-	filledAnew := r.State == epoch.StateMirroring && fill != nil && fill.Anew
-	if filledAnew && fill.UnderWay(p) {
+	filledAnew := r.State == epoch.StateMirroring && fill != nil && fill.Recopying
+	if filledAnew && fill.InProgress(p) {
 		// The partition is being filled a second time, and its copy can begin only after the fill's empty records.
 		return true
 	}

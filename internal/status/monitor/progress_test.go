@@ -12,7 +12,7 @@ import (
 
 func TestARetryIsNoProgress(t *testing.T) {
 	s, now := standstills{}, time.Unix(1e9, 0)
-	p := &ledger.Partition{Record: &ledger.Record{State: epoch.StateLogAlignment}}
+	p := &ledger.Partition{Record: &ledger.PartitionState{State: epoch.StateLogAlignment}}
 	fill := &ledger.Fill{}
 	next := func() (still time.Duration) {
 		now = now.Add(time.Minute)
@@ -25,7 +25,7 @@ func TestARetryIsNoProgress(t *testing.T) {
 	require.Zero(t, next())
 	p.Record.Retries, p.Record.StateEpoch = 1, 2
 	require.Equal(t, time.Minute, next())
-	fill.At++
+	fill.Reached++
 	require.Zero(t, next())
 	p.Record.State = epoch.StateMirroring
 	require.Zero(t, next())

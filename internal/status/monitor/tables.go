@@ -187,7 +187,7 @@ func (m *Monitor) ownTables() *Tables {
 		marked.add(c.Findings)
 	}
 	for _, p := range l.entries {
-		if ledger.DrillTopic(p.Topic) {
+		if ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
 		row := PartitionRow{
@@ -205,12 +205,12 @@ func (m *Monitor) ownTables() *Tables {
 		if mirrors != nil && verdict.Measured(p) && mirrors.Unselected(p.Record) {
 			row.State = "UNSELECTED"
 		} else if verdict.Measured(p) {
-			row.Instance = owners[row.Mirror][p.Home]
+			row.Instance = owners[row.Mirror][p.LedgerPartition]
 		}
 		row.fill(all[row.Instance])
 		if verdict.Measured(p) && deletenote.Orphan(m.o.View, p.Topic) != nil {
 			row.Trouble = RowTrouble{Title: "deleted on the source"}
-		} else if m.o.View.Held(p) {
+		} else if m.o.View.WritesBlocked(p) {
 			row.Trouble = RowTrouble{Title: "takes no writes"}
 		} else if row.State == string(epoch.StateMirroring) {
 			row.Trouble = row.Trouble.worse(marked.of(p))

@@ -87,7 +87,7 @@ func (m *Monitor) addWaves(o *Overview) {
 		case s != nil && !s.Disputed:
 			w.place([2]string{s.Clusters[0].Name, s.Clusters[1].Name}, s.On(d.Name) == s.Clusters[1].Name)
 		case s == nil && !unread:
-			w.place([2]string{cmp.Or(m.o.Way().From, "source"), cmp.Or(m.o.Way().To, "destination")}, m.o.View.Clients(m.standsFor(d)).Here)
+			w.place([2]string{cmp.Or(m.o.Way().From, "source"), cmp.Or(m.o.Way().To, "destination")}, m.o.View.ClientLocation(m.standsFor(d)).OnThisCluster)
 		}
 		if i := slices.IndexFunc(o.Verdict.Mirrors, func(x verdict.Mirror) bool { return x.Name == d.Name }); i >= 0 {
 			w.measure(&o.Verdict.Mirrors[i])

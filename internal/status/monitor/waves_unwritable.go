@@ -34,8 +34,8 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 		return
 	}
 	arrived := func(name string) bool {
-		at := view.Clients(name)
-		return at.Here && !at.Moving
+		at := view.ClientLocation(name)
+		return at.OnThisCluster && !at.Moving
 	}
 	if !arrived(c.Name) {
 		return
@@ -50,7 +50,7 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 		}
 	}
 	// A switch's stops lie in other parts of the ledger than its state, and may be read later.
-	if m.unopened.see(p.Topic, place{command: view.Clients(c.Name).Attempt}, now) >= timing.ReportLife {
+	if m.unopened.see(p.Topic, place{command: view.ClientLocation(c.Name).Attempt}, now) >= timing.ReportLife {
 		c.Findings.Add("topic", p.Topic, verdict.Unwritable(p.Topic, c, inWaves))
 	}
 }

@@ -23,7 +23,7 @@ const (
 
 // countRoom looks at what has become of the lead that a fill has left.
 func (c *Census) countRoom(e Entry) {
-	if e.Fill == nil || e.Detach != "" || e.Fill.UnderWay(e.Partition) {
+	if e.Fill == nil || e.Detach != "" || e.Fill.InProgress(e.Partition) {
 		return
 	}
 	c.countShift(e)
@@ -36,7 +36,7 @@ func (c *Census) countRoom(e Entry) {
 		if e.Fill.AwaitsRoom(e.Log.Open(), lead) {
 			t.Remedy = "Lockstep is finding out whether it can mend that by itself. " + t.Remedy
 		}
-	case known && e.Fill.Tight(lead) && Measured(e.Partition):
+	case known && e.Fill.LowOnRoom(lead) && Measured(e.Partition):
 		t.Title = "with little room for holes left"
 		t.Cause = "there is room for " + plural.Of(lead, "more transaction marker") +
 			"; after that a detach would have to change the offsets"

@@ -19,14 +19,14 @@ type filling struct {
 func (f *filling) count(e Entry) {
 	switch {
 	case e.Fill == nil:
-	case !e.Fill.UnderWay(e.Partition):
+	case !e.Fill.InProgress(e.Partition):
 		f.done += e.Fill.Target
 	default:
-		left := max(e.Fill.Target-e.Fill.At, 0)
-		f.done += e.Fill.At
+		left := max(e.Fill.Target-e.Fill.Reached, 0)
+		f.done += e.Fill.Reached
 		f.left += left
 		f.most = max(f.most, left)
-		if e.Fill.At > 0 && left > 0 {
+		if e.Fill.Reached > 0 && left > 0 {
 			f.begun++
 		}
 	}

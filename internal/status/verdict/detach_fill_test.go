@@ -18,12 +18,12 @@ func TestAFillShowsItsTimeToGo(t *testing.T) {
 	cause := func(second, filled int64) string {
 		c := &Census{Name: "m"}
 		for n := range int32(4) {
-			r := &ledger.Record{State: epoch.StateLogAlignment}
-			note := &ledger.Fill{Target: each, At: min(max(filled*rate-int64(n)*each, 0), each)}
-			if note.At == each { // the last note is older than the fill's end
+			r := &ledger.PartitionState{State: epoch.StateLogAlignment}
+			note := &ledger.Fill{Target: each, Reached: min(max(filled*rate-int64(n)*each, 0), each)}
+			if note.Reached == each { // the last note is older than the fill's end
 				r.State = epoch.StateMirroring
 				r.Log.Spans = []epoch.Span{{PStart: each, VStart: each, PEnd: -1}}
-				note.At = each / 2
+				note.Reached = each / 2
 			}
 			c.Count(Entry{Partition: &ledger.Partition{Topic: "t", Partition: n, Record: r, Log: &r.Log}, Fill: note})
 		}

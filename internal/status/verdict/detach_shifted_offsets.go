@@ -11,7 +11,7 @@ const KindShifted = "shifted"
 // countShift warns until the detach. A batch can be repeated in the last moment before a failover, or by the failover itself,
 // and whoever stores offsets elsewhere must hear of that before planning the detach.
 func (c *Census) countShift(e Entry) {
-	if ledger.DrillTopic(e.Topic) || !e.Fill.Shifted(e.Partition) {
+	if ledger.IsDrillTopic(e.Topic) || !e.Fill.Shifted(e.Partition) {
 		return
 	}
 	t := Trouble{

@@ -12,7 +12,7 @@ import (
 func TestAShiftIsNamedUntilTheDetach(t *testing.T) {
 	advice := func(state ledger.State, last epoch.Span) string {
 		c := &Census{Name: "m"}
-		r := &ledger.Record{State: state, Log: epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1}, last}}}
+		r := &ledger.PartitionState{State: state, Log: epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1}, last}}}
 		c.Count(Entry{Partition: &ledger.Partition{Topic: "t", Record: r, Log: &r.Log}, Fill: &ledger.Fill{}})
 		for _, found := range c.findings() {
 			if found.Kind == KindShifted {

@@ -17,7 +17,7 @@ func TestWhenLockstepCanBeSwitchedOff(t *testing.T) {
 	judge := func(clients clientnote.Census, second Entry) *Result {
 		c := &Census{Name: "dc1"}
 		for topic, e := range map[string]Entry{"a": {Detach: ledger.Detached}, "b": second} {
-			e.Partition = &ledger.Partition{Topic: topic, Record: &ledger.Record{State: epoch.StateStopped}}
+			e.Partition = &ledger.Partition{Topic: topic, Record: &ledger.PartitionState{State: epoch.StateStopped}}
 			c.Count(e)
 		}
 		return Judge(&Facts{Now: now, LedgerRead: now, LedgerFresh: true, Mirrors: []*Census{c}, Clients: &clients})

@@ -21,7 +21,7 @@ func Measured(p *ledger.Partition) bool {
 		return false
 	}
 	// A drill's stand-in topic is no part of the verdict.
-	return !ledger.DrillTopic(p.Topic)
+	return !ledger.IsDrillTopic(p.Topic)
 }
 
 // Reading is what its owner has measured of one partition. Unknown times are zero, and unknown numbers are -1.
@@ -48,7 +48,7 @@ type Reading struct {
 	Distant                       bool             // the way to the destination limits it, and not the brokers
 	Singly                        string           // why small batches are not merged, if their round trips hold it back
 	TCPWindow                     tcpwindow.Window // of the source's broker, if that limits it
-	Held                          *ledger.Held
+	Held                          *ledger.TxnStall
 	// Direct is when records were last found that somebody had written past the proxy. Removed is when the source was
 	// last found to have deleted records that were not mirrored yet.
 	Direct, Removed time.Time
@@ -206,7 +206,7 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	s.gain = 0
 	for i := range s.Partitions {
 		s.gain += s.Partitions[i].Gain
-		sh.Homes[s.Partitions[i].Entry.Home]++
+		sh.Homes[s.Partitions[i].Entry.LedgerPartition]++
 	}
 	if sh.Groups == (Groups{}) {
 		sh.Groups.Safe = now
@@ -223,7 +223,7 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			continue
 		}
 		if r.Safe.IsZero() && caughtUpBefore(r.Entry) {
-			before := bestOf(earlier, s.Mirror, r.Entry.Home, sh.Homes[r.Entry.Home])
+			before := bestOf(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition])
 			r.Safe = before.Stored
 			r.Stored = before.Stored
 			sh.Heard = latest(sh.Heard, before.Heard)
@@ -234,7 +234,7 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		case r.Aligned.After(groups.Safe): // a recopy deletes the offsets with the topic, whatever was known before
 			sh.Groups.Safe = earliest(sh.Groups.Safe, r.Created)
 		default:
-			sh.Groups.Safe = earliest(sh.Groups.Safe, bestOf(earlier, s.Mirror, r.Entry.Home, sh.Homes[r.Entry.Home]).Groups.Safe)
+			sh.Groups.Safe = earliest(sh.Groups.Safe, bestOf(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition]).Groups.Safe)
 		}
 		sh.Mirrored++
 		sh.Safe = earliest(sh.Safe, r.Safe)

@@ -62,7 +62,7 @@ func (f *FirstCopy) count(e Entry) {
 		f.offsets += e.Checkpoint.Position
 	}
 	if e.Fill != nil {
-		f.offsets += e.Fill.At
+		f.offsets += e.Fill.Reached
 	}
 }
 
@@ -112,7 +112,7 @@ func (c *Census) Count(e Entry) {
 		c.states = map[string]int{}
 	}
 	if Measured(e.Partition) {
-		c.homes[e.Home]++
+		c.homes[e.LedgerPartition]++
 	}
 	if e.Levelling {
 		c.Findings.Add("partition", nameOf(e.Partition), Trouble{
@@ -200,7 +200,7 @@ func (c *Census) findings() Findings {
 // diagnose returns what the operator must know about a partition. The empty Trouble says that all is well.
 func (c *Census) diagnose(e Entry) Trouble {
 	r := e.Record
-	if flows(r.State) && !e.Fill.UnderWay(e.Partition) {
+	if flows(r.State) && !e.Fill.InProgress(e.Partition) {
 		// The partition is being copied, and waits for no fill.
 		return Trouble{}
 	}
@@ -260,7 +260,7 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Title = "STOPPING"
 		t.Cause = "the failover by " + e.Command.Requester() + " is under way"
 		unlessStill(&t, e.Still)
-	case e.Fill.UnderWay(e.Partition):
+	case e.Fill.InProgress(e.Partition):
 		t.Kind = KindFill
 		t.Title = "being filled"
 		t.Remedy = "Each is mirrored as soon as its own fill is done."

@@ -121,7 +121,7 @@ func TestOnlyWhatMovesIsWaitedFor(t *testing.T) {
 	between := func(state ledger.State, fill *ledger.Fill, stills ...time.Duration) Trouble {
 		var c Census
 		for _, still := range stills {
-			r := &ledger.Record{State: state}
+			r := &ledger.PartitionState{State: state}
 			c.Count(Entry{Partition: &ledger.Partition{Topic: "t", Record: r, Log: &r.Log}, Fill: fill, Still: still})
 		}
 		return c.findings()[0].Trouble

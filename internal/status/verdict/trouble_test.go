@@ -14,7 +14,7 @@ func TestPartitionsThatAlignShareOneEntryUntilTheyStandStill(t *testing.T) {
 	titles := func(still time.Duration) (all []string) {
 		var c Census
 		for i, waitingFor := range [][]string{nil, {"east"}, {"west"}} {
-			p := &ledger.Partition{Topic: "t", Partition: int32(i), Record: &ledger.Record{State: epoch.StateLogAlignment}}
+			p := &ledger.Partition{Topic: "t", Partition: int32(i), Record: &ledger.PartitionState{State: epoch.StateLogAlignment}}
 			c.Count(Entry{Partition: p, WaitingFor: waitingFor, Still: still})
 		}
 		for _, trouble := range c.Findings.troubles("") {

@@ -32,8 +32,8 @@ func newWorld() *world {
 		for p := range int32(2) {
 			s.Partitions = append(s.Partitions, Reading{
 				Entry: &ledger.Partition{
-					Topic: fmt.Sprint("t", i), Partition: p, Home: 2*int32(i) + p,
-					Record: &ledger.Record{State: epoch.StateMirroring}, Checkpoint: &ledger.Checkpoint{CaughtUp: ago(60)},
+					Topic: fmt.Sprint("t", i), Partition: p, LedgerPartition: 2*int32(i) + p,
+					Record: &ledger.PartitionState{State: epoch.StateMirroring}, Checkpoint: &ledger.Checkpoint{CaughtUp: ago(60)},
 				},
 				Safe: ago(0.31), Stored: ago(2), Heard: ago(0.1), Fetched: ago(0.1), Records: 3, Bytes: 750,
 			})
@@ -111,7 +111,7 @@ func TestWords(t *testing.T) {
 	check("failed", NotNow, "Not ready to fail over: 4 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
 		w.each(func(r *Reading) {
 			r.Entry.Record.State = epoch.StateFailed
-			r.Entry.Record.Error = fmt.Sprint("offset ", r.Entry.Home)
+			r.Entry.Record.Error = fmt.Sprint("offset ", r.Entry.LedgerPartition)
 		})
 	})
 	check("two causes", NotNow, "Not ready to fail over: 2 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
@@ -219,7 +219,7 @@ func TestAFrontIsSwitched(t *testing.T) {
 func TestOnlyAnUnfinishedDetachNeedsAttention(t *testing.T) {
 	var c Census
 	for _, step := range []ledger.DetachStep{ledger.Detached, ledger.Rewriting} {
-		c.Count(Entry{Detach: step, Partition: &ledger.Partition{Topic: string(step), Record: &ledger.Record{State: epoch.StateStopped}}})
+		c.Count(Entry{Detach: step, Partition: &ledger.Partition{Topic: string(step), Record: &ledger.PartitionState{State: epoch.StateStopped}}})
 	}
 	require.Equal(t, map[string]int{"DETACHED": 1, "REWRITING": 1}, c.states)
 	require.Len(t, c.Findings, 1)

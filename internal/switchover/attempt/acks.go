@@ -17,13 +17,13 @@ import (
 
 // awaited returns the acknowledgements of the instances that an attempt waits for: those with a front, and those
 // that may still pass writes on. A switch from a lost source needs only the fronts.
-// An attempt is one try of a switch. Each instance acknowledges its states in a ledger entry, a [ledger.Member].
-func (s *leader) awaited(mirror string, lost bool) map[string]ledger.Member {
+// An attempt is one try of a switch. Each instance acknowledges its states in a ledger entry, a [ledger.SwitchAck].
+func (s *leader) awaited(mirror string, lost bool) map[string]ledger.SwitchAck {
 	if lost {
 		return s.Fronts(mirror)
 	}
-	out := map[string]ledger.Member{}
-	members := s.View.Members(mirror)
+	out := map[string]ledger.SwitchAck{}
+	members := s.View.SwitchAcks(mirror)
 	siblings := s.Siblings(mirror) // the other mirrors and waves of the same source
 
 	// A write that an instance has passed on may still land for a while after its lease has ended.
@@ -101,7 +101,7 @@ func (a *attempt) callFronts(ctx context.Context, st ledger.Switch) {
 	defer cancel()
 	var silent []string
 	a.s.View.UntilSwitch(ctx, func() bool {
-		acks := a.s.View.Members(a.m.Mirror)
+		acks := a.s.View.SwitchAcks(a.m.Mirror)
 		silent = slices.DeleteFunc(a.s.FrontIDs(a.m.Mirror), func(id string) bool {
 			return acks[id].Seq >= st.Seq && (acks[id].Error == "" || st.Settled())
 		})
@@ -163,7 +163,7 @@ func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
 		return switchover.Never(name, "instance "+switchover.Some(ids)+" is silent, and may still pass writes on",
 			problem.Say("start it again, or make sure that it has ended and run %s", problem.Run("forget", ids[0])))
 	case lost:
-	case !ledger.AllServeMoves(s.View.Instances(), time.Now()):
+	case !ledger.AllSupportMoves(s.View.Instances(), time.Now()):
 		return switchover.Never(name, "an instance runs a release that can't switch",
 			problem.Say("upgrade it; %s shows the releases", problem.Run("instances")))
 	case holdupOf(all, s.State(mirror)) != "":
@@ -179,7 +179,7 @@ func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
 }
 
 // holdupOf returns what a front says of a client that would hold the fence up, or "".
-func holdupOf(fronts map[string]ledger.Member, st ledger.Switch) string {
+func holdupOf(fronts map[string]ledger.SwitchAck, st ledger.Switch) string {
 	for _, id := range slices.Sorted(maps.Keys(fronts)) {
 		if m := fronts[id]; m.Error != "" && m.Seq == st.Seq && st.Settled() {
 			return m.Error

@@ -148,7 +148,7 @@ func TestW8W12DriverCutOff(t *testing.T) {
 						want, side = switchover.Switched, epoch.SideDestination
 					} else if at == atPointed || at == atHeld {
 						require.True(t, r.partition().Prepared(), "the stop waits for the decision")
-						require.False(t, r.owner.View.Due(r.partition()))
+						require.False(t, r.owner.View.FailoverDue(r.partition()))
 					}
 					r.owner.ended(want)
 					r.eventually("the other front opens", func() bool { return r.owner.showing(side) })
@@ -169,7 +169,7 @@ func TestW35TheSourceSteersNothingAfterTheDecision(t *testing.T) {
 		r := newRig(t)
 		r.other.link.trap.Store(&trap{atPointed, func() bool { r.owner.end(); return true }})
 		r.other.begin(switchover.Request{})
-		r.eventually("the stop is due", func() bool { return r.other.View.Due(r.other.View.Partition(testTopic, 0)) })
+		r.eventually("the stop is due", func() bool { return r.other.View.FailoverDue(r.other.View.Partition(testTopic, 0)) })
 		require.EqualValues(t, 1, r.other.View.Partition(testTopic, 0).Position(), "the checkpoint has all records (W34)")
 		r.write(r.source)
 		r.owner = r.start("owner", true)
@@ -269,7 +269,7 @@ func TestSourceLostBeforeACopyHasBegun(t *testing.T) {
 		report := r.owner.switches(switchover.Request{SourceLost: true}, switchover.Switched)
 		require.Contains(t, report.Warnings, "2 partitions could not fail over or had mirrored nothing; `lockstep describe` shows which")
 		r.settled(epoch.SideDestination)
-		r.eventually("the name is free for the clients", func() bool { return !view.Topic(late) })
+		r.eventually("the name is free for the clients", func() bool { return !view.HasTopic(late) })
 	})
 }
 

@@ -263,7 +263,7 @@ func (a *arrival) reached(p *ledger.Partition) bool {
 func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) error {
 	before := len(a.commands)
 	// Even a source that counts as lost is asked once, because every record that it still gives is saved.
-	catchUp := ledger.AllServeMoves(a.s.View.Instances(), now)
+	catchUp := ledger.AllSupportMoves(a.s.View.Instances(), now)
 	for _, p := range a.partitions() {
 		if _, given := a.given[keyOf(p)]; given {
 			continue
@@ -277,7 +277,7 @@ func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) err
 		c := stopCommand(p, a.st.Seq, now)
 		c.CatchUp = catchUp && !a.without.has(keyOf(p))
 		if prepared && c.CatchUp && preparable(p) {
-			c.By = ledger.Preparing(a.st.Seq, true)
+			c.By = ledger.PreparedOrigin(a.st.Seq, true)
 		}
 		a.commands = append(a.commands, c)
 		a.given[keyOf(p)] = p.Record.TopicID

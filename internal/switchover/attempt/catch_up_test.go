@@ -29,12 +29,12 @@ func TestAnAbortWithdrawsThePeersAssurance(t *testing.T) {
 
 func TestW34ANoteWithoutItsCheckpointProvesNothing(t *testing.T) {
 	p := &ledger.Partition{
-		Topic: testTopic, Record: &ledger.Record{State: epoch.StateMirroring}, Checkpoint: &ledger.Checkpoint{Position: 6},
-		Command: &ledger.Command{Seq: 1, Desired: epoch.StateStopped, By: ledger.Preparing(2, false)},
+		Topic: testTopic, Record: &ledger.PartitionState{State: epoch.StateMirroring}, Checkpoint: &ledger.Checkpoint{Position: 6},
+		Command: &ledger.Command{Seq: 1, Desired: epoch.StateStopped, By: ledger.PreparedOrigin(2, false)},
 	}
 	a := &arrival{
 		still:   ends.Cluster{Of: map[partkey.Key]*ends.End{keyOf(p): {Log: 7}}},
-		answers: completenote.Answers{{Homes: []int32{p.Home}}},
+		answers: completenote.Answers{{Homes: []int32{p.LedgerPartition}}},
 	}
 	a.st.Seq = 2
 	require.False(t, a.isComplete(p))

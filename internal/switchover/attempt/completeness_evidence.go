@@ -55,7 +55,7 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completen
 	siblings := s.Siblings(m.Mirror)
 	place := func(t kadm.TopicDetail) completeness.Place {
 		switch {
-		case ledger.DrillTopic(t.Topic):
+		case ledger.IsDrillTopic(t.Topic):
 			return completeness.Unwanted
 		case moves(t.Topic, t.IsInternal):
 			return completeness.Moves
@@ -181,7 +181,7 @@ func (s *leader) kept(p *ledger.Partition) int64 {
 }
 
 // copies reports whether a record is about a topic of the source, and not about an earlier one of its name. Kafka has no ids before 2.8.
-func copies(r *ledger.Record, t kadm.TopicDetail) bool {
+func copies(r *ledger.PartitionState, t kadm.TopicDetail) bool {
 	id := ledger.ID(t.ID)
 	return id.IsZero() || r.SourceTopicID.IsZero() || id == r.SourceTopicID
 }

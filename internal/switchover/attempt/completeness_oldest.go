@@ -19,7 +19,7 @@ import (
 // its oldest records if it began no later than its original, and the destination has deleted nothing of it.
 func (a *arrival) oldestAfterDecision(ctx context.Context) func(partkey.Key) completeness.Oldest {
 	var topics, begunLate []string
-	uncompared := map[partkey.Key]*ledger.Record{}
+	uncompared := map[partkey.Key]*ledger.PartitionState{}
 	for name, parts := range a.moving {
 		for _, p := range parts {
 			if a.oldest[keyOf(p)] != completeness.OldestUnknown {

@@ -136,7 +136,7 @@ func (s *leader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimat
 	}
 	quiet := len(slices.DeleteFunc(all, func(p *ledger.Partition) bool { return busy[p.Topic] }))
 	stops := 0
-	if !ledger.AllServePrepared(s.View.Instances(), time.Now()) {
+	if !ledger.AllSupportPrepared(s.View.Instances(), time.Now()) {
 		quiet, stops = 0, len(all)
 	}
 	return estimateOf(gates, len(all), quiet, stops, s.lastReport(m.Mirror), len(logins) > 0)

@@ -45,7 +45,7 @@ func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 				wg.Go(func() { s.afterLeaving(ctx, mirror) })
 			}
 			if came {
-				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) }) // only so that [ledger.View.Complete] holds sooner
+				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) }) // only so that [ledger.View.CopyComplete] holds sooner
 			}
 			if came && st.Instance == s.ID && !st.Lost {
 				wg.Go(func() { _ = s.DismissAlong(ctx, mirror, epoch.SideSource) }) // it only saves a warning
@@ -91,7 +91,7 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 		all := s.Partitions(mirror)
 		for _, p := range all {
 			switch {
-			case !st.Clients().Of(p).Restarts() || p.Desired() != epoch.StateStopped:
+			case !st.ClientLocation().RoleOf(p).Restarts() || p.Desired() != epoch.StateStopped:
 				// It needs no start. But those that are starting are counted, because too many in LOG_ALIGNMENT at once would take the
 				// brokers away from the clients.
 				switch {
@@ -102,7 +102,7 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 				}
 			case p.Command.Desired != epoch.StateStopped && now.Sub(p.Command.At) <= restartPause:
 				// Its owner has just refused a start, which is given again later.
-			case p.Prepared() || st.Why != "":
+			case p.Prepared() || st.AbortReason != "":
 				// The attempt was given up, so the start is not paced.
 				starts = append(starts, startCommand(p, st.Seq, now))
 			case copier.AwaitsSource(mirror, p.Topic, p.Partition):
@@ -157,7 +157,7 @@ func (s *leader) afterLeaving(ctx context.Context, mirror string) {
 // giveUp ends the attempt that st belongs to, unless the state has changed since.
 func (s *leader) giveUp(ctx context.Context, mirror string, st ledger.Switch, why string) error {
 	st.Switch = st.GiveUp()
-	st.Why = why
+	st.AbortReason = why
 	st.LimitMillis = 0
 	return s.Store(ctx, mirror, st)
 }
@@ -171,7 +171,7 @@ func startCommand(p *ledger.Partition, mark int64, now time.Time) ledger.Command
 	}
 	return ledger.Command{
 		Mirror: p.Record.Mirror, Topic: p.Topic, Partition: p.Partition,
-		Desired: epoch.StateMirroring, Seq: seq + 1, By: ledger.Marked(mark), At: now.UTC(),
+		Desired: epoch.StateMirroring, Seq: seq + 1, By: ledger.SwitchOrigin(mark), At: now.UTC(),
 	}
 }
 

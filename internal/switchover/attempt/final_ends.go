@@ -172,11 +172,11 @@ func writers(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, b
 	defer cancel()
 	// Without an answer, as from Kafka before 2.8, the writers stay without ids.
 	found, _ := kadm.NewClient(cl).DescribeProducers(ctx, set)
-	ids := map[string]ledger.Writing{}
+	ids := map[string]ledger.WriteActivity{}
 	found.EachProducer(func(p kadm.DescribedProducer) {
 		w := ids[p.Topic]
 		if p.LastTimestamp >= before.UnixMilli() {
-			w.Add(ledger.Writing{Producers: []int64{p.ProducerID}})
+			w.Add(ledger.WriteActivity{Producers: []int64{p.ProducerID}})
 			ids[p.Topic] = w
 		}
 	})

@@ -40,13 +40,13 @@ func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirro
 			if !p.Flows() || p.Record.Mirror != m.Mirror {
 				return false // This mirror is not copying the partition, so its writers don't concern this switch.
 			}
-			return !ledger.DrillTopic(k.Topic) && m.Topic(k.Topic)
+			return !ledger.IsDrillTopic(k.Topic) && m.Topic(k.Topic)
 		},
 		IDs: s.knownIDs,
 		Count: func(ctx context.Context) bypass.Counts {
 			return fronts.counter.Count(ctx, leaving, slices.Collect(maps.Keys(fronts.awaited(m.Mirror, false))))
 		},
-		FrontLeft: func() time.Time { return fronts.View.FrontLeft(m.Mirror) },
+		FrontLeft: func() time.Time { return fronts.View.FrontDeregisteredAt(m.Mirror) },
 	}
 	if r.To != s.Cluster {
 		c.Client = m.Destination
@@ -58,7 +58,7 @@ func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirro
 
 			// The clients leave the destination, where they write to the mirror's partitions that have failed over.
 			failedOver := p.Record.State == epoch.StateStopped && p.Record.Mirror == m.Mirror
-			return failedOver && !ledger.DrillTopic(k.Topic)
+			return failedOver && !ledger.IsDrillTopic(k.Topic)
 		}
 	}
 	var reuse time.Duration

@@ -56,7 +56,7 @@ func (s *leader) changesGate(ctx context.Context, m *switchover.Mirror) switchov
 
 // startsAbove reports whether a stopped log with a certain physical start may begin above an offset. It counts back from
 // the stop, so markers on the source make it err towards yes, and dead batches here towards no.
-func startsAbove(r *ledger.Record, physical, offset int64) bool {
+func startsAbove(r *ledger.PartitionState, physical, offset int64) bool {
 	if physical == 0 || r.Left == nil {
 		return false
 	}

@@ -43,7 +43,7 @@ func TestBackNamesWhatItWouldUndo(t *testing.T) {
 }
 
 func TestALogThatStartsWhereTheSourcesDoesIsNotPurged(t *testing.T) {
-	r := &ledger.Record{
+	r := &ledger.PartitionState{
 		Left: &ledger.Left{Offset: 10},
 		Log:  epoch.Log{Spans: []epoch.Span{{Kind: epoch.Native, PStart: 10, VStart: 10, PEnd: -1}}},
 	}

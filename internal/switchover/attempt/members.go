@@ -129,14 +129,14 @@ func (a *attempt) hearFronts(ctx context.Context) error {
 	there := a.s.obeyed()
 	for _, id := range slices.Sorted(maps.Keys(there.Fronts(a.m.Mirror))) {
 		if !there.View.UntilSwitch(ctx, func() bool {
-			h := there.View.Heard(a.m.Mirror, id)
+			h := there.View.MemberReport(a.m.Mirror, id)
 			// Seq numbers the states. A response to an earlier one may lack members that have joined since.
 			responded := h.Attempt == a.st.Attempt && h.Seq >= a.st.Seq
 			return responded || !there.Fronts(a.m.Mirror)[id].Front // A front that has left the ledger will never respond.
 		}) {
 			return unanswered([]string{id})
 		}
-		if err := a.seats.Hear(there.View.Heard(a.m.Mirror, id)); err != nil {
+		if err := a.seats.Hear(there.View.MemberReport(a.m.Mirror, id)); err != nil {
 			return fmt.Errorf("instance %s: %w", id, err)
 		}
 	}

@@ -32,7 +32,7 @@ func (s *leader) seatCluster() seating.Cluster {
 func (s *leader) seatSource(m *switchover.Mirror) seating.Source {
 	from := seating.Source{Client: m.Source, Book: seatnote.Book{View: s.obeyed().View}, Topic: m.Whole}
 	from.Group = func(name string) bool { return m.Group != nil && m.Group(name) }
-	if !ledger.AllServeSeats(slices.Concat(s.View.Instances(), s.obeyed().View.Instances()), time.Now()) {
+	if !ledger.AllSupportSeats(slices.Concat(s.View.Instances(), s.obeyed().View.Instances()), time.Now()) {
 		from.Unable = "an instance runs an earlier release"
 	}
 	return from

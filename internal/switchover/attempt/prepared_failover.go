@@ -30,14 +30,14 @@ import (
 // prepare gives a prepared stop to each partition that is being copied. st is ARMED, and the stops are marked for its fence.
 func (s *leader) prepare(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w without) error {
 	now := time.Now()
-	if !ledger.AllServePrepared(s.View.Instances(), now) {
+	if !ledger.AllSupportPrepared(s.View.Instances(), now) {
 		return nil
 	}
 	var stops []ledger.Command
 	for _, p := range s.Partitions(m.Mirror) {
 		if preparable(p) && !w.has(keyOf(p)) {
 			c := stopCommand(p, 0, now)
-			c.By = ledger.Preparing(st.Seq+1, false)
+			c.By = ledger.PreparedOrigin(st.Seq+1, false)
 			c.CatchUp = true
 			stops = append(stops, c)
 		}
@@ -71,7 +71,7 @@ func (a *arrival) adopt(p *ledger.Partition) {
 func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 	at = time.Now()
 	d := &completenote.Drained{Seq: a.st.Seq, At: at.UTC()}
-	served := ledger.AllServePrepared(a.s.View.Instances(), at)
+	served := ledger.AllSupportPrepared(a.s.View.Instances(), at)
 	if a.st.Lost {
 		if !served || len(a.s.Siblings(a.m.Mirror)) > 0 { // the waves wait for each other's stops
 			return at, nil
@@ -251,7 +251,7 @@ func (a *arrival) conclude(ctx context.Context) {
 
 // stillDue removes the partitions that have stopped.
 func (s *leader) stillDue(parts []*ledger.Partition) []*ledger.Partition {
-	return slices.DeleteFunc(parts, func(p *ledger.Partition) bool { return !s.View.Due(s.View.Partition(p.Topic, p.Partition)) })
+	return slices.DeleteFunc(parts, func(p *ledger.Partition) bool { return !s.View.FailoverDue(s.View.Partition(p.Topic, p.Partition)) })
 }
 
 // concludeFor concludes the arrival that a peer has ordered. An instance that has not seen it only waits, and tells its id.
@@ -274,7 +274,7 @@ func (s *leader) concludeFor(ctx context.Context, m *switchover.Mirror, st ledge
 func (s *leader) serveWanted(ctx context.Context) {
 	for ctx.Err() == nil {
 		var stops []ledger.Command
-		for _, p := range s.View.Wanted(ctx) {
+		for _, p := range s.View.NextAwaited(ctx) {
 			// A topic that was written to lately is in the owners' first turn, which more writes would only slow down.
 			if d := completenote.Of(s.View, p.Record.Mirror, p.Command.At); d == nil || d.Ends[p.Topic] == nil {
 				c := *p.Command

@@ -48,7 +48,7 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 			Why:     "the other cluster's ledger holds a later decision",
 		}
 	} else if r.Attempt != st.Attempt || st.Leader != "" {
-		r = switchover.Report{Mirror: mirror, Attempt: st.Attempt, By: st.By, At: st.At, Outcome: outcome(st), Why: st.Why}
+		r = switchover.Report{Mirror: mirror, Attempt: st.Attempt, By: st.By, At: st.At, Outcome: outcome(st), Why: st.AbortReason}
 		r.Back = st.Side == epoch.SideDestination != (r.Outcome == switchover.Switched)
 		if r.Outcome == switchover.Switched && s.opening(mirror, st) {
 			r.Outcome = switchover.Running
@@ -77,7 +77,7 @@ func (s *leader) opening(mirror string, st ledger.Switch) bool {
 		since = me.Started
 	}
 	return time.Since(since) < stopsWait && slices.ContainsFunc(s.Partitions(mirror), func(p *ledger.Partition) bool {
-		if s.View.Due(p) {
+		if s.View.FailoverDue(p) {
 			return true // The partition has yet to fail over.
 		}
 
@@ -101,7 +101,7 @@ func outcome(st ledger.Switch) switchover.Outcome {
 	switch {
 	case !st.Settled():
 		return switchover.Running
-	case st.Why != "":
+	case st.AbortReason != "":
 		return switchover.GivenUp
 	}
 	return switchover.Switched
@@ -119,7 +119,7 @@ func (a *attempt) finish(ctx context.Context) {
 	a.note(func(own *switchover.Report) { r = *own })
 	r.State = st.State()
 	r.Outcome = outcome(st)
-	r.Why = st.Why
+	r.Why = st.AbortReason
 	r.Doing = ""
 	if !a.fenced.IsZero() {
 		r.PauseMillis = max(a.decided.Sub(a.fenced).Milliseconds(), 1)
@@ -135,7 +135,7 @@ func (a *attempt) finish(ctx context.Context) {
 		r.Clients = a.s.clients(ctx, a.m.Mirror, st)
 	}
 	a.st = st
-	if _, err := a.tell(ctx, order{Why: st.Why}); err != nil && !a.fenced.IsZero() {
+	if _, err := a.tell(ctx, order{Why: st.AbortReason}); err != nil && !a.fenced.IsZero() {
 		r.Warnings = append(r.Warnings,
 			fmt.Sprintf("the source takes no writes until its Lockstep has heard the decision, which is being sent again: %v", err))
 	}

@@ -27,7 +27,7 @@ func TestALossHasATimeOrSaysWhatToGoBy(t *testing.T) {
 	} {
 		var parts []*ledger.Partition
 		for i := range lefts {
-			parts = append(parts, &ledger.Partition{Topic: "t", Partition: int32(i), Record: &ledger.Record{Left: &lefts[i]}})
+			parts = append(parts, &ledger.Partition{Topic: "t", Partition: int32(i), Record: &ledger.PartitionState{Left: &lefts[i]}})
 		}
 		require.Equal(t, want, loss(parts, time.Unix(10, 0)))
 	}
@@ -36,6 +36,6 @@ func TestALossHasATimeOrSaysWhatToGoBy(t *testing.T) {
 // A topic that was created after the source's last list is missing altogether.
 func TestALossBeginsNoLaterThanTheLastListOfTopics(t *testing.T) {
 	t.Parallel()
-	parts := []*ledger.Partition{{Topic: "t", Record: &ledger.Record{Left: &ledger.Left{Heard: time.Unix(9, 0)}}}}
+	parts := []*ledger.Partition{{Topic: "t", Record: &ledger.PartitionState{Left: &ledger.Left{Heard: time.Unix(9, 0)}}}}
 	require.Equal(t, "Records that the source acknowledged after 1970-01-01 00:00:07.000 UTC may be missing.", loss(parts, time.Unix(7, 0)))
 }

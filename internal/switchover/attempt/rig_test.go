@@ -106,7 +106,7 @@ func (r *rig) settled(side epoch.Side) {
 			}
 		}
 		if side == epoch.SideDestination {
-			return p.Stopped() && !r.owner.View.Held(p)
+			return p.Stopped() && !r.owner.View.WritesBlocked(p)
 		}
 		return p.Record.State == epoch.StateMirroring && p.Desired() == epoch.StateMirroring
 	})

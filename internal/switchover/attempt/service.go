@@ -114,7 +114,7 @@ func (s *leader) lead(ctx context.Context) {
 	}
 	inherited := map[string]int64{}
 	kept := map[string]bool{}
-	for _, mirror := range s.View.Switched() {
+	for _, mirror := range s.View.SwitchedMirrors() {
 		inherited[mirror] = s.State(mirror).Seq
 	}
 	for {

@@ -176,7 +176,7 @@ func (s *leader) adopt(ctx context.Context, m *switchover.Mirror, o order) (ledg
 				return st, err
 			}
 		}
-		err := s.Store(ctx, m.Mirror, ledger.Switch{Switch: next, By: o.By, Why: o.Why})
+		err := s.Store(ctx, m.Mirror, ledger.Switch{Switch: next, By: o.By, AbortReason: o.Why})
 		if err != nil && !errors.Is(err, ledger.ErrOvertaken) {
 			return st, err
 		}

@@ -130,7 +130,7 @@ func (o alone) tellDecision(ctx context.Context, mirror string, st ledger.Switch
 		m, err := o.s.Mirror(mirror)
 		if err == nil && m.Peer != nil {
 			try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
-			_, err = o.s.otherSide(m).ask(try, m, order{State: &st.Switch, By: st.By, Why: st.Why})
+			_, err = o.s.otherSide(m).ask(try, m, order{State: &st.Switch, By: st.By, Why: st.AbortReason})
 			cancel()
 			if err == nil {
 				return

@@ -50,7 +50,7 @@ func (s *Service) Checks(half sites.Cluster) []switchover.Check {
 	l := s.leaders[half]
 	driven := s.Fronts.Driven()
 	out := []switchover.Check{}
-	for _, mirror := range l.View.Switched() {
+	for _, mirror := range l.View.SwitchedMirrors() {
 		c, _ := l.lastCheck(mirror)
 		if l.HasFront(mirror) && slices.Contains(driven, mirror) {
 			out = append(out, c)
@@ -104,7 +104,7 @@ func (s *Service) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, mirror := range s.Fronts.Driven() {
 		l := s.leaders[s.Fronts.InUse(mirror).Other()]
-		if !slices.Contains(l.View.Switched(), mirror) {
+		if !slices.Contains(l.View.SwitchedMirrors(), mirror) {
 			continue
 		}
 		c, known := l.lastCheck(mirror)

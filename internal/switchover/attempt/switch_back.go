@@ -69,7 +69,7 @@ func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local
 	for k, e := range l.ends.Of {
 		switch p := s.View.Partition(k.Topic, k.Partition); {
 		case e.Log == 0:
-		case !s.View.Topic(k.Topic):
+		case !s.View.HasTopic(k.Topic):
 			own[k.Topic] = true
 		case p == nil || p.Record == nil:
 			written[k.Topic] = true // The ledger has no readable entry for this partition, so nothing shows that its records are copies.
@@ -85,7 +85,7 @@ func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local
 // writtenHere reports whether a log that ends at this offset on the broker may have records that clients have written, and that the source
 // therefore lacks. Such records lie in a native span, which a failover opens as the log's newest part. r.Left has the offset at which the
 // copy ended then.
-func writtenHere(r *ledger.Record, end int64) bool {
+func writtenHere(r *ledger.PartitionState, end int64) bool {
 	if open := r.Log.Open(); open == nil || open.Kind != epoch.Native {
 		return false
 	}
@@ -131,7 +131,7 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 		if a.m.Group == nil {
 			return nil
 		}
-		mirrored := func(topic string) bool { return a.m.Topic(topic) && a.s.View.Topic(topic) }
+		mirrored := func(topic string) bool { return a.m.Topic(topic) && a.s.View.HasTopic(topic) }
 		// Members that can't be dismissed only matter if they keep an offset from being committed.
 		_, stay := groupmove.Dismiss(ctx, a.m.Source, a.m.Group, mirrored)
 		shared := func(topic string) bool { return mirrored(topic) && !slices.Contains(l.written, topic) }
@@ -162,7 +162,7 @@ func (s *leader) noteCopies(ctx context.Context, carried groupmove.Offsets) erro
 	}
 	var notes []*ledger.Note
 	for k, names := range groups {
-		id := ledger.RecordKey(k.Topic, k.Partition)
+		id := ledger.PartitionKey(k.Topic, k.Partition)
 		had, err := groupreport.CopiesNote.Get(s.View, id) // one that can't be read stays as it is
 		names = slices.DeleteFunc(names, had.Has)
 		if err == nil && len(names) > 0 {
@@ -216,7 +216,7 @@ func (s *leader) takesWrites(ctx context.Context, m *switchover.Mirror) error {
 	for _, own := range s.Partitions(m.Mirror) {
 		if p := theirs.Partition(own.Topic, own.Partition); p != nil && switchover.Moves(m, own) {
 			mirrored = true
-			if p.Record == nil || !p.Stopped() || theirs.Held(p) {
+			if p.Record == nil || !p.Stopped() || theirs.WritesBlocked(p) {
 				return fmt.Errorf("a Lockstep in front of the source keeps %s read-only: set the mirror's source_admin to its admin address", p.Topic)
 			}
 		}

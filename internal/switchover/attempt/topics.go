@@ -26,7 +26,7 @@ func listTopics(ctx context.Context, cl *kgo.Client, m *switchover.Mirror) (kadm
 func selected(p *ask.Picture, m *switchover.Mirror) kadm.TopicDetails {
 	out := maps.Clone(p.Topics)
 	maps.DeleteFunc(out, func(name string, t kadm.TopicDetail) bool {
-		return t.IsInternal || !m.Topic(name) || ledger.DrillTopic(name)
+		return t.IsInternal || !m.Topic(name) || ledger.IsDrillTopic(name)
 	})
 	return out
 }
@@ -68,7 +68,7 @@ func (a *arrival) changedOnSource(name string, c deletenote.Copy, t kadm.TopicDe
 	switch {
 	case c.Records != 0 && !followsSource:
 		return false // The copy has failed over, or is another mirror's.
-	case !a.m.Topic(name) || ledger.DrillTopic(name):
+	case !a.m.Topic(name) || ledger.IsDrillTopic(name):
 		return false // The switch does not move this topic.
 	}
 
@@ -86,7 +86,7 @@ func lacksPartitions(c deletenote.Copy, t kadm.TopicDetail) bool {
 // records, so only its ledger tells them apart.
 func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool, error) {
 	there := selected(all, a.m)
-	maps.DeleteFunc(there, func(topic string, _ kadm.TopicDetail) bool { return a.s.View.Topic(topic) || a.moving[topic] != nil })
+	maps.DeleteFunc(there, func(topic string, _ kadm.TopicDetail) bool { return a.s.View.HasTopic(topic) || a.moving[topic] != nil })
 	if len(there) == 0 {
 		return nil, nil
 	}
@@ -150,7 +150,7 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		// topics here were not listed, so their absence says nothing.
 		_, listed := here[name]
 		goneHere := !peer && !listed
-		if goneHere && s.View.Topic(name) && !slices.Contains(deleted, name) {
+		if goneHere && s.View.HasTopic(name) && !slices.Contains(deleted, name) {
 			deleted = append(deleted, name)
 		}
 	}
@@ -158,7 +158,7 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		switch old, ok := there[name]; {
 		case !ok:
 			created = append(created, name)
-		case len(t.Partitions) > len(old.Partitions) && s.View.Topic(name):
+		case len(t.Partitions) > len(old.Partitions) && s.View.HasTopic(name):
 			grown = append(grown, name)
 		}
 	}

@@ -33,7 +33,7 @@ func (v *survey) quietTopic(view *ledger.View, name string, starts ask.Listed) *
 		start := starts.Of(name, p.Partition)
 		all = all && v.quietPartition(p, end, start)
 		t.parts = append(t.parts, p)
-		t.homes[p.Home] = true
+		t.homes[p.LedgerPartition] = true
 	})
 	if !all || len(t.parts) == 0 || len(t.parts) != len(there.Partitions) {
 		return nil
@@ -98,7 +98,7 @@ func (a *arrival) unanswered() (first *ledger.Partition) {
 		}
 		for home, used := range t.homes {
 			if first == nil && used && !answered[home] {
-				first = t.parts[slices.IndexFunc(t.parts, func(p *ledger.Partition) bool { return int(p.Home) == home })]
+				first = t.parts[slices.IndexFunc(t.parts, func(p *ledger.Partition) bool { return int(p.LedgerPartition) == home })]
 			}
 		}
 	}

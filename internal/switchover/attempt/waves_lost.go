@@ -97,7 +97,7 @@ func (a *attempt) formerWaves() []string {
 	}
 	view := a.s.View
 	// Switched lists the mirrors and waves that have had a front or a switch. Whole gives a wave's mirror, or else the name itself.
-	return slices.DeleteFunc(view.Switched(), func(name string) bool {
+	return slices.DeleteFunc(view.SwitchedMirrors(), func(name string) bool {
 		whole := wavenote.Whole(view, name)
 		switch {
 		case whole == name || whole != wavenote.Whole(view, a.m.Mirror):
@@ -105,7 +105,7 @@ func (a *attempt) formerWaves() []string {
 		case a.m.Waves.Has(name):
 			return true // Drop it, because the configuration still has it, so it fails over too.
 		}
-		return view.Clients(name).Here // Drop it if its clients are on the destination already.
+		return view.ClientLocation(name).OnThisCluster // Drop it if its clients are on the destination already.
 	})
 }
 

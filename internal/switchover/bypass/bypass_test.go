@@ -39,7 +39,7 @@ func (r *rig) write(records int, opts ...kgo.Opt) {
 	}
 }
 
-func (r *rig) count(instance string, name []byte, c ledger.Count) {
+func (r *rig) count(instance string, name []byte, c ledger.RecordCount) {
 	r.counts[instance].Topics[ledger.HashTopic(name)] = c
 }
 
@@ -70,16 +70,19 @@ func TestOnlyRecordsThatNoFrontHasPassedOnAreBlamed(t *testing.T) {
 		says         string
 	}{
 		"past the front": {then: two, says: blamed},
-		"one too many":   {then: func(r *rig) { r.write(3); r.count("a", orders, ledger.Count{Offsets: 2}) }, says: blamed},
+		"one too many":   {then: func(r *rig) { r.write(3); r.count("a", orders, ledger.RecordCount{Offsets: 2}) }, says: blamed},
 		"a transaction":  {then: func(r *rig) { r.write(1, kgo.TransactionalID("app")) }, says: blamed},
 		"by name and by id": {says: well, then: func(r *rig) {
 			r.write(2)
-			r.count("a", orders, ledger.Count{Offsets: 1})
-			r.count("b", r.TopicInfo("orders").TopicID[:], ledger.Count{Offsets: 1})
+			r.count("a", orders, ledger.RecordCount{Offsets: 1})
+			r.count("b", r.TopicInfo("orders").TopicID[:], ledger.RecordCount{Offsets: 1})
 		}},
-		"retries": {then: func(r *rig) { r.write(2); r.count("a", orders, ledger.Count{Offsets: 4}) }, says: well},
+		"retries": {then: func(r *rig) { r.write(2); r.count("a", orders, ledger.RecordCount{Offsets: 4}) }, says: well},
 		"a marker": {
-			then: func(r *rig) { r.write(2, kgo.TransactionalID("app")); r.count("a", orders, ledger.Count{Offsets: 2}) },
+			then: func(r *rig) {
+				r.write(2, kgo.TransactionalID("app"))
+				r.count("a", orders, ledger.RecordCount{Offsets: 2})
+			},
 			says: well,
 		},
 		"Lockstep's own": {then: func(r *rig) { r.write(2, kgo.TransactionalID(ledger.TransactionalIDPrefix+"late")) }, says: well},
@@ -90,17 +93,17 @@ func TestOnlyRecordsThatNoFrontHasPassedOnAreBlamed(t *testing.T) {
 			says: "not known whether somebody writes to topic orders past the front, because instance b has not told",
 		},
 		"an older release without clients": {
-			before: func(r *rig) { r.counts["b"] = nil }, then: func(r *rig) { r.write(2); r.count("a", orders, ledger.Count{Offsets: 2}) },
+			before: func(r *rig) { r.counts["b"] = nil }, then: func(r *rig) { r.write(2); r.count("a", orders, ledger.RecordCount{Offsets: 2}) },
 			says: well,
 		},
 		"writes under way": {before: func(r *rig) { r.counts["b"].Unsettled.Add(ledger.HashTopic(orders)) }, then: two, says: slowBrokers},
-		"an old format":    {then: func(r *rig) { r.write(2); r.count("a", orders, ledger.Count{Uncounted: 1}) }, says: oldFormat},
+		"an old format":    {then: func(r *rig) { r.write(2); r.count("a", orders, ledger.RecordCount{Uncounted: 1}) }, says: oldFormat},
 		"no cluster":       {then: func(r *rig) { r.Close() }, says: "it is not known whether somebody writes past the front"},
 	} {
 		bubble.Sub(t, name, func(t *bubble.T) {
 			r := &rig{t: t, Cluster: fakekafka.Start(t, kfake.SeedTopics(1, "orders")), counts: Counts{}}
 			for _, id := range []string{"a", "b"} {
-				r.counts[id] = &ledger.Passed{Run: "first", Topics: map[ledger.TopicHash]ledger.Count{}}
+				r.counts[id] = &ledger.Passed{Run: "first", Topics: map[ledger.TopicHash]ledger.RecordCount{}}
 			}
 			if c.before != nil {
 				c.before(r)

@@ -47,7 +47,7 @@ func (c Counts) continues(earlier Counts) bool {
 }
 
 // of adds up a topic's counts under all its names.
-func (c Counts) of(names []ledger.TopicHash) (sum ledger.Count) {
+func (c Counts) of(names []ledger.TopicHash) (sum ledger.RecordCount) {
 	for _, passed := range c {
 		if passed == nil {
 			continue
@@ -80,12 +80,12 @@ type Counter struct {
 	own func(context.Context, epoch.Side) (ledger.Passed, error)
 
 	asking turn.Turn // keeps the questions in order
-	last   ledger.Question
+	last   ledger.QueryID
 }
 
 // NewCounter takes the function that counts for this instance.
 func NewCounter(h *switchover.Half, own func(context.Context, epoch.Side) (ledger.Passed, error)) *Counter {
-	return &Counter{h: h, own: own, last: ledger.Question{Process: rand.Text()}}
+	return &Counter{h: h, own: own, last: ledger.QueryID{Process: rand.Text()}}
 }
 
 // Count asks some instances what they have passed on to a side. It writes nothing to the ledger if this one is the only one.
@@ -128,8 +128,8 @@ func (c *Counter) countOthers(ctx context.Context, side epoch.Side, counts Count
 	open := maps.Clone(counts)
 	c.h.View.UntilSwitch(ctx, func() bool {
 		for id := range open {
-			answer := c.h.View.PassedAnswer(side, id)
-			if answer.To[c.h.ID].Covers(question) {
+			answer := c.h.View.PassedReport(side, id)
+			if answer.Queries[c.h.ID].Covers(question) {
 				counts[id] = answer.Passed
 				delete(open, id)
 			}
@@ -138,24 +138,24 @@ func (c *Counter) countOthers(ctx context.Context, side epoch.Side, counts Count
 	})
 }
 
-func (c *Counter) ask(ctx context.Context, side epoch.Side) (ledger.Question, error) {
+func (c *Counter) ask(ctx context.Context, side epoch.Side) (ledger.QueryID, error) {
 	err := c.asking.Take(ctx)
 	if err != nil {
-		return ledger.Question{}, err
+		return ledger.QueryID{}, err
 	}
 	defer c.asking.End()
 	c.last.Number++
-	return c.last, c.h.Writer.PutNotes(ctx, ledger.PassedAsked{Instance: c.h.ID, Question: c.last}.Note(side))
+	return c.last, c.h.Writer.PutNotes(ctx, ledger.PassedQuery{Instance: c.h.ID, Query: c.last}.Note(side))
 }
 
 // Answer answers the other instances' questions until ctx ends.
 func (c *Counter) Answer(ctx context.Context) {
-	var answered [2]map[string]ledger.Question
+	var answered [2]map[string]ledger.QueryID
 	for ctx.Err() == nil {
 		changed := c.h.View.SwitchChanged()
 		failed := false
 		for _, side := range []epoch.Side{epoch.SideSource, epoch.SideDestination} {
-			asked := c.h.View.PassedAsked(side)
+			asked := c.h.View.PassedQueries(side)
 			delete(asked, c.h.ID)
 			if len(asked) == 0 || maps.Equal(asked, answered[side]) {
 				continue
@@ -174,8 +174,8 @@ func (c *Counter) Answer(ctx context.Context) {
 	}
 }
 
-func (c *Counter) answer(ctx context.Context, side epoch.Side, asked map[string]ledger.Question) error {
-	answer := ledger.PassedAnswer{To: asked, Passed: c.countOwn(ctx, side)}
+func (c *Counter) answer(ctx context.Context, side epoch.Side, asked map[string]ledger.QueryID) error {
+	answer := ledger.PassedReport{Queries: asked, Passed: c.countOwn(ctx, side)}
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	return c.h.Writer.PutNotes(ctx, answer.Note(side, c.h.ID))

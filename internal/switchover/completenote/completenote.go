@@ -113,7 +113,7 @@ func (d *Drained) Answers(v ledger.Notes, mirror string) (all Answers) {
 // Has reports whether an owner has called a partition complete.
 func (all Answers) Has(p *ledger.Partition) bool {
 	return slices.ContainsFunc(all, func(c *Complete) bool {
-		_, covered := slices.BinarySearch(c.Homes, p.Home)
+		_, covered := slices.BinarySearch(c.Homes, p.LedgerPartition)
 		_, excepted := slices.BinarySearch(c.Except[p.Topic], p.Partition)
 		return covered && !excepted
 	})

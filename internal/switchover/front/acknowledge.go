@@ -25,7 +25,7 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	d.vouchers.Delete(d.mirror)
 	d.wake()
 
-	ack := ledger.Member{Front: d.front != nil}
+	ack := ledger.SwitchAck{Front: d.front != nil}
 	var call rollCall
 	for more := ctx.Err() == nil; more; {
 		wait := d.await(ctx, d.news[c])
@@ -33,7 +33,7 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 		st := d.Stored(d.mirror, c)
 		switch {
 		case d.refuses(st):
-			ack = ledger.Member{
+			ack = ledger.SwitchAck{
 				Seq:   st.Seq,
 				Front: true,
 				Error: "it serves both clusters: give the command to such an instance, once all are",
@@ -70,7 +70,7 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 		}
 
 		// No attempt waits for an acknowledgement of HELD. Comparing with the ledger also mends a note that a late write has replaced.
-		if st.Step != epoch.SwitchHeld && (heard != nil || h.View.Members(d.mirror)[d.ID] != told) {
+		if st.Step != epoch.SwitchHeld && (heard != nil || h.View.SwitchAcks(d.mirror)[d.ID] != told) {
 			if store(ctx, h, d.mirror, told, with...) == nil {
 				call = answered
 			} else {
@@ -81,10 +81,10 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	}
 }
 
-func store(ctx context.Context, h *routing.Service, mirror string, ack ledger.Member, with ...*ledger.Note) error {
+func store(ctx context.Context, h *routing.Service, mirror string, ack ledger.SwitchAck, with ...*ledger.Note) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
-	return h.Writer.PutMember(ctx, mirror, h.ID, ack, with...)
+	return h.Writer.PutSwitchAck(ctx, mirror, h.ID, ack, with...)
 }
 
 // register announces a front before it opens. An attempt that missed the note was stored before it, so this instance
@@ -92,7 +92,7 @@ func store(ctx context.Context, h *routing.Service, mirror string, ack ledger.Me
 func (d *driver) register(ctx context.Context, h *routing.Service) {
 	h.View.Until(ctx, func() bool { return h.View.Instance(d.ID) != nil }) // `lockstep forget` finds only instances that have an entry
 	for d.front != nil {
-		err := store(ctx, h, d.mirror, ledger.Member{Front: true})
+		err := store(ctx, h, d.mirror, ledger.SwitchAck{Front: true})
 		if err == nil || !backoff.Sleep(ctx, switchover.RetryPause) {
 			return
 		}
@@ -105,7 +105,7 @@ func (d *driver) awaitBirth(ctx context.Context, h *routing.Service) {
 	sel := h.Selection(d.mirror)
 	// The wave's note shares a ledger partition with the acknowledgement, so a view that has that one would have it too.
 	for met := d.front != nil; h.IsWave(d.mirror) && ctx.Err() == nil; backoff.Sleep(ctx, switchover.RetryPause/10) {
-		met = met || store(ctx, h, d.mirror, ledger.Member{}) == nil
+		met = met || store(ctx, h, d.mirror, ledger.SwitchAck{}) == nil
 		if !met {
 			continue
 		}
@@ -126,8 +126,8 @@ func (d *driver) awaitBirth(ctx context.Context, h *routing.Service) {
 // this instance was stored before the note that it reads back here (W6).
 func (d *driver) meetSiblings(ctx context.Context, h *routing.Service) {
 	for _, name := range h.Siblings(d.mirror) {
-		for _, met := h.View.Members(name)[d.ID]; !met && ctx.Err() == nil; {
-			met = store(ctx, h, name, ledger.Member{Front: h.Front(name) != nil}) == nil
+		for _, met := h.View.SwitchAcks(name)[d.ID]; !met && ctx.Err() == nil; {
+			met = store(ctx, h, name, ledger.SwitchAck{Front: h.Front(name) != nil}) == nil
 			if !met {
 				backoff.Sleep(ctx, switchover.RetryPause)
 			}

@@ -43,7 +43,7 @@ type driver struct {
 // effect is a course that the front follows, with its acknowledgement.
 type effect struct {
 	sites.Course
-	ack     ledger.Member
+	ack     ledger.SwitchAck
 	touched *ledger.Touched // nil unless a watch has ended at this fence
 	shown   bool            // the front has been open, last to At
 }
@@ -128,7 +128,7 @@ func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch)
 
 // blind reports whether something has left the first cluster, and only the second one's ledger could say what to close for that.
 func (d *driver) blind() bool {
-	return !d.second.View.Ready() && slices.ContainsFunc(d.Halves[sites.First].View.Switched(), func(name string) bool {
+	return !d.second.View.Ready() && slices.ContainsFunc(d.Halves[sites.First].View.SwitchedMirrors(), func(name string) bool {
 		return name != d.mirror && d.Born(name, sites.First) && waves.Leaving(d.Where(name))
 	})
 }
@@ -185,7 +185,7 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 		d.figures = switchover.Clients{}
 	}
 	n := d.figures
-	ack := ledger.Member{
+	ack := ledger.SwitchAck{
 		Seq:         c.Seq,
 		Front:       d.front != nil,
 		Connections: n.Connections,
@@ -325,7 +325,7 @@ func (d *driver) awaitStopped(ctx context.Context, h *switchover.Half) {
 		}
 
 		return !slices.ContainsFunc(h.PartitionsOf(d.mirror, topics), func(p *ledger.Partition) bool {
-			if drained == nil || !h.View.Due(p) {
+			if drained == nil || !h.View.FailoverDue(p) {
 				return !p.Stopped()
 			}
 

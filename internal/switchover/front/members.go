@@ -11,8 +11,8 @@ import (
 // rollCall tells an attempt which members of groups the front has heard on the cluster that they are to leave. The front answers each
 // ARMED that only the other ledger has, and the fence. Clients wait for that last answer, so it has only the changes.
 type rollCall struct {
-	answered ledger.Heard // without its members
-	version  int64        // the roll's, at that answer
+	answered ledger.MemberReport // without its members
+	version  int64               // the roll's, at that answer
 }
 
 // answer returns the ledger entry with the members that is due in cluster c's ledger or nil, and what the call is once that is stored. The
@@ -21,7 +21,7 @@ func (d *driver) answer(call rollCall, c sites.Cluster, acked int64) (*ledger.No
 	if d.front == nil {
 		return nil, call
 	}
-	var due ledger.Heard
+	var due ledger.MemberReport
 	own := d.Stored(d.mirror, c)
 	leading := d.Stored(d.mirror, c.Other())
 	// The ledger of the cluster that clients go to leads a switch, and the other one stores copies of its states. Only a copy has a Leader,
@@ -31,10 +31,10 @@ func (d *driver) answer(call rollCall, c sites.Cluster, acked int64) (*ledger.No
 	switch {
 	case fencedByOther && acked == own.Seq:
 		// The front now makes requests wait (FENCED) for the switch away from c, so the last changes of the members are due.
-		due = ledger.Heard{Attempt: own.Attempt, Seq: own.LeaderSeq}
+		due = ledger.MemberReport{Attempt: own.Attempt, Seq: own.LeaderSeq}
 	case own.Settled() && armedByOther:
 		// A planned switch away from c has begun, and c's ledger shows none yet. The switch needs the members before it copies ARMED here.
-		due = ledger.Heard{Attempt: leading.Attempt, Seq: leading.Seq}
+		due = ledger.MemberReport{Attempt: leading.Attempt, Seq: leading.Seq}
 	}
 
 	again := due.Attempt == call.answered.Attempt

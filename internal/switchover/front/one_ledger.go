@@ -127,7 +127,7 @@ func (oneLedger) attend(ctx context.Context, d *driver, h *routing.Service) {
 			"mirror", d.mirror, "command", problem.Run("late list --mirror", d.mirror).String())
 	}
 	known := func() bool {
-		return d.front == nil || view.Clients(d.mirror).Known || !slices.ContainsFunc(view.All(), lost)
+		return d.front == nil || view.ClientLocation(d.mirror).Known || !slices.ContainsFunc(view.All(), lost)
 	}
 	if !known() {
 		d.o.Logger.Error("the front stays shut until the ledger is imported or rebuilt, "+

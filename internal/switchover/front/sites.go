@@ -43,7 +43,7 @@ func (s *Service) Sites() switchover.Sites {
 			// A `switch --lost` has moved clients to this cluster, its ledger still has them there, and no switch is under way. The status
 			// then names the fronts that have not acknowledged the move (Silent), because they may still serve the lost cluster.
 			x.FailedOver = !x.Claimed.IsZero() && states[c].Seq-moved < thereAndBack
-			acks := s.Halves[c].View.Members(s.Whole)
+			acks := s.Halves[c].View.SwitchAcks(s.Whole)
 			// This instance has read the claim, even if its front is shut and has acknowledged nothing.
 			x.Silent = slices.DeleteFunc(s.FrontIDs(s.Whole), func(id string) bool { return acks[id].Seq >= moved || id == s.ID })
 		}

@@ -69,8 +69,8 @@ func (d *driver) agree(ctx context.Context, c sites.Cluster) {
 	var doubted time.Time
 	for more := true; more; {
 		wait := d.await(ctx, nil)
-		_, here := d.Halves[c].View.Since(doubted) // due reads plain views, as the usual case must, so it has to come after these
-		_, there := d.Halves[c.Other()].View.Since(doubted)
+		_, here := d.Halves[c].View.SyncedSince(doubted) // due reads plain views, as the usual case must, so it has to come after these
+		_, there := d.Halves[c.Other()].View.SyncedSince(doubted)
 		next, due, unusual := d.due(c)
 		switch {
 		case !due || !d.Halves[c].View.Fresh():
@@ -124,7 +124,7 @@ func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 	}
 	next.Switch, due = s.Copy(c, d.Names[c.Other()])
 	next.By = theirs.By
-	next.Why = theirs.Why
+	next.AbortReason = theirs.AbortReason
 	return next, due, s.Behind(c)
 }
 

@@ -22,7 +22,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	var left, most int64
 	kept := ""
 	for _, p := range view.All() {
-		if p.Record == nil || p.Record.Mirror != mirror || ledger.DrillTopic(p.Topic) {
+		if p.Record == nil || p.Record.Mirror != mirror || ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
 		if p.Log.Open() == nil && deletenote.Orphan(view, p.Topic) != nil {
@@ -30,14 +30,14 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 		}
 		note := view.Fill(p.Topic, p.Partition)
 		switch lead, known := p.Lead(); {
-		case note.UnderWay(p) && note.Target > 0:
+		case note.InProgress(p) && note.Target > 0:
 			filling = append(filling, p.Topic)
-			left = left + note.Target - note.At
-			most = max(most, note.Target-note.At)
+			left = left + note.Target - note.Reached
+			most = max(most, note.Target-note.Reached)
 		case note == nil && p.Log.Open() == nil && p.Record.State == epoch.StateLogAlignment:
 			filling = append(filling, p.Topic) // its fill may turn out too long for the clients' pause
 		case !known:
-		case !view.Prepared(p.Topic):
+		case !view.FilledForDetach(p.Topic):
 			unfilled = append(unfilled, p.Topic)
 		case note.AwaitsRoom(p.Log.Open(), lead):
 			mending = append(mending, p.Topic)
@@ -45,10 +45,10 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 			filling = append(filling, p.Topic) // the operator has just had it copied again
 		case lead < 0:
 			behind = append(behind, p.Topic)
-			if note != nil && note.Kept != "" {
-				kept = "; Lockstep doesn't do that by itself for " + partitionName(p.Topic, p.Partition) + ", because " + note.Kept
+			if note != nil && note.NoRecopyReason != "" {
+				kept = "; Lockstep doesn't do that by itself for " + partitionName(p.Topic, p.Partition) + ", because " + note.NoRecopyReason
 			}
-		case note.Tight(lead):
+		case note.LowOnRoom(lead):
 			tight = append(tight, p.Topic)
 		}
 	}

@@ -83,7 +83,7 @@ func (s *survey) undecided(topic string) bool {
 // outlived reports whether a partition has failed because the source has deleted its topic, or is about to because the name is in use
 // again. The mirror notices that when it next lists the topics, and the gates then warn of it. r is the partition's entry in the ledger, or
 // nil if that can't be read.
-func (s *survey) outlived(r *ledger.Record) bool {
+func (s *survey) outlived(r *ledger.PartitionState) bool {
 	switch {
 	case r == nil || r.State == epoch.StateStopped:
 		return false // Nothing is known of it, or it has failed over and no longer depends on the source.
@@ -249,7 +249,7 @@ func (s *survey) trouble(p *ledger.Partition) trouble {
 
 // startsAgain reports whether a STOPPED partition will be mirrored again without a further command, so that the gate need not advise a
 // failback. r is its entry in the ledger.
-func (s *survey) startsAgain(p *ledger.Partition, r *ledger.Record) bool {
+func (s *survey) startsAgain(p *ledger.Partition, r *ledger.PartitionState) bool {
 	if r.Desired == epoch.StateMirroring {
 		return true // The instance that copies it has accepted a failback.
 	}

@@ -37,7 +37,7 @@ func (p *Point) Offset(partition int32) int64 {
 
 // Of returns the offset below which a partition's records were left out on purpose, or 0. If the note can't be read,
 // nothing is left out.
-func Of(v ledger.Notes, r *ledger.Record) int64 {
+func Of(v ledger.Notes, r *ledger.PartitionState) int64 {
 	if p, _ := Here.Shared(v, r.Topic); p != nil && p.Cluster == r.SourceCluster && p.TopicID == r.SourceTopicID {
 		return p.Offset(r.Partition)
 	}

@@ -70,7 +70,7 @@ func Home(topic string) int32 { return ledger.PartitionOf(topic, 0) }
 
 // Of returns a topic's note, or nil.
 func Of(v *ledger.View, topic string) *Fate {
-	f, err := note.Get(v, ledger.RecordKey(topic, 0))
+	f, err := note.Get(v, ledger.PartitionKey(topic, 0))
 	if err != nil {
 		return &Fate{Topic: topic, Step: Unreadable, Error: err.Error()}
 	}
@@ -117,12 +117,12 @@ func (f Fate) Leftovers(v *ledger.View) (out []*ledger.Note) {
 
 // Put stores the note.
 func (f Fate) Put(ctx context.Context, w *ledger.Writer) error {
-	return w.PutNotes(ctx, note.New(ledger.RecordKey(f.Topic, 0), f))
+	return w.PutNotes(ctx, note.New(ledger.PartitionKey(f.Topic, 0), f))
 }
 
 // Clear removes a topic's note.
 func Clear(ctx context.Context, w *ledger.Writer, topic string) error {
-	return w.PutNotes(ctx, note.Tombstone(ledger.RecordKey(topic, 0)))
+	return w.PutNotes(ctx, note.Tombstone(ledger.PartitionKey(topic, 0)))
 }
 
 // Over reports whether the copy is gone. f may be nil.
@@ -153,7 +153,7 @@ func Orphan(v *ledger.View, topic string) *Fate {
 
 // Missing reports whether somebody has deleted a copy that followed its source, and no new one has begun.
 func (f *Fate) Missing(v *ledger.View) bool {
-	return f.Cause == Lost && (f.Step == Ending || !v.Topic(f.Topic))
+	return f.Cause == Lost && (f.Step == Ending || !v.HasTopic(f.Topic))
 }
 
 // Barred reports whether the source's topic must not be mirrored again, because clients have deleted it here. A start
@@ -165,7 +165,7 @@ func (f *Fate) Barred(v *ledger.View) bool {
 	if c := v.Command(f.Topic, 0); c != nil && c.Desired == epoch.StateMirroring && f.Step == Ended {
 		return false
 	}
-	return !f.Switched || v.Clients(f.Mirror).Here
+	return !f.Switched || v.ClientLocation(f.Mirror).OnThisCluster
 }
 
 // ErrKept means that the destination has not deleted a copy.

@@ -20,7 +20,7 @@ const recopyLife = time.Minute
 
 // AnnounceRecopy returns the note that must be stored before a copy is deleted. The mirror notices a deletion only after some
 // seconds, and the verdict would vouch for the copy until then.
-func AnnounceRecopy(r *ledger.Record, now time.Time) *ledger.Note {
+func AnnounceRecopy(r *ledger.PartitionState, now time.Time) *ledger.Note {
 	return recopyNote.New(r.Topic, recopy{Here: r.TopicID, At: now.UTC()})
 }
 
@@ -29,7 +29,7 @@ func CallOffRecopy(topic string) *ledger.Note { return recopyNote.Tombstone(topi
 
 // Recopied reports whether a command may have just deleted a copy, so that the verdict must not vouch for it. r is the ledger's entry for
 // one of its partitions.
-func Recopied(v *ledger.View, r *ledger.Record, now time.Time) bool {
+func Recopied(v *ledger.View, r *ledger.PartitionState, now time.Time) bool {
 	n, err := recopyNote.Shared(v, r.Topic)
 	if err != nil {
 		return true // An announcement that can't be read may be about this copy.

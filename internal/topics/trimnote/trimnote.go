@@ -20,18 +20,18 @@ type Trim struct {
 }
 
 // Of returns the trim of a partition that deletes up to an offset.
-func Of(r *ledger.Record, offset, physical int64) Trim {
+func Of(r *ledger.PartitionState, offset, physical int64) Trim {
 	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: r.CutAt}
 }
 
 // AtMost returns the trim that only keeps the start from rising above an offset. It has the form of one from before a cut.
-func AtMost(r *ledger.Record, offset, physical int64) Trim {
+func AtMost(r *ledger.PartitionState, offset, physical int64) Trim {
 	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: -1}
 }
 
 // Holds reports whether t says anything while the broker's log starts at physical. r is the partition's entry in the ledger, or nil if that
 // can't be read. t is nil if the partition has no trim.
-func (t *Trim) Holds(r *ledger.Record, physical int64) bool {
+func (t *Trim) Holds(r *ledger.PartitionState, physical int64) bool {
 	if t == nil || r == nil {
 		return false
 	}
@@ -40,7 +40,7 @@ func (t *Trim) Holds(r *ledger.Record, physical int64) bool {
 }
 
 // Start returns the log start that clients see, from the broker's and from the one that the records give. t may be nil.
-func (t *Trim) Start(r *ledger.Record, physical, derived int64) int64 {
+func (t *Trim) Start(r *ledger.PartitionState, physical, derived int64) int64 {
 	switch {
 	case !t.Holds(r, physical):
 		return derived

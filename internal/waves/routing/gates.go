@@ -51,7 +51,7 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 		}
 	}
 	// Such a wave would stay behind without clients, and keep its groups closed on the cluster that they go to.
-	if ending := slices.DeleteFunc(slices.Clone(view.Switched()), func(wave string) bool {
+	if ending := slices.DeleteFunc(slices.Clone(view.SwitchedMirrors()), func(wave string) bool {
 		return wavenote.Whole(view, wave) != m.Mirror || !s.removed(wave) || len(s.Partitions(wave)) > 0
 	}); len(ending) > 0 {
 		return notYet("wave "+switchover.Some(ending)+" has left the file, and is still being removed from the ledger",
@@ -67,7 +67,7 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	coming := map[string]bool{}
 	stuck := map[string]bool{}
 	view.Each(func(p *ledger.Partition) {
-		if p.Record == nil || ledger.DrillTopic(p.Topic) || wavenote.Whole(view, p.Record.Mirror) != sel.Mirror() {
+		if p.Record == nil || ledger.IsDrillTopic(p.Topic) || wavenote.Whole(view, p.Record.Mirror) != sel.Mirror() {
 			return
 		}
 		switch from, to := p.Record.Mirror, sel.OfTopic(p.Topic); {
@@ -176,7 +176,7 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 	ids := map[string]bool{}
 	starting = true
 	for _, name := range append(f.siblings(mirror), mirror) {
-		for id, m := range s.View.Members(name) {
+		for id, m := range s.View.SwitchAcks(name) {
 			i := s.View.Instance(id)
 			switch {
 			case !m.Front || id == s.ID:

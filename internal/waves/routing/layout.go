@@ -121,7 +121,7 @@ func (s *Service) removed(wave string) bool {
 // putBack ends the waves that no instance has any more, once their mirror has all that was theirs.
 func (s *Service) putBack(ctx context.Context) error {
 	view := s.View
-	for _, wave := range view.Switched() {
+	for _, wave := range view.SwitchedMirrors() {
 		if !s.removed(wave) {
 			continue
 		}
@@ -171,7 +171,7 @@ func (s *Service) agrees(mirror string) error {
 // Joined returns the mirrors and waves in whose switches this instance takes part.
 func (s *Service) Joined() []string {
 	l := s.layout.Load()
-	names := slices.AppendSeq(s.View.Switched(), maps.Keys(l.fronts))
+	names := slices.AppendSeq(s.View.SwitchedMirrors(), maps.Keys(l.fronts))
 	for name := range l.selections {
 		if s.IsWave(name) {
 			names = append(names, name)

@@ -37,7 +37,7 @@ func (s *Service) survey() families { return s.familiesOf(1) }
 func (s *Service) familiesOf(least int) (f families) {
 	mirrors := s.Mirrors()
 	view := s.View
-	names := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(view.Switched(), maps.Keys(mirrors)))))
+	names := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(view.SwitchedMirrors(), maps.Keys(mirrors)))))
 	if len(names) < least {
 		return f
 	}
@@ -57,7 +57,7 @@ func (s *Service) familiesOf(least int) (f families) {
 		}
 	}
 	view.Each(func(p *ledger.Partition) {
-		if r := p.Record; r != nil && p.Partition == 0 && !ledger.DrillTopic(p.Topic) {
+		if r := p.Record; r != nil && p.Partition == 0 && !ledger.IsDrillTopic(p.Topic) {
 			known(r.Mirror, r.SourceCluster)
 			f.topics[r.Mirror] = append(f.topics[r.Mirror], topicOf(view, p))
 		}
@@ -136,7 +136,7 @@ func (s *Service) keepRules(ctx context.Context) {
 		changed := s.View.SwitchChanged()
 		pause := switchover.RetryPause
 		s.watching.Store(s.SetRules())
-		if s.watching.Load() && slices.ContainsFunc(s.View.Switched(), fenced) {
+		if s.watching.Load() && slices.ContainsFunc(s.View.SwitchedMirrors(), fenced) {
 			pause = switchover.QuickPause
 		}
 		backoff.SleepOrWake(ctx, pause, changed)

@@ -45,7 +45,7 @@ func (h homes) unnamed(name string) bool {
 	case sel == nil:
 		// This instance doesn't know the mirror.
 		return false
-	case s.View.Topic(name):
+	case s.View.HasTopic(name):
 		// The topic is mirrored already, and the ledger says by which mirror or wave.
 		return false
 	case sel.OfTopic(name) != sel.Mirror():
@@ -179,7 +179,7 @@ func (c *claim) heedSource(ctx context.Context) error {
 }
 
 // stake stores a claim for each open topic that has no rival yet. If it has stored any, now has all earlier claims.
-func (c *claim) stake(ctx context.Context) (own map[string]*ledger.Note, now ledger.Current, err error) {
+func (c *claim) stake(ctx context.Context) (own map[string]*ledger.Note, now ledger.SyncedView, err error) {
 	own = map[string]*ledger.Note{}
 	rivals := c.rivals(c.s.View)
 	var notes []*ledger.Note

@@ -41,10 +41,10 @@ func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
 		case name == "":
 			// The ledger has no topic with this id.
 			return ""
-		case !f.ByID && !s.View.Topic(name):
+		case !f.ByID && !s.View.HasTopic(name):
 			// The ledger has no topic of this name, so the topic is not mirrored.
 			return ""
-		case ledger.DrillTopic(name):
+		case ledger.IsDrillTopic(name):
 			// The topic only serves a drill, and is no application's.
 			return ""
 		}

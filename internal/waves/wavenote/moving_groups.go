@@ -29,7 +29,7 @@ type Sibling struct {
 
 // Siblings returns those of a mirror whose source has the id cluster.
 func Siblings(v *ledger.View, mirror, cluster string) (all []Sibling) {
-	for _, name := range v.Switched() {
+	for _, name := range v.SwitchedMirrors() {
 		if name == mirror {
 			continue
 		}

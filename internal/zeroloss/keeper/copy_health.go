@@ -45,7 +45,7 @@ func (k *Keeper) watchSettings(ctx context.Context) {
 		})
 		unknown := func(topic string) bool {
 			_, ok := known.copies[topic]
-			return !ok && k.o.Destination.Topic(topic)
+			return !ok && k.o.Destination.HasTopic(topic)
 		}
 		if len(topics) == 0 {
 			continue // zero_loss covers no topic whose copy has reported.
@@ -86,7 +86,7 @@ func (k *Keeper) deleted(topic string) bool {
 // judgeCopy returns why a topic that the journal calls protected is not, or "".
 func (k *Keeper) judgeCopy(topic string) zeroloss.Cause {
 	// The destination's ledger must have the topic, and must not say that the source has deleted its original (Orphan).
-	follows := k.o.Destination.Topic(topic) && deletenote.Orphan(k.o.Destination, topic) == nil
+	follows := k.o.Destination.HasTopic(topic) && deletenote.Orphan(k.o.Destination, topic) == nil
 	k.o.Destination.EachOf(topic, func(p *ledger.Partition) {
 		follows = follows && followsSource(p)
 	})

@@ -21,7 +21,7 @@ func (k *Keeper) owed(o zeroloss.Offset, claim int64) int64 {
 }
 
 // stopped returns a partition's record if the failover with a claim has stopped it, and otherwise nil.
-func (k *Keeper) stopped(key partkey.Key, claim int64) *ledger.Record {
+func (k *Keeper) stopped(key partkey.Key, claim int64) *ledger.PartitionState {
 	if p := k.o.Destination.Partition(key.Topic, key.Partition); p != nil && p.Mark() > claim {
 		return p.Record
 	}

@@ -263,7 +263,7 @@ func (k *Keeper) remember() {
 	var lifted bool
 	k.journal.Read(func(s *zeroloss.State) { lifted = k.lift().After(s.Ended) })
 	leaving, claim := k.leaving()
-	members := k.o.Source.Members(k.o.Mirror)
+	members := k.o.Source.SwitchAcks(k.o.Mirror)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !lifted {

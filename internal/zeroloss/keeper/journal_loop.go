@@ -58,7 +58,7 @@ func (k *Keeper) keepJournal(ctx context.Context) {
 
 // giveWord waits until the front is registered, because others remove the word of one that is not.
 func (u *upkeep) giveWord(ctx context.Context) error {
-	switch _, member := u.o.Destination.Members(u.o.Mirror)[u.o.ID]; {
+	switch _, member := u.o.Destination.SwitchAcks(u.o.Mirror)[u.o.ID]; {
 	case !member:
 		return nil // The destination's ledger doesn't list this front yet.
 	case u.file.Load().terms.None():
@@ -192,8 +192,8 @@ func (u *upkeep) callRoll(ctx context.Context) error {
 		if !ok {
 			since = time.Now()
 		}
-		source, there := u.o.Source.Since(since)
-		destination, here := u.o.Destination.Since(since)
+		source, there := u.o.Source.SyncedSince(since)
+		destination, here := u.o.Destination.SyncedSince(since)
 		missed[e.Gone.Front] = since
 		if there && here && u.hasLeft(source, destination, e.Gone.Front) {
 			entries = append(entries, e)
@@ -207,7 +207,7 @@ func (u *upkeep) callRoll(ctx context.Context) error {
 }
 
 // hasLeft looks again, because a front's registration may have been read since the roll was made.
-func (k *Keeper) hasLeft(source, destination ledger.Current, front string) bool {
+func (k *Keeper) hasLeft(source, destination ledger.SyncedView, front string) bool {
 	_, registered := k.registeredIn(source.View(), destination.View())[front]
 	return !registered
 }
@@ -234,7 +234,7 @@ func (u *upkeep) dropDeleted(ctx context.Context) error {
 	u.dropped = time.Now()
 	var topics []string
 	u.judge(func(known zeroloss.Upkeep) {
-		topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), u.o.Destination.Topic)
+		topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), u.o.Destination.HasTopic)
 	})
 	if len(topics) == 0 {
 		return nil
@@ -260,5 +260,5 @@ func (k *Keeper) uncopied(ctx context.Context, topics []string) ([]string, error
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(topics, now.Topic), nil
+	return slices.DeleteFunc(topics, now.HasTopic), nil
 }

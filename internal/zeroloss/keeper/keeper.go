@@ -145,7 +145,7 @@ func (k *Keeper) Protects(topic string) (covered bool) {
 	loaded := k.journal.Read(func(s *zeroloss.State) {
 		// The journal, a topic on the destination, has the zero_loss settings in force (Terms). No setting names a drill's stand-in topic,
 		// so that counts as soon as any topic is protected.
-		covered = s.Covers(topic) || (ledger.DrillTopic(topic) && !s.Terms.None())
+		covered = s.Covers(topic) || (ledger.IsDrillTopic(topic) && !s.Terms.None())
 	})
 	// The promise repeats the settings in the source's ledger, and a front that can't read the journal holds by it.
 	if covered || k.promise().Covers(topic) {
@@ -200,7 +200,7 @@ func (k *Keeper) registered() map[string]bool { return k.registeredIn(k.o.Source
 func (k *Keeper) registeredIn(views ...*ledger.View) map[string]bool {
 	all := map[string]bool{}
 	for _, v := range views {
-		for id := range v.Members(k.o.Mirror) {
+		for id := range v.SwitchAcks(k.o.Mirror) {
 			all[id] = true
 		}
 	}

@@ -183,7 +183,7 @@ func (k *Keeper) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
 // endingLifts returns the living instances that don't know of lifts that last.
 func (k *Keeper) endingLifts() (ids []string) {
 	for _, i := range k.o.Source.Instances() {
-		if _, paired := i.Site(); paired && time.Now().Before(i.Lease) && !i.KeepsLifts() {
+		if _, paired := i.Site(); paired && time.Now().Before(i.Lease) && !i.SupportsTimedLifts() {
 			ids = append(ids, i.ID)
 		}
 	}

@@ -149,7 +149,7 @@ func (k *Keeper) followBounds(ctx context.Context) {
 			}
 		})
 		for _, i := range k.o.Source.Instances() { // an earlier release may have taken a bound's id over
-			fronts[i.ID] = fronts[i.ID] && i.KeepsBounds()
+			fronts[i.ID] = fronts[i.ID] && i.SupportsBounds()
 		}
 		delete(fronts, k.o.ID)
 		for _, id := range slices.Sorted(maps.Keys(fronts)) {

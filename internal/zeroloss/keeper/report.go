@@ -48,14 +48,14 @@ func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Repor
 
 // listed returns the topics that a failover's report must speak of, with their numbers of partitions ([zeroloss.Others].Listed). It counts
 // the partitions whose entries can't be read too. claim identifies the failover.
-func (k *Keeper) listed(v ledger.Current, claim int64) map[string]int32 {
+func (k *Keeper) listed(v ledger.SyncedView, claim int64) map[string]int32 {
 	counts := map[string]int32{}
 	for topic := range v.Topics() {
 		asked := k.Protects(topic) || k.file.Load().covers.Covers(topic)
 		switch {
 		case !asked:
 			// Neither the zero_loss settings in force nor this instance's configuration ask for the topic's protection.
-		case ledger.DrillTopic(topic):
+		case ledger.IsDrillTopic(topic):
 			// A drill's topic has no records of clients.
 		case k.deleted(topic):
 			// The source has deleted the topic, so there is nothing to protect.
@@ -73,7 +73,7 @@ func (k *Keeper) awaitWords(ctx context.Context, st epoch.Switch) {
 	ctx, cancel := context.WithTimeout(ctx, wordsWait)
 	defer cancel()
 	others := k.others()
-	acks := k.o.Destination.Members(k.o.Mirror)
+	acks := k.o.Destination.SwitchAcks(k.o.Mirror)
 	for id := range others.Registered {
 		if acks[id].Seq < st.Seq {
 			return

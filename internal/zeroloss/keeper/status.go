@@ -31,8 +31,8 @@ func (k *Keeper) earlierReleases() map[string]bool {
 	holds := map[string]bool{}
 	slices.SortFunc(all, func(a, b *ledger.Instance) int { return a.Lease.Compare(b.Lease) })
 	for _, i := range all { // an instance's newer entry counts
-		holds[i.ID] = i.KeepsLifts()
-		if i.KeepsBounds() {
+		holds[i.ID] = i.SupportsTimedLifts()
+		if i.SupportsBounds() {
 			delete(holds, i.ID)
 		}
 	}
@@ -93,7 +93,7 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 			}
 			// A topic that only the source's ledger has is not mirrored to the destination yet, or any more. It is listed only while the
 			// journal is unread or the hold is lifted, which are then the causes to show.
-			if !loaded || k.o.Destination.Topic(name) || missing == zeroloss.Lifted {
+			if !loaded || k.o.Destination.HasTopic(name) || missing == zeroloss.Lifted {
 				z.Topics = append(z.Topics, zeroloss.Topic{Name: name, Cause: missing})
 				named[name] = true
 			}

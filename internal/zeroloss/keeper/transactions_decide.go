@@ -160,7 +160,7 @@ func (k *Keeper) Fate(id string, who zeroloss.Identity, ownEpoch bool) (fate zer
 		if r := p.Record; r != nil && r.State == epoch.StateStopped && r.Left != nil {
 			for _, t := range r.Left.Open {
 				key := partkey.Of(p.Topic, p.Partition)
-				if t.Producer == who.Producer && !earlierEpoch(k.o.Destination.StopOf(r), t, who.Epoch) {
+				if t.Producer == who.Producer && !earlierEpoch(k.o.Destination.FailoverProducers(r), t, who.Epoch) {
 					leftOut[key] = append(leftOut[key], t.First)
 				}
 			}

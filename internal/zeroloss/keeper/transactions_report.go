@@ -83,7 +83,7 @@ func (k *Keeper) reportTransactions(ctx context.Context, r *zeroloss.Report, oth
 // uncovered returns a clause that names the mirrored topics which no terms can cover, or "" if there are none.
 func (k *Keeper) uncovered() string {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(k.o.Destination.Topics())), func(topic string) bool {
-		return zeroloss.Coverable(topic) || ledger.DrillTopic(topic)
+		return zeroloss.Coverable(topic) || ledger.IsDrillTopic(topic)
 	})
 	slices.Sort(names)
 	if len(names) == 0 {

@@ -35,7 +35,7 @@ func (k *Keeper) copied(topic string) bool {
 	}
 	// The topic's wave must be on the destination, while other clients are still on the source. In the source's ledger, Here means on the
 	// source.
-	return !k.o.Source.Clients(p.Record.Mirror).Here && k.apart()
+	return !k.o.Source.ClientLocation(p.Record.Mirror).OnThisCluster && k.apart()
 }
 
 // goneBefore reports whether a topic's wave was on the destination before a failover with a claim.

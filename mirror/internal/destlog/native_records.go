@@ -149,7 +149,7 @@ func liveNative(l *epoch.Log, ph Ends) bool {
 }
 
 // HoldsNative reports whether records that clients wrote here are in the log.
-func (d *Reader) HoldsNative(ctx context.Context, rec *ledger.Record, dst conns.Leader) (native bool, err error) {
+func (d *Reader) HoldsNative(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader) (native bool, err error) {
 	err = d.Pool.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		ph, err := d.NativeEnds(ctx, c, dst)
 		native = err == nil && liveNative(&rec.Log, ph)

@@ -19,7 +19,7 @@ const CutsKept = 7 * 24 * time.Hour
 func (d *Reader) PurgeEnd(
 	ctx context.Context,
 	c conns.Broker,
-	r *ledger.Record,
+	r *ledger.PartitionState,
 	dst conns.Leader,
 	ph Ends,
 ) (to int64, final bool, err error) {
@@ -74,7 +74,7 @@ func (d *Reader) PurgeEnd(
 func (d *Reader) keptCut(
 	ctx context.Context,
 	c conns.Broker,
-	r *ledger.Record,
+	r *ledger.PartitionState,
 	dst conns.Leader,
 	ph Ends,
 ) (from int64, kept bool, err error) {

@@ -43,7 +43,7 @@ func notFound(err error) error {
 }
 
 // Reachable returns an error if the destination's partition can't be used now.
-func Reachable(rec *ledger.Record, dst conns.Leader) error {
+func Reachable(rec *ledger.PartitionState, dst conns.Leader) error {
 	switch {
 	case !dst.Known:
 		return ErrNoTopic

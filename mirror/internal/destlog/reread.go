@@ -239,7 +239,7 @@ func (d *Reader) LastBelow(ctx context.Context, c conns.Broker, n *epoch.Log, ds
 }
 
 // ViewTail returns the end of the shown log of a record that has a shadow.
-func (d *Reader) ViewTail(ctx context.Context, rec *ledger.Record, dst conns.Leader) (ledger.Tail, error) {
+func (d *Reader) ViewTail(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader) (ledger.Tail, error) {
 	l := &rec.Log
 	o := l.Open()
 	t := ledger.Tail{
@@ -272,7 +272,7 @@ func (d *Reader) ViewTail(ctx context.Context, rec *ledger.Record, dst conns.Lea
 // Passed adds to a reading the source offsets that this owner has passed without writing a batch, such as those of transaction markers. If
 // it remembers nothing, those of the checkpoint count, which is the log's end as the ledger has stored it, and may be nil. Readers have
 // been taken that far. rec is needed only with a checkpoint.
-func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.Record, cp *ledger.Checkpoint, got *epoch.Recovered) {
+func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.PartitionState, cp *ledger.Checkpoint, got *epoch.Recovered) {
 	t := m.Tail
 	switch {
 	case l.Open() == nil || l.Open().Kind != epoch.Mirrored:

@@ -104,7 +104,7 @@ func (s *Sweeper) look(ctx context.Context, notes []*ledger.Note) {
 		if ledger.DrillEndNote.Find(s.View, d.ID) != nil {
 			end, _ = ledger.DrillEndNote.Value(s.View, d.ID) // an unreadable answer is written again
 			err = s.undo(ctx, d, end, w)
-		} else if now, read := s.View.Since(w.heard.Add(d.Silence)); read && s.Mirrors.Owns(home) {
+		} else if now, read := s.View.SyncedSince(w.heard.Add(d.HeartbeatTimeout)); read && s.Mirrors.Owns(home) {
 			err = s.abandon(ctx, now, d, w)
 		}
 		if err != nil && ctx.Err() == nil {
@@ -121,7 +121,7 @@ func (s *Sweeper) look(ctx context.Context, notes []*ledger.Note) {
 
 // abandon ends a drill whose command has died, which shows in that it has written no newer note. The list of notes can't tell
 // that, because the removal of another drill may have taken long since it was made.
-func (s *Sweeper) abandon(ctx context.Context, now ledger.Current, d *ledger.Drill, w *watch) error {
+func (s *Sweeper) abandon(ctx context.Context, now ledger.SyncedView, d *ledger.Drill, w *watch) error {
 	if ledger.DrillNote.Find(now, d.ID) != w.note {
 		return nil
 	}
@@ -201,7 +201,7 @@ func (s *Sweeper) dropRecords(ctx context.Context, d *ledger.Drill) (found bool,
 	var g errgroup.Group
 	g.SetLimit(ledger.Partitions)
 	for _, p := range all {
-		if s.Mirrors.Owns(p.Home) && !s.Mirrors.Runs(p.Topic, p.Partition) {
+		if s.Mirrors.Owns(p.LedgerPartition) && !s.Mirrors.Runs(p.Topic, p.Partition) {
 			g.Go(func() error { return s.Mirrors.Delete(ctx, p.Topic, p.Partition) })
 		}
 	}
@@ -212,8 +212,8 @@ var errRecordsLeft = errors.New("a stand-in still has records")
 
 // remove deletes the stand-ins once they have no records. It then does as much as it can, so a source that is away leaves
 // nothing on the destination.
-func (s *Sweeper) remove(ctx context.Context, now ledger.Current, d *ledger.Drill) error {
-	if slices.ContainsFunc(d.StandIns(), now.Topic) {
+func (s *Sweeper) remove(ctx context.Context, now ledger.SyncedView, d *ledger.Drill) error {
+	if slices.ContainsFunc(d.StandIns(), now.HasTopic) {
 		return errRecordsLeft
 	}
 	errs := []error{removeFrom(ctx, "destination", s.Destination, d)}

@@ -42,8 +42,8 @@ func cluster(t *testing.T, topics ...string) ([]kgo.Opt, *kadm.Client) {
 // A silent drill is removed twice and then forgotten. The topic that it named and another drill stay.
 func TestASilentDrillIsRemovedAndForgotten(t *testing.T) {
 	ctx := t.Context()
-	dead := ledger.Drill{ID: "a", Mirror: "dc1", Topics: []string{"orders"}, Step: "stop", Silence: time.Millisecond}
-	alive := ledger.Drill{ID: "ab", Mirror: "dc1", Silence: time.Hour} // its clock is far behind
+	dead := ledger.Drill{ID: "a", Mirror: "dc1", Topics: []string{"orders"}, Step: "stop", HeartbeatTimeout: time.Millisecond}
+	alive := ledger.Drill{ID: "ab", Mirror: "dc1", HeartbeatTimeout: time.Hour} // its clock is far behind
 	gone, kept := dead.StandIns()[0], alive.StandIns()[0]
 	s := running(t, "orders", gone, kept)
 	_, source := cluster(t, "orders", gone, kept)
@@ -53,7 +53,7 @@ func TestASilentDrillIsRemovedAndForgotten(t *testing.T) {
 	destination := s.Destination
 	for _, d := range []ledger.Drill{dead, alive} {
 		require.NoError(t, writer.PutNotes(ctx, ledger.DrillNote.New(d.ID, d)))
-		require.NoError(t, writer.PutNotes(ctx, &ledger.Note{Subject: "any", ID: ledger.RecordKey(d.StandIns()[0], 0), Value: []byte("1")}))
+		require.NoError(t, writer.PutNotes(ctx, &ledger.Note{Subject: "any", ID: ledger.PartitionKey(d.StandIns()[0], 0), Value: []byte("1")}))
 		require.NoError(t, writer.PutTopicConfigs(ctx, d.StandIns()[0], map[string]string{"k": "v"}))
 	}
 	lookUntil := func(done func() bool) {
@@ -100,13 +100,13 @@ func running(t *testing.T, topics ...string) *Sweeper {
 // A look's list of notes grows old while another drill is being removed.
 func TestADrillThatHasWrittenSinceTheListIsNotSilent(t *testing.T) {
 	ctx, s := t.Context(), running(t, "orders")
-	d := ledger.Drill{ID: "a", Mirror: "dc1", Step: "copy", Silence: time.Millisecond}
+	d := ledger.Drill{ID: "a", Mirror: "dc1", Step: "copy", HeartbeatTimeout: time.Millisecond}
 	require.NoError(t, s.Writer.PutNotes(ctx, ledger.DrillNote.New(d.ID, d)))
 	listed := ledger.DrillNote.All(s.View)
 	s.drills = map[string]*watch{d.ID: {note: listed[0], heard: time.Now()}}
 	d.Step = "stop"
 	require.NoError(t, s.Writer.PutNotes(ctx, ledger.DrillNote.New(d.ID, d)))
-	_, err := s.View.Sync(ctx, time.Now().Add(d.Silence))
+	_, err := s.View.Sync(ctx, time.Now().Add(d.HeartbeatTimeout))
 	require.NoError(t, err)
 
 	s.look(ctx, listed)
@@ -119,7 +119,7 @@ func TestAStandInStaysWhileItHasARecord(t *testing.T) {
 	standIn := d.StandIns()[0]
 	s := running(t, standIn)
 	require.NoError(t, s.Writer.Acquire(ctx, ledger.PartitionOf(standIn, 0)))
-	require.NoError(t, s.Writer.Put(ctx, &ledger.Record{Mirror: "dc1", Topic: standIn, State: epoch.StateLogAlignment, StateEpoch: 1}))
+	require.NoError(t, s.Writer.Put(ctx, &ledger.PartitionState{Mirror: "dc1", Topic: standIn, State: epoch.StateLogAlignment, StateEpoch: 1}))
 	now, err := s.View.Sync(ctx, time.Now())
 	require.NoError(t, err)
 

@@ -162,7 +162,7 @@ func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src conns.
 
 // away finds out for how long this log has not followed the source, because it may have missed tombstones meanwhile
 // (M26). It uses the local checkpoint, and the time at which the source stopped mirroring from here.
-func (p *aligning) away(al *epoch.Alignment, rec *ledger.Record) {
+func (p *aligning) away(al *epoch.Alignment, rec *ledger.PartitionState) {
 	if cp := p.usable(rec); cp != nil && !cp.CaughtUp.IsZero() {
 		al.Away = max(time.Since(cp.CaughtUp).Milliseconds(), 0)
 	}
@@ -184,7 +184,7 @@ func (p *aligning) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error 
 }
 
 // alignLocal reads the destination's log, which clients can no longer write to.
-func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst conns.Leader) error {
+func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.PartitionState, dst conns.Leader) error {
 	if end, ok, err := p.onlyFiller(ctx, rec); ok || err != nil {
 		if ok {
 			al.Local = &epoch.LocalLog{PEnd: end, PEpoch: dst.Epoch}
@@ -235,7 +235,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 
 	if adopt != nil {
 		p.slog.Info("the topic held records before it was mirrored: taken over as they are")
-		return p.put(ctx, func(r *ledger.Record) {
+		return p.put(ctx, func(r *ledger.PartitionState) {
 			r.Log = *adopt
 			r.TopicID = dst.ID
 		})
@@ -247,7 +247,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 }
 
 // alignRound rounds the cut at t down to the base of the live batch that contains it.
-func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst conns.Leader, t int64) error {
+func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.PartitionState, dst conns.Leader, t int64) error {
 	return p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		r, err := p.dest.RoundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
 		if err == nil {
@@ -376,7 +376,7 @@ func (p *aligning) alignCut(
 	if anew {
 		why = "alignment_anew"
 	}
-	cut := ledger.Cut{From: al.Local.VEnd, End: al.Local.VEnd}
+	cut := ledger.Truncation{From: al.Local.VEnd, End: al.Local.VEnd}
 	if !step.Live && al.OnlyMarkers && !anew {
 		cut.From = step.T
 		cut.End = step.T
@@ -401,7 +401,7 @@ func (p *aligning) alignCut(
 	}
 	p.slog.Info("aligned", said...)
 
-	err = p.put(ctx, func(r *ledger.Record) {
+	err = p.put(ctx, func(r *ledger.PartitionState) {
 		epochstate.Set(r, b)
 		r.TopicID = dst.ID
 		r.Plain = r.Plain && step.Shadow // on a compacted topic, the alignment has looked for dead records

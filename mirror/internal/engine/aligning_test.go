@@ -229,7 +229,7 @@ func TestStartSurvivesKills(t *testing.T) {
 			a.write(1)
 			left := n
 			killed := make(chan struct{})
-			b.store.hook(func(r *ledger.Record) error {
+			b.store.hook(func(r *ledger.PartitionState) error {
 				left--
 				if left == 0 {
 					close(killed)
@@ -329,7 +329,7 @@ func TestEpochFencingState(t *testing.T) {
 		})
 		// The batch is there before the epoch shown could be raised for the source's
 		// metadata alone.
-		b.store.hook(func(r *ledger.Record) error {
+		b.store.hook(func(r *ledger.PartitionState) error {
 			if r.State == epoch.StateMirroring && r.Log.Chain.Newest() < 40 {
 				return errors.New("not now")
 			}
@@ -363,7 +363,7 @@ func TestStartWhoseAnswerIsLost(t *testing.T) {
 		b.want(epoch.StateStopped)
 		b.is(epoch.StateStopped)
 		n := 0
-		b.store.hook(func(r *ledger.Record) error {
+		b.store.hook(func(r *ledger.PartitionState) error {
 			n++
 			switch n {
 			case 1:
@@ -460,7 +460,7 @@ func TestH7StartOfAnotherLog(t *testing.T) {
 				further() // asked again
 			}
 		}
-		r.store.onPut = func(rec *ledger.Record) error {
+		r.store.onPut = func(rec *ledger.PartitionState) error {
 			if rec.Log.Open() != nil {
 				further() // cut
 			}
@@ -493,11 +493,11 @@ func TestTopicReplacedBeforeItsFirstAlignment(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.write(1)
-		first := &ledger.Record{
+		first := &ledger.PartitionState{
 			Mirror: "m", Topic: "t", State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1,
 			Lineage: "first", SourceCluster: "A", SourceTopicID: ledger.ID{0xff},
 		}
-		b.store.parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: first, Log: &first.Log}
+		b.store.parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.LocalState{}, Record: first, Log: &first.Log}
 		b.mirrors(a)
 		b.is(epoch.StateFailed)
 		require.Contains(t, b.rec().Error, "`lockstep delete --topic t`")

@@ -40,14 +40,14 @@ func triesOf(t *testing.T, long time.Duration, fail func(since time.Duration) er
 			return nil, err
 		}
 		none := func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("not here") }
-		rec := &ledger.Record{Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Lineage: "l", Log: epoch.Log{
+		rec := &ledger.PartitionState{Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Lineage: "l", Log: epoch.Log{
 			Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 0, PEnd: -1}}, MaxEpoch: -1,
 		}}
 		e := New(Options{
 			Mirror: "m", Source: (&kconn.Dialer{DialFunc: none}).Init(), Dest: (&kconn.Dialer{DialFunc: dial}).Init(),
 			Store: &fakeStore{
 				parts: map[partkey.Key]*ledger.Partition{
-					partkey.Of("t", 0): {Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log},
+					partkey.Of("t", 0): {Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log},
 				},
 			},
 			Memory: NewMemory(1 << 20), Metrics: NewMetrics(nil), Logger: slog.New(slog.DiscardHandler),

@@ -93,7 +93,7 @@ func (p *Partition) holdsBack(cmd *ledger.Command) bool {
 		return false // The partition belongs to another mirror, so this engine copies nothing for it.
 	case r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
 		return false // An earlier command has stopped the partition, or is stopping it.
-	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).Under(cmd.By.Mark).Awaited():
+	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).RoleForSeq(cmd.By.Mark).Awaited():
 		// A failover doesn't wait for a partition that has not begun. If the source returns, its clients must not wait for that.
 		return false
 	case r.Log.Open() == nil && r.Lineage == "", r.Log.Open() != nil && r.Log.Open().Kind == epoch.Native:
@@ -212,7 +212,7 @@ func (p *Partition) Decide(v failover.Permit) {
 }
 
 // Producers returns the partition's record, its table of producers, and the offset up to which that is filled.
-func (p *Partition) Producers() (rec *ledger.Record, t *producers.Table, next int64) {
+func (p *Partition) Producers() (rec *ledger.PartitionState, t *producers.Table, next int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.rec, &p.producers, p.producers.Next()
@@ -232,7 +232,7 @@ func (p *Partition) SourceEnd() (end int64, current bool) {
 const ProbeEvery = time.Second
 
 // Unheard returns the partitions that have a lag which no fetch tells, and their records.
-func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.Record) {
+func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.PartitionState) {
 	e.rouseUnheard()
 	for _, p := range e.Active() {
 		p.mu.Lock()

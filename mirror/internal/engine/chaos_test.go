@@ -136,7 +136,7 @@ func randomFaults(t testing.TB, seed uint64) {
 	lrng := rand.New(rand.NewPCG(rng.Uint64(), 2))
 	var down atomic.Bool
 	down.Store(true)
-	r.store.onPut = func(*ledger.Record) error {
+	r.store.onPut = func(*ledger.PartitionState) error {
 		if !down.Load() {
 			return nil
 		}

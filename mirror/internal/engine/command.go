@@ -33,7 +33,7 @@ func nextState(state, desired ledger.State) (to ledger.State, ok bool) {
 }
 
 // begunState reports whether a record's state implies that its log has a generation.
-func begunState(r *ledger.Record) bool {
+func begunState(r *ledger.PartitionState) bool {
 	st := r.State
 	if st == epoch.StateFailed {
 		st = r.Previous
@@ -95,7 +95,7 @@ func (p *Partition) awaitsSwitch() bool {
 // forLostSource reports whether a command comes from `switch --lost`. Its mark names the state of the switch that has given it, and is 0
 // for an operator's own command. mu is held.
 func (p *Partition) forLostSource(mark int64) bool {
-	return p.eng.store.Clients(p.rec.Mirror).Under(mark).SourceLost()
+	return p.eng.store.Clients(p.rec.Mirror).RoleForSeq(mark).SourceLost()
 }
 
 // stepDue reports whether the desired state asks for a transition. mu is held.
@@ -150,7 +150,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	}
 
 	took := true
-	err := p.put(ctx, func(r *ledger.Record) {
+	err := p.put(ctx, func(r *ledger.PartitionState) {
 		if refused != "" {
 			refuseStart(r, cmd, refused)
 			return
@@ -206,7 +206,7 @@ func (p *Partition) obey(ctx context.Context) error {
 }
 
 // note acknowledges a command in the record, and applies it if it fits the state.
-func note(r *ledger.Record, cmd *ledger.Command, fits bool) {
+func note(r *ledger.PartitionState, cmd *ledger.Command, fits bool) {
 	r.CommandSeq = cmd.Seq
 	if !fits {
 		return

@@ -23,7 +23,7 @@ func TestCommandBeforeAFailure(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		puts := 0
-		store.hook(func(*ledger.Record) error {
+		store.hook(func(*ledger.PartitionState) error {
 			puts++
 			if puts == 1000 {
 				cancel() // time stands still here while it is busy

@@ -118,7 +118,7 @@ func randomShadows(t testing.TB, seed uint64) {
 	lrng := rand.New(rand.NewPCG(r.Uint64(), 2))
 	var shaky atomic.Bool
 	shaky.Store(true)
-	b.store.hook(func(*ledger.Record) error {
+	b.store.hook(func(*ledger.PartitionState) error {
 		switch {
 		case !shaky.Load():
 		case lrng.IntN(12) == 0:

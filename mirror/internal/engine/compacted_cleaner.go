@@ -64,7 +64,7 @@ func (p *Partition) tryHold(ctx context.Context) error {
 			return err
 		}
 		if was != nil {
-			if err := p.put(ctx, func(r *ledger.Record) { r.Cleaner = was }); err != nil {
+			if err := p.put(ctx, func(r *ledger.PartitionState) { r.Cleaner = was }); err != nil {
 				return err
 			}
 		}
@@ -98,5 +98,5 @@ func (p *Partition) releaseCleaner(ctx context.Context) error {
 		p.rest(ctx, time.Second)
 		return nil
 	}
-	return p.put(ctx, func(r *ledger.Record) { r.Cleaner = nil })
+	return p.put(ctx, func(r *ledger.PartitionState) { r.Cleaner = nil })
 }

@@ -59,7 +59,7 @@ func TestH1StopRepairsWithoutTheSource(t *testing.T) {
 					a.phys.close()
 					died := make(chan struct{})
 					n := 0
-					b.store.hook(func(*ledger.Record) error {
+					b.store.hook(func(*ledger.PartitionState) error {
 						n++
 						if crash > 0 && n >= crash {
 							if n == crash {

@@ -244,7 +244,7 @@ func (p *running) switchOver(ctx context.Context) error {
 		p.live.Retract()
 		b.State = epoch.StateULERecovery
 	}
-	err = p.put(ctx, func(r *ledger.Record) {
+	err = p.put(ctx, func(r *ledger.PartitionState) {
 		epochstate.Set(r, b)
 		if t < end {
 			r.CutAt = r.StateEpoch
@@ -277,7 +277,7 @@ func (p *running) switchOver(ctx context.Context) error {
 // missedTombstones asks for a shadow if the mirror has not caught up with a compacted source for longer than the source
 // keeps tombstones. Keys that were deleted there would otherwise live on here (M26). A log that has never caught up is
 // still the first copy, for which the pipeline can only warn.
-func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.Checkpoint) {
+func (p *recovering) missedTombstones(r *regen, rec *ledger.PartitionState, cp *ledger.Checkpoint) {
 	p.mu.Lock()
 	last := p.look().Caught
 	if cp != nil && cp.CaughtUp.After(last) {
@@ -303,7 +303,7 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 
 // nowCompacted asks for a shadow if the topic has become compacted, and batches that were cut or given up earlier may
 // follow live records (M17, H1).
-func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
+func (p *recovering) nowCompacted(r *regen, rec *ledger.PartitionState) {
 	if p.compacted && epochstate.Of(rec, "").Unlooked() && !r.hasRestart {
 		p.slog.Warn("the topic is compacted now, and may hold hidden records that compaction would keep: it is rebuilt")
 		r.force = true

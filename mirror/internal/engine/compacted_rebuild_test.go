@@ -21,7 +21,7 @@ import (
 
 // rebuilt tells whether a log was ever begun anew beside the one that is shown.
 func (s *site) rebuilt() bool {
-	return slices.ContainsFunc(s.store.written(), func(r *ledger.Record) bool { return r.Shadow != nil })
+	return slices.ContainsFunc(s.store.written(), func(r *ledger.PartitionState) bool { return r.Shadow != nil })
 }
 
 // deadBehind are the physical offsets of dead records that lie behind live ones
@@ -178,7 +178,7 @@ func TestH15ShadowSurvivesCrashes(t *testing.T) {
 					}
 					switch at {
 					case "put", "put landed":
-						b.store.hook(func(*ledger.Record) error {
+						b.store.hook(func(*ledger.PartitionState) error {
 							if !die() {
 								return nil
 							}

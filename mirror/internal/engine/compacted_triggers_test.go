@@ -92,7 +92,7 @@ func TestH1LateCopyBeforeTheFirstCheckpoint(t *testing.T) {
 				})
 				found := make(chan struct{})
 				var once sync.Once
-				b.store.hook(func(r *ledger.Record) error {
+				b.store.hook(func(r *ledger.PartitionState) error {
 					if r.Shadow == nil || r.Shadow.Local {
 						return nil
 					}
@@ -301,7 +301,7 @@ func TestM17CompactedDuringATakeOver(t *testing.T) {
 		b.shows("0(0) 1(0)")
 		b.stopped()
 		b.write(1)
-		a.store.hook(func(r *ledger.Record) error {
+		a.store.hook(func(r *ledger.PartitionState) error {
 			if len(r.Log.Spans) > 1 {
 				return errors.New("ledger down")
 			}

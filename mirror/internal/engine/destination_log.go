@@ -44,14 +44,14 @@ func (p *Partition) reread(
 
 // keep writes again what the destination has confirmed under a leader epoch that the open span doesn't accept (H31). It
 // returns nil if there is no such batch. A shadow's batches need no keeping, because the log shown has their records.
-func (p *Partition) keep(ctx context.Context, k *stranded.Rewriter, rec *ledger.Record, r stranded.Reading) (*stranded.Kept, error) {
+func (p *Partition) keep(ctx context.Context, k *stranded.Rewriter, rec *ledger.PartitionState, r stranded.Reading) (*stranded.Kept, error) {
 	if rec.Shadow != nil {
 		return nil, nil
 	}
 	kept, err := k.Keep(ctx, stranded.Owner{
 		Dest: p.dest, Logger: p.slog, Merges: p.pipe.Merges(), Timeout: p.eng.Tuning.ProduceTimeout,
 		Reserve: func(ctx context.Context, gen int16) error {
-			return p.put(ctx, func(r *ledger.Record) { r.Log.LastGen = gen })
+			return p.put(ctx, func(r *ledger.PartitionState) { r.Log.LastGen = gen })
 		},
 	}, r)
 	if kept != nil {
@@ -68,7 +68,7 @@ func (p *Partition) written() destlog.Written {
 }
 
 // repair opens a native span in place of the one whose beginning is lost.
-func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst conns.Leader, r epoch.Repair) error {
+func (p *Partition) repair(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader, r epoch.Repair) error {
 	l := &rec.Log
 	var vEnd int64
 	err := p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
@@ -93,7 +93,7 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst conns.Le
 	p.met.generation("native_lost")
 	p.slog.Warn("the destination lost records that were written here, so the leader epoch is raised",
 		"was", *l.Open(), "now", *b.Log.Open(), "epoch", dst.Epoch)
-	return p.put(ctx, func(n *ledger.Record) {
+	return p.put(ctx, func(n *ledger.PartitionState) {
 		epochstate.Set(n, b)
 		n.Checked = dst.Epoch
 	})

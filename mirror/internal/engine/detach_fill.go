@@ -141,7 +141,7 @@ func enter(ctx context.Context, places chan struct{}) bool {
 
 // wanted reports whether new partitions of a topic are filled.
 func (f *filler) wanted(topic string) bool {
-	return f != nil && f.Source != nil && !ledger.DrillTopic(topic)
+	return f != nil && f.Source != nil && !ledger.IsDrillTopic(topic)
 }
 
 func (f *filler) noteOf(p *Partition) *ledger.Fill {
@@ -198,7 +198,7 @@ func (f *filler) room(ctx context.Context, p *Partition) (int64, error) {
 	if p.compacted || (f.RoomFor != nil && f.RoomFor.Match(p.topic)) {
 		return f.Room, nil
 	}
-	if f.View.HadHoles(p.topic) { // the samples may miss rare transactions
+	if f.View.LackedRoom(p.topic) { // the samples may miss rare transactions
 		return f.Room, nil
 	}
 	switch holes, err := f.look(ctx, p, func() (bool, error) { return fill.Holes(ctx, f.Source, p.topic) }); {
@@ -251,10 +251,10 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 		return end, false, err
 	}
 	note.TopicID = id
-	note.At = min(end, note.Target)
+	note.Reached = min(end, note.Target)
 	// The note is the ledger's entry about the fill, with its target and its progress. It must be stored before any filler is written.
 	if was := f.noteOf(p); p.filling.noteDue(was, note) {
-		if err := f.Writer.PutNotes(ctx, ledger.FillNote.New(ledger.RecordKey(p.topic, p.partition), note)); err != nil {
+		if err := f.Writer.PutNotes(ctx, ledger.FillNote.New(ledger.PartitionKey(p.topic, p.partition), note)); err != nil {
 			return end, false, err
 		}
 		p.filling.noted = time.Now()
@@ -314,7 +314,7 @@ func (s *fillState) noteDue(stored *ledger.Fill, note ledger.Fill) bool {
 
 // onlyFiller deletes what an interrupted fill has left in a log without spans. It returns the log's end, and false if the
 // log has had no fill or holds other records.
-func (p *Partition) onlyFiller(ctx context.Context, rec *ledger.Record) (end int64, ok bool, err error) {
+func (p *Partition) onlyFiller(ctx context.Context, rec *ledger.PartitionState) (end int64, ok bool, err error) {
 	f := p.eng.filler
 	if rec.Log.Open() != nil || f.noteOf(p) == nil {
 		return 0, false, nil
@@ -341,7 +341,7 @@ func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64,
 	known := p.rec.TopicID
 	p.mu.Unlock()
 	if known != id { // or the topics' sync would take the filler for somebody's records
-		return false, p.put(ctx, func(r *ledger.Record) { r.TopicID = id })
+		return false, p.put(ctx, func(r *ledger.PartitionState) { r.TopicID = id })
 	}
 	al.Local.PEnd, done, err = f.advance(ctx, p.Partition, id, start, al.Local.PEnd)
 	if err != nil {
@@ -353,7 +353,7 @@ func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64,
 // refilled takes a turn of the fill for a log that is to begin anew at a source offset, and reports whether it can. The
 // source has deleted all that the log holds. Records that a failback has cut are kept for an export, at the cost of the
 // offsets.
-func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int64) (done bool, err error) {
+func (p *recovering) refilled(ctx context.Context, rec *ledger.PartitionState, start int64) (done bool, err error) {
 	f := p.eng.filler
 	switch {
 	case !f.wanted(p.topic) || f.noteOf(p.Partition) == nil:
@@ -373,7 +373,7 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 	}
 	if round := max(rec.Log.LastGen, 1); p.filling.round != round {
 		// Only the owner can write the record. So nothing below the end was mirrored by a successor.
-		if err := p.put(ctx, func(*ledger.Record) {}); err != nil {
+		if err := p.put(ctx, func(*ledger.PartitionState) {}); err != nil {
 			return false, err
 		}
 		p.filling.round = round
@@ -391,7 +391,7 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 // or aborted. From Kafka 4.5 on, a log that never had a record takes only the sequence number 0 from a producer that it
 // doesn't know (KAFKA-15591, W20), and librdkafka dies of the refusal. A stop tries once, and goes on in any case. prime
 // reports whether the log must be read again.
-func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record) bool {
+func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) bool {
 	switch {
 	case p.eng.filler == nil || p.primed:
 		return false // This engine writes no filler, or this failover has had its one try.
@@ -417,7 +417,7 @@ func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record
 }
 
 // primeAbove writes and deletes the filler of a log that shows no record between the offsets start and end.
-func (p *stopping) primeAbove(ctx context.Context, rec *ledger.Record, start, end int64) error {
+func (p *stopping) primeAbove(ctx context.Context, rec *ledger.PartitionState, start, end int64) error {
 	f := p.eng.filler
 	if start < end { // the deletion would otherwise move the start shown to the end
 		if err := f.Writer.PutNotes(ctx, trimnote.Subject.New(rec.Key(), trimnote.Of(rec, start, 1))); err != nil {

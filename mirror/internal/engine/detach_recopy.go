@@ -61,7 +61,7 @@ func (p *Partition) seekRoom(s pipeline.Snapshot) {
 // undisturbed reports whether the clients are on the source, and nobody is about to change that. mu is held.
 func (p *Partition) undisturbed() bool {
 	c := p.eng.store.Clients(p.rec.Mirror)
-	onSource := c.Err == nil && !c.Here // Err means that the switch's state can't be read, and Here that the clients use the destination.
+	onSource := c.Err == nil && !c.OnThisCluster // Err means that the switch's state can't be read, and Here that the clients use the destination.
 	// A switch that is under way (Moving) or a pending command may fail the partition over, which must not find its log emptied.
 	return onSource && !c.Moving && p.pendingCommand() == nil
 }
@@ -101,13 +101,13 @@ func (p *running) askForRoom(ctx context.Context) error {
 func (p *Partition) planRoom(ctx context.Context, src conns.Leader) *ledger.Fill {
 	f := p.eng.filler
 	was := f.noteOf(p)
-	if was == nil || was.Kept != "" {
+	if was == nil || was.NoRecopyReason != "" {
 		return nil
 	}
 	next, err := p.examine(ctx, src, *was)
 	if kept, ok := errors.AsType[fill.KeptError](err); ok {
 		p.slog.Warn("the log has no room for its holes, and is not copied again without a command", "why", kept)
-		why := ledger.HolesNote.New(ledger.RecordKey(p.topic, p.partition), ledger.Holes{TopicID: was.TopicID, Kept: string(kept)})
+		why := ledger.HolesNote.New(ledger.PartitionKey(p.topic, p.partition), ledger.HoleRecopy{TopicID: was.TopicID, NoRecopyReason: string(kept)})
 		err = f.Writer.PutNotes(ctx, why)
 		if err == nil {
 			return nil
@@ -143,7 +143,7 @@ func (p *Partition) examine(ctx context.Context, src conns.Leader, note ledger.F
 	ctx, cancel := context.WithTimeout(ctx, roomLimit)
 	defer cancel()
 	log := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition}
-	read, err := log.Replaceable(ctx, fill.Copy{Log: &rec.Log, From: note.Target, To: position + f.Room, Begun: note.Anew})
+	read, err := log.Replaceable(ctx, fill.Copy{Log: &rec.Log, From: note.Target, To: position + f.Room, Begun: note.Recopying})
 	if err != nil {
 		return note, err
 	}
@@ -163,7 +163,7 @@ func (p *Partition) examine(ctx context.Context, src conns.Leader, note ledger.F
 		return note, fill.KeptError("the copy had records that the source had deleted")
 	}
 	note.Room = f.Room
-	note.At = read
+	note.Reached = read
 	note.Target = max(end+f.Room, read+1)
 	return note, nil
 }
@@ -171,13 +171,13 @@ func (p *Partition) examine(ctx context.Context, src conns.Leader, note ledger.F
 func firstShown(l *epoch.Log) int64 { return max(l.Start, l.Spans[0].VStart) }
 
 // emptyForRoom turns r into step 2, if the log that ends at end may begin anew.
-func (p *recovering) emptyForRoom(ctx context.Context, r *regen, rec *ledger.Record, end int64) error {
+func (p *recovering) emptyForRoom(ctx context.Context, r *regen, rec *ledger.PartitionState, end int64) error {
 	note := p.planRoom(ctx, r.room.source)
-	if note == nil || note.At != end {
+	if note == nil || note.Reached != end {
 		r.room = nil
 		return nil
 	}
-	anew := ledger.HolesNote.New(rec.Key(), ledger.Holes{TopicID: note.TopicID})
+	anew := ledger.HolesNote.New(rec.Key(), ledger.HoleRecopy{TopicID: note.TopicID})
 	if err := p.eng.filler.Writer.PutNotes(ctx, anew, ledger.FillNote.New(rec.Key(), *note)); err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func (p *recovering) emptyForRoom(ctx context.Context, r *regen, rec *ledger.Rec
 }
 
 // fillForRoom takes a turn of step 3, and reports whether the recovery can go on with r.
-func (p *recovering) fillForRoom(ctx context.Context, r *regen, rec *ledger.Record) (done bool, err error) {
+func (p *recovering) fillForRoom(ctx context.Context, r *regen, rec *ledger.PartitionState) (done bool, err error) {
 	f := p.eng.filler
 	start := firstShown(&rec.Log)
 	p.filling.round = max(rec.Log.LastGen, 1)

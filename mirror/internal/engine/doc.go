@@ -38,7 +38,7 @@
 //  2. Partition.mu
 //  3. the lock of the pipelines' workers
 //  4. the lock of one pipeline
-//  5. those of Memory, Metrics, [ledger.Live], the ledger's view, the crew of goroutines and the active set
+//  5. those of Memory, Metrics, [ledger.LocalState], the ledger's view, the crew of goroutines and the active set
 //
 // None is held across I/O, a ledger write or a channel send that may block. Fetchers and
 // writers never take the first two: a pipeline only wakes its partition's goroutine.

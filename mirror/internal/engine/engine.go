@@ -28,9 +28,9 @@ type Store interface {
 	// Partition returns the newest entry as read back from the ledger, or nil.
 	Partition(topic string, p int32) *ledger.Partition
 	// Put writes r and returns when it has been read back. Its StateEpoch must be one above that of the record it
-	// replaces ([ledger.Record.Next]). [ledger.ErrFenced] means that another instance owns the partition now.
-	Put(ctx context.Context, r *ledger.Record) error
-	// Waiting returns the ids of the instances that have not read the newest record of p ([ledger.Waiting]).
+	// replaces ([ledger.PartitionState.Next]). [ledger.ErrFenced] means that another instance owns the partition now.
+	Put(ctx context.Context, r *ledger.PartitionState) error
+	// Waiting returns the ids of the instances that have not read the newest record of p ([ledger.MissingAcks]).
 	Waiting(p *ledger.Partition, all bool) []string
 }
 

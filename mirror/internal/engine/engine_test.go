@@ -270,7 +270,7 @@ func TestLedgerDownThenUp(t *testing.T) {
 		r := newRig(t, 1)
 		r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1, epoch: 1})
 		fails := 3
-		r.store.onPut = func(*ledger.Record) error {
+		r.store.onPut = func(*ledger.PartitionState) error {
 			fails--
 			if fails >= 0 {
 				return errLedgerDown

@@ -74,7 +74,7 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	p.mu.Unlock()
 	p.met.failures(f.Kind)
 	p.slog.Error("FAILED", "reason", f.Kind, "err", f.Cause, "retries", retries)
-	err = p.putAnyway(ctx, func(r *ledger.Record) {
+	err = p.putAnyway(ctx, func(r *ledger.PartitionState) {
 		r.State = epoch.StateFailed
 		r.Previous = prev
 		r.Error = f.Error()
@@ -101,7 +101,7 @@ func (p *failed) tellFailed(ctx context.Context) error {
 	text := p.pipe.Snapshot().Error
 	retries := p.rec.Retries
 	p.mu.Unlock()
-	return p.putAnyway(ctx, func(r *ledger.Record) {
+	return p.putAnyway(ctx, func(r *ledger.PartitionState) {
 		if r.State != epoch.StateFailed {
 			r.State, r.Previous = epoch.StateFailed, r.State
 		}
@@ -145,7 +145,7 @@ func (p *failed) retry(ctx context.Context) error {
 		return nil
 	}
 	if written {
-		if err := p.put(ctx, func(r *ledger.Record) { r.State = r.Previous }); err != nil {
+		if err := p.put(ctx, func(r *ledger.PartitionState) { r.State = r.Previous }); err != nil {
 			return err
 		}
 	}

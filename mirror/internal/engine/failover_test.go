@@ -74,7 +74,7 @@ func TestE2E3Failback(t *testing.T) {
 		a, b := examples(t)
 		r := b.stopped()
 		require.Len(t, r.Pairs, 1)
-		require.Equal(t, ledger.Pair{Cluster: "A", TopicID: a.phys.id, LME: 1, LMO: 2}, r.Pairs[0])
+		require.Equal(t, ledger.LastMirrored{Cluster: "A", TopicID: a.phys.id, LME: 1, LMO: 2}, r.Pairs[0])
 		require.Equal(t, &ledger.Left{
 			Offset:    2,
 			Epoch:     1,
@@ -97,9 +97,9 @@ func TestE2E3Failback(t *testing.T) {
 		require.Contains(t, a.said.String(),
 			`msg="records here that the source does not have are cut: lockstep diverged lists and exports them"`)
 		require.Contains(t, a.said.String(), "from=2 end=3")
-		cut := func(s *site) *ledger.Cut { return s.rec().Cut }
-		require.Equal(t, &ledger.Cut{From: 2, End: 3}, cut(a))
-		require.Equal(t, &ledger.Cut{}, cut(b), "nothing was here at the first start")
+		cut := func(s *site) *ledger.Truncation { return s.rec().Cut }
+		require.Equal(t, &ledger.Truncation{From: 2, End: 3}, cut(a))
+		require.Equal(t, &ledger.Truncation{}, cut(b), "nothing was here at the first start")
 		require.Equal(t, b.content(), a.content())
 		a.neverWas(epoch.StateULERecovery)
 		require.Equal(t, epoch.Chain{
@@ -120,7 +120,7 @@ func TestE2E3Failback(t *testing.T) {
 		b.mirrors(a)
 		b.want(epoch.StateMirroring)
 		b.shows("0(0) 1(1) 2(2) 3(3) 4(4)")
-		require.Equal(t, &ledger.Cut{From: 4, End: 5}, cut(b))
+		require.Equal(t, &ledger.Truncation{From: 4, End: 5}, cut(b))
 		b.neverWas(epoch.StateULERecovery)
 		require.Equal(t, a.content(), b.content())
 

@@ -74,7 +74,7 @@ func TestRejectedBatchStopsWhatFollows(t *testing.T) {
 		r.reached(0, 1)
 		block, in := make(chan struct{}), make(chan struct{})
 		var first atomic.Bool
-		r.store.hook(func(*ledger.Record) error {
+		r.store.hook(func(*ledger.PartitionState) error {
 			if first.CompareAndSwap(false, true) {
 				close(in)
 				<-block
@@ -240,7 +240,7 @@ func TestLedgerWriteIsMadeAgain(t *testing.T) {
 		r.reached(0, 3)
 		var fails atomic.Int32
 		fails.Store(2)
-		r.store.hook(func(*ledger.Record) error {
+		r.store.hook(func(*ledger.PartitionState) error {
 			if fails.Add(-1) >= 0 {
 				return errLedgerDown
 			}
@@ -268,7 +268,7 @@ func TestUnknownLedgerWriteLanded(t *testing.T) {
 		r.reached(0, 3)
 		var done atomic.Bool
 		p := r.eng.Partition("t", 0)
-		r.store.hook(func(*ledger.Record) error {
+		r.store.hook(func(*ledger.PartitionState) error {
 			if done.CompareAndSwap(false, true) { // the start; an epoch waits behind it
 				r.write(0, rawBatch{base: 3, n: 1, epoch: 6})
 				eventually(t, "epoch", func() bool { return p.pipe.Needs().Epoch != nil })
@@ -296,7 +296,7 @@ func TestEpochFencingEndsAfterFailedWrite(t *testing.T) {
 		r.start()
 		r.reached(0, 1)
 		var raised, fencing, failed atomic.Bool
-		r.store.hook(func(rec *ledger.Record) error {
+		r.store.hook(func(rec *ledger.PartitionState) error {
 			if raised.CompareAndSwap(false, true) {
 				return errLedgerDown // the raise by metadata alone: the batch comes first
 			}
@@ -464,7 +464,7 @@ func TestFailedCouldNotBeWritten(t *testing.T) {
 			return 0, false
 		}
 		r.write(0, rawBatch{base: 0, n: 2})
-		r.store.onPut = func(rec *ledger.Record) error {
+		r.store.onPut = func(rec *ledger.PartitionState) error {
 			if rec.State == epoch.StateFailed && untold.CompareAndSwap(false, true) {
 				return errLedgerDown
 			}
@@ -491,7 +491,7 @@ func TestEpochIsAskedForAgain(t *testing.T) {
 		began, fail := make(chan struct{}), make(chan struct{})
 		var puts atomic.Int32
 		r.store.mu.Lock()
-		r.store.onPut = func(*ledger.Record) error {
+		r.store.onPut = func(*ledger.PartitionState) error {
 			if puts.Add(1) == 1 {
 				close(began)
 				<-fail

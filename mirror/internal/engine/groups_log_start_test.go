@@ -137,7 +137,7 @@ func TestR9GateHearsOfAStartAboveARefill(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := gatedSites(t)
 		b.stop()
-		b.rec().Cut = &ledger.Cut{From: 6, Same: 7, End: 7}
+		b.rec().Cut = &ledger.Truncation{From: 6, Same: 7, End: 7}
 		a.purge(4, 8)
 		b.run()
 		b.holdsStart(8, 0)

@@ -160,7 +160,7 @@ func TestM25ChainOfAnOldSource(t *testing.T) {
 		a.shows(want + " 6(" + itoa(b.shownEpoch()) + ")")
 		require.Equal(t, b.content(), a.content())
 		a.neverWas(epoch.StateULERecovery)
-		var adopted *ledger.Record
+		var adopted *ledger.PartitionState
 		for _, r := range a.store.written() {
 			if o := r.Log.Open(); adopted == nil && o != nil {
 				adopted = r

@@ -16,7 +16,7 @@ import (
 const maxTries = 16
 
 // trying remembers a write before it is made. mu is held.
-func (p *Partition) trying(r *ledger.Record) {
+func (p *Partition) trying(r *ledger.PartitionState) {
 	if len(p.tries) == maxTries {
 		p.tries = p.tries[1:]
 	}
@@ -64,12 +64,12 @@ var errMoved = errors.New("the ledger has a newer record of the partition")
 
 // put applies change to a copy of the record, writes it and adopts it. It returns errMoved instead if the ledger has a
 // newer record with another log or state, because the caller computed its change from the old one.
-func (p *Partition) put(ctx context.Context, change func(*ledger.Record)) error {
+func (p *Partition) put(ctx context.Context, change func(*ledger.PartitionState)) error {
 	return p.putBy(ctx, p.eng.Store.Put, change)
 }
 
 // putBy is put with another way to store the record.
-func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledger.Record) error, change func(*ledger.Record)) error {
+func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledger.PartitionState) error, change func(*ledger.PartitionState)) error {
 	p.mu.Lock()
 	if p.foreign() {
 		p.mu.Unlock()
@@ -108,13 +108,13 @@ func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledg
 }
 
 // setRecord adopts a record. mu is held.
-func (p *Partition) setRecord(rec *ledger.Record) {
+func (p *Partition) setRecord(rec *ledger.PartitionState) {
 	p.rec = rec
 	p.pipe.SetRecord(rec, p.live)
 }
 
 // putAnyway is like put, for a change that depends on neither the log nor the state.
-func (p *Partition) putAnyway(ctx context.Context, change func(*ledger.Record)) error {
+func (p *Partition) putAnyway(ctx context.Context, change func(*ledger.PartitionState)) error {
 	p.mu.Lock()
 	if !p.foreign() {
 		p.reload()
@@ -152,7 +152,7 @@ func (p *Partition) reload() (moved bool) {
 
 // sameLogAndState reports whether the ledger's entry has the same state and the same logs as an earlier record. Lineage identifies the
 // log's history, Shadow is the second log of a rebuild, and Pairs say what the log shares with other clusters' logs.
-func sameLogAndState(was *ledger.Record, now *ledger.Partition) bool {
+func sameLogAndState(was *ledger.PartitionState, now *ledger.Partition) bool {
 	return was.State == now.Record.State &&
 		was.Lineage == now.Record.Lineage &&
 		reflect.DeepEqual(&was.Log, now.Log) &&
@@ -168,7 +168,7 @@ func genOf(l *epoch.Log) int16 {
 }
 
 // usable returns the ledger's checkpoint if it belongs to rec's lineage, or else nil.
-func (p *Partition) usable(rec *ledger.Record) *ledger.Checkpoint {
+func (p *Partition) usable(rec *ledger.PartitionState) *ledger.Checkpoint {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Checkpoint == nil || s.Checkpoint.Lineage != rec.Lineage {
 		return nil

@@ -14,7 +14,7 @@ import (
 
 // Pin returns the note that keeps an empty log's start at or below offset, or nil if a note already covers the broker's start.
 // One that can't be read may do so, and stays.
-func Pin(v *ledger.View, r *ledger.Record, offset, physical int64) *ledger.Note {
+func Pin(v *ledger.View, r *ledger.PartitionState, offset, physical int64) *ledger.Note {
 	if t, err := trimnote.Subject.Get(v, r.Key()); err != nil || t.Holds(r, physical) {
 		return nil
 	}

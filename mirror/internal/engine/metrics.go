@@ -101,7 +101,7 @@ type partMetrics struct {
 }
 
 func (m *Metrics) partition(mirror, topic string) *partMetrics {
-	if ledger.DrillTopic(topic) {
+	if ledger.IsDrillTopic(topic) {
 		topic = ledger.DrillPrefix // each drill has new names, whose series would pile up
 	}
 	of := func(v *prometheus.CounterVec) prometheus.Counter { return v.WithLabelValues(mirror, topic) }
@@ -144,7 +144,7 @@ func (m *Metrics) remove(p *Partition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.parts, p)
-	if !ledger.DrillTopic(p.topic) {
+	if !ledger.IsDrillTopic(p.topic) {
 		m.left[k] = absentLag{since: time.Now().Add(-l.Time), offsets: l.Offsets, bytes: l.Bytes}
 	}
 }
@@ -245,7 +245,7 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func collectLag(ch chan<- prometheus.Metric, k Place, l Lag, failed bool) {
-	if ledger.DrillTopic(k.Topic) {
+	if ledger.IsDrillTopic(k.Topic) {
 		return
 	}
 	gauge := func(d *prometheus.Desc, v float64) {

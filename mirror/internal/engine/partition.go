@@ -52,9 +52,9 @@ type Partition struct {
 	waits
 	// rec is nil until the goroutine has begun, and stays so if the entry can't be used. Others see the partition as soon as
 	// it is added, so every exported method must work without it. The pipeline has the same one; see setRecord.
-	rec   *ledger.Record
-	live  *ledger.Live
-	tries []*ledger.Record // the ledger writes since rec that failed, and may have landed
+	rec   *ledger.PartitionState
+	live  *ledger.LocalState
+	tries []*ledger.PartitionState // the ledger writes since rec that failed, and may have landed
 	// stepping is the ledger state that a transition began in. rec is ahead of it
 	// when a write of unknown outcome has landed.
 	stepping ledger.State

@@ -22,11 +22,11 @@ import (
 // does between two steps of others has no room for chance.
 func runningPartition(t testing.TB) *Partition {
 	d := (&kconn.Dialer{}).Init()
-	rec := &ledger.Record{Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Lineage: "l", Log: epoch.Log{
+	rec := &ledger.PartitionState{Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Lineage: "l", Log: epoch.Log{
 		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}}, Chain: epoch.Chain{{Epoch: 0, Start: 0}}, Bump: 10, LastGen: 1,
 	}}
 	store := &fakeStore{
-		parts: map[partkey.Key]*ledger.Partition{partkey.Of("t", 0): {Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}},
+		parts: map[partkey.Key]*ledger.Partition{partkey.Of("t", 0): {Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}},
 	}
 	e := New(Options{
 		Mirror: "m", Source: d, Dest: d, Store: store, Memory: NewMemory(1 << 20), Metrics: NewMetrics(nil),
@@ -108,7 +108,7 @@ func TestClosedStaysClosed(t *testing.T) {
 	}
 	command(2, epoch.StateMirroring)
 	job := p.nextJob()
-	store.onPut = func(*ledger.Record) error {
+	store.onPut = func(*ledger.PartitionState) error {
 		require.True(t, p.quiesce(t.Context()), "nothing is in flight")
 		return nil
 	}
@@ -126,7 +126,7 @@ func TestLedgersRecordIsNotChanged(t *testing.T) {
 	rec.State = epoch.StateFailed
 	rec.Previous = epoch.StateMirroring
 	rec.Retries = 1
-	p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}
+	p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
 	idle := newPartition(p.eng, Spec{Topic: "t", Idle: true})
 	require.True(t, idle.begin())
 	idle.state.(*failed).retryAt = time.Now()
@@ -141,8 +141,8 @@ func TestLedgersRecordIsNotChanged(t *testing.T) {
 func TestEntryWithoutALog(t *testing.T) {
 	for _, st := range []ledger.State{epoch.StateMirroring, epoch.StateULERecovery, epoch.StatePaused, epoch.StateFailed} {
 		p := runningPartition(t)
-		rec := &ledger.Record{Mirror: "m", Topic: "t", State: st, Previous: epoch.StateMirroring, StateEpoch: 1}
-		p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}
+		rec := &ledger.PartitionState{Mirror: "m", Topic: "t", State: st, Previous: epoch.StateMirroring, StateEpoch: 1}
+		p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
 		n := newPartition(p.eng, Spec{Topic: "t"})
 		require.False(t, n.begin(), st)
 		require.True(t, n.Status().Failed)

@@ -21,7 +21,7 @@ func (p *pausing) step(ctx context.Context) error {
 	if !p.quiet(ctx, p.since) {
 		return nil
 	}
-	if err := p.put(ctx, func(r *ledger.Record) { r.State = epoch.StatePaused }); err != nil {
+	if err := p.put(ctx, func(r *ledger.PartitionState) { r.State = epoch.StatePaused }); err != nil {
 		return err
 	}
 	p.mu.Lock()

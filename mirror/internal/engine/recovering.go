@@ -188,7 +188,7 @@ func (p *recovering) step(ctx context.Context) error {
 			o := next.Open()
 			p.slog.Info("new generation", "why", r.why, "gen", o.Gen, "v", o.VStart, "p", o.PStart, "epoch", o.PEpoch)
 		}
-		err := p.put(ctx, func(rec *ledger.Record) {
+		err := p.put(ctx, func(rec *ledger.PartitionState) {
 			// A shadow is a second log that is being written to replace a compacted one. While there is one, a cut or a restart concerns
 			// only that, and not the log that readers see.
 			renewsShown := fresh && rec.Shadow == nil
@@ -277,7 +277,7 @@ func (p *recovering) step(ctx context.Context) error {
 
 // takenOn returns the record's book with next in place of l, and the pairs lowered to match. It also returns next, with
 // its shown epoch raised if necessary.
-func (p *recovering) takenOn(rec *ledger.Record, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
+func (p *recovering) takenOn(rec *ledger.PartitionState, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
 	b := epochstate.Of(rec, "")
 	if genOf(next) == genOf(l) {
 		return b, next

@@ -48,9 +48,9 @@ func eachSeed(t *testing.T, from, to uint64, play func(t testing.TB, seed uint64
 type fakeStore struct {
 	mu      sync.Mutex
 	parts   map[partkey.Key]*ledger.Partition
-	puts    []*ledger.Record
-	err     error                        // next Put fails with it
-	onPut   func(r *ledger.Record) error // before it is taken in
+	puts    []*ledger.PartitionState
+	err     error                                // next Put fails with it
+	onPut   func(r *ledger.PartitionState) error // before it is taken in
 	waiting func(p *ledger.Partition, all bool) []string
 	offset  int64 // of the newest record
 
@@ -91,15 +91,17 @@ func (s *fakeStore) Note(subject, id string) *ledger.Note {
 	return nil
 }
 
-func (s *fakeStore) Clients(string) ledger.Clients {
+func (s *fakeStore) Clients(string) ledger.ClientLocation {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.switched.Clients()
+	return s.switched.ClientLocation()
 }
 
-func (s *fakeStore) Put(ctx context.Context, r *ledger.Record) error { return s.PutNoted(ctx, r, nil) }
+func (s *fakeStore) Put(ctx context.Context, r *ledger.PartitionState) error {
+	return s.PutNoted(ctx, r, nil)
+}
 
-func (s *fakeStore) PutNoted(_ context.Context, r *ledger.Record, notes ...*ledger.Note) error {
+func (s *fakeStore) PutNoted(_ context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error {
 	s.mu.Lock()
 	onPut := s.onPut
 	s.mu.Unlock()
@@ -135,7 +137,7 @@ func (s *fakeStore) PutNoted(_ context.Context, r *ledger.Record, notes ...*ledg
 		return err
 	}
 	c := *r
-	c.Causes = read.(*ledger.Record).Causes // as a view shows them
+	c.Causes = read.(*ledger.PartitionState).Causes // as a view shows them
 	s.puts = append(s.puts, &c)
 	for _, note := range notes {
 		if note != nil {
@@ -206,8 +208,8 @@ func (r *rig) topic(name string, parts int32) {
 		k := partkey.Of(name, p)
 		r.specs = append(r.specs, Spec{Topic: name, Partition: p})
 		r.store.parts[k] = &ledger.Partition{
-			Topic: name, Partition: p, Live: &ledger.Live{},
-			Record: &ledger.Record{
+			Topic: name, Partition: p, Live: &ledger.LocalState{},
+			Record: &ledger.PartitionState{
 				Mirror:     "m",
 				Topic:      name,
 				Partition:  p,

@@ -25,7 +25,7 @@ func (p *running) next() job {
 		return p.inspect
 	case p.rec.State == epoch.StateEpochFencing: // assign has written the raised epoch, but its second write failed
 		return func(ctx context.Context) error {
-			return p.put(ctx, func(r *ledger.Record) { r.State = epoch.StateMirroring })
+			return p.put(ctx, func(r *ledger.PartitionState) { r.State = epoch.StateMirroring })
 		}
 	case needs.Prepare:
 		return p.prepare
@@ -80,12 +80,12 @@ func (p *running) assign(ctx context.Context) error {
 		state = epoch.StateEpochFencing
 	}
 	l = p.raised(l, sle, pe)
-	err := p.put(ctx, func(r *ledger.Record) {
+	err := p.put(ctx, func(r *ledger.PartitionState) {
 		epochstate.SetWork(r, l)
 		r.State = state
 	})
 	if err == nil && state != epoch.StateMirroring {
-		err = p.put(ctx, func(r *ledger.Record) { r.State = epoch.StateMirroring })
+		err = p.put(ctx, func(r *ledger.PartitionState) { r.State = epoch.StateMirroring })
 	}
 	if err != nil {
 		return err
@@ -117,7 +117,7 @@ func (p *running) raise(ctx context.Context) error {
 	if n == l {
 		return nil
 	}
-	err := p.put(ctx, func(r *ledger.Record) { epochstate.SetWork(r, n) })
+	err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetWork(r, n) })
 	if err != nil {
 		p.mu.Lock()
 		p.bump = true
@@ -139,5 +139,5 @@ func (p *running) advanceStart(ctx context.Context) error {
 	if err := p.mayHide(ctx, l, p.pipe.Snapshot().Tail.VEnd, n.Start); err != nil {
 		return err
 	}
-	return p.put(ctx, func(r *ledger.Record) { epochstate.SetWork(r, n) })
+	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetWork(r, n) })
 }

@@ -74,7 +74,7 @@ func newSite(t testing.TB, name string) *site {
 
 func (s *site) part() *ledger.Partition { return s.store.Partition("t", 0) }
 
-func (s *site) rec() *ledger.Record {
+func (s *site) rec() *ledger.PartitionState {
 	p := s.part()
 	if p == nil {
 		s.t.Fatalf("%s has no record", s.name)
@@ -94,7 +94,7 @@ func (s *site) mirrors(src *site) {
 	s.t.Helper()
 	s.src = src
 	if s.part() == nil {
-		rec := &ledger.Record{
+		rec := &ledger.PartitionState{
 			Mirror:     "m",
 			Topic:      "t",
 			State:      epoch.StateLogAlignment,
@@ -106,7 +106,7 @@ func (s *site) mirrors(src *site) {
 			rec.Lineage = "" // as source.record does
 		}
 		s.store.mu.Lock()
-		s.store.parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}
+		s.store.parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
 		s.store.mu.Unlock()
 	}
 	s.run()
@@ -365,7 +365,7 @@ func (s *site) shows(want string) {
 	})
 }
 
-func (s *site) stopped() *ledger.Record {
+func (s *site) stopped() *ledger.PartitionState {
 	s.t.Helper()
 	s.want(epoch.StateStopped)
 	s.is(epoch.StateStopped)
@@ -394,7 +394,7 @@ func (b *fakeBroker) hook(f func(partkey.Key, *fakeLog, protocol.Batch) (int16, 
 	b.onProduce = f
 }
 
-func (s *fakeStore) hook(f func(*ledger.Record) error) {
+func (s *fakeStore) hook(f func(*ledger.PartitionState) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.onPut = f
@@ -407,10 +407,10 @@ func (s *fakeStore) setWaiting(f func(*ledger.Partition, bool) []string) {
 }
 
 // written are the records put so far.
-func (s *fakeStore) written() []*ledger.Record {
+func (s *fakeStore) written() []*ledger.PartitionState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return append([]*ledger.Record(nil), s.puts...)
+	return append([]*ledger.PartitionState(nil), s.puts...)
 }
 
 // said keeps the warnings of a log, and the newest lines of all levels for a

@@ -91,7 +91,7 @@ func (p *stopped) watch(ctx context.Context) error {
 	if lost != nil {
 		return p.repair(ctx, rec, dst, *lost)
 	}
-	return p.put(ctx, func(r *ledger.Record) { r.Checked = dst.Epoch })
+	return p.put(ctx, func(r *ledger.PartitionState) { r.Checked = dst.Epoch })
 }
 
 // watchDue reports whether the destination has had an election since watch last checked that the log has lost nothing. mu is held.
@@ -188,7 +188,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 
 // replaced reports whether the source's topic was deleted and created again since it was mirrored: the cluster is the one that the ledger's
 // record names, but the topic's id differs.
-func replaced(rec *ledger.Record, source string, id ledger.ID) bool {
+func replaced(rec *ledger.PartitionState, source string, id ledger.ID) bool {
 	return rec.SourceCluster == source && knownToDiffer(rec.SourceTopicID, id)
 }
 
@@ -199,7 +199,7 @@ func held(err error) error {
 }
 
 // refuseStart records why a start was refused. cmd is the start's command, and may be nil.
-func refuseStart(r *ledger.Record, cmd *ledger.Command, why string) {
+func refuseStart(r *ledger.PartitionState, cmd *ledger.Command, why string) {
 	if cmd != nil {
 		r.CommandSeq = cmd.Seq
 	}
@@ -222,10 +222,10 @@ func (p *stopped) unstartable(discard bool) string {
 // leader epoch at which a copy ended at its failover. The cut is allowed if either log is a copy of the other that had no record then, and
 // the clients have left this cluster without the state FENCED (Unfenced), as in `switch --lost`. theirs is the partition's entry in the
 // source's ledger, and is nil until it has been read.
-func (p *Partition) leftEmpty(rec *ledger.Record, theirs *epoch.SourceRecord, id ledger.ID) bool {
+func (p *Partition) leftEmpty(rec *ledger.PartitionState, theirs *epoch.SourceRecord, id ledger.ID) bool {
 	self, source := p.eng.Clusters()
 	theyCopied := theirs != nil && theirs.From == self && theirs.TopicID == epochstate.IDText(id)
-	weCopied := slices.ContainsFunc(rec.Pairs, func(pair ledger.Pair) bool { return pair.Cluster == source && pair.TopicID == id })
+	weCopied := slices.ContainsFunc(rec.Pairs, func(pair ledger.LastMirrored) bool { return pair.Cluster == source && pair.TopicID == id })
 	switch {
 	case !theyCopied && !weCopied:
 		return false // Neither log is a copy of the other, so the records here may be unrelated and must stay.

@@ -104,7 +104,7 @@ func (p *stopping) step(ctx context.Context) error {
 	step := st.Next()
 	if p.unwritten && step.Do != epoch.StopWrite {
 		// The short cut has failed. The following steps may change the log, so the ledger must say STOPPING first (W26).
-		err := p.put(ctx, func(*ledger.Record) {})
+		err := p.put(ctx, func(*ledger.PartitionState) {})
 		p.unwritten = err != nil
 		return err
 	}
@@ -156,7 +156,7 @@ func (p *stopping) step(ctx context.Context) error {
 func (p *Partition) bumpStep(away bool) int32 {
 	step := p.eng.Tuning.BumpStep
 	c := p.eng.store.Clients(p.rec.Mirror)
-	seen := max(p.src.Epoch, p.rec.Log.Chain.Newest()) + c.Raise
+	seen := max(p.src.Epoch, p.rec.Log.Chain.Newest()) + c.EpochRaise
 	shown := p.rec.Log.Shown(p.dst.Epoch)
 	switch open := p.rec.Log.Open(); {
 	case p.lead() > 0 && open != nil && open.Kind == epoch.Mirrored: // mirroring has mostly taken the step already
@@ -180,7 +180,7 @@ func (p *Partition) endLocalTxns(ctx context.Context) error {
 }
 
 // stopRead reads the log again under the leader epoch known now.
-func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst conns.Leader) error {
+func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState, dst conns.Leader) error {
 	l := &rec.Log
 	p.mu.Lock()
 	m := p.written()
@@ -254,7 +254,9 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	})
 	if kept != nil {
 		p.kept = &kept.Tail
-		return p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, epochstate.Lowered(epochstate.Of(rec, ""), l, kept.Log)) })
+		return p.put(ctx, func(r *ledger.PartitionState) {
+			epochstate.Set(r, epochstate.Lowered(epochstate.Of(rec, ""), l, kept.Log))
+		})
 	}
 	if err == nil {
 		st.Read = read
@@ -316,7 +318,7 @@ func (p *stopping) prepareNote(ctx context.Context, step epoch.StopStep, st *epo
 }
 
 // store writes a record together with its notes.
-func (p *stopping) store(ctx context.Context, r *ledger.Record) error {
+func (p *stopping) store(ctx context.Context, r *ledger.PartitionState) error {
 	return p.eng.store.PutNoted(ctx, r, append([]*ledger.Note{p.producersNote}, p.groupsNotes...)...)
 }
 
@@ -343,7 +345,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	}
 	p.tellLeft(left)
 
-	err := p.putBy(ctx, p.store, func(r *ledger.Record) {
+	err := p.putBy(ctx, p.store, func(r *ledger.PartitionState) {
 		epochstate.Set(r, step.Book)
 		r.Error = ""
 		r.Retries = 0

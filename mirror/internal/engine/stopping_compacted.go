@@ -26,7 +26,7 @@ import (
 // the live records, with their offsets and epochs, to the end of the physical log.
 
 // stopRebuild begins that shadow with one ledger write. The state stays STOPPING.
-func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.Record, dst conns.Leader) error {
+func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.PartitionState, dst conns.Leader) error {
 	read := st.Read
 	st.Read = nil
 	self, _ := p.eng.Clusters()
@@ -69,7 +69,7 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 	if err != nil {
 		return err
 	}
-	return p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, b) })
+	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.Set(r, b) })
 }
 
 // stopCopy copies the shown log and then switches to the copy. After a crash, the next owner continues at the end of
@@ -109,7 +109,7 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	if err := p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, b) }); err != nil {
+	if err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.Set(r, b) }); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -143,7 +143,7 @@ func withHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.Book, err
 // copyOn opens a new generation at the end of the copy, because a write of an earlier try may still land. If such a
 // write has already landed after the record that it duplicates, the copy starts over. No live record would supersede
 // the dead one otherwise.
-func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record, dst conns.Leader, x *localCopy) (*ledger.Record, error) {
+func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.PartitionState, dst conns.Leader, x *localCopy) (*ledger.PartitionState, error) {
 	b := epochstate.Of(rec, "")
 	work := b.Work()
 	ph, err := p.dest.ReadEnds(ctx, dst, work, destlog.Written{Unsure: -1}, nil)
@@ -192,7 +192,7 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 	if err != nil {
 		return nil, err
 	}
-	if err := p.put(ctx, func(r *ledger.Record) { epochstate.Set(r, b) }); err != nil {
+	if err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.Set(r, b) }); err != nil {
 		return nil, err
 	}
 	v := b.Work().Open().VStart
@@ -220,7 +220,7 @@ type localCopy struct {
 	p         *Partition
 	c         *kconn.Conn
 	dst       conns.Leader
-	rec       *ledger.Record
+	rec       *ledger.PartitionState
 	start, at int64 // the physical log's start and end
 	st        chunks.Cursor
 

@@ -123,7 +123,7 @@ type cleanReading struct {
 var errNotClean = errors.New("the log does not end where its owner has left it")
 
 // answerClean answers the stop's steps up to the last one, unless the log turns out not to be clean.
-func (p *stopping) answerClean(ctx context.Context, st *epoch.Stop, rec *ledger.Record) {
+func (p *stopping) answerClean(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) {
 	p.mu.Lock()
 	at := p.clean
 	same := at == p.cleanEnd() // the pipeline has flowed until it was halted

@@ -19,7 +19,7 @@ import (
 
 // switchStop gives the stop of a switch, and releases it as package failover does.
 func (s *site) switchStop() {
-	s.command(ledger.Command{Desired: epoch.StateStopped, CatchUp: true, By: ledger.Marked(2)})
+	s.command(ledger.Command{Desired: epoch.StateStopped, CatchUp: true, By: ledger.SwitchOrigin(2)})
 	s.release()
 }
 
@@ -29,7 +29,7 @@ func (s *site) release() {
 	p.Decide(failover.Permit{Seq: s.part().Command.Seq, Released: true, Asked: true})
 }
 
-func statesOf(records []*ledger.Record) (states []ledger.State) {
+func statesOf(records []*ledger.PartitionState) (states []ledger.State) {
 	for _, r := range records {
 		states = append(states, r.State)
 	}
@@ -63,7 +63,7 @@ func TestW26ACleanStopIsLikeAnyOther(t *testing.T) {
 		"the tail is lost": {after: onLog(func(l *fakeLog) { l.truncate(0) }), writes: two},
 	} {
 		bubble.Sub(t, name, func(t *bubble.T) {
-			play := func(switched bool) *ledger.Record {
+			play := func(switched bool) *ledger.PartitionState {
 				a, b := newSite(t, "A"), newSite(t, "B")
 				b.compact = c.compact
 				a.write(2)
@@ -155,7 +155,7 @@ func TestW26AStopThatTheLedgerDoesNotKnow(t *testing.T) {
 				Topic:   "t",
 				Desired: epoch.StateMirroring,
 				Seq:     p.Command.Seq + 1,
-				By:      ledger.Marked(3),
+				By:      ledger.SwitchOrigin(3),
 			}
 			b.store.parts[partkey.Of("t", 0)] = &p
 			b.store.mu.Unlock()
@@ -170,7 +170,7 @@ func TestW26AStopThatTheLedgerDoesNotKnow(t *testing.T) {
 			b.shows("0(0) 1(0) 2(0)")
 		},
 		"the write gets no answer": func(_, b *site, synced func()) {
-			b.store.hook(func(*ledger.Record) error { b.store.hook(nil); return ledger.ErrUnknownOutcome })
+			b.store.hook(func(*ledger.PartitionState) error { b.store.hook(nil); return ledger.ErrUnknownOutcome })
 			synced()
 			eventually(b.t, "the owner knows of the stop", func() bool {
 				p := b.eng.Partition("t", 0)

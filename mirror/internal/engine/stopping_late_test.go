@@ -24,7 +24,7 @@ func TestAStopDoesNotCatchUpAfterItsClientsHaveArrived(t *testing.T) {
 		bubble.Sub(t, name, func(t *bubble.T) {
 			a, b := newSite(t, "A"), newSite(t, "B")
 			a.write(2)
-			rec := &ledger.Record{
+			rec := &ledger.PartitionState{
 				Mirror:     "m",
 				Topic:      "t",
 				State:      epoch.StateLogAlignment,
@@ -34,8 +34,8 @@ func TestAStopDoesNotCatchUpAfterItsClientsHaveArrived(t *testing.T) {
 			}
 			b.store.switched = ledger.Switch{Switch: c.st}
 			b.store.parts[partkey.Of("t", 0)] = &ledger.Partition{
-				Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log,
-				Command: &ledger.Command{Mirror: "m", Topic: "t", Seq: 1, Desired: epoch.StateStopped, CatchUp: true, By: ledger.Marked(2)},
+				Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log,
+				Command: &ledger.Command{Mirror: "m", Topic: "t", Seq: 1, Desired: epoch.StateStopped, CatchUp: true, By: ledger.SwitchOrigin(2)},
 			}
 			b.mirrors(a)
 			time.Sleep(time.Second)

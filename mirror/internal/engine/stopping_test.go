@@ -31,7 +31,7 @@ func TestStoppingSurvivesKills(t *testing.T) {
 		kill func(b *site, die func())
 	}{
 		{"before STOPPING is written", func(b *site, die func()) {
-			b.store.hook(func(r *ledger.Record) error {
+			b.store.hook(func(r *ledger.PartitionState) error {
 				if r.State == epoch.StateStopping {
 					die()
 					return dead
@@ -40,7 +40,7 @@ func TestStoppingSurvivesKills(t *testing.T) {
 			})
 		}},
 		{"after STOPPING is written", func(b *site, die func()) {
-			b.store.hook(func(r *ledger.Record) error {
+			b.store.hook(func(r *ledger.PartitionState) error {
 				if r.State == epoch.StateStopping {
 					die()
 				}
@@ -49,7 +49,7 @@ func TestStoppingSurvivesKills(t *testing.T) {
 		}},
 		{"after the look at the log's end", func(b *site, die func()) { b.phys.asked.Store(&die) }},
 		{"before STOPPED is written", func(b *site, die func()) {
-			b.store.hook(func(r *ledger.Record) error {
+			b.store.hook(func(r *ledger.PartitionState) error {
 				if r.State == epoch.StateStopped {
 					die()
 					return dead
@@ -82,7 +82,7 @@ func TestStoppingSurvivesKills(t *testing.T) {
 				b.run()
 				b.is(epoch.StateStopped)
 				r := b.rec()
-				require.Equal(t, ledger.Pair{Cluster: "A", TopicID: a.phys.id, LME: 1, LMO: 2}, r.Pairs[0])
+				require.Equal(t, ledger.LastMirrored{Cluster: "A", TopicID: a.phys.id, LME: 1, LMO: 2}, r.Pairs[0])
 				b.write(1)
 				require.Equal(t, "0(0) 1(1) 2(2)", b.dump(), "the first local record has offset LMO")
 				require.Equal(t, b.end()-1, r.Log.Open().PStart)
@@ -440,7 +440,7 @@ func unknownTransitionLanded(t testing.TB, fails int) {
 		{epoch.StateMirroring, epoch.StateMirroring, epoch.StateMirroring},
 	} {
 		lost, left := false, fails
-		b.store.hook(func(r *ledger.Record) error {
+		b.store.hook(func(r *ledger.PartitionState) error {
 			switch {
 			case !lost && r.State == to.first:
 				lost = true

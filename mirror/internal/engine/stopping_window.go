@@ -23,7 +23,7 @@ import (
 
 // stopWindow appends the window and extends st.Read by it. If it fails, the log
 // has to be read again.
-func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst conns.Leader) error {
+func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState, dst conns.Leader) error {
 	read := *st.Read
 	st.Read = nil
 	read.WindowDone = true
@@ -120,7 +120,7 @@ type windowCopy struct {
 
 // begin reserves a generation in the ledger, so that no later try takes this one's
 // batches for its own.
-func (x *windowCopy) begin(ctx context.Context, rec *ledger.Record, read *epoch.StopReading, from int64) error {
+func (x *windowCopy) begin(ctx context.Context, rec *ledger.PartitionState, read *epoch.StopReading, from int64) error {
 	gen, err := rec.Log.NextGeneration(nil)
 	if err == nil {
 		x.log, err = rec.Log.Cut(from, read.PEnd, read.PEpoch, gen)
@@ -136,7 +136,7 @@ func (x *windowCopy) begin(ctx context.Context, rec *ledger.Record, read *epoch.
 	x.gathered.ChainEnd = vStart
 	x.recoder = protocol.NewRecoder(protocol.DefaultMaxOut)
 	x.p.waitFor(ctx, []string{"the records that were committed behind open transactions to be appended"}, 0)
-	return x.p.put(ctx, func(r *ledger.Record) { r.Log.LastGen = gen })
+	return x.p.put(ctx, func(r *ledger.PartitionState) { r.Log.LastGen = gen })
 }
 
 func (x *windowCopy) run(ctx context.Context) error {

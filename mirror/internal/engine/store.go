@@ -12,10 +12,10 @@ type wholeStore interface {
 	Store
 	ledger.Notes
 	// PutNoted is like Put, and stores the notes that are not nil in the same transaction.
-	PutNoted(ctx context.Context, r *ledger.Record, notes ...*ledger.Note) error
+	PutNoted(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error
 	// OlderInstance reports whether an instance runs that can't read the newest format.
 	OlderInstance() bool
-	Clients(mirror string) ledger.Clients
+	Clients(mirror string) ledger.ClientLocation
 }
 
 var _ wholeStore = (*ownership.Store)(nil)
@@ -30,7 +30,7 @@ func wholeOf(s Store) wholeStore {
 // bareStore serves an engine without a manager. Such an engine makes no notes, and knows no instances and no switch.
 type bareStore struct{ Store }
 
-func (s bareStore) PutNoted(ctx context.Context, r *ledger.Record, _ ...*ledger.Note) error {
+func (s bareStore) PutNoted(ctx context.Context, r *ledger.PartitionState, _ ...*ledger.Note) error {
 	return s.Put(ctx, r)
 }
 
@@ -38,4 +38,4 @@ func (bareStore) OlderInstance() bool { return false }
 
 func (bareStore) Note(_, _ string) *ledger.Note { return nil }
 
-func (bareStore) Clients(string) ledger.Clients { return ledger.Clients{} }
+func (bareStore) Clients(string) ledger.ClientLocation { return ledger.ClientLocation{} }

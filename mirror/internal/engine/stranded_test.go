@@ -43,7 +43,7 @@ func TestH31ConfirmedUnderANewEpoch(t *testing.T) {
 		"a pause":     func(b *site) { b.want(epoch.StatePaused); b.is(epoch.StatePaused); b.meta() },
 		"a failed ledger write": func(b *site) {
 			puts := 0
-			b.store.hook(func(*ledger.Record) error {
+			b.store.hook(func(*ledger.PartitionState) error {
 				puts++
 				if puts == 2 { // the copy is written by then
 					return errors.New("no")

@@ -189,7 +189,7 @@ func (p *Partition) CompleteBounds() (_ groups.Bounds, ok bool) {
 // holdsPrepared reports whether a prepared stop has to wait. After the decision, only a complete partition can afford to,
 // and only until a client wants it. Any other could still follow the source. mu is held.
 func (p *Partition) holdsPrepared(cmd *ledger.Command) bool {
-	switch v, role := p.probe.stop, p.eng.store.Clients(p.rec.Mirror).Under(cmd.By.Mark); {
+	switch v, role := p.probe.stop, p.eng.store.Clients(p.rec.Mirror).RoleForSeq(cmd.By.Mark); {
 	case v.Seq == cmd.Seq && v.Released:
 		return false
 	case !role.Undecided():
@@ -202,7 +202,7 @@ func (p *Partition) holdsPrepared(cmd *ledger.Command) bool {
 // due reports whether a switch has made its decision, and the partition's prepared stop is still to be done. mu is held.
 func (p *Partition) due() bool {
 	e := p.eng.Store.Partition(p.topic, p.partition)
-	return e.Prepared() && p.eng.store.Clients(p.rec.Mirror).Of(e).Due()
+	return e.Prepared() && p.eng.store.Clients(p.rec.Mirror).RoleOf(e).Due()
 }
 
 // permitDue gives a stop that is due what its report needs. An owner that has not seen the partition complete takes that

@@ -180,7 +180,7 @@ func TestR5KilledWhileStopping(t *testing.T) {
 				b.reads(0, 1)
 				a.cutOff()
 				var tried atomic.Bool
-				b.store.hook(func(r *ledger.Record) error {
+				b.store.hook(func(r *ledger.PartitionState) error {
 					if r.State != epoch.StateStopped {
 						return nil
 					}
@@ -373,7 +373,7 @@ func TestT5AbortAloneCutsNoRecord(t *testing.T) {
 				a.mirrors(b)
 				a.follows()
 				require.Equal(t, []int64{0, 1, 3, 7, 9}, a.offsets())
-				require.Equal(t, &ledger.Cut{From: 9, End: 9 + cut}, a.rec().Cut)
+				require.Equal(t, &ledger.Truncation{From: 9, End: 9 + cut}, a.rec().Cut)
 				require.Equal(t, cut > 0, !a.rec().CopyFrom.IsZero(), "whether the topic was copied again")
 			})
 		})

@@ -40,7 +40,7 @@ func (p *afterCut) forgetCut() { p.pending = nil }
 
 // mirroring writes MIRRORING and goes on.
 func (p *afterCut) mirroring(ctx context.Context) error {
-	err := p.put(ctx, func(r *ledger.Record) {
+	err := p.put(ctx, func(r *ledger.PartitionState) {
 		r.State = epoch.StateMirroring
 		r.Error = ""
 	})

@@ -40,7 +40,9 @@ type claim struct {
 // failover's report finds what a former owner has promised meanwhile.
 const claimPatience = 5 * time.Second
 
-func historyOf(r *ledger.Record) string { return r.Lineage + "/" + strconv.FormatInt(r.CutAt, 10) }
+func historyOf(r *ledger.PartitionState) string {
+	return r.Lineage + "/" + strconv.FormatInt(r.CutAt, 10)
+}
 
 // protected reports whether clients may be waiting for the partition. mu is held.
 func (p *Partition) protected() bool {
@@ -99,7 +101,7 @@ func (p *Partition) claimNow(ctx context.Context) error {
 	p.mu.Unlock()
 	token, promised, err := p.eng.Journal.Claim(ctx, p.Key(), history)
 	if err == nil {
-		err = p.putAnyway(ctx, func(*ledger.Record) {})
+		err = p.putAnyway(ctx, func(*ledger.PartitionState) {})
 	}
 	if err != nil {
 		return err
@@ -172,7 +174,7 @@ func (p *Partition) unwritten() bool {
 		return false
 	case c.Err != nil:
 		return false // It is not known where the clients are.
-	case c.Here || c.Moving:
+	case c.OnThisCluster || c.Moving:
 		return false // They are on this cluster, or a switch is under way.
 	case c.Unfenced:
 		return false // They have left this cluster without the state FENCED, as in `switch --lost`, so some may still write here.

@@ -12,7 +12,7 @@ import (
 
 // Of is the part of a record that epoch's rules change; self is the
 // destination's cluster id.
-func Of(r *ledger.Record, self string) epoch.Book {
+func Of(r *ledger.PartitionState, self string) epoch.Book {
 	return epoch.Book{
 		State: r.State, Previous: r.Previous, Log: &r.Log, Shadow: r.Shadow, Lacks: r.Lacks, Plain: r.Plain,
 		Self:   epoch.Identity{Cluster: self, TopicID: IDText(r.TopicID), Lineage: r.Lineage, Before: r.Past},
@@ -23,7 +23,7 @@ func Of(r *ledger.Record, self string) epoch.Book {
 
 // Set puts a changed book into a record. It leaves out the topic ids and the destination's cluster id, which
 // package epoch must not change.
-func Set(r *ledger.Record, b epoch.Book) {
+func Set(r *ledger.PartitionState, b epoch.Book) {
 	r.State = b.State
 	r.Log = *b.Log
 	r.Shadow = b.Shadow
@@ -34,7 +34,7 @@ func Set(r *ledger.Record, b epoch.Book) {
 
 	r.Pairs = r.Pairs[:0:0]
 	for _, p := range b.Pairs {
-		r.Pairs = append(r.Pairs, ledger.Pair{
+		r.Pairs = append(r.Pairs, ledger.LastMirrored{
 			Cluster:   p.Cluster,
 			TopicID:   ID(p.TopicID),
 			Lineage:   p.Lineage,
@@ -45,7 +45,7 @@ func Set(r *ledger.Record, b epoch.Book) {
 	}
 }
 
-func pairsOf(ps []ledger.Pair) []epoch.Pair {
+func pairsOf(ps []ledger.LastMirrored) []epoch.Pair {
 	out := make([]epoch.Pair, 0, len(ps))
 	for _, p := range ps {
 		out = append(out, epoch.Pair{
@@ -61,7 +61,7 @@ func pairsOf(ps []ledger.Pair) []epoch.Pair {
 }
 
 // SetWork replaces the log in r that is written to: the shadow, if there is one.
-func SetWork(r *ledger.Record, l *epoch.Log) {
+func SetWork(r *ledger.PartitionState, l *epoch.Log) {
 	b := Of(r, "").WithWork(l)
 	r.Log = *b.Log
 	r.Shadow = b.Shadow

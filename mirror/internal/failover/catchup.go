@@ -26,7 +26,7 @@ import (
 
 // followStops starts a catchUp for each stop that a partition holds back.
 func (s *Mirror) followStops(ctx context.Context) {
-	feed := s.co.View.Feed()
+	feed := s.co.View.NewChangeFeed()
 	defer feed.Close()
 	var work jobs.Keyed
 	defer work.Wait()
@@ -102,7 +102,7 @@ func (c *catchUp) run(ctx context.Context) {
 	defer func() {
 		telling.Wait()
 		if c.note != "" {
-			c.s.co.wg.Go(func() { c.s.co.dropNotes(ctx, ledger.StopProgressNote.Tombstone(c.note)) })
+			c.s.co.wg.Go(func() { c.s.co.dropNotes(ctx, ledger.FailoverProgressNote.Tombstone(c.note)) })
 		}
 	}()
 	carrying, cancel := context.WithCancel(ctx)
@@ -181,7 +181,7 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 			telling.Start(id, func() {
 				ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
 				defer cancel()
-				_ = c.s.co.Writer.PutNotes(ctx, ledger.StopProgressNote.New(id, progress)) // the next one replaces it
+				_ = c.s.co.Writer.PutNotes(ctx, ledger.FailoverProgressNote.New(id, progress)) // the next one replaces it
 			})
 		}
 
@@ -221,7 +221,7 @@ func (c *catchUp) gather(ctx context.Context) {
 			return // The partition's ledger entry can't be read, or it belongs to another mirror.
 		}
 		// No command is expected for a partition that is STOPPED, nor for the stand-in topic of a drill.
-		if r.State != epoch.StateStopped && !ledger.DrillTopic(e.Topic) {
+		if r.State != epoch.StateStopped && !ledger.IsDrillTopic(e.Topic) {
 			awaited = append(awaited, e)
 		}
 	})
@@ -261,14 +261,14 @@ func (c *catchUp) concerns(e *ledger.Partition) bool {
 
 // members returns the records of the stop's partitions whose ends count, and the partitions that wait here, with their
 // command's number.
-func (c *catchUp) members() (recs []*ledger.Record, held map[Partition]int64) {
+func (c *catchUp) members() (recs []*ledger.PartitionState, held map[Partition]int64) {
 	c.eachBusy(func(e *ledger.Partition) {
 		if c.concerns(e) {
 			recs = append(recs, e.Record)
 		}
 	})
 	held = map[Partition]int64{}
-	var own []*ledger.Record
+	var own []*ledger.PartitionState
 	for _, r := range recs {
 		p := c.s.Host.Partition(r.Topic, r.Partition)
 		cmd := heldStop(p)
@@ -289,7 +289,7 @@ func (c *catchUp) members() (recs []*ledger.Record, held map[Partition]int64) {
 	return recs, held
 }
 
-func (c *catchUp) sights(recs []*ledger.Record, held map[Partition]int64, ends *Ends) map[partkey.Key]catchup.Sight {
+func (c *catchUp) sights(recs []*ledger.PartitionState, held map[Partition]int64, ends *Ends) map[partkey.Key]catchup.Sight {
 	view := c.s.co.View
 	out := make(map[partkey.Key]catchup.Sight, len(recs))
 	for _, r := range recs {
@@ -345,8 +345,8 @@ func (c *catchUp) release(held map[Partition]int64, ends *Ends) {
 			}
 		}
 		if st.Rate > 0 && v.Asked {
-			v.Writing = &ledger.Writing{}
-			v.Writing.Add(ledger.Writing{Rate: st.Rate, Producers: c.producers[k]})
+			v.Writing = &ledger.WriteActivity{}
+			v.Writing.Add(ledger.WriteActivity{Rate: st.Rate, Producers: c.producers[k]})
 		}
 		p.Decide(v)
 	}
@@ -385,8 +385,8 @@ func (c *catchUp) nameWriters(ctx context.Context, held map[Partition]int64) {
 }
 
 // progress returns the note that tells the other instances how far this one is.
-func (c *catchUp) progress(held map[Partition]int64) (_ ledger.StopProgress, id string) {
-	out := ledger.StopProgress{At: c.at, Written: time.Now().UTC(), Topics: map[string]ledger.TopicProgress{}}
+func (c *catchUp) progress(held map[Partition]int64) (_ ledger.FailoverProgress, id string) {
+	out := ledger.FailoverProgress{At: c.at, Written: time.Now().UTC(), Topics: map[string]ledger.TopicProgress{}}
 	home := int32(ledger.Partitions) // the lowest one stands for this instance
 	for p := range held {
 		k := p.Key()
@@ -394,7 +394,7 @@ func (c *catchUp) progress(held map[Partition]int64) (_ ledger.StopProgress, id 
 		if st := c.plan.Standing(k); st.Behind > 0 || st.Rate > 0 {
 			t := out.Topics[k.Topic]
 			t.Behind += st.Behind
-			t.Add(ledger.Writing{Rate: st.Rate, Producers: c.producers[k]})
+			t.Add(ledger.WriteActivity{Rate: st.Rate, Producers: c.producers[k]})
 			out.Topics[k.Topic] = t
 		}
 	}

@@ -62,7 +62,7 @@ type Mirror struct {
 // Source asks a mirror's source.
 type Source interface {
 	// Ends asks for the high watermarks of some partitions.
-	Ends(ctx context.Context, recs []*ledger.Record, wait Patience) *Ends
+	Ends(ctx context.Context, recs []*ledger.PartitionState, wait Patience) *Ends
 	// AllTopics lists all topics. See [Patience] for knock.
 	AllTopics(ctx context.Context, knock time.Duration) (*ask.Picture, error)
 	// Ledger returns the source's ledger as of since or later, or nil if the source is no Lockstep. bare then has the
@@ -81,7 +81,7 @@ type Topics interface {
 	CarryConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string)
 	CarryDeletions(
 		ctx context.Context,
-		o *ledger.StopOrder,
+		o *ledger.FailoverOrder,
 		found map[string]kadm.TopicDetail,
 		patience time.Duration,
 	) (kept map[string]string, _ error)
@@ -152,7 +152,7 @@ type Partition interface {
 	// Stop lets a complete partition stop now.
 	Stop()
 	// Producers returns the record, the table of the source's producers, and the offset up to which that is filled.
-	Producers() (rec *ledger.Record, t *producers.Table, next int64)
+	Producers() (rec *ledger.PartitionState, t *producers.Table, next int64)
 }
 
 // Permit is the decision about a stop command that catches up first.
@@ -163,7 +163,7 @@ type Permit struct {
 	Asked   bool
 	Trimmed bool
 	Why     string
-	Writing *ledger.Writing
+	Writing *ledger.WriteActivity
 }
 
 // Patience says when a source counts as not answering.
@@ -178,7 +178,7 @@ func (s *Mirror) firstPatience() Patience {
 	p := Patience{Silence: 3 * time.Second, Errors: time.Second, Knock: 20 * time.Millisecond}
 	if s.Source.Away() {
 		p.Silence = time.Second
-	} else if s.co.View.Clients(s.Name).Lost {
+	} else if s.co.View.ClientLocation(s.Name).Lost {
 		p.Silence = 2 * time.Second
 	}
 	return p

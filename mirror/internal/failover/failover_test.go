@@ -77,7 +77,7 @@ func newRig(t *testing.T) *rig {
 	for n := range int32(2) {
 		r.parts[n] = &part{r: r, n: n}
 		require.NoError(t, owned.Take(t.Context(), ledger.PartitionOf("t", n)))
-		require.NoError(t, owned.Put(t.Context(), &ledger.Record{
+		require.NoError(t, owned.Put(t.Context(), &ledger.PartitionState{
 			Mirror:        "m",
 			Topic:         "t",
 			Partition:     n,
@@ -111,7 +111,7 @@ func (r *rig) stop() {
 	require.NoError(r.t, r.co.Writer.PutCommands(r.t.Context(), c, second))
 }
 
-func (r *rig) Ends(_ context.Context, recs []*ledger.Record, _ Patience) *Ends {
+func (r *rig) Ends(_ context.Context, recs []*ledger.PartitionState, _ Patience) *Ends {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	e := &Ends{At: time.Now(), High: map[partkey.Key]int64{}, Silent: map[partkey.Key]error{}}
@@ -173,7 +173,7 @@ func (p *part) Hurry()           { p.r.with(func() { p.hurried = true }) }
 func (*part) Heard(*Ends)        {}
 func (p *part) Decide(v Permit)  { p.r.with(func() { p.verdict = v }) }
 
-func (*part) Producers() (*ledger.Record, *producers.Table, int64) { return nil, nil, 0 }
+func (*part) Producers() (*ledger.PartitionState, *producers.Table, int64) { return nil, nil, 0 }
 
 func (p *part) HeldStop() (c *ledger.Command) {
 	p.r.with(func() {
@@ -194,11 +194,11 @@ func TestPartitionsAreReleasedTogetherAtTheSourcesEnd(t *testing.T) {
 	r.with(func() { r.parts[0].position, r.parts[1].position = 10, 4 })
 	r.stop()
 	eventually(t, "the progress is told", func() bool {
-		notes := ledger.StopProgressNote.All(r.co.View)
+		notes := ledger.FailoverProgressNote.All(r.co.View)
 		if len(notes) != 1 {
 			return false
 		}
-		p, err := ledger.StopProgressNote.Read(notes[0])
+		p, err := ledger.FailoverProgressNote.Read(notes[0])
 		return err == nil && p.Topics["t"].Behind == 6
 	})
 	r.with(func() {
@@ -211,7 +211,7 @@ func TestPartitionsAreReleasedTogetherAtTheSourcesEnd(t *testing.T) {
 		require.Equal(t, Permit{Seq: 1, Released: true, Asked: true}, r.parts[1].verdict)
 		require.Equal(t, []string{"t"}, r.carried)
 	})
-	eventually(t, "the progress is removed", func() bool { return len(ledger.StopProgressNote.All(r.co.View)) == 0 })
+	eventually(t, "the progress is removed", func() bool { return len(ledger.FailoverProgressNote.All(r.co.View)) == 0 })
 }
 
 func TestASilentSourceHoldsUpNoStop(t *testing.T) {
@@ -225,10 +225,10 @@ func TestASilentSourceHoldsUpNoStop(t *testing.T) {
 		require.Empty(t, r.carried)
 	})
 
-	order := ledger.StopOrder{Mirror: "m", At: time.Now().UTC(), Home: ledger.PartitionOf("t", 0)}
-	require.NoError(t, r.co.Writer.PutNotes(t.Context(), ledger.StopOrderNote.New("o", order)))
-	var a ledger.StopTopics
-	eventually(t, "the order is answered", func() bool { _, a = r.co.View.StopOrder("o", time.Now()); return a.Done })
+	order := ledger.FailoverOrder{Mirror: "m", At: time.Now().UTC(), LedgerPartition: ledger.PartitionOf("t", 0)}
+	require.NoError(t, r.co.Writer.PutNotes(t.Context(), ledger.FailoverOrderNote.New("o", order)))
+	var a ledger.FailoverTopics
+	eventually(t, "the order is answered", func() bool { _, a = r.co.View.FailoverOrder("o", time.Now()); return a.Done })
 	require.Equal(t, "it lists nothing", a.Error)
 }
 

@@ -34,8 +34,8 @@ func (co *Coordinator) followOrders(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := view.Changed()
 		began := time.Now()
-		for _, n := range ledger.StopOrderNote.All(view) {
-			o, a := view.StopOrder(n.ID, time.Now())
+		for _, n := range ledger.FailoverOrderNote.All(view) {
+			o, a := view.FailoverOrder(n.ID, time.Now())
 			if o == nil || o.At.IsZero() { // an order that can't be read is left to the release that wrote it
 				continue
 			}
@@ -46,7 +46,7 @@ func (co *Coordinator) followOrders(ctx context.Context) {
 				})
 			}
 			switch {
-			case !co.Owned.Has(o.Home):
+			case !co.Owned.Has(o.LedgerPartition):
 			case !a.Done:
 				work.Start(n, func() { co.answerOrder(ctx, n.ID, o, a) })
 			case time.Since(o.At) > stopNotesLife:
@@ -61,8 +61,8 @@ func (co *Coordinator) followOrders(ctx context.Context) {
 
 // dropOrder deletes an old order, and progress notes that killed instances left.
 func (co *Coordinator) dropOrder(ctx context.Context, id string) {
-	old := ledger.StopProgressNote.Expired(co.View, func(_ string, p *ledger.StopProgress) bool { return time.Since(p.At) > stopNotesLife })
-	co.dropNotes(ctx, append(old, ledger.StopOrderNote.Tombstone(id), ledger.StopTopicsNote.Tombstone(id))...)
+	old := ledger.FailoverProgressNote.Expired(co.View, func(_ string, p *ledger.FailoverProgress) bool { return time.Since(p.At) > stopNotesLife })
+	co.dropNotes(ctx, append(old, ledger.FailoverOrderNote.Tombstone(id), ledger.FailoverTopicsNote.Tombstone(id))...)
 }
 
 func (co *Coordinator) dropNotes(ctx context.Context, notes ...*ledger.Note) {
@@ -74,8 +74,8 @@ func (co *Coordinator) dropNotes(ctx context.Context, notes ...*ledger.Note) {
 }
 
 // answerOrder goes on from a, which an earlier try may have written.
-func (co *Coordinator) answerOrder(ctx context.Context, id string, o *ledger.StopOrder, a ledger.StopTopics) {
-	ctx, cancel := context.WithDeadline(ctx, o.At.Add(ledger.StopOrderLife))
+func (co *Coordinator) answerOrder(ctx context.Context, id string, o *ledger.FailoverOrder, a ledger.FailoverTopics) {
+	ctx, cancel := context.WithDeadline(ctx, o.At.Add(ledger.FailoverOrderTTL))
 	defer cancel()
 	w := &orderWork{co: co, s: co.mirror(o.Mirror), id: id, order: o, answer: a}
 	if err := w.run(ctx); err != nil && !errors.Is(err, errOrderReplaced) && ctx.Err() == nil {
@@ -94,8 +94,8 @@ type orderWork struct {
 	co     *Coordinator
 	s      *Mirror // nil if this instance doesn't have the mirror
 	id     string
-	order  *ledger.StopOrder
-	answer ledger.StopTopics
+	order  *ledger.FailoverOrder
+	answer ledger.FailoverTopics
 	found  map[string]kadm.TopicDetail // the source's selected topics
 }
 
@@ -130,7 +130,7 @@ func (w *orderWork) carry(ctx context.Context, all map[string]int32) error {
 }
 
 func (w *orderWork) current() error {
-	if o, _ := w.co.View.StopOrder(w.id, time.Now()); o == nil || !o.At.Equal(w.order.At) {
+	if o, _ := w.co.View.FailoverOrder(w.id, time.Now()); o == nil || !o.At.Equal(w.order.At) {
 		return errOrderReplaced
 	}
 	return nil
@@ -140,7 +140,7 @@ func (w *orderWork) tell(ctx context.Context) error {
 	if err := w.current(); err != nil {
 		return err
 	}
-	return w.co.Writer.PutNotes(ctx, ledger.StopTopicsNote.New(w.id, w.answer))
+	return w.co.Writer.PutNotes(ctx, ledger.FailoverTopicsNote.New(w.id, w.answer))
 }
 
 // list returns the source's topics that the order means, with their numbers of partitions.
@@ -276,7 +276,7 @@ func (w *orderWork) needed(ctx context.Context, began time.Time, topic string, n
 
 // missed returns the ledger's records of those of a topic's n partitions that still need a stop command. view is the ledger as it was
 // read. whole is as for needed.
-func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*ledger.Record, whole bool) {
+func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*ledger.PartitionState, whole bool) {
 	o := w.order
 	whole = n > 0
 	for i := range n {
@@ -290,7 +290,7 @@ func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*l
 			return nil, false
 		}
 		switch {
-		case o.LookOnly:
+		case o.DiscoverOnly:
 			// The order asks only that new partitions are mirrored, and not that they are failed over.
 		case r.Desired == epoch.StateStopped:
 			// The partition is failed over already, or on its way there.

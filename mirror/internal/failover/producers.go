@@ -23,19 +23,19 @@ func (co *Coordinator) ProducerNotes(mirror string) NoteProducers {
 	txns := &sourceTxns{s: co.mirror(mirror)}
 	return func(ctx context.Context, k partkey.Key, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error) {
 		view := co.View
-		if !ledger.AllServeMoves(view.Instances(), time.Now()) {
+		if !ledger.AllSupportMoves(view.Instances(), time.Now()) {
 			co.Logger.Warn("an instance of an earlier version is running, so producers that move here are not recognised: restart them",
 				"topic", k.Topic, "partition", k.Partition)
 			return nil, nil
 		}
-		next := &ledger.Record{Topic: k.Topic, Partition: k.Partition, Lineage: b.Self.Lineage, Log: *b.Log}
-		if err := view.Broken()[ledger.ProducersNote.Tombstone(next.Key()).Key()]; err != nil {
+		next := &ledger.PartitionState{Topic: k.Topic, Partition: k.Partition, Lineage: b.Self.Lineage, Log: *b.Log}
+		if err := view.UnreadableEntries()[ledger.ProducersNote.Tombstone(next.Key()).Key()]; err != nil {
 			co.Logger.Warn("producers that move here are not recognised: restart them",
 				"topic", k.Topic, "partition", k.Partition, "err", err)
 			return nil, nil // such an entry is never overwritten, and must not hold up a failover
 		}
 		stop := co.withSaved(k, t, end).Stop(producers.HomeOf(b.Self.Cluster), end)
-		if was := view.StopOf(next); was != nil && was.End == end && t.Next() == 0 {
+		if was := view.FailoverProducers(next); was != nil && was.End == end && t.Next() == 0 {
 			return nil, nil // the owner before this one got as far as the note
 		}
 		stop.Lineage = next.Lineage
@@ -47,9 +47,9 @@ func (co *Coordinator) ProducerNotes(mirror string) NoteProducers {
 
 // fencedBy returns the attempt whose fence has halted the source for a stop that is due, or 0.
 func fencedBy(view *ledger.View, mirror string, k partkey.Key) int64 {
-	if e := view.Partition(k.Topic, k.Partition); view.Due(e) {
+	if e := view.Partition(k.Topic, k.Partition); view.FailoverDue(e) {
 		if d := completenote.Of(view, mirror, e.Command.At); d != nil && !d.Lost() {
-			return view.Clients(mirror).Attempt
+			return view.ClientLocation(mirror).Attempt
 		}
 	}
 	return 0

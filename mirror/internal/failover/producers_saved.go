@@ -60,8 +60,8 @@ func (s *savedTable) overtakes(other *savedTable) bool {
 
 // withSaved returns a table together with what the partition's earlier owner saved, or has yet to save.
 func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *producers.Table {
-	u := co.Unsaved.get(k)                                                 // before the ledger, to which it may be moving just now
-	s, _ := SavedNote.Get(co.View, ledger.RecordKey(k.Topic, k.Partition)) // the table itself says from where on it is whole
+	u := co.Unsaved.get(k)                                                    // before the ledger, to which it may be moving just now
+	s, _ := SavedNote.Get(co.View, ledger.PartitionKey(k.Topic, k.Partition)) // the table itself says from where on it is whole
 	p := co.View.Partition(k.Topic, k.Partition)
 	if u.describes(p) && !s.overtakes(u) {
 		s = u
@@ -136,9 +136,9 @@ func (v *tableSaver) save(ctx context.Context) {
 	view, unsaved := v.co.View, v.co.Unsaved
 	var notes []*ledger.Note
 	var saved []partkey.Key
-	understood := ledger.AllServeMoves(view.Instances(), time.Now())
+	understood := ledger.AllSupportMoves(view.Instances(), time.Now())
 	for k, s := range unsaved.all() {
-		id := ledger.RecordKey(k.Topic, k.Partition)
+		id := ledger.PartitionKey(k.Topic, k.Partition)
 		if !understood || !s.describes(view.Partition(k.Topic, k.Partition)) || deletenote.Of(view, k.Topic).Over() {
 			// A note would outlive a deleted topic. But an import of the ledger may yet bring the partition back.
 			if time.Since(s.At) >= producers.KeptFor {

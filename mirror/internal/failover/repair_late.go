@@ -40,7 +40,7 @@ func (s *Mirror) watchStopped(ctx context.Context) {
 }
 
 // watched returns this instance's STOPPED partitions whose former source is still watched for late records.
-func (s *Mirror) watched() (recs []*ledger.Record) {
+func (s *Mirror) watched() (recs []*ledger.PartitionState) {
 	if s.Topics.Deleted() {
 		return nil
 	}
@@ -48,18 +48,20 @@ func (s *Mirror) watched() (recs []*ledger.Record) {
 	mine := s.co.Owned.Mine()
 	view.Each(func(e *ledger.Partition) {
 		switch r := e.Record; {
-		case !mine[e.Home]:
+		case !mine[e.LedgerPartition]:
 			// Another instance owns the partition.
 		case !latenote.Stopped(r):
 			// It is not STOPPED, or it is not known at which source offset its copy ends, from which late records are counted.
-		case view.Held(e):
+		case view.WritesBlocked(e):
 			// A switch still keeps clients from writing to it here.
 		case r.Mirror == s.Name && time.Since(r.Left.At) < s.WatchAfterStop:
 			// It belongs to this mirror, and its failover at Left.At is recent enough.
 			recs = append(recs, r)
 		}
 	})
-	return slices.DeleteFunc(recs, func(r *ledger.Record) bool { return latenote.SeenOf(view, r).Over || ledger.DrillTopic(r.Topic) })
+	return slices.DeleteFunc(recs, func(r *ledger.PartitionState) bool {
+		return latenote.SeenOf(view, r).Over || ledger.IsDrillTopic(r.Topic)
+	})
 }
 
 func (w *lateWatch) look(ctx context.Context) error {
@@ -71,7 +73,7 @@ func (w *lateWatch) look(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, lookWait)
 	defer cancel()
 	ends := s.Source.Ends(ctx, recs, Patience{Silence: answerWait, Knock: time.Second})
-	recs = slices.DeleteFunc(recs, func(r *ledger.Record) bool {
+	recs = slices.DeleteFunc(recs, func(r *ledger.PartitionState) bool {
 		_, answered := ends.High[partkey.Of(r.Topic, r.Partition)]
 		return !answered
 	})
@@ -79,7 +81,7 @@ func (w *lateWatch) look(ctx context.Context) error {
 		return nil // a silent source is normal after a failover
 	}
 	forks := latenote.Forks(ctx, s.admin, recs)
-	moved := map[*ledger.Record]latenote.Seen{}
+	moved := map[*ledger.PartitionState]latenote.Seen{}
 	for _, r := range recs {
 		was := latenote.SeenOf(view, r)
 		end := ends.High[partkey.Of(r.Topic, r.Partition)]
@@ -108,7 +110,7 @@ func (w *lateWatch) look(ctx context.Context) error {
 
 // markFailbacks ends the watch of partitions that the source now mirrors from here, because the copies would count as late records.
 // moved holds the findings that are about to be stored, and one with Over set ends the watch.
-func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.Record, moved map[*ledger.Record]latenote.Seen) error {
+func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.PartitionState, moved map[*ledger.PartitionState]latenote.Seen) error {
 	var since time.Time
 	if len(moved) > 0 {
 		since = time.Now() // only a ledger that is newer than the ends can explain them
@@ -127,7 +129,7 @@ func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.Record, mo
 	return nil
 }
 
-func (w *lateWatch) log(recs []*ledger.Record, moved map[*ledger.Record]latenote.Seen) {
+func (w *lateWatch) log(recs []*ledger.PartitionState, moved map[*ledger.PartitionState]latenote.Seen) {
 	offsets := map[string]int64{}
 	for _, r := range recs {
 		if c := latenote.CountOf(w.s.co.View, r); c != nil {

@@ -22,7 +22,7 @@ type abortTails map[string]latenote.Seen
 
 // discount takes the tails that hold only abort markers out of moved, whose tails are about to be stored as late records.
 // A tail that can't be read stays in it.
-func (known abortTails) discount(ctx context.Context, s *Mirror, ends *Ends, moved map[*ledger.Record]latenote.Seen) {
+func (known abortTails) discount(ctx context.Context, s *Mirror, ends *Ends, moved map[*ledger.PartitionState]latenote.Seen) {
 	if ends.Err != nil {
 		return
 	}
@@ -48,7 +48,7 @@ func (known abortTails) discount(ctx context.Context, s *Mirror, ends *Ends, mov
 	}
 }
 
-func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Record, tail latenote.Seen) bool {
+func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.PartitionState, tail latenote.Seen) bool {
 	next := tail.From
 	err := s.Source.Pool().With(ctx, l.Addr, func(c *kconn.Conn) error {
 		return conns.ReadBatches(ctx, c, l.Of(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {

@@ -44,7 +44,7 @@ func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, mark int64) (dr
 	view.Until(ctx, func() bool {
 		d := completenote.Of(view, s.Name, at)
 		drained = d != nil && s.undecided(d)
-		role := view.Clients(s.Name).Under(mark)
+		role := view.ClientLocation(s.Name).RoleForSeq(mark)
 		if drained {
 			return true
 		}
@@ -56,7 +56,7 @@ func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, mark int64) (dr
 }
 
 func (s *Mirror) undecided(d *completenote.Drained) bool {
-	return s.co.View.Clients(s.Name).Under(d.Seq).Completing()
+	return s.co.View.ClientLocation(s.Name).RoleForSeq(d.Seq).Completing()
 }
 
 // complete takes the partitions out of held that may stop after the decision, and begins to vouch for them.
@@ -192,7 +192,7 @@ func (c *catchUp) answer(synced *groups.Completion) *ledger.Note {
 		}
 	}
 	c.eachBusy(func(e *ledger.Partition) {
-		if e.Record == nil || e.Record.Mirror != c.s.Name || !mine[e.Home] {
+		if e.Record == nil || e.Record.Mirror != c.s.Name || !mine[e.LedgerPartition] {
 			return
 		}
 		if p := c.s.Host.Partition(e.Topic, e.Partition); p == nil || !c.concerns(e) || p.Standing() != Stored {

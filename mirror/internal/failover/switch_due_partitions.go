@@ -28,9 +28,9 @@ const (
 
 func (s *Mirror) followDue(ctx context.Context) {
 	view := s.co.View
-	for seen := (ledger.Clients{}); view.UntilSwitch(ctx, func() bool { return view.Clients(s.Name) != seen }); {
-		seen = view.Clients(s.Name)
-		if !seen.Moving || seen.Here {
+	for seen := (ledger.ClientLocation{}); view.UntilSwitch(ctx, func() bool { return view.ClientLocation(s.Name) != seen }); {
+		seen = view.ClientLocation(s.Name)
+		if !seen.Moving || seen.OnThisCluster {
 			s.stopDue(ctx)
 		}
 	}
@@ -48,7 +48,7 @@ func (s *Mirror) stopDue(ctx context.Context) {
 				continue
 			}
 			view.EachOf(topic, func(e *ledger.Partition) {
-				if mine[e.Home] && view.Due(e) && e.Record.Mirror == s.Name {
+				if mine[e.LedgerPartition] && view.FailoverDue(e) && e.Record.Mirror == s.Name {
 					parts = append(parts, e)
 				}
 			})
@@ -66,7 +66,7 @@ func (s *Mirror) stopDue(ctx context.Context) {
 	if len(quiet) > 0 && !drained.Lost() {
 		backoff.Sleep(ctx, clientsFirst)
 	}
-	slices.SortFunc(quiet, func(a, b *ledger.Partition) int { return cmp.Compare(a.Home, b.Home) })
+	slices.SortFunc(quiet, func(a, b *ledger.Partition) int { return cmp.Compare(a.LedgerPartition, b.LedgerPartition) })
 	for turn := range slices.Chunk(quiet, turnSize) {
 		s.stopTogether(ctx, turn)
 	}
@@ -74,7 +74,7 @@ func (s *Mirror) stopDue(ctx context.Context) {
 
 func (s *Mirror) stopTogether(ctx context.Context, parts []*ledger.Partition) {
 	view := s.co.View
-	done := func(e *ledger.Partition) bool { return !view.Due(view.Partition(e.Topic, e.Partition)) }
+	done := func(e *ledger.Partition) bool { return !view.FailoverDue(view.Partition(e.Topic, e.Partition)) }
 	for _, e := range parts {
 		if p := s.Host.Partition(e.Topic, e.Partition); p != nil && !done(e) {
 			p.Stop()

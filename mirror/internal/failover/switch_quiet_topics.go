@@ -33,7 +33,7 @@ func (co *Coordinator) Survey(mirror string) {
 		busy := unsynced[topic] || shapes(topic)
 		co.View.EachOf(topic, func(e *ledger.Partition) {
 			busy = busy || e.Record == nil || e.Record.Mirror != mirror
-			if !busy && q.mine[e.Home] {
+			if !busy && q.mine[e.LedgerPartition] {
 				p := s.Host.Partition(topic, e.Partition)
 				busy = p == nil || !p.Quiet()
 			}
@@ -85,7 +85,7 @@ func (c *catchUp) eachBusy(f func(*ledger.Partition)) {
 func (c *catchUp) haltQuiet() {
 	trimmed := c.s.Host.Trimmed()
 	for topic := range c.quiet.now() {
-		if c.s.co.View.Clients(c.s.Name).Under(c.drained.Seq).Restarts() { // the attempt was given up
+		if c.s.co.View.ClientLocation(c.s.Name).RoleForSeq(c.drained.Seq).Restarts() { // the attempt was given up
 			return
 		}
 		c.s.co.View.EachOf(topic, func(e *ledger.Partition) {

@@ -169,7 +169,7 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	groups := map[*Part]map[groupreport.Hash]int64{}
 	for _, p := range s.unsettled() {
 		// unsaved says that the note may be out of date. A drill's stand-in topic needs none.
-		if s.copiesNoteDue(p, stopping) && p.unsaved && !ledger.DrillTopic(p.Topic) {
+		if s.copiesNoteDue(p, stopping) && p.unsaved && !ledger.IsDrillTopic(p.Topic) {
 			if kept := s.keptCopies(p); kept != nil {
 				groups[p] = kept
 			}
@@ -238,7 +238,7 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 	saved := s.changedCopies(stopping)
 	size := 0
 	for p, c := range saved {
-		note := groupreport.CopiesNote.New(ledger.RecordKey(p.Topic, p.Partition), *c)
+		note := groupreport.CopiesNote.New(ledger.PartitionKey(p.Topic, p.Partition), *c)
 		notes = append(notes, note)
 		size += len(note.Value)
 	}

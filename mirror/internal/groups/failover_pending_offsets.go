@@ -196,7 +196,7 @@ func (s *Sync) decline(ctx context.Context, requests map[*Part]int64) {
 	for p, seq := range requests {
 		warning := problem.Say("the groups of topic %s were not synced in all partitions, because some are not mirrored now: %s says why",
 			p.Topic, problem.Run("describe --topic", p.Topic)).Words
-		key := ledger.RecordKey(p.Topic, p.Partition)
+		key := ledger.PartitionKey(p.Topic, p.Partition)
 		notes = append(notes, groupreport.ReportNote.New(key, groupreport.Report{Request: seq, Warnings: []string{warning}}))
 	}
 	if len(notes) == 0 {

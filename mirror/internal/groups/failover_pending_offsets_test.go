@@ -128,7 +128,7 @@ func TestOwedBeyondOneNote(t *testing.T) {
 		r.refuse(refused)
 		rep := r.stop()
 		require.Equal(t, groups, len(rep.Behind)+rep.Unlisted)
-		require.Less(t, len(groupreport.ReportNote.Find(r, ledger.RecordKey("in", 0)).Value), ledger.MaxNoteBytes)
+		require.Less(t, len(groupreport.ReportNote.Find(r, ledger.PartitionKey("in", 0)).Value), ledger.MaxNoteBytes)
 		clear(refused)
 		for range 3 {
 			r.after(time.Second, 10)

@@ -207,7 +207,7 @@ func (s *Sync) save(ctx context.Context) error {
 		if p.report == nil || !p.report.unsaved || !s.mine(p) {
 			continue
 		}
-		note := groupreport.ReportNote.New(ledger.RecordKey(p.Topic, p.Partition), p.report.Report)
+		note := groupreport.ReportNote.New(ledger.PartitionKey(p.Topic, p.Partition), p.report.Report)
 		notes = append(notes, note)
 		saved = append(saved, p.report)
 	}

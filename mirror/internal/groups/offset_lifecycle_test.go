@@ -355,7 +355,7 @@ func TestSecondStopCarriesADeletionOfWhatWasCarriedBack(t *testing.T) {
 		r.reach = map[partkey.Key]Reach{}
 		r.switchOver(-1)
 		r.commit(r.b, "g", "in", 0, 5, 0)
-		r.put(groupreport.CopiesNote.New(ledger.RecordKey("in", 0), *groupreport.ReadCopies(r, "in", 0).With([]string{"g"})))
+		r.put(groupreport.CopiesNote.New(ledger.PartitionKey("in", 0), *groupreport.ReadCopies(r, "in", 0).With([]string{"g"})))
 		r.switchOver(-1)
 	})
 }

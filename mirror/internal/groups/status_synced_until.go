@@ -55,7 +55,7 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 		c.Safe = time.Time{}
 	}
 	for _, p := range s.unsettled() {
-		if p.reason == 0 && p.began > s.plan.done && !ledger.DrillTopic(p.Topic) {
+		if p.reason == 0 && p.began > s.plan.done && !ledger.IsDrillTopic(p.Topic) {
 			unread = true
 			c.Safe = time.Time{}
 		}
@@ -73,7 +73,7 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 // committedAfter returns a time before the commits of a round that the last cycle has begun, or zero if there is none.
 func (s *Sync) committedAfter(r *round, before time.Time) time.Time {
 	// A partition's first sweep finds commits of any age, and after a recopy none of them is here.
-	firstSweep := func(h heldOffset) bool { return h.part.began > s.vouched && !ledger.DrillTopic(h.part.Topic) }
+	firstSweep := func(h heldOffset) bool { return h.part.began > s.vouched && !ledger.IsDrillTopic(h.part.Topic) }
 	for _, held := range r.offsets {
 		if slices.ContainsFunc(held, firstSweep) {
 			return time.Time{}
@@ -86,7 +86,7 @@ func (s *Sync) committedAfter(r *round, before time.Time) time.Time {
 // verdict names such a partition only until it is mirrored, which is up to a cycle before the offset is here. mu is held.
 func (s *Sync) uncopied() bool {
 	for _, p := range s.unsettled() {
-		if p.reason != NotReady || ledger.DrillTopic(p.Topic) {
+		if p.reason != NotReady || ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
 		if p.stopped && len(s.plan.watched) > 0 { // it is about to be mirrored again, and no commit was followed since its stop
@@ -139,7 +139,7 @@ func (s *Sync) stuck() (why string, lost bool) {
 func (e *entry) unwritten() bool {
 	p := e.part
 	switch {
-	case ledger.DrillTopic(p.Topic):
+	case ledger.IsDrillTopic(p.Topic):
 		return false
 	case p.reason == Stopped, p.reason != 0 && p.stopped: // the source's commits no longer count
 		return false
@@ -187,7 +187,7 @@ func (s *Sync) Sums() []verdict.Group {
 			}
 		}
 		sum.State = reason.String()
-		if !ledger.DrillTopic(name) {
+		if !ledger.IsDrillTopic(name) {
 			out = append(out, sum)
 		}
 	}

@@ -121,7 +121,7 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 	var byHome [ledger.Partitions][]*lastSync
 	copies := s.changedCopies(parts)
 	for p, x := range asker {
-		key := ledger.RecordKey(p.Topic, p.Partition)
+		key := ledger.PartitionKey(p.Topic, p.Partition)
 		x.notes = append(x.notes, groupreport.ReportNote.New(key, p.report.Report))
 		p.report.unsaved = false
 		if c := copies[p]; c != nil {

@@ -16,8 +16,8 @@ import (
 type Writer interface {
 	Acquire(ctx context.Context, n int32) error
 	Renew(ctx context.Context, n int32) error
-	PutNoted(ctx context.Context, r *ledger.Record, notes ...*ledger.Note) error
-	PutAll(ctx context.Context, rs []*ledger.Record) []error
+	PutWithNotes(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error
+	PutAll(ctx context.Context, rs []*ledger.PartitionState) []error
 	PutCheckpoints(ctx context.Context, cps []ledger.Checkpoint) error
 }
 
@@ -170,29 +170,29 @@ func (o *Store) Partition(topic string, p int32) *ledger.Partition { return o.vi
 
 // Waiting returns the ids of the instances that have not read the newest record of p.
 func (o *Store) Waiting(p *ledger.Partition, all bool) []string {
-	return ledger.Waiting(o.view.Instances(), p, all, time.Now())
+	return ledger.MissingAcks(o.view.Instances(), p, all, time.Now())
 }
 
 // OlderInstance reports whether a live instance can't read the newest formats.
-func (o *Store) OlderInstance() bool { return !ledger.AllServeMoves(o.view.Instances(), time.Now()) }
+func (o *Store) OlderInstance() bool { return !ledger.AllSupportMoves(o.view.Instances(), time.Now()) }
 
 // Clients says where a mirror's clients are.
-func (o *Store) Clients(mirror string) ledger.Clients { return o.view.Clients(mirror) }
+func (o *Store) Clients(mirror string) ledger.ClientLocation { return o.view.ClientLocation(mirror) }
 
 // Put writes a record. After a failed write it first renews the ledger partition, which reveals whether that write has
 // landed. If it has, Put returns [ledger.ErrConflict], and the caller must redo its change on the newest record.
-func (o *Store) Put(ctx context.Context, r *ledger.Record) error { return o.PutNoted(ctx, r) }
+func (o *Store) Put(ctx context.Context, r *ledger.PartitionState) error { return o.PutNoted(ctx, r) }
 
-// PutNoted is like Put, and stores notes with the record as [ledger.Writer.PutNoted] does.
-func (o *Store) PutNoted(ctx context.Context, r *ledger.Record, notes ...*ledger.Note) error {
+// PutNoted is like Put, and stores notes with the record as [ledger.Writer.PutWithNotes] does.
+func (o *Store) PutNoted(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error {
 	n := ledger.PartitionOf(r.Topic, r.Partition)
-	return o.write(ctx, n, func() error { return o.writer.PutNoted(ctx, r, notes...) })
+	return o.write(ctx, n, func() error { return o.writer.PutWithNotes(ctx, r, notes...) })
 }
 
 // PutAll writes many records together, and returns the error for each.
-func (o *Store) PutAll(ctx context.Context, rs []*ledger.Record) []error {
+func (o *Store) PutAll(ctx context.Context, rs []*ledger.PartitionState) []error {
 	errs := make([]error, len(rs))
-	var mine []*ledger.Record
+	var mine []*ledger.PartitionState
 	var at []int
 	for i, r := range rs {
 		if n := ledger.PartitionOf(r.Topic, r.Partition); !o.Has(n) {

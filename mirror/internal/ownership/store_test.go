@@ -40,11 +40,11 @@ func twoOwners(t testing.TB) (x, y *Store) {
 	return mk(), mk()
 }
 
-func firstRecord(t testing.TB) *ledger.Record {
+func firstRecord(t testing.TB) *ledger.PartitionState {
 	t.Helper()
 	l, err := (&epoch.Log{}).Restart(0, 0, 0, 1)
 	require.NoError(t, err)
-	return &ledger.Record{
+	return &ledger.PartitionState{
 		Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Log: *l,
 		Lineage: "l", SourceCluster: "s", Path: []string{"s"},
 	}

@@ -7,7 +7,7 @@
 //	source ─▶ fetcher ─▶ fetched ─▶ queue ─▶ take ─▶ writer ─▶ destination
 //	                       │        ▲   ▲                         │
 //	                       ▼        │   └─ slow pool              ▼
-//	                     window ────┘              answer ─▶ tail ─▶ readers (ledger.Live)
+//	                     window ────┘              answer ─▶ tail ─▶ readers (ledger.LocalState)
 //	                       ↕
 //	                     spool
 //

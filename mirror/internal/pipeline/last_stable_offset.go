@@ -30,12 +30,12 @@ func (p *Pipeline) hold(stable, high int64) {
 }
 
 // heldStatus returns nil unless the partition has been held back for heldAfter. mu is held.
-func (p *Pipeline) heldStatus() *ledger.Held {
+func (p *Pipeline) heldStatus() *ledger.TxnStall {
 	h := &p.held
 	if h.offset < 0 || time.Since(h.since) < heldAfter {
 		return nil
 	}
-	return &ledger.Held{Offset: h.offset, HighWatermark: h.high, Since: h.since, Transactions: h.found, Error: h.err}
+	return &ledger.TxnStall{Offset: h.offset, HighWatermark: h.high, Since: h.since, Transactions: h.found, Error: h.err}
 }
 
 // HeldBy stores what the source has said about the transactions behind [Snapshot].Held.

@@ -57,9 +57,9 @@ type Pipeline struct {
 	doubted Doubt // why it has halted by itself since the last Start
 	todo    todo  // owner_tasks.go
 
-	rec  *ledger.Record // only the owner replaces it, and nobody changes it; not nil while flowing
-	log  *epoch.Log     // the log in rec that is written to: the shadow, if there is one
-	live *ledger.Live   // through which this instance's readers learn of the tail
+	rec  *ledger.PartitionState // only the owner replaces it, and nobody changes it; not nil while flowing
+	log  *epoch.Log             // the log in rec that is written to: the shadow, if there is one
+	live *ledger.LocalState     // through which this instance's readers learn of the tail
 
 	lastErr  string // for status; an answer of the source clears it
 	pinned   bool   // Note leaves lastErr alone
@@ -102,7 +102,7 @@ func (p *Pipeline) wake() {
 }
 
 // SetRecord hands over the partition's newest record, and the place where its readers look for the tail.
-func (p *Pipeline) SetRecord(rec *ledger.Record, live *ledger.Live) {
+func (p *Pipeline) SetRecord(rec *ledger.PartitionState, live *ledger.LocalState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rouse()

@@ -62,9 +62,9 @@ func flowing(t testing.TB) rig {
 		Topic: "t", Logger: ws.Logger, Producers: &producers.Table{}, Wake: wakes.Wake,
 		Counters: &Counters{c(), c(), c(), c(), c(), c(), c()},
 	})}
-	p.SetRecord(&ledger.Record{Log: epoch.Log{
+	p.SetRecord(&ledger.PartitionState{Log: epoch.Log{
 		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}}, Chain: epoch.Chain{{}}, Bump: 10, LastGen: 1,
-	}}, &ledger.Live{})
+	}}, &ledger.LocalState{})
 	p.SetLeaders(broker1, broker1)
 	p.Start(From{Tail: destlog.Tail{Gen: -1, Epoch: -1}, Leader: broker1, Fresh: true})
 	require.True(t, p.Snapshot().Flowing)

@@ -45,7 +45,7 @@ type Snapshot struct {
 	// which the log start may move now.
 	PassedStart, AllowedStart int64
 
-	Held   *ledger.Held // nil unless a transaction on the source has been open for long
+	Held   *ledger.TxnStall // nil unless a transaction on the source has been open for long
 	Window WindowState
 }
 
@@ -174,7 +174,7 @@ func (p *Pipeline) report() {
 	if p.live == nil {
 		return
 	}
-	p.live.SetStatus(ledger.Status{
+	p.live.SetStatus(ledger.PartitionStatus{
 		SourceStart: p.stats.SourceStart, SourceEnd: p.stats.SourceEnd, SourceEpoch: p.src.Epoch, Position: p.tail.Position,
 		Error: p.lastErr, Held: p.heldStatus(),
 	})

@@ -361,7 +361,7 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 }
 
 // replaySpool offers the entries at the offsets [start, end) to a replay.
-func (p *Pipeline) replaySpool(ctx context.Context, replay *window.Replay, rec *ledger.Record, start, end int64) (err error) {
+func (p *Pipeline) replaySpool(ctx context.Context, replay *window.Replay, rec *ledger.PartitionState, start, end int64) (err error) {
 	const step = 32 // entries that are read within one spoolWait
 	owner := rec.CutAt
 	for from := start; from < end && err == nil; from += step {

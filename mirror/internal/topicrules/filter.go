@@ -57,13 +57,13 @@ func WholeNames(what string, list []string) ([]*regexp.Regexp, error) {
 
 // Match reports whether a topic is mirrored, provided that it is not internal.
 func (f *TopicFilter) Match(topic string) bool {
-	if ledger.DrillTopic(topic) {
+	if ledger.IsDrillTopic(topic) {
 		return f.drills != nil && f.drills(topic)
 	}
 	selected := Matches(f.include, topic) && !Matches(f.exclude, topic)
 	// Lockstep's own topics, such as the ledger, are never mirrored. If the mirror has waves, each takes only its own topics (see
 	// [Within]), or several would copy the same one.
-	return selected && !ledger.OwnTopic(topic) && f.has(topic)
+	return selected && !ledger.IsLockstepTopic(topic) && f.has(topic)
 }
 
 func (f *TopicFilter) has(topic string) bool { return f.within == nil || f.within(topic) }
@@ -73,7 +73,7 @@ func (f *TopicFilter) Expressions() (include, exclude []string) { return f.writt
 
 // Excluded reports whether an expression of topics.exclude matches.
 func (f *TopicFilter) Excluded(topic string) bool {
-	return !ledger.DrillTopic(topic) && Matches(f.exclude, topic)
+	return !ledger.IsDrillTopic(topic) && Matches(f.exclude, topic)
 }
 
 // WithDrills returns a filter that selects the drill's names for which running reports true. The expressions never apply
@@ -122,7 +122,7 @@ func (f *TopicFilter) Stops(topic string) bool { return !f.hold && f.Excluded(to
 // source's metadata. why explains a topic that is left out although topics.include
 // matches it.
 func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) {
-	if ledger.DrillTopic(topic) {
+	if ledger.IsDrillTopic(topic) {
 		return f.Match(topic), ""
 	}
 	if !Matches(f.include, topic) || !f.has(topic) {
@@ -133,7 +133,7 @@ func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) 
 		return false, fmt.Sprintf("excluded: it matches %q of topics.exclude", x[len(`\A(?s:`):len(x)-len(`)\z`)])
 	}
 	switch {
-	case ledger.OwnTopic(topic):
+	case ledger.IsLockstepTopic(topic):
 		return false, "a topic of Lockstep itself: it is never mirrored"
 	case internal && !f.named[topic]:
 		return false, "internal: the source's brokers keep their own data in it; to mirror it all the same, name it exactly in topics.include"

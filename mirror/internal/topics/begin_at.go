@@ -38,7 +38,7 @@ func (s *Syncer) mayBeginLate(name string, configs topicrules.Configs) bool {
 	switch {
 	case s.o.Begin == nil:
 		return false // topics.begin_at is not set, so every topic is copied whole.
-	case ledger.DrillTopic(name), !s.o.Begin.Topics.Match(name):
+	case ledger.IsDrillTopic(name), !s.o.Begin.Topics.Match(name):
 		return false // topics.begin_at never applies to a drill's topic, and may be limited to some of the others.
 	}
 	// A topic whose configs are unknown may be compacted.
@@ -62,7 +62,7 @@ func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
 			s.begin.seen = time.Now()
 		}
 		// The points lie in other ledger partitions. This only waits for them, because each partition looks up its own later.
-		if _, read := view.Since(s.begin.seen); !read {
+		if _, read := view.SyncedSince(s.begin.seen); !read {
 			return ErrPending
 		}
 		return nil
@@ -104,7 +104,7 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 		theirs.Each(func(e *ledger.Partition) {
 			if r := e.Record; r != nil && r.SourceCluster == self {
 				returned[e.Topic] = true
-				failedOver = failedOver || (r.State == epoch.StateStopped && !ledger.DrillTopic(e.Topic))
+				failedOver = failedOver || (r.State == epoch.StateStopped && !ledger.IsDrillTopic(e.Topic))
 			}
 		})
 	}
@@ -122,7 +122,7 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 			// An earlier try has stored a point for this very topic, and its copy may have begun there.
 		case t.Err != nil, !s.mayBeginLate(name, l.Configs[name]):
 			// The source reports an error for the topic, or topics.begin_at can't apply to it. So it is copied whole.
-		case before.Match(name), view.Topic(name):
+		case before.Match(name), view.HasTopic(name):
 			// The mirror has selected the topic before, or the ledger has it already, so its beginning is decided.
 		case returned[name]:
 			// The source has mirrored the topic from here, so this is a failback, which must leave no record out.

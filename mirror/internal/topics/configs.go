@@ -190,7 +190,7 @@ func (s *Syncer) fillDue(p *ledger.Partition, f *ledger.Fill) bool {
 		return true // Its fill is to come, because the mirror fills new partitions, or it has begun.
 	}
 	// A broker's crash can move the log start back, and the empty records must then be deleted again (H29).
-	return f != nil && f.At == ledger.FillerIsBack
+	return f != nil && f.Reached == ledger.FillerAwaitsDeletion
 }
 
 // outdated reports whether a look has configs that the source has changed since. Another instance may have applied the

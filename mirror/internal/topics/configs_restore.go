@@ -31,7 +31,7 @@ const (
 
 func (lc *Local) restoreConfigs(ctx context.Context) {
 	view := lc.View
-	feed := view.Feed()
+	feed := view.NewChangeFeed()
 	defer feed.Close()
 	tick := time.NewTicker(restoreEvery)
 	defer tick.Stop()

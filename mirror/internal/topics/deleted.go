@@ -134,7 +134,7 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 
 	for name := range names {
 		switch {
-		case ledger.DrillTopic(name), !r.means(name):
+		case ledger.IsDrillTopic(name), !r.means(name):
 			continue // A drill removes its own topic, and other topics are left to the search that is responsible for them.
 		case !s.o.Filter.Match(name), s.Deleted():
 			continue // The mirror doesn't select the topic, or mirrors nothing any more, so its absence from the list proves nothing.
@@ -272,7 +272,7 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool
 }
 
 // dropCopies has the copies deleted that no operator has stopped. Such a stop may lie in any ledger partition.
-func (s *Syncer) dropCopies(ctx context.Context, now ledger.Current, drop []deletenote.Fate) (err error) {
+func (s *Syncer) dropCopies(ctx context.Context, now ledger.SyncedView, drop []deletenote.Fate) (err error) {
 	for _, f := range drop {
 		was := lifeOf(now.View(), f.Topic)
 		f.Step = deletenote.Dropping
@@ -321,7 +321,7 @@ func (s *Syncer) NoticeNew(all kadm.TopicDetails) {
 	switch {
 	case st.look == nil, st.Err != nil: // the next sync is on its way
 		return
-	case s.Deleted(), s.local.View.Clients(s.o.Name).Here: // no client waits for a copy of this source
+	case s.Deleted(), s.local.View.ClientLocation(s.o.Name).OnThisCluster: // no client waits for a copy of this source
 		return
 	}
 	for name, t := range all {
@@ -362,7 +362,7 @@ func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
 // patience. kept says why such a copy is still here.
 func (s *Syncer) CarryDeletions(
 	ctx context.Context,
-	o *ledger.StopOrder,
+	o *ledger.FailoverOrder,
 	found map[string]kadm.TopicDetail,
 	patience time.Duration,
 ) (kept map[string]string, _ error) {

@@ -24,7 +24,7 @@ import (
 func (s *Syncer) originals(theirs *ledger.View) []*deletenote.Fate {
 	ignored := func(f *deletenote.Fate) bool {
 		switch {
-		case !f.Switched || !f.Barred(theirs) || !theirs.Clients(f.Mirror).Here:
+		case !f.Switched || !f.Barred(theirs) || !theirs.ClientLocation(f.Mirror).OnThisCluster:
 			// The note is ignored, because clients may still need the original. It counts only if they have deleted the topic after a
 			// switch to the source (Switched), no failback has asked for it since (Barred), and they are still there. Here means the source
 			// in its own ledger.
@@ -65,14 +65,14 @@ func (s *Syncer) follows(theirs *ledger.View, f *deletenote.Fate) bool {
 // then its successor, which must neither be mirrored into it nor call it a stranger.
 func (s *Syncer) isOriginal(have *kadm.TopicDetail) bool {
 	theirs, _ := s.theirs.Followed()
-	return theirs != nil && !s.local.View.Topic(have.Topic) &&
+	return theirs != nil && !s.local.View.HasTopic(have.Topic) &&
 		slices.ContainsFunc(s.originals(theirs), func(f *deletenote.Fate) bool { return f.Source == ledger.ID(have.ID) })
 }
 
 // inTheWay reports whether an original keeps its successor from being mirrored, and no switch is about to end that.
 func (s *Syncer) inTheWay(topic string, r review) bool {
 	_, again := r.found[topic]
-	return again && !r.fenced && !s.local.View.Clients(s.o.Name).Moving
+	return again && !r.fenced && !s.local.View.ClientLocation(s.o.Name).Moving
 }
 
 // keepOriginals gives the records of a take-over to the originals that stay, or that are in the way. From then on they are
@@ -90,7 +90,7 @@ func (s *Syncer) keepOriginals(ctx context.Context, r review) {
 		if !unrecorded && !takenOver {
 			continue // The ledger has another topic under this name, or the original has since been stopped or is being deleted.
 		}
-		if s.follows(theirs, f) && !s.local.View.Topic(f.Topic) && !s.inTheWay(f.Topic, r) {
+		if s.follows(theirs, f) && !s.local.View.HasTopic(f.Topic) && !s.inTheWay(f.Topic, r) {
 			continue // The original is to be deleted, and ledger records would keep dropOriginals from that.
 		}
 
@@ -98,7 +98,7 @@ func (s *Syncer) keepOriginals(ctx context.Context, r review) {
 		if err != nil || have == nil || ledger.ID(have.ID) != f.Source {
 			continue // the next sync looks again
 		}
-		var first []*ledger.Record
+		var first []*ledger.PartitionState
 		for p := range have.Partitions {
 			if s.local.View.Partition(f.Topic, p) == nil && s.local.Owned.Has(ledger.PartitionOf(f.Topic, p)) {
 				rec := s.record(partkey.Of(f.Topic, p), &Topic{Source: *have, taken: map[int32]bool{p: true}})
@@ -125,7 +125,7 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 		switch {
 		case !r.means(f.Topic):
 			continue // Another instance is responsible for the topic, or the failover or switch at hand leaves it out.
-		case s.local.View.Topic(f.Topic):
+		case s.local.View.HasTopic(f.Topic):
 			continue // The original has got ledger records, so it is treated like any copy.
 		case !s.follows(theirs, f), s.inTheWay(f.Topic, r):
 			// The original is to stay, or a new topic of its name waits for it to go. keepOriginals gives it ledger records, so that the
@@ -160,8 +160,8 @@ func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string 
 }
 
 // dropOriginal deletes an original, unless another instance has given it records. It is like any copy then, which an operator may keep.
-func (s *Syncer) dropOriginal(ctx context.Context, now ledger.Current, f *deletenote.Fate) (deleted bool, _ error) {
-	if now.Topic(f.Topic) {
+func (s *Syncer) dropOriginal(ctx context.Context, now ledger.SyncedView, f *deletenote.Fate) (deleted bool, _ error) {
+	if now.HasTopic(f.Topic) {
 		return false, nil
 	}
 	s.log.Warn("clients have deleted a topic since their switch, and topics.delete_after is set: it is deleted here too", "topic", f.Topic)

@@ -87,7 +87,7 @@ func (s *Syncer) lostMuch(r review) bool {
 		switch {
 		case l.stage != Following && l.stage != Held:
 			continue // Only a copy that is mirrored (Following), or that a switch has stopped for a while (Held), needs its source.
-		case ledger.DrillTopic(name), !s.o.Filter.Match(name):
+		case ledger.IsDrillTopic(name), !s.o.Filter.Match(name):
 			continue // It is not among the topics that the mirror is configured for.
 		case !s.answersFor(l):
 			continue // This source's list says nothing about it, as when the copy is another mirror's or of another cluster.

@@ -97,7 +97,7 @@ func (lc *Local) followTopics(ctx context.Context) {
 		select {
 		case <-changed:
 		case <-lc.wake:
-		case <-view.Nudged():
+		case <-view.TopicsChanged():
 			lc.Instance.RefreshDestination()
 		case <-ctx.Done():
 		}
@@ -128,7 +128,7 @@ func (lc *Local) suspects(notes []*deletenote.Fate, polled *Listing) map[string]
 	}
 	for topic := range lc.View.Topics() {
 		shape, sure := (*polled)(topic)
-		if ledger.DrillTopic(topic) || !sure {
+		if ledger.IsDrillTopic(topic) || !sure {
 			continue
 		}
 		l := lifeOf(lc.View, topic)
@@ -215,12 +215,12 @@ func (lc *Local) settle(ctx context.Context, work map[string]life) error {
 // epochs are the brokers' own, as in a topic that is taken over.
 func (lc *Local) adoptPartitions(ctx context.Context, l life, partitions int32) error {
 	view := lc.View
-	var added []*ledger.Record
+	var added []*ledger.PartitionState
 	for p := range partitions {
 		if view.Partition(l.Topic, p) != nil || !lc.Owned.Has(ledger.PartitionOf(l.Topic, p)) {
 			continue
 		}
-		r := &ledger.Record{
+		r := &ledger.PartitionState{
 			Mirror: l.Mirror, Topic: l.Topic, Partition: p, State: epoch.StateStopped, Desired: epoch.StateStopped, StateEpoch: 1,
 			Log: *epoch.Adopt(nil, 0), TopicID: l.Here, SourceTopicID: l.Source, SourceCluster: l.Cluster, Path: []string{l.Cluster},
 		}
@@ -300,7 +300,7 @@ func (lc *Local) forget(ctx context.Context, l life) error {
 	var g errgroup.Group
 	g.SetLimit(ledger.Partitions)
 	for _, e := range old {
-		if lc.Owned.Has(e.Home) && (last || e.Partition > 0) {
+		if lc.Owned.Has(e.LedgerPartition) && (last || e.Partition > 0) {
 			g.Go(func() error { return lc.remove(ctx, e) })
 		}
 	}
@@ -328,7 +328,7 @@ func endsWith(f *deletenote.Fate, e *ledger.Partition) bool {
 // remove ends a partition that this instance owns, and deletes its entries.
 func (lc *Local) remove(ctx context.Context, e *ledger.Partition) error {
 	lc.Instance.End(ctx, e.Topic, e.Partition)
-	return lc.Owned.Write(ctx, e.Home, func() error { return lc.Writer.Delete(ctx, e.Topic, e.Partition) })
+	return lc.Owned.Write(ctx, e.LedgerPartition, func() error { return lc.Writer.Delete(ctx, e.Topic, e.Partition) })
 }
 
 func (lc *Local) dropLeftovers(ctx context.Context, f deletenote.Fate) error {

@@ -20,7 +20,7 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	view := s.local.View
 	name := t.Source.Topic
 	want := ledger.ID(t.Source.ID)
-	if c := view.Clients(s.o.Name); c.Attempt > 0 && !c.Here {
+	if c := view.ClientLocation(s.o.Name); c.Attempt > 0 && !c.OnThisCluster {
 		all = true
 	}
 	if began && (!all || !s.copies(name, want)) {
@@ -32,9 +32,9 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 		return err
 	}
 	switch {
-	case !began && view.Topic(name):
+	case !began && view.HasTopic(name):
 		return nil // the instance that wrote the first record has decided
-	case !ledger.AllServeMoves(view.Instances(), time.Now()):
+	case !ledger.AllSupportMoves(view.Instances(), time.Now()):
 		// An instance of an earlier version would go on showing the brokers' id, so ids would differ between connections (W2).
 		if began {
 			return nil

@@ -29,7 +29,7 @@ func TestALaggingViewKeepsTheSourcesID(t *testing.T) {
 		})
 		time.Sleep(3 * time.Second) // the Fetches that were waiting end
 		var other sync.WaitGroup
-		other.Go(func() { r.local.Owned.PutAll(t.Context(), []*ledger.Record{&record}) })
+		other.Go(func() { r.local.Owned.PutAll(t.Context(), []*ledger.PartitionState{&record}) })
 		r.synced()
 		other.Wait()
 		require.Equal(t, id, r.view.TopicIDs("t").Shown)

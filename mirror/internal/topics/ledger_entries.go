@@ -45,7 +45,7 @@ func (s *Syncer) records(ctx context.Context, t *Topic, listed time.Time) error 
 		return ErrPending
 	}
 	pending := false
-	var first []*ledger.Record
+	var first []*ledger.PartitionState
 	for _, p := range missing {
 		if !s.local.Owned.Has(ledger.PartitionOf(name, p)) {
 			pending = true // this instance still writes its own
@@ -74,7 +74,7 @@ func (s *Syncer) dropStrays(ctx context.Context, t *Topic) error {
 		switch {
 		case Begun(e):
 			begun = begun || e.Record.SourceTopicID == id
-		case e.Record != nil && e.Record.SourceTopicID != id && s.local.Owned.Has(e.Home):
+		case e.Record != nil && e.Record.SourceTopicID != id && s.local.Owned.Has(e.LedgerPartition):
 			strays = append(strays, e)
 		}
 	})
@@ -89,18 +89,18 @@ func (s *Syncer) dropStrays(ctx context.Context, t *Topic) error {
 // overtaken reports whether the clients have left the source since it listed its topics, or are leaving it as lost. The
 // switch would miss a partition that is added now, and that one might wait for a lost source for ever.
 func (s *Syncer) overtaken(listed time.Time) bool {
-	c := s.local.View.Clients(s.o.Name)
+	c := s.local.View.ClientLocation(s.o.Name)
 	if c.Lost {
 		return true // A switch --lost is moving the clients, and expects no response from the source.
 	}
-	switchedHere := c.Here && !c.Moving // A switch has brought the clients to this cluster, and has ended at c.Since.
+	switchedHere := c.OnThisCluster && !c.Moving // A switch has brought the clients to this cluster, and has ended at c.Since.
 	return switchedHere && listed.Before(c.Since)
 }
 
 // record builds a partition's first ledger record. Clients see no data until a
 // generation is added to it. A log that already holds records keeps the empty
 // lineage, because other clusters' pairs refer to it by that.
-func (s *Syncer) record(k partkey.Key, t *Topic) *ledger.Record {
+func (s *Syncer) record(k partkey.Key, t *Topic) *ledger.PartitionState {
 	id := s.State().Cluster
 	lineage := epochstate.NewLineage()
 	if t.taken[k.Partition] {
@@ -113,7 +113,7 @@ func (s *Syncer) record(k partkey.Key, t *Topic) *ledger.Record {
 	if cmd != nil && cmd.Desired != epoch.StateMirroring {
 		seq = cmd.Seq
 	}
-	return &ledger.Record{
+	return &ledger.PartitionState{
 		CommandSeq: seq, Log: epoch.Log{Bump: s.local.firstBump(t)},
 		Mirror: s.o.Name, Topic: k.Topic, Partition: k.Partition,
 		State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1,
@@ -151,10 +151,10 @@ func MirroredEnd(e *ledger.Partition) int64 {
 
 // Discarded reports whether a topic is the stand-in of a drill that has ended.
 func Discarded(view *ledger.View, topic string) bool {
-	return ledger.DrillTopic(topic) && view.RunningDrill(topic) == nil
+	return ledger.IsDrillTopic(topic) && view.RunningDrill(topic) == nil
 }
 
-// holdsCleaner reports whether a partition of the topic has suspended compaction while its records are written anew. Record.Cleaner keeps
+// holdsCleaner reports whether a partition of the topic has suspended compaction while its records are written anew. PartitionState.Cleaner keeps
 // the topic's former configs for that time. A sync must not set those again meanwhile.
 func holdsCleaner(view *ledger.View, topic string) (holds bool) {
 	view.EachOf(topic, func(e *ledger.Partition) {

@@ -50,10 +50,10 @@ func (r *rig) storeUnread(partition int32, entry storable) {
 }
 
 // emptyHere creates topic t on the destination, and returns a record that ties its partition 1 to a copy.
-func (r *rig) emptyHere() *ledger.Record {
+func (r *rig) emptyHere() *ledger.PartitionState {
 	made, err := r.dst.CreateTopic(r.t.Context(), 2, 1, nil, "t")
 	require.NoError(r.t, err)
-	return &ledger.Record{Mirror: "m", Topic: "t", Partition: 1, State: epoch.StateLogAlignment, StateEpoch: 1, TopicID: ledger.ID(made.ID)}
+	return &ledger.PartitionState{Mirror: "m", Topic: "t", Partition: 1, State: epoch.StateLogAlignment, StateEpoch: 1, TopicID: ledger.ID(made.ID)}
 }
 
 func TestAStopThatIsNotReadYetKeepsTheCopyOfADeletedTopic(t *testing.T) {

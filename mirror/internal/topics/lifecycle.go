@@ -87,7 +87,7 @@ func (lc *Local) noteEnd(ctx context.Context, l life) error {
 	switch {
 	case l.stage == Own:
 		f.Cause = deletenote.Retired
-		f.Switched = lc.View.Clients(l.Mirror).Here
+		f.Switched = lc.View.ClientLocation(l.Mirror).OnThisCluster
 		lc.Logger.Info("a failed-over topic was deleted, so its name is free for an ordinary topic", "topic", l.Topic)
 	case l.stage == Announced || l.note.About(l.Copy):
 		f.Cause = deletenote.Dropped
@@ -110,7 +110,7 @@ func (lc *Local) Leaving(topic string) bool {
 
 // Outlived reports whether t, which a sync has found, is an earlier topic of the same name than the one that the ledger record r is about.
 // The partition's copy must not begin with the ids and configs of that one.
-func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
+func (lc *Local) Outlived(t *Topic, r *ledger.PartitionState) bool {
 	if r == nil || r.Begun() {
 		return false
 	}

@@ -115,7 +115,7 @@ func (standIn) Synced(error, time.Duration)         {}
 func (standIn) Failed(string, string, bool)         {}
 func (standIn) Appended(string, int32) (_, _ int64) { return 0, 0 }
 func (standIn) Followed() (*ledger.View, bool)      { return nil, false }
-func (standIn) Sync(ctx context.Context, v *ledger.View, t time.Time) (ledger.Current, error) {
+func (standIn) Sync(ctx context.Context, v *ledger.View, t time.Time) (ledger.SyncedView, error) {
 	return v.Sync(ctx, t)
 }
 

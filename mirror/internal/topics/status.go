@@ -73,10 +73,10 @@ func (s *Syncer) Failed() (rows []Status) {
 			Replaced: errors.Is(t.Err, errReplaced),
 		}
 		row.Passing = passing(t.Err)
-		if row.Reason == fault.Recreated && (deletenote.Of(s.local.View, name).Over() || !s.local.View.Topic(name)) {
+		if row.Reason == fault.Recreated && (deletenote.Of(s.local.View, name).Over() || !s.local.View.HasTopic(name)) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
 		}
-		c := s.local.View.Clients(s.o.Name)
+		c := s.local.View.ClientLocation(s.o.Name)
 		// fault.Loop means that the topic was refused because the source mirrors it from here. Unfenced means that the clients have left
 		// this cluster in a failover, at c.Since.
 		loopAfterFailover := row.Reason == fault.Loop && c.Unfenced
@@ -128,13 +128,13 @@ func (s *Syncer) Unmirrored() []Status {
 
 // Unselected reports whether a partition stands still because its topic is no
 // longer selected.
-func (s *Syncer) Unselected(r *ledger.Record) bool {
+func (s *Syncer) Unselected(r *ledger.PartitionState) bool {
 	switch {
 	case r == nil || r.Mirror != s.o.Name:
 		return false // The partition is not this mirror's.
 	case r.State == epoch.StateStopped:
 		return false // It is failed over, and needs no mirror.
-	case ledger.DrillTopic(r.Topic):
+	case ledger.IsDrillTopic(r.Topic):
 		return false // The expressions never apply to a drill's topic.
 	}
 	// The topic is no longer selected. It stands still unless topics.exclude has it failed over (Stops): see [Syncer.StopExcluded].
@@ -161,7 +161,7 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 	s.local.View.Each(func(e *ledger.Partition) {
 		ofThisMirror := e.Record != nil && e.Record.Mirror == s.o.Name
 		// Each instance stops only the partitions that it mirrors itself: those whose ledger partition (Home) it owns.
-		if ofThisMirror && mine[e.Home] && s.o.Filter.Stops(e.Topic) {
+		if ofThisMirror && mine[e.LedgerPartition] && s.o.Filter.Stops(e.Topic) {
 			excluded = append(excluded, e)
 		}
 	})

@@ -160,7 +160,7 @@ func (s *Syncer) leaveToAdopters(found map[string]kadm.TopicDetail) {
 		return
 	}
 	maps.DeleteFunc(found, func(topic string, _ kadm.TopicDetail) bool {
-		return !s.local.View.Topic(topic) && cmp.Or(wavenote.JustAdopted(theirs, topic), s.o.Name) != s.o.Name
+		return !s.local.View.HasTopic(topic) && cmp.Or(wavenote.JustAdopted(theirs, topic), s.o.Name) != s.o.Name
 	})
 }
 
@@ -284,7 +284,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 		return err
 	}
 	err = s.fitTopic(ctx, t, have, known, began)
-	if have == nil && (s.local.Leaving(name) || !s.local.View.Topic(name)) { // it has ended while it was being created
+	if have == nil && (s.local.Leaving(name) || !s.local.View.HasTopic(name)) { // it has ended while it was being created
 		t.Dest = nil
 		return cmp.Or(s.dropUnborn(ctx, name, ledger.ID(t.Source.ID)), ErrPending)
 	}

@@ -32,7 +32,7 @@ func (s *Syncer) unchanged(t *Topic) bool {
 		if s.local.View.Partition(name, p) != nil {
 			continue
 		}
-		if theirs != nil && theirs.Due(theirs.Partition(name, p)) {
+		if theirs != nil && theirs.FailoverDue(theirs.Partition(name, p)) {
 			return true
 		}
 		lacksOwn = lacksOwn || s.local.Owned.Has(ledger.PartitionOf(name, p))

@@ -152,7 +152,7 @@ func TestACopyThatIsDeletedHereLeavesTheLedger(t *testing.T) {
 		eventually(t, "the topic has ended", func() bool {
 			r.local.Polled(func(string) (*Shape, bool) { return nil, true })
 			f := deletenote.Of(r.view, "t")
-			return f != nil && f.Step == deletenote.Ended && !r.view.Topic("t")
+			return f != nil && f.Step == deletenote.Ended && !r.view.HasTopic("t")
 		})
 		require.Equal(t, deletenote.Lost, deletenote.Of(r.view, "t").Cause)
 	})

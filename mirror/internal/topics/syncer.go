@@ -58,7 +58,7 @@ type SourceLedger interface {
 	// Followed returns what is known without a request. view is nil until that ledger is being read.
 	Followed() (view *ledger.View, proxied bool)
 	// Sync is that of the view, with a limit.
-	Sync(ctx context.Context, view *ledger.View, since time.Time) (ledger.Current, error)
+	Sync(ctx context.Context, view *ledger.View, since time.Time) (ledger.SyncedView, error)
 	// Record returns a partition's record as of since or later.
 	Record(ctx context.Context, topic string, partition int32, since time.Time) epoch.SourceRecord
 }

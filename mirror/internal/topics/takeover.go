@@ -38,7 +38,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		return ErrPending // the destination has not told its id yet
 	}
 	// Its announcer notes the id first, so a topic with the note alone may be a copy whose records are still unread.
-	if view := s.local.View; ledger.TopicIDNote.Find(view, name) != nil && !view.Topic(name) {
+	if view := s.local.View; ledger.TopicIDNote.Find(view, name) != nil && !view.HasTopic(name) {
 		if _, err := s.current(ctx, time.Now()); err != nil { // ownOrTaken looks for those records after any refusal
 			return err
 		}
@@ -78,7 +78,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 // are the partitions with --discard-local, and there holds the source's records of the others.
 func (s *Syncer) take(
 	ctx context.Context,
-	now ledger.Current,
+	now ledger.SyncedView,
 	t *Topic,
 	have *kadm.TopicDetail,
 	dropped map[int32]bool,
@@ -104,7 +104,7 @@ func (s *Syncer) take(
 	us := epoch.Identity{Cluster: self, TopicID: epochstate.IDText(ledger.ID(have.ID))}
 	for p := range full {
 		// A copy that had no record at a failover has no pair either, but it is no stranger.
-		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.Clients(s.o.Name).Unfenced
+		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.ClientLocation(s.o.Name).Unfenced
 		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
 			// No pair proves that the source shares these records, so mirroring into the partition would drop them all.
 			return refuse("foreign_topic",
@@ -124,7 +124,7 @@ func (s *Syncer) take(
 }
 
 // current waits a while until the view has all that was written before a time. It returns ErrPending if that takes longer.
-func (s *Syncer) current(ctx context.Context, since time.Time) (ledger.Current, error) {
+func (s *Syncer) current(ctx context.Context, since time.Time) (ledger.SyncedView, error) {
 	ctx, cancel := transit.WithTimeout(ctx, timing.Lease)
 	defer cancel()
 	now, err := s.local.View.Sync(ctx, since)
@@ -134,8 +134,8 @@ func (s *Syncer) current(ctx context.Context, since time.Time) (ledger.Current, 
 	return now, nil
 }
 
-func (s *Syncer) mayCut(now ledger.Current, topic string, p int32) bool {
-	role := now.Clients(s.o.Name).Under(0)
+func (s *Syncer) mayCut(now ledger.SyncedView, topic string, p int32) bool {
+	role := now.ClientLocation(s.o.Name).RoleForSeq(0)
 	if c := now.Command(topic, p); c != nil {
 		role.Mark = c.By.Mark
 		role.Asked = c.Desired
@@ -147,8 +147,8 @@ func (s *Syncer) mayCut(now ledger.Current, topic string, p int32) bool {
 // topic on the other side, so that stop must not begin a failback.
 func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 	now := time.Now()
-	ours := view.Fronted(s.o.Name, now)
-	if ours && view.Clients(s.o.Name).Here {
+	ours := view.HasFront(s.o.Name, now)
+	if ours && view.ClientLocation(s.o.Name).OnThisCluster {
 		return true
 	}
 	theirs, _ := s.theirs.Followed()
@@ -160,7 +160,7 @@ func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 	if parts[0] == nil { // their copy may just have been deleted, so the other topics tell whose source this cluster is
 		parts = theirs.All()
 		// A peer has no front of its own, so only the source's ledger says where the wave is.
-		moved := theirs.Fronted(s.o.Name, now) && theirs.Clients(s.o.Name).Here
+		moved := theirs.HasFront(s.o.Name, now) && theirs.ClientLocation(s.o.Name).OnThisCluster
 		if (ours || moved) && s.o.Kin != nil { // this wave's fronts show the source, wherever the other waves are
 			parts = slices.DeleteFunc(parts, func(p *ledger.Partition) bool {
 				return p.Record != nil && p.Record.Mirror != s.o.Name && s.o.Kin(p.Record.Mirror)
@@ -173,7 +173,7 @@ func (s *Syncer) fronted(view *ledger.View, topic string) bool {
 			return false // The source's partition is no copy of this cluster's.
 		}
 		// The mirror from here to the source has a front, and its clients have not moved to the source. So they still write here.
-		return !theirs.Clients(p.Record.Mirror).Here && theirs.Fronted(p.Record.Mirror, now)
+		return !theirs.ClientLocation(p.Record.Mirror).OnThisCluster && theirs.HasFront(p.Record.Mirror, now)
 	})
 }
 

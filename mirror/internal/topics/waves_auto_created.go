@@ -20,7 +20,7 @@ import (
 
 // unwritten reports whether a topic here was made in that way. No front lets a write into it while the source has the name.
 func (s *Syncer) unwritten(view *ledger.View, topic string) bool {
-	return wavenote.UnwrittenNote.Find(view, topic) != nil && !view.Topic(topic) && !view.Clients(s.o.Name).Here
+	return wavenote.UnwrittenNote.Find(view, topic) != nil && !view.HasTopic(topic) && !view.ClientLocation(s.o.Name).OnThisCluster
 }
 
 // neverWritten reports whether each log of a topic ends at 0.
@@ -42,9 +42,9 @@ func (s *Syncer) awaitHome(ctx context.Context, t *Topic) error {
 	switch view := s.local.View; {
 	case theirs == nil:
 		return nil // The source's own ledger is not being read, and only that could tell of such a topic.
-	case view.Topic(name):
+	case view.HasTopic(name):
 		return nil // The ledger here has the topic already, so it is settled in which direction it is mirrored.
-	case !view.Clients(s.o.Name).Here:
+	case !view.ClientLocation(s.o.Name).OnThisCluster:
 		return nil // This mirror's clients are on the source, so a copy here shuts none of them out.
 	case len(wavenote.WaveNote.All(theirs)) == 0:
 		return nil // Without waves, all clients are on one cluster.
@@ -65,7 +65,7 @@ func (s *Syncer) awaitHome(ctx context.Context, t *Topic) error {
 }
 
 // makeWay deletes such a topic, unless it has ever had a record. It returns ErrPending then, and otherwise why the topic doesn't fit.
-func (s *Syncer) makeWay(ctx context.Context, now ledger.Current, have *kadm.TopicDetail, misfit error) error {
+func (s *Syncer) makeWay(ctx context.Context, now ledger.SyncedView, have *kadm.TopicDetail, misfit error) error {
 	if !s.unwritten(now.View(), have.Topic) || ledger.ID(have.ID).IsZero() {
 		return misfit
 	}

@@ -63,7 +63,7 @@ type Writer interface {
 	// Writes takes a topic's name or id, which it must not keep.
 	Writes(topic []byte)
 	// Sends takes the records for one of that topic's partitions.
-	Sends(ledger.Count)
+	Sends(ledger.RecordCount)
 }
 
 type refusedTopic struct {
@@ -242,7 +242,7 @@ func (p *Produce) beginRecords(size int) {
 	switch {
 	case p.Writer == nil || p.current != nil || size == 0:
 	case p.version < withTransaction:
-		p.Writer.Sends(ledger.Count{Uncounted: 1})
+		p.Writer.Sends(ledger.RecordCount{Uncounted: 1})
 	case size >= protocol.BatchHeaderSize: // brokers take exactly one batch
 		p.expect(atBatchHeader, size)
 		return
@@ -263,7 +263,7 @@ func (p *Produce) readBatchHeader(b []byte) (rest []byte) {
 	if batch.IsTransactional() {
 		offsets++
 	}
-	p.Writer.Sends(ledger.Count{Offsets: offsets})
+	p.Writer.Sends(ledger.RecordCount{Offsets: offsets})
 	p.skip = p.all - protocol.BatchHeaderSize
 	p.tagsThen(afterPartition)
 	return b[n:]

@@ -31,7 +31,7 @@ func watch(p *Produce, version int16, ids *IDs, frame []byte, chunk func() int) 
 func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 	api, _ := protocol.LookupAPI(protocol.KeyProduce)
 	names := []string{
-		ledger.Topic, ledger.FormerTopic, ledger.StopsTopic, ledger.ProbeTopic, ledger.SpoolPrefix + "_" + strings.Repeat("x", 200),
+		ledger.Topic, ledger.FormerTopic, ledger.FailoversTopic, ledger.ProbeTopic, ledger.SpoolPrefix + "_" + strings.Repeat("x", 200),
 	}
 	near := []string{ledger.Topic + "2", "_" + ledger.Topic, ledger.DrillPrefix + "1_0", ledger.Group, strings.Repeat("_", 300)}
 	var p Produce
@@ -76,10 +76,10 @@ func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 	}
 }
 
-type counter struct{ ledger.Count }
+type counter struct{ ledger.RecordCount }
 
-func (*counter) Writes([]byte)          {}
-func (c *counter) Sends(n ledger.Count) { c.Count = c.Plus(n) }
+func (*counter) Writes([]byte)                {}
+func (c *counter) Sends(n ledger.RecordCount) { c.RecordCount = c.Plus(n) }
 
 func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
 	batch := func(records int32, attributes int16) kmsg.ProduceRequestTopicPartition {
@@ -87,7 +87,7 @@ func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
 		return kmsg.ProduceRequestTopicPartition{Records: b.AppendTo(nil)}
 	}
 	const transactional = 0x10
-	for version, want := range map[int16]ledger.Count{2: {Uncounted: 5}, 3: {Offsets: 13}, 12: {Offsets: 13}} {
+	for version, want := range map[int16]ledger.RecordCount{2: {Uncounted: 5}, 3: {Offsets: 13}, 12: {Offsets: 13}} {
 		q := kmsg.ProduceRequest{Version: version, Topics: []kmsg.ProduceRequestTopic{
 			{
 				Topic: "a",
@@ -102,7 +102,7 @@ func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
 			got := new(counter)
 			frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, nil))
 			require.NoError(t, watch(&Produce{Writer: got}, version, new(IDs), frame, func() int { return chunk }))
-			require.Equal(t, want, got.Count, "version %d in chunks of %d", version, chunk)
+			require.Equal(t, want, got.RecordCount, "version %d in chunks of %d", version, chunk)
 		}
 	}
 }
@@ -140,7 +140,7 @@ func FuzzProduce(f *testing.F) {
 		var q protocol.ProduceRequest
 		if q.Decode(version, whole[len(head):]) == nil {
 			for _, topic := range q.Topics {
-				require.True(t, !ledger.OwnTopic(topic.Name) || strings.HasSuffix(topic.Name, "!") || len(topic.Name) > maxName, topic.Name)
+				require.True(t, !ledger.IsLockstepTopic(topic.Name) || strings.HasSuffix(topic.Name, "!") || len(topic.Name) > maxName, topic.Name)
 			}
 		}
 	})

@@ -55,7 +55,7 @@ func refuseIf(own bool, err *kerr.Error, kind, name string) *refusal {
 }
 
 func ofTopic(name string) *refusal {
-	return refuseIf(ledger.OwnTopic(name), kerr.PolicyViolation, "topic", name)
+	return refuseIf(ledger.IsLockstepTopic(name), kerr.PolicyViolation, "topic", name)
 }
 
 func ofGroup(name string) *refusal {

@@ -23,7 +23,7 @@ func (s *IDs) name(id [16]byte) string {
 
 // Learn takes the id of any topic.
 func (s *IDs) Learn(topic string, id [16]byte) {
-	for ledger.OwnTopic(topic) && id != [16]byte{} && s.name(id) == "" {
+	for ledger.IsLockstepTopic(topic) && id != [16]byte{} && s.name(id) == "" {
 		was := s.names.Load()
 		now := map[[16]byte]string{id: topic}
 		if was != nil {

@@ -23,7 +23,7 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 	look.Version = max(q.Version, createsOnRequest)
 	look.AllowAutoTopicCreation = false
 	for _, t := range q.Topics {
-		if t.Topic != nil && (ledger.OwnTopic(*t.Topic) || far.mayLiveAfar(*t.Topic)) {
+		if t.Topic != nil && (ledger.IsLockstepTopic(*t.Topic) || far.mayLiveAfar(*t.Topic)) {
 			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
 		}
 	}
@@ -50,7 +50,7 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 		create.Version = min(newest, create.MaxVersion())
 		far.claim(create, true, func() {
 			(&sifter{topic: func(name string, _ [16]byte) *refusal {
-				if absent[name] && (ledger.OwnTopic(name) || far.mayLiveAfar(name)) {
+				if absent[name] && (ledger.IsLockstepTopic(name) || far.mayLiveAfar(name)) {
 					return &refusal{code: kerr.UnknownTopicOrPartition.Code} // a reader may have asked, so that is worth no warning
 				}
 				return nil

@@ -30,8 +30,8 @@ func (b *Destination) Mirror(topic string, p int32, l *epoch.Log) *ledger.Partit
 		b.View.Topics[topic] = true
 		b.View.Version++
 	}
-	rec := &ledger.Record{Mirror: "dc1", Topic: topic, Partition: p, State: epoch.StateMirroring, Lineage: "a", Log: *l}
-	lp := &ledger.Partition{Topic: topic, Partition: p, Record: rec, Log: &rec.Log, Live: &ledger.Live{}}
+	rec := &ledger.PartitionState{Mirror: "dc1", Topic: topic, Partition: p, State: epoch.StateMirroring, Lineage: "a", Log: *l}
+	lp := &ledger.Partition{Topic: topic, Partition: p, Record: rec, Log: &rec.Log, Live: &ledger.LocalState{}}
 	if old := b.View.Parts[partkey.Of(topic, p)]; old != nil {
 		lp.Checkpoint = old.Checkpoint
 		lp.Live = old.Live

@@ -31,17 +31,19 @@ func (v *View) Note(subject, id string) (found *ledger.Note) {
 // Fresh returns IsFresh.
 func (v *View) Fresh() bool { return v.IsFresh }
 
-// Since goes by ReadAt.
-func (v *View) Since(t time.Time) (ledger.Current, bool) { return ledger.Current{}, v.ReadAt.After(t) }
+// SyncedSince goes by ReadAt.
+func (v *View) SyncedSince(t time.Time) (ledger.SyncedView, bool) {
+	return ledger.SyncedView{}, v.ReadAt.After(t)
+}
 
 // TopicsVersion returns Version.
 func (v *View) TopicsVersion() uint64 { return v.Version }
 
-// Any reports whether there is a mirror topic.
-func (v *View) Any() bool { return len(v.Topics) > 0 }
+// HasAnyTopic reports whether there is a mirror topic.
+func (v *View) HasAnyTopic() bool { return len(v.Topics) > 0 }
 
-// Topic reports whether t is a mirror topic.
-func (v *View) Topic(t string) bool { return v.Topics[t] }
+// HasTopic reports whether t is a mirror topic.
+func (v *View) HasTopic(t string) bool { return v.Topics[t] }
 
 // TopicByID returns the name of a mirror topic.
 func (v *View) TopicByID(id [16]byte) (string, bool) {

@@ -185,7 +185,7 @@ func (a *arrival) awaitAdoption(now *producers.Holder) {
 	var poll func()
 	poll = func() {
 		_, storing := a.storing.Load(a.q.TransactionalID)
-		if current, read := a.book.View.Since(after); read && !storing {
+		if current, read := a.book.View.SyncedSince(after); read && !storing {
 			a.settle(current, now)
 		} else if !a.adopted() {
 			a.x.After(arrivalPoll, poll)
@@ -195,7 +195,7 @@ func (a *arrival) awaitAdoption(now *producers.Holder) {
 }
 
 // settle ends that wait. If current has no adoption, none is on its way.
-func (a *arrival) settle(current ledger.Current, now *producers.Holder) {
+func (a *arrival) settle(current ledger.SyncedView, now *producers.Holder) {
 	switch found, err := a.book.In(current).Adoption(a.stay, a.q.TransactionalID); {
 	case found != nil || err != nil:
 		a.serve(a.x, a.q)

@@ -66,7 +66,7 @@ func (c *Carried) learn(x virtual.Exchange, q *request, p txnnote.Passage) {
 	var poll func()
 	poll = func() {
 		// Another instance may have had an earlier batch. The broker would take this one for its duplicate.
-		now, read := c.book.View.Since(began)
+		now, read := c.book.View.SyncedSince(began)
 		if !read {
 			x.After(arrivalPoll, poll)
 			return

@@ -31,7 +31,7 @@ func (f *produce) admit(s *stoppedPart) {
 	if b == nil || f.h.moves == nil {
 		return
 	}
-	stop := f.h.moves.StopOf(s.log.Record)
+	stop := f.h.moves.FailoverProducers(s.log.Record)
 	if stop == nil {
 		return
 	}
@@ -77,7 +77,7 @@ func (f *produce) arrivalOf(s *stoppedPart, stop *producers.Stop, b protocol.Bat
 const SendOldestFirst = "the producer has moved to this cluster: it must send its oldest unanswered batch first"
 
 func (f *produce) idHere(s *stoppedPart, stop *producers.Stop, b protocol.Batch) int64 {
-	if f.h.clientsOf(s.log).Here {
+	if f.h.clientsOf(s.log).OnThisCluster {
 		return stop.Visitor(b.ProducerID())
 	}
 	return stop.IDFor(b.ProducerID())
@@ -90,7 +90,7 @@ func (f *produce) inOrder(s *stoppedPart) bool {
 	if b == nil || f.h.moves == nil || f.q.Acks == 0 {
 		return true
 	}
-	stop := f.h.moves.StopOf(s.log.Record)
+	stop := f.h.moves.FailoverProducers(s.log.Record)
 	now := f.h.now()
 	if stop == nil || now.Sub(stop.At) >= producers.Retention {
 		return true

@@ -561,7 +561,7 @@ func (f *fetch) alarm(p *fetchPart, raw protocol.FetchPartition) {
 	if i := l.SpanAtP(raw.LastStableOffset); i < 0 || l.Spans[i].Kind != epoch.Mirrored {
 		return
 	}
-	if f.h.clientsOf(p.log).Of(p.log).Due() {
+	if f.h.clientsOf(p.log).RoleOf(p.log).Due() {
 		return // A switch is decided. Another instance may have read the stop already, and then lets clients write.
 	}
 

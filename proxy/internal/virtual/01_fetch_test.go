@@ -178,8 +178,8 @@ type turningView struct {
 	then func()
 }
 
-func (v *turningView) Topic(t string) bool {
-	was := v.View.Topic(t)
+func (v *turningView) HasTopic(t string) bool {
+	was := v.View.HasTopic(t)
 	v.then()
 	return was
 }

@@ -63,7 +63,7 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 	mirror := rest
 	mirror.IsolationLevel = 0
 	for _, t := range q.Topics {
-		if !h.view.Topic(t.Topic) {
+		if !h.view.HasTopic(t.Topic) {
 			rest.Topics = append(rest.Topics, t)
 			continue
 		}

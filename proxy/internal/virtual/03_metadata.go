@@ -28,7 +28,7 @@ func (h *Handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) in
 // noteID remembers an id that a broker shows for a mirror topic's name, but
 // that the ledger does not know.
 func (h *Handlers) noteID(topic string, id [16]byte) {
-	if !h.view.Topic(topic) {
+	if !h.view.HasTopic(topic) {
 		return
 	}
 	if _, known := h.view.TopicByID(id); known {

@@ -52,7 +52,7 @@ func (c *commit) prepare(left time.Duration, send func()) {
 			o.refuse(kerr.PolicyViolation.Code)
 		case step != "", c.h.unsure(o.topic):
 			o.refuse(groupWaits)
-		case c.h.detach.Prepared(o.topic), c.h.detachment(o.topic).Keeps():
+		case c.h.detach.FilledForDetach(o.topic), c.h.detachment(o.topic).KeepsOffsets():
 			open = append(open, o)
 		}
 	}

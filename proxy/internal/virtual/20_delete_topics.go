@@ -108,7 +108,7 @@ func (h *Handlers) handleDeleteTopics(x Exchange, version int16, body []byte) {
 					given[topicRef{name: *t.Topic}] = t
 				}
 			}
-			h.awaitLedger(x, q.TimeoutMillis, func() bool { return !slices.ContainsFunc(deleted, h.view.Topic) }, reply)
+			h.awaitLedger(x, q.TimeoutMillis, func() bool { return !slices.ContainsFunc(deleted, h.view.HasTopic) }, reply)
 		})
 	})
 }

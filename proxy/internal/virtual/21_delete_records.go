@@ -47,7 +47,7 @@ func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
 	f := &deleteRecords{h: h, x: x, q: q, time: lookupTime{h.now, lookupPatience}}
 	for i := range q.Topics {
 		t := &q.Topics[i]
-		if !h.view.Topic(t.Topic) {
+		if !h.view.HasTopic(t.Topic) {
 			continue
 		}
 		for j := range t.Partitions {

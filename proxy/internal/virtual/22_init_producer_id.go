@@ -66,7 +66,7 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 		})
 		return
 	}
-	there := producers.Recall(h.moves.Stops, producers.Txn{
+	there := producers.Recall(h.moves.EachFailoverProducers, producers.Txn{
 		TransactionalID: *q.TransactionalID,
 		ProducerID:      q.ProducerID,
 		Epoch:           q.ProducerEpoch,

@@ -82,14 +82,14 @@ func (h *Handlers) awaitsLastCheckpoint(p *ledger.Partition) bool {
 	// Due means that the switch is decided, and only the partition's failover is left to do. Complete means that this instance has also
 	// read the last checkpoint, which lies in another ledger partition. If the source is lost, only the failover tells where the copy
 	// ends (W35).
-	return h.clientsOf(p).Of(p).Due() && !h.switches.Complete(p)
+	return h.clientsOf(p).RoleOf(p).Due() && !h.switches.CopyComplete(p)
 }
 
 func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest) {
 	f := &epochLookups{h: h, x: x, time: lookupTime{h.now, lookupPatience}}
 	for i := range q.Topics {
 		t := &q.Topics[i]
-		if !h.view.Topic(t.Topic) {
+		if !h.view.HasTopic(t.Topic) {
 			continue
 		}
 		for j := range t.Partitions {
@@ -159,7 +159,7 @@ func (h *Handlers) aboutToEnd(l *epochLookup) bool {
 	// The stop will end the newest mirrored epoch (Chain.Newest), and all epochs between it and the one that Metadata shows now.
 	// Complete says that the switch is decided and the copy's end is known, so the response can't change any more.
 	endedByStop := l.asked >= max(log.Chain.Newest(), 0) && l.asked < log.Shown(log.Open().PEpoch)
-	return endedByStop && h.switches.Complete(l.log)
+	return endedByStop && h.switches.CopyComplete(l.log)
 }
 
 // prepare asks the questions that the partitions have in common (lookup_bounds.go).

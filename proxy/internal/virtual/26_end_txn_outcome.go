@@ -22,7 +22,7 @@ func (h *Handlers) recall(t producers.Txn) (producers.History, zeroloss.Fate) {
 	if h.stopsAreDue() {
 		return producers.History{}, zeroloss.FateUnread
 	}
-	there := producers.Recall(h.moves.Stops, t)
+	there := producers.Recall(h.moves.EachFailoverProducers, t)
 	fate := zeroloss.FateUntold
 	if d := h.decider.Load(); d != nil {
 		fate = (*d).Fate(t.TransactionalID, zeroloss.Identity{Producer: producers.Owned(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)

@@ -33,7 +33,7 @@ func shortOf(view View, commit time.Time) (near, far *shortfall) {
 		switch {
 		case r == nil || r.State != epoch.StateStopped || r.Left == nil:
 			return // The partition has not been failed over, so no failover has left a result (Left) that tells of a loss.
-		case ledger.DrillTopic(p.Topic):
+		case ledger.IsDrillTopic(p.Topic):
 			return // A drill has failed its stand-in topic over. No job reads that, so it is no reason to refuse one.
 		}
 

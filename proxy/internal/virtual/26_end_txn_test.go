@@ -20,8 +20,8 @@ type notedStop struct {
 	stop *producers.Stop
 }
 
-func (notedStop) StoppedWithin(time.Duration) bool         { return true }
-func (o notedStop) Stops(yield func(*producers.Stop) bool) { yield(o.stop) }
+func (notedStop) StoppedWithin(time.Duration) bool                         { return true }
+func (o notedStop) EachFailoverProducers(yield func(*producers.Stop) bool) { yield(o.stop) }
 
 func TestW5SinkThatOutranTheMirror(t *testing.T) {
 	commit := time.Unix(1_700_000_000, 0)
@@ -37,7 +37,7 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 		"heard before":            {inputs: []ledger.Left{lost(2 * time.Second), lost(-time.Second), lost(-2 * time.Second)}, near: "in/2"},
 		"within the clocks' play": {inputs: []ledger.Left{lost(clockSlack / 2)}, near: "in/0"},
 		"planned, slow clock":     {inputs: []ledger.Left{{Asked: true, Heard: commit.Add(-time.Minute)}}},
-		"still written to":        {inputs: []ledger.Left{{Asked: true, Heard: commit, Writing: &ledger.Writing{}}}, near: "in/0"},
+		"still written to":        {inputs: []ledger.Left{{Asked: true, Heard: commit, Writing: &ledger.WriteActivity{}}}, near: "in/0"},
 		"far behind":              {inputs: []ledger.Left{lost(-time.Hour)}, far: "in/0"},
 		"far and near":            {inputs: []ledger.Left{lost(-time.Hour), lost(0)}, near: "in/1", far: "in/0"},
 		"never heard":             {inputs: []ledger.Left{{At: commit.Add(time.Minute)}}, far: "in/0"},
@@ -57,7 +57,7 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 				{Kind: producers.Commit, Offset: 1, Count: 1, Epoch: 1, Time: commit.UnixMilli()},
 			}}}}}
 			add := func(topic string, partition int32, state ledger.State, left ledger.Left) {
-				r := &ledger.Record{Topic: topic, Partition: partition, State: state, Left: &left}
+				r := &ledger.PartitionState{Topic: topic, Partition: partition, State: state, Left: &left}
 				b.View.Parts[partkey.Of(topic, partition)] = &ledger.Partition{Topic: topic, Partition: partition, Record: r}
 			}
 			for i, left := range c.inputs {

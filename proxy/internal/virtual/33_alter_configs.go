@@ -22,7 +22,7 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 	for _, r := range q.Resources {
 		var code int16
 		var message string
-		if r.ResourceType == kmsg.ConfigResourceTypeTopic && h.view.Topic(r.ResourceName) {
+		if r.ResourceType == kmsg.ConfigResourceTypeTopic && h.view.HasTopic(r.ResourceName) {
 			code, message = h.notStopped(r.ResourceName, "replacing all its configs (use an incremental change)")
 			for _, c := range r.Configs {
 				if code == 0 && c.Value != nil {

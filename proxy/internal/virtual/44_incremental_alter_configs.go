@@ -23,7 +23,7 @@ func (h *Handlers) handleIncrementalAlterConfigs(x Exchange, version int16, body
 	}
 	sizes := kmsg.NewPtrDescribeConfigsRequest()
 	for _, r := range f.q.Resources {
-		if r.ResourceType != kmsg.ConfigResourceTypeTopic || !h.view.Topic(r.ResourceName) {
+		if r.ResourceType != kmsg.ConfigResourceTypeTopic || !h.view.HasTopic(r.ResourceName) {
 			continue
 		}
 		for _, c := range r.Configs {
@@ -75,7 +75,7 @@ func (f *incremental) judge(now map[string]int64) {
 	trial.ValidateOnly = true
 	for _, r := range q.Resources {
 		var no refusal
-		if r.ResourceType == kmsg.ConfigResourceTypeTopic && h.view.Topic(r.ResourceName) {
+		if r.ResourceType == kmsg.ConfigResourceTypeTopic && h.view.HasTopic(r.ResourceName) {
 			for i := range r.Configs {
 				c := &r.Configs[i]
 				value := ""

@@ -16,7 +16,7 @@ func (h *Handlers) describeProducers(version int16, body []byte) ([]byte, error)
 	}
 	for i := range r.Topics {
 		t := &r.Topics[i]
-		if !h.view.Topic(t.Topic) {
+		if !h.view.HasTopic(t.Topic) {
 			continue
 		}
 		for j := range t.Partitions {

@@ -116,7 +116,7 @@ func (f *shareFetch) servable(p *sharePart) bool {
 	}
 	// A partition is Provisional in two cases. A switch that may still be given up could take its newest records back (W15). Or its
 	// readers come from a lost source, and must wait until the failover has fixed the log's end (W35).
-	return f.h.switches == nil || !f.h.switches.Provisional(now)
+	return f.h.switches == nil || !f.h.switches.ReadersMustWait(now)
 }
 
 // fetches reports whether the request asks for records.

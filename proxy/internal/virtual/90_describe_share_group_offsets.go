@@ -22,7 +22,7 @@ func (h *Handlers) handleDescribeShareOffsets(x Exchange, version int16, body []
 	}
 	if !slices.ContainsFunc(q.Groups, func(g kmsg.DescribeShareGroupOffsetsRequestGroup) bool {
 		return g.Topics == nil || slices.ContainsFunc(g.Topics, func(t kmsg.DescribeShareGroupOffsetsRequestGroupTopic) bool {
-			return h.view.Topic(t.Topic)
+			return h.view.HasTopic(t.Topic)
 		})
 	}) {
 		x.Forward()
@@ -32,7 +32,7 @@ func (h *Handlers) handleDescribeShareOffsets(x Exchange, version int16, body []
 		d := &shareDescription{h: h}
 		for _, g := range r.Groups {
 			for _, t := range g.Topics {
-				for i := 0; h.view.Topic(t.Topic) && i < len(t.Partitions); i++ {
+				for i := 0; h.view.HasTopic(t.Topic) && i < len(t.Partitions); i++ {
 					d.add(g.GroupID, t.Topic, &t.Partitions[i])
 				}
 			}

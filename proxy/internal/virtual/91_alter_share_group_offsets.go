@@ -21,7 +21,7 @@ func (h *Handlers) handleAlterShareOffsets(x Exchange, version int16, body []byt
 	}
 	var mirrors []string
 	for _, t := range q.Topics {
-		if h.view.Topic(t.Topic) {
+		if h.view.HasTopic(t.Topic) {
 			mirrors = append(mirrors, t.Topic)
 		}
 	}
@@ -64,7 +64,7 @@ func (a *shareChange) sort(denied map[string]int16) {
 			continue
 		}
 		a.q.Topics = append(a.q.Topics, t)
-		for i := 0; a.h.view.Topic(t.Topic) && i < len(t.Partitions); i++ {
+		for i := 0; a.h.view.HasTopic(t.Topic) && i < len(t.Partitions); i++ {
 			a.add(t.Topic, t.Partitions[i].Partition, &t.Partitions[i].StartOffset)
 		}
 	}

@@ -149,7 +149,7 @@ func TestM17Configs(t *testing.T) {
 	require.Equal(t, kerr.PolicyViolation.Code, r.Resources[1].ErrorCode)
 
 	stopped(t, b, h)
-	record := func() *ledger.Record { return b.View.Parts[partkey.Of("m", 0)].Record }
+	record := func() *ledger.PartitionState { return b.View.Parts[partkey.Of("m", 0)].Record }
 	record().Plain = true
 	require.True(t, b.run(whole).forwarded)
 	require.True(t, b.run(incrementalReq("m", proxytest.SetConfig("cleanup.policy", "compact"))).forwarded)

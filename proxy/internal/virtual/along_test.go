@@ -36,7 +36,7 @@ func TestQuestionsAlongAHistory(t *testing.T) {
 				continue
 			}
 			lp := b.Mirror("m", 0, h.Log)
-			lp.Live = &ledger.Live{}
+			lp.Live = &ledger.LocalState{}
 			if knows := rapid.IntRange(0, 2).Draw(rt, "knows"); knows == 1 || len(h.Live) == 0 {
 				lp.Checkpoint = h.Checkpoint()
 			} else if knows == 2 && !h.Native {

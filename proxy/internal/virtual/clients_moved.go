@@ -13,8 +13,8 @@ type movesView interface {
 	TopicID() ledger.ID
 	TopicIDs(topic string) ledger.TopicIDs
 	TopicByAlias(id [16]byte) (string, bool)
-	StopOf(r *ledger.Record) *producers.Stop
-	Stops(yield func(*producers.Stop) bool)
+	FailoverProducers(r *ledger.PartitionState) *producers.Stop
+	EachFailoverProducers(yield func(*producers.Stop) bool)
 }
 
 var _ movesView = (*ledger.View)(nil)

@@ -58,7 +58,7 @@ func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code in
 	}
 
 	compacts := name == "cleanup.policy" && strings.Contains(value, "compact")
-	if compacts && h.view.Topic(topic) && h.deadBehindLive(topic) {
+	if compacts && h.view.HasTopic(topic) && h.deadBehindLive(topic) {
 		// The log cleaner would keep a mirror topic's hidden record as the newest of its key, so clients would lose that key.
 		return kerr.PolicyViolation.Code,
 			problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, "+

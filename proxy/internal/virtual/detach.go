@@ -17,8 +17,8 @@ type detachView interface {
 	Detachment(topic string) ledger.Detachment
 	DetachVersion() uint64
 	AnyFilled() bool
-	Prepared(topic string) bool
-	MoveID(topic, group string) string
+	FilledForDetach(topic string) bool
+	GroupTranslationID(topic, group string) string
 	ledger.Notes
 }
 
@@ -35,7 +35,7 @@ func (h *Handlers) detachment(topic string) ledger.Detachment {
 
 // detachStep returns the step that has closed a topic, or "" if it is open.
 func (h *Handlers) detachStep(topic string) ledger.DetachStep {
-	if d := h.detachment(topic); !d.Keeps() {
+	if d := h.detachment(topic); !d.KeepsOffsets() {
 		return d.Step
 	}
 	return ""
@@ -51,7 +51,7 @@ func (h *Handlers) partition(k partkey.Key, id [16]byte) *ledger.Partition {
 		return nil
 	}
 	p := h.snapshot(k, id)
-	if h.switches != nil && h.switches.Provisional(p) {
+	if h.switches != nil && h.switches.ReadersMustWait(p) {
 		return nil
 	}
 	return p

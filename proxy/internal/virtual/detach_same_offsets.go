@@ -47,16 +47,16 @@ func (h *Handlers) anyLeaving() bool {
 // levelling reports whether writes to a partition must wait until every instance knows its level.
 func (h *Handlers) levelling(p *ledger.Partition) bool {
 	d := h.detachment(p.Topic)
-	return d.HoldWrites && d.Holds(h.now())
+	return d.PauseWrites && d.PausesClients(h.now())
 }
 
 // unsure reports whether it is unknown for now whose offsets a topic's groups store.
 func (h *Handlers) unsure(topic string) bool {
 	if h.view.Fresh() {
-		return h.detachment(topic).Holds(h.now())
+		return h.detachment(topic).PausesClients(h.now())
 	}
 	p := h.view.Partition(topic, 0)
-	return h.detach.Prepared(topic) && (!usable(p) || p.Record.State.Writable())
+	return h.detach.FilledForDetach(topic) && (!usable(p) || p.Record.State.Writable())
 }
 
 // groupOffset points to a mirror partition's entry in a group's request or answer.
@@ -96,7 +96,7 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 	topics := map[string]bool{}
 	for _, o := range g.all {
 		d := g.h.detachment(o.topic)
-		if d.Same == nil {
+		if d.SameOffsetsFrom == nil {
 			continue
 		}
 		*o.epoch = -1
@@ -114,7 +114,7 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 		o.log = p.Log
 		o.given = *o.offset
 		if !toBrokers {
-			o.move = ledger.MoveNote.Find(g.h.detach, g.h.detach.MoveID(o.topic, o.group))
+			o.move = ledger.GroupTranslationNote.Find(g.h.detach, g.h.detach.GroupTranslationID(o.topic, o.group))
 		}
 		due = append(due, o)
 		topics[o.topic] = true
@@ -174,11 +174,11 @@ func (h *Handlers) translate(x Exchange, due []*groupOffset, toBrokers bool, don
 
 func (o *groupOffset) translate(ctx context.Context, t Translator, toBrokers bool) (int64, error) {
 	if o.move != nil { // the command ended before it had committed the new offsets
-		m, err := ledger.MoveNote.Read(o.move)
+		m, err := ledger.GroupTranslationNote.Read(o.move)
 		if err != nil {
 			return 0, err
 		}
-		if slices.ContainsFunc(m.Offsets, func(at *ledger.MovedOffset) bool { return at.Partition == o.partition && at.Old == o.given }) {
+		if slices.ContainsFunc(m.Offsets, func(at *ledger.TranslatedOffset) bool { return at.Partition == o.partition && at.Old == o.given }) {
 			return o.given, nil
 		}
 	}

@@ -108,7 +108,7 @@ func (h *Handlers) Takes(hdr protocol.RequestHeader) bool {
 	switch {
 	case hdr.Key == protocol.KeyShareFetch && h.shareGate.used():
 		return true // Once the hold of zero loss has been active, the proxy keeps the share sessions of all topics (Z9).
-	case !h.view.Any() && hdr.Key != protocol.KeyInitProducerID:
+	case !h.view.HasAnyTopic() && hdr.Key != protocol.KeyInitProducerID:
 		return false // Without a mirror topic, only producer ids need a change.
 	}
 	// A request without a handler may still need edits for a client that has moved. It may name a topic by the source's id, or its
@@ -205,12 +205,12 @@ func badRequest(x Exchange, err error) {
 // mirrorTopic resolves a topic as a request names it: by name, or by id.
 func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 	if name != "" {
-		return name, h.view.Topic(name)
+		return name, h.view.HasTopic(name)
 	}
 	if name, ok := h.view.TopicByID(id); ok {
 		return name, true
 	}
-	if name, ok := h.strangers.Load(id); ok && h.view.Topic(name.(string)) {
+	if name, ok := h.strangers.Load(id); ok && h.view.HasTopic(name.(string)) {
 		return name.(string), true
 	}
 	return h.aliased(id)
@@ -307,12 +307,12 @@ func (h *Handlers) Response(key, version int16, body []byte) ([]byte, error) {
 	case protocol.KeyFetch:
 		return body, h.noMirrors(version, body)
 	case protocol.KeyDescribeProducers:
-		if h.view.Any() {
+		if h.view.HasAnyTopic() {
 			return h.describeProducers(version, body)
 		}
 		return body, nil
 	case protocol.KeyShareFetch:
-		if h.view.Any() {
+		if h.view.HasAnyTopic() {
 			if err := h.noSharedMirrors(version, body); err != nil {
 				return nil, err
 			}
@@ -321,7 +321,7 @@ func (h *Handlers) Response(key, version int16, body []byte) ([]byte, error) {
 	default:
 		return body, nil
 	}
-	if !h.view.Any() {
+	if !h.view.HasAnyTopic() {
 		return body, nil
 	}
 	err := protocol.AdjustLeaderEpochs(key, version, body, h.shownEpoch)

@@ -54,7 +54,7 @@ func benchOver(t testing.TB, d *proxytest.Destination) *bench {
 	b.View.ReadAt = b.now
 	b.h = New(Options{View: b.View, Logger: slog.New(slog.DiscardHandler), PutTrim: func(k partkey.Key, t trimnote.Trim, done func(error)) {
 		if b.ledgerErr == nil {
-			b.View.Notes = append(b.View.Notes, trimnote.Subject.New(ledger.RecordKey(k.Topic, k.Partition), t))
+			b.View.Notes = append(b.View.Notes, trimnote.Subject.New(ledger.PartitionKey(k.Topic, k.Partition), t))
 		}
 		done(b.ledgerErr)
 	}})

@@ -11,11 +11,11 @@ type PutTrim func(k partkey.Key, t trimnote.Trim, done func(error))
 
 // shownStart returns the log start that clients see, which a client may have set in a hole. derived is the one that the
 // records give. It fails if the note can't be read.
-func (h *Handlers) shownStart(k partkey.Key, c *chart, r *ledger.Record, physical, derived int64) (int64, error) {
+func (h *Handlers) shownStart(k partkey.Key, c *chart, r *ledger.PartitionState, physical, derived int64) (int64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.trimID == "" { // kept, because each Fetch asks
-		c.trimID = ledger.RecordKey(k.Topic, k.Partition)
+		c.trimID = ledger.PartitionKey(k.Topic, k.Partition)
 	}
 	trim, err := trimnote.Subject.Shared(h.notes, c.trimID)
 	return trim.Start(r, physical, derived), err

@@ -74,7 +74,7 @@ func TestASurveyOutlastsOnlyAStopAtItsEnd(t *testing.T) {
 	for _, appended := range []int{0, 2} {
 		b, h := chainBench(t)
 		was := b.View.Partition("m", 0)
-		was.Command = &ledger.Command{By: ledger.Preparing(1, false)}
+		was.Command = &ledger.Command{By: ledger.PreparedOrigin(1, false)}
 		r := &reader{bounded: true, surveyed: was, end: h.Part.End(), leader: h.Part.Epoch}
 		if appended > 0 {
 			h.Append(appended, 0)

@@ -650,7 +650,7 @@ type stopAt struct {
 	stop *producers.Stop
 }
 
-func (o stopAt) StopOf(*ledger.Record) *producers.Stop { return o.stop }
+func (o stopAt) FailoverProducers(*ledger.PartitionState) *producers.Stop { return o.stop }
 
 // The owner that had mirrored the batch with the sequence 4 was killed, and its successor has seen only the next one.
 func TestW3ARetryBehindAForgottenOneLeavesNoGap(t *testing.T) {

@@ -15,25 +15,25 @@ import (
 
 // switchView is what the handlers need of ledger.View while clients are switched between two clusters.
 type switchView interface {
-	Clients(mirror string) ledger.Clients
-	Complete(p *ledger.Partition) bool
-	Held(p *ledger.Partition) bool
-	Provisional(p *ledger.Partition) bool
-	Want(p *ledger.Partition)
+	ClientLocation(mirror string) ledger.ClientLocation
+	CopyComplete(p *ledger.Partition) bool
+	WritesBlocked(p *ledger.Partition) bool
+	ReadersMustWait(p *ledger.Partition) bool
+	MarkAwaited(p *ledger.Partition)
 }
 
 var _ switchView = (*ledger.View)(nil)
 
-func (h *Handlers) clientsOf(p *ledger.Partition) ledger.Clients {
+func (h *Handlers) clientsOf(p *ledger.Partition) ledger.ClientLocation {
 	if h.switches == nil {
-		return ledger.Clients{}
+		return ledger.ClientLocation{}
 	}
-	return h.switches.Clients(p.Record.Mirror)
+	return h.switches.ClientLocation(p.Record.Mirror)
 }
 
 // writable reports whether clients may change a partition now.
 func (h *Handlers) writable(p *ledger.Partition) bool {
-	return p.Record.State.Writable() && (h.switches == nil || !h.switches.Held(p))
+	return p.Record.State.Writable() && (h.switches == nil || !h.switches.WritesBlocked(p))
 }
 
 // mayOpen reports whether a partition that was not writable may be so in a moment, because of a switch. Its clients must then not get
@@ -42,9 +42,9 @@ func (h *Handlers) writable(p *ledger.Partition) bool {
 // saw them here.
 func (h *Handlers) mayOpen(p *ledger.Partition, asked time.Time) bool {
 	c := h.clientsOf(p)
-	role := c.Of(p)
+	role := c.RoleOf(p)
 	if role.Due() {
-		h.switches.Want(p)
+		h.switches.MarkAwaited(p)
 	}
 	if role.Opening() {
 		// Opening covers three cases. A switch is making requests wait, and may end at any moment. Or a switch that this instance has
@@ -52,7 +52,7 @@ func (h *Handlers) mayOpen(p *ledger.Partition, asked time.Time) bool {
 		return true
 	}
 	// The clients are here, and p may be outdated: the ledger has not been read to its end, or has a newer entry already.
-	return c.Here && (!h.readSince(asked) || h.view.Partition(p.Topic, p.Partition) != p)
+	return c.OnThisCluster && (!h.readSince(asked) || h.view.Partition(p.Topic, p.Partition) != p)
 }
 
 // stopsWait bounds how long after a switch's decision a request waits for the stops of all partitions. One of them may have
@@ -65,7 +65,7 @@ func (h *Handlers) stopsAreDue() (due bool) {
 	h.view.Each(func(p *ledger.Partition) {
 		if !due && p.Prepared() {
 			c := h.clientsOf(p)
-			due = c.Of(p).Due() && h.switches.Provisional(p) && h.now().Sub(c.Since) < stopsWait
+			due = c.RoleOf(p).Due() && h.switches.ReadersMustWait(p) && h.now().Sub(c.Since) < stopsWait
 		}
 	})
 	return due
@@ -105,11 +105,11 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 				continue
 			}
 
-			role := f.h.clientsOf(p).Of(p)
+			role := f.h.clientsOf(p).RoleOf(p)
 			if f.mayOpen(p) && !role.Leaving() {
 				waits = true // A switch is about to make the partition writable, so a short wait spares the producer an error.
 			}
-			if waited == 0 && role.Due() && !f.h.switches.Provisional(p) {
+			if waited == 0 && role.Due() && !f.h.switches.ReadersMustWait(p) {
 				due = append(due, partkey.Of(name, p.Partition))
 			}
 		}
@@ -169,7 +169,7 @@ func (f *produce) aheadOfFence(p *ledger.Partition) bool {
 	// Front names the mirror whose front the request came through. The switch waits for no other listener's requests. Draining says
 	// that it is still waiting for responses, and that the partition is writable.
 	throughFront := ok && x.Front() != "" && x.Front() == p.Record.Mirror
-	return throughFront && f.h.clientsOf(p).Of(p).Draining()
+	return throughFront && f.h.clientsOf(p).RoleOf(p).Draining()
 }
 
 // mayOpen is Handlers.mayOpen from the moment at which the request first saw that clients are here.
@@ -177,13 +177,13 @@ func (f *produce) mayOpen(p *ledger.Partition) bool {
 	c := f.h.clientsOf(p)
 	x, ok := f.x.(Fronter)
 	throughFront := ok && x.Front() == p.Record.Mirror
-	if throughFront && c.Unfenced && !c.Here {
+	if throughFront && c.Unfenced && !c.OnThisCluster {
 		// The clients were moved off this cluster without waiting for its fronts (Unfenced), as when it counted as lost. This front is
 		// about to hear of that and send the client on, so the client must not get a fatal error first.
 		return true
 	}
 
-	if f.pointed.IsZero() && c.Here {
+	if f.pointed.IsZero() && c.OnThisCluster {
 		f.pointed = f.h.now()
 	}
 	if f.pointed.IsZero() {

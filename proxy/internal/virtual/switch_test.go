@@ -23,13 +23,15 @@ type fakeSwitch struct {
 	complete    bool
 }
 
-func (f fakeSwitch) Clients(string) ledger.Clients { return ledger.Switch{Switch: f.state}.Clients() }
-func (f fakeSwitch) Held(*ledger.Partition) bool   { return !f.state.Writable(1) }
-func (fakeSwitch) Want(*ledger.Partition)          {}
+func (f fakeSwitch) ClientLocation(string) ledger.ClientLocation {
+	return ledger.Switch{Switch: f.state}.ClientLocation()
+}
+func (f fakeSwitch) WritesBlocked(*ledger.Partition) bool { return !f.state.Writable(1) }
+func (fakeSwitch) MarkAwaited(*ledger.Partition)          {}
 
-func (f fakeSwitch) Provisional(*ledger.Partition) bool { return f.provisional }
+func (f fakeSwitch) ReadersMustWait(*ledger.Partition) bool { return f.provisional }
 
-func (f fakeSwitch) Complete(*ledger.Partition) bool { return f.complete }
+func (f fakeSwitch) CopyComplete(*ledger.Partition) bool { return f.complete }
 
 func (b *bench) switchIs(side epoch.Side, step epoch.SwitchStep) {
 	b.h.switches = fakeSwitch{state: epoch.Switch{Seq: 1, Side: side, Step: step}}
@@ -154,7 +156,7 @@ type oneStop struct {
 	stop *producers.Stop
 }
 
-func (o oneStop) StopOf(*ledger.Record) *producers.Stop { return o.stop }
+func (o oneStop) FailoverProducers(*ledger.PartitionState) *producers.Stop { return o.stop }
 
 // A producer of this cluster gets a new id for each stay, even if it did not write here while it was away.
 func TestEachStayHasItsOwnProducerIDW16(t *testing.T) {
@@ -211,7 +213,7 @@ func TestAStopThatIsStillDueRefusesNoMovedClientW12(t *testing.T) {
 	b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
 	p := b.View.Partition("m", 0)
 	p.Record.State = epoch.StateLogAlignment
-	p.Command = &ledger.Command{Seq: p.Record.CommandSeq + 1, Desired: epoch.StateStopped, By: ledger.Marked(1)}
+	p.Command = &ledger.Command{Seq: p.Record.CommandSeq + 1, Desired: epoch.StateStopped, By: ledger.SwitchOrigin(1)}
 	require.Equal(t, retryLater, produceOne(b, sequenced(t, 7, 4)).ErrorCode)
 }
 
@@ -221,7 +223,7 @@ func TestEpochsEndBeforeTheStopOfAPlannedSwitchAsAfterIt(t *testing.T) {
 	b.onWait = func() { b.h.switches = fakeSwitch{state: pointed, complete: true} }
 	b.onWait()
 	p := b.View.Partition("m", 0)
-	p.Command = &ledger.Command{By: ledger.Preparing(1, false)}
+	p.Command = &ledger.Command{By: ledger.PreparedOrigin(1, false)}
 	p.Checkpoint = &ledger.Checkpoint{Lineage: p.Record.Lineage, Gen: h.Gen(), V: 12, P: h.Part.End() - 1, Position: 12}
 	require.Equal(t, kerr.UnknownLeaderEpoch.Code, epochEnd(b, 4, 8, -1).ErrorCode, "the log has gone on from that checkpoint")
 	p.Checkpoint.P++

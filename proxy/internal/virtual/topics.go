@@ -29,7 +29,7 @@ func (h *Handlers) mirrored(topic string) (out []*ledger.Partition) {
 // notStopped returns the error for a change that a running mirror would not survive. The code is 0 for an ordinary
 // topic, or if all partitions are STOPPED.
 func (h *Handlers) notStopped(topic, what string) (code int16, message string) {
-	if !h.view.Topic(topic) {
+	if !h.view.HasTopic(topic) {
 		return 0, ""
 	}
 	if !h.view.Fresh() {
@@ -40,7 +40,7 @@ func (h *Handlers) notStopped(topic, what string) (code int16, message string) {
 		case p.Err != nil || p.Record == nil:
 			return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s belongs to a mirror whose state can't be read: %s is refused",
 				topic, what)
-		case p.Record.State != epoch.StateStopped && !h.clientsOf(p).Of(p).Due():
+		case p.Record.State != epoch.StateStopped && !h.clientsOf(p).RoleOf(p).Due():
 			return kerr.PolicyViolation.Code,
 				fmt.Sprintf("topic %s is mirrored by mirror %q, its partition %d is %s: %s is refused until it is failed over",
 					topic, p.Record.Mirror, p.Partition, p.Record.State, what)

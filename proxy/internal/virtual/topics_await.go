@@ -15,14 +15,14 @@ const (
 )
 
 // nudger is a view that a mirror keeps true to the destination's topics.
-type nudger interface{ Nudge() }
+type nudger interface{ NotifyTopicsChanged() }
 
 var _ nudger = (*ledger.View)(nil)
 
 // awaits reports whether the answer to a change of a topic waits for the ledger.
 func (h *Handlers) awaits(topic string) bool {
 	_, ok := h.view.(nudger)
-	return ok && h.view.Topic(topic)
+	return ok && h.view.HasTopic(topic)
 }
 
 // awaitLedger calls done when fits reports true, or when half of the request's timeout has passed.
@@ -35,7 +35,7 @@ func (h *Handlers) awaitLedger(x Exchange, timeoutMillis int32, fits func() bool
 			done()
 			return
 		}
-		view.Nudge() // again and again, because the brokers may not show the change yet
+		view.NotifyTopicsChanged() // again and again, because the brokers may not show the change yet
 		if h.now().Before(limit) {
 			x.After(ledgerPoll, look)
 		} else {

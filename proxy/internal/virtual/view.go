@@ -11,10 +11,10 @@ import (
 // newest snapshot.
 type View interface {
 	Fresh() bool
-	Since(t time.Time) (ledger.Current, bool)
+	SyncedSince(t time.Time) (ledger.SyncedView, bool)
 	TopicsVersion() uint64
-	Any() bool
-	Topic(topic string) bool
+	HasAnyTopic() bool
+	HasTopic(topic string) bool
 	TopicByID(id [16]byte) (string, bool)
 	Partition(topic string, partition int32) *ledger.Partition
 	Each(f func(*ledger.Partition))
@@ -180,6 +180,6 @@ func jump(l *epoch.Log, p int64) int64 {
 // readSince reports whether the view has all that was written before t. It keeps no Current, because the handlers decide by
 // a partition's snapshot and not by the view. So a caller must take that snapshot after this call.
 func (h *Handlers) readSince(t time.Time) bool {
-	_, read := h.view.Since(t)
+	_, read := h.view.SyncedSince(t)
 	return read
 }

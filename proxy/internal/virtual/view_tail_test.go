@@ -17,7 +17,7 @@ func TestTailOfAnOlderGeneration(t *testing.T) {
 	next, err := first.CutLive(3, 9, 0, 2)
 	require.NoError(t, err)
 	p := &ledger.Partition{
-		Log: first, Live: &ledger.Live{}, Record: &ledger.Record{Lineage: "l"},
+		Log: first, Live: &ledger.LocalState{}, Record: &ledger.PartitionState{Lineage: "l"},
 		Checkpoint: &ledger.Checkpoint{Lineage: "l", Gen: 1, V: 3, P: 3, Position: 3},
 	}
 	p.Live.Publish(ledger.Tail{VEnd: 7, Position: 8, PEnd: 7, EverShown: 8, Gen: 1, Newest: -1})

@@ -19,11 +19,11 @@ func TestH15ReadersSeeWhatIsShown(t *testing.T) {
 		},
 		LastGen: 3,
 	}
-	r := &ledger.Record{Lineage: "l", Log: log, StateEpoch: 9, Shadow: &epoch.Shadow{
+	r := &ledger.PartitionState{Lineage: "l", Log: log, StateEpoch: 9, Shadow: &epoch.Shadow{
 		Log: epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 3, PStart: 80, PEnd: -1}}, LastGen: 3}, Target: 50,
 	}}
 	require.NoError(t, r.Shadow.Validate(&r.Log))
-	p := &ledger.Partition{Record: r, Log: &r.Log, Live: &ledger.Live{}}
+	p := &ledger.Partition{Record: r, Log: &r.Log, Live: &ledger.LocalState{}}
 	require.Equal(t, int64(80), frozen(p, 1000))
 	require.Equal(t, int64(50), everShown(p))
 	p.Checkpoint = &ledger.Checkpoint{Lineage: "l", Gen: 3, V: 30, ChainEnd: 30, P: 110, Position: 30, EndShown: 50, StateEpoch: 9}

@@ -95,7 +95,7 @@ func (s *drillSite) leftovers(clusters ...*testkafka.Cluster) (names []string) {
 			names = append(names, n.ID)
 		}
 	}
-	return slices.DeleteFunc(names, func(name string) bool { return !ledger.DrillTopic(name) })
+	return slices.DeleteFunc(names, func(name string) bool { return !ledger.IsDrillTopic(name) })
 }
 
 func (s *drillSite) undone(result string) {
@@ -135,7 +135,7 @@ func TestDrill(t *testing.T) {
 	require.Contains(t, last, "The drill passed for a topic of its own")
 	s.undone("The drill passed for a topic of its own")
 
-	records := func() (all []ledger.Record) {
+	records := func() (all []ledger.PartitionState) {
 		for _, p := range s.view.All() {
 			all = append(all, *p.Record)
 		}

@@ -172,7 +172,7 @@ func TestLostLedger(t *testing.T) {
 	// Without the descriptions, only a group's leader epoch tells of the stop.
 	l.Stop()
 	deleteLedger()
-	_, err = adm.DeleteTopic(ctx, ledger.StopsTopic)
+	_, err = adm.DeleteTopic(ctx, ledger.FailoversTopic)
 	require.NoError(t, err)
 	l.Launch()
 	status("lost with the ledger")

@@ -32,7 +32,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-func upgradeRecord(ctx context.Context, t *testing.T, dst *testkafka.Cluster, topic string) *ledger.Record {
+func upgradeRecord(ctx context.Context, t *testing.T, dst *testkafka.Cluster, topic string) *ledger.PartitionState {
 	t.Helper()
 	v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{
 		Client: []kgo.Opt{kgo.SeedBrokers(dst.Seeds()...)},

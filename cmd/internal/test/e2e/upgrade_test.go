@@ -61,7 +61,7 @@ func upgradeFrom(t *testing.T, release string) {
 	if release == e2e.Release01 || release == e2e.Release02 {
 		u.oldRefusesCompactedStop(ctx)
 		u.ledgerMoves(ctx)
-		u.oldStopsStillServe(ctx, ledger.Topic, ledger.StopsTopic) // these releases describe a stop in the log itself
+		u.oldStopsStillServe(ctx, ledger.Topic, ledger.FailoversTopic) // these releases describe a stop in the log itself
 	} else {
 		u.oldOpensCompactedStop(ctx)
 		u.oldStopsStillServe(ctx, ledger.Topic)

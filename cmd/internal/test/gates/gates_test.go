@@ -212,8 +212,8 @@ func newRig(t testing.TB, partitions int32) *rig {
 	}
 	r.ids = ledger.TopicIDs{Own: r.dst.TopicInfo("orders").TopicID, Shown: r.src.TopicInfo("orders").TopicID}
 	for p := range partitions {
-		rec := &ledger.Record{Mirror: "dc1", State: epoch.StateMirroring, SourceCluster: "old"}
-		r.parts = append(r.parts, &ledger.Partition{Topic: "orders", Partition: p, Record: rec, Log: &rec.Log, Live: &ledger.Live{}})
+		rec := &ledger.PartitionState{Mirror: "dc1", State: epoch.StateMirroring, SourceCluster: "old"}
+		r.parts = append(r.parts, &ledger.Partition{Topic: "orders", Partition: p, Record: rec, Log: &rec.Log, Live: &ledger.LocalState{}})
 	}
 	return r
 }

@@ -75,7 +75,7 @@ func (k *checker) sameOffsets(
 	for key, target := range targets {
 		if view != nil && view.Fill(key.Topic, key.Partition) != nil {
 			f := view.Fill(key.Topic, key.Partition)
-			target = f.Target - f.At
+			target = f.Target - f.Reached
 		}
 		if target > 0 {
 			fills = append(fills, target)
@@ -122,7 +122,7 @@ func fillsDue(view *ledger.View, selected kadm.TopicDetails) (due kadm.TopicsSet
 			due.Add(p.Topic, p.Partition) // The ledger doesn't know the partition yet.
 		case e.Record != nil && e.Log.Open() == nil:
 			due.Add(p.Topic, p.Partition) // The ledger has its state, but no log for it yet, so its copy has not begun.
-		case p.Partition == 0 && !view.Prepared(p.Topic):
+		case p.Partition == 0 && !view.FilledForDetach(p.Topic):
 			unfilled = append(unfilled, p.Topic) // The copy has begun without a fill. Partition 0 stands for the topic.
 		}
 	})

@@ -14,11 +14,11 @@ import (
 )
 
 // ledgerName warns of a topic with the ledger's former name, and of failovers that only the ledger would describe.
-func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.Place) {
+func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.TopicInfo) {
 	const why = "which Kafka plans to take for a topic of its own (KIP-1279)"
 	switch {
 	case at.Name != ledger.FormerTopic:
-		if former := ledger.Look(ctx, s.adm, ledger.FormerTopic, at.Replicas); s.newest && former.Err == nil && !former.IsInternal {
+		if former := ledger.DescribeTopic(ctx, s.adm, ledger.FormerTopic, at.Replicas); s.newest && former.Err == nil && !former.IsInternal {
 			k.add(Warn, s.where, "ledger's name",
 				"an empty topic keeps earlier releases of Lockstep away from the name %s, %s: "+
 					"delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
@@ -32,10 +32,10 @@ func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.Place) {
 	}
 
 	const harm = "so topics that have failed over could not be rebuilt if the ledger were lost"
-	stops := ledger.Look(ctx, s.adm, ledger.StopsTopic, at.Replicas)
+	stops := ledger.DescribeTopic(ctx, s.adm, ledger.FailoversTopic, at.Replicas)
 	err := stops.Err
 	if errors.Is(err, kerr.UnknownTopicOrPartition) {
-		_, _, err = stops.Try(ctx, s.adm)
+		_, _, err = stops.ValidateCreate(ctx, s.adm)
 	}
 	switch {
 	case errors.Is(err, kerr.TopicAuthorizationFailed),

@@ -24,7 +24,7 @@ func TestRenamedMirror(t *testing.T) {
 		src, dst := cluster(t, "S"), cluster(t, "D")
 		create(t, src, "orders", 1)
 		create(t, dst, "orders", 0)
-		putRecord(t, dst, &ledger.Record{
+		putRecord(t, dst, &ledger.PartitionState{
 			Mirror: "old", Topic: "orders", State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1, Lineage: "l",
 		})
 		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "ledger",
@@ -40,7 +40,7 @@ func TestFailback(t *testing.T) {
 		src, dst := cluster(t, "S"), cluster(t, "D")
 		create(t, src, "orders", 3)
 		create(t, dst, "orders", 5)
-		rec := &ledger.Record{
+		rec := &ledger.PartitionState{
 			Mirror:     "there",
 			Topic:      "orders",
 			TopicID:    topicID(t, src),
@@ -48,7 +48,7 @@ func TestFailback(t *testing.T) {
 			Desired:    epoch.StateStopped,
 			StateEpoch: 1,
 			Lineage:    "l",
-			Pairs:      []ledger.Pair{{Cluster: "D", TopicID: topicID(t, dst), LME: 0, LMO: 3}},
+			Pairs:      []ledger.LastMirrored{{Cluster: "D", TopicID: topicID(t, dst), LME: 0, LMO: 3}},
 		}
 		putRecord(t, src, rec)
 		find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "destination topics",
@@ -74,7 +74,7 @@ func TestPeerBeforeTheFirstSwitch(t *testing.T) {
 		src, dst := cluster(t, "S"), cluster(t, "D")
 		create(t, src, "orders", 3)
 		create(t, dst, "orders", 5)
-		rec := &ledger.Record{
+		rec := &ledger.PartitionState{
 			Mirror: "there", Topic: "orders", TopicID: topicID(t, src), SourceCluster: "D",
 			State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1, Lineage: "l",
 		}
@@ -122,7 +122,7 @@ func topicID(t testing.TB, c *kfake.Cluster) ledger.ID {
 }
 
 // putRecord writes a record into a cluster's ledger.
-func putRecord(t testing.TB, c *kfake.Cluster, r *ledger.Record) {
+func putRecord(t testing.TB, c *kfake.Cluster, r *ledger.PartitionState) {
 	opts := fakekafka.Options(t, c.ListenAddrs())
 	cl, err := kgo.NewClient(opts...)
 	require.NoError(t, err)

@@ -91,7 +91,7 @@ func endTxn(ctx context.Context, s *side) error {
 
 // ledgerTopic checks the rights on the ledger's topic, or validates its creation.
 func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
-	at, err := ledger.Find(ctx, s.adm, k.c.Destination.LedgerReplicationFactor)
+	at, err := ledger.FindTopic(ctx, s.adm, k.c.Destination.LedgerReplicationFactor)
 	if err != nil {
 		return fmt.Errorf("topic %s: %w", at.Name, err)
 	}
@@ -99,7 +99,7 @@ func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 	t, rf := at.TopicDetail, at.Replicas
 	switch {
 	case errors.Is(t.Err, kerr.UnknownTopicOrPartition):
-		_, refused, err := at.Try(ctx, s.adm)
+		_, refused, err := at.ValidateCreate(ctx, s.adm)
 		if len(refused) > 0 && err == nil {
 			k.add(Warn, s.where, "ledger", "the brokers refuse %s for the topic %s, which will do with their defaults",
 				strings.Join(refused, ", "), at.Name)

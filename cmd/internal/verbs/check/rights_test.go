@@ -92,7 +92,7 @@ func TestLedgerRights(t *testing.T) {
 func creation(code int16) func(kmsg.Request) kmsg.Response {
 	return func(q kmsg.Request) kmsg.Response {
 		req := q.(*kmsg.CreateTopicsRequest)
-		if !req.ValidateOnly || !ledger.Owns(req.Topics[0].Topic) {
+		if !req.ValidateOnly || !ledger.IsLedgerTopic(req.Topics[0].Topic) {
 			return nil
 		}
 		r := q.ResponseKind().(*kmsg.CreateTopicsResponse)

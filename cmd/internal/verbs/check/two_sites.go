@@ -33,7 +33,7 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 		k.ownTopics(ctx, found[i])
 		views[i] = found[i].view
 	}
-	states := ledger.States(c.Mirrors[0].Name, views)
+	states := ledger.SwitchStates(c.Mirrors[0].Name, views)
 	by, agreed := states.Later()
 	inUse := states.Says(by)
 	k := into[inUse.Other()]

@@ -87,7 +87,7 @@ const (
 // drill could not begin, or that the result is not stored.
 func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 	d := &drill{Options: o, note: ledger.Drill{
-		ID: strings.ToLower(rand.Text()[:8]), Mirror: o.Mirror, By: o.By, Began: time.Now().UTC(), Topics: o.Topics, Silence: o.Silence,
+		ID: strings.ToLower(rand.Text()[:8]), Mirror: o.Mirror, By: o.By, Began: time.Now().UTC(), Topics: o.Topics, HeartbeatTimeout: o.Silence,
 	}}
 	d.standIns = d.note.StandIns()
 	d.group = d.note.Group()

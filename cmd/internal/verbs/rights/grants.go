@@ -51,7 +51,7 @@ func prefixed(kind Kind, prefix, operations string) Grant {
 func Ledger() Grant { return named(Topic, ledger.Topic, "Create Describe DescribeConfigs Read Write") }
 
 // Stops is the grant on the topic that describes failovers once more, for the day on which the ledger is lost.
-func Stops() Grant { return named(Topic, ledger.StopsTopic, "Create Describe Read Write") }
+func Stops() Grant { return named(Topic, ledger.FailoversTopic, "Create Describe Read Write") }
 
 // LedgerTransactions is the grant on the transactions in which the ledger is written.
 func LedgerTransactions() Grant {

@@ -28,7 +28,7 @@ func (p *plan) selectionNotes() (notes []string) {
 		switch {
 		case strings.Contains(bracketedRE.ReplaceAllString(x, ""), ","):
 			notes = append(notes, fmt.Sprintf("%q has a comma, which no topic's name has. Give --topics once for each expression", x))
-		case whole && ledger.OwnTopic(start):
+		case whole && ledger.IsLockstepTopic(start):
 			notes = append(notes, fmt.Sprintf("%q is a topic of Lockstep itself, and is never mirrored", x))
 		case excluding >= 0:
 			notes = append(notes, fmt.Sprintf("%q selects nothing, because %q of topics.exclude wins. Narrow that in the file",

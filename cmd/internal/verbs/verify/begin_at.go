@@ -90,11 +90,11 @@ func failedOver(view *ledger.View, topic string) bool {
 // notBegun says why a topic has a partition without a log. It returns "" if there is none, or if that is a matter of moments.
 func notBegun(view *ledger.View, topic string) (why problem.Text) {
 	view.EachOf(topic, func(p *ledger.Partition) {
-		switch f := view.Filling(p); {
+		switch f := view.ActiveFill(p); {
 		case p.Record == nil || p.Log.Open() != nil:
 		case p.Record.State == epoch.StateFailed:
 			why = problem.Say("the mirror has FAILED before its first record: %s says why", problem.Run("status"))
-		case why.Words == "" && f != nil && f.At < f.Target:
+		case why.Words == "" && f != nil && f.Reached < f.Target:
 			why = problem.Say("same_offsets is still filling the destination, "+
 				"and records are mirrored only afterwards: %s shows the time to go", problem.Run("status"))
 		}
