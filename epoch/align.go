@@ -2,85 +2,95 @@ package epoch
 
 import "fmt"
 
-// LocalLog describes the destination's log, which the partition's owner has re-read to its end after client writes stopped.
-// Offsets are virtual, as clients see them, unless a field says that they are the broker's physical ones. Live batches are
-// those that clients see. A native span holds what clients have written here since a failover.
+// LocalLog describes a partition's log on the destination, as read to its end after clients' writes have stopped. It is an input to the
+// decision where a failback truncates that log. Its offsets are those that clients see, unless a field says that they are the broker's
+// (physical) ones.
 type LocalLog struct {
-	PEnd   int64 // physical end
+	PEnd   int64 // the broker's log end offset
 	PEpoch int32 // the leader epoch under which the log was read
-	Broker Chain // the leader's epochs, physical; only those of an open native span matter
-	VStart int64 // virtual start shown
-	VEnd   int64 // end of the last live batch
-	// LSO is the last stable offset, or VEnd if no transaction is open. If it would lie before the open native span, it
-	// is the offset of the next live batch.
+	Broker Chain // the broker's own leader epoch history; only the part that clients wrote since the last failover matters
+	VStart int64 // the log start offset that clients see
+	VEnd   int64 // the end of the last visible batch
+	// LSO is the last stable offset, or VEnd if no transaction is open. If the last stable offset lies before the range that clients have
+	// written since the failover, LSO is the offset of the next visible batch.
 	LSO        int64
 	LSOBehind  bool // a transaction is open anywhere in the log
-	LiveNative bool // the log holds live native records
-	// EpochEnd answers AlignAskEpoch, when Broker is not known. No API lists a broker's epochs (M25).
+	LiveNative bool // the log has visible records that clients wrote directly, not the mirror
+	// EpochEnd is the result of AlignAskEpoch. It is needed when Broker is not known, because no API lists a broker's epochs (M25).
 	EpochEnd *Entry
 	NoChain  bool // Broker is not known
 }
 
-// AlignAction is the caller's next task in LOG_ALIGNMENT.
+// AlignAction is a kind of work that the caller of [Alignment.Next] must do in the state LOG_ALIGNMENT, in which a copy is truncated to the
+// records that both clusters share.
 type AlignAction uint8
 
 // These are the actions of an alignment. The zero value is not an action.
 const (
-	AlignGate      AlignAction = iota + 1 // wait until every instance refuses client writes and has drained (H10)
-	AlignReadLocal                        // re-read the local log into Alignment.Local
-	AlignRepair                           // the native span's start is lost (H4), so store Book.Repair and re-read
-	AlignReadPair                         // read the source's ledger into Alignment.Record
-	AlignAskEpoch                         // ask the local leader where Epoch ends, and set LocalLog.EpochEnd
-	AlignRound                            // set Alignment.Rounded to the base of the live batch that holds T, or to T
-	AlignWait                             // try again later, for the reason in Why
-	AlignCut                              // store phase one's cut, which Alignment.Cut returns, in one ledger write
-	AlignEndTxns                          // end the open transactions, which would hold readers back (H9), then re-read the local log
-	AlignInstances                        // wait until the instances have the new generation
-	AlignMirror                           // go to MIRRORING, whose ordinary fetch is phase two
-	AlignFail                             // go to FAILED, for the reason in Why
-	// AlignAbort tells the caller to abort the transactions of Pair.LeftOut that are open locally, and to re-read the
-	// local log. If none is open, the caller sets Alignment.Aborted.
+	// wait until every instance refuses clients' writes and has finished the writes in flight (H10)
+	AlignGate      AlignAction = iota + 1
+	AlignReadLocal             // re-read the local log into Alignment.Local
+	// AlignRepair means that the broker has lost the log's tail from before the failover (H4). The caller stores the result of Book.Repair
+	// and re-reads the log.
+	AlignRepair
+	AlignReadPair // read the source's ledger into Alignment.Record
+	AlignAskEpoch // query the local leader for the end offset of Epoch, and set LocalLog.EpochEnd
+	AlignRound    // set Alignment.Rounded to the base offset of the visible batch that contains T, or to T
+	AlignWait     // try again later, for the reason in Why
+	AlignCut      // store the truncated log, which Alignment.Cut returns, in one ledger write
+	// end the open transactions, which would block consumers (H9), and then re-read the local log
+	AlignEndTxns
+	AlignInstances // wait until the instances have read the truncation from the ledger
+	AlignMirror    // go to MIRRORING, whose first Fetch detects any remaining divergence (phase two)
+	AlignFail      // go to FAILED, for the reason in Why
+	// AlignAbort means that the caller must abort those transactions of Pair.LeftOut that are open in the local log, and then re-read that
+	// log. If none of them is open, the caller sets Alignment.Aborted.
 	AlignAbort
-	// AlignTxns tells the caller to set Alignment.Agreed to the first record below T whose transaction may have ended
+	// AlignTxns means that the caller must set Alignment.Agreed to the offset of the first record below T whose transaction may have ended
 	// differently on the two clusters.
 	AlignTxns
 )
 
-// AlignStep is an action with its arguments. A field's comment names the actions that use it.
+// AlignStep is one instruction that [Alignment.Next] gives its caller while a copy is truncated to the records that both clusters share. It
+// has an action and the action's arguments. A field's comment names the actions that use the field.
 type AlignStep struct {
 	Do    AlignAction
 	Why   string
-	Retry bool // AlignFail: retryable
+	Retry bool // AlignFail: a retry may succeed
 
-	T      int64 // AlignRound, AlignCut
-	Empty  bool  // AlignCut: drop the log, begin at the source's log start
-	Live   bool  // AlignCut: the cut removes live records
-	Shadow bool  // AlignCut: add Book.Beside to the same write, to rebuild a compacted topic (H15)
-	Pair   Pair  // AlignCut: the pair that justifies the cut
+	T      int64 // AlignRound, AlignCut: the offset to truncate to
+	Empty  bool  // AlignCut: drop the whole log, and begin at the source's log start
+	Live   bool  // AlignCut: the truncation hides records that were visible
+	Shadow bool  // AlignCut: also begin to rebuild the compacted log, with Book.Beside in the same write (H15)
+	Pair   Pair  // AlignCut: the last mirrored epoch and offset on which the truncation is based
 	Holder PairHolder
 	Epoch  int32 // AlignAskEpoch
 	Repair Repair
-	// Spanning tells AlignTxns to count every transaction whose marker lies at or after T. Otherwise it counts only the
+	// Spanning makes AlignTxns consider every transaction whose marker lies at or after T. Otherwise AlignTxns considers only the
 	// transactions of Pair.LeftOut that were not aborted.
 	Spanning bool
 	// Same is the offset below which both logs have the same offsets and epochs. It is set for AlignCut.
 	Same int64
 }
 
-// Alignment decides the steps from LOG_ALIGNMENT to MIRRORING. The caller fills in the fields that it knows and calls
-// Next. All lasting state is in Book, which changes only through ledger writes. After a crash between any two steps,
-// the next owner can therefore start with an empty Alignment.
+// Alignment is the state machine that takes a partition from LOG_ALIGNMENT to MIRRORING, at a failback or when mirroring begins. It decides
+// where to truncate the local log, so that only records remain which the source has too. The caller fills in the fields that it knows,
+// calls Next, and does the returned step.
+//
+// All durable state is in Book, which changes only through ledger writes. So after a crash between any two steps, the next instance can
+// start with an empty Alignment.
 type Alignment struct {
 	Book    Book
 	Cluster string // the source's cluster id
 	TopicID string // the topic id in the source's current metadata
-	Discard bool   // start was given --discard-local
+	Discard bool   // the operator ran the failback with --discard-local
 
-	GateClosed bool          // every instance acknowledged LOG_ALIGNMENT, or its lease is over
-	Local      *LocalLog     // nil until the log has been read
-	Record     *SourceRecord // nil until it has been read after LOG_ALIGNMENT was written
-	Rounded    *int64        // base of the local batch that holds T, or T
-	Taken      bool          // every awaited instance has the generation
+	GateClosed bool      // every instance has acknowledged LOG_ALIGNMENT, or its lease has expired
+	Local      *LocalLog // nil until the log has been read
+	// the partition's state in the source's ledger; must be read after LOG_ALIGNMENT was stored, and is nil before
+	Record  *SourceRecord
+	Rounded *int64 // the result of AlignRound: the base offset of the local batch that contains T, or T
+	Taken   bool   // every instance that must be waited for has read the truncation from the ledger
 
 	Compacted bool  // cleanup.policy contains compact
 	Away      int64 // time since a fetch last reached the source's end, in KeepTombs' unit; -1 if unknown
@@ -88,30 +98,30 @@ type Alignment struct {
 	AwaySource int64
 	KeepTombs  int64 // the source's delete.retention.ms
 
-	// Transactions says that the caller answers AlignAbort and AlignTxns. Without
-	// it, the cut goes down to the first transaction that a stop left out.
+	// Transactions says that the caller supports the steps AlignAbort and AlignTxns. Otherwise the log is truncated to the first
+	// transaction that was still open at the failover.
 	Transactions bool
 	Aborted      bool
 	Agreed       *int64
-	// OnlyMarkers says that the log has nothing but transaction markers from Rounded on, so the cut removes no record.
+	// OnlyMarkers says that the log has only transaction markers from offset Rounded on, so a truncation to Rounded hides no record.
 	OnlyMarkers bool
 }
 
 // Next returns the next step.
 //
-// Open local transactions are ended only after the cut. T must not exceed the local last stable offset, and only the
-// cut's ledger write preserves that bound across a crash. An earlier abort would move the last stable offset, and T
-// with it. Markers that land after the cut only raise the physical offset.
+// Open local transactions are ended only after the truncation is stored. The reason is that the truncation offset T must not exceed the
+// local last stable offset. An earlier abort would raise the last stable offset, and after a crash the next instance would compute a higher
+// T. Markers that are written after the truncation only raise the broker's offsets.
 func (a *Alignment) Next() AlignStep {
 	if !a.GateClosed {
-		// An instance that still accepted writes would acknowledge records that the cut hides (H10).
+		// An instance that still accepted writes would acknowledge records that the truncation hides (H10).
 		return AlignStep{Do: AlignGate}
 	}
 	if a.Local == nil {
 		return AlignStep{Do: AlignReadLocal}
 	}
 	if !a.Book.BeforeCut() {
-		return a.afterCut() // Phase one's cut is stored already, maybe by an earlier owner.
+		return a.afterTruncation() // The truncation is stored already, maybe by another instance.
 	}
 
 	if r := a.Book.Log.NativeLost(a.Local.Broker, a.Local.PEnd); r != nil {
@@ -120,37 +130,38 @@ func (a *Alignment) Next() AlignStep {
 	if a.Record == nil {
 		return AlignStep{Do: AlignReadPair}
 	}
-	if s, bad := a.source(); bad {
+	if s, bad := a.checkSource(); bad {
 		return s
 	}
 	return a.phaseOne()
 }
 
-// Rehearse predicts whether a start can succeed while clients still write, so that a hopeless start doesn't make the
-// topic read-only. It returns AlignGate if the start may proceed. Otherwise it returns AlignReadPair, AlignReadLocal
-// (for LiveNative only), AlignWait or AlignFail. Next repeats every check after client writes have stopped.
+// Rehearse predicts whether a failback can succeed. It runs while clients still write, so that a hopeless failback doesn't make the topic
+// read-only. It returns AlignGate if the failback may proceed. Otherwise it returns AlignReadPair, AlignReadLocal (only LiveNative is
+// needed), AlignWait or AlignFail. Next repeats every check after clients' writes have stopped.
 func (a *Alignment) Rehearse() AlignStep {
 	if a.Record == nil {
 		return AlignStep{Do: AlignReadPair}
 	}
-	if s, bad := a.source(); bad {
-		s.Retry = s.Retry && !a.Record.Bare // only a change of the address helps with a bare source
+	if s, bad := a.checkSource(); bad {
+		s.Retry = s.Retry && !a.Record.Bare // if the source's address bypasses its proxy, only another address helps
 		return s
 	}
-	if pair, _ := a.pair(); pair.None() && !a.Discard {
-		// Without a pair the whole log would be dropped, which needs the operator's consent if clients have written to it (E1).
+	if pair, _ := a.choosePair(); pair.None() && !a.Discard {
+		// If no failover has stored a last mirrored offset, the whole log would be dropped. That needs the operator's consent if clients
+		// have written to the log (E1).
 		switch {
 		case a.Local == nil:
 			return AlignStep{Do: AlignReadLocal}
 		case a.Local.LiveNative:
-			return a.foreign("")
+			return a.failOwnRecords("")
 		}
 	}
 	return AlignStep{Do: AlignGate}
 }
 
-// source checks the source's ledger record. It sets bad if the alignment must fail or wait.
-func (a *Alignment) source() (s AlignStep, bad bool) {
+// checkSource checks the partition's state in the source's ledger. It sets bad if the alignment must fail or wait.
+func (a *Alignment) checkSource() (s AlignStep, bad bool) {
 	switch r := a.Record; r.Reading {
 	case Absent, Present:
 	case Garbled:
@@ -175,33 +186,33 @@ func (a *Alignment) source() (s AlignStep, bad bool) {
 	return s, false
 }
 
-// pair returns the pair on which phase one bases its cut.
-func (a *Alignment) pair() (Pair, PairHolder) {
+// choosePair returns the last mirrored epoch and offset on which the truncation is based, and the ledger that they come from.
+func (a *Alignment) choosePair() (Pair, PairHolder) {
 	return ChoosePair(a.Record.PairsNow(a.TopicID), a.Book.Self, a.Book.Pairs, a.Record.Identity(a.Cluster, a.TopicID))
 }
 
-// OwnRecords begins the reason of an alignment that fails because it would cut records without an operator's consent.
+// OwnRecords is the beginning of the error message of a failback that would truncate clients' records without an operator's consent.
 const OwnRecords = "this topic holds records of its own, and nothing says that they are the source's"
 
-// foreign returns the failure for [OwnRecords]. keep is added to its advice.
-func (a *Alignment) foreign(keep string) AlignStep {
+// failOwnRecords returns the AlignFail step with the message [OwnRecords]. advice is appended to the message.
+func (a *Alignment) failOwnRecords(advice string) AlignStep {
 	return AlignStep{
 		Do: AlignFail,
 		Why: fmt.Sprintf("%s: lockstep failback --discard-local cuts them (lockstep diverged can still export them)%s (source %s)",
-			OwnRecords, keep, a.Cluster),
+			OwnRecords, advice, a.Cluster),
 	}
 }
 
-// phaseOne returns the cut that leaves only the records which both clusters share, or a step that must come first. It relies on
-// a pair, which a failover has stored: the last mirrored leader epoch (LME) and the offset up to which it had mirrored (LMO).
+// phaseOne returns the truncation that leaves only the records which both clusters share, or a step that must come first. It relies on two
+// numbers that a failover has stored: the last mirrored leader epoch (LME), and the first offset that was not mirrored (LMO).
 func (a *Alignment) phaseOne() AlignStep {
-	pair, holder := a.pair()
+	pair, holder := a.choosePair()
 	empty := AlignStep{Do: AlignCut, Empty: true, Live: a.Local.VEnd > a.Local.VStart, Pair: pair, Holder: holder}
 	if pair.None() {
-		// Nothing proves that the logs share a record, so the whole log is dropped. If clients have written to it, that
-		// needs the operator's consent (E1).
+		// Nothing shows that the two logs share a record, so the whole local log is dropped. If clients have written to that log, the
+		// operator must consent (E1).
 		if a.Local.LiveNative && !a.Discard {
-			return a.foreign("; lockstep failover keeps them")
+			return a.failOwnRecords("; lockstep failover keeps them")
 		}
 		return empty
 	}
@@ -213,37 +224,37 @@ func (a *Alignment) phaseOne() AlignStep {
 	case !a.Local.NoChain:
 		t = l.Join(a.Local.Broker).AdvanceStart(a.Local.VStart).PhaseOne(pair, a.Local.VEnd)
 	case a.Local.EpochEnd == nil:
-		// The local epochs are not known, so the leader must tell where the last mirrored one ends (M25).
+		// The local leader epochs are not known, so query the leader for the end of the last mirrored epoch (M25).
 		return AlignStep{Do: AlignAskEpoch, Epoch: pair.LME}
 	default:
 		t = PhaseOneAnswer(pair, *a.Local.EpochEnd, a.Local.VEnd)
 	}
 
-	// Lower the cut until the logs agree on every transaction (R7), and then to the base of a batch.
+	// Lower the truncation offset until the logs agree on every transaction (R7), and then to the base offset of a batch.
 	same := t
-	t, ask := a.agreed(pair, holder, same)
-	if ask.Do != 0 {
-		return ask
+	t, prerequisite := a.agreedOffset(pair, holder, same)
+	if prerequisite.Do != 0 {
+		return prerequisite
 	}
 	if a.Rounded == nil {
 		return AlignStep{Do: AlignRound, T: t}
 	}
 	t = min(t, *a.Rounded)
 	if t <= a.Local.VStart {
-		return empty // The cut would leave no record.
+		return empty // The truncation would leave no record.
 	}
 
-	// t is the offset of the cut, and VEnd the end of the records that clients see. OnlyMarkers says that nothing but
-	// transaction markers lies from Rounded on, so a cut there takes no record from anybody.
-	cutsRecords := t < a.Local.VEnd && (!a.OnlyMarkers || t < *a.Rounded)
-	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: cutsRecords, Pair: pair, Holder: holder}
+	// The truncation to t hides records if t lies below VEnd, the end of the visible log. The exception is a truncation to Rounded when
+	// only transaction markers follow (OnlyMarkers).
+	hidesRecords := t < a.Local.VEnd && (!a.OnlyMarkers || t < *a.Rounded)
+	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: hidesRecords, Pair: pair, Holder: holder}
 
-	// Cut records stay in the broker's log, and its cleaner would keep them in place of older records with the same keys. So a
-	// compacted topic is written again in a second, hidden log, the shadow (H1, H15).
+	// Truncated records stay in the broker's log, and the log cleaner would keep them in place of older, visible records with the same
+	// keys. So a compacted log must be rebuilt, by writing its records again (H1, H15).
 	s.Shadow = s.Live && a.Compacted
 	away := a.Away
 	if holder == HeldBySource {
-		away = a.AwaySource // until it stopped, the source got all its records from this cluster
+		away = a.AwaySource // until its failover, the source got all its records from this cluster
 	}
 	if TombstonesMissed(a.Compacted, away, a.KeepTombs) {
 		s.Shadow = true
@@ -260,8 +271,8 @@ func (a *Alignment) phaseOne() AlignStep {
 	return s
 }
 
-// afterCut returns the steps between phase one's cut and MIRRORING.
-func (a *Alignment) afterCut() AlignStep {
+// afterTruncation returns the next step between the stored truncation and MIRRORING.
+func (a *Alignment) afterTruncation() AlignStep {
 	switch {
 	case a.Local.LSOBehind:
 		return AlignStep{Do: AlignEndTxns} // A transaction that stayed open would block read_committed consumers (H9).
@@ -271,11 +282,12 @@ func (a *Alignment) afterCut() AlignStep {
 	return AlignStep{Do: AlignMirror}
 }
 
-// Cut returns the book after the AlignCut step s, which the caller stores in one write. sourceStart is the source's
-// virtual log start, gen comes from NextGeneration, and lineage is a new random id.
+// Cut returns the partition's state after the truncation that the AlignCut step s describes. The caller stores the result in one ledger
+// write. sourceStart is the log start offset that the source shows, gen comes from NextGeneration, and lineage is a new random id for the
+// log's history.
 //
-// Every alignment begins a new lineage, because the log may now be filled from a third cluster or in a ring (M18).
-// Pairs that name the old lineage stay valid up to the cut.
+// Every alignment gives the history a new id, because the log may now be mirrored from a third cluster or in a ring (M18). A [Pair] that
+// has the old id stays valid up to the truncation offset.
 func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage string) (Book, error) {
 	b := a.Book
 	b.Source = a.Record.Identity(a.Cluster, a.TopicID)
@@ -295,27 +307,27 @@ func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage strin
 	return b, nil
 }
 
-// PhaseOne returns the offset at which phase one cuts l. The cut keeps only records that have both an epoch <= LME and
-// an offset < LMO. The epoch alone would keep records that only one side wrote under it (E3, E4). l must be a result of
-// Join, and end is the end of its last live batch.
+// PhaseOne returns the offset to which a failback first truncates l. A record is kept only if its epoch is at most the last mirrored epoch
+// p.LME, and its offset is below p.LMO. A check of the epoch alone would keep records that only one cluster wrote in that epoch (E3, E4). l
+// must be a result of Join, and end is the end of its last visible batch.
 func (l *Log) PhaseOne(p Pair, end int64) int64 {
 	e, at := l.EndOffsetFor(p.LME, max(end, p.LMO))
 	return PhaseOneAnswer(p, Entry{Epoch: e, Start: at}, end)
 }
 
-// PhaseOneAnswer is PhaseOne for a log whose chain is unknown (M25). answer is the local leader's answer to
-// OffsetForLeaderEpoch(LME). It holds the end of that epoch, or (-1, -1) if no local epoch is higher.
-func PhaseOneAnswer(p Pair, answer Entry, end int64) int64 {
+// PhaseOneAnswer is like [Log.PhaseOne], but for a log whose leader epoch history is unknown (M25). epochEnd is the local leader's response
+// to OffsetForLeaderEpoch for p.LME. It has the end offset of that epoch, or is (-1, -1) if no local epoch is higher.
+func PhaseOneAnswer(p Pair, epochEnd Entry, end int64) int64 {
 	t := min(p.LMO, end)
-	if answer.Epoch >= 0 {
-		t = min(t, answer.Start)
+	if epochEnd.Epoch >= 0 {
+		t = min(t, epochEnd.Start)
 	}
 	return t
 }
 
-// TombstonesMissed reports whether the mirror of a compacted topic lagged so long that the source may have written and
-// cleaned tombstones meanwhile. The deleted keys would then survive on the destination (M26). An away of -1 means
-// unknown and counts as too long.
+// TombstonesMissed reports whether the mirror of a compacted topic has lagged so long that the source may have written tombstones and
+// removed them again. The deleted keys would then survive on the destination (M26). away is how long the mirror has lagged, and keeps is
+// how long the source keeps tombstones. An away of -1 means unknown, and is treated as too long.
 func TombstonesMissed(compacted bool, away, keeps int64) bool {
 	return compacted && (away < 0 || away > keeps)
 }

@@ -2,18 +2,18 @@ package epoch
 
 import "sort"
 
-// Entry says that leader epoch Epoch begins at virtual offset Start.
+// Entry is one entry of a log's leader epoch history: an epoch, and the offset at which that epoch begins.
 type Entry struct {
 	Epoch int32 `json:"e"`
 	Start int64 `json:"s"`
 }
 
-// Chain maps leader epochs to their first virtual offsets, and both rise strictly. It works like Kafka's
-// LeaderEpochFileCache and learns from the source's batches, including skipped control batches. Its methods never
-// change the receiver, so snapshots can share a Chain.
+// Chain is the leader epoch history of a log, like Kafka's LeaderEpochFileCache. It lists each epoch with its first offset, and both rise
+// strictly. The mirror builds it from the source's batches, including the control batches that it doesn't copy. The methods never change
+// the receiver, so snapshots of a log can share a Chain.
 type Chain []Entry
 
-// Newest returns the newest epoch, or -1 if the chain is empty.
+// Newest returns the newest epoch, or -1 if c is empty.
 func (c Chain) Newest() int32 {
 	if len(c) == 0 {
 		return -1
@@ -62,7 +62,7 @@ func (c Chain) AdvanceStart(n int64) Chain {
 	case i == 0:
 		return c // Every epoch begins above the new log start, so no entry changes.
 	case i == 1 && c[0].Start == n:
-		return c // The chain starts at n already.
+		return c // The history starts at n already.
 	}
 
 	out := make(Chain, 0, len(c)-i+1)
@@ -70,8 +70,8 @@ func (c Chain) AdvanceStart(n int64) Chain {
 	return append(out, c[i:]...)
 }
 
-// EndOffsetFor answers OffsetForLeaderEpoch for epoch e on a log that ends at end. It returns the largest known epoch
-// <= e and that epoch's end, or (-1, -1) if they are undefined (LeaderEpochFileCache.endOffsetFor).
+// EndOffsetFor computes the response to OffsetForLeaderEpoch for epoch e, on a log that ends at end. It returns the largest known epoch <=
+// e and that epoch's end offset, or (-1, -1) if they are undefined (LeaderEpochFileCache.endOffsetFor).
 func (c Chain) EndOffsetFor(e int32, end int64) (int32, int64) {
 	if e == -1 {
 		return -1, -1
@@ -81,7 +81,7 @@ func (c Chain) EndOffsetFor(e int32, end int64) (int32, int64) {
 	}
 	i := sort.Search(len(c), func(i int) bool { return c[i].Epoch > e })
 	switch i {
-	case len(c): // the chain has no epoch above e
+	case len(c): // the history has no epoch above e
 		return -1, -1
 	case 0: // e lies below all known epochs
 		return e, c[0].Start

@@ -5,39 +5,42 @@ import (
 	"fmt"
 )
 
-// Shadow is a hidden second log that will replace the log shown, which is the one that clients read (H1, H15). A compacted
-// topic can't simply continue after a cut. The records that were cut are dead: clients don't see them, but the broker still has
-// them. They would follow live ones with the same keys, and the cleaner keeps the later record. So the owner writes all records
-// again after the dead ones, while readers see the old log up to the cut. When the shadow reaches the cut, one ledger write
-// makes it the log shown.
+// Shadow is the replacement log that Lockstep writes to rebuild a compacted partition, for example after a truncation (H1, H15). Clients
+// don't see it until it is complete.
 //
-// Meanwhile the log shown is frozen. Its open span is the empty generation that the cut opened, so every new batch is
-// dead in it.
+// Lockstep truncates by hiding records, so the broker still has them. The log cleaner would keep a hidden record in place of an earlier,
+// visible record with the same key. So the mirror writes the visible records again, after the hidden ones. When the replacement log reaches
+// the truncation offset, one ledger write makes it the visible log.
+//
+// Meanwhile clients read the old log, which ends at the truncation offset. The old log doesn't grow, because no new batch belongs to the
+// empty span that the truncation has opened.
 type Shadow struct {
 	Log Log `json:"log"`
-	// Target is the position that the shadow must reach before it may replace the log shown. It is the offset of the
-	// cut, or the end that the log shown had before the destination lost records.
+	// Target is the offset that the replacement log must reach before clients may see it. It is the truncation offset, or the end that the
+	// visible log had before the destination lost records.
 	Target int64 `json:"target"`
-	// Local says that the shadow is copied from the log shown. STOPPING does that, because the source may be gone.
+	// Local says that the replacement log is copied from the local, visible log. A failover does that, because the source may be lost.
 	Local bool `json:"local,omitempty"`
-	// Anew says that the shadow is copied from the source's log start. That restores older values, which the local
-	// cleaner removed in favour of newer ones that have since been cut.
+	// Anew says that the replacement log is copied from the source's log start. That restores older values of keys, which the local log
+	// cleaner removed in favour of newer records that were truncated later.
 	Anew bool `json:"anew,omitempty"`
 }
 
-// ShadowStart is where a shadow begins.
+// ShadowStart holds the arguments with which [Book.Beside] begins to rebuild a compacted partition: the offsets at which the replacement
+// log starts and must end, and where its records come from.
 type ShadowStart struct {
-	From   int64 // virtual offset of its first record: the source's log start, or a batch's base
-	Keep   bool  // the records shown below From stay live, because only late copies are in the way (H1)
+	From   int64 // the first offset to copy, as clients see it: the source's log start, or a batch's base offset
+	Keep   bool  // the records below From stay visible and aren't copied, because the only hidden batches are delayed duplicates (H1)
 	Local  bool
 	Target int64
-	PEnd   int64 // physical end of the log
+	PEnd   int64 // the broker's log end offset
 	PEpoch int32
-	Gen    int16 // must differ from the cut's generation (Book.NextGeneration)
+	Gen    int16 // the new span's number, which must differ from that of the truncation's span (Book.NextGeneration)
 }
 
-// Beside begins a shadow. b.Log must just have been cut, so that its open span is mirrored and empty, and both changes
-// go into one ledger write. An earlier shadow is abandoned, and its batches are dead.
+// Beside begins to rebuild a compacted log, by adding a replacement log ([Shadow]) to b. b.Log must just have been truncated, so that its
+// newest span is mirrored and empty. The caller stores both changes in one ledger write. An earlier replacement log is abandoned, and its
+// batches stay hidden.
 func (b Book) Beside(s ShadowStart) (Book, error) {
 	if o := b.Log.Open(); o == nil || o.Kind != Mirrored {
 		return b, errors.New("epoch: a shadow can't begin while the log is not cut")
@@ -54,9 +57,9 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 		n = n.AdvanceStart(b.Log.Start)
 	}
 
-	// A shadow from the source that keeps no records begins at the source's log start, and so restores every key's value. So
-	// does one that keeps the records of an earlier such shadow. A local shadow can't, because the cleaner may have removed
-	// values here.
+	// The new log restores every key's value if it is copied from the source's log start. That is the case if it keeps no old records, or
+	// if it keeps the records of an earlier rebuild that began at the source's log start. A copy of the local log restores nothing, because
+	// the local cleaner may have removed values.
 	fromStart := !s.Keep || (b.Shadow != nil && b.Shadow.Anew)
 	anew := !s.Local && fromStart
 	b.Shadow = &Shadow{Log: *n, Target: s.Target, Local: s.Local, Anew: anew}
@@ -65,7 +68,7 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 	return b, b.ValidateShadow()
 }
 
-// Work returns the log that takes writes, which is the shadow if there is one.
+// Work returns the log that the mirror writes to. That is the replacement log during a rebuild, and otherwise the visible log.
 func (b Book) Work() *Log {
 	if b.Shadow != nil {
 		return &b.Shadow.Log
@@ -73,29 +76,31 @@ func (b Book) Work() *Log {
 	return b.Log
 }
 
-// WithWork returns b with l as its Work. It keeps Bump, MaxEpoch and LastGen equal in both logs, because they belong to
-// the partition. It also advances the virtual start of both.
+// WithWork returns b with l as the log that the mirror writes to. During a rebuild, it keeps Bump, MaxEpoch and LastGen equal in the
+// replacement log and the visible log, because these values belong to the partition. It also advances the visible log's start offset to
+// that of l.
 func (b Book) WithWork(l *Log) Book {
 	if b.Shadow == nil {
 		b.Log = l
 		return b
 	}
-	s, view := *b.Shadow, *b.Log
+	s, visible := *b.Shadow, *b.Log
 	s.Log = *l
-	s.Log.Bump = max(l.Bump, view.Bump)
-	s.Log.MaxEpoch = max(l.MaxEpoch, view.MaxEpoch)
-	if o := view.Open(); o != nil {
-		view = *view.AdvanceStart(min(l.Start, o.VStart))
+	s.Log.Bump = max(l.Bump, visible.Bump)
+	s.Log.MaxEpoch = max(l.MaxEpoch, visible.MaxEpoch)
+	if o := visible.Open(); o != nil {
+		visible = *visible.AdvanceStart(min(l.Start, o.VStart))
 	}
-	view.Bump = s.Log.Bump
-	view.MaxEpoch = s.Log.MaxEpoch
-	view.LastGen = s.Log.LastGen
-	b.Log = &view
+	visible.Bump = s.Log.Bump
+	visible.MaxEpoch = s.Log.MaxEpoch
+	visible.LastGen = s.Log.LastGen
+	b.Log = &visible
 	b.Shadow = &s
 	return b
 }
 
-// NextGeneration returns a generation that neither log has. The argument excludes one more generation.
+// NextGeneration returns a generation (a span's number) that neither the visible log nor the replacement log uses. The result also differs
+// from the argument.
 func (b Book) NextGeneration(not int16) (int16, error) {
 	taken := func(g int16) bool {
 		if g == not {
@@ -106,14 +111,15 @@ func (b Book) NextGeneration(not int16) (int16, error) {
 	return b.Work().NextGeneration(taken)
 }
 
-// ViewLost cuts the log shown to c.T, after the destination has lost some of its records while a shadow is being built.
-// The shadow keeps its target, so the end shown falls only until the switch.
+// ViewLost truncates the visible log to c.T, because the destination has lost some of its records during a rebuild. The replacement log
+// keeps its target offset, so clients see a lower log end only until the rebuild is complete.
 func (b Book) ViewLost(c CutTo) (Book, error) {
 	n, err := b.Log.Cut(c.T, c.PEnd, c.PEpoch, c.Gen)
 	if err != nil {
 		return b, err
 	}
-	// The switch brings back the source's current records, which may differ. So the pairs fall as after any loss.
+	// The rebuild brings back the source's current records, which may differ from the lost ones. So the last mirrored offsets are lowered,
+	// as after any loss.
 	t := n.Open().VStart
 	b.Pairs = LowerPairs(b.Pairs, b.Log.Chain, t, len(n.Chain) == 0)
 	b.Self.Before = lowerPast(b.Self.Before, t)
@@ -126,34 +132,36 @@ func (b Book) ViewLost(c CutTo) (Book, error) {
 	return b, b.ValidateShadow()
 }
 
-// Due reports whether the shadow may be complete at this position. The caller then uses a Truncation to check that the
-// source still has the log shown. If it does and position is below Target, the shadow must continue.
+// Due reports whether the replacement log may be complete. position is the first source offset that has not been copied into it. If Due
+// returns true, the caller uses a [Truncation] to check that the source still has the records of the visible log. If the source has them
+// and position is below Target, the rebuild must continue.
 //
-// A source that has lost more records may end below Target for good, so a shadow is also due at sourceEnd, which is -1 if
-// unknown. position is the first source offset that the shadow has not copied.
+// A source that has lost more records may never reach Target. So Due also returns true at the source's log end, sourceEnd, which is -1 if
+// unknown.
 func (s *Shadow) Due(position, sourceEnd int64) bool {
 	switch {
 	case s == nil || s.Local:
-		return false // There is no shadow, or it is copied from the local log, to which positions on the source don't apply.
+		return false // No rebuild is under way, or it copies the local log, so the source's offsets don't apply.
 	case position >= s.Target:
 		return true
 	}
-	// The shadow is below its target, but the source may have nothing more to copy.
+	// The replacement log is below its target, but the source may have nothing more to copy.
 	return sourceEnd >= 0 && position >= sourceEnd
 }
 
-// WantsAnew reports whether a cut to t forces the shadow to restart at the source's log start. That is so if it shares
-// its first records with the log shown. The cleaner may have removed values there in favour of later ones that the cut
-// drops.
+// WantsAnew reports whether a truncation to t forces the rebuild to restart at the source's log start. It does if the replacement log
+// shares its first records with the visible log. Among those records, the cleaner may have removed values in favour of later records that
+// the truncation hides.
 func (b Book) WantsAnew(t int64) bool {
 	return b.Shadow != nil && !b.Shadow.Anew && t < b.Log.Open().VStart
 }
 
-// Switch makes the shadow the log shown, and raises the epoch shown so that readers validate their positions.
+// Switch completes a rebuild: it makes the replacement log the visible log. It also raises the leader epoch that clients see, so that
+// consumers validate their positions.
 //
-// The caller has confirmed with a Truncation that both logs are the same branch below t. So Switch keeps the chain
-// below t, including epochs of which compaction has left no record, and positions there stay valid. A t below the end
-// of the log shown is a cut and lowers the pairs.
+// The caller has confirmed with a [Truncation] that the two logs don't diverge below t. So Switch keeps the leader epoch history below t,
+// even epochs of which compaction has left no record, and consumers' positions below t stay valid. If t is below the end of the visible
+// log, Switch truncates, and lowers the last mirrored offsets in b.Pairs.
 func (b Book) Switch(t int64) (Book, error) {
 	if b.Shadow == nil {
 		return b, errors.New("epoch: there is no shadow")
@@ -161,10 +169,10 @@ func (b Book) Switch(t int64) (Book, error) {
 	if b.WantsAnew(t) {
 		return b, errors.New("epoch: a shadow that shares records with the log shown can't replace it with a cut")
 	}
-	view, n := b.Log, b.Shadow.Log
-	end := view.Open().VStart
+	visible, n := b.Log, b.Shadow.Log
+	end := visible.Open().VStart
 	t = min(t, end)
-	chain := view.Chain.Truncate(t)
+	chain := visible.Chain.Truncate(t)
 	for _, e := range n.Chain {
 		switch {
 		case e.Start >= t:
@@ -174,17 +182,17 @@ func (b Book) Switch(t int64) (Book, error) {
 		}
 	}
 	n.Chain = chain.AdvanceStart(n.Start)
-	n.Bump = max(n.Bump, view.Bump) + 1
-	n.MaxEpoch = max(n.MaxEpoch, view.MaxEpoch, n.Chain.Newest())
+	n.Bump = max(n.Bump, visible.Bump) + 1
+	n.MaxEpoch = max(n.MaxEpoch, visible.MaxEpoch, n.Chain.Newest())
 	if err := n.Validate(); err != nil {
 		return b, err
 	}
 	if t < end {
-		b.Pairs = LowerPairs(b.Pairs, view.Chain, t, len(view.Chain.Truncate(t)) == 0)
+		b.Pairs = LowerPairs(b.Pairs, visible.Chain, t, len(visible.Chain.Truncate(t)) == 0)
 		b.Self.Before = lowerPast(b.Self.Before, t)
 	}
 	b.Lacks = b.Lacks && !b.Shadow.Anew
-	if first := n.Spans[0]; first.Kind == Mirrored && !view.HasGeneration(first.Gen) { // the whole log was rebuilt
+	if first := n.Spans[0]; first.Kind == Mirrored && !visible.HasGeneration(first.Gen) { // the whole log was rebuilt
 		b.Plain = false
 	}
 	b.Log = &n
@@ -192,37 +200,37 @@ func (b Book) Switch(t int64) (Book, error) {
 	return b, nil
 }
 
-// ValidateShadow checks the invariants that tie a shadow to the log shown.
+// ValidateShadow checks the invariants between the replacement log of a rebuild and the visible log.
 func (b Book) ValidateShadow() error { return b.Shadow.Validate(b.Log) }
 
-// Validate checks s, which may be nil, against the log shown.
-func (s *Shadow) Validate(view *Log) error {
+// Validate checks the invariants between the replacement log s, which may be nil, and the visible log.
+func (s *Shadow) Validate(visible *Log) error {
 	if s == nil {
 		return nil
 	}
 	if err := s.Log.Validate(); err != nil {
 		return fmt.Errorf("shadow: %w", err)
 	}
-	o := view.Open()
+	o := visible.Open()
 	w := s.Log.Open()
 	switch {
 	case o == nil || o.Kind != Mirrored || w == nil || w.Kind != Mirrored:
 		return errors.New("epoch: the open spans of a shadow and of the log shown must both be mirrored")
 	case s.Target < o.VStart:
 		return fmt.Errorf("epoch: shadow's target %d lies below the end %d of the log shown", s.Target, o.VStart)
-	case s.Log.Bump != view.Bump || s.Log.MaxEpoch != view.MaxEpoch || s.Log.LastGen != view.LastGen:
+	case s.Log.Bump != visible.Bump || s.Log.MaxEpoch != visible.MaxEpoch || s.Log.LastGen != visible.LastGen:
 		return errors.New("epoch: shadow and log shown differ in bump, maxEpoch or generation given out last")
 	}
 	for i := range s.Log.Spans {
 		q := &s.Log.Spans[i]
-		if q.Kind == Mirrored && q.PStart >= o.PStart && view.HasGeneration(q.Gen) {
+		if q.Kind == Mirrored && q.PStart >= o.PStart && visible.HasGeneration(q.Gen) {
 			return fmt.Errorf("epoch: generation %d serves the shadow and the log shown", q.Gen)
 		}
 	}
 	return nil
 }
 
-// HasGeneration reports whether one of the spans is of generation g.
+// HasGeneration reports whether a mirrored span of l has the generation number g.
 func (l *Log) HasGeneration(g int16) bool {
 	for i := range l.Spans {
 		if l.Spans[i].Kind == Mirrored && l.Spans[i].Gen == g {

@@ -5,22 +5,18 @@ import (
 	"fmt"
 )
 
-// Lead returns by how many offsets the physical log is ahead of the virtual one where the open span begins. In a native
-// span that holds for every offset.
-//
-// Physical offsets are the broker's, and virtual offsets are those that clients see. A span is a stretch of the log with one
-// mapping between the two, and the open span is the newest. A native span holds what clients have written here since a
-// failover.
+// Lead returns the broker's offset minus the offset that clients see, at the start of the log's newest span. If clients write to that span
+// after a failover, the difference is the same for all its offsets.
 func (l *Log) Lead() int64 {
 	s := l.Open()
 	return s.PStart - s.VStart
 }
 
-// Level returns l with equal virtual and physical offsets from pEnd on. The open span must be native and must not be
-// behind. The virtual log skips forward, which leaves a hole. pEnd is the leader's log end, read while no client can
-// write, and broker is its epoch chain for the open span.
+// Level returns a log in which clients see the broker's own offsets from pEnd on, as a detach requires. The offsets that clients see skip
+// forward, which leaves a hole. The newest span must be one that clients write to, and Lead must not be negative. pEnd is the leader's log
+// end, read while no client can write. broker is the leader's epoch history for the newest span.
 //
-// The epoch shown stays, because no record changes. Transactions may be open across pEnd.
+// The leader epoch that clients see stays the same, because no record changes. Transactions may be open across pEnd.
 func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 	s := l.Open()
 	switch {
@@ -40,7 +36,8 @@ func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 	next.VStart = pEnd
 	next.PStart = pEnd
 	next.PEpoch = max(s.PEpoch, broker.At(pEnd-1))
-	next.Unmarked = true // earlier releases would also send a reader in the hole past records
+	// Earlier releases would misread this span, and would also make a consumer whose position is in the hole skip records.
+	next.Unmarked = true
 
 	n := l.Join(broker.Truncate(pEnd)).clone(len(l.Spans))
 	n.Open().PEnd = pEnd
@@ -48,8 +45,8 @@ func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 	return n, n.Validate()
 }
 
-// levelEmpty moves the start of an open span that has no batch. The span before it then has room for more virtual
-// offsets, so only its physical end keeps its cut batches dead.
+// levelEmpty does the work of Level if the newest span has no batch, by raising the offset at which clients see that span begin. The
+// previous span can then hold more offsets, so only its PEnd keeps its truncated batches hidden.
 func (l *Log) levelEmpty() (*Log, error) {
 	n := l.clone(len(l.Spans))
 	s := n.Open()
@@ -69,8 +66,8 @@ func (l *Log) levelEmpty() (*Log, error) {
 	return n, n.Validate()
 }
 
-// Continued returns the native span that Level has closed, or nil if the open span continues none. Clients' transactions
-// may reach from that span into the open one.
+// Continued returns the span that clients wrote to until Level closed it, if the newest span directly continues that span. Otherwise it
+// returns nil. A client's transaction may begin in the returned span and end in the newest span.
 func (l *Log) Continued() *Span {
 	i := len(l.Spans) - 2
 	if i < 0 || l.Open().Kind != Native || l.Lead() != 0 {
@@ -82,8 +79,8 @@ func (l *Log) Continued() *Span {
 	return nil
 }
 
-// Skipped returns where the hole begins that Level has left before the open span. Without one, it returns that span's start.
-// l.Chain lists the leader epochs that clients see, each with its first virtual offset.
+// Skipped returns the first offset of the hole that Level has left before the newest span. If there is no such hole, it returns the newest
+// span's start.
 func (l *Log) Skipped() int64 {
 	open := l.Open()
 	if s := l.Continued(); s != nil {
@@ -92,22 +89,23 @@ func (l *Log) Skipped() int64 {
 
 	n := len(l.Chain)
 	if n == 0 {
-		return open.VStart // No epoch tells where the span began.
+		return open.VStart // The leader epoch history is empty, so it doesn't show where the span began.
 	}
 	if open.Kind != Native || l.Lead() != 0 {
-		return open.VStart // The log is not level, so Level has left no hole.
+		return open.VStart // Clients don't see the broker's own offsets, so Level has not run and has left no hole.
 	}
-	// Clients see the broker's leader epochs in this span raised by Bump, above all earlier ones. None is below PEpoch+Bump.
+	// In this span, clients see the broker's leader epochs plus Bump. These epochs are at least PEpoch+Bump, and all earlier epochs are
+	// lower.
 	if l.Chain[n-1].Epoch >= open.PEpoch+open.Bump && open.Bump > 0 {
-		// So the newest epoch is one of this span. If Level has moved the span while it was empty, that epoch still begins at
-		// the span's former start, which is where the hole begins.
+		// So the newest epoch belongs to this span. If Level has moved the span while it was empty, the epoch still begins at the span's
+		// former start, and the hole begins at that offset too.
 		return min(l.Chain[n-1].Start, open.VStart)
 	}
 	return open.VStart
 }
 
-// NativeAt returns the virtual offset of physical offset p in the open native span, or in the span that it continues.
-// A lower p counts as their start.
+// NativeAt translates the broker's offset p to the offset that clients see. p should lie in the span that clients write to, or in the span
+// that [Log.Continued] returns. For a lower p, NativeAt returns the start of the earlier of these spans.
 func (l *Log) NativeAt(p int64) int64 {
 	if s := l.Continued(); s != nil && p < s.PEnd {
 		return s.VStart + max(p-s.PStart, 0)

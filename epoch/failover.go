@@ -6,30 +6,28 @@ import (
 	"slices"
 )
 
-// Repair says that a STOPPED log has lost its tail below its native span (H4, F5). The writes from P on need a new
-// native span. The first of them has the physical epoch PEpoch.
-//
-// The native span is the stretch of the log that clients have written since the failover. It begins at the broker's offset
-// PStart. Physical offsets and epochs are the broker's, and virtual ones are those that clients see.
+// Repair describes the fix for a failed-over partition whose broker has lost records from before the failover, in an unclean leader
+// election (H4, F5). The stored mapping from the broker's offsets to clients' offsets is then wrong, so a new mapping (a native span) must
+// begin at the broker's offset P. PEpoch is the broker's leader epoch of the first write from P on.
 type Repair struct {
 	P      int64
 	PEpoch int32
-	// Partial says that P is merely the start of the given chain, and that epochs above the span's may begin earlier.
-	// Call NativeLost again with the chain from the log start.
+	// Partial says that P is merely the start of the epoch history that was passed to NativeLost, so the right offset may be lower. The
+	// caller must call NativeLost again, with the history from the log start.
 	Partial bool
 }
 
-// NativeLost returns the repair for a log that has lost its tail below the open native span. It returns nil if nothing
-// is lost, or if retention has removed the span's start. The owner calls it after each change of the physical leader
-// epoch, and until then Produce and Fetch get retriable errors.
+// NativeLost checks whether the broker has lost records below the open native span, which is the range that clients have written since the
+// failover. It returns the repair for such a loss. It returns nil if nothing is lost, or if retention has removed the span's start. The
+// partition's owner calls it after each change of the broker's leader epoch. Until then, Produce and Fetch get retriable errors.
 //
-// pEnd is the leader's log end, and broker is its epoch chain from PStart-1 or earlier. The chain must include the
-// current epoch, even if that has no batch yet (ChainWalk.Leads).
+// pEnd is the leader's log end, and broker is the leader's epoch history from the span's PStart-1 or earlier. The history must include the
+// current epoch, even if that epoch has no batch yet (ChainWalk.Leads).
 //
-// Two Kafka logs with the same epoch at one offset are equal up to that offset. So the span is whole exactly if the log
-// still has the span's PEpoch at PStart-1 or, for a span that Repair opened, if that epoch begins at PStart. The log
-// end alone proves nothing, because a replica that was long out of sync may have its own tail there. The new span
-// starts with the first epoch above NativeEpoch, so it includes writes that landed before this check.
+// Two Kafka logs with the same epoch at one offset are equal up to that offset. So nothing is lost exactly if the log still has the span's
+// PEpoch at PStart-1. For a span that a repair opened, that epoch must instead begin at PStart. The log end alone proves nothing, because a
+// replica that was long out of sync may have other records at these offsets. The new span starts with the first epoch above NativeEpoch, so
+// it includes writes that arrived before this check.
 func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	s := l.Open()
 	if s == nil || s.Kind != Native {
@@ -41,10 +39,10 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	intact := s.sameLogBelow(broker)
 	switch {
 	case pEnd < s.PStart:
-		// An unclean election has left the log shorter than the span's start. Clients' next writes would land outside the span,
-		// so they would be acknowledged and stay hidden (H4).
+		// An unclean election has left the log shorter than the span's start. Clients' next writes would be appended below the span, so
+		// they would be acknowledged but stay hidden (H4).
 	case !reachesBack:
-		return nil // The broker's epochs begin later, as they do after retention, so nothing shows a loss.
+		return nil // The broker's epoch history begins later, as it does after retention, so it can't show a loss.
 	case intact:
 		return nil
 	}
@@ -67,22 +65,24 @@ func (s *Span) sameLogBelow(broker Chain) bool {
 	case s.PStart == 0 && s.PEpoch == 0:
 		return true // The span begins the log, so nothing below it can be lost.
 	}
-	// A span that Repair has opened begins where its epoch does.
+	// A span that Book.Repair has opened begins at the first offset of its epoch.
 	return slices.Contains(broker, Entry{Epoch: s.PEpoch, Start: s.PStart})
 }
 
-// NativeEnd returns the virtual end of a log with the physical end pEnd. The open span must be native, and NativeLost
-// must have found no loss. The result is never below the span's start, regardless of retention. Transaction markers at
-// the end count, as they do in Kafka.
+// NativeEnd translates the broker's log end pEnd to the log end that clients see after a failover. The newest span must be native (written
+// by clients), and NativeLost must have found no loss. The result is never below the span's start, regardless of retention. Transaction
+// markers at the end are included, as in Kafka.
 func (l *Log) NativeEnd(pEnd int64) int64 {
 	s := l.Open()
 	return s.VStart + max(pEnd-s.PStart, 0)
 }
 
-// Repair opens the native span that r asks for, in one ledger write. vEnd is the end of the last live batch below r.P,
-// from a Recovery with PEnd = r.P. The pairs stay, because the loss is an unclean election of this cluster, which phase
-// two detects by epoch (H4). The bump rises by 1, or as far as needed to pass MaxEpoch. A larger step would save no
-// record.
+// Repair applies r: it opens a new span for clients' writes, which the caller stores in one ledger write. vEnd is the end of the last
+// visible batch below r.P, from a Recovery with PEnd = r.P.
+//
+// The last mirrored epochs and offsets in b.Pairs stay. The loss is an unclean election on this cluster, which the Fetch after a failback
+// detects by the epoch (H4). The number that the proxy adds to the leader epoch rises by 1, or as far as needed to exceed MaxEpoch. A
+// larger step would save no record.
 func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 	n, err := b.Log.OpenNative(max(vEnd, b.Log.Start), r.P, r.PEpoch, 1)
 	if err != nil {
@@ -92,26 +92,28 @@ func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 	return b, nil
 }
 
-// Opening is the content of the span-opening batch, which holds one hidden, stamped record with a key. It suffices to
-// find the native span again if the ledger is lost (H3). Only a Stop without Bare asks for one, as earlier releases did.
+// Opening is the value of the hidden record that a failover can append to a partition, just before the range that clients write. It has
+// enough data to restore the mapping of that range's offsets and epochs if the ledger is lost (H3). Earlier releases always wrote the
+// record. Now only a [Stop] without Bare requests it.
 type Opening struct {
-	V       int    `json:"v"` // format, 1
+	V       int    `json:"v"` // the format's version, which is 1
 	LMO     int64  `json:"lmo"`
 	LME     int32  `json:"lme"`
 	Bump    int32  `json:"bump"`
 	Chain   Chain  `json:"chain"`
 	Start   int64  `json:"start"`
-	Gen     int16  `json:"gen"` // the latest generation given out
+	Gen     int16  `json:"gen"` // the latest generation (span number) that was assigned
 	Cluster string `json:"cluster"`
 	TopicID string `json:"topicId"`
 	Lineage string `json:"lineage"`
 }
 
-// Key returns the record's key. Each stop has its own key, so the cleaner keeps the record.
+// Key returns the record's key. Each failover has its own key, so the log cleaner keeps the record.
 func (o Opening) Key() string { return fmt.Sprintf("lockstep.span.%d", o.Gen) }
 
-// Log reconstructs the log from an opening batch with the physical end pEnd and the physical epoch pe. The result has
-// only the native span. Of the records mirrored before it, only the epoch chain is known.
+// Log reconstructs the partition's virtual log from o. pEnd and pe are the broker's end offset and leader epoch of the batch that contains
+// o. The result has only the span that clients wrote after the failover. Of the records that were mirrored before, only the leader epoch
+// history is known.
 func (o Opening) Log(pEnd int64, pe int32) *Log {
 	return &Log{
 		Spans: []Span{{Kind: Native, VStart: o.LMO, PStart: pEnd, PEpoch: pe, Bump: o.Bump, PEnd: -1}},
@@ -119,63 +121,71 @@ func (o Opening) Log(pEnd int64, pe int32) *Log {
 	}
 }
 
-// StopAction is the caller's next task in STOPPING.
+// StopAction is a kind of work that the caller of [Stop.Next] must do to fail a partition over, in the state STOPPING.
 type StopAction uint8
 
-// These are the actions of a stop. The zero value is not an action.
+// These are the actions of a failover. The zero value is not an action.
 const (
-	StopQuiesce  StopAction = iota + 1 // remove the fetcher, wait for writes in flight or give them up
-	StopRead                           // get the leader epoch, and re-read the log under it into Stop.Read
-	StopClosed                         // no longer returned: a stop keeps all that was shown (T1)
-	StopRebuild                        // begin a local shadow at From, with Book.Cut and Book.Beside in one write (H1)
-	StopCopy                           // copy the log shown into the local shadow, then store Book.Switch
-	StopOpen                           // append the batch for Opening, and read it back into Stop.Opened
-	StopWaitTxns                       // end the transaction that is open below the span, and check again (H9)
-	StopWrite                          // write Book: pair, bump, chain, native span and STOPPED at once
-	StopWindow                         // append the committed records beyond the log's end, and extend Stop.Read (R5)
-	StopLook                           // with Stop.Bare: ask the leader how its log ends, into Stop.Opened
+	StopQuiesce StopAction = iota + 1 // remove the fetcher, and wait for the writes in flight or abandon them
+	StopRead                          // get the leader epoch, and re-read the log under that epoch into Stop.Read
+	StopClosed                        // no longer returned, because a failover keeps all records that were visible (T1)
+	// begin to rebuild the compacted log from its own records at From, with Book.Cut and Book.Beside in one write (H1)
+	StopRebuild
+	StopCopy     // copy the visible records into the replacement log, and then store the result of Book.Switch
+	StopOpen     // append a batch with the step's Opening, and read the batch back into Stop.Opened
+	StopWaitTxns // end the transaction that is open below the start of clients' writes, and check again (H9)
+	StopWrite    // store the step's Book, which has the whole result and the state STOPPED, in one ledger write
+	// append the committed records that are still in the transaction buffer, and update Stop.Read (R5)
+	StopWindow
+	StopLook // with Stop.Bare: query the leader for its log end, and store the result in Stop.Opened
 )
 
-// StopStep is an action with its arguments. A field's comment names the actions that use it.
+// StopStep is one instruction that [Stop.Next] gives its caller during a partition's failover. It has an action and the action's arguments.
+// A field's comment names the actions that use the field.
 type StopStep struct {
 	Do      StopAction
 	Why     string
-	Again   bool // StopRead: the last reading was made under an older leader epoch (F6)
-	Landing bool // StopRead: writes have landed since the last reading, or wait for their replicas
+	Again   bool // StopRead: the log was last read under an older leader epoch (F6)
+	Landing bool // StopRead: since the log was last read, writes have been appended or are waiting for replication
 	Opening Opening
-	From    int64 // StopRebuild: copy the live records from here on; with Keep, earlier ones stay
+	From    int64 // StopRebuild: the first offset to copy; with Keep, the records below it stay visible
 	Keep    bool
-	T       int64 // StopRebuild: where the log shown ends
+	T       int64 // StopRebuild: the end of the visible log
 	Book    Book
-	Pair    Pair // StopWrite: the pair stored, or left alone
+	Pair    Pair // StopWrite: the last mirrored epoch and offset, whether new or unchanged
 }
 
-// StopReading is the result of re-reading the log under a known leader epoch.
+// StopReading is what a failover has found by re-reading the destination's log under a known leader epoch. The failover uses it to
+// determine the offset at which the mirrored records end.
 type StopReading struct {
 	PEpoch    int32
 	PEnd      int64
-	Broker    Chain // the leader's epochs, physical; for an open native span
+	Broker    Chain // the broker's own leader epoch history; needed if the newest span was written by clients
 	Recovered Recovered
 
-	// WindowDone says that the caller has carried out StopWindow. PEnd and Recovered.Position then include the appended
-	// records, and Recovered.Open is false if those finished every transaction.
+	// WindowDone says that the caller has carried out StopWindow. PEnd and Recovered.Position then include the appended records, and
+	// Recovered.Open is false if these records completed every transaction.
 	WindowDone bool
-	Log        *Log  // the log with a span for the appended records, or nil
-	LeftOut    []Txn // the transactions that were open, oldest first
+	Log        *Log  // the log with a span for the records that StopWindow has appended, or nil
+	LeftOut    []Txn // the source's transactions that were still open and are missing from the copy, oldest first
 }
 
-// StopOpened answers StopOpen with the end of the span-opening batch, and the physical epoch that the broker wrote into
-// it. It answers StopLook with the leader's log end, which counts writes that are not committed yet, and the epoch under
-// which the leader has told it.
+// StopOpened is the broker's offset and leader epoch at which the log ends, just before a failover lets clients write. The failover
+// compares it with its earlier read of the log, to detect elections and delayed writes.
+//
+// After StopOpen, it has the end offset and leader epoch of the batch that the failover has appended. After StopLook, it has the leader's
+// log end, including writes that are not committed yet, and the epoch under which the leader responded.
 type StopOpened struct {
 	PEnd   int64
 	PEpoch int32
-	Last   int32 // StopLook: the physical epoch of the batch that ends at Read.PEnd, or -1 if the log begins there
+	Last   int32 // StopLook: the broker's epoch of the batch that ends at Read.PEnd, or -1 if the log begins at that offset
 }
 
-// Stop decides the steps from STOPPING to STOPPED. The caller fills it in like an Alignment, and it holds no lasting
-// state. One final ledger write stores pair, bump, chain, native span and state, so no stored step can be wrong (F6,
-// F10). A new owner starts with an empty Stop, and the earlier attempt leaves only batches that clients never see.
+// Stop is the state machine of one partition's failover, which leads from STOPPING to STOPPED. The caller fills in the fields that it
+// knows, calls Next, and does the returned step.
+//
+// A Stop has no durable state. One final ledger write stores the whole result, so no stored intermediate step can be wrong (F6, F10). If
+// another instance takes the partition over, it starts with an empty Stop. The earlier attempt leaves only batches that clients never see.
 type Stop struct {
 	Book     Book
 	BumpStep int32
@@ -184,23 +194,24 @@ type Stop struct {
 	Leader    int32 // the destination's leader epoch, which the caller must read last
 	Read      *StopReading
 	Opened    *StopOpened
-	Unstable  bool // the log's LSO lies below the span's start
+	Unstable  bool // the broker's last stable offset lies below the offset at which clients' writes will begin
 	Compacted bool
-	Window    bool // the caller answers StopWindow
+	Window    bool // the caller supports the step StopWindow
 
-	// Bare makes the stop append no batch of its own: the caller answers StopLook instead of StopOpen, and the native span
-	// begins where the reading ends. A write that lands later leaves a hole in that span, and shifts nothing (F11).
+	// Bare makes the failover append no batch of its own. The caller gets StopLook instead of StopOpen, and the span for clients' writes
+	// begins at the log end in Read. A mirrored batch that arrives later leaves a hole in that span, and shifts no offset (F11).
 	Bare bool
-	// Away says that the clients come from the source, also if nothing has been mirrored since they last wrote here. They
-	// have seen its epochs and have counted their sequences on, so the native span can't simply continue (W22).
+	// Away says that the clients are moving here from the source, even if nothing has been mirrored since they last wrote to this cluster.
+	// They have seen the source's leader epochs, and their sequence numbers have advanced. So the span that they last wrote to here can't
+	// simply continue (W22).
 	Away bool
-	// Waited counts the readings that were made again with StopStep.Landing. The caller raises it.
+	// Waited is how often the log was read again because of StopStep.Landing. The caller increments it.
 	Waited int
 }
 
-// patience is how often a stop reads the log again for writes that are landing. Somebody who writes past the proxy must
-// not hold a failover up for ever.
-const patience = 3
+// maxRereads limits how often a failover reads the log again because writes are still arriving. A client that bypasses the proxy must not
+// delay a failover for ever.
+const maxRereads = 3
 
 // Next returns the next step.
 func (s *Stop) Next() StopStep {
@@ -209,21 +220,22 @@ func (s *Stop) Next() StopStep {
 		return StopStep{Do: StopQuiesce}
 	case s.Book.Log.Open() == nil:
 		// Nothing was ever mirrored, so clients get the brokers' own offsets and epochs.
-		return s.unchanged(Adopt(nil, s.Book.Log.Start))
+		return s.finishUnchanged(Adopt(nil, s.Book.Log.Start))
 	case s.Book.BeforeCut() && s.Book.Log.Open().Bump == s.Book.Log.Bump && !s.Away:
-		// The failback has not cut the log yet, so the native span can go on (F1). It can't if the epoch shown has been
-		// raised since it opened, or if the clients come back from the source (W22).
-		return s.unchanged(s.Book.Log)
+		// The failback has not truncated the log yet, so clients can go on writing to the span of the last failover (F1). That is not
+		// possible if the leader epoch that clients see was raised since the span was opened, or if the clients come back from the source
+		// (W22).
+		return s.finishUnchanged(s.Book.Log)
 	case s.Book.Shadow != nil && s.Book.Shadow.Local:
-		return StopStep{Do: StopCopy} // A rebuild that a stop has begun must be finished first (H1).
+		return StopStep{Do: StopCopy} // A rebuild that a failover has begun must be finished first (H1).
 	case s.Read == nil:
 		return StopStep{Do: StopRead}
 	case s.Read.PEpoch != s.Leader:
-		// An election since the reading may have cost the log its tail, and the pair would cover the lost records (F6).
+		// An election since the log was read may have removed the log's tail. The last mirrored offset would then cover lost records (F6).
 		return StopStep{Do: StopRead, Again: true}
 	}
 
-	lmo, step, ok := s.lmo()
+	lmo, step, ok := s.findLMO()
 	if !ok {
 		return step
 	}
@@ -231,19 +243,20 @@ func (s *Stop) Next() StopStep {
 	l := s.Book.Log
 	switch {
 	case s.Book.BeforeCut():
-		l = l.Join(s.Read.Broker) // The open native span will be closed, and only the broker knows its epochs.
+		l = l.Join(s.Read.Broker) // The span that clients wrote will be closed, and only the broker has its epochs.
 	case s.Window && !s.Read.WindowDone:
-		return StopStep{Do: StopWindow} // Without the rest of the window, the log could keep half a transaction (M11).
+		// Without the records in the transaction buffer, the log could end with half a transaction (M11).
+		return StopStep{Do: StopWindow}
 	case s.Read.Log != nil:
-		l = s.Read.Log // It has a span for the records that StopWindow has appended (R5).
+		l = s.Read.Log // This log has a span for the records that StopWindow has appended (R5).
 	}
 
 	lme := l.Chain.Truncate(lmo).Newest()
 	if s.Bare {
-		return s.atEnd(l, lmo, lme)
+		return s.finishBare(l, lmo, lme)
 	}
 
-	// A stop that is not bare appends a batch of its own, behind which the native span begins.
+	// Without Bare, the failover appends a batch of its own, and clients' writes begin after that batch.
 	if s.Opened == nil {
 		bump := nativeBump(l, s.Read.PEpoch, s.BumpStep)
 		return StopStep{Do: StopOpen, Opening: Opening{
@@ -253,42 +266,42 @@ func (s *Stop) Next() StopStep {
 	}
 	switch {
 	case s.Opened.PEpoch != s.Read.PEpoch || s.Opened.PEpoch != s.Leader:
-		// The destination has had an election, so the reading is outdated (F6).
+		// The destination has had an election, so s.Read is outdated (F6).
 		return StopStep{Do: StopRead, Again: true}
 	case s.Opened.PEnd <= s.Read.PEnd:
-		// The batch has not landed behind the end that was read, so the log has become shorter.
+		// The appended batch does not end above the log end that was read, so the log has become shorter.
 		return StopStep{Do: StopRead, Again: true}
 	case s.Unstable:
-		// A transaction that is open below the span would block read_committed consumers (H9).
+		// A transaction that is open below the start of clients' writes would block read_committed consumers (H9).
 		return StopStep{Do: StopWaitTxns}
 	}
 
 	n, err := l.OpenNative(lmo, s.Opened.PEnd, s.Opened.PEpoch, s.BumpStep)
-	return s.write(l, n, lme, err)
+	return s.writeStep(l, n, lme, err)
 }
 
-// atEnd takes the last steps of a stop that appends no batch of its own (Bare). r is the stop's reading of the log, and o is
-// what the leader has since said about the log's end. lmo and lme are the offset and the leader epoch up to which the log was
+// finishBare returns the last steps of a failover that appends no batch of its own (Bare). It compares the log as it was read (s.Read) with
+// the log end that the leader has reported since (s.Opened). lmo and lme are the offset and the leader epoch up to which the log was
 // mirrored.
-func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
+func (s *Stop) finishBare(l *Log, lmo int64, lme int32) StopStep {
 	r, o := s.Read, s.Opened
 	switch {
 	case o == nil:
 		return StopStep{Do: StopLook}
 	case o.PEpoch != r.PEpoch || o.PEnd < r.PEnd:
-		// The destination has had an election, or its log has become shorter, so the reading is outdated (F6).
+		// The destination has had an election, or its log has become shorter, so s.Read is outdated (F6).
 		return StopStep{Do: StopRead, Again: true}
 	case o.PEnd > r.PEnd && s.Compacted:
-		// Writes have landed since the reading, which clients would never see. On a compacted topic they must be inspected,
-		// because the cleaner could keep them in place of records that clients do see (H1).
+		// Batches have been appended since the log was read, and clients would never see them. On a compacted topic they must be inspected,
+		// because the cleaner could keep them in place of visible records (H1).
 		return StopStep{Do: StopRead, Landing: true}
-	case o.PEnd > r.PEnd && s.Waited < patience && r.Log == nil:
-		// Writes have landed since the reading. They may be mirrored batches, which another reading would save. But the
-		// failover waits only a few times for that. It doesn't wait at all once it has appended the committed records that were
-		// still in memory (r.Log is set), because it would have to append those again.
+	case o.PEnd > r.PEnd && s.Waited < maxRereads && r.Log == nil:
+		// Batches have been appended since the log was read. They may be mirrored batches, which another read would make visible. The
+		// failover reads again only a few times. It doesn't read again after it has appended the records of the transaction buffer (r.Log
+		// is set), because it would have to append those records again.
 		return StopStep{Do: StopRead, Landing: true}
 	case s.Unstable:
-		// A transaction that is open below the span would block read_committed consumers (H9).
+		// A transaction that is open below the start of clients' writes would block read_committed consumers (H9).
 		return StopStep{Do: StopWaitTxns}
 	}
 
@@ -297,33 +310,33 @@ func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
 		e.LivePEnd = r.PEnd
 	}
 	n, err := l.OpenAtEnd(e, s.BumpStep)
-	return s.write(l, n, lme, err)
+	return s.writeStep(l, n, lme, err)
 }
 
-// lmo returns the LMO, or false and a step that must come first. The LMO is the position of the re-read log, but at
-// least the log start. The position can be lower in an empty generation that was opened at the base of the batch that
-// holds the start (F8).
-func (s *Stop) lmo() (int64, StopStep, bool) {
+// findLMO returns the first offset that was not mirrored (LMO), or false and a step that must come first. The LMO is the position that was
+// recovered from the log, but at least the log start. The position is below the log start if the log was truncated to the base of the batch
+// that contains the start, and nothing was mirrored since (F8).
+func (s *Stop) findLMO() (int64, StopStep, bool) {
 	r := &s.Read.Recovered
 	switch {
 	case s.Book.Shadow != nil:
-		// The source may be gone, so only the log shown can fill a shadow.
-		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "a rebuild from the source was unfinished"), false
+		// The source may be lost, so the unfinished rebuild can only be completed from the local, visible records.
+		return 0, s.rebuildStep(false, max(r.Position, s.Book.Log.Open().VStart), "a rebuild from the source was unfinished"), false
 	case s.Compacted && s.Book.Unlooked():
-		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart),
+		return 0, s.rebuildStep(false, max(r.Position, s.Book.Log.Open().VStart),
 			"the topic was not always compacted, and dead records may lie behind live ones"), false
 	case s.Compacted && (r.Dead.Any() || r.Dead.SameAhead > 0):
-		// Dead batches above the end will never get a live copy, and they may displace any older record.
-		// So the log's first records can stay only if all dead batches are copies of live ones (H1).
+		// Hidden batches beyond the log's end will never be mirrored again, and the cleaner may keep them in place of any older record. So
+		// the rebuild may leave the log's first records in place only if all hidden batches are duplicates of visible ones (H1).
 		onlyCopies := r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0
-		return 0, s.rebuild(onlyCopies, max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
+		return 0, s.rebuildStep(onlyCopies, max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
 	}
 	return max(r.Position, s.Book.Log.Start), StopStep{}, true
 }
 
-// rebuild returns the step that copies the log shown to after the last dead batch. With keep, the copy starts at the
-// lowest offset that has a dead copy. It needs no source, and preserves offsets and epochs.
-func (s *Stop) rebuild(keep bool, t int64, why string) StopStep {
+// rebuildStep returns the step that appends the visible records again, after the last hidden batch. With keep, the copying starts at the
+// lowest offset that has a hidden duplicate. The rebuild needs no source, and preserves offsets and epochs.
+func (s *Stop) rebuildStep(keep bool, t int64, why string) StopStep {
 	l := s.Book.Log
 	step := StopStep{Do: StopRebuild, Why: why, Keep: keep, T: t, From: l.Spans[0].VStart}
 	if keep {
@@ -332,31 +345,33 @@ func (s *Stop) rebuild(keep bool, t int64, why string) StopStep {
 	return step
 }
 
-// unchanged finishes a stop that came before phase one's cut. The native log continues, and the pairs stay as they are:
-// a new one would vouch for records that were never compared (F1).
-func (s *Stop) unchanged(l *Log) StopStep {
+// finishUnchanged returns the last step of a failover that comes before a failback has truncated the log. Clients go on writing with the
+// same offsets and epochs. The last mirrored epochs and offsets stay too, because new ones would cover records that were never compared
+// with the source (F1).
+func (s *Stop) finishUnchanged(l *Log) StopStep {
 	b := s.Book
 	b.Log = l
 	b.State = StateStopped
 	return StopStep{Do: StopWrite, Book: b, Pair: ValidPair(b.Pairs, s.Book.Source)}
 }
 
-// write returns the last step. n is l with the native span, unless err says why that can't open.
-func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
+// writeStep returns the failover's last step, which stores the result. n is l with the span for clients' writes added. If err is set, that
+// span could not be opened, and the step is to read the log again.
+func (s *Stop) writeStep(l, n *Log, lme int32, err error) StopStep {
 	b := s.Book
-	beforeCut := b.BeforeCut()
+	beforeTruncation := b.BeforeCut()
 	if err != nil {
-		// The new span would break an invariant, so the reading no longer matches the log.
+		// The new span would break an invariant, so s.Read no longer matches the log.
 		return StopStep{Do: StopRead, Again: true, Why: err.Error()}
 	}
 
-	// No pair may cover offsets at which clients will now write other records (H7).
+	// No stored last mirrored offset may cover offsets at which clients will now write other records (H7).
 	t := n.Open().VStart
 	b.Pairs = LowerPairs(b.Pairs, l.Chain, t, false)
 	pair := ValidPair(b.Pairs, s.Book.Source)
-	if !beforeCut {
-		// Only a log that has been aligned with the source gets a new pair. Any other may hold records that the source
-		// lacks, and the pair would vouch for them (F1).
+	if !beforeTruncation {
+		// Only a log that has been aligned with the source gets a new last mirrored epoch and offset. An unaligned log may have records
+		// that the source doesn't have, and a failback would treat them as shared (F1).
 		pair = Pair{
 			Cluster: s.Book.Source.Cluster,
 			TopicID: s.Book.Source.TopicID,
@@ -364,15 +379,16 @@ func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
 			LME:     min(lme, l.Chain.Truncate(t).Newest()),
 			LMO:     t,
 		}
-		pair.Unsettled = unsettled(s.Read.LeftOut, s.Read.Recovered.Open)
+		pair.Unsettled = newUnsettled(s.Read.LeftOut, s.Read.Recovered.Open)
 		if pair.None() {
 			pair.LMO = -1
 		}
 		b.Pairs = SetPair(b.Pairs, pair)
 	}
 
-	if beforeCut && s.Away && t > l.Open().VStart {
-		// Producers that move get their ids by the generation, and the broker knows those of the last stay (W22).
+	if beforeTruncation && s.Away && t > l.Open().VStart {
+		// The ids of producers that move are derived from the log's generation number. The broker still has the ids from the clients' last
+		// time on this cluster, so a new number is needed (W22).
 		if gen, err := n.NextGeneration(nil); err == nil {
 			n.LastGen = gen
 		}
@@ -383,8 +399,8 @@ func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
 	return StopStep{Do: StopWrite, Book: b, Pair: pair}
 }
 
-// nativeBump returns the bump for a native span that opens under pe. It raises the epoch shown by at least step, and
-// above every epoch that the log has ever had (F2, M1).
+// nativeBump returns the number that the proxy adds to the broker's leader epoch pe after a failover. The number raises the epoch that
+// clients see by at least step, and above every epoch that the log has ever had (F2, M1).
 func nativeBump(l *Log, pe, step int32) int32 {
 	least := max(l.MaxEpoch, l.Chain.Newest()) + 1 - pe
 	return min(max(l.Bump+step, least), math.MaxInt32-pe)

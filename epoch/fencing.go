@@ -1,29 +1,31 @@
 package epoch
 
-// Epoch fencing keeps the epoch shown at or above the source's at every append (DLE >= SLE). Otherwise a consumer that
-// brings an epoch from the source would wait for Metadata to reach it.
+// Epoch fencing keeps the leader epoch that clients see on the destination at or above the source's epoch, at every append. Otherwise a
+// consumer that brings an epoch from the source would wait until Metadata responses reach that epoch.
 const (
-	// FenceMargin is how close the source's epoch may come to the epoch shown before that is raised.
+	// FenceMargin is how close the source's epoch may come to the epoch that clients see, before Lockstep raises the latter.
 	FenceMargin int32 = 3
-	// FenceHeadroom is how far above the source's epoch the one shown is raised.
+	// FenceHeadroom is how far above the source's epoch Lockstep raises the epoch that clients see.
 	FenceHeadroom int32 = 10
-	// BumpStep is the amount by which a stop raises the epoch shown. It exceeds the number of elections that a lost
+	// BumpStep is the amount by which a failover raises the leader epoch that clients see. It exceeds the number of elections that a lost
 	// source is likely to have (M1).
 	BumpStep int32 = 1000
 )
 
-// Fence says whether a source epoch requires a higher epoch shown, and how soon.
+// Fence is the result of comparing a leader epoch of the source with the leader epoch that clients see on the destination. It says whether
+// Lockstep must raise the destination's epoch, and whether mirroring must wait for that.
 type Fence uint8
 
 // These are the results of FenceFor. The zero value is not a result.
 const (
 	FenceNone  Fence = iota + 1
-	FenceLater       // append, and raise the epoch shown in the background
-	FenceFirst       // go to EPOCH_FENCING, and append nothing until the raise is in the ledger
+	FenceLater       // append the batch, and raise the epoch that clients see in the background
+	FenceFirst       // go to EPOCH_FENCING, and append nothing until the higher epoch is stored in the ledger
 )
 
-// FenceFor compares e with the epoch shown under the physical leader epoch pe. e is the epoch of a batch to append, or
-// the leader epoch in the source's metadata. In the second case, FenceFirst can wait until the next append.
+// FenceFor compares the source's epoch e with the epoch that clients see while the destination broker's epoch is pe. e is the epoch of a
+// batch to append, or the leader epoch in the source's metadata. If e comes from metadata, the caller may defer FenceFirst until the next
+// append.
 func (l *Log) FenceFor(e, pe int32) Fence {
 	shown := l.Shown(pe)
 	switch {
@@ -35,8 +37,8 @@ func (l *Log) FenceFor(e, pe int32) Fence {
 	return FenceNone
 }
 
-// Raised returns l with the epoch shown raised to e + headroom, or l itself if FenceFor returns FenceNone. It never
-// lowers the epoch. A raise needs a ledger write but no election. Outside tests, headroom is FenceHeadroom.
+// Raised returns l with the leader epoch that clients see raised to e + headroom, or l itself if FenceFor returns FenceNone. It never
+// lowers the epoch. Raising the epoch needs a ledger write but no election. Outside tests, headroom is FenceHeadroom.
 func (l *Log) Raised(e, pe, headroom int32) *Log {
 	bump := max(l.Bump, e+headroom-pe)
 	if l.FenceFor(e, pe) == FenceNone || bump == l.Bump {

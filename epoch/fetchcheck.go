@@ -1,47 +1,49 @@
 package epoch
 
-// FetchCheck holds a Fetch's arguments for one partition and that partition's current bounds. All offsets are virtual.
+// FetchCheck is the input for validating one partition of a client's Fetch request: the request's offset and epochs, and the partition's
+// current bounds. All offsets are those that clients see.
 type FetchCheck struct {
 	Offset             int64
-	CurrentLeaderEpoch int32 // -1: not given
-	LastFetchedEpoch   int32 // -1: not given
-	LeaderEpoch        int32 // the current epoch shown
-	Start              int64 // virtual log start shown
-	VirtualEnd         int64 // end of the last live batch
-	Position           int64 // >= VirtualEnd: first source offset not yet mirrored
-	EverShown          int64 // highest end or position shown since the last cut
+	CurrentLeaderEpoch int32 // -1 if the request has none
+	LastFetchedEpoch   int32 // -1 if the request has none
+	LeaderEpoch        int32 // the current leader epoch that clients see
+	Start              int64 // the log start offset that clients see
+	VirtualEnd         int64 // the end of the last visible batch
+	Position           int64 // the first source offset that is not yet mirrored; at least VirtualEnd
+	EverShown          int64 // the highest log end or Position that clients were shown since the last truncation
 }
 
-// FetchAnswer is the outcome of the checks that a broker makes before it reads for a Fetch.
+// FetchAnswer is the result of validating one partition of a Fetch request, as a broker does before it reads. It says whether the proxy
+// reads records, or else which error or empty response the client gets.
 type FetchAnswer uint8
 
 // These are the results of CheckFetch. The zero value is not a result.
 const (
 	FetchRead         FetchAnswer = iota + 1
-	FetchEmpty                    // offset in (VirtualEnd, Position]: nothing to read yet (hazard H11)
+	FetchEmpty                    // the offset is in (VirtualEnd, Position], so there is nothing to read yet (H11)
 	FetchFenced                   // FENCED_LEADER_EPOCH
 	FetchUnknownEpoch             // UNKNOWN_LEADER_EPOCH
 	FetchOutOfRange               // OFFSET_OUT_OF_RANGE
-	FetchDiverging                // no records, DivergingEpoch
-	FetchNotAvailable             // OFFSET_NOT_AVAILABLE: the offset was shown before and has not been cut (H12)
+	FetchDiverging                // the response has a DivergingEpoch and no records
+	FetchNotAvailable             // OFFSET_NOT_AVAILABLE: clients were shown the offset before, and it has not been truncated (H12)
 )
 
-var fetchAnswerNames = [...]string{"none", "read", "empty", "fenced", "unknown-epoch", "out-of-range", "diverging", "not-available"}
+var fetchResultNames = [...]string{"none", "read", "empty", "fenced", "unknown-epoch", "out-of-range", "diverging", "not-available"}
 
-// String returns the answer's name for logs and metric labels.
+// String returns the result's name for logs and metric labels.
 func (a FetchAnswer) String() string {
-	if int(a) < len(fetchAnswerNames) {
-		return fetchAnswerNames[a]
+	if int(a) < len(fetchResultNames) {
+		return fetchResultNames[a]
 	}
 	return "unknown"
 }
 
-// Destructive reports whether the answer makes a client discard its position or records. The proxy must re-read ledger
-// and tail before it gives such an answer, because it may only be lagging (H12).
+// Destructive reports whether the result makes a client discard its position or records. Before the proxy sends such a response, it must
+// re-read the ledger and the log's tail, because its own copy of them may be outdated (H12).
 func (a FetchAnswer) Destructive() bool { return a == FetchOutOfRange || a == FetchDiverging }
 
-// CheckFetch applies a broker's checks, in their order, to the virtual log. The Entry
-// is the diverging epoch and its end offset, (-1, -1) for any other answer.
+// CheckFetch validates a Fetch against the log that clients see, with a broker's checks in a broker's order. For FetchDiverging, the Entry
+// has the diverging epoch and its end offset. For any other result, it is (-1, -1).
 func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 	none := Entry{Epoch: -1, Start: -1}
 	if c.CurrentLeaderEpoch >= 0 {
@@ -52,8 +54,8 @@ func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 			return FetchUnknownEpoch, none
 		}
 	}
-	// An offset above the position may have been shown before. Then this instance lags, or a new leader's high
-	// watermark does.
+	// Clients may already have been shown an offset above the mirror's position. In that case, either this instance or a new leader's high
+	// watermark is lagging.
 	behind := c.Offset > c.Position && c.Offset <= c.EverShown
 	if c.LastFetchedEpoch >= 0 {
 		e, end := l.EndOffsetFrom(c.LastFetchedEpoch, c.Start, c.Position)
@@ -81,11 +83,11 @@ func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 	return FetchRead, none
 }
 
-// TruncateTo returns the offset t to which a follower cuts when the source answers its last epoch with (epoch, end). If
-// again is set, the follower asks again with the newest epoch that remains
+// TruncateTo returns the offset t to which a follower truncates its log, when the source responds with (epoch, end) to a query for the
+// follower's last epoch. If again is set, the follower must repeat the query with the newest epoch that remains
 // (AbstractFetcherThread.getOffsetTruncationState). localEnd is the follower's position.
 //
-// If end is -1, the source doesn't know the epoch. Then t is -1, and the caller must find out why before it cuts.
+// If end is -1, the source doesn't have the epoch. Then t is -1, and the caller must find out why before it truncates.
 func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool) {
 	if end < 0 {
 		return -1, false
@@ -94,8 +96,8 @@ func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool
 		return min(end, localEnd), false
 	}
 	if c[0].Epoch > epoch {
-		// The source has none of the local epochs. A cut that removes nothing would get the same answer for ever, so in
-		// that case cut to the first local epoch's start. Kafka's own look-up goes there at once.
+		// The source has none of the local epochs. If truncating to end would remove nothing, the source would send the same response for
+		// ever. In that case, truncate to the start of the first local epoch. Kafka's own look-up returns that offset at once.
 		if end < localEnd {
 			return end, false
 		}
@@ -111,14 +113,16 @@ func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool
 	return min(fo, localEnd), true
 }
 
-// RangeAction is the mirror's reaction to OFFSET_OUT_OF_RANGE from the source.
+// RangeAction is what the mirror must do after the source has responded to a Fetch with OFFSET_OUT_OF_RANGE: continue, truncate the copy,
+// or restart at the source's log start.
 type RangeAction uint8
 
 // These are the results of OutOfRange. The zero value is not a result.
 const (
-	RangeGoOn    RangeAction = iota + 1 // continue at the position
-	RangeCut                            // cut to the end of the source's log, which is shorter
-	RangeRestart                        // retention has passed the position, so Restart at the source's start and report the gap
+	RangeGoOn RangeAction = iota + 1 // continue at the current position
+	RangeCut                         // truncate to the end of the source's log, which is shorter than the copy
+	// retention has removed the records at the position, so call Log.Restart with the source's start and report the gap
+	RangeRestart
 )
 
 // OutOfRange returns the action and the offset at which to continue. sourceStart and sourceEnd must be freshly read.
@@ -132,18 +136,18 @@ func OutOfRange(position, sourceStart, sourceEnd int64) (a RangeAction, at int64
 	return RangeGoOn, position
 }
 
-// HighWatermark returns the high watermark to show in a Fetch response whose last batch is last, which is zero for an empty
-// response. Clients see virtual offsets (V), while the broker has physical ones (P). hw is the broker's physical high
-// watermark, and knownEnd is the newest virtual end known to lie below it.
+// HighWatermark returns the high watermark that a client gets in a Fetch response. last is the response's last batch, or the zero value if
+// the response is empty. hw is the broker's own high watermark. knownEnd is the highest log end, in clients' offsets, that is known to lie
+// below hw.
 func (l *Log) HighWatermark(last Placed, hw, knownEnd int64) int64 {
 	end := max(last.VEnd, knownEnd)
 	if last.PEnd <= last.P {
 		return end // The response is empty, so there is no batch to count from.
 	}
 	if open := len(l.Spans) - 1; open >= 0 && last.Span == open && l.Spans[open].Kind == Native {
-		// The last batch lies in the open native span, which holds what clients have written since the failover. There each
-		// further physical offset adds one virtual offset. Elsewhere hidden batches may lie below hw, and consumers would never
-		// reach a high watermark that counted them (H14).
+		// The last batch lies in the range that clients have written since the failover. In that range, each further offset of the broker
+		// is one further offset for clients. In other ranges, hidden batches may lie below hw, and consumers would never reach a high
+		// watermark that included them (H14).
 		end = max(end, last.VEnd+hw-last.PEnd)
 	}
 	return end

@@ -2,47 +2,47 @@ package epoch
 
 import "sort"
 
-// Sample says that a live batch, one that clients see, begins at virtual offset V and physical offset P. Virtual offsets are
-// the clients', and physical offsets are the broker's.
+// Sample is one entry of an [Index], which translates clients' offsets to the broker's. It says that a visible batch begins at offset V for
+// clients, and at offset P in the broker's log.
 type Sample struct{ V, P int64 }
 
-// Index is a bounded, sparse list of samples of one partition's live batches. It helps to find the physical offset of a
-// virtual one in few round trips. It is only a hint, because batches describe themselves. Live batches rise in both
-// offsets, so one list serves all spans.
+// Index is a bounded, sparse, in-memory offset index of one mirrored partition. It maps offsets that clients see (virtual) to the broker's
+// offsets (physical), so that the proxy finds a batch in few round trips. It is only a hint, because each batch's header has the true
+// offsets. Visible batches rise in both offsets, so one sorted list serves the whole log.
 //
 // An Index is not safe for concurrent use. The zero value ignores all samples, so use NewIndex.
 type Index struct {
 	s    []Sample
 	max  int
-	step int64 // least virtual distance between samples; doubles whenever the list is full
+	step int64 // the minimum distance between samples, in clients' offsets; doubles whenever the list is full
 }
 
 // NewIndex returns an index for up to max(limit, 2) samples of 16 bytes each.
 func NewIndex(limit int) *Index { return &Index{max: max(limit, 2), step: 1} }
 
-// Len is the number of samples held.
+// Len returns the number of samples in the index.
 func (x *Index) Len() int { return len(x.s) }
 
-// Add takes a sample of a live batch, in any order. If two samples contradict each other, the physically later one
-// wins, because a cut appends the new branch after the old one.
+// Add adds a visible batch that begins at offset v for clients and at the broker's offset p. Batches may be added in any order. If two
+// samples contradict each other, the sample with the higher p wins, because records that replace truncated ones are appended after them.
 func (x *Index) Add(v, p int64) {
 	if x.max == 0 {
 		return
 	}
 	i := sort.Search(len(x.s), func(i int) bool { return x.s[i].V >= v })
 	if i > 0 && x.s[i-1].P >= p {
-		return // the new sample belongs to a branch that was cut
+		return // the new sample's batch has been truncated
 	}
 	j := i
 	for j < len(x.s) && x.s[j].P <= p {
-		j++ // the old sample has been cut, or equals the new one
+		j++ // the old sample's batch has been truncated, or the old sample equals the new one
 	}
 	if j < len(x.s) && x.s[j].V == v {
 		return
 	}
 
-	// The old samples from i to j-1 are outdated, so the neighbours are i-1 and j. A new sample that lies less than x.step
-	// offsets from one of them is left out, or the index would fill up with samples that save no reading.
+	// The old samples from i to j-1 are outdated, so the new sample's neighbours are i-1 and j. The new sample is dropped if it lies less
+	// than x.step offsets from a neighbour. Otherwise the index would fill up with samples that save no reading.
 	nearPrevious := i > 0 && v-x.s[i-1].V < x.step
 	if nearPrevious || (j < len(x.s) && x.s[j].V-v < x.step) {
 		x.s = append(x.s[:i], x.s[j:]...)
@@ -63,8 +63,8 @@ func (x *Index) Add(v, p int64) {
 	x.s[i] = Sample{V: v, P: p}
 }
 
-// thin doubles the distance between samples until it has dropped some. If they are evenly spaced, it drops at least
-// half.
+// thin doubles the minimum distance between samples until some samples are dropped. If the samples are evenly spaced, at least half of them
+// are dropped.
 func (x *Index) thin() {
 	for n := len(x.s); len(x.s) == n; {
 		x.step *= 2
@@ -96,24 +96,24 @@ func (x *Index) FloorP(p int64) (Sample, bool) {
 	return x.s[i-1], true
 }
 
-// DropFromV forgets the samples at or above virtual offset t, after a cut.
+// DropFromV removes the samples at or above the clients' offset t, after a truncation.
 func (x *Index) DropFromV(t int64) {
 	x.s = x.s[:sort.Search(len(x.s), func(i int) bool { return x.s[i].V >= t })]
 }
 
-// DropFrom forgets the samples at or above physical offset p, after the loss of a tail.
+// DropFrom removes the samples at or above the broker's offset p, after the broker has lost the log's tail.
 func (x *Index) DropFrom(p int64) {
 	x.s = x.s[:sort.Search(len(x.s), func(i int) bool { return x.s[i].P >= p })]
 }
 
-// DropBelow forgets the samples below physical offset p, after retention has removed their batches.
+// DropBelow removes the samples below the broker's offset p, after retention has removed their batches.
 func (x *Index) DropBelow(p int64) {
 	x.s = append(x.s[:0], x.s[sort.Search(len(x.s), func(i int) bool { return x.s[i].P >= p }):]...)
 }
 
-// Follow forgets the samples that the change from old to l has made wrong. These lie at or above the virtual or
-// physical start of the first span that old lacks. Call it with every new snapshot of a partition before adding samples
-// found under that snapshot, and add none that were found under an older one.
+// Follow removes the samples that became wrong when the partition's log changed from old to l. These are the samples at or above the start
+// of the first span that l has and old doesn't. Call Follow with every new snapshot of the log, before adding samples that were found with
+// that snapshot. Don't add samples that were found with an older snapshot.
 func (x *Index) Follow(old, l *Log) {
 	for i := range l.Spans {
 		s := &l.Spans[i]
@@ -132,12 +132,12 @@ func (x *Index) Follow(old, l *Log) {
 	}
 }
 
-// SeekV returns the physical offset p at which to start reading for virtual offset v, and the span that holds p. All
-// live batches that hold or follow v lie at or after p. If no span holds v, span is -1 and p is the first span's start.
-// x may be nil.
+// SeekV returns the broker's offset p at which to start reading for the clients' offset v, and the index of the span that contains p. All
+// visible batches that contain or follow v lie at or after p. If no span contains v, span is -1 and p is the first span's start. x may be
+// nil.
 //
-// The caller walks from p with Walk(from, false). If the index knows the batch at p, from is that batch's virtual
-// offset, and the chain is exact from there. Otherwise from is v.
+// The caller reads from p, and classifies the batches with Walk(from, false). If x has a sample for the batch at p, from is that batch's
+// offset for clients, so the check for missing batches is exact from that batch on. Otherwise from is v.
 func (l *Log) SeekV(x *Index, v int64) (p, from int64, span int) {
 	span = l.SpanAtV(v)
 	if span < 0 {
@@ -166,8 +166,8 @@ func (l *Log) SeekV(x *Index, v int64) (p, from int64, span int) {
 	return p, from, span
 }
 
-// SkipTo returns the first physical offset at or after p where a live batch may begin. It skips the dead rest of each
-// closed span whose live end is known (M7).
+// SkipTo returns the first offset of the broker at or after p at which a visible batch may begin. It skips the hidden batches at the end of
+// each closed span whose PEnd is known (M7).
 func (l *Log) SkipTo(p int64) int64 {
 	i := l.SpanAtP(p)
 	if i < 0 {
@@ -182,26 +182,30 @@ func (l *Log) SkipTo(p int64) int64 {
 	return p
 }
 
-// TimeIndex is a sparse running maximum of the timestamps, in ms, of the live batches in consecutive spans. The
-// broker's own index would answer with dead records too (M8). A running maximum never falls, so only the sparseness
-// limits the precision of a look-up. It must hold no dead batches. After a cut, call DropFrom with the first batch that
-// was cut, or start a new index.
+// TimeIndex is a sparse in-memory index from timestamps, in ms, to the broker's offsets, for look-ups by time in a mirrored partition. The
+// broker's own time index can't be used, because it would also find hidden records (M8).
+//
+// The index stores the running maximum of the timestamps of the visible batches in consecutive spans. A running maximum never falls, so
+// only the sparseness limits the precision of a look-up. The index must contain no hidden batches. After a truncation, call DropFrom with
+// the first truncated batch, or start a new index.
 //
 // A TimeIndex is not safe for concurrent use. Create it with NewTimeIndex.
 type TimeIndex struct {
 	e   []timeEntry
 	max int
-	p   int64 // last batch added
+	p   int64 // the broker's offset of the last batch that was added
 	any bool
 }
 
-// timeEntry says that the batches from p to the next entry raise the maximum to ts. The batch at last reaches ts.
+// timeEntry is one entry of a [TimeIndex], for the batches from the broker's offset p up to the next entry. ts is the highest timestamp up
+// to the end of these batches, and last is the offset of the batch that has that timestamp.
 type timeEntry struct{ p, last, ts int64 }
 
 // NewTimeIndex returns an index for up to max(limit, 2) entries of 24 bytes each.
 func NewTimeIndex(limit int) *TimeIndex { return &TimeIndex{max: max(limit, 2)} }
 
-// Add takes the next live batch. If p does not rise, it does nothing and returns false.
+// Add adds the next visible batch, with the broker's offset p and the highest timestamp maxTs. If p is not above the last batch's offset,
+// Add does nothing and returns false.
 func (x *TimeIndex) Add(p, maxTs int64) bool {
 	if x.any && p <= x.p {
 		return false
@@ -213,7 +217,7 @@ func (x *TimeIndex) Add(p, maxTs int64) bool {
 		return true
 	}
 	if n >= max(x.max, 2) {
-		// A merged pair keeps the first p and the later maximum, so look-ups still begin early enough.
+		// Two merged entries keep the first entry's p and the second entry's maximum, so look-ups still begin early enough.
 		out := x.e[:0]
 		for i := 0; i < n; i += 2 {
 			m := x.e[i]
@@ -229,8 +233,8 @@ func (x *TimeIndex) Add(p, maxTs int64) bool {
 	return true
 }
 
-// FirstAtOrAbove returns the physical offset from which to search for the first record with a timestamp of at least ts.
-// No earlier live batch holds such a record. ok reports whether any batch in the index does.
+// FirstAtOrAbove returns the broker's offset from which to search for the first record with a timestamp of at least ts. No earlier visible
+// batch has such a record. ok reports whether any batch in the index has such a record.
 func (x *TimeIndex) FirstAtOrAbove(ts int64) (p int64, ok bool) {
 	i := sort.Search(len(x.e), func(i int) bool { return x.e[i].ts >= ts })
 	if i == len(x.e) {
@@ -239,8 +243,7 @@ func (x *TimeIndex) FirstAtOrAbove(ts int64) (p int64, ok bool) {
 	return x.e[i].p, true
 }
 
-// Max returns the largest timestamp and the physical offset of the first batch that holds it. ok is false if the index
-// is empty.
+// Max returns the largest timestamp, and the broker's offset of the first batch with that timestamp. ok is false if the index is empty.
 func (x *TimeIndex) Max() (ts, p int64, ok bool) {
 	if len(x.e) == 0 {
 		return -1, -1, false
@@ -249,7 +252,7 @@ func (x *TimeIndex) Max() (ts, p int64, ok bool) {
 	return m.ts, m.last, true
 }
 
-// End is the physical offset of the last batch added, -1 for none.
+// End returns the broker's offset of the last batch that was added, or -1 if there is none.
 func (x *TimeIndex) End() int64 {
 	if !x.any {
 		return -1
@@ -257,9 +260,8 @@ func (x *TimeIndex) End() int64 {
 	return x.p
 }
 
-// DropFrom forgets the batches at or after physical offset p, after a cut or the loss of a tail. It returns the offset
-// from which the caller must add live batches again. That offset is below p if an entry covered batches on both sides
-// of p.
+// DropFrom removes the batches at or after the broker's offset p, after a truncation or the loss of the log's tail. It returns the offset
+// from which the caller must add visible batches again. That offset is below p if an entry covered batches on both sides of p.
 func (x *TimeIndex) DropFrom(p int64) int64 {
 	if !x.any || x.p < p {
 		return p
@@ -271,7 +273,7 @@ func (x *TimeIndex) DropFrom(p int64) int64 {
 		from = x.e[n-1].p
 		x.e = x.e[:n-1]
 	}
-	// The offset of the last remaining batch is unknown. from-1 lets Add accept every batch that can follow it.
+	// The offset of the last remaining batch is unknown. With from-1, Add accepts every batch that can follow.
 	x.p = from - 1
 	x.any = len(x.e) > 0
 	return from

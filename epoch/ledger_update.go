@@ -2,37 +2,37 @@ package epoch
 
 import "errors"
 
-// Book is the part of a partition's ledger record that the rules change
-// together. A changed Book goes to the ledger in one write.
+// Book is the part of a partition's state in the ledger that failovers, failbacks and truncations change: the partition's [State], its log
+// as clients see it, and the offsets up to which the log equals other clusters' logs. A changed Book is stored in one ledger write.
 type Book struct {
 	State    State
 	Previous State // the state before FAILED
 	Log      *Log
-	Shadow   *Shadow  // nil unless a compacted topic is being rebuilt (H15)
+	Shadow   *Shadow  // the replacement log while a compacted topic is being rebuilt, and otherwise nil (H15)
 	Self     Identity // the identity of the destination's own log
-	// Lacks says that the log may lack values that the source still has, because a stop rebuilt it from local records
-	// only. The cleaner may have removed those values in favour of dead records, or an unfinished shadow was meant to
-	// restore them. The next copy from the source's log start brings them back.
+	// Lacks says that values of keys may be missing which the source still has, because a failover rebuilt the compacted log from local
+	// records only. Either the cleaner had removed these values in favour of hidden records, or an unfinished rebuild from the source was
+	// meant to restore them. The next copy from the source's log start brings the values back.
 	Lacks bool
-	// Plain says that the topic was, or may have been, uncompacted at some time since this log was begun or last
-	// rebuilt in full. During that time no owner checked for dead batches after live ones.
+	// Plain says that the topic was, or may have been, uncompacted at some time since this log was begun or last rebuilt in full. During
+	// that time, no instance checked whether hidden batches follow visible ones.
 	Plain bool
-	// Source identifies the source's log as it was at the alignment. The alignment's cut sets it, and STOPPING copies
-	// it into the pair.
+	// Source identifies the source's log as it was during LOG_ALIGNMENT. [Alignment.Cut] sets it, and a failover copies it into the new
+	// [Pair].
 	Source Identity
 	Pairs  []Pair
 }
 
-// BeforeCut reports whether the current mirror has yet to make phase one's cut. A STOPPED partition has an open native
-// span, an UNKNOWN one has no span, and the cut opens a mirrored span. The answer thus comes from the log itself, and
-// no stored step can contradict it (F1, F10).
+// BeforeCut reports whether the current mirror has not yet truncated the log in LOG_ALIGNMENT. The log's newest span shows this: it is
+// native (written by clients) in a STOPPED partition, missing in an UNKNOWN partition, and mirrored after the truncation. So there is no
+// separately stored step that could contradict the log (F1, F10).
 func (b Book) BeforeCut() bool {
 	s := b.Log.Open()
 	return s == nil || s.Kind == Native
 }
 
-// Unlooked reports whether unnoticed dead records may follow live ones. That matters once the topic has become
-// compacted (M17, H1).
+// Unlooked reports whether hidden records may follow visible ones without any instance having checked for them. That matters once the topic
+// has become compacted (M17, H1).
 func (b Book) Unlooked() bool { return b.Plain && b.Shadow == nil && len(b.Log.Spans) > 1 }
 
 // To returns b in state s, or an error if [AllowedBack] forbids the change.
@@ -47,8 +47,8 @@ func (b Book) To(s State) (Book, error) {
 	return b, nil
 }
 
-// Adopt returns the log of a topic that was never mirrored. It has one native span, whose offsets and epochs equal the
-// physical ones. broker is the known part of the leader's epoch chain (see ChainWalk), and start is the log start.
+// Adopt returns the log of a partition that was never mirrored, in which clients see the broker's own offsets and epochs. The log has one
+// native span. broker is the known part of the leader's epoch history (see ChainWalk), and start is the log start offset.
 func Adopt(broker Chain, start int64) *Log {
 	return &Log{
 		Spans: []Span{{Kind: Native, PEnd: -1}},
@@ -56,8 +56,8 @@ func Adopt(broker Chain, start int64) *Log {
 	}
 }
 
-// Join returns l with the broker's epochs of the open native span added to Chain and MaxEpoch. Call it before any
-// change that closes that span.
+// Join returns l with the leader epochs of clients' writes since the failover added to Chain and MaxEpoch. broker is the broker's own epoch
+// history. Call Join before any change that closes the span of these writes.
 func (l *Log) Join(broker Chain) *Log {
 	n := *l
 	n.Chain = l.Joined(broker).AdvanceStart(l.Start)
@@ -65,34 +65,35 @@ func (l *Log) Join(broker Chain) *Log {
 	return &n
 }
 
-// CutTo describes a cut. Its values must come from a fresh read of the log, never from memory, because the destination
-// may have lost its end unnoticed (F4d).
+// CutTo holds the arguments for truncating a mirrored partition's log: the offset to truncate to, and where the log currently ends. The
+// values must come from a fresh read of the log, never from memory, because the destination may have lost the log's tail unnoticed (F4d).
 type CutTo struct {
-	T      int64 // where to cut, rounded down to a batch; the log end only opens a new generation
-	VEnd   int64 // end of the last live batch; if it is above T, the cut removes live records
-	PEnd   int64 // physical end of the log
+	T      int64 // the offset to truncate to, rounded down to a batch; at the log end, only a new span is opened
+	VEnd   int64 // the end of the last visible batch; if it is above T, the truncation hides visible records
+	PEnd   int64 // the broker's log end offset
 	PEpoch int32 // the destination's leader epoch
-	Gen    int16 // from NextGeneration
-	// MoveStart lowers the virtual start to the cut if the cut lies below it. A truncation sets it, because the source
-	// has records there. A cut to the base of the batch that holds the start (F8) does not.
+	Gen    int16 // the new span's number, from NextGeneration
+	// MoveStart lowers the log start that clients see to the truncation offset, if that offset is lower. It is set when the source has lost
+	// records (see [Truncation]), because the source has other records at these offsets. It is not set for a truncation to the base of the
+	// batch that contains the log start (F8).
 	MoveStart bool
 }
 
-// Cut opens a new generation at c.T, and cuts the chain and the pairs with it. If it removes live records, it also
-// raises the epoch shown, so that consumers validate their positions (M2). If the open span is native, b.Log must be a
-// result of Join.
+// Cut truncates the log to c.T, by opening a new span at that offset. It also truncates the leader epoch history, and lowers the last
+// mirrored offsets in b.Pairs. If it hides visible records, it raises the leader epoch that clients see, so that consumers validate their
+// positions (M2). If clients wrote the newest span, b.Log must be a result of Join.
 func (b Book) Cut(c CutTo) (Book, error) {
-	cut := b.Log.Cut
+	truncate := b.Log.Cut
 	if c.T < c.VEnd {
-		cut = b.Log.CutLive
+		truncate = b.Log.CutLive
 	}
-	n, err := cut(c.T, c.PEnd, c.PEpoch, c.Gen)
+	n, err := truncate(c.T, c.PEnd, c.PEpoch, c.Gen)
 	if err != nil {
 		return b, err
 	}
-	t := n.Open().VStart // below c.T if the cut has removed a span that began lower (H5)
+	t := n.Open().VStart // below c.T if the truncation has removed a span that began at a lower offset (H5)
 	if t < c.VEnd && c.T >= c.VEnd {
-		// The cut has removed live records after all, so consumers must validate their positions (M2).
+		// The truncation has hidden visible records after all, so consumers must validate their positions (M2).
 		n.Bump++
 	}
 	if c.MoveStart {
@@ -104,7 +105,8 @@ func (b Book) Cut(c CutTo) (Book, error) {
 	return b, nil
 }
 
-// Empty drops the log and restarts it at the source's log start. The log gets a new lineage, and all pairs become void.
+// Empty hides all records, and restarts the log at the source's log start. The log's history gets the new id lineage, and all last mirrored
+// offsets in b.Pairs become void.
 func (b Book) Empty(start int64, c CutTo, lineage string) (Book, error) {
 	n, err := b.Log.Restart(start, c.PEnd, c.PEpoch, c.Gen)
 	if err != nil {
@@ -119,18 +121,21 @@ func (b Book) Empty(start int64, c CutTo, lineage string) (Book, error) {
 	return b, nil
 }
 
-// Instance describes a Lockstep process for which an owner may have to wait.
+// Instance describes how far one Lockstep process has acknowledged the state changes of a partition. [Awaited] uses it to decide whether
+// the instance that mirrors the partition must wait for that process.
 type Instance struct {
-	ID    string
-	Taken int64 // the partition's state epoch that the instance has acknowledged after draining its writes (H10)
+	ID string
+	// the latest state change of the partition (its state epoch) that the instance has acknowledged, after finishing its writes in flight
+	// (H10)
+	Taken int64
 	// LeaseOver says that the instance's lease and the request timeout have both run out. The instance then serves no
 	// clients and has no client write in flight.
 	LeaseOver bool
 }
 
-// Awaited returns the instances that have not acknowledged the state epoch need. It skips instances whose lease is
-// over, unless known is set. That serves the support for unclean elections, under which LOG_ALIGNMENT and ULE_RECOVERY
-// end only when every registered instance has the new generation.
+// Awaited returns the ids of the instances that have not yet acknowledged the state change with the number need. It skips instances whose
+// lease has expired, unless known is set. The caller sets known if the mirror supports unclean leader elections, because LOG_ALIGNMENT and
+// ULE_RECOVERY may then end only when every registered instance has read the truncation.
 func Awaited(all []Instance, need int64, known bool) []string {
 	var ids []string
 	for _, i := range all {
@@ -141,8 +146,9 @@ func Awaited(all []Instance, need int64, known bool) []string {
 	return ids
 }
 
-// ChainWalk discovers a broker's epoch chain, which no API lists (M25). Until Done, the caller reads the batch at Read,
-// passes its epoch to Batch, asks OffsetForLeaderEpoch for that epoch, and passes the result to Answer.
+// ChainWalk is an iterator that discovers a partition's leader epoch history on a broker, one epoch at a time, because no API lists that
+// history (M25). Until Done, the caller reads the batch at the offset Read, passes the batch's epoch to Batch, sends OffsetForLeaderEpoch
+// for that epoch, and passes the end offset to Answer.
 type ChainWalk struct {
 	at, end int64
 	c       Chain
@@ -157,8 +163,8 @@ func NewChainWalk(start, end int64) *ChainWalk {
 // Read returns the offset at which to read the next batch.
 func (w *ChainWalk) Read() int64 { return w.at }
 
-// Batch takes the epoch of the first batch at or after Read, or -1 if there is none, and returns the epoch to ask for.
-// An epoch begins where the previous one ends, even if the cleaner has left a hole there.
+// Batch adds the epoch of the first batch at or after Read, which is -1 if there is no such batch. It returns the epoch for the next
+// OffsetForLeaderEpoch request. An epoch begins where the previous epoch ends, even if the cleaner has removed the records at that offset.
 func (w *ChainWalk) Batch(epoch int32) int32 {
 	if epoch < 0 {
 		w.done = true
@@ -170,7 +176,7 @@ func (w *ChainWalk) Batch(epoch int32) int32 {
 	return epoch
 }
 
-// Answer takes the end offset that OffsetForLeaderEpoch returned for the epoch from Batch.
+// Answer advances the walk to end, the offset that OffsetForLeaderEpoch returned for the epoch from Batch.
 func (w *ChainWalk) Answer(end int64) {
 	if end <= w.at || end >= w.end {
 		w.done = true
@@ -179,15 +185,14 @@ func (w *ChainWalk) Answer(end int64) {
 	w.at = end
 }
 
-// Leads adds the leader's present epoch, which begins at the log end as long as
-// it has no batch. Call it when Done.
+// Leads adds the leader's current epoch. If that epoch has no batch yet, it begins at the log end. Call Leads once Done returns true.
 func (w *ChainWalk) Leads(epoch int32) {
 	if epoch > w.c.Newest() {
 		w.c = w.c.Assign(epoch, w.end)
 	}
 }
 
-// Done reports whether the chain is complete.
+// Done reports whether the epoch history is complete.
 func (w *ChainWalk) Done() bool { return w.done }
 
 // Chain returns the epochs found so far.

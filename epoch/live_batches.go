@@ -1,33 +1,30 @@
 package epoch
 
-// Verdict classifies a physical batch. Clients may see only Live batches.
-//
-// The broker's log has physical offsets (P), and clients see virtual ones (V). A span is a stretch of the log with one mapping
-// between them, and only the newest span is open for writes. A mirrored span holds batches whose headers the mirror has stamped
-// with their virtual offsets and the span's number, its generation. A native span holds what clients have written after a
-// failover.
+// Verdict is the classification of one batch in the destination broker's log: either the batch is visible to clients (Live), or the value
+// gives the reason why the proxy hides it. It has nothing to do with the verdict of `lockstep status`.
 type Verdict uint8
 
-// These are the verdicts. The zero value is not a verdict.
+// These are the classifications of a batch. The zero value is not a classification.
 const (
-	Live           Verdict = iota + 1
-	DeadGeneration         // stamped by another generation than the span's: a late or a cut write
-	DeadEpoch              // the physical epoch doesn't fit the span or, in a closed native span, the chain
-	DeadRange              // p or v lies outside of every span, or outside of its span
-	Foreign                // unstamped in a mirrored span: a direct write
-	Late                   // stamped in a native span
-	Hidden                 // a rewrite's padding, or the batch with which earlier releases opened a native span
-	Duplicate              // lower v than the chain has reached
-	Gap                    // follows a lost batch of its generation, so it does not chain
-	Invalid                // has flags or numbers that this version doesn't know; readers refuse it with a reason
-	Below                  // live, but ends at or below the position of a reader that is not exact
+	Live Verdict = iota + 1
+	// the span number in the batch's header is not that of its span, because the batch was delayed or truncated
+	DeadGeneration
+	DeadEpoch // the broker's leader epoch doesn't fit the span or, in a closed native span, the epoch history
+	DeadRange // the broker's or the source's offset of the batch lies outside of every span, or outside of its own span
+	Foreign   // a batch in a mirrored range that the mirror didn't write: a client has bypassed the proxy
+	Late      // a mirrored batch that arrived after the failover, in the range that clients write
+	Hidden    // padding from a rewrite, or the batch that earlier releases appended at a failover
+	Duplicate // the batch's source offset is below the end of the previous visible batch
+	Gap       // an earlier batch of the same span was lost, so this batch doesn't continue the log
+	Invalid   // the batch has flags or numbers that this version doesn't support; readers refuse it with a reason
+	Below     // the batch is visible, but ends at or below the position at which an inexact walk began
 )
 
 var verdictNames = [...]string{
 	"none", "live", "dead-generation", "dead-epoch", "dead-range", "foreign", "late", "hidden", "duplicate", "gap", "invalid", "below",
 }
 
-// String returns the verdict's name for logs and metric labels.
+// String returns the classification's name for logs and metric labels.
 func (v Verdict) String() string {
 	if int(v) < len(verdictNames) {
 		return verdictNames[v]
@@ -35,16 +32,17 @@ func (v Verdict) String() string {
 	return "unknown"
 }
 
-// Placed locates a batch in both logs. If the batch is not live, V and Epoch merely repeat its stamp.
+// Placed is the location of one batch, both in the broker's offsets (P) and in the offsets that clients see (V), together with the leader
+// epoch that clients see. For a hidden batch, V and Epoch merely repeat what the mirror wrote into the batch's header.
 type Placed struct {
-	Span    int   // index in Log.Spans, -1 for none
-	P, PEnd int64 // physical [P, PEnd)
-	V, VEnd int64 // virtual [V, VEnd); VEnd is the chain end when VCount is not known
-	Epoch   int32 // leader epoch to show in the batch
+	Span    int   // the index in Log.Spans, or -1 if no span contains the batch
+	P, PEnd int64 // the broker's offsets, [P, PEnd)
+	V, VEnd int64 // clients' offsets, [V, VEnd); VEnd is Batch.ChainEnd if Batch.VCount is not known
+	Epoch   int32 // the leader epoch that clients see in the batch
 }
 
-// Classify applies every rule for a live batch but the chain, which needs the
-// batches before b (see Walker). It does not allocate.
+// Classify decides whether clients may see b. It applies every rule except the check that no batch is missing before b, which needs the
+// preceding batches (see Walker). It does not allocate.
 func (l *Log) Classify(b Batch) (Placed, Verdict) {
 	return l.classify(l.SpanAtP(b.P), &b)
 }
@@ -82,8 +80,7 @@ func (l *Log) classify(i int, b *Batch) (Placed, Verdict) {
 	return pl, Live
 }
 
-// classifyNative classifies a batch in the native span s, whose index is i. b.PEpoch is the leader epoch that the broker has
-// written into the batch, and least is the lowest that a client's batch in s can have.
+// classifyNative classifies a batch in the span s, which clients wrote after a failover. i is the index of s.
 func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdict) {
 	if b.Stamped {
 		if b.Flags&FlagHidden != 0 {
@@ -100,8 +97,8 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 		// No client can have written the batch in this span. It comes from an outdated replica that has won an unclean election.
 		return pl, DeadEpoch
 	case i+1 < len(l.Spans) && b.PEpoch > l.Spans[i+1].PEpoch:
-		// The batch has a later leader epoch than the next span began with, so it was written after this span was closed. It
-		// has taken the place of records that the destination had lost (F4c).
+		// The batch's leader epoch is higher than the epoch with which the next span began, so the batch was written after this span was
+		// closed. The batch lies at offsets whose records the destination had lost (F4c).
 		return pl, DeadEpoch
 	}
 
@@ -122,68 +119,70 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 	return pl, Live
 }
 
-// sameEpoch reports whether a batch in a closed native span has the epoch that the chain recorded for its offset. The
-// two can differ after the unclean election of a replica that has other records at those offsets.
+// sameEpoch reports whether a batch that clients wrote in a closed span has the epoch that the log's epoch history lists for its offset.
+// The two epochs can differ after the unclean election of a replica that has other records at these offsets.
 func (l *Log) sameEpoch(pl Placed) bool {
 	e := l.Chain.At(max(pl.V, l.Start))
 	return e == -1 || e == pl.Epoch || pl.Epoch < 0
 }
 
-// Walker classifies batches in physical order and also checks the chain. A batch chains if its predecessor's chain end
-// plus its hole equals its virtual offset. A Walker belongs to one Log snapshot and is not safe for concurrent use.
-// Next does not allocate.
+// Walker is an iterator that decides which batches of a mirrored partition are visible to clients. It gets the batches in the order of the
+// broker's log, so it also detects duplicates and lost batches. Each mirrored batch must begin where the previous one ends, apart from the
+// hole that its header declares.
+//
+// A Walker belongs to one snapshot of a [Log], and is not safe for concurrent use. Next does not allocate.
 type Walker struct {
-	l       *Log
-	span    int
-	end     int64 // V()
-	expect  int64 // chain end, or the reader's position while loose
-	start   bool  // the initial value of loose in the span that holds the start position
-	loose   bool  // no live batch of this span has been seen yet
-	broken  bool  // this span has a gap
-	lenient int64
+	l            *Log
+	span         int
+	end          int64 // the offset after the last visible batch, or the start position
+	expect       int64 // the offset at which the next batch's hole must begin; the reader's position while inexact is set
+	startInexact bool  // the initial value of inexact in the span that contains the start position
+	inexact      bool  // the walk has not yet found a visible batch in this span
+	gapFound     bool  // a batch of this span is missing
+	cleanedBelow int64
 }
 
-// Walk returns a Walker that begins at virtual offset v.
+// Walk returns a Walker that begins at the clients' offset v.
 //
-// If exact is set, v must be the chain end of the preceding live batch. The owner and recovery know it, and so does a
+// If exact is set, v must be the [Batch.ChainEnd] of the preceding visible batch. The mirror and its recovery know that offset. So does a
 // reader that continues at the ChainEnd of an earlier walk in the same span.
 //
-// Otherwise v may be any position of a reader. The first batch shown must hold v, reach down to v with its hole, or
-// have the hole HoleMore. From there on the chain is exact. v must not lie above the virtual end, which only an exact
-// walk can find.
+// Otherwise v may be any position of a reader. The first visible batch must then contain v, or its hole must reach down to v or be
+// HoleMore. From that batch on, the check for missing batches is exact. v must not lie above the end of the last visible batch, which only
+// an exact walk can find.
 func (l *Log) Walk(v int64, exact bool) *Walker {
-	return &Walker{l: l, span: -2, end: v, expect: v, start: !exact}
+	return &Walker{l: l, span: -2, end: v, expect: v, startInexact: !exact}
 }
 
-// Lenient turns the chain check off for batches below physical offset p, where the cleaner may have removed whole
-// batches. It returns w.
+// Lenient turns off the check for missing batches below the broker's offset p, where the cleaner may have removed whole batches. It returns
+// w.
 func (w *Walker) Lenient(p int64) *Walker {
-	w.lenient = p
+	w.cleanedBelow = p
 	return w
 }
 
-// V returns the virtual offset after the last live batch, or the start position if there has been none.
+// V returns the clients' offset after the last visible batch, or the start position if no batch has been visible yet.
 func (w *Walker) V() int64 { return w.end }
 
-// ChainEnd returns the offset from which the next batch's hole counts. It equals V, except after a renumbered batch and
-// at a span's start.
+// ChainEnd returns the offset at which the hole before the next batch must begin. It equals V, except after a renumbered batch and at a
+// span's start.
 func (w *Walker) ChainEnd() int64 { return w.expect }
 
-// Broken reports whether the walker has found a gap in its current span.
-func (w *Walker) Broken() bool { return w.broken }
+// Broken reports whether the walker has found that a batch of its current span is missing.
+func (w *Walker) Broken() bool { return w.gapFound }
 
-// Next classifies the next batch. After a Gap, every otherwise live batch of that generation is a Gap too.
+// Next classifies the next batch. After one Gap, every later batch of that span that would be visible is a Gap too.
 //
-// A renumbered batch without VCount may end, by its header, at or below the reader's position. Next returns it as Live
-// with VEnd <= V(), because only its records show whether it holds the position.
+// The header of a renumbered batch without VCount may show an end at or below the reader's position. Next returns such a batch as Live with
+// VEnd <= V(), because only the batch's records show whether it contains the position.
 func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	l := w.l
 	i := w.span
-	// Most batches lie in the same span as the one before, which saves the search.
+	// Most batches lie in the same span as the previous batch, which saves the search.
 	if !l.spanHoldsP(i, b.P) {
 		i = l.SpanAtP(b.P)
 		if i != w.span {
-			w.enter(i)
+			w.enterSpan(i)
 		}
 	}
 	pl, v := l.classify(i, &b)
@@ -196,10 +195,10 @@ func (w *Walker) Next(b Batch) (Placed, Verdict) {
 		}
 		w.end = pl.VEnd
 		w.expect = pl.VEnd
-		w.loose = false
+		w.inexact = false
 		return pl, Live
 	}
-	return pl, w.chain(&b, pl.VEnd)
+	return pl, w.checkContinuity(&b, pl.VEnd)
 }
 
 // spanHoldsP reports whether physical offset p lies in span i. A negative i stands for no span.
@@ -207,71 +206,70 @@ func (l *Log) spanHoldsP(i int, p int64) bool {
 	if i < 0 || p < l.Spans[i].PStart {
 		return false
 	}
-	// A span ends where the next one begins, and the open span has no end.
+	// A span ends where the next span begins, and the newest span has no end.
 	return i+1 >= len(l.Spans) || p < l.Spans[i+1].PStart
 }
 
-// enter begins a span. Its chain starts at VStart, unless the reader's
-// position lies inside.
-func (w *Walker) enter(i int) {
+// enterSpan moves the walker into span i. The span's first batch is expected at VStart, unless the reader's position lies inside the span.
+func (w *Walker) enterSpan(i int) {
 	w.span = i
-	w.broken = false
-	w.loose = w.start
+	w.gapFound = false
+	w.inexact = w.startInexact
 	if i >= 0 && w.end <= w.l.Spans[i].VStart {
 		w.expect = w.l.Spans[i].VStart
-		w.loose = true
+		w.inexact = true
 	}
 }
 
-// chain checks that no batch is missing before the otherwise live batch b, and moves the walker past it. Each stamp has the
-// size of the hole before its batch, which is the number of offsets that the source left without a record. w.expect is the
-// virtual offset at which that hole must begin. While w.loose is set, the walk has seen no live batch in this span, and
-// w.expect is only the reader's position or the span's start.
-func (w *Walker) chain(b *Batch, vEnd int64) Verdict {
-	if w.broken {
+// checkContinuity checks that no batch is missing before b, which passes all other checks, and advances the walker past b. The header of
+// each mirrored batch has the size of the hole before it, which is the number of source offsets without a record. That hole must begin at
+// w.expect. While w.inexact is set, w.expect is only the reader's position or the span's start.
+func (w *Walker) checkContinuity(b *Batch, vEnd int64) Verdict {
+	if w.gapFound {
 		return Gap
 	}
 	ends := b.ChainEnd()
 	switch {
-	case w.loose && ends <= w.expect:
+	case w.inexact && ends <= w.expect:
 		// By its header, the batch ends at or below the reader's position.
 		switch {
 		case b.Flags&FlagRenumbered != 0 && b.VCount == 0:
-			return Live // Only its records show whether it holds the position.
+			return Live // Only the batch's records show whether it contains the position.
 		case vEnd <= w.expect:
 			return Below
 		}
-	case w.loose && b.mayReachDownTo(w.expect):
-		// This is the walk's first live batch in this span. It or its hole may reach down to w.expect, so nothing shows a lost batch.
-	case !w.loose && b.V < w.expect:
+	case w.inexact && b.mayReachDownTo(w.expect):
+		// This is the walk's first visible batch in this span. The batch or its hole may reach down to w.expect, so nothing indicates a
+		// lost batch.
+	case !w.inexact && b.V < w.expect:
 		return Duplicate
-	case !w.loose && b.follows(w.expect):
-		// The batch and its hole begin where the previous live batch ends, so nothing is missing.
-	case b.P < w.lenient:
+	case !w.inexact && b.follows(w.expect):
+		// The hole before the batch begins where the previous visible batch ends, so nothing is missing.
+	case b.P < w.cleanedBelow:
 		// Batches are missing before this one, but the cleaner may have removed them.
 	default:
-		// A batch of this generation was lost, and readers must not mistake its records for a hole (H2).
-		w.broken = true
+		// A batch of this span was lost, and readers must not mistake its offsets for a hole (H2).
+		w.gapFound = true
 		return Gap
 	}
 
-	w.loose = false
+	w.inexact = false
 	w.expect = ends
 	w.end = vEnd
 	return Live
 }
 
-// mayReachDownTo reports whether b, or the hole before it, may begin at or below virtual offset v. A hole of HoleMore
-// may, because the stamp doesn't tell its size.
+// mayReachDownTo reports whether b, or the hole before it, may begin at or below the clients' offset v. That is always possible for a hole
+// of HoleMore, whose exact size is not stored.
 func (b *Batch) mayReachDownTo(v int64) bool {
 	return b.V <= v || b.V-int64(b.Hole) <= v || b.Hole == HoleMore
 }
 
-// follows reports whether the offsets between chainEnd and b are the hole that b's stamp declares.
+// follows reports whether the offsets between chainEnd and b are exactly the hole that b's header declares.
 func (b *Batch) follows(chainEnd int64) bool {
 	if b.Hole < HoleMore && b.V-int64(b.Hole) == chainEnd {
 		return true
 	}
-	// Of a large hole, the stamp tells only that it has at least HoleMore offsets.
+	// For a large hole, the header says only that it has at least HoleMore offsets.
 	return b.Hole == HoleMore && b.V-chainEnd >= int64(HoleMore)
 }

@@ -5,35 +5,38 @@ import (
 	"sort"
 )
 
-// MaxSpans bounds a Log, and with it the ledger record that holds it. A
-// partition that needs more is FAILED before it gets there.
-// DropBelow keeps ordinary ones far from it.
+// MaxSpans limits the number of spans in a Log, and so the size of the ledger entry that holds the Log. A partition that would need more
+// spans becomes FAILED. DropBelow keeps ordinary partitions far below the limit.
 const MaxSpans = 10_000
 
-// Log is the virtual log of one partition as the ledger has it: an immutable
-// snapshot. Methods that change something return a new *Log.
+// Log is the virtual log of one mirrored partition, as stored in the ledger. It declares which batches in the destination broker's log are
+// visible to clients, and at which offsets and leader epochs. For that it lists ranges of the broker's log ([Span]) and the leader epoch
+// history.
 //
-// The hole of a generation's first batch counts from the span's VStart, that
-// of every other batch from the chain end of the live batch before it.
+// A Log is an immutable snapshot, so methods that change something return a new *Log.
+//
+// The hole before a span's first batch is counted from the span's VStart. The hole before any other batch is counted from the
+// [Batch.ChainEnd] of the previous visible batch.
 type Log struct {
 	Spans []Span `json:"spans"`
 	Chain Chain  `json:"chain"`
-	// Start is the source's log start. Clients see the higher of Start and the first live offset.
+	// Start is the source's log start offset. The log start that clients see is Start or the first visible offset, whichever is higher.
 	Start int64 `json:"start"`
-	// Bump is added to the physical leader epoch to get the epoch shown.
+	// Bump is the number that the proxy adds to the broker's leader epoch to get the epoch that clients see.
 	Bump int32 `json:"bump"`
-	// MaxEpoch is the highest epoch that ever was in the chain or was shown
-	// for a native span, cut ones included; it never falls, so that no epoch is used twice (F2).
+	// MaxEpoch is the highest leader epoch that was ever in Chain, or that clients saw after a failover. It includes truncated epochs and
+	// never falls, so that no epoch is used twice (F2).
 	MaxEpoch int32 `json:"maxEpoch"`
-	// LastGen is the latest generation given out. It outlives its span, so that no new span gets the same number and
-	// makes late writes live.
+	// LastGen is the latest generation (span number) that was assigned. It is kept after its span is removed, because a new span with the
+	// same number would make delayed writes of the old span visible.
 	LastGen int16 `json:"lastGen"`
 }
 
-// Validate checks the invariants of a Log: spans rise strictly in VStart and
-// PStart, physical epochs never fall, no generation serves two spans, the
-// chain rises strictly, and MaxEpoch covers it. The error names the first one
-// that is broken.
+// Validate checks the invariants of a Log, and returns an error for the first one that is broken:
+//
+//   - The spans rise strictly in VStart and PStart, and their PEpoch never falls.
+//   - No two spans have the same generation number.
+//   - The leader epoch history rises strictly, and MaxEpoch is at least its newest epoch.
 func (l *Log) Validate() error {
 	if len(l.Spans) > MaxSpans {
 		return fmt.Errorf("epoch: %d spans, more than %d: too many owner changes or cuts within the retention of this partition",
@@ -105,7 +108,7 @@ func (l *Log) validateSpan(i int) error {
 	return nil
 }
 
-// Open returns the newest span, which takes appends, or nil if the log has no spans.
+// Open returns the newest span, to which batches are appended, or nil if the log has no spans.
 func (l *Log) Open() *Span {
 	if len(l.Spans) == 0 {
 		return nil
@@ -131,7 +134,7 @@ func (l *Log) SpanAtV(v int64) int {
 	return sort.Search(len(l.Spans), func(i int) bool { return l.Spans[i].VStart > v }) - 1
 }
 
-// Shown is the leader epoch shown for physical leader epoch pe; -1 stays -1.
+// Shown returns the leader epoch that clients see while the broker's epoch is pe. It returns -1 if pe is -1.
 func (l *Log) Shown(pe int32) int32 {
 	if pe < 0 {
 		return -1
@@ -139,7 +142,7 @@ func (l *Log) Shown(pe int32) int32 {
 	return pe + l.Bump
 }
 
-// vLimit is the first virtual offset that span i can no longer hold.
+// vLimit returns the first of the clients' offsets that lies beyond span i.
 func (l *Log) vLimit(i int) int64 {
 	if i+1 < len(l.Spans) {
 		return l.Spans[i+1].VStart
@@ -147,15 +150,14 @@ func (l *Log) vLimit(i int) int64 {
 	return MaxVirtualOffset + 1
 }
 
-// EndOffsetFor answers OffsetForLeaderEpoch on the chain
-// collapsed at the ledger's log start; position (>= virtual end) is the end
-// of the newest epoch.
+// EndOffsetFor computes the response to OffsetForLeaderEpoch for epoch e. It ignores the history below l.Start. position is the end of the
+// newest epoch, and is at least the end of the last visible batch.
 func (l *Log) EndOffsetFor(e int32, position int64) (int32, int64) {
 	return l.Chain.endOffsetFrom(e, l.Start, position)
 }
 
-// EndOffsetFrom is EndOffsetFor for a caller that knows the start shown, which is the higher of Start and the first
-// live offset (F12).
+// EndOffsetFrom is like EndOffsetFor, but for a caller that knows the log start that clients see. That start is l.Start or the first
+// visible offset, whichever is higher (F12).
 func (l *Log) EndOffsetFrom(e int32, start, position int64) (int32, int64) {
 	return l.Chain.endOffsetFrom(e, max(start, l.Start), position)
 }
@@ -174,15 +176,15 @@ func (c Chain) endOffsetFrom(e int32, start, end int64) (int32, int64) {
 	return c.EndOffsetFor(e, end)
 }
 
-// EpochAhead reports whether l lacks epoch e although a newer ledger record may have it. A client that asks for such an
-// epoch must get the retriable UNKNOWN_LEADER_EPOCH, not (-1, -1), which would make it reset (H12). Missing epochs up
-// to MaxEpoch don't count, because they have been cut.
+// EpochAhead reports whether epoch e is missing from l but may be in a newer ledger entry. shown is the current leader epoch that clients
+// see. A client that sends such an epoch must get the retriable UNKNOWN_LEADER_EPOCH, because the response (-1, -1) would make it reset its
+// position (H12). EpochAhead returns false for missing epochs up to MaxEpoch, because they have been truncated.
 func (l *Log) EpochAhead(e, shown int32) bool {
 	return e > l.MaxEpoch && e > l.Chain.Newest() && e <= shown
 }
 
-// Joined returns the ledger's chain, followed by the broker's epochs in the open span if that span is native. broker
-// holds physical offsets and epochs, which Joined shifts to virtual ones.
+// Joined returns the full leader epoch history: l.Chain, followed by the epochs of clients' writes since the failover, if the newest span
+// holds such writes. broker is the history in the broker's own offsets and epochs, which Joined translates to those that clients see.
 func (l *Log) Joined(broker Chain) Chain {
 	s := l.Open()
 	if s == nil || s.Kind != Native {
@@ -192,7 +194,7 @@ func (l *Log) Joined(broker Chain) Chain {
 	out := l.Chain
 	least := l.NativeEpoch()
 	first := broker.At(s.PStart)
-	stale := first >= s.PEpoch && first < least // the span begins with dead batches
+	stale := first >= s.PEpoch && first < least // the span begins with hidden batches from an outdated replica
 	if first >= 0 && !stale {
 		out = out.Assign(first+s.Bump, s.VStart)
 	}

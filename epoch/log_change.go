@@ -10,22 +10,22 @@ func (l *Log) clone(spans int) *Log {
 	return &n
 }
 
-// Cut opens the mirrored generation gen at virtual offset t and at the log's physical end pEnd, under the destination's
-// leader epoch pe. The caller rounds t down to a batch. Cut deletes nothing, but the batches at and above t are dead
-// once the result is in the ledger.
+// Cut truncates the log to the clients' offset t, by opening a mirrored span with the generation number gen. The span begins at the
+// broker's log end pEnd, under the destination's leader epoch pe. The caller rounds t down to a batch's base offset. Cut deletes nothing,
+// but the batches at and above t are hidden once the result is in the ledger.
 //
-// Cut removes the spans that start at or above t. It also removes those at or after pEnd, which exist if the
-// destination has lost its tail. The new span starts no higher than any removed span (H5), so the caller must continue
-// at the result's Open().VStart, which may lie below t. The chain is cut there too, while MaxEpoch, Start and Bump
-// stay. Use CutLive to cut live records.
+// Cut removes the spans that start at or above t. It also removes the spans that start at or after pEnd, which exist if the destination has
+// lost the log's tail. The new span starts no higher than any removed span (H5). So the caller must continue at the result's Open().VStart,
+// which may lie below t. The leader epoch history is truncated to that offset too, while MaxEpoch, Start and Bump stay. Use CutLive to
+// truncate visible records.
 //
-// An error names the invariant that the change would break, and leaves l valid.
+// An error names the invariant that the change would break, and l stays valid.
 func (l *Log) Cut(t, pEnd int64, pe int32, gen int16) (*Log, error) {
-	return l.open(t, pEnd, Span{Kind: Mirrored, Gen: gen, PEpoch: pe})
+	return l.openSpan(t, pEnd, Span{Kind: Mirrored, Gen: gen, PEpoch: pe})
 }
 
-// CutLive is Cut for a cut that removes live records. It also raises the epoch shown, so that consumers validate their
-// positions (M2).
+// CutLive is like Cut, but for a truncation that hides visible records. It also raises the leader epoch that clients see, so that consumers
+// validate their positions (M2).
 func (l *Log) CutLive(t, pEnd int64, pe int32, gen int16) (*Log, error) {
 	n, err := l.Cut(t, pEnd, pe, gen)
 	if err != nil {
@@ -35,15 +35,17 @@ func (l *Log) CutLive(t, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return n, nil
 }
 
-// OpenNative opens a native span at virtual offset t (the LMO) and physical offset pEnd (the end of the span-opening
-// batch). It raises Bump by at least step, and far enough to lift the epoch shown above MaxEpoch, so that no epoch ever
-// names two different records (F2, M1). The span keeps that bump for good.
+// OpenNative opens the span that clients write to after a failover. The span begins at the clients' offset t, the first offset that was not
+// mirrored. In the broker's log it begins at pEnd, the end of the batch that the failover has appended.
+//
+// OpenNative raises Bump by at least step, and far enough that clients see a leader epoch above MaxEpoch. So no epoch is ever used for two
+// different records at one offset (F2, M1). The span keeps that Bump for good.
 func (l *Log) OpenNative(t, pEnd int64, pe, step int32) (*Log, error) {
 	if step < 0 {
 		return nil, fmt.Errorf("epoch: bump step %d is negative", step)
 	}
 	bump := nativeBump(l, pe, step)
-	n, err := l.open(t, pEnd, Span{Kind: Native, PEpoch: pe, Bump: bump})
+	n, err := l.openSpan(t, pEnd, Span{Kind: Native, PEpoch: pe, Bump: bump})
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +53,7 @@ func (l *Log) OpenNative(t, pEnd int64, pe, step int32) (*Log, error) {
 	return n.WithEpoch(pe+bump, n.Open().VStart), nil
 }
 
-func (l *Log) open(t, pEnd int64, s Span) (*Log, error) {
+func (l *Log) openSpan(t, pEnd int64, s Span) (*Log, error) {
 	if t < 0 || pEnd < 0 {
 		return nil, fmt.Errorf("epoch: a span cannot start at v%d p%d", t, pEnd)
 	}
@@ -97,11 +99,11 @@ func (l *Log) open(t, pEnd int64, s Span) (*Log, error) {
 	return n, nil
 }
 
-// Restart returns an empty log that begins at the source's log start. It serves a partition's first mirroring, and the
-// jump to a source start above the position (F12). It drops all spans and the chain, so the next fetch sends no last
-// epoch. If l had spans, the epoch shown rises.
+// Restart returns an empty log that begins at the source's log start. It is used when a partition is mirrored for the first time, and when
+// the source's log start has passed the mirror's position (F12). It drops all spans and the leader epoch history, so the next Fetch sends
+// no last fetched epoch. If l had spans, the leader epoch that clients see rises.
 func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
-	// Cut checks the generation and the physical epoch.
+	// Cut validates the generation number and the broker's epoch.
 	n, err := l.Cut(0, pEnd, pe, gen)
 	if err != nil {
 		return nil, err
@@ -118,8 +120,8 @@ func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return n, nil
 }
 
-// WithLiveEnd records p as the physical end of the live batches in the span that a Cut has just closed, so that readers
-// can skip the dead rest (M7). It clamps p to that span's range, and does nothing if no span is closed.
+// WithLiveEnd stores p as the broker's offset at which the visible batches end in the span that a truncation has just closed. Readers can
+// then skip the hidden rest of that span (M7). WithLiveEnd clamps p to the span's range, and does nothing if no span is closed.
 func (l *Log) WithLiveEnd(p int64) *Log {
 	i := len(l.Spans) - 2
 	if i < 0 {
@@ -130,15 +132,14 @@ func (l *Log) WithLiveEnd(p int64) *Log {
 	return n
 }
 
-// WithEpoch adds the leader epoch e of the source batch at start to the chain, which lists the log's leader epochs with their
-// first offsets. Skipped control batches count too. If nothing changes it returns l itself, and only then may the caller skip
-// the ledger write.
+// WithEpoch adds the leader epoch e of the source batch at offset start to the log's epoch history. The caller also passes the control
+// batches that it doesn't copy. If nothing changes, WithEpoch returns l itself, and only then may the caller skip the ledger write.
 //
-// It first drops the entries from start on, because a new owner at a lower position adds the same batches again. Assign
-// alone would mistake their older epoch for a new branch and drop the entries below it.
+// WithEpoch first drops the entries from start on, because an instance that takes over at a lower position adds the same batches again.
+// Chain.Assign alone would mistake the older epoch of these batches for a divergence, and drop earlier entries.
 func (l *Log) WithEpoch(e int32, start int64) *Log {
 	c := l.Chain.Truncate(start).Assign(e, start)
-	// All but the newest entry of c come from l.Chain, so only the lengths and that entry need comparing.
+	// All entries of c except the newest come from l.Chain, so it is enough to compare the lengths and the newest entry.
 	sameChain := len(c) == len(l.Chain) && (len(c) == 0 || c[len(c)-1] == l.Chain[len(c)-1])
 	// MaxEpoch is the highest epoch that the log has ever had. A rise must be stored too, so that no epoch is used twice (F2).
 	if sameChain && e <= l.MaxEpoch {
@@ -151,8 +152,7 @@ func (l *Log) WithEpoch(e int32, start int64) *Log {
 	return &n
 }
 
-// AdvanceStart moves the virtual log start to n; the chain collapses at it.
-// The start never moves back.
+// AdvanceStart raises the log start that clients see to n, and drops the epoch history below n. The start never moves back.
 func (l *Log) AdvanceStart(n int64) *Log {
 	if n <= l.Start {
 		return l
@@ -163,8 +163,7 @@ func (l *Log) AdvanceStart(n int64) *Log {
 	return &c
 }
 
-// DropBelow drops the spans that lie wholly below the physical log start; the
-// newest one always stays.
+// DropBelow drops the spans that lie wholly below the broker's log start pStart. The newest span always stays.
 func (l *Log) DropBelow(pStart int64) *Log {
 	i := 0
 	for i+1 < len(l.Spans) && l.Spans[i+1].PStart <= pStart {
@@ -178,9 +177,9 @@ func (l *Log) DropBelow(pStart int64) *Log {
 	return &n
 }
 
-// NextGeneration returns the next free generation for a Cut, wrapping at MaxGeneration, or an error if none is free. A
-// generation is free if no span has it and used returns false. used may be nil. It reports whether batches of a
-// generation may remain in the log or may still land.
+// NextGeneration returns the next free generation number for a new span, wrapping at MaxGeneration, or an error if none is free. A number
+// is free if no span has it and the function used returns false for it. used reports whether batches with that number may remain in the log
+// or may still arrive. used may be nil.
 func (l *Log) NextGeneration(used func(int16) bool) (int16, error) {
 	taken := make(map[int16]bool, len(l.Spans))
 	last := l.LastGen

@@ -5,26 +5,25 @@ import (
 	"slices"
 )
 
-// End is the place in the physical log at which a native span begins without a batch of Lockstep's before it.
-//
-// Physical offsets and epochs are the broker's, and virtual ones are those that clients see. A span is a stretch of the log
-// with one mapping between them. A native span holds what clients write after a failover, and a mirrored span what the mirror
-// has copied. Clients see live batches, while dead ones, such as those that were cut, are hidden.
+// End describes the end of a partition's log at a failover, both in the broker's offsets and in those that clients see. [Log.OpenAtEnd]
+// begins the range for clients' writes (the native span) exactly at this place, so the failover needs to append no batch of its own.
 type End struct {
-	V        int64 // the span's virtual start
-	P        int64 // its physical start: the end of a batch, and not above the last stable offset, so no transaction is open there (H9)
-	LivePEnd int64 // where the live batches below P end, or -1 if none is left
-	Leader   int32 // the destination's leader epoch, under which all this was read
-	Last     int32 // the physical epoch of the batch that ends at P, or -1 if the log begins there
-	// Compacted says that the cleaner may remove that batch.
+	V int64 // the offset at which the span starts for clients
+	// P is the broker's offset at which the span starts. It is the end of a batch, and is not above the last stable offset, so no
+	// transaction is open below it (H9).
+	P        int64
+	LivePEnd int64 // the broker's offset at which the visible batches below P end, or -1 if none is left
+	Leader   int32 // the destination's leader epoch under which these values were read
+	Last     int32 // the broker's epoch of the batch that ends at P, or -1 if the log begins at P
+	// Compacted says that the log cleaner may remove the batch that ends at P.
 	Compacted bool
 }
 
-// OpenAtEnd is OpenNative for a span that no batch opens, so that it shifts no offset.
+// OpenAtEnd is like OpenNative, but for a failover that appends no batch of its own, and so shifts no offset.
 //
-// The batch before the span anchors it. Two Kafka logs with the same epoch at one offset are equal up to that offset,
-// so the span takes that batch's epoch as its PEpoch, and NativeLost can tell whether the log below is whole (H4). The
-// chain gets the leader's epoch, which no client's batch can be older than.
+// The new span's PEpoch is the epoch of the batch just before the span. Two Kafka logs with the same epoch at one offset are equal up to
+// that offset, so NativeLost can later use PEpoch to detect a loss below the span (H4). The epoch history gets the current leader's epoch,
+// because no client's batch can have an older one.
 func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 	anchor := e.Last
 	switch {
@@ -34,9 +33,9 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 		anchor = e.Leader
 	}
 
-	// A leader epoch never falls. If e.Leader is lower than that of the batch before the span, or than that of the newest span
-	// so far, it was read from stale metadata or from another topic. step raises the epoch that clients see, which must not
-	// fall either.
+	// A leader epoch never falls. So e.Leader must not be lower than the epoch of the batch before the span, or than the epoch of the
+	// newest span so far. A lower epoch was read from stale metadata or from another topic. step must not be negative, because the epoch
+	// that clients see must not fall either.
 	o := l.Open()
 	staleLeader := e.Leader < anchor || (o != nil && e.Leader < o.PEpoch)
 	if step < 0 || staleLeader {
@@ -44,119 +43,123 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 			"stale metadata, or the destination topic was re-created", e.Leader, step)
 	}
 
-	below, t, err := l.below(e, anchor)
+	below, t, err := l.spansBelow(e, anchor)
 	if err != nil {
 		return nil, err
 	}
 	bump := nativeBump(l, e.Leader, step)
-	n, err := below.open(t, e.P, Span{Kind: Native, PEpoch: anchor, Bump: bump})
+	n, err := below.openSpan(t, e.P, Span{Kind: Native, PEpoch: anchor, Bump: bump})
 	if err != nil {
 		return nil, err
 	}
 	n.Bump = bump
 	if len(n.Spans) == 1 && len(l.Spans) > 0 && n.Open().VStart > max(l.Spans[0].VStart, l.Start) {
-		// The log has no record. Its start must stay all the same, or readers that wait there would be reset.
-		front, err := l.blank(0, min(l.Spans[0].PStart, e.P), anchor)
+		// The log has no record. An empty first span preserves the log start all the same, because consumers that wait at that offset would
+		// otherwise be reset.
+		leading, err := l.emptySpan(0, min(l.Spans[0].PStart, e.P), anchor)
 		if err != nil {
 			return nil, err
 		}
-		n.Spans = []Span{front, n.Spans[0]}
-		n.LastGen = front.Gen
+		n.Spans = []Span{leading, n.Spans[0]}
+		n.LastGen = leading.Gen
 	}
 
 	closed := len(n.Spans) - 2
 	if closed >= 0 && n.Spans[closed].Kind == Mirrored {
-		// s is the span that the new one closes. Its PEnd says where its live batches end, so that readers can skip the dead
-		// rest. It is -1 while that is unknown.
+		// s is the span before the new one. Its PEnd says where its visible batches end, so that readers can skip the hidden rest. PEnd is
+		// -1 while that offset is unknown.
 		switch s := n.Spans[closed]; {
 		case s.PEnd < 0 && e.LivePEnd > s.PStart:
-			// The span has live batches, and has yet to record where they end.
+			// The span has visible batches, and their end is not stored yet.
 			n = n.WithLiveEnd(e.LivePEnd)
 		case s.PEnd > max(e.LivePEnd, s.PStart):
-			// A cut has hidden the span's last batches, and has left PEnd above them. A detach may later move the next span's
-			// virtual start up (Level). Then only PEnd keeps those batches hidden.
+			// A truncation has hidden the span's last batches, and PEnd still lies above them. A detach may later raise the next span's
+			// VStart (Level). Then only PEnd keeps these batches hidden.
 			n = n.WithLiveEnd(e.LivePEnd)
 		}
 	}
-	// Earlier releases began each native span with a hidden batch. Unmarked is stored only where they would misread a span without one.
+	// Earlier releases appended a hidden batch at each failover. Unmarked is set only if these releases would misread a span that has no
+	// such batch before it.
 	n.Open().Unmarked = n.misleadsEarlierReleases(closed, e)
 	return n.WithEpoch(e.Leader+bump, n.Open().VStart), nil
 }
 
-// misleadsEarlierReleases reports whether the native span at e would mislead the releases that expect a batch to open
-// it. closed is the index of the span before it, or negative if there is none.
+// misleadsEarlierReleases reports whether earlier releases would misread the span for clients' writes that begins at e. These releases
+// expect a hidden batch before such a span. closed is the index of the previous span, or negative if there is none.
 func (l *Log) misleadsEarlierReleases(closed int, e End) bool {
 	switch {
 	case e.Compacted:
-		return true // They would take the cleaner's removal of the batch before the span for a loss (H4).
+		return true // If the cleaner removes the batch before the span, earlier releases would mistake that for a loss (H4).
 	case closed < 0:
 		return false
 	case l.Spans[closed].PStart == e.P:
-		return true // The span before has no batch, and they reject two spans that begin at the same physical offset.
+		// The previous span has no batch, and earlier releases reject two spans that begin at the same offset of the broker.
+		return true
 	}
-	// If exactly one dead record lies before the span, they would take it for their own hidden batch. They would then not
-	// notice that compaction can keep it in place of a live record (M17).
+	// If exactly one hidden record lies before the span, earlier releases would mistake it for the batch that they append themselves. They
+	// would then not notice that compaction can keep this record in place of a visible one (M17).
 	return l.packedEnd(closed) == e.P-1 && e.P > 0
 }
 
-// below returns l with only the spans that can stay before a native span at e, and that span's virtual start.
-func (l *Log) below(e End, anchor int32) (_ *Log, t int64, _ error) {
-	// These spans have no batch in the log, either because none was written or because the destination has lost them.
+// spansBelow returns l with only the spans that can stay when a span for clients' writes is opened at e. t is the offset at which the new
+// span starts for clients.
+func (l *Log) spansBelow(e End, anchor int32) (_ *Log, t int64, _ error) {
+	// The spans from this index on have no batch in the log, either because none was written or because the destination has lost them.
 	empty := slices.IndexFunc(l.Spans, func(s Span) bool { return s.PStart >= e.P || s.PEpoch > anchor })
 	if empty < 0 {
 		return l, e.V, nil
 	}
 	t = e.V
 	if lost := slices.IndexFunc(l.Spans, func(s Span) bool { return s.PStart > e.P }); lost >= 0 {
-		t = min(t, l.Spans[lost].VStart) // a new span must not begin above one that it replaces (H5)
+		t = min(t, l.Spans[lost].VStart) // a new span must not begin above a span that it replaces (H5)
 	}
 	if empty == 0 || t <= l.Spans[empty].VStart {
 		return l.clone(empty), t, nil
 	}
-	// The source's markers have moved t above the start of an empty span. That start may be all that keeps cut batches
-	// dead, so an empty generation takes those in.
-	live := e.LivePEnd
+	// Skipped transaction markers of the source have moved t above the start of an empty span. That span's start may be the only thing that
+	// keeps truncated batches hidden. So a new span without visible batches must cover the truncated batches.
+	visibleEnd := e.LivePEnd
 	if s := &l.Spans[empty-1]; s.Kind == Native {
-		live = min(live, l.packedEnd(empty-1))
+		visibleEnd = min(visibleEnd, l.packedEnd(empty-1))
 	} else if s.PEnd >= 0 {
-		live = min(live, s.PEnd)
+		visibleEnd = min(visibleEnd, s.PEnd)
 	}
-	first := slices.IndexFunc(l.Spans[:empty], func(s Span) bool { return s.PStart >= live })
+	first := slices.IndexFunc(l.Spans[:empty], func(s Span) bool { return s.PStart >= visibleEnd })
 	if first < 0 {
 		first = empty
 	}
 	n := l.clone(first)
-	if first == 0 || live >= e.P {
+	if first == 0 || visibleEnd >= e.P {
 		return n, t, nil
 	}
-	if s := n.Open(); s.Kind == Mirrored || s.PEnd > live {
-		s.PEnd = live
+	if s := n.Open(); s.Kind == Mirrored || s.PEnd > visibleEnd {
+		s.PEnd = visibleEnd
 	}
-	dead, err := l.blank(first, live, anchor)
-	n.Spans = append(n.Spans, dead)
-	n.LastGen = dead.Gen
+	filler, err := l.emptySpan(first, visibleEnd, anchor)
+	n.Spans = append(n.Spans, filler)
+	n.LastGen = filler.Gen
 	return n, t, err
 }
 
-// blank returns a closed span that takes the place of span i, begins at physical offset p, and has no live batch.
-func (l *Log) blank(i int, p int64, pe int32) (Span, error) {
+// emptySpan returns a closed span without visible batches, which replaces span i and begins at the broker's offset p.
+func (l *Log) emptySpan(i int, p int64, pe int32) (Span, error) {
 	gen, err := l.NextGeneration(nil)
 	return Span{Kind: Mirrored, Gen: gen, VStart: l.Spans[i].VStart, PStart: p, PEpoch: pe, PEnd: p}, err
 }
 
-// packedEnd returns where the live batches of the closed span i end if no dead ones lie between them, or -1 if that is
-// unknown.
+// packedEnd returns the broker's offset at which the visible batches of the closed span i end, assuming that no hidden batches lie between
+// them. It returns -1 if that offset is unknown.
 func (l *Log) packedEnd(i int) int64 {
 	s := &l.Spans[i]
-	end := s.PStart + l.Spans[i+1].VStart - s.VStart // exact for a native span
+	end := s.PStart + l.Spans[i+1].VStart - s.VStart // exact for a span that clients wrote
 	if s.Kind == Mirrored {
 		end = min(end, s.PEnd)
 	}
 	return end
 }
 
-// DeadAfter reports whether dead records may follow the live ones of the closed span i. The record with which earlier
-// releases opened a native span doesn't count, because it has a key of its own.
+// DeadAfter reports whether hidden records may follow the visible records of the closed span i. It ignores the record that earlier releases
+// appended at a failover, because that record has a unique key.
 func (l *Log) DeadAfter(i int) bool {
 	end := l.packedEnd(i)
 	next := &l.Spans[i+1]
@@ -166,9 +169,9 @@ func (l *Log) DeadAfter(i int) bool {
 	return end < 0 || end < next.PStart
 }
 
-// NativeEpoch returns the lowest physical epoch that a client's batch in the open native span can have. It lies above
-// the span's PEpoch if the destination has had an election since the batch before the span. Batches of the epochs in
-// between come from a replica's stale tail, and are dead.
+// NativeEpoch returns the lowest leader epoch of the broker that a client's batch can have since the last failover. The result is above the
+// newest span's PEpoch if the destination had an election between the last batch before the span and the failover. Batches with an epoch in
+// between come from an outdated replica's tail, and are hidden.
 func (l *Log) NativeEpoch() int32 {
 	s := l.Open()
 	if n := len(l.Chain); n > 0 && s.Bump > 0 && l.Chain[n-1].Start <= s.VStart {

@@ -5,34 +5,36 @@ import (
 	"slices"
 )
 
-// Identity names one unbroken history of a partition's log, so that a pair can't outlive the log that it describes
-// (H7). Its ids are opaque and are only compared for equality, except that CheckLoop orders cluster ids. TopicID is ""
-// on a cluster without topic ids.
+// Identity identifies one unbroken history of a partition's log, by cluster id, topic id and a random history id (the lineage). A failback
+// compares identities, so that it never applies a stored last mirrored offset to a log that was recreated or emptied since (H7).
 //
-// Lineage is "" for a log that Lockstep has never emptied. The first ledger record of an existing topic keeps that
-// value, so that pairs written before it stay valid.
+// The ids are opaque and are only compared for equality, except that CheckLoop orders cluster ids. TopicID is "" on a cluster without topic
+// ids. Lineage is "" until Lockstep first empties the log or truncates it in LOG_ALIGNMENT. The first ledger entry of an existing topic
+// keeps that value, so that each [Pair] that was written earlier stays valid.
 type Identity struct {
 	Cluster string
 	TopicID string
 	Lineage string
-	// Before lists the log's earlier lineages and how much of each remains. A log that is cut and then filled from a
-	// third cluster gets a new lineage (Renew). Pairs that name the old one stay valid up to the cut.
+	// Before lists the log's earlier history ids, and the offset up to which each still applies. A log gets a new id when LOG_ALIGNMENT
+	// truncates it, because it may then be mirrored from a third cluster (Renew). A [Pair] with the old id stays valid up to the truncation
+	// offset.
 	Before []Past
-	// OwnTopicID is the brokers' id of the topic, if the log's Lockstep shows
-	// another one in TopicID. Older pairs name it (W1).
+	// OwnTopicID is the brokers' id of the topic, if the Lockstep in front of these brokers shows another id in TopicID. An older [Pair]
+	// has the brokers' id (W1).
 	OwnTopicID string
 }
 
-// Past is an earlier lineage. The log's records below the offset Below still belong to it.
+// Past is an earlier history id (lineage) of a partition's log, with the offset Below up to which the log still has that history's records.
+// It lets a failback use a last mirrored offset that was stored before the log got a new id.
 type Past struct {
 	Lineage string `json:"lineage"`
 	Below   int64  `json:"below"`
 }
 
-// maxPast limits the length of Before. Pairs that name an even older lineage are void.
+// maxPast limits the length of Identity.Before. A [Pair] with an even older history id is void.
 const maxPast = 16
 
-// Renew returns id with a new lineage after a cut to t. The records below t still belong to the older lineages.
+// Renew returns id with the new history id lineage, after a truncation to t. The records below t still belong to the older histories.
 func (id Identity) Renew(lineage string, t int64) Identity {
 	n := id
 	n.Lineage = lineage
@@ -41,7 +43,7 @@ func (id Identity) Renew(lineage string, t int64) Identity {
 	return n
 }
 
-// lowerPast returns the lineages that remain after a cut to t.
+// lowerPast returns the earlier histories that remain after a truncation to t, each limited to the offsets below t.
 func lowerPast(past []Past, t int64) []Past {
 	var out []Past
 	for _, p := range past {
@@ -53,40 +55,42 @@ func lowerPast(past []Past, t int64) []Past {
 	return out
 }
 
-// Pair proves that a log shares the records with epoch <= LME and offset < LMO with another cluster's log (E3, E4).
-// Cluster, TopicID and Lineage identify the other log as it was then. A pair changes only in the ledger write of a cut,
-// or in a stop that follows phase one's cut. An earlier stop would store a pair for records that were never compared
-// (F1).
+// Pair is the last mirrored leader epoch (LME) and the first offset that was not mirrored (LMO), which a failover stores for a partition.
+// The copy and its source share the records with epoch <= LME and offset < LMO, so a failback truncates the rest (E3, E4). Cluster, TopicID
+// and Lineage identify the source's log as it was at that time.
+//
+// A Pair changes only in the ledger write of a truncation, or in a failover of a log that LOG_ALIGNMENT has already truncated. An earlier
+// failover would store a Pair for records that were never compared (F1).
 type Pair struct {
 	Cluster string
 	TopicID string
 	Lineage string
 	LME     int32 // the last mirrored leader epoch, or -1
-	LMO     int64 // the position at the stop, or -1
-	// Unsettled is nil if every transaction below the LMO had ended there.
+	LMO     int64 // the first offset that was not mirrored at the failover, or -1
+	// Unsettled describes the transactions below the LMO that had not ended at the failover. It is nil if there were none.
 	Unsettled *Unsettled
 }
 
 // NoPair returns (-1, -1), which says that the logs share nothing.
 func NoPair() Pair { return Pair{LME: -1, LMO: -1} }
 
-// None reports whether the pair proves nothing.
+// None reports whether p covers no records.
 func (p Pair) None() bool { return p.LME < 0 || p.LMO < 0 }
 
 // String is "(LME, LMO)".
 func (p Pair) String() string { return fmt.Sprintf("(%d, %d)", p.LME, p.LMO) }
 
-// For returns the part of the pair that is valid for the log id (H7). That is p itself if cluster, topic id and lineage
-// match, and a lowered pair if p names an earlier lineage of id. Otherwise it is NoPair.
+// For returns the part of p that is valid for the log with the identity id (H7). That is p itself if cluster, topic id and history id
+// match. If p has an earlier history id of that log, the result has a lower LMO. Otherwise the result is NoPair.
 func (p Pair) For(id Identity) Pair {
 	switch {
 	case p.None():
 		return NoPair()
 	case p.Cluster != id.Cluster:
-		return NoPair() // The pair is about another cluster's log.
+		return NoPair() // p is about another cluster's log.
 	case p.TopicID != id.TopicID && (id.OwnTopicID == "" || p.TopicID != id.OwnTopicID):
-		// Lockstep may show a copy under its source's topic id, so a pair may name that id or the brokers' own (W1). This one
-		// names neither, so it is about another topic, such as a deleted one of the same name.
+		// Lockstep may show a copy under its source's topic id, so p may have either that id or the brokers' own (W1). p has neither, so it
+		// is about another topic, such as a deleted topic of the same name.
 		return NoPair()
 	}
 
@@ -102,53 +106,55 @@ func (p Pair) For(id Identity) Pair {
 	return NoPair()
 }
 
-// below reports whether p proves less than q.
-func (p Pair) below(q Pair) bool {
+// coversLess reports whether p covers fewer records than q.
+func (p Pair) coversLess(q Pair) bool {
 	if p.None() || q.None() {
 		return p.None() && !q.None()
 	}
-	// The pair with the lower last mirrored offset (LMO) covers fewer records. The last mirrored epoch (LME) breaks a tie.
+	// The lower last mirrored offset (LMO) covers fewer records. The last mirrored epoch (LME) breaks a tie.
 	return p.LMO < q.LMO || (p.LMO == q.LMO && p.LME < q.LME)
 }
 
-// ValidPair returns the largest pair that is valid for id, or NoPair.
+// ValidPair returns the highest last mirrored offset and epoch in pairs that is valid for the log id, or NoPair.
 func ValidPair(pairs []Pair, id Identity) Pair {
 	best := NoPair()
 	for _, p := range pairs {
-		if v := p.For(id); best.below(v) {
+		if v := p.For(id); best.coversLess(v) {
 			best = v
 		}
 	}
 	return best
 }
 
-// PairHolder says which cluster's ledger holds a pair.
+// PairHolder says which cluster's ledger has the last mirrored epoch and offset ([Pair]) by which a failback truncates: the source's
+// ledger, the local ledger, or neither.
 type PairHolder string
 
-// These are the possible holders of a pair.
+// These are the ledgers in which a [Pair] can be found.
 const (
 	HeldByNone   PairHolder = "none"
 	HeldBySource PairHolder = "source" // the source has mirrored this cluster before
 	HeldByUs     PairHolder = "own"    // this cluster has mirrored the source before (M4)
 )
 
-// ChoosePair returns the pair for phase one. It takes the larger of the source's valid pair for this log and this log's
-// valid pair for the source, since each proves a common prefix (M4).
+// ChoosePair returns the last mirrored epoch and offset by which LOG_ALIGNMENT truncates the local log. There are two candidates: the Pair
+// that the source has stored about the local log, and the Pair that this cluster has stored about the source's log. Each proves a common
+// prefix, so ChoosePair returns the larger one (M4).
 func ChoosePair(sources []Pair, us Identity, own []Pair, source Identity) (Pair, PairHolder) {
 	s := ValidPair(sources, us)
 	o := ValidPair(own, source)
 	switch {
 	case s.None() && o.None():
 		return NoPair(), HeldByNone
-	case s.below(o):
+	case s.coversLess(o):
 		return o, HeldByUs
 	}
 	return s, HeldBySource
 }
 
-// LowerPairs returns the pairs after a cut to t. A pair above t becomes (epoch at t-1, t), and all pairs become void if
-// the log was emptied. chain is the joined chain of the log before the cut. The result must be stored in the same
-// ledger write as the cut, or a pair would vouch for records that are gone (H7, F1).
+// LowerPairs returns the last mirrored epochs and offsets after a truncation to t. A Pair above t becomes (epoch at t-1, t), and every Pair
+// becomes void if the log was emptied. chain is the log's full epoch history (Log.Joined) before the truncation. The result must be stored
+// in the same ledger write as the truncation, or a Pair would cover records that are gone (H7, F1).
 func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 	out := slices.Clone(pairs)
 	for i := range out {
@@ -166,53 +172,55 @@ func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 				p.LMO = -1
 			}
 		}
-		p.Unsettled = unsettled(p.LeftOut(), p.Part())
+		p.Unsettled = newUnsettled(p.LeftOut(), p.Part())
 	}
 	return out
 }
 
-// SetPair returns pairs with p as the only pair for p's cluster. Pairs for that cluster's former topics and lineages
-// could become valid again only through Before, and there p proves more.
+// SetPair returns pairs with p as the only element for p's cluster. The dropped elements are about that cluster's former topics and
+// histories. They could become valid again only through Identity.Before, and in that case p covers more records.
 func SetPair(pairs []Pair, p Pair) []Pair {
 	out := slices.DeleteFunc(slices.Clone(pairs), func(q Pair) bool { return q.Cluster == p.Cluster })
 	return append(out, p)
 }
 
-// Reading is the outcome of reading another cluster's ledger record.
+// Reading is the outcome of looking up a partition's state in another cluster's ledger: the entry is absent, present, unreadable or
+// malformed.
 type Reading uint8
 
 // These are the possible outcomes. The zero value is not an outcome.
 const (
-	Absent     Reading = iota + 1 // an authorised, read_committed read of the whole ledger found no record
-	Present                       // there is a record
+	Absent     Reading = iota + 1 // an authorised, read_committed read of the whole ledger found no entry
+	Present                       // the ledger has an entry for the partition
 	Unreadable                    // an ACL, an offline partition or a timeout stopped the read; not the same as Absent (M5)
-	Garbled                       // the record is malformed or of a newer format, which needs an operator
+	Garbled                       // the entry is malformed or of a newer format, which needs an operator
 )
 
-// SourceRecord is the result of reading a partition's record from the source's ledger.
+// SourceRecord is a partition's state as read from the source cluster's ledger, or the reason why it could not be read. A mirror uses it to
+// detect mirror loops, and to find the offset at which the source's copy ended at its failover.
 type SourceRecord struct {
 	Reading Reading
-	Err     string // Unreadable, Garbled: what went wrong, with the key
-	Bare    bool   // Unreadable: the source is a mirror, reached past its proxy (H18)
+	Err     string // for Unreadable and Garbled: what went wrong, with the entry's key
+	Bare    bool   // for Unreadable: the source is itself a mirror's destination, and its address bypasses its proxy (H18)
 
 	State   State
-	Opening bool     // a switch has brought clients to the source, whose stop follows in a moment
-	Before  bool     // the source's own mirror has yet to make phase one's cut
+	Opening bool     // a switch has moved clients to the source, and the source's failover is about to follow
+	Before  bool     // the mirror into the source has not yet truncated the source's log in LOG_ALIGNMENT
 	From    string   // the id of the cluster that the source mirrors
 	Path    []string // the ids of the clusters upstream of the source, From first
 	Lineage string
 	Past    []Past
-	TopicID string // the source's topic id according to the record
-	// StoppedAt is the time, in ms, at which the source stopped mirroring. It is 0 if no stop is known.
+	TopicID string // the source's topic id according to the ledger entry
+	// StoppedAt is the time, in ms, of the source's failover. It is 0 if no failover is known.
 	StoppedAt int64
 	Pairs     []Pair
-	// OwnTopicID is the brokers' id of the topic, if the log's Lockstep shows
-	// another one in TopicID. Older pairs name it (W1).
+	// OwnTopicID is the brokers' id of the topic, if the source's Lockstep shows another id in TopicID. An older [Pair] has the brokers' id
+	// (W1).
 	OwnTopicID string
 }
 
-// Identity returns the identity of the source's log. cluster and topicID come from the source's current metadata, and
-// the lineage comes from the record. A log without a record has the lineage "".
+// Identity returns the identity of the source's log. cluster and topicID come from the source's current metadata, and the history id
+// (Lineage) comes from the ledger entry. A log without an entry has the history id "".
 func (s SourceRecord) Identity(cluster, topicID string) Identity {
 	id := Identity{Cluster: cluster, TopicID: topicID}
 	if s.Reading == Present && s.TopicID == topicID {
@@ -223,7 +231,8 @@ func (s SourceRecord) Identity(cluster, topicID string) Identity {
 	return id
 }
 
-// PairsNow returns the source's pairs, or none if its topic has been recreated since they were written (H7).
+// PairsNow returns the last mirrored epochs and offsets that the source has stored. It returns none if the source's topic has been
+// recreated since they were written (H7).
 func (s SourceRecord) PairsNow(topicID string) []Pair {
 	if s.Reading != Present || s.TopicID != topicID {
 		return nil
@@ -240,30 +249,31 @@ func (s SourceRecord) PathOf(cluster string) []string {
 	return path
 }
 
-// LoopVerdict is the outcome of the loop check.
+// LoopVerdict is the result of checking whether a mirror would form a loop, in which clusters copy a topic from each other. It says whether
+// the mirror may proceed, must wait, or must fail.
 type LoopVerdict uint8
 
 // These are the results of CheckLoop. The zero value is not a result.
 const (
 	LoopNone LoopVerdict = iota + 1
-	LoopWait             // check again, because the other side is about to decide
+	LoopWait             // check again later, because another cluster is about to fail over or to fail
 	LoopFail             // go to FAILED with "mirror loop"
 )
 
-// CheckLoop decides whether mirroring this source closes a loop (M18). us is the local cluster id, and before says that
-// phase one's cut is still to come. Call it after LOG_ALIGNMENT is in the ledger, so that at least one of two
-// simultaneous starts sees the other. Repeat it while mirroring, because paths can grow upstream.
+// CheckLoop decides whether mirroring this source would form a loop (M18). us is the local cluster id. before says that LOG_ALIGNMENT has
+// not yet truncated the local log. Call CheckLoop after LOG_ALIGNMENT is in the ledger, so that at least one of two simultaneous failbacks
+// detects the other. Repeat the call while mirroring, because clusters can be added upstream.
 //
-// A FAILED source counts as mirroring, because a retry takes it back there (F13). If only one side has cut, it
-// continues and the other fails. Otherwise the cluster with the largest id in the loop fails, and the others wait for
-// that. Once it is FAILED and has not cut, it may be mirrored, because it must check again before it cuts and will then
-// find the loop.
+// A FAILED source is treated as mirroring, because a retry resumes its mirroring (F13). If only one cluster has truncated its log, that
+// cluster continues and the other fails. Otherwise the cluster with the largest id in the loop fails, and the others wait for that. Once
+// that cluster is FAILED without having truncated, it may be mirrored. This is safe, because it repeats the check before it truncates, and
+// then finds the loop.
 func CheckLoop(us string, before bool, cluster string, s SourceRecord) LoopVerdict {
 	if s.Reading != Present || !s.State.Active() {
-		return LoopNone // The source mirrors nobody.
+		return LoopNone // The source mirrors no other cluster.
 	}
 	if s.State == StateStopping {
-		return LoopWait // The source is failing over, and will then mirror nobody.
+		return LoopWait // The source is failing over, and will then mirror no other cluster.
 	}
 	i := slices.Index(s.Path, us)
 	if s.From != us && i < 0 {
@@ -276,18 +286,18 @@ func CheckLoop(us string, before bool, cluster string, s SourceRecord) LoopVerdi
 	}
 	switch {
 	case before && !s.Before:
-		return LoopFail // Only the source has cut its log, so it goes on.
+		return LoopFail // Only the source has truncated its log, so the source continues.
 	case largest == us && before == s.Before:
-		return LoopFail // Both have cut or neither has, and this cluster has the largest id in the loop.
+		return LoopFail // Both clusters have truncated or neither has, and this cluster has the largest id in the loop.
 	case !before && s.Before:
-		return LoopNone // Only this cluster has cut its log, so the source fails.
+		return LoopNone // Only this cluster has truncated its log, so the source fails.
 	case !before:
-		return LoopNone // Both have cut, and the cluster with the largest id fails.
+		return LoopNone // Both clusters have truncated, and another cluster has the largest id, so that cluster fails.
 	case s.State == StateFailed && largest == cluster:
-		return LoopNone // The source has given way, and will find the loop again before it cuts.
+		return LoopNone // The source has the largest id and has failed. It will find the loop again before it truncates.
 	case s.State == StateFailed:
 		return LoopFail // The source has failed although its id is not the largest, and a retry would let it mirror again.
 	}
-	// Neither has cut, so this cluster waits for the one with the largest id to fail.
+	// Neither cluster has truncated, so this cluster waits until the cluster with the largest id fails.
 	return LoopWait
 }

@@ -1,88 +1,91 @@
 package epoch
 
-// Checkpoint is the part of a ledger checkpoint that recovery needs. The instance that mirrors a partition, its owner, stores
-// one now and then. It describes the last live batch, which is the last one that clients see. Hidden batches are called dead.
+// Checkpoint is the mirror's progress in one partition, as it is stored in the ledger now and then. It describes the last batch that
+// clients see, and the next source offset to copy. After a restart or an error, a [Recovery] reads on from that batch instead of reading
+// the whole log.
 //
-// Clients see virtual offsets (V), and the broker has physical ones (P). A span is a stretch of the log with one mapping
-// between them, and the newest span is the open one. A mirrored span has a number, its generation. A native span holds what
-// clients have written after a failover.
-//
-// An owner that lowers the position must open a span with Cut, even if it removes no live record. Recovery recognises an
-// outdated Position by that span.
+// An instance that lowers the position must open a new span with Cut, even if it hides no visible record. The new span shows a Recovery
+// that Position is outdated.
 type Checkpoint struct {
 	Gen       int16
-	V         int64 // virtual end of the last live batch confirmed below the high watermark
-	ChainEnd  int64 // its chain end: the virtual offset from which the hole before the next batch counts
-	P         int64 // its physical end
-	Position  int64 // first source offset not yet mirrored, skipped ones counted
-	EndShown  int64 // highest end ever shown since the last cut
-	LastEpoch int32 // epoch of the last source batch seen, skipped ones included
+	V         int64 // the end, in clients' offsets, of the last visible batch that is confirmed below the high watermark
+	ChainEnd  int64 // that batch's Batch.ChainEnd, from which the hole before the next batch is counted
+	P         int64 // that batch's end in the broker's offsets
+	Position  int64 // the first source offset that is neither mirrored nor skipped yet
+	EndShown  int64 // the highest log end that clients were shown since the last truncation
+	LastEpoch int32 // the epoch of the last batch fetched from the source, even if the batch was skipped
 	Open      bool  // a source transaction is open at Position
-	// Under is the generation that was open when Position was noted. It may have no live batch yet. 0 stands for Gen.
+	// Under is the generation number of the span that was newest when Position was stored. That span may have no visible batch yet. 0 means
+	// the same as Gen.
 	Under int16
 }
 
-// RecoverInput holds the facts that an owner knows before it re-reads the log.
+// RecoverInput holds what the mirror knows about a partition before it re-reads the destination's log to find where to resume copying. It
+// has the log's bounds, the writes with an unknown outcome, and the last stored progress.
 type RecoverInput struct {
-	PStart int64 // physical log start
-	PEnd   int64 // physical high watermark, where reading must end
+	PStart int64 // the broker's log start offset
+	PEnd   int64 // the broker's high watermark, where reading must end
 	// LeaderEpoch is the destination's leader epoch now.
 	LeaderEpoch int32
-	// Unsure says that the outcome of a produce is unknown. UnsureBase is the physical offset that was expected for the
-	// first such produce. Batches at or after it don't count, because one of them may lack its predecessor (H2).
+	// Unsure says that the outcome of a Produce request is unknown. UnsureBase is the broker's offset that was expected for the first such
+	// request. Batches at or after that offset are ignored, because a batch before them may be missing (H2).
 	Unsure     bool
 	UnsureBase int64
-	// MayLand says that a produce of this or an earlier owner may still land. It is false only after a clean hand-over
-	// with nothing in flight.
+	// MayLand says that a Produce request of this instance, or of the partition's previous owner, may still reach the broker. It is false
+	// only after a clean hand-over with nothing in flight.
 	MayLand bool
-	// CleanedBelow is the physical offset below which the cleaner may have removed batches, so that the chain can't be
-	// checked there. It is 0 unless the topic is compacted.
+	// CleanedBelow is the broker's offset below which the cleaner may have removed batches, so that a missing batch is no sign of a loss.
+	// It is 0 unless the topic is compacted.
 	CleanedBelow int64
-	// Checkpoint is nil if this lineage has none.
+	// Checkpoint is nil if none was stored for the log's current history.
 	Checkpoint *Checkpoint
 }
 
-// Basis names the evidence for a recovered position.
+// Basis says from which evidence a [Recovery] has derived the offset at which mirroring resumes: a batch in the log, the checkpoint in the
+// ledger, or the stored start of a range of the log.
 type Basis string
 
 // These are the kinds of evidence.
 const (
 	BasisNone       Basis = "none"       // the log has no spans, because nothing was ever mirrored
-	BasisLog        Basis = "log"        // the last live batch of any span
-	BasisCheckpoint Basis = "checkpoint" // the checkpoint, because retention has removed all live batches
-	BasisSpan       Basis = "span"       // a span's start, because no live batch is left
+	BasisLog        Basis = "log"        // the last visible batch of any span
+	BasisCheckpoint Basis = "checkpoint" // the checkpoint, because retention has removed all visible batches
+	BasisSpan       Basis = "span"       // a span's start, because no visible batch is left
 )
 
-// DeadBehind counts the dead batches that physically follow a live one. The cleaner of a compacted topic would keep
-// them in place of the live records (H1). Each kind has its own repair:
+// DeadBehind counts the hidden batches that follow a visible batch in the broker's log. The counts decide whether a compacted partition
+// must be rebuilt, because the log cleaner would keep the hidden records in place of visible ones with the same keys (H1). Each kind of
+// batch has its own repair:
 //
-//   - SameBelow needs a shadow from LowestV on.
+//   - SameBelow needs a rebuild from the offset LowestV on.
 //   - Foreign needs a new copy of the whole log.
-//   - SameAhead alone needs none, because mirroring will append live copies after those batches.
+//   - SameAhead alone needs no repair, because the mirror will append visible copies after these batches.
 //
-// Control batches, hidden batches and batches that recovery didn't read are not counted. Only the chain tells branches
-// apart, so a compacted topic is rebuilt after every cut of live records, regardless of these counts (H15).
+// Control batches, batches with FlagHidden, and batches that the recovery didn't read are not counted. Only the leader epoch history shows
+// whether a batch has diverged. So a compacted topic is rebuilt after every truncation of visible records, regardless of these counts
+// (H15).
 type DeadBehind struct {
-	SameAhead int   // same branch, at or above the live end there
-	SameBelow int   // same branch, copy of live records
-	Foreign   int   // unstamped, not understood, of another branch or of an epoch the chain doesn't have
-	LowestV   int64 // lowest v among SameBelow, -1 for none
-	AheadEnd  int64 // virtual end of the SameAhead batches, or 0; all have live copies once the live end reaches it
+	SameAhead int   // batches that match the source's log, at or above the end of the visible batches before them
+	SameBelow int   // batches that match the source's log and duplicate visible records
+	Foreign   int   // batches that the mirror didn't write, that have unknown flags, or whose epoch doesn't match the log's history
+	LowestV   int64 // the lowest source offset among the SameBelow batches, or -1 if there is none
+	// AheadEnd is the source offset at which the SameAhead batches end, or 0. Once the visible log reaches it, all these batches have
+	// visible copies.
+	AheadEnd int64
 }
 
 // Any reports whether a compacted topic needs a repair.
 func (d DeadBehind) Any() bool { return d.SameBelow+d.Foreign > 0 }
 
-// Left counts the dead batch b, which is followed by the live records of [from, to). It skips a batch of the same
-// branch within that range, because a live copy follows it.
+// Left counts the hidden batch b, which is followed by visible records with the offsets [from, to). It ignores b if b matches the epoch
+// history c and lies within that range, because a visible copy of b then follows.
 func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	top := b.V + max(b.Count, b.VCount, 1) - 1
 	switch {
 	case b.Control:
-		// The cleaner never removes a live record in favour of a marker.
+		// The cleaner never removes a visible record in favour of a marker.
 	case b.Stamped && b.Flags&FlagHidden != 0:
-		// The mirror stamps the header of each batch that it writes. With this flag, the batch has only Lockstep's own padding
-		// or bookkeeping, and so displaces no client's record.
+		// A batch with this flag has only Lockstep's own padding or bookkeeping, so the cleaner removes no client's record in its favour.
 	case !c.sameBranch(&b, top):
 		d.Foreign++
 	case b.V < from:
@@ -96,67 +99,71 @@ func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	}
 }
 
-// sameBranch reports whether b copies records of the branch of the source's log that c describes. top is the virtual
-// offset of its last record.
+// sameBranch reports whether b is a copy of records from the source log whose epoch history is c, and not from a log that has diverged. top
+// is the source offset of b's last record.
 func (c Chain) sameBranch(b *Batch, top int64) bool {
 	if !b.Stamped || b.Flags&^KnownFlags != 0 {
-		return false // Without a stamp that this version understands, the batch's origin is unknown.
+		return false // The header has no source offset that this version can read, so the batch's origin is unknown.
 	}
-	// Another branch has other leader epochs at the same offsets.
+	// A diverged log has other leader epochs at the same offsets.
 	return c.At(b.V) == b.Epoch && c.At(top) == b.Epoch
 }
 
-// Recovered is the result of a recovery. The owner continues at Position. If NewGeneration is set, it first stores
-// Cut(Position, PEnd, …), whose span may begin even lower.
+// Recovered is the result of re-reading a partition's log on the destination ([Recovery]): where the visible records end, and the source
+// offset, Position, at which the mirror resumes copying.
+//
+// If NewGeneration is set, the mirror must first store a truncation, Cut(Position, PEnd, …). The new span may begin below Position.
 type Recovered struct {
 	Basis    Basis
-	Last     Placed // last live batch when Basis is BasisLog
-	VEnd     int64  // virtual end
-	Position int64  // >= VEnd
-	ChainEnd int64  // where the next batch's hole counts from while the generation stays
-	// LastChainEnd is the chain end of the last live batch. The next checkpoint needs it, because its Gen, P and
-	// ChainEnd describe one batch. It equals ChainEnd unless the open generation has no batch yet.
+	Last     Placed // the last visible batch, if Basis is BasisLog
+	VEnd     int64  // the log end that clients see
+	Position int64  // the next source offset to mirror; at least VEnd
+	ChainEnd int64  // the offset from which the hole before the next batch is counted, unless a new span is opened
+	// LastChainEnd is the Batch.ChainEnd of the last visible batch. The next checkpoint needs it, because a checkpoint's Gen, P and
+	// ChainEnd describe one batch. It equals ChainEnd unless the newest span has no batch yet.
 	LastChainEnd int64
-	LivePEnd     int64 // where live batches end physically, -1 when none is left
+	LivePEnd     int64 // the broker's offset at which the visible batches end, or -1 if none is left
 	// LastEpoch is the newest epoch below Position, or -1 for an empty log. The next fetch sends it.
 	LastEpoch int32
 	Open      bool  // a source transaction is open at Position (M11)
-	ClosedV   int64 // virtual end of the last live batch read that lacks FlagOpen, or -1
-	// NeedVCount says that VEnd and Position are too low, because Last is renumbered and came without its VCount. Read
-	// its records, Feed it again with VCount, and call Result again.
+	ClosedV   int64 // the end, in clients' offsets, of the last visible batch read at whose end no transaction is open, or -1
+	// NeedVCount says that VEnd and Position may be too low, because the last batch is renumbered and was fed without its VCount. The
+	// caller must read the batch's records, Feed the batch again with VCount, and call Result again.
 	NeedVCount bool
-	// NewGeneration says that the owner must stop writing to the open generation. Why gives the reason.
+	// NewGeneration says that the mirror must open a new span before it writes again. Why gives the reason.
 	NewGeneration bool
 	Why           string
-	Gap           bool // recovery read a batch that does not chain
-	// Lost says that the destination has lost a tail. A confirmed batch or a span's start lies beyond the physical end,
-	// or after batches that are gone.
+	Gap           bool // the recovery has read a batch whose predecessor is missing
+	// Lost says that the destination has lost the tail of its log. The sign is that a confirmed batch or a span's start lies beyond the
+	// broker's log end, or after batches that are gone.
 	Lost  bool
 	Dead  DeadBehind
-	Count [int(Below) + 1]int // batches read, by verdict
+	Count [int(Below) + 1]int // the number of batches read, for each classification
 }
 
-// Recovery re-reads the log to find the last live batch. It tries the newest span first and then older ones. It reads
-// each span forward, so that it can check the chain. It starts at the checkpoint if the log confirms that, and
-// otherwise at the span's start.
+// Recovery is an iterator that searches a partition's log on the destination for the last batch that clients see. The mirror uses it after
+// a restart or an error, to find the offset at which to resume copying.
 //
-// While Next returns a range, read it and Feed each batch in physical order, including a first batch that begins before
-// the range. Then call Result.
+// It tries the newest span first, and then older spans. It reads each span forward, so that it can detect missing batches. It starts at the
+// checkpoint if the log has the checkpoint's batch, and otherwise at the span's start.
+//
+// While Next returns a range, read the range and Feed each batch in the broker's order, including a first batch that begins before the
+// range. Then call Result.
 type Recovery struct {
 	l    *Log
 	in   RecoverInput
-	end  int64 // the lower of PEnd and UnsureBase; later batches don't count
-	span int   // span being read
+	end  int64 // the lower of PEnd and UnsureBase; later batches are never made visible
+	span int   // the index of the span that is being read
 	from int64 // where the read in progress begins
 	w    *Walker
 
-	anchored bool // reading from the checkpoint
-	verified bool // the checkpoint's batch was found
-	distrust bool // the log contradicts the checkpoint
-	headless bool // the span's start is gone, so the first batch begins the chain
+	fromCheckpoint bool // the current read began at the checkpoint's batch
+	verified       bool // the checkpoint's batch was found
+	contradicted   bool // the log contradicts the checkpoint
+	startExpired   bool // retention has removed the span's start, so the first batch is not checked for a missing predecessor
 
 	found bool
-	last  Batch // the last live batch
+	last  Batch // the last visible batch
 	out   Recovered
 }
 
@@ -170,8 +177,8 @@ func (l *Log) Recover(in RecoverInput) *Recovery {
 	return r
 }
 
-// limit returns the physical offset at which reading ends. A compacted log is read to its end, because a batch that
-// doesn't count may still follow a live record with the same key.
+// limit returns the broker's offset at which reading ends. A compacted log is read to its end, because even an ignored batch may follow a
+// visible record with the same key.
 func (r *Recovery) limit() int64 {
 	if r.in.CleanedBelow > 0 {
 		return r.in.PEnd
@@ -179,9 +186,9 @@ func (r *Recovery) limit() int64 {
 	return r.end
 }
 
-// cpSpan returns the index of the span that holds the checkpoint's batch. It returns -1 if there is none, because an outdated
-// checkpoint would let the owner continue after records that the log no longer shows.
-func (r *Recovery) cpSpan() int {
+// checkpointSpan returns the index of the span that contains the checkpoint's batch, or -1 if no span does. Such an outdated checkpoint
+// must not be used, because the mirror would continue after records that are no longer visible.
+func (r *Recovery) checkpointSpan() int {
 	cp := r.in.Checkpoint
 	if cp == nil {
 		return -1
@@ -195,17 +202,17 @@ func (r *Recovery) cpSpan() int {
 		case cp.P <= s.PStart:
 			return -1 // The checkpoint's batch lies before the span.
 		case i+1 < len(r.l.Spans) && cp.P > r.l.Spans[i+1].PStart:
-			return -1 // The next span begins below the batch's end, as it does after the loss of a tail.
+			return -1 // The next span begins below the batch's end, as it does after the broker has lost the log's tail.
 		case cp.ChainEnd <= s.VStart || cp.V > r.l.vLimit(i):
-			return -1 // The batch lies outside of the span's virtual offsets, as it does after a cut.
+			return -1 // The batch lies outside of the offsets that the span shows, as it does after a truncation.
 		}
 		return i
 	}
 	return -1
 }
 
-// cpLimit returns the upper bound that a later cut puts on the checkpoint's position.
-func (r *Recovery) cpLimit(cpSpan int) int64 {
+// checkpointLimit returns the upper bound that a later truncation puts on the checkpoint's position.
+func (r *Recovery) checkpointLimit(cpSpan int) int64 {
 	for i := len(r.l.Spans) - 1; i > cpSpan; i-- {
 		if s := &r.l.Spans[i]; s.Kind == Mirrored && s.Gen == r.in.Checkpoint.Under && s.VStart <= r.in.Checkpoint.Position {
 			return r.l.vLimit(i)
@@ -214,11 +221,11 @@ func (r *Recovery) cpLimit(cpSpan int) int64 {
 	return r.l.vLimit(cpSpan)
 }
 
-// Next returns the next physical range to read. If ok is false, call Result.
+// Next returns the next range of the broker's offsets to read. If ok is false, call Result.
 func (r *Recovery) Next() (from, to int64, ok bool) {
-	if r.w != nil && r.anchored && !r.verified {
+	if r.w != nil && r.fromCheckpoint && !r.verified {
 		// The log doesn't have the batch that the checkpoint describes.
-		r.distrust = true
+		r.contradicted = true
 		r.span++
 	}
 	r.w = nil
@@ -235,13 +242,13 @@ func (r *Recovery) Next() (from, to int64, ok bool) {
 			}
 		}
 		from = max(s.PStart, r.in.PStart)
-		r.headless = r.in.PStart > s.PStart
-		r.anchored = false
+		r.startExpired = r.in.PStart > s.PStart
+		r.fromCheckpoint = false
 		r.verified = false
 		v := s.VStart
 		if r.canStartAtCheckpoint(to) {
 			// This saves reading the whole span. P-1 is the last offset of the checkpoint's batch, which Feed then verifies.
-			r.anchored = true
+			r.fromCheckpoint = true
 			from = r.in.Checkpoint.P - 1
 		}
 		if from >= to {
@@ -254,29 +261,29 @@ func (r *Recovery) Next() (from, to int64, ok bool) {
 	return 0, 0, false
 }
 
-// canStartAtCheckpoint reports whether the read of the current span, which ends at physical offset to, can begin with
-// the checkpoint's batch.
+// canStartAtCheckpoint reports whether the read of the current span can begin with the checkpoint's batch. The read ends at the broker's
+// offset to.
 func (r *Recovery) canStartAtCheckpoint(to int64) bool {
 	cp := r.in.Checkpoint
 	switch {
-	case r.distrust:
+	case r.contradicted:
 		return false // The log has contradicted the checkpoint.
-	case r.cpSpan() != r.span:
+	case r.checkpointSpan() != r.span:
 		return false // There is no checkpoint in this span.
 	}
-	// The batch must be among those that count, and retention must not have removed it.
+	// The batch must lie below the end of the read and below r.end, and retention must not have removed it.
 	return cp.P <= min(to, r.end) && cp.P > r.in.PStart
 }
 
-// Feed takes the next batch of the range. Batches outside of it are ignored.
+// Feed processes the next batch of the range that Next returned. It ignores batches outside of that range.
 func (r *Recovery) Feed(b Batch) {
 	if r.w == nil {
-		// The reading is over. But the header of the last live batch may not tell how many virtual offsets it covers, because
-		// the mirror has closed the holes between its records. The caller then counts them, and feeds the batch again with that
-		// VCount (Recovered.NeedVCount).
+		// The reading is over, but the caller may feed the last visible batch again, now with its VCount (Recovered.NeedVCount). That is
+		// needed if the mirror has renumbered the batch's records, because the header then doesn't show how many source offsets the batch
+		// covers.
 		isLast := r.found && b.P == r.last.P && b.Gen == r.last.Gen
 		if isLast && b.VCount > 0 {
-			r.live(b)
+			r.acceptVisible(b)
 		}
 		return
 	}
@@ -284,22 +291,22 @@ func (r *Recovery) Feed(b Batch) {
 		return
 	}
 	if b.P >= r.end {
-		r.dead(b, r.w.V())
+		r.countHidden(b, r.w.V())
 		return
 	}
-	if r.anchored && !r.verified {
+	if r.fromCheckpoint && !r.verified {
 		cp := r.in.Checkpoint
 		_, v := r.l.Classify(b)
 		if b.PEnd() != cp.P || v != Live || b.ChainEnd() != cp.ChainEnd {
-			r.distrust = true
+			r.contradicted = true
 			return
 		}
-		if r.distrust {
+		if r.contradicted {
 			return
 		}
 		r.verified = true
 		r.w = r.l.Walk(b.V, false).Lenient(r.in.CleanedBelow)
-	} else if r.headless && !r.found && r.l.Spans[r.span].Kind == Mirrored {
+	} else if r.startExpired && !r.found && r.l.Spans[r.span].Kind == Mirrored {
 		if _, v := r.l.Classify(b); v == Live {
 			r.w = r.l.Walk(b.V, false).Lenient(r.in.CleanedBelow)
 		}
@@ -309,17 +316,18 @@ func (r *Recovery) Feed(b Batch) {
 	r.out.Count[v]++
 	switch v {
 	case Live:
-		r.live(b)
+		r.acceptVisible(b)
 	case Gap:
 		r.out.Gap = true
-		r.dead(b, end)
+		r.countHidden(b, end)
 	case Hidden, Below:
 	default:
-		r.dead(b, end)
+		r.countHidden(b, end)
 	}
 }
 
-func (r *Recovery) live(b Batch) {
+// acceptVisible remembers b as the last visible batch so far.
+func (r *Recovery) acceptVisible(b Batch) {
 	pl, _ := r.l.Classify(b)
 	if b.VCount == 0 && b.Flags&FlagRenumbered == 0 {
 		b.VCount = b.Count
@@ -332,14 +340,15 @@ func (r *Recovery) live(b Batch) {
 	}
 }
 
-// dead counts b in DeadBehind if the cleaner could keep it in place of a live record (H1). end is the virtual end of
-// the live batches before b.
-func (r *Recovery) dead(b Batch, end int64) {
+// countHidden counts the hidden batch b in DeadBehind if the cleaner could keep it in place of a visible record (H1). end is the clients'
+// offset at which the visible batches before b end.
+func (r *Recovery) countHidden(b Batch, end int64) {
 	switch {
 	case b.Control || b.Flags&FlagHidden != 0:
 		return // Neither a transaction marker nor a batch with Lockstep's own padding has a client's key.
 	case r.span == 0 && !r.found:
-		return // This is the oldest span, and no live batch was found before b, so b can displace none.
+		// This is the oldest span and no visible batch precedes b, so the cleaner can't remove a visible record in favour of b.
+		return
 	}
 
 	d := &r.out.Dead
@@ -363,10 +372,10 @@ func (r *Recovery) dead(b Batch, end int64) {
 func (r *Recovery) Result() Recovered {
 	o := r.out
 	cp := r.in.Checkpoint
-	cpSpan := r.cpSpan()
+	cpSpan := r.checkpointSpan()
 	switch {
 	case len(r.l.Spans) == 0:
-		return r.verdict(o)
+		return r.decideNewGeneration(o)
 	case r.found:
 		o.Basis = BasisLog
 		o.VEnd = o.Last.VEnd
@@ -376,45 +385,48 @@ func (r *Recovery) Result() Recovered {
 		o.Open = r.last.Flags&FlagOpen != 0
 		o.NeedVCount = r.last.Flags&FlagRenumbered != 0 && r.last.VCount == 0
 
-		trusted := cp != nil && cpSpan == o.Last.Span && !r.distrust
+		trusted := cp != nil && cpSpan == o.Last.Span && !r.contradicted
 		if trusted && cp.P == o.Last.PEnd && cp.ChainEnd == o.ChainEnd {
-			// The checkpoint describes the last live batch. It knows the batch's true end, and the offsets skipped after it.
+			// The checkpoint describes the last visible batch. It has the batch's true end, and includes the offsets that were skipped
+			// after the batch.
 			o.NeedVCount = false
 			o.VEnd = max(o.VEnd, cp.V)
-			o.Position = max(o.VEnd, min(cp.Position, r.cpLimit(cpSpan)))
+			o.Position = max(o.VEnd, min(cp.Position, r.checkpointLimit(cpSpan)))
 			if o.Position == cp.Position {
 				o.Open = cp.Open
 			}
 		}
 	default:
-		r.withoutLive(&o, cp, cpSpan)
+		r.resultWithoutVisible(&o, cp, cpSpan)
 	}
 
 	o.LastChainEnd = o.ChainEnd
 	if open := len(r.l.Spans) - 1; o.noBatchIn(open, cpSpan) {
-		// The open span has no live batch yet. Readers count the hole before its first one from the span's start. If the owner
-		// counted from an older batch, they would take the difference for a lost batch.
+		// The newest span has no visible batch yet. Readers count the hole before a span's first batch from the span's start. If the mirror
+		// counted from an older batch, readers would mistake the difference for a lost batch.
 		o.ChainEnd = r.l.Spans[open].VStart
 	}
 	if r.l.Open().Kind == Native {
 		o.ChainEnd = o.VEnd
 	}
-	// A chain end comes from the stamp in a mirrored batch's header. Without one, the next checkpoint gets the virtual end instead.
+	// LastChainEnd normally comes from the header of a mirrored batch. If there is no such batch, the next checkpoint gets the log end that
+	// clients see instead.
 	switch {
 	case o.Basis == BasisSpan:
-		o.LastChainEnd = o.VEnd // No live batch is left.
+		o.LastChainEnd = o.VEnd // No visible batch is left.
 	case o.Basis == BasisLog && r.l.Spans[o.Last.Span].Kind == Native:
-		o.LastChainEnd = o.VEnd // A client wrote the last live batch, so it has no stamp.
+		o.LastChainEnd = o.VEnd // The last visible batch was written by a client, not by the mirror.
 	}
 	o.LastEpoch = r.l.Chain.Truncate(o.Position).Newest()
-	return r.verdict(o)
+	return r.decideNewGeneration(o)
 }
 
-// noBatchIn reports whether the recovery knows of no live batch in the open span. cpSpan is the checkpoint's span.
+// noBatchIn reports whether the recovery has found no visible batch in the newest span, whose index is open. cpSpan is the index of the
+// checkpoint's span.
 func (r *Recovered) noBatchIn(open, cpSpan int) bool {
 	switch r.Basis {
 	case BasisSpan:
-		return true // No span has a live batch left.
+		return true // No span has a visible batch left.
 	case BasisLog:
 		return r.Last.Span != open
 	case BasisCheckpoint:
@@ -424,9 +436,10 @@ func (r *Recovered) noBatchIn(open, cpSpan int) bool {
 	}
 }
 
-// withoutLive finds the position when no live batch is left. It trusts a span's start or the checkpoint only if
-// retention has reached its physical offset. An offset beyond the log end means a loss and is never trusted (F9, M22).
-func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
+// resultWithoutVisible sets the position in o when no visible batch is left. It trusts a span's start or the checkpoint only if the
+// broker's log start has reached that place, which shows that retention removed the batches. A place beyond the log end means a loss, and
+// is never trusted (F9, M22).
+func (r *Recovery) resultWithoutVisible(o *Recovered, cp *Checkpoint, cpSpan int) {
 	o.Basis = BasisSpan
 	o.Position = r.l.Spans[0].VStart
 	for i := range r.l.Spans {
@@ -442,21 +455,21 @@ func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
 	}
 	o.VEnd = o.Position
 
-	// The checkpoint stands in for its batch if retention has removed that batch, but not if the log has lost it. Without it,
-	// the owner would go back to the span's start and mirror expired records again. A later span's start may lie higher, and
-	// then wins.
+	// The checkpoint is used instead of its batch if retention has removed the batch, but not if the broker has lost it. Without the
+	// checkpoint, the mirror would go back to the span's start and copy expired records again. If a later span starts at a higher offset,
+	// that start is used.
 	expired := cpSpan >= 0 && cp.P <= r.in.PStart && cp.P <= r.in.PEnd
 	if expired && cp.V >= o.VEnd {
 		o.Basis = BasisCheckpoint
 		o.VEnd = cp.V
 		o.ChainEnd = cp.ChainEnd
-		o.Position = max(cp.V, min(cp.Position, r.cpLimit(cpSpan)))
+		o.Position = max(cp.V, min(cp.Position, r.checkpointLimit(cpSpan)))
 		o.Open = cp.Open && o.Position == cp.Position
 	}
 }
 
-// verdict adds to o whether the owner must open a new generation before it writes, and why.
-func (r *Recovery) verdict(o Recovered) Recovered {
+// decideNewGeneration sets in o whether the mirror must open a new span before it writes, and why.
+func (r *Recovery) decideNewGeneration(o Recovered) Recovered {
 	s := r.l.Open()
 	o.Lost = r.lostTail(s)
 	switch {
@@ -481,7 +494,7 @@ func (r *Recovery) verdict(o Recovered) Recovered {
 	return o
 }
 
-// lostTail reports whether the destination has lost the end of its log. open is the open span, or nil.
+// lostTail reports whether the destination has lost the end of its log. open is the newest span, or nil.
 func (r *Recovery) lostTail(open *Span) bool {
 	cp := r.in.Checkpoint
 	switch {
@@ -493,26 +506,27 @@ func (r *Recovery) lostTail(open *Span) bool {
 		return true // The log ends below a batch that was confirmed.
 	}
 	// If the checkpoint's batch is missing, it was lost, unless the cleaner may have removed it.
-	return r.distrust && cp.P > r.in.CleanedBelow
+	return r.contradicted && cp.P > r.in.CleanedBelow
 }
 
-// Skip raises the position to where the owner has got without writing a batch. Markers and aborted records leave
-// nothing in the log, and a checkpoint can describe them only after a mirrored batch. After a failback the last live
-// batch may be one that a client wrote, or lie below the cut.
+// Skip raises the recovered position over offsets that the mirror had already skipped. Transaction markers and aborted records leave
+// nothing in the log, and a checkpoint can cover them only if they follow a mirrored batch. After a failback there may be no such batch:
+// the last visible batch may be a client's, or lie below the truncation offset.
 //
-// own is what the owner remembers, with a Gen of -1 if it knows no mirrored batch. It counts only in the generation in
-// which it was noted, and only if the log is certain up to that one's start: bound is the physical offset below which
-// it is. Count the dead batches first, because those among the skipped offsets get no live copy.
+// own is the progress that the instance remembers, with a Gen of -1 if it remembers no mirrored batch. bound is the broker's offset below
+// which the log's content is certain. Skip uses own only if the newest span is still the same, and if bound has reached that span's start.
+// Count the hidden batches before calling Skip, because hidden batches at the skipped offsets get no visible copy.
 func (r *Recovered) Skip(l *Log, bound int64, own Checkpoint) {
-	// Only the last case raises the position. In the others, the owner goes on from what the log and the checkpoint prove.
+	// Only the last case raises the position. In the other cases, the mirror continues from the offset that the log and the checkpoint
+	// show.
 	switch o := l.Open(); {
 	case own.Gen >= 0:
-		// The owner knows a mirrored batch, so a checkpoint can describe what was skipped after it.
+		// The instance remembers a mirrored batch, so a checkpoint can cover the offsets that were skipped after that batch.
 	case own.Under != o.Gen:
-		// The owner reached its position while another span was open, and a cut may have lowered the position since.
+		// The instance reached its position while another span was the newest, and a truncation may have lowered the position since.
 	case bound < o.PStart || r.Lost:
-		// The log is not certain up to the open span's start, or has lost its tail. Batches may be missing, and skipping would
-		// leave their records out for good.
+		// The log's content is not certain up to the newest span's start, or the log has lost its tail. Batches may be missing, and
+		// skipping would leave their records out for good.
 	case own.Position > r.Position:
 		lastEpoch := l.Chain.Truncate(own.Position).Newest()
 		r.Position = own.Position

@@ -1,69 +1,76 @@
 package epoch
 
-// Kind tells the two sorts of span apart.
+// Kind says who wrote a range of a partition's log ([Span]): the mirror, or clients after a failover.
 type Kind string
 
 const (
-	// Mirrored spans hold stamped batches of one generation.
+	// Mirrored is the kind of span that the mirror writes. Its visible batches all have the span's generation number in their headers.
 	Mirrored Kind = "mirrored"
-	// Native spans hold the batches that clients wrote while the partition was STOPPED.
+	// Native is the kind of span that clients write after a failover, while the partition is STOPPED.
 	Native Kind = "native"
 )
 
-// Span is a stretch of the virtual log that one rule maps to the physical log.
-// VStart and PStart both rise strictly from span to span (checked by
-// Log.Validate). Only a first span without batches may share its PStart with an Unmarked one.
+// Span is a range of a partition's log within which one rule maps the broker's offsets and leader epochs to those that clients see. A span
+// holds either mirrored batches, or batches that clients wrote after a failover. A truncation or a failover ends a span and begins the
+// next.
+//
+// VStart and PStart both rise strictly from span to span, which Log.Validate checks. The one exception is a first span without batches,
+// which may have the same PStart as an Unmarked second span.
 type Span struct {
-	Kind   Kind  `json:"kind"`
-	Gen    int16 `json:"gen"`            // mirrored: the generation its batches are stamped with
-	VStart int64 `json:"vs"`             // first virtual offset
-	PStart int64 `json:"ps"`             // first physical offset
-	PEpoch int32 `json:"pe"`             // the destination's leader epoch it was opened under; but see Log.OpenAtEnd
-	Bump   int32 `json:"bump,omitempty"` // native: epoch shown = physical epoch + Bump, for the span's whole life
-	// PEnd is the physical end of the span's live batches, or -1 if that is unknown. It is set when the next span
-	// closes this one (M7).
+	Kind Kind `json:"kind"`
+	// for a mirrored span: its generation, a number that the mirror writes into each batch's header
+	Gen    int16 `json:"gen"`
+	VStart int64 `json:"vs"` // the first offset, as clients see it
+	PStart int64 `json:"ps"` // the first offset in the broker's log
+	// the destination's leader epoch when the span was opened; Log.OpenAtEnd stores the previous batch's epoch instead
+	PEpoch int32 `json:"pe"`
+	Bump   int32 `json:"bump,omitempty"` // for a native span: the constant that the proxy adds to the broker's leader epochs
+	// PEnd is the broker's offset at which the span's visible batches end, or -1 if that is unknown. It is set when the next span is opened
+	// (M7).
 	PEnd int64 `json:"pend"`
-	// Unmarked says that no batch opens this native span, and is set only where earlier releases would be misled by that.
-	// They take the cleaner's removal of the batch before the span for a loss (H4), and one dead record there for the
-	// span-opening batch (M17). They also know no first span without an offset of its own.
+	// Unmarked says that the failover appended no hidden batch before this native span. It is set only if earlier releases, which expect
+	// that batch, would misread the span. They mistake the cleaner's removal of the batch before the span for a loss (H4). They mistake a
+	// single hidden record before the span for the failover's batch (M17). They also reject a first span that has no offset of its own.
 	Unmarked bool `json:"unmarked,omitempty" since:"6"`
 }
 
-// These are the flags and limits of a stamp.
+// These are the flags and limits of the stamp, which is the data that the mirror writes into each batch's header.
 const (
-	FlagRenumbered   uint8 = 1 << 0 // holes inside were closed; true deltas are in the records
-	FlagLogAppend    uint8 = 1 << 1 // the source batch had timestamp type LogAppendTime
-	FlagOpen         uint8 = 1 << 2 // a source transaction is open at this batch's end (M11)
-	FlagHidden       uint8 = 1 << 3 // never shown: a rewrite's padding, or an earlier release's span-opening record
+	// the records were renumbered to close holes between them, and each record has its true offset delta
+	FlagRenumbered uint8 = 1 << 0
+	FlagLogAppend  uint8 = 1 << 1 // the source batch had timestamp type LogAppendTime
+	FlagOpen       uint8 = 1 << 2 // a source transaction is open at this batch's end (M11)
+	// the batch is never visible: it is a rewrite's padding, or the record that an earlier release appended at a failover
+	FlagHidden       uint8 = 1 << 3
 	FlagTransaction  uint8 = 1 << 4 // reserved
 	KnownFlags             = FlagRenumbered | FlagLogAppend | FlagOpen | FlagHidden
-	HoleMore         uint8 = 255 // hole: 255 or more offsets
+	HoleMore         uint8 = 255 // the hole before the batch has 255 or more offsets
 	MaxGeneration    int16 = 32767
 	MaxVirtualOffset int64 = 1<<50 - 1
 )
 
-// Batch holds the header fields of a physical batch that the rules need.
+// Batch holds the header fields of one record batch in the destination broker's log, including the source offset and epoch that the mirror
+// stored in the header (the stamp). From these fields, a [Log] decides whether clients see the batch, and at which offset.
 type Batch struct {
-	P      int64 // physical base offset
-	Count  int64 // offsets it takes physically: lastOffsetDelta + 1
+	P      int64 // the broker's base offset
+	Count  int64 // the number of the broker's offsets that the batch covers: lastOffsetDelta + 1
 	PEpoch int32 // partitionLeaderEpoch, written by the destination broker
-	// Control marks a batch with the marker of a local transaction. The cleaner never removes a live record in favour
-	// of a marker (H1).
+	// Control says that the batch is the marker of a local transaction. The cleaner never removes a visible record in favour of a marker
+	// (H1).
 	Control bool
 
 	Stamped bool
-	V       int64 // virtual base offset, from the stamp
-	VCount  int64 // virtual length; Count, or with FlagRenumbered the length from the records (0 if unknown)
+	V       int64 // the base offset on the source, which clients see
+	VCount  int64 // the number of source offsets covered: Count, or with FlagRenumbered the number from the records (0 if unknown)
 	Hole    uint8
 	Flags   uint8
 	Gen     int16
 	Epoch   int32 // leader epoch on the source
 }
 
-// PEnd returns the physical offset after the batch.
+// PEnd returns the broker's offset after the batch.
 func (b Batch) PEnd() int64 { return b.P + b.Count }
 
-// ChainEnd returns the virtual offset from which the next batch's hole counts. It depends only on the header, so that
-// readers can check the chain cheaply. It differs from the virtual end of a renumbered batch, which only the compressed
-// records reveal.
+// ChainEnd returns the source offset from which the hole before the next batch is counted. It depends only on the header, so that readers
+// can cheaply check for missing batches. For a renumbered batch it differs from the true end, which only the compressed records show.
 func (b Batch) ChainEnd() int64 { return b.V + b.Count }

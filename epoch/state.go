@@ -1,6 +1,7 @@
 package epoch
 
-// State is the state of a mirrored partition.
+// State is the stage that a partition of a copy is in, such as MIRRORING or STOPPED. It is stored in the ledger, and decides what the
+// mirror does with the partition and whether clients may write to it.
 type State string
 
 // These are the states. A topic that was never mirrored is in StateUnknown.
@@ -30,8 +31,8 @@ func (s State) Valid() bool {
 // Writable reports whether clients may write in this state.
 func (s State) Writable() bool { return s == StateStopped }
 
-// Active reports whether the loop check counts the partition as mirroring its source. A FAILED partition counts,
-// because a retry takes it back to mirroring (F13).
+// Active reports whether CheckLoop treats the partition as mirroring its source. A FAILED partition is active, because a retry resumes its
+// mirroring (F13).
 func (s State) Active() bool {
 	return s.Valid() && s != StateUnknown && s != StateStopped
 }
@@ -69,13 +70,13 @@ func Allowed(from, to State) bool {
 	return false // nothing leads to UNKNOWN
 }
 
-// AllowedBack is like Allowed, but also lets a retry or `recover` return from FAILED to the previous state. Neither
-// returns to an earlier one, because a second alignment could cut mirrored records (F13).
-// previous is the state that the partition was in before it became FAILED.
+// AllowedBack is like Allowed, but also lets a retry or `recover` return from FAILED to previous, the state that the partition had just
+// before. A return to an earlier state is not allowed, because a second LOG_ALIGNMENT could truncate mirrored records (F13).
 func AllowedBack(from, previous, to State) bool {
 	retry := from == StateFailed && to == previous
 	if retry && previous.Valid() && previous != StateStopped {
-		// A retry repeats whichever state has failed. STOPPED never leads to FAILED, so a partition must not become writable this way.
+		// A retry repeats the state that has failed. STOPPED is excluded: it never leads to FAILED, and a retry must not make a partition
+		// writable.
 		return true
 	}
 	return Allowed(from, to)
@@ -84,25 +85,25 @@ func AllowedBack(from, previous, to State) bool {
 // CanStart reports whether a mirror may start: every partition is STOPPED or
 // UNKNOWN.
 func CanStart(states ...State) bool {
-	return all(states, func(s State) bool { return s == StateStopped || s == StateUnknown })
+	return allStates(states, func(s State) bool { return s == StateStopped || s == StateUnknown })
 }
 
 // CanPause reports whether a mirror may pause: every partition is MIRRORING, or is PAUSING or PAUSED already.
 func CanPause(states ...State) bool {
-	return all(states, func(s State) bool { return s == StateMirroring || s == StatePausing || s == StatePaused })
+	return allStates(states, func(s State) bool { return s == StateMirroring || s == StatePausing || s == StatePaused })
 }
 
 // CanResume reports whether a mirror may resume: every partition is PAUSED.
 func CanResume(states ...State) bool {
-	return all(states, func(s State) bool { return s == StatePaused })
+	return allStates(states, func(s State) bool { return s == StatePaused })
 }
 
 // CanDelete reports whether a mirror may be deleted: every partition is STOPPED.
 func CanDelete(states ...State) bool {
-	return all(states, func(s State) bool { return s == StateStopped })
+	return allStates(states, func(s State) bool { return s == StateStopped })
 }
 
-func all(states []State, ok func(State) bool) bool {
+func allStates(states []State, ok func(State) bool) bool {
 	for _, s := range states {
 		if !ok(s) {
 			return false

@@ -1,6 +1,6 @@
 package epoch
 
-// Side names one of a mirror's two clusters.
+// Side identifies one of a mirror's two clusters, the source or the destination. A switch uses it to store which cluster the clients use.
 type Side uint8
 
 // These are the sides. Clients begin on the source.
@@ -20,36 +20,40 @@ func (s Side) String() string {
 	return "destination"
 }
 
-// SwitchStep says how far an attempt to move the clients has come.
+// SwitchStep is the stage that a switch of clients to the other cluster has reached: none under way, ARMED, FENCED or HELD.
 type SwitchStep uint8
 
 // These are the steps, in their order.
 const (
-	SwitchSettled SwitchStep = iota // no attempt is under way
-	SwitchArmed                     // the instances are asked whether they take part
-	SwitchFenced                    // the fronts pass nothing on
-	SwitchHeld                      // the other side has everything, and neither side takes writes
+	SwitchSettled SwitchStep = iota // no switch is under way
+	SwitchArmed                     // every instance must acknowledge that it takes part in the switch
+	SwitchFenced                    // the fronts make all requests wait
+	SwitchHeld                      // the other cluster has all records, and neither cluster accepts writes
 )
 
-// Switch says which cluster a mirror's fronts show. The zero value is FREE: they show the source.
+// Switch is the switch state of one mirror, as stored in the ledger: the cluster to which the fronts send clients, and the step of any
+// switch that is under way. The zero value is FREE, in which clients use the source.
 //
-// Every change raises Seq by one. If several changes have the same Seq, the first in the ledger counts. So an attempt
-// is either pointed or given up, never both (W8).
+// Every change raises Seq by one. If several changes have the same Seq, only the first in the ledger is valid. So an attempt to switch is
+// either completed or given up, never both (W8).
 type Switch struct {
 	Seq     int64      `json:"seq"`
 	Attempt int64      `json:"attempt"`
-	Side    Side       `json:"side"` // where the clients are; an attempt leads to the other side
+	Side    Side       `json:"side"` // the cluster that the clients use; a switch moves them to the other cluster
 	Step    SwitchStep `json:"step"`
-	Lost    bool       `json:"lost,omitempty"` // the attempt expects no answer from the source
+	Lost    bool       `json:"lost,omitempty"` // the switch expects no response from the source (--lost)
 	// Raise is added to the source's leader epochs, for clients that have seen the destination's higher ones (W11).
 	Raise int32 `json:"raise,omitempty"`
-	// Keep is the highest mark of partitions that may hold records which the source lacks. Only an operator starts them.
+	// Keep is a switch sequence number. Partitions that a switch failed over at or before this number may have records that the source
+	// doesn't have. Only an operator may fail these partitions back.
 	Keep int64 `json:"keep,omitempty"`
-	// Leader is the id of the source cluster if the Lockstep there decides, and LeaderSeq is that Lockstep's Seq.
+	// Leader is the id of the source cluster if the Lockstep at the source decides about the switch. LeaderSeq is the Seq in that
+	// Lockstep's ledger.
 	Leader    string `json:"leader,omitempty"`
 	LeaderSeq int64  `json:"leaderSeq,omitempty"`
-	// Only an installation at two sites sets these. Claim is the Seq at which this ledger last declared the other cluster
-	// lost. Unfenced says that the clients have left this cluster without a fence, so nothing is cut before an operator asks.
+	// Claim and Unfenced are set only in an installation at two sites. Claim is the Seq at which the other cluster was last declared lost
+	// in this ledger. Unfenced says that the clients have left this cluster without their requests being made to wait first. Nothing is
+	// then truncated until an operator requests it.
 	Claim    int64 `json:"claim,omitempty"`
 	Unfenced bool  `json:"unfenced,omitempty"`
 }
@@ -69,11 +73,11 @@ func (s Switch) State() string {
 	return "FREE"
 }
 
-// Settled reports whether no attempt is under way.
+// Settled reports whether no switch is under way.
 func (s Switch) Settled() bool { return s.Step == SwitchSettled }
 
-// Next returns the next state on the way to the other side. Every instance must have acknowledged ARMED and FENCED
-// before the state after it is written, or one that has missed the switch would keep its clients on the source (W6).
+// Next returns the next state on the way to the other cluster. Every instance must have acknowledged ARMED, and later FENCED, before the
+// following state is written. Otherwise an instance that has missed the switch would keep its clients on the source (W6).
 func (s Switch) Next() Switch {
 	s.Seq++
 	switch s.Step {
@@ -90,7 +94,8 @@ func (s Switch) Next() Switch {
 	return s
 }
 
-// GiveUp ends an attempt and leaves the clients where they are. Any instance may write it, unless there is a Leader.
+// GiveUp returns the state in which the switch is abandoned and the clients stay on their cluster. Any instance may write that state,
+// unless Leader is set.
 func (s Switch) GiveUp() Switch {
 	s.Seq++
 	s.Step = SwitchSettled
@@ -98,8 +103,8 @@ func (s Switch) GiveUp() Switch {
 	return s
 }
 
-// SourceLost replaces any attempt, and any leader, by an attempt that needs no source. If the clients are on the
-// destination already, the result is settled.
+// SourceLost returns the state that begins a switch without the source. It replaces any switch that is under way, and clears Leader. If the
+// clients use the destination already, no switch is under way in the result.
 func (s Switch) SourceLost() Switch {
 	s = s.GiveUp()
 	s.Attempt++
@@ -112,24 +117,24 @@ func (s Switch) SourceLost() Switch {
 	return s
 }
 
-// Follow takes over the state of the Lockstep in front of the source, whose mirror runs in the opposite direction. While that
-// one decides about the switch it is the leader, and leader is its cluster's id. theirs is its state, in which source and
-// destination are swapped. Follow returns false for a state that is not news, and for a leader that disagrees about where the
-// clients are.
+// Follow adopts the switch state of the Lockstep in front of the source, whose mirror runs in the opposite direction. That Lockstep is
+// called the leader while it decides about the switch, and leader is its cluster's id. theirs is the leader's state, in which source and
+// destination are reversed. Follow returns false if theirs is not newer than the last adopted state, or if the two disagree about which
+// cluster the clients use.
 func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	side := theirs.Side.Other()
 
-	// This side takes a leader only when that one begins an attempt, and while it has no attempt or leader of its own.
+	// A new leader is accepted only when it begins a switch, and only if s has neither a switch under way nor a leader.
 	invited := s.Leader == "" && s.Settled() && theirs.Step == SwitchArmed
-	// Both must agree on where the clients are, unless this side has never stored a state.
+	// Both states must agree on which cluster the clients use, unless no local state was ever stored.
 	agrees := s.Seq == 0 || s.Side == side
 	joins := invited && agrees
 	if !joins && (s.Leader != leader || theirs.Seq <= s.LeaderSeq) {
-		return s, false // The sender is not this side's leader, or the state is an old one, which would set the switch back.
+		return s, false // The sender is not the leader of s, or its state is an old one, which would set the switch back.
 	}
 
 	if s.Side == SideDestination && side == SideSource && s.Step != SwitchHeld {
-		s.Keep = s.Seq // the clients have left without a fence
+		s.Keep = s.Seq // the clients have left the destination without their requests being made to wait first
 	}
 	s.Seq++
 	s.Attempt = theirs.Attempt
@@ -140,34 +145,33 @@ func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	return s, true
 }
 
-// Passes reports whether an instance's fronts pass requests on to the cluster Side. The instance must have registered in the
-// ledger, so that switches wait for it. leased says that it has read the ledger lately.
+// Passes reports whether an instance's fronts may forward requests to the cluster s.Side. The instance must have registered in the ledger,
+// so that switches wait for it. leased says that the instance has read the ledger recently.
 //
-// While no attempt is under way that doesn't matter, because none can go on without this instance's acknowledgement. In ARMED
-// it does, because the attempt may have reached FENCED meanwhile, in which requests must wait.
+// While no switch is under way, leased doesn't matter, because no switch can proceed without this instance's acknowledgement. In ARMED,
+// leased is required, because the switch may meanwhile have reached FENCED, in which requests must wait.
 func (s Switch) Passes(leased bool) bool { return s.Settled() || (s.Step == SwitchArmed && leased) }
 
-// Writable reports whether clients may write to a STOPPED partition. A switch marks each partition that it fails over with its
-// Seq at that time. mark is that number, or 0 if an operator failed the partition over. It makes the result right even if s is
-// older than the partition's state.
-func (s Switch) Writable(mark int64) bool {
+// Writable reports whether clients may write to a STOPPED partition. failoverSeq is the Seq at which a switch failed the partition over, or
+// 0 if an operator did. With failoverSeq, the result is right even if s is older than the partition's state.
+func (s Switch) Writable(failoverSeq int64) bool {
 	switch {
 	case s.Step >= SwitchFenced:
-		return false // In FENCED and HELD the last records are copied and compared, and a write now could be left behind.
-	case mark == 0:
-		return true // An operator's failover opens the partition for writes, whichever cluster the fronts show.
+		return false // In FENCED and HELD, the last records are copied and compared, so a new write might not be copied.
+	case failoverSeq == 0:
+		return true // An operator's failover makes the partition writable, whichever cluster the fronts send clients to.
 	}
-	// The switch that stopped the partition must have brought the clients here, and s must not be older than that stop.
-	return s.Side == SideDestination && s.Seq >= mark
+	// The switch must have moved the clients to the destination, and s must not be older than the partition's failover.
+	return s.Side == SideDestination && s.Seq >= failoverSeq
 }
 
-// Restarts reports whether a STOPPED partition is to be mirrored again without an operator's failback, because its clients are
-// on the source. mark is as for Writable.
-func (s Switch) Restarts(mark int64) bool {
+// Restarts reports whether a STOPPED partition is to be failed back automatically, because its clients use the source. failoverSeq is the
+// Seq at which a switch failed the partition over, or 0 if an operator did.
+func (s Switch) Restarts(failoverSeq int64) bool {
 	if !s.Settled() || s.Side != SideSource {
-		return false // The clients use the destination, or an attempt is under way.
+		return false // The clients use the destination, or a switch is under way.
 	}
-	// A partition with a mark up to Keep may hold records that the source lacks. A failback would cut them, so only an operator
-	// may ask for it. A mark above Seq comes from a switch that s doesn't know yet.
-	return s.Keep < mark && mark <= s.Seq
+	// A partition whose failoverSeq is at most Keep may have records that the source doesn't have. A failback would truncate these records,
+	// so only an operator may request it. A failoverSeq above Seq comes from a switch that is newer than s.
+	return s.Keep < failoverSeq && failoverSeq <= s.Seq
 }

@@ -1,30 +1,32 @@
 package epoch
 
-// Txn names a transaction in one partition of the source.
+// Txn identifies a transaction in one partition of the source, by its producer id and first offset. A failover stores one for each
+// transaction that was still open.
 type Txn struct {
-	Producer int64 `json:"producer"` // its producer id
-	First    int64 `json:"first"`    // the offset of its first record
+	Producer int64 `json:"producer"` // the transaction's producer id
+	First    int64 `json:"first"`    // the offset of the transaction's first record
 }
 
-// Unsettled describes the transactions below the LMO whose outcome a stop could not know (R6). It never changes once a
-// [Pair] points to it.
+// Unsettled describes the source's transactions whose outcome was unknown when a partition was failed over (R6). It is stored with the last
+// mirrored offset, so that a failback can truncate the transactions on which the two clusters differ. It never changes once a [Pair] points
+// to it.
 type Unsettled struct {
-	// LeftOut are the transactions that were open, oldest first. The stopped log
-	// lacks their records, and the source may have committed them since.
+	// LeftOut lists the transactions that were open at the failover, oldest first. The copy doesn't have their records, and the source may
+	// have committed them since.
 	LeftOut []Txn `json:"left,omitempty"`
-	// Part says that a transaction which began earlier may reach beyond the LMO.
+	// Part says that the copy may have only part of a transaction, which continues beyond the last mirrored offset.
 	Part bool `json:"part,omitempty"`
 }
 
-func unsettled(leftOut []Txn, part bool) *Unsettled {
+func newUnsettled(leftOut []Txn, part bool) *Unsettled {
 	if len(leftOut) == 0 && !part {
 		return nil
 	}
 	return &Unsettled{LeftOut: leftOut, Part: part}
 }
 
-// LeftOut returns the transactions below the LMO that only the other log has,
-// oldest first.
+// LeftOut returns the transactions that began below p.LMO but were not copied, because they were open at the failover. The oldest comes
+// first.
 func (p Pair) LeftOut() []Txn {
 	if p.Unsettled == nil {
 		return nil
@@ -36,30 +38,31 @@ func (p Pair) LeftOut() []Txn {
 	return txns
 }
 
-// Part reports whether the log that holds the pair may have a transaction in part.
+// Part reports whether the copy may have ended in the middle of a transaction at the failover.
 func (p Pair) Part() bool { return p.Unsettled != nil && p.Unsettled.Part }
 
-// agreed returns the offset below which both logs agree on every transaction (R7). It is at most same, below which they
-// share offsets and epochs. If agreed needs an answer first, it returns the step that gets it.
-func (a *Alignment) agreed(pair Pair, holder PairHolder, same int64) (int64, AlignStep) {
+// agreedOffset returns the offset below which both clusters' logs agree on every transaction (R7). The result is at most same, the offset
+// below which the logs have the same offsets and epochs. If agreedOffset needs more information, it returns the step that provides it.
+func (a *Alignment) agreedOffset(pair Pair, holder PairHolder, same int64) (int64, AlignStep) {
 	t := min(same, a.Local.LSO)
 	leftOut := pair.LeftOut()
-	// An unclean election may have removed markers on which the other log relied.
+	// An unclean election may have removed transaction markers from the local log after the other cluster had relied on them.
 	spanning := same < pair.LMO || pair.Part()
 	switch {
 	case holder != HeldBySource || !a.Transactions:
-		// The transactions that were left out lie in the source's log, or the caller can't look them up in this one.
-		// Without a look at the log, every transaction may have committed.
+		// The transactions that the failover left out can't be looked up: either they are in the source's log, or the caller doesn't
+		// support the look-up. So assume that each of them has committed.
 		if len(leftOut) > 0 {
 			t = min(t, leftOut[0].First)
 		}
 	case len(leftOut) > 0 && t < same && !a.Aborted:
-		// An open transaction lowers the cut. If the stop has left it out, an abort makes both logs agree on it.
+		// An open transaction lowers the truncation offset. If the failover has left that transaction out, aborting it makes both logs
+		// agree.
 		return 0, AlignStep{Do: AlignAbort, Pair: pair}
 	case a.Agreed != nil:
 		t = min(t, *a.Agreed)
 	case len(leftOut) > 0 || spanning:
-		// A transaction may have ended differently on the two clusters, and the cut must then lie below its first record.
+		// A transaction may have ended differently on the two clusters, and the log must then be truncated below its first record.
 		return 0, AlignStep{Do: AlignTxns, T: same, Pair: pair, Spanning: spanning}
 	}
 	return t, AlignStep{}

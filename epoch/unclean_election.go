@@ -6,116 +6,121 @@ import "fmt"
 // unclean leader election.
 const SettingULE = "mirror.unclean.leader.election.enable"
 
-// TruncAction is the caller's next task when the source seems to lack mirrored records.
+// TruncAction is a kind of work that the caller of [Truncation.Next] must do when the source seems to have lost records that are already
+// mirrored. It is either a query to the source, or the final decision.
 type TruncAction uint8
 
 // These are the actions of a Truncation. The zero value is not an action.
 const (
 	TruncGoOn    TruncAction = iota + 1 // nothing is lost, so fetch at the position
-	TruncAskEnd                         // ask the source's OffsetForLeaderEpoch for Epoch, and call Diverging
-	TruncAskLSO                         // ask its ListOffsets(latest, read_committed) until it answers, and call Stable
-	TruncAskEnds                        // ask for its log start and end, and call Ranged
-	TruncCut                            // cut to T with MoveStart and skip ULE_RECOVERY, because no live record is cut
-	TruncULE                            // cut to T with MoveStart, and stay in ULE_RECOVERY until all instances have the cut
-	TruncShadow                         // do as for TruncULE, and rebuild the compacted topic in a shadow (H15)
-	TruncRestart                        // retention has passed the position, so Restart at T and report the gap
-	TruncFail                           // go to FAILED without a retry
+	TruncAskEnd                         // send the source OffsetForLeaderEpoch for Epoch, and call Diverging
+	TruncAskLSO                         // send the source ListOffsets(latest, read_committed) until it responds, and call Stable
+	TruncAskEnds                        // query the source for its log start and end, and call Ranged
+	TruncCut                            // truncate to T with MoveStart, and skip ULE_RECOVERY, because no visible record is affected
+	// truncate to T with MoveStart, and stay in ULE_RECOVERY until all instances have read the truncation
+	TruncULE
+	TruncShadow // do the same as for TruncULE, and also rebuild the compacted log (H15)
+	// retention has removed the records at the position, so call Log.Restart with T and report the gap
+	TruncRestart
+	TruncFail // go to FAILED without a retry
 )
 
-// TruncStep is an action with its arguments.
+// TruncStep is one instruction that [Truncation.Next] gives the mirror while it checks whether the source has lost mirrored records. It has
+// an action and the action's arguments.
 type TruncStep struct {
 	Do    TruncAction
 	T     int64
 	Epoch int32
 	Why   string
-	// NeedsULE says that only the lack of [SettingULE] has made it TruncFail.
+	// NeedsULE says that the action is TruncFail only because [SettingULE] is off.
 	NeedsULE bool
 }
 
-// Truncation decides whether an answer of the source requires a cut of a MIRRORING partition, as after an unclean
-// election there (H17). Begin with Diverging, Ranged or Stable, and then follow Next. A Truncation changes nothing
-// itself. The caller must discard it if the partition leaves Position, or if the leader epoch changes under which it
-// asked.
+// Truncation is the state machine that decides whether, and to which offset, a MIRRORING partition must be truncated because the source has
+// lost records, as in an unclean leader election (H17).
+//
+// Pass the source's response to Diverging, Ranged or Stable, and then do the steps that Next returns. A Truncation changes nothing itself.
+// The caller must discard it if the mirror's position changes, or if the leader epoch changes under which the source was queried.
 type Truncation struct {
-	Chain    Chain // the local chain, collapsed at the virtual start
+	Chain    Chain // the local leader epoch history, from the log start that clients see
 	Position int64
-	// VEnd is the end of the last live batch. RereadEnd is the position as just read from the log, which may be lower
-	// than the position in memory (F4d).
+	// VEnd is the end of the last visible batch. RereadEnd is the position as just read from the log, which may be lower than the position
+	// in memory (F4d).
 	VEnd, RereadEnd int64
-	Start           int64 // virtual log start shown
-	Support         bool  // SettingULE
+	Start           int64 // the log start offset that clients see
+	Support         bool  // SettingULE is on
 	Compacted       bool
 
-	t       int64 // the cut so far
-	begun   bool
-	restart int64
-	ask     int32 // epoch to ask the source for, -1 none
-	lost    bool  // the source doesn't know the last mirrored epoch
-	anew    bool  // lost is set, and the local log shows no records
-	ends    bool  // the source's log start and end are wanted
-	stable  bool  // its LSO is known
-	low     bool  // a Fetch answer's LSO was below the position
+	t            int64 // the lowest truncation offset found so far
+	begun        bool
+	restartAt    int64
+	queryEpoch   int32 // the epoch whose end offset is needed from the source, or -1
+	epochUnknown bool  // the source doesn't have the last mirrored epoch
+	restartEmpty bool  // epochUnknown is set, and the local log has no visible records
+	needBounds   bool  // the source's log start and end are needed
+	haveLSO      bool  // the source's last stable offset is known
+	lowLSO       bool  // the last stable offset in a Fetch response was below the position
 }
 
-func (x *Truncation) begin() {
+func (x *Truncation) ensureStarted() {
 	if !x.begun {
 		x.begun = true
 		x.t = x.Position
-		x.ask = -1
-		x.restart = -1
+		x.queryEpoch = -1
+		x.restartAt = -1
 	}
 }
 
-// Diverging takes a Fetch's DivergingEpoch or the answer to OffsetForLeaderEpoch, which is (-1, -1) if the source lacks
-// the epoch. Further rounds may follow, each with the newest epoch that the cut so far leaves. Even an end that equals
-// the local end can mean a cut (the case "flip").
+// Diverging processes the DivergingEpoch of a Fetch response, or the response to OffsetForLeaderEpoch, which is (-1, -1) if the source
+// doesn't have the epoch. Next may then request further rounds, each for the newest epoch that remains after the truncation so far. Even an
+// end that equals the local end can require a truncation (the case "flip").
 func (x *Truncation) Diverging(epoch int32, end int64) {
-	x.begin()
-	x.ask = -1
-	// x.t is the offset to which the log must be cut so far, at first the mirror's position. c has the local leader epochs below it.
+	x.ensureStarted()
+	x.queryEpoch = -1
+	// x.t is the lowest truncation offset found so far, and begins as the mirror's position. c has the local leader epochs below x.t.
 	c := x.Chain.Truncate(x.t)
-	newestEpoch := end >= 0 && epoch >= 0 && epoch == c.Newest() // The source knows the newest local epoch, and its end.
+	newestEpoch := end >= 0 && epoch >= 0 && epoch == c.Newest() // The response has the end of the newest local epoch.
 	if newestEpoch && end >= x.t {
-		return // The source has all local records of that epoch, so nothing more is cut.
+		return // The source has all local records of that epoch, so nothing more is truncated.
 	}
 	t, again := c.TruncateTo(epoch, end, x.t)
 	if t < 0 {
-		x.lost = true
-		x.anew = x.VEnd <= x.Start
-		x.ends = x.anew
+		x.epochUnknown = true
+		x.restartEmpty = x.VEnd <= x.Start
+		x.needBounds = x.restartEmpty
 		return
 	}
 	x.t = min(t, x.t)
 	if e := x.Chain.Truncate(x.t).Newest(); again && e >= 0 {
-		x.ask = e
+		x.queryEpoch = e
 	}
 }
 
 // Ask makes Next begin with OffsetForLeaderEpoch, unless the log is empty. Sources below Fetch v12 need that before the
 // first fetch and after each change of their leader epoch.
 func (x *Truncation) Ask() {
-	x.begin()
-	x.ask = x.Chain.Truncate(x.Position).Newest()
+	x.ensureStarted()
+	x.queryEpoch = x.Chain.Truncate(x.Position).Newest()
 }
 
-// OutOfRange takes Fetch's OFFSET_OUT_OF_RANGE, which carries no bounds.
+// OutOfRange processes the error OFFSET_OUT_OF_RANGE of a Fetch. The error doesn't contain the log's bounds, so Next requests them.
 func (x *Truncation) OutOfRange() {
-	x.begin()
-	x.ends = true
+	x.ensureStarted()
+	x.needBounds = true
 }
 
-// Ranged takes the source's log start and end.
+// Ranged processes the source's log start and end offsets.
 func (x *Truncation) Ranged(start, end int64) {
-	x.begin()
-	x.ends = false
+	x.ensureStarted()
+	x.needBounds = false
 	switch a, at := OutOfRange(x.Position, start, end); {
-	case x.anew:
-		x.restart = start
+	case x.restartEmpty:
+		x.restartAt = start
 	case a == RangeRestart:
-		x.restart = at
+		x.restartAt = at
 	case x.Chain.Newest() >= 0:
-		x.ask = x.Chain.Truncate(x.Position).Newest() // the end alone does not tell which branch it is
-		if a == RangeCut || x.ask < 0 {
+		x.queryEpoch = x.Chain.Truncate(x.Position).Newest() // the end offset alone doesn't show whether the logs have diverged
+		if a == RangeCut || x.queryEpoch < 0 {
 			x.t = min(x.t, at)
 		}
 	default:
@@ -123,56 +128,57 @@ func (x *Truncation) Ranged(start, end int64) {
 	}
 }
 
-// Unstable notes that a Fetch answer's last stable offset was below the position. That proves nothing yet, because a
-// new leader's last stable offset lags along with its high watermark.
+// Unstable remembers that the last stable offset in a Fetch response was below the position. That proves no loss yet, because a new
+// leader's last stable offset lags along with its high watermark.
 func (x *Truncation) Unstable() {
-	x.begin()
-	x.low = true
+	x.ensureStarted()
+	x.lowLSO = true
 }
 
-// Stable takes the source's last stable offset, from a read_committed ListOffsets under its current leader epoch. Since
-// Kafka 2.2 (KIP-207), a broker answers only when its high watermark has reached the epoch's start, so the answer
-// covers all transactions decided earlier. An offset below the position means that the source has reopened some (H17).
+// Stable processes the source's last stable offset, from a read_committed ListOffsets under the source's current leader epoch. Since Kafka
+// 2.2 (KIP-207), a broker responds only when its high watermark has reached the epoch's start, so the offset covers all transactions that
+// ended earlier. An offset below the position means that some of these transactions are open again on the source (H17).
 func (x *Truncation) Stable(lso int64) {
-	x.begin()
-	x.stable = true
+	x.ensureStarted()
+	x.haveLSO = true
 	x.t = min(x.t, lso)
 }
 
 // Next returns the next step.
 func (x *Truncation) Next() TruncStep {
-	x.begin()
+	x.ensureStarted()
 	switch {
-	case x.ends:
+	case x.needBounds:
 		return TruncStep{Do: TruncAskEnds}
-	case x.anew:
+	case x.restartEmpty:
 		return TruncStep{
 			Do:  TruncRestart,
-			T:   x.restart,
+			T:   x.restartAt,
 			Why: "the source does not know the epoch seen last, and nothing of it is shown here",
 		}
-	case x.restart >= 0:
+	case x.restartAt >= 0:
 		return TruncStep{
 			Do:  TruncRestart,
-			T:   x.restart,
-			Why: fmt.Sprintf("the source removed offsets %d to %d before they were mirrored", x.Position, x.restart),
+			T:   x.restartAt,
+			Why: fmt.Sprintf("the source removed offsets %d to %d before they were mirrored", x.Position, x.restartAt),
 		}
-	case x.lost:
+	case x.epochUnknown:
 		return TruncStep{
 			Do: TruncFail,
 			Why: "the source does not know the leader epoch that was mirrored last: " +
 				"its topic was made anew, or its metadata were put back. Compare the two topics",
 		}
-	case x.ask >= 0:
-		return TruncStep{Do: TruncAskEnd, Epoch: x.ask}
-	case !x.stable && (x.low || x.t < x.Position):
+	case x.queryEpoch >= 0:
+		return TruncStep{Do: TruncAskEnd, Epoch: x.queryEpoch}
+	case !x.haveLSO && (x.lowLSO || x.t < x.Position):
 		return TruncStep{Do: TruncAskLSO}
 	}
 	t := min(x.t, x.RereadEnd)
 	switch {
 	case t >= x.Position:
 		return TruncStep{Do: TruncGoOn}
-	case x.t >= x.VEnd, x.VEnd <= x.Start: // the source's cut removes no live record; any loss below it is the destination's
+	case x.t >= x.VEnd, x.VEnd <= x.Start:
+		// the source has lost no visible record; if t is lower than x.t, the destination has lost the difference
 		return TruncStep{Do: TruncCut, T: t}
 	case !x.Support:
 		return TruncStep{

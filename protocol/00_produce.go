@@ -7,12 +7,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ProduceRequest is a decoded Produce request, v0 to v13, whose records alias the body. A handler marks partitions with
-// Refuse. It then forwards the rest with EncodeAllowed and completes the broker's answer with MergeAnswer, or answers
-// alone with AppendAnswer. A request with acks=0 gets no answer, so a refusal closes the connection, as in Kafka (M15).
+// ProduceRequest is a decoded Produce request, v0 to v13, whose records alias the request's body. The proxy uses it to refuse some
+// partitions and forward the others.
+//
+// A handler marks partitions with Refuse. It then forwards the rest with EncodeAllowed, and completes the broker's response with
+// MergeAnswer. If nothing is forwarded, AppendAnswer builds the whole response. A request with acks=0 gets no response, so a refusal closes
+// the connection, as in Kafka (M15).
 type ProduceRequest struct {
 	Version         int16
-	TransactionalID []byte // v3+; nil: null. Aliases the body
+	TransactionalID []byte // v3+; aliases the body, and is nil for null
 	Acks            int16  // 0 none, 1 leader, −1 all
 	TimeoutMillis   int32
 	Topics          []ProduceTopic
@@ -29,22 +32,23 @@ type ProduceTopic struct {
 	Tags       Tags
 }
 
-// ProducePartition is one partition's records.
+// ProducePartition is one partition of a decoded Produce request. It has the records, and remembers whether the proxy responds for the
+// partition itself instead of forwarding it.
 type ProducePartition struct {
 	Partition int32
-	Records   []byte // aliases the body; nil: null
+	Records   []byte // aliases the body, and is nil for null
 	// The records lie at [RecordsStart, RecordsEnd) in the body.
 	RecordsStart, RecordsEnd int
 
-	start, end int // the whole entry in the body
+	start, end int // the byte range of the partition's whole entry in the body
 	refused    bool
 	code       int16
 	message    string
 	base       int64
 }
 
-// Refuse keeps the partition from being forwarded. Its answer carries code and, from v8, message. POLICY_VIOLATION (44)
-// fails a producer at once, while a retriable code keeps an idempotent one trying for ever.
+// Refuse keeps the partition from being forwarded. The partition's response has the error code and, from v8, the message. POLICY_VIOLATION
+// (44) fails a producer at once, while a retriable code makes an idempotent producer retry for ever.
 func (p *ProducePartition) Refuse(code int16, message string) {
 	p.refused = true
 	p.code = code
@@ -52,8 +56,8 @@ func (p *ProducePartition) Refuse(code int16, message string) {
 	p.base = -1
 }
 
-// Acknowledge marks a partition whose batch is in the log already. Like a refused
-// one it is not sent on, and it is answered with the given base offset.
+// Acknowledge marks a partition whose batch is in the log already. The partition is not forwarded, and its response reports success with
+// the given base offset.
 func (p *ProducePartition) Acknowledge(base int64) {
 	p.refused = true
 	p.code = 0
@@ -70,8 +74,8 @@ const (
 	produceMax      = 13
 )
 
-// OldRecords reports whether the request carries message sets of magic 0 or 1, as all versions before v3 do (KIP-98).
-// These lack fields that a mirror topic needs, so handlers refuse them there.
+// OldRecords reports whether the request carries message sets of magic 0 or 1, as all versions before v3 do (KIP-98). These formats don't
+// have the fields that a mirrored topic needs, so the proxy refuses them for mirrored topics.
 func (q *ProduceRequest) OldRecords() bool { return q.Version < 3 }
 
 // Decode reads a body of the given version. On an error q is unusable.
@@ -144,19 +148,19 @@ func (t *ProduceTopic) decode(version int16, r *wireReader) {
 // SetAcks changes acks, in the body too.
 func (q *ProduceRequest) SetAcks(acks int16) {
 	q.Acks = acks
-	binary.BigEndian.PutUint16(q.body[q.topicsAt-6:], uint16(acks)) // acks and timeout stand before the topics
+	binary.BigEndian.PutUint16(q.body[q.topicsAt-6:], uint16(acks)) // acks and the timeout come directly before the topics
 }
 
 // Count gives the number of refused and of all partitions.
 func (q *ProduceRequest) Count() (refused, all int) {
 	for i := range q.Topics {
 		all += len(q.Topics[i].Partitions)
-		refused += q.Topics[i].refused()
+		refused += q.Topics[i].countRefused()
 	}
 	return refused, all
 }
 
-func (t *ProduceTopic) refused() (n int) {
+func (t *ProduceTopic) countRefused() (n int) {
 	for i := range t.Partitions {
 		if t.Partitions[i].refused {
 			n++
@@ -172,15 +176,15 @@ func (q *ProduceRequest) EncodeAllowed(parts *Parts) {
 	flex := q.Version >= produceFlexible
 	topics := 0
 	for i := range q.Topics {
-		if t := &q.Topics[i]; t.refused() < len(t.Partitions) || len(t.Partitions) == 0 {
+		if t := &q.Topics[i]; t.countRefused() < len(t.Partitions) || len(t.Partitions) == 0 {
 			topics++
 		}
 	}
-	parts.payload(q.body[:q.topicsAt])
+	parts.addPayload(q.body[:q.topicsAt])
 	parts.meta = appendCount(parts.meta, topics, flex)
 	for i := range q.Topics {
 		t := &q.Topics[i]
-		refused := t.refused()
+		refused := t.countRefused()
 		if refused == len(t.Partitions) && refused > 0 {
 			continue
 		}
@@ -192,7 +196,7 @@ func (q *ProduceRequest) EncodeAllowed(parts *Parts) {
 		parts.meta = appendCount(parts.meta, len(t.Partitions)-refused, flex)
 		for j := range t.Partitions {
 			if p := &t.Partitions[j]; !p.refused {
-				parts.payload(q.body[p.start:p.end])
+				parts.addPayload(q.body[p.start:p.end])
 			}
 		}
 		if flex {
@@ -204,7 +208,7 @@ func (q *ProduceRequest) EncodeAllowed(parts *Parts) {
 	}
 }
 
-// AppendAnswer appends an answer that holds the refused partitions only.
+// AppendAnswer appends a response that has only the refused partitions.
 func (q *ProduceRequest) AppendAnswer(dst []byte) []byte {
 	resp := kmsg.NewProduceResponse()
 	resp.Version = q.Version
@@ -212,8 +216,8 @@ func (q *ProduceRequest) AppendAnswer(dst []byte) []byte {
 	return resp.AppendTo(dst)
 }
 
-// MergeAnswer adds the refused partitions to the broker's answer to the request from EncodeAllowed. Topics keep the
-// broker's order, and wholly refused ones come last.
+// MergeAnswer adds the refused partitions to body, which is the broker's response to the request from EncodeAllowed. Topics keep the
+// broker's order, and wholly refused topics come last.
 func (q *ProduceRequest) MergeAnswer(body []byte) ([]byte, error) {
 	resp := kmsg.NewProduceResponse()
 	if err := DecodeBody(q.Version, body, &resp); err != nil {
@@ -226,7 +230,7 @@ func (q *ProduceRequest) MergeAnswer(body []byte) ([]byte, error) {
 func (q *ProduceRequest) addRefused(resp *kmsg.ProduceResponse) {
 	for i := range q.Topics {
 		t := &q.Topics[i]
-		if t.refused() == 0 {
+		if t.countRefused() == 0 {
 			continue
 		}
 		var out *kmsg.ProduceResponseTopic

@@ -2,23 +2,23 @@ package protocol
 
 import "fmt"
 
-// FetchRequest is a Fetch request of any version up to MaxVersion(KeyFetch). Decode reuses its slices. Tags alias the
-// body, and names are copied.
+// FetchRequest is a decoded Fetch request of any version up to MaxVersion(KeyFetch), which can be changed and encoded again. Decode reuses
+// the value's slices. Tags alias the body, and names are copied.
 type FetchRequest struct {
 	Version int16
-	// ReplicaID is −1 for consumers. From v15 it is read out of tag 1 (replica
-	// state, KIP-903) and written only by way of Tags.
+	// ReplicaID is −1 for consumers. From v15, Decode reads it from tag 1 (the replica state, KIP-903), and AppendTo ignores the field and
+	// writes only Tags.
 	ReplicaID      int32
 	MaxWaitMillis  int32
 	MinBytes       int32
-	MaxBytes       int32 // v3+, else 2^31-1
+	MaxBytes       int32 // v3+; 2^31-1 in older versions
 	IsolationLevel int8  // v4+; 0 read_uncommitted, 1 read_committed
-	SessionID      int32 // v7+; 0: none yet
-	SessionEpoch   int32 // v7+; −1: no session, 0: new one (KIP-227)
+	SessionID      int32 // v7+; 0 if there is no session yet
+	SessionEpoch   int32 // v7+; −1 for no session, 0 for a new session (KIP-227)
 	Topics         []FetchRequestTopic
 	Forgotten      []FetchForgottenTopic // v7+
 	Rack           string                // v11+
-	Tags           Tags                  // v12+: 0 cluster id, 1 replica state
+	Tags           Tags                  // v12+; tag 0 is the cluster id, and tag 1 the replica state
 }
 
 // FetchRequestTopic is one topic of a Fetch request. It has a Name up to v12 and an ID from v13.
@@ -29,16 +29,17 @@ type FetchRequestTopic struct {
 	Tags       Tags
 }
 
-// FetchRequestPartition is one partition asked for; see NewFetchRequestPartition.
+// FetchRequestPartition is one partition of a Fetch request, with the offset to read from. Create it with NewFetchRequestPartition, because
+// some defaults are not zero.
 type FetchRequestPartition struct {
 	Partition          int32
-	CurrentLeaderEpoch int32 // v9+; −1: not checked
+	CurrentLeaderEpoch int32 // v9+; −1 turns the broker's check off
 	FetchOffset        int64
-	LastFetchedEpoch   int32 // v12+; −1: no divergence check
-	LogStartOffset     int64 // v5+; followers only, −1 else
+	LastFetchedEpoch   int32 // v12+; −1 turns the check for divergence off
+	LogStartOffset     int64 // v5+; −1 unless a follower sends it
 	MaxBytes           int32
-	// Tags may hold the replica directory (tag 0) and the follower's high watermark (tag 1, v18). Only followers send
-	// them, and they describe the physical log, so a translated request must omit them.
+	// Tags may hold the replica directory (tag 0) and the follower's high watermark (tag 1, v18). Only followers send these tags, and they
+	// refer to the broker's own log. So a request whose offsets the proxy has translated must omit them.
 	Tags Tags
 }
 
@@ -47,7 +48,7 @@ func NewFetchRequestPartition(partition int32) FetchRequestPartition {
 	return FetchRequestPartition{Partition: partition, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, LogStartOffset: -1}
 }
 
-// FetchForgottenTopic lists partitions to drop from the fetch session.
+// FetchForgottenTopic is the entry of a Fetch request that lists one topic's partitions to drop from the fetch session.
 type FetchForgottenTopic struct {
 	Name       string
 	ID         [16]byte

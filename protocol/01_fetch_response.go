@@ -2,20 +2,20 @@ package protocol
 
 import "fmt"
 
-// FetchResponse is a Fetch answer, v0 to v18. Decode copies only names, so Records alias the body. Encode writes all
-// other fields into one buffer and leaves the records where they are. A reused value stops allocating once it has
-// reached its usual size.
+// FetchResponse is a decoded Fetch response, v0 to v18, which can be changed and encoded again without copying the records. Decode copies
+// only names, so Records alias the body. Encode writes all other fields into one buffer, and leaves the records where they are. A reused
+// value stops allocating once it has reached its usual size.
 type FetchResponse struct {
 	Version        int16
 	ThrottleMillis int32 // v1+
-	ErrorCode      int16 // v7+: session errors
+	ErrorCode      int16 // v7+; an error of the fetch session
 	SessionID      int32 // v7+
 	Topics         []FetchTopic
-	NodeEndpoints  []NodeEndpoint // v16+, next to NOT_LEADER_OR_FOLLOWER and FENCED_LEADER_EPOCH
-	Tags           Tags           // v12+, unknown ones
+	NodeEndpoints  []NodeEndpoint // v16+; sent with NOT_LEADER_OR_FOLLOWER and FENCED_LEADER_EPOCH
+	Tags           Tags           // v12+; the tagged fields that Decode doesn't interpret
 }
 
-// FetchTopic is one topic of a Fetch answer. It has a Name up to v12 and an ID from v13.
+// FetchTopic is one topic of a Fetch response. It has a Name up to v12 and an ID from v13.
 type FetchTopic struct {
 	Name       string
 	ID         [16]byte
@@ -23,35 +23,37 @@ type FetchTopic struct {
 	Tags       Tags
 }
 
-// FetchPartition is the answer for one partition. Create it with FetchTopic.AddPartition, because some defaults are not
-// zero.
+// FetchPartition is one partition of a Fetch response, with its offsets and records. Create it with FetchTopic.AddPartition, because some
+// defaults are not zero.
 type FetchPartition struct {
 	Partition        int32
 	ErrorCode        int16
 	HighWatermark    int64
-	LastStableOffset int64                // v4+; −1: unknown
-	LogStartOffset   int64                // v5+; −1: unknown
+	LastStableOffset int64                // v4+; −1 if unknown
+	LogStartOffset   int64                // v5+; −1 if unknown
 	Aborted          []AbortedTransaction // v4+
-	AbortedNull      bool                 // null instead of an empty list (read_uncommitted)
-	PreferredReplica int32                // v11+; −1: none
+	AbortedNull      bool                 // Aborted is encoded as null instead of an empty list, as for read_uncommitted
+	PreferredReplica int32                // v11+; −1 if there is none
 	Diverging        EpochEnd             // v12+, tag 0
 	CurrentLeader    LeaderEpoch          // v12+, tag 1
 	Snapshot         EpochEnd             // v12+, tag 2
-	Tags             Tags                 // unknown ones
-	// Records holds the record data in pieces. Decode yields at most one piece, while Encode accepts any number from
-	// any buffers. A broker may cut off the last batch.
+	Tags             Tags                 // the tagged fields that Decode doesn't interpret
+	// Records holds the record data in pieces. Decode yields at most one piece, while Encode accepts any number of pieces from any buffers.
+	// A broker may send only part of the last batch.
 	Records     [][]byte
-	RecordsNull bool // null instead of empty; brokers send empty
+	RecordsNull bool // empty Records are encoded as null; brokers encode them as empty
 }
 
-// AbortedTransaction names an aborted transaction in a read_committed answer.
+// AbortedTransaction is one entry in the list of aborted transactions of a read_committed Fetch response. Consumers use it to skip the
+// transaction's records.
 type AbortedTransaction struct {
 	ProducerID  int64
 	FirstOffset int64
 	Tags        Tags
 }
 
-// EpochEnd is an epoch and an end offset; the field is there only when Set.
+// EpochEnd is an optional field of a Fetch response's partition that has a leader epoch and an end offset: the diverging epoch, or the
+// snapshot id. The field is present only if Set is true.
 type EpochEnd struct {
 	Set       bool
 	Epoch     int32
@@ -59,7 +61,8 @@ type EpochEnd struct {
 	Tags      Tags
 }
 
-// LeaderEpoch is a leader and its epoch; the field is there only when Set.
+// LeaderEpoch is the optional field of a Fetch response's partition that has the current leader's id and epoch. The field is present only
+// if Set is true.
 type LeaderEpoch struct {
 	Set    bool
 	Leader int32
@@ -67,7 +70,8 @@ type LeaderEpoch struct {
 	Tags   Tags
 }
 
-// NodeEndpoint is the address of a leader (KIP-951).
+// NodeEndpoint is a broker's address in a Fetch response, by which a client reaches a partition's new leader without a Metadata request
+// (KIP-951).
 type NodeEndpoint struct {
 	NodeID  int32
 	Host    string
@@ -86,7 +90,7 @@ func (p *FetchPartition) Reset(partition int32) {
 	}
 }
 
-// Reset empties r and lets go of every buffer it aliases; slices are kept.
+// Reset empties r and drops its references to the buffers that it aliases. It keeps r's own slices for reuse.
 func (r *FetchResponse) Reset(version int16) {
 	topics := r.Topics[:cap(r.Topics)]
 	for i := range topics {
@@ -357,11 +361,11 @@ func (p *FetchPartition) encode(v int16, parts *Parts) {
 	if size == 0 && p.RecordsNull {
 		m = appendNullCount(m, flex)
 	} else {
-		m = appendCount(m, size, flex) // bytes have the same length form as arrays
+		m = appendCount(m, size, flex) // the length of bytes is encoded like the count of an array
 	}
 	parts.meta = m
 	for _, b := range p.Records {
-		parts.payload(b)
+		parts.addPayload(b)
 	}
 	if flex {
 		parts.meta = p.appendTags(parts.meta)

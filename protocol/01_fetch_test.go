@@ -263,7 +263,7 @@ func TestFetchResponseAliases(t *testing.T) {
 		require.Empty(t, p.Records)
 		require.Nil(t, p.Records[:1][0])
 	}
-	require.Nil(t, parts.cuts[:1][0].payload)
+	require.Nil(t, parts.payloads[:1][0].payload)
 }
 
 func TestFetchBrokenInput(t *testing.T) {

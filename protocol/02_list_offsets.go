@@ -2,8 +2,8 @@ package protocol
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// These are the special timestamps of ListOffsets. Kafka 2.1 treats values below −2 as plain timestamps, so send each
-// only from the version that is noted with it.
+// These are the special timestamps of ListOffsets. Kafka 2.1 treats values below −2 as plain timestamps, so send each value only in the
+// request versions that its comment gives.
 const (
 	TimestampLatest         int64 = -1
 	TimestampEarliest       int64 = -2

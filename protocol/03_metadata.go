@@ -1,6 +1,6 @@
 package protocol
 
-// metadata walks a Metadata answer v7+ to the leader epochs.
+// metadata patches the leader epochs in a Metadata response, v7+.
 func (e *epochPatcher) metadata(version int16) {
 	e.i32() // throttle
 	brokers, _ := e.arrayLen(10)
@@ -16,7 +16,7 @@ func (e *epochPatcher) metadata(version int16) {
 	topics, _ := e.arrayLen(2 + 1 + 1 + 1)
 	for range topics {
 		e.i16()                       // error
-		name, _ := e.nullableString() // null from v12 when asked by an unknown id
+		name, _ := e.nullableString() // from v12, null if the request had an unknown topic id
 		e.topic = keepString(e.topic, name)
 		if version >= 10 {
 			e.id = e.uuid()
@@ -27,10 +27,10 @@ func (e *epochPatcher) metadata(version int16) {
 			e.i16() // error
 			p := e.i32()
 			e.i32() // leader
-			e.epoch(p)
-			e.ints() // replicas
-			e.ints() // in sync
-			e.ints() // offline
+			e.patchEpoch(p)
+			e.skipInts() // replicas
+			e.skipInts() // in sync
+			e.skipInts() // offline
 			e.tags()
 			if e.err != nil {
 				return
@@ -46,15 +46,15 @@ func (e *epochPatcher) metadata(version int16) {
 	}
 }
 
-// metadata walks a Metadata answer to the end of the brokers, which come first.
-func (p *patcher) metadata(version int16) {
+// metadata patches the brokers' addresses in a Metadata response. The brokers come first, so the rest is not parsed.
+func (p *addressPatcher) metadata(version int16) {
 	r := &p.r
 	if version >= 3 {
 		r.i32() // throttle
 	}
 	n, _ := r.arrayLen(10)
 	for range n {
-		p.address()
+		p.patchAddress()
 		if version >= 1 {
 			r.nullableString() // rack
 		}

@@ -1,9 +1,8 @@
 package protocol
 
-// coordinators walks a FindCoordinator answer: one coordinator at the top level
-// up to v3, an array of them from v4 (KIP-699). An error carries node −1 and an
-// empty host, which address leaves alone.
-func (p *patcher) coordinators(version int16) {
+// coordinators patches the addresses in a FindCoordinator response. Up to v3, the response has one coordinator at the top level. From v4,
+// it has an array of coordinators (KIP-699). An entry with an error has node −1 and an empty host, and stays unchanged.
+func (p *addressPatcher) coordinators(version int16) {
 	r := &p.r
 	if version >= 1 {
 		r.i32() // throttle
@@ -13,13 +12,13 @@ func (p *patcher) coordinators(version int16) {
 		if version >= 1 {
 			r.nullableString() // message
 		}
-		p.address()
+		p.patchAddress()
 		return
 	}
 	n, _ := r.arrayLen(13)
 	for range n {
 		r.str() // key
-		p.address()
+		p.patchAddress()
 		r.i16() // error
 		r.nullableString()
 		r.tags()

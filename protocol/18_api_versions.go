@@ -7,27 +7,29 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// FeatureName is the supported feature, in version 1, by which a proxy identifies itself. A mirror requires it of a
-// source that is itself a mirror, because it would otherwise read physical offsets (H18).
+// FeatureName is the name of the supported feature, in version 1, that Lockstep's proxy adds to ApiVersions responses to identify itself.
+// If a mirror's source is itself a copy, the mirror requires this feature. Without the proxy, the mirror would read the brokers' own
+// offsets instead of those that clients see (H18).
 const FeatureName = "lockstep.proxy"
 
 const errUnsupportedVersion = 35
 
-// ApiVersionsOptions configures IntersectApiVersions. The zero value is right for clients.
+// ApiVersionsOptions configures how IntersectApiVersions rewrites a broker's ApiVersions response for a client of the proxy. The zero value
+// is right for ordinary clients.
 type ApiVersionsOptions struct {
 	// NoFeature leaves FeatureName out.
 	NoFeature bool
-	// Max raises the highest advertised version of single keys above the reviewed one. That is at the operator's risk,
-	// because such a version may carry addresses or offsets that the proxy doesn't map. It must use the same request
-	// header as the reviewed version.
+	// Max raises the highest advertised version of single API keys above the version that was reviewed for the proxy. That is at the
+	// operator's risk, because a newer version may carry addresses or offsets that the proxy doesn't translate. The newer version must use
+	// the same request header as the reviewed version.
 	Max map[int16]int16
 }
 
-// IntersectApiVersions narrows a broker's ApiVersions answer to the reviewed versions. It drops keys that the table
-// lacks, that are not meant for clients, or that have no version in common. From v3 it adds the feature FeatureName.
-// All other fields stay, including finalized features and unknown tagged fields.
+// IntersectApiVersions narrows a broker's ApiVersions response to the versions that were reviewed for the proxy. It drops the keys that are
+// not in the API table, that are not meant for clients, or that have no version in common. From v3 it adds the feature FeatureName. All
+// other fields stay, including finalized features and unknown tagged fields.
 //
-// version is the request's version. An answer with error 35 always has a v0 body.
+// version is the request's version. A response with error 35 always has a v0 body.
 func IntersectApiVersions(body []byte, version int16, opts ApiVersionsOptions) ([]byte, error) {
 	if unsupportedVersion(body) {
 		version = 0
@@ -70,7 +72,7 @@ func IntersectApiVersions(body []byte, version int16, opts ApiVersionsOptions) (
 		out = appendI32(out, r.i32()) // throttle
 	}
 	if r.flex {
-		out = r.features(out, !opts.NoFeature)
+		out = r.copyFeatures(out, !opts.NoFeature)
 	}
 	if err := r.done(); err != nil {
 		return nil, fmt.Errorf("ApiVersions answer v%d: %w", version, err)
@@ -78,14 +80,13 @@ func IntersectApiVersions(body []byte, version int16, opts ApiVersionsOptions) (
 	return out, nil
 }
 
-// unsupportedVersion reports whether the answer is UNSUPPORTED_VERSION, which always has a v0 body.
+// unsupportedVersion reports whether the response has the error UNSUPPORTED_VERSION, which always comes in a v0 body.
 func unsupportedVersion(body []byte) bool {
 	return len(body) >= 2 && int16(binary.BigEndian.Uint16(body)) == errUnsupportedVersion
 }
 
-// features copies the tagged fields and adds FeatureName to tag 0, the
-// supported features.
-func (r *wireReader) features(out []byte, add bool) []byte {
+// copyFeatures appends the response's tagged fields to out. If add is set, it adds FeatureName to tag 0, the supported features.
+func (r *wireReader) copyFeatures(out []byte, add bool) []byte {
 	var all Tags
 	var old []byte
 	has := false
@@ -114,7 +115,7 @@ func (r *wireReader) features(out []byte, add bool) []byte {
 	for range n {
 		start := in.off
 		name := in.str()
-		in.span(4)
+		in.next(4)
 		in.tags()
 		if in.err == nil && string(name) != FeatureName {
 			entries = append(entries, in.b[start:in.off]...)
@@ -136,8 +137,7 @@ func (r *wireReader) features(out []byte, add bool) []byte {
 	return append(out, all.Raw...)
 }
 
-// HasFeature reports whether an ApiVersions answer comes from a proxy (v3+; older
-// answers can't tell).
+// HasFeature reports whether an ApiVersions response comes from Lockstep's proxy. Only responses from v3 on can show that.
 func HasFeature(body []byte, version int16) (bool, error) {
 	if unsupportedVersion(body) {
 		version = 0
@@ -154,9 +154,8 @@ func HasFeature(body []byte, version int16) (bool, error) {
 	return false, nil
 }
 
-// UnsupportedApiVersionsBody returns the answer to an ApiVersions request of an unknown version. It is a v0 body with
-// error 35 that lists only the range of ApiVersions itself, so that the client can ask again (KIP-511). It needs a v0
-// header.
+// UnsupportedApiVersionsBody returns the response to an ApiVersions request of an unknown version. It is a v0 body with error 35 that lists
+// only the range of ApiVersions itself, so that the client can retry with an older version (KIP-511). The body needs a v0 header.
 func UnsupportedApiVersionsBody() []byte {
 	a, _ := LookupAPI(KeyApiVersions)
 	b := appendI16(nil, errUnsupportedVersion)

@@ -1,12 +1,11 @@
 package protocol
 
-// endpointControllers is the endpoint type of a DescribeCluster answer (v1+) that lists controllers instead of brokers
-// (KIP-919).
+// endpointControllers is the endpoint type of a DescribeCluster response (v1+) that lists controllers instead of brokers (KIP-919).
 const endpointControllers int8 = 2
 
-// describeCluster rewrites the brokers in a DescribeCluster answer. It returns false if the answer lists controllers.
-// Those have no port at the proxy, so the client must dial them directly.
-func (p *patcher) describeCluster(version int16) bool {
+// describeCluster rewrites the brokers' addresses in a DescribeCluster response. It returns false if the response lists controllers.
+// Controllers have no port at the proxy, so the client must connect to them directly.
+func (p *addressPatcher) describeCluster(version int16) bool {
 	r := &p.r
 	r.i32() // throttle
 	r.i16() // error
@@ -18,7 +17,7 @@ func (p *patcher) describeCluster(version int16) bool {
 	r.i32() // controller id
 	n, _ := r.arrayLen(11)
 	for range n {
-		p.address()
+		p.patchAddress()
 		r.nullableString() // rack
 		if version >= 2 {
 			r.i8() // fenced

@@ -1,6 +1,6 @@
 package protocol
 
-// describeTopicPartitions walks the answer (v0, KIP-966) to the leader epochs.
+// describeTopicPartitions patches the leader epochs in a DescribeTopicPartitions response (v0, KIP-966).
 func (e *epochPatcher) describeTopicPartitions() {
 	e.i32() // throttle
 	topics, _ := e.arrayLen(2 + 1 + 16 + 1 + 1 + 4 + 1)
@@ -15,9 +15,9 @@ func (e *epochPatcher) describeTopicPartitions() {
 			e.i16() // error
 			p := e.i32()
 			e.i32() // leader
-			e.epoch(p)
-			for range 5 { // replicas, in sync, eligible leaders, last known ones, offline
-				e.ints()
+			e.patchEpoch(p)
+			for range 5 { // replicas, in-sync replicas, eligible leaders, last known eligible leaders, offline replicas
+				e.skipInts()
 			}
 			e.tags()
 			if e.err != nil {

@@ -5,17 +5,17 @@ import (
 	"slices"
 )
 
-// AddressFunc maps a broker's address, or returns false to keep it. It is not called for a negative id or an empty
-// host, which mean "no node".
+// AddressFunc is a callback that returns the address which clients get in place of a broker's own, or false to keep the broker's address.
+// It is not called for a negative id or an empty host, which mean "no node".
 type AddressFunc func(nodeID int32, host string, port int32) (newHost string, newPort int32, ok bool)
 
-// RewriteAddresses maps every broker address in a response body and preserves all other bytes, including unknown tagged
-// fields. It never writes to body. It returns a new slice if an address changed, and otherwise body itself.
+// RewriteAddresses maps every broker address in a response body and preserves all other bytes, including unknown tagged fields. It never
+// writes to body. It returns a new slice if an address changed, and otherwise body itself.
 //
-// It deliberately keeps the controllers' addresses in DescribeCluster (endpoint type 2) and DescribeQuorum v2, and the
-// applications' own endpoints in StreamsGroupHeartbeat and StreamsGroupDescribe.
+// It deliberately keeps the controllers' addresses in DescribeCluster (endpoint type 2) and DescribeQuorum v2, and the applications' own
+// endpoints in StreamsGroupHeartbeat and StreamsGroupDescribe.
 //
-// Use TailRewriter for a large Fetch answer, which should not be buffered.
+// Use TailRewriter for a large Fetch response, which should not be buffered.
 func RewriteAddresses(key, version int16, body []byte, f AddressFunc) ([]byte, error) {
 	a, ok := LookupAPI(key)
 	if !ok || !a.Has(TouchAddresses) {
@@ -29,7 +29,7 @@ func RewriteAddresses(key, version int16, body []byte, f AddressFunc) ([]byte, e
 }
 
 func rewriteAddresses(a API, version int16, body []byte, f AddressFunc) ([]byte, error) {
-	p := patcher{r: wireReader{b: body, flex: a.Flexible(version)}, f: f}
+	p := addressPatcher{r: wireReader{b: body, flex: a.Flexible(version)}, f: f}
 	r := &p.r
 	switch a.Key {
 	case KeyMetadata:
@@ -69,16 +69,17 @@ func rewriteAddresses(a API, version int16, body []byte, f AddressFunc) ([]byte,
 	return p.finish(), nil
 }
 
-// patcher copies a body and replaces the addresses in it.
-type patcher struct {
+// addressPatcher is a parser that copies a response body and replaces the brokers' addresses in the copy, so that clients connect to the
+// proxy.
+type addressPatcher struct {
 	r      wireReader
 	f      AddressFunc
 	out    []byte
-	copied int // bytes of r.b that out covers
+	copied int // the number of bytes of r.b that have been copied to out or replaced
 }
 
-// address reads node id, host, port and writes the mapped ones.
-func (p *patcher) address() {
+// patchAddress reads a node id, a host and a port, and writes the mapped host and port to the copy.
+func (p *addressPatcher) patchAddress() {
 	r := &p.r
 	id := r.i32()
 	at := r.off
@@ -107,32 +108,33 @@ func (p *patcher) address() {
 	p.copied = r.off
 }
 
-func (p *patcher) finish() []byte {
+func (p *addressPatcher) finish() []byte {
 	if p.out == nil {
 		return p.r.b
 	}
 	return append(p.out, p.r.b[p.copied:]...)
 }
 
-// endpoint is one entry of NodeEndpoints (KIP-951) as it stood on the wire.
+// endpoint is one broker's address in the NodeEndpoints of a response (KIP-951), decoded so that the proxy can replace the host and port.
 type endpoint struct {
 	id, port int32
 	host     string
-	rack     []byte // nil: null
+	rack     []byte // nil for null
 	tags     Tags
 }
 
-// tail is the end of an answer: the node endpoints and the top-level tagged fields.
-type tail struct {
-	tagged    bool // endpoints are tag 0, else a plain array in front of the section
-	found     bool // the array is there
+// responseTail is the decoded end of a Produce, Fetch, ShareFetch or ShareAcknowledge response: the brokers' addresses (NodeEndpoints) and
+// the top-level tagged fields. The proxy decodes only this part to replace the addresses.
+type responseTail struct {
+	tagged    bool // the endpoints are in tag 0; otherwise they are a plain array before the tagged fields
+	found     bool // the response has an array of endpoints
 	endpoints []endpoint
 	before    Tags // fields before tag 0; empty if the tags are in order
 	after     Tags
-	last      uint32 // highest tag seen
+	last      uint32 // the highest tag in the response
 }
 
-func parseTail(b []byte, tagged bool) (t tail, err error) {
+func parseTail(b []byte, tagged bool) (t responseTail, err error) {
 	r := wireReader{b: b, flex: true}
 	t.tagged = tagged
 	if !tagged {
@@ -183,7 +185,7 @@ func readEndpoints(r *wireReader) (es []endpoint, found bool) {
 }
 
 // mapWith maps the endpoints and reports whether any changed.
-func (t *tail) mapWith(f AddressFunc) (changed bool) {
+func (t *responseTail) mapWith(f AddressFunc) (changed bool) {
 	for i := range t.endpoints {
 		e := &t.endpoints[i]
 		if e.id < 0 || e.host == "" {
@@ -198,7 +200,7 @@ func (t *tail) mapWith(f AddressFunc) (changed bool) {
 	return changed
 }
 
-func (t *tail) appendTo(dst []byte) []byte {
+func (t *responseTail) appendTo(dst []byte) []byte {
 	n := t.before.Count + t.after.Count
 	if !t.tagged {
 		dst = appendEndpoints(dst, t.endpoints)

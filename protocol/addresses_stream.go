@@ -5,76 +5,76 @@ import (
 	"fmt"
 )
 
-// ErrTailTooLong means that the bytes after an answer's topics are too many for any real list of node endpoints.
+// ErrTailTooLong means that the bytes after a response's topics are too many for any real list of node endpoints.
 var ErrTailTooLong = errors.New("tail of the answer is longer than 1 MiB")
 
 const maxTail = 1 << 20
 
-// TailRewriter rewrites the broker addresses in a streaming Fetch or ShareFetch answer. Such an answer may have 50 MB,
-// and its node endpoints (KIP-951) come last. The rewriter reads only lengths and passes the bytes before the endpoints
-// through, in chunks of any size. It holds back only the tail, which is one byte if no partition has moved.
+// TailRewriter rewrites the broker addresses in a Fetch or ShareFetch response while the response streams through the proxy. Such a
+// response may have 50 MB, and its node endpoints (KIP-951) come last. The rewriter reads only lengths, and passes the bytes before the
+// endpoints through in chunks of any size. It buffers only the tail, which is one byte if no partition has moved.
 //
-// The tail must keep its length, because the frame's size has already been sent. A shorter tail is padded with an
-// unknown tagged field, which all readers skip. A longer one first loses its racks and then endpoints, starting with
-// the last. That is safe, because clients refresh their metadata if an endpoint is missing.
+// The tail must keep its length, because the frame's size has already been sent. A shorter tail is padded with an unknown tagged field,
+// which all readers skip. A longer tail first loses its racks and then endpoints, starting with the last. That is safe, because clients
+// refresh their metadata if an endpoint is missing.
 type TailRewriter struct {
-	skim   skimmer
-	f      AddressFunc
-	tagged bool
-	inTail bool
-	left   int // bytes of the body not fed yet
-	tail   []byte
+	skim      skimmer
+	f         AddressFunc
+	tagged    bool
+	inTail    bool
+	remaining int // bytes of the body not fed yet
+	tail      []byte
 }
 
-// NewTailRewriter returns a rewriter for a body of bodyLen bytes, not counting the response header. ok is false if
-// answers of this key and version don't end with addresses, so that they need no rewriter.
+// NewTailRewriter returns a rewriter for a body of bodyLen bytes, not counting the response header. ok is false if responses of this key
+// and version don't end with addresses, and so need no rewriter.
 func NewTailRewriter(key, version int16, bodyLen int, f AddressFunc) (t *TailRewriter, ok bool) {
 	shape, tagged := endpointShape(key, version)
 	if shape == nil {
 		return nil, false
 	}
-	t = &TailRewriter{f: f, tagged: tagged, left: bodyLen}
+	t = &TailRewriter{f: f, tagged: tagged, remaining: bodyLen}
 	t.skim.start(shape)
 	return t, true
 }
 
-// Feed takes the body's next chunk, which must not reach beyond the body. The caller sends chunk[:pass] unchanged and
-// then tail, which is nil until the last chunk. The bytes sent add up to the body's length. After an error the caller
-// must send nothing beyond chunk[:pass], and must close the connection.
+// Feed processes the body's next chunk, which must not reach beyond the body. The caller sends chunk[:pass] unchanged and then tail, which
+// is nil until the last chunk. The bytes sent add up to the body's length. After an error the caller must send nothing beyond chunk[:pass],
+// and must close the connection.
 func (t *TailRewriter) Feed(chunk []byte) (pass int, tail []byte, err error) {
-	if len(chunk) > t.left {
-		return 0, nil, fmt.Errorf("fed %d bytes, the body has %d left: %w", len(chunk), t.left, ErrTrailing)
+	if len(chunk) > t.remaining {
+		return 0, nil, fmt.Errorf("fed %d bytes, the body has %d left: %w", len(chunk), t.remaining, ErrTrailing)
 	}
-	t.left -= len(chunk)
+	t.remaining -= len(chunk)
 	if !t.inTail {
 		pass, t.inTail, err = t.skim.feed(chunk)
 		if err != nil {
 			return 0, nil, err
 		}
-		if t.skim.skip > uint64(t.left) {
+		if t.skim.skip > uint64(t.remaining) {
 			// The length of the field that is being skipped exceeds what is left of the body, so the response is garbled.
 			return 0, nil, ErrShort
 		}
-		if !t.inTail && t.left == 0 {
+		if !t.inTail && t.remaining == 0 {
 			// The body has ended in the middle of its topics, before the place of the node endpoints.
 			return 0, nil, ErrShort
 		}
 		if !t.inTail {
 			return pass, nil, nil
 		}
-		if left := len(chunk) - pass + t.left; left > maxTail {
+		if left := len(chunk) - pass + t.remaining; left > maxTail {
 			return 0, nil, fmt.Errorf("%w: %d bytes", ErrTailTooLong, left)
 		}
 	}
 	t.tail = append(t.tail, chunk[pass:]...)
-	if t.left > 0 {
+	if t.remaining > 0 {
 		return pass, nil, nil
 	}
 	tail, err = fitTail(t.tail, t.tagged, t.f)
 	return pass, tail, err
 }
 
-// fitTail maps the endpoints in b and returns as many bytes as b has.
+// fitTail maps the endpoints in the response's tail b, and returns a tail of the same length as b.
 func fitTail(b []byte, tagged bool, f AddressFunc) ([]byte, error) {
 	t, err := parseTail(b, tagged)
 	if err != nil {
@@ -96,7 +96,7 @@ func fitTail(b []byte, tagged bool, f AddressFunc) ([]byte, error) {
 		case len(t.endpoints) > 0:
 			t.endpoints = t.endpoints[:len(t.endpoints)-1]
 		default:
-			// This can't happen, because dropping an endpoint frees at least 11 bytes, and any filler fits there.
+			// This can't happen, because dropping an endpoint frees at least 11 bytes, and a padding field fits into any such gap.
 			return nil, fmt.Errorf("no room for a tail of %d bytes: %w", len(b), ErrShort)
 		}
 	}
@@ -104,21 +104,21 @@ func fitTail(b []byte, tagged bool, f AddressFunc) ([]byte, error) {
 
 // padTo encodes t in exactly want bytes. It returns false if t is too long, or if it is one byte short, because no
 // tagged field is that small.
-func (t tail) padTo(want int) ([]byte, bool) {
+func (t responseTail) padTo(want int) ([]byte, bool) {
 	out := t.appendTo(make([]byte, 0, want))
 	if len(out) == want {
 		return out, true
 	}
-	// A filler can't have every size, because its length is a varint. A second, wider tag covers the missing sizes. The
-	// protocol requires tags to rise.
+	// The padding field can't have every size, because its length is a varint. A second tag number, whose encoding is longer, covers the
+	// missing sizes. The protocol requires tag numbers to rise.
 	narrow := max(t.last+1, 100)
 	for _, tag := range []uint32{narrow, 1 << (7 * uvarintLen(narrow))} {
 		if tag <= t.last {
-			continue // the filler's tag must be the highest
+			continue // the padding field's tag must be the highest
 		}
 		pad := t
 		n := want - len(out) - uvarintLen(tag)
-		if t.fields()+1 == 1<<7 {
+		if t.tagCount()+1 == 1<<7 {
 			n-- // the count of fields gets a second byte
 		}
 		n -= uvarintLen(uint32(max(n-1, 0)))
@@ -136,7 +136,7 @@ func (t tail) padTo(want int) ([]byte, bool) {
 	return nil, false
 }
 
-func (t tail) fields() int {
+func (t responseTail) tagCount() int {
 	n := t.before.Count + t.after.Count
 	if t.tagged && t.found {
 		n++

@@ -43,54 +43,60 @@ const (
 	KeyDeleteShareOffsets      int16 = 92
 )
 
-// Touch is a set of reasons why the proxy can't simply forward an API.
+// Touch is a bit set of the reasons why the proxy can't simply forward a Kafka API, such as addresses or offsets that it must translate.
 type Touch uint8
 
 const (
-	// TouchAddresses means that some version's answer holds brokers' addresses (RewriteAddresses).
+	// TouchAddresses means that the response has brokers' addresses in some version (RewriteAddresses).
 	TouchAddresses Touch = 1 << iota
-	// TouchOffsets means that the proxy maps between physical and virtual offsets of mirror topics.
+	// TouchOffsets means that the proxy translates between the broker's offsets and those that clients see, for mirrored topics.
 	TouchOffsets
-	// TouchEpochs means that the proxy maps the leader epochs of mirror topics.
+	// TouchEpochs means that the proxy translates the leader epochs of mirrored topics.
 	TouchEpochs
-	// TouchHandled means that a handler answers requests that name a mirror topic.
+	// TouchHandled means that a handler in the proxy responds to requests for a mirrored topic.
 	TouchHandled
-	// TouchRefused means that a handler may refuse the request on mirror topics.
+	// TouchRefused means that a handler may refuse the request for mirrored topics.
 	TouchRefused
 	// TouchBlocked means that the proxy never forwards the API, usually because only brokers and controllers use it.
 	// ApiVersions omits it, and a request for it closes the connection, as an unknown API does.
 	TouchBlocked
 )
 
-// Apart says what a front does with an API while the mirrors of one source are on different clusters. Each topic and each group
-// then lives on one of them, its home, and the other has at most a copy.
+// Apart is the rule by which a front treats a Kafka API while some waves use the source and others use the destination. Each topic and each
+// group then has its home on one of the two clusters, and the other cluster has at most a copy. The rule says whether a request is served
+// or refused away from that home.
 type Apart uint8
 
 const (
 	// ApartOwn means that the API concerns only the cluster that the client is on.
 	ApartOwn Apart = iota + 1
-	// ApartUse means that it writes, reads or joins. The source refuses what has left it, and a copy takes no writes.
+	// ApartUse means that the API writes, reads or joins a group. The source refuses it for topics and groups that have moved away, and a
+	// copy accepts no writes.
 	ApartUse
-	// ApartChange means that it changes a topic or a group, and is refused anywhere but at its home.
+	// ApartChange means that the API changes a topic or a group. Only the cluster that is the home of the topic or group accepts it.
 	ApartChange
-	// ApartCopy means that it asks for offsets. The destination answers from its copy, and the source refuses what has left it.
+	// ApartCopy means that the API queries offsets. The destination responds from its copy, and the source refuses it for topics and groups
+	// that have moved away.
 	ApartCopy
-	// ApartHome means that it asks for members or producers, and is refused anywhere but at their home.
+	// ApartHome means that the API lists a group's members or a topic's producers. Only the cluster that is the home of the group or topic
+	// accepts it.
 	ApartHome
-	// ApartEach means that it is about many things at once, and is answered without an error. Metadata creates no topic away from its
-	// home, ListGroups leaves out the other cluster's groups, and DescribeConfigs has each topic's configs from its home.
+	// ApartEach means that the API covers many topics or groups at once, and gets a response without an error. Metadata creates a topic
+	// only on the topic's home cluster. ListGroups omits the other cluster's groups. DescribeConfigs returns each topic's configs from the
+	// topic's home cluster.
 	ApartEach
 )
 
-// API is one line of the table.
+// API describes one Kafka API in the proxy's table of APIs: the versions that the proxy supports, and what the proxy must do with its
+// requests and responses.
 type API struct {
 	Key          int16
 	Name         string // Kafka's name for the API
-	Min, Max     int16  // the reviewed versions, inclusive; ApiVersions offers no others
+	Min, Max     int16  // the versions that were reviewed for the proxy, inclusive; ApiVersions offers no others
 	FlexibleFrom int16  // first flexible version (KIP-482): request header v2, response header v1
 	Touch        Touch
 	Why          string
-	Offsets      string // how the proxy treats its offsets and leader epochs of mirror topics, or "none"
+	Offsets      string // how the proxy treats the offsets and leader epochs of mirrored topics in this API, or "none"
 	Apart        Apart
 }
 
@@ -144,15 +150,16 @@ func LookupAPI(key int16) (API, bool) {
 func APIs() []API { return append([]API(nil), table[:]...) }
 
 const (
-	never = 1<<15 - 1 // no flexible version
+	never = 1<<15 - 1 // the FlexibleFrom of an API that has no flexible version
 	none  = "none"
 )
 
-// table is read-only and indexed by key. The ranges come from kmsg and were checked against the message definitions of
-// Kafka 4.4.0. Of its clients' versions only ApiVersions v5 is hidden, which TestNewestKafka checks on a broker.
+// table lists all Kafka APIs. It is read-only and indexed by key. The version ranges come from kmsg, and were checked against the message
+// definitions of Kafka 4.4.0. Of the versions that Kafka 4.4.0 offers to clients, only ApiVersions v5 is omitted. TestNewestKafka checks
+// that on a broker.
 //
-// If kmsg gains a key or version, a test fails until this table has it. Before adding one, check whether it carries
-// addresses, offsets or leader epochs in a new place.
+// If kmsg gains a key or version, a test fails until this table has it. Before adding a key or version, check whether it carries addresses,
+// offsets or leader epochs in a new place.
 var table = [...]API{
 	{
 		0, "Produce", 0, 13, 9, TouchHandled | TouchAddresses | TouchOffsets | TouchEpochs | TouchRefused,

@@ -42,7 +42,7 @@ const (
 	attrDeleteHorizon = 1 << 6
 )
 
-// Codec is a batch's compression, the lowest three attribute bits.
+// Codec is the compression type of a record batch, which is stored in the lowest three bits of the batch's attributes.
 type Codec uint8
 
 // The five codecs that Kafka knows (CompressionType).
@@ -73,8 +73,8 @@ func (c Codec) String() string {
 
 // These errors classify unusable batches. This package may wrap them with details.
 var (
-	// ErrPartialBatch means that the bytes end inside a batch. That is normal for a Fetch answer that reached its size
-	// limit, so drop the rest and fetch again.
+	// ErrPartialBatch means that the bytes end inside a batch. That is normal for a Fetch response that reached its size limit, so drop the
+	// rest and fetch again.
 	ErrPartialBatch = errors.New("partial record batch")
 	// ErrMagic means that the message format is not v2.
 	ErrMagic = errors.New("record batch is not of message format v2")
@@ -93,8 +93,8 @@ var (
 	ErrLogAppendTime = errors.New("record batch with timestamp type LogAppendTime")
 )
 
-// Batch holds exactly one v2 record batch, which is a header of 61 bytes followed by the possibly compressed records.
-// Its accessors and in-place methods neither check bounds nor allocate, so they may panic on a slice that doesn't come
+// Batch is the raw bytes of exactly one Kafka record batch of format v2: a header of 61 bytes, followed by the possibly compressed records.
+// Its methods read and change the header in place. They neither check bounds nor allocate, so they may panic on a slice that doesn't come
 // from NextBatch.
 type Batch []byte
 
@@ -149,9 +149,9 @@ func HoleBatch(v, end int64, epoch int32) Batch {
 	return b
 }
 
-// MarkerBatch returns a commit marker of no producer. It makes a reader continue behind offset v.
+// MarkerBatch returns a commit marker at offset v that belongs to no producer. It makes a consumer continue after offset v.
 func MarkerBatch(v int64, epoch int32) Batch {
-	// The record's key says version 0 and commit, and its value version 0 and coordinator epoch 0.
+	// The record's key has version 0 and the type commit. Its value has version 0 and coordinator epoch 0.
 	const record = "\x20\x00\x00\x00" + "\x08\x00\x00\x00\x01" + "\x0c\x00\x00\x00\x00\x00\x00" + "\x00"
 	b := append(HoleBatch(v, v+1, epoch), record...)
 	b.putInt32(offLength, int32(len(b)-sizePrefix))
@@ -161,8 +161,7 @@ func MarkerBatch(v int64, epoch int32) Batch {
 	return b
 }
 
-// BaseOffset is the offset of the batch's first record (kept by the cleaner
-// when that record goes).
+// BaseOffset is the offset of the batch's first record. It stays the same if the cleaner removes that record.
 func (b Batch) BaseOffset() int64 { return b.int64(offBaseOffset) }
 
 // Size is the batch's whole size in bytes: 12 + its length field.
@@ -180,8 +179,7 @@ func (b Batch) CRC() uint32 { return binary.BigEndian.Uint32(b[offCRC:]) }
 // Attributes is the attributes field.
 func (b Batch) Attributes() int16 { return int16(binary.BigEndian.Uint16(b[offAttributes:])) }
 
-// LastOffsetDelta is the last offset minus the base offset (kept by the
-// cleaner when that record goes).
+// LastOffsetDelta is the last record's offset minus the base offset. It stays the same if the cleaner removes that record.
 func (b Batch) LastOffsetDelta() int32 { return b.int32(offLastOffsetDelta) }
 
 // BaseTimestamp is the time, in ms, from which the records' timestamp deltas count. It is the delete horizon if
@@ -192,7 +190,7 @@ func (b Batch) BaseTimestamp() int64 { return b.int64(offBaseTimestamp) }
 // batch when LogAppendTime.
 func (b Batch) MaxTimestamp() int64 { return b.int64(offMaxTimestamp) }
 
-// ProducerID is the producer id, -1 for none, <= -2 for a stamp.
+// ProducerID is the producer id, or -1 if there is none. A value of -2 or less is part of the mirror's [Stamp].
 func (b Batch) ProducerID() int64 { return b.int64(offProducerID) }
 
 // ProducerEpoch is the producer's epoch, -1 for none.

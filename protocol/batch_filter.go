@@ -2,9 +2,9 @@ package protocol
 
 import "fmt"
 
-// Thin returns b without the records that keep refuses, as Kafka's cleaner would leave it: the others have their
-// offsets and timestamps, and the batch covers the same offsets. It returns b itself if all records stay, and nil if
-// none does. The errors are those of [Densify].
+// Thin returns b without the records for which keep returns false, as Kafka's cleaner would leave it. The remaining records keep their
+// offsets and timestamps, and the batch covers the same offsets. Thin returns b itself if all records stay, and nil if none does. The
+// errors are those of [Densify].
 func (r *Recoder) Thin(b Batch, keep func(RecordView) bool) (Batch, error) {
 	switch {
 	case b.IsControl():
@@ -26,7 +26,7 @@ func (r *Recoder) Thin(b Batch, keep func(RecordView) bool) (Batch, error) {
 	case count == b.NumRecords():
 		return b, nil
 	}
-	out, err := r.close(b)
+	out, err := r.finishBatch(b)
 	if err != nil {
 		return nil, err
 	}
@@ -35,8 +35,8 @@ func (r *Recoder) Thin(b Batch, keep func(RecordView) bool) (Batch, error) {
 	return out, nil
 }
 
-// Slice returns the part of b that covers the offsets from up to to, which b must cover too. The records keep their
-// offsets and timestamps. It returns nil if there is no record. The errors are those of [Densify].
+// Slice returns the part of b with the offsets [from, to), which must lie within b. The records keep their offsets and timestamps. Slice
+// returns nil if that part has no record. The errors are those of [Densify].
 func (r *Recoder) Slice(b Batch, from, to int64) (Batch, error) {
 	base := b.BaseOffset()
 	switch {
@@ -60,7 +60,7 @@ func (r *Recoder) Slice(b Batch, from, to int64) (Batch, error) {
 	if err != nil || count == 0 {
 		return nil, err
 	}
-	out, err := r.close(b)
+	out, err := r.finishBatch(b)
 	if err != nil {
 		return nil, err
 	}

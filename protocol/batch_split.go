@@ -2,9 +2,9 @@ package protocol
 
 import "math"
 
-// Runs splits a batch at its holes, and calls f with a batch for each run of consecutive records at or after offset
-// from. Each has its first record's offset as its base. Unlike Densify, this needs no header in the records. A batch
-// that needs no change is passed on itself, and an empty one not at all. f must not use r. Runs fails like Densify.
+// Runs splits a batch at its holes, and calls f with one batch for each run of consecutive records at or after offset from. Each new batch
+// has its first record's offset as its base offset. Unlike Densify, Runs adds no header to the records. If b needs no change, f gets b
+// itself. If b is empty, f is not called. f must not use r. The errors are those of [Densify].
 func (r *Recoder) Runs(b Batch, from int64, f func(Batch) error) error {
 	switch {
 	case !b.CheckCRC():
@@ -17,7 +17,7 @@ func (r *Recoder) Runs(b Batch, from int64, f func(Batch) error) error {
 	var first, count int32
 	var newest int64
 	flush := func() error {
-		out, err := r.close(b)
+		out, err := r.finishBatch(b)
 		if err != nil {
 			return err
 		}

@@ -72,7 +72,7 @@ func takeApart(t testingT, b Batch) testBatch {
 		require.NoError(t, err)
 	}
 	for len(payload) > 0 {
-		in := recReader{b: payload}
+		in := recordReader{b: payload}
 		n := int(in.varint())
 		n += len(payload) - len(in.b)
 		var r kmsg.Record

@@ -21,29 +21,28 @@ var (
 	ErrCodec = errors.New("unknown compression")
 )
 
-// Kafka's snappy is xerial's framing: this header, then blocks of
-// int32 length + raw snappy (SnappyOutputStream). Some clients write one raw
-// snappy block instead; Java reads both.
+// Kafka's snappy uses xerial's framing: this header, followed by blocks that each have an int32 length and raw snappy data
+// (SnappyOutputStream). Some clients write one raw snappy block instead. Java's client reads both forms.
 var (
 	xerialMagic  = []byte{0x82, 'S', 'N', 'A', 'P', 'P', 'Y', 0}
 	xerialHeader = append(xerialMagic[:8:8], 0, 0, 0, 1, 0, 0, 0, 1) // version 1, readable from version 1
 )
 
 const (
-	xerialBlock = 32 << 10 // what Java's client writes
-	// A snappy element of 3 bytes yields at most 64. A block that claims a higher ratio is corrupt, and is refused
-	// before memory is allocated for it.
+	xerialBlock = 32 << 10 // the block size that Java's client writes
+	// A snappy element of 3 bytes yields at most 64 bytes. A block that declares a higher ratio is corrupt, and is refused before memory is
+	// allocated for it.
 	snappyMaxRatio = 24
 
-	// zstd applies its memory limit to a frame's declared window too, and small batches declare large windows. RFC 8878
-	// asks every decoder to support 8 MiB.
+	// zstd applies its memory limit to a frame's declared window too, and small batches declare large windows. RFC 8878 recommends that
+	// every decoder support 8 MiB.
 	zstdMinMemory = 8 << 20
 
-	keepScratch = 4 << 20 // buffers above this aren't kept for the next batch
+	keepScratch = 4 << 20 // larger buffers are not kept for the next batch
 )
 
-// codecs holds one compressor and decompressor of each kind, and creates them on first use. It is not safe for
-// concurrent use.
+// codecs is a set of reusable compressors and decompressors for record batches, one for each compression type. It creates them on first
+// use, and is not safe for concurrent use.
 type codecs struct {
 	maxOut int // bytes that one batch may decompress to
 
@@ -214,7 +213,7 @@ func (c *codecs) compress(dst []byte, codec Codec, src []byte) ([]byte, error) {
 	return nil, fmt.Errorf("%w %d", ErrCodec, codec)
 }
 
-// appender is an io.Writer at the end of a slice.
+// appender is an io.Writer that appends to a byte slice, so that a compressor can write straight into a batch's buffer.
 type appender struct{ b []byte }
 
 func (a *appender) Write(p []byte) (int, error) {

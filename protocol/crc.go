@@ -68,12 +68,12 @@ func (b Batch) CheckCRC() bool { return crc32.Checksum(b[offAttributes:], crcTab
 
 func (b Batch) putCRC(c uint32) { binary.BigEndian.PutUint32(b[offCRC:], c) }
 
-// headCRC returns the CRC of bytes 21–56. They include both the attributes and the producer fields, so a stamp or its
-// removal needs only one update.
+// headCRC returns the CRC of the header's bytes 21–56. These bytes include both the attributes and the producer fields, so writing or
+// removing a [Stamp] needs only one update of the batch's CRC.
 func (b Batch) headCRC() uint32 { return crc32.Update(0, crcTable, b[offAttributes:offNumRecords]) }
 
-// fixCRC updates the field after a change in bytes 21–56; before is headCRC
-// from before the change. A wrong CRC stays exactly as wrong as it was.
+// fixCRC updates the CRC field after a change in bytes 21–56. before is the result of headCRC before the change. If the batch's CRC was
+// wrong, it stays wrong.
 func (b Batch) fixCRC(before uint32) {
 	b.putCRC(CRCUpdate(b.CRC(), before, b.headCRC(), len(b)-offNumRecords))
 }

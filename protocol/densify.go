@@ -8,31 +8,29 @@ import (
 	"math"
 )
 
-// This file is the slow path. It handles batches that a broker won't accept unchanged, and all other work that reads
-// records. Run it in a worker pool, never on an event loop.
+// This file is the slow path. It handles batches that a broker won't accept unchanged, and all other work that reads records. Run it in a
+// worker pool, never on an event loop.
 //
-// Holes. A compacted source's batch may have fewer records than offsets, and brokers refuse that. Densify renumbers the
-// records 0, 1, 2 … and appends a header with the key DeltaHeader to each. Its value is two unsigned varints (base 128,
-// low bits first), which hold the record's offset delta and the batch's lastOffsetDelta on the source. Every record
-// repeats the second, because the destination's cleaner may remove any record. The cleaner never changes a header. The
-// stamp's flag "renumbered" says that each record's last header is Lockstep's, so an application's header of the same
-// name is preserved.
+// Holes. A batch of a compacted source may have fewer records than offsets, and brokers refuse such a batch. Densify renumbers the records
+// 0, 1, 2 … and appends a header with the key DeltaHeader to each record. The header's value is two unsigned varints (base 128, low bits
+// first): the record's offset delta on the source, and the batch's lastOffsetDelta on the source. Every record repeats the lastOffsetDelta,
+// because the destination's cleaner may remove any record. The cleaner never changes a header. The flag "renumbered" in the batch's [Stamp]
+// says that each record's last header is Lockstep's, so an application's header of the same name is preserved.
 //
-// LogAppendTime. Each record's true time is the batch's maxTimestamp, while the deltas hold the producer's times. The
-// header alone can't carry the true time through a CreateTime topic. If attribute bit 3 is cleared, Kafka's
-// LogValidator reads the records, even compressed ones, and writes their largest time into maxTimestamp. If the bit
-// stays set, 4.3.1 clears it and keeps maxTimestamp, but older brokers refuse the batch, and a cleaner that rewrites it
-// loses the time anyway. So Densify writes the append time into each record, where the time index, retention and direct
-// readers of the destination see it too. If the deltas already match, only the header changes. RestoreLogAppend sets
-// the bit again, and clients then use maxTimestamp for every record. The producer's times are lost, but no client of
-// the source could see them.
+// LogAppendTime. Each record's true time is the batch's maxTimestamp, while the deltas hold the producer's times. The batch header alone
+// can't carry the true time through a CreateTime topic. If attribute bit 3 is cleared, Kafka's LogValidator reads the records, even
+// compressed ones, and writes their largest time into maxTimestamp. If the bit stays set, Kafka 4.3.1 clears it and keeps maxTimestamp. But
+// older brokers refuse the batch, and a cleaner that rewrites the batch loses the time anyway. So Densify writes the append time into each
+// record, where the time index, retention and direct readers of the destination see it too. If the deltas already match, only the header
+// changes. RestoreLogAppend sets the bit again, and clients then use maxTimestamp for every record. The producer's times are lost, but no
+// client of the source could see them.
 //
-// Emptied batches. When Kafka 4's cleaner removes all records of the last batch in a cleaning round, it keeps the bare
-// header (KAFKA-17076). The source's lastOffsetDelta is lost with the records, so such a batch covers only the offsets
-// that its header names. That is never too many, and the rest is a hole.
+// Emptied batches. When Kafka 4's cleaner removes all records of the last batch in a cleaning round, it keeps the bare header
+// (KAFKA-17076). The source's lastOffsetDelta is lost with the records, so such a batch covers only the number of offsets in its header.
+// That number is never too high, and the remaining offsets are a hole.
 //
-// Delete horizon. With attribute bit 6, the base timestamp is the horizon and the deltas count from it
-// (DefaultRecordBatch). So Densify and Undensify both keep that base timestamp.
+// Delete horizon. With attribute bit 6, the base timestamp is the horizon, and the deltas count from it (DefaultRecordBatch). So Densify
+// and Undensify both keep that base timestamp.
 
 // DeltaHeader is the key of the header that Densify appends to records.
 const DeltaHeader = "lockstep.delta"
@@ -40,46 +38,46 @@ const DeltaHeader = "lockstep.delta"
 // DefaultMaxOut limits the decompressed size of a batch, in bytes, for the functions that take no limit.
 const DefaultMaxOut = 128 << 20
 
-// Densify converts a batch with holes or with LogAppendTime into one that WriteStamp accepts. The result has the same
-// records and codec and a new CRC, and shares no memory with b. A batch that needs no conversion is returned itself.
-// logAppend is the stamp's flag log-append-time and must equal b.LogAppendTime(). The stamp's flag renumbered must
-// equal b.HasHoles().
+// Densify converts a batch with holes or with LogAppendTime into a batch that WriteStamp accepts. The result has the same records and codec
+// and a new CRC, and shares no memory with b. If b needs no conversion, Densify returns b itself. logAppend must equal b.LogAppendTime().
+// In the [Stamp] that the caller then writes, the flag log-append-time must equal logAppend, and the flag renumbered must equal
+// b.HasHoles().
 //
-// Densify checks the CRC before it converts, and returns ErrCRC, so that a corrupt batch never gets a valid CRC. It
-// returns ErrControlBatch or ErrEmptyBatch for batches to skip, and ErrCorruptBatch or ErrCodec for unreadable ones. It
-// returns ErrTooLarge above maxOut bytes, and uses at most a small multiple of that in memory.
+// Densify checks the CRC before it converts, and returns ErrCRC, so that a corrupt batch never gets a valid CRC. It returns ErrControlBatch
+// or ErrEmptyBatch for batches to skip, and ErrCorruptBatch or ErrCodec for unreadable ones. It returns ErrTooLarge if the records
+// decompress to more than maxOut bytes, and uses at most a small multiple of maxOut in memory.
 func Densify(b Batch, logAppend bool, maxOut int) (Batch, error) {
 	return NewRecoder(maxOut).Densify(b, logAppend)
 }
 
-// Undensify returns a renumbered batch as the source had it, with base offset v, the given leader epoch, and producer
-// fields of -1. logAppend is the stamp's flag. The result shares no memory with b, and a batch that the cleaner has
-// emptied stays empty. The errors are ErrCRC, ErrCodec, ErrTooLarge and ErrCorruptBatch, which also covers a missing
+// Undensify reverses the renumbering of Densify. It returns the batch as the source had it, with base offset v, the given leader epoch, and
+// producer fields of -1. logAppend is the flag log-append-time of the batch's [Stamp]. The result shares no memory with b, and a batch that
+// the cleaner has emptied stays empty. The errors are ErrCRC, ErrCodec, ErrTooLarge and ErrCorruptBatch, which also covers a missing
 // DeltaHeader.
 func Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batch, error) {
 	return NewRecoder(DefaultMaxOut).Undensify(b, v, epoch, logAppend)
 }
 
-// VirtualCount returns the number of offsets that a renumbered batch covered on the source. For a batch that the
-// cleaner has emptied, it returns the number of physical offsets. It fails like Undensify.
+// VirtualCount returns the number of offsets that a renumbered batch covered on the source. For a batch that the cleaner has emptied, it
+// returns the number of offsets in the batch's header. The errors are those of Undensify.
 func VirtualCount(b Batch) (int64, error) { return NewRecoder(DefaultMaxOut).VirtualCount(b) }
 
-// Records calls f for each record until f returns false. The view is valid only during the call. Records doesn't check
-// the CRC, and its errors are ErrCorruptBatch, ErrCodec and ErrTooLarge.
+// Records calls f for each record until f returns false. The RecordView is valid only during the call. Records doesn't check the CRC, and
+// its errors are ErrCorruptBatch, ErrCodec and ErrTooLarge.
 func Records(b Batch, f func(RecordView) bool) error {
 	return NewRecoder(DefaultMaxOut).Records(b, f)
 }
 
-// Recoder runs the slow path and reuses its buffers and codecs between batches. It is not safe for concurrent use, so
-// each worker needs its own.
+// Recoder decompresses and re-encodes record batches, for work that can't be done in the header alone, such as renumbering, merging and
+// splitting. It reuses its buffers and codecs between batches. It is not safe for concurrent use, so each worker needs its own.
 type Recoder struct {
 	// Alloc, if set, returns an empty slice with capacity n for a result. It is called at most once per result, and a
 	// result that outgrows the slice moves to new memory.
 	Alloc func(n int) []byte
 
 	codecs  codecs
-	plain   []byte // records as decompressed
-	records []byte // records as built
+	plain   []byte // the decompressed records of the input batch
+	records []byte // the uncompressed records of the batch that is being built
 }
 
 // NewRecoder makes a Recoder that lets one batch decompress to maxOut bytes.
@@ -105,7 +103,7 @@ func (r *Recoder) Densify(b Batch, logAppend bool) (Batch, error) {
 	if logAppend && !b.HasDeleteHorizon() {
 		base = b.MaxTimestamp()
 	}
-	appended := b.MaxTimestamp() - base // every record's delta when logAppend
+	appended := b.MaxTimestamp() - base // with logAppend, the timestamp delta that every record gets
 	last := b.LastOffsetDelta()
 	count := int32(0)
 	changed := holes
@@ -131,12 +129,12 @@ func (r *Recoder) Densify(b Batch, logAppend bool) (Batch, error) {
 
 	var out Batch
 	if changed {
-		out, err = r.close(b)
+		out, err = r.finishBatch(b)
 		if err != nil {
 			return nil, err
 		}
 	} else {
-		out = append(r.begin(b, len(b)), b[BatchHeaderSize:]...)
+		out = append(r.beginBatch(b, len(b)), b[BatchHeaderSize:]...)
 	}
 	out.putInt32(offLastOffsetDelta, count-1)
 	out.putInt64(offBaseTimestamp, base)
@@ -155,8 +153,9 @@ func (r *Recoder) Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batc
 	}
 	previous, last := int32(-1), int32(-1)
 	err := r.rebuild(b, func(rec *RecordView) error {
-		logAppend = logAppend && b.Timestamp(*rec) == b.MaxTimestamp() // otherwise it is merged: see ByAppendTime
-		headers, delta, l, err := rec.cutDelta()
+		// different times mean a merged batch, which ByAppendTime splits
+		logAppend = logAppend && b.Timestamp(*rec) == b.MaxTimestamp()
+		headers, delta, l, err := rec.splitDeltaHeader()
 		if err != nil {
 			return err
 		}
@@ -172,7 +171,7 @@ func (r *Recoder) Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batc
 	if err != nil {
 		return nil, err
 	}
-	out, err := r.close(b)
+	out, err := r.finishBatch(b)
 	if err != nil {
 		return nil, err
 	}
@@ -195,8 +194,8 @@ func (r *Recoder) VirtualCount(b Batch) (int64, error) {
 		return int64(b.LastOffsetDelta()) + 1, nil
 	}
 	count := int64(0)
-	err := r.each(b, func(rec *RecordView) error {
-		_, _, last, err := rec.cutDelta()
+	err := r.forEachRecord(b, func(rec *RecordView) error {
+		_, _, last, err := rec.splitDeltaHeader()
 		if err != nil {
 			return err
 		}
@@ -208,7 +207,7 @@ func (r *Recoder) VirtualCount(b Batch) (int64, error) {
 
 // Records works like the function [Records].
 func (r *Recoder) Records(b Batch, f func(RecordView) bool) error {
-	return r.each(b, func(rec *RecordView) error {
+	return r.forEachRecord(b, func(rec *RecordView) error {
 		if f(*rec) {
 			return nil
 		}
@@ -216,11 +215,11 @@ func (r *Recoder) Records(b Batch, f func(RecordView) bool) error {
 	})
 }
 
-// errStop makes Recoder.each return early without an error.
+// errStop makes Recoder.forEachRecord return early without an error.
 var errStop = errors.New("stop")
 
-// each decompresses b's records and walks them.
-func (r *Recoder) each(b Batch, f func(*RecordView) error) error {
+// forEachRecord decompresses b's records, and calls f for each of them.
+func (r *Recoder) forEachRecord(b Batch, f func(*RecordView) error) error {
 	data := []byte(b[BatchHeaderSize:])
 	if codec := b.Codec(); codec != CodecNone {
 		plain, err := r.codecs.decompress(r.plain[:0], codec, data)
@@ -238,19 +237,19 @@ func (r *Recoder) each(b Batch, f func(*RecordView) error) error {
 	return nil
 }
 
-// rebuild calls f for each record of b. f builds new records with appendRecord, and close turns them into a batch.
+// rebuild calls f for each record of b. f builds new records with appendRecord, and finishBatch then turns them into a batch.
 func (r *Recoder) rebuild(b Batch, f func(*RecordView) error) error {
 	r.records = r.records[:0]
-	return r.each(b, f)
+	return r.forEachRecord(b, f)
 }
 
-// appendRecord appends rec with the given encoded headers. Unless own is nil, it adds a DeltaHeader with that value.
-func (r *Recoder) appendRecord(rec *RecordView, headers, own []byte) {
+// appendRecord appends rec with the given encoded headers. Unless deltaValue is nil, it adds a DeltaHeader with that value.
+func (r *Recoder) appendRecord(rec *RecordView, headers, deltaValue []byte) {
 	numHeaders := int64(rec.NumHeaders)
 	size := 1 + varintSize(rec.TimestampDelta) + varintSize(int64(rec.OffsetDelta)) + len(rec.keyValue) + len(headers)
-	if own != nil {
+	if deltaValue != nil {
 		numHeaders++
-		size += 1 + len(DeltaHeader) + 1 + len(own) // both lengths are below 64
+		size += 1 + len(DeltaHeader) + 1 + len(deltaValue) // both lengths are below 64
 	}
 	size += varintSize(numHeaders)
 
@@ -261,23 +260,23 @@ func (r *Recoder) appendRecord(rec *RecordView, headers, own []byte) {
 	dst = append(dst, rec.keyValue...)
 	dst = binary.AppendVarint(dst, numHeaders)
 	dst = append(dst, headers...)
-	if own != nil {
+	if deltaValue != nil {
 		dst = binary.AppendVarint(dst, int64(len(DeltaHeader)))
 		dst = append(dst, DeltaHeader...)
-		dst = binary.AppendVarint(dst, int64(len(own)))
-		dst = append(dst, own...)
+		dst = binary.AppendVarint(dst, int64(len(deltaValue)))
+		dst = append(dst, deltaValue...)
 	}
 	r.records = dst
 }
 
-// close makes a batch of b's header and the records built, compressed as b is.
-// The caller sets the fields that differ, then renewCRC.
-func (r *Recoder) close(b Batch) (Batch, error) {
+// finishBatch makes a batch from b's header and the records that were built, compressed with b's codec. The caller then sets the header
+// fields that differ, and calls renewCRC.
+func (r *Recoder) finishBatch(b Batch) (Batch, error) {
 	records := r.records
 	if cap(records) > keepScratch {
 		r.records = nil
 	}
-	dst := r.begin(b, BatchHeaderSize+len(records)/b.shrink()+64)
+	dst := r.beginBatch(b, BatchHeaderSize+len(records)/b.compressionRatio()+64)
 	dst, err := r.codecs.compress(dst, b.Codec(), records)
 	if err != nil {
 		return nil, err
@@ -290,16 +289,16 @@ func (r *Recoder) close(b Batch) (Batch, error) {
 	return out, nil
 }
 
-// begin allocates a result of n bytes and copies b's header into it.
-func (r *Recoder) begin(b Batch, n int) []byte {
+// beginBatch allocates a result of n bytes and copies b's header into it.
+func (r *Recoder) beginBatch(b Batch, n int) []byte {
 	if r.Alloc == nil {
 		return append(make([]byte, 0, n), b[:BatchHeaderSize]...)
 	}
 	return append(r.Alloc(n), b[:BatchHeaderSize]...)
 }
 
-// shrink returns a guess of the compression ratio.
-func (b Batch) shrink() int {
+// compressionRatio returns a guess of the batch's compression ratio.
+func (b Batch) compressionRatio() int {
 	if b.Codec() == CodecNone {
 		return 1
 	}
@@ -309,9 +308,9 @@ func (b Batch) shrink() int {
 // renewCRC recomputes the CRC. The caller must have checked the CRCs of the batches from which b was made.
 func (b Batch) renewCRC() { b.putCRC(crc32.Checksum(b[offAttributes:], crcTable)) }
 
-// cutDelta parses the record's last header, which must be a DeltaHeader. It also returns the headers before that one.
-func (r *RecordView) cutDelta() (headers []byte, delta, last int32, err error) {
-	in := recReader{b: r.Headers}
+// splitDeltaHeader parses the record's last header, which must be a DeltaHeader. It also returns the headers that precede the DeltaHeader.
+func (r *RecordView) splitDeltaHeader() (headers []byte, delta, last int32, err error) {
+	in := recordReader{b: r.Headers}
 	var key, value []byte
 	for range r.NumHeaders {
 		headers = r.Headers[:len(r.Headers)-len(in.b)]
@@ -320,10 +319,10 @@ func (r *RecordView) cutDelta() (headers []byte, delta, last int32, err error) {
 	if string(key) != DeltaHeader {
 		return nil, 0, 0, fmt.Errorf("%w: the last header of a renumbered record is %q, not %q", ErrCorruptBatch, key, DeltaHeader)
 	}
-	in = recReader{b: value}
+	in = recordReader{b: value}
 	d := in.uvarint(binary.MaxVarintLen32)
 	l := in.uvarint(binary.MaxVarintLen32)
-	if in.bad || len(in.b) != 0 || d > l || l > math.MaxInt32 {
+	if in.failed || len(in.b) != 0 || d > l || l > math.MaxInt32 {
 		return nil, 0, 0, fmt.Errorf("%w: %s: %x", ErrCorruptBatch, DeltaHeader, value)
 	}
 	return headers, int32(d), int32(l), nil

@@ -5,14 +5,14 @@ import (
 	"fmt"
 )
 
-// EpochFunc maps a broker's leader epoch to the epoch shown. It gets the topic's name, its id, or both, depending on
-// the answer. It is not called for the unknown epoch −1.
+// EpochFunc is a callback that translates a broker's leader epoch in a response to the epoch that the client gets. It receives the topic's
+// name, its id, or both, depending on the response. It is not called for the unknown epoch −1.
 type EpochFunc func(topic string, id [16]byte, partition, epoch int32) int32
 
-// AdjustLeaderEpochs changes the leader epochs in a response body in place, which their fixed width allows. It handles
-// Metadata v7+, DescribeTopicPartitions, and the CurrentLeader of Produce v10+, ShareFetch and ShareAcknowledge. It
-// ignores other keys and versions, and Fetch answers of mirror topics go through FetchResponse instead. After an error
-// the body may be half changed, so the caller must close the connection.
+// AdjustLeaderEpochs changes the leader epochs in a response body in place, which is possible because they have a fixed width. It handles
+// Metadata v7+, DescribeTopicPartitions, and the CurrentLeader of Produce v10+, ShareFetch and ShareAcknowledge. It ignores other keys and
+// versions. For Fetch responses of mirrored topics, use FetchResponse instead. After an error the body may be half changed, so the caller
+// must close the connection.
 func AdjustLeaderEpochs(key, version int16, body []byte, f EpochFunc) error {
 	a, ok := LookupAPI(key)
 	if !ok || !a.Has(TouchEpochs) {
@@ -43,6 +43,8 @@ func AdjustLeaderEpochs(key, version int16, body []byte, f EpochFunc) error {
 	return nil
 }
 
+// epochPatcher is a parser that walks a response body and overwrites each of the broker's leader epochs, in place, with the epoch that the
+// client must get.
 type epochPatcher struct {
 	wireReader
 	f     EpochFunc
@@ -50,8 +52,8 @@ type epochPatcher struct {
 	id    [16]byte
 }
 
-// epoch reads a leader epoch and writes the one to show.
-func (e *epochPatcher) epoch(partition int32) {
+// patchEpoch reads a leader epoch, and overwrites it with the epoch that the client gets.
+func (e *epochPatcher) patchEpoch(partition int32) {
 	at := e.off
 	old := e.i32()
 	if e.err != nil || old < 0 {
@@ -62,12 +64,12 @@ func (e *epochPatcher) epoch(partition int32) {
 	}
 }
 
-func (e *epochPatcher) ints() {
+func (e *epochPatcher) skipInts() {
 	n, _ := e.arrayLen(4)
-	e.span(4 * n)
+	e.next(4 * n)
 }
 
-// produce patches a Produce answer, where CurrentLeader is tag 0 of a partition (KIP-951).
+// produce patches a Produce response, where CurrentLeader is tag 0 of a partition (KIP-951).
 func (e *epochPatcher) produce(version int16) {
 	topics, _ := e.arrayLen(produceTopicMin(version))
 	for range topics {
@@ -79,7 +81,7 @@ func (e *epochPatcher) produce(version int16) {
 		partitions, _ := e.arrayLen(4 + 2 + 8 + 8 + 8 + 3)
 		for range partitions {
 			p := e.i32()
-			e.span(2 + 8 + 8 + 8) // error, base offset, append time, log start
+			e.next(2 + 8 + 8 + 8) // error, base offset, append time, log start
 			records, _ := e.arrayLen(6)
 			for range records {
 				e.i32()
@@ -94,7 +96,7 @@ func (e *epochPatcher) produce(version int16) {
 				}
 				in := epochPatcher{wireReader: wireReader{b: data, flex: true}, f: e.f, topic: e.topic, id: e.id}
 				in.i32() // leader
-				in.epoch(p)
+				in.patchEpoch(p)
 				if in.err != nil {
 					e.fail(in.err)
 				}
@@ -109,9 +111,9 @@ func (e *epochPatcher) produce(version int16) {
 
 const topicAuthorizationFailed = 29
 
-// share patches a ShareFetch or ShareAcknowledge answer, where CurrentLeader is a plain struct.
+// share patches a ShareFetch or ShareAcknowledge response, where CurrentLeader is a plain struct.
 func (e *epochPatcher) share(key, version int16) {
-	e.span(4 + 2) // throttle, error
+	e.next(4 + 2) // throttle, error
 	e.nullableString()
 	// ShareFetch has the acquisition lock timeout from version 1 on, and ShareAcknowledge from version 2 on.
 	if version >= 2 || (key == KeyShareFetch && version >= 1) {
@@ -130,18 +132,19 @@ func (e *epochPatcher) share(key, version int16) {
 				e.nullableString()
 			}
 			e.i32() // leader
-			// A refusal has the epoch 0, and a bump would tell a client without rights that the topic is mirrored.
+			// With this error, the broker sends the epoch 0. Raising that epoch would reveal to an unauthorised client that the topic is
+			// mirrored.
 			if code == topicAuthorizationFailed {
 				e.i32()
 			} else {
-				e.epoch(p)
+				e.patchEpoch(p)
 			}
 			e.tags()
 			if key == KeyShareFetch {
 				e.nullableBytes() // records
 				acquired, _ := e.arrayLen(8 + 8 + 2 + 1)
 				for range acquired {
-					e.span(8 + 8 + 2)
+					e.next(8 + 8 + 2)
 					e.tags()
 				}
 			}

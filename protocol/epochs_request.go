@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// HasRequestEpochs reports whether a request names its partitions' current leader epochs (KIP-320).
+// HasRequestEpochs reports whether a request has a current leader epoch for each partition (KIP-320).
 func HasRequestEpochs(key, version int16) bool {
 	switch key {
 	case KeyFetch:
@@ -18,11 +18,13 @@ func HasRequestEpochs(key, version int16) bool {
 	return false
 }
 
-// epochLayout locates the leader epochs in a request. Each partition begins with its number and its current epoch.
+// epochLayout holds the byte sizes and positions that locate the leader epochs in one version of a Fetch, ListOffsets or
+// OffsetForLeaderEpoch request, so that the proxy can change them in place. Each partition's entry begins with the partition's number and
+// its current leader epoch.
 type epochLayout struct {
 	head      int // bytes before the topics
 	partition int // bytes of a partition without its tagged fields
-	position  int // where a partition has the epoch of the client's position, or 0
+	position  int // the byte position, within a partition's entry, of the epoch of the client's last record, or 0 if there is none
 }
 
 func epochLayoutOf(key, version int16) epochLayout {
@@ -41,9 +43,8 @@ func epochLayoutOf(key, version int16) epochLayout {
 	return epochLayout{head: 21, partition: 32, position: 16}
 }
 
-// AdjustRequestEpochs changes the leader epochs in a request body in place. For each partition, f gets the current
-// epoch and the epoch of the client's position. Either is −1 if the request lacks it. After an error the body may be
-// half changed.
+// AdjustRequestEpochs changes the leader epochs in a request body in place. For each partition, f gets the current leader epoch and the
+// epoch of the client's position. Either epoch is −1 if the request doesn't have it. After an error the body may be half changed.
 func AdjustRequestEpochs(key, version int16, body []byte, f func(current, position int32) (int32, int32)) error {
 	if !HasRequestEpochs(key, version) {
 		return nil
@@ -51,7 +52,7 @@ func AdjustRequestEpochs(key, version int16, body []byte, f func(current, positi
 	a, _ := LookupAPI(key)
 	l := epochLayoutOf(key, version)
 	r := wireReader{b: body, flex: a.Flexible(version)}
-	r.span(l.head)
+	r.next(l.head)
 	topics, _ := r.arrayLen(3)
 	for range topics {
 		if key == KeyFetch && version >= fetchTopicIDs {
@@ -61,7 +62,7 @@ func AdjustRequestEpochs(key, version int16, body []byte, f func(current, positi
 		}
 		partitions, _ := r.arrayLen(l.partition)
 		for range partitions {
-			p := r.span(l.partition)
+			p := r.next(l.partition)
 			if r.err == nil {
 				l.adjust(p, f)
 			}

@@ -22,15 +22,13 @@ var (
 	// ErrLooksLikeProxy means that the bytes are a header of the PROXY protocol.
 	ErrLooksLikeProxy = errors.New("looks like a PROXY protocol header, which this listener doesn't expect: " +
 		"set its proxy_protocol, or turn it off at the load balancer")
-	// ErrLooksLikeHTTP means that the bytes are an HTTP request or answer.
+	// ErrLooksLikeHTTP means that the bytes are an HTTP request or response.
 	ErrLooksLikeHTTP = errors.New("looks like HTTP on a Kafka listener: check host and port")
 )
 
-// ReadFrameSize reads the 4-byte size at the start of b. ok is false while b
-// has fewer than 4 bytes. size doesn't count the 4 bytes themselves. minSize is
-// 8 for requests and 4 for responses. A size outside [minSize, limit] is an
-// error, and says so when the bytes look like TLS or HTTP (those read as sizes
-// far above any limit).
+// ReadFrameSize reads the 4-byte size at the start of b. ok is false while b has fewer than 4 bytes. size doesn't count the 4 bytes
+// themselves. minSize is 8 for requests and 4 for responses. A size outside [minSize, limit] is an error. TLS and HTTP yield sizes far
+// above any limit, and the error says so if the bytes look like one of these protocols.
 func ReadFrameSize(b []byte, minSize, limit int) (size int, ok bool, err error) {
 	if len(b) < FrameSizeLen {
 		return 0, false, nil

@@ -8,7 +8,7 @@ import (
 
 // ParseRequestHeader returns these errors. With the first two, it still fills in as much of the header as it can.
 var (
-	// ErrUnknownAPI means that the table lacks the key, so the header's length is unknown.
+	// ErrUnknownAPI means that the key is not in the API table, so the header's length is unknown.
 	ErrUnknownAPI = errors.New("unknown api key")
 	// ErrUnknownVersion means that the version is outside the reviewed range of its [API].
 	ErrUnknownVersion = errors.New("api version is outside the reviewed range")
@@ -16,12 +16,12 @@ var (
 	ErrHeader = errors.New("bad header")
 )
 
-// RequestHeader is Kafka's request header v0 to v2.
+// RequestHeader is the decoded header of a Kafka request, in the header versions v0 to v2.
 type RequestHeader struct {
 	Key           int16
 	Version       int16
 	CorrelationID int32
-	ClientID      []byte // aliases the frame; nil: null
+	ClientID      []byte // aliases the frame, and is nil for null
 	HeaderLen     int    // bytes of the frame before the body
 }
 
@@ -33,12 +33,11 @@ func (h RequestHeader) Name() string {
 	return fmt.Sprintf("key %d", h.Key)
 }
 
-// ParseRequestHeader reads the header of frame (without its 4-byte size).
+// ParseRequestHeader reads the header of frame, which doesn't include the 4-byte size.
 //
-// An unknown key gives ErrUnknownAPI (Key, Version and CorrelationID are set,
-// HeaderLen 0). A version above the reviewed one gives ErrUnknownVersion with a
-// full header, read as the newest version's: for ApiVersions that is what Kafka
-// does, too (KIP-511), and the answer is UnsupportedApiVersionsBody.
+// For an unknown key, it returns ErrUnknownAPI and sets only Key, Version and CorrelationID. For a version above those in the API table, it
+// returns ErrUnknownVersion and a full header, parsed as in the newest known version. Kafka does the same for ApiVersions (KIP-511), whose
+// response is then UnsupportedApiVersionsBody.
 func ParseRequestHeader(frame []byte) (RequestHeader, error) {
 	var h RequestHeader
 	if len(frame) < 8 {
@@ -56,7 +55,7 @@ func ParseRequestHeader(frame []byte) (RequestHeader, error) {
 	}
 	r := wireReader{b: frame, off: 8}
 	if a.RequestHeaderVersion(h.Version) >= 1 {
-		// The client id keeps the old length form even in header v2.
+		// The client id has a non-compact length even in header v2.
 		if id, ok := r.nullableString(); ok {
 			h.ClientID = id
 		}
@@ -95,9 +94,8 @@ func AppendRequestHeader(dst []byte, key, version int16, correlationID int32, cl
 	return dst
 }
 
-// AppendResponseHeader appends correlation id and, where the version has them,
-// an empty section of tagged fields. ApiVersions never has one: its reader
-// doesn't know yet what the broker speaks (KIP-511).
+// AppendResponseHeader appends the correlation id and, in flexible versions, an empty section of tagged fields. An ApiVersions response
+// never has that section, because the client doesn't yet know which versions the broker supports (KIP-511).
 func AppendResponseHeader(dst []byte, key, version int16, correlationID int32) []byte {
 	dst = appendI32(dst, correlationID)
 	if a, _ := LookupAPI(key); a.ResponseHeaderVersion(version) >= 1 {
@@ -106,8 +104,8 @@ func AppendResponseHeader(dst []byte, key, version int16, correlationID int32) [
 	return dst
 }
 
-// ParseResponseHeader reads the header of a response frame (without its size)
-// to a request of the given key and version. headerLen counts tagged fields.
+// ParseResponseHeader reads the header of the response to a request of the given key and version. frame doesn't include the 4-byte size.
+// headerLen includes the tagged fields.
 func ParseResponseHeader(key, version int16, frame []byte) (correlationID int32, headerLen int, err error) {
 	a, ok := LookupAPI(key)
 	if !ok {

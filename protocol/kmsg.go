@@ -2,7 +2,7 @@ package protocol
 
 import "fmt"
 
-// kmsgBody is any kmsg request or response.
+// kmsgBody is any request or response type of the Kafka codec library kmsg. It has the methods that DecodeBody needs.
 type kmsgBody interface {
 	Key() int16
 	MaxVersion() int16
@@ -10,8 +10,8 @@ type kmsgBody interface {
 	ReadFrom([]byte) error
 }
 
-// DecodeBody decodes a request or response body with kmsg, for APIs where speed doesn't matter. It copies strings, but
-// byte slices alias b. It refuses versions that the table lacks, and ignores bytes after the last field.
+// DecodeBody decodes a request or response body with kmsg, for APIs where speed doesn't matter. It copies strings, but byte slices alias b.
+// It refuses versions that are not in the API table, and ignores bytes after the last field.
 func DecodeBody(version int16, b []byte, into kmsgBody) error {
 	a, ok := LookupAPI(into.Key())
 	if !ok {

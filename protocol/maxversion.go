@@ -1,8 +1,7 @@
 package protocol
 
-// MaxVersion returns the newest reviewed version of an API, or -1 for a key that
-// the table lacks. Codecs and the mirror's own requests ask here, so that a new
-// version is entered in the table alone.
+// MaxVersion returns the newest version of an API that was reviewed for the proxy, or -1 if the key is not in the API table. The codecs and
+// the mirror's own requests use MaxVersion, so that a new version needs to be entered only in the table.
 func MaxVersion(key int16) int16 {
 	if a, ok := LookupAPI(key); ok {
 		return a.Max

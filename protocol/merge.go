@@ -17,13 +17,13 @@ func (b Batch) MergesWith(next Batch) bool {
 	return b.Codec() == next.Codec() && b.Adjoins(next)
 }
 
-// Adjoins is [Batch.MergesWith] for batches of any codecs, which [Recoder.MergeAs] takes.
+// Adjoins is like [Batch.MergesWith], but allows different codecs, as [Recoder.MergeAs] does.
 func (b Batch) Adjoins(next Batch) bool {
 	return b.NextOffset() == next.BaseOffset() && b.mergeable() && next.mergeable()
 }
 
-// oneCodec returns the codec of batches that must all have the same.
-func oneCodec(list []Batch) (Codec, error) {
+// commonCodec returns the codec of the batches, or an error if they don't all have the same codec.
+func commonCodec(list []Batch) (Codec, error) {
 	if len(list) == 0 {
 		return 0, ErrEmptyBatch
 	}
@@ -36,8 +36,8 @@ func oneCodec(list []Batch) (Codec, error) {
 	return list[0].Codec(), nil
 }
 
-// headerAs returns b's header with a codec.
-func (b Batch) headerAs(codec Codec) Batch {
+// withCodec returns b itself if it has the given codec, and otherwise a copy of b's header with that codec.
+func (b Batch) withCodec(codec Codec) Batch {
 	if b.Codec() == codec {
 		return b
 	}
@@ -55,23 +55,23 @@ func (b Batch) mergeable() bool { return b.producible() == nil && !b.HasDeleteHo
 // Merge checks each CRC and returns ErrCRC, so that a corrupt batch never gets a valid CRC. Its other errors are
 // ErrCorruptBatch, ErrCodec and ErrTooLarge.
 func (r *Recoder) Merge(list []Batch) (Batch, error) {
-	codec, err := oneCodec(list)
+	codec, err := commonCodec(list)
 	if err != nil {
 		return nil, err
 	}
 	return r.MergeAs(codec, list)
 }
 
-// MergeAs is like Merge, but gives the result a codec, and needs only Adjoins to hold for each pair of neighbours.
+// MergeAs is like Merge, but compresses the result with the given codec. Neighbouring batches need to satisfy only Adjoins.
 func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	if len(list) == 0 {
 		return nil, ErrEmptyBatch
 	}
-	first := list[0].headerAs(codec)
+	first := list[0].withCodec(codec)
 	size, plain := 0, codec == CodecNone
 	for i, b := range list {
-		// The records are numbered consecutively, so a gap between two batches would give them wrong offsets. Each batch must also be one
-		// that a broker accepts as it is, without a delete horizon (mergeable), even if it is the only one.
+		// The merged records are numbered consecutively, so a gap between two batches would give records wrong offsets. Each batch, even a
+		// single one, must also be acceptable to a broker as it is, and must have no delete horizon.
 		follows := i == 0 || list[i-1].Adjoins(b)
 		if !follows || !b.mergeable() {
 			return nil, fmt.Errorf("%w: the batch at offset %d can't be joined to the one at %d",
@@ -85,14 +85,14 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	var dst []byte
 	if plain {
 		// Each record's deltas grow by a few bytes at most.
-		dst = r.begin(first, size+size/32+BatchHeaderSize)
+		dst = r.beginBatch(first, size+size/32+BatchHeaderSize)
 	} else {
 		dst = r.records[:0]
 	}
 	offset := int32(0)
 	latest := first.MaxTimestamp()
 	for _, b := range list {
-		if !b.CheckCRC() { // just before the copy, which then finds the batch in the processor's cache
+		if !b.CheckCRC() { // checked just before the copy, so that the copy finds the batch in the processor's cache
 			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())
 		}
 		data := []byte(b[BatchHeaderSize:])
@@ -123,17 +123,17 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	} else {
 		r.records = dst
 		var err error
-		out, err = r.close(first)
+		out, err = r.finishBatch(first)
 		if err != nil {
 			return nil, err
 		}
 	}
-	out.joined(offset, latest)
+	out.finishMerge(offset, latest)
 	return out, nil
 }
 
-// joined completes the header of a merged batch of n records. b starts out with the first input batch's header.
-func (b Batch) joined(n int32, latest int64) {
+// finishMerge completes the header of a merged batch of n records. b starts out with the first input batch's header.
+func (b Batch) finishMerge(n int32, latest int64) {
 	b.setAttributes(b.Attributes() &^ (attrTransactional | attrLogAppendTime))
 	b.putInt32(offLastOffsetDelta, n-1)
 	b.putInt32(offNumRecords, n)
@@ -148,12 +148,12 @@ func (b Batch) JoinsWith(next Batch) bool {
 	return b.Codec() == next.Codec() && b.Precedes(next)
 }
 
-// Precedes is [Batch.JoinsWith] for batches of any codecs, which [Recoder.MergeSparseAs] takes.
+// Precedes is like [Batch.JoinsWith], but allows different codecs, as [Recoder.MergeSparseAs] does.
 func (b Batch) Precedes(next Batch) bool {
-	return b.NextOffset() <= next.BaseOffset() && b.sparse() && next.sparse()
+	return b.NextOffset() <= next.BaseOffset() && b.sparseMergeable() && next.sparseMergeable()
 }
 
-func (b Batch) sparse() bool { return b.rewritable() && !b.LogAppendTime() }
+func (b Batch) sparseMergeable() bool { return b.rewritable() && !b.LogAppendTime() }
 
 func (b Batch) rewritable() bool {
 	return !b.IsControl() && b.NumRecords() > 0 && !b.HasDeleteHorizon()
@@ -162,20 +162,20 @@ func (b Batch) rewritable() bool {
 // MergeSparse is like Merge, but needs only JoinsWith to hold for each pair of neighbours. It returns a renumbered
 // batch, as if Densify had converted one source batch that reaches from the first batch's base to the last batch's end.
 func (r *Recoder) MergeSparse(list []Batch) (Batch, error) {
-	codec, err := oneCodec(list)
+	codec, err := commonCodec(list)
 	if err != nil {
 		return nil, err
 	}
 	return r.MergeSparseAs(codec, list)
 }
 
-// MergeSparseAs is like MergeSparse, but gives the result a codec, and needs only Precedes or PrecedesAppended to hold for each
-// pair of neighbours.
+// MergeSparseAs is like MergeSparse, but compresses the result with the given codec. Neighbouring batches need to satisfy only Precedes or
+// PrecedesAppended.
 func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 	if len(list) == 0 {
 		return nil, ErrEmptyBatch
 	}
-	first := list[0].headerAs(codec)
+	first := list[0].withCodec(codec)
 	span := list[len(list)-1].NextOffset() - first.BaseOffset()
 	if span > math.MaxInt32 {
 		return nil, fmt.Errorf("%w: %d offsets in one batch", ErrTooLarge, span)
@@ -195,7 +195,7 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 		later := b.BaseTimestamp() - first.BaseTimestamp()
 		further := int32(b.BaseOffset() - first.BaseOffset())
 		r.records = records
-		err := r.each(b, func(rec *RecordView) error {
+		err := r.forEachRecord(b, func(rec *RecordView) error {
 			own := binary.AppendUvarint(value[:0], uint64(further+rec.OffsetDelta))
 			own = binary.AppendUvarint(own, uint64(span-1))
 			rec.TimestampDelta += later
@@ -216,26 +216,27 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 		}
 		latest = max(latest, b.MaxTimestamp())
 	}
-	out, err := r.close(first)
+	out, err := r.finishBatch(first)
 	if err != nil {
 		return nil, err
 	}
-	out.joined(count, latest)
+	out.finishMerge(count, latest)
 	return out, nil
 }
 
-// fitsSparse reports whether MergeSparseAs, which merges batches despite gaps in their offsets, can take the one at index i of a list.
+// fitsSparse reports whether MergeSparseAs, which merges batches despite gaps in their offsets, accepts list[i].
 func fitsSparse(list []Batch, i int) bool {
 	b := list[i]
 	switch {
 	case i > 0 && !list[i-1].Precedes(b) && !list[i-1].PrecedesAppended(b):
-		// It can't follow the batch before it: their offsets overlap, only one of them has LogAppendTime, or one is not rewritable.
+		// The batch can't follow the previous batch: their offsets overlap, only one of the two has LogAppendTime, or one is not
+		// rewritable.
 		return false
 	case !b.rewritable():
-		// It is a control batch, is empty, or has a delete horizon. A merged batch could not preserve any of that.
+		// The batch is a control batch, is empty, or has a delete horizon. A merged batch could not preserve any of that.
 		return false
 	case b.LogAppendTime() && len(list) == 1:
-		// There is nothing to merge, and [Recoder.Densify] is what converts a single batch with LogAppendTime.
+		// There is nothing to merge. A single batch with LogAppendTime must be converted with [Recoder.Densify].
 		return false
 	}
 	return true
@@ -244,16 +245,16 @@ func fitsSparse(list []Batch, i int) bool {
 // appendShifted appends the n records in data, whose offset deltas must be 0, 1, 2 …. It adds ms to their timestamp
 // deltas and offset to their offset deltas.
 func appendShifted(dst, data []byte, n int32, ms int64, offset int32) ([]byte, error) {
-	in := recReader{b: data}
+	in := recordReader{b: data}
 	for i := range n {
 		size := in.varint()
-		if in.bad || size < minRecordSize-1 || int(size) > len(in.b) {
+		if in.failed || size < minRecordSize-1 || int(size) > len(in.b) {
 			return nil, fmt.Errorf("%w: record %d of %d does not fit", ErrCorruptBatch, i, n)
 		}
-		body := recReader{b: in.take(int(size))}
+		body := recordReader{b: in.take(int(size))}
 		attributes := body.byte()
 		delta := body.varlong() + ms
-		if at := body.varint(); body.bad || at != i {
+		if at := body.varint(); body.failed || at != i {
 			return nil, fmt.Errorf("%w: record %d of %d has offset delta %d", ErrCorruptBatch, i, n, at)
 		}
 		dst = binary.AppendVarint(dst, int64(1+varintSize(delta)+varintSize(int64(offset+i))+len(body.b)))

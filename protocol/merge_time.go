@@ -1,10 +1,11 @@
 package protocol
 
-// A batch with LogAppendTime has one time for all its records, so a merged one can't be shown as it is stored. Its records keep
-// the times of their own batches, and readers get one batch for each time.
+// A batch with LogAppendTime has one timestamp for all its records. When the mirror merges such batches, each record keeps the timestamp of
+// its original batch. So the proxy must split the merged batch again, and consumers get one batch for each timestamp.
 
-// PrecedesAppended reports whether [Recoder.MergeSparseAs] can merge two batches that both have LogAppendTime. [Batch.Precedes] answers
-// that for batches without it. The mirror flags the merged batch as log-append-time, so that readers get that type back.
+// PrecedesAppended reports whether [Recoder.MergeSparseAs] can merge two batches that both have LogAppendTime. For batches without
+// LogAppendTime, use [Batch.Precedes]. The mirror flags the merged batch as log-append-time, so that consumers get that timestamp type
+// back.
 func (b Batch) PrecedesAppended(next Batch) bool {
 	if !b.LogAppendTime() || !next.LogAppendTime() {
 		return false
@@ -13,8 +14,9 @@ func (b Batch) PrecedesAppended(next Batch) bool {
 	return b.NextOffset() <= next.BaseOffset() && b.rewritable() && next.rewritable()
 }
 
-// ByAppendTime takes a result of Undensify with logAppend. If its records have different times, it returns a batch with
-// LogAppendTime for each, one after the other, but for those that end at or below offset from. Otherwise it returns b.
+// ByAppendTime splits a merged batch by timestamp. b must be a result of Undensify with logAppend set. If b's records have different
+// timestamps, the result is a sequence of batches with LogAppendTime, one for each timestamp. Batches that end at or below offset from are
+// omitted. If all records have the same timestamp, the result is b.
 func (r *Recoder) ByAppendTime(b Batch, from int64) ([]byte, error) {
 	if b.LogAppendTime() || b.NumRecords() == 0 {
 		return b, nil
@@ -27,8 +29,8 @@ func (r *Recoder) ByAppendTime(b Batch, from int64) ([]byte, error) {
 	return all, err
 }
 
-// EachAppendTime calls f with a new batch with LogAppendTime for each time of b's records, until f returns false. It leaves
-// out those that end at or below offset from. f must not use r.
+// EachAppendTime splits b into one new batch with LogAppendTime for each timestamp of its records, and calls f with each batch until f
+// returns false. It omits the batches that end at or below offset from. f must not use r.
 func (r *Recoder) EachAppendTime(b Batch, from int64, f func(Batch) bool) error {
 	more := true
 	var first, last, count int32
@@ -41,7 +43,7 @@ func (r *Recoder) EachAppendTime(b Batch, from int64, f func(Batch) bool) error 
 		if b.BaseOffset()+int64(last) < from {
 			return nil
 		}
-		out, err := r.close(b)
+		out, err := r.finishBatch(b)
 		if err != nil {
 			return err
 		}

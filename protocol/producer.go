@@ -8,8 +8,7 @@ func (b Batch) SetProducerID(id int64) {
 	b.fixCRC(before)
 }
 
-// IsCommitMarker reports whether the batch commits a transaction. A marker whose
-// record the cleaner has removed does not.
+// IsCommitMarker reports whether the batch commits a transaction. It returns false for a marker whose record the cleaner has removed.
 func (b Batch) IsCommitMarker() bool {
 	txnMarker := b.IsControl() && b.IsTransactional()
 	return txnMarker && b.NumRecords() > 0 && !isAbortMarker(b)

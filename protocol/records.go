@@ -2,18 +2,18 @@ package protocol
 
 import "fmt"
 
-// RecordView is one record of a batch. Its slices alias the batch or a reused buffer, so copy any bytes that must
-// outlive the callback.
+// RecordView is one decoded record of a batch, as passed to the callback of [Records]. Its slices alias the batch or a reused buffer, so
+// copy any bytes that must outlive the callback.
 type RecordView struct {
 	Attributes     int8
-	TimestampDelta int64  // ms, to Batch.BaseTimestamp; see Batch.Timestamp
-	OffsetDelta    int32  // to Batch.BaseOffset
-	Key            []byte // nil: null
-	Value          []byte // nil: null
+	TimestampDelta int64  // in ms, relative to Batch.BaseTimestamp; Batch.Timestamp returns the absolute time
+	OffsetDelta    int32  // relative to Batch.BaseOffset
+	Key            []byte // nil for null
+	Value          []byte // nil for null
 	NumHeaders     int
-	Headers        []byte // the encoded headers behind their count; see EachHeader
+	Headers        []byte // the encoded headers, without their count; EachHeader decodes them
 
-	keyValue []byte // key and value with their lengths, as they stand
+	keyValue []byte // the encoded key and value, with their lengths
 }
 
 // Timestamp returns the record's time in ms, as a consumer sees it. That is the batch's append time, or else the base
@@ -29,10 +29,10 @@ func (b Batch) Timestamp(r RecordView) int64 {
 // EachHeader calls f for each header in order until f returns false. A nil
 // value is null.
 func (r RecordView) EachHeader(f func(key, value []byte) bool) error {
-	in := recReader{b: r.Headers}
+	in := recordReader{b: r.Headers}
 	for range r.NumHeaders {
 		key, value := in.header()
-		if in.bad {
+		if in.failed {
 			return fmt.Errorf("%w: header does not fit", ErrCorruptBatch)
 		}
 		if !f(key, value) {
@@ -45,7 +45,7 @@ func (r RecordView) EachHeader(f func(key, value []byte) bool) error {
 // eachRecord calls f for the n uncompressed records in data. It checks that the sizes fit, that the offset deltas rise
 // and don't exceed last, and that no bytes remain (DefaultRecord.readFrom, DefaultRecordBatch).
 func eachRecord(data []byte, n, last int32, f func(r *RecordView) error) error {
-	in := recReader{b: data}
+	in := recordReader{b: data}
 	if n < 0 || int64(n)*minRecordSize > int64(len(data)) {
 		return fmt.Errorf("%w: %d records in %d bytes", ErrCorruptBatch, n, len(data))
 	}
@@ -53,7 +53,7 @@ func eachRecord(data []byte, n, last int32, f func(r *RecordView) error) error {
 	previous := int32(-1)
 	for i := range n {
 		size := in.varint()
-		if in.bad || size < 0 || int(size) > len(in.b) {
+		if in.failed || size < 0 || int(size) > len(in.b) {
 			return fmt.Errorf("%w: record %d of %d does not fit", ErrCorruptBatch, i, n)
 		}
 		if err := r.parse(in.take(int(size))); err != nil {
@@ -78,7 +78,7 @@ func eachRecord(data []byte, n, last int32, f func(r *RecordView) error) error {
 const minRecordSize = 7
 
 func (r *RecordView) parse(body []byte) error {
-	in := recReader{b: body}
+	in := recordReader{b: body}
 	r.Attributes = int8(in.byte())
 	r.TimestampDelta = in.varlong()
 	r.OffsetDelta = in.varint()
@@ -88,12 +88,12 @@ func (r *RecordView) parse(body []byte) error {
 	r.keyValue = rest[:len(rest)-len(in.b)]
 	r.NumHeaders = int(in.varint())
 	r.Headers = in.b
-	if in.bad || r.NumHeaders < 0 || r.NumHeaders > len(in.b) { // a header has 2 bytes at least
+	if in.failed || r.NumHeaders < 0 || r.NumHeaders > len(in.b) { // a header has 2 bytes at least
 		return fmt.Errorf("%w: fields do not fit", ErrCorruptBatch)
 	}
 	for range r.NumHeaders {
 		in.header()
-		if in.bad {
+		if in.failed {
 			return fmt.Errorf("%w: header does not fit", ErrCorruptBatch)
 		}
 	}
@@ -103,19 +103,19 @@ func (r *RecordView) parse(body []byte) error {
 	return nil
 }
 
-// recReader reads Kafka's record encoding; after an error bad is set and every
-// read returns zero.
-type recReader struct {
-	b   []byte
-	bad bool
+// recordReader is a cursor that decodes the fields of uncompressed Kafka records. After the first error, failed is set and every read
+// returns zero.
+type recordReader struct {
+	b      []byte
+	failed bool
 }
 
-func (r *recReader) fail() {
-	r.bad = true
+func (r *recordReader) fail() {
+	r.failed = true
 	r.b = nil
 }
 
-func (r *recReader) byte() byte {
+func (r *recordReader) byte() byte {
 	if len(r.b) == 0 {
 		r.fail()
 		return 0
@@ -125,7 +125,7 @@ func (r *recReader) byte() byte {
 	return c
 }
 
-func (r *recReader) take(n int) []byte {
+func (r *recordReader) take(n int) []byte {
 	if n < 0 || n > len(r.b) {
 		r.fail()
 		return nil
@@ -136,7 +136,7 @@ func (r *recReader) take(n int) []byte {
 }
 
 // uvarint reads an unsigned varint of at most limit bytes (ByteUtils.readUnsignedVarlong).
-func (r *recReader) uvarint(limit int) uint64 {
+func (r *recordReader) uvarint(limit int) uint64 {
 	var v uint64
 	for i := range min(limit, len(r.b)) {
 		c := r.b[i]
@@ -150,18 +150,18 @@ func (r *recReader) uvarint(limit int) uint64 {
 	return 0
 }
 
-func (r *recReader) varint() int32 {
+func (r *recordReader) varint() int32 {
 	u := uint32(r.uvarint(5))
 	return int32(u>>1) ^ -int32(u&1)
 }
 
-func (r *recReader) varlong() int64 {
+func (r *recordReader) varlong() int64 {
 	u := r.uvarint(10)
 	return int64(u>>1) ^ -int64(u&1)
 }
 
 // bytes reads a length and that many bytes. A length of -1 means null, and a lower one is an error.
-func (r *recReader) bytes() []byte {
+func (r *recordReader) bytes() []byte {
 	n := r.varint()
 	if n == -1 {
 		return nil
@@ -169,7 +169,7 @@ func (r *recReader) bytes() []byte {
 	return r.take(int(n))
 }
 
-func (r *recReader) header() (key, value []byte) {
+func (r *recordReader) header() (key, value []byte) {
 	key = r.take(int(r.varint()))
 	return key, r.bytes()
 }

@@ -7,19 +7,22 @@ import (
 	"fmt"
 )
 
-// Stamp records where a mirrored batch lay on the source. It is stored in the
-// header fields producerId, producerEpoch and baseSequence, which brokers ignore
-// while the producer id is negative. Package epoch defines Flags and Hole.
+// Stamp is the data that the mirror writes into the header of each batch that it copies, above all the batch's offset and leader epoch on
+// the source. The proxy reads it to give clients the source's offset and epoch.
+//
+// The stamp is stored in the header fields producerId, producerEpoch and baseSequence, which brokers ignore while the producer id is
+// negative. Package epoch defines Flags and Hole.
 type Stamp struct {
-	V     int64 // virtual base offset, 0 … 2^50-1
-	Hole  uint8 // offsets skipped between the chain end of the batch before and V; 255: that many or more
+	V int64 // the base offset on the source, 0 … 2^50-1
+	// the number of source offsets skipped between the previous batch's end (by its header) and V; 255 means that many or more
+	Hole  uint8
 	Flags uint8 // 5 bits
-	Gen   int16 // generation, >= 0
+	Gen   int16 // the generation: the number of the log range (span) that the batch belongs to, >= 0
 	Epoch int32 // leader epoch on the source, >= 0
 }
 
-// Layout of x, where producerId = -(2+x): V in the low 50 bits, then 8 bits
-// hole, 5 bits flags.
+// These constants give the layout of the number x that is stored as producerId = -(2+x). The low 50 bits are V, the next 8 bits are Hole,
+// and the next 5 bits are Flags.
 const (
 	stampHoleShift = 50
 	stampFlagShift = 58
@@ -49,12 +52,11 @@ func (s Stamp) producerID() int64 {
 	return -(2 + (s.V | int64(s.Hole)<<stampHoleShift | int64(s.Flags)<<stampFlagShift))
 }
 
-// WriteStamp prepares a source batch for Produce, in place. It writes the stamp
-// and, as brokers require, sets the base offset to 0 and clears the transactional
-// bit. It updates the CRC without recomputing it, so a corrupt batch stays
-// detectable. On an error the batch is unchanged. The errors are ErrStamp;
-// ErrControlBatch and ErrEmptyBatch, for batches to skip; and ErrHoles and
-// ErrLogAppendTime, for batches that need Densify first.
+// WriteStamp prepares a source batch for Produce, in place. It writes s into the header. As brokers require, it also sets the base offset
+// to 0 and clears the transactional bit. It updates the CRC without recomputing it, so a corrupt batch stays detectable.
+//
+// On an error the batch is unchanged. ErrStamp means that s is out of range. ErrControlBatch and ErrEmptyBatch mean that the batch must be
+// skipped. ErrHoles and ErrLogAppendTime mean that the batch needs Densify first.
 func (b Batch) WriteStamp(s Stamp) error {
 	if err := s.check(); err != nil {
 		return err
@@ -104,13 +106,12 @@ func (b Batch) ReadStamp() (Stamp, bool) {
 	}, true
 }
 
-// Restore gives a stamped batch the source's base offset v and leader epoch, in
-// place. It sets the producer fields to -1 and updates the CRC. A renumbered batch
-// needs Undensify instead, and one stamped log-append-time needs RestoreLogAppend.
+// Restore gives a mirrored batch the source's base offset v and leader epoch, in place. It sets the producer fields to -1 and updates the
+// CRC. If the batch's [Stamp] has the flag renumbered, use Undensify instead. If it has the flag log-append-time, use RestoreLogAppend.
 func (b Batch) Restore(v int64, epoch int32) { b.restore(v, epoch, 0) }
 
-// RestoreLogAppend is Restore for a batch stamped log-append-time but not
-// renumbered: it also puts the timestamp type back.
+// RestoreLogAppend is like Restore, but also sets the timestamp type back to LogAppendTime. It is for a batch whose [Stamp] has the flag
+// log-append-time and not the flag renumbered.
 func (b Batch) RestoreLogAppend(v int64, epoch int32) { b.restore(v, epoch, attrLogAppendTime) }
 
 func (b Batch) restore(v int64, epoch int32, attributes int16) {
@@ -135,8 +136,8 @@ func (b Batch) Bare() {
 // That leaves out base offset, size and leader epoch.
 func (b Batch) SameContent(o Batch) bool { return bytes.Equal(b[offCRC:], o[offCRC:]) }
 
-// SetBase sets base offset and leader epoch, which the CRC does not cover. A batch
-// of a native span needs no other change before a client gets it.
+// SetBase sets the base offset and the leader epoch, which the CRC does not cover. A batch that a client wrote after a failover needs no
+// other change before a consumer gets it.
 func (b Batch) SetBase(v int64, epoch int32) {
 	b.putInt64(offBaseOffset, v)
 	b.putInt32(offLeaderEpoch, epoch)

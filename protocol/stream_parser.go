@@ -2,23 +2,30 @@ package protocol
 
 import "fmt"
 
-// skimmer steps over a flexible message body that arrives in chunks. It reads only counts and lengths, so its state is
-// a few words for a message of any size. It stops at the end of its shape, which for Fetch and Share answers is just
-// before the brokers' addresses.
+// skimmer is a streaming parser that skips over the body of a flexible Kafka message, to find the brokers' addresses or the topic ids
+// without decoding the rest. The body may arrive in chunks. The skimmer reads only counts and lengths, so its state is a few words for a
+// message of any size.
+//
+// It follows a list of fields, called a shape, and stops at the end of that list. For Fetch and Share responses, that is just before the
+// brokers' addresses.
 type skimmer struct {
 	stack []skimLevel
-	skip  uint64 // bytes still to step over
-	v     uint64 // varint being read
+	skip  uint64 // the number of bytes still to skip
+	v     uint64 // the part of a varint that has been read so far
 	shift uint
-	ids   []*[16]byte // where the fields of kind skimID lie
+	ids   []*[16]byte // pointers to the topic ids found in the body
 }
 
+// skimLevel is one entry on the stack of the streaming parser [skimmer]. It holds the parser's position within one array or struct of a
+// Kafka message.
 type skimLevel struct {
-	fields []skimField
-	i      int
-	left   uint64 // elements left, this one included
+	fields    []skimField
+	i         int
+	remaining uint64 // the number of elements left, including the current one
 }
 
+// skimKind is the wire type of a field in a Kafka message, such as fixed bytes or a compact array. It tells the streaming parser [skimmer]
+// how to find the field's end.
 type skimKind uint8
 
 const (
@@ -26,12 +33,14 @@ const (
 	skimBytes                    // compact (nullable) string or bytes
 	skimArray                    // compact (nullable) array of elem
 	skimTags                     // tagged fields
-	skimVarint                   // a number
-	skimSized                    // length, then as many bytes (content of a tagged field)
+	skimVarint                   // an unsigned varint
+	skimSized                    // a length followed by that many bytes, as in the content of a tagged field
 	skimID                       // a topic id, which must lie within one chunk
 	skimOptional                 // a nullable struct of elem
 )
 
+// skimField describes the wire layout of one field of a Kafka message, so that the streaming parser [skimmer] can skip the field. A list of
+// skimField values, called a shape, describes a message.
 type skimField struct {
 	kind skimKind
 	n    uint64
@@ -42,48 +51,49 @@ func fixed(n uint64) skimField             { return skimField{kind: skimFixed, n
 func array(elem ...skimField) skimField    { return skimField{kind: skimArray, elem: elem} }
 func sequence(fs ...skimField) []skimField { return fs }
 
-// Shapes are read-only. Numbers are the sums of fixed fields that follow each other.
+// These shapes describe the layouts of messages, and are read-only. A sum such as 4+2 stands for consecutive fields of fixed size.
 var (
-	aBytes   = skimField{kind: skimBytes}
-	someTags = skimField{kind: skimTags, elem: sequence(skimField{kind: skimVarint}, skimField{kind: skimSized})}
+	bytesField = skimField{kind: skimBytes}
+	tagsField  = skimField{kind: skimTags, elem: sequence(skimField{kind: skimVarint}, skimField{kind: skimSized})}
 
-	// Produce answers v10 to v12 and v13 up to the tagged fields.
-	shapeProduceName = sequence(array(aBytes, array(producePartitionShape...), someTags), fixed(4))
-	shapeProduceID   = sequence(array(fixed(16), array(producePartitionShape...), someTags), fixed(4))
+	// These shapes describe Produce responses up to the tagged fields: v10 to v12 with topic names, and v13 with topic ids.
+	shapeProduceName = sequence(array(bytesField, array(producePartitionShape...), tagsField), fixed(4))
+	shapeProduceID   = sequence(array(fixed(16), array(producePartitionShape...), tagsField), fixed(4))
 
-	// partition, error, base offset, log append time, log start; record errors; message.
-	producePartitionShape = sequence(fixed(4+2+8+8+8), array(fixed(4), aBytes, someTags), aBytes, someTags)
+	// A partition of a Produce response has its number, error code, base offset, log append time and log start offset, then the record
+	// errors, and then a message.
+	producePartitionShape = sequence(fixed(4+2+8+8+8), array(fixed(4), bytesField, tagsField), bytesField, tagsField)
 
-	// Fetch answers v16 and up, up to the tagged fields: throttle, error, session; topics.
+	// shapeFetch describes Fetch responses from v16 on, up to the tagged fields: throttle time, error code, session id and topics.
 	shapeFetch = sequence(fixed(4+2+4), array(fixed(16), array(
-		fixed(4+2+8+8+8),            // partition, error, high watermark, last stable offset, log start
-		array(fixed(8+8), someTags), // aborted transactions
-		fixed(4),                    // preferred read replica
-		aBytes,                      // records
-		someTags,
-	), someTags))
+		fixed(4+2+8+8+8),             // partition, error, high watermark, last stable offset, log start
+		array(fixed(8+8), tagsField), // aborted transactions
+		fixed(4),                     // preferred read replica
+		bytesField,                   // records
+		tagsField,
+	), tagsField))
 
 	shareLeader = fixed(4 + 4)
 
-	// ShareFetch answers up to the endpoints; v1 adds the lock timeout.
-	shapeShareFetch0 = sequence(fixed(4+2), aBytes, shareFetchTopics)
-	shapeShareFetch1 = sequence(fixed(4+2), aBytes, fixed(4), shareFetchTopics)
+	// These shapes describe ShareFetch responses up to the endpoints. v1 adds the lock timeout.
+	shapeShareFetch0 = sequence(fixed(4+2), bytesField, shareFetchTopics)
+	shapeShareFetch1 = sequence(fixed(4+2), bytesField, fixed(4), shareFetchTopics)
 	shareFetchTopics = array(fixed(16), array(
-		fixed(4+2), aBytes, fixed(2), aBytes, // partition, error, message; acknowledge error, message
-		shareLeader, someTags,
-		aBytes,                        // records
-		array(fixed(8+8+2), someTags), // acquired
-		someTags,
-	), someTags)
+		fixed(4+2), bytesField, fixed(2), bytesField, // partition, error, message; acknowledge error, message
+		shareLeader, tagsField,
+		bytesField,                     // records
+		array(fixed(8+8+2), tagsField), // acquired records
+		tagsField,
+	), tagsField)
 
-	// ShareAcknowledge answers up to the endpoints; v2 adds the lock timeout.
-	shapeShareAck0 = sequence(fixed(4+2), aBytes, shareAckTopics)
-	shapeShareAck2 = sequence(fixed(4+2), aBytes, fixed(4), shareAckTopics)
-	shareAckTopics = array(fixed(16), array(fixed(4+2), aBytes, shareLeader, someTags, someTags), someTags)
+	// These shapes describe ShareAcknowledge responses up to the endpoints. v2 adds the lock timeout.
+	shapeShareAck0 = sequence(fixed(4+2), bytesField, shareAckTopics)
+	shapeShareAck2 = sequence(fixed(4+2), bytesField, fixed(4), shareAckTopics)
+	shareAckTopics = array(fixed(16), array(fixed(4+2), bytesField, shareLeader, tagsField, tagsField), tagsField)
 )
 
-// endpointShape returns the shape of an answer up to its node endpoints, or nil if it doesn't end with any. tagged
-// reports whether they are the top-level tag 0, rather than a plain array before the tags.
+// endpointShape returns the layout of a response up to its node endpoints, or nil if the response doesn't end with endpoints. tagged
+// reports whether the endpoints are in the top-level tag 0, rather than in a plain array before the tags.
 func endpointShape(key, version int16) (shape []skimField, tagged bool) {
 	switch {
 	case key == KeyProduce && version >= 13:
@@ -105,7 +115,7 @@ func endpointShape(key, version int16) (shape []skimField, tagged bool) {
 }
 
 func (s *skimmer) start(shape []skimField) {
-	s.stack = append(s.stack[:0], skimLevel{fields: shape, left: 1})
+	s.stack = append(s.stack[:0], skimLevel{fields: shape, remaining: 1})
 	s.skip = 0
 	s.v = 0
 	s.shift = 0
@@ -129,8 +139,8 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 		top := &s.stack[len(s.stack)-1]
 		if top.i == len(top.fields) {
 			top.i = 0
-			top.left--
-			if top.left == 0 {
+			top.remaining--
+			if top.remaining == 0 {
 				s.stack = s.stack[:len(s.stack)-1]
 			}
 			continue
@@ -157,7 +167,7 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 			s.skip = 1
 			top.i++
 			if int8(b[n]) >= 0 {
-				s.stack = append(s.stack, skimLevel{fields: f.elem, left: 1})
+				s.stack = append(s.stack, skimLevel{fields: f.elem, remaining: 1})
 			}
 			continue
 		}
@@ -187,11 +197,11 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 			s.skip = v
 		case skimArray:
 			if v > 1 {
-				s.stack = append(s.stack, skimLevel{fields: f.elem, left: v - 1})
+				s.stack = append(s.stack, skimLevel{fields: f.elem, remaining: v - 1})
 			}
 		case skimTags:
 			if v > 0 {
-				s.stack = append(s.stack, skimLevel{fields: f.elem, left: v})
+				s.stack = append(s.stack, skimLevel{fields: f.elem, remaining: v})
 			}
 		}
 	}

@@ -2,85 +2,84 @@ package protocol
 
 import "fmt"
 
-// idShape locates the topic ids in a request and its answer, from one version of an API on. A shape ends after the last
-// id, and is nil if the message has no ids.
+// idShape describes the field layout of one API's request and response, from a given version on, so that the proxy can find and replace the
+// topic ids in them. Each layout ends after the last id, and is nil if the message has no ids.
 type idShape struct {
-	from            int16
-	request, answer []skimField
+	from              int16
+	request, response []skimField
 }
 
-// The shapes are read-only. TestTopicIDs compares them with kmsg for every version.
+// These message layouts are read-only. TestTopicIDs compares them with kmsg for every version.
 var (
-	anID     = skimField{kind: skimID}
-	someInts = array(fixed(4))
+	idField   = skimField{kind: skimID}
+	intsField = array(fixed(4))
 
-	idPartitions    = array(anID, someInts, someTags)
-	namedPartitions = array(anID, aBytes, someInts, someTags)
-	fetchedTopics   = array(anID, array(fixed(4+4+8+4+8+4), someTags), someTags)
-	fetchedAnswer   = sequence(fixed(4+2+4),
-		array(anID, array(fixed(4+2+8+8+8), array(fixed(8+8), someTags), fixed(4), aBytes, someTags), someTags))
-	committedTopics = array(anID, array(fixed(4+8+4), aBytes, someTags), someTags)
-	committedAnswer = sequence(fixed(4), array(anID, array(fixed(4+2), someTags), someTags))
-	heartbeatAnswer = sequence(fixed(4+2), aBytes, aBytes, fixed(4+4), skimField{kind: skimOptional, elem: sequence(idPartitions)})
+	idPartitions     = array(idField, intsField, tagsField)
+	namedPartitions  = array(idField, bytesField, intsField, tagsField)
+	fetchedTopics    = array(idField, array(fixed(4+4+8+4+8+4), tagsField), tagsField)
+	fetchResponseIDs = sequence(fixed(4+2+4),
+		array(idField, array(fixed(4+2+8+8+8), array(fixed(8+8), tagsField), fixed(4), bytesField, tagsField), tagsField))
+	committedTopics      = array(idField, array(fixed(4+8+4), bytesField, tagsField), tagsField)
+	commitResponseIDs    = sequence(fixed(4), array(idField, array(fixed(4+2), tagsField), tagsField))
+	heartbeatResponseIDs = sequence(fixed(4+2), bytesField, bytesField, fixed(4+4), skimField{kind: skimOptional, elem: sequence(idPartitions)})
 
-	// idShapes lists the newest shape of each key first. ShareFetch and
-	// ShareAcknowledge are missing because their handlers keep the ids in a session,
-	// and CreateTopics because it never makes a mirror topic.
+	// idShapes lists the layouts for each API key, newest version first. ShareFetch and ShareAcknowledge are missing because their handlers
+	// keep the ids in a session. CreateTopics is missing because it never creates a mirrored topic.
 	idShapes = [len(table)][]idShape{
 		KeyProduce: {{
-			13, sequence(aBytes, fixed(2+4), array(anID, array(fixed(4), aBytes, someTags), someTags)),
-			sequence(array(anID, array(producePartitionShape...), someTags)),
+			13, sequence(bytesField, fixed(2+4), array(idField, array(fixed(4), bytesField, tagsField), tagsField)),
+			sequence(array(idField, array(producePartitionShape...), tagsField)),
 		}},
 		KeyFetch: {
-			{15, sequence(fixed(4+4+4+1+4+4), fetchedTopics, idPartitions), fetchedAnswer},
-			{13, sequence(fixed(4+4+4+4+1+4+4), fetchedTopics, idPartitions), fetchedAnswer},
+			{15, sequence(fixed(4+4+4+1+4+4), fetchedTopics, idPartitions), fetchResponseIDs},
+			{13, sequence(fixed(4+4+4+4+1+4+4), fetchedTopics, idPartitions), fetchResponseIDs},
 		},
-		KeyMetadata: {{10, sequence(array(anID, aBytes, someTags)), sequence(
-			fixed(4), array(fixed(4), aBytes, fixed(4), aBytes, someTags), aBytes, fixed(4), // throttle, brokers, cluster, controller
-			array(fixed(2), aBytes, anID, fixed(1), array(fixed(2+4+4+4), someInts, someInts, someInts, someTags), fixed(4), someTags),
+		KeyMetadata: {{10, sequence(array(idField, bytesField, tagsField)), sequence(
+			fixed(4), array(fixed(4), bytesField, fixed(4), bytesField, tagsField), bytesField, fixed(4), // throttle, brokers, cluster, controller
+			array(fixed(2), bytesField, idField, fixed(1), array(fixed(2+4+4+4), intsField, intsField, intsField, tagsField), fixed(4), tagsField),
 		)}},
-		KeyOffsetCommit: {{10, sequence(aBytes, fixed(4), aBytes, aBytes, committedTopics), committedAnswer}},
+		KeyOffsetCommit: {{10, sequence(bytesField, fixed(4), bytesField, bytesField, committedTopics), commitResponseIDs}},
 		KeyOffsetFetch: {{
-			10, sequence(array(aBytes, aBytes, fixed(4), idPartitions, someTags)),
-			sequence(fixed(4), array(aBytes, array(anID, array(fixed(4+8+4), aBytes, fixed(2), someTags), someTags), fixed(2), someTags)),
+			10, sequence(array(bytesField, bytesField, fixed(4), idPartitions, tagsField)),
+			sequence(fixed(4), array(bytesField, array(idField, array(fixed(4+8+4), bytesField, fixed(2), tagsField), tagsField), fixed(2), tagsField)),
 		}},
 		KeyDeleteTopics: {
-			{6, sequence(array(aBytes, anID, someTags)), sequence(fixed(4), array(aBytes, anID, fixed(2), aBytes, someTags))},
+			{6, sequence(array(bytesField, idField, tagsField)), sequence(fixed(4), array(bytesField, idField, fixed(2), bytesField, tagsField))},
 		},
-		KeyTxnOffsetCommit: {{6, sequence(aBytes, aBytes, fixed(8+2+4), aBytes, aBytes, committedTopics), committedAnswer}},
+		KeyTxnOffsetCommit: {{6, sequence(bytesField, bytesField, fixed(8+2+4), bytesField, bytesField, committedTopics), commitResponseIDs}},
 		KeyConsumerGroupHeartbeat: {
-			{1, sequence(aBytes, aBytes, fixed(4), aBytes, aBytes, fixed(4), array(aBytes), aBytes, aBytes, idPartitions), heartbeatAnswer},
-			{0, sequence(aBytes, aBytes, fixed(4), aBytes, aBytes, fixed(4), array(aBytes), aBytes, idPartitions), heartbeatAnswer},
+			{1, sequence(bytesField, bytesField, fixed(4), bytesField, bytesField, fixed(4), array(bytesField), bytesField, bytesField, idPartitions), heartbeatResponseIDs},
+			{0, sequence(bytesField, bytesField, fixed(4), bytesField, bytesField, fixed(4), array(bytesField), bytesField, idPartitions), heartbeatResponseIDs},
 		},
 		KeyConsumerGroupDescribe: {{1, nil, describedConsumers(1)}, {0, nil, describedConsumers(0)}},
 		KeyDescribeTopicPartitions: {{0, nil, sequence(fixed(4), array(
-			fixed(2), aBytes, anID, fixed(1),
-			array(fixed(2+4+4+4), someInts, someInts, someInts, someInts, someInts, someTags), fixed(4), someTags,
+			fixed(2), bytesField, idField, fixed(1),
+			array(fixed(2+4+4+4), intsField, intsField, intsField, intsField, intsField, tagsField), fixed(4), tagsField,
 		))}},
-		KeyShareGroupHeartbeat: {{0, nil, heartbeatAnswer}},
+		KeyShareGroupHeartbeat: {{0, nil, heartbeatResponseIDs}},
 		KeyShareGroupDescribe: {
-			{0, nil, describedGroups(aBytes, aBytes, fixed(4), aBytes, aBytes, array(aBytes), namedPartitions, someTags, someTags)},
+			{0, nil, describedGroups(bytesField, bytesField, fixed(4), bytesField, bytesField, array(bytesField), namedPartitions, tagsField, tagsField)},
 		},
 		KeyDescribeShareOffsets: {{1, nil, describedShareOffsets(8)}, {0, nil, describedShareOffsets(0)}},
 		KeyAlterShareOffsets: {
-			{0, nil, sequence(fixed(4+2), aBytes, array(aBytes, anID, array(fixed(4+2), aBytes, someTags), someTags))},
+			{0, nil, sequence(fixed(4+2), bytesField, array(bytesField, idField, array(fixed(4+2), bytesField, tagsField), tagsField))},
 		},
-		KeyDeleteShareOffsets: {{0, nil, sequence(fixed(4+2), aBytes, array(aBytes, anID, fixed(2), aBytes, someTags))}},
+		KeyDeleteShareOffsets: {{0, nil, sequence(fixed(4+2), bytesField, array(bytesField, idField, fixed(2), bytesField, tagsField))}},
 	}
 )
 
 func describedGroups(member ...skimField) []skimField {
-	return sequence(fixed(4), array(fixed(2), aBytes, aBytes, aBytes, fixed(4+4), aBytes, array(member...), fixed(4), someTags))
+	return sequence(fixed(4), array(fixed(2), bytesField, bytesField, bytesField, fixed(4+4), bytesField, array(member...), fixed(4), tagsField))
 }
 
 func describedConsumers(typeBytes uint64) []skimField {
-	return describedGroups(aBytes, aBytes, aBytes, fixed(4), aBytes, aBytes, array(aBytes), aBytes,
-		namedPartitions, someTags, namedPartitions, someTags, fixed(typeBytes), someTags)
+	return describedGroups(bytesField, bytesField, bytesField, fixed(4), bytesField, bytesField, array(bytesField), bytesField,
+		namedPartitions, tagsField, namedPartitions, tagsField, fixed(typeBytes), tagsField)
 }
 
 func describedShareOffsets(lagBytes uint64) []skimField {
 	return sequence(fixed(4),
-		array(aBytes, array(aBytes, anID, array(fixed(4+8+4+lagBytes+2), aBytes, someTags), someTags), fixed(2), aBytes, someTags))
+		array(bytesField, array(bytesField, idField, array(fixed(4+8+4+lagBytes+2), bytesField, tagsField), tagsField), fixed(2), bytesField, tagsField))
 }
 
 func idShapeOf(key, version int16) idShape {
@@ -96,7 +95,7 @@ func idShapeOf(key, version int16) idShape {
 
 // HasTopicIDs reports whether [RequestTopicIDs] or [AnswerTopicIDs] can find ids in
 // a version of an API.
-func HasTopicIDs(key, version int16) bool { return idShapeOf(key, version).answer != nil }
+func HasTopicIDs(key, version int16) bool { return idShapeOf(key, version).response != nil }
 
 // RequestTopicIDs returns pointers to the topic ids in a request body, so that the
 // caller can change them in place. The body may come in pieces that split no id.
@@ -104,9 +103,9 @@ func RequestTopicIDs(key, version int16, body ...[]byte) ([]*[16]byte, error) {
 	return topicIDs(idShapeOf(key, version).request, body)
 }
 
-// AnswerTopicIDs is [RequestTopicIDs] for a response body.
+// AnswerTopicIDs is like [RequestTopicIDs], but for a response body.
 func AnswerTopicIDs(key, version int16, body ...[]byte) ([]*[16]byte, error) {
-	return topicIDs(idShapeOf(key, version).answer, body)
+	return topicIDs(idShapeOf(key, version).response, body)
 }
 
 func topicIDs(shape []skimField, body [][]byte) ([]*[16]byte, error) {

@@ -11,7 +11,7 @@ import (
 var (
 	// ErrShort means that the frame ends inside a field or before it.
 	ErrShort = errors.New("message is shorter than its fields say")
-	// ErrCount means that an array claims more elements than the remaining bytes can hold.
+	// ErrCount means that an array declares more elements than the remaining bytes can hold.
 	ErrCount = errors.New("array count is larger than the bytes left allow")
 	// ErrVarint means that an unsigned varint is longer than 5 bytes or above 2^32-1.
 	ErrVarint = errors.New("varint is too long")
@@ -21,8 +21,8 @@ var (
 	ErrNull = errors.New("null in a field that can't be null")
 )
 
-// wireReader walks one message body. The first error sticks; reads after it
-// give zero values, so callers check once at the end.
+// wireReader is a cursor that decodes the fields of one Kafka message body. It keeps the first error, and later reads return zero values,
+// so callers check for an error once at the end.
 type wireReader struct {
 	b    []byte
 	off  int
@@ -37,11 +37,11 @@ func (r *wireReader) fail(err error) {
 	}
 }
 
-func (r *wireReader) left() int { return len(r.b) - r.off }
+func (r *wireReader) remaining() int { return len(r.b) - r.off }
 
-// span returns the next n bytes, aliasing the body, capacity cut to n.
-func (r *wireReader) span(n int) []byte {
-	if n < 0 || n > r.left() {
+// next returns the next n bytes. The result aliases the body, and its capacity is n.
+func (r *wireReader) next(n int) []byte {
+	if n < 0 || n > r.remaining() {
 		r.fail(ErrShort)
 		return nil
 	}
@@ -51,44 +51,43 @@ func (r *wireReader) span(n int) []byte {
 }
 
 func (r *wireReader) i8() int8 {
-	if s := r.span(1); s != nil {
+	if s := r.next(1); s != nil {
 		return int8(s[0])
 	}
 	return 0
 }
 
 func (r *wireReader) i16() int16 {
-	if s := r.span(2); s != nil {
+	if s := r.next(2); s != nil {
 		return int16(binary.BigEndian.Uint16(s))
 	}
 	return 0
 }
 
 func (r *wireReader) i32() int32 {
-	if s := r.span(4); s != nil {
+	if s := r.next(4); s != nil {
 		return int32(binary.BigEndian.Uint32(s))
 	}
 	return 0
 }
 
 func (r *wireReader) i64() int64 {
-	if s := r.span(8); s != nil {
+	if s := r.next(8); s != nil {
 		return int64(binary.BigEndian.Uint64(s))
 	}
 	return 0
 }
 
 func (r *wireReader) uuid() (id [16]byte) {
-	copy(id[:], r.span(16))
+	copy(id[:], r.next(16))
 	return id
 }
 
-// uvarint reads an unsigned varint of at most 5 bytes, longer forms of a small
-// number included (as Kafka's ByteUtils does).
+// uvarint reads an unsigned varint of at most 5 bytes. Like Kafka's ByteUtils, it accepts encodings that are longer than necessary.
 func (r *wireReader) uvarint() uint32 {
 	var v uint64
 	for i := range 5 {
-		s := r.span(1)
+		s := r.next(1)
 		if s == nil {
 			return 0
 		}
@@ -104,19 +103,19 @@ func (r *wireReader) uvarint() uint32 {
 	return 0
 }
 
-// lengthed reads the n bytes that follow a length field. A length of -1 means null.
-func (r *wireReader) lengthed(n int64) (b []byte, null bool) {
+// nullableOfLen reads the n bytes that follow a length field. A length of -1 means null.
+func (r *wireReader) nullableOfLen(n int64) (b []byte, null bool) {
 	if n == -1 {
 		return nil, true
 	}
-	if n < 0 || n > int64(r.left()) {
+	if n < 0 || n > int64(r.remaining()) {
 		r.fail(ErrShort)
 		return nil, false
 	}
-	return r.span(int(n)), false
+	return r.next(int(n)), false
 }
 
-// nullableString aliases the body; ok is false for null.
+// nullableString reads a string, and returns false for null. The result aliases the body.
 func (r *wireReader) nullableString() (s []byte, ok bool) {
 	var n int64
 	if r.flex {
@@ -127,11 +126,11 @@ func (r *wireReader) nullableString() (s []byte, ok bool) {
 	if r.err != nil {
 		return nil, false
 	}
-	s, null := r.lengthed(n)
+	s, null := r.nullableOfLen(n)
 	return s, !null && r.err == nil
 }
 
-// str aliases the body; null is an error.
+// str reads a string that must not be null. The result aliases the body.
 func (r *wireReader) str() []byte {
 	s, ok := r.nullableString()
 	if !ok {
@@ -140,7 +139,7 @@ func (r *wireReader) str() []byte {
 	return s
 }
 
-// nullableBytes aliases the body; ok is false for null.
+// nullableBytes reads a bytes field, and returns false for null. The result aliases the body.
 func (r *wireReader) nullableBytes() (s []byte, ok bool) {
 	var n int64
 	if r.flex {
@@ -151,7 +150,7 @@ func (r *wireReader) nullableBytes() (s []byte, ok bool) {
 	if r.err != nil {
 		return nil, false
 	}
-	s, null := r.lengthed(n)
+	s, null := r.nullableOfLen(n)
 	return s, !null && r.err == nil
 }
 
@@ -169,7 +168,7 @@ func (r *wireReader) arrayLen(minElem int) (n int, ok bool) {
 		return 0, false
 	case c == -1:
 		return 0, false
-	case c < 0 || c*int64(minElem) > int64(r.left()):
+	case c < 0 || c*int64(minElem) > int64(r.remaining()):
 		r.fail(ErrCount)
 		return 0, false
 	}
@@ -181,11 +180,11 @@ func (r *wireReader) tag() (tag uint32, data, raw []byte) {
 	start := r.off
 	tag = r.uvarint()
 	n := r.uvarint()
-	if int64(n) > int64(r.left()) {
+	if int64(n) > int64(r.remaining()) {
 		r.fail(ErrShort)
 		return 0, nil, nil
 	}
-	data = r.span(int(n))
+	data = r.next(int(n))
 	if r.err != nil {
 		return 0, nil, nil
 	}
@@ -198,14 +197,14 @@ func (r *wireReader) tagCount() int {
 		return 0
 	}
 	n := r.uvarint()
-	if int64(n)*2 > int64(r.left()) {
+	if int64(n)*2 > int64(r.remaining()) {
 		r.fail(ErrCount)
 		return 0
 	}
 	return int(n)
 }
 
-// tags reads a whole section without looking into it.
+// tags reads a whole section of tagged fields without interpreting the fields.
 func (r *wireReader) tags() Tags {
 	var t Tags
 	n := r.tagCount()
@@ -220,15 +219,17 @@ func (r *wireReader) tags() Tags {
 }
 
 func (r *wireReader) done() error {
-	if r.err == nil && r.left() > 0 {
+	if r.err == nil && r.remaining() > 0 {
 		r.fail(ErrTrailing)
 	}
 	return r.err
 }
 
-// Tags is a section of tagged fields (KIP-482) as it stood on the wire, in
-// order, without its count; fields that a struct knows by name are left out of
-// it. Raw aliases the message it was read from. The zero value is "none".
+// Tags holds the undecoded tagged fields (KIP-482) of one struct in a Kafka message, so that they can be written out again unchanged. It
+// omits the tagged fields that the enclosing Go struct decodes into fields of its own.
+//
+// Raw has the fields in their original order, without their count, and aliases the message that it was read from. The zero value has no
+// fields.
 type Tags struct {
 	Count int
 	Raw   []byte
@@ -249,8 +250,8 @@ func (t Tags) Get(tag uint32) ([]byte, bool) {
 	return nil, false
 }
 
-// add appends one raw field. The first field aliases the message and has no spare capacity, so adding a second copies
-// it and never writes into the message.
+// add appends one raw field. The first field aliases the message and has no spare capacity. So adding a second field copies the first, and
+// never writes into the message.
 func (t *Tags) add(raw []byte) {
 	t.Count++
 	if t.Raw == nil {
@@ -312,7 +313,7 @@ func appendCount(dst []byte, n int, flex bool) []byte {
 	return appendI32(dst, int32(n))
 }
 
-// appendNullCount writes a null array (also: null bytes).
+// appendNullCount appends the length that means a null array or null bytes.
 func appendNullCount(dst []byte, flex bool) []byte {
 	if flex {
 		return append(dst, 0)
@@ -339,33 +340,36 @@ func keepString(old string, b []byte) string {
 	return string(b)
 }
 
-// Parts is a message body in pieces, for a vectored write. Small pieces share one buffer, and payloads alias the
-// caller's memory. Reset prepares it for the next message and keeps its capacity. It is not safe for concurrent use.
+// Parts is an encoded Kafka message body in pieces, for a vectored write that doesn't copy the records. Small pieces share one buffer, and
+// payloads alias the caller's memory. Reset prepares a Parts for the next message and keeps its capacity. It is not safe for concurrent
+// use.
 type Parts struct {
-	meta []byte
-	cuts []partsCut
-	bufs [][]byte
-	size int
+	meta     []byte
+	payloads []partsPayload
+	bufs     [][]byte
+	size     int
 }
 
-type partsCut struct {
-	at      int // length of meta where the payload goes in
+// partsPayload is one large piece of an encoded message ([Parts]) that is referenced instead of copied, such as a partition's records,
+// together with its position in the message.
+type partsPayload struct {
+	at      int // the position in Parts.meta at which the payload is inserted
 	payload []byte
 }
 
-// Reset empties p and lets go of the payloads.
+// Reset empties p and drops its references to the payloads.
 func (p *Parts) Reset() {
 	p.meta = p.meta[:0]
-	clear(p.cuts)
-	p.cuts = p.cuts[:0]
+	clear(p.payloads)
+	p.payloads = p.payloads[:0]
 	clear(p.bufs)
 	p.bufs = p.bufs[:0]
 	p.size = 0
 }
 
-func (p *Parts) payload(b []byte) {
+func (p *Parts) addPayload(b []byte) {
 	if len(b) > 0 {
-		p.cuts = append(p.cuts, partsCut{len(p.meta), b})
+		p.payloads = append(p.payloads, partsPayload{len(p.meta), b})
 		p.size += len(b)
 	}
 }
@@ -377,7 +381,7 @@ func (p *Parts) Size() int { return len(p.meta) + p.size }
 func (p *Parts) Bufs() [][]byte {
 	p.bufs = p.bufs[:0]
 	last := 0
-	for _, c := range p.cuts {
+	for _, c := range p.payloads {
 		if c.at > last {
 			p.bufs = append(p.bufs, p.meta[last:c.at:c.at])
 			last = c.at
@@ -390,7 +394,7 @@ func (p *Parts) Bufs() [][]byte {
 	return p.bufs
 }
 
-// Append copies all pieces into one slice (tests, small messages).
+// Append appends a copy of all pieces to dst. It is meant for tests and small messages.
 func (p *Parts) Append(dst []byte) []byte {
 	for _, b := range p.Bufs() {
 		dst = append(dst, b...)
