@@ -9,13 +9,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// versions holds, by API key, the versions that both a broker and Lockstep support.
-type versions struct {
+// versionRanges holds, for each Kafka API key, the range of versions that both a broker and Lockstep support. The proxy uses it to choose
+// the versions of its own requests, and to check whether a connection can move to another cluster.
+type versionRanges struct {
 	ranges          map[int16][2]int16
-	oldTransactions bool // see newTransactions
+	oldTransactions bool // the broker lacks the transaction protocol of KIP-890
 }
 
-func (v *versions) get(key int16) (minVersion, maxVersion int16, ok bool) {
+func (v *versionRanges) get(key int16) (minVersion, maxVersion int16, ok bool) {
 	if v == nil {
 		return 0, 0, false
 	}
@@ -23,8 +24,8 @@ func (v *versions) get(key int16) (minVersion, maxVersion int16, ok bool) {
 	return r[0], r[1], ok
 }
 
-// add records the part of a broker's version range that Lockstep supports.
-func (v *versions) add(key, minVersion, maxVersion int16) {
+// add stores the part of a broker's version range that Lockstep supports.
+func (v *versionRanges) add(key, minVersion, maxVersion int16) {
 	api, ok := protocol.LookupAPI(key)
 	if !ok || !api.Advertised() {
 		return
@@ -37,8 +38,8 @@ func (v *versions) add(key, minVersion, maxVersion int16) {
 }
 
 // intersect returns the versions that are in both v and o.
-func (v *versions) intersect(o *versions) *versions {
-	out := &versions{ranges: map[int16][2]int16{}, oldTransactions: v.oldTransactions || o.oldTransactions}
+func (v *versionRanges) intersect(o *versionRanges) *versionRanges {
+	out := &versionRanges{ranges: map[int16][2]int16{}, oldTransactions: v.oldTransactions || o.oldTransactions}
 	for key, a := range v.ranges {
 		if b, ok := o.ranges[key]; ok {
 			if lo, hi := max(a[0], b[0]), min(a[1], b[1]); lo <= hi {
@@ -49,9 +50,9 @@ func (v *versions) intersect(o *versions) *versions {
 	return out
 }
 
-// covers reports whether a client that was offered o can go on with a broker that speaks v. Clients choose the newest
-// version that they can. An API that v lacks doesn't count, because a new connection would not bring it back.
-func (v *versions) covers(o *versions) bool {
+// covers reports whether a client that was offered the versions o can continue with a broker that supports the versions v. Clients choose
+// the newest version that they can. An API that is missing from v is ignored, because a new connection would not bring it back.
+func (v *versionRanges) covers(o *versionRanges) bool {
 	if v == nil {
 		return false
 	}
@@ -63,15 +64,15 @@ func (v *versions) covers(o *versions) bool {
 	return true
 }
 
-// brokerVersions returns those of the session's broker, or nil.
-func (s *session) brokerVersions() *versions {
-	if s.known != nil {
-		return s.known
+// brokerVersions returns the API versions of the session's broker, or nil if they are unknown.
+func (s *session) brokerVersions() *versionRanges {
+	if s.apiVersions != nil {
+		return s.apiVersions
 	}
 	return s.route.topology.versions(s.brokerID)
 }
 
-// rewriteApiVersions limits a broker's answer to the versions that Lockstep supports, and keeps the result for this
+// rewriteApiVersions limits a broker's ApiVersions response to the versions that Lockstep supports, and keeps the result for this
 // connection's handlers.
 func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error) {
 	out, err := protocol.IntersectApiVersions(body, version, protocol.ApiVersionsOptions{})
@@ -79,20 +80,20 @@ func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error)
 		return nil, err
 	}
 	resp := kmsg.NewPtrApiVersionsResponse()
-	if len(out) < 2 || out[0]|out[1] != 0 { // an error teaches nothing, and code 35 comes in a v0 body
+	if len(out) < 2 || out[0]|out[1] != 0 { // An error response has no versions to keep, and error code 35 comes in a v0 body.
 		return out, nil
 	}
 	resp.SetVersion(version)
 	if err := resp.ReadFrom(out); err != nil {
 		return nil, fmt.Errorf("read the broker's versions: %w", err)
 	}
-	s.known = &versions{ranges: make(map[int16][2]int16, len(resp.ApiKeys))}
+	s.apiVersions = &versionRanges{ranges: make(map[int16][2]int16, len(resp.ApiKeys))}
 	for _, k := range resp.ApiKeys {
-		s.known.add(k.ApiKey, k.MinVersion, k.MaxVersion)
+		s.apiVersions.add(k.ApiKey, k.MinVersion, k.MaxVersion)
 	}
-	s.visit.offered = s.known
+	s.frontState.offered = s.apiVersions
 	if f := s.listener.front; f != nil && f.clusterOn(s.route.side.Other()).topology.oldTransactions.Load() {
-		if i := slices.IndexFunc(resp.FinalizedFeatures, newTransactions); i >= 0 {
+		if i := slices.IndexFunc(resp.FinalizedFeatures, isTransactionsV2); i >= 0 {
 			resp.FinalizedFeatures[i].MinVersionLevel = 1
 			resp.FinalizedFeatures[i].MaxVersionLevel = 1
 			return resp.AppendTo(nil), nil
@@ -101,9 +102,11 @@ func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error)
 	return out, nil
 }
 
-// newTransactions reports whether a feature tells producers to leave out AddPartitionsToTxn (KIP-890). A front hides it
-// if the other side lacks it, because producers don't unlearn it: franz-go never does (tx890p2 in kgo/txn.go), and Java
-// only if that cluster's count of feature changes is higher (TransactionManager.maybeUpdateTransactionV2Enabled).
-func newTransactions(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+// isTransactionsV2 reports whether the feature f makes producers leave out AddPartitionsToTxn (KIP-890).
+//
+// A front hides this feature if the other cluster doesn't have it, because producers don't return to the old protocol after a switch.
+// franz-go never returns (tx890p2 in kgo/txn.go). Java returns only if the new cluster's count of feature changes is higher
+// (TransactionManager.maybeUpdateTransactionV2Enabled).
+func isTransactionsV2(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
 	return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
 }

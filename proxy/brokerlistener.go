@@ -6,20 +6,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
-// BrokerListener says how the clients of a [Listener] enter one cluster. With the zero value, they log in themselves, at the listener
-// of the brokers that Lockstep uses.
+// BrokerListener selects the listener of a cluster's brokers to which the proxy connects the clients of a [Listener], and says how the
+// clients log in there. With the zero value, clients log in themselves, at the brokers' listener that Lockstep uses for its own
+// connections.
 type BrokerListener struct {
-	Port      int  // replaces that of each broker and bootstrap address, unless it is 0
-	Plaintext bool // that port has no TLS
-	// Swap makes the proxy verify the clients by Options.Users, and log in for them.
+	Port      int  // replaces the port of each broker and bootstrap address, unless 0
+	Plaintext bool // the brokers use no TLS on this port
+	// Swap makes the proxy verify the clients against Options.Users, and log in at the brokers on their behalf.
 	Swap bool
 }
 
-// address turns one that Lockstep dials for itself into the clients' one.
+// address converts the address at which Lockstep itself reaches a broker into the address to dial for clients.
 func (b BrokerListener) address(own string) string { return network.WithPort(own, b.Port) }
 
-// tellsApart fails if a broker would have the address of another one. Its clients would never find their leaders.
-func (b BrokerListener) tellsApart(t *topology, id int32, addr string) error {
+// checkUniqueAddress returns an error if replacing the port would give broker id the same address as another broker. Clients would then
+// never find their partitions' leaders.
+func (b BrokerListener) checkUniqueAddress(t *topology, id int32, addr string) error {
 	for other, broker := range t.snap.Load().brokers {
 		if b.Port != 0 && other != id && b.address(broker.addr) == b.address(addr) {
 			return fmt.Errorf("brokers %d and %d of %s share a host, so port %d can't lead to both: remove it from the listener's key at",

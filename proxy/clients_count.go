@@ -11,48 +11,48 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// visitors counts the open connections of each client.
-type visitors struct {
-	mu   sync.Mutex
-	open map[clientnote.Client]int
-	left time.Time // when a connection last closed, or else when the proxy was first asked
+// clientCounts counts the open connections of each client, so that operators can see which clients still connect through Lockstep.
+type clientCounts struct {
+	mu        sync.Mutex
+	open      map[clientnote.Client]int
+	lastClose time.Time // when a connection last closed, or else when Census was first called
 }
 
-// introduce counts a session at its first request that does more than ask for versions, which health checks do too. The count shows
-// operators which clients still come through Lockstep. start is the beginning of the request, with its size.
-func (s *session) introduce(head requestHead, start []byte) {
+// countClient counts the session's client at its first request other than ApiVersions, because health checks send ApiVersions too. The
+// count shows operators which clients still connect through Lockstep. start is the beginning of the request, including its size field.
+func (s *session) countClient(head requestHead, start []byte) {
 	switch {
-	case s.visitor != nil:
+	case s.countedAs != nil:
 		// The session has been counted already.
 		return
-	case s.listener.inner != nil:
+	case s.listener.inProcess != nil:
 		// The connection comes from within this process, and is no further client.
 		return
 	case head.key == protocol.KeyApiVersions:
-		// It may be a mere health check.
+		// An ApiVersions request may be a mere health check.
 		return
-	case head.verdict == reqToken:
+	case head.kind == reqToken:
 		// The frame is a bare SASL token, as after SaslHandshake v0. It has no header, and so no client id.
 		return
 	}
 
-	s.visitor = &clientnote.Client{Host: s.ip.String()}
+	s.countedAs = &clientnote.Client{Host: s.ip.String()}
 	const at = protocol.FrameSizeLen + minRequest + 2
-	if len(start) >= at { // otherwise the header came in pieces, and the address must do
+	if len(start) >= at { // Otherwise the header arrived in pieces, and only the address identifies the client.
 		length := max(int(int16(binary.BigEndian.Uint16(start[at-2:]))), 0)
-		s.visitor.ID = clientnote.Name(start[at:min(at+length, len(start))])
+		s.countedAs.ID = clientnote.Name(start[at:min(at+length, len(start))])
 	}
-	v := &s.p.visitors
+	v := &s.p.clientCounts
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.open == nil {
 		v.open = map[clientnote.Client]int{}
 	}
-	v.open[*s.visitor]++
+	v.open[*s.countedAs]++
 }
 
-// gone takes a closed connection out. c is nil if it was never counted.
-func (v *visitors) gone(c *clientnote.Client) {
+// remove subtracts a closed connection of client c. c is nil if the connection was never counted.
+func (v *clientCounts) remove(c *clientnote.Client) {
 	if c == nil {
 		return
 	}
@@ -62,23 +62,23 @@ func (v *visitors) gone(c *clientnote.Client) {
 	if v.open[*c] == 0 {
 		delete(v.open, *c)
 	}
-	v.left = time.Now()
+	v.lastClose = time.Now()
 }
 
-// Census returns who comes through the proxy now.
+// Census returns the clients that are connected through the proxy now.
 func (p *Proxy) Census() (c clientnote.Census) {
 	if p.handlers != nil {
 		c.Stragglers = p.handlers.Stragglers()
 	}
-	v := &p.visitors
+	v := &p.clientCounts
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.left.IsZero() {
-		v.left = time.Now()
+	if v.lastClose.IsZero() {
+		v.lastClose = time.Now()
 	}
 	c.Clients = slices.Collect(maps.Keys(v.open))
 	if len(c.Clients) == 0 {
-		c.Left = v.left
+		c.Left = v.lastClose
 	}
 	return c
 }

@@ -12,39 +12,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/clients/sampler"
 )
 
-// hearing records in Options.Needs which APIs, rights and logins a session's client relies on, so that the checks before a switch can tell
-// whether the other cluster offers them. Its Ear reads a sample of the requests. Requests and responses go their usual way meanwhile.
-type hearing struct {
+// needsSampler reads a sample of one connection's requests and responses, to find out which APIs, rights and logins the client relies on.
+// It stores the findings in Options.Needs, so that the checks before a switch can verify that the other cluster offers the same. Sampling
+// doesn't change the requests or responses.
+type needsSampler struct {
 	sampler.Ear
-	s    *session
-	side epoch.Side
-	held needs.Held
+	s         *session
+	side      epoch.Side
+	connNeeds needs.Held
 
-	closing  bool      // so that its client logs in again for a trial
-	diverted *diverted // not nil: its login goes to the other cluster
+	closing  bool           // the connection is to close, so that the client logs in again and its login can be tried at the other cluster
+	diverted *divertedLogin // not nil while the client's login is sent to the other cluster
 }
 
-// beginHearing is called whenever a session has got a broker or another front.
-func (s *session) beginHearing() {
+// beginSampling starts or restarts the sampling of the session. It is called whenever the session gets a broker or another front.
+func (s *session) beginSampling() {
 	if s.front == nil || s.p.needs == nil || s.route == nil {
 		return
 	}
-	h := s.visit.hearing
+	h := s.frontState.sampler
 	if h == nil {
-		h = &hearing{s: s, held: needs.Held{}}
+		h = &needsSampler{s: s, connNeeds: needs.Held{}}
 		h.To = h
-		s.visit.hearing = h
+		s.frontState.sampler = h
 	}
-	s.endHearing()
+	s.endSampling()
 	h.side = s.route.side
-	h.name()
+	h.setLoginIdentity()
 }
 
-// name fills in the part of a login that SASL does not tell. With [needs.Ways], that is the same at both clusters.
-func (h *hearing) name() {
+// setLoginIdentity fills in the parts of the client's login that don't come from SASL: the certificate's subject and the listener. If any
+// listener has its own settings for reaching the brokers ([needs.Ways]), these parts are the same at both clusters.
+func (h *needsSampler) setLoginIdentity() {
 	s := h.s
 	if !slices.ContainsFunc(s.p.listeners, func(l *listener) bool { return l.At != [2]BrokerListener{} }) {
-		h.Login.Subject = clientnote.Name(s.subject())
+		h.Login.Subject = clientnote.Name(s.brokerCertSubject())
 		return
 	}
 	h.Login.Subject = ""
@@ -60,21 +62,21 @@ func (h *hearing) name() {
 	}
 }
 
-// endHearing is called when a session parts from its broker.
-func (s *session) endHearing() {
-	if h := s.visit.hearing; h != nil {
-		s.p.needs.Release(h.held, time.Now())
+// endSampling ends the sampling. It is called when the session gives up its broker connection.
+func (s *session) endSampling() {
+	if h := s.frontState.sampler; h != nil {
+		s.p.needs.Release(h.connNeeds, time.Now())
 		h.Forget()
 		h.Restart()
 	}
 }
 
-// subject returns that of the certificate which the brokers see for the client, or "".
-func (s *session) subject() string {
+// brokerCertSubject returns the subject of the certificate that the proxy presents to the brokers for this client, or "".
+func (s *session) brokerCertSubject() string {
 	settings := s.route.tlsFor(s.listener)
 	switch {
 	case s.cert != nil && s.listener.Identity != nil:
-		return s.visit.client.Subject
+		return s.frontState.client.Subject
 	case settings == nil:
 		return ""
 	}
@@ -84,20 +86,21 @@ func (s *session) subject() string {
 	return ""
 }
 
-func (h *hearing) sighting() needs.Sighting {
-	return needs.Sighting{Client: *h.s.visit.client, Library: h.Library, At: time.Now()}
+func (h *needsSampler) clientInfo() needs.Sighting {
+	return needs.Sighting{Client: *h.s.frontState.client, Library: h.Library, At: time.Now()}
 }
 
-// Heard implements [sampler.Listener].
-func (h *hearing) Heard(n needs.Need, refusal string) {
-	h.s.p.needs.Note(needs.Key{Front: h.s.front.mirror, Side: h.side, Need: n, Refusal: refusal}, h.sighting(), h.held)
+// Heard implements [sampler.Listener]. It stores something that the client relies on in Options.Needs.
+func (h *needsSampler) Heard(n needs.Need, refusal string) {
+	h.s.p.needs.Note(needs.Key{Front: h.s.front.mirror, Side: h.side, Need: n, Refusal: refusal}, h.clientInfo(), h.connNeeds)
 }
 
-// TopicName implements [sampler.Listener]. Requests have the id that clients are shown, and answers the broker's.
-func (h *hearing) TopicName(id [16]byte) string {
+// TopicName implements [sampler.Listener]. It accepts both the topic id that clients see, which requests contain, and the broker's topic
+// id, which responses contain.
+func (h *needsSampler) TopicName(id [16]byte) string {
 	for _, side := range []epoch.Side{epoch.SideDestination, epoch.SideSource} {
 		view := h.s.p.view
-		if twin := h.s.front.twin; side == epoch.SideSource && twin != nil {
+		if twin := h.s.front.sourceLedger; side == epoch.SideSource && twin != nil {
 			view = twin.view
 		}
 		if view == nil {
@@ -113,11 +116,11 @@ func (h *hearing) TopicName(id [16]byte) string {
 	return ""
 }
 
-// inspectAndSample parses the header of the request at the start of b, like inspect. If the request is to be read for the sample, it also
-// waits for its body. need is the number of bytes that b must have first, or 0.
+// inspectAndSample parses the header of the request at the start of b, like inspect. If the request is chosen for the sample,
+// inspectAndSample also requires its body. If need is above 0, the caller must call again when b has that many bytes.
 func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err error) {
 	need, head, err = s.inspect(b)
-	h := s.visit.hearing
+	h := s.frontState.sampler
 	if h == nil || need > 0 {
 		return need, head, err
 	}
@@ -126,22 +129,23 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 		headerRead := head.size > 0
 		servesAPI := headerRead && known && api.Advertised()
 		if servesAPI && (head.version < api.Min || head.version > api.Max) {
-			// The request is refused because the proxy lacks this version of its API. The checks before a switch name such clients.
+			// The request is refused because the proxy doesn't support this version of its API. The checks before a switch list such
+			// clients.
 			h.Heard(needs.Need{Kind: needs.Unserved, API: head.key, Value: int64(min(max(head.version, 0), api.Max+1))}, "")
 		}
 		return 0, head, err
 	}
 
 	switch {
-	case head.verdict == reqToken || h.diverted != nil:
-		// A bare SASL token (after SaslHandshake v0) is always read, to follow the login. So is each frame of a login that is being tried
-		// at the other cluster, because it has to be sent there.
+	case head.kind == reqToken || h.diverted != nil:
+		// A bare SASL token (after SaslHandshake v0) is always read, to follow the login. Each frame of a login that is being tried at the
+		// other cluster is read too, because the frame has to be sent to that cluster.
 		head.sampled = true
-	case head.verdict == reqLocal:
-		// The proxy responds to it itself, so it shows nothing that the client needs of a broker.
+	case head.kind == reqLocal:
+		// The proxy responds to this request itself, so the request shows nothing that the client needs from a broker.
 		head.sampled = false
 	default:
-		head.sampled = h.Wants(head.key, head.size, s.active)
+		head.sampled = h.Wants(head.key, head.size, s.lastActive)
 	}
 	if whole := protocol.FrameSizeLen + min(head.size, sampler.MostBytes); head.sampled && len(b) < whole {
 		return whole, head, nil
@@ -149,42 +153,43 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 	return 0, head, nil
 }
 
-// hearRequest takes the start of each request, with its size. It may change the verdict to reqDivert.
-func (h *hearing) hearRequest(head *requestHead, start []byte) {
+// sampleRequest passes the start of each request, including its size field, to the sampler. It may change the request's kind to reqDivert.
+func (h *needsSampler) sampleRequest(head *requestHead, start []byte) {
 	var frame []byte
 	if head.sampled {
 		frame = start[protocol.FrameSizeLen:][:min(head.size, sampler.MostBytes)]
 	}
-	if head.verdict == reqToken {
+	if head.kind == reqToken {
 		h.Token(frame)
 	} else {
-		h.Begin(sampler.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoAnswer: head.noAnswer}, frame)
+		h.Begin(sampler.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoAnswer: head.noResponse}, frame)
 	}
 
-	// To test whether the client could log in after a switch, its SASL messages may be sent to the other cluster in place of its broker
-	// (diverts). That needs the whole message, and the sample reads at most MostBytes.
+	// To test whether the client could log in after a switch, the proxy may send the client's SASL messages to the other cluster instead of
+	// its broker. This needs the whole message, and the sampler reads at most MostBytes.
 	readWhole := head.sampled && head.size > 0 && head.size <= sampler.MostBytes
 	if !readWhole {
 		return
 	}
-	saslMessage := head.verdict == reqToken || head.key == protocol.KeySaslAuthenticate
-	if saslMessage && h.diverts(head.verdict == reqToken) {
-		head.verdict = reqDivert
+	saslMessage := head.kind == reqToken || head.key == protocol.KeySaslAuthenticate
+	if saslMessage && h.diverts(head.kind == reqToken) {
+		head.kind = reqDivert
 	}
 }
 
-// hearStreaming takes the start of an answer that is about to stream, and reports whether it must be buffered instead. Records
-// never are. If they are not all in b, they count as granted.
-func (s *session) hearStreaming(a *awaited, size int, b []byte) (buffer bool) {
-	h := s.visit.hearing
+// sampleStreamed passes the start of a response that is about to stream to the sampler. It reports whether the response must be buffered
+// instead, so that the sampler can read it whole. A response with records is never buffered for this. If b holds only a part of such a
+// response, the request counts as authorised.
+func (s *session) sampleStreamed(a *inflightRequest, size int, b []byte) (buffer bool) {
+	h := s.frontState.sampler
 	switch {
 	case h == nil:
 	case a.kind == respToken:
 		h.TokenAnswered(size)
 	case !h.Awaits(a.key, a.corr):
 	case len(b) >= protocol.FrameSizeLen+size:
-		h.Told(a.key, a.version, a.corr, s.hearAnswer(a, b[protocol.FrameSizeLen:][:size]))
-	case size <= sampler.MostBytes && !bringsRecords(a.key):
+		h.Told(a.key, a.version, a.corr, s.sampleResponse(a, b[protocol.FrameSizeLen:][:size]))
+	case size <= sampler.MostBytes && !returnsRecords(a.key):
 		return true
 	default:
 		h.Answer(a.key, a.version, a.corr, nil)
@@ -192,10 +197,10 @@ func (s *session) hearStreaming(a *awaited, size int, b []byte) (buffer bool) {
 	return false
 }
 
-// hearAnswer takes a whole answer as the broker has sent it, so what Lockstep itself refuses does not count. It returns
-// what the ear has read.
-func (s *session) hearAnswer(a *awaited, frame []byte) (body []byte) {
-	if h := s.visit.hearing; h != nil && h.Awaits(a.key, a.corr) {
+// sampleResponse passes a whole response to the sampler as the broker has sent it, so that Lockstep's own refusals don't count. It returns
+// the body that the sampler has read.
+func (s *session) sampleResponse(a *inflightRequest, frame []byte) (body []byte) {
+	if h := s.frontState.sampler; h != nil && h.Awaits(a.key, a.corr) {
 		if _, n, err := protocol.ParseResponseHeader(a.key, a.version, frame); err == nil && len(frame) <= sampler.MostBytes {
 			body = frame[n:]
 		}
@@ -204,17 +209,18 @@ func (s *session) hearAnswer(a *awaited, frame []byte) (body []byte) {
 	return body
 }
 
-// hearReply takes an answer that the front may have changed, on its way to the client.
-func (s *session) hearReply(head requestHead, body ...[]byte) {
-	if h := s.visit.hearing; h != nil {
+// sampleReply passes a response to the sampler as the client will get it, after any changes by the front.
+func (s *session) sampleReply(head requestHead, body ...[]byte) {
+	if h := s.frontState.sampler; h != nil {
 		h.Told(head.key, head.version, head.corr, body...)
 	}
 }
 
-// hearClose is called when a session ends.
-func (s *session) hearClose(reason CloseReason) {
-	if h := s.visit.hearing; h != nil && reason == ReasonBrokerEOF && s.fifo.len() > 0 {
-		h.Closed(s.fifo.head().key, s.fifo.head().corr)
+// sampleClose ends the sampling when the session closes. If the broker has closed the connection, it reports the oldest open request to the
+// sampler.
+func (s *session) sampleClose(reason CloseReason) {
+	if h := s.frontState.sampler; h != nil && reason == ReasonBrokerEOF && s.inflight.len() > 0 {
+		h.Closed(s.inflight.head().key, s.inflight.head().corr)
 	}
-	s.endHearing()
+	s.endSampling()
 }

@@ -9,46 +9,48 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// CloseReason says why a client connection ended. It is the word in the log
-// and the label of lockstep_closed_connections_total.
+// CloseReason says why a client connection ended. Its string appears in the log, and as the label of lockstep_closed_connections_total.
 type CloseReason uint8
 
-// The reasons, in no order.
+// The reasons for closing a connection, in no particular order.
 const (
-	ReasonClientEOF           CloseReason = iota // the client closed, or its connection broke
-	ReasonBrokerEOF                              // the broker closed, or its connection broke
-	ReasonFrameTooLarge                          // a frame above limits.max_frame_bytes
-	ReasonBadFrame                               // the client sent something that is no Kafka frame
-	ReasonLooksLikeTLS                           // a TLS hello on a plaintext listener
-	ReasonLooksLikeHTTP                          // an HTTP request
-	ReasonUnknownAPI                             // an API key or version that was not advertised
-	ReasonSlowConsumer                           // the client took next to nothing of what waits for it for limits.idle_timeout
-	ReasonIdle                                   // no request for limits.idle_timeout
-	ReasonStalledFrame                           // a request was begun, and too little of it came within limits.stalled_frame_timeout
-	ReasonHandshakeTimeout                       // no first request, or no swapped login, within limits.handshake_timeout
-	ReasonConnectFailed                          // no broker could be reached for this connection
-	ReasonDraining                               // Lockstep shuts down
-	ReasonAcks0Refused                           // a refused produce that has no answer (acks=0)
-	ReasonProtocolError                          // the broker sent something that answers no request, or can't be understood
-	ReasonViewStale                              // the ledger view is too old to serve a mirror topic, or moved under an answer
-	ReasonMaxConnections                         // above limits.max_connections
-	ReasonMaxConnectionsPerIP                    // above limits.max_connections_per_ip
-	ReasonLooksLikePlaintext                     // a plaintext client on a TLS listener
-	ReasonTLSHandshake                           // the TLS handshake failed
-	ReasonUnknownSNI                             // a TLS hello without a server name, or with one that is not the listener's
-	ReasonBadProxyHeader                         // a PROXY protocol header that is broken, missing where required, or not expected
-	ReasonMemory                                 // it held memory for too long while others waited for some (limits.proxy_memory)
-	ReasonMaxAge                                 // it was open for limits.max_connection_age
-	ReasonInternal                               // a fault of Lockstep
-	ReasonSwitched                               // its front leads elsewhere now
-	ReasonLoginTrial                             // an operator has its login tried at the other cluster
-	ReasonLoginRefused                           // Lockstep verifies its login, which is wrong or missing, or whose user has been removed
-	ReasonBrokerLoginFailed                      // Lockstep could not log in at the broker for its user
-	ReasonCertificateRemoved                     // the authority of its certificate is no longer trusted, or broker_certificate has another subject
+	ReasonClientEOF        CloseReason = iota // the client closed, or its connection broke
+	ReasonBrokerEOF                           // the broker closed, or its connection broke
+	ReasonFrameTooLarge                       // a frame above limits.max_frame_bytes
+	ReasonBadFrame                            // the client sent something that is no Kafka frame
+	ReasonLooksLikeTLS                        // a TLS hello on a plaintext listener
+	ReasonLooksLikeHTTP                       // an HTTP request
+	ReasonUnknownAPI                          // an API key or version that was not advertised
+	ReasonSlowConsumer                        // the client read almost none of its buffered responses for limits.idle_timeout
+	ReasonIdle                                // no request for limits.idle_timeout
+	ReasonStalledFrame                        // too little of a half-sent request arrived within limits.stalled_frame_timeout
+	ReasonHandshakeTimeout                    // no first request, or no swapped login, within limits.handshake_timeout
+	ReasonConnectFailed                       // no broker could be reached for this connection
+	ReasonDraining                            // Lockstep shuts down
+	ReasonAcks0Refused                        // a Produce with acks=0 was refused, and has no response to carry the error
+	ReasonProtocolError                       // the broker sent a response that belongs to no request, or can't be parsed
+	// the instance's copy of the ledger is too old to serve a mirrored topic, or changed while a response was awaited
+	ReasonViewStale
+	ReasonMaxConnections      // above limits.max_connections
+	ReasonMaxConnectionsPerIP // above limits.max_connections_per_ip
+	ReasonLooksLikePlaintext  // a plaintext client on a TLS listener
+	ReasonTLSHandshake        // the TLS handshake failed
+	ReasonUnknownSNI          // a TLS hello without a server name, or with one that is not the listener's
+	ReasonBadProxyHeader      // a PROXY protocol header that is broken, missing where required, or not expected
+	// the connection kept memory for too long while others waited for memory (limits.proxy_memory)
+	ReasonMemory
+	ReasonMaxAge            // the connection was open for limits.max_connection_age
+	ReasonInternal          // a fault of Lockstep
+	ReasonSwitched          // the front now passes its clients on by another route, as after a switch
+	ReasonLoginTrial        // an operator has asked to try the client's login at the other cluster
+	ReasonLoginRefused      // the login that Lockstep verifies is wrong or missing, or its user has been removed
+	ReasonBrokerLoginFailed // Lockstep could not log in at the broker on the client's behalf
+	// the authority of the client's certificate is no longer trusted, or the subject of broker_certificate has changed
+	ReasonCertificateRemoved
 	numReasons
 )
 
-var reasonWords = [numReasons]string{
+var reasonLabels = [numReasons]string{
 	"client_eof", "broker_eof", "frame_too_large", "bad_frame", "looks_like_tls", "looks_like_http", "unknown_api",
 	"slow_consumer", "idle", "stalled_frame", "handshake_timeout", "connect_failed", "draining", "acks0_refused",
 	"protocol_error", "view_stale", "max_connections", "max_connections_per_ip", "looks_like_plaintext", "tls_handshake",
@@ -58,12 +60,12 @@ var reasonWords = [numReasons]string{
 
 func (r CloseReason) String() string {
 	if r < numReasons {
-		return reasonWords[r]
+		return reasonLabels[r]
 	}
 	return "internal"
 }
 
-// expected reasons are part of normal life and logged at debug level.
+// expected reports whether the reason is part of normal operation. Such reasons are logged at debug level.
 func (r CloseReason) expected() bool {
 	switch r {
 	case ReasonClientEOF, ReasonBrokerEOF, ReasonIdle, ReasonDraining, ReasonMaxAge, ReasonSwitched, ReasonLoginTrial:
@@ -75,28 +77,29 @@ func (r CloseReason) expected() bool {
 var errMemory = errors.New("the client takes an answer too slowly while others wait for memory: " +
 	"raise limits.proxy_memory, or lower limits.fetch_upstream_max_bytes")
 
-// closeLog keeps the log readable when thousands of clients retry. It allows one warning per reason every ten seconds,
-// and counts the other lines, which go to debug level. The metric counts all of them.
-type closeLog struct {
+// warnLimiter is a rate limit for one kind of warning, which keeps the log readable when thousands of clients retry. It allows one warning
+// every ten seconds, and counts the other lines, which go to debug level. The metric of closed connections still counts every close.
+type warnLimiter struct {
 	last    atomic.Int64 // unix nanoseconds of the last warning
 	skipped atomic.Int64
 }
 
-const closeLogEvery = 10 * time.Second
+const warnInterval = 10 * time.Second
 
 // level returns the log level for a connection that closes now. With a warning, it also returns how many lines went to
 // debug level since the last one.
-func (c *closeLog) level(r CloseReason, now time.Time) (level slog.Level, skipped int64) {
+func (c *warnLimiter) level(r CloseReason, now time.Time) (level slog.Level, skipped int64) {
 	if r.expected() {
 		return slog.LevelDebug, 0
 	}
 	return c.next(now)
 }
 
-// next is level for any line that is worth a warning.
-func (c *closeLog) next(now time.Time) (level slog.Level, skipped int64) {
+// next returns the log level for a line that deserves a warning, and with a warning the number of lines that went to debug level since the
+// last one.
+func (c *warnLimiter) next(now time.Time) (level slog.Level, skipped int64) {
 	last := c.last.Load()
-	if now.UnixNano()-last < int64(closeLogEvery) || !c.last.CompareAndSwap(last, now.UnixNano()) {
+	if now.UnixNano()-last < int64(warnInterval) || !c.last.CompareAndSwap(last, now.UnixNano()) {
 		c.skipped.Add(1)
 		return slog.LevelDebug, 0
 	}
@@ -120,8 +123,8 @@ func reasonOf(f virtual.Fault) CloseReason {
 	return ReasonInternal
 }
 
-// invitesRetry reports whether the client has done nothing wrong, and another connection may work. A broker that closes in
-// order may mean that the client lacks a login, and the client must hear that as it was said.
+// invitesRetry reports whether the client has done nothing wrong, so that a new connection may work. An orderly close by the broker doesn't
+// qualify. It may mean that the client has not logged in, so the client must see an orderly close too.
 func (r CloseReason) invitesRetry(err error) bool {
 	switch r {
 	case ReasonConnectFailed, ReasonBrokerLoginFailed, ReasonSwitched, ReasonDraining, ReasonViewStale, ReasonCertificateRemoved:

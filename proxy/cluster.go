@@ -12,36 +12,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// cluster holds what the proxy needs to reach the brokers of one Kafka cluster.
+// cluster holds what the proxy needs to reach the brokers of one Kafka cluster: the bootstrap addresses, the current list of brokers and
+// the TLS settings.
 type cluster struct {
 	side      epoch.Side
 	bootstrap []string
 	topology  *topology
 	nextSeed  atomic.Uint32
 	seats     seatnote.Book // zero unless the cluster has a ledger
-	roll      seats.Roll
+	members   seats.Roll
 
-	tls         func(addr string) *tls.Config            // for clients' connections; nil: plaintext
-	listenerTLS map[string]func(addr string) *tls.Config // see Source.ListenerTLS
+	tls         func(addr string) *tls.Config            // settings for the broker connections of clients; nil means plaintext
+	listenerTLS map[string]func(addr string) *tls.Config // replaces tls for the clients of single listeners, by Listener.Address
 }
 
-// route is a cluster together with the handler through which clients see it. A front makes a new one whenever its
-// clients move.
+// route is the target to which a listener passes its clients: a cluster, together with the handler that translates requests and responses
+// for that cluster. A front creates a new route whenever its clients move.
 type route struct {
 	*cluster
 	handler requestHandler
-	gate    zeroloss.Gate // nil unless answers may have to wait for the other cluster
-	through *route        // not nil: each session's broker is another session of this proxy, on that route
-	plain   bool          // its handler knows nothing of its front
-	raise   int32         // see Front.Open
-	moved   time.Time     // when clients were sent here from the other side, or zero
-	warned  atomic.Bool   // about records with acks=0 that were lost when clients left
-	// gathered is how long after moved Connect's workers may form their group, or 0 until the first has tried.
-	gathered    atomic.Int64
-	seatsUnread atomic.Bool // see readSeats
+	policy  zeroloss.Gate // decides which responses zero loss holds; nil if none is ever held
+	// If through is set, each session connects to a second session of this proxy instead of a broker. The second session uses this route.
+	through     *route
+	plain       bool        // the handler has no state that belongs to one front
+	epochRaise  int32       // added to the leader epochs that clients see (see Front.Open)
+	movedAt     time.Time   // when the clients were moved here from the other cluster, or zero
+	warnedAcks0 atomic.Bool // the log has warned that records with acks=0 may have been lost when the clients left this route
+	// workersDeadline is the time after movedAt from which Kafka Connect's workers may form their group. It is 0 until the first worker has
+	// tried.
+	workersDeadline atomic.Int64
+	seatsUnread     atomic.Bool // set while readSeats waits for the ledger
 }
 
-// nameOf returns a cluster's name for the log. Clusters that have names take turns as the source.
+// nameOf returns a cluster's name for the log. It prefers the configured name to "source" or "destination", because named clusters take
+// turns as the source.
 func (p *Proxy) nameOf(side epoch.Side) string { return cmp.Or(p.names[side], side.String()) }
 
 func (p *Proxy) newCluster(side epoch.Side, s Source) (*cluster, error) {
@@ -52,7 +56,7 @@ func (p *Proxy) newCluster(side epoch.Side, s Source) (*cluster, error) {
 	return &cluster{side: side, bootstrap: s.Bootstrap, topology: t, tls: s.TLS, listenerTLS: s.ListenerTLS}, nil
 }
 
-// tlsFor returns the TLS settings for the clients of a listener, or nil for plaintext.
+// tlsFor returns the TLS settings with which the clients of listener l are connected to the cluster's brokers, or nil for plaintext.
 func (c *cluster) tlsFor(l *listener) func(addr string) *tls.Config {
 	if l.At[c.side].Plaintext {
 		return nil

@@ -9,8 +9,8 @@ import (
 // an old connection as soon as it is idle, and the client reconnects through its load balancer or DNS. A connection
 // that is never idle is drained after a further Limits.DrainTimeout.
 
-// ageSpread keeps connections that began together from ending together. Each one gets a random share of the limit,
-// between 1-ageSpread and 1.
+// ageSpread keeps connections that began together from ending together. Each connection's maximum age is Limits.MaxAge times a random
+// factor between 1-ageSpread and 1.
 const ageSpread = 0.2
 
 func randomShare() float64 { return 1 - ageSpread*rand.Float64() }
@@ -20,11 +20,11 @@ func (s *session) overAge(lim *Limits, now time.Time) (over time.Duration, limit
 	return now.Sub(s.started) - time.Duration(float64(lim.MaxAge)*s.ageShare), lim.MaxAge > 0
 }
 
-// nextAge returns the time until lookAtAge is due.
-func (s *session) nextAge(lim *Limits) time.Duration {
+// untilAgeCheck returns the time until checkAge must next run.
+func (s *session) untilAgeCheck(lim *Limits) time.Duration {
 	over, limited := s.overAge(lim, time.Now())
 	switch {
-	case !limited, s.aged && s.draining:
+	case !limited, s.closeWhenIdle && s.draining:
 		// Nothing is due, because the age has no limit, or the session is too old and already takes no further requests. The session's
 		// timer fires once in each IdleTimeout anyway, so this value adds no check.
 		return lim.IdleTimeout
@@ -34,13 +34,13 @@ func (s *session) nextAge(lim *Limits) time.Duration {
 	return max(lim.DrainTimeout-over, 0)
 }
 
-func (s *session) lookAtAge(lim *Limits, now time.Time) {
+func (s *session) checkAge(lim *Limits, now time.Time) {
 	s.enter()
 	defer s.leave()
 	over, limited := s.overAge(lim, now)
-	s.aged = limited && over >= 0
+	s.closeWhenIdle = limited && over >= 0
 
 	// A session that has not been idle since it reached its maximum age takes no further requests after DrainTimeout.
-	neverIdle := s.aged && over >= lim.DrainTimeout
+	neverIdle := s.closeWhenIdle && over >= lim.DrainTimeout
 	s.draining = s.draining || neverIdle
 }

@@ -7,25 +7,25 @@ import (
 	"sync/atomic"
 )
 
-// admission counts clients' sockets, in total and by address. The limits apply to sockets rather than sessions
-// (p.open), because a socket outlives its session while a slow client reads the rest.
-type admission struct {
+// socketCounts counts the clients' sockets, in total and by IP address, to enforce the limits on connections. The limits apply to sockets
+// rather than sessions, because a socket outlives its session while a slow client reads the remaining bytes.
+type socketCounts struct {
 	sockets atomic.Int64
 
 	mu   sync.Mutex
 	from map[netip.Addr]int
 }
 
-// admit counts a new connection and reports whether it is within the total limit. Either way, it must later be counted
-// out with countOut and sessionClosed.
+// admit counts a new connection and reports whether it is within the total limit. In either case, the caller must later call uncountSocket
+// and sessionClosed.
 func (p *Proxy) admit() (limit int, ok bool) {
 	p.open.Add(1)
 	limit = p.limits().MaxConnections
 	return limit, p.sockets.Add(1) <= int64(limit)
 }
 
-// admitIP counts a connection for its address and reports whether it is within the limit per address. Either way,
-// countOut must follow.
+// admitIP counts a connection for its IP address and reports whether it is within the limit per address. In either case, the caller must
+// later call uncountSocket.
 func (p *Proxy) admitIP(ip netip.Addr) (limit int, ok bool) {
 	if !ip.IsValid() {
 		return 0, true
@@ -38,8 +38,8 @@ func (p *Proxy) admitIP(ip netip.Addr) (limit int, ok bool) {
 	return limit, limit <= 0 || n <= limit
 }
 
-// countOut removes a closed socket from the counts. ip is zero if admitIP did not count it.
-func (p *Proxy) countOut(ip netip.Addr) {
+// uncountSocket removes a closed socket from the counts. ip is zero if admitIP did not count the socket.
+func (p *Proxy) uncountSocket(ip netip.Addr) {
 	p.sockets.Add(-1)
 	if !ip.IsValid() {
 		return
@@ -53,18 +53,17 @@ func (p *Proxy) countOut(ip netip.Addr) {
 	}
 }
 
-// sessionClosed counts the end of a client connection, also of one that never
-// became a session.
+// sessionClosed counts the end of a client connection, even if the connection never became a session.
 func (p *Proxy) sessionClosed(reason CloseReason) {
 	p.open.Add(-1)
 	p.m.closed[reason].Inc()
 	select {
-	case p.engine.gone <- struct{}{}: // for drain
+	case p.pool.connClosed <- struct{}{}: // wakes Proxy.drain
 	default:
 	}
 }
 
-// ipOf returns the address for the limit per address, or zero if a is no TCP address.
+// ipOf returns the IP address of a, or the zero address if a is not a TCP address.
 func ipOf(a net.Addr) netip.Addr {
 	if t, ok := a.(*net.TCPAddr); ok {
 		return t.AddrPort().Addr().Unmap()

@@ -2,51 +2,52 @@ package proxy
 
 import "time"
 
-// stallBytes is the least that must move within a time limit: a peer that sends
-// or takes a byte now and then (slow loris) is as good as one that does nothing.
+// stallBytes is the least number of bytes that must be transferred within a time limit. A peer that sends or reads only a byte now and then
+// (slow loris) counts as stalled.
 const stallBytes = 64 << 10
 
-// stall records a session's progress at the last check. A timer does the checks, so they cost nothing where bytes move.
-type stall struct {
-	in int64 // bytes of the client so far
+// stallCheck holds a connection's byte counts at the last periodic check, to detect a client that sends or reads too slowly. A timer runs
+// the checks, so they add no cost to the transfer of bytes.
+type stallCheck struct {
+	received int64 // bytes received from the client so far
 
-	frame    int64     // which frame the client is in; 0: in none, or it is not read
-	frameAt  time.Time // when the measurement of this frame began
-	frameIn  int64     // the value of in at frameAt
-	backlog  int64     // bytes that wait for the client; 0: none
-	backAt   time.Time
-	backSent int64 // bytes that the client had taken at backAt
+	frame         int64     // identifies the frame that the client is sending; 0 if there is none, or reading is paused
+	frameAt       time.Time // when the measurement of this frame began
+	frameReceived int64     // the value of received at frameAt
+	backlog       int64     // bytes that were buffered for the client at backlogAt; 0 if none
+	backlogAt     time.Time
+	backlogSent   int64 // bytes that the client had read at backlogAt
 }
 
-// stalledFrame reports whether the client has begun a request and sends it too slowly. Time in which the client is
-// paused does not count.
+// stalledFrame reports whether the client has begun a request and sends it too slowly. Time in which the proxy doesn't read from the client
+// does not count.
 func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 	st := &s.stall
-	if !s.req.midFrame() || s.holdsClientUp() {
+	if !s.req.midFrame() || s.delaysClient() {
 		// No request is half received, or the delay is the proxy's own. The measurement begins anew later.
 		st.frame = 0
 		return false
 	}
-	frame := 2*s.requests + 1 // requests are counted when their header is there
+	frame := 2*s.requests + 1 // a request is counted when its header has arrived
 	if len(s.req.carry) > 0 {
 		frame++
 	}
-	if st.frame != frame || st.in-st.frameIn >= stallBytes {
+	if st.frame != frame || st.received-st.frameReceived >= stallBytes {
 		st.frame = frame
 		st.frameAt = now
-		st.frameIn = st.in
+		st.frameReceived = st.received
 		return false
 	}
 	return now.Sub(st.frameAt) >= limit
 }
 
-// holdsClientUp reports whether the proxy itself can take no more of the client's bytes, so that a delay is not the client's fault.
-func (s *session) holdsClientUp() bool {
+// delaysClient reports whether the proxy itself can accept no more of the client's bytes. A delay is then not the client's fault.
+func (s *session) delaysClient() bool {
 	switch {
 	case s.upstreamFull || s.upstream == nil:
 		// The broker is slow to read, or is not connected yet.
 		return true
-	case s.asked.claim != nil:
+	case s.reqMemory.request != nil:
 		// The proxy has to buffer the request whole, and waits for room in its memory budget.
 		return true
 	}
@@ -54,7 +55,7 @@ func (s *session) holdsClientUp() bool {
 	return len(s.pending) > 0
 }
 
-// slowConsumer reports whether the client reads its buffered answers too slowly.
+// slowConsumer reports whether the client reads its buffered responses too slowly.
 func (s *session) slowConsumer(now time.Time, limit time.Duration) bool {
 	st := &s.stall
 	waits := int64(s.client.Buffered())
@@ -63,11 +64,11 @@ func (s *session) slowConsumer(now time.Time, limit time.Duration) bool {
 		st.backlog = 0
 		return false
 	}
-	if st.backlog == 0 || sent-st.backSent >= min(st.backlog, stallBytes) {
+	if st.backlog == 0 || sent-st.backlogSent >= min(st.backlog, stallBytes) {
 		st.backlog = waits
-		st.backAt = now
-		st.backSent = sent
+		st.backlogAt = now
+		st.backlogSent = sent
 		return false
 	}
-	return now.Sub(st.backAt) >= limit
+	return now.Sub(st.backlogAt) >= limit
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// dialTimeout is for one address; HandshakeTimeout bounds all tries of a client. At the last address, TLS may take all
-// the time that is left: a broker is slow when many clients arrive at once, and beginning again would only add to that.
+// dialTimeout limits the connecting to one address. Limits.HandshakeTimeout limits all tries for one client together. At the last address,
+// the TLS handshake may use all the remaining time. A broker is slow when many clients arrive at once, and a new handshake would only add
+// to its load.
 const dialTimeout = 3 * time.Second
 
 // dialBroker connects to broker id at its current address. For id -1 it tries every bootstrap address and then every
@@ -49,7 +50,7 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 	}
 	addr, err := to.topology.address(ctx, id)
 	if err == nil {
-		err = f.At[to.side].tellsApart(to.topology, id, addr)
+		err = f.At[to.side].checkUniqueAddress(to.topology, id, addr)
 	}
 	if err != nil {
 		return nil, err
@@ -58,12 +59,11 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 		if c := try(addr, true); c != nil {
 			return c, nil
 		}
-		// The broker may have moved. If it has not, the client must learn of the failure now, so that it can try other
-		// brokers.
-		look, end := context.WithTimeout(ctx, to.topology.gap)
-		to.topology.nextLook(look)
+		// The broker may have a new address. If it doesn't, the dial must fail now, so that the client can try other brokers.
+		refreshCtx, end := context.WithTimeout(ctx, to.topology.brokerWait)
+		to.topology.awaitRefresh(refreshCtx)
 		end()
-		moved, ok := to.topology.known(id)
+		moved, ok := to.topology.knownAddress(id)
 		if !ok || moved == addr {
 			return nil, fmt.Errorf("broker %d could not be reached: %w", id, errs)
 		}
@@ -87,13 +87,13 @@ func (p *Proxy) dialAddr(ctx context.Context, settings func(addr string) *tls.Co
 	pipe := eventloop.NewTLSPipe(c, nil)
 	tc := tls.Client(pipe, settings(addr))
 	if err := p.handshakes.Run(ctx, tc, pipe); err != nil {
-		c.Close() // can't be used
+		c.Close() // the connection is of no use without TLS
 		return nil, fmt.Errorf("TLS to %s: %w", addr, err)
 	}
 	return eventloop.AdoptTLS(tc, pipe, addr)
 }
 
-// dial connects to the broker on a goroutine of its own.
+// dial connects the session to its broker, on a separate goroutine.
 func (s *session) dial() {
 	s.route = s.nextRoute()
 	if s.route == nil {
@@ -102,12 +102,13 @@ func (s *session) dial() {
 	to := s.route.cluster
 	through := s.route.through
 	id := s.brokerID
-	s.certs.shown = s.subjectsShown(to) // before the handshake, so that a change in between is noticed
+	// The subjects are read before the handshake, so that a change during the handshake is noticed.
+	s.certs.brokerSubjects = s.presentedSubjects(to)
 	ctx, cancel := context.WithTimeout(s.p.ctx, s.p.limits().HandshakeTimeout)
 	s.dialing = cancel
 	s.p.wg.Go(func() {
 		defer cancel()
-		if f := s.front; f != nil && f.lacks(ctx, to, id) {
+		if f := s.front; f != nil && f.lacksBroker(ctx, to, id) {
 			id = bootstrap
 		}
 		var up eventloop.NetConn
@@ -123,12 +124,14 @@ func (s *session) dial() {
 	})
 }
 
+// dialled receives the result of dial on the event loop, and attaches the broker connection to the session.
 func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 	s.enter()
 	defer s.leave()
 	s.dialing = nil
-	// Behind a fence, the client waits for the decision rather than fail with a cluster that may be lost.
-	s.visit.impatient = s.visit.impatient && err == nil
+	// If the dial fails during a switch, the client waits for the switch's outcome. It should not get errors from a cluster that may be
+	// lost.
+	s.frontState.newcomerWaited = s.frontState.newcomerWaited && err == nil
 	if s.closed || s.nextRoute() != s.route {
 		if up != nil {
 			up.Discard()
@@ -144,16 +147,16 @@ func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 		return
 	}
 	s.upstream = up
-	s.beginHearing()
-	s.limitLogin()
+	s.beginSampling()
+	s.startLoginTimeout()
 	s.beginScreening()
 	if f := s.front; f != nil {
-		f.tally.routed.Add(1)
+		f.stats.routed.Add(1)
 	}
 	if id != s.brokerID {
-		s.watchStandIn(s.brokerID)
+		s.drainWhenBrokerExists(s.brokerID)
 		s.brokerID = id
 	}
-	s.active = time.Now()
+	s.lastActive = time.Now()
 	s.log.Debug("connected to a broker", "address", up.Remote())
 }

@@ -11,23 +11,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// drainPace is how much each connection adds to the time over which a drain spreads its closings.
+// drainPace is the time that each open connection adds to the period over which a drain spreads the closing of connections.
 const drainPace = 50 * time.Millisecond
 
-// drainLinger is how long a client may take to notice that its connection was
-// closed in order; an idle one may notice only when it has something to send.
+// drainLinger is how long a client may take to notice an orderly close. An idle client may notice the close only when it has something to
+// send.
 const drainLinger = time.Second
 
-// drain ends all sessions gracefully and waits for them, for at most Limits.DrainTimeout. Each session stops taking
-// requests at a random moment, and closes when its open ones are answered. So the clients don't all reach the other
-// instances at once. The moments lie in the first four fifths of the timeout, and closer together if there are few
-// sessions (drainPace).
+// drain ends all sessions gracefully and waits for them, for at most Limits.DrainTimeout. Each session stops taking requests at a random
+// moment, and closes when its open requests have their responses. So the clients don't all reach the other instances at once. The moments
+// lie in the first four fifths of the timeout, and closer together if there are few sessions (drainPace).
 func (p *Proxy) drain() {
 	p.draining.Store(true) // sessions that start now end at once
 	timeout := p.limits().DrainTimeout
 	spread := min(timeout*4/5, time.Duration(p.open.Load())*drainPace)
 	p.log.Info("draining", "connections", p.open.Load(), "timeout", timeout)
-	for _, l := range p.engine.loops {
+	for _, l := range p.pool.loops {
 		l.Post(func() {
 			for s := range l.sessions {
 				delay := time.Duration(0)
@@ -45,17 +44,17 @@ func (p *Proxy) drain() {
 	hard := time.NewTimer(timeout)
 	defer hard.Stop()
 	var grace <-chan time.Time
-	for p.open.Load() > 0 || p.engine.Connections() > 0 {
+	for p.open.Load() > 0 || p.pool.Connections() > 0 {
 		if grace == nil && p.open.Load() == 0 {
 			grace = time.After(drainLinger)
 		}
 		select {
-		case <-p.engine.gone:
+		case <-p.pool.connClosed:
 		case <-grace:
-			if held, _ := p.engine.Held(); held == 0 {
+			if held, _ := p.pool.Held(); held == 0 {
 				return
 			}
-			grace = nil // something is still on its way
+			grace = nil // some bytes are still buffered
 		case <-hard.C:
 			p.log.Warn("drain timed out, closing what is left", "connections", p.open.Load())
 			return
@@ -63,23 +62,21 @@ func (p *Proxy) drain() {
 	}
 }
 
-// Hurry makes Run end as soon as it safely can once its context has ended. It is
-// for a restart, where clients wait for the next process and gain nothing from a
-// gradual drain. Run then skips Limits.DrainDelay, closes all connections together
-// and does not wait for long polls. Requests that change something still get their
-// answers, within Limits.DrainTimeout. Call Hurry before the context ends.
+// Hurry makes Run return as soon as is safe once its context has ended. It is meant for a restart, where clients wait for the next process
+// and gain nothing from a gradual drain. Run then skips Limits.DrainDelay, closes all connections together and does not wait for long
+// polls. Requests that change something still get their responses, within Limits.DrainTimeout. Call Hurry before the context ends.
 func (p *Proxy) Hurry() { p.hurried.Store(true) }
 
 const (
 	hurryPoll = 2 * time.Millisecond
-	// hurryGreeting is how long a new connection may take to send a request. Clients
-	// blame their TLS or SASL settings for a close before the first answer.
-	hurryGreeting = 50 * time.Millisecond
-	// hurryLinger is how long the last answers get to reach their clients.
+	// hurryFirstRequest is how long a new connection may take to send its first request during a quick drain. If a connection closes before
+	// its first response, clients blame their TLS or SASL settings.
+	hurryFirstRequest = 50 * time.Millisecond
+	// hurryLinger is how long the last responses may take to reach their clients.
 	hurryLinger = 20 * time.Millisecond
 )
 
-// drainQuickly is drain after Hurry.
+// drainQuickly replaces drain if Hurry was called. It closes each session as soon as the client can lose nothing.
 func (p *Proxy) drainQuickly() {
 	began := time.Now()
 	timeout := p.limits().DrainTimeout
@@ -92,7 +89,7 @@ func (p *Proxy) drainQuickly() {
 			return
 		}
 		var round sync.WaitGroup
-		for _, l := range p.engine.loops {
+		for _, l := range p.pool.loops {
 			round.Add(1)
 			if !l.Post(func() { defer round.Done(); l.hurry(time.Since(began) > drainLinger) }) {
 				round.Done()
@@ -101,11 +98,11 @@ func (p *Proxy) drainQuickly() {
 		round.Wait()
 		<-tick.C
 	}
-	for closed := time.Now(); p.engine.Connections() > 0; <-tick.C {
-		held, _ := p.engine.Held() // the bytes that the proxy still buffers
+	for closed := time.Now(); p.pool.Connections() > 0; <-tick.C {
+		held, _ := p.pool.Held() // the bytes that the proxy still buffers
 		waited := time.Since(closed)
 		if waited > drainLinger {
-			// The clients have had their time to notice the close.
+			// The clients have had enough time to notice the close.
 			return
 		}
 		if waited > hurryLinger && held == 0 {
@@ -115,17 +112,17 @@ func (p *Proxy) drainQuickly() {
 	}
 }
 
-// hurry closes the sessions that wait for nothing that matters. If late is set, a
-// request that has not arrived whole does not matter either.
+// hurry drains the loop's sessions, and closes those whose open requests are all long polls. A session that is in the middle of receiving a
+// request is closed only if late is set.
 func (l *loop) hurry(late bool) {
 	for s := range l.sessions {
-		if s.requests == 0 && time.Since(s.started) < hurryGreeting {
+		if s.requests == 0 && time.Since(s.started) < hurryFirstRequest {
 			continue
 		}
 		s.drain()
 		if s.closed || !s.onlyPolls() {
-			// The session has closed, or awaits a response that its client must not lose, such as that to a Produce. It closes by itself
-			// when it has got that.
+			// The session has closed, or awaits a response that its client must not lose, such as a Produce response. In that case it
+			// closes by itself after the response.
 			continue
 		}
 		if late || !s.req.midFrame() {
@@ -134,8 +131,8 @@ func (l *loop) hurry(late bool) {
 	}
 }
 
-// onlyPolls reports whether all open requests are of the kinds that brokers hold
-// for long and that clients repeat without harm.
+// onlyPolls reports whether all open requests are long polls: requests that brokers keep waiting for long, and that clients can repeat
+// without harm.
 func (s *session) onlyPolls() bool {
 	for h := range s.openRequests {
 		if h.key != protocol.KeyFetch && h.key != int16(kmsg.JoinGroup) && h.key != int16(kmsg.SyncGroup) {
@@ -147,7 +144,7 @@ func (s *session) onlyPolls() bool {
 
 // closeAll ends the sessions that are left.
 func (p *Proxy) closeAll() {
-	for _, l := range p.engine.loops {
+	for _, l := range p.pool.loops {
 		l.Post(func() {
 			for s := range l.sessions {
 				s.close(ReasonDraining, nil)
@@ -156,9 +153,9 @@ func (p *Proxy) closeAll() {
 	}
 }
 
-// Drain waits until every client write to a mirror topic that began before the call is answered or has lost its
-// connection. Later writes see at least the ledger state that the caller saw. So read a new state, call Drain, and then
-// acknowledge the state. Drain may be called at any time and concurrently. It fails only when ctx ends.
+// Drain waits for all client writes to mirrored topics that began before the call. A write has ended when it has its response or has lost
+// its connection. Later writes see at least the ledger state that the caller saw. So read a new state, call Drain, and then acknowledge the
+// state. Drain may be called at any time and concurrently. It fails only when ctx ends.
 func (p *Proxy) Drain(ctx context.Context) error {
 	if p.handlers == nil {
 		return nil

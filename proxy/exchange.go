@@ -15,29 +15,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// exchange implements virtual.Exchange on a session.
+// exchange is the state of one buffered client request, from its arrival until the proxy has responded to it or forwarded it. A handler
+// uses the exchange to send its own requests to the broker and to reply to the client. It implements virtual.Exchange.
 type exchange struct {
-	s      *session
-	hdr    protocol.RequestHeader
-	frame  []byte
-	local  []byte // the answer, if no handler and no broker is to see it
-	over   bool
-	since  int64    // see held.Request
-	bodies [][]byte // answers to Ask, given back at the end
-	stops  []func() // timers
-	ends   []func() // OnEnd
+	s             *session
+	hdr           protocol.RequestHeader
+	frame         []byte
+	localResponse []byte // a ready response, if the request goes to neither a handler nor the broker
+	ended         bool
+	since         int64    // the position in the zero-loss journal when the exchange started
+	bodies        [][]byte // the brokers' responses to the handler's requests; their buffers are freed at the end
+	cancelTimers  []func()
+	onEnd         []func() // the functions that were passed to OnEnd
 
-	guarded bool       // the guard sees it first
-	amend   moved.Edit // adds the guard's refusals to the answer, or is nil
+	guarded bool       // package guard must check the request first
+	amend   moved.Edit // edits the response, for example to add the guard's refusals; may be nil
 
-	decider zeroloss.Decider // nil unless the request must be recorded
-	plain   bool             // and no handler wants to see it
+	decider     zeroloss.Decider // nil unless the request must be written to the zero-loss journal
+	skipHandler bool             // no handler needs to see the request
 
-	withheld func(held.Withheld) // see OnWithheld
-	headers  []held.Header       // see held.Request
+	withheld func(held.Withheld) // the function that was passed to OnWithheld
+	headers  []held.Header       // the batch headers of a Produce, which zero loss needs to hold the response
 
-	// dropped is set if the exchange ended normally. Answers that still arrive are discarded.
-	dropped bool
+	// endedNormally is set if the exchange ended without a close of the connection. Responses that arrive afterwards are discarded.
+	endedNormally bool
 }
 
 var _ interface {
@@ -50,16 +51,16 @@ var _ interface {
 } = (*exchange)(nil)
 
 func (x *exchange) start() {
-	x.since = x.s.position()
-	if x.local != nil {
-		x.Reply([][]byte{x.local})
+	x.since = x.s.journalPosition()
+	if x.localResponse != nil {
+		x.Reply([][]byte{x.localResponse})
 		return
 	}
 	if x.guarded {
 		guard.Handle(x)
 		return
 	}
-	if x.plain {
+	if x.skipHandler {
 		x.Forward()
 		return
 	}
@@ -93,27 +94,28 @@ func (x *exchange) Ask(req kmsg.Request, cb func(body []byte, err error)) {
 
 func (x *exchange) AskFrame(key, version int16, bufs [][]byte, cb func(body []byte, err error)) {
 	if x.decider != nil && key == x.hdr.Key {
-		x.record(version, bufs, true, cb)
+		x.sendJournalled(version, bufs, true, cb)
 		return
 	}
 	x.askFrame(key, version, bufs, true, cb)
 }
 
-// askFrame takes asked as a requestEditor does.
+// askFrame sends a request to the broker, and calls cb with the response. asked says that a handler has created the request, rather than
+// the client.
 func (x *exchange) askFrame(key, version int16, bufs [][]byte, asked bool, cb func(body []byte, err error)) {
-	if x.over {
+	if x.ended {
 		return
 	}
 	s := x.s
 	s.enter()
 	defer s.leave()
-	if x.dropsStale() {
+	if x.closeIfStale() {
 		return
 	}
-	// Correlation ids need not be unique: answers are told apart by their order.
+	// Correlation ids need not be unique, because responses are matched to requests by their order.
 	head := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 64), key, version, x.hdr.CorrelationID, x.hdr.ClientID)
 	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, asked, bufs)
-	s.fifo.push(awaited{key: key, version: version, corr: x.hdr.CorrelationID, kind: respAsk, x: x, cb: cb, edit: edit})
+	s.inflight.push(inflightRequest{key: key, version: version, corr: x.hdr.CorrelationID, kind: respOwn, x: x, cb: cb, edit: edit})
 	s.watchLink(key)
 	s.send(withSize(head, bufs))
 }
@@ -125,10 +127,10 @@ func (x *exchange) outgoing(hdr protocol.RequestHeader, asked bool, body [][]byt
 	return nil
 }
 
-// answered gets the answer to an Ask; the header takes n bytes of frame.
-func (x *exchange) answered(a awaited, frame []byte, n int, err error) {
-	if x.dropped {
-		x.s.l.holdFrame(-len(frame), len(frame))
+// onResponse receives the broker's response to a request that the exchange has sent. The first n bytes of frame are the header.
+func (x *exchange) onResponse(a inflightRequest, frame []byte, n int, err error) {
+	if x.endedNormally {
+		x.s.l.countFrameBytes(-len(frame), len(frame))
 		x.s.l.putFrame(frame)
 		return
 	}
@@ -150,7 +152,7 @@ func (x *exchange) Release(body []byte) {
 		return
 	}
 	for i, frame := range x.bodies {
-		// Bodies are the tails of their frames' buffers.
+		// A body is the tail of its frame's buffer, so both end at the same address.
 		if cap(frame) < cap(body) || &frame[:cap(frame)][cap(frame)-1] != &body[:cap(body)][cap(body)-1] {
 			continue
 		}
@@ -159,9 +161,9 @@ func (x *exchange) Release(body []byte) {
 		x.bodies[last] = nil
 		x.bodies = x.bodies[:last]
 		l := x.s.l
-		l.holdFrame(-len(frame), len(frame))
-		if len(frame) >= freeFrameBytes {
-			x.s.dropRoom(frameCost(len(frame)))
+		l.countFrameBytes(-len(frame), len(frame))
+		if len(frame) >= largeFrameBytes {
+			x.s.releaseRoom(frameCost(len(frame)))
 		}
 		l.Later(func() { l.putFrame(frame) })
 		return
@@ -169,14 +171,15 @@ func (x *exchange) Release(body []byte) {
 }
 
 func (x *exchange) Reply(body [][]byte) {
-	if x.over {
+	if x.ended {
 		return
 	}
 	s := x.s
 	s.enter()
 	defer s.leave()
-	if s.withholds(x.hdr.Key) { // after a way back, the source has mirror topics too
-		body = [][]byte{s.noRecords(x.hdr.Version)}
+	if s.withholdsRecords(x.hdr.Key) {
+		// After the clients have moved back, the source has mirrored topics too, so a handler may reply with records there.
+		body = [][]byte{s.noRecordsBody(x.hdr.Version)}
 	} else if x.amend != nil {
 		whole, err := x.amend(bytes.Join(body, nil))
 		if err != nil {
@@ -185,16 +188,16 @@ func (x *exchange) Reply(body [][]byte) {
 		}
 		body = [][]byte{whole}
 	}
-	s.hearReply(x.head(), body...)
+	s.sampleReply(x.head(), body...)
 	head := protocol.AppendResponseHeader(s.small[:protocol.FrameSizeLen], x.hdr.Key, x.hdr.Version, x.hdr.CorrelationID)
-	s.answer(x.head(), x.request(x.since), withSize(head, body))
-	if !x.over {
+	s.respond(x.head(), x.holdRequest(x.since), withSize(head, body))
+	if !x.ended {
 		x.end()
 	}
 }
 
 func (x *exchange) ReplyNothing() {
-	if x.over {
+	if x.ended {
 		return
 	}
 	x.s.enter()
@@ -203,17 +206,17 @@ func (x *exchange) ReplyNothing() {
 }
 
 func (x *exchange) Forward() {
-	if x.over {
+	if x.ended {
 		return
 	}
 	if x.decider != nil {
-		x.forwardRecorded()
+		x.forwardJournalled()
 		return
 	}
 	s := x.s
 	s.enter()
 	defer s.leave()
-	if x.dropsStale() {
+	if x.closeIfStale() {
 		return
 	}
 	h := x.head()
@@ -223,10 +226,10 @@ func (x *exchange) Forward() {
 			s.badFrame(err)
 			return
 		}
-		h.noAnswer = p.acks == 0
+		h.noResponse = p.acks == 0
 	}
 	s.iov[0] = x.frame[x.hdr.HeaderLen:]
-	s.awaitAnswer(h, x.request(s.position()), x.outgoing(x.hdr, false, s.iov[:1]).Then(x.amend))
+	s.awaitResponse(h, x.holdRequest(s.journalPosition()), x.outgoing(x.hdr, false, s.iov[:1]).Then(x.amend))
 	size := protocol.AppendFrameSize(s.small[:0], len(x.frame))
 	s.iov = [3][]byte{size, x.frame, nil}
 	s.send(s.iov[:2])
@@ -244,7 +247,7 @@ func (x *exchange) produceHead() (produceHead, error) {
 }
 
 func (x *exchange) Close(fault virtual.Fault, err error) {
-	if x.over {
+	if x.ended {
 		return
 	}
 	x.s.enter()
@@ -253,33 +256,33 @@ func (x *exchange) Close(fault virtual.Fault, err error) {
 }
 
 func (x *exchange) After(d time.Duration, cb func()) (cancel func()) {
-	if x.over {
+	if x.ended {
 		return func() {}
 	}
 	stop := x.s.l.AfterFunc(d, func() {
-		if x.over {
+		if x.ended {
 			return
 		}
 		x.s.enter()
 		defer x.s.leave()
 		cb()
 	})
-	x.stops = append(x.stops, stop)
+	x.cancelTimers = append(x.cancelTimers, stop)
 	return stop
 }
 
 func (x *exchange) OnEnd(f func()) {
-	if x.over {
+	if x.ended {
 		f()
 		return
 	}
-	x.ends = append(x.ends, f)
+	x.onEnd = append(x.onEnd, f)
 }
 
-// Post runs f on the loop, unless the exchange has ended by then. It is the only method that other goroutines may call.
+// Post runs f on the session's event loop, unless the exchange has ended by then. It is the only method that other goroutines may call.
 func (x *exchange) Post(f func()) {
 	x.s.l.Post(func() {
-		if x.over {
+		if x.ended {
 			return
 		}
 		x.s.enter()
@@ -288,31 +291,31 @@ func (x *exchange) Post(f func()) {
 	})
 }
 
-// end ends the exchange. The session continues at its outermost leave.
+// end ends the exchange. The session continues with its next request in the outermost call of session.leave.
 func (x *exchange) end() {
-	x.over = true
-	x.dropped = true
+	x.ended = true
+	x.endedNormally = true
 	if x.s.x == x {
 		x.s.x = nil
 	}
 	x.release(true)
 }
 
-// release frees the buffers after the current event, because the caller may still hold slices of them. reuse is false
-// if the connection closed during the exchange. A worker may then still read them, so the garbage collector gets them.
+// release frees the exchange's buffers after the current event, because the caller may still use slices of them. reuse is false if the
+// connection closed during the exchange. Another goroutine may then still read the buffers, so they are left to the garbage collector.
 func (x *exchange) release(reuse bool) {
-	for _, stop := range x.stops {
+	for _, stop := range x.cancelTimers {
 		stop()
 	}
-	for _, f := range x.ends {
+	for _, f := range x.onEnd {
 		f()
 	}
-	x.stops = nil
-	x.ends = nil
+	x.cancelTimers = nil
+	x.onEnd = nil
 	l := x.s.l
 	l.Later(func() {
 		for _, b := range append(x.bodies, x.frame) {
-			l.holdFrame(-len(b), len(b))
+			l.countFrameBytes(-len(b), len(b))
 			if reuse {
 				l.putFrame(b)
 			}
@@ -322,16 +325,16 @@ func (x *exchange) release(reuse bool) {
 	})
 }
 
-// Ration returns how many bytes to ask the broker for. Limits.FetchUpstreamMax, if set, replaces most as the upper
-// bound.
+// LimitBytes returns how many bytes to fetch from the broker, given the free memory. The upper bound is Limits.FetchUpstreamMax if that is
+// set, and otherwise most.
 func (x *exchange) Ration(most int32) int32 {
 	if n := x.s.p.limits().FetchUpstreamMax; n > 0 {
 		most = n
 	}
-	if x.s.first() {
+	if x.s.hasMemoryPriority() {
 		return most
 	}
-	return x.s.p.budget.ration(most)
+	return x.s.p.budget.fetchSize(most)
 }
 
 // Advertise returns the address at which this client reaches a broker.
@@ -339,7 +342,7 @@ func (x *exchange) Advertise(nodeID int32, host string, port int32) (newHost str
 	return x.s.listener.advertise(nodeID, host, port)
 }
 
-// withSize puts the size into a frame's head, which begins with room for it, and returns the whole frame.
+// withSize writes the frame's size into the first four bytes of head, and returns the whole frame.
 func withSize(head []byte, body [][]byte) [][]byte {
 	size := len(head) - protocol.FrameSizeLen
 	for _, b := range body {

@@ -1,19 +1,18 @@
 package proxy
 
 const (
-	frameStart  = 32 << 10 // first size of a buffer, however large the frame claims to be
-	frameKeep   = 1 << 20  // larger buffers are kept until the garbage collector comes
-	framesKept  = 16       // per loop
-	frameGrowBy = 2
+	initialFrameCap = 32 << 10 // a buffer's first size, however large the frame's size field is
+	maxKeptFrameCap = 1 << 20  // larger buffers are kept only until the next garbage collections
+	maxKeptFrames   = 16       // free buffers that each loop keeps
+	frameGrowBy     = 2
 )
 
-// appendFrame appends b to a frame that will have size bytes. The buffer grows
-// with what has come, not with what was announced: ten thousand connections
-// that each announce 100 MiB cost nothing.
+// appendFrame appends b to a frame that will have size bytes. The buffer grows with the bytes that have arrived, not with the announced
+// size. So ten thousand connections that each announce 100 MiB cost nothing.
 func (l *loop) appendFrame(frame, b []byte, size int) []byte {
-	l.holdFrame(len(b), size)
+	l.countFrameBytes(len(b), size)
 	if need := len(frame) + len(b); need > cap(frame) {
-		bigger := l.getFrame(min(size, max(need, frameGrowBy*cap(frame), frameStart)))
+		bigger := l.getFrame(min(size, max(need, frameGrowBy*cap(frame), initialFrameCap)))
 		bigger = append(bigger, frame...)
 		l.putFrame(frame)
 		frame = bigger
@@ -21,11 +20,11 @@ func (l *loop) appendFrame(frame, b []byte, size int) []byte {
 	return append(frame, b...)
 }
 
-// holdFrame counts n bytes of a frame of size bytes as held. It counts those of large frames separately too, because
-// the budget has already granted them.
-func (l *loop) holdFrame(n, size int) {
-	if size >= freeFrameBytes {
-		l.whole.Add(int64(n))
+// countFrameBytes counts n bytes of a frame as buffered. size is the size of the whole frame. The bytes of large frames are also counted
+// separately, because the memory budget has already granted them.
+func (l *loop) countFrameBytes(n, size int) {
+	if size >= largeFrameBytes {
+		l.grantedBytes.Add(int64(n))
 	}
 	l.Hold(n)
 }
@@ -40,7 +39,7 @@ func (l *loop) getFrame(n int) []byte {
 			return b
 		}
 	}
-	if n > frameKeep {
+	if n > maxKeptFrameCap {
 		if b, ok := l.large.Get().(*[]byte); ok && cap(*b) >= n {
 			return (*b)[:0]
 		}
@@ -51,10 +50,10 @@ func (l *loop) getFrame(n int) []byte {
 func (l *loop) putFrame(b []byte) {
 	switch {
 	case cap(b) == 0:
-	case cap(b) > frameKeep:
+	case cap(b) > maxKeptFrameCap:
 		b = b[:0]
 		l.large.Put(&b)
-	case len(l.frames) < framesKept:
+	case len(l.frames) < maxKeptFrames:
 		l.frames = append(l.frames, b[:0])
 	}
 }

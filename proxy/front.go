@@ -21,65 +21,70 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// Source says how a front reaches its mirror's source.
+// Source holds the addresses and connection settings with which a front reaches the source cluster of its mirror.
 type Source struct {
 	// Bootstrap has addresses of the source, as host:port. All are tried.
 	Bootstrap []string
-	// TLS returns the settings for a client's next connection to the broker at addr. They must not hold Lockstep's own
-	// certificate. If TLS is nil, those connections are plaintext.
+	// TLS returns the settings for a client's next connection to the broker at addr. The settings must not contain Lockstep's own
+	// certificate. If TLS is nil, these connections are plaintext.
 	TLS func(addr string) *tls.Config
-	// ListenerTLS replaces TLS for the clients of single listeners. Its keys are their Listener.Address.
+	// ListenerTLS replaces TLS for the clients of single listeners. Its keys are the listeners' Listener.Address.
 	ListenerTLS map[string]func(addr string) *tls.Config
 	// ClientOptions set TLS and SASL for the proxy's own connection, which lists brokers and transactional ids.
 	ClientOptions []kgo.Opt
-	// View and Writer are those of the source's own ledger, if another mirror of this process writes into it. The front then
-	// shows its mirror topics as it does the destination's. Only [New] takes them, and [Front.SetSource] must not be called.
+	// View and Writer read and write the source's own ledger. They are set if another mirror of this process copies into the source. The
+	// front then serves the source's mirrored topics as it serves the destination's. Only [New] uses View and Writer, and with them
+	// [Front.SetSource] must not be called.
 	View   *ledger.View
 	Writer *ledger.Writer
 }
 
-// FrontSeen describes a front's clients since its last fence began.
+// FrontSeen holds statistics about a front's clients since a switch last began to make their requests wait (the switch's fence): how many
+// connections there are, how many moved, and how long they waited.
 type FrontSeen struct {
-	Connections int           // those that are open, or were when the fence ended
-	Moved       int           // those that were sent to the other side
-	Unread      int           // writes that were passed on, and whose answers no client got
-	LongestWait time.Duration // of a request at the fence
+	Connections int           // connections that are open, or were open when the switch's fence ended
+	Moved       int           // connections that were moved to the other cluster
+	Unread      int           // writes that reached a broker, but whose responses reached no client
+	LongestWait time.Duration // the longest time that the switch made a request wait
 }
 
-// Front controls the listeners whose Cutover names one mirror. They show either that mirror's source or the
-// destination. A front starts shut: it accepts connections, and they wait for Open. It is safe for concurrent use.
+// Front controls the listeners whose Cutover names one mirror. It passes their clients on to either the mirror's source or the destination,
+// and makes their requests wait during a switch. A new Front accepts connections, but their requests wait until Open is called. A Front is
+// safe for concurrent use.
 type Front struct {
-	p       *Proxy
-	mirror  string
-	routing atomic.Pointer[routing]
-	source  atomic.Pointer[cluster]
-	tally   tally
-	twin    *twin // nil unless the source has a ledger
-	rules   atomic.Pointer[waves.Rules]
-	whole   *Front // not nil: this is the front of one of its waves
-	split   atomic.Pointer[split]
-	// throttled is, for a root, until when any client of its listeners counts as throttled, in Unix nanoseconds.
-	throttled atomic.Int64
+	p            *Proxy
+	mirror       string
+	routing      atomic.Pointer[routing]
+	source       atomic.Pointer[cluster]
+	stats        frontStats
+	sourceLedger *clusterLedger // nil unless the source has a ledger
+	rules        atomic.Pointer[waves.Rules]
+	parent       *Front // for a wave's front, the front of the wave's mirror; otherwise nil
+	waveSet      atomic.Pointer[waveFrontSet]
+	// throttledUntil is the time, in Unix nanoseconds, until which some client of the front's listeners counts as throttled. It is set only
+	// on a mirror's front, not on a wave's.
+	throttledUntil atomic.Int64
 
-	settles turn.Turn
-	round   int64 // counts the calls of Settle, under that turn
+	settleLock  turn.Turn
+	settleRound int64 // counts the calls of Settle; guarded by settleLock
 
-	mu        sync.Mutex // serialises changes of routing and source; event loops never take it
-	endSource context.CancelFunc
-	ahead     *switched.Census // of the other side, as the last fence began
-	dropped   bool             // Drop was called since the last Open
-	writer    *ledger.Writer   // see UseLedger
-	gates     [2]zeroloss.Gate // by side; see Protect
+	mu          sync.Mutex // serialises changes of routing and source; event loops never take it
+	endSource   context.CancelFunc
+	otherTxnIDs *switched.Census // the transactional ids that the other cluster had when the switch's last fence began
+	dropped     bool             // Drop was called since the last Open
+	writer      *ledger.Writer   // set by UseLedger
+	policies    [2]zeroloss.Gate // by side; set by Protect
 }
 
-// routing says where a front's clients go, and which of their requests pass. It is immutable.
+// routing is an immutable snapshot of a front's state. It says to which cluster the front's clients go, and which of their requests may
+// pass.
 type routing struct {
-	route *route // nil until the first Open
-	level level
-	hold  *hold // not nil: no transaction may begin
+	route    *route // nil until the first Open
+	level    fenceLevel
+	txnPause *txnPause // not nil while requests that would begin a transaction must wait
 }
 
-// Front returns the front of a mirror, or nil if no listener is one.
+// Front returns the front of a mirror, or nil if no listener is a front for that mirror.
 func (p *Proxy) Front(mirror string) *Front { return p.fronts[mirror] }
 
 // frontOf returns a listener's front, and creates it for the first listener that names the mirror.
@@ -93,7 +98,8 @@ func (p *Proxy) frontOf(l Listener, sources map[string]Source) (*Front, error) {
 	return f, f.SetSource(sources[l.Cutover])
 }
 
-// SetSource replaces the way to the source. Clients that are on the source get their answers and then move, as in Open.
+// SetSource replaces the addresses and settings with which the front reaches the source. Clients that are on the source get their
+// outstanding responses, and then move to new broker connections, as in Open.
 func (f *Front) SetSource(s Source) error {
 	if len(s.Bootstrap) == 0 {
 		return fmt.Errorf("the front of mirror %q needs a bootstrap address of its source", f.mirror)
@@ -125,23 +131,25 @@ func (f *Front) SetSource(s Source) error {
 	return nil
 }
 
-// reroute moves the clients that are on the source to a new way there. The caller holds f.mu.
+// reroute moves the clients that are on the source to c, which reaches the source with new settings. The caller holds f.mu.
 func (f *Front) reroute(c *cluster) {
 	if g := f.routing.Load(); g.route != nil && g.route.side == epoch.SideSource {
-		f.set(&routing{route: &route{cluster: c, handler: g.route.handler, raise: g.route.raise, plain: g.route.plain}, level: g.level})
+		f.setRouting(&routing{route: &route{cluster: c, handler: g.route.handler, epochRaise: g.route.epochRaise, plain: g.route.plain}, level: g.level})
 	}
 }
 
 var errEnded = errors.New("the proxy has ended")
 
-// Open lets requests pass to one side. If the clients are there already, the requests that waited go on. Otherwise
-// each connection gets a broker of the other side once its answers are out. One with a SASL login that only one side would know, or that has agreed on
-// versions that the other side lacks, closes instead, and its client sends those requests again (W9).
+// Open lets requests pass to the cluster on one side. If the clients are on that cluster already, the waiting requests continue. Otherwise
+// each connection gets a broker of that cluster once its outstanding responses are sent.
 //
-// On the source, raise is added to all current leader epochs, because clients ignore lower ones than they have seen
-// (W11). Open is idempotent and does not block.
+// A connection closes instead if its SASL login is valid on only one cluster, or if it uses API versions that the new cluster doesn't
+// support. Its client then sends the waiting requests again (W9).
+//
+// On the source, raise is added to all current leader epochs, because clients ignore epochs that are lower than those they have seen (W11).
+// Open is idempotent and does not block.
 func (f *Front) Open(side epoch.Side, raise int32) {
-	if side == epoch.SideDestination && f.twin == nil {
+	if side == epoch.SideDestination && f.sourceLedger == nil {
 		raise = 0
 	}
 	f.mu.Lock()
@@ -149,42 +157,43 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 
 	was := f.routing.Load()
 	to := was.route
-	if to == nil || to.side != side || to.raise != raise {
+	if to == nil || to.side != side || to.epochRaise != raise {
 		to = f.newRoute(side, raise, to != nil && to.side != side)
-		if f.whole != nil && was.route == nil {
-			// A wave's front opens for the first time, and takes its clients over from its mirror's front.
-			to = f.shared(to)
-			defer f.whole.sortSessions()
+		if f.parent != nil && was.route == nil {
+			// A wave's front opens for the first time, and takes over the wave's clients from the mirror's front.
+			to = f.sharedRoute(to)
+			defer f.parent.assignSessions()
 		}
-		to.topology.poke()
+		to.topology.requestRefresh()
 		f.p.log.Info("the front is open", "mirror", f.mirror, "shows", f.p.nameOf(side), "epochs_raised_by", raise)
 	} else if was.level == levelOpen {
 		// The front is open to that side already. Only new transactions may still be waiting (HoldTransactions).
-		if was.hold != nil {
-			f.set(&routing{route: to, level: levelOpen})
+		if was.txnPause != nil {
+			f.setRouting(&routing{route: to, level: levelOpen})
 		}
 		return
 	}
 
-	f.ahead = nil
+	f.otherTxnIDs = nil
 	f.dropped = false
-	f.tally.end(to != was.route)
-	f.set(&routing{route: to, level: levelOpen})
+	f.stats.end(to != was.route)
+	f.setRouting(&routing{route: to, level: levelOpen})
 }
 
-// newRoute chooses the handler for a side. Until its clients have been away, the source needs none.
+// newRoute creates the route to a side, and chooses its handler. The source needs no handler until its clients have been on the other
+// cluster.
 func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
-	r := &route{cluster: f.clusterOn(side), gate: f.gates[side], handler: f.p.destination.handler, raise: raise}
+	r := &route{cluster: f.clusterOn(side), policy: f.policies[side], handler: f.p.destination.handler, epochRaise: raise}
 	if moving {
-		r.moved = time.Now()
+		r.movedAt = time.Now()
 	}
 
-	at := f.sideOf(side)
+	at := f.ledgerOf(side)
 	as := side
 	book := at.book(f.mirror)
 	noted := side
 	switch {
-	case f.twin != nil:
+	case f.sourceLedger != nil:
 		r.handler = at.handlers
 		as = epoch.SideDestination
 		f.p.readSeats(r)
@@ -192,7 +201,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 			r.handler = switched.NewReturn(raise, moving, r.cluster).WithEnds(returnnote.Get(at.view, f.mirror))
 			r.through = &route{cluster: r.cluster, handler: at.handlers}
 		}
-		book, noted = txnnote.OfCluster(book, f.sideOf(side.Other()).book(f.mirror))
+		book, noted = txnnote.OfCluster(book, f.ledgerOf(side.Other()).book(f.mirror))
 	case side == epoch.SideSource:
 		r.handler = noHandler{}
 		if moving || raise > 0 {
@@ -200,51 +209,52 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 		}
 	}
 
-	// Transactional producers that come with a switch meet a coordinator that doesn't know them (W5).
+	// After a switch, transactional producers reach a coordinator that has no state for them (W5).
 	inner, ok := r.handler.(switched.Handler)
-	stay := f.stayOn(book, noted, moving)
-	takings := f.takingsOn(side, stay)
-	f.tellStay(side, stay)
+	stay := f.movedProducers(book, noted, moving)
+	inits := f.newInitRecorder(side, stay)
+	f.storeMove(side, stay)
 	if stay != nil {
 		if len(stay.IDs) > 0 || stay.Blind {
 			if !ok {
 				inner = switched.NewReturn(raise, moving, r.cluster)
 			}
 			carried := switched.NewCarried(inner, f.coordinators(side), book, stay)
-			carried.Adopted = func(t txnnote.Taking) { takings.note(t) }
+			carried.Adopted = func(t txnnote.Taking) { inits.store(t) }
 			if as == epoch.SideDestination && at.handlers != nil {
 				carried.Recall = at.handlers.Recall
 			}
 			r.handler = carried
 		}
-	} else if ok && moving && f.ahead != nil {
-		// The ledger has no note of this switch, so each such producer aborts once, and then goes on.
+	} else if ok && moving && f.otherTxnIDs != nil {
+		// The ledger has no note about this switch's producers, so each transactional producer aborts once, and then continues.
 		var behind *switched.Census
 		if !f.dropped {
 			behind = switched.TakeCensus(f.coordinators(side.Other()))
 		}
-		r.handler = switched.NewTransactions(inner, f.ahead, behind)
+		r.handler = switched.NewTransactions(inner, f.otherTxnIDs, behind)
 	}
 
 	r.plain = r.handler == requestHandler(noHandler{}) || r.handler == requestHandler(at.handlers)
 	if at.writer != nil && at.view != nil {
-		r.handler = &witness{requestHandler: r.handler, p: f.p, view: at.view, writer: at.writer, side: as, takings: takings}
+		r.handler = &recordingHandler{requestHandler: r.handler, p: f.p, view: at.view, writer: at.writer, side: as, inits: inits}
 	}
 	return r
 }
 
-// UseLedger lets transactional producers go on after a switch without an error, and notes which topics clients delete.
-// It needs Options.View, and must be called before the first Open. Without it, each such producer aborts once, and no
-// deletion follows at a switch.
+// UseLedger lets the front write to the ledger. Transactional producers then continue after a switch without an error, and the front stores
+// which topics clients delete. UseLedger needs Options.View, and must be called before the first Open. Without it, each transactional
+// producer aborts once, and a switch doesn't repeat deletions on the other cluster.
 func (f *Front) UseLedger(w *ledger.Writer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.writer = w
 }
 
-// stayOn returns the ledger's note about the transactional ids that a switch has brought to a side, or nil. Their producers need it to go
-// on without an error. moving says that the clients are coming to that side right now. An earlier release notes nothing.
-func (f *Front) stayOn(book txnnote.Book, side epoch.Side, moving bool) *txnnote.Stay {
+// movedProducers returns the ledger note that lists the transactional ids that a switch has moved to a side, or nil. Their producers need
+// the note to continue without an error. moving says that the clients are moving to that side right now. Earlier releases of Lockstep don't
+// store the note.
+func (f *Front) movedProducers(book txnnote.Book, side epoch.Side, moving bool) *txnnote.Stay {
 	if book.View == nil || book.Writer == nil {
 		return nil
 	}
@@ -257,9 +267,10 @@ func (f *Front) stayOn(book txnnote.Book, side epoch.Side, moving bool) *txnnote
 	if stay == nil || !moving {
 		return stay
 	}
-	newestSucceeded := !now.Moving && !now.Aborted // The newest try of a switch has ended, and was not given up.
+	newestSucceeded := !now.Moving && !now.Aborted // The newest attempt of a switch has ended, and was not given up.
 	if newestSucceeded && stay.Attempt != now.Attempt {
-		// That try is the one that brings the clients here. A note from another try describes the producers as they were at another time.
+		// The newest attempt is the one that moves the clients here. A note from another attempt describes the producers as they were at
+		// another time.
 		return nil
 	}
 	return stay
@@ -285,23 +296,24 @@ func (f *Front) showsDestination() bool {
 	return r != nil && r.side == epoch.SideDestination
 }
 
-// ServesSource reports whether the front is open to a source whose brokers it knows. It then needs no destination.
+// ServesSource reports whether the front passes requests to the source, and has the list of the source's brokers. The front then works
+// without the destination.
 func (f *Front) ServesSource() bool {
 	g := f.routing.Load()
 	return g.level == levelOpen && g.route.side == epoch.SideSource && len(g.route.topology.snap.Load().brokers) > 0
 }
 
-// set puts a routing into effect and wakes the sessions. The caller holds f.mu.
-func (f *Front) set(g *routing) {
-	if was := f.routing.Swap(g); was.hold != nil {
-		was.hold.end()
+// setRouting puts g into effect and wakes the sessions. The caller holds f.mu.
+func (f *Front) setRouting(g *routing) {
+	if was := f.routing.Swap(g); was.txnPause != nil {
+		was.txnPause.end()
 	}
-	for _, l := range f.p.engine.loops {
-		l.Post(func() { f.sessionsOn(l, (*session).gateChanged) })
+	for _, l := range f.p.pool.loops {
+		l.Post(func() { f.sessionsOn(l, (*session).frontChanged) })
 	}
 }
 
-// sessionsOn calls do for the front's sessions on a loop. It must run there.
+// sessionsOn calls do for each of the front's sessions on loop l. It must be called on that loop.
 func (f *Front) sessionsOn(l *loop, do func(*session)) {
 	for s := range l.sessions {
 		if s.front == f {
@@ -310,19 +322,20 @@ func (f *Front) sessionsOn(l *loop, do func(*session)) {
 	}
 }
 
-// Seen reports on the clients. After a fence, the figures are final when Open returns.
-func (f *Front) Seen() FrontSeen { return f.tally.seen() }
+// Seen returns statistics about the front's clients. After a call of Fence, the figures are final when Open returns.
+func (f *Front) Seen() FrontSeen { return f.stats.snapshot() }
 
-// tally collects a FrontSeen. The event loops use only its atomic fields.
-type tally struct {
-	open, routed    atomic.Int64 // sessions, and those of them that have a route
+// frontStats holds the counters of a front's connections and waiting requests, from which [Front.Seen] builds its report. The event loops
+// use only the atomic fields.
+type frontStats struct {
+	open, routed    atomic.Int64 // all sessions, and the sessions that are connected to a broker
 	dropped, unread atomic.Int64
 	firstWait       atomic.Pointer[time.Time]
 	final           atomic.Pointer[FrontSeen]
 	fenced          bool // guarded by Front.mu
 }
 
-func (t *tally) begin() {
+func (t *frontStats) begin() {
 	t.fenced = true
 	t.dropped.Store(0)
 	t.unread.Store(0)
@@ -330,18 +343,18 @@ func (t *tally) begin() {
 	t.final.Store(nil)
 }
 
-func (t *tally) waits() {
+func (t *frontStats) markWaiting() {
 	if t.firstWait.Load() == nil {
 		t.firstWait.CompareAndSwap(nil, new(time.Now()))
 	}
 }
 
-func (t *tally) end(moved bool) {
+func (t *frontStats) end(moved bool) {
 	if !t.fenced {
 		t.firstWait.Store(nil)
 		return
 	}
-	s := t.seen()
+	s := t.snapshot()
 	if moved {
 		s.Moved = int(t.routed.Load() + t.dropped.Load())
 		s.Connections = max(s.Connections, s.Moved)
@@ -350,7 +363,7 @@ func (t *tally) end(moved bool) {
 	t.final.Store(&s)
 }
 
-func (t *tally) seen() FrontSeen {
+func (t *frontStats) snapshot() FrontSeen {
 	if s := t.final.Load(); s != nil {
 		return *s
 	}

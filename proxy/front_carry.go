@@ -10,13 +10,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A closed connection costs clients more than an election does. franz-go doubles its back-off, and sarama's producer
-// uses up its retries and can double records. So where it can, a move keeps the client's connection and replaces only
-// the broker behind it. The new broker's NOT_LEADER and NOT_COORDINATOR then send the client on.
+// A closed connection costs clients more than a leader election does. franz-go doubles its back-off, and sarama's producer uses up its
+// retries and can duplicate records. So where possible, a front that moves a client keeps the client's connection, and replaces only the
+// broker behind it. The new broker's NOT_LEADER and NOT_COORDINATOR errors then direct the client to the right brokers.
 
-// portable reports whether what the client has agreed on this connection also holds at the cluster that its front
-// shows now. A login that a broker has verified never does, because the proxy keeps no credentials to repeat it with (W14).
-func (s *session) portable() bool {
+// canKeepConnection reports whether the client's connection can stay open when it moves to the front's current cluster. The connection's
+// login and API versions must be valid on that cluster too. A login that a broker has verified never is, because the proxy keeps no
+// credentials with which to repeat it (W14).
+func (s *session) canKeepConnection() bool {
 	there := s.front.routing.Load().route.topology.snap.Load().common
 	switch {
 	case s.listener.CloseAtSwitch:
@@ -29,82 +30,86 @@ func (s *session) portable() bool {
 		// The connection is about to close anyway.
 		return false
 	}
-	// The client goes on using the API versions that it has chosen here, so the other cluster must support them.
-	return there.covers(s.visit.offered)
+	// The client goes on using the API versions that it has chosen on this connection, so the other cluster must support them.
+	return there.covers(s.frontState.offered)
 }
 
-// onlyWaits reports whether the session can leave its broker right now without the client losing anything. No frame may be under way, and
-// the broker may owe only responses that the front can give in its place, such as an empty one to a Fetch.
-func (s *session) onlyWaits() bool {
+// canLeaveBroker reports whether the session can give up its broker connection right now without the client losing anything. No frame may
+// be half transferred. The only open requests may be those to which the front can respond itself, such as a Fetch, which gets an empty
+// response.
+func (s *session) canLeaveBroker() bool {
 	switch {
-	case s.writing():
-		// Only the broker can tell what becomes of a write that it may not have handled yet.
+	case s.hasOpenWrites():
+		// A write may still be open, and only the broker can report its outcome.
 		return false
 	case s.resp.midFrame():
 		// The broker has sent only a part of a response.
 		return false
-	case s.asked.claim != nil || s.answers.claim != nil:
+	case s.reqMemory.request != nil || s.respMemory.request != nil:
 		// A request or a response has begun to arrive, and waits for room in the proxy's memory budget.
 		return false
 	case len(s.held.list) > 0:
-		// Responses are held for zero_loss, and must reach the client before any later one.
+		// Responses are held for zero_loss, and must reach the client before any later response.
 		return false
 	}
 
 	for h := range s.openRequests {
-		if s.endOfWait(h) == nil {
+		if s.longPollResponse(h) == nil {
 			return false
 		}
 	}
 	return true
 }
 
-// carryOver parts a session from its broker. The client's next request dials the other cluster.
-func (s *session) carryOver() {
+// leaveBroker ends the session's broker connection, and keeps the client's connection open. At the client's next request, the session dials
+// the other cluster.
+func (s *session) leaveBroker() {
 	s.enter()
 	defer s.leave()
 	for h := range s.openRequests {
-		s.client.Write(s.endOfWait(h))
+		s.client.Write(s.longPollResponse(h))
 	}
 	s.abandonRequests()
 	s.endSwap()
-	s.endHearing()
+	s.endSampling()
 	s.upstream.Finish(s.p.limits().linger())
-	s.front.tally.routed.Add(-1)
+	s.front.stats.routed.Add(-1)
 	s.log.Debug("the connection stays open, and gets a broker of the other cluster")
 
 	s.upstream = nil
 	s.upstreamFull = false
 	s.route = nil
-	s.known = nil
+	s.apiVersions = nil
 	s.state = virtual.ConnState{}
-	s.brokerID = s.visit.wanted
-	s.visit.departure = departure{}
-	s.visit.throttle = throttle{}
+	s.brokerID = s.frontState.wantedBroker
+	s.frontState.moveState = moveState{}
+	s.frontState.throttle = throttleState{}
 }
 
-// endOfWait returns the answer that ends a request which brokers keep for long, or nil for any other request.
-func (s *session) endOfWait(h requestHead) []byte {
+// longPollResponse returns a response with which the front can end a request that brokers keep waiting for long, such as a Fetch. It
+// returns nil for any other request.
+func (s *session) longPollResponse(h requestHead) []byte {
 	if h.key == protocol.KeyFetch {
-		return framed(h, s.noRecords(h.version))
+		return responseFrame(h, s.noRecordsBody(h.version))
 	}
 	if body := switched.Resigned(h.key, h.version); body != nil {
-		return framed(h, body)
+		return responseFrame(h, body)
 	}
 	return nil
 }
 
-// noRecords returns the body of an answer on which the client sends a whole Fetch at once. kafka-go has no fetch sessions, and
-// would hand an error about one to its application.
-func (s *session) noRecords(version int16) []byte {
-	if s.visit.sessionless {
+// noRecordsBody returns the body of a Fetch response without records, after which the client sends a full Fetch at once. A client without a
+// fetch session gets no error code, because kafka-go would pass an error about fetch sessions to its application.
+func (s *session) noRecordsBody(version int16) []byte {
+	if s.frontState.sessionless {
 		return emptyFetch(version, 0)
 	}
 	return noFetchSession(version)
 }
 
-// noFetchSession returns the body of an answer that ends a fetch session. franz-go would stop using them after an answer without an
-// error, and after FETCH_SESSION_ID_NOT_FOUND for a session's first request (source.fetch in kgo/source.go).
+// noFetchSession returns the body of a Fetch response that ends a fetch session, with INVALID_FETCH_SESSION_EPOCH. franz-go would stop
+// using fetch sessions after a response without an error, and after FETCH_SESSION_ID_NOT_FOUND for a session's first request (source.fetch
+// in kgo/source.go).
 func noFetchSession(version int16) []byte {
 	return emptyFetch(version, kerr.InvalidFetchSessionEpoch.Code)
 }
@@ -115,7 +120,7 @@ func emptyFetch(version, code int16) []byte {
 	return bytes.Join(body.Bufs(), nil)
 }
 
-func framed(h requestHead, body []byte) []byte {
+func responseFrame(h requestHead, body []byte) []byte {
 	frame := protocol.AppendResponseHeader(make([]byte, protocol.FrameSizeLen, 32), h.key, h.version, h.corr)
 	frame = append(frame, body...)
 	protocol.AppendFrameSize(frame[:0], len(frame)-protocol.FrameSizeLen)

@@ -26,7 +26,7 @@ func carryingFront(t testing.TB) (*frontRig, *rawClient) {
 
 func (r *frontRig) knowVersions() {
 	for _, side := range []epoch.Side{epoch.SideSource, epoch.SideDestination} {
-		r.clusterOn(side).topology.snap.Store(&topoSnap{common: &versions{}})
+		r.clusterOn(side).topology.snap.Store(&topoSnap{common: &versionRanges{}})
 	}
 }
 
@@ -65,7 +65,7 @@ func TestMoveKeepsConnectionsW9(t *testing.T) {
 		idle.send(produceFrame(2, 1))
 		idle.hears(2, "destination")
 		require.Zero(t, closedFor(r.p, ReasonSwitched))
-		require.EqualValues(t, 201, r.tally.routed.Load())
+		require.EqualValues(t, 201, r.stats.routed.Load())
 	})
 }
 
@@ -135,7 +135,7 @@ func TestMoveEndsAHandledFetchW9(t *testing.T) {
 		require.ErrorIs(t, <-handler.ended, virtual.ErrExchangeOver)
 		c.send(produceFrame(2, 1))
 		c.hears(2, "source")
-		eventually(t, "no memory is held", func() bool { held, _ := r.p.engine.Held(); return held == 0 })
+		eventually(t, "no memory is held", func() bool { held, _ := r.p.pool.Held(); return held == 0 })
 	})
 }
 

@@ -66,7 +66,7 @@ func TestAnyBrokerStandsInW10(t *testing.T) {
 	// A broker that joins later gets its own clients.
 	_, _, err := dst.AddNode(2, 0)
 	require.NoError(t, err)
-	r.p.destination.topology.poke()
+	r.p.destination.topology.requestRefresh()
 	eventually(t, "the stand-in is dismissed", func() bool { return closedFor(r.p, ReasonDraining) == 1 })
 }
 
@@ -132,6 +132,6 @@ func TestFrontOffersTransactionsThatBothSidesSpeakW5(t *testing.T) {
 			ClientSoftwareVersion: "1",
 		})
 		require.Zero(t, a.ErrorCode)
-		require.Equal(t, want, slices.ContainsFunc(a.FinalizedFeatures, newTransactions))
+		require.Equal(t, want, slices.ContainsFunc(a.FinalizedFeatures, isTransactionsV2))
 	}
 }

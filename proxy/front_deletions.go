@@ -19,88 +19,91 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// witness notes in the ledger which topics, records and ACLs a front's clients delete. Only such a deletion is surely meant.
-// The client's answer waits for the note, and a fence waits for that answer, so no switch misses one. If the note can't be
-// stored, the deletion counts like one that was made past the front, and its copy is kept.
-type witness struct {
+// recordingHandler wraps a front's request handler, and stores in the ledger which topics, records and ACLs the clients delete. Only a
+// deletion that was seen in this way is certain to be intended, and safe to repeat on the copy. The handler also has InitProducerId
+// requests recorded.
+//
+// The client's response waits until the deletion is stored, and a switch waits for that response, so no switch misses a deletion. If the
+// deletion can't be stored, it counts as one that bypassed the front, and the copy is kept.
+type recordingHandler struct {
 	requestHandler
 	p      *Proxy
 	view   *ledger.View
 	writer *ledger.Writer
-	side   epoch.Side // of that ledger's mirror
+	side   epoch.Side // the cluster's side in the mirror that writes this ledger
 
-	takings *takings // records which transactional ids producers initialise after a switch; may be nil
+	inits *initRecorder // records which transactional ids producers initialise after a switch; may be nil
 }
 
 var _ interface {
 	framePeeker
 	topicsVersioner
 	requestEditor
-} = (*witness)(nil)
+} = (*recordingHandler)(nil)
 
 const (
-	// witnessWait bounds how long a client of the source waits for the destination.
-	witnessWait = 2 * time.Second
-	// metadataWithIDs is the first version of Metadata whose answer has topic ids.
+	// deletionNoteWait limits how long a client of the source waits for its deletion to be stored in the destination's ledger.
+	deletionNoteWait = 2 * time.Second
+	// metadataWithIDs is the first version of Metadata whose response has topic ids.
 	metadataWithIDs = 10
 )
 
-func deletes(key int16) bool {
+func isDeletion(key int16) bool {
 	return key == protocol.KeyDeleteTopics || key == protocol.KeyDeleteRecords || key == protocol.KeyDeleteACLs
 }
 
-func (w *witness) notesTaking(key int16) bool {
-	return key == protocol.KeyInitProducerID && w.takings != nil
+func (w *recordingHandler) recordsInit(key int16) bool {
+	return key == protocol.KeyInitProducerID && w.inits != nil
 }
 
-func (w *witness) Takes(hdr protocol.RequestHeader) bool {
-	return deletes(hdr.Key) || w.notesTaking(hdr.Key) || w.requestHandler.Takes(hdr)
+func (w *recordingHandler) Takes(hdr protocol.RequestHeader) bool {
+	return isDeletion(hdr.Key) || w.recordsInit(hdr.Key) || w.requestHandler.Takes(hdr)
 }
 
 // Concerns reports whether a request needs Handle. If not, it goes straight to the broker.
-func (w *witness) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
+func (w *recordingHandler) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	inner, ok := w.requestHandler.(framePeeker)
 	if !ok {
-		// The wrapped handler can't rule a request out by its content, so it has to see them all.
+		// The wrapped handler can't rule a request out by its content, so it has to see every request.
 		return true
 	}
-	if deletes(hdr.Key) || w.notesTaking(hdr.Key) {
-		// The witness must see each deletion and each InitProducerId, to record it in the ledger.
+	if isDeletion(hdr.Key) || w.recordsInit(hdr.Key) {
+		// This handler must see each deletion and each InitProducerId, to store them in the ledger.
 		return true
 	}
 	return inner.Concerns(hdr, frame)
 }
 
-func (w *witness) TopicsVersion() uint64 {
+func (w *recordingHandler) TopicsVersion() uint64 {
 	if inner, ok := w.requestHandler.(topicsVersioner); ok {
 		return inner.TopicsVersion()
 	}
 	return 0
 }
 
-func (w *witness) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
+func (w *recordingHandler) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
 	if inner, ok := w.requestHandler.(requestEditor); ok {
 		return inner.Outgoing(hdr, asked, body...)
 	}
 	return nil
 }
 
-// Handle first asks for the ids of the topics to delete. Their names would not do: a source that has lost a topic may
-// have a new one of that name.
-func (w *witness) Handle(x virtual.Exchange) {
+// Handle serves a request, and stores a deletion in the ledger. Before a DeleteTopics, it requests the ids of the topics. Their names are
+// not enough, because a source that has lost a topic may have a new topic of the same name.
+func (w *recordingHandler) Handle(x virtual.Exchange) {
 	hdr := x.Header()
-	own, ok := x.(*exchange)
-	if ok && w.notesTaking(hdr.Key) {
-		w.takings.handle(own, w.requestHandler)
+	ex, ok := x.(*exchange)
+	if ok && w.recordsInit(hdr.Key) {
+		w.inits.handle(ex, w.requestHandler)
 		return
 	}
-	if !ok || !deletes(hdr.Key) {
+	if !ok || !isDeletion(hdr.Key) {
 		w.requestHandler.Handle(x)
 		return
 	}
-	d := &deletion{exchange: own, w: w, ids: map[string]ledger.ID{}}
+	d := &deletionExchange{exchange: ex, w: w, ids: map[string]ledger.ID{}}
 	q := kmsg.NewPtrDeleteTopicsRequest()
-	if hdr.Key == protocol.KeyDeleteACLs { // no other handler takes it
+	if hdr.Key == protocol.KeyDeleteACLs { // no other handler takes DeleteAcls
 		d.Forward()
 		return
 	}
@@ -108,26 +111,26 @@ func (w *witness) Handle(x virtual.Exchange) {
 		w.requestHandler.Handle(d)
 		return
 	}
-	look := kmsg.NewPtrMetadataRequest()
+	metadata := kmsg.NewPtrMetadataRequest()
 	for _, name := range q.TopicNames {
-		look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+		metadata.Topics = append(metadata.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 	}
 	for _, t := range q.Topics {
 		if t.Topic != nil {
-			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
+			metadata.Topics = append(metadata.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
 		}
 	}
 	oldest, newest, _ := x.UpstreamVersion(protocol.KeyMetadata)
-	if len(look.Topics) == 0 || newest < metadataWithIDs {
+	if len(metadata.Topics) == 0 || newest < metadataWithIDs {
 		w.requestHandler.Handle(d)
 		return
 	}
-	look.Version = max(oldest, metadataWithIDs)
-	d.ask(look.Key(), look.Version, look.AppendTo(nil), func(body []byte) {
-		if resp := (kmsg.MetadataResponse{Version: look.Version}); resp.ReadFrom(body) == nil {
+	metadata.Version = max(oldest, metadataWithIDs)
+	d.request(metadata.Key(), metadata.Version, metadata.AppendTo(nil), func(body []byte) {
+		if resp := (kmsg.MetadataResponse{Version: metadata.Version}); resp.ReadFrom(body) == nil {
 			for _, t := range resp.Topics {
 				if t.Topic != nil {
-					d.ids[*t.Topic] = w.shown(*t.Topic, t.TopicID)
+					d.ids[*t.Topic] = w.clientTopicID(*t.Topic, t.TopicID)
 				}
 			}
 		}
@@ -135,57 +138,59 @@ func (w *witness) Handle(x virtual.Exchange) {
 	})
 }
 
-// shown returns the id that clients see for a topic that has the given one at the brokers.
-func (w *witness) shown(topic string, id ledger.ID) ledger.ID {
+// clientTopicID returns the id that clients see for a topic whose id at the brokers is id.
+func (w *recordingHandler) clientTopicID(topic string, id ledger.ID) ledger.ID {
 	if ids := w.view.TopicIDs(topic); w.side == epoch.SideDestination && ids.Own == id && !ids.Shown.IsZero() {
 		return ids.Shown
 	}
 	return id
 }
 
-// copied reports whether the other cluster may have records of a topic. Only the source's are known here.
-func (w *witness) copied(topic string) bool {
+// mayBeCopied reports whether the other cluster may have records of a topic. This ledger lists only the topics that are copied from the
+// source, so on the destination the result is always true.
+func (w *recordingHandler) mayBeCopied(topic string) bool {
 	return w.side == epoch.SideDestination || w.view.HasTopic(topic)
 }
 
-// deletion is the exchange of one DeleteTopics, DeleteRecords or DeleteAcls. It sees the answer, whether a handler or the broker makes it.
-type deletion struct {
+// deletionExchange wraps the handling of one DeleteTopics, DeleteRecords or DeleteAcls request. It intercepts the response, whether that
+// comes from a handler or from the broker, and stores the successful deletions in the ledger before the client gets the response.
+type deletionExchange struct {
 	*exchange
-	w   *witness
-	ids map[string]ledger.ID // of the topics that the request names
+	w   *recordingHandler
+	ids map[string]ledger.ID // the ids of the request's topics, by name
 }
 
-func (d *deletion) ask(key, version int16, body []byte, then func(answer []byte)) {
-	d.AskFrame(key, version, [][]byte{body}, func(answer []byte, err error) {
+func (d *deletionExchange) request(key, version int16, body []byte, then func(response []byte)) {
+	d.AskFrame(key, version, [][]byte{body}, func(response []byte, err error) {
 		if err == nil {
-			then(answer)
+			then(response)
 		} else if !errors.Is(err, virtual.ErrExchangeOver) {
 			d.Close(virtual.FaultBrokerEOF, err)
 		}
 	})
 }
 
-func (d *deletion) Forward() {
-	d.ask(d.hdr.Key, d.hdr.Version, d.frame[d.hdr.HeaderLen:], func(answer []byte) { d.Reply([][]byte{answer}) })
+func (d *deletionExchange) Forward() {
+	d.request(d.hdr.Key, d.hdr.Version, d.frame[d.hdr.HeaderLen:], func(response []byte) { d.Reply([][]byte{response}) })
 }
 
-func (d *deletion) Reply(body [][]byte) {
-	answer := bytes.Join(body, nil)
-	reply := sync.OnceFunc(func() { d.exchange.Reply([][]byte{answer}) })
+func (d *deletionExchange) Reply(body [][]byte) {
+	response := bytes.Join(body, nil)
+	reply := sync.OnceFunc(func() { d.exchange.Reply([][]byte{response}) })
 	switch d.hdr.Key {
 	case protocol.KeyDeleteRecords:
-		d.store(d.recordNotes(answer), reply)
+		d.store(d.recordNotes(response), reply)
 	case protocol.KeyDeleteACLs:
-		d.store(d.aclNotes(answer), reply)
+		d.store(d.aclNotes(response), reply)
 	default:
-		d.store(d.topicNotes(answer), reply)
+		d.store(d.topicNotes(response), reply)
 	}
 }
 
-// store calls reply, on the loop, when the notes are in the ledger or the client has waited long enough.
-func (d *deletion) store(notes []*ledger.Note, reply func()) {
+// store writes notes to the ledger. It calls reply on the event loop when the write has ended, or after deletionNoteWait.
+func (d *deletionExchange) store(notes []*ledger.Note, reply func()) {
 	stores := len(notes) > 0 && d.w.view.Fresh() && d.w.p.background(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, trimWait)
+		ctx, cancel := context.WithTimeout(ctx, deletionWriteTimeout)
 		defer cancel()
 		if err := d.w.writer.PutNotes(ctx, notes...); err != nil {
 			d.w.p.log.Warn("the ledger does not know that a client has deleted topics, records or ACLs, so their copies may be kept",
@@ -194,17 +199,17 @@ func (d *deletion) store(notes []*ledger.Note, reply func()) {
 		d.Post(reply)
 	})
 	if stores {
-		d.After(witnessWait, reply)
+		d.After(deletionNoteWait, reply)
 	} else {
 		reply()
 	}
 }
 
-// topicNotes returns one for each topic that the answer calls deleted. The ledger can't tell which of them have a copy,
-// because the mirror may have listed a new topic and be about to enter it.
-func (d *deletion) topicNotes(answer []byte) (notes []*ledger.Note) {
+// topicNotes returns a ledger note for each topic that the response reports as deleted. It includes topics that the ledger doesn't list as
+// mirrored, because the mirror may have found a new topic and be about to register it.
+func (d *deletionExchange) topicNotes(response []byte) (notes []*ledger.Note) {
 	resp := kmsg.DeleteTopicsResponse{Version: d.hdr.Version}
-	if resp.ReadFrom(answer) != nil {
+	if resp.ReadFrom(response) != nil {
 		return nil
 	}
 	for _, t := range resp.Topics {
@@ -220,11 +225,12 @@ func (d *deletion) topicNotes(answer []byte) (notes []*ledger.Note) {
 	return notes
 }
 
-// recordNotes returns a note for each topic of which a client has deleted records. Without it, the mirror could take a large deletion for a
-// loss on the source, and keep the records in the copy. It spares the ledger the applications that delete some all the time.
-func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
+// recordNotes returns a ledger note for each topic of which a client has deleted records. Without the note, the mirror could take a large
+// deletion for data loss on the source, and keep the records in the copy. To limit the writes to the ledger, recordNotes leaves out most
+// deletions of applications that delete records all the time.
+func (d *deletionExchange) recordNotes(response []byte) (notes []*ledger.Note) {
 	resp := kmsg.DeleteRecordsResponse{Version: d.hdr.Version}
-	if resp.ReadFrom(answer) != nil {
+	if resp.ReadFrom(response) != nil {
 		return nil
 	}
 	for _, t := range resp.Topics {
@@ -232,12 +238,12 @@ func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
 		switch {
 		case !done:
 			// The broker has refused the deletion for every partition.
-		case !d.w.copied(t.Topic):
+		case !d.w.mayBeCopied(t.Topic):
 			// The other cluster has no records of this topic that could be deleted too.
 		case lossnote.Transient(t.Topic):
 			// Kafka Streams deletes the records of a repartition topic all the time.
 		case time.Since(deletenote.Trimmed(d.w.view, t.Topic)) < lossnote.Window/2:
-			// A note counts for lossnote.Window. The ledger has one about this topic that is good for at least half of that time.
+			// A ledger note is valid for lossnote.Window. The existing note about this topic stays valid for at least half of that time.
 		default:
 			notes = append(notes, deletenote.Trim(t.Topic, time.Now()))
 		}
@@ -245,10 +251,11 @@ func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
 	return notes
 }
 
-// aclNotes does the same for ACLs. The answer lists each one that a filter of the request has matched.
-func (d *deletion) aclNotes(answer []byte) (notes []*ledger.Note) {
+// aclNotes returns a ledger note for each ACL that a client has deleted. The response lists every ACL that a filter of the request has
+// matched.
+func (d *deletionExchange) aclNotes(response []byte) (notes []*ledger.Note) {
 	resp := kmsg.DeleteACLsResponse{Version: d.hdr.Version}
-	if resp.ReadFrom(answer) != nil {
+	if resp.ReadFrom(response) != nil {
 		return nil
 	}
 	for _, filter := range resp.Results {

@@ -13,23 +13,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// level says how far a front is shut. A switch shuts it, which is called the fence, so that the source takes no write that the copy would
-// miss.
-type level uint8
+// fenceLevel says which requests a front lets pass: all, only those with which clients finish their work, or none that changes the cluster.
+// A switch raises the level, so that the source accepts no write that the copy would miss. The time in which requests wait is the switch's
+// fence.
+type fenceLevel uint8
 
 const (
-	levelOpen    level = iota
-	levelClosing       // clients may only finish their work, by commits and the like
-	levelShut          // nothing passes that changes the cluster
+	levelOpen    fenceLevel = iota
+	levelClosing            // clients may only finish their work, for example by committing offsets
+	levelShut               // no request passes that changes the cluster
 )
 
 // passes reports whether a front at this level lets a kind of request go on to the broker.
-func (l level) passes(k switched.Kind) bool {
+func (l fenceLevel) passes(k switched.Kind) bool {
 	switch {
 	case l == levelOpen:
 		return true
 	case k == switched.Harmless:
-		// Logins, Metadata and the like pass even a front that is shut.
+		// Logins, Metadata and the like pass at every level.
 		return true
 	case l == levelClosing:
 		// Clients may still commit or leave their group (Finishing) and ask for offsets (Asking), so that they can finish their work.
@@ -39,15 +40,15 @@ func (l level) passes(k switched.Kind) bool {
 }
 
 const (
-	// fenceGrace is how long consumers get to commit the records that they have.
+	// fenceGrace is how long a switch lets consumers commit the records that they have already fetched.
 	fenceGrace = 25 * time.Millisecond
 	fencePoll  = 2 * time.Millisecond
-	// fenceStall is how long a fence waits for a client that has gone silent in the middle of a request.
+	// fenceStall is how long a switch waits for a client that has gone silent in the middle of a request.
 	fenceStall = 500 * time.Millisecond
 )
 
-// Fence shuts the front until Open. It returns nil once the brokers have handled every write that was passed on (W7).
-// It does not wait for long polls or rebalances. After an error the front stays shut. Fence is idempotent.
+// Fence makes the clients' requests wait for a switch, until Open is called. It returns nil once the brokers have handled every write that
+// was passed on (W7). It does not wait for long polls or rebalances. After an error, requests still wait. Fence is idempotent.
 func (f *Front) Fence(ctx context.Context) error {
 	g := f.beginFence()
 	if g.route == nil {
@@ -56,25 +57,26 @@ func (f *Front) Fence(ctx context.Context) error {
 	}
 
 	if g.level == levelClosing {
-		// Consumers get a moment to commit the records that they have, and then the front shuts.
-		if f.tally.routed.Load() > 0 {
+		// Consumers get a moment to commit the records that they have fetched. After that, commits wait too.
+		if f.stats.routed.Load() > 0 {
 			backoff.Sleep(ctx, fenceGrace)
 		}
 		f.mu.Lock()
 		if now := f.routing.Load(); now.level == levelClosing {
-			f.set(&routing{route: now.route, level: levelShut})
+			f.setRouting(&routing{route: now.route, level: levelShut})
 		}
 		f.mu.Unlock()
 	}
 
-	// A write that a broker handled after the switch has read the log's end could be missing on the other cluster (W7).
+	// Wait for the open writes. If a broker handled a write after the switch has read the log's end, the write could be missing on the
+	// other cluster (W7).
 	for {
-		busy, err := f.p.onLoops(f.unsettled)
+		busy, err := f.p.onLoops(f.countWriting)
 		switch {
 		case err != nil:
 			return err
 		case f.routing.Load().level != levelShut:
-			// Writes may have passed again, so the count proves nothing.
+			// The front has been opened meanwhile, so new writes may have passed, and the count is meaningless.
 			return fmt.Errorf("the front of mirror %q was opened while it held clients back", f.mirror)
 		case busy == 0:
 			return nil
@@ -91,24 +93,24 @@ func (f *Front) beginFence() *routing {
 	defer f.mu.Unlock()
 	if g := f.routing.Load(); g.level == levelOpen {
 		other := g.route.side.Other()
-		f.tally.begin()
-		f.set(&routing{route: g.route, level: levelClosing})
-		f.clusterOn(other).topology.poke()
-		f.ahead = switched.TakeCensus(f.coordinators(other))
+		f.stats.begin()
+		f.setRouting(&routing{route: g.route, level: levelClosing})
+		f.clusterOn(other).topology.requestRefresh()
+		f.otherTxnIDs = switched.TakeCensus(f.coordinators(other))
 	}
 	return f.routing.Load()
 }
 
-// Drop closes the connections to brokers that have not answered a Fence, and discards what was still to be sent to
-// them. Their clients connect again and wait for Open.
+// Drop closes the front's broker connections, and discards the bytes that were still to be sent on them. It is for brokers that have not
+// responded during Fence. The clients connect again and wait for Open.
 func (f *Front) Drop() {
 	f.mu.Lock()
 	f.dropped = true
 	f.mu.Unlock()
-	_, _ = f.p.onLoops(func(l *loop) int { // a proxy that has ended has no connections
+	_, _ = f.p.onLoops(func(l *loop) int { // The error is ignored, because a proxy that has ended has no connections.
 		f.sessionsOn(l, func(s *session) {
 			if s.upstream != nil {
-				f.tally.dropped.Add(1)
+				f.stats.dropped.Add(1)
 				s.closeMoved()
 			}
 		})
@@ -122,15 +124,15 @@ func (f *Front) Drop() {
 	})
 }
 
-// unsettled counts a loop's connections on which a broker may still handle a write.
-func (f *Front) unsettled(l *loop) (n int) {
+// countWriting counts the front's connections on loop l on which a broker may still handle a write.
+func (f *Front) countWriting(l *loop) (n int) {
 	for s := range l.sessions {
-		s.yieldToFence(f)
+		s.closeStuckLogin(f)
 		if s.closed || s.front != f {
 			continue
 		}
-		s.prove()
-		if !s.closed && s.writing() {
+		s.sendProbe()
+		if !s.closed && s.hasOpenWrites() {
 			n++
 		}
 	}
@@ -144,40 +146,41 @@ func (f *Front) unsettled(l *loop) (n int) {
 	return n
 }
 
-// prove sends an ApiVersions after a Produce with acks=0, which gets no response. A broker handles a connection's requests one by one, so
-// the response to the ApiVersions proves that the records were appended (W7). s.fifo lists the responses that the broker owes.
-func (s *session) prove() {
+// sendProbe sends an ApiVersions request if the newest request is a Produce with acks=0, which gets no response. A broker handles a
+// connection's requests one by one, so the ApiVersions response shows that the broker has appended the records (W7). sendProbe also closes
+// a session whose client has gone silent in the middle of a request.
+func (s *session) sendProbe() {
 	s.enter()
 	defer s.leave()
 	switch {
 	case s.req.midFrame():
 		if s.abandonedMidRequest() {
-			// A broker discards half a request when the connection closes, so the fence need not wait for the rest.
+			// A broker discards half a request when the connection closes, so the switch need not wait for the rest.
 			s.close(ReasonStalledFrame, nil)
 		}
-	case !s.fifo.unproven:
-		// The newest request is no Produce with acks=0, so there is nothing to prove.
+	case !s.inflight.newestIsAcks0:
+		// The newest request is not a Produce with acks=0, so no probe is needed.
 	case s.x != nil:
-		// The proxy is handling a request itself. A later call sends the proof, if that is still needed.
+		// The proxy is handling a request itself. A later call sends the probe, if it is still needed.
 	case s.awaitsLogin():
-		// The proxy is logging in at the broker for this client, and the first response of that login is as good a proof.
+		// The proxy is logging in at the broker for this client, and the first response of that login serves as the probe's response.
 	default:
 		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32),
 			protocol.KeyApiVersions, 0, 0, []byte(clientid.Fence))
 		protocol.AppendFrameSize(frame[:0], len(frame)-protocol.FrameSizeLen)
-		s.fifo.push(awaited{key: protocol.KeyApiVersions, kind: respProof})
+		s.inflight.push(inflightRequest{key: protocol.KeyApiVersions, kind: respProbe})
 		s.upstream.Write(frame)
 	}
 }
 
-// abandonedMidRequest reports whether a client that has sent half a request has gone silent, and is owed no response.
+// abandonedMidRequest reports whether a client that has sent half a request has gone silent, and awaits no earlier response.
 func (s *session) abandonedMidRequest() bool {
-	silent := time.Since(s.active) > fenceStall
+	silent := time.Since(s.lastActive) > fenceStall
 	switch {
 	case !silent:
 		// The rest of the request may still come.
 		return false
-	case s.fifo.len() > s.streaming():
+	case s.inflight.len() > s.streamingEntries():
 		// Earlier requests still await their responses, which the client must get first.
 		return false
 	}
@@ -185,39 +188,39 @@ func (s *session) abandonedMidRequest() bool {
 	return len(s.pending) == 0 && s.upstream.Buffered() == 0
 }
 
-// streaming returns 1 if the newest entry of the fifo is a request that the client is still sending.
-func (s *session) streaming() int {
-	if s.req.left > 0 && !s.fifo.unproven {
+// streamingEntries returns 1 if the newest entry of s.inflight is a request that the client is still sending, and otherwise 0.
+func (s *session) streamingEntries() int {
+	if s.req.left > 0 && !s.inflight.newestIsAcks0 {
 		return 1
 	}
 	return 0
 }
 
-// writing reports whether the session has let a write in that the broker may not have handled yet.
-func (s *session) writing() bool {
+// hasOpenWrites reports whether the session has accepted a write that the broker may not have handled yet.
+func (s *session) hasOpenWrites() bool {
 	switch {
-	case s.fifo.unproven:
-		// The newest request is a Produce with acks=0, and no response will tell when the broker has appended it.
+	case s.inflight.newestIsAcks0:
+		// The newest request is a Produce with acks=0, and no response will show when the broker has appended it.
 		return true
 	case s.req.midFrame():
 		// A request is half sent, and may be a write.
 		return true
-	case s.unanswered(switched.Kind.Changes) > 0:
+	case s.countOpen(switched.Kind.Changes) > 0:
 		// A write awaits its response.
 		return true
 	}
 
-	// An earlier Produce with acks=0 counts until the request behind it has got its response.
-	for a := range s.fifo.all {
-		if a.proves {
+	// An earlier Produce with acks=0 counts as open until the request after it has its response.
+	for a := range s.inflight.all {
+		if a.afterAcks0 {
 			return true
 		}
 	}
 	return false
 }
 
-// unanswered counts the client's open requests of some kinds.
-func (s *session) unanswered(counts func(switched.Kind) bool) (n int) {
+// countOpen counts the client's requests that have no response yet, and for whose kind counts returns true.
+func (s *session) countOpen(counts func(switched.Kind) bool) (n int) {
 	for h := range s.openRequests {
 		if counts(switched.KindOf(h.key)) {
 			n++
@@ -226,82 +229,83 @@ func (s *session) unanswered(counts func(switched.Kind) bool) (n int) {
 	return n
 }
 
-// fenced reports whether the frame at the start of b must wait until the front lets it pass.
-func (s *session) fenced(b []byte) bool {
+// waitsAtFront reports whether the frame at the start of b must wait until the front lets it pass. It also stores the result in the
+// session.
+func (s *session) waitsAtFront(b []byte) bool {
 	f := s.front
 	if f == nil {
 		return false
 	}
 	g := f.routing.Load()
-	if g.route != s.route && s.goesOnLoggingIn(b) {
-		// The front has moved, but a login that has begun goes on. kafkajs takes one that breaks off for a wrong password.
-		s.visit.held = false
+	if g.route != s.route && s.continuesLogin(b) {
+		// The front has moved to another cluster, but a login that has begun continues. kafkajs takes an interrupted login for a wrong
+		// password.
+		s.frontState.waiting = false
 		return false
 	}
 
-	s.visit.held = s.mustWaitAtFront(g, b)
-	if !s.visit.held {
+	s.frontState.waiting = s.mustWaitAtFront(g, b)
+	if !s.frontState.waiting {
 		return false
 	}
 
 	if g.level != levelOpen {
-		f.tally.waits()
+		f.stats.markWaiting()
 	}
 	s.watchHeartbeat(b)
 	return true
 }
 
-// mustWaitAtFront reports whether a front has any reason to hold the frame at the start of b back. g says which cluster the front shows now
-// (route), and how far it is shut.
+// mustWaitAtFront reports whether the front has any reason to make the frame at the start of b wait. g is the front's current routing.
 func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 	switch {
 	case g.route != s.route:
-		// The front has a new route, as after a switch, and this connection has not yet followed. The request would reach the broker that
-		// it is leaving.
+		// The front has a new route, as after a switch, and this connection has not moved yet. The request would reach the old broker.
 		return true
-	case s.visit.settling.paused:
-		// Front.Settle waits for the writes that this connection has under way, and has yet to record which those are. A further request
-		// could keep it from doing so.
+	case s.frontState.settle.paused:
+		// Front.Settle waits for this connection's open writes, and has not yet marked which writes those are. A further request could keep
+		// Settle from marking them.
 		return true
-	case g.level != levelOpen && !g.level.admits(b) && !s.beatOverdue():
-		// The fence is up, and stops this kind of request. Only a heartbeat of the consumer protocol that has waited too long
-		// passes anyway, or its member's session would end (W45).
+	case g.level != levelOpen && !g.level.admits(b) && !s.heartbeatOverdue():
+		// A switch makes this kind of request wait. The exception is a ConsumerGroupHeartbeat that has waited too long, because the
+		// member's session would otherwise time out (W45).
 		return true
-	case g.hold != nil && s.wouldBegin(g.hold, b):
+	case g.txnPause != nil && s.wouldBeginTxn(g.txnPause, b):
 		// A switch waits for the open transactions to end, and this request may begin a new one (W18).
 		return true
 	case s.awaitsSeats(b):
-		// The request may name a group member that has moved to its seat. The proxy has yet to read from the ledger which member id the
-		// seat has on this cluster. Under its old id, the member would be evicted.
+		// The request may come from a group member that has moved to its seat. The proxy has not yet read the seat's member id from the
+		// ledger. With its old id, the member would be evicted.
 		return true
-	case s.gathers(b):
-		// A Connect worker's SyncGroup waits for the other workers. If it formed the group alone, it would start all tasks a
+	case s.awaitsWorkers(b):
+		// A Kafka Connect worker's SyncGroup waits for the other workers. If the worker formed the group alone, it would start all tasks a
 		// second time (W19).
 		return true
 	}
 	return false
 }
 
-// admits reports whether the frame at the start of b may pass. A Fetch waits, so that consumers read no more than they
-// can commit. If it would hold up a commit or a heartbeat behind it, it passes, and loses its right to wait for records.
-func (l level) admits(b []byte) bool {
+// admits reports whether the frame at the start of b may pass at this level. A Fetch waits, so that consumers read no more than they can
+// commit. But a Fetch passes if it would delay a commit or a heartbeat behind it. admits then changes the Fetch, so that the broker doesn't
+// wait for records.
+func (l fenceLevel) admits(b []byte) bool {
 	kind, size, ok := peekKind(b)
 	switch {
 	case !ok:
-		// Too little of the frame has come to tell its kind.
+		// Too little of the frame has arrived to determine its kind.
 		return false
 	case kind != switched.Reading:
 		return l.passes(kind)
 	case len(b) <= size:
-		// It is a Fetch, and no request waits behind it.
+		// The frame is a Fetch, and no request waits behind it.
 		return false
 	}
 	next, _, ok := peekKind(b[size:])
 	return ok && l.passes(next) && switched.DontWait(b[protocol.FrameSizeLen:size])
 }
 
-// peekKind returns the kind and the whole length of the frame at the start of b. ok is false if b is too short. What is
-// no known request is harmless: it is a SASL token, or inspect refuses it.
+// peekKind returns the kind and the whole length of the frame at the start of b. ok is false if b is too short. A frame that is not a known
+// request counts as harmless, because it is either a SASL token or refused by inspect.
 func peekKind(b []byte) (kind switched.Kind, size int, ok bool) {
 	if len(b) < protocol.FrameSizeLen {
 		return 0, 0, false

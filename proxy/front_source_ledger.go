@@ -9,38 +9,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// twin is a cluster with a ledger and mirror topics of its own. If a front's source is one, the front treats both sides
-// as destinations, and neither needs the other's ledger.
-type twin struct {
+// clusterLedger holds the reader and the writer of one cluster's ledger, and the request handlers for that cluster's mirrored topics. If a
+// front's source has a ledger too, the front treats both clusters as destinations, and neither cluster needs the other's ledger.
+type clusterLedger struct {
 	view     *ledger.View
 	writer   *ledger.Writer
 	handlers *virtual.Handlers
 }
 
-func (f *Front) sideOf(side epoch.Side) twin {
-	if side == epoch.SideSource && f.twin != nil {
-		return *f.twin
+func (f *Front) ledgerOf(side epoch.Side) clusterLedger {
+	if side == epoch.SideSource && f.sourceLedger != nil {
+		return *f.sourceLedger
 	}
-	return twin{f.p.view, f.writer, f.p.handlers}
+	return clusterLedger{f.p.view, f.writer, f.p.handlers}
 }
 
-// needsNoDestination reports whether the front has something to serve before the destination's ledger has been read.
+// needsNoDestination reports whether the front can serve clients before the destination's ledger has been read.
 func (f *Front) needsNoDestination() bool {
 	if f.ServesSource() {
-		return true // Its clients are on the source, and must not wait for a destination that may be down.
+		return true // The clients are on the source, and must not wait for a destination that may be down.
 	}
-	// f.twin is set if the source has a ledger of its own. The front can go by that one as soon as it has been read.
-	return f.twin != nil && f.twin.view.Ready()
+	// If the source has a ledger of its own, the front can serve clients as soon as that ledger has been read.
+	return f.sourceLedger != nil && f.sourceLedger.view.Ready()
 }
 
-// DrainSource is [Proxy.Drain] for the mirror topics of a source that has a ledger.
+// DrainSource is like [Proxy.Drain], for the mirrored topics of a source that has a ledger.
 func (f *Front) DrainSource(ctx context.Context) error {
-	if f.twin == nil {
+	if f.sourceLedger == nil {
 		return nil
 	}
-	return f.twin.handlers.DrainWrites(ctx)
+	return f.sourceLedger.handlers.DrainWrites(ctx)
 }
 
-func (t twin) book(mirror string) txnnote.Book {
+func (t clusterLedger) book(mirror string) txnnote.Book {
 	return txnnote.Book{View: t.view, Writer: t.writer, Mirror: mirror}
 }

@@ -63,7 +63,7 @@ func hopThrough(t *testing.T, twoSites bool) hop {
 			require.NoError(t, err)
 		})
 	}
-	h.sessions, h.sockets = p.open.Load(), p.engine.Connections()
+	h.sessions, h.sockets = p.open.Load(), p.pool.Connections()
 	for key := range int16(kmsg.MaxKey + 1) {
 		if f.routing.Load().route.handler.Takes(protocol.RequestHeader{Key: key}) {
 			h.buffers[key] = true

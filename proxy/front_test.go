@@ -138,7 +138,7 @@ func TestFrontStartsShutW12(t *testing.T) {
 		r.fence()
 		// Waiting at a shut front is neither idleness nor a missing handshake.
 		_, err := r.p.onLoops(func(l *loop) int {
-			r.sessionsOn(l, func(s *session) { s.started, s.active = time.Time{}, time.Time{}; s.look() })
+			r.sessionsOn(l, func(s *session) { s.started, s.lastActive = time.Time{}, time.Time{}; s.checkTimeouts() })
 			return 0
 		})
 		require.NoError(t, err)

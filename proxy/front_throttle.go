@@ -13,51 +13,53 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// A broker that enforces a quota responds at once, names a time, and reads nothing from the connection for that long (KIP-219). A write
-// that lies in its socket meanwhile can't be taken back. The fence of a switch, which holds new requests back until the brokers have
-// handled all writes, would have to wait for it (W7). A front therefore keeps a throttled client's requests itself, and passes each on only
-// when the broker will read it.
+// A broker that enforces a quota responds at once with a throttle time, and reads nothing from the connection for that long (KIP-219). A
+// write that lies in the broker's socket meanwhile can't be taken back. A switch waits until the brokers have handled all writes, so it
+// would have to wait for this write too (W7). A front therefore keeps a throttled client's requests itself, and passes each on only when
+// the broker will read it.
 
 const (
-	// throttleMemory is how long requests go one by one after a throttle. A client that stays at its quota is throttled
-	// again within that time, and any other soon gets its pipelining back.
+	// throttleMemory is how long after a throttle a client's requests are passed on one by one. A client that stays at its quota is
+	// throttled again within that time. Any other client can soon pipeline its requests again.
 	throttleMemory = 2 * time.Second
-	// longestThrottle tells a throttle time from the end of a garbled answer.
+	// longestThrottle is the longest plausible throttle time. A larger value is taken for the end of a garbled response.
 	longestThrottle = 24 * time.Hour
-	// holdupAfter is the wait for a throttled client's writes from which a switch should not begin.
+	// holdupAfter is the expected wait for a throttled client's writes at or above which a switch should not begin.
 	holdupAfter = time.Second
 )
 
-// throttle is what a session knows of its broker's quota.
-type throttle struct {
+// throttleState holds the latest throttle time that a broker has reported on one connection. A front uses it to keep the client's requests
+// until the broker will read them.
+type throttleState struct {
 	last  time.Duration // the newest throttle time
-	until time.Time     // when it ends; zero if there was none lately
-	tail  [5]byte       // the last bytes of a Produce's answer that streams
+	until time.Time     // when the newest throttle ends; zero if there was none lately
+	tail  [5]byte       // the last bytes of a Produce response that streams
 }
 
-// produceStreams takes the next bytes of a Produce's answer that is not buffered.
-func (t *throttle) produceStreams(b []byte) {
+// keepTail remembers the last bytes of a Produce response that streams, because they hold the throttle time. b is the next part of the
+// response.
+func (t *throttleState) keepTail(b []byte) {
 	b = b[max(len(b)-len(t.tail), 0):]
 	copy(t.tail[copy(t.tail[:], t.tail[len(b):]):], b)
 }
 
-// throttleOf returns the throttle time in a Produce's answer. Up to version 9, its last five bytes are enough.
+// throttleOf returns the throttle time in a Produce response. Up to version 9, body need only hold the response's last five bytes.
 func throttleOf(version int16, body []byte) time.Duration {
 	const flexible, tagged = 9, 10
 	end := len(body)
 	if version >= flexible {
-		end-- // the count of tagged fields
+		end-- // skips the count of tagged fields
 	}
 	if version < 1 || end < 4 {
 		return 0
 	}
 	millis := int32(binary.BigEndian.Uint32(body[end-4:]))
-	if millis != 0 && version >= tagged { // these bytes may belong to the brokers' addresses
-		answer := kmsg.NewPtrProduceResponse()
-		if protocol.DecodeBody(version, body, answer) != nil {
+	if millis != 0 && version >= tagged { // the last bytes may belong to the brokers' addresses
+		resp := kmsg.NewPtrProduceResponse()
+		if protocol.DecodeBody(version, body, resp) != nil {
 			return 0
 		}
-		millis = answer.ThrottleMillis
+		millis = resp.ThrottleMillis
 	}
 	if d := time.Duration(millis) * time.Millisecond; d > 0 && d <= longestThrottle {
 		return d
@@ -65,22 +67,22 @@ func throttleOf(version int16, body []byte) time.Duration {
 	return 0
 }
 
-// produceAnswered takes the answer to a Produce that has left the fifo.
-func (s *session) produceAnswered(version int16, body []byte) {
+// onProduceResponse reads the throttle time from a Produce response. The request has already been removed from s.inflight.
+func (s *session) onProduceResponse(version int16, body []byte) {
 	if s.front == nil {
 		return
 	}
-	if w := &s.visit.watch; (w.missed || w.asked != nil) && !s.writing() {
-		// The broker has handled all writes, so a switch no longer has to wait for those whose topics were unknown or unconfirmed.
+	if w := &s.frontState.usage; (w.missed || w.unconfirmed != nil) && !s.hasOpenWrites() {
+		// The broker has handled all writes. So a switch no longer has to wait for writes whose topics were unknown, or not yet authorised.
 		w.missed = false
-		w.asked = nil
+		w.unconfirmed = nil
 	}
 
 	d := throttleOf(version, body)
 	if d == 0 {
 		return
 	}
-	t := &s.visit.throttle
+	t := &s.frontState.throttle
 	t.until = time.Now().Add(d)
 	t.last = d
 	// When the throttle is over, s.leave passes on the request that has waited.
@@ -92,51 +94,51 @@ func (s *session) produceAnswered(version int16, body []byte) {
 	})
 
 	until := t.until.Add(throttleMemory).UnixNano()
-	newest := &s.front.root().throttled
+	newest := &s.front.root().throttledUntil
 	for was := newest.Load(); was < until && !newest.CompareAndSwap(was, until); was = newest.Load() {
 	}
 }
 
 // throttled reports whether the broker throttles the session, or has lately done so.
 func (s *session) throttled() bool {
-	t := &s.visit.throttle
+	t := &s.frontState.throttle
 	if !t.until.IsZero() && time.Since(t.until) > throttleMemory {
 		t.until = time.Time{}
 	}
 	return !t.until.IsZero()
 }
 
-// paced reports whether the client's next request must wait until the broker will read it.
-func (s *session) paced() bool {
+// waitsForThrottle reports whether the client's next request must wait, because the throttling broker would not read it yet.
+func (s *session) waitsForThrottle() bool {
 	switch {
 	case !s.throttled():
 		return false
 	case s.req.midFrame():
-		// The broker has a part of this request already, so keeping the rest back would only make a fence wait longer.
+		// The broker has a part of this request already, so keeping the rest back would only make a switch wait longer.
 		return false
-	case s.fifo.len() > 0:
-		// The broker still owes a response, which may begin another throttle. So requests go one by one.
+	case s.inflight.len() > 0:
+		// A request is still open, and its response may begin another throttle. So requests are passed on one by one.
 		return true
 	}
 	// The broker reads nothing until the throttle time is over.
-	return time.Now().Before(s.visit.throttle.until)
+	return time.Now().Before(s.frontState.throttle.until)
 }
 
-// Holdup names a client whose writes a fence would have to wait for, or is waiting for. It is empty if there is none. The
-// text stays the same while its cause lasts.
+// Holdup describes a client whose slow writes delay a switch, or would delay one. It returns "" if there is no such client. The text stays
+// the same while its cause lasts.
 func (f *Front) Holdup() string {
 	g := f.routing.Load()
 	if g.route == nil {
 		// The front has never been open, so it has passed no write on.
 		return ""
 	}
-	if g.level == levelOpen && time.Now().UnixNano() > f.root().throttled.Load() {
-		// The front is open, so no fence is waiting. Only a throttle could foretell slow writes, and no client has been throttled lately.
+	if g.level == levelOpen && time.Now().UnixNano() > f.root().throttledUntil.Load() {
+		// The front is open, so no switch is waiting. Only a throttle could predict slow writes, and no client has been throttled lately.
 		return ""
 	}
 
-	found := make(chan string, len(f.p.engine.loops))
-	n, _ := f.p.onLoops(func(l *loop) int { // a proxy that has ended has no clients
+	found := make(chan string, len(f.p.pool.loops))
+	n, _ := f.p.onLoops(func(l *loop) int { // The error is ignored, because a proxy that has ended has no clients.
 		var texts []string
 		f.sessionsOn(l, func(s *session) {
 			if text := s.holdup(g); text != "" {
@@ -159,37 +161,37 @@ func (f *Front) Holdup() string {
 	return slices.Min(texts)
 }
 
-// holdup is a session's part of [Front.Holdup]. Only a throttle tells beforehand that writes will take long. A producer
-// with acks=0 hears of none, so it is found only behind the fence.
+// holdup returns the text of [Front.Holdup] for one session, or "". Before a switch, only a throttle time predicts that writes will take
+// long. A producer with acks=0 gets no throttle times, so its slow writes are found only during the switch.
 func (s *session) holdup(g *routing) string {
 	switch {
 	case s.route != g.route || s.upstream == nil:
-		// The session has no connection to a broker of the cluster that the front shows now.
+		// The session has no connection to a broker of the front's current cluster.
 		return ""
-	case s.visit.client == nil:
+	case s.frontState.client == nil:
 		// The client has sent no request yet.
 		return ""
-	case !s.writing():
-		// The broker has handled all its writes.
+	case !s.hasOpenWrites():
+		// The broker has handled all of the client's writes.
 		return ""
 	}
 
 	format := "a broker throttles client %s at %s, which is over its quota (producer_byte_rate or request_percentage), " +
 		"and has yet to read its writes"
-	t, writes := &s.visit.throttle, 0
-	for a := range s.fifo.all {
+	t, writes := &s.frontState.throttle, 0
+	for a := range s.inflight.all {
 		if switched.KindOf(a.key).Changes() {
 			writes++
 		}
 	}
 	switch {
 	case s.throttled() && writes > 0 && time.Until(t.until)+time.Duration(writes-1)*t.last >= holdupAfter:
-		// The throttle that is running, and one more for each further write, would hold a fence up for too long.
-	case g.level == levelOpen || time.Since(s.active) < fenceStall:
-		// No fence is waiting, or the connection has lately made progress.
+		// The running throttle, plus one more for each further write, would delay a switch for too long.
+	case g.level == levelOpen || time.Since(s.lastActive) < fenceStall:
+		// No switch is waiting, or the connection has lately made progress.
 		return ""
 	case !s.throttled():
 		format = "a broker has not answered the writes of client %s at %s: it is slow, or throttles that client"
 	}
-	return fmt.Sprintf(format, problem.Name(s.visit.client.ID, 100), s.visit.client.Host)
+	return fmt.Sprintf(format, problem.Name(s.frontState.client.ID, 100), s.frontState.client.Host)
 }

@@ -126,7 +126,7 @@ func TestAThrottledProducerMovesAtOnce(t *testing.T) {
 		r := throttlingFront(t, 8, nil)
 		r.produce(1)
 		r.answered(t, 1)
-		r.clusterOn(epoch.SideDestination).topology.snap.Store(&topoSnap{common: &versions{}}) // so the connection stays open
+		r.clusterOn(epoch.SideDestination).topology.snap.Store(&topoSnap{common: &versionRanges{}}) // so the connection stays open
 		r.produce(2, 3)
 		require.NoError(t, inASecond(t, r.Fence))
 		moved := time.Now()

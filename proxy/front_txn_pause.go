@@ -9,39 +9,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// hold is one period in which a front lets no transaction begin.
-type hold struct {
-	of  *switched.Hold
-	ctx context.Context // ends with the period
-	end context.CancelFunc
+// txnPause is a period at the start of a switch in which a front makes requests wait that would begin a transaction, so that the open
+// transactions can end.
+type txnPause struct {
+	checker *switched.Hold
+	ctx     context.Context // is cancelled when the pause ends
+	end     context.CancelFunc
 }
 
-// inquiry is the state of a session during a hold. Its numbers count the session's requests from 1.
-type inquiry struct {
-	during  *hold
-	before  int64 // the last request that passed before the hold
-	asked   int64 // the last one about which the coordinator is asked
-	cleared int64 // the last one that belongs to an open transaction
+// txnPauseState tracks which requests of one connection may pass while a switch makes new transactions wait. It identifies the requests by
+// their number on the connection, counted from 1.
+type txnPauseState struct {
+	pause   *txnPause
+	before  int64 // the last request that passed before the pause
+	queried int64 // the last request for which the transaction coordinator was queried
+	cleared int64 // the last request that is known to belong to an open transaction
 }
 
-// HoldTransactions makes the requests that would begin a transaction wait until the next Open, while open transactions
-// go on to their end (W18). It returns when the brokers have answered those that passed before, or when ctx ends. It
-// does nothing unless the front is open.
+// HoldTransactions makes requests that would begin a transaction wait until the next Open. Open transactions continue to their end (W18).
+// HoldTransactions returns when the brokers have responded to such requests that passed before the call, or when ctx ends. It does nothing
+// unless the front is open.
 func (f *Front) HoldTransactions(ctx context.Context) {
 	f.mu.Lock()
 	g := f.routing.Load()
-	if g.level == levelOpen && g.hold == nil {
-		h := &hold{of: &switched.Hold{Coordinators: f.coordinators(g.route.side)}}
+	if g.level == levelOpen && g.txnPause == nil {
+		h := &txnPause{checker: &switched.Hold{Coordinators: f.coordinators(g.route.side)}}
 		h.ctx, h.end = context.WithCancel(f.p.ctx)
-		g = &routing{route: g.route, level: levelOpen, hold: h}
-		f.set(g)
+		g = &routing{route: g.route, level: levelOpen, txnPause: h}
+		f.setRouting(g)
 	}
 	f.mu.Unlock()
 
-	for g.hold != nil && ctx.Err() == nil {
+	for g.txnPause != nil && ctx.Err() == nil {
 		busy, err := f.p.onLoops(func(l *loop) (n int) {
 			f.sessionsOn(l, func(s *session) {
-				if s.beginning(g.hold) {
+				if s.mayBeBeginningTxn(g.txnPause) {
 					n++
 				}
 			})
@@ -54,15 +56,15 @@ func (f *Front) HoldTransactions(ctx context.Context) {
 	}
 }
 
-func (s *session) inquiryOf(h *hold) *inquiry {
-	if s.visit.inquiry.during != h {
-		s.visit.inquiry = inquiry{during: h, before: s.requests}
+func (s *session) pauseState(h *txnPause) *txnPauseState {
+	if s.frontState.txnPause.pause != h {
+		s.frontState.txnPause = txnPauseState{pause: h, before: s.requests}
 	}
-	return &s.visit.inquiry
+	return &s.frontState.txnPause
 }
 
-// beginning reports whether a request that passed before the hold may still begin a transaction.
-func (s *session) beginning(h *hold) bool {
+// mayBeBeginningTxn reports whether a request that passed before the pause h is still open, and may begin a transaction.
+func (s *session) mayBeBeginningTxn(h *txnPause) bool {
 	var open int64
 	may := false
 	for r := range s.openRequests {
@@ -73,22 +75,22 @@ func (s *session) beginning(h *hold) bool {
 		open++
 		may = may || switched.MayBegin(s.req.head.key, s.req.head.version)
 	}
-	return s.requests-open < s.inquiryOf(h).before && may
+	return s.requests-open < s.pauseState(h).before && may
 }
 
-// wouldBegin reports whether the frame at the start of b must wait, because it may begin a transaction.
-func (s *session) wouldBegin(h *hold, b []byte) bool {
-	q := s.inquiryOf(h)
+// wouldBeginTxn reports whether the frame at the start of b must wait, because it may begin a transaction.
+func (s *session) wouldBeginTxn(h *txnPause, b []byte) bool {
+	q := s.pauseState(h)
 	number := s.requests + 1
 	kind, size, ok := peekKind(b)
 	switch {
 	case !ok:
-		// Too little of the frame has come to tell its kind.
+		// Too little of the frame has arrived to determine its kind.
 		return true
 	case kind != switched.Writing:
 		return false
 	case q.cleared == number:
-		// The coordinator has been asked about this very request, and it may pass (see clear).
+		// The coordinator has been queried for this very request, and allowTxnRequest has allowed it.
 		return false
 	}
 
@@ -98,31 +100,33 @@ func (s *session) wouldBegin(h *hold, b []byte) bool {
 	}
 	id, ok := switched.PeekID(frame)
 	if !ok {
-		// The transactional id may be in the bytes that are still to come. The broker refuses a whole request that can't be read.
+		// The transactional id may be in the bytes that are still to come. A whole request that can't be parsed may pass, because the
+		// broker refuses it.
 		return len(b) < size
 	}
 	if id == "" {
-		// The producer has no transactions.
+		// The producer is not transactional.
 		return false
 	}
 
-	// Only the coordinator knows whether the producer's transaction is open. It is asked once for each request.
-	if q.asked != number {
-		q.asked = number
+	// Only the coordinator knows whether the producer's transaction is open. The proxy queries it once for each request.
+	if q.queried != number {
+		q.queried = number
 		l := s.l
-		h.of.Go(func(context.Context) {
-			if h.of.Await(h.ctx, id) {
-				l.Post(func() { s.clear(h, number) })
+		h.checker.Go(func(context.Context) {
+			if h.checker.Await(h.ctx, id) {
+				l.Post(func() { s.allowTxnRequest(h, number) })
 			}
 		})
 	}
 	return true
 }
 
-// clear lets a request of an open transaction pass.
-func (s *session) clear(h *hold, number int64) {
-	if !s.closed && s.visit.inquiry.during == h {
-		s.visit.inquiry.cleared = max(s.visit.inquiry.cleared, number) // makeWay may have answered that one
-		s.gateChanged()
+// allowTxnRequest lets the request with the given number pass during the pause h, because it belongs to an open transaction.
+func (s *session) allowTxnRequest(h *txnPause, number int64) {
+	if !s.closed && s.frontState.txnPause.pause == h {
+		// unblockHeartbeat may have responded to this request already, and a later request may have been allowed since.
+		s.frontState.txnPause.cleared = max(s.frontState.txnPause.cleared, number)
+		s.frontChanged()
 	}
 }

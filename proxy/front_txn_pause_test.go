@@ -39,7 +39,7 @@ func TestHoldLetsTransactionsEndButNotBeginW18(t *testing.T) {
 			eventually(t, "the next transaction waits", func() bool {
 				held, _ := k.p.onLoops(func(l *loop) (n int) {
 					k.sessionsOn(l, func(s *session) {
-						if s.visit.held {
+						if s.frontState.waiting {
 							n++
 						}
 					})
@@ -139,11 +139,11 @@ func TestHeldRequestsMakeWayForAHeartbeatW19(t *testing.T) {
 
 func TestWorkersThatAreAllLateStillGatherW19(t *testing.T) {
 	for first, left := range map[time.Duration]time.Duration{
-		time.Second: 6 * time.Second, 8 * time.Second: gatherSpread, gatherLongest - time.Second: time.Second,
+		time.Second: 6 * time.Second, 8 * time.Second: workersSpread, workersMaxWait - time.Second: time.Second,
 	} {
 		var r route
-		require.Equal(t, left, r.gatherLeft(first), first)
-		require.Zero(t, r.gatherLeft(first+left), "a later worker does not move the end")
+		require.Equal(t, left, r.workersWaitLeft(first), first)
+		require.Zero(t, r.workersWaitLeft(first+left), "a later worker does not move the end")
 	}
 }
 

@@ -92,7 +92,7 @@ func reads(key kmsg.Key, kind string) bool {
 func converse(t *testing.T, h requestHandler, req kmsg.Request, cuts []byte) (sent [][]byte, answer kmsg.Response) {
 	s, client, broker := memSession(t, h)
 	s.route.topology.snap.Store(&topoSnap{})
-	s.route.topology.own.Learn("__lockstep_ledger", ownID())
+	s.route.topology.ownTopics.Learn("__lockstep_ledger", ownID())
 	feed(s, client, request(req.Key(), req.GetVersion(), 7, []byte("c"), req.AppendTo(nil)), cuts)
 	for len(broker.out) > 0 && !s.closed {
 		frame := broker.out[protocol.FrameSizeLen:]
@@ -111,7 +111,7 @@ func converse(t *testing.T, h requestHandler, req kmsg.Request, cuts []byte) (se
 		} else {
 			sent = append(sent, frame)
 		}
-		feed(s, broker, framed(requestHead{key: hdr.Key, version: hdr.Version, corr: 7}, a.AppendTo(nil)), nil)
+		feed(s, broker, responseFrame(requestHead{key: hdr.Key, version: hdr.Version, corr: 7}, a.AppendTo(nil)), nil)
 	}
 	require.False(t, s.closed)
 	_, n, err := protocol.ParseResponseHeader(req.Key(), req.GetVersion(), client.out[protocol.FrameSizeLen:])

@@ -6,42 +6,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// requestHandler decides which requests are handled, and how. Its methods run
-// on event loops, several at once for different connections: they may not
-// block and share only concurrency-safe state.
+// requestHandler decides which client requests the proxy must handle itself instead of streaming them to the broker, and handles those. Its
+// methods run on event loops, concurrently for different connections. They must not block, and may share only state that is safe for
+// concurrent use.
 type requestHandler interface {
 	// Takes reports whether a request must be buffered for Handle. Only the key, the version and the correlation id of
 	// hdr are set.
 	Takes(hdr protocol.RequestHeader) bool
-	// Handle runs one exchange; it may end later, from a callback.
+	// Handle serves one request. The exchange x may end after Handle has returned, from a callback.
 	Handle(x virtual.Exchange)
-	// Response rewrites the body of a buffered answer whose addresses have already been replaced. It may change body in
+	// RewriteResponse rewrites the body of a buffered response whose broker addresses have already been replaced. It may change body in
 	// place and return it.
 	Response(key, version int16, body []byte) ([]byte, error)
 }
 
-// framePeeker is an optional part of a requestHandler. Concerns reports whether a whole frame needs Handle. If not, the
-// frame is passed on without waiting for earlier answers, so requests for ordinary topics stay pipelined.
+// framePeeker is an optional interface of a requestHandler, with which the handler can decline a request after seeing its content. If
+// Concerns returns false, the request is forwarded without waiting for earlier responses, so requests for ordinary topics stay pipelined.
 type framePeeker interface {
 	Concerns(hdr protocol.RequestHeader, frame []byte) bool
 }
 
-// topicsVersioner is an optional part of a requestHandler. Its number changes with the set of mirror topics. If it
-// changes while a forwarded Fetch waits, the answer is buffered, and Response refuses it if it holds a mirror topic
-// (M3).
+// topicsVersioner is an optional interface of a requestHandler. It returns a number that changes whenever the set of mirrored topics
+// changes. If the number changes while a forwarded Fetch waits at the broker, the proxy buffers the response, and the handler refuses it if
+// it contains a mirrored topic (M3).
 type topicsVersioner interface {
 	TopicsVersion() uint64
 }
 
-// requestEditor is optionally implemented by a requestHandler. Handlers work with
-// the topic ids that the client uses, and only this step knows the brokers'.
+// requestEditor is an optional interface of a requestHandler, which edits a request just before it goes to the broker. Handlers work with
+// the topic ids that the client uses, and only this step replaces them with the brokers' ids.
 type requestEditor interface {
-	// Outgoing sees a buffered request just before the broker gets it, and may change
-	// it in place. asked says that a handler made it. The result is for the answer.
+	// EditRequest is called with a buffered request just before the broker gets it, and may change the request in place. asked says that a
+	// handler has created the request. The result is the edit to apply to the response.
 	Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit
 }
 
-// Sessions find the optional interfaces at run time, so the compiler checks them here.
+// Sessions find the optional interfaces by type assertions, so this line makes the compiler check them.
 var _ interface {
 	framePeeker
 	topicsVersioner
@@ -55,7 +55,7 @@ func (r *route) topicsVersion() uint64 {
 	return 0
 }
 
-// noHandler passes everything through: a destination without mirrors.
+// noHandler is a requestHandler that passes every request and response through unchanged. It serves a cluster without mirrored topics.
 type noHandler struct{}
 
 func (noHandler) Takes(protocol.RequestHeader) bool                { return false }

@@ -16,50 +16,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// inner describes a listener whose clients are in this process. No fence applies to them, and they are told the brokers'
-// own addresses, which Kerberos and IAM sign.
-type inner struct {
+// inProcess holds the settings of a listener that has no port, and whose clients are in this process. A switch never makes the requests of
+// these clients wait. The clients get the brokers' own addresses in responses, because Kerberos and IAM sign those addresses.
+type inProcess struct {
 	route  *route
-	ids    *sync.Map // broker ids, by the addresses that its clients were told
+	ids    *sync.Map // broker ids, by the addresses that the listener's clients were given
 	level  priority.Level
-	client *swapClient // of a second session whose listener swaps
+	client *swapClient // the client's swapped login, if the listener serves a second session (dialThrough)
 }
 
-func (in *inner) advertise(id int32, host string, port int32) (string, int32, bool) {
+func (in *inProcess) advertise(id int32, host string, port int32) (string, int32, bool) {
 	in.ids.Store(net.JoinHostPort(host, strconv.Itoa(int(port))), id)
 	return host, port, true
 }
 
-// first reports whether a session copies partitions that clients wait for. It then never waits for the proxy's memory, which
-// backlogs and those very clients may have taken. It has one request at a time, whose answer the mirror bounds.
-func (s *session) first() bool {
-	return s.listener != nil && s.listener.inner != nil && s.listener.inner.level == priority.Protected
+// hasMemoryPriority reports whether the session copies partitions for which clients' responses are held. Such a session never waits for the
+// proxy's memory, because backlogs and those very clients may have taken the memory. Its use of memory is still bounded: it has one request
+// at a time, and the mirror limits the size of the response.
+func (s *session) hasMemoryPriority() bool {
+	return s.listener != nil && s.listener.inProcess != nil && s.listener.inProcess.level == priority.Protected
 }
 
-// DialFunc opens a connection.
+// DialFunc is a function that opens a network connection, like net.Dialer.DialContext. Lockstep's own Kafka clients use one to connect
+// through the proxy.
 type DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// Dialer returns a function with which Lockstep's own clients connect to a broker of the destination, and see its mirror
-// topics as any client does. They use no TLS. The proxy does, unless settings is nil. No other process can
-// reach these connections, so the settings may hold Lockstep's own certificate (W14). It needs Options.View.
+// Dialer returns a function with which Lockstep's own clients connect to a broker of the destination, and see its mirrored topics as any
+// client does. These clients use no TLS. The proxy uses TLS to the broker, unless settings is nil. No other process can reach these
+// connections, so the settings may contain Lockstep's own certificate (W14). Dialer needs Options.View.
 func (p *Proxy) Dialer(settings func(addr string) *tls.Config) DialFunc {
-	return p.dialer(p.destination.cluster, twin{view: p.view, handlers: p.handlers}, settings)
+	return p.dialer(p.destination.cluster, clusterLedger{view: p.view, handlers: p.handlers}, settings)
 }
 
-// SourceDialer is [Proxy.Dialer] for a source that has a ledger.
+// SourceDialer is like [Proxy.Dialer], for a source that has a ledger.
 func (f *Front) SourceDialer(settings func(addr string) *tls.Config) DialFunc {
-	return f.p.dialer(f.source.Load(), *f.twin, settings)
+	return f.p.dialer(f.source.Load(), *f.sourceLedger, settings)
 }
 
-func (p *Proxy) dialer(c *cluster, at twin, settings func(addr string) *tls.Config) DialFunc {
+func (p *Proxy) dialer(c *cluster, at clusterLedger, settings func(addr string) *tls.Config) DialFunc {
 	r := &route{cluster: c, handler: at.handlers}
 	ids := &sync.Map{}
 	var listeners [priority.Levels]*listener
 	for level := range priority.Levels {
-		listeners[level] = &listener{p: p, inner: &inner{route: r, ids: ids, level: level}}
+		listeners[level] = &listener{p: p, inProcess: &inProcess{route: r, ids: ids, level: level}}
 	}
 	return func(ctx context.Context, _, addr string) (net.Conn, error) {
-		// No request may reach a cluster before its mirror topics are known (H10).
+		// No request may reach a cluster before its mirrored topics are known (H10).
 		if err := at.view.WaitReady(ctx); err != nil {
 			return nil, fmt.Errorf("connect to %s: %w", addr, err)
 		}
@@ -68,17 +70,17 @@ func (p *Proxy) dialer(c *cluster, at twin, settings func(addr string) *tls.Conf
 				return nil, fmt.Errorf("connect to %s: %w", addr, errEnded)
 			}
 		}
-		a := arrival{listener: listeners[priority.Of(ctx)], brokerID: bootstrap, name: "Lockstep's own"}
+		a := acceptedConn{listener: listeners[priority.Of(ctx)], brokerID: bootstrap, name: "Lockstep's own"}
 		if id, ok := ids.Load(addr); ok {
 			a.brokerID = id.(int32)
 		}
-		// The broker is dialled first, so that the caller hears why that fails.
+		// The broker is dialled first, so that the caller gets the error if the dial fails.
 		var err error
 		a.upstream, err = p.dialAddr(ctx, settings, addr, true)
 		if err != nil {
 			return nil, err
 		}
-		c, err := p.admitInner(a)
+		c, err := p.admitInProcess(a)
 		if err != nil {
 			a.upstream.Discard()
 		}
@@ -86,27 +88,28 @@ func (p *Proxy) dialer(c *cluster, at twin, settings func(addr string) *tls.Conf
 	}
 }
 
-// dialThrough gives the client a second session in place of its broker. Handlers don't nest, so that is how a front
-// raises the leader epochs of a cluster that has mirror topics.
+// dialThrough connects the session to a second session of this proxy instead of a broker. A front needs this to raise the leader epochs of
+// a cluster that has mirrored topics. That takes two handlers, and a session can have only one.
 func (s *session) dialThrough(r *route, id int32) (eventloop.NetConn, error) {
 	p, l := s.p, s.listener
-	behind := &listener{Listener: l.Listener, p: p, inner: &inner{route: r, ids: &sync.Map{}}}
+	behind := &listener{Listener: l.Listener, p: p, inProcess: &inProcess{route: r, ids: &sync.Map{}}}
 	if s.swap != nil {
-		behind.inner.client = s.swap.swapClient
+		behind.inProcess.client = s.swap.swapClient
 	}
-	c, err := p.admitInner(arrival{listener: behind, brokerID: id, name: l.Address, cert: s.cert})
+	c, err := p.admitInProcess(acceptedConn{listener: behind, brokerID: id, name: l.Address, cert: s.cert})
 	if err != nil {
 		return nil, err
 	}
 	return eventloop.Adopt(c, l.Address, nil)
 }
 
-// admitInner starts a session, whatever the limit on connections, and returns its client's end.
-func (p *Proxy) admitInner(a arrival) (net.Conn, error) {
+// admitInProcess starts a session for a client in this process, regardless of the limit on connections. It returns the client's end of the
+// connection.
+func (p *Proxy) admitInProcess(a acceptedConn) (net.Conn, error) {
 	if p.draining.Load() || p.ctx.Err() != nil {
 		return nil, errEnded
 	}
-	near, far, err := p.innerEnds(&a)
+	near, far, err := p.inProcessConn(&a)
 	if err != nil {
 		return nil, err
 	}
@@ -116,25 +119,25 @@ func (p *Proxy) admitInner(a arrival) (net.Conn, error) {
 		return nil, err
 	}
 	p.admit()
-	p.place(c, a)
+	p.assignToLoop(c, a)
 	return near, nil
 }
 
-// innerEnds returns the client's and the session's end of a connection. Lockstep's own clients get a pipe, because all that the
-// mirror copies passes here. A second session gets a socket pair, which keeps no memory while it is idle. There may be
-// one for each of thousands of clients.
-func (p *Proxy) innerEnds(a *arrival) (near, far net.Conn, err error) {
-	if a.upstream == nil { // a second session
-		return p.pair()
+// inProcessConn returns the client's end and the session's end of a new connection within this process. Lockstep's own clients get a pipe,
+// because everything that the mirror copies passes through it. A second session (dialThrough) gets a socket pair, which uses no memory
+// while it is idle. There may be a second session for each of thousands of clients.
+func (p *Proxy) inProcessConn(a *acceptedConn) (near, far net.Conn, err error) {
+	if a.upstream == nil { // the connection is for a second session
+		return p.socketPair()
 	}
 	near, far = pipe.New()
 	a.own = transit.Wrap(near)
 	return a.own, far, nil
 }
 
-// tellProgress lets a client in this process know that its broker is sending. It gets no byte of an answer that is buffered
-// until the last has come, and would take a slow link for a silent broker.
-func (s *session) tellProgress() {
+// reportProgress signals to a client in this process that its broker is sending. The client gets no byte of a buffered response until the
+// whole response has arrived, and would otherwise take a slow link for a silent broker.
+func (s *session) reportProgress() {
 	if s.own != nil {
 		s.own.Received()
 	}

@@ -25,8 +25,8 @@ func TestTheCopyOfProtectedPartitionsWaitsForNoMemory(t *testing.T) {
 	p.budget.patience = time.Hour
 	runProxy(t, p)
 	asks := func(level priority.Level) net.Conn {
-		in := &inner{route: &route{cluster: p.destination.cluster, handler: asksWhole()}, ids: &sync.Map{}, level: level}
-		c, err := p.admitInner(arrival{listener: &listener{p: p, inner: in}, brokerID: bootstrap, name: "mirror"})
+		in := &inProcess{route: &route{cluster: p.destination.cluster, handler: asksWhole()}, ids: &sync.Map{}, level: level}
+		c, err := p.admitInProcess(acceptedConn{listener: &listener{p: p, inProcess: in}, brokerID: bootstrap, name: "mirror"})
 		require.NoError(t, err)
 		require.NoError(t, c.SetDeadline(time.Now().Add(time.Minute)))
 		_, err = c.Write(request(protocol.KeyListOffsets, 1, 1, nil, nil))
@@ -43,7 +43,7 @@ func TestTheCopyOfProtectedPartitionsWaitsForNoMemory(t *testing.T) {
 	eventually(t, "the backlog waits", func() bool { return p.budget.waiting.Load() == 1 })
 	answered(asks(priority.Protected))
 	require.EqualValues(t, 1, p.budget.waiting.Load())
-	p.budget.giveBack(16 << 20)
+	p.budget.release(16 << 20)
 	answered(backlog)
 }
 
@@ -53,17 +53,17 @@ func TestTheProxyDoesNotReadAheadForItsOwnClient(t *testing.T) {
 	const size = 16 << 20
 	p := testProxy(t, scriptedBroker(t, hugeAnswers(size, 0)), nil)
 	asks := func() net.Conn {
-		in := &inner{route: &route{cluster: p.destination.cluster, handler: asksWhole()}, ids: &sync.Map{}}
-		a := arrival{listener: &listener{p: p, inner: in}, brokerID: bootstrap, name: "mirror"}
+		in := &inProcess{route: &route{cluster: p.destination.cluster, handler: asksWhole()}, ids: &sync.Map{}}
+		a := acceptedConn{listener: &listener{p: p, inProcess: in}, brokerID: bootstrap, name: "mirror"}
 		var err error
 		a.upstream, err = p.dialAddr(t.Context(), nil, "broker:9092", true)
 		require.NoError(t, err)
-		c, err := p.admitInner(a)
+		c, err := p.admitInProcess(a)
 		require.NoError(t, err)
 		require.NoError(t, c.SetDeadline(time.Now().Add(testPatience)))
 		_, err = c.Write(request(protocol.KeyFetch, 4, 1, nil, nil))
 		require.NoError(t, err)
-		eventually(t, "the pipe is full", func() bool { held, _ := p.engine.Held(); return held >= eventloop.ChunkBytes })
+		eventually(t, "the pipe is full", func() bool { held, _ := p.pool.Held(); return held >= eventloop.ChunkBytes })
 		return c
 	}
 
@@ -74,9 +74,9 @@ func TestTheProxyDoesNotReadAheadForItsOwnClient(t *testing.T) {
 	pattern(want, 0)
 	require.True(t, bytes.Equal(bytes.Repeat(want, size/len(want)), answer[4:]))
 	require.NoError(t, slow.Close())
-	_, peak := p.engine.Held()
+	_, peak := p.pool.Held()
 	require.LessOrEqual(t, peak, int64(eventloop.ReadBufferBytes+eventloop.ChunkBytes))
 
 	require.NoError(t, asks().Close())
-	eventually(t, "a client that leaves in the middle of an answer ends its session", func() bool { return p.engine.Connections() == 0 })
+	eventually(t, "a client that leaves in the middle of an answer ends its session", func() bool { return p.pool.Connections() == 0 })
 }

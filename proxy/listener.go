@@ -14,46 +14,49 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// Listener is a bootstrap address and the addresses of the brokers behind it:
-// a port for each, or a name for each (SNI).
+// Listener configures one entry point for Kafka clients: a bootstrap address, and the addresses at which the clients reach the single
+// brokers through the proxy. Each broker has either its own port or its own host name (SNI).
 type Listener struct {
 	Address        string // host:port for bootstrap
-	AdvertisedHost string // what clients are told; "": the host of Address
+	AdvertisedHost string // the host that clients get in responses; "" means the host of Address
 
 	FirstPort, LastPort int // broker id n is at FirstPort+n
-	AdvertisedFirstPort int // and clients are told this port + n; 0: FirstPort
+	AdvertisedFirstPort int // clients get this port + n for broker n; 0 means FirstPort
 
-	SNI           *SNI               // brokers by name; needs TLS, and no ports
-	TLS           func() *tls.Config // settings for the next client, whose ClientCAs apply to open connections too; nil: plaintext
+	SNI *SNI // gives each broker a host name instead of a port; needs TLS
+	// TLS returns the settings for the next client. Their ClientCAs apply to open connections too. If TLS is nil, the listener is
+	// plaintext.
+	TLS           func() *tls.Config
 	ProxyProtocol ProxyProtocol
 
 	// BrokerTLS replaces Options.TLS for the clients of this listener.
 	BrokerTLS func(addr string) *tls.Config
-	// Identity returns the certificate that the brokers of either cluster see for a client whose own certificate TLS has
+	// Identity returns the certificate that the proxy presents to the brokers of either cluster for a client whose own certificate was
 	// verified. It is called for each connection to a broker, and may block. An error closes the client's connection.
 	Identity func(client *x509.Certificate) (*tls.Certificate, error)
-	// At has the way into each cluster, by its [epoch.Side].
+	// At says at which of the brokers' listeners the clients enter each cluster, indexed by [epoch.Side].
 	At [2]BrokerListener
 
-	// Cutover names the mirror whose [Front] this listener is. If it is empty, the listener shows the destination.
+	// Cutover names the mirror whose [Front] this listener is. If it is empty, the listener always passes its clients to the destination.
 	Cutover string
 	// CloseAtSwitch makes [Front.Open] close even the connections that could stay open.
 	CloseAtSwitch bool
 }
 
-// listener is a Listener at work. A broker's address depends on its id alone,
-// so it is the same over restarts and on every instance.
+// listener is the running form of a configured [Listener], with its bound ports. It accepts clients, and maps brokers to the addresses that
+// clients see. A broker's address depends only on its id, so the address is the same after a restart and on every instance.
 type listener struct {
 	Listener
-	names   *brokerNames // nil: a port for each broker
-	port    int          // the bootstrap port
-	lns     []boundListener
-	refused sync.Map // broker ids without a port that were logged
-	p       *Proxy
-	front   *Front // nil unless Cutover is set
-	inner   *inner // not nil: it has no ports, and its clients are in this process
+	names        *brokerNames // nil if each broker has its own port
+	port         int          // the bootstrap port
+	lns          []boundListener
+	loggedNoPort sync.Map // ids of brokers without a port for which an error was logged
+	p            *Proxy
+	front        *Front     // nil unless Cutover is set
+	inProcess    *inProcess // not nil if the listener has no ports, and its clients are in this process
 }
 
+// boundListener is one open TCP port of a listener, with the id of the broker to which the port's connections are passed on.
 type boundListener struct {
 	net.Listener
 	brokerID int32
@@ -66,8 +69,8 @@ const (
 	noPortHost = "broker-%d-has-no-port-in-lockstep.invalid"
 )
 
-// bind opens all ports at once: a port that is taken is an error at the start,
-// and a client that comes before the broker is known can wait for it.
+// bind opens all ports of a listener at once. So a port that is taken is an error at the start, and a client that connects before its
+// broker is known can wait for the broker.
 func (p *Proxy) bind(cfg Listener) (_ *listener, err error) {
 	host, _, err := net.SplitHostPort(cfg.Address)
 	if err != nil {
@@ -133,10 +136,10 @@ func (f *listener) close() {
 	}
 }
 
-// advertise is the AddressFunc of this listener's clients.
+// advertise returns the address at which this listener's clients reach a broker. It is a protocol.AddressFunc.
 func (f *listener) advertise(nodeID int32, host string, port int32) (string, int32, bool) {
-	if f.inner != nil {
-		return f.inner.advertise(nodeID, host, port)
+	if f.inProcess != nil {
+		return f.inProcess.advertise(nodeID, host, port)
 	}
 	if f.names != nil {
 		port := f.SNI.AdvertisedPort
@@ -146,7 +149,7 @@ func (f *listener) advertise(nodeID int32, host string, port int32) (string, int
 		return f.names.host(nodeID), int32(port), true
 	}
 	if int64(f.FirstPort)+int64(nodeID) > int64(f.LastPort) {
-		if _, logged := f.refused.LoadOrStore(nodeID, true); !logged {
+		if _, logged := f.loggedNoPort.LoadOrStore(nodeID, true); !logged {
 			f.p.log.Error("a broker has no port: clients can't reach it; widen broker_ports, also at the load balancer",
 				"listener", f.Address, "broker", nodeID, "first", f.FirstPort, "last", f.LastPort)
 		}
@@ -155,7 +158,7 @@ func (f *listener) advertise(nodeID int32, host string, port int32) (string, int
 	return f.AdvertisedHost, int32(f.AdvertisedFirstPort) + nodeID, true
 }
 
-// logStart says where the listener is, and by what rule brokers are shown.
+// logStart logs the listener's address, and the rule by which brokers get their addresses.
 func (f *listener) logStart() {
 	attrs := []any{"listener", f.Address, "address", f.lns[0].Addr().String(), "tls", f.TLS != nil}
 	if f.names != nil {
@@ -171,8 +174,8 @@ func (f *listener) logStart() {
 	f.p.log.Info("listening for clients", attrs...)
 }
 
-// logMap says where clients find the brokers.
-func (f *listener) logMap(ids []int32) {
+// logBrokerAddresses logs the addresses at which clients reach the brokers.
+func (f *listener) logBrokerAddresses(ids []int32) {
 	shown := make([]string, len(ids))
 	for i, id := range ids {
 		host, port, _ := f.advertise(id, "", 0)
@@ -181,7 +184,7 @@ func (f *listener) logMap(ids []int32) {
 	f.p.log.Info("brokers as clients see them", "listener", f.Address, "brokers", shown)
 }
 
-// serve accepts until the listener is closed.
+// serve accepts connections until ln is closed.
 func (f *listener) serve(ctx context.Context, ln boundListener) {
 	for {
 		c, err := ln.Accept()
@@ -192,7 +195,7 @@ func (f *listener) serve(ctx context.Context, ln boundListener) {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		// The process is probably out of files, so wait for connections to close.
+		// The process is probably out of file descriptors, so wait for connections to close.
 		f.p.log.Warn("accepting a client failed", "address", ln.Addr(), "err", err)
 		if !backoff.Sleep(ctx, 100*time.Millisecond) {
 			return

@@ -18,66 +18,68 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// arrival is a client on its way from the listener to a session.
-type arrival struct {
+// acceptedConn describes a client connection that has been accepted but has no session yet. It collects what the session will need, such as
+// the wanted broker and the client's address and certificate.
+type acceptedConn struct {
 	listener *listener
-	brokerID int32             // bootstrap: any
-	name     string            // its address in logs; behind a load balancer that of the PROXY header
+	brokerID int32             // the wanted broker, or bootstrap for any broker
+	name     string            // the client's address for the log; behind a load balancer, the address in the PROXY header
 	ip       netip.Addr        // the client's address, once admitIP has counted it
-	cert     *x509.Certificate // see listener.verified
-	certs    certificates
-	upstream eventloop.NetConn // to its broker, if that was dialled first
-	own      *transit.Conn     // the client's end, if that is Lockstep itself
+	cert     *x509.Certificate // the client's verified certificate, if the listener needs it
+	certs    sessionCerts
+	upstream eventloop.NetConn // the broker connection, if it was dialled first
+	own      *transit.Conn     // the client's end of the connection, if the client is Lockstep itself
 }
 
-// accept counts a new connection and hands it to a loop. If the listener expects a PROXY header or TLS, a goroutine
-// handles those first.
+// accept counts a new connection and hands it to an event loop. If the listener expects a PROXY header or TLS, a goroutine handles those
+// first.
 func (p *Proxy) accept(ctx context.Context, c net.Conn, f *listener, brokerID int32) {
-	a := arrival{listener: f, brokerID: brokerID, name: c.RemoteAddr().String()}
+	a := acceptedConn{listener: f, brokerID: brokerID, name: c.RemoteAddr().String()}
 	if limit, ok := p.admit(); !ok {
 		p.refuse(ctx, c, a, ReasonMaxConnections, overLimit(ReasonMaxConnections, limit))
 		return
 	}
 	if f.TLS != nil || f.ProxyProtocol != ProxyOff {
-		p.wg.Go(func() { p.greet(ctx, c, a) })
+		p.wg.Go(func() { p.handshakeAndAssign(ctx, c, a) })
 		return
 	}
-	client, reason, err := p.meet(ctx, c, &a)
+	client, reason, err := p.handshake(ctx, c, &a)
 	if err != nil {
 		p.refuse(ctx, c, a, reason, err)
 		return
 	}
-	p.place(client, a)
+	p.assignToLoop(client, a)
 }
 
 func overLimit(reason CloseReason, limit int) error {
 	return fmt.Errorf("above limits.%s (%d): raise it, or find out who connects so often", reason, limit)
 }
 
-// place hands a client to the loop with the fewest connections.
-func (p *Proxy) place(c eventloop.NetConn, a arrival) {
-	l := p.engine.next()
+// assignToLoop hands a client to the event loop with the fewest connections.
+func (p *Proxy) assignToLoop(c eventloop.NetConn, a acceptedConn) {
+	l := p.pool.next()
 	if !l.Post(func() { p.newSession(l, c, a) }) {
 		c.Discard()
 		if a.upstream != nil {
 			a.upstream.Discard()
 		}
-		p.countOut(a.ip)
+		p.uncountSocket(a.ip)
 		p.sessionClosed(ReasonDraining)
 	}
 }
 
-// greet runs meet until the handshake timeout or the end of ctx, and then places or refuses the client.
-func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
+// handshakeAndAssign runs handshake until the handshake timeout or the end of ctx. It then assigns the client to an event loop, or refuses
+// the client.
+func (p *Proxy) handshakeAndAssign(ctx context.Context, c net.Conn, a acceptedConn) {
 	if err := c.SetDeadline(time.Now().Add(p.limits().HandshakeTimeout)); err != nil {
 		p.refuse(ctx, c, a, ReasonInternal, err)
 		return
 	}
-	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) }) // fails on a closed one only
-	client, reason, err := p.meet(ctx, c, &a)
+	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) }) // SetDeadline fails only on a closed connection.
+	client, reason, err := p.handshake(ctx, c, &a)
 	stop()
 	if err == nil {
-		p.place(client, a)
+		p.assignToLoop(client, a)
 		return
 	}
 	switch {
@@ -89,8 +91,8 @@ func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
 	p.refuse(ctx, c, a, reason, err)
 }
 
-// meet reads the PROXY header, checks the limit per address and does the TLS handshake.
-func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, error) {
+// handshake reads the PROXY header, checks the limit per address and does the TLS handshake.
+func (p *Proxy) handshake(ctx context.Context, c net.Conn, a *acceptedConn) (eventloop.NetConn, CloseReason, error) {
 	f := a.listener
 	peer := c.RemoteAddr()
 	var early []byte
@@ -121,7 +123,7 @@ func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.Net
 	own := f.TLS()
 	settings := own
 	if f.names != nil {
-		settings = f.names.with(own)
+		settings = f.names.withNameCheck(own)
 	}
 	pipe := eventloop.NewTLSPipe(c, early)
 	tc := tls.Server(pipe, settings)
@@ -132,9 +134,9 @@ func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.Net
 		return nil, handshakeReason(err), err
 	}
 	if f.names != nil {
-		a.brokerID, _ = f.names.brokerID(tc.ConnectionState().ServerName) // checked in the handshake
+		a.brokerID, _ = f.names.brokerID(tc.ConnectionState().ServerName) // the name was checked in the TLS handshake
 	}
-	a.cert = f.verified(tc)
+	a.cert = f.verifiedCert(tc)
 	a.certs = certificatesOf(tc, own)
 	client, err := eventloop.AdoptTLS(tc, pipe, a.name)
 	if err != nil {
@@ -143,7 +145,7 @@ func (p *Proxy) meet(ctx context.Context, c net.Conn, a *arrival) (eventloop.Net
 	return client, 0, nil
 }
 
-// handshakeReason sorts the errors of a client's TLS handshake.
+// handshakeReason returns the close reason for an error of a client's TLS handshake.
 func handshakeReason(err error) CloseReason {
 	var record tls.RecordHeaderError
 	switch {
@@ -166,17 +168,16 @@ func handshakeReason(err error) CloseReason {
 }
 
 // refuse ends a connection that never became a session.
-func (p *Proxy) refuse(ctx context.Context, c net.Conn, a arrival, reason CloseReason, err error) {
+func (p *Proxy) refuse(ctx context.Context, c net.Conn, a acceptedConn, reason CloseReason, err error) {
 	p.sessionClosed(reason)
-	defer p.countOut(a.ip)
-	level, skipped := p.logged[reason].level(reason, time.Now())
+	defer p.uncountSocket(a.ip)
+	level, skipped := p.closeWarnings[reason].level(reason, time.Now())
 	p.log.Log(ctx, level, "client refused", "conn", a.name, "reason", reason.String(), "err", err, "more_like_it", skipped)
 	if tcp, ok := c.(*net.TCPConn); ok && (reason == ReasonTLSHandshake || reason == ReasonUnknownSNI) {
-		// An alert is on its way. A close with unread bytes is a reset, which may
-		// destroy it.
+		// A TLS alert is on its way to the client. Closing a socket with unread bytes sends a TCP reset, which may destroy the alert.
 		if tcp.CloseWrite() == nil && tcp.SetReadDeadline(time.Now().Add(time.Second)) == nil {
 			_, _ = io.CopyN(io.Discard, tcp, 64<<10) // until the client closes or the deadline passes
 		}
 	}
-	c.Close() // refused anyway
+	c.Close() // an error doesn't matter, because the client is refused anyway
 }

@@ -5,8 +5,8 @@ import (
 	"crypto/x509"
 )
 
-// verified returns the certificate of a client, if the handshake has verified one and the listener will need it.
-func (f *listener) verified(tc *tls.Conn) *x509.Certificate {
+// verifiedCert returns the client's certificate, if the handshake has verified one and the listener will need it.
+func (f *listener) verifiedCert(tc *tls.Conn) *x509.Certificate {
 	if f.Identity == nil && f.front == nil && !f.swapsAnywhere() {
 		return nil
 	}
@@ -16,8 +16,8 @@ func (f *listener) verified(tc *tls.Conn) *x509.Certificate {
 	return nil
 }
 
-// brokerTLS returns the settings for a client's connections to a cluster, or nil for plaintext. It may sign a
-// certificate, so it must not run on a loop.
+// brokerTLS returns the TLS settings for a client's connections to a cluster, or nil for plaintext. It may sign a certificate, so it must
+// not run on an event loop.
 func (f *listener) brokerTLS(to *cluster, client *x509.Certificate) (func(addr string) *tls.Config, error) {
 	settings := to.tlsFor(f)
 	if settings == nil || client == nil || f.Identity == nil {
@@ -29,8 +29,8 @@ func (f *listener) brokerTLS(to *cluster, client *x509.Certificate) (func(addr s
 	}
 	return func(addr string) *tls.Config {
 		cfg := settings(addr).Clone()
-		// crypto/tls leaves out one of Certificates whose authority the broker doesn't list, and the client would be
-		// anonymous. A resumed session would be that of another client.
+		// GetClientCertificate is used because crypto/tls skips an entry of Certificates whose authority the broker doesn't list. The
+		// client would then be anonymous. The session cache is off because a resumed TLS session would belong to another client.
 		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert, nil }
 		cfg.ClientSessionCache = nil
 		return cfg

@@ -10,32 +10,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// While a user has two passwords, the proxy takes its logins over at the cluster where they otherwise pass, because the brokers know
-// only one. A client names its user only after the handshake. So until then, a new session is screened: it is blocked, and screen
-// passes its frames on one at a time. Any other user's login then goes on unchanged.
+// While a user has two passwords, the brokers know only one of them. So the proxy verifies that user's logins itself, even at a cluster
+// where logins normally pass through. A client names its user only after the SASL handshake. Until then, a new session is screened: its
+// normal processing is blocked, and screen passes its frames on one at a time. The login of any other user then continues unchanged.
 
-// beginScreening is called whenever a session has got a broker.
+// beginScreening decides whether the session's login must be screened for a user with two passwords. It is called whenever the session gets
+// a broker.
 func (s *session) beginScreening() {
 	w := s.swap
-	if w == nil || s.listener.inner != nil {
+	if w == nil || s.listener.inProcess != nil {
 		return
 	}
-	unknown := !s.visit.loggedIn && w.user.Load() == nil
+	unknown := !s.frontState.saslBegun && w.user.Load() == nil
 	w.screening = unknown && !s.swaps() && s.p.users.Table().ChangesPasswords()
 }
 
-// screened reports whether the client's next frame belongs to screen.
+// screened reports whether the client's next frame must be handled by screen.
 func (s *session) screened() bool {
 	if s.swap == nil || !s.swap.screening {
 		// The listener swaps no logins, or this session has no login that the proxy might have to take over.
 		return false
 	}
-	// screen passes frames on, so it needs a broker (upstream). passing is set while passOpening does that, and that frame must not be
-	// screened a second time.
+	// screen passes frames on, so it needs a broker connection. passing is set while forwardOpening passes a frame on, and that frame must
+	// not be screened a second time.
 	return s.upstream != nil && !s.swap.passing
 }
 
-// screen handles the next frame of a screened client, and returns false if that must wait.
+// screen handles the next frame of a client whose user may have two passwords. It returns false if the frame must wait.
 func (s *session) screen() bool {
 	const at = protocol.FrameSizeLen
 	w, b := s.swap, s.pending
@@ -57,21 +58,22 @@ func (s *session) screen() bool {
 	opening := !w.sasl.Begun() && (key == protocol.KeyApiVersions || key == protocol.KeySaslHandshake)
 	switch {
 	case opening:
-		return s.passOpening(key, at+size)
+		return s.forwardOpening(key, at+size)
 	case !w.sasl.ChangesPassword(frame):
 		return s.endScreening()
-	case s.fifo.len() > 0 || s.x != nil || s.waiting != nil: // The broker has yet to answer the handshake.
+	case s.inflight.len() > 0 || s.x != nil || s.waiting != nil: // The broker has not yet responded to the SASL handshake.
 		return false
 	}
 	w.screening = false
 	s.sasl = nil
 	w.takenOver.Store(true)
-	s.limitLogin()
+	s.startLoginTimeout()
 	return true
 }
 
-// passOpening passes an ApiVersions or a handshake on to the broker. The proxy notes the handshake as if it had answered it.
-func (s *session) passOpening(key int16, size int) bool {
+// forwardOpening passes an ApiVersions or a SaslHandshake on to the broker. The proxy's own SASL server also processes the handshake, as if
+// it had responded itself.
+func (s *session) forwardOpening(key int16, size int) bool {
 	w := s.swap
 	frame := append([]byte{}, s.pending[protocol.FrameSizeLen:size]...)
 	w.passing = true
@@ -83,7 +85,7 @@ func (s *session) passOpening(key int16, size int) bool {
 		return false
 	case n < size:
 		return s.endScreening()
-	case key == protocol.KeySaslHandshake && w.sasl.Take(s.p.ctx, frame).Err != nil: // That doesn't block for a handshake.
+	case key == protocol.KeySaslHandshake && w.sasl.Take(s.p.ctx, frame).Err != nil: // Take doesn't block for a handshake.
 		return s.endScreening()
 	}
 	return true
@@ -95,36 +97,36 @@ func (s *session) endScreening() bool {
 	return true
 }
 
-// leaveHalfLogin is called when the client has proven who it is. A broker that has had its handshake waits for the rest of that
-// login, so the client's next request dials anew.
-func (s *session) leaveHalfLogin() {
+// dropHalfLogin closes the broker connection after the proxy has taken a login over and verified the client. That broker has received the
+// client's SASL handshake, and still waits for the rest of the login. So the client's next request dials a new connection.
+func (s *session) dropHalfLogin() {
 	if !s.swap.takenOver.Load() || s.closed {
 		return
 	}
-	if s.visit.leaving { // A move has only waited for the end of the login.
+	if s.frontState.leaving { // The session was to move to the other cluster, and has only waited for the end of the login.
 		s.closeMoved()
 		return
 	}
 	s.endSwap()
-	s.endHearing()
+	s.endSampling()
 	s.upstream.Finish(s.p.limits().linger())
 	if s.front != nil {
-		s.front.tally.routed.Add(-1)
+		s.front.stats.routed.Add(-1)
 	}
 	s.upstream = nil
 	s.upstreamFull = false
 	s.route = nil
-	s.known = nil
+	s.apiVersions = nil
 	s.state = virtual.ConnState{}
-	s.brokerID = s.visit.wanted
+	s.brokerID = s.frontState.wantedBroker
 }
 
-// followPassed closes a session gracefully if the brokers have verified its login, and its user has got a second password since. The client
-// would otherwise renew its session with a password that the brokers may no longer take (KIP-368), and such a refusal is fatal to it. On
-// its new connection, the proxy takes the login over.
-func (s *session) followPassed() {
+// drainIfPasswordChanges closes a session gracefully if the brokers have verified its login, and its user has since got a second password.
+// The client would otherwise re-authenticate with a password that the brokers may no longer accept (KIP-368), and such a refusal is fatal
+// to the client. On the client's new connection, the proxy verifies the login itself.
+func (s *session) drainIfPasswordChanges() {
 	w := s.swap
-	h := s.visit.hearing       // what the proxy has seen of the client's login
+	h := s.frontState.sampler  // what the proxy has seen of the client's login
 	table := s.p.users.Table() // the present content of the users file
 	switch {
 	case !table.ChangesPasswords():
@@ -137,7 +139,7 @@ func (s *session) followPassed() {
 		// The proxy has not seen the broker accept a login, so it doesn't know the user.
 		return
 	case !slices.Contains(users.Mechanisms(), h.Login.Mechanism):
-		// The proxy can't verify a login with this mechanism, so it could not take the next one over.
+		// The proxy can't verify a login with this mechanism, so it could not take over the client's next login.
 		return
 	}
 
@@ -146,7 +148,7 @@ func (s *session) followPassed() {
 	s.draining = s.draining || (u != nil && u.ChangesPassword())
 }
 
-// account returns the login that the proxy makes for a client at the session's broker.
+// account returns the account with which the proxy logs in at the session's broker on behalf of client c.
 func (s *session) account(c *users.Client) *users.Account {
 	if s.listener.At[s.route.side].Swap {
 		return c.Accounts[s.route.side]

@@ -9,20 +9,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// rawSASL follows an authentication that began with SaslHandshake v0. Both sides then send bare tokens, each a size and
-// opaque bytes, and nothing on the wire marks where requests resume. The proxy derives that point from the mechanism
-// (RFC 4616, 5802, 7628, 4752). It takes no frame from the client until the previous one is answered.
+// rawSASL is the state of a SASL login that began with SaslHandshake v0. It lets the proxy find the end of the login. After that handshake,
+// both sides send bare tokens, each a size and opaque bytes, and nothing on the wire marks where requests resume. The proxy derives that
+// point from the mechanism (RFC 4616, 5802, 7628, 4752). It takes no frame from the client until the previous frame has its response.
 //
-// An answer with brokers' addresses must never pass as a token. So the proxy refuses mechanisms whose end it does not
-// know, and treats a frame that begins like a known request as a request. If it disagrees with the broker about the
-// end, the connection closes: an answer has the wrong correlation id, or a token reads as an unknown API.
+// A response with brokers' addresses must never pass as a token. So the proxy refuses mechanisms whose end it can't determine, and treats a
+// frame that begins like a known request as a request. If the proxy and the broker disagree about the end, the connection closes: either a
+// response has the wrong correlation id, or a token reads as an unknown API.
 //
 // SaslHandshake v1 needs none of this, because its tokens have headers.
 type rawSASL struct {
 	mechanism string
-	accepted  bool // the broker has said yes to the handshake
+	accepted  bool // the broker has accepted the handshake
 	tokens    int  // client tokens still to come; an upper bound for GSSAPI
-	refused   bool // OAUTHBEARER: the broker said why it refuses, the client confirms with one byte
+	refused   bool // With OAUTHBEARER, the broker has sent its reason for a refusal, which the client confirms with one byte.
 }
 
 const (
@@ -30,7 +30,7 @@ const (
 	saslKerb   = "GSSAPI"
 )
 
-// rawTokens returns how many tokens a client sends, or 0 for an unknown mechanism. The broker answers each with one.
+// rawTokens returns how many tokens a client sends, or 0 for an unknown mechanism. The broker responds to each token with one token.
 // OAUTHBEARER sends a second token if the first is refused, and GSSAPI ends with its only wrapped token.
 func rawTokens(mechanism string) int {
 	switch mechanism {
@@ -44,7 +44,7 @@ func rawTokens(mechanism string) int {
 	return 0
 }
 
-// rawHandshake looks into a SaslHandshake v0 request before it is passed on.
+// rawHandshake reads the mechanism of a SaslHandshake v0 request before the request is passed on.
 func (s *session) rawHandshake(frame []byte, hdr protocol.RequestHeader) error {
 	req := kmsg.NewPtrSASLHandshakeRequest()
 	if err := protocol.DecodeBody(hdr.Version, frame[hdr.HeaderLen:], req); err != nil {
@@ -59,8 +59,8 @@ func (s *session) rawHandshake(frame []byte, hdr protocol.RequestHeader) error {
 	return nil
 }
 
-// handshakeAnswered expects bare tokens from now on, unless the broker refused.
-func (s *session) handshakeAnswered(body []byte) error {
+// onHandshakeResponse reads the response to a SaslHandshake v0. Unless the broker has refused, the session expects bare tokens from now on.
+func (s *session) onHandshakeResponse(body []byte) error {
 	resp := kmsg.NewPtrSASLHandshakeResponse()
 	if err := protocol.DecodeBody(0, body, resp); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (s *session) handshakeAnswered(body []byte) error {
 	return nil
 }
 
-// inspectToken is like inspect, for a client that authenticates. token is false if the frame is a request.
+// inspectToken is like inspect, for a client that is sending bare SASL tokens. token is false if the frame is a request.
 func (s *session) inspectToken(b []byte) (need int, h requestHead, token bool, err error) {
 	size, ok, err := protocol.ReadFrameSize(b, 0, s.p.limits().MaxFrameBytes)
 	if err != nil {
@@ -82,12 +82,12 @@ func (s *session) inspectToken(b []byte) (need int, h requestHead, token bool, e
 	if !ok {
 		return protocol.FrameSizeLen, h, true, nil
 	}
-	h = requestHead{size: size, verdict: reqToken}
-	look := 4 // key and version
+	h = requestHead{size: size, kind: reqToken}
+	prefixLen := 4 // enough for a request's key and version
 	if s.sasl.mechanism == saslKerb {
-		look = gssLook
+		prefixLen = gssPrefixLen
 	}
-	if want := protocol.FrameSizeLen + min(size, look); len(b) < want {
+	if want := protocol.FrameSizeLen + min(size, prefixLen); len(b) < want {
 		return want, h, true, nil
 	}
 	frame := b[protocol.FrameSizeLen:min(len(b), protocol.FrameSizeLen+size)]
@@ -96,7 +96,7 @@ func (s *session) inspectToken(b []byte) (need int, h requestHead, token bool, e
 		return 0, h, false, nil
 	case s.sasl.mechanism == saslKerb:
 		kind := gssKind(frame)
-		h.noAnswer = kind == gssWrapped
+		h.noResponse = kind == gssWrapped
 		return 0, h, kind != gssNone, nil
 	}
 	return 0, h, true, nil
@@ -111,21 +111,20 @@ func readsAsRequest(frame []byte) bool {
 	return knownKey && version >= api.Min && version <= api.Max
 }
 
-// tokenBegun notes that a client's token is about to be passed on.
-func (s *session) tokenBegun(h requestHead) {
-	if h.noAnswer {
-		// Kafka answers GSSAPI's last token with nothing, other brokers with an
-		// empty one.
+// onClientToken updates the login's state when a bare token of the client is about to be passed on.
+func (s *session) onClientToken(h requestHead) {
+	if h.noResponse {
+		// Kafka sends no response to GSSAPI's last token, but other brokers respond with an empty token.
 		s.sasl = nil
 		s.emptyToken = true
 		return
 	}
 	s.sasl.tokens--
-	s.fifo.push(awaited{key: protocol.KeySaslHandshake, kind: respToken})
+	s.inflight.push(inflightRequest{key: protocol.KeySaslHandshake, kind: respToken})
 }
 
-// tokenAnswered gets the size of the broker's token.
-func (s *session) tokenAnswered(size int) {
+// onBrokerToken updates the login's state when the broker sends a bare token of the given size.
+func (s *session) onBrokerToken(size int) {
 	switch {
 	case s.sasl.mechanism == saslBearer && size > 0 && !s.sasl.refused:
 		s.sasl.refused = true
@@ -135,24 +134,27 @@ func (s *session) tokenAnswered(size int) {
 	}
 }
 
-// awaitsSASL reports whether the client's next frame must wait for the answer to its handshake or token.
-func (s *session) awaitsSASL() bool { return s.sasl != nil && (!s.sasl.accepted || s.fifo.len() > 0) }
+// awaitsSASL reports whether the client's next frame must wait for the response to its SaslHandshake v0 or to its last bare token.
+func (s *session) awaitsSASL() bool {
+	return s.sasl != nil && (!s.sasl.accepted || s.inflight.len() > 0)
+}
 
-// gssLook is how much of a token gssKind looks at: a DER length and an object id
-// of the usual sizes.
-const gssLook = 2 + 4 + 2 + 16 + 2
+// gssPrefixLen is how many bytes of a token gssKind reads: enough for a DER length and an object id of the usual sizes.
+const gssPrefixLen = 2 + 4 + 2 + 16 + 2
 
-type gss uint8
+// gssTokenKind classifies a frame that a client sends during a Kerberos (GSSAPI) login without Kafka headers. The proxy uses it to
+// recognise the login's last token.
+type gssTokenKind uint8
 
 const (
-	gssNone    gss = iota // no token: a request, then
-	gssContext            // of the security context, or empty
-	gssWrapped            // the client's choice of a security layer: the last one
+	gssNone    gssTokenKind = iota // not a token, and therefore a request
+	gssContext                     // a token that establishes the security context, or an empty token
+	gssWrapped                     // the last token, with the client's choice of a security layer
 )
 
-// gssKind tells GSSAPI tokens of Kerberos (RFC 4121, RFC 1964) from one another
-// and from requests, whose first two bytes are a small key.
-func gssKind(b []byte) gss {
+// gssKind distinguishes the GSSAPI tokens of Kerberos (RFC 4121, RFC 1964) from one another, and from requests, whose first two bytes are a
+// small API key.
+func gssKind(b []byte) gssTokenKind {
 	if len(b) == 0 {
 		return gssContext
 	}
@@ -162,7 +164,7 @@ func gssKind(b []byte) gss {
 	if b[0] != 0x60 {
 		return gssNone
 	}
-	// 0x60, DER length, object id, then what it is.
+	// The token has the byte 0x60, a DER length, an object id, and then two bytes for its type.
 	at := 2
 	if len(b) > 1 && b[1] > 0x80 {
 		at += int(b[1] & 0x7f)

@@ -128,7 +128,7 @@ func TestRawSASL(t *testing.T) {
 						require.Equal(t, step.broker, append([]byte(nil), client.out[was:]...), "step %d", i)
 					}
 					require.Len(t, broker.out, got)
-					require.Zero(t, s.fifo.len())
+					require.Zero(t, s.inflight.len())
 					s.close(ReasonClientEOF, nil)
 					s.l.RunLater()
 					require.Zero(t, s.l.Held())

@@ -4,15 +4,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
-// A connection ends when the credential that has proven it is gone. It takes no further request, and closes in order when the open
-// ones are answered. So a client that has the new password hears no error and repeats no write.
+// A connection ends when the credential with which its client has logged in is removed. The connection takes no further request, and closes
+// gracefully when its open requests have their responses. So a client that has the new password gets no error and repeats no write.
 
-// followUsers shows each new table to all sessions, because an idle one would not look.
-func (p *Proxy) followUsers() {
+// watchUsers has all sessions check their user whenever the users file changes, because an idle session would not notice the change.
+func (p *Proxy) watchUsers() {
 	for p.users != nil {
 		replaced := p.users.Table().Replaced()
-		for _, l := range p.engine.loops {
-			l.Post(l.followUsers)
+		for _, l := range p.pool.loops {
+			l.Post(l.recheckUsers)
 		}
 		select {
 		case <-replaced:
@@ -22,7 +22,7 @@ func (p *Proxy) followUsers() {
 	}
 }
 
-func (l *loop) followUsers() {
+func (l *loop) recheckUsers() {
 	for s := range l.sessions {
 		if s.swap != nil {
 			s.usersChanged()
@@ -33,27 +33,27 @@ func (l *loop) followUsers() {
 func (s *session) usersChanged() {
 	s.enter()
 	defer s.leave()
-	s.followUser()
+	s.recheckUser()
 }
 
-// followUser checks a session with a swapped login against the users file. It closes the session gracefully if its credential is gone, or
-// if the proxy would now log in at this cluster as somebody else for it.
-func (s *session) followUser() {
+// recheckUser checks a session with a swapped login against the users file. It closes the session gracefully if the client's credential is
+// gone, or if the file now maps the client to another account at this cluster.
+func (s *session) recheckUser() {
 	w := s.swap
 	switch {
 	case w == nil || s.closed:
 		// The listener swaps no logins, or the session is over.
 		return
-	case s.listener.inner != nil:
-		// The connection comes from within this process. It only carries another session's requests, and that one checks the user.
+	case s.listener.inProcess != nil:
+		// The connection comes from within this process. It only carries the requests of another session, which checks the user itself.
 		return
-	case w.left != nil:
-		// An earlier call has found the credential gone (left is its error), and the session is closing already.
+	case w.revoked != nil:
+		// An earlier call has found that the credential is gone, and the session is closing already.
 		return
 	}
 
-	if s.upstream != nil && !s.swaps() { // The brokers decide about this client.
-		s.followPassed()
+	if s.upstream != nil && !s.swaps() { // The brokers verify this client's login.
+		s.drainIfPasswordChanges()
 		return
 	}
 	was := w.user.Load()
@@ -68,8 +68,8 @@ func (s *session) followUser() {
 		return
 	}
 	s.draining = true
-	w.left = err
-	// The client could keep a request open, such as a Fetch that waits for hours.
+	w.revoked = err
+	// The drain needs a time limit, because the client could keep a request open, such as a Fetch that waits for hours.
 	s.l.AfterFunc(s.p.limits().DrainTimeout, func() { s.close(ReasonLoginRefused, err) })
 }
 

@@ -14,43 +14,47 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A session that swaps logs in at its broker before the client's first request after the proof. A broker closes the connection at
-// any request that follows the end of a SASL session, but takes a new login even then (KIP-368). So an idle connection needs no timer.
+// If the proxy swaps a login, it first verifies the client, and then logs in at the broker before it passes on the client's first request.
+// After a SASL session has expired, a broker closes the connection at any request, but still accepts a new login (KIP-368). So an idle
+// connection needs no timer to renew its login.
 //
-// The client's requests wait in pending meanwhile, where they hold no fence up and can still move to the other cluster. Only those
-// of an exchange that has outlasted the session are queued, which to all other code looks like a slow network. So does the wait in a second
-// session (dialThrough). yieldToFence ends both if they last.
+// During the login, the client's requests wait in session.pending. There they don't delay a switch, and can still move to the other
+// cluster. The exception is an exchange that outlasts the SASL session: its requests are queued in brokerLogin, which to all other code
+// looks like a slow network. A login in a second session (dialThrough) looks the same. If either wait delays a switch for long,
+// closeStuckLogin ends it.
 
-// brokerLogin is the state of the login on one connection to a broker.
+// brokerLogin is the state of the SASL login that the proxy performs on a client's behalf, on one connection to a broker. It says when the
+// login must be renewed, and keeps the requests that wait for the login.
 type brokerLogin struct {
 	done bool
-	// From soon on, the client's next request waits for a new login, and from late on, every request does. Both are zero for
-	// a session without an end.
-	soon, late time.Time
+	// From renewAt on, the client's next request waits for a new login. From renewBy on, every request to the broker waits, including those
+	// of a running exchange. Both are zero if the SASL session never expires.
+	renewAt, renewBy time.Time
 
-	running context.CancelFunc // not nil: a goroutine logs in, and nothing else may be written to the broker
-	answers chan []byte        // to that goroutine
-	heard   time.Time          // when the last of them came; zero while the broker owes one
-	refused bool               // one of them has an error code
-	queued  []byte             // whole requests that are written when it is done
-	behind  int                // their entries, which are the newest of the fifo
+	running       context.CancelFunc // not nil while a goroutine logs in; nothing else may then be written to the broker
+	responses     chan []byte        // carries the broker's responses to the goroutine that logs in
+	lastResponse  time.Time          // when the login's last response arrived; zero while a response is outstanding
+	refused       bool               // a response of the login has an error code
+	queued        []byte             // whole requests that are written to the broker when the login is done
+	queuedEntries int                // the number of entries that the queued requests have at the end of session.inflight
 }
 
-// waits reports whether the frame at the start of b must stay in pending, for the front or for a login.
-func (s *session) waits(b []byte) bool {
-	if s.fenced(b) {
+// mustWait reports whether the frame at the start of b must stay in s.pending, because of the front, a drain or a login.
+func (s *session) mustWait(b []byte) bool {
+	if s.waitsAtFront(b) {
 		return true
 	}
-	s.followUser()
+	s.recheckUser()
 	return s.draining || s.awaitsLogin()
 }
 
-// awaitsLogin begins a login if one is due, and reports whether one is under way. No request may be half written.
-func (s *session) awaitsLogin() bool { return s.swaps() && s.logsIn(s.swap.broker.soon) }
+// awaitsLogin begins a login at the broker if one is due, and reports whether a login is under way. It must not be called while a request
+// is half written to the broker.
+func (s *session) awaitsLogin() bool { return s.swaps() && s.logInIfDue(s.swap.broker.renewAt) }
 
-// logsIn begins the proxy's login at the broker if one is due, and reports whether one is under way. An earlier login must be renewed from
-// the given time on, or never if that is zero.
-func (s *session) logsIn(from time.Time) bool {
+// logInIfDue begins the proxy's login at the broker if one is due, and reports whether a login is under way. An earlier login is due for
+// renewal at the time from, or never if from is zero.
+func (s *session) logInIfDue(from time.Time) bool {
 	b := &s.swap.broker
 	switch {
 	case b.running != nil:
@@ -65,9 +69,10 @@ func (s *session) logsIn(from time.Time) bool {
 	return b.running != nil
 }
 
-// send writes a whole request, after it has been entered in the fifo.
+// send writes a whole request to the broker, or queues it while a login is under way. The caller has already entered the request in
+// s.inflight.
 func (s *session) send(request [][]byte) {
-	if !s.swaps() || !s.logsIn(s.swap.broker.late) {
+	if !s.swaps() || !s.logInIfDue(s.swap.broker.renewBy) {
 		s.upstream.Writev(request)
 		return
 	}
@@ -76,16 +81,17 @@ func (s *session) send(request [][]byte) {
 		b.queued = append(b.queued, part...)
 		s.l.Hold(len(part))
 	}
-	if !s.fifo.unproven {
-		b.behind++
+	if !s.inflight.newestIsAcks0 {
+		b.queuedEntries++
 	}
 }
 
-// hasQueued reports whether a request counts as sent, and is not.
+// hasQueued reports whether a request counts as sent, but is still queued until a login is done.
 func (s *session) hasQueued() bool { return s.swap != nil && len(s.swap.broker.queued) > 0 }
 
-// logIn does nothing before the client's proof. It has no time limit of its own: the issuers of tokens and tickets have theirs, and
-// the broker may rightly be busy with an earlier request, such as a JoinGroup.
+// logIn starts the login at the broker on the client's behalf. It does nothing until the proxy has verified the client. The login has no
+// time limit of its own: the requests for tokens and tickets have their own limits, and the broker may rightly be busy with an earlier
+// request, such as a JoinGroup.
 func (s *session) logIn() {
 	b := &s.swap.broker
 	u := s.swap.user.Load()
@@ -94,26 +100,27 @@ func (s *session) logIn() {
 		return
 	}
 	account := s.account(u)
-	// The second session logs in, because only it knows the broker's host and when its own requests are due.
+	// If the route leads through a second session, that session logs in. Only the second session has the broker's host, and knows when its
+	// own requests are due.
 	b.done = account.Mechanism() == "" || s.route.through != nil
 	if b.done {
 		return
 	}
 	ctx, cancel := context.WithCancel(s.p.ctx)
-	answers := make(chan []byte, 1)
+	responses := make(chan []byte, 1)
 	b.running = cancel
-	b.answers = answers
+	b.responses = responses
 	onLoop := func(do func()) {
 		s.post(func() {
-			if s.upstream == up { // or else the session has moved meanwhile
+			if s.upstream == up { // otherwise the session has moved to another broker meanwhile
 				do()
 			}
 		})
 	}
 	broker := kconn.Broker{Addr: up.Remote(), Version: 1, Request: func(ctx context.Context, q kmsg.Request) (kmsg.Response, error) {
-		onLoop(func() { s.askForLogin(q) })
+		onLoop(func() { s.sendLoginRequest(q) })
 		select {
-		case body := <-answers:
+		case body := <-responses:
 			r := q.ResponseKind()
 			return r, protocol.DecodeBody(q.GetVersion(), body, r)
 		case <-ctx.Done():
@@ -126,75 +133,78 @@ func (s *session) logIn() {
 	s.p.wg.Go(func() {
 		defer cancel()
 		var life time.Duration
-		err := survive(func() (err error) {
+		err := catchPanic(func() (err error) {
 			life, err = account.LogIn(ctx, broker)
 			return err
 		})
 		onLoop(func() {
 			if err != nil {
-				// The client must not hear of a refusal. It would give up for good, although its own password is right.
+				// The broker's refusal must not reach the client. The client would give up for good, although its own password is right.
 				s.close(ReasonBrokerLoginFailed, fmt.Errorf("log in at %s for user %q (%s): %w", s.route.topology.name, u.ID, u.Place, err))
 				return
 			}
-			s.loggedIn(life)
+			s.finishLogin(life)
 		})
 	})
 }
 
-func (s *session) askForLogin(q kmsg.Request) {
-	s.swap.broker.heard = time.Time{}
-	a := (awaited{key: q.Key(), version: q.GetVersion(), kind: respLogin})
+func (s *session) sendLoginRequest(q kmsg.Request) {
+	s.swap.broker.lastResponse = time.Time{}
+	a := (inflightRequest{key: q.Key(), version: q.GetVersion(), kind: respLogin})
 	if s.hasQueued() {
-		s.fifo.pushAhead(a, s.swap.broker.behind)
+		s.inflight.pushAhead(a, s.swap.broker.queuedEntries)
 	} else {
-		s.fifo.push(a)
+		s.inflight.push(a)
 	}
 	head := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 64), q.Key(), q.GetVersion(), 0, []byte(clientid.Proxy))
 	s.upstream.Writev(withSize(head, [][]byte{q.AppendTo(nil)}))
 }
 
-// loginAnswered never blocks, because a login has one request at a time.
-func (s *session) loginAnswered(body []byte) {
+// onLoginResponse hands a broker's response to the goroutine that logs in. It never blocks, because a login has one request at a time.
+func (s *session) onLoginResponse(body []byte) {
 	b := &s.swap.broker
-	b.heard = time.Now()
+	b.lastResponse = time.Now()
 	b.refused = !bytes.HasPrefix(body, []byte{0, 0})
-	b.answers <- bytes.Clone(body)
+	b.responses <- bytes.Clone(body)
 }
 
-// loginRefused reports whether the login is about to close the session. A broker closes right behind its refusal. If that ended
-// the session first, the refusal would reach neither the log nor the verdict, and would hold no further login back.
+// loginRefused reports whether the broker has refused the proxy's login, which is then about to close the session. A broker closes the
+// connection right after its refusal. If that close ended the session first, the refusal would appear in neither the log nor the verdict,
+// and would not delay further logins.
 func (s *session) loginRefused() bool { return s.swap != nil && s.swap.broker.refused }
 
-func (s *session) loggedIn(life time.Duration) {
+func (s *session) finishLogin(life time.Duration) {
 	b := &s.swap.broker
 	s.l.Hold(-len(b.queued))
-	s.passOn(b.queued)
+	s.writeUpstream(b.queued)
 	*b = (brokerLogin{done: true})
 	if life > 0 {
-		b.soon = time.Now().Add(max(life/2, kconn.MinReauth))
-		b.late = time.Now().Add(max(life/4*3, kconn.MinReauth))
+		b.renewAt = time.Now().Add(max(life/2, kconn.MinReauth))
+		b.renewBy = time.Now().Add(max(life/4*3, kconn.MinReauth))
 	}
 }
 
 var errNoCredentials = errors.New("a switch can't wait any longer for this login, which lacks its token or ticket, " +
 	"or waits for the user's other logins")
 
-// yieldToFence is called while a switch waits for the brokers to handle all requests that have passed the front f. It closes a session
-// whose requests have passed, and whose login waits for something other than the broker. One user's token endpoint would otherwise hold all
-// clients back. The broker has responded to the login's handshake, so it has handled all earlier requests, and it will never see the later
-// ones.
-func (s *session) yieldToFence(f *Front) {
+// closeStuckLogin closes a session whose login at the broker delays a switch. It is called while the switch waits for the brokers to handle
+// all requests that have passed the front f.
+//
+// A login is stuck if it waits for something other than the broker, such as one user's token endpoint, which would otherwise delay all
+// clients. Closing is safe: the broker has responded to the login's handshake, so it has handled all earlier requests, and it will never
+// get the later ones.
+func (s *session) closeStuckLogin(f *Front) {
 	if !s.swaps() || s.swap.front.Load() != f {
-		// The proxy makes no login for this client, or the client is another front's.
+		// The proxy doesn't log in for this client, or the client belongs to another front.
 		return
 	}
-	if s.listener.inner == nil && !s.hasQueued() {
-		// No request that has passed the front is queued for the login, so the switch doesn't wait for this session. That doesn't hold for
-		// a second session (inner), which this process puts between a client's session and the broker. All its requests have passed the
-		// front in the first one, so it counts even with an empty queue.
+	if s.listener.inProcess == nil && !s.hasQueued() {
+		// No request that has passed the front is queued for the login, so the switch doesn't wait for this session. A second session,
+		// which lies between a client's session and the broker (dialThrough), is different. All its requests have already passed the front,
+		// so it delays the switch even with an empty queue.
 		return
 	}
-	if heard := s.swap.broker.heard; !heard.IsZero() && time.Since(heard) > fenceStall {
+	if heard := s.swap.broker.lastResponse; !heard.IsZero() && time.Since(heard) > fenceStall {
 		s.close(ReasonBrokerLoginFailed, errNoCredentials)
 	}
 }

@@ -166,7 +166,7 @@ func TestARequestBehindAHangingRenewalYieldsToTheFenceOfItsWave(t *testing.T) {
 		r.Front = r.SetWaves(all)["wave"]
 		late := &stubHandler{key: protocol.KeyProduce, do: func(x virtual.Exchange) { x.After(sessionLife, x.Forward) }}
 		r.routing.Store(&routing{route: &route{cluster: source, handler: late}})
-		r.whole.sortSessions()
+		r.parent.assignSessions()
 		eventually(t, "the wave has the client", func() bool { return r.Seen().Connections == 1 })
 		c.send(produceFrame(2, 1))
 		time.Sleep(sessionLife + fenceStall/10)

@@ -16,96 +16,100 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/clients/sampler"
 )
 
-// At a cluster that swaps logins, the proxy verifies the client itself. Until then the session is blocked, so all that the client
-// sends stays in pending. Only takeUnproven takes frames from there, and it passes on nothing but ApiVersions, because the broker may be
-// open to all (W14). logins_swap_broker.go has the login that follows.
+// If logins are swapped at a cluster, the proxy verifies the client itself. Until then the session is blocked, so everything that the
+// client sends stays in session.pending. Only handleUnverified takes frames from there. It passes on nothing but ApiVersions, because the
+// broker may accept clients without a login (W14). logins_swap_broker.go has the proxy's own login at the broker, which follows.
 
-// swap is the state of a session whose listener swaps logins at either cluster.
-type swap struct {
+// swapState is the login state of one client connection whose listener swaps logins at either cluster. It covers both the proxy's
+// verification of the client, and the proxy's login at the broker on the client's behalf.
+type swapState struct {
 	*swapClient
-	table *users.Table // in which user was last found
-	left  error        // not nil: its credential is gone, and the session drains
+	table   *users.Table // the content of the users file against which the session was last checked
+	revoked error        // not nil if the client's credential is gone, and the session drains
 
-	sasl      saslserver.Server
-	verifying context.CancelFunc // not nil: a goroutine has sasl
-	passing   bool               // a frame from before the login is on its way through consume
-	screening bool               // see logins_password_change.go
-	unlimit   func()             // cancels the timer of limitLogin
+	sasl          saslserver.Server
+	verifying     context.CancelFunc // not nil while a goroutine uses the field sasl
+	passing       bool               // consume is passing on a frame that precedes the login
+	screening     bool               // the proxy has yet to learn whether the user has two passwords (logins_password_change.go)
+	cancelTimeout func()             // cancels the timer of startLoginTimeout
 
 	broker brokerLogin
 }
 
-// swapClient is the part that a second session shares with the first, which may run on another loop. A front may put such a second session
-// between a client's own and the broker (dialThrough). Its listener has inner set.
+// swapClient holds the verified user and the front of a client whose login is swapped. It is safe to share between event loops, because a
+// front may put a second session between the client's session and the broker (dialThrough), and both sessions need this state.
 type swapClient struct {
-	user  atomic.Pointer[users.Client] // nil until the client has proven who it is
-	front atomic.Pointer[Front]        // that of the first session
-	// takenOver says that the proxy verifies this client although its listener passes logins at that cluster (logins_password_change.go).
+	user  atomic.Pointer[users.Client] // nil until the proxy has verified the client
+	front atomic.Pointer[Front]        // the front of the client's own session
+	// takenOver says that the proxy verifies this client, although the listener normally passes logins through to this cluster
+	// (logins_password_change.go).
 	takenOver atomic.Bool
 }
 
-func (s *session) newSwap() *swap {
+func (s *session) newSwap() *swapState {
 	switch l := s.listener; {
 	case !l.swapsAnywhere():
 		return nil
-	case l.inner != nil:
-		return &swap{swapClient: l.inner.client}
+	case l.inProcess != nil:
+		return &swapState{swapClient: l.inProcess.client}
 	}
-	w := &swap{swapClient: &swapClient{}, sasl: saslserver.Server{Users: s.p.users, From: s.ip}}
+	w := &swapState{swapClient: &swapClient{}, sasl: saslserver.Server{Users: s.p.users, From: s.ip}}
 	w.front.Store(s.front)
 	return w
 }
 
-// swaps reports whether the session has a broker at which it must log in for its client.
+// swaps reports whether the session has a broker at which the proxy must log in on the client's behalf.
 func (s *session) swaps() bool {
 	if s.swap == nil || s.upstream == nil {
 		// The listener swaps logins at neither cluster, or the session has no broker yet.
 		return false
 	}
-	// Either the listener swaps all logins at this cluster, or the proxy has taken this one over. It does that while the user has two
-	// passwords, because the brokers know only one.
+	// Either the listener swaps all logins at this cluster, or the proxy has taken over this login. It takes a login over while the user
+	// has two passwords, because the brokers know only one.
 	return s.listener.At[s.route.side].Swap || s.swap.takenOver.Load()
 }
 
-// unproven reports whether the client has yet to show the proxy who it is.
-func (s *session) unproven() bool {
+// unverified reports whether the client has yet to log in at the proxy.
+func (s *session) unverified() bool {
 	switch {
 	case !s.swaps():
 		// The proxy does not verify this client.
 		return false
-	case s.listener.inner != nil:
-		// This is a second session within this process, and the client's own session verifies it.
+	case s.listener.inProcess != nil:
+		// This is a second session within this process, and the client's own session verifies the client.
 		return false
 	case s.swap.user.Load() != nil:
-		// The client has proven who it is.
+		// The proxy has verified the client.
 		return false
 	}
-	// The client is unproven. But passing is set while takeUnproven hands an ApiVersions to the broker, and that must not be blocked.
+	// The client is not verified yet. But passing is set while handleUnverified hands an ApiVersions to the broker, and that request must
+	// not be blocked.
 	return !s.swap.passing
 }
 
 // keepsLogin reports whether the client could go on at the other cluster without logging in again.
 func (s *session) keepsLogin() bool {
-	if !s.visit.loggedIn {
+	if !s.frontState.saslBegun {
 		// The client has not begun SASL, so there is no login to repeat.
 		return true
 	}
-	// The proxy may log in there for the client only if it has verified the client here, and swaps logins there too (W14).
+	// The proxy may log in for the client at the other cluster only if it has verified the client itself, and swaps logins at both clusters
+	// (W14).
 	bothSwap := s.listener.At[0].Swap && s.listener.At[1].Swap
-	return bothSwap && !s.unproven()
+	return bothSwap && !s.unverified()
 }
 
-// takeUnproven handles the next frame of an unproven client, and returns false if that must wait. Like a broker, it takes one at a time.
-func (s *session) takeUnproven() bool {
+// handleUnverified handles the next frame of a client that has yet to log in at the proxy. It returns false if the frame must wait. Like a
+// broker, it handles one frame at a time.
+func (s *session) handleUnverified() bool {
 	const at = protocol.FrameSizeLen
 	w, b := s.swap, s.pending
 	switch {
 	case w.verifying != nil:
 		// The previous frame of the login is still being verified.
 		return false
-	case s.fifo.len() > 0 || s.x != nil || s.waiting != nil:
-		// An earlier request still awaits its response, from the broker (fifo) or from the proxy itself (x, waiting). Responses must keep
-		// their order.
+	case s.inflight.len() > 0 || s.x != nil || s.waiting != nil:
+		// An earlier request still awaits its response, from the broker or from the proxy itself. Responses must keep their order.
 		return false
 	case s.draining:
 		// The session is closing, and takes no further request.
@@ -120,19 +124,19 @@ func (s *session) takeUnproven() bool {
 		}
 		key = int16(binary.BigEndian.Uint16(b[at:]))
 	}
-	// A broker with SASL answers only one ApiVersions before the login.
-	versions := key == protocol.KeyApiVersions && s.known == nil && !w.sasl.Begun()
+	// A broker with SASL responds to only one ApiVersions before the login.
+	versions := key == protocol.KeyApiVersions && s.apiVersions == nil && !w.sasl.Begun()
 	switch {
 	case w.sasl.Begun():
 	case !versions && key != protocol.KeySaslHandshake:
-		s.takeCertificate(key)
+		s.logInByCertificate(key)
 		return true
-	case s.fenced(b):
+	case s.waitsAtFront(b):
 		return false
 	}
 	size, ok, err := protocol.ReadFrameSize(b, least, saslserver.MaxFrame)
 	switch {
-	case err != nil: // its text would quote the bytes, which may be a password
+	case err != nil: // err is not logged, because its text would quote the bytes, which may be a password.
 		s.close(ReasonLoginRefused,
 			fmt.Errorf("before its login, the client has sent what is no frame of up to %d bytes", saslserver.MaxFrame))
 	case !ok || len(b) < at+size:
@@ -158,8 +162,9 @@ func (s *session) awaitRest() (closed bool) {
 	return s.closed
 }
 
-// takeCertificate lets a client in that has begun its work without SASL.
-func (s *session) takeCertificate(key int16) {
+// logInByCertificate handles a client that sends an ordinary request without a SASL login. It accepts the client if the users file lists
+// its certificate, and otherwise closes the session.
+func (s *session) logInByCertificate(key int16) {
 	if u := s.p.users.Table().OfCertificate(s.cert); u != nil {
 		s.swap.user.Store(u)
 		return
@@ -168,31 +173,32 @@ func (s *session) takeCertificate(key int16) {
 	if s.cert != nil {
 		err = fmt.Errorf("%w, and the users file has no entry for its subject %.200q", err, tlsconf.Subject(s.cert))
 	}
-	if h := s.visit.hearing; h != nil {
+	if h := s.frontState.sampler; h != nil {
 		h.Closed(key, 0)
 	}
 	s.close(ReasonLoginRefused, err)
 }
 
-// verify has a frame of the client's login answered. That may derive keys or wait, so it runs on a goroutine.
+// verify passes a frame of the client's login to the proxy's SASL server, and sends the response. The server may derive keys or wait, so it
+// runs on a goroutine.
 func (s *session) verify(key int16, frame []byte) {
 	w := s.swap
 	s.requests++
-	s.visit.note(protocol.KeySaslAuthenticate, nil)
-	tell := s.hearLogin(key, frame)
+	s.frontState.trackRequest(protocol.KeySaslAuthenticate, nil)
+	sampleResult := s.sampleLogin(key, frame)
 	ctx, cancel := context.WithCancel(s.p.ctx)
 	w.verifying = cancel
 	s.p.wg.Go(func() {
 		defer cancel()
 		var r saslserver.Result
-		err := survive(func() error {
+		err := catchPanic(func() error {
 			r = w.sasl.Take(ctx, frame)
 			return r.Err
 		})
 		clear(frame)
 		s.post(func() {
 			w.verifying = nil
-			tell(r)
+			sampleResult(r)
 			s.deliver(r.Frame)
 			if err != nil {
 				s.close(ReasonLoginRefused, err)
@@ -200,15 +206,15 @@ func (s *session) verify(key int16, frame []byte) {
 			}
 			if r.User != nil {
 				w.user.Store(r.User)
-				s.leaveHalfLogin()
-				s.followUser() // The table may have changed during the proof.
+				s.dropHalfLogin()
+				s.recheckUser() // The users file may have changed during the verification.
 			}
 		})
 	})
 }
 
-// survive turns a panic into an error, so that it ends only one connection, as it would on a loop.
-func survive(work func() error) (err error) {
+// catchPanic runs work, and turns a panic into an error. The panic then ends only one connection, as it would on an event loop.
+func catchPanic(work func() error) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic during a login: please report it: %v", r)
@@ -217,10 +223,10 @@ func survive(work func() error) (err error) {
 	return work()
 }
 
-// hearLogin shows a frame of the login to the session's hearing, which records what the client needs of a cluster, for the checks before a
-// switch. It returns the function that shows it the response.
-func (s *session) hearLogin(key int16, frame []byte) func(saslserver.Result) {
-	h := s.visit.hearing
+// sampleLogin passes a frame of a swapped login to the session's sampler, which stores what the client needs from a cluster for the checks
+// before a switch. It returns the function that passes the response to the sampler.
+func (s *session) sampleLogin(key int16, frame []byte) func(saslserver.Result) {
+	h := s.frontState.sampler
 	if h != nil && s.swap.sasl.Bare() {
 		h.Token(frame)
 		return func(r saslserver.Result) {
@@ -235,12 +241,12 @@ func (s *session) hearLogin(key int16, frame []byte) func(saslserver.Result) {
 	ignore := func(saslserver.Result) {}
 	switch {
 	case h == nil:
-		// The proxy does not note which APIs and logins this client needs.
+		// The proxy doesn't sample this client's requests.
 		return ignore
 	case err != nil || !saslserver.IsSASL(key):
-		// The frame is no SASL request that can be read.
+		// The frame is not a SASL request, or can't be parsed.
 		return ignore
-	case !h.Wants(key, len(frame), s.active):
+	case !h.Wants(key, len(frame), s.lastActive):
 		// Only a sample of the requests is read, and this one is not in it.
 		return ignore
 	}
@@ -255,33 +261,34 @@ func (s *session) hearLogin(key int16, frame []byte) func(saslserver.Result) {
 
 var errNoLogin = errors.New("the client has not logged in within limits.handshake_timeout")
 
-// limitLogin is called whenever a session has got a broker. A client with a certificate may be silent for as long as it likes.
-func (s *session) limitLogin() {
+// startLoginTimeout closes the session unless the client logs in at the proxy within Limits.HandshakeTimeout. It is called whenever the
+// session gets a broker. A client whose certificate is in the users file may stay silent for any time.
+func (s *session) startLoginTimeout() {
 	up := s.upstream
-	if s.unproven() {
-		s.swap.unlimit = s.l.AfterFunc(s.p.limits().HandshakeTimeout, func() {
-			if s.closed || s.upstream != up || !s.unproven() {
+	if s.unverified() {
+		s.swap.cancelTimeout = s.l.AfterFunc(s.p.limits().HandshakeTimeout, func() {
+			if s.closed || s.upstream != up || !s.unverified() {
 				return
 			}
-			if s.visit.loggedIn || s.p.users.Table().OfCertificate(s.cert) == nil {
+			if s.frontState.saslBegun || s.p.users.Table().OfCertificate(s.cert) == nil {
 				s.close(ReasonHandshakeTimeout, errNoLogin)
 			} else {
-				s.limitLogin()
+				s.startLoginTimeout()
 			}
 		})
 	}
 }
 
-// endSwap stops all that a session's logins still wait for. It is called when the session parts from its broker.
+// endSwap cancels the session's running logins and their timer. It is called when the session gives up its broker connection.
 func (s *session) endSwap() {
 	if w := s.swap; w != nil {
-		for _, stop := range []func(){w.verifying, w.unlimit, w.broker.running} {
+		for _, stop := range []func(){w.verifying, w.cancelTimeout, w.broker.running} {
 			if stop != nil {
 				stop()
 			}
 		}
 		s.l.Hold(-len(w.broker.queued))
 		w.broker = brokerLogin{}
-		w.unlimit = nil
+		w.cancelTimeout = nil
 	}
 }

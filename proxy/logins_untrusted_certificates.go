@@ -9,28 +9,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
 
-// certificates holds what a session's TLS handshakes have rested on, so that the session ends when that is gone. A
-// renewal ends none, and neither does a certificate's expiry, as at a broker.
-type certificates struct {
-	chain       []*x509.Certificate // as the client has shown it; nil unless it was verified
-	authorities *x509.CertPool      // against which it was last verified
-	shown       string              // the subjects that the broker may have seen
-	gone        error               // not nil: the session is ending for this reason
+// sessionCerts remembers the certificates and authorities of a connection's TLS handshakes with the client and the broker. The proxy uses
+// it to end the connection when the client's authority is no longer trusted, or the certificate for the brokers gets another subject. As at
+// a broker, the renewal or expiry of a certificate ends no connection.
+type sessionCerts struct {
+	chain          []*x509.Certificate // the chain that the client has presented; nil unless it was verified
+	authorities    *x509.CertPool      // the authorities against which chain was last verified
+	brokerSubjects string              // the subjects of the certificates that the proxy may have presented to the broker
+	untrusted      error               // if not nil, the reason for which the session is ending
 }
 
-// certificatesOf notes a client's handshake.
-func certificatesOf(tc *tls.Conn, settings *tls.Config) certificates {
+// certificatesOf returns the certificate chain and the authorities of a client's TLS handshake.
+func certificatesOf(tc *tls.Conn, settings *tls.Config) sessionCerts {
 	state := tc.ConnectionState()
-	// With GetConfigForClient, the settings don't tell which authorities count.
+	// With GetConfigForClient, the settings don't show which authorities were used.
 	if len(state.VerifiedChains) == 0 || settings.GetConfigForClient != nil {
-		return certificates{}
+		return sessionCerts{}
 	}
-	return certificates{chain: state.PeerCertificates, authorities: settings.ClientCAs}
+	return sessionCerts{chain: state.PeerCertificates, authorities: settings.ClientCAs}
 }
 
-// subjectsShown returns the subjects of the listener's broker_certificate, which the proxy shows to a cluster's brokers. It returns ""
-// if the session doesn't use that certificate, and so need not end when the subject changes.
-func (s *session) subjectsShown(to *cluster) string {
+// presentedSubjects returns the subjects of the listener's broker_certificate, which the proxy presents to a cluster's brokers. It returns
+// "" if the session doesn't use that certificate, and so need not end when the subject changes.
+func (s *session) presentedSubjects(to *cluster) string {
 	if s.own != nil {
 		// The client is Lockstep itself, which does not come through a configured listener.
 		return ""
@@ -46,20 +47,21 @@ func (s *session) subjectsShown(to *cluster) string {
 	return tlsconf.Subjects(settings(to.bootstrap[0]))
 }
 
-// followCertificates is a part of look.
-func (s *session) followCertificates() {
-	if s.certs.gone != nil { // Its open requests have had their time.
-		s.close(ReasonCertificateRemoved, s.certs.gone)
+// recheckCertificates ends the session if the client's authority is no longer trusted, or if the subject of broker_certificate has changed.
+// The session's periodic check calls it.
+func (s *session) recheckCertificates() {
+	if s.certs.untrusted != nil { // The open requests have had the time since the previous check to finish.
+		s.close(ReasonCertificateRemoved, s.certs.untrusted)
 		return
 	}
-	if s.certs.shown != "" && s.upstream != nil && s.certs.shown != s.subjectsShown(s.route.cluster) {
-		s.endFor(fmt.Errorf("the brokers know this connection as %q, which is no longer the subject of broker_certificate", s.certs.shown))
+	if s.certs.brokerSubjects != "" && s.upstream != nil && s.certs.brokerSubjects != s.presentedSubjects(s.route.cluster) {
+		s.drainUntrusted(fmt.Errorf("the brokers know this connection as %q, which is no longer the subject of broker_certificate", s.certs.brokerSubjects))
 		return
 	}
 	s.verifyAgain()
 }
 
-// verifyAgain holds the client's certificate against the listener's authorities, if those have changed.
+// verifyAgain verifies the client's certificate against the listener's authorities, if those have changed.
 func (s *session) verifyAgain() {
 	if s.certs.chain == nil {
 		return
@@ -71,13 +73,14 @@ func (s *session) verifyAgain() {
 		return
 	}
 	chain, started := s.certs.chain, s.started
-	s.p.wg.Go(func() { // Signatures take too long for a loop.
-		// The first is for a certificate that has expired since, and the second for an authority that is renewed.
+	s.p.wg.Go(func() { // Verifying signatures takes too long for an event loop.
+		// The check at the session's start time accepts a certificate that has expired since. The check at the present time accepts an
+		// authority that was renewed since.
 		if trusted(chain, now, started) || trusted(chain, now, time.Now()) {
 			return
 		}
 		err := fmt.Errorf("client_ca_file no longer has the authority of the client %.200q", chain[0].Subject.String())
-		s.post(func() { s.endFor(err) })
+		s.post(func() { s.drainUntrusted(err) })
 	})
 }
 
@@ -92,16 +95,17 @@ func trusted(chain []*x509.Certificate, authorities *x509.CertPool, at time.Time
 	return err == nil
 }
 
-// endFor lets the open requests finish, because the client may come back with another certificate.
-func (s *session) endFor(gone error) {
-	s.certs.gone = gone
+// drainUntrusted ends the session because of a certificate. It lets the open requests finish, because the client may come back with another
+// certificate.
+func (s *session) drainUntrusted(gone error) {
+	s.certs.untrusted = gone
 	s.drain()
 }
 
-// drainReason says why a session closes that has drained.
+// drainReason returns the close reason for a session that has finished draining.
 func (s *session) drainReason() (CloseReason, error) {
-	if s.certs.gone != nil {
-		return ReasonCertificateRemoved, s.certs.gone
+	if s.certs.untrusted != nil {
+		return ReasonCertificateRemoved, s.certs.untrusted
 	}
 	return ReasonDraining, nil
 }

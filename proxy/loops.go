@@ -9,37 +9,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// engine adds the proxy's own state to the event loops.
-type engine struct {
+// loopPool is the set of event loops on which the proxy serves its connections. It adds the proxy's own state to the loops of package
+// eventloop.
+type loopPool struct {
 	*eventloop.Engine
-	loops []*loop
-	gone  chan struct{} // wakes drain when a connection has closed
-	turn  atomic.Uint32
+	loops      []*loop
+	connClosed chan struct{} // wakes drain when a connection has closed
+	nextStart  atomic.Uint32
 }
 
-// loop is an event loop with its sessions. Both sockets, the timers and the parsers
-// of a session live on one loop, so they need no lock.
+// loop is one event loop, together with the client sessions that it serves. A session's two sockets, timers and parsers are all used on one
+// loop, so they need no lock.
 type loop struct {
 	*eventloop.Loop
-	sessions map[*session]struct{}
-	watches  map[*writeWatch]struct{}
-	orphans  map[eventloop.Conn]*Front // broker connections that have writes under way and no client
-	passed   [2]passedCounts           // by side
-	frames   [][]byte                  // free frame buffers
-	large    sync.Pool                 // free frame buffers above frameKeep, as *[]byte
-	whole    atomic.Int64              // the part of Held that is in frames with a grant from the budget
+	sessions     map[*session]struct{}
+	watches      map[*writeWatch]struct{}
+	orphans      map[eventloop.Conn]*Front // broker connections whose client has gone, and on which the broker may still handle writes
+	passed       [2]producedCounts         // the records that clients have produced, by side
+	frames       [][]byte                  // free frame buffers
+	large        sync.Pool                 // free frame buffers above maxKeptFrameCap, as *[]byte
+	grantedBytes atomic.Int64              // the loop's buffered bytes that are in frames for which the memory budget has granted room
 
-	holding  map[*session]struct{} // those that have held answers
-	rechecks atomic.Bool           // a look at them is posted
+	holding       map[*session]struct{} // the sessions that have responses held for zero loss
+	recheckPosted atomic.Bool           // a recheck of the held responses has been posted to the loop
 }
 
-func newEngine(on network.Net, n int, log *slog.Logger) (*engine, error) {
+func newLoopPool(on network.Net, n int, log *slog.Logger) (*loopPool, error) {
 	gone := make(chan struct{}, 1)
 	events, err := eventloop.New(on, n, gone, log)
 	if err != nil {
 		return nil, err
 	}
-	e := &engine{Engine: events, gone: gone}
+	e := &loopPool{Engine: events, connClosed: gone}
 	for _, l := range events.Loops() {
 		e.loops = append(e.loops, newLoop(l))
 	}
@@ -53,15 +54,15 @@ func newLoop(l *eventloop.Loop) *loop {
 		watches:  map[*writeWatch]struct{}{},
 		orphans:  map[eventloop.Conn]*Front{},
 		holding:  map[*session]struct{}{},
-		passed:   [2]passedCounts{newPassedCounts(), newPassedCounts()},
+		passed:   [2]producedCounts{newProducedCounts(), newProducedCounts()},
 	}
 }
 
-// next returns the loop with the fewest connections. Equal loops take turns,
-// because a burst of new connections is not counted yet.
-func (e *engine) next() *loop {
+// next returns the loop with the fewest connections. Loops with equal counts take turns, because a burst of new connections is not counted
+// yet.
+func (e *loopPool) next() *loop {
 	n := len(e.loops)
-	first := int(e.turn.Add(1)) % n
+	first := int(e.nextStart.Add(1)) % n
 	best := e.loops[first]
 	for i := 1; i < n; i++ {
 		if l := e.loops[(first+i)%n]; l.Connections() < best.Connections() {
@@ -71,10 +72,10 @@ func (e *engine) next() *loop {
 	return best
 }
 
-// passing returns the number of buffered bytes outside frames that have a grant.
-func (e *engine) passing() (n int64) {
+// streamedBytes returns the number of buffered bytes, without the frames for which the memory budget has granted room.
+func (e *loopPool) streamedBytes() (n int64) {
 	for _, l := range e.loops {
-		n += l.Held() - l.whole.Load()
+		n += l.Held() - l.grantedBytes.Load()
 	}
 	return n
 }
@@ -84,7 +85,7 @@ func (p *Proxy) onLoops(count func(*loop) int) (sum int, err error) {
 	if !p.running.Load() {
 		return 0, nil
 	}
-	loops := p.engine.loops
+	loops := p.pool.loops
 	counts := make(chan int, len(loops))
 	for _, l := range loops {
 		if !l.Post(func() { counts <- count(l) }) {

@@ -12,19 +12,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// Every listener translates members to their seats, because clients outlive a mirror and its front. The request still goes over
-// the client's own connection, so the broker authorises it as that client's.
+// Every listener replaces the member ids of moved consumers with the ids of their seats, because clients outlive a mirror and its front.
+// The request still goes over the client's own connection, so the broker applies that client's ACLs.
 
-// Members returns what the proxy has heard of the groups' members on one side.
-func (f *Front) Members(side epoch.Side) *seats.Roll { return &f.clusterOn(side).roll }
+// Members returns the table of the group members that the proxy has seen on one side.
+func (f *Front) Members(side epoch.Side) *seats.Roll { return &f.clusterOn(side).members }
 
-// Issued implements [moved.Members].
+// Issued implements [moved.Members]. It reports whether the member id is known on this cluster, from a response or as a seat.
 func (c *cluster) Issued(group, member string) bool {
-	return c.roll.Has(group, member) || c.seats.Chart(group).Seat(member) != nil
+	return c.members.Has(group, member) || c.seats.Chart(group).Seat(member) != nil
 }
 
-// Seated implements [moved.Members]. It reports whether the group has brought its members along at the last switch, so that this
-// cluster has none left from an earlier time. Each try of a switch is a numbered attempt, and g.Number is the one that has made the
+// Seated implements [moved.Members]. It reports whether the last switch has moved the group's members to seats on this cluster, so that no
+// members are left here from an earlier time. The attempts of a switch are numbered, and g.Number is the attempt that has created the
 // group's seats.
 func (c *cluster) Seated(group string) bool {
 	g := c.seats.Group(group)
@@ -37,23 +37,24 @@ func (c *cluster) Seated(group string) bool {
 		// The newest attempt of a switch has made the seats.
 		return true
 	case g.Number + 1:
-		// One more attempt has followed. It has moved no client while it is under way, or if it has been given up.
+		// One more attempt has followed. That attempt has moved no client if it is still under way, or has been given up.
 		return clients.Moving || clients.Aborted
 	}
 	return false
 }
 
-// movesMembers reports whether the session's front is at two sites.
-func (s *session) movesMembers() bool { return s.front != nil && s.front.twin != nil }
+// movesMembers reports whether a switch moves the session's group members to seats. That is the case if the session has a front whose
+// source has a ledger too.
+func (s *session) movesMembers() bool { return s.front != nil && s.front.sourceLedger != nil }
 
-// needsMember reports whether a request must be buffered for seatMember.
+// needsMember reports whether a request must be buffered for translateMember.
 func (s *session) needsMember(h requestHead) bool {
 	switch {
-	case !s.visit.beatHeld.IsZero():
+	case !s.frontState.heartbeatSince.IsZero():
 		return true
 	case h.key == protocol.KeyStreamsGroupHeartbeat:
 		return s.expectsEvictedStreams()
-	case !seats.NamesMember(h.key, h.version), s.listener.inner != nil:
+	case !seats.NamesMember(h.key, h.version), s.listener.inProcess != nil:
 		return false
 	case s.movesMembers() && seats.KeepsMember(h.key):
 		return true
@@ -61,53 +62,56 @@ func (s *session) needsMember(h requestHead) bool {
 	return s.route.seats.Any() || s.expectsEvicted()
 }
 
-// seatMember puts a member's seat into a whole request, and notes what the answer tells of the member.
-func (s *session) seatMember(x *exchange) {
+// translateMember replaces the member id in a buffered request with the id of the member's seat. It also has the member's state in the
+// response stored in the cluster's table of members.
+func (s *session) translateMember(x *exchange) {
 	r, body := s.route, x.frame[x.hdr.HeaderLen:]
-	if s.beatOverdue() {
+	if s.heartbeatOverdue() {
 		x.amend = x.amend.Then(func([]byte) ([]byte, error) { return switched.Resigned(x.hdr.Key, x.hdr.Version), nil })
 	}
-	s.visit.beatHeld = time.Time{}
+	s.frontState.heartbeatSince = time.Time{}
 	if x.hdr.Key == protocol.KeyStreamsGroupHeartbeat {
-		s.spareStreams(x, body)
+		s.protectStreams(x, body)
 		return
 	}
 	q := seats.Read(x.hdr.Key, x.hdr.Version, body)
-	if q == nil || s.listener.inner != nil {
+	if q == nil || s.listener.inProcess != nil {
 		return
 	}
 	if translated := q.Translate(r.seats.Chart(q.Group), body); translated != nil {
 		x.replace(translated)
 	}
 	if q.NeedsAnswer() {
-		x.amend = x.amend.Then(func(answer []byte) ([]byte, error) {
-			answer, heard := q.Answer(answer, s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
-			if heard != nil {
-				r.roll.Note(*heard, time.Now())
-				s.visit.evicted.Accepted(heard)
+		x.amend = x.amend.Then(func(response []byte) ([]byte, error) {
+			response, member := q.Answer(response, s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
+			if member != nil {
+				r.members.Note(*member, time.Now())
+				s.frontState.evicted.Accepted(member)
 			}
-			return answer, nil
+			return response, nil
 		})
 	}
-	s.spareEvicted(x, q, body)
+	s.protectEvicted(x, q, body)
 }
 
-// readSeats lets the members on a new route wait until its ledger has been read to the end. The seats lie in another ledger
-// partition than the decision, and a member whose request came too early would be evicted.
+// readSeats makes the group requests on a new route wait until the cluster's ledger has been read to its end. The seats are stored in
+// another ledger partition than the switch's decision, so they may be read later. A member whose request passed before its seat was read
+// would be evicted.
 func (p *Proxy) readSeats(r *route) {
 	r.seatsUnread.Store(true)
 	asked := time.Now()
 	p.background(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, timing.Lease)
 		defer cancel()
-		// This only waits, because each request looks up its own seat. A longer wait would end the members' sessions anyway.
+		// The result is not needed, because each request looks up its own seat. After a timeout the requests pass too, because a longer
+		// wait would end the members' sessions anyway.
 		_, _ = r.seats.View.Sync(ctx, asked)
 		r.seatsUnread.Store(false)
-		for _, l := range p.engine.loops {
+		for _, l := range p.pool.loops {
 			l.Post(func() {
 				for s := range l.sessions {
-					if s.route == r && s.visit.held {
-						s.gateChanged()
+					if s.route == r && s.frontState.waiting {
+						s.frontChanged()
 					}
 				}
 			})
@@ -115,7 +119,7 @@ func (p *Proxy) readSeats(r *route) {
 	})
 }
 
-// awaitsSeats reports whether the frame at the start of b must wait for that.
+// awaitsSeats reports whether the frame at the start of b must wait until readSeats has read the ledger.
 func (s *session) awaitsSeats(b []byte) bool {
 	const at = protocol.FrameSizeLen
 	return s.route.seatsUnread.Load() && (len(b) < at+4 || seats.NamesMember(int16(binary.BigEndian.Uint16(b[at:])),

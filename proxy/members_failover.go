@@ -11,11 +11,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// evictedFor is how long a failover's evicted members are expected. It is the default of group.max.session.timeout.ms.
+// evictedFor is how long after a failover the proxy expects requests from group members that the failover has evicted. It is the default of
+// group.max.session.timeout.ms.
 const evictedFor = 30 * time.Minute
 
-// expectsEvicted reports whether a failover has lately brought clients to the session's cluster. A front behind a cut link
-// moves its own only when the link is back.
+// expectsEvicted reports whether a failover has lately brought clients to the session's cluster. The time also counts from the front's own
+// move, because a front whose network link is down moves its clients only when the link is back.
 func (s *session) expectsEvicted() bool {
 	f, r := s.front, s.route
 	if f == nil {
@@ -25,33 +26,35 @@ func (s *session) expectsEvicted() bool {
 	if !failedOver {
 		return false
 	}
-	return time.Since(began) < evictedFor || time.Since(r.moved) < evictedFor
+	return time.Since(began) < evictedFor || time.Since(r.movedAt) < evictedFor
 }
 
-// spareEvicted keeps an evicted member's commits out of its group, and its application alive. It must follow the edit that notes
-// sightings, which is to see the coordinator's own answer.
-func (s *session) spareEvicted(x *exchange, q *seats.Request, body []byte) {
+// protectEvicted handles a request of a group member that a failover has evicted. It keeps the member's commits from being stored, and
+// keeps the member's application from getting a fatal error. It must be called after translateMember has added its edit of the response,
+// because that edit must see the coordinator's unchanged response.
+func (s *session) protectEvicted(x *exchange, q *seats.Request, body []byte) {
 	r := s.route
 	if !s.expectsEvicted() {
 		return
 	}
-	// A member of the consumer protocol has the same id on every cluster, so an earlier stay here doesn't count.
-	if r.roll.HeardSince(q.Group, q.SeatID(), r.moved) {
+	// With group.protocol=consumer, a member has the same id on every cluster. So only a response since the clients' last move shows that
+	// the member has joined here.
+	if r.members.HeardSince(q.Group, q.SeatID(), r.movedAt) {
 		return
 	}
-	evicted, changed, applies := q.Evict(s.library(x.hdr), &s.visit.evicted, body)
+	evicted, changed, applies := q.Evict(s.library(x.hdr), &s.frontState.evicted, body)
 	if !applies {
 		return
 	}
 	if changed != nil {
 		x.replace(changed)
 	}
-	x.amend = x.amend.Then(func(answer []byte) ([]byte, error) {
-		answer, dropped := evicted.Answer(answer)
+	x.amend = x.amend.Then(func(response []byte) ([]byte, error) {
+		response, dropped := evicted.Answer(response)
 		if dropped {
-			s.noteDropped(r, q.Group)
+			s.countDroppedCommit(r, q.Group)
 		}
-		return answer, nil
+		return response, nil
 	})
 }
 
@@ -61,38 +64,39 @@ func (s *session) expectsEvictedStreams() bool {
 	if s.expectsEvicted() {
 		return true
 	}
-	// Unlike other members, they are evicted by a planned switch too. route.moved is when the front's clients were sent here.
-	return s.front != nil && time.Since(s.route.moved) < evictedFor
+	// Unlike other members, streams members are evicted by a planned switch too.
+	return s.front != nil && time.Since(s.route.movedAt) < evictedFor
 }
 
-func (s *session) spareStreams(x *exchange, body []byte) {
+func (s *session) protectStreams(x *exchange, body []byte) {
 	if !s.expectsEvictedStreams() {
 		return
 	}
-	heartbeat, joined := seats.ReadStreamsHeartbeat(&s.visit.evicted, x.hdr.Version, body)
+	heartbeat, joined := seats.ReadStreamsHeartbeat(&s.frontState.evicted, x.hdr.Version, body)
 	if joined {
-		x.amend = x.amend.Then(func(answer []byte) ([]byte, error) { return heartbeat.Answer(answer), nil })
+		x.amend = x.amend.Then(func(response []byte) ([]byte, error) { return heartbeat.Answer(response), nil })
 	}
 }
 
 func (s *session) library(hdr protocol.RequestHeader) seats.Library {
-	if s.visit.hearing == nil { // nothing has read its ApiVersions
+	if s.frontState.sampler == nil { // no sampler has read the library's name from ApiVersions
 		return seats.Other
 	}
-	return seats.LibraryOf(s.visit.hearing.Library, hdr, moved.IsStreams(hdr))
+	return seats.LibraryOf(s.frontState.sampler.Library, hdr, moved.IsStreams(hdr))
 }
 
-func (s *session) noteDropped(r *route, group string) {
+func (s *session) countDroppedCommit(r *route, group string) {
 	s.p.m.droppedCommits.Inc()
 	s.p.dropped[r.side].add(time.Now())
-	if !s.visit.toldDropped {
-		s.visit.toldDropped = true
+	if !s.frontState.loggedDrops {
+		s.frontState.loggedDrops = true
 		s.log.Info("the commits of a member that the failover has evicted are acknowledged and not stored, until it has joined again",
 			"group", clientnote.Name(group))
 	}
 }
 
-// droppedCommits counts those of the latest failover to one cluster. It is safe for concurrent use.
+// droppedCommits counts the offset commits of evicted group members that the proxy has acknowledged but not stored, after the latest
+// failover to one cluster. It is safe for concurrent use.
 type droppedCommits struct {
 	mu    sync.Mutex
 	count int
@@ -109,8 +113,8 @@ func (d *droppedCommits) add(now time.Time) {
 	d.last = now
 }
 
-// DroppedCommits counts the commits that were acknowledged and not stored after the latest failover to a side, and says when
-// the last one came.
+// DroppedCommits returns how many commits of evicted members were acknowledged but not stored after the latest failover to a side, and when
+// the last such commit came.
 func (p *Proxy) DroppedCommits(side epoch.Side) (count int, last time.Time) {
 	d := &p.dropped[side]
 	d.mu.Lock()

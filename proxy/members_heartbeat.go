@@ -8,14 +8,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// Answers come in the order of their requests, so a heartbeat can't overtake a request that the front holds. If the wait
-// lasted, the member would lose its group (W19). The front then answers the held request itself, and the client repeats it.
+// Responses come in the order of their requests, so a heartbeat can't overtake a request that waits for a switch. If the wait lasted long,
+// the member would be removed from its group (W19). So the front itself responds to the waiting request, and the client repeats that
+// request.
 
-// heartbeatWait is how long a heartbeat may wait. Most switches are over by then, and the shortest stock session has 10 s.
+// heartbeatWait is how long a heartbeat may wait behind another request. Most switches are over by then, and the shortest default session
+// timeout is 10 s.
 const heartbeatWait = 2 * time.Second
 
-// holdsUpHeartbeat reports whether a heartbeat follows the frame at the start of b.
-func holdsUpHeartbeat(b []byte) bool {
+// hasHeartbeatBehind reports whether a heartbeat follows the frame at the start of b.
+func hasHeartbeatBehind(b []byte) bool {
 	for {
 		_, size, _ := peekKind(b)
 		if size == 0 || len(b) < size+protocol.FrameSizeLen+minRequest {
@@ -28,17 +30,18 @@ func holdsUpHeartbeat(b []byte) bool {
 	}
 }
 
-// watchHeartbeat sees the bytes of a client whose next request is held.
+// watchHeartbeat starts the timers that keep a heartbeat from waiting too long. b holds the bytes of a client whose next request waits at
+// the front.
 func (s *session) watchHeartbeat(b []byte) {
-	if !s.visit.urgent && holdsUpHeartbeat(b) {
-		s.visit.urgent = true
-		s.l.AfterFunc(heartbeatWait, s.makeWay)
+	if !s.frontState.heartbeatTimer && hasHeartbeatBehind(b) {
+		s.frontState.heartbeatTimer = true
+		s.l.AfterFunc(heartbeatWait, s.unblockHeartbeat)
 	}
-	if v := &s.visit; v.beatHeld.IsZero() && beginsWith(b, protocol.KeyConsumerGroupHeartbeat) {
-		v.beatHeld = time.Now()
-		s.l.AfterFunc(beatLimit, func() {
+	if v := &s.frontState; v.heartbeatSince.IsZero() && beginsWith(b, protocol.KeyConsumerGroupHeartbeat) {
+		v.heartbeatSince = time.Now()
+		s.l.AfterFunc(heartbeatLimit, func() {
 			if !s.closed {
-				s.gateChanged()
+				s.frontChanged()
 			}
 		})
 	}
@@ -48,21 +51,22 @@ func beginsWith(b []byte, key int16) bool {
 	return len(b) >= protocol.FrameSizeLen+minRequest && int16(binary.BigEndian.Uint16(b[protocol.FrameSizeLen:])) == key
 }
 
-// beatLimit outlasts the default of --max-pause, and is less than the 10 s after which franz-go gives a request up.
-const beatLimit = 7 * time.Second
+// heartbeatLimit is how long a ConsumerGroupHeartbeat may wait for a switch. It is longer than the default of --max-pause, and shorter than
+// the 10 s after which franz-go gives a request up.
+const heartbeatLimit = 7 * time.Second
 
-// beatOverdue reports whether the fence has held a heartbeat of the consumer protocol for so long that it must pass, or its member's
-// session would end. The client then gets NOT_COORDINATOR in place of the answer, so no partition changes hands (W45).
-func (s *session) beatOverdue() bool {
-	return !s.visit.beatHeld.IsZero() && time.Since(s.visit.beatHeld) >= beatLimit
+// heartbeatOverdue reports whether a ConsumerGroupHeartbeat has waited for a switch so long that it must pass, or the member's session
+// would time out. The client then gets NOT_COORDINATOR instead of the broker's response, so that no partition is reassigned (W45).
+func (s *session) heartbeatOverdue() bool {
+	return !s.frontState.heartbeatSince.IsZero() && time.Since(s.frontState.heartbeatSince) >= heartbeatLimit
 }
 
-// makeWay responds itself to the requests that wait for a switch in front of a heartbeat, so that the member keeps its group. It can do
-// that only for requests that have a response which means "try again".
-func (s *session) makeWay() {
+// unblockHeartbeat responds to the requests that wait for a switch in front of a heartbeat, so that the member stays in its group. It can
+// do that only for requests that have a response which means "try again".
+func (s *session) unblockHeartbeat() {
 	s.enter()
 	defer s.leave()
-	defer func() { s.visit.urgent = false }()
+	defer func() { s.frontState.heartbeatTimer = false }()
 
 	switch {
 	case s.closed:
@@ -70,80 +74,83 @@ func (s *session) makeWay() {
 	case s.blocked():
 		// The session takes no request at all for now, so the heartbeat would gain nothing.
 		return
-	case s.fifo.len() > 0 || s.req.midFrame() || s.resp.midFrame():
+	case s.inflight.len() > 0 || s.req.midFrame() || s.resp.midFrame():
 		// An earlier request or response is still under way, and the front's own response must not overtake it.
 		return
 	case s.outdated(s.route):
-		// The front now sends its clients to the other cluster. The heartbeat must wait until this connection leads there too.
+		// The front now sends its clients to the other cluster. The heartbeat must wait until this connection has moved there too.
 		return
 	}
 
-	for holdsUpHeartbeat(s.pending) && s.fenced(s.pending) {
+	for hasHeartbeatBehind(s.pending) && s.waitsAtFront(s.pending) {
 		_, size, _ := peekKind(s.pending)
-		answer := s.answerLater(s.pending[protocol.FrameSizeLen:size])
-		if answer == nil {
+		response := s.retryResponse(s.pending[protocol.FrameSizeLen:size])
+		if response == nil {
 			return
 		}
-		s.deliver(answer)
+		s.deliver(response)
 		s.requests++
 		s.dropPending(size)
 	}
 }
 
-// fetchWithError is the first version of Fetch whose answer has an error code of its own.
+// fetchWithError is the first version of Fetch whose response has a top-level error code.
 const fetchWithError = 7
 
-func (s *session) answerLater(request []byte) []byte {
+// retryResponse returns a response that makes the client send the request again, or nil if the request has no such response.
+func (s *session) retryResponse(request []byte) []byte {
 	hdr, err := protocol.ParseRequestHeader(request)
 	if api, _ := protocol.LookupAPI(hdr.Key); err != nil || hdr.Version < api.Min || hdr.Version > api.Max {
 		return nil
 	}
 	head := requestHead{key: hdr.Key, version: hdr.Version, corr: hdr.CorrelationID}
 	if hdr.Key == protocol.KeyFetch && hdr.Version >= fetchWithError {
-		return framed(head, s.noRecords(hdr.Version))
+		return responseFrame(head, s.noRecordsBody(hdr.Version))
 	}
 	if body := switched.Later(hdr, request); body != nil {
-		return framed(head, body)
+		return responseFrame(head, body)
 	}
 	return nil
 }
 
 const (
-	// gatherSpread is how far apart Connect's workers join their group after a move: one login may take a second longer than
-	// another, and a heartbeat up to 3 s later tells a worker that it must join.
-	gatherSpread = 4 * time.Second
-	// gatherLongest ends the wait, because a worker that comes later is not one that has moved.
-	gatherLongest = 20 * time.Second
+	// workersSpread is how far apart in time Kafka Connect's workers may join their group after a move. One login may take a second longer
+	// than another, and a worker learns from a heartbeat up to 3 s later that it must join.
+	workersSpread = 4 * time.Second
+	// workersMaxWait is the time after a move from which no worker waits any more. A worker that arrives later has not come with the move.
+	workersMaxWait = 20 * time.Second
 )
 
-// gatherLeft returns how long a worker must wait that arrives some time after the move. The first one sets the end, because
-// many logins at once can delay all workers alike. It can't be sooner than memberLag, when their connections close.
-func (r *route) gatherLeft(after time.Duration) time.Duration {
-	r.gathered.CompareAndSwap(0, int64(min(max(after, memberLag)+gatherSpread, gatherLongest)))
-	return time.Duration(r.gathered.Load()) - after
+// workersWaitLeft returns how long a Kafka Connect worker must still wait for the other workers. after is the time since the move. The
+// first worker's arrival sets the end of the wait, because many logins at once can delay all workers alike. That arrival counts as no
+// sooner than memberLag, when the workers' connections close.
+func (r *route) workersWaitLeft(after time.Duration) time.Duration {
+	r.workersDeadline.CompareAndSwap(0, int64(min(max(after, memberLag)+workersSpread, workersMaxWait)))
+	return time.Duration(r.workersDeadline.Load()) - after
 }
 
-// gathers reports whether the frame at the start of b must wait for the other workers of its Connect cluster (W19). They
-// run their tasks while they join again, so a worker that formed the group alone would start them all a second time. An
-// assignment counts only with its SyncGroup, which the broker refuses once another member has joined.
-func (s *session) gathers(b []byte) bool {
+// awaitsWorkers reports whether the frame at the start of b is a Kafka Connect worker's SyncGroup that must wait for the other workers
+// (W19). The workers keep running their tasks while they join again, so a worker that formed the group alone would start all tasks a second
+// time. Delaying the SyncGroup is enough: an assignment takes effect only with the SyncGroup, which the broker refuses once another member
+// has joined.
+func (s *session) awaitsWorkers(b []byte) bool {
 	if !beginsWith(b, protocol.KeySyncGroup) {
 		return false
 	}
-	after := time.Since(s.route.moved)
-	if after >= gatherLongest || !switched.SyncsWorkers(b[protocol.FrameSizeLen:]) {
+	after := time.Since(s.route.movedAt)
+	if after >= workersMaxWait || !switched.SyncsWorkers(b[protocol.FrameSizeLen:]) {
 		return false
 	}
-	left := s.route.gatherLeft(after)
+	left := s.route.workersWaitLeft(after)
 	if left <= 0 {
 		return false
 	}
-	if !s.visit.gathering {
-		s.visit.gathering = true
+	if !s.frontState.workersTimer {
+		s.frontState.workersTimer = true
 		s.l.AfterFunc(left, func() {
-			s.visit.gathering = false
+			s.frontState.workersTimer = false
 			if !s.closed {
-				s.gateChanged()
+				s.frontChanged()
 			}
 		})
 	}

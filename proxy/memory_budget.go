@@ -9,105 +9,106 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// budget bounds the memory that the proxy holds for clients (limits.proxy_memory). It has two halves.
+// memoryBudget limits the memory that the proxy uses to buffer requests and responses (limits.proxy_memory). The limit is divided into two
+// halves.
 //
-// The first half is for streamed bytes. When more than a mark is buffered for a slow peer, the session stops reading
-// the other side. The mark is a quarter of the free memory at most. So ten slow readers get 4 MiB each, a thousand get
-// 260 KiB each, and some is always left. No connection waits for another here, because each may always buffer
-// floorBytes.
+// The first half is for streamed bytes. When more than a high-water mark is buffered for a slow peer, the session stops reading from the
+// other side. The high-water mark is at most a quarter of the free memory. So ten slow readers get 4 MiB each, a thousand get 260 KiB each,
+// and some memory is always left. No connection waits for another here, because each may always buffer floorBytes.
 //
-// The second half is for whole frames: the requests and answers of exchanges, rewritten answers, and the parts of them
-// that a slow peer has not taken yet. A large frame claims its room when its size is known, and its socket is not read
-// until the claim is granted. Claims are granted in order. A session that already holds room skips the queue, because
-// it can free nothing until it gets the rest. So does one that copies protected partitions. A session that holds room for
-// long without an exchange, while others wait, is closed with ReasonMemory.
-type budget struct {
-	limit    func() int64
-	passing  func() int64 // bytes held that are not in whole frames
-	patience time.Duration
+// The second half is for whole frames: requests that the proxy handles itself and their responses, rewritten responses, and the parts of
+// these that a slow peer has not read yet. A session requests room for a large frame when the frame's size is known, and doesn't read the
+// socket until the room is granted. Room is granted in the order of the requests. A session that already has room skips the queue, because
+// it can free nothing until it gets the rest. A session that copies partitions protected by zero loss skips the queue too. If a session
+// keeps room for long outside an exchange while others wait, it is closed with ReasonMemory.
+type memoryBudget struct {
+	limit         func() int64
+	streamedBytes func() int64 // returns the buffered bytes that are not in whole frames
+	patience      time.Duration
 
-	granted atomic.Int64
-	rest    atomic.Int64 // the part of granted that now waits in sockets' queues
-	waiting atomic.Int32
+	granted   atomic.Int64
+	inSockets atomic.Int64 // the part of granted that now waits in sockets' queues
+	waiting   atomic.Int32
 
-	mu    sync.Mutex // guards queue and the granting of claims; no lock is taken under it
-	queue []*claim
+	mu    sync.Mutex // guards queue and the granting of requests; no other lock is taken under it
+	queue []*memoryRequest
 }
 
 const (
-	floorBytes     = 16 << 10 // may always be buffered for one peer
-	freeFrameBytes = 64 << 10 // smaller frames need no claim
-	memoryPatience = 10 * time.Second
+	floorBytes      = 16 << 10 // may always be buffered for one peer
+	largeFrameBytes = 64 << 10 // smaller frames are buffered without a request for room
+	memoryPatience  = 10 * time.Second
 )
 
-// claim is a waiting request for n bytes. When it is granted, ready runs on any goroutine.
-type claim struct {
+// memoryRequest is a queued request for n bytes of the proxy's memory budget, which a connection needs to buffer a large frame. When the
+// request is granted, ready is called, on any goroutine.
+type memoryRequest struct {
 	n     int64
 	ready func()
 }
 
-func newBudget(e *engine, limit func() int64) *budget {
-	return &budget{limit: limit, patience: memoryPatience, passing: e.passing}
+func newBudget(e *loopPool, limit func() int64) *memoryBudget {
+	return &memoryBudget{limit: limit, patience: memoryPatience, streamedBytes: e.streamedBytes}
 }
 
-// left returns the free bytes of the first half.
-func (b *budget) left() int64 {
+// freeForStreams returns the free bytes in the half of the budget that is for streamed bytes.
+func (b *memoryBudget) freeForStreams() int64 {
 	limit := b.limit()
 	granted := b.granted.Load()
-	return min(limit/2, limit-granted) - max(0, b.passing()-b.rest.Load())
+	return min(limit/2, limit-granted) - max(0, b.streamedBytes()-b.inSockets.Load())
 }
 
-// mark returns how many bytes may be buffered for one slow peer, up to most.
-func (b *budget) mark(most int) int {
-	return max(min(most, int(b.left()/4)), min(most, floorBytes))
+// highWater returns how many bytes may be buffered for one slow peer, up to most.
+func (b *memoryBudget) highWater(most int) int {
+	return max(min(most, int(b.freeForStreams()/4)), min(most, floorBytes))
 }
 
 // readSize returns the most bytes that one read may take.
-func (b *budget) readSize() int {
-	if b.waiting.Load() > 0 || b.left() < b.limit()/8 {
+func (b *memoryBudget) readSize() int {
+	if b.waiting.Load() > 0 || b.freeForStreams() < b.limit()/8 {
 		return floorBytes
 	}
 	return eventloop.ReadBufferBytes
 }
 
-// ration returns how many bytes to ask a broker for now, up to most.
-func (b *budget) ration(most int32) int32 {
+// fetchSize returns how many bytes to fetch from a broker now, up to most.
+func (b *memoryBudget) fetchSize(most int32) int32 {
 	free := (b.limit()/2 - b.granted.Load()) / 8
-	return int32(min(int64(most), max(free, 4*freeFrameBytes)))
+	return int32(min(int64(most), max(free, 4*largeFrameBytes)))
 }
 
-// take grants n bytes and returns nil, or queues a claim and returns it. A claim of any size fits while nothing else is
+// acquire either grants n bytes and returns nil, or queues a request and returns it. A request of any size is granted while nothing else is
 // granted.
-func (b *budget) take(n int64, ready func()) *claim {
+func (b *memoryBudget) acquire(n int64, ready func()) *memoryRequest {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.waiting.Add(1) // must precede the read of granted; giveBack uses the opposite order
+	b.waiting.Add(1) // must precede the read of granted; release uses the opposite order
 	if len(b.queue) == 0 && b.fits(n) {
 		b.granted.Add(n)
 		b.waiting.Add(-1)
 		return nil
 	}
-	c := &claim{n, ready}
+	c := &memoryRequest{n, ready}
 	b.queue = append(b.queue, c)
 	return c
 }
 
-func (b *budget) fits(n int64) bool {
+func (b *memoryBudget) fits(n int64) bool {
 	g := b.granted.Load()
 	return g == 0 || g+n <= b.limit()/2
 }
 
 // force grants n bytes even if that exceeds the limit.
-func (b *budget) force(n int64) { b.granted.Add(n) }
+func (b *memoryBudget) force(n int64) { b.granted.Add(n) }
 
-// giveBack frees n bytes and grants the waiting claims that now fit, in order.
-func (b *budget) giveBack(n int64) {
+// release frees n bytes, and grants the queued requests that now fit, in order.
+func (b *memoryBudget) release(n int64) {
 	b.granted.Add(-n)
 	if b.waiting.Load() == 0 {
 		return
 	}
 	b.mu.Lock()
-	var next []*claim
+	var next []*memoryRequest
 	for len(b.queue) > 0 && b.fits(b.queue[0].n) {
 		c := b.queue[0]
 		b.queue = b.queue[1:]
@@ -121,9 +122,8 @@ func (b *budget) giveBack(n int64) {
 	}
 }
 
-// cancel removes a claim from the queue. It returns false if the claim was already granted; the caller must then give
-// the room back.
-func (b *budget) cancel(c *claim) bool {
+// cancel removes a request from the queue. It returns false if the request was already granted. The caller must then release the bytes.
+func (b *memoryBudget) cancel(c *memoryRequest) bool {
 	b.mu.Lock()
 	i := slices.Index(b.queue, c)
 	if i >= 0 {
@@ -132,13 +132,13 @@ func (b *budget) cancel(c *claim) bool {
 	}
 	b.mu.Unlock()
 	if i == 0 {
-		b.giveBack(0) // the one behind it may fit
+		b.release(0) // the next request in the queue may fit
 	}
 	return i >= 0
 }
 
-// first returns the claim at the head of the queue, or nil.
-func (b *budget) first() *claim {
+// first returns the request at the head of the queue, or nil.
+func (b *memoryBudget) first() *memoryRequest {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.queue) == 0 {
@@ -147,167 +147,168 @@ func (b *budget) first() *claim {
 	return b.queue[0]
 }
 
-// holding is the room that a session holds or has claimed for one direction.
-type holding struct {
-	room  int64
-	rest  int64 // the part of room that waits in the sockets' queues
-	since time.Time
-	claim *claim // one frame at a time is claimed
-	paid  int    // size of a frame that has its room and has not begun, or 0
+// reservation is the memory that one connection has been granted or has requested from the proxy's budget, to buffer whole frames. A
+// connection has one reservation for its requests, and one for its responses.
+type reservation struct {
+	room        int64
+	inSockets   int64 // the part of room that waits in the sockets' queues
+	since       time.Time
+	request     *memoryRequest // the queued request, or nil; room is requested for one frame at a time
+	grantedSize int            // the size of a frame whose room is granted but whose buffering has not begun, or 0
 }
 
 // frameCost returns the memory that a frame can need. The frame exists twice while its buffer grows or while it is
 // queued for a slow peer.
 func frameCost(size int) int64 { return 2 * int64(size) }
 
-// claimFrame reports whether a frame may be buffered now. If not, resume runs on the loop once the room is granted, and
-// the next call returns true.
-func (s *session) claimFrame(h *holding, size int, resume func()) bool {
+// reserveFrame reserves memory for a frame, and reports whether the frame may be buffered now. If not, resume runs on the event loop once
+// the memory is granted, and the next call returns true.
+func (s *session) reserveFrame(h *reservation, size int, resume func()) bool {
 	b := s.p.budget
 	n := frameCost(size)
 	switch {
-	case size < freeFrameBytes:
+	case size < largeFrameBytes:
 		return true
-	case h.claim != nil:
+	case h.request != nil:
 		return false
-	case h.paid == size:
-		h.paid = 0
+	case h.grantedSize == size:
+		h.grantedSize = 0
 		return true
-	case s.asked.room+s.answers.room > 0, s.first():
+	case s.reqMemory.room+s.respMemory.room > 0, s.hasMemoryPriority():
 		b.force(n)
-		s.gotRoom(h, n)
+		s.addRoom(h, n)
 		return true
 	}
-	var c *claim
-	c = b.take(n, func() {
+	var c *memoryRequest
+	c = b.acquire(n, func() {
 		granted := s.l.Post(func() {
-			if s.closed || h.claim != c {
-				return // given back by release
+			if s.closed || h.request != c {
+				return // endReservations has released the granted bytes
 			}
 			s.enter()
 			defer s.leave()
-			h.claim = nil
-			h.paid = size
-			s.gotRoom(h, n)
+			h.request = nil
+			h.grantedSize = size
+			s.addRoom(h, n)
 			resume()
 		})
 		_ = granted // a loop that has ended closes all its sessions anyway
 	})
 	if c == nil {
-		s.gotRoom(h, n)
+		s.addRoom(h, n)
 		return true
 	}
-	h.claim = c
-	s.l.AfterFunc(b.patience, func() { s.starving(h, c) })
+	h.request = c
+	s.l.AfterFunc(b.patience, func() { s.checkStarvation(h, c) })
 	return false
 }
 
-func (s *session) gotRoom(h *holding, n int64) {
+func (s *session) addRoom(h *reservation, n int64) {
 	h.room += n
 	h.since = time.Now()
 }
 
-// starving runs repeatedly while c waits. If c heads the queue, it makes every loop close the sessions that have held
-// room for too long.
-func (s *session) starving(h *holding, c *claim) {
-	if s.closed || h.claim != c {
+// checkStarvation runs repeatedly while the memory request c waits. If c is first in the queue, checkStarvation makes every loop close the
+// sessions that have kept their memory for too long.
+func (s *session) checkStarvation(h *reservation, c *memoryRequest) {
+	if s.closed || h.request != c {
 		return
 	}
 	b := s.p.budget
 	if b.first() == c {
-		for _, l := range s.p.engine.loops {
-			l.Post(func() { s.p.relieve(l, c.n) })
+		for _, l := range s.p.pool.loops {
+			l.Post(func() { s.p.closeMemoryHogs(l, c.n) })
 		}
 	}
-	s.l.AfterFunc(b.patience/8, func() { s.starving(h, c) })
+	s.l.AfterFunc(b.patience/8, func() { s.checkStarvation(h, c) })
 }
 
-// relieve closes a loop's connections that have held room, which is memory granted for whole frames, for too long. Otherwise a few
-// stalled clients could starve all others. It closes the oldest first, until need bytes are free.
-func (p *Proxy) relieve(l *loop, need int64) {
+// closeMemoryHogs closes a loop's connections that have kept the memory granted for whole frames for too long. Otherwise a few stalled
+// clients could starve all others. It closes the oldest first, until need bytes are free.
+func (p *Proxy) closeMemoryHogs(l *loop, need int64) {
 	var old []*session
 	for s := range l.sessions {
-		// s.asked has the room for the session's requests, and s.answers that for its responses.
-		holdsRoom := s.asked.room+s.answers.room > 0
+		holdsRoom := s.reqMemory.room+s.respMemory.room > 0
 		// While the proxy itself handles a request or is about to (an exchange), the client is not to blame for the delay.
 		inExchange := s.x != nil || s.waiting != nil
-		if holdsRoom && !inExchange && time.Since(s.heldSince()) >= p.budget.patience {
+		if holdsRoom && !inExchange && time.Since(s.reservedSince()) >= p.budget.patience {
 			old = append(old, s)
 		}
 	}
-	slices.SortFunc(old, func(a, b *session) int { return a.heldSince().Compare(b.heldSince()) })
+	slices.SortFunc(old, func(a, b *session) int { return a.reservedSince().Compare(b.reservedSince()) })
 	for _, s := range old {
 		if need <= 0 || p.budget.waiting.Load() == 0 {
 			return
 		}
-		need -= s.asked.room + s.answers.room
+		need -= s.reqMemory.room + s.respMemory.room
 		s.close(ReasonMemory, errMemory)
 	}
 }
 
-func (s *session) heldSince() time.Time {
-	if s.asked.since.After(s.answers.since) {
-		return s.asked.since
+func (s *session) reservedSince() time.Time {
+	if s.reqMemory.since.After(s.respMemory.since) {
+		return s.reqMemory.since
 	}
-	return s.answers.since
+	return s.respMemory.since
 }
 
-// trim gives back the room of bytes that have been sent. It runs after every event and before each exchange, because a
-// client that is never idle would otherwise keep all the room it ever had. An exchange keeps its room until it ends.
-func (s *session) trim() {
-	room := s.asked.room + s.answers.room
+// releaseUnusedRoom returns the reserved memory of bytes that have been sent to the budget. It runs after every event and before each
+// exchange, because a client that is never idle would otherwise keep all the memory that it ever had. An exchange keeps its memory until it
+// ends.
+func (s *session) releaseUnusedRoom() {
+	room := s.reqMemory.room + s.respMemory.room
 	if room == 0 || s.x != nil || s.waiting != nil {
 		return
 	}
-	need := roomOf(s.req.size) + roomOf(s.resp.size) + roomOf(s.asked.paid) + roomOf(s.answers.paid)
+	need := roomOf(s.req.size) + roomOf(s.resp.size) + roomOf(s.reqMemory.grantedSize) + roomOf(s.respMemory.grantedSize)
 	rest := int64(s.client.Buffered() + s.held.bytes)
 	if s.upstream != nil {
 		rest += int64(s.upstream.Buffered())
 	}
-	if rest < freeFrameBytes {
+	if rest < largeFrameBytes {
 		rest = 0
 	}
 	need = min(need, room)
 	rest = min(rest, room-need)
-	s.p.budget.rest.Add(rest - s.answers.rest)
-	s.asked.room = 0
-	s.answers.room = need + rest
-	s.answers.rest = rest
+	s.p.budget.inSockets.Add(rest - s.respMemory.inSockets)
+	s.reqMemory.room = 0
+	s.respMemory.room = need + rest
+	s.respMemory.inSockets = rest
 	if left := room - need - rest; left > 0 {
-		s.p.budget.giveBack(left)
+		s.p.budget.release(left)
 	}
 }
 
-// roomOf returns the room that a frame of size bytes claims.
+// roomOf returns how many bytes are reserved for a frame of size bytes.
 func roomOf(size int) int64 {
-	if size < freeFrameBytes {
+	if size < largeFrameBytes {
 		return 0
 	}
 	return frameCost(size)
 }
 
-// dropRoom gives n bytes back before the exchange that holds them ends.
-func (s *session) dropRoom(n int64) {
-	n = min(n, s.answers.room-s.answers.rest)
-	s.answers.room -= n
-	s.p.budget.giveBack(n)
+// releaseRoom returns n reserved bytes to the budget before the exchange that uses them ends.
+func (s *session) releaseRoom(n int64) {
+	n = min(n, s.respMemory.room-s.respMemory.inSockets)
+	s.respMemory.room -= n
+	s.p.budget.release(n)
 }
 
-// endClaims cancels the claims of a session that ends. Its room is freed when the client's socket closes, because bytes
-// may still be queued there.
-func (s *session) endClaims() {
-	room := s.asked.room + s.answers.room
-	rest := s.answers.rest
-	for _, h := range []*holding{&s.asked, &s.answers} {
-		if h.claim != nil && !s.p.budget.cancel(h.claim) {
-			room += h.claim.n
+// endReservations cancels the memory requests of a session that ends. The memory that the session already has is freed when the client's
+// socket closes, because bytes may still be queued for that socket.
+func (s *session) endReservations() {
+	room := s.reqMemory.room + s.respMemory.room
+	rest := s.respMemory.inSockets
+	for _, h := range []*reservation{&s.reqMemory, &s.respMemory} {
+		if h.request != nil && !s.p.budget.cancel(h.request) {
+			room += h.request.n
 		}
-		*h = holding{}
+		*h = reservation{}
 	}
 	if room > 0 {
 		s.client.AtEnd(func() {
-			s.p.budget.rest.Add(-rest)
-			s.p.budget.giveBack(room)
+			s.p.budget.inSockets.Add(-rest)
+			s.p.budget.release(room)
 		})
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// metrics are the numbers of the proxy. No label comes from a client: topics
-// are mirror topics, and the rest is fixed.
+// metrics holds the proxy's Prometheus counters. Clients can't create label values: the only topics in labels are mirrored topics, and all
+// other values are fixed.
 type metrics struct {
 	closed         [numReasons]prometheus.Counter
 	clientIn       prometheus.Counter
@@ -21,7 +21,7 @@ type metrics struct {
 	handlers       virtual.Counters
 }
 
-// newMetrics registers with reg unless it is nil.
+// newMetrics creates the metrics, and registers them with reg unless reg is nil.
 func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	m := &metrics{}
 	closed := prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -89,7 +89,7 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 		Name: "lockstep_proxy_buffered_bytes",
 		Help: "Bytes of clients and brokers that wait in Lockstep's own buffers.",
 	}, func() float64 {
-		now, _ := p.engine.Held()
+		now, _ := p.pool.Held()
 		return float64(now)
 	})
 	waiting := prometheus.NewGaugeFunc(prometheus.GaugeOpts{

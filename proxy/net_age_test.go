@@ -32,7 +32,7 @@ func TestMaxAge(t *testing.T) {
 	// look has every session look at its age now, not when its timer says so.
 	look := func(is func(s *session) bool) int {
 		return count(p, func(s *session) bool {
-			s.lookAtAge(s.p.limits(), time.Now())
+			s.checkAge(s.p.limits(), time.Now())
 			return is(s)
 		})
 	}
@@ -52,14 +52,14 @@ func TestMaxAge(t *testing.T) {
 	}
 	eventually(t, "three sessions", func() bool { return p.open.Load() == 3 })
 	setAge(time.Millisecond, time.Hour)
-	eventually(t, "all are old", func() bool { return look(func(s *session) bool { return !s.aged }) == 0 })
+	eventually(t, "all are old", func() bool { return look(func(s *session) bool { return !s.closeWhenIdle }) == 0 })
 	require.Empty(t, idle.ended())
-	require.Equal(t, 2, look(func(s *session) bool { return s.aged }), "only the idle one ends")
+	require.Equal(t, 2, look(func(s *session) bool { return s.closeWhenIdle }), "only the idle one ends")
 	require.Equal(t, 1, closedFor(p, ReasonMaxAge))
 
 	// A request begun before the answer to the last one keeps the session.
 	busy.send(request(keyHeartbeat, 0, 3, nil, nil))
-	eventually(t, "the broker's turn", func() bool { return count(p, func(s *session) bool { return s.fifo.len() == 2 }) == 1 })
+	eventually(t, "the broker's turn", func() bool { return count(p, func(s *session) bool { return s.inflight.len() == 2 }) == 1 })
 	answer <- struct{}{}
 	answer <- struct{}{}
 	for _, c := range []*rawClient{waits, busy} {
@@ -90,7 +90,7 @@ func TestMaxAge(t *testing.T) {
 
 // eachSession runs f on every session's loop and waits.
 func eachSession(p *Proxy, f func(s *session)) {
-	for _, l := range p.engine.loops {
+	for _, l := range p.pool.loops {
 		done := make(chan struct{})
 		if l.Post(func() {
 			defer close(done)
@@ -104,7 +104,7 @@ func eachSession(p *Proxy, f func(s *session)) {
 }
 
 // lookAtAll has every session look at its limits now, not when its timer says so.
-func lookAtAll(p *Proxy) { eachSession(p, (*session).look) }
+func lookAtAll(p *Proxy) { eachSession(p, (*session).checkTimeouts) }
 
 func count(p *Proxy, is func(s *session) bool) (n int) {
 	eachSession(p, func(s *session) {

@@ -120,15 +120,15 @@ func TestMemoryOfPipelinedAnswers(t *testing.T) {
 // Room that is given back just when somebody finds that there is none must wake
 // him.
 func TestMemoryClaimIsNotMissed(t *testing.T) {
-	var b *budget
+	var b *memoryBudget
 	back := make(chan struct{})
 	first := true
-	b = &budget{passing: func() int64 { return 0 }, limit: func() int64 {
+	b = &memoryBudget{streamedBytes: func() int64 { return 0 }, limit: func() int64 {
 		if first { // take has looked at what is granted
 			first = false
 			go func() {
 				defer close(back)
-				b.giveBack(100)
+				b.release(100)
 			}()
 			select {
 			case <-back:
@@ -139,7 +139,7 @@ func TestMemoryClaimIsNotMissed(t *testing.T) {
 	}}
 	b.force(100)
 	met := make(chan struct{})
-	require.NotNil(t, b.take(50, func() { close(met) }))
+	require.NotNil(t, b.acquire(50, func() { close(met) }))
 	<-back
 	select {
 	case <-met:
@@ -152,11 +152,11 @@ func TestMemoryClaimIsNotMissed(t *testing.T) {
 
 // A claim that is given up lets those behind it go on.
 func TestMemoryClaimGivenUp(t *testing.T) {
-	b := &budget{passing: func() int64 { return 0 }, limit: func() int64 { return 200 }}
+	b := &memoryBudget{streamedBytes: func() int64 { return 0 }, limit: func() int64 { return 200 }}
 	b.force(90)
 	met := 0
-	large := b.take(50, func() { t.Error("there is no room for it") })
-	require.NotNil(t, b.take(5, func() { met++ }))
+	large := b.acquire(50, func() { t.Error("there is no room for it") })
+	require.NotNil(t, b.acquire(5, func() { met++ }))
 	require.True(t, b.cancel(large))
 	require.Equal(t, 1, met)
 	require.EqualValues(t, 95, b.granted.Load())
@@ -177,9 +177,9 @@ func TestMemoryGrantedAtTheEnd(t *testing.T) {
 	c := dialRaw(t, p)
 	c.send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
 	eventually(t, "waits", func() bool { return p.budget.waiting.Load() == 1 })
-	l := p.engine.loops[0]
+	l := p.pool.loops[0]
 	l.Post(func() {
-		p.budget.giveBack(16 << 20) // the session hears of it when this is done
+		p.budget.release(16 << 20) // the session hears of it when this is done
 		for s := range l.sessions {
 			s.close(ReasonClientEOF, nil)
 		}
@@ -200,7 +200,7 @@ func TestMemoryBoundRaised(t *testing.T) {
 	p.budget.patience = time.Hour
 	runProxy(t, p)
 	p.budget.force(16 << 20)
-	defer p.budget.giveBack(16 << 20)
+	defer p.budget.release(16 << 20)
 	c := dialRaw(t, p)
 	c.send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
 	eventually(t, "waits", func() bool { return p.budget.waiting.Load() == 1 })
@@ -236,7 +236,7 @@ func TestLingeringClientsCount(t *testing.T) {
 		c := dialRaw(t, p)
 		require.NoError(t, c.SetReadBuffer(4<<10))
 		c.send(request(keyHeartbeat, 0, 1, nil, nil))
-		eventually(t, "an answer waits", func() bool { now, _ := p.engine.Held(); return now > 0 })
+		eventually(t, "an answer waits", func() bool { now, _ := p.pool.Held(); return now > 0 })
 		c.send([]byte("GET / HTTP/1.1\r\n\r\n"))
 		return c
 	}
@@ -266,7 +266,7 @@ func TestLingerEndsForDrips(t *testing.T) {
 	c := dialRaw(t, p)
 	require.NoError(t, c.SetReadBuffer(4<<10))
 	c.send(request(keyHeartbeat, 0, 1, nil, nil))
-	eventually(t, "an answer waits", func() bool { now, _ := p.engine.Held(); return now > 0 })
+	eventually(t, "an answer waits", func() bool { now, _ := p.pool.Held(); return now > 0 })
 	p.SetLimits(Limits{HandshakeTimeout: 200 * time.Millisecond})
 	c.send([]byte("GET / HTTP/1.1\r\n\r\n"))
 	dripped := make(chan struct{})
@@ -330,11 +330,11 @@ func TestIdleSessionKeepsNoBuffer(t *testing.T) {
 	c := dialRaw(t, p)
 	c.send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
 	c.send(request(keyHeartbeat, 0, 2, nil, make([]byte, 100<<10)))
-	eventually(t, "waits", func() bool { now, _ := p.engine.Held(); return now > 50<<10 })
+	eventually(t, "waits", func() bool { now, _ := p.pool.Held(); return now > 50<<10 })
 	close(release)
 	c.answer()
 	c.answer()
-	for _, l := range p.engine.loops {
+	for _, l := range p.pool.loops {
 		done := make(chan int, 1)
 		l.Post(func() {
 			n := 0
@@ -384,7 +384,7 @@ func TestTLSBrokerClosesWhileAnswerWaits(t *testing.T) {
 	c := dialRaw(t, p)
 	c.send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
 	eventually(t, "waits", func() bool { return p.budget.waiting.Load() == 1 })
-	p.budget.giveBack(16 << 20)
+	p.budget.release(16 << 20)
 	_, body := c.answer()
 	require.Len(t, body, size)
 	require.Empty(t, c.ended())
@@ -393,7 +393,7 @@ func TestTLSBrokerClosesWhileAnswerWaits(t *testing.T) {
 // onLoop is a session of p between two memConns, and a way to run something on
 // its loop.
 func onLoop(p *Proxy, log *slog.Logger) (s *session, client, broker *memConn, run func(f func())) {
-	l := p.engine.loops[0]
+	l := p.pool.loops[0]
 	run = func(f func()) {
 		done := make(chan struct{})
 		if l.Post(func() { defer close(done); f() }) {
@@ -438,17 +438,17 @@ func TestBrokerEndsBehindWaitingAnswer(t *testing.T) {
 				meta.Topics = append(meta.Topics, topic)
 			}
 			body := meta.AppendTo(nil)
-			require.Greater(t, len(body), freeFrameBytes)
+			require.Greater(t, len(body), largeFrameBytes)
 			run(func() {
 				s.OnData(client, request(protocol.KeyMetadata, 1, 7, nil, metadataBody))
 				s.OnData(broker, answerFrame(7, body))
 				s.OnEOF(broker, end)
 			})
 			var waits, closed bool
-			run(func() { waits, closed = s.answers.claim != nil && len(client.out) == 0, s.closed })
+			run(func() { waits, closed = s.respMemory.request != nil && len(client.out) == 0, s.closed })
 			require.True(t, waits)
 			require.False(t, closed)
-			p.budget.giveBack(16 << 20)
+			p.budget.release(16 << 20)
 			eventually(t, "end", func() bool { return closedFor(p, ReasonBrokerEOF) == 1 })
 			var got []byte
 			run(func() { got = client.out })
@@ -471,12 +471,12 @@ func TestArrivalAfterTheEnd(t *testing.T) {
 	client := dialTCP(t, ln.Addr().String())
 	c, err := ln.Accept()
 	require.NoError(t, err)
-	a := arrival{listener: p.listeners[0], brokerID: bootstrap, name: "late"}
+	a := acceptedConn{listener: p.listeners[0], brokerID: bootstrap, name: "late"}
 	_, ok := p.admit()
 	require.True(t, ok)
-	got, _, err := p.meet(t.Context(), c, &a)
+	got, _, err := p.handshake(t.Context(), c, &a)
 	require.NoError(t, err)
-	p.place(got, a)
+	p.assignToLoop(got, a)
 	_, err = client.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF, "the socket is still open")
 	require.Zero(t, p.sockets.Load())

@@ -164,7 +164,7 @@ func TestLimits(t *testing.T) {
 		p.SetLimits(Limits{})
 		c := dialRaw(t, p)
 		c.send(request(keyHeartbeat, 0, 99, nil, nil))
-		eventually(t, "asked", func() bool { return count(p, func(s *session) bool { return s.fifo.len() == 1 }) == 1 })
+		eventually(t, "asked", func() bool { return count(p, func(s *session) bool { return s.inflight.len() == 1 }) == 1 })
 		p.SetLimits(Limits{HandshakeTimeout: time.Millisecond, IdleTimeout: time.Millisecond, StalledFrameTimeout: time.Millisecond})
 		for range 20 {
 			time.Sleep(time.Millisecond)

@@ -44,7 +44,7 @@ func TestDrain(t *testing.T) {
 	require.Empty(t, idle.ended())
 	eventually(t, "the busy one drains, too", func() bool {
 		done := make(chan bool, 1)
-		for _, l := range p.engine.loops {
+		for _, l := range p.pool.loops {
 			l.Post(func() {
 				n := 0
 				for s := range l.sessions {
@@ -115,7 +115,7 @@ func TestDrainHardStopWhileDialling(t *testing.T) {
 	c := dialRaw(t, p)
 	c.send(request(keyHeartbeat, 0, 1, nil, nil))
 	eventually(t, "dials", func() bool { return count(p, func(s *session) bool { return s.dialing != nil }) == 1 })
-	p.engine.loops[0].Post(func() { <-ended }) // it has something else to do meanwhile
+	p.pool.loops[0].Post(func() { <-ended }) // it has something else to do meanwhile
 	stop()
 	require.Empty(t, c.ended())
 	require.Equal(t, 1, closedFor(p, ReasonDraining))
@@ -228,11 +228,11 @@ func TestMaxInFlight(t *testing.T) {
 	eventually(t, "as many as allowed", func() bool { return got.Load() == most })
 	bound := func() (n int) {
 		done := make(chan int)
-		for _, l := range p.engine.loops {
+		for _, l := range p.pool.loops {
 			l.Post(func() {
 				n := 0
 				for s := range l.sessions {
-					n += s.fifo.len()
+					n += s.inflight.len()
 				}
 				done <- n
 			})

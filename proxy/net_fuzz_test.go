@@ -40,8 +40,8 @@ func (c *memConn) Remote() string       { return "mem" }
 func memSession(t *testing.T, h requestHandler) (s *session, client, broker *memConn) {
 	p := &Proxy{log: slog.New(slog.DiscardHandler)}
 	p.SetLimits(Limits{MaxFrameBytes: 1 << 20})
-	p.engine = &engine{Engine: &eventloop.Engine{}}
-	p.budget = newBudget(p.engine, func() int64 { return p.limits().Memory })
+	p.pool = &loopPool{Engine: &eventloop.Engine{}}
+	p.budget = newBudget(p.pool, func() int64 { return p.limits().Memory })
 	m, err := newMetrics(nil, p)
 	require.NoError(t, err)
 	p.m = m

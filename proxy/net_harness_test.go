@@ -78,11 +78,11 @@ func runProxy(t testing.TB, p *Proxy) (stop func()) {
 		once.Do(func() {
 			cancel()
 			require.NoError(t, <-done)
-			held, _ := p.engine.Held()
+			held, _ := p.pool.Held()
 			require.Zero(t, held, "bytes still counted as buffered")
 			require.Zero(t, p.open.Load())
 			require.Zero(t, p.sockets.Load())
-			require.Zero(t, p.engine.Connections())
+			require.Zero(t, p.pool.Connections())
 		})
 	}
 	t.Cleanup(stop)

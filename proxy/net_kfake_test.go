@@ -169,7 +169,7 @@ func TestBrokerDown(t *testing.T) {
 		p, err := New(opts)
 		require.NoError(t, err)
 		if gap > 0 {
-			p.destination.topology.gap = gap
+			p.destination.topology.brokerWait = gap
 		}
 		runProxy(t, p)
 		eventually(t, "ready", func() bool { return p.Ready() == nil })
@@ -183,21 +183,21 @@ func TestBrokerDown(t *testing.T) {
 	}
 	t.Run("told at once", func(t *testing.T) {
 		p := start(t, 0)
-		down, _ := p.destination.topology.known(2)
+		down, _ := p.destination.topology.knownAddress(2)
 		refused.Store(&down)
 		_, err := ask(t).r.ReadByte()
 		require.ErrorIs(t, err, syscall.ECONNRESET, "after an orderly close, franz-go would fail its records for want of TLS")
 		eventually(t, "reason", func() bool { return closedFor(p, ReasonConnectFailed) == 1 })
 		require.NoError(t, cluster.RemoveNode(2))
-		p.destination.topology.poke()
-		eventually(t, "no longer listed", func() bool { _, ok := p.destination.topology.known(2); return !ok })
+		p.destination.topology.requestRefresh()
+		eventually(t, "no longer listed", func() bool { _, ok := p.destination.topology.knownAddress(2); return !ok })
 		require.Empty(t, ask(t).ended())
 		eventually(t, "reason", func() bool { return closedFor(p, ReasonConnectFailed) == 2 })
 	})
 	t.Run("back since the last look, then moved", func(t *testing.T) {
 		p := start(t, testPatience)
 		for i := range 2 {
-			was, _ := p.destination.topology.known(2)
+			was, _ := p.destination.topology.knownAddress(2)
 			refused.Store(&was)
 			_, _, err := cluster.AddNode(2, first+3+i)
 			require.NoError(t, err)

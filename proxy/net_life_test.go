@@ -183,10 +183,10 @@ func TestBrokerClosesIdle(t *testing.T) {
 	eventually(t, "reason", func() bool { return closedFor(p, ReasonBrokerEOF) == 1 })
 	silent := dialRaw(t, p)
 	silent.send(request(keyHeartbeat, 0, 99, nil, nil))
-	eventually(t, "connected", func() bool { return p.engine.Connections() >= 2 })
+	eventually(t, "connected", func() bool { return p.pool.Connections() >= 2 })
 	require.NoError(t, silent.SetLinger(0))
 	require.NoError(t, silent.Close())
-	eventually(t, "nothing is left", func() bool { return p.open.Load() == 0 && p.engine.Connections() == 0 })
+	eventually(t, "nothing is left", func() bool { return p.open.Load() == 0 && p.pool.Connections() == 0 })
 }
 
 // PX-107: many short connections leave nothing behind, in the metrics neither.
@@ -214,7 +214,7 @@ func TestShortConnections(t *testing.T) {
 			}
 			require.NoError(t, c.Close())
 		}
-		eventually(t, "all are gone", func() bool { return p.open.Load() == 0 && p.engine.Connections() == 0 })
+		eventually(t, "all are gone", func() bool { return p.open.Load() == 0 && p.pool.Connections() == 0 })
 	}
 	run(10)
 	before, files := series(), proxytest.OpenFiles(t)

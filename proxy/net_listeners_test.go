@@ -138,7 +138,7 @@ func TestTwoListeners(t *testing.T) {
 	// A broker that comes is reachable at once, and shown in the log.
 	id, _, err := cluster.AddNode(7, 0)
 	require.NoError(t, err)
-	p.destination.topology.poke()
+	p.destination.topology.requestRefresh()
 	c := overTLS(t, dialTCP(t, byName), &tls.Config{RootCAs: ca.Pool, ServerName: fmt.Sprintf("b%d.kafka.test", id)})
 	c.send(request(18, 0, 9, nil, nil))
 	corr, _ := c.answer()

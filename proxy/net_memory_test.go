@@ -105,8 +105,8 @@ func memoryBound(t *testing.T, clients, answer, limit int) {
 				last = in
 			}
 			const each = floorBytes + eventloop.ChunkBytes + 2<<10 // 2 KiB: the stash and pending of each are below the floor
-			most := int64(limit + clients*each + len(p.engine.loops)*eventloop.ReadBufferBytes)
-			_, peak := p.engine.Held()
+			most := int64(limit + clients*each + len(p.pool.loops)*eventloop.ReadBufferBytes)
+			_, peak := p.pool.Held()
 			heap := heapInUse() - before
 			t.Logf("held at most %d MiB, heap %d MiB, limit %d MiB", peak>>20, heap>>20, limit>>20)
 			require.LessOrEqual(t, peak, most)
@@ -154,7 +154,7 @@ func outlast(t *testing.T, p *Proxy, stuck []*rawClient, insisting *sync.WaitGro
 			return count(p, func(s *session) bool { return names[s.client.Remote()] }) == 0
 		}
 	})
-	p.engine.loops[0].Post(func() { p.budget.patience = time.Hour })
+	p.pool.loops[0].Post(func() { p.budget.patience = time.Hour })
 	<-done
 }
 
@@ -197,8 +197,8 @@ func TestMemoryIsSharedOut(t *testing.T) {
 	stop()
 	require.Zero(t, p.budget.granted.Load())
 	require.Zero(t, p.budget.waiting.Load())
-	require.Zero(t, p.budget.rest.Load())
-	require.Zero(t, p.engine.passing())
+	require.Zero(t, p.budget.inSockets.Load())
+	require.Zero(t, p.pool.streamedBytes())
 }
 
 // Large requests that are handled wait for room as answers do: one that was

@@ -275,7 +275,7 @@ func TestCloseReasons(t *testing.T) {
 			if r == ReasonDraining {
 				done := make(chan struct{})
 				go func() { defer close(done); row.run(t, p) }()
-				eventually(t, "the broker is asked", func() bool { return p.engine.Connections() == 2 })
+				eventually(t, "the broker is asked", func() bool { return p.pool.Connections() == 2 })
 				stop()
 				<-done
 			} else {

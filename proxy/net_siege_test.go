@@ -206,8 +206,8 @@ func (g siege) run(t *testing.T, seed uint64) {
 	stop()
 	require.Zero(t, p.budget.granted.Load())
 	require.Zero(t, p.budget.waiting.Load())
-	require.Zero(t, p.budget.rest.Load())
-	require.Zero(t, p.engine.passing())
+	require.Zero(t, p.budget.inSockets.Load())
+	require.Zero(t, p.pool.streamedBytes())
 	require.Zero(t, closedFor(p, ReasonInternal))
 	require.Zero(t, closedFor(p, ReasonProtocolError))
 }

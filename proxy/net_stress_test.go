@@ -103,7 +103,7 @@ func TestStressTinyMarks(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	_, peak := p.engine.Held()
+	_, peak := p.pool.Held()
 	// Per connection: both directions over the mark by one read or one frame,
 	// one read pending, one request and one answer buffered.
 	require.LessOrEqual(t, peak, int64(conns*(2*(16<<10+eventloop.ReadBufferBytes)+eventloop.ReadBufferBytes+2*150_000+40_000)))
@@ -150,6 +150,6 @@ func TestChurn(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all are closed", func() bool { return p.open.Load() == 0 && p.engine.Connections() == 0 })
+	eventually(t, "all are closed", func() bool { return p.open.Load() == 0 && p.pool.Connections() == 0 })
 	require.Equal(t, before, count())
 }

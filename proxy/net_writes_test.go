@@ -79,7 +79,7 @@ func TestH10DrainOfWrites(t *testing.T) {
 	p, err := New(opts)
 	require.NoError(t, err)
 	p.handlers = h
-	known := &versions{ranges: map[int16][2]int16{protocol.KeyOffsetForLeaderEpoch: {0, 4}, protocol.KeyProduce: {0, 9}}}
+	known := &versionRanges{ranges: map[int16][2]int16{protocol.KeyOffsetForLeaderEpoch: {0, 4}, protocol.KeyProduce: {0, 9}}}
 	p.destination.topology.snap.Store(&topoSnap{common: known})
 	runProxy(t, p)
 

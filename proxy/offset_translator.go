@@ -9,22 +9,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 )
 
-// translateWait bounds the look-ups for one request of a group, which is then told to try again.
+// translateWait limits the time for translating the offsets of one group request. After that time, the client gets a retriable error.
 const translateWait = 10 * time.Second
 
-// translator converts the offsets of share groups, and of groups whose topics are detached with their offsets. It implements
-// virtual.Translator.
-type translator struct {
-	p     *Proxy
-	of    *cluster
-	turns chan struct{} // bounds the look-ups under way
+// offsetTranslator converts between the offsets that clients see and the brokers' own offsets, by reading the brokers' logs. The proxy
+// needs this for share groups, and for groups whose topics are detached with their offsets. It implements virtual.Translator.
+type offsetTranslator struct {
+	p       *Proxy
+	cluster *cluster
+	slots   chan struct{} // limits the number of concurrent look-ups
 }
 
-func (p *Proxy) translator(of *cluster) *translator {
-	return &translator{p, of, make(chan struct{}, 16)}
+func (p *Proxy) newTranslator(of *cluster) *offsetTranslator {
+	return &offsetTranslator{p, of, make(chan struct{}, 16)}
 }
 
-func (t *translator) Go(work func(context.Context)) bool {
+func (t *offsetTranslator) Go(work func(context.Context)) bool {
 	return t.p.background(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, translateWait)
 		defer cancel()
@@ -32,8 +32,8 @@ func (t *translator) Go(work func(context.Context)) bool {
 	})
 }
 
-func (t *translator) Translate(ctx context.Context, k partkey.Key, l *epoch.Log, offset int64, toBrokers bool) (int64, error) {
-	return t.inTurn(ctx, k, func(part translate.Partition) (int64, error) {
+func (t *offsetTranslator) Translate(ctx context.Context, k partkey.Key, l *epoch.Log, offset int64, toBrokers bool) (int64, error) {
+	return t.withSlot(ctx, k, func(part translate.Partition) (int64, error) {
 		part.Log = l
 		if toBrokers {
 			return part.ToBrokers(ctx, offset)
@@ -42,16 +42,16 @@ func (t *translator) Translate(ctx context.Context, k partkey.Key, l *epoch.Log,
 	})
 }
 
-func (t *translator) End(ctx context.Context, k partkey.Key) (int64, error) {
-	return t.inTurn(ctx, k, func(part translate.Partition) (int64, error) { return part.End(ctx) })
+func (t *offsetTranslator) End(ctx context.Context, k partkey.Key) (int64, error) {
+	return t.withSlot(ctx, k, func(part translate.Partition) (int64, error) { return part.End(ctx) })
 }
 
-func (t *translator) inTurn(ctx context.Context, k partkey.Key, look func(translate.Partition) (int64, error)) (int64, error) {
+func (t *offsetTranslator) withSlot(ctx context.Context, k partkey.Key, lookUp func(translate.Partition) (int64, error)) (int64, error) {
 	select {
-	case t.turns <- struct{}{}:
-		defer func() { <-t.turns }()
+	case t.slots <- struct{}{}:
+		defer func() { <-t.slots }()
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
-	return look(translate.Partition{Client: t.of.topology.client, Topic: k.Topic, Partition: k.Partition})
+	return lookUp(translate.Partition{Client: t.cluster.topology.client, Topic: k.Topic, Partition: k.Partition})
 }

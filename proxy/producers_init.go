@@ -15,49 +15,51 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A front tells the other cluster's ledger who takes a transactional id, and with which timeout. After a failover, a producer
-// that was fenced then stays so, and the others keep their timeouts (W32).
+// A front stores in the other cluster's ledger which producer has initialised a transactional id, and with which timeout. After a failover,
+// a producer that Kafka had fenced then stays fenced, and the other producers keep their timeouts (W32).
 
-// takings notes those of one stay. Nothing is noted if it is nil.
-type takings struct {
-	scribe *txnnote.Scribe
-	stay   time.Time
+// initRecorder stores the InitProducerId requests of one cluster's clients in the other cluster's ledger, so that producer fencing and
+// transaction timeouts survive a failover. It covers the time since the clients last moved to their cluster. A nil initRecorder stores
+// nothing.
+type initRecorder struct {
+	writer  *txnnote.Scribe
+	movedAt time.Time
 }
 
-// takingsOn returns what records the InitProducerIds of one cluster's clients in the other cluster's ledger. It returns nil if clients
-// can't fail over from that side. stay describes the clients' arrival there, and may be nil.
-func (f *Front) takingsOn(side epoch.Side, stay *txnnote.Stay) *takings {
-	other := f.sideOf(side.Other())
-	if f.twin == nil && side != epoch.SideSource {
-		// A nil twin means that the source has no ledger. Clients on the destination can't fail over to such a source.
+// newInitRecorder returns the recorder for the InitProducerId requests of the clients on a side. It returns nil if clients can't fail over
+// from that side. stay describes the clients' move to that side, and may be nil.
+func (f *Front) newInitRecorder(side epoch.Side, stay *txnnote.Stay) *initRecorder {
+	other := f.ledgerOf(side.Other())
+	if f.sourceLedger == nil && side != epoch.SideSource {
+		// The source has no ledger, and clients on the destination can't fail over to such a source.
 		return nil
 	}
 	if other.view == nil || other.writer == nil {
-		// The proxy can't read or can't write the other cluster's ledger, so it has nowhere to record them.
+		// The proxy can't read or can't write the other cluster's ledger, so it has nowhere to store the requests.
 		return nil
 	}
 
-	// All waves share the notes, as they share the coordinators.
-	t := &takings{scribe: &txnnote.Scribe{Book: other.book(f.root().mirror), Go: f.p.background, Log: f.p.log}}
+	// All waves share these ledger notes, because they share the transaction coordinators.
+	t := &initRecorder{writer: &txnnote.Scribe{Book: other.book(f.root().mirror), Go: f.p.background, Log: f.p.log}}
 	if stay != nil {
-		t.stay = stay.At
+		t.movedAt = stay.At
 	}
 	return t
 }
 
-func (t *takings) note(taking txnnote.Taking) (stored <-chan struct{}) {
+func (t *initRecorder) store(entry txnnote.Taking) (stored <-chan struct{}) {
 	if t == nil {
 		return nil
 	}
-	taking.At = time.Now().UTC()
-	taking.Stay = t.stay
-	return t.scribe.Note(taking)
+	entry.At = time.Now().UTC()
+	entry.Stay = t.movedAt
+	return t.writer.Note(entry)
 }
 
-// tellStay lets both ledgers know which stay the clients have begun. Only the other cluster's needs the ids. The caller holds f.mu,
-// and is about to open a route to that side.
-func (f *Front) tellStay(side epoch.Side, stay *txnnote.Stay) {
-	if f.twin == nil || stay == nil {
+// storeMove stores in both clusters' ledgers when the clients have moved to a side. Only the other cluster's ledger also needs the
+// transactional ids. The caller holds f.mu, and is about to open a route to that side.
+func (f *Front) storeMove(side epoch.Side, stay *txnnote.Stay) {
+	if f.sourceLedger == nil || stay == nil {
 		return
 	}
 	current := func() bool {
@@ -66,20 +68,20 @@ func (f *Front) tellStay(side epoch.Side, stay *txnnote.Stay) {
 		return f.routing.Load().route.side == side
 	}
 	for to, s := range map[epoch.Side]txnnote.Stay{side: {At: stay.At}, side.Other(): *stay} {
-		if book := f.sideOf(to).book(f.mirror); book.View != nil && book.Writer != nil {
+		if book := f.ledgerOf(to).book(f.mirror); book.View != nil && book.Writer != nil {
 			f.p.background(func(ctx context.Context) { book.PutLatest(ctx, f.p.log, s, current) })
 		}
 	}
 }
 
-// handle lets the inner handler serve an InitProducerId.
-func (t *takings) handle(x *exchange, inner requestHandler) {
+// handle lets the handler inner serve an InitProducerId, and has the result stored if the producer is transactional.
+func (t *initRecorder) handle(x *exchange, inner requestHandler) {
 	q := kmsg.NewPtrInitProducerIDRequest()
 	if protocol.DecodeBody(x.hdr.Version, x.frame[x.hdr.HeaderLen:], q) != nil || q.TransactionalID == nil {
 		serveIfTaken(x, inner)
 		return
 	}
-	serveIfTaken(&taking{exchange: x, takings: t, q: q}, inner)
+	serveIfTaken(&initExchange{exchange: x, recorder: t, q: q}, inner)
 }
 
 func serveIfTaken(x virtual.Exchange, h requestHandler) {
@@ -90,39 +92,40 @@ func serveIfTaken(x virtual.Exchange, h requestHandler) {
 	}
 }
 
-// taking is the exchange of one InitProducerId. It sees the answer as the client will.
-type taking struct {
+// initExchange wraps the handling of one InitProducerId request. It intercepts the response as the client will get it, to store the
+// producer in the other cluster's ledger.
+type initExchange struct {
 	*exchange
-	takings *takings
-	q       *kmsg.InitProducerIDRequest
+	recorder *initRecorder
+	q        *kmsg.InitProducerIDRequest
 }
 
-func (t *taking) Forward() {
-	t.AskFrame(t.hdr.Key, t.hdr.Version, [][]byte{t.frame[t.hdr.HeaderLen:]}, func(answer []byte, err error) {
-		if err == nil { // otherwise the connection is closed
-			t.Reply([][]byte{answer})
+func (t *initExchange) Forward() {
+	t.AskFrame(t.hdr.Key, t.hdr.Version, [][]byte{t.frame[t.hdr.HeaderLen:]}, func(response []byte, err error) {
+		if err == nil { // after an error, the connection is closed
+			t.Reply([][]byte{response})
 		}
 	})
 }
 
-// Reply holds a new producer's answer back where zero_loss protects transactions, because the producer relies on having fenced
-// all before it.
-func (t *taking) Reply(body [][]byte) {
+// Reply stores the producer in the other cluster's ledger, and sends the response. If zero_loss protects transactions, the response to a
+// new producer waits until the producer is stored. The producer relies on having fenced all earlier producers with its transactional id.
+func (t *initExchange) Reply(body [][]byte) {
 	x := t.exchange
-	answer := bytes.Join(body, nil)
+	response := bytes.Join(body, nil)
 	r := kmsg.NewPtrInitProducerIDResponse()
-	if protocol.DecodeBody(x.hdr.Version, answer, r) != nil || r.ErrorCode != 0 {
-		x.Reply([][]byte{answer})
+	if protocol.DecodeBody(x.hdr.Version, response, r) != nil || r.ErrorCode != 0 {
+		x.Reply([][]byte{response})
 		return
 	}
 	n := txnnote.Taking{ID: *t.q.TransactionalID, TimeoutMillis: t.q.TransactionTimeoutMillis}
 	if t.q.ProducerID < 0 {
 		n.Started = &txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}
 	}
-	stored := t.takings.note(n)
-	d, ok := x.s.route.gate.(zeroloss.Decider)
+	stored := t.recorder.store(n)
+	d, ok := x.s.route.policy.(zeroloss.Decider)
 	if n.Started == nil || !ok || !d.Decides() {
-		x.Reply([][]byte{answer})
+		x.Reply([][]byte{response})
 		return
 	}
 	refusal := (&kmsg.InitProducerIDResponse{
@@ -132,12 +135,12 @@ func (t *taking) Reply(body [][]byte) {
 		ProducerEpoch: -1,
 	}).AppendTo(nil)
 	started := x.s.p.background(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, recordLimit)
+		ctx, cancel := context.WithTimeout(ctx, journalLimit)
 		defer cancel()
 		if !d.Await(ctx, stored) {
-			answer = refusal
+			response = refusal
 		}
-		x.Post(func() { x.Reply([][]byte{answer}) })
+		x.Post(func() { x.Reply([][]byte{response}) })
 	})
 	if !started {
 		x.Reply([][]byte{refusal})

@@ -6,26 +6,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// When librdkafka has lost all its connections, as at every failover, it starts anew from its bootstrap address. But its
-// producer goes on waiting for the group's coordinator among the brokers that it has dropped. So send_offsets_to_transaction
-// hangs after its AddOffsetsToTxn, until any connection begins or ends (rd_kafka_coord_req_fsm in rdkafka_coord.c;
-// https://github.com/confluentinc/librdkafka/issues/5511). A front wakes it by closing the connection of that request.
+// When librdkafka has lost all its connections, as at every failover, it starts anew from its bootstrap address. But its producer goes on
+// waiting for the group's coordinator among the brokers that it has dropped. So send_offsets_to_transaction hangs after its
+// AddOffsetsToTxn, until any connection begins or ends (rd_kafka_coord_req_fsm in rdkafka_coord.c;
+// https://github.com/confluentinc/librdkafka/issues/5511). A front wakes the producer by closing the connection of the AddOffsetsToTxn.
 //
-// The TxnOffsetCommit may pass another instance, so the only sign is that no EndTxn follows. A producer that is merely slow
-// connects again, as it does when a broker closes an idle connection.
+// The TxnOffsetCommit may pass through another instance, so the only sign of the hang is that no EndTxn follows. A producer that is merely
+// slow connects again, as it does when a broker closes an idle connection.
 
-// wakeAfter is well below the usual transaction timeouts, and far above the usual time between the offsets and the commit.
+// wakeAfter is how long a connection may be idle after an AddOffsetsToTxn before the front closes it. It is well below the usual
+// transaction timeouts, and far above the usual time between sending the offsets and committing.
 const wakeAfter = 5 * time.Second
 
-// wakeIfStuck is told of each request after it has been counted. librdkafka only knows version 0 of AddOffsetsToTxn, and
-// its name in ApiVersions is that of each language's binding.
+// wakeIfStuck starts a timer at an AddOffsetsToTxn from librdkafka, and cancels the timer at the next request. It is called for each
+// request, after the request has been counted. It recognises librdkafka by version 0 of AddOffsetsToTxn, the only version that librdkafka
+// supports. The name in ApiVersions is of no use, because each language's binding sends its own.
 func (s *session) wakeIfStuck(h requestHead) {
-	if s.unwake != nil {
-		s.unwake()
-		s.unwake = nil
+	if s.cancelWake != nil {
+		s.cancelWake()
+		s.cancelWake = nil
 	}
 	if h.key == protocol.KeyAddOffsetsToTxn && h.version == 0 && s.front != nil {
-		s.unwake = s.l.AfterFunc(wakeAfter, s.wake)
+		s.cancelWake = s.l.AfterFunc(wakeAfter, s.wake)
 	}
 }
 
@@ -33,7 +35,7 @@ func (s *session) wake() {
 	if s.closed {
 		return
 	}
-	left := wakeAfter - time.Since(s.active)
+	left := wakeAfter - time.Since(s.lastActive)
 	for range s.openRequests {
 		left = wakeAfter
 	}
@@ -41,7 +43,7 @@ func (s *session) wake() {
 		left = wakeAfter
 	}
 	if left > 0 {
-		s.unwake = s.l.AfterFunc(left, s.wake)
+		s.cancelWake = s.l.AfterFunc(left, s.wake)
 		return
 	}
 	s.close(ReasonIdle, nil)

@@ -29,9 +29,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Options configures New.
+// Options configures a [Proxy]: its listeners, the clusters behind them, the ledger and the limits. [New] takes it.
 type Options struct {
-	Listeners []Listener // may be empty with a View, for a proxy that only [Proxy.Dialer] reaches
+	Listeners []Listener // may be empty if View is set, for a proxy that is reached only through [Proxy.Dialer]
 	// Bootstrap addresses of the destination, host:port; all are tried.
 	Bootstrap []string
 	// TLS returns the settings for a client's next connection to the broker at addr. If TLS is nil, those connections
@@ -39,55 +39,58 @@ type Options struct {
 	TLS func(addr string) *tls.Config
 	// ClientOptions set TLS and SASL for the proxy's own connection, which lists the destination's brokers.
 	ClientOptions []kgo.Opt
-	// Sources has the source of each mirror that a Listener.Cutover names.
+	// Sources says how to reach the source of each mirror that a Listener.Cutover names.
 	Sources map[string]Source
-	// Net is the network that clients are served on; nil: the operating system's.
+	// Net is the network on which clients are served. If it is nil, the operating system's network is used.
 	Net network.Net
-	// Dial opens connections for clients; nil: Net's.
+	// Dial opens the broker connections for clients. If it is nil, Net is used.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Listen opens the listeners' ports; nil: Net's.
+	// Listen opens the listeners' ports. If it is nil, Net is used.
 	Listen func(network, addr string) (net.Listener, error)
 	// Refresh is the interval at which the brokers are listed. The default is 60 s.
 	Refresh time.Duration
 	Loops   int // event loops; 0: one per usable CPU
 	Limits  Limits
-	// View tells which topics are mirrors and how to show them. If it is nil, all requests pass through.
+	// View is the instance's copy of the destination's ledger, which says which topics are mirrored and how to translate their offsets. If
+	// it is nil, all requests pass through.
 	View *ledger.View
-	// Writer stores the log start that a client sets with DeleteRecords between two records of a failed-over partition.
-	// If it is nil, the start moves to the next record.
+	// Writer stores the log start offset in the ledger when a client's DeleteRecords sets it between two records of a failed-over
+	// partition. If Writer is nil, the log start moves to the next record.
 	Writer *ledger.Writer
-	// FetchUpstreamMaxBytes is the most that is asked of a broker for one client
-	// Fetch that touches mirror topics; 0: 8 MiB.
+	// FetchUpstreamMaxBytes is the most that the proxy fetches from a broker for one client Fetch that includes mirrored topics. The
+	// default is 8 MiB.
 	FetchUpstreamMaxBytes int32
 
-	// Names are those of the source and the destination in the log. They may be empty.
+	// Names are the names of the source and the destination in the log. They may be empty.
 	Names [2]string
-	// Needs gets what the fronts' clients rely on. If it is set, the fronts also try their logins at the other cluster.
+	// Needs collects the APIs, rights and logins that the fronts' clients rely on. If it is set, the fronts also try their clients' logins
+	// at the other cluster.
 	Needs *needs.Table
-	// Users are those whose logins are swapped. See [BrokerListener].
+	// Users lists the users whose logins are swapped. See [BrokerListener].
 	Users *users.Files
 
 	Logger     *slog.Logger          // nil: slog.Default()
 	Registerer prometheus.Registerer // nil: no metrics
 
-	handler requestHandler // tests
+	handler requestHandler // replaces the destination's handler in tests
 }
 
-// Limits bound what clients can use. A zero field gets the default.
+// Limits holds the proxy's limits on connections, memory and time, which keep clients from exhausting the instance. A zero field gets the
+// default.
 type Limits struct {
-	MaxFrameBytes       int           // 100 MiB
-	MaxConnections      int           // 10000
-	MaxConnectionsPerIP int           // none
-	MaxInFlight         int           // 1000: requests of one connection that wait for their answer
-	Memory              int64         // 512 MiB: bound on what is held for all clients (memory_budget.go)
-	FetchUpstreamMax    int32         // Options.FetchUpstreamMaxBytes
-	ClientOutboundMax   int           // 4 MiB: high-water mark of what waits for one slow peer
-	IdleTimeout         time.Duration // 10 min
-	HandshakeTimeout    time.Duration // 10 s: first request, and reaching the broker
-	StalledFrameTimeout time.Duration // 30 s: within this time a request that was begun makes progress
-	MaxAge              time.Duration // none: how long a connection may be open (connection_age.go)
-	DrainDelay          time.Duration // none: from the end of Run's context to the end of accepting
-	DrainTimeout        time.Duration // 30 s; negative: none
+	MaxFrameBytes       int           // the largest frame; default 100 MiB
+	MaxConnections      int           // default 10000
+	MaxConnectionsPerIP int           // no limit by default
+	MaxInFlight         int           // requests of one connection that may await their response; default 1000
+	Memory              int64         // bytes buffered for all clients together (memory_budget.go); default 512 MiB
+	FetchUpstreamMax    int32         // replaces Options.FetchUpstreamMaxBytes, unless 0
+	ClientOutboundMax   int           // high-water mark of the bytes buffered for one slow peer; default 4 MiB
+	IdleTimeout         time.Duration // default 10 min
+	HandshakeTimeout    time.Duration // for the first request, and for reaching the broker; default 10 s
+	StalledFrameTimeout time.Duration // a half-sent request must make progress within this time; default 30 s
+	MaxAge              time.Duration // how long a connection may be open (connection_age.go); no limit by default
+	DrainDelay          time.Duration // how long clients are still accepted after Run's context has ended; default 0
+	DrainTimeout        time.Duration // how long open requests may take at a shutdown; default 30 s, and no time if negative
 }
 
 func (l Limits) withDefaults() Limits {
@@ -119,50 +122,50 @@ func (l Limits) withDefaults() Limits {
 // linger returns how long a closing connection may go without sending its remaining bytes.
 func (l Limits) linger() time.Duration { return l.HandshakeTimeout }
 
-// Proxy serves clients.
+// Proxy is the server to which Kafka clients connect. It passes their requests on to the brokers, and translates the offsets of mirrored
+// topics so that clients see the source's offsets.
 type Proxy struct {
-	log         *slog.Logger
-	lim         atomic.Pointer[Limits] // SetLimits replaces it
-	dial        func(ctx context.Context, network, addr string) (net.Conn, error)
-	listen      func(network, addr string) (net.Listener, error)
-	pair        func() (net.Conn, net.Conn, error)
-	listeners   []*listener
-	fronts      map[string]*Front // by mirror
-	destination *route
-	refresh     time.Duration
-	view        *ledger.View      // nil if the proxy only passes requests through
-	handlers    *virtual.Handlers // the destination's handler, if there is a view
-	engine      *engine
-	handshakes  eventloop.Handshakes
-	budget      *budget
-	m           *metrics
-	logged      [numReasons]closeLog
+	log           *slog.Logger
+	lim           atomic.Pointer[Limits] // SetLimits replaces it
+	dial          func(ctx context.Context, network, addr string) (net.Conn, error)
+	listen        func(network, addr string) (net.Listener, error)
+	socketPair    func() (net.Conn, net.Conn, error)
+	listeners     []*listener
+	fronts        map[string]*Front // by mirror
+	destination   *route
+	refresh       time.Duration
+	view          *ledger.View      // nil if the proxy only passes requests through
+	handlers      *virtual.Handlers // the destination's handler, if there is a view
+	pool          *loopPool
+	handshakes    eventloop.Handshakes
+	budget        *memoryBudget
+	m             *metrics
+	closeWarnings [numReasons]warnLimiter
 
-	ctx      context.Context // of dials; ends after the drain
-	cancel   context.CancelFunc
-	wg       sync.WaitGroup // all goroutines except the loops
-	spawn    sync.Mutex     // orders background and end
-	open     atomic.Int64   // client connections
-	visitors visitors
-	dropped  [2]droppedCommits // by side
-	uses     waves.Table
-	needs    *needs.Table
-	users    *users.Files
-	names    [2]string
-	trials   *trylogin.Trials
-	strays   waves.Refusals
-	admission
+	ctx          context.Context // for dials and background work; cancelled after the drain
+	cancel       context.CancelFunc
+	wg           sync.WaitGroup // all goroutines except the loops
+	backgroundMu sync.Mutex     // keeps background from starting a goroutine after end
+	open         atomic.Int64   // client connections
+	clientCounts clientCounts
+	dropped      [2]droppedCommits // by side
+	uses         waves.Table
+	needs        *needs.Table
+	users        *users.Files
+	names        [2]string
+	trials       *trylogin.Trials
+	refusals     waves.Refusals
+	socketCounts
 	sleep    func(time.Duration)
 	running  atomic.Bool // the loops have started
 	ending   atomic.Bool // Run's context has ended
 	draining atomic.Bool
-	hurried  atomic.Bool // see Hurry
+	hurried  atomic.Bool // Hurry was called
 }
 
 // New binds all ports. The caller must then call Run to serve clients, or Close to free the ports.
 func New(opts Options) (_ *Proxy, err error) {
-	// A proxy that serves mirror topics (it has a View of the ledger) is of use without a listener, because Lockstep's own clients can
-	// reach it through Dialer.
+	// A proxy with a View of the ledger is useful without a listener, because Lockstep's own clients can reach it through Dialer.
 	unreachable := len(opts.Listeners) == 0 && opts.View == nil
 	if unreachable || len(opts.Bootstrap) == 0 {
 		return nil, errors.New("proxy needs a listener and a bootstrap address of the destination")
@@ -185,7 +188,7 @@ func New(opts Options) (_ *Proxy, err error) {
 	if p.listen == nil {
 		p.listen = opts.Net.Listen
 	}
-	p.pair = opts.Net.Pair
+	p.socketPair = opts.Net.Pair
 	p.SetLimits(opts.Limits)
 	p.from = make(map[netip.Addr]int)
 	p.ctx, p.cancel = context.WithCancel(network.With(context.Background(), opts.Net))
@@ -194,11 +197,11 @@ func New(opts Options) (_ *Proxy, err error) {
 			p.Close()
 		}
 	}()
-	p.engine, err = newEngine(opts.Net, opts.Loops, p.log)
+	p.pool, err = newLoopPool(opts.Net, opts.Loops, p.log)
 	if err != nil {
 		return nil, err
 	}
-	p.budget = newBudget(p.engine, func() int64 { return p.limits().Memory })
+	p.budget = newBudget(p.pool, func() int64 { return p.limits().Memory })
 	p.m, err = newMetrics(opts.Registerer, p)
 	if err != nil {
 		return nil, err
@@ -229,7 +232,7 @@ func New(opts Options) (_ *Proxy, err error) {
 	}
 	for mirror, f := range p.fronts {
 		if s := opts.Sources[mirror]; s.View != nil {
-			f.twin = &twin{s.View, s.Writer, p.newHandlers(f.source.Load(), s.View, s.Writer, opts.FetchUpstreamMaxBytes)}
+			f.sourceLedger = &clusterLedger{s.View, s.Writer, p.newHandlers(f.source.Load(), s.View, s.Writer, opts.FetchUpstreamMaxBytes)}
 		}
 	}
 	if p.destination.handler == nil {
@@ -247,7 +250,7 @@ func (p *Proxy) newHandlers(c *cluster, v *ledger.View, w *ledger.Writer, fetchM
 		FetchUpstreamMax: fetchMax,
 		Counters:         p.m.handlers,
 		PutTrim:          p.putTrim(w),
-		Translator:       p.translator(c),
+		Translator:       p.newTranslator(c),
 	})
 }
 
@@ -256,13 +259,13 @@ func (p *Proxy) limits() *Limits { return p.lim.Load() }
 // Limits returns the limits in effect.
 func (p *Proxy) Limits() Limits { return *p.limits() }
 
-// SetLimits replaces the limits; zero fields get their defaults. Open connections keep what they hold, and the call
-// itself closes none.
+// SetLimits replaces the limits. Zero fields get their defaults. Open connections keep the memory that they have, and the call itself
+// closes no connection.
 func (p *Proxy) SetLimits(l Limits) {
 	l = l.withDefaults()
 	p.lim.Store(&l)
 	if p.budget != nil {
-		p.budget.giveBack(0) // waiting claims may fit under a higher limit
+		p.budget.release(0) // queued memory requests may fit under a higher limit
 	}
 }
 
@@ -275,16 +278,16 @@ func (p *Proxy) Close() {
 	if p.destination != nil {
 		p.destination.topology.client.Close()
 	}
-	if p.engine != nil {
-		p.engine.Close()
+	if p.pool != nil {
+		p.pool.Close()
 	}
 	p.wg.Wait()
 }
 
 // background runs work on a goroutine for which Run waits. It does nothing and returns false if the proxy has ended.
 func (p *Proxy) background(work func(context.Context)) bool {
-	p.spawn.Lock()
-	defer p.spawn.Unlock()
+	p.backgroundMu.Lock()
+	defer p.backgroundMu.Unlock()
 	if p.ctx.Err() != nil {
 		return false
 	}
@@ -292,8 +295,8 @@ func (p *Proxy) background(work func(context.Context)) bool {
 	return true
 }
 
-// trimWait bounds the ledger write that a DeleteRecords waits for.
-const trimWait = 15 * time.Second
+// deletionWriteTimeout limits the write to the ledger that stores a client's deletion, such as a DeleteRecords.
+const deletionWriteTimeout = 15 * time.Second
 
 func (p *Proxy) putTrim(w *ledger.Writer) virtual.PutTrim {
 	if w == nil {
@@ -301,7 +304,7 @@ func (p *Proxy) putTrim(w *ledger.Writer) virtual.PutTrim {
 	}
 	return func(k partkey.Key, t trimnote.Trim, done func(error)) {
 		if !p.background(func(ctx context.Context) {
-			ctx, cancel := context.WithTimeout(ctx, trimWait)
+			ctx, cancel := context.WithTimeout(ctx, deletionWriteTimeout)
 			defer cancel()
 			done(w.PutNotes(ctx, trimnote.Subject.New(ledger.PartitionKey(k.Topic, k.Partition), t)))
 		}) {
@@ -312,8 +315,8 @@ func (p *Proxy) putTrim(w *ledger.Writer) virtual.PutTrim {
 
 // end cancels all background work.
 func (p *Proxy) end() {
-	p.spawn.Lock()
-	defer p.spawn.Unlock()
+	p.backgroundMu.Lock()
+	defer p.backgroundMu.Unlock()
 	p.cancel()
 }
 
@@ -321,8 +324,8 @@ func (p *Proxy) end() {
 // requests finish, and returns when the last connection is closed, or after
 // limits.DrainTimeout. It returns nil then.
 func (p *Proxy) Run(ctx context.Context) error {
-	// No request may reach the destination before the ledger has been read, because the mirror topics are unknown until
-	// then (H10). The ports are bound, so early clients wait.
+	// No request may reach the destination before the ledger has been read, because the mirrored topics are unknown until then (H10). The
+	// ports are bound, so early clients wait.
 	p.awaitLedger(ctx, slices.Collect(maps.Values(p.fronts))...)
 	select {
 	case <-ctx.Done():
@@ -331,15 +334,15 @@ func (p *Proxy) Run(ctx context.Context) error {
 		return nil
 	default:
 	}
-	p.engine.Start()
+	p.pool.Start()
 	p.running.Store(true)
 	p.destination.topology.onBrokers = func(ids []int32) {
 		for _, f := range p.listeners {
-			f.logMap(ids)
+			f.logBrokerAddresses(ids)
 		}
 	}
 	p.wg.Go(func() { p.destination.topology.run(p.ctx) })
-	p.wg.Go(p.followUsers)
+	p.wg.Go(p.watchUsers)
 	arriving, refuse := context.WithCancel(p.ctx)
 	defer refuse()
 	var accepting sync.WaitGroup
@@ -371,28 +374,28 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 	p.closeAll() // before p.end, or cancelled dials would be logged as unreachable brokers
 	p.end()
-	p.engine.Stop()
+	p.pool.Stop()
 	p.wg.Wait()
 	if p.handlers != nil {
 		p.handlers.Wait()
 	}
 	for _, f := range p.fronts {
-		if f.twin != nil {
-			f.twin.handlers.Wait()
+		if f.sourceLedger != nil {
+			f.sourceLedger.handlers.Wait()
 		}
 	}
 	return nil
 }
 
-// awaitLedger waits until the ledger has been read, or one of the fronts can do without it.
-// It returns false if ctx ends first. A front may be nil.
+// awaitLedger waits until the destination's ledger has been read, or one of the fronts can serve clients without that ledger. It returns
+// false if ctx ends first. A front may be nil.
 func (p *Proxy) awaitLedger(ctx context.Context, fronts ...*Front) bool {
 	if p.view == nil {
 		return true
 	}
 	for !slices.ContainsFunc(fronts, func(f *Front) bool { return f != nil && f.needsNoDestination() }) {
-		look, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
-		err := p.view.WaitReady(look)
+		pollCtx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+		err := p.view.WaitReady(pollCtx)
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return err == nil
@@ -404,7 +407,8 @@ func (p *Proxy) awaitLedger(ctx context.Context, fronts ...*Front) bool {
 // Addr is the bootstrap address of the first listener.
 func (p *Proxy) Addr() net.Addr { return p.listeners[0].lns[0].Addr() }
 
-// Ready returns nil if the proxy is not shutting down, and knows the destination's brokers or serves a source.
+// Ready returns nil if the proxy can serve clients: it is not shutting down, and it either has the list of the destination's brokers or
+// passes clients to a source.
 func (p *Proxy) Ready() error {
 	if p.ending.Load() {
 		return errors.New("shutting down")

@@ -13,12 +13,11 @@ import (
 	"github.com/pires/go-proxyproto"
 )
 
-// ProxyProtocol says whether connections to a listener begin with a header of
-// the PROXY protocol (v1 or v2), in which a load balancer tells the client's
-// address.
+// ProxyProtocol says whether connections to a listener begin with a header of the PROXY protocol (v1 or v2), in which a load balancer
+// passes on the client's address.
 type ProxyProtocol uint8
 
-// The settings.
+// The values of ProxyProtocol.
 const (
 	ProxyOff      ProxyProtocol = iota
 	ProxyAllowed                // the header is optional
@@ -30,13 +29,13 @@ var errProxyHeader = errors.New("bad PROXY protocol header")
 const (
 	proxyV1     = "PROXY "
 	proxyV2     = "\r\n\r\n\x00\r\nQUIT\n"
-	proxyV1Max  = 107     // bytes of a v1 header, the end of line included
-	proxyV2Head = 16      // signature, command, family, length
-	proxyV2Max  = 4 << 10 // what may follow; addresses take 216 at most, the rest is TLVs
+	proxyV1Max  = 107     // the most bytes of a v1 header, including the end of line
+	proxyV2Head = 16      // the fixed part of a v2 header: signature, command, family and length
+	proxyV2Max  = 4 << 10 // the most bytes after the fixed part; addresses take up to 216, and the rest is TLVs
 )
 
-// proxyHeaderLen returns the length of the PROXY header at the start of b, or 0 if there is none. It sets more if it
-// needs more bytes.
+// proxyHeaderLen returns the length of the PROXY header at the start of b, or 0 if there is none. more is true if b is too short to hold
+// the whole header.
 func proxyHeaderLen(b []byte) (n int, more bool, err error) {
 	begins := func(sig string) bool {
 		k := min(len(b), len(sig))

@@ -16,64 +16,68 @@ import (
 // minRequest is the least length of a request: key, version, correlation id.
 const minRequest = 8
 
-// requestParser holds the position in the client's stream.
+// requestParser is the state of parsing the byte stream from one client into requests. It remembers how much of the current request has
+// arrived, and whether that request streams to the broker or is buffered.
 type requestParser struct {
-	carry []byte // the start of a frame, with its size, until inspect has enough of it
-	left  int    // bytes still to pass of a frame that streams
+	carry []byte // the start of a frame, including its size field, until inspect has enough bytes
+	left  int    // the bytes of a streaming frame that are still to come
 	frame []byte // the frame being buffered, without its size
-	size  int    // how long it will be; 0: none is being buffered
+	size  int    // the full size of the frame being buffered; 0 if there is none
 	head  requestHead
 
-	watched bool // the frame that streams is a Produce
-	produce guard.Produce
-	headers *guard.Headers // nil until a gate needs them
+	isProduce bool // the frame that streams is a Produce
+	produce   guard.Produce
+	headers   *guard.Headers // collects a Produce's batch headers; nil until zero loss needs them
 }
 
 func (r *requestParser) midFrame() bool { return r.left > 0 || r.size > 0 || len(r.carry) > 0 }
 
-// dropCarry empties carry. It may have held a login, and thousands of idle clients must not each keep a large one.
+// dropCarry wipes and empties carry, because it may contain a password. A large buffer is freed, so that thousands of idle clients don't
+// each keep one.
 func (r *requestParser) dropCarry() {
 	clear(r.carry)
 	r.carry = r.carry[:0]
-	if cap(r.carry) > 2*enoughToTell {
+	if cap(r.carry) > 2*guardPrefixLen {
 		r.carry = nil
 	}
 }
 
 func (r *requestParser) release(l *loop) {
 	l.Hold(-len(r.carry))
-	l.holdFrame(-len(r.frame), r.size)
+	l.countFrameBytes(-len(r.frame), r.size)
 	l.putFrame(r.frame)
 	*r = requestParser{}
 }
 
-// requestHead is what decides how a request is treated.
+// requestHead holds the fields from the start of a client's request, such as its API key and version, and the proxy's decision on how to
+// treat the request.
 type requestHead struct {
-	size         int // of the frame without its size field
+	size         int // the frame's size without its size field
 	key, version int16
 	corr         int32
-	noAnswer     bool          // Produce, acks=0; only known when it streams
-	timeout      time.Duration // of a Produce that streams
-	verdict      verdict
-	taken        bool // the route's handler wants to see it
-	looked       bool // so does the front's watch
-	sampled      bool // its first bytes go to the session's ear
+	noResponse   bool          // a Produce with acks=0; only known if the request streams
+	timeout      time.Duration // the timeout of a Produce that streams
+	kind         requestKind
+	forHandler   bool // the route's handler takes requests of this API
+	forUsage     bool // the front must read which topics and groups the request uses (waves_usage.go)
+	sampled      bool // the request's first bytes go to the session's sampler
 }
 
-type verdict uint8
+// requestKind says how the proxy treats a client's frame: for example, whether it streams the frame to the broker, buffers it whole, or
+// responds to it itself.
+type requestKind uint8
 
 const (
-	reqStream verdict = iota
-	reqBuffer         // a handler or the guard wants to see it
-	reqLocal          // ApiVersions of a version we don't know, or SASL after a swapped login: answered here
-	reqSASL           // SaslHandshake v0: looked into, passed on
-	reqToken          // a bare SASL token
-	reqDivert         // a SASL message for the other cluster
+	reqStream requestKind = iota
+	reqBuffer             // buffered whole, for example because a handler or the guard must see it
+	reqLocal              // The proxy responds itself: to an unknown version of ApiVersions, or to SASL after a swapped login.
+	reqSASL               // a SaslHandshake v0, which is read and then passed on
+	reqToken              // a bare SASL token
+	reqDivert             // a SASL message for the other cluster
 )
 
-// consume takes client bytes until the end of b or until blocked at the start
-// of a frame; it returns how many it took. Consecutive frames that stream go
-// out in one write.
+// consume processes the client's bytes in b, and returns how many it has taken. It stops at the end of b, or at the start of a frame that
+// must wait. Consecutive frames that stream go to the broker in one write.
 func (s *session) consume(b []byte) int {
 	r := &s.req
 	i, run := 0, 0 // b[run:i] is to be passed on
@@ -85,7 +89,7 @@ func (s *session) consume(b []byte) int {
 			// The bytes continue a request that streams to the broker.
 			n := min(r.left, len(b)-i)
 			r.left -= n
-			if r.watched && !s.followProduce(b[i:i+n]) {
+			if r.isProduce && !s.feedProduce(b[i:i+n]) {
 				return i
 			}
 			i += n
@@ -105,8 +109,8 @@ func (s *session) consume(b []byte) int {
 			continue
 		}
 
-		// A frame begins here. If a part of it is in carry, it has already been let in.
-		if len(r.carry) == 0 && (s.blocked() || s.waits(b[i:])) {
+		// A frame begins here. If a part of the frame is in carry, the frame has already been allowed to pass.
+		if len(r.carry) == 0 && (s.blocked() || s.mustWait(b[i:])) {
 			break
 		}
 		start := b[i:]
@@ -115,13 +119,13 @@ func (s *session) consume(b []byte) int {
 		}
 		need, head, err := s.inspectAndSample(start)
 		if err != nil {
-			s.passOn(b[run:i])
+			s.writeUpstream(b[run:i])
 			s.rejectRequest(err)
 			return i
 		}
-		if need > 0 { // need more of the header: keep its start aside
+		if need > 0 { // More of the header is needed, so its start is kept in carry.
 			if len(r.carry) == 0 {
-				s.passOn(b[run:i])
+				s.writeUpstream(b[run:i])
 			}
 			n := min(need-len(r.carry), len(b)-i)
 			r.carry = append(r.carry, b[i:i+n]...)
@@ -132,55 +136,56 @@ func (s *session) consume(b []byte) int {
 			continue
 		}
 
-		s.staleness.never = s.staleness.never || head.noAnswer
-		if head.verdict == reqStream && s.stale(head.key) {
-			// The client has given this request up. Passed on now, it could end a later transaction or set a group back (W21).
-			s.passOn(b[run:i])
+		s.staleness.sentAcks0 = s.staleness.sentAcks0 || head.noResponse
+		if head.kind == reqStream && s.stale(head.key) {
+			// The client has given this request up. If the request were passed on now, it could end a later transaction or set a group's
+			// offsets back (W21).
+			s.writeUpstream(b[run:i])
 			s.close(ReasonClientEOF, errStale)
 			return i
 		}
-		if head.verdict == reqBuffer && !s.claimFrame(&s.asked, head.size, func() {}) {
+		if head.kind == reqBuffer && !s.reserveFrame(&s.reqMemory, head.size, func() {}) {
 			// The request waits in pending until there is memory to buffer it.
-			s.passOn(b[run:i])
+			s.writeUpstream(b[run:i])
 			return i
 		}
-		if head.verdict != reqBuffer {
-			s.asked.paid = 0 // the room is not needed: the topic is no mirror's any more
+		if head.kind != reqBuffer {
+			s.reqMemory.grantedSize = 0 // Any granted memory is not needed, because the topic is no longer mirrored.
 		}
 
 		s.requests++
-		s.visit.note(head.key, start[protocol.FrameSizeLen:])
-		s.beginTouching(head)
+		s.frontState.trackRequest(head.key, start[protocol.FrameSizeLen:])
+		s.trackWrittenTopics(head)
 		s.wakeIfStuck(head)
-		s.introduce(head, start)
-		if h := s.visit.hearing; h != nil {
-			h.hearRequest(&head, start)
+		s.countClient(head, start)
+		if h := s.frontState.sampler; h != nil {
+			h.sampleRequest(&head, start)
 		}
 
 		total := protocol.FrameSizeLen + head.size
-		if head.verdict == reqStream || head.verdict == reqToken {
+		if head.kind == reqStream || head.kind == reqToken {
 			// The frame goes to the broker as its bytes come.
-			if head.verdict == reqToken {
-				s.tokenBegun(head)
+			if head.kind == reqToken {
+				s.onClientToken(head)
 			} else {
-				s.awaitAnswer(head, held.Request{Since: s.position(), Timeout: head.timeout}, nil)
+				s.awaitResponse(head, held.Request{Since: s.journalPosition(), Timeout: head.timeout}, nil)
 			}
 			r.left = total
-			r.watched = head.verdict == reqStream && head.key == protocol.KeyProduce
-			if r.watched {
-				r.produce.Begin(head.version, &s.route.topology.own, protocol.FrameSizeLen+minRequest)
-				if head.noAnswer {
-					r.produce.Heard = s.hearsAcks0()
+			r.isProduce = head.kind == reqStream && head.key == protocol.KeyProduce
+			if r.isProduce {
+				r.produce.Begin(head.version, &s.route.topology.ownTopics, protocol.FrameSizeLen+minRequest)
+				if head.noResponse {
+					r.produce.Heard = s.acks0Callback()
 				} else {
 					s.beginHeaders(head.version, protocol.FrameSizeLen+minRequest)
 				}
 			}
 			if n := len(r.carry); n > 0 {
 				r.left -= n
-				if r.watched && !s.followProduce(r.carry) {
+				if r.isProduce && !s.feedProduce(r.carry) {
 					return i
 				}
-				s.passOn(r.carry)
+				s.writeUpstream(r.carry)
 				s.l.Hold(-n)
 				r.dropCarry()
 				run = i
@@ -190,7 +195,7 @@ func (s *session) consume(b []byte) int {
 
 		// Any other frame is buffered, without its size.
 		if len(r.carry) == 0 {
-			s.passOn(b[run:i])
+			s.writeUpstream(b[run:i])
 			i += protocol.FrameSizeLen
 		} else {
 			r.frame = s.l.appendFrame(nil, r.carry[protocol.FrameSizeLen:], head.size)
@@ -200,52 +205,54 @@ func (s *session) consume(b []byte) int {
 		run = i
 		r.size = head.size
 		r.head = head
-		if len(r.frame) == r.size { // the carry was all of it
+		if len(r.frame) == r.size { // carry held the whole frame
 			frame := r.frame
 			r.frame = nil
 			r.size = 0
 			s.frameComplete(head, frame)
 		}
 	}
-	s.passOn(b[run:i])
+	s.writeUpstream(b[run:i])
 	return i
 }
 
-func (s *session) passOn(b []byte) {
+func (s *session) writeUpstream(b []byte) {
 	if len(b) > 0 && !s.closed {
 		s.upstream.Write(b)
 	}
 }
 
-// awaitAnswer puts the request into the fifo, unless it has no answer.
-func (s *session) awaitAnswer(h requestHead, q held.Request, edit moved.Edit) {
-	if h.noAnswer {
-		s.fifo.unproven = true
+// awaitResponse enters a request in s.inflight, unless the request gets no response.
+func (s *session) awaitResponse(h requestHead, q held.Request, edit moved.Edit) {
+	if h.noResponse {
+		s.inflight.newestIsAcks0 = true
 		return
 	}
-	a := awaited{key: h.key, version: h.version, corr: h.corr, kind: s.p.answerKind(h.key, h.version), request: q}
-	if bringsRecords(h.key) {
-		a.topics = s.route.topicsVersion()
+	a := inflightRequest{key: h.key, version: h.version, corr: h.corr, kind: s.p.responseKind(h.key, h.version), request: q}
+	if returnsRecords(h.key) {
+		a.topicsVersion = s.route.topicsVersion()
 	}
 	if edit != nil {
 		a.kind = respRewrite
 		a.edit = edit
 	}
-	s.fifo.push(a)
+	s.inflight.push(a)
 	s.watchLink(h.key)
 }
 
 // errUnknownAPI is the error for a request that ApiVersions did not offer.
 var errUnknownAPI = errors.New("request was not offered in ApiVersions")
 
-// maxSmall is the largest SaslHandshake v0 (a client id and a mechanism), and the
-// largest ApiVersions that is answered here: both are buffered without a claim.
-const maxSmall = freeFrameBytes - 1
+// maxSmallFrame is the size limit for a SaslHandshake v0 (a client id and a mechanism), and for an ApiVersions to which the proxy responds
+// itself. Both are buffered without reserving memory.
+const maxSmallFrame = largeFrameBytes - 1
 
-// enoughToTell is how much of a frame is awaited before it is buffered for the guard, which can clear most by their start.
-const enoughToTell = 512
+// guardPrefixLen is how many bytes of a frame must have arrived before the frame is buffered for package guard. These bytes are enough for
+// the guard to rule most requests out.
+const guardPrefixLen = 512
 
-// inspect reads the start of a frame, including its size. If need > 0, it must be called again with that many bytes.
+// inspect reads the start of a frame, including its size field, and decides how to treat the request. If need > 0, inspect must be called
+// again with that many bytes.
 func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	if s.sasl != nil {
 		if need, h, token, err := s.inspectToken(b); token {
@@ -275,36 +282,37 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	case !ok || !api.Advertised():
 		return 0, h, fmt.Errorf("%w: key %d", errUnknownAPI, h.key)
 	case h.key == protocol.KeyApiVersions && h.version > api.Max:
-		if size > maxSmall {
+		if size > maxSmallFrame {
 			return 0, h, fmt.Errorf("%w: ApiVersions with %d bytes", protocol.ErrFrameTooLarge, size)
 		}
-		h.verdict = reqLocal
+		h.kind = reqLocal
 		return 0, h, nil
 	case h.version < api.Min || h.version > api.Max:
 		return 0, h, fmt.Errorf("%w: %s version %d, offered are %d to %d", errUnknownAPI, api.Name, h.version, api.Min, api.Max)
 	}
 
-	// Two kinds of SASL requests are buffered. If the proxy logs in at the broker on the client's behalf, it responds to a further
-	// login itself. After SaslHandshake v0, bare tokens follow that would be taken for requests. The mechanism tells how many.
+	// Two kinds of SASL requests are buffered. If the proxy logs in at the broker on the client's behalf, it responds to a further login
+	// itself. A SaslHandshake v0 is followed by bare tokens, which would be taken for requests, and its mechanism determines how many
+	// tokens follow.
 	loginAfterSwap := saslserver.IsSASL(h.key) && s.swaps()
 	rawHandshake := h.key == protocol.KeySaslHandshake && h.version == 0
 	if loginAfterSwap || rawHandshake {
-		if size > maxSmall {
+		if size > maxSmallFrame {
 			return 0, h, fmt.Errorf("%w: %s with %d bytes", protocol.ErrFrameTooLarge, api.Name, size)
 		}
-		h.verdict = reqSASL
+		h.kind = reqSASL
 		if s.swaps() {
-			h.verdict = reqLocal // the client is proven already, and the broker's login is not its to change
+			h.kind = reqLocal // The proxy has already verified the client, and the client may not change the login at the broker.
 		}
 		return 0, h, nil
 	}
 
-	h.looked = s.looksInto(h)
-	h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr})
+	h.forUsage = s.needsUsage(h)
+	h.forHandler = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr})
 	if s.needsWholeRequest(&h) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
-			h.verdict = reqBuffer
+			h.kind = reqBuffer
 		default:
 			return 0, h, fmt.Errorf("%w: %s with %d bytes, at most %d are looked into for mirror topics",
 				protocol.ErrFrameTooLarge, api.Name, size, most)
@@ -314,10 +322,10 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 
 	if guard.Concerns(h.key, h.version, frame, size) {
 		// The request may change one of Lockstep's own topics, groups or transactional ids (I50).
-		if len(frame) < min(size, enoughToTell) {
-			return protocol.FrameSizeLen + min(size, enoughToTell), h, nil
+		if len(frame) < min(size, guardPrefixLen) {
+			return protocol.FrameSizeLen + min(size, guardPrefixLen), h, nil
 		}
-		h.verdict = reqBuffer
+		h.kind = reqBuffer
 		return 0, h, nil
 	}
 
@@ -328,11 +336,11 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 			return 0, h, err
 		}
 		if n > 0 {
-			// Ask for more than is missing now: header fields that come one by one
-			// must not cost a pass over all of them each.
+			// Require more bytes than are missing now. Otherwise, if the header's fields arrive one by one, each would cost a new pass over
+			// the whole header.
 			return protocol.FrameSizeLen + min(size, max(n, 2*len(frame))), h, nil
 		}
-		h.noAnswer = p.acks == 0
+		h.noResponse = p.acks == 0
 		h.timeout = p.timeout
 	}
 	return 0, h, nil
@@ -342,21 +350,22 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 // whether package guard, which protects Lockstep's own topics, must see it.
 func (s *session) needsWholeRequest(h *requestHead) bool {
 	switch {
-	case h.taken:
-		// The handler for this cluster may have to change the request, for example to translate a mirror topic's offsets.
+	case h.forHandler:
+		// The handler for this cluster may have to change the request, for example to translate a mirrored topic's offsets.
 		return true
-	case h.looked:
-		// With waves, the front records which topics and groups each client uses, and refuses those that live on the other cluster.
+	case h.forUsage:
+		// With waves, the front records which topics and groups each client uses, and refuses those that belong to the other cluster.
 		return true
 	case s.decider(h.key) != nil:
-		// With zero_loss.transactions, the other cluster must learn a transaction's offsets and outcome before the client does (Z10).
+		// With zero_loss.transactions, a transaction's offsets and outcome must be stored on the other cluster before the client gets the
+		// response (Z10).
 		return true
-	case s.wantedByGate(h.key):
+	case s.neededByZeroLoss(h.key):
 		// With zero_loss, the hold of the response depends on what the request says, or the request may have to be refused.
 		return true
 	}
-	// The front records a group's members, to create their seats at a later switch. It also replaces the member id of a consumer that
-	// has moved with that of its seat, or the coordinator would not know it.
+	// The front records a group's members, to create their seats at a later switch. It also replaces the member id of a moved consumer with
+	// the id of its seat, because the coordinator doesn't have the old id.
 	return s.needsMember(*h)
 }
 
@@ -368,19 +377,19 @@ func (s *session) rejectRequest(err error) {
 	s.badFrame(err)
 }
 
-// frameComplete gets a whole request that was buffered.
+// frameComplete handles a buffered request once all of it has arrived.
 func (s *session) frameComplete(h requestHead, frame []byte) {
 	hdr, err := protocol.ParseRequestHeader(frame)
-	if h.verdict == reqDivert {
-		err = s.visit.hearing.diverted.take(h, frame)
+	if h.kind == reqDivert {
+		err = s.frontState.sampler.diverted.forward(h, frame)
 	}
 	// reqLocal without SASL is an ApiVersions of a version that the proxy doesn't know. Its header may be unreadable, but the client
 	// needs the response to fall back to an older version.
-	malformed := err != nil && (h.verdict != reqLocal || saslserver.IsSASL(h.key))
-	if malformed || h.verdict == reqDivert {
-		// The frame does not go to this broker. reqDivert marks a SASL message with which the proxy tests the client's login at the
-		// other cluster, and take has copied it for that.
-		s.l.holdFrame(-len(frame), len(frame))
+	malformed := err != nil && (h.kind != reqLocal || saslserver.IsSASL(h.key))
+	if malformed || h.kind == reqDivert {
+		// The frame does not go to this broker. It is either malformed, or a SASL message that has just been copied for a trial of the
+		// client's login at the other cluster.
+		s.l.countFrameBytes(-len(frame), len(frame))
 		s.l.putFrame(frame)
 		if err != nil {
 			s.badFrame(err)
@@ -388,9 +397,9 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		return
 	}
 
-	if h.verdict == reqSASL {
+	if h.kind == reqSASL {
 		if err := s.rawHandshake(frame, hdr); err != nil {
-			s.l.holdFrame(-len(frame), len(frame))
+			s.l.countFrameBytes(-len(frame), len(frame))
 			s.l.putFrame(frame)
 			s.rejectRequest(err)
 			return
@@ -400,13 +409,13 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	}
 
 	x := &exchange{s: s, hdr: hdr, frame: frame}
-	if h.verdict == reqLocal && saslserver.IsSASL(h.key) {
-		x.local = saslserver.OutOfTurn(h.key, h.version).AppendTo(nil)
-	} else if h.verdict == reqLocal {
-		x.local = protocol.UnsupportedApiVersionsBody()
+	if h.kind == reqLocal && saslserver.IsSASL(h.key) {
+		x.localResponse = saslserver.OutOfTurn(h.key, h.version).AppendTo(nil)
+	} else if h.kind == reqLocal {
+		x.localResponse = protocol.UnsupportedApiVersionsBody()
 	}
 	if h.key == protocol.KeyProduce {
-		if err := s.watchBuffered(x); err != nil {
+		if err := s.guardBuffered(x); err != nil {
 			x.end()
 			s.badFrame(err)
 			return
@@ -415,29 +424,30 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		x.refuseStalled()
 	}
 	if h.key == protocol.KeyDeleteRecords {
-		s.touchTrimmed(x)
+		s.touchDeleteRecords(x)
 	}
 	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
-	s.lookInto(x, h)
-	s.seatMember(x)
-	x.watchEnding()
+	s.readUsage(x, h)
+	s.translateMember(x)
+	x.reportTxnEnd()
 
 	// The decider is not nil if zero_loss.transactions must record the request on the other cluster.
 	x.decider = s.decider(h.key)
-	if x.local == nil && !x.guarded {
-		// The proxy has no ready response (local), and need not check whether the request must be refused (guarded). So the request can
-		// go to the broker at once (plain), unless the handler for this cluster wants to see it.
-		x.plain = !h.taken || !s.concerns(x)
+	if x.localResponse == nil && !x.guarded {
+		// The proxy has no ready response, and the guard need not check the request. So the request can go to the broker at once, unless
+		// the handler for this cluster must see it.
+		x.skipHandler = !h.forHandler || !s.concernsHandler(x)
 	}
-	if x.plain && x.decider == nil {
+	if x.skipHandler && x.decider == nil {
 		x.Forward()
 		return
 	}
 	s.waiting = x
 }
 
-// concerns reports whether the route's handler must see a whole request of a kind that it takes.
-func (s *session) concerns(x *exchange) bool {
+// concernsHandler reports whether the route's handler must see a buffered request. The caller has checked that the handler takes the
+// request's API.
+func (s *session) concernsHandler(x *exchange) bool {
 	peek, ok := s.route.handler.(framePeeker)
 	return !ok || peek.Concerns(x.hdr, x.frame)
 }

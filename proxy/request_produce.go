@@ -7,25 +7,24 @@ import (
 	"time"
 )
 
-// maxAcksOffset bounds what is buffered to find acks: a client id and a
-// transactional id of at most 32 KiB each stand before it, and tagged fields.
+// maxAcksOffset limits how many bytes of a Produce are buffered to find its acks field. Before that field come a client id and a
+// transactional id of at most 32 KiB each, and tagged fields.
 const maxAcksOffset = 128 << 10
 
-// produceHead has the fields of a Produce that say how it is answered.
+// produceHead holds the acks and timeout fields of a Produce request, which determine whether and when the broker responds.
 type produceHead struct {
 	acks    int16
 	timeout time.Duration
 }
 
-// readProduceHead reads them from the first bytes of a frame of length size. They follow the client id, the
-// tagged fields (flexible versions) and the transactional id (from v3). If need > 0, b is too short and must have that
-// many bytes.
+// readProduceHead reads acks and the timeout from b, the first bytes of a Produce frame of length size. The two fields follow the client
+// id, the tagged fields (flexible versions) and the transactional id (from v3). If need > 0, b is too short and must have that many bytes.
 func readProduceHead(b []byte, size int, flexible bool, version int16) (head produceHead, need int, err error) {
 	bad := func(what string) (produceHead, int, error) {
 		return head, 0, fmt.Errorf("%w, version %d: %s", errBadProduce, version, what)
 	}
 	at := minRequest
-	// has reports whether n more bytes are there, and sets need if not.
+	// has reports whether b has n more bytes, and sets need if not.
 	has := func(n int) bool {
 		if at+n > len(b) {
 			need = at + n
@@ -60,7 +59,7 @@ func readProduceHead(b []byte, size int, flexible bool, version int16) (head pro
 				return v, true
 			}
 		}
-		return maxAcksOffset, true // too long: found out by the caller's bound
+		return maxAcksOffset, true // The varint is too long. This value makes the caller's bounds check fail.
 	}
 
 	n, ok := shortLen()
@@ -106,7 +105,7 @@ func readProduceHead(b []byte, size int, flexible bool, version int16) (head pro
 			at += max(n, 0)
 		}
 	}
-	// A frame that ends within its timeout is the broker's to refuse.
+	// A frame that ends in the middle of its timeout field is passed on, and the broker refuses it.
 	withTimeout := at+2+4 <= size
 	if withTimeout && !has(2+4) { // acks and the timeout
 		return short()

@@ -12,15 +12,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// responseParser holds the position in the broker's stream.
+// responseParser is the state of parsing the byte stream from one broker into responses. It remembers how much of the current response has
+// arrived, and whether that response streams to the client or is buffered.
 type responseParser struct {
-	head  [tailHead]byte // size, correlation id, count of header tags: until enough of it is there
+	head  [tailHead]byte // collects the size, the correlation id and the count of header tags, if they arrive in pieces
 	headN int
-	left  int // bytes still to come of an answer that streams
+	left  int // the bytes of a streaming response that are still to come
 	tail  *protocol.TailRewriter
-	frame []byte // the answer being buffered, without its size
-	size  int    // how long it will be; 0: none is being buffered
-	stash []byte // what was read of an answer that waits for room
+	frame []byte // the response being buffered, without its size field
+	size  int    // the full size of the response being buffered; 0 if there is none
+	stash []byte // the bytes that were read while a response waits for memory
 }
 
 // midFrame reports whether any part of a response has been read, and its end has not been handled yet.
@@ -29,7 +30,7 @@ func (r *responseParser) midFrame() bool {
 }
 
 func (r *responseParser) release(l *loop) {
-	l.holdFrame(-len(r.frame), r.size)
+	l.countFrameBytes(-len(r.frame), r.size)
 	l.Hold(-len(r.stash))
 	l.putFrame(r.frame)
 	*r = responseParser{}
@@ -38,14 +39,14 @@ func (r *responseParser) release(l *loop) {
 const (
 	// usualHead is the number of leading bytes that are parsed of most responses: the size and the correlation id.
 	usualHead = 8
-	// tailHead is that number for a respTail response, where the count of header tags follows.
+	// tailHead is the number of leading bytes that are parsed of a respTail response. It includes the count of header tags.
 	tailHead = 9
 )
 
-func bringsRecords(key int16) bool { return key == protocol.KeyFetch || key == protocol.KeyShareFetch }
+func returnsRecords(key int16) bool { return key == protocol.KeyFetch || key == protocol.KeyShareFetch }
 
-// answerKind says how the answer of a request that is passed on is treated.
-func (p *Proxy) answerKind(key, version int16) respKind {
+// responseKind returns how the proxy treats the response to a forwarded request.
+func (p *Proxy) responseKind(key, version int16) respKind {
 	switch key {
 	case protocol.KeyFetch, protocol.KeyShareFetch:
 		if _, ok := protocol.NewTailRewriter(key, version, 0, nil); ok {
@@ -55,20 +56,19 @@ func (p *Proxy) answerKind(key, version int16) respKind {
 		protocol.KeyDescribeTopicPartitions, protocol.KeyShareAcknowledge, protocol.KeyDescribeProducers:
 		return respRewrite
 	case protocol.KeySaslHandshake:
-		if version == 0 { // bare tokens follow, unless it is refused
+		if version == 0 { // bare tokens follow, unless the broker refuses the handshake
 			return respRewrite
 		}
 	case protocol.KeyProduce:
-		if version >= 10 { // node endpoints, leader epochs
+		if version >= 10 { // the response may have brokers' addresses and leader epochs
 			return respRewrite
 		}
 	}
 	return respStream
 }
 
-// consumeAnswers takes all of b. Consecutive answers that stream go out in one
-// write.
-func (s *session) consumeAnswers(b []byte) {
+// consumeResponses processes all of the broker's bytes in b. Consecutive responses that stream go to the client in one write.
+func (s *session) consumeResponses(b []byte) {
 	r := &s.resp
 	i, run := 0, 0 // b[run:i] is to be passed on
 	for i < len(b) && !s.closed {
@@ -79,7 +79,7 @@ func (s *session) consumeAnswers(b []byte) {
 			pass, tail, err := r.tail.Feed(b[i : i+n])
 			if err != nil {
 				s.deliver(b[run : i+pass])
-				s.close(ReasonProtocolError, fmt.Errorf("answer to key %d can't be read: %w", s.fifo.head().key, err))
+				s.close(ReasonProtocolError, fmt.Errorf("answer to key %d can't be read: %w", s.inflight.head().key, err))
 				return
 			}
 			r.left -= n
@@ -91,22 +91,22 @@ func (s *session) consumeAnswers(b []byte) {
 			i += n
 			if r.left == 0 {
 				r.tail = nil
-				s.fifo.pop()
+				s.inflight.pop()
 			}
 			continue
 		case r.left > 0:
-			// The bytes continue a response that streams unchanged. A front reads the throttle time at the end of a Produce's.
-			n, t := min(r.left, len(b)-i), &s.visit.throttle
-			produce := s.front != nil && s.fifo.head().key == protocol.KeyProduce && s.fifo.head().kind == respStream
+			// The bytes continue a response that streams unchanged. A front reads the throttle time at the end of a Produce response.
+			n, t := min(r.left, len(b)-i), &s.frontState.throttle
+			produce := s.front != nil && s.inflight.head().key == protocol.KeyProduce && s.inflight.head().kind == respStream
 			i += n
 			if produce {
-				t.produceStreams(b[i-n : i])
+				t.keepTail(b[i-n : i])
 			}
 			r.left -= n
 			if r.left == 0 {
-				a := s.fifo.pop()
+				a := s.inflight.pop()
 				if produce {
-					s.produceAnswered(a.version, t.tail[:])
+					s.onProduceResponse(a.version, t.tail[:])
 				}
 			}
 			continue
@@ -116,7 +116,7 @@ func (s *session) consumeAnswers(b []byte) {
 			r.frame = s.l.appendFrame(r.frame, b[i:i+n], r.size)
 			i += n
 			run = i
-			s.bufferedAll()
+			s.completeIfBuffered()
 			continue
 		}
 
@@ -137,35 +137,36 @@ func (s *session) consumeAnswers(b []byte) {
 				s.deliver(r.head[:protocol.FrameSizeLen])
 				r.headN = 0
 			}
-			continue // else it is the start of an answer
+			continue // if the size is not 0, the bytes are the start of a response
 		}
 
-		if s.fifo.len() == 0 {
+		if s.inflight.len() == 0 {
 			s.deliver(b[run:i])
 			s.close(ReasonProtocolError, fmt.Errorf("the broker sent %d bytes that answer no request", len(b)-i))
 			return
 		}
-		a := s.fifo.head()
-		forwardedFetch := bringsRecords(a.key) && a.kind != respAsk // respAsk marks a request that the proxy has made itself
-		if forwardedFetch && r.headN < tailHead && a.topics != s.route.topicsVersion() {
-			// The set of mirror topics has changed while the Fetch waited, and its response has not begun to stream. It is buffered, so
-			// that the handler can refuse it if it names a mirror topic. The client would otherwise see the broker's own offsets
-			// instead of the source's (M3).
+		a := s.inflight.head()
+		forwardedFetch := returnsRecords(a.key) && a.kind != respOwn // respOwn marks a request that the proxy has made itself
+		if forwardedFetch && r.headN < tailHead && a.topicsVersion != s.route.topicsVersion() {
+			// The set of mirrored topics has changed while the Fetch waited, and its response has not begun to stream. The response is
+			// buffered, so that the handler can refuse it if it contains a mirrored topic. The client would otherwise see the broker's own
+			// offsets instead of the source's (M3).
 			a.kind = respRewrite
 		}
-		if r.headN == 0 && a.kind != respAsk && s.withholds(a.key) {
-			// Behind a fence, these records could take the consumer past what the other cluster has (W31).
-			s.withhold(a)
+		if r.headN == 0 && a.kind != respOwn && s.withholdsRecords(a.key) {
+			// During a switch, these records could take the consumer beyond the offsets that the other cluster has (W31).
+			s.withholdRecords(a)
 		}
 		wouldStream := a.kind <= respTail
-		if wouldStream && r.headN < usualHead && s.gated(a.key) {
-			// With zero_loss, the response is buffered. Otherwise the client could hear of records that the other cluster lacks.
+		if wouldStream && r.headN < usualHead && s.mayHold(a.key) {
+			// With zero_loss, the response is buffered. Otherwise it could acknowledge or show records that the other cluster doesn't have
+			// yet.
 			a.kind = respRewrite
 		}
 
 		need := usualHead
 		switch a.kind {
-		case respTail: // always flexible: the count of header tags, too
+		case respTail: // These responses always have a flexible header, so the count of header tags is needed too.
 			need = tailHead
 		case respToken:
 			need = protocol.FrameSizeLen
@@ -187,7 +188,7 @@ func (s *session) consumeAnswers(b []byte) {
 		}
 
 		size := int32(binary.BigEndian.Uint32(head))
-		if err := checkAnswer(a, size, head); err != nil {
+		if err := checkResponse(a, size, head); err != nil {
 			s.deliver(b[run:i])
 			s.close(ReasonProtocolError, err)
 			return
@@ -195,9 +196,9 @@ func (s *session) consumeAnswers(b []byte) {
 
 		kind := a.kind
 		if kind == respTail && head[usualHead] != 0 {
-			kind = respRewrite // header tags, which no broker sends yet: take the slow way
+			kind = respRewrite // The header has tags, which no broker sends yet, so the response is buffered instead.
 		}
-		if (kind <= respTail || kind == respToken) && s.hearStreaming(a, int(size), head) {
+		if (kind <= respTail || kind == respToken) && s.sampleStreamed(a, int(size), head) {
 			// The front samples what its clients need, and must read this response whole for that.
 			kind = respRewrite
 		}
@@ -214,7 +215,7 @@ func (s *session) consumeAnswers(b []byte) {
 		switch kind {
 		case respStream, respTail, respToken:
 			if kind == respToken {
-				s.tokenAnswered(int(size))
+				s.onBrokerToken(int(size))
 			}
 			r.left = protocol.FrameSizeLen + int(size)
 			if r.headN > 0 {
@@ -222,7 +223,7 @@ func (s *session) consumeAnswers(b []byte) {
 				r.left -= need
 				r.headN = 0
 			} else if kind == respTail {
-				i += need // passes as it is
+				i += need // the head passes unchanged
 				r.left -= need
 			}
 			if kind == respTail {
@@ -231,13 +232,13 @@ func (s *session) consumeAnswers(b []byte) {
 					return
 				}
 				r.tail, _ = protocol.NewTailRewriter(a.key, a.version, r.left, s.listener.advertise)
-			} else if r.left == 0 { // the head was all of it
-				s.fifo.pop()
+			} else if r.left == 0 { // the head was the whole response
+				s.inflight.pop()
 			}
 		default:
-			if !s.claimFrame(&s.answers, int(size), s.unstash) {
+			if !s.reserveFrame(&s.respMemory, int(size), s.unstash) {
 				s.deliver(b[run:i])
-				s.stashAnswers(b[i:])
+				s.stashResponses(b[i:])
 				return
 			}
 			r.size = int(size)
@@ -250,33 +251,33 @@ func (s *session) consumeAnswers(b []byte) {
 				i += protocol.FrameSizeLen
 			}
 			run = i
-			s.bufferedAll() // the head may have been all of it
+			s.completeIfBuffered() // the head may have been the whole response
 		}
 	}
 	s.deliver(b[run:i])
 }
 
-// An answer is read directly into its frame while at least directMin bytes are missing. One read takes at most
-// directMax, so that the loop's other connections get their turn.
+// A response is read directly into its frame while at least directMin bytes are missing. One read takes at most directMax bytes, so that
+// the loop's other connections get their turn.
 const (
 	directMin = 16 << 10
 	directMax = 1 << 20
 )
 
-// Target returns the unfilled part of the response that is being buffered, so that the event loop can read straight into it. After nil,
-// the loop reads into its own buffer as usual.
+// Target returns the unfilled part of the response that is being buffered, so that the event loop can read straight into it. If Target
+// returns nil, the loop reads into its own buffer as usual.
 func (s *session) Target(c eventloop.Conn) []byte {
 	r := &s.resp
 	switch {
 	case c != s.upstream || s.closed:
 		return nil
 	case r.size-len(r.frame) < directMin:
-		// No response is being buffered, or too little of it is missing for a read of its own.
+		// No response is being buffered, or too few of its bytes are missing to be worth a direct read.
 		return nil
 	case cap(r.frame) < r.size:
 		// The buffer has no room for the rest.
 		return nil
-	case s.answers.claim != nil || len(r.stash) > 0:
+	case s.respMemory.request != nil || len(r.stash) > 0:
 		// A response waits for memory, and stash has the bytes that were read meanwhile. A direct read would overtake them.
 		return nil
 	}
@@ -286,28 +287,28 @@ func (s *session) Target(c eventloop.Conn) []byte {
 func (s *session) Filled(_ eventloop.Conn, n int) {
 	s.enter()
 	defer s.leave()
-	s.active = time.Now()
-	s.tellProgress()
+	s.lastActive = time.Now()
+	s.reportProgress()
 	r := &s.resp
-	s.l.holdFrame(n, r.size)
+	s.l.countFrameBytes(n, r.size)
 	r.frame = r.frame[:len(r.frame)+n]
-	s.bufferedAll()
+	s.completeIfBuffered()
 	s.updateReading()
 }
 
-// bufferedAll hands on the buffered answer if it is complete.
-func (s *session) bufferedAll() {
+// completeIfBuffered calls responseComplete if the whole response has been buffered.
+func (s *session) completeIfBuffered() {
 	r := &s.resp
 	if len(r.frame) == r.size {
 		frame := r.frame
 		r.frame = nil
 		r.size = 0
-		s.answerComplete(s.fifo.pop(), frame)
+		s.responseComplete(s.inflight.pop(), frame)
 	}
 }
 
-// stashAnswers keeps the broker's bytes while an answer waits for room.
-func (s *session) stashAnswers(b []byte) {
+// stashResponses keeps the broker's bytes while a response waits for memory.
+func (s *session) stashResponses(b []byte) {
 	s.resp.stash = append(s.resp.stash, b...)
 	s.l.Hold(len(b))
 }
@@ -315,25 +316,26 @@ func (s *session) stashAnswers(b []byte) {
 func (s *session) unstash() {
 	b := s.resp.stash
 	s.resp.stash = nil
-	s.consumeAnswers(b)
+	s.consumeResponses(b)
 	s.l.Hold(-len(b))
-	if s.brokerEOF && s.answers.claim == nil {
+	if s.brokerEOF && s.respMemory.request == nil {
 		s.close(ReasonBrokerEOF, s.brokerErr)
 	}
 }
 
+// deliver writes b to the client, or queues b behind the responses that are held for zero loss.
 func (s *session) deliver(b []byte) {
 	switch {
 	case len(b) == 0 || s.closed:
 	case len(s.held.list) > 0:
 		s.queueBehind(b)
 	default:
-		s.client.Write(s.unsent(b))
+		s.client.Write(s.skipFirstByte(b))
 	}
 }
 
-// checkAnswer verifies that an answer belongs to the oldest open request.
-func checkAnswer(a *awaited, size int32, head []byte) error {
+// checkResponse verifies that a response has a valid size, and belongs to a, the oldest open request.
+func checkResponse(a *inflightRequest, size int32, head []byte) error {
 	least := int32(4)
 	if a.kind == respTail {
 		least = 5
@@ -350,29 +352,29 @@ func checkAnswer(a *awaited, size int32, head []byte) error {
 	return nil
 }
 
-// answerComplete gets a whole answer that was buffered.
-func (s *session) answerComplete(a awaited, frame []byte) {
-	s.hearAnswer(&a, frame)
+// responseComplete handles a buffered response once all of it has arrived.
+func (s *session) responseComplete(a inflightRequest, frame []byte) {
+	s.sampleResponse(&a, frame)
 	_, n, err := protocol.ParseResponseHeader(a.key, a.version, frame)
 	if a.key == protocol.KeyProduce && err == nil {
-		s.produceAnswered(a.version, frame[n:])
+		s.onProduceResponse(a.version, frame[n:])
 	}
-	if a.kind == respAsk {
-		a.x.answered(a, frame, n, err)
+	if a.kind == respOwn {
+		a.x.onResponse(a, frame, n, err)
 		return
 	}
 	defer func() {
-		s.l.holdFrame(-len(frame), len(frame))
+		s.l.countFrameBytes(-len(frame), len(frame))
 		s.l.putFrame(frame)
 	}()
 
-	if a.kind == respProof {
-		// The client has not sent this request. A fence only had to know that the broker has got this far (W7).
+	if a.kind == respProbe {
+		// The client has not sent this request. The proxy sent it to learn that the broker has handled all earlier requests (W7).
 		return
 	}
 	body := frame[min(n, len(frame)):]
 	if a.kind == respLogin && err == nil {
-		s.loginAnswered(body)
+		s.onLoginResponse(body)
 		return
 	}
 
@@ -383,7 +385,7 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		body, err = a.edit(body)
 	}
 	if errors.Is(err, virtual.ErrTopicsMoved) {
-		// The response has physical offsets of a topic that has just become a mirror topic, so the client must ask again (M3).
+		// The response has the broker's own offsets for a topic that has just become mirrored, so the client must repeat the request (M3).
 		s.close(ReasonViewStale, err)
 		return
 	}
@@ -395,23 +397,23 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 	s.iov[0] = append(protocol.AppendFrameSize(s.small[:0], n+len(body)), frame[:n]...)
 	s.iov[1] = body
 	head := requestHead{key: a.key, version: a.version, corr: a.corr}
-	s.hearReply(head, body)
-	s.answer(head, a.request, s.iov[:2])
+	s.sampleReply(head, body)
+	s.respond(head, a.request, s.iov[:2])
 	clear(s.iov[:])
 }
 
-// rewrite changes an answer that is passed on to what the client may see.
+// rewrite changes the response to a forwarded request into what the client may see.
 func (s *session) rewrite(key, version int16, body []byte) ([]byte, error) {
 	if key == protocol.KeyApiVersions {
 		return s.rewriteApiVersions(version, body)
 	}
 	if key == protocol.KeySaslHandshake && version == 0 {
-		return body, s.handshakeAnswered(body)
+		return body, s.onHandshakeResponse(body)
 	}
 	body, err := protocol.RewriteAddresses(key, version, body, s.listener.advertise)
 	if err != nil {
 		return nil, err
 	}
-	s.route.topology.own.LearnFrom(key, version, body)
+	s.route.topology.ownTopics.LearnFrom(key, version, body)
 	return s.route.handler.Response(key, version, body)
 }

@@ -5,53 +5,53 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 )
 
-// respKind says what happens to the answer of a request.
+// respKind says what the proxy does with a broker's response: for example, whether it streams the response to the client, buffers and
+// rewrites it, or uses it itself.
 type respKind uint8
 
 const (
-	respStream  respKind = iota // passes as it comes
-	respTail                    // streams, but for the broker addresses at its end
-	respRewrite                 // buffered, rewritten
-	respAsk                     // answers a request of an exchange
-	respToken                   // a bare SASL token: streams, has no correlation id
-	respProof                   // answers the request of a fence, and is dropped
-	respLogin                   // answers the login that the proxy makes for its client
+	respStream  respKind = iota // streams to the client unchanged
+	respTail                    // streams, but the brokers' addresses at its end are rewritten
+	respRewrite                 // is buffered and rewritten
+	respOwn                     // responds to a request that the proxy has sent for an exchange
+	respToken                   // a bare SASL token, which streams and has no correlation id
+	respProbe                   // responds to the request of sendProbe, and is dropped
+	respLogin                   // responds to the login that the proxy makes on its client's behalf
 )
 
-// awaited is a request that was sent to the broker and will be answered.
-type awaited struct {
-	key, version int16
-	corr         int32
-	kind         respKind
-	proves       bool      // it follows a request without an answer
-	settles      bool      // [Front.Settle] waits for it
-	x            *exchange // respAsk
-	cb           func(body []byte, err error)
-	edit         moved.Edit // the last change to the answer, or nil
-	topics       uint64     // the TopicsVersion at which a Fetch was passed on
-	request      held.Request
+// inflightRequest describes a request that was sent to the broker and awaits its response. It tells the proxy how to treat that response.
+type inflightRequest struct {
+	key, version  int16
+	corr          int32
+	kind          respKind
+	afterAcks0    bool      // the request follows a Produce with acks=0, so its response shows that the Produce was handled
+	settleWaits   bool      // [Front.Settle] waits for the response
+	x             *exchange // the exchange that has sent the request, for respOwn
+	cb            func(body []byte, err error)
+	edit          moved.Edit // the last change to apply to the response, or nil
+	topicsVersion uint64     // the TopicsVersion at which a Fetch was passed on
+	request       held.Request
 }
 
-// fifo holds the awaited answers of one upstream connection in order: a broker
-// answers strictly in the order of the requests (it mutes the connection while
-// it serves one).
-type fifo struct {
-	ring  []awaited // length is a power of two
+// inflightQueue is the queue of the requests that await a response on one broker connection, oldest first. It matches responses to
+// requests, because a broker serves one request of a connection at a time, and so responds in order.
+type inflightQueue struct {
+	ring  []inflightRequest // length is a power of two
 	first int
 	n     int
 
-	popped uint64 // how many entries have left
+	popped uint64 // how many entries have been removed so far
 
-	unproven bool // the newest request has no answer
+	newestIsAcks0 bool // the newest request is a Produce with acks=0, which gets no response and has no entry
 }
 
-func (f *fifo) len() int { return f.n }
+func (f *inflightQueue) len() int { return f.n }
 
-func (f *fifo) push(a awaited) {
-	a.proves = f.unproven
-	f.unproven = false
+func (f *inflightQueue) push(a inflightRequest) {
+	a.afterAcks0 = f.newestIsAcks0
+	f.newestIsAcks0 = false
 	if f.n == len(f.ring) {
-		bigger := make([]awaited, max(8, 2*len(f.ring)))
+		bigger := make([]inflightRequest, max(8, 2*len(f.ring)))
 		for i := range f.n {
 			bigger[i] = f.ring[(f.first+i)&(len(f.ring)-1)]
 		}
@@ -62,11 +62,11 @@ func (f *fifo) push(a awaited) {
 	f.n++
 }
 
-// pushAhead enters a request that overtakes the newest n, and any without an answer among them.
-func (f *fifo) pushAhead(a awaited, n int) {
-	unproven := f.unproven
+// pushAhead inserts a request before the newest n entries. The request also overtakes any Produce with acks=0 among them.
+func (f *inflightQueue) pushAhead(a inflightRequest, n int) {
+	unproven := f.newestIsAcks0
 	f.push(a)
-	f.unproven = unproven
+	f.newestIsAcks0 = unproven
 	at, mask := f.first+f.n-1, len(f.ring)-1
 	for range n {
 		f.ring[at&mask] = f.ring[(at-1)&mask]
@@ -76,7 +76,7 @@ func (f *fifo) pushAhead(a awaited, n int) {
 }
 
 // all yields the entries, oldest first.
-func (f *fifo) all(yield func(*awaited) bool) {
+func (f *inflightQueue) all(yield func(*inflightRequest) bool) {
 	for i := range f.n {
 		if !yield(&f.ring[(f.first+i)&(len(f.ring)-1)]) {
 			return
@@ -84,8 +84,8 @@ func (f *fifo) all(yield func(*awaited) bool) {
 	}
 }
 
-// has reports whether a request with the API key awaits its answer.
-func (f *fifo) has(key int16) bool {
+// has reports whether a request with the API key awaits its response.
+func (f *inflightQueue) has(key int16) bool {
 	for a := range f.all {
 		if a.key == key {
 			return true
@@ -94,15 +94,15 @@ func (f *fifo) has(key int16) bool {
 	return false
 }
 
-// head may only be called when len() > 0.
-func (f *fifo) head() *awaited { return &f.ring[f.first] }
+// head returns the oldest entry. The queue must not be empty.
+func (f *inflightQueue) head() *inflightRequest { return &f.ring[f.first] }
 
-// newest may only be called when len() > 0.
-func (f *fifo) newest() *awaited { return &f.ring[(f.first+f.n-1)&(len(f.ring)-1)] }
+// newest returns the newest entry. The queue must not be empty.
+func (f *inflightQueue) newest() *inflightRequest { return &f.ring[(f.first+f.n-1)&(len(f.ring)-1)] }
 
-func (f *fifo) pop() awaited {
+func (f *inflightQueue) pop() inflightRequest {
 	a := f.ring[f.first]
-	f.ring[f.first] = awaited{}
+	f.ring[f.first] = inflightRequest{}
 	f.first = (f.first + 1) & (len(f.ring) - 1)
 	f.n--
 	f.popped++

@@ -22,73 +22,73 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// session is one client connection and its connection to a broker. It parses requests only as far as their headers
-// (request.go), and answers as far as their correlation id (response.go). The rest goes from the loop's read buffer
-// straight to the other socket.
+// session is one client connection, together with its connection to a broker. It relays requests and responses between the two. It normally
+// parses requests only as far as their headers (request.go), and responses as far as their correlation id (response.go). The other bytes go
+// from the event loop's read buffer straight to the other socket.
 //
-// Its memory is bounded. At most ClientOutboundMax plus one read is buffered for each peer, and less when memory is
-// short (memory_budget.go). Above that mark the other side is paused until half has drained. One more read may wait in
-// pending. One request and one answer at a time may be buffered whole, each up to MaxFrameBytes.
+// A session's memory is bounded. At most ClientOutboundMax plus one read is buffered for each peer, and less when memory is short
+// (memory_budget.go). Above that limit, reading from the other side pauses until half of the bytes are sent. One more read may wait in
+// pending. One request and one response at a time may be buffered whole, each up to MaxFrameBytes.
 //
-// All methods run on the loop. Every entry point calls enter and leave, and the outermost leave runs pump.
+// All methods run on the session's event loop. Every entry point calls enter and leave, and the outermost leave runs pump.
 type session struct {
-	p        *Proxy
-	l        *loop
-	log      *slog.Logger
-	listener *listener
-	front    *Front // the listener's, or that of the client's wave; it may be nil
-	route    *route // nil until it dials
-	visit    visit
-	visitor  *clientnote.Client // nil until it is counted
-	brokerID int32              // -1: bootstrap
-	ip       netip.Addr         // of the client, for limits
-	cert     *x509.Certificate  // see listener.verified; it never changes, so dials may read it
-	certs    certificates
+	p          *Proxy
+	l          *loop
+	log        *slog.Logger
+	listener   *listener
+	front      *Front // the listener's front, or the front of the client's wave; may be nil
+	route      *route // nil until the session dials a broker
+	frontState frontState
+	countedAs  *clientnote.Client // the client's key in Proxy.clientCounts; nil until the session is counted
+	brokerID   int32              // -1 for a bootstrap connection
+	ip         netip.Addr         // the client's address, for the limit per address
+	cert       *x509.Certificate  // the client's verified certificate, or nil; it never changes, so dialling goroutines may read it
+	certs      sessionCerts
 
 	client   eventloop.Conn
-	upstream eventloop.Conn // nil until it is connected
-	own      *transit.Conn  // the client's end, if the client is Lockstep's own
+	upstream eventloop.Conn // the broker connection; nil until it is connected
+	own      *transit.Conn  // the client's end of the connection, if the client is Lockstep itself
 	dialing  context.CancelFunc
 	depth    int
 	closed   bool
 
-	clientEOF    bool
-	brokerEOF    bool  // the broker closed while its last answer waits for room
-	brokerErr    error // the error that came with brokerEOF
-	clientFull   bool  // what waits for the client is above the mark
-	upstreamFull bool
-	ahead        bool // see beginAnswer
-	draining     bool
-	aged         bool    // see connection_age.go
-	ageShare     float64 // of limits.MaxAge
+	clientEOF     bool
+	brokerEOF     bool  // the broker has closed while its last response waits for memory
+	brokerErr     error // the error that came with brokerEOF
+	clientFull    bool  // the bytes buffered for the client are above the high-water mark
+	upstreamFull  bool
+	sentFirstByte bool // sendFirstByte has sent a byte of the first response early
+	draining      bool
+	closeWhenIdle bool    // set at the maximum age (connection_age.go), or for a trial of the client's login
+	ageShare      float64 // this session's random fraction of Limits.MaxAge
 
-	asked    holding // room for requests that have to be whole
-	answers  holding // and for answers
-	pending  []byte  // client bytes that can't be consumed yet
-	req      requestParser
-	resp     responseParser
-	fifo     fifo
-	touched  ledger.Touched   // by the requests since the broker had last handled all
-	writesTo ledger.TopicHash // the topic of a Produce that is being read
-	held     heldAnswers
-	waiting  *exchange // a whole handled request, until its turn comes
-	x        *exchange // the exchange that runs
-	state    virtual.ConnState
-	known    *versions // the broker's answer to ApiVersions, or nil
+	reqMemory   reservation // memory for requests that are buffered whole
+	respMemory  reservation // memory for responses that are buffered whole
+	pending     []byte      // client bytes that can't be consumed yet
+	req         requestParser
+	resp        responseParser
+	inflight    inflightQueue
+	touched     ledger.Touched   // the topics that were written since the broker last had no open request
+	writesTo    ledger.TopicHash // the topic of a Produce that is being read
+	held        heldResponses
+	waiting     *exchange // a buffered request that waits until all earlier requests have their responses
+	x           *exchange // the request that the proxy is handling itself, or nil
+	state       virtual.ConnState
+	apiVersions *versionRanges // the versions in the broker's ApiVersions response, or nil
 
-	sasl       *rawSASL // not nil: the client sends, or may soon send, bare SASL tokens (logins_raw_sasl.go)
-	emptyToken bool     // the next bytes of the broker may be an empty SASL token
-	swap       *swap    // nil unless the listener swaps logins
+	sasl       *rawSASL   // not nil if the client sends, or may soon send, bare SASL tokens (logins_raw_sasl.go)
+	emptyToken bool       // the next bytes of the broker may be an empty SASL token
+	swap       *swapState // nil unless the listener swaps logins
 
-	unwatch   func() // cancels the timer of watch
-	unwake    func() // and that of wakeIfStuck
-	stall     stall
-	staleness staleness
-	started   time.Time
-	active    time.Time // when something last moved
-	requests  int64
-	iov       [3][]byte
-	small     [64]byte
+	cancelCheck func() // cancels the timer of scheduleCheck
+	cancelWake  func() // cancels the timer of wakeIfStuck
+	stall       stallCheck
+	staleness   staleState
+	started     time.Time
+	lastActive  time.Time // when bytes were last transferred
+	requests    int64
+	iov         [3][]byte
+	small       [64]byte
 }
 
 var _ eventloop.Filler = (*session)(nil)
@@ -96,8 +96,8 @@ var _ eventloop.Filler = (*session)(nil)
 // prebufferBytes is how much is read from a client before its broker is connected.
 const prebufferBytes = 64 << 10
 
-// newSession starts a session on the loop; client is not attached yet.
-func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
+// newSession starts a session on loop l, and attaches the client's connection to the loop.
+func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a acceptedConn) {
 	s := &session{
 		p:        p,
 		l:        l,
@@ -112,8 +112,8 @@ func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
 		started:  time.Now(),
 		ageShare: randomShare(),
 	}
-	s.active = s.started
-	s.visit.wanted = a.brokerID
+	s.lastActive = s.started
+	s.frontState.wantedBroker = a.brokerID
 	s.swap = s.newSwap()
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
@@ -121,7 +121,7 @@ func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
 	}
 	l.sessions[s] = struct{}{}
 	if f := s.front; f != nil {
-		f.tally.open.Add(1)
+		f.stats.open.Add(1)
 	}
 	if a.upstream != nil {
 		s.route = s.nextRoute()
@@ -132,28 +132,29 @@ func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
 		return
 	}
 	s.log.Debug("client connected")
-	s.watch()
-	if p.draining.Load() { // accepted just before the listeners closed
+	s.scheduleCheck()
+	if p.draining.Load() { // the client was accepted just before the listeners closed
 		s.drain()
 	}
 }
 
 func (s *session) enter() { s.depth++ }
 
-// leave must be deferred. It recovers from a panic, which then ends only this connection.
+// leave ends an event that began with enter, and must be deferred. The outermost leave runs pump. leave recovers from a panic, which then
+// ends only this connection.
 func (s *session) leave() {
 	if r := recover(); r != nil {
-		s.fault(r)
+		s.closeAfterPanic(r)
 	}
 	if s.depth == 1 {
 		func() {
 			defer func() {
 				if r := recover(); r != nil {
-					s.fault(r)
+					s.closeAfterPanic(r)
 				}
 			}()
 			s.pump()
-			s.trim()
+			s.releaseUnusedRoom()
 		}()
 	}
 	s.depth--
@@ -170,7 +171,7 @@ func (s *session) post(do func()) {
 	})
 }
 
-func (s *session) fault(r any) {
+func (s *session) closeAfterPanic(r any) {
 	s.log.Error("panic while serving a connection: please report it", "panic", r, "stack", string(debug.Stack()))
 	s.close(ReasonInternal, fmt.Errorf("panic: %v", r))
 }
@@ -179,7 +180,7 @@ func (s *session) fault(r any) {
 // proxy handles itself, instead of streaming it to the broker.
 func (s *session) pump() {
 	for !s.closed {
-		s.trim()
+		s.releaseUnusedRoom()
 		switch {
 		case s.waiting != nil && s.mayStartExchange():
 			s.x = s.waiting
@@ -187,34 +188,34 @@ func (s *session) pump() {
 			s.x.start()
 		case len(s.pending) > 0 && s.mayConsumePending():
 			s.dropPending(s.consume(s.pending))
-		case len(s.pending) > 0 && s.unproven() && s.takeUnproven():
-			// The client has yet to log in at the proxy, and takeUnproven has dealt with its next frame.
+		case len(s.pending) > 0 && s.unverified() && s.handleUnverified():
+			// The client has yet to log in at the proxy, and handleUnverified has dealt with its next frame.
 		case len(s.pending) > 0 && s.screened() && s.screen():
 			// Some user's password is changing, and screen has dealt with the next frame of this client's login.
 		default:
-			s.settle()
+			s.afterPump()
 			return
 		}
 	}
 }
 
-// mayStartExchange reports whether the turn of the waiting exchange has come.
+// mayStartExchange reports whether the request in s.waiting may be handled now.
 func (s *session) mayStartExchange() bool {
 	switch {
-	case s.x != nil || s.fifo.len() != 0:
-		// An earlier request is open, in the proxy (x) or at the broker (fifo). The client must get its responses in order.
+	case s.x != nil || s.inflight.len() != 0:
+		// An earlier request is open, in the proxy or at the broker. The client must get its responses in order.
 		return false
-	case s.overMark(&s.clientFull, s.client):
+	case s.overHighWater(&s.clientFull, s.client):
 		// The client is slow to read, and a further response would add to what is buffered for it.
 		return false
-	case s.holdsMuch():
+	case s.holdsTooMuch():
 		// Too many bytes of responses already wait for the other cluster to get their records (zero_loss).
 		return false
 	}
 	return true
 }
 
-// mayConsumePending reports whether the client's bytes in pending can go on now.
+// mayConsumePending reports whether the client's bytes in s.pending can be processed now.
 func (s *session) mayConsumePending() bool {
 	switch {
 	case s.upstream == nil || s.blocked():
@@ -224,13 +225,13 @@ func (s *session) mayConsumePending() bool {
 		// The bytes continue a request that has begun to pass. A switch or a login makes only the start of a request wait.
 		return true
 	}
-	return !s.waits(s.pending)
+	return !s.mustWait(s.pending)
 }
 
-// dropPending removes the bytes that have been consumed.
+// dropPending removes the first n bytes of s.pending, which have been consumed.
 func (s *session) dropPending(n int) {
 	if s.closed {
-		return // pending is gone
+		return // close has already freed s.pending
 	}
 	s.l.Hold(-n)
 	s.pending = s.pending[:copy(s.pending, s.pending[n:])]
@@ -247,31 +248,31 @@ func (s *session) blocked() bool {
 		// No broker is connected yet.
 		return true
 	case s.waiting != nil || s.x != nil:
-		// The proxy handles an earlier request itself (an exchange), and this one must not overtake it.
+		// The proxy is handling an earlier request itself, and the next request must not overtake it.
 		return true
-	case s.asked.claim != nil:
+	case s.reqMemory.request != nil:
 		// The request must be buffered whole, and waits for memory.
 		return true
 	case s.draining:
 		// The session only finishes its open requests, and then closes.
 		return true
-	case s.fifo.len()+len(s.held.list) >= s.p.limits().MaxInFlight:
+	case s.inflight.len()+len(s.held.list) >= s.p.limits().MaxInFlight:
 		// The client has as many requests without a response as one connection may have.
 		return true
 	case s.awaitsSASL():
-		// After SaslHandshake v0, only the broker's response tells whether the next frame is a bare token or a request.
+		// After SaslHandshake v0, only the broker's response shows whether the next frame is a bare token or a request.
 		return true
-	case s.unproven():
-		// The client has yet to log in at the proxy. Until then, only takeUnproven takes its frames (W14).
+	case s.unverified():
+		// The client has yet to log in at the proxy. Until then, only handleUnverified takes its frames (W14).
 		return true
 	case s.screened():
-		// Some user's password is changing, so the proxy may have to verify this login itself. Until it knows, only screen takes the
-		// client's frames.
+		// Some user's password is changing, so the proxy may have to verify this login itself. Until the client has named its user, only
+		// screen takes the client's frames.
 		return true
 	case s.muted():
 		// A response has long been held for zero_loss. Each further write would be appended, and might time out and be sent again.
 		return true
-	case s.paced():
+	case s.waitsForThrottle():
 		// The broker throttles this client, and reads nothing meanwhile. A switch would have to wait for a write that lay unread in the
 		// broker's socket (W7).
 		return true
@@ -279,37 +280,38 @@ func (s *session) blocked() bool {
 	return false
 }
 
-// settle runs when pump has nothing to start. It dials the broker, closes a session that is done, or updates which
-// sides are read.
-func (s *session) settle() {
-	quiet := s.waiting == nil && s.x == nil && !s.hasQueued()
+// afterPump runs when pump has nothing more to start. It dials the broker, closes a session that is done, or updates which sockets are
+// read.
+func (s *session) afterPump() {
+	noExchange := s.waiting == nil && s.x == nil && !s.hasQueued()
 
 	needsBroker := s.upstream == nil && s.dialing == nil && len(s.pending) > 0
-	if needsBroker && !s.precheck() {
-		// The client's first bytes were no Kafka request, so precheck has closed the session.
+	if needsBroker && !s.dialIfKafka() {
+		// The client's first bytes were not a Kafka request, so dialIfKafka has closed the session.
 		return
 	}
 
 	if s.clientEOF {
-		// The client has gone. What it has sent is still passed on, because a Produce with acks=0 counts as written. The session gives
-		// up if that takes too long (stuck), because a late request could undo what the client has done elsewhere since (W21).
-		finished := quiet && s.nothingToPassOn()
-		if finished || s.stuck() {
+		// The client has closed the connection. The requests that it has sent are still passed on, because the client counts a Produce with
+		// acks=0 as written. The session gives up if that takes too long, because a delayed request could undo what the client has since
+		// done on another connection (W21).
+		finished := noExchange && s.nothingToPassOn()
+		if finished || s.graceOver() {
 			s.close(ReasonClientEOF, nil)
 			return
 		}
 	}
 
-	if quiet && s.fifo.len()+len(s.held.list) == 0 && !s.req.midFrame() {
+	if noExchange && s.inflight.len()+len(s.held.list) == 0 && !s.req.midFrame() {
 		// No request is open or half sent, so the session can end without losing a response.
 		switch {
-		case s.aged && (s.draining || len(s.pending) == 0):
+		case s.closeWhenIdle && (s.draining || len(s.pending) == 0):
 			// The connection has reached its maximum age, and is idle or takes no more requests.
 			s.close(s.idleReason(), nil)
 			return
-		case s.swap != nil && s.swap.left != nil:
+		case s.swap != nil && s.swap.revoked != nil:
 			// The credential with which the client has logged in is gone.
-			s.close(ReasonLoginRefused, s.swap.left)
+			s.close(ReasonLoginRefused, s.swap.revoked)
 			return
 		case s.draining:
 			s.close(s.drainReason())
@@ -319,7 +321,7 @@ func (s *session) settle() {
 	s.updateReading()
 }
 
-// nothingToPassOn reports whether pending has no bytes that must still reach a broker, now that the client has gone.
+// nothingToPassOn reports whether s.pending has no bytes that must still reach a broker, now that the client has gone.
 func (s *session) nothingToPassOn() bool {
 	switch {
 	case s.dialing != nil:
@@ -329,13 +331,12 @@ func (s *session) nothingToPassOn() bool {
 		// No bytes are left, or no broker is there to take them.
 		return true
 	}
-	// Requests that the front holds back are dropped, because the client may have sent them elsewhere by now.
-	return s.visit.held
+	// Requests that wait at the front are dropped, because the client may have sent them elsewhere by now.
+	return s.frontState.waiting
 }
 
-// precheck dials the broker once the client's first bytes look like a Kafka request. It returns false if it closed the
-// session.
-func (s *session) precheck() bool {
+// dialIfKafka dials the broker once the client's first bytes look like a Kafka request. It returns false if it has closed the session.
+func (s *session) dialIfKafka() bool {
 	_, ok, err := protocol.ReadFrameSize(s.pending, minRequest, s.p.limits().MaxFrameBytes)
 	if err != nil {
 		s.badFrame(err)
@@ -343,51 +344,53 @@ func (s *session) precheck() bool {
 	}
 	if ok && len(s.pending) >= protocol.FrameSizeLen+minRequest && s.identify() {
 		if int16(binary.BigEndian.Uint16(s.pending[protocol.FrameSizeLen:])) == protocol.KeyApiVersions {
-			s.beginAnswer()
+			s.sendFirstByte()
 		}
 		s.dial()
 	}
 	return true
 }
 
-// overMark reports whether more than the mark is buffered for c. The result stays true down to half the mark, so that
-// reading does not toggle with every packet.
-func (s *session) overMark(is *bool, c eventloop.Conn) bool {
+// overHighWater reports whether the bytes buffered for c are above the high-water mark, and stores the result in *is. The result stays true
+// down to half the high-water mark, so that reading does not toggle with every packet.
+func (s *session) overHighWater(is *bool, c eventloop.Conn) bool {
 	n := c.Buffered()
 	if n == 0 {
 		*is = false
 		return false
 	}
-	mark := s.p.budget.mark(s.p.limits().ClientOutboundMax)
+	highWater := s.p.budget.highWater(s.p.limits().ClientOutboundMax)
 	if s.own != nil && c == s.client {
-		mark = 0 // the bytes can wait in the broker's socket, and then go into the client's buffer with a single copy
+		// For Lockstep's own client, the bytes can wait in the broker's socket, and then go into the client's buffer with a single copy.
+		highWater = 0
 	}
 	if *is {
-		mark /= 2
+		highWater /= 2
 	}
-	*is = n > mark
+	*is = n > highWater
 	return *is
 }
 
-// updateReading pauses and resumes both sides.
+// updateReading pauses or resumes reading from the client and from the broker.
 func (s *session) updateReading() {
-	clientOn := len(s.pending) == 0 && s.asked.claim == nil
+	clientOn := len(s.pending) == 0 && s.reqMemory.request == nil
 	if s.upstream == nil {
 		clientOn = len(s.pending) < prebufferBytes
 	} else {
 		if !clientOn {
-			// Reading normally pauses while bytes wait. But while a switch holds a request back, the front must see whether a heartbeat
-			// follows it. And a login that the proxy reads itself (unproven, screened) must arrive whole in pending.
-			readsAhead := s.visit.held || s.unproven() || s.screened()
+			// Reading normally pauses while bytes wait. But while a request waits for a switch, the front must see whether a heartbeat
+			// follows it. And a login that the proxy reads itself must arrive whole in s.pending.
+			readsAhead := s.frontState.waiting || s.unverified() || s.screened()
 			clientOn = readsAhead && len(s.pending) < prebufferBytes
 		}
-		clientOn = clientOn && !s.overMark(&s.upstreamFull, s.upstream)
-		s.upstream.SetReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil && !s.holdsMuch())
+		clientOn = clientOn && !s.overHighWater(&s.upstreamFull, s.upstream)
+		s.upstream.SetReading(!s.overHighWater(&s.clientFull, s.client) && s.respMemory.request == nil && !s.holdsTooMuch())
 	}
 	s.client.SetReading(clientOn)
 }
 
-// Room checks the mark before each read, because the mark falls when memory is short.
+// Room returns how many bytes the event loop may read from c now. It checks the high-water mark before each read, because that limit falls
+// when memory is short.
 func (s *session) Room(c eventloop.Conn) int {
 	to := s.client
 	full := &s.clientFull
@@ -397,10 +400,10 @@ func (s *session) Room(c eventloop.Conn) int {
 		full = &s.upstreamFull
 		whole = s.req.size > 0
 	}
-	if whole { // the frame already has its room
+	if whole { // the memory for the frame is already reserved
 		return eventloop.ReadBufferBytes
 	}
-	if to != nil && s.overMark(full, to) {
+	if to != nil && s.overHighWater(full, to) {
 		s.updateReading()
 		return 0
 	}
@@ -410,18 +413,18 @@ func (s *session) Room(c eventloop.Conn) int {
 func (s *session) OnData(c eventloop.Conn, b []byte) {
 	s.enter()
 	defer s.leave()
-	s.active = time.Now()
+	s.lastActive = time.Now()
 	if c == s.upstream {
-		s.tellProgress()
-		if s.answers.claim != nil { // TLS read these bytes together with the stashed ones
-			s.stashAnswers(b)
+		s.reportProgress()
+		if s.respMemory.request != nil { // The TLS layer has read these bytes together with the stashed bytes.
+			s.stashResponses(b)
 			return
 		}
-		s.consumeAnswers(b)
+		s.consumeResponses(b)
 		s.updateReading()
 		return
 	}
-	s.stall.in += int64(len(b))
+	s.stall.received += int64(len(b))
 	if s.mayConsumeAtOnce() {
 		b = b[s.consume(b):]
 	}
@@ -438,19 +441,19 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 func (s *session) mayConsumeAtOnce() bool {
 	switch {
 	case len(s.pending) > 0:
-		// They must not overtake the earlier bytes that wait there.
+		// The new bytes must not overtake the earlier bytes that wait in s.pending.
 		return false
 	case !s.blocked():
 		return true
 	}
-	// A blocked session begins no new request, but takes the rest of one that it has begun.
+	// A blocked session begins no new request, but accepts the rest of a request that has begun.
 	return s.req.midFrame() && s.upstream != nil
 }
 
 func (s *session) OnDrained(eventloop.Conn) {
 	s.enter()
 	defer s.leave()
-	s.active = time.Now()
+	s.lastActive = time.Now()
 	s.updateReading()
 }
 
@@ -461,8 +464,8 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 		if errors.Is(err, io.EOF) {
 			err = nil
 		}
-		s.tellProgress()
-		if s.answers.claim != nil { // TLS may deliver the end together with the stashed bytes
+		s.reportProgress()
+		if s.respMemory.request != nil { // The TLS layer may report the end of the stream together with the stashed bytes.
 			s.brokerEOF = true
 			s.brokerErr = err
 			return
@@ -472,48 +475,47 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 		}
 		return
 	}
-	// What the client sent before it went is still passed on: an acks=0
-	// produce is complete when it is written.
+	// The requests that the client sent before it closed are still passed on. For the client, a Produce with acks=0 is complete once it is
+	// sent.
 	s.clientEOF = true
 	if !errors.Is(err, io.EOF) && (s.x != nil || s.waiting != nil) {
-		s.close(ReasonClientEOF, err) // nobody is there for the answer
+		s.close(ReasonClientEOF, err) // the response could not reach the client
 	}
 }
 
 func (s *session) OnBroken(c eventloop.Conn, err error) {
 	s.enter()
 	defer s.leave()
-	// OnEOF normally follows. It may not for a client that is paused while its exchange runs.
+	// OnEOF normally follows, and closes the session. But it may not follow if reading from the client is paused while an exchange runs.
 	if c == s.client && (s.x != nil || s.waiting != nil) {
 		s.close(ReasonClientEOF, err)
 	}
 }
 
-// watch looks from time to time whether the session has stalled. Waiting for
-// the broker (a long poll, a JoinGroup) is no stall: the client has its own
-// time limit for that.
-func (s *session) watch() {
+// scheduleCheck starts the timer that periodically checks whether the session has stalled. Waiting for the broker, as in a long poll or a
+// JoinGroup, is not a stall, because the client has its own time limit for that.
+func (s *session) scheduleCheck() {
 	lim := s.p.limits()
-	s.unwatch = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.nextAge(lim), waves.Renewal), func() {
-		s.look()
+	s.cancelCheck = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.untilAgeCheck(lim), waves.Renewal), func() {
+		s.checkTimeouts()
 		if !s.closed {
 			s.renewFacts()
-			s.visit.hearing.tryEntrance()
-			s.watch()
+			s.frontState.sampler.tryWithoutSecret()
+			s.scheduleCheck()
 		}
 	})
 }
 
-// look closes a session that has stalled, or is too old.
-func (s *session) look() {
+// checkTimeouts closes the session if it has stalled or is too old. It also rechecks the session's user and certificates.
+func (s *session) checkTimeouts() {
 	lim := s.p.limits()
 	now := time.Now()
-	quiet := now.Sub(s.active)
+	idle := now.Sub(s.lastActive)
 
-	// A client is not idle while it waits for a response. Nor is it while the proxy dials its broker, or while the front holds its next
-	// request back (visit.held), as during a switch.
-	awaitsResponse := s.fifo.len()+len(s.held.list) > 0 || s.x != nil || s.waiting != nil
-	awaitsProxy := s.dialing != nil || s.visit.held
+	// A client is not idle while it waits for a response, while the proxy dials its broker, or while its next request waits at the front,
+	// as during a switch.
+	awaitsResponse := s.inflight.len()+len(s.held.list) > 0 || s.x != nil || s.waiting != nil
+	awaitsProxy := s.dialing != nil || s.frontState.waiting
 	waits := awaitsResponse || awaitsProxy
 
 	switch {
@@ -524,36 +526,36 @@ func (s *session) look() {
 		s.close(ReasonSlowConsumer, nil)
 	case s.stalledFrame(now, lim.StalledFrameTimeout):
 		s.close(ReasonStalledFrame, nil)
-	case !waits && quiet >= lim.IdleTimeout:
+	case !waits && idle >= lim.IdleTimeout:
 		s.close(ReasonIdle, nil)
-	case quiet >= lim.linger() && s.clientGone():
+	case idle >= lim.linger() && s.clientGone():
 		s.close(ReasonClientEOF, nil)
 	default:
-		s.followUser()
-		s.lookAtAge(lim, now)
-		s.followCertificates()
+		s.recheckUser()
+		s.checkAge(lim, now)
+		s.recheckCertificates()
 	}
 }
 
-// clientGone reports whether the client has closed with requests still open. A hanging broker could keep such a session
-// for a quarter of an hour, until the kernel gives up, while the client opens more and more.
+// clientGone reports whether the client has closed its connection while requests are still open. With a hanging broker, such a session
+// could last a quarter of an hour, until the kernel gives up. Meanwhile the client would open more and more connections.
 func (s *session) clientGone() bool {
 	if s.clientEOF {
 		return true
 	}
-	// While bytes wait in pending, reading may be paused, so only the socket can tell that the client has closed.
+	// While bytes wait in s.pending, reading may be paused, so only the socket's state shows that the client has closed.
 	return len(s.pending) > 0 && s.client.HungUp()
 }
 
-// drain makes the session take no more requests, and end when the open ones are answered.
+// drain makes the session take no more requests, and close when the open requests have their responses.
 func (s *session) drain() {
 	s.enter()
 	defer s.leave()
 	s.draining = true
 }
 
-// close ends the session, once. What is already on its way to either side still
-// gets there, unless it is stuck.
+// close ends the session. Further calls do nothing. Bytes that are already on their way to the client or the broker are still delivered,
+// unless the connection is stuck.
 func (s *session) close(reason CloseReason, err error) {
 	if s.closed {
 		return
@@ -562,36 +564,36 @@ func (s *session) close(reason CloseReason, err error) {
 	if s.dialing != nil {
 		s.dialing()
 	}
-	if s.unwatch != nil {
-		s.unwatch()
+	if s.cancelCheck != nil {
+		s.cancelCheck()
 	}
-	if reason.invitesRetry(err) && s.visit.asked <= int64(s.unanswered(func(switched.Kind) bool { return true })) {
+	if reason.invitesRetry(err) && s.frontState.requests <= int64(s.countOpen(func(switched.Kind) bool { return true })) {
 		// The client has had no response except to ApiVersions. franz-go would take an orderly close for wrong settings.
 		s.inviteRetry()
 	}
 
 	delete(s.l.sessions, s)
-	s.hearClose(reason)
+	s.sampleClose(reason)
 	s.leaveFront()
-	s.p.visitors.gone(s.visitor)
+	s.p.clientCounts.remove(s.countedAs)
 	s.p.sessionClosed(reason)
 
 	attrs := []slog.Attr{slog.String("reason", reason.String()), slog.Int64("requests", s.requests)}
 	if err != nil {
 		attrs = append(attrs, slog.Any("err", err))
 	}
-	level, skipped := s.p.logged[reason].level(reason, time.Now())
+	level, skipped := s.p.closeWarnings[reason].level(reason, time.Now())
 	if skipped > 0 {
 		attrs = append(attrs, slog.Int64("more_like_it", skipped))
 	}
 	s.log.LogAttrs(context.Background(), level, "connection closed", attrs...)
 
 	if reason == ReasonMemory || reason == ReasonSlowConsumer {
-		s.client.Abort() // the point is to free the buffered bytes
+		s.client.Abort() // the purpose of this close is to free the buffered bytes
 	} else {
 		s.client.Finish(s.p.limits().linger())
 	}
-	s.client.AtEnd(func() { s.p.countOut(s.ip) })
+	s.client.AtEnd(func() { s.p.uncountSocket(s.ip) })
 	if s.upstream != nil {
 		s.closeUpstream(reason)
 	}
@@ -600,17 +602,17 @@ func (s *session) close(reason CloseReason, err error) {
 	s.release()
 }
 
-// openRequests yields the client's requests that have no answer yet, oldest first.
+// openRequests yields the client's requests whose response has not been sent to the client yet, oldest first.
 func (s *session) openRequests(yield func(requestHead) bool) {
 	for _, a := range s.held.list {
 		if !yield(a.request) {
 			return
 		}
 	}
-	for a := range s.fifo.all {
-		if a.kind == respAsk || a.kind == respProof || a.kind == respLogin {
-			// The client expects no response to this request. The proxy has sent it itself: to serve another request (respAsk), to
-			// learn that the broker has handled a Produce with acks=0 (respProof), or to log in (respLogin).
+	for a := range s.inflight.all {
+		if a.kind == respOwn || a.kind == respProbe || a.kind == respLogin {
+			// The client expects no response to this request. The proxy has sent it itself: to serve another request (respOwn), to learn
+			// that the broker has handled a Produce with acks=0 (respProbe), or to log in (respLogin).
 			continue
 		}
 		if !yield(requestHead{key: a.key, version: a.version, corr: a.corr}) {
@@ -624,13 +626,13 @@ func (s *session) openRequests(yield func(requestHead) bool) {
 	}
 }
 
-// abandonRequests ends the exchanges, and stops waiting for the broker's answers.
+// abandonRequests ends the exchanges, and stops waiting for the broker's responses.
 func (s *session) abandonRequests() {
 	if s.x != nil {
-		s.x.over = true
+		s.x.ended = true
 	}
-	for s.fifo.len() > 0 {
-		if a := s.fifo.pop(); a.cb != nil && !a.x.dropped {
+	for s.inflight.len() > 0 {
+		if a := s.inflight.pop(); a.cb != nil && !a.x.endedNormally {
 			a.cb(nil, virtual.ErrExchangeOver)
 		}
 	}
@@ -643,9 +645,9 @@ func (s *session) abandonRequests() {
 	s.waiting = nil
 }
 
-// release gives back what the session has buffered.
+// release frees the session's buffers and reserved memory.
 func (s *session) release() {
-	s.endClaims()
+	s.endReservations()
 	s.dropHeld()
 	s.l.Hold(-len(s.pending))
 	s.pending = nil
@@ -653,7 +655,7 @@ func (s *session) release() {
 	s.resp.release(s.l)
 }
 
-// badFrame closes for a frame whose size or header is no Kafka client's.
+// badFrame closes the session because of a frame whose size or header can't come from a Kafka client.
 func (s *session) badFrame(err error) {
 	reason := ReasonBadFrame
 	switch {

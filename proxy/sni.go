@@ -11,12 +11,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// SNI tells brokers apart by the name that clients ask for in their TLS hello,
-// all on one port.
+// SNI configures a listener that serves all brokers on one port. Each broker has its own host name, and the server name in a client's TLS
+// hello selects the broker.
 type SNI struct {
-	BootstrapHost  string // name for bootstrap
-	BrokerHost     string // names of the brokers, with one %d for the id
-	AdvertisedPort int    // 0: the port of the listener
+	BootstrapHost  string // the host name for bootstrap
+	BrokerHost     string // the pattern of the brokers' host names, with one %d for the broker id
+	AdvertisedPort int    // the port that clients get in responses; 0 means the listener's port
 }
 
 // bootstrap is the broker id of a connection that any broker may serve.
@@ -25,10 +25,10 @@ const bootstrap int32 = -1
 // errUnknownSNI is the error for a server name that is neither a broker's nor the bootstrap's.
 var errUnknownSNI = errors.New("TLS hello with a server name that is not this listener's")
 
-// brokerNames are the names of an SNI.
+// brokerNames converts between broker ids and TLS server names, for a listener that serves all brokers on one port ([SNI]).
 type brokerNames struct {
 	bootstrap, before, after string
-	settings                 atomic.Pointer[[2]*tls.Config] // the last argument and result of with
+	settings                 atomic.Pointer[[2]*tls.Config] // the last argument and result of withNameCheck
 }
 
 func newBrokerNames(s SNI) (*brokerNames, error) {
@@ -47,7 +47,7 @@ func newBrokerNames(s SNI) (*brokerNames, error) {
 	return n, nil
 }
 
-// host is the name of a broker.
+// host returns the host name of a broker.
 func (n *brokerNames) host(id int32) string {
 	return n.before + strconv.Itoa(int(id)) + n.after
 }
@@ -65,10 +65,10 @@ func (n *brokerNames) brokerID(name string) (id int32, ok bool) {
 	return bootstrap, name == n.bootstrap
 }
 
-// with returns cfg plus a check that refuses unknown names in the handshake. It caches the result, because session
-// tickets belong to it. A wrong name gets settings without a certificate: only then does crypto/tls send
-// unrecognized_name rather than internal_error.
-func (n *brokerNames) with(cfg *tls.Config) *tls.Config {
+// withNameCheck returns a copy of cfg that refuses unknown server names in the handshake. It caches the copy, because TLS session tickets
+// are tied to it. An unknown name gets settings without a certificate, because only then does crypto/tls send unrecognized_name rather than
+// internal_error.
+func (n *brokerNames) withNameCheck(cfg *tls.Config) *tls.Config {
 	if s := n.settings.Load(); s != nil && s[0] == cfg {
 		return s[1]
 	}
@@ -79,7 +79,7 @@ func (n *brokerNames) with(cfg *tls.Config) *tls.Config {
 			return nil, nil
 		}
 		if pipe, ok := hello.Conn.(*eventloop.TLSPipe); ok {
-			pipe.Refused = n.refused(hello.ServerName)
+			pipe.Refused = n.unknownNameError(hello.ServerName)
 		}
 		return nobody, nil
 	}
@@ -87,8 +87,8 @@ func (n *brokerNames) with(cfg *tls.Config) *tls.Config {
 	return checked
 }
 
-// refused returns the error for a hello with a wrong name.
-func (n *brokerNames) refused(name string) error {
+// unknownNameError returns the error for a TLS hello with a wrong server name.
+func (n *brokerNames) unknownNameError(name string) error {
 	if name == "" {
 		return fmt.Errorf("%w: it names none; clients must connect by host name, to %s", errUnknownSNI, n.bootstrap)
 	}

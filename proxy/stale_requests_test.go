@@ -52,7 +52,7 @@ func TestW21OldRequestsOfAClosedConnection(t *testing.T) {
 		client := dialRaw(t, p)
 		client.send(request(keyHeartbeat, 0, 1, nil, nil))
 		client.answer()
-		for _, l := range p.engine.loops {
+		for _, l := range p.pool.loops {
 			hangs := make(chan struct{})
 			l.Post(func() { close(hangs); <-hang })
 			<-hangs
@@ -131,11 +131,11 @@ func TestW21ATransactionalRequestBehindACutLink(t *testing.T) {
 		lasts   time.Duration
 		arrives bool
 	}{
-		{"EndTxn", protocol.KeyEndTxn, simnet.Link{Cut: true}, 2 * cutAfter, false},
-		{"InitProducerId", protocol.KeyInitProducerID, simnet.Link{Cut: true}, 2 * cutAfter, false},
-		{"a short cut", protocol.KeyEndTxn, simnet.Link{Cut: true}, cutAfter / 2, true},
-		{"a slow link", protocol.KeyEndTxn, simnet.Link{Delay: 2 * cutAfter}, 2 * cutAfter, true},
-		{"another request", keyHeartbeat, simnet.Link{Cut: true}, 2 * cutAfter, true},
+		{"EndTxn", protocol.KeyEndTxn, simnet.Link{Cut: true}, 2 * linkTimeout, false},
+		{"InitProducerId", protocol.KeyInitProducerID, simnet.Link{Cut: true}, 2 * linkTimeout, false},
+		{"a short cut", protocol.KeyEndTxn, simnet.Link{Cut: true}, linkTimeout / 2, true},
+		{"a slow link", protocol.KeyEndTxn, simnet.Link{Delay: 2 * linkTimeout}, 2 * linkTimeout, true},
+		{"another request", keyHeartbeat, simnet.Link{Cut: true}, 2 * linkTimeout, true},
 	} {
 		bubble.Sub(t, c.name, func(t *bubble.T) {
 			broker := scriptedBroker(t, func(conn net.Conn) {

@@ -13,36 +13,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// The check before a switch compares the growth of the logs with the records that clients have sent through Lockstep. Each loop
-// counts for itself, so the hot path takes no lock.
+// A check before a switch compares the growth of the logs with the number of records that clients have sent through Lockstep. Each event
+// loop has its own counts, so the hot path takes no lock.
 
 const (
-	// mostCounted bounds the topics that a loop counts, because clients choose their names. Beyond it, the counts begin again.
-	mostCounted = 1 << 15
-	handledPoll = 10 * time.Millisecond
+	// maxCountedTopics limits the number of topics that a loop counts, because clients choose the topics' names. At the limit, the counts
+	// start again from zero.
+	maxCountedTopics = 1 << 15
+	handledPoll      = 10 * time.Millisecond
 )
 
-// passedCounts is what one loop has counted for one side.
-type passedCounts struct {
-	run    string // tells these counts from all earlier ones
+// producedCounts holds, by topic, the number of records that the clients on one event loop have produced to one cluster. A check before a
+// switch compares these counts with the growth of the logs.
+type producedCounts struct {
+	run    string // a random id that distinguishes these counts from all earlier counts
 	topics map[ledger.TopicHash]ledger.RecordCount
 }
 
-func newPassedCounts() passedCounts {
-	return passedCounts{run: rand.Text(), topics: map[ledger.TopicHash]ledger.RecordCount{}}
+func newProducedCounts() producedCounts {
+	return producedCounts{run: rand.Text(), topics: map[ledger.TopicHash]ledger.RecordCount{}}
 }
 
-// Sends implements [guard.Writer].
+// Sends implements [guard.Writer]. It counts records that the client produces to the topic s.writesTo.
 func (s *session) Sends(c ledger.RecordCount) {
 	counts := &s.l.passed[s.route.side]
-	if len(counts.topics) >= mostCounted {
-		*counts = newPassedCounts()
+	if len(counts.topics) >= maxCountedTopics {
+		*counts = newProducedCounts()
 	}
 	counts.topics[s.writesTo] = counts.topics[s.writesTo].Plus(c)
 }
 
-// Passed counts the records that the clients of any listener have sent to one side. It then waits until the brokers have handled
-// them all, or until ctx ends. It holds no client back.
+// Passed returns how many records the clients of all listeners have sent to one side. Before it returns, it waits until the brokers have
+// handled all those records, or until ctx ends. It makes no client wait.
 func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, error) {
 	var mu sync.Mutex
 	passed := ledger.Passed{Topics: map[ledger.TopicHash]ledger.RecordCount{}}
@@ -61,16 +63,16 @@ func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, err
 	if err != nil {
 		return ledger.Passed{}, err
 	}
-	if len(runs) == 0 { // the proxy has not started, so the maps have no loop
+	if len(runs) == 0 { // the proxy has not started, so no loop has counted anything
 		return passed, nil
 	}
 	var all []byte
-	for _, l := range p.engine.loops {
+	for _, l := range p.pool.loops {
 		all = append(all, runs[l]...)
 	}
 	passed.Run = fmt.Sprintf("%x", ledger.HashTopic(all))
 	for {
-		open, err := p.onLoops(func(l *loop) int { return waits[l].left(l) })
+		open, err := p.onLoops(func(l *loop) int { return waits[l].remaining(l) })
 		if err != nil {
 			return ledger.Passed{}, err
 		}
@@ -93,37 +95,39 @@ func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, err
 	return passed, nil
 }
 
-// writesUnderWay has a loop's sessions whose counted writes the brokers may not have handled yet. Only that loop uses it.
+// writesUnderWay lists the connections of one event loop whose writes [Proxy.Passed] has counted, but the brokers may not have handled yet.
+// Passed waits until the list is empty. Only that loop uses it.
 type writesUnderWay struct {
 	sessions map[*session]*awaitedWrites
-	orphans  bool // the same holds for a connection whose client has gone
+	orphans  bool // a broker may also still handle writes of a connection whose client has gone
 }
 
-// awaitedWrites is the wait for one session.
+// awaitedWrites identifies the writes of one connection that [Proxy.Passed] has counted, so that Passed can wait until the broker has
+// handled them.
 type awaitedWrites struct {
-	requests int64  // how many it had begun when its writes were counted
-	queued   bool   // all of those are in its fifo, or answered
-	answers  uint64 // how many answers its fifo must then have got
+	requests  int64  // how many requests the session had begun when its writes were counted
+	queued    bool   // each of those requests is in session.inflight, or has had its response
+	responses uint64 // how many responses the session must have got before the writes count as handled
 }
 
 func (l *loop) writesUnderWay(side epoch.Side) *writesUnderWay {
 	w := &writesUnderWay{sessions: map[*session]*awaitedWrites{}, orphans: len(l.orphans) > 0}
 	for s := range l.sessions {
-		if s.route != nil && s.route.side == side && s.writing() {
+		if s.route != nil && s.route.side == side && s.hasOpenWrites() {
 			w.sessions[s] = &awaitedWrites{requests: s.requests}
 		}
 	}
 	return w
 }
 
-// left returns the number of connections that are still awaited.
-func (w *writesUnderWay) left(l *loop) int {
+// remaining returns the number of connections whose counted writes the brokers may still not have handled.
+func (w *writesUnderWay) remaining(l *loop) int {
 	for s, awaited := range w.sessions {
 		switch {
 		case s.closed:
 			w.orphans = true
 			delete(w.sessions, s)
-		case s.handled(awaited):
+		case s.writesHandled(awaited):
 			delete(w.sessions, s)
 		}
 	}
@@ -142,29 +146,30 @@ func (w *writesUnderWay) topics() ledger.Touched {
 	return t
 }
 
-// handled reports whether the broker has handled the awaited writes. It answers in order, so one answer proves all before it.
-func (s *session) handled(w *awaitedWrites) bool {
-	if !s.writing() {
+// writesHandled reports whether the broker has handled the writes that w identifies. A broker responds in order, so one response shows that
+// it has handled all earlier requests.
+func (s *session) writesHandled(w *awaitedWrites) bool {
+	if !s.hasOpenWrites() {
 		return true
 	}
 	if !w.queued {
-		w.queued = s.queue(w.requests)
-		w.answers = s.fifo.popped + s.fifo.throughLastWrite()
+		w.queued = s.allSent(w.requests)
+		w.responses = s.inflight.popped + s.inflight.throughLastWrite()
 	}
-	return w.queued && s.fifo.popped >= w.answers
+	return w.queued && s.inflight.popped >= w.responses
 }
 
-// queue reports whether each of the session's first requests has had its response, or has an entry in the fifo, which lists the
-// responses that the broker owes. The caller can then tell by those responses when the broker has handled the requests.
-func (s *session) queue(requests int64) bool {
+// allSent reports whether the session's first requests, of the given number, are all in s.inflight or have had their responses. The
+// responses then show the caller when the broker has handled these requests.
+func (s *session) allSent(requests int64) bool {
 	if s.upstream == nil {
 		return false
 	}
-	if !s.req.midFrame() { // in the middle of a request, prove would close a client that is slow
-		s.prove()
+	if !s.req.midFrame() { // In the middle of a request, sendProbe would close the connection of a slow client.
+		s.sendProbe()
 	}
 	later := s.requests - requests
-	if s.req.size > 0 { // a request that is still being read in whole has not been counted
+	if s.req.size > 0 { // The records of a request that is still being buffered have not been counted.
 		later--
 	}
 	for _, x := range [...]*exchange{s.x, s.waiting} {
@@ -176,24 +181,24 @@ func (s *session) queue(requests int64) bool {
 	switch {
 	case s.closed:
 		return false
-	case s.fifo.unproven:
-		// The newest request is a Produce with acks=0, which gets no response. prove has yet to send a request after it, whose response
+	case s.inflight.newestIsAcks0:
+		// The newest request is a Produce with acks=0, which gets no response. sendProbe has yet to send a request after it, whose response
 		// would show that the broker has handled the Produce.
 		return false
 	case exchanging:
-		// A request that the proxy handles itself may not have reached the broker. That is harmless only if it is not among the first
-		// requests, and later is negative if it is.
+		// A request that the proxy handles itself may not have reached the broker. If such a request is among the first requests, later is
+		// negative.
 		return later >= 0
 	}
 	return true
 }
 
-// throughLastWrite counts the entries up to the last one whose answer proves a write.
-func (f *fifo) throughLastWrite() (n uint64) {
+// throughLastWrite counts the entries up to the last one whose response shows that the broker has handled a write.
+func (f *inflightQueue) throughLastWrite() (n uint64) {
 	var seen uint64
 	for a := range f.all {
 		seen++
-		if a.proves || switched.KindOf(a.key).Changes() {
+		if a.afterAcks0 || switched.KindOf(a.key).Changes() {
 			n = seen
 		}
 	}

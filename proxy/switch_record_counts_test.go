@@ -55,7 +55,7 @@ func TestCountingAllocatesNothingAndIsBounded(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(100, func() { s.Sends(ledger.RecordCount{Offsets: 1}) }))
 	counts := &s.l.passed[s.route.side]
 	run := counts.run
-	for topic := range ledger.TopicHash(mostCounted + 1) {
+	for topic := range ledger.TopicHash(maxCountedTopics + 1) {
 		s.writesTo = topic
 		s.Sends(ledger.RecordCount{Offsets: 1})
 	}

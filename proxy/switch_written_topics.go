@@ -10,11 +10,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A switch reads all log ends while clients still work, and behind its fence only those of the topics that they have touched
-// since (W36). A write that has passed before that reading may land after it. So each session always knows the topics of the
-// writes that its broker may not have handled yet, and a watch begins with those.
+// A switch reads the end offsets of all logs while clients still work. Once requests wait, it reads again only the ends of the topics that
+// clients have written to since (W36). A write that was passed on before the first reading may land after it. So each session always keeps
+// the topics of the writes that its broker may not have handled yet, and a writeWatch begins with those topics.
 
-// writeWatch is one call of [Proxy.WatchWrites].
+// writeWatch collects the topics that clients change on one cluster during one call of [Proxy.WatchWrites]. A switch needs to read the end
+// offsets of only these topics again.
 type writeWatch struct {
 	side epoch.Side
 
@@ -42,7 +43,7 @@ func (p *Proxy) WatchWrites(side epoch.Side) (end func() ledger.Touched) {
 		l.watches[w] = struct{}{}
 		w.join(ledger.Touched{All: len(l.orphans) > 0})
 		for s := range l.sessions {
-			if s.route != nil && s.route.side == side && s.writing() {
+			if s.route != nil && s.route.side == side && s.hasOpenWrites() {
 				w.join(s.touched)
 			}
 		}
@@ -56,26 +57,27 @@ func (p *Proxy) WatchWrites(side epoch.Side) (end func() ledger.Touched) {
 	}
 }
 
-// beginTouching is called for each request, before the session awaits its response. It keeps s.touched, the topics of the writes that
-// the broker may not have handled yet.
-func (s *session) beginTouching(h requestHead) {
-	// The fifo lists the responses that the broker owes. unproven stands for a Produce with acks=0, which gets none.
-	brokerDone := s.fifo.len() == 0 && !s.fifo.unproven
+// trackWrittenTopics maintains s.touched, the topics of the writes that the broker may not have handled yet. It is called for each request,
+// before the request is entered in s.inflight.
+func (s *session) trackWrittenTopics(h requestHead) {
+	// A Produce with acks=0 has no entry in s.inflight, so it is checked separately.
+	brokerDone := s.inflight.len() == 0 && !s.inflight.newestIsAcks0
 	if brokerDone && s.x == nil && s.waiting == nil {
-		// The broker has handled all earlier requests, and the proxy is not handling one itself (x, waiting). If their topics were
-		// kept, a switch would read their log ends again for nothing, while clients wait.
+		// The broker has handled all earlier requests, and the proxy is not handling one itself. If their topics were kept, a switch would
+		// needlessly read their end offsets again while clients wait.
 		s.touched = ledger.Touched{Topics: s.touched.Topics[:0]}
 	}
 	switch kmsg.Key(h.key) {
 	case kmsg.CreateTopics, kmsg.CreatePartitions, kmsg.DeleteTopics, kmsg.WriteTxnMarkers:
 		s.touch(ledger.Touched{All: true})
 	case kmsg.DeleteRecords:
-		s.touch(ledger.Touched{All: h.verdict != reqBuffer})
+		s.touch(ledger.Touched{All: h.kind != reqBuffer})
 	}
 }
 
-// touchTrimmed names the topics of a whole DeleteRecords, which Kafka Streams sends all the time.
-func (s *session) touchTrimmed(x *exchange) {
+// touchDeleteRecords marks the topics of a buffered DeleteRecords as written. It avoids marking all topics, because Kafka Streams sends
+// this request all the time.
+func (s *session) touchDeleteRecords(x *exchange) {
 	q := kmsg.NewPtrDeleteRecordsRequest()
 	s.touch(ledger.Touched{All: protocol.DecodeBody(x.hdr.Version, x.frame[x.hdr.HeaderLen:], q) != nil})
 	for _, t := range q.Topics {
@@ -83,12 +85,12 @@ func (s *session) touchTrimmed(x *exchange) {
 	}
 }
 
-// Writes implements [guard.Writer].
+// Writes implements [guard.Writer]. It marks a topic as written by the client.
 func (s *session) Writes(topic []byte) {
 	hash := ledger.HashTopic(topic)
 	s.writesTo = hash
 	s.touch(ledger.Touched{Topics: []ledger.TopicHash{hash}})
-	if h := s.visit.hearing; h != nil {
+	if h := s.frontState.sampler; h != nil {
 		h.Writes(topic, hash)
 	}
 }

@@ -24,47 +24,49 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 )
 
-// topology knows a cluster's brokers, by Lockstep's own connection.
+// topology keeps a current list of one cluster's brokers, with their addresses and API versions, so that the proxy can connect clients to
+// them. It refreshes the list over Lockstep's own connection.
 type topology struct {
-	name   string // in a sentence
-	client *kgo.Client
-	log    *slog.Logger
-	every  time.Duration
-	gap    time.Duration // how long a client waits for a missing broker to appear
-	poked  chan struct{}
-	// onBrokers hears of the broker ids, whenever they have changed.
+	name          string // the cluster's name as it appears in a sentence, such as "the source"
+	client        *kgo.Client
+	log           *slog.Logger
+	interval      time.Duration
+	brokerWait    time.Duration // how long a client waits for a missing broker to appear
+	refreshWanted chan struct{}
+	// onBrokers is called with the broker ids whenever they have changed.
 	onBrokers func(ids []int32)
 	// unused, if set, reports whether no client needs the cluster, which may then be switched off.
 	unused func() bool
-	// oldTransactions is set if the brokers lacked newTransactions when they last answered.
+	// oldTransactions is set if some broker lacked the transaction protocol of KIP-890 when the brokers last responded.
 	oldTransactions atomic.Bool
 
-	own      guard.IDs // of Lockstep's topics there
-	listed   time.Time // when listOwn last succeeded
-	refusals closeLog  // of changes to what is Lockstep's own
+	ownTopics guard.IDs   // the ids of Lockstep's own topics on this cluster
+	listed    time.Time   // when listOwnTopics last succeeded
+	refusals  warnLimiter // limits the warnings about requests that the guard has refused
 
 	snap atomic.Pointer[topoSnap]
 	mu   sync.Mutex // guards changed
-	// changed is closed and replaced whenever a look at the cluster ended.
+	// changed is closed and replaced whenever a refresh has ended.
 	changed chan struct{}
 }
 
-// topoSnap is one look at the cluster; immutable.
+// topoSnap is an immutable snapshot of a cluster's brokers and their API versions, which one refresh of the topology has found.
 type topoSnap struct {
 	brokers map[int32]topoBroker
-	common  *versions // what all of them speak
+	common  *versionRanges // the versions that all brokers support
 }
 
+// topoBroker holds the address and the API versions of one broker, in a snapshot of a cluster's brokers.
 type topoBroker struct {
 	addr     string
-	versions *versions // nil: it didn't answer
+	versions *versionRanges // nil if the broker has not responded
 }
 
 const (
-	topologyTimeout = 10 * time.Second
-	topologyBackoff = 200 * time.Millisecond // least pause between two looks
-	topologyMaxWait = 5 * time.Second        // longest while nothing is known
-	topologyGap     = time.Second            // topology.gap
+	topologyTimeout    = 10 * time.Second
+	topologyBackoff    = 200 * time.Millisecond // the shortest pause between two refreshes
+	topologyMaxWait    = 5 * time.Second        // the longest pause after a failed refresh
+	topologyBrokerWait = time.Second            // the default of topology.brokerWait
 )
 
 func newTopology(
@@ -92,28 +94,28 @@ func newTopology(
 		}
 	}
 	t := &topology{
-		name:    name,
-		client:  client,
-		log:     log,
-		every:   every,
-		gap:     topologyGap,
-		poked:   make(chan struct{}, 1),
-		changed: make(chan struct{}),
+		name:          name,
+		client:        client,
+		log:           log,
+		interval:      every,
+		brokerWait:    topologyBrokerWait,
+		refreshWanted: make(chan struct{}, 1),
+		changed:       make(chan struct{}),
 	}
 	t.snap.Store(&topoSnap{})
 	return t, nil
 }
 
-// run follows the cluster until ctx ends: regularly, and when poked.
+// run refreshes the list of brokers until ctx ends: regularly, and whenever requestRefresh is called.
 func (t *topology) run(ctx context.Context) {
 	defer t.client.Close()
 	pauses := backoff.New(topologyBackoff, topologyMaxWait)
 	for {
-		err := t.look(ctx)
+		err := t.refresh(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		pause := t.every
+		pause := t.interval
 		if err != nil && (t.unused == nil || !t.unused()) {
 			pause = pauses.Next()
 			t.log.Warn("the brokers can't be listed; clients of unknown brokers wait", "err", err, "retry_in", pause)
@@ -121,13 +123,13 @@ func (t *topology) run(ctx context.Context) {
 			pauses.Reset()
 		}
 		if err == nil {
-			t.listOwn(ctx)
+			t.listOwnTopics(ctx)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(pause):
-		case <-t.poked:
+		case <-t.refreshWanted:
 			if !backoff.Sleep(ctx, topologyBackoff) {
 				return
 			}
@@ -135,7 +137,7 @@ func (t *topology) run(ctx context.Context) {
 	}
 }
 
-func (t *topology) look(ctx context.Context) error {
+func (t *topology) refresh(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)
 	defer cancel()
 	defer t.notify()
@@ -156,11 +158,11 @@ func (t *topology) look(ctx context.Context) error {
 			}
 		}
 	}
-	spoken := t.spoken(ctx, snap.brokers)
+	spoken := t.fetchVersions(ctx, snap.brokers)
 	for id, b := range snap.brokers {
 		b.versions = spoken[id]
 		if b.versions == nil {
-			b.versions = old.brokers[id].versions // it may be restarting
+			b.versions = old.brokers[id].versions // the broker may be restarting
 		}
 		snap.brokers[id] = b
 		if b.versions == nil {
@@ -182,15 +184,14 @@ func (t *topology) look(ctx context.Context) error {
 	return nil
 }
 
-// spoken asks all brokers for their versions; those that don't answer are left
-// out.
-func (t *topology) spoken(ctx context.Context, brokers map[int32]topoBroker) map[int32]*versions {
+// fetchVersions requests the API versions of all brokers. Brokers that don't respond are left out.
+func (t *topology) fetchVersions(ctx context.Context, brokers map[int32]topoBroker) map[int32]*versionRanges {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	var (
 		mu  sync.Mutex
 		wg  sync.WaitGroup
-		out = make(map[int32]*versions, len(brokers))
+		out = make(map[int32]*versionRanges, len(brokers))
 	)
 	for id := range brokers {
 		wg.Go(func() {
@@ -202,8 +203,8 @@ func (t *topology) spoken(ctx context.Context, brokers map[int32]topoBroker) map
 				t.log.Debug("a broker didn't say its versions", "broker", id, "err", err)
 				return
 			}
-			v := &versions{ranges: make(map[int16][2]int16, len(resp.ApiKeys))}
-			v.oldTransactions = !slices.ContainsFunc(resp.FinalizedFeatures, newTransactions)
+			v := &versionRanges{ranges: make(map[int16][2]int16, len(resp.ApiKeys))}
+			v.oldTransactions = !slices.ContainsFunc(resp.FinalizedFeatures, isTransactionsV2)
 			for _, k := range resp.ApiKeys {
 				v.add(k.ApiKey, k.MinVersion, k.MaxVersion)
 			}
@@ -223,32 +224,32 @@ func (t *topology) notify() {
 	t.changed = make(chan struct{})
 }
 
-// poke asks for a look soon: a broker is unknown, or not where it was.
-func (t *topology) poke() { turn.Wake(t.poked) }
+// requestRefresh makes run refresh the list of brokers soon, for example because a broker is unknown or has changed its address.
+func (t *topology) requestRefresh() { turn.Wake(t.refreshWanted) }
 
 var errUnknownBroker = errors.New("has no such broker now")
 
-// known is where the broker was at the last look.
-func (t *topology) known(id int32) (addr string, ok bool) {
+// knownAddress returns the address that the broker had at the last refresh.
+func (t *topology) knownAddress(id int32) (addr string, ok bool) {
 	b, ok := t.snap.Load().brokers[id]
 	return b.addr, ok
 }
 
-// address waits until the broker's address is known. While no broker is known, it waits until ctx ends. Otherwise it
-// waits only for t.gap, which is enough to find a broker that has just joined.
+// address waits until the broker's address is known. While no broker at all is known, it waits until ctx ends. Otherwise it waits only for
+// t.brokerWait, which is enough to find a broker that has just joined.
 func (t *topology) address(ctx context.Context, id int32) (string, error) {
 	var gap <-chan time.Time
 	for {
 		t.mu.Lock()
 		changed := t.changed
 		t.mu.Unlock()
-		if addr, ok := t.known(id); ok {
+		if addr, ok := t.knownAddress(id); ok {
 			return addr, nil
 		}
 		if gap == nil && len(t.snap.Load().brokers) > 0 {
-			gap = time.After(t.gap)
+			gap = time.After(t.brokerWait)
 		}
-		t.poke()
+		t.requestRefresh()
 		select {
 		case <-changed:
 			continue
@@ -259,18 +260,18 @@ func (t *topology) address(ctx context.Context, id int32) (string, error) {
 	}
 }
 
-// nextLook asks for a refresh and waits until the next one ends.
-func (t *topology) nextLook(ctx context.Context) {
+// awaitRefresh requests a refresh, and waits until the next refresh ends.
+func (t *topology) awaitRefresh(ctx context.Context) {
 	t.mu.Lock()
 	changed := t.changed
 	t.mu.Unlock()
-	t.poke()
+	t.requestRefresh()
 	turn.Wait(ctx, changed)
 }
 
-// versions returns a broker's API versions. For bootstrap and for a broker that has not answered, it returns those
-// common to all brokers, or nil if none is known.
-func (t *topology) versions(id int32) *versions {
+// versions returns a broker's API versions. For bootstrap and for a broker that has not responded, it returns the versions common to all
+// brokers, or nil if no broker's versions are known.
+func (t *topology) versions(id int32) *versionRanges {
 	snap := t.snap.Load()
 	if v := snap.brokers[id].versions; v != nil {
 		return v

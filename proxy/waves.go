@@ -11,58 +11,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A wave has a front without a listener. A connection of its mirror's listeners gets that front before it gets a broker, and so
-// before its login.
+// A wave has a front without a listener. A connection to the listeners of the wave's mirror is assigned to that front before it gets a
+// broker, and so before its login.
 
-// split is a mirror's selection with the fronts of its waves. It is immutable.
-type split struct {
+// waveFrontSet holds the rules that assign a mirror's clients to waves, together with the front of each wave. It is immutable.
+type waveFrontSet struct {
 	*waves.Selection
 	fronts map[string]*Front
 }
 
-// SetWaves says which of the front's clients belong to waves, and returns their fronts by name. That of a new wave starts shut,
-// and takes over the open connections at its first Open. SetWaves does not block.
+// SetWaves sets which of the front's clients belong to which wave, and returns the waves' fronts by name. The front of a new wave lets no
+// request pass until its first Open, and takes over the wave's open connections then. SetWaves does not block.
 func (f *Front) SetWaves(s *waves.Selection) map[string]*Front {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	next := &split{s, map[string]*Front{}}
+	next := &waveFrontSet{s, map[string]*Front{}}
 	had := f.waveFronts()
 	for _, name := range s.Waves() {
 		next.fronts[name] = had[name]
 		if had[name] == nil {
-			w := &Front{p: f.p, mirror: name, whole: f, writer: f.writer, twin: f.twin, gates: f.gates}
+			w := &Front{p: f.p, mirror: name, parent: f, writer: f.writer, sourceLedger: f.sourceLedger, policies: f.policies}
 			w.routing.Store(&routing{level: levelShut})
 			next.fronts[name] = w
 		}
 	}
 	if len(next.fronts) > 0 || len(had) > 0 {
-		f.split.Store(next)
-		f.sortSessions()
+		f.waveSet.Store(next)
+		f.assignSessions()
 	}
 	return maps.Clone(next.fronts)
 }
 
 func (f *Front) waveFronts() map[string]*Front {
-	if s := f.split.Load(); s != nil {
+	if s := f.waveSet.Load(); s != nil {
 		return s.fronts
 	}
 	return nil
 }
 
-// root returns the front that has the listeners and the source.
+// root returns the mirror's own front, which has the listeners and the source. That is f itself, unless f is a wave's front.
 func (f *Front) root() *Front {
-	if f.whole != nil {
-		return f.whole
+	if f.parent != nil {
+		return f.parent
 	}
 	return f
 }
 
-// family returns a root and the fronts of its waves.
-func (f *Front) family() []*Front { return slices.AppendSeq([]*Front{f}, maps.Values(f.waveFronts())) }
+// withWaves returns the mirror's front f and the fronts of its waves.
+func (f *Front) withWaves() []*Front {
+	return slices.AppendSeq([]*Front{f}, maps.Values(f.waveFronts()))
+}
 
-// frontFor returns the front of one of a root's clients.
+// frontFor returns the front of client c's wave, or the mirror's front f if c belongs to no wave.
 func (f *Front) frontFor(c clients.Client) *Front {
-	if s := f.split.Load(); s != nil {
+	if s := f.waveSet.Load(); s != nil {
 		if w := s.fronts[s.OfClient(c)]; w != nil {
 			return w
 		}
@@ -70,70 +72,71 @@ func (f *Front) frontFor(c clients.Client) *Front {
 	return f
 }
 
-// sortSessions gives each session of f's listeners the front of its client's wave, or else f, the mirror's own front. If that front
-// leads to another cluster, the session follows as after a switch.
-func (f *Front) sortSessions() {
-	for _, l := range f.p.engine.loops {
+// assignSessions gives each session of f's listeners the front of its client's wave, or else f, the mirror's own front. If the new front
+// leads to another cluster, the session moves as after a switch.
+func (f *Front) assignSessions() {
+	for _, l := range f.p.pool.loops {
 		l.Post(func() {
 			for s := range l.sessions {
-				if s.listener.front != f || s.visit.client == nil {
+				if s.listener.front != f || s.frontState.client == nil {
 					continue
 				}
-				to := f.frontFor(*s.visit.client)
+				to := f.frontFor(*s.frontState.client)
 				if to == s.front {
 					continue
 				}
 				if s.route != nil && to.routing.Load().route == nil && s.front == f {
-					// The wave's front has no route to a cluster yet, so it would stall a client that f is serving. It takes the
-					// session over at its first Open.
+					// The wave's front has no route to a cluster yet, so it would stall a client that f is serving. The wave's front takes
+					// the session over at its first Open.
 					continue
 				}
-				s.join(to)
-				s.gateChanged()
+				s.setFront(to)
+				s.frontChanged()
 			}
 		})
 	}
 }
 
-// shared chooses a wave's first route, which is a cluster and the handler through which clients see it. It prefers the route of the
-// mirror's front (f.whole) to own if the two are alike, because a new route would make the wave's connections move as in a switch.
-func (f *Front) shared(own *route) *route {
-	r := f.whole.routing.Load().route
+// sharedRoute chooses the first route of a wave's front. It returns the route of the mirror's front if that route is equivalent to own, and
+// otherwise own. A new route would make the wave's connections move as in a switch.
+func (f *Front) sharedRoute(own *route) *route {
+	r := f.parent.routing.Load().route
 	if r == nil {
 		// The mirror's front has never been open, so it has no route to share.
 		return own
 	}
-	// A plain route's handler knows nothing of its front, so it can serve the wave's clients too.
+	// A plain route's handler has no state that belongs to one front, so it can serve the wave's clients too.
 	if r.plain && own.plain && r.cluster == own.cluster {
 		return r
 	}
 	return own
 }
 
-// needsNoSource reports whether all of a root's clients are on the destination.
+// needsNoSource reports whether the mirror's front f and the fronts of all its waves pass their clients to the destination.
 func (f *Front) needsNoSource() bool {
-	return !slices.ContainsFunc(f.family(), func(f *Front) bool { return !f.showsDestination() })
+	return !slices.ContainsFunc(f.withWaves(), func(f *Front) bool { return !f.showsDestination() })
 }
 
-func (s *session) join(f *Front) {
+func (s *session) setFront(f *Front) {
 	for front, by := range map[*Front]int64{s.front: -1, f: 1} {
-		front.tally.open.Add(by)
+		front.stats.open.Add(by)
 		if s.upstream != nil {
-			front.tally.routed.Add(by)
+			front.stats.routed.Add(by)
 		}
 	}
 	s.front = f
-	s.visit.settling = settling{}
+	s.frontState.settle = settleState{}
 	if s.swap != nil {
 		s.swap.front.Store(f)
 	}
-	s.beginHearing()
+	s.beginSampling()
 }
 
-// identify gives a session its front, by the header of its first request. It returns false if more of that must come first.
+// identify assigns the session to its front, by the client id in its first request. It returns false if more of that request's header must
+// arrive first.
 func (s *session) identify() bool {
 	f := s.listener.front
-	if f == nil || s.visit.client != nil {
+	if f == nil || s.frontState.client != nil {
 		return true
 	}
 	const at = protocol.FrameSizeLen + minRequest + 2
@@ -151,9 +154,9 @@ func (s *session) identify() bool {
 	if s.cert != nil {
 		c.Subject = s.cert.Subject.String()
 	}
-	s.visit.client = c
+	s.frontState.client = c
 	if f.frontFor(*c) != f {
-		s.join(f.frontFor(*c))
+		s.setFront(f.frontFor(*c))
 	}
 	return true
 }

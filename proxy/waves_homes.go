@@ -18,7 +18,8 @@ import (
 
 var _ guard.Housed = (*exchange)(nil)
 
-// homes returns nil unless the session's front is apart from a sibling.
+// homes returns the table that says on which cluster each topic and group is in use. It returns nil unless the session's front is on
+// another cluster than some other mirror or wave with the same source.
 func (s *session) homes() waves.Homes {
 	if r := s.rules(); r != nil {
 		return r.Homes
@@ -26,8 +27,8 @@ func (s *session) homes() waves.Homes {
 	return nil
 }
 
-// needsHomes reports whether the guard must see a request, because it may be about what lives on the other cluster. On the
-// destination, most commits are for a group that is at home, and are not decoded.
+// needsHomes reports whether the guard must check a request, because the request may be about a topic or group that is in use on the other
+// cluster. On the destination, most commits are for a group that is in use there, and are not decoded.
 func (s *session) needsHomes(key int16, group string) bool {
 	h := s.homes()
 	if h == nil || !guard.NeedsHomes(key, s.route.side) {
@@ -38,15 +39,17 @@ func (s *session) needsHomes(key int16, group string) bool {
 	}
 	home, sure := h.Group(group)
 	if home.Away(s.route.side) {
-		// The group lives on the other cluster, or is being moved.
+		// The group is in use on the other cluster, or is being moved.
 		return true
 	}
-	// If only the source can tell where the group lives, the guard must ask, unless this connection has used the group here.
+	// If only the source has the information where the group is in use, the guard must query the source. That is unnecessary if this
+	// connection has already used the group on this cluster.
 	return !sure && !s.joined(group)
 }
 
-// writesAfar reports whether a fact is a write to the copy of a topic that stays. That is refused, so it is no use of the topic.
-func (s *session) writesAfar(f waves.Fact) bool {
+// writesToCopy reports whether f describes a write to the destination's copy of a topic whose clients are still on the source. Such a write
+// is refused, so it doesn't count as a use of the topic.
+func (s *session) writesToCopy(f waves.Fact) bool {
 	h := s.homes()
 	if h == nil || f.Kind != waves.Writes || s.route.side != epoch.SideDestination {
 		return false
@@ -62,7 +65,7 @@ func (s *session) writesAfar(f waves.Fact) bool {
 }
 
 func (s *session) joined(group string) bool {
-	_, known := s.visit.watch.facts[waves.Fact{Kind: waves.Joins, Name: group}]
+	_, known := s.frontState.usage.facts[waves.Fact{Kind: waves.Joins, Name: group}]
 	return known
 }
 
@@ -73,7 +76,7 @@ func (x *exchange) Homes() (waves.Homes, epoch.Side) { return x.s.homes(), x.s.r
 func (x *exchange) Joined(group string) bool { return x.s.joined(group) }
 
 // Written implements [guard.Housed].
-func (x *exchange) Written() *guard.Written { return &x.s.visit.watch.written }
+func (x *exchange) Written() *guard.Written { return &x.s.frontState.usage.written }
 
 // Aside implements [guard.Housed].
 func (x *exchange) Aside(work func(context.Context), then func()) {
@@ -85,17 +88,19 @@ func (x *exchange) Aside(work func(context.Context), then func()) {
 	}
 }
 
-// RefusedFromAfar implements [guard.Housed]. It logs the reason, because many answers have no room for it.
+// RefusedFromAfar implements [guard.Housed]. It logs why a request for a topic or group of the other cluster was refused, because many
+// responses have no field for the reason.
 func (x *exchange) RefusedFromAfar(why string) {
 	s := x.s
 	level, skipped := s.route.topology.refusals.next(time.Now())
 	s.log.Log(context.Background(), level, "a client is refused what lives on the other cluster", "why", why,
-		"client", s.visit.client.ID, "api", kmsg.NameForKey(x.hdr.Key), "more_like_it", skipped)
+		"client", s.frontState.client.ID, "api", kmsg.NameForKey(x.hdr.Key), "more_like_it", skipped)
 }
 
-// beforeFence returns the edit of a ListOffsets answer on the source. Other mirrors' topics go on growing behind the fence, and the
-// switch has noted their ends by then (W31). So a client must ask again for a later one.
-func (s *session) beforeFence(version int16) moved.Edit {
+// refuseOffsetsInFence returns the edit for a ListOffsets response from the source. If a switch makes requests wait by the time of the
+// response, or has moved the front, the edit replaces the offsets with a retriable error. Other mirrors' topics go on growing during the
+// switch, so the offsets could lie beyond the end offsets that the switch has stored (W31).
+func (s *session) refuseOffsetsInFence(version int16) moved.Edit {
 	return func(body []byte) ([]byte, error) {
 		if g := s.front.routing.Load(); g.level != levelShut && g.route == s.route {
 			return body, nil

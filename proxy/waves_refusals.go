@@ -9,21 +9,21 @@ import (
 
 var _ virtual.Doorkeeper = (*exchange)(nil)
 
-// Refusals returns what the fronts have lately refused their clients because it lives on the other cluster.
-func (p *Proxy) Refusals() []waves.Refusal { return p.strays.All() }
+// Refusals returns the requests that the fronts have lately refused because their topic or group is in use on the other cluster.
+func (p *Proxy) Refusals() []waves.Refusal { return p.refusals.All() }
 
 // TurnedAway implements [virtual.Doorkeeper].
-func (x *exchange) TurnedAway(what string) { x.s.turnedAway(x.hdr.Key, what) }
+func (x *exchange) TurnedAway(what string) { x.s.recordRefusal(x.hdr.Key, what) }
 
-func (s *session) turnedAway(key int16, what string) {
-	if c := s.visit.client; c != nil && s.homes() != nil {
-		s.p.strays.Note(waves.Refusal{
+func (s *session) recordRefusal(key int16, what string) {
+	if c := s.frontState.client; c != nil && s.homes() != nil {
+		s.p.refusals.Note(waves.Refusal{
 			Wave:   s.front.mirror,
 			Client: c.ID,
 			Host:   c.Host,
 			API:    kmsg.NameForKey(key),
 			What:   what,
-			At:     s.active.UTC(),
+			At:     s.lastActive.UTC(),
 		})
 	}
 }

@@ -12,37 +12,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// SetRules says what the front refuses on the source, from the next request on. The rules close the topics and groups that another
-// mirror or wave has moved to the destination, or is moving. While the front has rules, it also notes what its clients do in
-// [Proxy.Uses]. r may be nil. SetRules does not block.
+// SetRules sets what the front refuses on the source, from the next request on. The rules close the topics and groups that another mirror
+// or wave has moved to the destination, or is moving. While the front has rules, it also stores in [Proxy.Uses] which topics and groups its
+// clients use. r may be nil. SetRules does not block.
 func (f *Front) SetRules(r *waves.Rules) {
 	if !reflect.DeepEqual(r, f.rules.Load()) {
 		f.rules.Store(r)
 	}
 }
 
-// Uses returns the table in which the fronts note what their clients do.
+// Uses returns the table in which the fronts store which topics, groups and transactional ids their clients use.
 func (p *Proxy) Uses() *waves.Table { return &p.uses }
 
-// settling is a session's part in [Front.Settle].
-type settling struct {
-	round  int64 // the newest in which its open writes were marked
-	paused bool  // its next request waits until they can be
+// settleState is the state of one connection during [Front.Settle], which waits until the source has handled the writes that were already
+// passed on.
+type settleState struct {
+	round  int64 // the newest call of Settle for which the session's open writes were marked
+	paused bool  // the client's next request waits until the open writes can be marked
 }
 
-// Settle returns nil once the source has handled every write that the front had let in before the call, and that may touch what
-// its rules close. Unlike Fence, it holds a client back only until the request that it is sending is on its way.
+// Settle waits for the writes that the front had accepted before the call, and that may touch a topic or group which the front's rules
+// close. It returns nil once the source has handled them all. Unlike Fence, it makes a client wait only until the request that the client
+// is sending has been passed on.
 func (f *Front) Settle(ctx context.Context) error {
-	if err := f.settles.Take(ctx); err != nil {
+	if err := f.settleLock.Take(ctx); err != nil {
 		return err
 	}
-	defer f.settles.End()
-	f.round++
-	for round := f.round; ; backoff.Sleep(ctx, fencePoll) {
+	defer f.settleLock.End()
+	f.settleRound++
+	for round := f.settleRound; ; backoff.Sleep(ctx, fencePoll) {
 		over := ctx.Err() != nil
 		busy, err := f.p.onLoops(func(l *loop) (n int) {
 			f.sessionsOn(l, func(s *session) {
-				if s.unsettledSince(round, over) {
+				if s.hasUnsettledWrites(round, over) {
 					n++
 				}
 			})
@@ -63,34 +65,36 @@ func (f *Front) Settle(ctx context.Context) error {
 	}
 }
 
-// unsettledSince reports whether the broker may still handle a write that the session had let in when it first heard of a round, which
-// is one call of Settle. over says that this call has run out of time.
-func (s *session) unsettledSince(round int64, over bool) bool {
+// hasUnsettledWrites reports whether the broker may still handle a write that the session had accepted when this call of Settle first
+// reached it. round identifies the call of Settle, and over says that the call has run out of time.
+func (s *session) hasUnsettledWrites(round int64, over bool) bool {
 	s.enter()
 	defer s.leave()
-	st := &s.visit.settling
+	st := &s.frontState.settle
 	st.paused = false
 	if s.upstream == nil || s.route.side != epoch.SideSource {
 		return false
 	}
 	if st.round != round {
-		aside := s.producesAside()
-		counts := func(key int16) bool { return switched.KindOf(key).Changes() && (!aside || key != protocol.KeyProduce) }
-		sending := s.req.midFrame() || s.fifo.unproven
+		noMovingTopic := s.writesNoMovingTopic()
+		counts := func(key int16) bool {
+			return switched.KindOf(key).Changes() && (!noMovingTopic || key != protocol.KeyProduce)
+		}
+		sending := s.req.midFrame() || s.inflight.newestIsAcks0
 		r := &s.req
-		if aside {
-			// The session writes no topic that is leaving, and the rules will refuse one that the rest of a Produce names. So Settle
-			// waits only for a half-read request of another API. r.watched marks a Produce that streams.
-			streamsOther := r.left > 0 && !r.watched
+		if noMovingTopic {
+			// The session writes no topic that is leaving the source, and the rules will refuse such a topic in the rest of a Produce. So
+			// Settle waits only for a half-read request of another API.
+			streamsOther := r.left > 0 && !r.isProduce
 			buffersOther := r.size > 0 && r.head.key != protocol.KeyProduce
 			sending = streamsOther || buffersOther
 		}
 		if sending {
-			s.prove()
+			s.sendProbe()
 			if s.closed {
-				return true // it may be an orphan now
+				return true // the broker may still handle the closed session's writes
 			}
-			sending = s.req.midFrame() || s.fifo.unproven
+			sending = s.req.midFrame() || s.inflight.newestIsAcks0
 		}
 		writes := func(x *exchange) bool { return x != nil && counts(x.hdr.Key) }
 		if sending || writes(s.x) || writes(s.waiting) {
@@ -98,38 +102,38 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 			return true
 		}
 		st.round = round
-		for a := range s.fifo.all {
-			// Settle waits for the response to each write. A Produce with acks=0 gets none, so the response to the next request
-			// (a.proves) stands in for it.
-			provesProduce := a.proves && !aside
-			a.settles = provesProduce || counts(a.key)
+		for a := range s.inflight.all {
+			// Settle waits for the response to each write. A Produce with acks=0 gets none, so Settle waits for the response to the next
+			// request instead.
+			provesProduce := a.afterAcks0 && !noMovingTopic
+			a.settleWaits = provesProduce || counts(a.key)
 		}
 	}
-	for a := range s.fifo.all {
-		if a.settles {
+	for a := range s.inflight.all {
+		if a.settleWaits {
 			return true
 		}
 	}
 	return false
 }
 
-// producesAside reports whether the session is known to have written no topic that is leaving the source. Its records may
-// take long, as under a quota, and are no concern of that switch.
-func (s *session) producesAside() bool {
+// writesNoMovingTopic reports whether the session is known to have written no topic that is leaving the source. The switch of those topics
+// then need not wait for the session's records, which may take long, as under a quota.
+func (s *session) writesNoMovingTopic() bool {
 	r := s.rules()
-	w := &s.visit.watch
+	w := &s.frontState.usage
 	if r == nil || w.missed {
-		// The front notes a Produce's topics only while it has rules. It has none, or a Produce has passed without any (missed), so the
+		// The front remembers a Produce's topics only while it has rules. It has no rules now, or had none when a Produce passed, so the
 		// session may have written any topic.
 		return false
 	}
-	// facts has what the broker has allowed the client to do, and asked has the writes that it has yet to allow.
-	return stayPut(r, w.facts) && stayPut(r, w.asked)
+	// facts has what the broker has authorised the client to do, and unconfirmed has the writes that the broker has not authorised yet.
+	return noMovingTopics(r, w.facts) && noMovingTopics(r, w.unconfirmed)
 }
 
-// stayPut reports whether the facts, which say what a client has done, name no write to a topic that is leaving the source. A session
-// keeps only sessionFacts of them, so a full set proves nothing.
-func stayPut(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
+// noMovingTopics reports whether facts, which say what a client has done, contain no write to a topic that is leaving the source. A session
+// keeps at most sessionFacts of them, so the result for a full set is false.
+func noMovingTopics(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 	if len(facts) >= sessionFacts {
 		return false
 	}
@@ -148,17 +152,18 @@ func stayPut(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 			return false
 		}
 		if r.Homes != nil && r.Homes.Topic(name, id).Moving {
-			// A switch is moving the topic. r.Topic misses one that is too new for the ledger, but Homes knows which wave selects it.
+			// A switch is moving the topic. r.Topic misses a topic that is too new to be in the ledger, but r.Homes can find the wave that
+			// selects it.
 			return false
 		}
 	}
 	return true
 }
 
-// withholds reports whether the client must not get the records in a response. While a switch makes this front's requests wait, other
-// mirrors' topics go on growing. A long poll would carry their reader past the offsets that the switch copies, and the reader would be
-// out of range on the destination (W31).
-func (s *session) withholds(key int16) bool {
+// withholdsRecords reports whether the client must not get the records in a response. While a switch makes this front's requests wait,
+// other mirrors' topics go on growing. A long poll would take their consumer beyond the offsets that the switch copies, and the consumer
+// would be out of range on the destination (W31).
+func (s *session) withholdsRecords(key int16) bool {
 	f := s.front
 	if f == nil || key != protocol.KeyFetch {
 		return false
@@ -177,9 +182,9 @@ func (s *session) withholds(key int16) bool {
 	return g.level == levelShut || g.route != s.route
 }
 
-// withhold replaces the records of an answer that has not begun.
-func (s *session) withhold(a *awaited) {
+// withholdRecords has the response to the Fetch a replaced with one without records. The response must not have begun to stream.
+func (s *session) withholdRecords(a *inflightRequest) {
 	version := a.version
 	a.kind = respRewrite
-	a.edit = func([]byte) ([]byte, error) { return s.noRecords(version), nil }
+	a.edit = func([]byte) ([]byte, error) { return s.noRecordsBody(version), nil }
 }

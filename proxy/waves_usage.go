@@ -15,26 +15,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 )
 
-// A front with rules notes what each client writes and reads. The guard names the topics of every Produce anyway. Of the other
-// requests a sample is buffered: a client repeats itself, and a request that names something new mostly has a new size.
+// A front with rules (SetRules) stores which topics and groups each client uses. Package guard reads the topics of every Produce anyway. Of
+// the other requests, only a sample is buffered. That is enough because a client repeats its requests, and a request with a new name mostly
+// has a new size.
 
-// watch is a session's part in that.
-type watch struct {
-	rules   *waves.Rules // under which the client has last named all that it reads
+// usageState holds the topics, groups and transactional ids that the client of one connection has used, and the state of the sampling that
+// finds them. Waves need this to decide what must move together, and which writes a switch must wait for.
+type usageState struct {
+	rules   *waves.Rules // the rules that applied when the client last sent a full Fetch, which lists all its topics
 	facts   map[waves.Fact]struct{}
 	renewed time.Time
 	missed  bool // a Produce that passed without rules may be under way, so facts may lack its topics
-	// asked has the topics of writes that the broker has yet to allow. They count for no wave, but a switch must wait for them.
-	asked map[waves.Fact]struct{}
-	// shares has the topics of the share session. It is nil until the client has named them all.
+	// unconfirmed has the topics of writes that the broker has not authorised yet. They don't count as used by any wave, but a switch must
+	// wait for these writes.
+	unconfirmed map[waves.Fact]struct{}
+	// shares has the topics of the share session. It is nil until the client has opened a share session, and so has listed all its topics.
 	shares map[[16]byte]bool
 
 	written guard.Written
 
-	period time.Time // when the sample began
+	period time.Time // when the current sampling period began
 	sample []requestShape
 }
 
+// requestShape is the API key and the size of a request that was sampled. A later request with the same key and size is assumed to use the
+// same topics and groups, and is not sampled again in that period.
 type requestShape struct {
 	key  int16
 	size int32
@@ -42,14 +47,15 @@ type requestShape struct {
 
 const (
 	samplePeriod = 10 * time.Second
-	sampleSize   = 16 // requests of one API in a period
-	// sessionFacts bounds a session's memory. Further facts go to the table each time.
+	sampleSize   = 16 // the most requests of one API that are sampled in a period
+	// sessionFacts limits how many uses of topics and groups a session remembers. Further uses are stored in [Proxy.Uses] each time that
+	// they occur.
 	sessionFacts = 1024
 )
 
 var _ guard.Door = (*session)(nil)
 
-// rules returns nil unless the session's front has any.
+// rules returns the rules of the session's front (SetRules), or nil if there are none.
 func (s *session) rules() *waves.Rules {
 	if f := s.front; f != nil {
 		return f.rules.Load()
@@ -57,7 +63,7 @@ func (s *session) rules() *waves.Rules {
 	return nil
 }
 
-// Closed returns the rules if the session leads to the source, and otherwise nil.
+// Closed returns the rules that close topics and groups on the source, if the session is connected to the source. Otherwise it returns nil.
 func (s *session) Closed() *waves.Rules {
 	if s.route.side != epoch.SideSource {
 		return nil
@@ -68,8 +74,9 @@ func (s *session) Closed() *waves.Rules {
 // Closed implements [guard.Exchange].
 func (x *exchange) Closed() *waves.Rules { return x.s.Closed() }
 
-// brief tells the guard of a Produce whom to tell what it sees, and what is closed.
-func (s *session) brief(p *guard.Produce) {
+// configureGuard prepares the guard p for reading a Produce. It sets the session as the receiver of the request's topics, and sets which
+// topics are closed.
+func (s *session) configureGuard(p *guard.Produce) {
 	p.Writer = s
 	p.Door = nil
 	p.Closed = nil
@@ -77,86 +84,89 @@ func (s *session) brief(p *guard.Produce) {
 		p.Closed = s.Closed()
 		p.Door = s
 	} else {
-		s.visit.watch.missed = true
+		s.frontState.usage.missed = true
 	}
 }
 
 // Knows implements [guard.Door].
 func (s *session) Knows(kind waves.Kind, byID bool, name []byte) bool {
-	if _, known := s.visit.watch.facts[waves.Fact{Kind: kind, ByID: byID, Name: string(name)}]; known {
+	if _, known := s.frontState.usage.facts[waves.Fact{Kind: kind, ByID: byID, Name: string(name)}]; known {
 		return true
 	}
-	return s.writesAfar(waves.Fact{Kind: kind, ByID: byID, Name: string(name)})
+	return s.writesToCopy(waves.Fact{Kind: kind, ByID: byID, Name: string(name)})
 }
 
-// noteAllowed returns the edit that notes a request's facts once the broker has allowed them, or nil if none is new. Otherwise
-// anybody could hold up a switch, or close a group on the source, by naming it.
-func (s *session) noteAllowed(key, version int16, facts []waves.Fact) moved.Edit {
+// recordIfAllowed returns a response edit that stores the request's uses of topics and groups (facts), if the broker has authorised them.
+// It returns nil if none of the uses is new. Without the broker's authorisation, anybody could delay a switch, or close a group on the
+// source, just by naming it in a request.
+func (s *session) recordIfAllowed(key, version int16, facts []waves.Fact) moved.Edit {
 	facts = slices.DeleteFunc(facts, func(f waves.Fact) bool {
-		_, known := s.visit.watch.facts[f]
+		_, known := s.frontState.usage.facts[f]
 		return known
 	})
 	if len(facts) == 0 {
 		return nil
 	}
-	return func(answer []byte) ([]byte, error) {
-		for _, f := range guard.Allowed(key, version, answer, facts) {
-			s.noteFact(f)
+	return func(response []byte) ([]byte, error) {
+		for _, f := range guard.Allowed(key, version, response, facts) {
+			s.recordFact(f)
 		}
-		return answer, nil
+		return response, nil
 	}
 }
 
-// noteWrites is noteAllowed for a Produce. One with acks=0 has no answer to wait for, and its writer must not be overlooked.
-func (s *session) noteWrites(p *guard.Produce, version int16, answered bool) moved.Edit {
-	w := &s.visit.watch
-	if answered {
+// recordWrites is like recordIfAllowed, for a Produce. The topics of a Produce with acks=0 are stored at once, because no response will
+// come, and the producer must not be overlooked.
+func (s *session) recordWrites(p *guard.Produce, version int16, hasResponse bool) moved.Edit {
+	w := &s.frontState.usage
+	if hasResponse {
 		for _, f := range p.News {
-			if w.asked == nil {
-				w.asked = map[waves.Fact]struct{}{}
+			if w.unconfirmed == nil {
+				w.unconfirmed = map[waves.Fact]struct{}{}
 			}
-			if len(w.asked) < sessionFacts {
-				w.asked[f] = struct{}{}
+			if len(w.unconfirmed) < sessionFacts {
+				w.unconfirmed[f] = struct{}{}
 			}
 		}
-		return s.noteAllowed(protocol.KeyProduce, version, p.News)
+		return s.recordIfAllowed(protocol.KeyProduce, version, p.News)
 	}
 	for _, f := range p.News {
-		s.noteFact(f)
+		s.recordFact(f)
 	}
 	return nil
 }
 
-func (s *session) noteFact(f waves.Fact) {
-	w := &s.visit.watch
+func (s *session) recordFact(f waves.Fact) {
+	w := &s.frontState.usage
 	if w.facts == nil {
 		w.facts = map[waves.Fact]struct{}{}
-		w.renewed = s.active
+		w.renewed = s.lastActive
 	}
 	if len(w.facts) < sessionFacts {
 		w.facts[f] = struct{}{}
 	}
-	s.p.uses.Note(*s.visit.client, f, s.active)
+	s.p.uses.Note(*s.frontState.client, f, s.lastActive)
 }
 
-// renewFacts keeps all that a client has done up to date while it is there. A reader of an idle topic never names it again.
+// renewFacts refreshes the time of all the client's uses in [Proxy.Uses] while the client is active. This is needed because a consumer's
+// incremental Fetch never names an idle topic again.
 func (s *session) renewFacts() {
-	if w := &s.visit.watch; s.active.Sub(w.renewed) >= waves.Renewal && s.rules() != nil {
-		w.renewed = s.active
+	if w := &s.frontState.usage; s.lastActive.Sub(w.renewed) >= waves.Renewal && s.rules() != nil {
+		w.renewed = s.lastActive
 		for f := range w.facts {
-			s.p.uses.Note(*s.visit.client, f, s.active)
+			s.p.uses.Note(*s.frontState.client, f, s.lastActive)
 		}
 	}
 }
 
-// looksInto reports whether a request must be buffered for lookInto.
-func (s *session) looksInto(h requestHead) bool {
+// needsUsage reports whether a request must be buffered for readUsage.
+func (s *session) needsUsage(h requestHead) bool {
 	r := s.rules()
-	w := &s.visit.watch
+	w := &s.frontState.usage
 	if r == nil {
 		return false
 	}
-	if h.key == protocol.KeyProduce { // it may have to wait for its topic's home
+	if h.key == protocol.KeyProduce { // The Produce may have to wait until it is known on which cluster its topic is in use.
 		return r.Homes != nil && s.route.side == epoch.SideDestination
 	}
 	closed := s.route.side == epoch.SideSource && len(r.Topics)+len(r.Groups) > 0
@@ -168,17 +178,17 @@ func (s *session) looksInto(h requestHead) bool {
 		// The front must know all topics of a share session, so it reads each of the session's requests.
 		return true
 	case r.Homes != nil && guard.NeedsHomes(h.key, s.route.side):
-		// The request may be about a topic or a group that lives on the other cluster.
+		// The request may be about a topic or a group that is in use on the other cluster.
 		return true
 	case h.key != protocol.KeyFetch && h.key != protocol.KeyInitProducerID && !guard.NamesGroup(h.key):
 		// Such a request matters only if it may change a topic that is closed on the source.
 		return closed && guard.ChangesTopics(h.key)
 	}
 	// While nothing is closed, a sample of the requests is enough to learn what the client uses.
-	return closed || w.samples(h, s.active)
+	return closed || w.wantsSample(h, s.lastActive)
 }
 
-func (w *watch) samples(h requestHead, now time.Time) bool {
+func (w *usageState) wantsSample(h requestHead, now time.Time) bool {
 	if now.Sub(w.period) >= samplePeriod {
 		w.period = now
 		w.sample = w.sample[:0]
@@ -195,52 +205,53 @@ func (w *watch) samples(h requestHead, now time.Time) bool {
 	return taken < sampleSize
 }
 
-// lookInto notes what a whole request names, and decides whether the guard must see it.
-func (s *session) lookInto(x *exchange, h requestHead) {
+// readUsage reads which topics and groups a buffered request uses, and decides whether the guard must check the request.
+func (s *session) readUsage(x *exchange, h requestHead) {
 	r := s.rules()
-	w := &s.visit.watch
-	if r == nil || !h.looked {
+	w := &s.frontState.usage
+	if r == nil || !h.forUsage {
 		return
 	}
 	if h.key == protocol.KeyProduce {
 		x.guarded = s.req.produce.Homeless
 		return
 	}
-	if w.samples(h, s.active) {
+	if w.wantsSample(h, s.lastActive) {
 		w.sample = append(w.sample, requestShape{h.key, int32(h.size)})
 	}
 	body := x.frame[x.hdr.HeaderLen:]
 	closed := s.Closed()
 	if h.key == protocol.KeyFetch {
-		s.lookIntoFetch(x, body, r)
+		s.readFetchUsage(x, body, r)
 		return
 	}
 	if h.key == protocol.KeyShareFetch {
-		s.lookIntoShareFetch(x, body)
+		s.readShareFetchUsage(x, body)
 		return
 	}
 	if h.key == protocol.KeyListOffsets {
 		x.guarded = true
-		x.amend = s.beforeFence(h.version)
+		x.amend = s.refuseOffsetsInFence(h.version)
 		return
 	}
 	group, transaction := guard.Names(x.hdr, body)
-	// closed has the topics and groups that other mirrors or waves have moved off the source, or are moving. It is nil on the
-	// destination. Package guard must refuse a change to those, or to anything else that lives on the other cluster, because the broker
-	// would accept it and it would be lost.
+	// closed has the topics and groups that other mirrors or waves have moved off the source, or are moving. It is nil on the destination.
+	// Package guard must refuse a change to them, or to anything else that is in use on the other cluster. The broker would accept the
+	// change, and the change would be lost.
 	mayTouchClosed := closed != nil && (guard.ChangesTopics(h.key) || closed.Groups[string(group)] != "")
 	if mayTouchClosed || s.needsHomes(h.key, string(group)) {
 		x.guarded = true
 	}
 	facts := []waves.Fact{{Kind: waves.Transacts, Name: string(transaction)}, {Kind: waves.Joins, Name: string(group)}}
-	x.amend = s.noteAllowed(h.key, h.version, slices.DeleteFunc(facts, func(f waves.Fact) bool { return f.Name == "" }))
+	x.amend = s.recordIfAllowed(h.key, h.version, slices.DeleteFunc(facts, func(f waves.Fact) bool { return f.Name == "" }))
 }
 
-// lookIntoFetch ends a fetch session that may hold topics which were not seen under the rules r. The client then names them all.
-func (s *session) lookIntoFetch(x *exchange, body []byte, r *waves.Rules) {
+// readFetchUsage reads which topics a Fetch uses. It ends a fetch session that may contain topics which were not seen under the rules r.
+// The client then sends a full Fetch with all its topics.
+func (s *session) readFetchUsage(x *exchange, body []byte, r *waves.Rules) {
 	var q protocol.FetchRequest
 	if q.Decode(x.hdr.Version, body) != nil {
-		return // the broker refuses it
+		return // the broker will refuse the request
 	}
 	kind := waves.Reads
 	if q.IsolationLevel == 1 {
@@ -254,22 +265,22 @@ func (s *session) lookIntoFetch(x *exchange, body []byte, r *waves.Rules) {
 		_, c, _ := s.Closed().Topic(t.Name, t.ID)
 		return c.Moved
 	})
-	w := &s.visit.watch
+	w := &s.frontState.usage
 	if q.SessionEpoch <= 0 {
 		w.rules = r
 		x.guarded = refused
 	} else if refused || w.rules != r {
-		x.local = noFetchSession(x.hdr.Version)
+		x.localResponse = noFetchSession(x.hdr.Version)
 		return
 	}
-	x.amend = s.noteAllowed(x.hdr.Key, x.hdr.Version, facts)
+	x.amend = s.recordIfAllowed(x.hdr.Key, x.hdr.Version, facts)
 }
 
-// lookIntoShareFetch ends a share session only if its topics are not known or one has moved, because its records are then
-// delivered again.
-func (s *session) lookIntoShareFetch(x *exchange, body []byte) {
+// readShareFetchUsage reads which topics a ShareFetch uses. It ends the share session only if the session's topics are unknown or one of
+// them has moved, because ending it makes the broker deliver its records again.
+func (s *session) readShareFetchUsage(x *exchange, body []byte) {
 	q := kmsg.NewPtrShareFetchRequest()
-	w := &s.visit.watch
+	w := &s.frontState.usage
 	if protocol.DecodeBody(x.hdr.Version, body, q) != nil || q.ShareSessionEpoch < 0 {
 		return
 	}
@@ -291,8 +302,8 @@ func (s *session) lookIntoShareFetch(x *exchange, body []byte) {
 	if q.ShareSessionEpoch == 0 {
 		x.guarded = x.guarded || refused
 	} else if refused || w.shares == nil {
-		x.local = (&kmsg.ShareFetchResponse{Version: q.Version, ErrorCode: kerr.ShareSessionNotFound.Code}).AppendTo(nil)
+		x.localResponse = (&kmsg.ShareFetchResponse{Version: q.Version, ErrorCode: kerr.ShareSessionNotFound.Code}).AppendTo(nil)
 		return
 	}
-	x.amend = s.noteAllowed(x.hdr.Key, x.hdr.Version, facts)
+	x.amend = s.recordIfAllowed(x.hdr.Key, x.hdr.Version, facts)
 }

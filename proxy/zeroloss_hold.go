@@ -13,28 +13,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A front with a gate tells a client of an offset only when the other cluster has it too. The requests go on streaming, and
-// only their answers wait. Later answers queue behind a held one, and a connection that closes discards them all.
+// With zero loss, a front shows a client an offset only when the other cluster has that offset too. Requests go on streaming, and only
+// their responses are held. Later responses queue behind a held response, and a connection that closes discards them all.
 
-// Protect gives the clients of one side a gate. It must be called before the first Open.
+// Protect turns on zero loss for the clients of one side. g decides when their held responses are released. Protect must be called before
+// the first Open.
 func (f *Front) Protect(side epoch.Side, g zeroloss.Gate) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.gates[side] = g
-	if f.sideOf(side).handlers != nil {
-		f.sideOf(side).handlers.Protect(g)
+	f.policies[side] = g
+	if f.ledgerOf(side).handlers != nil {
+		f.ledgerOf(side).handlers.Protect(g)
 	}
 	if d, ok := g.(zeroloss.Decider); ok {
-		f.sideOf(side.Other()).handlers.UseDecider(d)
+		f.ledgerOf(side.Other()).handlers.UseDecider(d)
 	}
 }
 
-// Recheck offers the held answers to their gates again. It does not block.
+// Recheck makes all sessions check again whether their held responses can be released. It does not block.
 func (f *Front) Recheck() {
-	for _, l := range f.p.engine.loops {
-		if f.p.running.Load() && l.rechecks.CompareAndSwap(false, true) {
+	for _, l := range f.p.pool.loops {
+		if f.p.running.Load() && l.recheckPosted.CompareAndSwap(false, true) {
 			l.Post(func() {
-				l.rechecks.Store(false)
+				l.recheckPosted.Store(false)
 				for s := range l.holding {
 					s.releaseHeld()
 				}
@@ -43,51 +44,55 @@ func (f *Front) Recheck() {
 	}
 }
 
-// heldAnswers is a session's queue.
-type heldAnswers struct {
-	list  []*heldAnswer
-	bytes int
-	timer func() // cancels the one that runs, or is nil
-	rings time.Time
+// heldResponses is the queue of one connection's responses that are held for zero loss, until the other cluster has their records too.
+type heldResponses struct {
+	list        []*heldResponse
+	bytes       int
+	cancelTimer func() // cancels the running timer, or is nil
+	timerAt     time.Time
 }
 
-type heldAnswer struct {
+// heldResponse is one broker response that a front holds for zero loss until the other cluster has its records, together with its deadline
+// and the later responses that wait behind it.
+type heldResponse struct {
 	held.Answer
-	request    requestHead
-	came       time.Time
-	first, due time.Time // both are zero until it is the first
-	graced     bool      // due has been put off
-	head, body []byte    // head begins with the size
-	behind     []byte    // the answers that follow, and need no gate
+	request      requestHead
+	arrivedAt    time.Time
+	firstAt, due time.Time // when the response became the first in the queue, and its deadline; both are zero until then
+	extended     bool      // due has been postponed once
+	head, body   []byte    // head begins with the frame's size field
+	behind       []byte    // the following responses, which wait only to keep the order
 }
 
-// position is what the session's gate has read, or 0.
-func (s *session) position() int64 {
-	if s.route == nil || s.route.gate == nil {
+// journalPosition returns how far the session's release policy has read the zero-loss journal, or 0 without a policy.
+func (s *session) journalPosition() int64 {
+	if s.route == nil || s.route.policy == nil {
 		return 0
 	}
-	return s.route.gate.Position()
+	return s.route.policy.Position()
 }
 
-// gated reports whether the response to a request must be shown to the route's gate, which decides for zero_loss whether the other
-// cluster has its records yet. That is asked when the response begins, so that a gate which has just become active misses none.
-func (s *session) gated(key int16) bool {
-	if s.route == nil || s.route.gate == nil {
+// mayHold reports whether the response to a request may have to be held for zero loss. The route's release policy must then check whether
+// the other cluster has the response's records. mayHold is called when the response begins, so that a policy that has just become active
+// misses no response.
+func (s *session) mayHold(key int16) bool {
+	if s.route == nil || s.route.policy == nil {
 		// The session has no cluster yet, or zero_loss doesn't protect the clients of its cluster.
 		return false
 	}
 	// Only responses that acknowledge or show offsets can be held, and only while zero_loss is turned on.
-	return held.Concerns(key) && s.route.gate.Active()
+	return held.Concerns(key) && s.route.policy.Active()
 }
 
-// answer sends a whole answer, whose first piece is its size and its header. It keeps none of the pieces.
-func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
-	if !s.gated(h.key) {
-		s.toClient(pieces)
+// respond sends a whole response to the client, or holds it for zero loss. pieces[0] has the response's size and header. respond keeps no
+// reference to the pieces.
+func (s *session) respond(h requestHead, q held.Request, pieces [][]byte) {
+	if !s.mayHold(h.key) {
+		s.writeToClient(pieces)
 		return
 	}
 
-	a := held.Answer{Gate: s.route.gate, Key: h.key, Version: h.version, Request: q}
+	a := held.Answer{Gate: s.route.policy, Key: h.key, Version: h.version, Request: q}
 	body := pieces[len(pieces)-1]
 	own := len(pieces) != 2
 	if own {
@@ -98,13 +103,13 @@ func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
 		return
 	}
 
-	// A response passes if the other cluster has all its records. But one to an idempotent Produce (it has q.Headers) joins the queue
-	// if an earlier response is held. Its producer may time out on it and reuse the sequence numbers, so noteOverdue must find its
-	// batches there. Otherwise new records would be acknowledged that the broker drops as duplicates (Z16).
+	// A response passes if the other cluster has all its records. But the response to an idempotent Produce (with q.Headers) joins the
+	// queue if an earlier response is held. The producer may time out on it and reuse the sequence numbers, so reportOverdue must find its
+	// batches in the queue. Otherwise new records would be acknowledged that the broker drops as duplicates (Z16).
 	if a.Passes() && (len(q.Headers) == 0 || len(s.held.list) == 0) {
-		pieces = s.safe(&a, pieces[0], body)
+		pieces = s.safeResponse(&a, pieces[0], body)
 		if pieces != nil {
-			s.toClient(pieces)
+			s.writeToClient(pieces)
 		}
 		return
 	}
@@ -112,14 +117,15 @@ func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
 	if !own {
 		body = slices.Clone(body)
 	}
-	s.held.list = append(s.held.list, &heldAnswer{Answer: a, request: h, came: time.Now(), head: slices.Clone(pieces[0]), body: body})
-	s.keepHeld(len(pieces[0]) + len(body))
+	s.held.list = append(s.held.list, &heldResponse{Answer: a, request: h, arrivedAt: time.Now(), head: slices.Clone(pieces[0]), body: body})
+	s.countHeld(len(pieces[0]) + len(body))
 	s.l.holding[s] = struct{}{}
-	s.watchHeld()
+	s.scheduleRelease()
 }
 
-// safe returns an answer as the client may get it now. It returns nil if it has closed the session.
-func (s *session) safe(a *held.Answer, head, body []byte) [][]byte {
+// safeResponse returns a response as the client may get it now, without the parts that the other cluster doesn't have yet. It returns nil
+// if it has closed the session.
+func (s *session) safeResponse(a *held.Answer, head, body []byte) [][]byte {
 	pieces, err := a.Safe(body)
 	if err != nil {
 		s.close(ReasonInternal, err)
@@ -131,11 +137,11 @@ func (s *session) safe(a *held.Answer, head, body []byte) [][]byte {
 	return withSize(head, pieces)
 }
 
-// toClient writes answers, or parts of them, in their order.
-func (s *session) toClient(pieces [][]byte) {
+// writeToClient writes responses or parts of them to the client, behind any responses that are held.
+func (s *session) writeToClient(pieces [][]byte) {
 	if len(s.held.list) == 0 {
-		if s.ahead {
-			pieces[0] = s.unsent(pieces[0])
+		if s.sentFirstByte {
+			pieces[0] = s.skipFirstByte(pieces[0])
 		}
 		s.client.Writev(pieces)
 		return
@@ -145,122 +151,125 @@ func (s *session) toClient(pieces [][]byte) {
 	}
 }
 
-// queueBehind keeps bytes until the held answers are out.
+// queueBehind keeps b until the held responses have been sent.
 func (s *session) queueBehind(b []byte) {
 	last := s.held.list[len(s.held.list)-1]
 	last.behind = append(last.behind, b...)
-	s.keepHeld(len(b))
+	s.countHeld(len(b))
 }
 
-func (s *session) keepHeld(n int) {
+func (s *session) countHeld(n int) {
 	s.held.bytes += n
 	s.l.Hold(n)
 }
 
-// holdsMuch reports whether the broker must wait, as it does for a slow client.
-func (s *session) holdsMuch() bool {
-	return s.held.bytes > 0 && s.held.bytes > s.p.budget.mark(s.p.limits().ClientOutboundMax)
+// holdsTooMuch reports whether so many bytes of responses are held that reading from the broker must pause, as it does for a slow client.
+func (s *session) holdsTooMuch() bool {
+	return s.held.bytes > 0 && s.held.bytes > s.p.budget.highWater(s.p.limits().ClientOutboundMax)
 }
 
-// muteAfter is how long a connection's later requests go on streaming behind a held answer. A broker takes none meanwhile, and
-// each write that is appended during a hold may time out and be sent again. But at a distance, one at a time would be slow.
+// muteAfter is how long a connection's later requests go on streaming while a response is held. After that they wait, as they would at a
+// broker that has not responded yet. The limit is needed because each write that is appended during a hold may time out and be sent again.
+// It is not zero, because one request at a time would be slow between distant clusters.
 const muteAfter = 500 * time.Millisecond
 
-// muted reports whether the client's next request must wait for a held answer.
+// muted reports whether the client's next request must wait for a held response.
 func (s *session) muted() bool {
-	return len(s.held.list) > 0 && time.Since(s.held.list[0].came) > muteAfter
+	return len(s.held.list) > 0 && time.Since(s.held.list[0].arrivedAt) > muteAfter
 }
 
-// due returns when the first answer has waited long enough. As at a broker, its time begins when the one before it is out.
-func (q *heldAnswers) due() time.Time {
+// due returns the deadline of the first held response. As at a broker, a response's time begins when the response before it has been sent.
+func (q *heldResponses) due() time.Time {
 	a := q.list[0]
 	if a.due.IsZero() {
-		a.first = time.Now()
+		a.firstAt = time.Now()
 	}
-	// The patience of a ListOffsets shrinks when the log's ends become known, so it is computed anew each time.
+	// The time that a ListOffsets may be held shrinks when the log's end offsets become known, so its deadline is computed anew each time.
 	if a.due.IsZero() || a.Key == protocol.KeyListOffsets {
-		a.due = a.first.Add(a.Patience())
+		a.due = a.firstAt.Add(a.Patience())
 	}
 	return a.due
 }
 
-// waits reports whether the first answer has time left. A write gets more once, if its copy is about to go on.
-func (q *heldAnswers) waits() bool {
+// hasTimeLeft reports whether the first held response is still before its deadline. The deadline of a Produce is extended once, if the
+// other cluster has just come back and copying is about to resume.
+func (q *heldResponses) hasTimeLeft() bool {
 	a := q.list[0]
 	due := q.due()
-	if now := time.Now(); !due.After(now) && a.Key == protocol.KeyProduce && !a.graced {
+	if now := time.Now(); !due.After(now) && a.Key == protocol.KeyProduce && !a.extended {
 		a.due = now.Add(a.Gate.Grace())
-		a.graced = true
+		a.extended = true
 	}
 	return a.due.After(time.Now())
 }
 
-// noteOverdue tells the gate of all writes in the queue.
-func (q *heldAnswers) noteOverdue() {
+// reportOverdue reports all writes in the queue to the release policy, because their producers may time out on them.
+func (q *heldResponses) reportOverdue() {
 	for _, a := range q.list {
 		a.Overdue(a.body)
 	}
 }
 
-// watchHeld makes sure that a timer rings when the first answer is overdue, and when it has waited long enough.
-func (s *session) watchHeld() {
+// scheduleRelease makes sure that a timer fires when the first held response becomes overdue, and at its deadline.
+func (s *session) scheduleRelease() {
 	q := &s.held
 	due := q.due()
-	if late := q.list[0].came.Add(overdue.After); !late.After(time.Now()) {
-		// A producer may now take its appended batch for failed, and reuse the sequence numbers. The broker would drop those
-		// records as duplicates, so the gate must know the batch in order not to acknowledge them (Z16).
-		q.noteOverdue()
+	if late := q.list[0].arrivedAt.Add(overdue.After); !late.After(time.Now()) {
+		// A producer may now take its appended batch for failed, and reuse the sequence numbers for new records. The broker would drop
+		// those records as duplicates. The release policy needs the batch, so that it doesn't acknowledge them (Z16).
+		q.reportOverdue()
 	} else if late.Before(due) {
 		due = late
 	}
 
-	if q.timer != nil && !q.rings.After(due) {
-		// The timer that runs will ring in time.
+	if q.cancelTimer != nil && !q.timerAt.After(due) {
+		// The running timer will fire in time.
 		return
 	}
-	if q.timer != nil {
-		q.timer()
+	if q.cancelTimer != nil {
+		q.cancelTimer()
 	}
-	q.timer = s.l.AfterFunc(time.Until(due), func() {
-		q.timer = nil
+	q.cancelTimer = s.l.AfterFunc(time.Until(due), func() {
+		q.cancelTimer = nil
 		s.releaseHeld()
 	})
-	q.rings = due
+	q.timerAt = due
 }
 
-// releaseHeld sends the answers that may pass, and those that have waited long enough without what is not safe.
+// releaseHeld sends the held responses whose records the other cluster now has. It also sends those that have reached their deadline,
+// without the parts that the other cluster doesn't have.
 func (s *session) releaseHeld() {
 	s.enter()
 	defer s.leave()
 	for q := &s.held; len(q.list) > 0; {
 		a := q.list[0]
-		if !a.Passes() && q.waits() {
-			// The other cluster still lacks records that the first response tells of. Later responses must not overtake it.
-			s.watchHeld()
+		if !a.Passes() && q.hasTimeLeft() {
+			// The other cluster still lacks records that the first response acknowledges or shows. Later responses must not overtake it.
+			s.scheduleRelease()
 			return
 		}
 
-		// If the response has run out of time, safe takes out whatever the other cluster still lacks.
-		pieces := s.safe(&a.Answer, a.head, a.body)
+		// If the response has run out of time, safeResponse removes the parts that the other cluster doesn't have yet.
+		pieces := s.safeResponse(&a.Answer, a.head, a.body)
 		if pieces == nil {
 			return
 		}
 		q.list[0] = nil // The array would otherwise keep the response in memory.
 		q.list = q.list[1:]
-		s.keepHeld(-len(a.head) - len(a.body) - len(a.behind))
-		s.active = time.Now()
+		s.countHeld(-len(a.head) - len(a.body) - len(a.behind))
+		s.lastActive = time.Now()
 		s.client.Writev(append(pieces, a.behind))
 	}
 	delete(s.l.holding, s)
 }
 
-// dropHeld discards the answers of a session that has closed.
+// dropHeld discards the held responses of a session that has closed.
 func (s *session) dropHeld() {
-	s.held.noteOverdue()
-	if s.held.timer != nil {
-		s.held.timer()
+	s.held.reportOverdue()
+	if s.held.cancelTimer != nil {
+		s.held.cancelTimer()
 	}
 	s.l.Hold(-s.held.bytes)
-	s.held = heldAnswers{}
+	s.held = heldResponses{}
 	delete(s.l.holding, s)
 }

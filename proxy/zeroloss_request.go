@@ -10,44 +10,46 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 )
 
-// wantedByGate reports whether a request must be buffered, because the hold of an answer depends on it, or because it may have to
-// be refused.
-func (s *session) wantedByGate(key int16) bool {
+// neededByZeroLoss reports whether a request must be buffered for zero loss. That is the case if the hold of the response depends on the
+// request's content, or if the request may have to be refused.
+func (s *session) neededByZeroLoss(key int16) bool {
 	if key == protocol.KeyProduce {
 		// While the copy of a partition stands still, writes to it are refused, so that their retries don't pile up in the log.
-		return s.route.gate != nil && s.route.gate.Stalled()
+		return s.route.policy != nil && s.route.policy.Stalled()
 	}
 	if key == protocol.KeyEndTxn {
-		// The transaction may have a batch whose response was held for too long, and the gate must hear of its end (Z16).
-		return s.gated(protocol.KeyProduce) && !s.route.gate.Overdue().Empty()
+		// The transaction may have a batch whose response was held for too long, so the release policy must learn of the transaction's end
+		// (Z16).
+		return s.mayHold(protocol.KeyProduce) && !s.route.policy.Overdue().Empty()
 	}
-	return held.Reads(key) && s.gated(key)
+	return held.Reads(key) && s.mayHold(key)
 }
 
-// request returns what the hold of the exchange's answer depends on.
-func (x *exchange) request(since int64) held.Request {
+// holdRequest returns the parts of the exchange's request that zero loss needs to decide whether to hold the response.
+func (x *exchange) holdRequest(since int64) held.Request {
 	q := held.Request{Since: since, Withheld: x.withheld}
 	switch key := x.hdr.Key; {
-	case x.s.route == nil || x.s.route.gate == nil:
+	case x.s.route == nil || x.s.route.policy == nil:
 	case key == protocol.KeyProduce:
-		p, _ := x.produceHead() // the guard has read the request
+		p, _ := x.produceHead() // The error is ignored, because the guard has already parsed the request.
 		q.Timeout = p.timeout
 		q.Headers = x.headers
-	case x.s.wantedByGate(key):
+	case x.s.neededByZeroLoss(key):
 		q.Read(key, x.hdr.Version, x.frame[x.hdr.HeaderLen:])
 	}
 	return q
 }
 
-// OnWithheld implements [virtual.Withholder]. Behind another session, that one has the gate.
+// OnWithheld implements [virtual.Withholder]. It returns false in a second session (dialThrough), because the client's own session has the
+// release policy.
 func (x *exchange) OnWithheld(f func(held.Withheld)) bool {
 	x.withheld = f
-	return x.s.route.gate != nil
+	return x.s.route.policy != nil
 }
 
-// beginHeaders has the batch headers of a Produce collected, and reports whether a gate needs them.
+// beginHeaders starts to collect the batch headers of a Produce if zero loss needs them, and reports whether it does.
 func (s *session) beginHeaders(version int16, skip int) bool {
-	if !s.gated(protocol.KeyProduce) {
+	if !s.mayHold(protocol.KeyProduce) {
 		return false
 	}
 	if s.req.headers == nil {
@@ -57,20 +59,20 @@ func (s *session) beginHeaders(version int16, skip int) bool {
 	return true
 }
 
-// followProduce sees each piece of a Produce that streams. It returns false if it has closed the session.
-func (s *session) followProduce(b []byte) bool {
+// feedProduce passes each piece of a streaming Produce to zero loss and to the guard. It returns false if it has closed the session.
+func (s *session) feedProduce(b []byte) bool {
 	if h := s.req.headers; h != nil {
 		h.Feed(b)
 		if s.req.left == 0 {
-			if found := h.End(); len(found) > 0 && s.fifo.len() > 0 {
-				s.fifo.newest().request.Headers = found
+			if found := h.End(); len(found) > 0 && s.inflight.len() > 0 {
+				s.inflight.newest().request.Headers = found
 			}
 		}
 	}
-	return s.watchStreamed(b)
+	return s.guardStreamed(b)
 }
 
-// readHeaders takes those of a whole Produce, before any handler changes them.
+// readHeaders collects the batch headers of a buffered Produce, before any handler changes them.
 func (x *exchange) readHeaders() {
 	if x.s.beginHeaders(x.hdr.Version, minRequest) {
 		x.s.req.headers.Feed(x.frame)
@@ -78,57 +80,62 @@ func (x *exchange) readHeaders() {
 	}
 }
 
-// watchEnding lets the gate hear of the end of a transaction that may have an overdue batch.
-func (x *exchange) watchEnding() {
-	if x.hdr.Key == protocol.KeyEndTxn && x.s.wantedByGate(x.hdr.Key) {
-		x.amend = x.amend.Then(held.Ending(x.s.route.gate, x.hdr.Version, x.frame[x.hdr.HeaderLen:]))
+// reportTxnEnd has the response to an EndTxn reported to the release policy, if the transaction may have a batch whose response was held
+// for too long.
+func (x *exchange) reportTxnEnd() {
+	if x.hdr.Key == protocol.KeyEndTxn && x.s.neededByZeroLoss(x.hdr.Key) {
+		x.amend = x.amend.Then(held.Ending(x.s.route.policy, x.hdr.Version, x.frame[x.hdr.HeaderLen:]))
 	}
 }
 
-// refuseStalled takes the records of partitions that stand still out of a Produce, before any handler sees it.
+// refuseStalled removes from a Produce the records of partitions whose copying stands still, before any handler sees the request. The
+// client gets an error for those partitions.
 func (x *exchange) refuseStalled() {
-	if !x.s.wantedByGate(protocol.KeyProduce) {
+	if !x.s.neededByZeroLoss(protocol.KeyProduce) {
 		return
 	}
-	if body, answer := held.Refuse(x.s.route.gate, x.hdr.Version, x.frame[x.hdr.HeaderLen:]); body != nil {
+	if body, edit := held.Refuse(x.s.route.policy, x.hdr.Version, x.frame[x.hdr.HeaderLen:]); body != nil {
 		x.replace(body)
-		x.amend = answer.Then(x.amend)
+		x.amend = edit.Then(x.amend)
 	}
 }
 
 const (
-	// acks0Period is how often a session tells its gate of a topic that it writes with acks=0, and acks0Topics of how many.
+	// acks0Period is how often a session reports a topic that its client writes with acks=0. acks0Topics is the most topics that a session
+	// reports in one period.
 	acks0Period = 10 * time.Second
 	acks0Topics = 1024
 )
 
-// acks0 has the topics of which a session has told in this period.
-type acks0 struct {
-	period time.Time
-	told   map[string]bool
+// acks0Reports lists the topics for which one connection has lately reported writes with acks=0, which zero loss can't protect. It keeps
+// the connection from reporting a topic more than once in a period.
+type acks0Reports struct {
+	period   time.Time
+	reported map[string]bool
 }
 
-// hearsAcks0 returns what the guard tells of the topics of a Produce without an answer, or nil if nobody asks.
-func (s *session) hearsAcks0() func(byID bool, topic []byte) {
-	if !s.gated(protocol.KeyProduce) || s.visitor == nil {
+// acks0Callback returns the function that the guard calls for each topic of a Produce with acks=0. It returns nil if zero loss doesn't need
+// these topics.
+func (s *session) acks0Callback() func(byID bool, topic []byte) {
+	if !s.mayHold(protocol.KeyProduce) || s.countedAs == nil {
 		return nil
 	}
-	return s.sawAcks0
+	return s.reportAcks0
 }
 
-func (s *session) sawAcks0(byID bool, topic []byte) {
-	a := &s.visit.acks0
-	if a.told == nil || s.active.Sub(a.period) >= acks0Period {
-		a.period = s.active
-		a.told = map[string]bool{}
+func (s *session) reportAcks0(byID bool, topic []byte) {
+	a := &s.frontState.acks0
+	if a.reported == nil || s.lastActive.Sub(a.period) >= acks0Period {
+		a.period = s.lastActive
+		a.reported = map[string]bool{}
 	}
-	if a.told[string(topic)] || len(a.told) >= acks0Topics {
+	if a.reported[string(topic)] || len(a.reported) >= acks0Topics {
 		return
 	}
-	a.told[string(topic)] = true
+	a.reported[string(topic)] = true
 	n := zeroloss.Need{Key: partkey.Of(string(topic), 0)}
 	if byID {
 		n = zeroloss.Need{ID: [16]byte(topic)}
 	}
-	s.route.gate.SawAcks0(s.visitor.ID+" at "+s.visitor.Host, &n)
+	s.route.policy.SawAcks0(s.countedAs.ID+" at "+s.countedAs.Host, &n)
 }

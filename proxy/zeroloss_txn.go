@@ -16,51 +16,58 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Where zero_loss protects transactions, a failover learns their outcomes from the journal, a topic on the other cluster. The journal
-// gets their offsets and outcomes before the client does, and the intent to end one before the coordinator gets the EndTxn (Z10). That
-// happens as the request leaves for the broker, when the handlers have put the brokers' producer id into it.
+// If zero_loss protects transactions, a failover reads their outcomes from the zero-loss journal, a topic on the other cluster. A
+// transaction's offsets and outcome are written to the journal before the client gets the response. The intent to end a transaction is
+// written before the coordinator gets the EndTxn (Z10). These writes happen as the request leaves for the broker, after the handlers have
+// put the brokers' producer id into it.
 
-// decider returns nil unless a request must be recorded.
+// decider returns the writer of the zero-loss journal if a request with this key must be written to the journal, and otherwise nil.
 func (s *session) decider(key int16) zeroloss.Decider {
 	if key != protocol.KeyEndTxn && key != protocol.KeyTxnOffsetCommit {
 		return nil
 	}
-	if d, ok := s.route.gate.(zeroloss.Decider); ok && d.Decides() {
+	if d, ok := s.route.policy.(zeroloss.Decider); ok && d.Decides() {
 		return d
 	}
 	return nil
 }
 
 const (
-	// sendLimit is below the time after which any library times a request out by default, and sends it again.
+	// sendLimit is how long after its arrival a request may still be sent to the broker. It is below the default time after which any
+	// client library times a request out and sends it again.
 	sendLimit = 9 * time.Second
-	// recordLimit is above it. A coordinator whose follower lags lets its clients time out too, and kafkajs repeats no EndTxn.
-	recordLimit = time.Minute
-	// overtakenAfter is how soon a client whose connection was reset may have sent a request again, and begun its next transaction.
-	// The front need not have heard of the reset.
+	// journalLimit is how long a request may wait for the zero-loss journal. It is above the clients' default timeouts. A coordinator whose
+	// follower lags lets its clients time out too, and kafkajs never repeats an EndTxn.
+	journalLimit = time.Minute
+	// overtakenAfter is how soon a client whose connection was reset may have sent a request again, and begun its next transaction. The
+	// front may not have noticed the reset.
 	overtakenAfter = 100 * time.Millisecond
 )
 
-// recording takes one request to the broker and to the journal.
-type recording struct {
-	x       *exchange
-	version int16
-	body    []byte
-	asked   bool // see requestEditor
-	done    func(answer []byte, err error)
-	due     time.Time // until when it may go to the broker
-	came    time.Time
-	began   int64 // when the transaction began that it was about when it came; 0 until that is known, -1 for none
+// journalledRequest is the state of one EndTxn or TxnOffsetCommit whose transaction zero loss protects. It sends the request to the broker,
+// and writes the result to the journal topic on the other cluster before the client gets the response.
+type journalledRequest struct {
+	x         *exchange
+	version   int16
+	body      []byte
+	asked     bool // a handler has created the request, rather than the client
+	done      func(response []byte, err error)
+	due       time.Time // until when the request may be sent to the broker
+	arrivedAt time.Time
+	// txnStart is the start time of the transaction that was open when the request arrived. It is 0 until that is known, and -1 if no
+	// transaction was open.
+	txnStart int64
 
-	end     *kmsg.EndTxnRequest // either is nil
+	end     *kmsg.EndTxnRequest // exactly one of end and offsets is set
 	offsets *kmsg.TxnOffsetCommitRequest
-	step    zeroloss.Step // with what all its steps have in common
+	step    zeroloss.Step // the fields that all of the request's journal entries have in common
 }
 
-// record sends the exchange's own request. done gets the broker's answer, or an error after which clients try again.
-func (x *exchange) record(version int16, bufs [][]byte, asked bool, done func([]byte, error)) {
-	r := &recording{x: x, version: version, body: bytes.Join(bufs, nil), asked: asked, done: done}
-	r.came = time.Now()
+// sendJournalled sends the exchange's request to the broker, and writes the result to the zero-loss journal. done gets the broker's
+// response, or an error after which clients try again.
+func (x *exchange) sendJournalled(version int16, bufs [][]byte, asked bool, done func([]byte, error)) {
+	r := &journalledRequest{x: x, version: version, body: bytes.Join(bufs, nil), asked: asked, done: done}
+	r.arrivedAt = time.Now()
 	r.due = time.Now().Add(sendLimit)
 	q := kmsg.RequestForKey(x.hdr.Key)
 	if err := protocol.DecodeBody(version, r.body, q); err != nil {
@@ -78,19 +85,20 @@ func (x *exchange) record(version int16, bufs [][]byte, asked bool, done func([]
 	r.try()
 }
 
-// forwardRecorded is Forward for a request that must be recorded.
-func (x *exchange) forwardRecorded() {
-	x.record(x.hdr.Version, [][]byte{x.frame[x.hdr.HeaderLen:]}, false, func(answer []byte, err error) {
+// forwardJournalled is like Forward, for a request that must be written to the zero-loss journal.
+func (x *exchange) forwardJournalled() {
+	x.sendJournalled(x.hdr.Version, [][]byte{x.frame[x.hdr.HeaderLen:]}, false, func(response []byte, err error) {
 		if err == nil {
-			x.Reply([][]byte{answer})
+			x.Reply([][]byte{response})
 		}
 	})
 }
 
-// try begins by asking which partitions a transaction has. The client may know that, because it may end the transaction.
-func (r *recording) try() {
+// try makes one attempt to send the request. For an EndTxn, it first requests the transaction's partitions from the coordinator, and writes
+// the intent to end the transaction to the journal. The client's ACLs allow that request, because they allow ending the transaction.
+func (r *journalledRequest) try() {
 	if r.end == nil {
-		// A TxnOffsetCommit needs no intent. Its offsets are recorded once the broker has accepted them.
+		// A TxnOffsetCommit needs no intent in the journal. Its offsets are written once the broker has accepted them.
 		r.send()
 		return
 	}
@@ -100,7 +108,7 @@ func (r *recording) try() {
 	intent.Intent = true
 	r.ifOpen(func(partitions []partkey.Key) {
 		intent.Partitions = partitions
-		r.write(intent, func() {
+		r.writeStep(intent, func() {
 			switch {
 			case r.late():
 				// Writing the intent has taken so long that the client may have sent the request again. The checks begin anew.
@@ -115,8 +123,9 @@ func (r *recording) try() {
 	})
 }
 
-// ifOpen calls then if the transaction that an EndTxn came for is open. Otherwise it sees to the answer.
-func (r *recording) ifOpen(then func([]partkey.Key)) {
+// ifOpen calls then with the transaction's partitions, if the transaction that the EndTxn was meant for is still open. Otherwise ifOpen
+// completes the request itself, by refusing it or by sending it to the broker.
+func (r *journalledRequest) ifOpen(then func([]partkey.Key)) {
 	q := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{r.step.ID}}
 	if _, _, ok := r.x.UpstreamVersion(q.Key()); !ok {
 		r.x.Log().Warn("no transaction can end, because zero_loss.transactions needs brokers of Kafka 3.0 or later",
@@ -134,9 +143,9 @@ func (r *recording) ifOpen(then func([]partkey.Key)) {
 			r.refuse(t.ErrorCode)
 		case t.State != "Ongoing" || t.ProducerID != r.step.Producer || t.ProducerEpoch != r.step.Epoch:
 			// This producer has no open transaction, so the coordinator refuses the EndTxn or repeats an earlier response.
-			r.began = cmp.Or(r.began, -1)
+			r.txnStart = cmp.Or(r.txnStart, -1)
 			r.send()
-		case !r.isAbout(t.StartTimestamp):
+		case !r.matchesTxn(t.StartTimestamp):
 			// The open transaction may be a later one than the EndTxn was meant for, and must not be ended by it.
 			r.refuse(kerr.CoordinatorNotAvailable.Code)
 		default:
@@ -151,33 +160,35 @@ func (r *recording) ifOpen(then func([]partkey.Key)) {
 	})
 }
 
-func (r *recording) mayBeOvertaken() bool { return time.Since(r.came) > overtakenAfter }
+func (r *journalledRequest) mayBeOvertaken() bool { return time.Since(r.arrivedAt) > overtakenAfter }
 
-func (r *recording) late() bool { return time.Now().After(r.due) }
+func (r *journalledRequest) late() bool { return time.Now().After(r.due) }
 
-// isAbout reports whether an EndTxn was meant for the open transaction that began at a time. If so, it is not late.
-func (r *recording) isAbout(began int64) bool {
-	if r.began == 0 && !r.late() {
-		r.began = began
+// matchesTxn reports whether the EndTxn was meant for the open transaction that began at the given time. If so, it extends the time in
+// which the request may be sent.
+func (r *journalledRequest) matchesTxn(began int64) bool {
+	if r.txnStart == 0 && !r.late() {
+		r.txnStart = began
 	}
-	if r.began != began {
+	if r.txnStart != began {
 		return false
 	}
 	r.due = time.Now().Add(sendLimit)
 	return true
 }
 
-// send lets nothing go that is late. Without KIP-890, it could become part of the client's next transaction.
-func (r *recording) send() {
+// send sends the request to the broker, and writes the result to the journal. It refuses a request that is past its deadline, because
+// without KIP-890 the request could become part of the client's next transaction.
+func (r *journalledRequest) send() {
 	if r.late() {
 		r.refuse(kerr.CoordinatorNotAvailable.Code)
 		return
 	}
 	step := r.step
 	step.Since = r.x.decider.Position()
-	r.x.askFrame(r.x.hdr.Key, r.version, [][]byte{slices.Clone(r.body)}, r.asked, func(answer []byte, err error) {
+	r.x.askFrame(r.x.hdr.Key, r.version, [][]byte{slices.Clone(r.body)}, r.asked, func(response []byte, err error) {
 		if err == nil {
-			err = r.learn(&step, answer)
+			err = r.addAccepted(&step, response)
 			if err != nil {
 				r.x.Close(virtual.FaultProtocolError, err)
 				err = virtual.ErrExchangeOver
@@ -188,17 +199,17 @@ func (r *recording) send() {
 		// need not wait for the journal.
 		nothingAccepted := step.Outcome == zeroloss.Undecided && len(step.Offsets) == 0
 		if err != nil || nothingAccepted {
-			r.done(answer, err)
+			r.done(response, err)
 			return
 		}
-		r.write(step, func() { r.done(answer, nil) })
+		r.writeStep(step, func() { r.done(response, nil) })
 	})
 }
 
-// learn adds to a step what the broker has accepted.
-func (r *recording) learn(step *zeroloss.Step, answer []byte) error {
+// addAccepted adds to the journal entry step the outcome or the offsets that the broker has accepted.
+func (r *journalledRequest) addAccepted(step *zeroloss.Step, response []byte) error {
 	a := kmsg.ResponseForKey(r.x.hdr.Key)
-	if err := protocol.DecodeBody(r.version, answer, a); err != nil {
+	if err := protocol.DecodeBody(r.version, response, a); err != nil {
 		return err
 	}
 	switch a := a.(type) {
@@ -209,13 +220,14 @@ func (r *recording) learn(step *zeroloss.Step, answer []byte) error {
 			step.Outcome = zeroloss.Aborted
 		}
 	case *kmsg.TxnOffsetCommitResponse:
-		step.Offsets = accepted(r.offsets, a)
+		step.Offsets = acceptedOffsets(r.offsets, a)
 	}
 	return nil
 }
 
-// accepted returns the last offset of each partition that the answer does not refuse.
-func accepted(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (offsets []zeroloss.Offset) {
+// acceptedOffsets returns the request's last offset for each partition that the response does not refuse.
+// +accepted/place place identifies one partition in a TxnOffsetCommit, to match the request's partitions with those of the response.
+func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (offsets []zeroloss.Offset) {
 	type place struct {
 		topic     string
 		id        [16]byte
@@ -242,23 +254,26 @@ func accepted(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (
 	return offsets
 }
 
-// write calls then on the event loop once a step counts. If it doesn't, the broker is asked again while there is time.
-func (r *recording) write(step zeroloss.Step, then func()) {
+// writeStep writes step to the zero-loss journal. It calls then on the event loop once the journal has the step, or the hold is lifted. If
+// neither happens, writeStep tries the request again while there is time.
+func (r *journalledRequest) writeStep(step zeroloss.Step, then func()) {
 	x, d := r.x, r.x.decider
 	started := x.s.p.background(func(ctx context.Context) {
-		ctx, cancel := context.WithDeadline(ctx, r.came.Add(recordLimit))
+		ctx, cancel := context.WithDeadline(ctx, r.arrivedAt.Add(journalLimit))
 		defer cancel()
 		switch {
 		case d.Record(ctx, step):
 			x.Post(then)
 		case r.offsets != nil && r.mayBeOvertaken() && d.WentOn(step):
-			// The producer has begun to end its transaction. Sent again, the offsets could become part of its next one (Z12).
+			// The producer has begun to end its transaction. If the offsets were sent again, they could become part of its next transaction
+			// (Z12).
 			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) })
 		case ctx.Err() == nil:
-			// The step does not count, and there is still time to ask the broker again.
+			// The journal has not accepted the step, and there is still time to send the request to the broker again.
 			x.Post(r.try)
 		default:
-			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) }) // as a coordinator whose follower lags
+			// A coordinator whose follower lags returns the same error.
+			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) })
 		}
 	})
 	if !started {
@@ -266,7 +281,7 @@ func (r *recording) write(step zeroloss.Step, then func()) {
 	}
 }
 
-func (r *recording) refuse(code int16) {
+func (r *journalledRequest) refuse(code int16) {
 	if r.end != nil {
 		r.done((&kmsg.EndTxnResponse{Version: r.version, ErrorCode: code, ProducerID: -1, ProducerEpoch: -1}).AppendTo(nil), nil)
 		return

@@ -10,12 +10,12 @@ import (
 // Without KIP-890, a producer's next transaction has the same id and epoch.
 func TestALateEndTxnEndsOnlyTheTransactionThatItCameFor(t *testing.T) {
 	past := time.Now().Add(-time.Second)
-	r := &recording{due: time.Now().Add(time.Hour)}
-	require.True(t, r.isAbout(1000))
+	r := &journalledRequest{due: time.Now().Add(time.Hour)}
+	require.True(t, r.matchesTxn(1000))
 	r.due = past
-	require.False(t, r.isAbout(2000))
+	require.False(t, r.matchesTxn(2000))
 	require.True(t, r.late())
-	require.True(t, r.isAbout(1000))
+	require.True(t, r.matchesTxn(1000))
 	require.False(t, r.late())
-	require.False(t, (&recording{due: past}).isAbout(1000), "the first answer came too late to tell")
+	require.False(t, (&journalledRequest{due: past}).matchesTxn(1000), "the first answer came too late to tell")
 }
