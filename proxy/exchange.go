@@ -45,8 +45,8 @@ var _ interface {
 	virtual.Exchange
 	virtual.Poster
 	virtual.Addresser
-	virtual.Rationer
-	virtual.Fronter
+	virtual.MemoryLimiter
+	virtual.FrontNamer
 	virtual.Withholder
 } = (*exchange)(nil)
 
@@ -88,11 +88,11 @@ func (x *exchange) UpstreamVersion(key int16) (minVersion, maxVersion int16, ok 
 	return x.s.brokerVersions().get(key)
 }
 
-func (x *exchange) Ask(req kmsg.Request, cb func(body []byte, err error)) {
-	x.AskFrame(req.Key(), req.GetVersion(), [][]byte{req.AppendTo(nil)}, cb)
+func (x *exchange) Send(req kmsg.Request, cb func(body []byte, err error)) {
+	x.SendFrame(req.Key(), req.GetVersion(), [][]byte{req.AppendTo(nil)}, cb)
 }
 
-func (x *exchange) AskFrame(key, version int16, bufs [][]byte, cb func(body []byte, err error)) {
+func (x *exchange) SendFrame(key, version int16, bufs [][]byte, cb func(body []byte, err error)) {
 	if x.decider != nil && key == x.hdr.Key {
 		x.sendJournalled(version, bufs, true, cb)
 		return
@@ -122,7 +122,7 @@ func (x *exchange) askFrame(key, version int16, bufs [][]byte, asked bool, cb fu
 
 func (x *exchange) outgoing(hdr protocol.RequestHeader, asked bool, body [][]byte) moved.Edit {
 	if e, ok := x.s.route.handler.(requestEditor); ok {
-		return e.Outgoing(hdr, asked, body...)
+		return e.EditRequest(hdr, asked, body...)
 	}
 	return nil
 }
@@ -327,7 +327,7 @@ func (x *exchange) release(reuse bool) {
 
 // LimitBytes returns how many bytes to fetch from the broker, given the free memory. The upper bound is Limits.FetchUpstreamMax if that is
 // set, and otherwise most.
-func (x *exchange) Ration(most int32) int32 {
+func (x *exchange) LimitBytes(most int32) int32 {
 	if n := x.s.p.limits().FetchUpstreamMax; n > 0 {
 		most = n
 	}

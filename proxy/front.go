@@ -222,7 +222,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 			carried := switched.NewCarried(inner, f.coordinators(side), book, stay)
 			carried.Adopted = func(t txnnote.Taking) { inits.store(t) }
 			if as == epoch.SideDestination && at.handlers != nil {
-				carried.Recall = at.handlers.Recall
+				carried.Recall = at.handlers.TxnHistory
 			}
 			r.handler = carried
 		}

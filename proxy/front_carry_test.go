@@ -112,10 +112,10 @@ type fetchAsker struct {
 	ended chan error
 }
 
-func (fetchAsker) Takes(h protocol.RequestHeader) bool { return h.Key == protocol.KeyFetch }
+func (fetchAsker) Intercepts(h protocol.RequestHeader) bool { return h.Key == protocol.KeyFetch }
 
 func (f fetchAsker) Handle(x virtual.Exchange) {
-	x.Ask(&kmsg.FetchRequest{Version: 11}, func(body []byte, err error) {
+	x.Send(&kmsg.FetchRequest{Version: 11}, func(body []byte, err error) {
 		f.ended <- err
 		x.Reply([][]byte{body})
 	})

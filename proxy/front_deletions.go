@@ -56,12 +56,12 @@ func (w *recordingHandler) recordsInit(key int16) bool {
 	return key == protocol.KeyInitProducerID && w.inits != nil
 }
 
-func (w *recordingHandler) Takes(hdr protocol.RequestHeader) bool {
-	return isDeletion(hdr.Key) || w.recordsInit(hdr.Key) || w.requestHandler.Takes(hdr)
+func (w *recordingHandler) Intercepts(hdr protocol.RequestHeader) bool {
+	return isDeletion(hdr.Key) || w.recordsInit(hdr.Key) || w.requestHandler.Intercepts(hdr)
 }
 
-// Concerns reports whether a request needs Handle. If not, it goes straight to the broker.
-func (w *recordingHandler) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
+// NeedsHandler reports whether a request needs Handle. If not, it goes straight to the broker.
+func (w *recordingHandler) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
 	inner, ok := w.requestHandler.(framePeeker)
 	if !ok {
 		// The wrapped handler can't rule a request out by its content, so it has to see every request.
@@ -71,7 +71,7 @@ func (w *recordingHandler) Concerns(hdr protocol.RequestHeader, frame []byte) bo
 		// This handler must see each deletion and each InitProducerId, to store them in the ledger.
 		return true
 	}
-	return inner.Concerns(hdr, frame)
+	return inner.NeedsHandler(hdr, frame)
 }
 
 func (w *recordingHandler) TopicsVersion() uint64 {
@@ -81,9 +81,9 @@ func (w *recordingHandler) TopicsVersion() uint64 {
 	return 0
 }
 
-func (w *recordingHandler) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
+func (w *recordingHandler) EditRequest(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
 	if inner, ok := w.requestHandler.(requestEditor); ok {
-		return inner.Outgoing(hdr, asked, body...)
+		return inner.EditRequest(hdr, asked, body...)
 	}
 	return nil
 }
@@ -161,7 +161,7 @@ type deletionExchange struct {
 }
 
 func (d *deletionExchange) request(key, version int16, body []byte, then func(response []byte)) {
-	d.AskFrame(key, version, [][]byte{body}, func(response []byte, err error) {
+	d.SendFrame(key, version, [][]byte{body}, func(response []byte, err error) {
 		if err == nil {
 			then(response)
 		} else if !errors.Is(err, virtual.ErrExchangeOver) {

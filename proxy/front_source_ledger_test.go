@@ -65,7 +65,7 @@ func hopThrough(t *testing.T, twoSites bool) hop {
 	}
 	h.sessions, h.sockets = p.open.Load(), p.pool.Connections()
 	for key := range int16(kmsg.MaxKey + 1) {
-		if f.routing.Load().route.handler.Takes(protocol.RequestHeader{Key: key}) {
+		if f.routing.Load().route.handler.Intercepts(protocol.RequestHeader{Key: key}) {
 			h.buffers[key] = true
 		}
 	}

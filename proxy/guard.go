@@ -27,7 +27,7 @@ func (x *exchange) Admit(body []byte, edit moved.Edit) {
 		x.replace(body)
 		x.amend = edit.Then(x.amend)
 	}
-	if x.s.route.handler.Takes(x.hdr) && x.s.concernsHandler(x) {
+	if x.s.route.handler.Intercepts(x.hdr) && x.s.concernsHandler(x) {
 		x.s.route.handler.Handle(x)
 	} else {
 		x.Forward()

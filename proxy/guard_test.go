@@ -170,7 +170,7 @@ func checkGuard(t *testing.T, req kmsg.Request, kind, name string) {
 	id, body := ownID(), req.AppendTo(nil)
 	answers := &stubHandler{key: req.Key(), do: func(x virtual.Exchange) {
 		hdr := x.Header()
-		x.AskFrame(hdr.Key, hdr.Version, [][]byte{x.Frame()[hdr.HeaderLen:]}, func(b []byte, _ error) { x.Reply([][]byte{b}) })
+		x.SendFrame(hdr.Key, hdr.Version, [][]byte{x.Frame()[hdr.HeaderLen:]}, func(b []byte, _ error) { x.Reply([][]byte{b}) })
 	}}
 	for _, h := range []requestHandler{noHandler{}, answers} {
 		for _, cuts := range [][]byte{nil, {0}, {20, 3}} {

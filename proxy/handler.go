@@ -10,20 +10,20 @@ import (
 // methods run on event loops, concurrently for different connections. They must not block, and may share only state that is safe for
 // concurrent use.
 type requestHandler interface {
-	// Takes reports whether a request must be buffered for Handle. Only the key, the version and the correlation id of
+	// Intercepts reports whether a request must be buffered for Handle. Only the key, the version and the correlation id of
 	// hdr are set.
-	Takes(hdr protocol.RequestHeader) bool
+	Intercepts(hdr protocol.RequestHeader) bool
 	// Handle serves one request. The exchange x may end after Handle has returned, from a callback.
 	Handle(x virtual.Exchange)
 	// RewriteResponse rewrites the body of a buffered response whose broker addresses have already been replaced. It may change body in
 	// place and return it.
-	Response(key, version int16, body []byte) ([]byte, error)
+	RewriteResponse(key, version int16, body []byte) ([]byte, error)
 }
 
 // framePeeker is an optional interface of a requestHandler, with which the handler can decline a request after seeing its content. If
 // Concerns returns false, the request is forwarded without waiting for earlier responses, so requests for ordinary topics stay pipelined.
 type framePeeker interface {
-	Concerns(hdr protocol.RequestHeader, frame []byte) bool
+	NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool
 }
 
 // topicsVersioner is an optional interface of a requestHandler. It returns a number that changes whenever the set of mirrored topics
@@ -38,7 +38,7 @@ type topicsVersioner interface {
 type requestEditor interface {
 	// EditRequest is called with a buffered request just before the broker gets it, and may change the request in place. asked says that a
 	// handler has created the request. The result is the edit to apply to the response.
-	Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit
+	EditRequest(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit
 }
 
 // Sessions find the optional interfaces by type assertions, so this line makes the compiler check them.
@@ -58,6 +58,6 @@ func (r *route) topicsVersion() uint64 {
 // noHandler is a requestHandler that passes every request and response through unchanged. It serves a cluster without mirrored topics.
 type noHandler struct{}
 
-func (noHandler) Takes(protocol.RequestHeader) bool                { return false }
-func (noHandler) Handle(x virtual.Exchange)                        { x.Forward() }
-func (noHandler) Response(_, _ int16, body []byte) ([]byte, error) { return body, nil }
+func (noHandler) Intercepts(protocol.RequestHeader) bool                  { return false }
+func (noHandler) Handle(x virtual.Exchange)                               { x.Forward() }
+func (noHandler) RewriteResponse(_, _ int16, body []byte) ([]byte, error) { return body, nil }

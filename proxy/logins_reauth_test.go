@@ -128,7 +128,7 @@ func TestReauthentication(t *testing.T) {
 			rounds := 0
 			var ask func()
 			ask = func() {
-				x.AskFrame(keyHeartbeat, 0, nil, func(_ []byte, err error) {
+				x.SendFrame(keyHeartbeat, 0, nil, func(_ []byte, err error) {
 					rounds++
 					if err == nil && rounds < 3 {
 						x.After(time.Millisecond, ask)

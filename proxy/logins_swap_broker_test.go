@@ -70,8 +70,8 @@ func TestSwapRenewsTheBrokersSession(t *testing.T) {
 func TestExchangeOutlastsTheBrokersSession(t *testing.T) {
 	late := &stubHandler{key: protocol.KeyProduce, do: func(x virtual.Exchange) {
 		x.After(sessionLife, func() {
-			x.AskFrame(keyHeartbeat, 0, nil, func([]byte, error) {})
-			x.AskFrame(keyHeartbeat, 0, nil, func([]byte, error) { x.After(sessionLife, x.Forward) })
+			x.SendFrame(keyHeartbeat, 0, nil, func([]byte, error) {})
+			x.SendFrame(keyHeartbeat, 0, nil, func([]byte, error) { x.After(sessionLife, x.Forward) })
 		})
 	}}
 	withEachWay(t, late, func(t *bubble.T, r *swapRig) {

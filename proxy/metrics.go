@@ -74,12 +74,12 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 		Help: "Fetches of clients that send no leader epochs, at a position above a cut: they go on in what is there now, as with Kafka itself.",
 	}, []string{"topic"})
 	m.handlers = virtual.Counters{
-		Unsound: func(topic string, _ int32) { unsound.WithLabelValues(topic).Inc() },
-		DeadDup: func(topic string, _ int32) { deadDup.WithLabelValues(topic).Inc() },
-		Blind:   func(topic string, _ int32) { blind.WithLabelValues(topic).Inc() },
-		Hidden:  func(topic string, _ int32, n int) { hidden.WithLabelValues(topic).Add(float64(n)) },
-		Alarm:   func(topic string, _ int32) { alarms.WithLabelValues(topic).Inc() },
-		Refused: func(topic string, _ int32, api string) { refused.WithLabelValues(topic, api).Inc() },
+		NativeLost:       func(topic string, _ int32) { unsound.WithLabelValues(topic).Inc() },
+		HiddenDuplicate:  func(topic string, _ int32) { deadDup.WithLabelValues(topic).Inc() },
+		MissedTruncation: func(topic string, _ int32) { blind.WithLabelValues(topic).Inc() },
+		Hidden:           func(topic string, _ int32, n int) { hidden.WithLabelValues(topic).Add(float64(n)) },
+		OpenTxn:          func(topic string, _ int32) { alarms.WithLabelValues(topic).Inc() },
+		Refused:          func(topic string, _ int32, api string) { refused.WithLabelValues(topic, api).Inc() },
 	}
 	open := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "lockstep_open_connections",

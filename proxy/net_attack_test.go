@@ -34,7 +34,7 @@ func TestMemoryOfPipelines(t *testing.T) {
 		answer  int
 	}{
 		"large handled requests": {&stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
-			x.AskFrame(keyHeartbeat, 0, nil, func(_ []byte, err error) {
+			x.SendFrame(keyHeartbeat, 0, nil, func(_ []byte, err error) {
 				if err == nil {
 					x.Reply([][]byte{large[:8]})
 				}

@@ -23,12 +23,12 @@ type stubHandler struct {
 	do   func(x virtual.Exchange)
 }
 
-func (h *stubHandler) Takes(hdr protocol.RequestHeader) bool { return hdr.Key == h.key }
-func (h *stubHandler) Concerns(_ protocol.RequestHeader, frame []byte) bool {
+func (h *stubHandler) Intercepts(hdr protocol.RequestHeader) bool { return hdr.Key == h.key }
+func (h *stubHandler) NeedsHandler(_ protocol.RequestHeader, frame []byte) bool {
 	return h.mine == nil || h.mine(frame)
 }
-func (h *stubHandler) Handle(x virtual.Exchange)                        { h.do(x) }
-func (h *stubHandler) Response(_, _ int16, body []byte) ([]byte, error) { return body, nil }
+func (h *stubHandler) Handle(x virtual.Exchange)                               { h.do(x) }
+func (h *stubHandler) RewriteResponse(_, _ int16, body []byte) ([]byte, error) { return body, nil }
 
 // A handled request starts when what is before it is answered, asks in order on
 // the same connection as the client, and what is behind it waits.
@@ -57,8 +57,8 @@ func TestExchangeOrder(t *testing.T) {
 			}
 			req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 			req.SetVersion(3)
-			x.Ask(req, got)
-			x.AskFrame(14, 0, [][]byte{[]byte("a"), []byte("b")}, got)
+			x.Send(req, got)
+			x.SendFrame(14, 0, [][]byte{[]byte("a"), []byte("b")}, got)
 		}}
 	})
 	c := dialRaw(t, p)
@@ -183,13 +183,13 @@ func TestExchangeEnds(t *testing.T) {
 				return
 			}
 			x.After(time.Hour, func() { panic("not cancelled") })
-			x.AskFrame(keyHeartbeat, 0, [][]byte{f[len(f)-1:]}, func(_ []byte, err error) {
+			x.SendFrame(keyHeartbeat, 0, [][]byte{f[len(f)-1:]}, func(_ []byte, err error) {
 				if err == virtual.ErrExchangeOver { //nolint:errorlint // exactly this
 					over.Add(1)
 				}
 				x.Reply(nil)
 				x.Forward()
-				x.AskFrame(keyHeartbeat, 0, nil, nil)
+				x.SendFrame(keyHeartbeat, 0, nil, nil)
 				x.Close(0, nil) // would count as ReasonInternal
 			})
 			asked <- struct{}{}
@@ -255,7 +255,7 @@ func TestExchangeReleases(t *testing.T) {
 			left := 50
 			var again func()
 			again = func() {
-				x.AskFrame(keyHeartbeat, 0, nil, func(body []byte, err error) {
+				x.SendFrame(keyHeartbeat, 0, nil, func(body []byte, err error) {
 					require.NoError(t, err)
 					require.Len(t, body, len(answer))
 					left--

@@ -197,7 +197,7 @@ func TestClientsUseAnyCorrelationID(t *testing.T) {
 		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 			left := 3
 			for range left {
-				x.AskFrame(14, 0, [][]byte{[]byte("q")}, func(body []byte, err error) {
+				x.SendFrame(14, 0, [][]byte{[]byte("q")}, func(body []byte, err error) {
 					left--
 					if left == 0 && err == nil {
 						x.Reply([][]byte{body, []byte(" thrice")})

@@ -59,7 +59,7 @@ func heapInUse() int64 {
 // asksWhole makes each request of the handled key one whole answer of the broker.
 func asksWhole() *stubHandler {
 	return &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
-		x.AskFrame(keyHeartbeat, 0, nil, func(body []byte, err error) {
+		x.SendFrame(keyHeartbeat, 0, nil, func(body []byte, err error) {
 			if err == nil {
 				x.Reply([][]byte{body})
 			}

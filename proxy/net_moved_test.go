@@ -27,7 +27,7 @@ type movingHandler struct {
 
 func (h *movingHandler) TopicsVersion() uint64 { return h.version.Load() }
 
-func (h *movingHandler) Response(key, version int16, body []byte) ([]byte, error) {
+func (h *movingHandler) RewriteResponse(key, version int16, body []byte) ([]byte, error) {
 	if key != protocol.KeyFetch {
 		return body, nil
 	}

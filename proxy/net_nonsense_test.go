@@ -215,7 +215,7 @@ func TestNonsenseToHandlers(t *testing.T) {
 			spoil := nonsense(rnd)
 			srv.spoil.Store(&spoil)
 			answered, closed := 0, 0
-			for _, req := range proxytest.MirrorRequests(t, handler.Takes, id) {
+			for _, req := range proxytest.MirrorRequests(t, handler.Intercepts, id) {
 				for range rounds {
 					c := dialRaw(t, p)
 					clientID := fmt.Appendf(nil, "spoil %d", 1+rnd.IntN(3))
@@ -333,7 +333,7 @@ func TestClientClosesInHandledRequests(t *testing.T) {
 		}
 	}), func(o *Options) { o.handler = handler })
 	total := 0
-	for i, req := range proxytest.MirrorRequests(t, handler.Takes, id) {
+	for i, req := range proxytest.MirrorRequests(t, handler.Intercepts, id) {
 		frame := request(req.Key(), req.GetVersion(), 7, []byte("c"), req.AppendTo(nil))
 		for n := 1 + i%3; n < len(frame); n += 3 { // each byte, over the three versions
 			c := dialRaw(t, p)

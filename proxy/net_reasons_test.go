@@ -49,7 +49,7 @@ func (s *syncBuffer) String() string {
 // topics of each Metadata answer have moved.
 type reasonsHandler struct{}
 
-func (reasonsHandler) Takes(h protocol.RequestHeader) bool {
+func (reasonsHandler) Intercepts(h protocol.RequestHeader) bool {
 	return h.Key == protocol.KeyProduce || h.Key == protocol.KeyListOffsets
 }
 
@@ -60,7 +60,7 @@ func (reasonsHandler) Handle(x virtual.Exchange) {
 	x.Close(virtual.FaultAcks0Refused, nil)
 }
 
-func (reasonsHandler) Response(key, _ int16, body []byte) ([]byte, error) {
+func (reasonsHandler) RewriteResponse(key, _ int16, body []byte) ([]byte, error) {
 	if key == protocol.KeyMetadata {
 		return nil, virtual.ErrTopicsMoved
 	}

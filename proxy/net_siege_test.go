@@ -111,12 +111,12 @@ func (g siege) run(t *testing.T, seed uint64) {
 			return
 		}
 		twice := f[len(f)-1]%4 == 2
-		x.AskFrame(protocol.KeyListOffsets, 1, [][]byte{body}, func(b []byte, err error) {
+		x.SendFrame(protocol.KeyListOffsets, 1, [][]byte{body}, func(b []byte, err error) {
 			switch {
 			case err != nil:
 			case twice:
 				x.Release(b)
-				x.AskFrame(protocol.KeyListOffsets, 1, [][]byte{body}, func(b []byte, err error) {
+				x.SendFrame(protocol.KeyListOffsets, 1, [][]byte{body}, func(b []byte, err error) {
 					if err == nil {
 						x.After(time.Millisecond, func() { x.Reply([][]byte{b}) })
 					}

@@ -51,7 +51,7 @@ func TestStressTinyMarks(t *testing.T) {
 					return
 				}
 				// Asked for in the client's stead: same request, same answer.
-				x.AskFrame(protocol.KeyListOffsets, 1, [][]byte{f[x.Header().HeaderLen:]}, func(body []byte, err error) {
+				x.SendFrame(protocol.KeyListOffsets, 1, [][]byte{f[x.Header().HeaderLen:]}, func(body []byte, err error) {
 					if err == nil {
 						x.Reply([][]byte{body[:len(body)/2], body[len(body)/2:]})
 					}

@@ -85,7 +85,7 @@ func (t *initRecorder) handle(x *exchange, inner requestHandler) {
 }
 
 func serveIfTaken(x virtual.Exchange, h requestHandler) {
-	if peek, ok := h.(framePeeker); h.Takes(x.Header()) && (!ok || peek.Concerns(x.Header(), x.Frame())) {
+	if peek, ok := h.(framePeeker); h.Intercepts(x.Header()) && (!ok || peek.NeedsHandler(x.Header(), x.Frame())) {
 		h.Handle(x)
 	} else {
 		x.Forward()
@@ -101,7 +101,7 @@ type initExchange struct {
 }
 
 func (t *initExchange) Forward() {
-	t.AskFrame(t.hdr.Key, t.hdr.Version, [][]byte{t.frame[t.hdr.HeaderLen:]}, func(response []byte, err error) {
+	t.SendFrame(t.hdr.Key, t.hdr.Version, [][]byte{t.frame[t.hdr.HeaderLen:]}, func(response []byte, err error) {
 		if err == nil { // after an error, the connection is closed
 			t.Reply([][]byte{response})
 		}

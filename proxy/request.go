@@ -308,7 +308,7 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	}
 
 	h.forUsage = s.needsUsage(h)
-	h.forHandler = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr})
+	h.forHandler = s.route.handler.Intercepts(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr})
 	if s.needsWholeRequest(&h) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
@@ -449,5 +449,5 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 // request's API.
 func (s *session) concernsHandler(x *exchange) bool {
 	peek, ok := s.route.handler.(framePeeker)
-	return !ok || peek.Concerns(x.hdr, x.frame)
+	return !ok || peek.NeedsHandler(x.hdr, x.frame)
 }

@@ -415,5 +415,5 @@ func (s *session) rewrite(key, version int16, body []byte) ([]byte, error) {
 		return nil, err
 	}
 	s.route.topology.ownTopics.LearnFrom(key, version, body)
-	return s.route.handler.Response(key, version, body)
+	return s.route.handler.RewriteResponse(key, version, body)
 }

@@ -7,13 +7,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-var _ virtual.Doorkeeper = (*exchange)(nil)
+var _ virtual.RefusalObserver = (*exchange)(nil)
 
 // Refusals returns the requests that the fronts have lately refused because their topic or group is in use on the other cluster.
 func (p *Proxy) Refusals() []waves.Refusal { return p.refusals.All() }
 
-// TurnedAway implements [virtual.Doorkeeper].
-func (x *exchange) TurnedAway(what string) { x.s.recordRefusal(x.hdr.Key, what) }
+// ObserveRefusal implements [virtual.RefusalObserver].
+func (x *exchange) ObserveRefusal(what string) { x.s.recordRefusal(x.hdr.Key, what) }
 
 func (s *session) recordRefusal(key int16, what string) {
 	if c := s.frontState.client; c != nil && s.homes() != nil {

@@ -133,7 +133,7 @@ func (r *journalledRequest) ifOpen(then func([]partkey.Key)) {
 		r.refuse(kerr.CoordinatorLoadInProgress.Code)
 		return
 	}
-	virtual.Ask(r.x, q, func(a *kmsg.DescribeTransactionsResponse) {
+	virtual.SendRequest(r.x, q, func(a *kmsg.DescribeTransactionsResponse) {
 		if len(a.TransactionStates) != 1 {
 			r.refuse(kerr.CoordinatorLoadInProgress.Code)
 			return

@@ -265,7 +265,7 @@ func deletesNone(x Exchange, q *kmsg.DeleteTopicsRequest) {
 		look.Version = answersIDs
 		look.Topics = nil // all topics
 	}
-	virtual.Ask(x, look, func(r *kmsg.MetadataResponse) {
+	virtual.SendRequest(x, look, func(r *kmsg.MetadataResponse) {
 		for _, t := range r.Topics {
 			if t.Topic != nil && t.TopicID != [16]byte{} {
 				names[t.TopicID] = *t.Topic

@@ -50,7 +50,7 @@ func describe(x Exchange, topics []topicRef, then func(map[topicRef]described)) 
 		then(found)
 		return
 	}
-	virtual.Ask(x, look, func(r *kmsg.MetadataResponse) {
+	virtual.SendRequest(x, look, func(r *kmsg.MetadataResponse) {
 		for _, t := range r.Topics {
 			d := described{code: t.ErrorCode, may: t.AuthorizedOperations}
 			if t.Topic != nil {

@@ -58,7 +58,7 @@ func (v *vetting) groups(names []string, then func()) {
 	}
 	q := &kmsg.DescribeGroupsRequest{Groups: names}
 	q.Version, _, _ = v.x.UpstreamVersion(q.Key())
-	virtual.Ask(v.x, q, func(r *kmsg.DescribeGroupsResponse) {
+	virtual.SendRequest(v.x, q, func(r *kmsg.DescribeGroupsResponse) {
 		for _, g := range r.Groups {
 			if g.ErrorCode == kerr.GroupAuthorizationFailed.Code {
 				v.denied[subject{"group", g.Group}] = kerr.GroupAuthorizationFailed
@@ -75,7 +75,7 @@ func (v *vetting) topics(names []string, then func()) {
 		return
 	}
 	if try := dryRun(v.req); try != nil {
-		virtual.Ask(v.x, try, func(r kmsg.Response) {
+		virtual.SendRequest(v.x, try, func(r kmsg.Response) {
 			v.heed(reflect.ValueOf(r).Elem())
 			then()
 		})
@@ -104,7 +104,7 @@ func (v *vetting) transaction(topics []string, then func()) {
 	}
 	const withType, ofTransaction = 1, 1
 	find := &kmsg.FindCoordinatorRequest{Version: withType, CoordinatorType: ofTransaction, CoordinatorKey: q.TransactionalID}
-	virtual.Ask(v.x, find, func(r *kmsg.FindCoordinatorResponse) {
+	virtual.SendRequest(v.x, find, func(r *kmsg.FindCoordinatorResponse) {
 		for _, name := range topics {
 			if r.ErrorCode == kerr.TransactionalIDAuthorizationFailed.Code {
 				v.denied[subject{"topic", name}] = kerr.TransactionalIDAuthorizationFailed

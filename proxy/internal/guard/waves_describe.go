@@ -19,7 +19,7 @@ import (
 func (l *located) answers(req kmsg.Request) bool {
 	switch q := req.(type) {
 	case *kmsg.ListGroupsRequest:
-		virtual.Ask(l, q, func(r *kmsg.ListGroupsResponse) {
+		virtual.SendRequest(l, q, func(r *kmsg.ListGroupsResponse) {
 			// A group that may live on the source is listed here within seconds if it does not.
 			r.Groups = slices.DeleteFunc(r.Groups, func(g kmsg.ListGroupsResponseGroup) bool {
 				home, sure := l.homes.Group(g.Group)
@@ -64,7 +64,7 @@ func (l *located) describeConfigs(q *kmsg.DescribeConfigsRequest) {
 		kind kmsg.ConfigResourceType
 		name string
 	}
-	virtual.Ask(l, q, func(own *kmsg.DescribeConfigsResponse) {
+	virtual.SendRequest(l, q, func(own *kmsg.DescribeConfigsResponse) {
 		var there kmsg.Response
 		var err error
 		l.Aside(func(ctx context.Context) { there, err = l.homes.Ask(ctx, l.side.Other(), &afar) }, func() {

@@ -81,7 +81,7 @@ func locate(x Exchange, req kmsg.Request, then func(Exchange)) {
 		return
 	}
 	// The broker closes a connection that has not logged in, so such a client can't have Lockstep ask the source.
-	virtual.Ask(x, &kmsg.MetadataRequest{Version: createsOnRequest, Topics: []kmsg.MetadataRequestTopic{}}, func(*kmsg.MetadataResponse) {
+	virtual.SendRequest(x, &kmsg.MetadataRequest{Version: createsOnRequest, Topics: []kmsg.MetadataRequestTopic{}}, func(*kmsg.MetadataResponse) {
 		l.find(unsure, deleted, func() { then(l) })
 	})
 }
@@ -188,7 +188,7 @@ func (l *located) said(no *refusal) *refusal {
 	if no != nil && no.afar {
 		l.RefusedFromAfar(no.why)
 		if no.stray {
-			virtual.TurnAway(l.Housed, no.about.String())
+			virtual.ReportRefusal(l.Housed, no.about.String())
 		}
 	}
 	return no

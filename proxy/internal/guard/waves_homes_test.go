@@ -59,7 +59,7 @@ func (f *movedFront) Homes() (waves.Homes, epoch.Side) {
 	return sourceOf{f}, f.side
 }
 
-func (f *movedFront) Ask(req kmsg.Request, cb func([]byte, error)) {
+func (f *movedFront) Send(req kmsg.Request, cb func([]byte, error)) {
 	answer := req.ResponseKind()
 	if f.broker != nil {
 		answer = f.broker(req)

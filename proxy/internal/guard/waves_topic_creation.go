@@ -33,7 +33,7 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 		x.Admit(nil, nil)
 		return
 	}
-	virtual.Ask(x, look, func(r *kmsg.MetadataResponse) {
+	virtual.SendRequest(x, look, func(r *kmsg.MetadataResponse) {
 		absent := map[string]bool{}
 		create := &kmsg.CreateTopicsRequest{TimeoutMillis: 5000}
 		for _, t := range r.Topics {
@@ -96,7 +96,7 @@ func (l *located) claim(q *kmsg.CreateTopicsRequest, unasked bool, then func()) 
 		then()
 		return
 	}
-	virtual.Ask(l, &try, func(r *kmsg.CreateTopicsResponse) {
+	virtual.SendRequest(l, &try, func(r *kmsg.CreateTopicsResponse) {
 		var valid []string
 		for _, t := range r.Topics {
 			switch {

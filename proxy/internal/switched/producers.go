@@ -19,7 +19,7 @@ import (
 // transaction was left open go to the embedded handler, and abort.
 type Carried struct {
 	*Transactions
-	// Recall is [virtual.Handlers.Recall]. Adopted hears of each adoption, and must not block. Either may be nil, and neither may
+	// Recall is [virtual.Handlers.TxnHistory]. Adopted hears of each adoption, and must not block. Either may be nil, and neither may
 	// change once a request has come.
 	Recall  func(producers.Txn) (producers.History, bool)
 	Adopted func(txnnote.Taking)
@@ -47,18 +47,18 @@ func NewCarried(inner Handler, of Coordinators, book txnnote.Book, stay *txnnote
 	return &Carried{Transactions: t, book: book, stay: stay}
 }
 
-// Takes adds the requests of transactions for as long as the clients stay.
-func (c *Carried) Takes(hdr protocol.RequestHeader) bool {
-	return transactional(hdr) || c.Handler.Takes(hdr)
+// Intercepts adds the requests of transactions for as long as the clients stay.
+func (c *Carried) Intercepts(hdr protocol.RequestHeader) bool {
+	return transactional(hdr) || c.Handler.Intercepts(hdr)
 }
 
-// Concerns reports whether a frame needs Handle.
-func (c *Carried) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
+// NeedsHandler reports whether a frame needs Handle.
+func (c *Carried) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
 	if c.carries(hdr, frame) && !c.isOwn(hdr, frame) {
 		// The producer may have come from the other cluster. The broker here would refuse its identity, or take it for another's.
 		return true
 	}
-	return c.Transactions.Concerns(hdr, frame)
+	return c.Transactions.NeedsHandler(hdr, frame)
 }
 
 // isOwn reports whether a frame is a Produce under an identity that this cluster has given. Such a request needs no change, so it stays
@@ -240,7 +240,7 @@ func (s *showing) Forward() { forwardAndReply(s) }
 // forwardAndReply is Forward for an exchange whose Reply must see the broker's answer.
 func forwardAndReply(x virtual.Exchange) {
 	hdr := x.Header()
-	x.AskFrame(hdr.Key, hdr.Version, [][]byte{x.Frame()[hdr.HeaderLen:]}, func(body []byte, err error) {
+	x.SendFrame(hdr.Key, hdr.Version, [][]byte{x.Frame()[hdr.HeaderLen:]}, func(body []byte, err error) {
 		if err == nil {
 			x.Reply([][]byte{body})
 		} else if !errors.Is(err, virtual.ErrExchangeOver) {

@@ -273,7 +273,7 @@ func (a *arrival) init(expected txnnote.Identity, done, refused func()) {
 			refused()
 		}
 	}
-	virtual.Ask(a.x, req, func(r *kmsg.InitProducerIDResponse) {
+	virtual.SendRequest(a.x, req, func(r *kmsg.InitProducerIDResponse) {
 		key := a.x.Header().Key
 		switch err := kerr.ErrorForCode(r.ErrorCode); {
 		case err == nil:

@@ -84,7 +84,7 @@ func (a *arrival) renew() {
 // abortAdopted answers the abort of an adopted producer with KIP-890, which has no transaction here and expects its next identity.
 func (c *Carried) abortAdopted(x virtual.Exchange, q *kmsg.EndTxnRequest, p txnnote.Passage) {
 	virtual.AbortWithNewID(x, q, timeoutOf(p), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
-		virtual.Ask(x, next, done)
+		virtual.SendRequest(x, next, done)
 	})
 }
 

@@ -36,14 +36,14 @@ func (t *Transactions) watches(hdr protocol.RequestHeader) bool {
 	return transactional(hdr) && time.Since(t.since) < producers.Retention
 }
 
-// Takes adds the requests of transactions to the inner handler's.
-func (t *Transactions) Takes(hdr protocol.RequestHeader) bool {
-	return t.watches(hdr) || t.Handler.Takes(hdr)
+// Intercepts adds the requests of transactions to the inner handler's.
+func (t *Transactions) Intercepts(hdr protocol.RequestHeader) bool {
+	return t.watches(hdr) || t.Handler.Intercepts(hdr)
 }
 
-// Concerns reports whether a frame needs Handle.
-func (t *Transactions) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
-	return t.undecided(hdr, frame) || t.Handler.Concerns(hdr, frame)
+// NeedsHandler reports whether a frame needs Handle.
+func (t *Transactions) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
+	return t.undecided(hdr, frame) || t.Handler.NeedsHandler(hdr, frame)
 }
 
 // undecided reports whether a request names a transactional id whose producer may have moved, and has yet to get a producer id here.
@@ -103,7 +103,7 @@ func (t *Transactions) Handle(x virtual.Exchange) {
 // request, and refuses it.
 func (t *Transactions) authorise(x virtual.Exchange, q *request, allowed func()) {
 	find := &kmsg.FindCoordinatorRequest{Version: 1, CoordinatorKey: q.TransactionalID, CoordinatorType: 1}
-	virtual.Ask(x, find, func(r *kmsg.FindCoordinatorResponse) {
+	virtual.SendRequest(x, find, func(r *kmsg.FindCoordinatorResponse) {
 		if r.ErrorCode == kerr.TransactionalIDAuthorizationFailed.Code {
 			t.Handler.Handle(x)
 			return
@@ -143,7 +143,7 @@ func (t *Transactions) move(x virtual.Exchange, q *request, o producers.Handover
 		fresh := *r
 		fresh.ProducerID = -1
 		fresh.ProducerEpoch = -1
-		virtual.Ask(x, &fresh, func(a *kmsg.InitProducerIDResponse) { virtual.ReplyWithUnusedID(x, r, a) })
+		virtual.SendRequest(x, &fresh, func(a *kmsg.InitProducerIDResponse) { virtual.ReplyWithUnusedID(x, r, a) })
 		return
 	case *kmsg.EndTxnRequest:
 		t.end(x, q, r, o)
@@ -183,7 +183,7 @@ func (t *Transactions) end(x virtual.Exchange, q *request, r *kmsg.EndTxnRequest
 		virtual.AbortWithNewID(x, r, o.TimeoutMillis(), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 			next.ProducerID = -1
 			next.ProducerEpoch = -1
-			virtual.Ask(x, next, done)
+			virtual.SendRequest(x, next, done)
 		})
 	}
 }

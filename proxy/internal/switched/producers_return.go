@@ -72,8 +72,8 @@ func (r *Return) arriving(hdr protocol.RequestHeader, frame []byte) *protocol.Pr
 	return nil
 }
 
-// Concerns is true only for a producer's first batches. All other changes are made in passing.
-func (r *Return) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
+// NeedsHandler is true only for a producer's first batches. All other changes are made in passing.
+func (r *Return) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
 	return r.arriving(hdr, frame) != nil
 }
 
@@ -99,7 +99,7 @@ func (r *Return) Handle(x virtual.Exchange) {
 	}
 	var parts protocol.Parts
 	q.EncodeAllowed(&parts)
-	x.AskFrame(protocol.KeyProduce, q.Version, parts.Bufs(), func(body []byte, err error) {
+	x.SendFrame(protocol.KeyProduce, q.Version, parts.Bufs(), func(body []byte, err error) {
 		if err == nil {
 			body, err = r.answer(q, sent, body)
 		}
@@ -127,7 +127,7 @@ func (r *Return) answer(q *protocol.ProduceRequest, sent map[producers.Arrival]p
 			}
 		}
 	}
-	body, err := r.Response(protocol.KeyProduce, q.Version, body)
+	body, err := r.RewriteResponse(protocol.KeyProduce, q.Version, body)
 	if err != nil {
 		return nil, err
 	}

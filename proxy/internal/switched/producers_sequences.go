@@ -85,7 +85,7 @@ func (c *Carried) learn(x virtual.Exchange, q *request, p txnnote.Passage) {
 	}
 	// No producer has this id, so the broker only says whether the client may write as that transactional id.
 	probe := &kmsg.EndTxnRequest{Version: 1, TransactionalID: id, ProducerID: math.MaxInt64}
-	virtual.Ask(x, probe, func(r *kmsg.EndTxnResponse) {
+	virtual.SendRequest(x, probe, func(r *kmsg.EndTxnResponse) {
 		if r.ErrorCode == kerr.TransactionalIDAuthorizationFailed.Code {
 			q.answer(x, r.ErrorCode)
 			return

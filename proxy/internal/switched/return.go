@@ -16,11 +16,11 @@ import (
 
 // Handler is what the proxy's sessions call. [virtual.Handlers] documents the methods.
 type Handler interface {
-	Takes(hdr protocol.RequestHeader) bool
-	Concerns(hdr protocol.RequestHeader, frame []byte) bool
+	Intercepts(hdr protocol.RequestHeader) bool
+	NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool
 	Handle(x virtual.Exchange)
-	Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit
-	Response(key, version int16, body []byte) ([]byte, error)
+	EditRequest(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit
+	RewriteResponse(key, version int16, body []byte) ([]byte, error)
 	TopicsVersion() uint64
 }
 
@@ -51,8 +51,8 @@ func NewReturn(raise int32, now bool, members moved.Members) *Return {
 // StoppedWithin implements [moved.Stops].
 func (r *Return) StoppedWithin(d time.Duration) bool { return time.Since(r.at) < d }
 
-// Takes chooses the requests that Outgoing changes.
-func (r *Return) Takes(hdr protocol.RequestHeader) bool {
+// Intercepts chooses the requests that Outgoing changes.
+func (r *Return) Intercepts(hdr protocol.RequestHeader) bool {
 	if r.raise > 0 && (hdr.Key == protocol.KeyProduce || protocol.HasRequestEpochs(hdr.Key, hdr.Version)) {
 		// Clients see leader epochs that are higher by raise. The broker would refuse those as unknown, so they must be lowered again
 		// (W11). An idempotent producer needs a new producer id, because the broker still expects the sequence numbers from before it
@@ -69,8 +69,8 @@ func (*Return) TopicsVersion() uint64 { return 0 }
 // fetchNamesLeader is the first version of Fetch whose answer can name the current leader.
 const fetchNamesLeader = 12
 
-// Outgoing changes a client's request in place. One that can't be read is left for the broker to refuse.
-func (r *Return) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
+// EditRequest changes a client's request in place. One that can't be read is left for the broker to refuse.
+func (r *Return) EditRequest(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
 	if asked {
 		return nil
 	}
@@ -106,8 +106,8 @@ func (r *Return) lower(current, position int32) (newCurrent, newPosition int32) 
 
 func (r *Return) raised(epoch int32) int32 { return min(epoch, math.MaxInt32-r.raise) + r.raise }
 
-// Response raises the current epochs in an answer.
-func (r *Return) Response(key, version int16, body []byte) ([]byte, error) {
+// RewriteResponse raises the current epochs in an answer.
+func (r *Return) RewriteResponse(key, version int16, body []byte) ([]byte, error) {
 	if r.raise == 0 {
 		return body, nil
 	}

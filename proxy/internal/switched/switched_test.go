@@ -34,7 +34,7 @@ func TestNewLeaderInAFetchIsRaisedW11(t *testing.T) {
 	p.CurrentLeader.LeaderEpoch = 5
 	p.RecordBatches = proxytest.Dense(t, 0, 3, 1)
 	a := &kmsg.FetchResponse{Version: 16, Topics: []kmsg.FetchResponseTopic{{Partitions: []kmsg.FetchResponseTopicPartition{p}}}}
-	edit := NewReturn(1000, false, nil).Outgoing(protocol.RequestHeader{Key: protocol.KeyFetch, Version: 16}, false, nil)
+	edit := NewReturn(1000, false, nil).EditRequest(protocol.RequestHeader{Key: protocol.KeyFetch, Version: 16}, false, nil)
 	got, err := edit(a.AppendTo(nil))
 	require.NoError(t, err)
 	a.Topics[0].Partitions[0].CurrentLeader.LeaderEpoch = 1005
@@ -63,7 +63,7 @@ func FuzzRequests(f *testing.F) {
 		if err != nil {
 			return
 		}
-		NewReturn(5, true, nil).Outgoing(hdr, false, bytes.Clone(frame[hdr.HeaderLen:]))
+		NewReturn(5, true, nil).EditRequest(hdr, false, bytes.Clone(frame[hdr.HeaderLen:]))
 		if !transactional(hdr) {
 			return
 		}

@@ -16,28 +16,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// produce is one Produce request that names a mirror topic. It takes out the partitions that may not be written, sends
-// the rest to the broker and merges the answers (M15).
+// produce holds the state of one client's Produce request that includes a mirror topic. Its methods refuse the partitions that are not
+// writable, send the other partitions to the broker, and merge both results into one response (M15).
 type produce struct {
-	h      *Handlers
-	x      Exchange
-	q      protocol.ProduceRequest
-	stops  []*stoppedPart // STOPPED partitions in it: their answers have to be mapped
-	first  string         // the first refusal's message
-	silent bool           // acks=0
+	h            *Handlers
+	x            Exchange
+	q            protocol.ProduceRequest
+	stoppedParts []*stoppedPart // the STOPPED partitions, whose offsets in the response must be translated
+	firstRefusal string         // the first refusal's message
+	noResponse   bool           // the client sent acks=0
 
-	pointed    time.Time // see mayOpen
-	redirected []string  // the topics that redirect has refused
+	switchSeenAt time.Time // when the request first found that a switch has moved the clients to this cluster
+	redirected   []string  // the topics that redirect has refused
 }
 
-// stoppedPart is a STOPPED partition in a Produce request.
+// stoppedPart is the entry of a failed-over (STOPPED) partition in a Produce request. The proxy keeps it to check that the write is safe,
+// and to translate the offset in the broker's response.
 type stoppedPart struct {
 	nativeCheck
-	id   [16]byte
-	p    *protocol.ProducePartition
-	anon bool // the producer has no id, so the broker detects no duplicates
+	id           [16]byte
+	p            *protocol.ProducePartition
+	noProducerID bool // the producer has no id, so the broker detects no duplicates
 
-	arrival producers.Arrival // set by inOrder if the producer has moved
+	arrival producers.Arrival // set by checkOrder if the producer has moved from the other cluster
 }
 
 func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
@@ -51,7 +52,7 @@ func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
 
 func (f *produce) start() {
 	h, x := f.h, f.x
-	x.OnEnd(h.writes.begin()) // before the view is looked at
+	x.OnEnd(h.writes.begin()) // The write must be registered before the ledger is read.
 	var checks []*nativeCheck
 	for i := range f.q.Topics {
 		t := &f.q.Topics[i]
@@ -66,26 +67,27 @@ func (f *produce) start() {
 				continue
 			}
 			if b, _, err := protocol.NextBatch(s.p.Records); err == nil {
-				s.anon = b.ProducerID() < 0
+				s.noProducerID = b.ProducerID() < 0
 			}
-			f.stops = append(f.stops, s)
+			f.stoppedParts = append(f.stoppedParts, s)
 			checks = append(checks, &s.nativeCheck)
 		}
 	}
-	if len(f.stops) == 0 {
+	if len(f.stoppedParts) == 0 {
 		f.proceed()
 		return
 	}
-	h.sound(x, false, checks, func() {
-		for _, s := range f.stops { // the ledger may have moved meanwhile
+	h.checkNative(x, false, checks, func() {
+		for _, s := range f.stoppedParts { // The ledger may have changed during the check.
 			if s.code == retryLater {
-				f.inOrder(s) // this refusal serves as well as its own, and spares the client a retry
+				// This refusal can replace the refusal that checkOrder would cause later, which saves the client a retry.
+				f.checkOrder(s)
 			}
 			if s.code != 0 {
 				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: this broker doesn't lead it, or has just begun to and may lack records",
 					s.key.Topic, s.key.Partition))
 			} else if f.allow(s) {
-				if x.State().retries.overtakes(s) { // the client then sends both again, in order
+				if x.State().retries.overtakes(s) { // After the connection closes, the client sends both batches again, in order.
 					x.Close(FaultViewStale,
 						fmt.Errorf("topic %s partition %d became writable between two batches of a producer", s.key.Topic, s.key.Partition))
 					return
@@ -97,7 +99,7 @@ func (f *produce) start() {
 	})
 }
 
-// allow reports whether a partition may be written, and refuses it if not.
+// allow reports whether a partition may be written. If not, allow refuses the partition.
 func (f *produce) allow(s *stoppedPart) bool {
 	code, message := f.mayProduce(s.key.Topic, s.id, s.p)
 	if code != 0 {
@@ -109,17 +111,17 @@ func (f *produce) allow(s *stoppedPart) bool {
 }
 
 func (f *produce) refuse(s *stoppedPart, code int16, message string) {
-	if f.first == "" {
-		f.first = message
+	if f.firstRefusal == "" {
+		f.firstRefusal = message
 	}
 	s.p.Refuse(code, message)
 	if code == retryLater && f.h.view.Partition(s.key.Topic, s.key.Partition) != nil {
 		f.x.State().retries.expect(s)
 	}
 	if code == kerr.PolicyViolation.Code {
-		TurnAway(f.x, fmt.Sprintf("the topic %q", s.key.Topic))
+		ReportRefusal(f.x, fmt.Sprintf("the topic %q", s.key.Topic))
 	}
-	f.h.refusals.say(f.x, f.h.now(), s.key, code, message)
+	f.h.refusals.log(f.x, f.h.now(), s.key, code, message)
 	if f.h.count.Refused != nil {
 		f.h.count.Refused(s.key.Topic, s.key.Partition, "Produce")
 	}
@@ -130,26 +132,26 @@ func (f *produce) proceed() {
 	refused, all := f.q.Count()
 	switch {
 	case refused > 0 && f.q.Acks == 0:
-		f.x.Close(FaultAcks0Refused, fmt.Errorf("produce with acks=0 refused: %s", f.first))
-	case refused == 0 && len(f.stops) == 0:
+		f.x.Close(FaultAcks0Refused, fmt.Errorf("produce with acks=0 refused: %s", f.firstRefusal))
+	case refused == 0 && len(f.stoppedParts) == 0:
 		f.x.Forward()
 	case f.q.Acks == 0:
-		// The proxy must learn when and where the batch was written. So it asks the broker for an answer, which the
-		// client does not get.
-		f.silent = true
+		// The proxy must learn when the batch was written, and at which offset. So it requests a response from the broker, but doesn't pass
+		// that response on to the client.
+		f.noResponse = true
 		f.q.SetAcks(1)
-		f.sendOn()
+		f.sendAllowed()
 	case refused == 0:
-		f.sendOn()
+		f.sendAllowed()
 	case refused == all:
-		f.authorise(func() { f.nameLeaders(f.q.AppendAnswer(nil), f.advertise) })
+		f.authorise(func() { f.addLeaderHints(f.q.AppendAnswer(nil), f.replyWithProxyAddresses) })
 	default:
-		f.authorise(f.sendOn)
+		f.authorise(f.sendAllowed)
 	}
 }
 
-// mayProduce returns code 0 if a client may write to a mirror partition now. It refuses with POLICY_VIOLATION, which
-// fails a producer at once. Today's clients don't know KIP-1279's READ_ONLY_TOPIC.
+// mayProduce returns code 0 if a client may write to a mirror partition now. For a read-only partition it returns POLICY_VIOLATION, which
+// fails a producer at once. Today's clients don't support KIP-1279's READ_ONLY_TOPIC.
 func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProducePartition) (code int16, message string) {
 	lp := f.h.snapshot(partkey.Of(topic, p.Partition), id)
 	if lp == nil {
@@ -158,11 +160,11 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 	switch {
 	case f.h.rewriting(topic):
 		return retryLater, fmt.Sprintf("topic %s is being rewritten by lockstep detach", topic)
-	case f.h.levelling(lp):
+	case f.h.writesAwaitDetach(lp):
 		return retryLater, fmt.Sprintf("topic %s takes no writes for a moment, "+
 			"while lockstep detach makes its offsets the same as the brokers'", topic)
 	case f.h.writable(lp), f.aheadOfFence(lp):
-	case f.mayOpen(lp):
+	case f.mayBecomeWritable(lp):
 		return retryLater, fmt.Sprintf("topic %s partition %d takes no writes while the clients of mirror %q are being switched",
 			topic, p.Partition, lp.Record.Mirror)
 	case lp.Record.State.Writable():
@@ -177,9 +179,9 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 	for rest := p.Records; len(rest) > 0; {
 		b, after, err := protocol.NextBatch(rest)
 		if err != nil {
-			break // the broker says what is wrong with it
+			break // The broker will reject the malformed batch with its own error.
 		}
-		if b.ProducerID() < -1 { // readers would take the producer id for a stamp (M14)
+		if b.ProducerID() < -1 { // Such producer ids are reserved: in mirrored batches, they encode the source offset (M14).
 			return kerr.InvalidRecord.Code, fmt.Sprintf("topic %s partition %d: producer id %d is reserved for mirroring",
 				topic, p.Partition, b.ProducerID())
 		}
@@ -188,9 +190,9 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 	return 0, ""
 }
 
-// authorise sends an empty Produce for the refused partitions. A client without the right to write then gets the
-// broker's error and learns nothing about the mirror. A broker authorises first, and then answers an empty set of
-// records with INVALID_RECORD without writing anything.
+// authorise sends the broker an empty Produce for the refused partitions. A client without the right to write then gets the broker's error,
+// and learns nothing about the mirror. The broker checks the ACLs first, and then rejects the empty set of records with INVALID_RECORD, so
+// nothing is written.
 func (f *produce) authorise(done func()) {
 	req := kmsg.NewPtrProduceRequest()
 	req.Version = f.q.Version
@@ -222,7 +224,7 @@ func (f *produce) authorise(done func()) {
 			req.Topics = append(req.Topics, rt)
 		}
 	}
-	ask(f.x, req, func(r *kmsg.ProduceResponse) {
+	sendRequest(f.x, req, func(r *kmsg.ProduceResponse) {
 		for _, t := range r.Topics {
 			for _, a := range t.Partitions {
 				p := at[place{t.Topic, t.TopicID, a.Partition}]
@@ -244,11 +246,11 @@ func (f *produce) authorise(done func()) {
 	})
 }
 
-// sendOn sends what is allowed, and merges the answers.
-func (f *produce) sendOn() {
+// sendAllowed sends the partitions that were not refused to the broker, and merges the broker's response with the proxy's refusals.
+func (f *produce) sendAllowed() {
 	var parts protocol.Parts
 	f.q.EncodeAllowed(&parts)
-	f.x.AskFrame(protocol.KeyProduce, f.q.Version, parts.Bufs(), func(body []byte, err error) {
+	f.x.SendFrame(protocol.KeyProduce, f.q.Version, parts.Bufs(), func(body []byte, err error) {
 		if err == nil {
 			err = protocol.AdjustLeaderEpochs(protocol.KeyProduce, f.q.Version, body, f.h.shownEpoch)
 		}
@@ -257,24 +259,24 @@ func (f *produce) sendOn() {
 			err = protocol.DecodeBody(f.q.Version, body, r)
 		}
 		if err != nil {
-			f.failed(err)
+			f.closeOnError(err)
 			return
 		}
-		f.mapAnswer(r, func() { f.reply(r) })
+		f.translateResponse(r, func() { f.reply(r) })
 	})
 }
 
-func (f *produce) failed(err error) {
+func (f *produce) closeOnError(err error) {
 	if !errors.Is(err, ErrExchangeOver) {
 		f.x.Close(FaultProtocolError, fmt.Errorf("produce answer: %w", err))
 	}
 }
 
 func (f *produce) reply(r *kmsg.ProduceResponse) {
-	if f.silent {
+	if f.noResponse {
 		for _, t := range r.Topics {
 			for _, a := range t.Partitions {
-				if a.ErrorCode != 0 { // as a broker does
+				if a.ErrorCode != 0 { // A broker also closes the connection when a write with acks=0 fails.
 					f.x.Close(FaultAcks0Refused,
 						fmt.Errorf("produce with acks=0 to %s failed: %w", t.Topic, kerr.ErrorForCode(a.ErrorCode)))
 					return
@@ -289,43 +291,43 @@ func (f *produce) reply(r *kmsg.ProduceResponse) {
 	}
 	body, err := f.q.MergeAnswer(r.AppendTo(nil))
 	if err != nil {
-		f.failed(err)
+		f.closeOnError(err)
 		return
 	}
-	f.nameLeaders(body, f.advertise)
+	f.addLeaderHints(body, f.replyWithProxyAddresses)
 }
 
-// advertise sends an answer with the proxy's addresses in place of the brokers'.
-func (f *produce) advertise(body []byte) {
+// replyWithProxyAddresses replaces the brokers' addresses in a response with the proxy's, and sends the response to the client.
+func (f *produce) replyWithProxyAddresses(body []byte) {
 	var err error
 	if to := addresses(f.x); to != nil {
 		body, err = protocol.RewriteAddresses(protocol.KeyProduce, f.q.Version, body, to)
 	}
 	if err != nil {
-		f.failed(err)
+		f.closeOnError(err)
 		return
 	}
 	f.x.Reply([][]byte{body})
 }
 
-// mapAnswer turns the base offsets of STOPPED partitions into virtual ones. It uses the span that contains each offset,
-// which may not be the newest (H8).
+// translateResponse converts the base offsets of STOPPED partitions from the broker's offsets to those that clients see. It uses the span
+// (range of the log) that contains each offset, which may not be the newest span (H8).
 //
-// An offset in the open native span belongs to a new record or a true duplicate. A lower offset means that the broker
-// has lost the end of its log, or has matched the producer's sequence number to an older batch. To tell these apart,
-// mapAnswer asks whether the broker still has everything below the span.
-func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
+// An offset in the range written since the last failover belongs to a new record or a true duplicate. A lower offset has two possible
+// causes: the broker has lost the end of its log, or it has matched the producer's sequence number to an older batch. To distinguish the
+// two, translateResponse checks whether the broker still has the whole log below that range.
+func (f *produce) translateResponse(r *kmsg.ProduceResponse, done func()) {
 	type place struct {
 		s *stoppedPart
 		a *kmsg.ProduceResponseTopicPartition
 	}
-	stops := make(map[partkey.Key]*stoppedPart, len(f.stops))
-	for _, s := range f.stops {
-		if first := stops[s.key]; first != nil { // named twice
-			first.anon = first.anon || s.anon
+	byKey := make(map[partkey.Key]*stoppedPart, len(f.stoppedParts))
+	for _, s := range f.stoppedParts {
+		if first := byKey[s.key]; first != nil { // The request lists the partition twice.
+			first.noProducerID = first.noProducerID || s.noProducerID
 			continue
 		}
-		stops[s.key] = s
+		byKey[s.key] = s
 	}
 	var older []place
 	checks := map[*stoppedPart]*nativeCheck{}
@@ -337,11 +339,11 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 		}
 		for j := range t.Partitions {
 			a := &t.Partitions[j]
-			s := stops[partkey.Of(name, a.Partition)]
+			s := byKey[partkey.Of(name, a.Partition)]
 			if s == nil {
 				continue
 			}
-			a.LogStartOffset = min(a.LogStartOffset, -1) // keeps moved.NoRetry
+			a.LogStartOffset = min(a.LogStartOffset, -1) // clears the broker's offset, but keeps the special value moved.NoRetry
 			if a.ErrorCode != 0 || a.BaseOffset < 0 {
 				continue
 			}
@@ -350,7 +352,7 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 			}
 			s.log = f.h.snapshot(s.key, s.id) // the ledger may have changed since the request (H10)
 			if s.log == nil {
-				mapFailed(a, retryLater)
+				setProduceError(a, retryLater)
 				continue
 			}
 			if o := nativeSpan(s.log.Log); o == nil || a.BaseOffset < o.PStart {
@@ -359,7 +361,7 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 				continue
 			}
 			a.BaseOffset, _ = nativeOffset(s.log, a.BaseOffset)
-			if first, ok := f.h.atlas.chart(s.key, s.log).startKnown(s.log, 0); ok {
+			if first, ok := f.h.indexes.get(s.key, s.log).startKnown(s.log, 0); ok {
 				a.LogStartOffset = first
 			}
 		}
@@ -368,31 +370,31 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 		done()
 		return
 	}
-	f.h.sound(f.x, true, slices.Collect(maps.Values(checks)), func() {
-		inTurn(len(older), func(i int, next func()) { f.mapOlder(older[i].s, older[i].a, next) }, done)
+	f.h.checkNative(f.x, true, slices.Collect(maps.Values(checks)), func() {
+		runSteps(len(older), func(i int, next func()) { f.translateOlderOffset(older[i].s, older[i].a, next) }, done)
 	})
 }
 
-// mapOlder maps a base below the open native span. In an older native span it is a
-// true duplicate. Anywhere else it is a duplicate of what a cut has removed, or a
-// write that landed after a cut, and readers will never see it.
-func (f *produce) mapOlder(s *stoppedPart, a *kmsg.ProduceResponseTopicPartition, done func()) {
+// translateOlderOffset handles a base offset below the range that clients have written since the last failover. If the offset lies in a
+// range that clients wrote after an earlier failover, the batch is a true duplicate. Otherwise consumers will never see the batch: it
+// duplicates a truncated batch, or it was written after a truncation.
+func (f *produce) translateOlderOffset(s *stoppedPart, a *kmsg.ProduceResponseTopicPartition, done func()) {
 	if s.code != 0 {
-		mapFailed(a, s.code)
+		setProduceError(a, s.code)
 		done()
 		return
 	}
-	if v, ok := nativeOffset(s.log, a.BaseOffset); ok && !s.anon {
+	if v, ok := nativeOffset(s.log, a.BaseOffset); ok && !s.noProducerID {
 		a.BaseOffset = v
 		done()
 		return
 	}
-	if f.h.count.DeadDup != nil {
-		f.h.count.DeadDup(s.key.Topic, s.key.Partition)
+	if f.h.count.HiddenDuplicate != nil {
+		f.h.count.HiddenDuplicate(s.key.Topic, s.key.Partition)
 	}
 	switch b := s.idempotentBatch(); {
-	case s.anon || !s.log.Record.State.Writable():
-		mapFailed(a, retryLater) // the retry is written, or is refused with the reason
+	case s.noProducerID || !s.log.Record.State.Writable():
+		setProduceError(a, retryLater) // The client's retry will be written, or refused with the real reason.
 	case b == nil:
 		moved.AbortBatch(a)
 	default:
@@ -402,7 +404,7 @@ func (f *produce) mapOlder(s *stoppedPart, a *kmsg.ProduceResponseTopicPartition
 	done()
 }
 
-func mapFailed(a *kmsg.ProduceResponseTopicPartition, code int16) {
+func setProduceError(a *kmsg.ProduceResponseTopicPartition, code int16) {
 	a.ErrorCode = code
 	a.BaseOffset = -1
 	a.LogAppendTime = -1

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// idempotentBatch returns the partition's batch if its producer has an id and no transaction, or else nil. Only such a batch is checked
-// for being a retry of one that the source had written. Brokers refuse more than one batch for a partition.
+// idempotentBatch returns the partition's batch if its producer has an id and no transaction, and otherwise nil. Only for such a batch does
+// the proxy check whether the source had already written it. Brokers refuse more than one batch for a partition.
 func (s *stoppedPart) idempotentBatch() protocol.Batch {
 	b, rest, err := protocol.NextBatch(s.p.Records)
 	switch {
@@ -24,8 +24,8 @@ func (s *stoppedPart) idempotentBatch() protocol.Batch {
 	return b
 }
 
-// admit answers a batch that the source had written with the offset that it has
-// (W3). Any other batch gets an id that meets no other producer's (M24).
+// admit prepares an idempotent producer's batch for writing. If the source had already written the batch, admit acknowledges it with its
+// existing offset (W3). Any other batch gets a producer id that can't collide with another producer's id (M24).
 func (f *produce) admit(s *stoppedPart) {
 	b := s.idempotentBatch()
 	if b == nil || f.h.moves == nil {
@@ -35,57 +35,57 @@ func (f *produce) admit(s *stoppedPart) {
 	if stop == nil {
 		return
 	}
-	if v, ok := f.mirrored(s, stop, b); ok {
+	if v, ok := f.alreadyMirrored(s, stop, b); ok {
 		s.p.Acknowledge(v)
 		f.x.Log().Debug("a batch that the source had written was sent again",
 			"topic", s.key.Topic, "partition", s.key.Partition, "offset", v)
 		return
 	}
-	if !f.inOrder(s) {
+	if !f.checkOrder(s) {
 		s.code = retryLater
 		s.p.Refuse(s.code, SendOldestFirst)
-	} else if id := f.idHere(s, stop, b); id != b.ProducerID() {
+	} else if id := f.localProducerID(s, stop, b); id != b.ProducerID() {
 		b.SetProducerID(id)
 	}
 }
 
-// mirrored reports whether a batch is the retry of one that was mirrored, and returns its offset v. The proxy then acknowledges it
-// without writing it twice. stop lists each producer's last mirrored batches at the failover. It lacks earlier ones if the instance
-// that mirrored them was killed.
-func (f *produce) mirrored(s *stoppedPart, stop *producers.Stop, b protocol.Batch) (v int64, ok bool) {
+// alreadyMirrored reports whether b is a retry of a batch that was mirrored, and returns that batch's offset v. The proxy then acknowledges
+// b without writing it twice. The parameter stop lists each producer's last mirrored batches at the failover. Earlier batches are missing
+// from the list if the instance that mirrored them was killed.
+func (f *produce) alreadyMirrored(s *stoppedPart, stop *producers.Stop, b protocol.Batch) (v int64, ok bool) {
 	v, ok = stop.Written(b)
 	switch {
 	case !ok:
-		return v, false // The batch is not on that list, so it must be written.
+		return v, false // The batch is not among the producer's last mirrored batches, so it must be written.
 	case f.q.Acks == 0:
-		return v, false // The producer gets no response, and so sends no batch again.
+		return v, false // The producer gets no response, and so never retries a batch.
 	case !stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())):
 		return v, false // The destination has lost the batch since the failover, so it must be written again (H4).
 	case stop.Whole(b):
-		return v, true // The list has every batch that the producer may send again.
+		return v, true // The list of mirrored batches has every batch that the producer may retry.
 	}
-	// If the producer has just retried an earlier batch that the list lacks, that one is written again. This one must then be written
-	// too, or the broker would refuse the gap in the sequence numbers for good.
+	// The producer may just have retried an earlier batch that is missing from the list, and that was therefore written again. Then b must
+	// be written too. Otherwise the sequence numbers would have a gap, and the broker would refuse later batches for good.
 	return v, !f.h.order.Follows(f.arrivalOf(s, stop, b), b)
 }
 
 func (f *produce) arrivalOf(s *stoppedPart, stop *producers.Stop, b protocol.Batch) producers.Arrival {
-	return producers.Arrival{Topic: s.log.Topic, Partition: s.key.Partition, ID: f.idHere(s, stop, b)}
+	return producers.Arrival{Topic: s.log.Topic, Partition: s.key.Partition, ID: f.localProducerID(s, stop, b)}
 }
 
 // SendOldestFirst is the message for a batch that [producers.Order] refuses.
 const SendOldestFirst = "the producer has moved to this cluster: it must send its oldest unanswered batch first"
 
-func (f *produce) idHere(s *stoppedPart, stop *producers.Stop, b protocol.Batch) int64 {
+func (f *produce) localProducerID(s *stoppedPart, stop *producers.Stop, b protocol.Batch) int64 {
 	if f.h.clientsOf(s.log).OnThisCluster {
 		return stop.Visitor(b.ProducerID())
 	}
 	return stop.IDFor(b.ProducerID())
 }
 
-// inOrder reports whether a batch can't have overtaken another one unnoticed by the broker (W17). If it returns false,
-// the batch must be refused with a retriable error.
-func (f *produce) inOrder(s *stoppedPart) bool {
+// checkOrder returns false if the batch may have overtaken an earlier batch of its producer in a way that the broker can't detect (W17).
+// The caller must then refuse the batch with a retriable error.
+func (f *produce) checkOrder(s *stoppedPart) bool {
 	b := s.idempotentBatch()
 	if b == nil || f.h.moves == nil || f.q.Acks == 0 {
 		return true
@@ -96,15 +96,16 @@ func (f *produce) inOrder(s *stoppedPart) bool {
 		return true
 	}
 	who := f.arrivalOf(s, stop, b)
-	if _, ok := f.mirrored(s, stop, b); ok || who.ID == b.ProducerID() { // in the latter case it has never been elsewhere
+	if _, ok := f.alreadyMirrored(s, stop, b); ok || who.ID == b.ProducerID() {
+		// An unchanged id means that the producer has never used the other cluster.
 		return true
 	}
 	s.arrival = who
 	return f.h.order.Admits(s.arrival, b, stop.Next(b), now)
 }
 
-// stillMirrored reports whether an offset lies in a mirrored span. A destination that
-// loses records after the stop begins a native span below them (H4).
+// stillMirrored reports whether client-visible offset v lies in a mirrored range of the log. This can change: if the destination loses
+// records after the failover, the range for clients' writes begins anew below the lost records (H4).
 func stillMirrored(l *epoch.Log, v int64) bool {
 	for i := len(l.Spans) - 1; i >= 0; i-- {
 		if l.Spans[i].VStart <= v {
@@ -114,17 +115,17 @@ func stillMirrored(l *epoch.Log, v int64) bool {
 	return false
 }
 
-// writeAgain writes a batch under another producer id, after the broker took it for a duplicate of one that was cut
-// (H8). No error code would serve, because the codes that make Java resend are fatal to librdkafka. The producer's next
-// sequence follows the one that was cut, so the broker accepts it under the producer's own id.
+// writeAgain writes a batch under another producer id, after the broker has treated it as a duplicate of a truncated batch (H8). Returning
+// an error would not work, because the codes that make the Java client resend are fatal to librdkafka. The producer's next batch continues
+// the truncated batch's sequence, so the broker accepts it under the producer's own id.
 func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceResponseTopicPartition, done func()) {
 	b.SetProducerID(producers.Again(b.ProducerID(), s.log.Log.LastGen))
 	q := &kmsg.ProduceRequest{Version: f.q.Version, Acks: f.q.Acks, TimeoutMillis: f.q.TimeoutMillis, Topics: []kmsg.ProduceRequestTopic{{
 		Topic: s.key.Topic, TopicID: s.id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: s.key.Partition, Records: b}},
 	}}}
-	ask(f.x, q, func(r *kmsg.ProduceResponse) {
+	sendRequest(f.x, q, func(r *kmsg.ProduceResponse) {
 		if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
-			f.failed(fmt.Errorf("it is not about topic %s partition %d alone", s.key.Topic, s.key.Partition))
+			f.closeOnError(fmt.Errorf("it is not about topic %s partition %d alone", s.key.Topic, s.key.Partition))
 			return
 		}
 		got := r.Topics[0].Partitions[0]
@@ -139,9 +140,9 @@ func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceRe
 			a.BaseOffset = v
 			a.LogAppendTime = got.LogAppendTime
 		case got.ErrorCode != 0 && !kerr.IsRetriable(kerr.ErrorForCode(got.ErrorCode)):
-			mapFailed(a, got.ErrorCode)
+			setProduceError(a, got.ErrorCode)
 		default:
-			// After a retriable error the batches behind this one would overtake it.
+			// The connection is closed because, after a retriable error, the producer's later batches would overtake this batch.
 			f.x.Close(FaultViewStale, fmt.Errorf("topic %s partition %d changed while a batch was written again (error code %d)",
 				s.key.Topic, s.key.Partition, got.ErrorCode))
 			return

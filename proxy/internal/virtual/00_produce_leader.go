@@ -10,29 +10,29 @@ import (
 )
 
 const (
-	// produceWithLeader is the first version of Produce whose NOT_LEADER names the leader (KIP-951).
+	// produceWithLeader is the first version of Produce in which a NOT_LEADER error includes the current leader (KIP-951).
 	produceWithLeader = 10
-	// leadersMetadata is a version of Metadata that has leader epochs, and that all brokers with KIP-951 speak.
+	// leadersMetadata is a version of Metadata that has leader epochs, and that all brokers with KIP-951 support.
 	leadersMetadata = 9
 )
 
-// nameLeaders adds the leaders of the partitions that were refused for now, as a broker would. Without that, franz-go waits up
-// to 5 s for its next metadata (MetadataMinAge). It helps even if this broker is the leader, because the epoch is new after a
-// switch. The addresses in the result are still the brokers'.
-func (f *produce) nameLeaders(body []byte, done func(body []byte)) {
+// addLeaderHints adds the current leader to each partition that was refused with a retriable error, as a broker would. Without the hint,
+// franz-go waits up to 5 s for its next metadata (MetadataMinAge). The hint helps even if this broker is the leader, because the leader
+// epoch is new after a switch. The result still contains the brokers' own addresses.
+func (f *produce) addLeaderHints(body []byte, done func(body []byte)) {
 	topics := f.redirected
-	for _, s := range f.stops {
+	for _, s := range f.stoppedParts {
 		if s.p.Refused() && s.code == retryLater && !slices.Contains(topics, s.key.Topic) {
 			topics = append(topics, s.key.Topic)
 		}
 	}
-	if len(topics) == 0 || !f.namesLeaders() {
+	if len(topics) == 0 || !f.supportsLeaderHints() {
 		done(body)
 		return
 	}
 	r := kmsg.NewPtrProduceResponse()
 	if err := protocol.DecodeBody(f.q.Version, body, r); err != nil {
-		f.failed(err)
+		f.closeOnError(err)
 		return
 	}
 	oldest, _, _ := f.x.UpstreamVersion(protocol.KeyMetadata)
@@ -40,14 +40,14 @@ func (f *produce) nameLeaders(body []byte, done func(body []byte)) {
 	for i := range topics {
 		q.Topics = append(q.Topics, kmsg.MetadataRequestTopic{Topic: &topics[i]})
 	}
-	ask(f.x, q, func(m *kmsg.MetadataResponse) {
+	sendRequest(f.x, q, func(m *kmsg.MetadataResponse) {
 		f.addLeaders(r, m)
 		done(r.AppendTo(nil))
 	})
 }
 
-func (f *produce) namesLeaders() bool {
-	return f.q.Version >= produceWithLeader && addresses(f.x) != nil && !muted(f.x)
+func (f *produce) supportsLeaderHints() bool {
+	return f.q.Version >= produceWithLeader && addresses(f.x) != nil && !isThrottled(f.x)
 }
 
 func (f *produce) addLeaders(r *kmsg.ProduceResponse, m *kmsg.MetadataResponse) {

@@ -61,9 +61,9 @@ func TestM15ProduceIsRefused(t *testing.T) {
 	require.EqualValues(t, 3, other.End())
 
 	require.True(t, b.run(proxytest.ProduceReq(-1, map[string][]byte{"other": both["other"]})).forwarded)
-	require.False(t, b.h.Concerns(protocol.RequestHeader{Key: 0, Version: 9},
+	require.False(t, b.h.NeedsHandler(protocol.RequestHeader{Key: 0, Version: 9},
 		proxytest.ProduceReq(-1, map[string][]byte{"other": both["other"]}).AppendTo(nil)))
-	require.True(t, b.h.Concerns(protocol.RequestHeader{Key: 0, Version: 9}, proxytest.ProduceReq(-1, both).AppendTo(nil)))
+	require.True(t, b.h.NeedsHandler(protocol.RequestHeader{Key: 0, Version: 9}, proxytest.ProduceReq(-1, both).AppendTo(nil)))
 }
 
 // stopped makes the bench's partition a STOPPED one with a native span.
@@ -132,7 +132,7 @@ func TestM13MetadataEpochs(t *testing.T) {
 		}
 		r.Topics = append(r.Topics, topic)
 	}
-	body, err := b.h.Response(3, 9, r.AppendTo(nil))
+	body, err := b.h.RewriteResponse(3, 9, r.AppendTo(nil))
 	require.NoError(t, err)
 	require.NoError(t, r.ReadFrom(body))
 	require.EqualValues(t, 15, r.Topics[0].Partitions[0].LeaderEpoch)
@@ -155,10 +155,10 @@ func TestM13MetadataEpochs(t *testing.T) {
 // takes buffers nothing while there is no mirror topic.
 func TestTakes(t *testing.T) {
 	b := newBench(t)
-	require.False(t, b.h.Takes(protocol.RequestHeader{Key: 1, Version: 12}))
+	require.False(t, b.h.Intercepts(protocol.RequestHeader{Key: 1, Version: 12}))
 	b.Mirror("m", 0, proxytest.LogOf(t))
 	for key := range int16(92) {
 		want := slices.Contains([]int16{0, 1, 2, 20, 21, 23, 33, 37, 44, 78, 79, 90, 91}, key)
-		require.Equal(t, want, b.h.Takes(protocol.RequestHeader{Key: key}), "key %d", key)
+		require.Equal(t, want, b.h.Intercepts(protocol.RequestHeader{Key: key}), "key %d", key)
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// fetch is one Fetch request with a mirror partition in it (or in its session):
+// fetch holds the state of one client's Fetch request that includes a mirror partition, directly or through its fetch session.
 //
-//	session → plan (look-ups) → ask the broker → judge each partition → answer,
-//	or ask again while there is nothing and the client still waits.
+// The proxy serves the request in rounds. Each round looks up the broker's offsets, sends a Fetch to the broker, and filters each
+// partition's batches. Rounds repeat while there is nothing to return and the client's wait has not expired.
 type fetch struct {
 	h *Handlers
 	x Exchange
@@ -22,30 +22,31 @@ type fetch struct {
 	session *fetchSession
 	full    bool
 	parts   []*fetchPart
-	byKey   map[wantedKey]*fetchPart
-	readers map[partkey.Key]*reader
+	byKey   map[requestedKey]*fetchPart
+	readers map[partkey.Key]*logReader
 
-	deadline time.Time
-	time     lookupTime // of this round
-	spent    int64      // bytes of batches read
-	rounds   int        // rounds that brought nothing to show
+	deadline     time.Time
+	lookupBudget lookupBudget // the time left for this round's look-ups
+	bytesRead    int64        // bytes of batches read
+	rounds       int          // the number of rounds that found nothing to return
 
-	resp     protocol.FetchResponse // newest answer of the broker
-	ruResp   protocol.FetchResponse // of the read_uncommitted side request, needed because a Fetch has one isolation level (H16)
-	held     [][]byte               // their buffers
-	room     room                   // of this round's answer
-	asked    int32                  // the most bytes that the broker was asked for
-	throttle int32
-	surveyed bool // this round has asked for the bounds that its look-ups need
-	hurried  bool // this round gave the broker less time than the client allows
+	resp protocol.FetchResponse // the broker's newest response
+	// uncommittedResp is the response to the extra read_uncommitted request. The extra request is needed because one Fetch has only one
+	// isolation level (H16).
+	uncommittedResp  protocol.FetchResponse
+	buffers          [][]byte   // the buffers of both responses
+	budget           byteBudget // the bytes that still fit into this round's response
+	maxRequested     int32      // the highest MaxBytes sent to the broker
+	throttle         int32
+	boundsPrefetched bool // this round has requested the log starts and ends that its look-ups need
+	waitShortened    bool // this round gave the broker less time than the client allows
 }
 
-// heldPause is the pause before the next round when a batch may not be shown yet. Such a batch follows a gap that the
-// owner has not judged, or has an epoch that this instance has not read from the ledger.
-const heldPause = 100 * time.Millisecond
+// blockedPause is the pause before the next round when a batch may not be returned yet. There are two such cases. The batch follows a gap
+// that the mirroring instance has not checked yet, or this instance has not yet read the batch's leader epoch from the ledger.
+const blockedPause = 100 * time.Millisecond
 
-// maxFetchRead bounds the bytes that one Fetch reads while it searches for a live batch, which is one that is not hidden. The next
-// Fetch continues where it stopped.
+// maxFetchRead limits the bytes that one Fetch reads while it searches for a visible batch. The client's next Fetch continues the search.
 const maxFetchRead = 16 << 20
 
 func (h *Handlers) handleFetch(x Exchange, version int16, body []byte) {
@@ -66,15 +67,15 @@ func (h *Handlers) handleFetch(x Exchange, version int16, body []byte) {
 
 	f := &fetch{
 		h: h, x: x, q: q, session: plan.session, full: plan.full,
-		byKey: map[wantedKey]*fetchPart{}, readers: map[partkey.Key]*reader{},
-		time:     lookupTime{now: h.now},
-		deadline: h.now().Add(time.Duration(max(q.MaxWaitMillis, 0)) * time.Millisecond),
+		byKey: map[requestedKey]*fetchPart{}, readers: map[partkey.Key]*logReader{},
+		lookupBudget: lookupBudget{now: h.now},
+		deadline:     h.now().Add(time.Duration(max(q.MaxWaitMillis, 0)) * time.Millisecond),
 	}
 	for _, w := range plan.wants {
 		if f.byKey[w.key()] != nil {
-			continue // named twice: once is enough, as for a broker
+			continue // Like a broker, the proxy serves a partition only once if the request lists it twice.
 		}
-		p := &fetchPart{wanted: w}
+		p := &fetchPart{requestedPart: w}
 		var name string
 		name, p.mirror = h.mirrorTopic(w.topic, w.id)
 		if p.mirror {
@@ -87,19 +88,19 @@ func (h *Handlers) handleFetch(x Exchange, version int16, body []byte) {
 	f.plan()
 }
 
-func (f *fetch) reader(k partkey.Key) *reader {
+func (f *fetch) reader(k partkey.Key) *logReader {
 	r := f.readers[k]
 	if r == nil {
-		r = &reader{h: f.h, x: f.x, key: k, spent: &f.spent}
+		r = &logReader{h: f.h, x: f.x, key: k, bytesRead: &f.bytesRead}
 		f.readers[k] = r
 	}
 	return r
 }
 
-// ask sends the translated request, always in full and without a session. The partitions that need records come first,
-// because a broker fills its answer in order.
-func (f *fetch) ask() {
-	if muted(f.x) {
+// sendRound sends the translated request to the broker, always as a full Fetch without a session. The partitions that need records come
+// first, because a broker fills its response in order.
+func (f *fetch) sendRound() {
+	if isThrottled(f.x) {
 		f.replyThrottled()
 		return
 	}
@@ -107,17 +108,17 @@ func (f *fetch) ask() {
 	var main, side, tiny []*fetchPart
 	wait := f.brokerWait()
 	for _, p := range f.parts {
-		p.uncommitted = false
+		p.fromUncommitted = false
 		switch {
 		case p.mirror && p.decided():
-			// The proxy has its response already, so nothing is worth waiting for. The broker is asked all the same,
-			// because it authorises the client (I15), and its errors take precedence.
+			// The proxy already has the result for this partition, so the broker must not wait. The partition is still sent to the broker,
+			// because the broker authorises the client (I15), and the broker's errors take precedence.
 			tiny = append(tiny, p)
 			wait = 0
-		case p.mirror && f.q.IsolationLevel != 0 && f.x.State().cursor(p.partKey, p.log).ru:
-			// An open transaction would block this reader, so a side request reads the partition uncommitted (H16).
+		case p.mirror && f.q.IsolationLevel != 0 && f.x.State().cursor(p.partKey, p.log).readUncommitted:
+			// An open transaction would block this consumer, so an extra request reads the partition with read_uncommitted (H16).
 			side = append(side, p)
-			p.uncommitted = true
+			p.fromUncommitted = true
 		default:
 			main = append(main, p)
 		}
@@ -126,20 +127,20 @@ func (f *fetch) ask() {
 
 	switch {
 	case len(side) == 0:
-		f.send(main, wait, f.q.IsolationLevel, &f.resp, f.judge)
+		f.send(main, wait, f.q.IsolationLevel, &f.resp, f.processResponse)
 	case len(main) == 0:
-		f.send(side, wait, 0, &f.ruResp, f.judge)
+		f.send(side, wait, 0, &f.uncommittedResp, f.processResponse)
 	default:
-		// The side request goes first and doesn't wait. If it brings records, the main request doesn't wait either.
-		f.send(side, 0, 0, &f.ruResp, func() {
-			for i := range f.ruResp.Topics {
-				for j := range f.ruResp.Topics[i].Partitions {
-					if len(f.ruResp.Topics[i].Partitions[j].Records) > 0 {
+		// The read_uncommitted request goes first and doesn't wait. If it returns records, the main request doesn't wait either.
+		f.send(side, 0, 0, &f.uncommittedResp, func() {
+			for i := range f.uncommittedResp.Topics {
+				for j := range f.uncommittedResp.Topics[i].Partitions {
+					if len(f.uncommittedResp.Topics[i].Partitions[j].Records) > 0 {
 						wait = 0
 					}
 				}
 			}
-			f.send(main, wait, f.q.IsolationLevel, &f.resp, f.judge)
+			f.send(main, wait, f.q.IsolationLevel, &f.resp, f.processResponse)
 		})
 	}
 }
@@ -152,7 +153,7 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 	q.MinBytes = f.q.MinBytes
 	q.IsolationLevel = isolation
 	q.MaxBytes = min(f.q.MaxBytes, f.upstreamMax())
-	f.asked = max(f.asked, q.MaxBytes)
+	f.maxRequested = max(f.maxRequested, q.MaxBytes)
 	q.SessionID = 0
 	q.SessionEpoch = sessionEpochFinal
 	var t *protocol.FetchRequestTopic
@@ -163,9 +164,9 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 		t.Partitions = append(t.Partitions, p.upstream())
 	}
 
-	f.x.AskFrame(protocol.KeyFetch, q.Version, [][]byte{q.AppendTo(nil)}, func(body []byte, err error) {
+	f.x.SendFrame(protocol.KeyFetch, q.Version, [][]byte{q.AppendTo(nil)}, func(body []byte, err error) {
 		if err == nil {
-			f.held = append(f.held, body)
+			f.buffers = append(f.buffers, body)
 			err = into.Decode(q.Version, body)
 		}
 		if err != nil {
@@ -180,8 +181,8 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 			replyFetch(f.x, &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: f.throttle, ErrorCode: into.ErrorCode})
 			return
 		}
-		if into.ThrottleMillis > 0 && len(into.Topics) == 0 && len(f.ruResp.Topics) == 0 {
-			// The broker enforces a quota and has sent no partitions, and no side request has brought any.
+		if into.ThrottleMillis > 0 && len(into.Topics) == 0 && len(f.uncommittedResp.Topics) == 0 {
+			// The broker enforces a quota and has returned no partitions. No read_uncommitted request has returned any either.
 			f.replyThrottled()
 			return
 		}
@@ -189,10 +190,10 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 	})
 }
 
-// replyThrottled answers as a broker that enforces a quota does (KIP-219): with
-// the time to wait, without partitions, and without opening a session.
+// replyThrottled responds like a broker that enforces a quota (KIP-219). The response has the throttle time and no partitions, and opens no
+// session.
 func (f *fetch) replyThrottled() {
-	resp := &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: max(f.throttle, f.x.State().patience.throttle)}
+	resp := &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: max(f.throttle, f.x.State().waitBudget.throttle)}
 	switch {
 	case f.session == nil:
 	case f.full:
@@ -203,10 +204,10 @@ func (f *fetch) replyThrottled() {
 	replyFetch(f.x, resp)
 }
 
-// upstreamMax returns the most bytes to ask the broker for at once.
+// upstreamMax returns the most bytes to request from the broker at once.
 func (f *fetch) upstreamMax() int32 {
-	if r, ok := f.x.(Rationer); ok {
-		return r.Ration(f.h.fetchUpstreamMax)
+	if r, ok := f.x.(MemoryLimiter); ok {
+		return r.LimitBytes(f.h.fetchUpstreamMax)
 	}
 	return f.h.fetchUpstreamMax
 }
@@ -227,12 +228,12 @@ func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 	if p.decided() {
 		a.MaxBytes = 1
 	}
-	if p.log != nil && !p.unfenced {
+	if p.log != nil && !p.skipEpochCheck {
 		if pe, ok := physicalEpoch(p.log, p.currentEpoch); ok {
 			a.CurrentLeaderEpoch = pe
 		}
 	}
-	// Clients see leader epochs that are higher than the broker's by Bump.
+	// Clients see the broker's leader epoch plus Bump, so Bump is subtracted again.
 	if p.brokerChecksLastEpoch() {
 		a.LastFetchedEpoch = p.lastEpoch - p.log.Log.Open().Bump
 	}
@@ -245,77 +246,77 @@ func (p *fetchPart) brokerChecksLastEpoch() bool {
 	switch {
 	case p.log == nil || p.decided():
 		return false // The proxy responds with its own error or diverging epoch, whatever the broker finds.
-	case p.tried:
-		// The broker has refused this position once, and the proxy has since checked it against the ledger's epochs too. The broker
-		// would refuse it again wrongly: unlike the ledger, it forgets an epoch that has no records left.
+	case p.refusalChecked:
+		// The broker has already refused this position once, and the proxy has since checked the position against the ledger's epochs. The
+		// broker would wrongly refuse it again, because the broker forgets an epoch that has no records left, while the ledger keeps it.
 		return false
 	}
-	// Only the broker knows where the epochs end that clients have written here since the failover (asksBroker). Those records begin at
-	// the broker's offset PStart, and it can judge only a read (at p.p) from there on.
-	return asksBroker(p.log.Log, p.lastEpoch) && p.p >= p.log.Log.Open().PStart
+	// Only the broker knows the end offsets of the epochs that clients have written since the failover. Those records begin at the broker's
+	// offset PStart. So the broker can check the epoch only if the read begins at or above PStart.
+	return isNativeEpoch(p.log.Log, p.lastEpoch) && p.p >= p.log.Log.Open().PStart
 }
 
-// answered decides, when every partition has been judged, between a response to the client and another round, which is one more Fetch
-// to the broker.
-func (f *fetch) answered() {
-	held := false
-	moved := false
+// endRound runs when every partition has its outcome. It either responds to the client, or begins another round, which is one more Fetch to
+// the broker.
+func (f *fetch) endRound() {
+	blocked := false
+	skipped := false
 	again := false
 	for _, p := range f.parts {
 		switch p.outcome {
-		case outAnswer:
+		case outRespond:
 			f.referBack(f.reply)
 			return
-		case outAgain:
+		case outRetry:
 			again = true
-		case outHeld:
-			held = true
-		case outMoved:
-			moved = true
+		case outBlocked:
+			blocked = true
+		case outSkipped:
+			skipped = true
 		}
 	}
 
 	left := f.deadline.Sub(f.h.now())
 	switch {
 	case again:
-		f.again() // A partition needs a different request to the broker. That happens at most once for each reason.
+		f.nextRound() // A partition needs a different request to the broker. That happens at most once for each reason.
 	case left <= 0:
 		f.reply() // The client's wait is over.
-	case f.spent > maxFetchRead:
-		f.reply() // This Fetch has read too many hidden batches. The client's next one goes on from there.
+	case f.bytesRead > maxFetchRead:
+		f.reply() // This Fetch has read too many hidden batches. The client's next Fetch continues after them.
 	case f.throttle > 0:
 		f.reply() // The client is over its quota, and must learn how long to wait.
-	case !held && !moved && !f.hurried:
-		f.reply() // No batch was hidden or held back, and the broker has waited as long as the client allows.
-	case moved:
-		f.again() // All batches of a partition were hidden, and visible ones may follow at once.
+	case !blocked && !skipped && !f.waitShortened:
+		f.reply() // No batch was hidden or blocked, and the broker has waited as long as the client allows.
+	case skipped:
+		f.nextRound() // All batches of a partition were hidden, and visible ones may follow at once.
 	default:
-		// A batch may not be shown yet (held), or the broker was given less time than the client allows (hurried). An empty response
-		// now would make the client poll in a tight loop.
-		f.x.After(min(left, heldPause), f.again)
+		// A batch may not be returned yet, or the broker was given less time than the client allows. An empty response now would make the
+		// client poll in a tight loop.
+		f.x.After(min(left, blockedPause), f.nextRound)
 	}
 }
 
-// again starts another round. It plans every partition again, because the ledger may have changed.
-func (f *fetch) again() {
+// nextRound begins another round. It plans every partition again, because the ledger may have changed.
+func (f *fetch) nextRound() {
 	f.rounds++
 	for _, r := range f.readers {
 		r.bounded = false
 	}
-	for _, body := range f.held { // nothing of it will be shown
+	for _, body := range f.buffers { // None of these responses will be sent to the client.
 		f.x.Release(body)
 	}
-	f.held = f.held[:0]
-	// The old answers point into released buffers. They must not supply a partition that the broker leaves out next
-	// time.
+	f.buffers = f.buffers[:0]
+	// The old responses point into released buffers. They are cleared so that their data isn't used for a partition that the broker's next
+	// response omits.
 	f.resp.Topics = f.resp.Topics[:0]
-	f.ruResp.Topics = f.ruResp.Topics[:0]
+	f.uncommittedResp.Topics = f.uncommittedResp.Topics[:0]
 	f.plan()
 }
 
-// reply answers the client. An incremental answer leaves out the partitions that have not changed.
+// reply sends the response to the client. An incremental response omits the partitions that have not changed.
 func (f *fetch) reply() {
-	resp := &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: max(f.throttle, f.x.State().patience.throttle)}
+	resp := &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: max(f.throttle, f.x.State().waitBudget.throttle)}
 	if f.session != nil {
 		resp.SessionID = f.session.id
 	}
@@ -324,19 +325,19 @@ func (f *fetch) reply() {
 		resp.MapEndpoints(to)
 	}
 
-	given := map[wantedKey]bool{}
+	given := map[requestedKey]bool{}
 	var t *protocol.FetchTopic
 	for _, p := range f.parts {
 		if p.absent {
 			continue
 		}
-		a := &p.answer
+		a := &p.response
 		data := len(a.Records) > 0
 		if data {
 			given[p.key()] = true
 		}
 		if f.session != nil {
-			must := f.session.record(answered{
+			must := f.session.trackResponse(partSummary{
 				key: p.key(), hw: a.HighWatermark, logStart: a.LogStartOffset, data: data,
 				always: a.ErrorCode != 0 || a.Diverging.Set || a.PreferredReplica >= 0, failed: a.ErrorCode != 0,
 			})
@@ -362,8 +363,8 @@ func replyFetch(x Exchange, resp *protocol.FetchResponse) {
 	x.Reply(parts.Bufs())
 }
 
-// passable reports whether the client gets a broker's error on a mirror partition. It gets all except
-// OFFSET_OUT_OF_RANGE, which refers to a physical offset.
-func passable(code int16) bool {
+// isClientError reports whether code is a broker's error that the proxy passes on to the client for a mirror partition. That is every error
+// except OFFSET_OUT_OF_RANGE, which refers to the broker's offset and not to the client's.
+func isClientError(code int16) bool {
 	return code != 0 && code != kerr.OffsetOutOfRange.Code
 }

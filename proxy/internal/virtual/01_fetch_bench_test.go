@@ -34,7 +34,7 @@ func BenchmarkShow(b *testing.B) {
 			}}}
 			b.ReportAllocs()
 			for b.Loop() {
-				out := p.choose(wire)
+				out := p.selectBatches(wire)
 				if len(out.batches) != batches {
 					b.Fatalf("%d batches are shown", len(out.batches))
 				}

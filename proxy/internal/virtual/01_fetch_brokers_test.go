@@ -225,7 +225,7 @@ func TestWaitingReaderNoticesTheStop(t *testing.T) {
 	}
 	q := proxytest.FetchOne(12, "m", [16]byte{}, 205, 1000)
 	q.MaxWaitMillis = 15_000
-	require.Equal(t, heldPause, b.run(q).took)
+	require.Equal(t, blockedPause, b.run(q).took)
 }
 
 func TestMergedBatchesAreShownWithTheirOwnAppendTimes(t *testing.T) {

@@ -11,30 +11,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Fetching from followers (KIP-392). The leader refers a client to the replica in
-// its rack. That replica answers Fetch, but neither ListOffsets nor
-// OffsetForLeaderEpoch, and its log may lag. So the proxy serves records from a
-// follower and never decides there that an offset is out of range or has
-// diverged. It refers such a client back to the leader, which then keeps it for
-// a while.
+// This file supports fetching from followers (KIP-392). The leader refers a client to the replica in the client's rack. That follower
+// serves Fetch, but neither ListOffsets nor OffsetForLeaderEpoch, and its log may lag. So on a follower the proxy serves records, but never
+// decides that an offset is out of range or has diverged. Instead, it refers the client back to the leader, which then serves the client
+// for a while.
 
 // stayWithLeader is how long the leader serves a client that came back from a
 // follower.
 const stayWithLeader = time.Minute
 
-// referral is what one connection knows about the replica that its client reads
-// a partition from.
-type referral struct {
-	follower bool      // the broker behind this connection does not lead the partition
-	at       time.Time // when the client was last referred to a follower
-	offset   int64     // where it stood then
-	stay     time.Time // until then the client's rack is not passed on
+// followerReferral is one connection's state for fetching one partition from a follower (KIP-392). The proxy uses it to detect that a
+// referral to a follower didn't help the client, and then keeps the client on the leader for a while.
+type followerReferral struct {
+	follower  bool      // the broker behind this connection does not lead the partition
+	at        time.Time // when the client was last referred to a follower
+	offset    int64     // the client's fetch offset at that time
+	stayUntil time.Time // until this time, the client's rack is not sent to the broker
 }
 
-// replicaBounds is bounds for a broker that may be a follower. A follower's bounds
-// come from a Fetch: at the newest offset that the owner has confirmed or, if the
-// follower does not have that one, at its log start.
-func (f *fetch) replicaBounds(p *fetchPart, r *reader, cb func(code int16)) {
+// replicaBounds finds the log start and end on a broker that may be a follower. A follower refuses ListOffsets, so its bounds come from a
+// Fetch. That Fetch reads at the newest offset that the mirroring instance has confirmed, or at the follower's log start if the follower
+// doesn't have that offset.
+func (f *fetch) replicaBounds(p *fetchPart, r *logReader, cb func(code int16)) {
 	r.bounds(func(code int16) {
 		follower := code == kerr.NotLeaderForPartition.Code && f.q.Version > lastFetchFromLeader
 		f.x.State().cursor(p.partKey, p.log).referral.follower = follower
@@ -42,7 +40,7 @@ func (f *fetch) replicaBounds(p *fetchPart, r *reader, cb func(code int16)) {
 			cb(code)
 			return
 		}
-		r.boundsAt(p.log, confirmed(p.log), func(code int16) {
+		r.boundsAt(p.log, confirmedEnd(p.log), func(code int16) {
 			if code == 0 {
 				cb(0)
 				return
@@ -58,71 +56,69 @@ func (f *fetch) replicaBounds(p *fetchPart, r *reader, cb func(code int16)) {
 	})
 }
 
-// anyReplica is the replica id for which a follower answers ListOffsets
-// (ListOffsetsRequest.DEBUGGING_REPLICA_ID).
+// anyReplica is the replica id for which a follower serves ListOffsets (ListOffsetsRequest.DEBUGGING_REPLICA_ID).
 const anyReplica = -2
 
-// boundsAt takes a follower's bounds from a Fetch at physical offset at.
-func (r *reader) boundsAt(p *ledger.Partition, at int64, cb func(code int16)) {
-	r.fetch(physicalRead{from: at, maxBytes: probeBytes, version: lastFetchByName}, func(c chunk) {
+// boundsAt reads a follower's log start and high watermark from the response to a Fetch at the given broker offset.
+func (r *logReader) boundsAt(p *ledger.Partition, at int64, cb func(code int16)) {
+	r.fetch(physicalRead{from: at, maxBytes: probeBytes, version: lastFetchByName}, func(c readResult) {
 		if c.code != 0 || c.start < 0 || c.hw < c.start {
 			cb(retryLater)
 			return
 		}
 		r.start = c.start
-		r.end = frozen(p, c.hw)
+		r.end = limitToVisible(p, c.hw)
 		r.bounded = true
-		r.private = newChart(spansOf(p), -1)
+		r.private = newPartitionIndex(spansOf(p), -1)
 		cb(0)
 	})
 }
 
-// rack is the rack that the broker is told: none while a partition stays with
-// the leader.
+// rack returns the client's rack for the request to the broker. It returns "" while any partition must be read from the leader.
 func (f *fetch) rack() string {
 	if f.q.Rack == "" {
 		return ""
 	}
 	now := f.h.now()
 	for _, p := range f.parts {
-		if c := f.x.State().cursors[p.partKey]; c != nil && now.Before(c.referral.stay) {
+		if c := f.x.State().cursors[p.partKey]; c != nil && now.Before(c.referral.stayUntil) {
 			return ""
 		}
 	}
 	return f.q.Rack
 }
 
-// referred passes on the leader's referral to a follower, unless the last one
-// did not help.
-func (f *fetch) referred(p *fetchPart, raw protocol.FetchPartition) {
+// passReferral passes the leader's preferred read replica on to the client. If the previous referral didn't help the client, passReferral
+// keeps the client on the leader instead.
+func (f *fetch) passReferral(p *fetchPart, raw protocol.FetchPartition) {
 	c := f.x.State().cursor(p.partKey, p.log)
 	now := f.h.now()
 	r := &c.referral
 	cameBack := !r.at.IsZero() && (r.offset == p.offset || now.Sub(r.at) < stayWithLeader)
-	if cameBack && f.q.Rack != "" && !now.Before(r.stay) {
+	if cameBack && f.q.Rack != "" && !now.Before(r.stayUntil) {
 		r.at = time.Time{}
-		r.stay = now.Add(stayWithLeader)
+		r.stayUntil = now.Add(stayWithLeader)
 		p.fail(0)
 		p.absent = true
-		p.outcome = outAgain
+		p.outcome = outRetry
 		return
 	}
 	r.at = now
 	r.offset = p.offset
 	p.fail(0)
-	p.answer.PreferredReplica = raw.PreferredReplica
-	p.marks(raw, pick{}, -1, c.seen)
+	p.response.PreferredReplica = raw.PreferredReplica
+	p.setWatermarks(raw, batchSelection{}, -1, c.seen)
 }
 
-// referBack turns "try again" on a follower into a referral to the leader. The
-// error alone would not move franz-go, which stays with a follower for 30 minutes
-// while the leader is the same.
+// referBack replaces the proxy's retriable errors on a follower with a referral to the leader. An error alone would not move franz-go,
+// which stays with a follower for 30 minutes while the leader is unchanged.
 func (f *fetch) referBack(done func()) {
 	stuck := f.stuckParts()
 	_, hi, ok := f.x.UpstreamVersion(protocol.KeyMetadata)
 	harmless := ok && hi >= 4 // Below version 4, a Metadata request may create topics.
-	if len(stuck) == 0 || !harmless || muted(f.x) {
-		// No partition needs its leader, or the broker can't be asked who that is. A muted broker is throttling this connection.
+	if len(stuck) == 0 || !harmless || isThrottled(f.x) {
+		// No partition needs its leader, or the leader can't be requested from the broker now, for example because the broker is throttling
+		// this connection.
 		done()
 		return
 	}
@@ -137,7 +133,7 @@ func (f *fetch) referBack(done func()) {
 			q.Topics = append(q.Topics, kmsg.MetadataRequestTopic{Topic: &k.Topic})
 		}
 	}
-	ask(f.x, q, func(resp *kmsg.MetadataResponse) {
+	sendRequest(f.x, q, func(resp *kmsg.MetadataResponse) {
 		for _, t := range resp.Topics {
 			if t.Topic == nil {
 				continue
@@ -145,7 +141,7 @@ func (f *fetch) referBack(done func()) {
 			for _, a := range t.Partitions {
 				if p := stuck[partkey.Of(*t.Topic, a.Partition)]; p != nil && a.Leader >= 0 && a.Leader != f.x.BrokerID() {
 					p.fail(0)
-					p.answer.PreferredReplica = a.Leader
+					p.response.PreferredReplica = a.Leader
 				}
 			}
 		}
@@ -153,21 +149,21 @@ func (f *fetch) referBack(done func()) {
 	})
 }
 
-// stuckParts returns the partitions that the proxy itself refuses for now, on a broker that may be their follower. Their client would
-// retry there in vain, because a follower refuses the proxy's look-ups.
+// stuckParts returns the partitions to which the proxy itself has given a retriable error, on a broker that may be their follower. The
+// client would retry on that broker in vain, because a follower refuses the proxy's look-ups.
 func (f *fetch) stuckParts() (stuck map[partkey.Key]*fetchPart) {
 	for _, p := range f.parts {
 		switch {
 		case p.log == nil || p.absent:
-			continue // The proxy has no usable ledger entry for it (log), or the response leaves it out.
-		case p.passed:
+			continue // The proxy has no usable ledger entry for the partition, or the response omits the partition.
+		case p.brokerError:
 			continue // The error is the broker's own, so the client gets it unchanged.
-		case p.outcome != outAnswer || p.answer.ErrorCode != retryLater:
+		case p.outcome != outRespond || p.response.ErrorCode != retryLater:
 			continue // The partition doesn't get NOT_LEADER_OR_FOLLOWER (retryLater), so its client is not stuck.
 		}
 
-		// The broker may be a follower if the client names its rack, or if the broker has refused a look-up on this connection as not
-		// the leader. The partition's cursor remembers that.
+		// The broker may be a follower in two cases: the client has sent its rack, or the broker has refused a look-up on this connection
+		// with NOT_LEADER_OR_FOLLOWER.
 		c := f.x.State().cursors[p.partKey]
 		if f.q.Rack != "" || (c != nil && c.referral.follower) {
 			if stuck == nil {

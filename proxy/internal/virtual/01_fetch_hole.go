@@ -9,21 +9,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A partition that has failed over can end in offsets that hold no record. Its log is a list of spans, of which the last is open. A
-// mirrored span holds the source's records, and a native span those that clients have written here since a failover. A span begins at
-// VStart in clients' (virtual) offsets, and at PStart in the broker's (physical) ones.
+// The log of a failed-over partition can end in a hole, that is, in offsets without a record. The log is a list of ranges called spans, and
+// the last span is open. A mirrored span holds the source's records. A native span holds the records that clients have written since a
+// failover. A span begins at VStart in the offsets that clients see (virtual), and at PStart in the broker's offsets (physical).
 //
-// The source's log may have ended in a transaction marker or in aborted records, which leaves a hole in front of the open native
-// span. A late write of an instance that used to mirror the partition is hidden (dead), and leaves a hole inside that span. After a
-// failback the first hole lies in front of a mirrored span that may still be empty. A reader that polls until it reaches the end
-// offset must get over all these, so the proxy sends it a marker at the hole's last offset.
+// If the source's log ended in a transaction marker or in aborted records, a hole lies before the open native span. A delayed write of a
+// former mirroring instance is hidden, and leaves a hole inside that span. After a failback, the first kind of hole lies before a mirrored
+// span that may still be empty. A consumer that polls until it reaches the end offset must get past all these holes. So the proxy sends the
+// consumer a transaction marker at the hole's last offset.
 //
-// An empty batch would not do. librdkafka and kafkajs move their positions only by
-// records, which includes markers, and kafka-go's Reader goes back to offset 1.
+// An empty batch would not work. librdkafka and kafkajs advance their positions only on records, including markers, and kafka-go's Reader
+// goes back to offset 1.
 
-// brokerWait returns how long the broker may hold this round's Fetch. The broker
-// knows nothing of holes and would wait for records, so it gets no time while a
-// reader stands before a hole, and little while a stop may open one.
+// brokerWait returns how long the broker may wait for records in this round's Fetch. The broker would wait even if the consumer only needs
+// a marker to get past a hole. So the wait is zero while a consumer is before a hole, and short while a failover in progress may create a
+// hole.
 func (f *fetch) brokerWait() time.Duration {
 	left := f.deadline.Sub(f.h.now())
 	wait := left
@@ -32,106 +32,109 @@ func (f *fetch) brokerWait() time.Duration {
 			continue
 		}
 		switch s := nativeSpan(p.log.Log); {
-		case s != nil && p.standsBeforeHole(s):
-			// The partition has failed over (s is its native span), and the broker's wait would only delay the marker. A client that
-			// would hand the marker to its application gets none, and waits for records as usual.
-			if !f.deliversMarkers() {
+		case s != nil && p.isBeforeHole(s):
+			// The partition has failed over, and a wait at the broker would only delay the marker for the hole. But a client that would
+			// pass the marker to its application gets no marker, and waits for records as usual.
+			if !f.clientExposesMarkers() {
 				wait = min(wait, 0)
 			}
-		case !p.decided() && !p.hurried && p.behindLastRecord(maxOffset) >= 0:
-			// The reader has had all records, and only the source's last markers lie ahead of it.
+		case !p.decided() && !p.waitSkipped && p.endAfterLastRecord(maxOffset) >= 0:
+			// The consumer has received all records, and only the source's last markers remain.
 			wait = min(wait, 0)
-			p.hurried = true
+			p.waitSkipped = true
 		case p.log.Record != nil && p.log.Record.State == epoch.StateStopping:
-			wait = min(wait, heldPause)
+			wait = min(wait, blockedPause)
 		}
 	}
-	f.hurried = wait < left
+	f.waitShortened = wait < left
 	return wait
 }
 
-// standsBeforeHole reports whether the reader must get over a hole before the open native span s, or inside it.
-func (p *fetchPart) standsBeforeHole(s *epoch.Span) bool {
+// isBeforeHole reports whether the consumer must get past a hole before or inside s, the range of the log that clients have written since
+// the failover.
+func (p *fetchPart) isBeforeHole(s *epoch.Span) bool {
 	if p.offset < s.VStart && p.p >= s.PStart {
 		return true // The client's offset lies below the span, but the broker's offset for it (p.p) is in the span already.
 	}
-	// The read has skipped hidden batches inside the span, and the client's offset has yet to follow.
-	return p.astray(p.p)
+	// The read has skipped hidden batches inside the span, but the client's offset is still before them.
+	return p.skipsHiddenNative(p.p)
 }
 
-// deliversMarkers reports whether the client may be kafka-go's Reader, which hands markers to its application like records.
-// It gets none where the source had none, and waits for the next record instead. Java has sessions at that version,
-// and sarama shows no position.
-func (f *fetch) deliversMarkers() bool {
+// clientExposesMarkers reports whether the client may be kafka-go's Reader, which passes transaction markers to its application like
+// records. Such a client gets no marker at an offset where the source had none, and waits for the next record instead. Two other clients
+// use this Fetch version: Java differs because it uses sessions, and sarama doesn't expose its position.
+func (f *fetch) clientExposesMarkers() bool {
 	return f.q.Version == 10 && f.q.SessionEpoch == sessionEpochFinal
 }
 
-// hole returns the virtual offset behind the hole that the reader stands in, or -1
-// if it stands in none.
-func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out pick) int64 {
+// holeEnd returns the first client-visible offset after the hole that contains the consumer's position, or -1 if the position is not in a
+// hole.
+func (f *fetch) holeEnd(p *fetchPart, c *cursor, raw protocol.FetchPartition, out batchSelection) int64 {
 	s := p.log.Log.Open()
 	switch {
 	case p.otherLeader:
-		return -1 // The leader may have changed, and the hole may have records that this instance has yet to learn of from the ledger.
-	case out.held || out.full:
-		return -1 // The broker has sent a batch that can't be shown yet (held) or has no room (full). A marker could skip it.
+		// The leader may have changed. The apparent hole may then contain records that are not yet in this instance's copy of the ledger.
+		return -1
+	case out.blocked || out.full:
+		// The broker has sent a batch that may not be returned yet, or that doesn't fit. A marker could make the consumer skip that batch.
+		return -1
 	case out.next < s.PStart || raw.HighWatermark < s.PStart:
-		return -1 // The read, or the broker's high watermark, has not reached the open span, so records may lie before it.
+		// The read, or the broker's high watermark, has not reached the log's newest span, so more records may lie before that span.
+		return -1
 	}
 
 	if s.Kind == epoch.Mirrored {
-		// A rebuild may bring back records that the cleaner has removed here, so readers wait for it.
+		// While the mirror writes a compacted log anew (Shadow), records that the log cleaner removed from this hole may come back. So
+		// consumers must wait until the new copy is complete.
 		if p.offset < s.VStart && out.next >= raw.HighWatermark && p.log.Record.Shadow == nil {
 			return s.VStart
 		}
 		return -1
 	}
 
-	if f.deliversMarkers() && (p.offset >= s.VStart || p.log.Log.Skipped() < s.VStart) {
-		// The source had no marker inside the native span, or in the hole that a detach has left before it. This client
-		// would hand the proxy's marker to its application as a record.
+	if f.clientExposesMarkers() && (p.offset >= s.VStart || p.log.Log.Skipped() < s.VStart) {
+		// The hole lies among the records written since the failover, or a detach has created it. The source had no marker at such an
+		// offset, and this client would pass the proxy's marker to its application as a record.
 		return -1
 	}
 	if p.offset < s.VStart {
-		return s.VStart // The hole lies before the native span.
+		return s.VStart // The hole lies before the records written since the failover.
 	}
 
 	end := raw.HighWatermark
 	if f.q.IsolationLevel != 0 && raw.LastStableOffset >= 0 {
 		end = min(end, raw.LastStableOffset)
 	}
-	if to := out.next - s.PStart + s.VStart; to > p.offset && out.next >= end && max(out.deadPE, c.deadPE) >= 0 {
-		// Only dead batches lie between the reader and the end that it may see, so no record would take it there (F11).
+	if to := out.next - s.PStart + s.VStart; to > p.offset && out.next >= end && max(out.hiddenPE, c.hiddenPE) >= 0 {
+		// Only hidden batches lie between the consumer and the end offset, so no record would advance the consumer to the end (F11).
 		return to
 	}
 	return -1
 }
 
-// astray reports whether physical offset at lies behind the reader's own place in
-// the open native span, because dead batches were passed over. Such an offset holds
-// for one request only: an unclean election may remove the dead batches, and
-// clients may then write records in their place.
-func (p *fetchPart) astray(at int64) bool {
+// skipsHiddenNative reports whether a read at the given broker offset skips hidden batches among the records that clients have written
+// since the failover. Such an offset is valid for one request only. The reason is that an unclean election may remove the hidden batches,
+// and clients may then write records at their offsets.
+func (p *fetchPart) skipsHiddenNative(at int64) bool {
 	s := nativeSpan(p.log.Log)
 	return s != nil && at > s.PStart+max(p.offset-s.VStart, 0)
 }
 
-// passedOver decides how a round goes on that found only hidden batches up to
-// physical offset at.
-func (f *fetch) passedOver(p *fetchPart, c *cursor, at int64) outcome {
+// afterHiddenBatches returns the outcome of a round that found only hidden batches up to the given broker offset.
+func (f *fetch) afterHiddenBatches(p *fetchPart, c *cursor, at int64) roundOutcome {
 	switch {
-	case !p.astray(at):
-		return outMoved
-	case f.spent <= maxFetchRead:
-		return outAgain // the next request would begin before them again
+	case !p.skipsHiddenNative(at):
+		return outSkipped
+	case f.bytesRead <= maxFetchRead:
+		return outRetry // This request must read on, because the next request would begin before the hidden batches again.
 	}
-	c.far = at // one request can't read them all, so the next one begins here
-	return outMoved
+	c.resumeAt = at // One request can't read all the hidden batches, so the next request begins at this offset.
+	return outSkipped
 }
 
-// overHole checks, before a reader is sent over a hole, that the broker still has
-// everything below the span (H4). Otherwise records may later fill the hole.
-func (f *fetch) overHole(p *fetchPart, raw protocol.FetchPartition, out pick, done func(code int16)) {
+// verifyHole runs before the proxy advances a consumer past a hole. It checks that the broker still has the whole log below the newest span
+// (H4). If the broker has lost records, new records may later appear in the hole.
+func (f *fetch) verifyHole(p *fetchPart, raw protocol.FetchPartition, out batchSelection, done func(code int16)) {
 	p.otherLeader = false
 	for i := range out.batches {
 		if out.batches[i].at.VEnd > p.offset {
@@ -139,7 +142,7 @@ func (f *fetch) overHole(p *fetchPart, raw protocol.FetchPartition, out pick, do
 			return
 		}
 	}
-	if c := f.x.State().cursor(p.partKey, p.log); f.hole(p, c, raw, out) < 0 {
+	if c := f.x.State().cursor(p.partKey, p.log); f.holeEnd(p, c, raw, out) < 0 {
 		done(0)
 		return
 	}
@@ -147,21 +150,24 @@ func (f *fetch) overHole(p *fetchPart, raw protocol.FetchPartition, out pick, do
 		f.checkLeader(p, func() { done(0) })
 		return
 	}
-	f.reader(p.partKey).sound(p.log, true, done)
+	f.reader(p.partKey).checkNative(p.log, true, done)
 }
 
-// checkLeader sets p.otherLeader unless the broker still leads in the epoch of the open mirrored span. Under a later
-// leader, records below the span may have been lost and written again in a generation that this view lacks.
+// checkLeader sets p.otherLeader unless the broker still has the leader epoch under which the newest mirrored span was opened. After a
+// leader change, records below the span may have been lost and mirrored again, and this instance's copy of the ledger may not show that
+// yet.
 func (f *fetch) checkLeader(p *fetchPart, done func()) {
 	s := p.log.Log.Open()
-	if pe, _ := physicalEpoch(p.log, p.currentEpoch); pe == s.PEpoch && !p.unfenced { // the broker has checked that
+	if pe, _ := physicalEpoch(p.log, p.currentEpoch); pe == s.PEpoch && !p.skipEpochCheck {
+		// The broker has already checked this leader epoch in the Fetch.
 		done()
 		return
 	}
 	p.otherLeader = true
 	_, hi, ok := f.x.UpstreamVersion(protocol.KeyOffsetForLeaderEpoch)
-	if !ok || hi < 2 || muted(f.x) {
-		// The broker can't be asked now, or can't check a current leader epoch, which needs version 2.
+	if !ok || hi < 2 || isThrottled(f.x) {
+		// No request can be sent to the broker now, or the broker doesn't support version 2, which is needed to check a current leader
+		// epoch.
 		done()
 		return
 	}
@@ -169,40 +175,40 @@ func (f *fetch) checkLeader(p *fetchPart, done func()) {
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	q.Version = min(hi, 4)
 	q.ReplicaID = -1
-	addEpochQuestion(q, p.partKey.Topic, kmsg.OffsetForLeaderEpochRequestTopicPartition{
+	addEpochPartition(q, p.partKey.Topic, kmsg.OffsetForLeaderEpochRequestTopicPartition{
 		Partition:          p.partKey.Partition,
 		CurrentLeaderEpoch: s.PEpoch,
 		LeaderEpoch:        s.PEpoch,
 	})
-	ask(f.x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
+	sendRequest(f.x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
 		p.otherLeader = len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 || r.Topics[0].Partitions[0].ErrorCode != 0
 		done()
 	})
 }
 
-// sendOver returns the marker that takes the reader to v.
-func (p *fetchPart) sendOver(c *cursor, out pick, v int64) protocol.Batch {
+// holeMarker returns the transaction marker that advances the consumer past a hole to offset v.
+func (p *fetchPart) holeMarker(c *cursor, out batchSelection, v int64) protocol.Batch {
 	l := p.log.Log
 	s := l.Open()
 	e := l.Chain.At(v - 1)
 	switch {
-	case v > s.VStart: // inside the span it has the broker's epoch, like clients' records
-		e = max(c.deadPE+s.Bump, l.Chain.Newest())
-	case e < 0: // no record lies below, but the reader needs an epoch to detect a later cut
+	case v > s.VStart: // Among records written since the failover, the marker's epoch comes from the broker's epoch, as theirs does.
+		e = max(c.hiddenPE+s.Bump, l.Chain.Newest())
+	case e < 0: // No record lies below v, but the consumer needs an epoch to detect a later truncation.
 		e = l.Chain.At(v)
 	}
-	p.outcome = outAnswer
-	c.lose()
+	p.outcome = outRespond
+	c.dropPositions()
 	if v > s.VStart || out.next == s.PStart {
-		c.advance(mark{v, out.next, -1})
+		c.advance(readPosition{v, out.next, -1})
 	}
 	return protocol.MarkerBatch(v-1, e)
 }
 
-// onlyEmptied reports whether the log cleaner has removed all records from the batches that the reader would get. At a broker, the next
-// records or the last marker would follow in the same response. Here they may lie in another span, or be missing, so the reader needs a
-// marker to get on.
-func (p *fetchPart) onlyEmptied(out pick) bool {
+// onlyEmptied reports whether the log cleaner has removed all records from the batches that the consumer would get. A broker's response
+// would go on with the next records or the last marker. In a mirrored log, these may lie in another span or be missing, so the consumer
+// needs a marker from the proxy to advance.
+func (p *fetchPart) onlyEmptied(out batchSelection) bool {
 	native := nativeSpan(p.log.Log)
 	for i := range out.batches {
 		switch s := &out.batches[i]; {
@@ -215,12 +221,13 @@ func (p *fetchPart) onlyEmptied(out pick) bool {
 	return true
 }
 
-// overEmptied returns what the reader gets in place of such batches, which reach up to end.
-func (f *fetch) overEmptied(p *fetchPart, out *pick, end int64) [][]byte {
+// markerForEmptied returns the transaction marker that replaces batches which the log cleaner has emptied. end is the offset after those
+// batches. The result is nil if the client must get no marker, or if the marker doesn't fit.
+func (f *fetch) markerForEmptied(p *fetchPart, out *batchSelection, end int64) [][]byte {
 	switch {
-	case f.deliversMarkers():
+	case f.clientExposesMarkers():
 		return nil
-	case !f.roomFor(p).fits(markerSize):
+	case !f.budgetFor(p).fits(markerSize):
 		out.stopAt(0, false)
 		return nil
 	}

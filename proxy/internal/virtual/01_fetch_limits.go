@@ -2,26 +2,27 @@ package virtual
 
 import "github.com/lockstep-kafka/lockstep/protocol"
 
-// The broker keeps a request's limits for the batches as it stores them. But restored batches can be many times larger,
-// markers are added, and an answer may be made of two. So the proxy counts what the client gets, by the broker's rule
-// (KIP-74): partitions are served in order, and only the answer's first batch may exceed a limit.
+// The broker applies a Fetch's size limits to the batches as it stores them. But the client may get more: batches in their source form can
+// be many times larger, the proxy adds markers, and it may merge two responses. So the proxy applies the limits again, by the broker's rule
+// (KIP-74): partitions are served in order, and only the response's first batch may exceed a limit.
 
-// brokerFetchMax is the default of a broker's fetch.max.bytes, which protects a client that asks for more than it can take.
+// brokerFetchMax is the default of a broker's fetch.max.bytes. That limit protects a client that requests more bytes than it can handle.
 const brokerFetchMax = 55 << 20
 
 // markerSize is the size of a protocol.MarkerBatch.
 const markerSize = protocol.BatchHeaderSize + 17
 
-// room is what an answer can still take.
-type room struct {
+// byteBudget is the number of bytes of batches that still fit into a fetch response. It enforces the client's size limits, which only the
+// response's first batch may exceed (KIP-74).
+type byteBudget struct {
 	bytes int
-	empty bool // the answer has no batch yet
+	empty bool // the response has no batch yet
 }
 
-func (r room) fits(n int) bool { return r.empty || n <= r.bytes }
+func (r byteBudget) fits(n int) bool { return r.empty || n <= r.bytes }
 
-// take counts a batch of n bytes, if it fits.
-func (r *room) take(n int) bool {
+// take subtracts a batch of n bytes from the budget if the batch fits, and reports whether it does.
+func (r *byteBudget) take(n int) bool {
 	if !r.fits(n) {
 		return false
 	}
@@ -30,27 +31,27 @@ func (r *room) take(n int) bool {
 	return true
 }
 
-// roomFor returns the room of the partition whose turn it is.
-func (f *fetch) roomFor(p *fetchPart) room {
-	return room{min(f.room.bytes, int(p.maxBytes)), f.room.empty}
+// budgetFor returns the budget for the next partition in the response, which is limited by both the request's and the partition's maximum.
+func (f *fetch) budgetFor(p *fetchPart) byteBudget {
+	return byteBudget{min(f.budget.bytes, int(p.maxBytes)), f.budget.empty}
 }
 
-// count enters a partition's answer. The broker has counted an ordinary partition against the stored batches before it, so
-// its records may have to wait for the next request.
-func (f *fetch) count(p *fetchPart) {
+// chargeBudget subtracts a partition's records from the response's budget, or drops the records if they don't fit. Even an ordinary
+// partition's records may have to wait for the next request, because the broker counted the preceding batches at their stored size.
+func (f *fetch) chargeBudget(p *fetchPart) {
 	n := 0
-	for _, piece := range p.answer.Records {
+	for _, piece := range p.response.Records {
 		n += len(piece)
 	}
-	if n > 0 && (!f.roomFor(p).fits(n) || !f.room.take(n)) {
-		p.answer.Records = nil
-		p.answer.Aborted = nil
+	if n > 0 && (!f.budgetFor(p).fits(n) || !f.budget.take(n)) {
+		p.response.Records = nil
+		p.response.Aborted = nil
 	}
 }
 
-// stopAt ends a pick before its i-th batch, so that the next request reads that one again. With partly, the client gets
-// what is restored of it.
-func (out *pick) stopAt(i int, partly bool) {
+// stopAt ends the selection before its i-th batch, so that the next request reads that batch again. If partly is set, the client still gets
+// the part of the batch that has been converted to its source form.
+func (out *batchSelection) stopAt(i int, partly bool) {
 	out.next = out.batches[i].at.P
 	out.chain = out.batches[i].chain
 	out.full = true

@@ -12,70 +12,75 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// This file plans a Fetch. The session decides which partitions are read, and a look-up finds their physical offsets.
-// Some partitions get an error from the proxy instead.
+// This file plans a Fetch. The fetch session determines which partitions are read, and a look-up finds the broker's offset for each
+// partition. Some partitions get an error from the proxy instead.
 
-// fetchPart is one partition of a running Fetch.
+// fetchPart holds the state of one partition while the proxy serves a client's Fetch: the requested position, the broker's offset to read
+// from, and the partition's entry in the response.
 type fetchPart struct {
-	wanted
+	requestedPart
 	mirror  bool
-	partKey partkey.Key // of a mirror partition
+	partKey partkey.Key // set only for a mirror partition
 
-	log   *ledger.Partition // the snapshot it was planned under
-	p     int64             // physical offset to read from
-	chain int64             // chain end there, -1: not known
-	code  int16             // the proxy's own error; an error from the broker takes precedence
-	split epoch.Entry       // the proxy's own DivergingEpoch, if its epoch is >= 0
-	// unfenced is set if the broker must not check the client's leader epoch, because the epoch shown is ahead of the
-	// broker's plus the bump (see shownEpoch).
-	unfenced bool
-	// otherLeader is set if this round's answer proves no hole (see checkLeader).
+	log       *ledger.Partition // the partition's ledger state when the read was planned
+	p         int64             // the broker's (physical) offset to read from
+	chain     int64             // the client-visible offset at which the batch before p ends, or -1 if unknown
+	code      int16             // the proxy's own error; an error from the broker takes precedence
+	diverging epoch.Entry       // the proxy's own DivergingEpoch, if its epoch is >= 0
+	// skipEpochCheck is set if the broker must not check the client's leader epoch. This is needed when the epoch that Metadata shows
+	// translates to a higher epoch than the broker has (see shownEpoch).
+	skipEpochCheck bool
+	// otherLeader is set if the leader may have changed, so that missing records in this round's response don't prove a hole (see
+	// checkLeader).
 	otherLeader bool
-	// inJump is set if the offset is the brokers' (see detach_same_offsets.go). The batches then keep their physical offsets.
+	// inJump is set if the client's offset lies in the range that a detach has skipped, and so is a broker's offset (see
+	// detach_same_offsets.go). The batches then keep the broker's offsets.
 	inJump bool
-	// hurried is set once a round has not waited for records, because the reader stands before the source's last markers.
-	hurried bool
-	// tried is set once outOfRange has checked a refusal by the broker.
-	tried bool
-	// sided is set if the partition goes into the read_uncommitted side request. A Fetch has one isolation level for
-	// all its partitions (H16).
-	sided bool
-	// uncommitted says that the broker's newest answer is from that request, and so names no aborted transactions.
-	uncommitted bool
-	// passed is set if the answer is an error from the broker.
-	passed bool
+	// waitSkipped is set after a round has not waited for records, because only the source's last markers remained for the consumer.
+	waitSkipped bool
+	// refusalChecked is set after outOfRange has checked the broker's refusal of the position.
+	refusalChecked bool
+	// readUncommitted is set if the partition goes into the extra read_uncommitted request. One Fetch has one isolation level for all its
+	// partitions (H16).
+	readUncommitted bool
+	// fromUncommitted is set if the partition's newest response came from the read_uncommitted request, and so lists no aborted
+	// transactions.
+	fromUncommitted bool
+	// brokerError is set if the response is an error from the broker.
+	brokerError bool
 
-	// absent is set if the broker left the partition out. The proxy then leaves it out too.
-	absent  bool
-	outcome outcome
-	answer  protocol.FetchPartition
+	// absent is set if the broker's response omits the partition. The proxy's response then omits it too.
+	absent   bool
+	outcome  roundOutcome
+	response protocol.FetchPartition
 }
 
-// outcome is the result of one round for one partition.
-type outcome uint8
+// roundOutcome is the result, for one partition, of one Fetch that the proxy has sent to the broker. It determines whether the proxy
+// responds to the client or fetches from the broker again.
+type roundOutcome uint8
 
 const (
-	outNothing outcome = iota // the broker had no batches
-	outMoved                  // all batches were hidden, and reading continues behind them
-	outHeld                   // a batch may not be shown yet
-	outAgain                  // the partition needs another, different request
-	outAnswer                 // data, an error, or something else that the client waits for
+	outNothing roundOutcome = iota // the broker had no batches
+	outSkipped                     // all batches were hidden, and reading continues after them
+	outBlocked                     // a batch may not be returned to the client yet
+	outRetry                       // the partition needs another, different request
+	outRespond                     // data, an error, or something else that the client waits for
 )
 
-// decided reports whether the proxy has its answer without reading records.
-func (p *fetchPart) decided() bool { return p.code != 0 || p.split.Epoch >= 0 }
+// decided reports whether the proxy already has an error or a diverging epoch for the partition, and so needs no records.
+func (p *fetchPart) decided() bool { return p.code != 0 || p.diverging.Epoch >= 0 }
 
 func (p *fetchPart) refuse(code int16) {
 	p.code = code
-	p.split = epoch.Entry{Epoch: -1, Start: -1}
+	p.diverging = epoch.Entry{Epoch: -1, Start: -1}
 }
 
-// wantedOf lists what a Fetch request names.
-func wantedOf(q *protocol.FetchRequest) (parts []wanted, forgotten []wantedKey) {
+// requestedParts lists the partitions that a Fetch request reads, and the partitions that it removes from its session.
+func requestedParts(q *protocol.FetchRequest) (parts []requestedPart, forgotten []requestedKey) {
 	for i := range q.Topics {
 		t := &q.Topics[i]
 		for _, p := range t.Partitions {
-			parts = append(parts, wanted{
+			parts = append(parts, requestedPart{
 				topic: t.Name, id: t.ID, partition: p.Partition, offset: p.FetchOffset,
 				currentEpoch: p.CurrentLeaderEpoch, lastEpoch: p.LastFetchedEpoch, logStart: p.LogStartOffset, maxBytes: p.MaxBytes,
 			})
@@ -83,26 +88,27 @@ func wantedOf(q *protocol.FetchRequest) (parts []wanted, forgotten []wantedKey) 
 	}
 	for _, t := range q.Forgotten {
 		for _, p := range t.Partitions {
-			forgotten = append(forgotten, wantedKey{t.Name, t.ID, p})
+			forgotten = append(forgotten, requestedKey{t.Name, t.ID, p})
 		}
 	}
 	return parts, forgotten
 }
 
-// sessionPlan says how a Fetch is served, given its session fields.
+// sessionPlan is the proxy's decision on how to serve a Fetch, based on the request's fetch session (KIP-227). The request is forwarded
+// unchanged, fails with a session error, or is served by the proxy for the listed partitions.
 type sessionPlan struct {
 	forward bool
 	code    int16         // session error
 	session *fetchSession // nil unless the proxy keeps the session
-	full    bool          // every partition is answered
-	wants   []wanted
+	full    bool          // the response must contain every partition
+	wants   []requestedPart
 }
 
 // planSession applies KIP-227 to the sessions that the proxy keeps, and decides whether the request can be forwarded
 // unchanged.
 func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionPlan {
-	parts, forgotten := wantedOf(q)
-	version := h.view.TopicsVersion() // read first, so that a topic added meanwhile changes it
+	parts, forgotten := requestedParts(q)
+	version := h.view.TopicsVersion() // The version is read first, so that a topic added during this function makes it outdated.
 	mirrored := false
 	for i := range parts {
 		_, mirrored = h.mirrorTopic(parts[i].topic, parts[i].id)
@@ -114,7 +120,7 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 	// Fetch has sessions from version 7 on, and names topics by id from version 13 on.
 	byID := q.Version >= 13
 	if q.Version < 7 || q.SessionEpoch == sessionEpochFinal || q.SessionEpoch == sessionEpochInitial {
-		// This is a full Fetch, which ends the session that it names.
+		// This is a full Fetch, which closes the session whose id it carries.
 		_, ours := st.sessions[q.SessionID]
 		delete(st.sessions, q.SessionID)
 		creates := q.Version >= 7 && q.SessionEpoch == sessionEpochInitial
@@ -134,12 +140,12 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 	fs := st.sessions[q.SessionID] // nil unless the proxy keeps the session itself
 	switch {
 	case fs == nil && mirrored:
-		// A broker's session would return hidden batches again and again, so only the proxy may keep one with a mirror partition. The
-		// error makes the client open a new session (M3).
+		// A session at the broker would return hidden batches again and again. So a session with a mirror partition must be kept by the
+		// proxy. The error makes the client open a new session (M3).
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	case fs == nil && !st.hasPassed:
-		// No request to open a session has passed to the broker on this connection. So this may be a session of the proxy that has
-		// ended with an earlier connection, and the client must open a new one.
+		// This connection has never forwarded a request that opens a session at the broker. So the id may belong to a proxy session that
+		// ended with an earlier connection, and the client must open a new session.
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	case fs == nil && st.passedVersion != version:
 		// The mirror topics have changed since the broker opened its session, which may now hold a mirror partition.
@@ -154,59 +160,61 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 		delete(st.sessions, q.SessionID)
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	}
-	if len(fs.parts) == 0 { // a broker ends an empty session too
+	if len(fs.parts) == 0 { // A broker also closes an empty session.
 		delete(st.sessions, q.SessionID)
 		return sessionPlan{full: true}
 	}
 	fs.epoch = nextSessionEpoch(fs.epoch)
-	return sessionPlan{session: fs, wants: fs.wants()}
+	return sessionPlan{session: fs, wants: fs.requested()}
 }
 
-// plan prepares each mirror partition and then asks the broker.
+// plan prepares each mirror partition and then sends the request to the broker.
 func (f *fetch) plan() {
-	f.surveyed = false
-	f.time.left = fetchLookupTime
-	inTurn(len(f.parts), func(i int, next func()) {
+	f.boundsPrefetched = false
+	f.lookupBudget.left = fetchLookupTime
+	runSteps(len(f.parts), func(i int, next func()) {
 		if p := f.parts[i]; p.mirror {
 			f.planPart(p, next)
 			return
 		}
 		next()
-	}, f.ask)
+	}, f.sendRound)
 }
 
-// planPart finds the physical offset to read a mirror partition from, or refuses the partition.
+// planPart finds the broker's offset from which to read a mirror partition, or refuses the partition.
 func (f *fetch) planPart(p *fetchPart, done func()) {
 	p.refuse(0)
 	p.log = f.h.partition(p.partKey, p.id)
 	switch {
-	case f.q.Version < 4: // the broker would convert the batches and lose their stamps (M16)
+	case f.q.Version < 4:
+		// The broker would convert the batches to an old format, which drops the source offsets from their headers (M16).
 		p.refuse(kerr.UnsupportedVersion.Code)
 		done()
 		return
 	case p.log == nil:
-		p.refuse(f.h.unserved(p.partKey))
+		p.refuse(f.h.unavailableError(p.partKey))
 		done()
 		return
 	}
 
 	p.inJump = f.h.inJump(p.log, p.offset)
-	f.blind(p)
-	f.straggling(p)
+	f.countMissedTruncation(p)
+	f.trackStraggler(p)
 	if _, ok := physicalEpoch(p.log, p.currentEpoch); !ok {
-		// The client's leader epoch is from before the epoch shown was raised, so it may not know of a cut or a failover.
+		// The client got its leader epoch before the proxy raised the epoch that clients see. So the client may have missed a truncation or
+		// a failover.
 		p.refuse(kerr.FencedLeaderEpoch.Code)
 		done()
 		return
 	}
 
-	// The log's end is not checked yet. It moves all the time, and most readers continue where their last answer ended.
+	// The log's end is not checked yet. The end moves all the time, and most consumers continue where their last response ended.
 	first := p.log.Log.Start
-	switch answer, _ := p.check(ends{maxOffset, maxOffset, maxOffset}, first); answer {
+	switch result, _ := p.check(logEnds{maxOffset, maxOffset, maxOffset}, first); result {
 	case epoch.FetchRead:
-		if c := f.x.State().cursor(p.partKey, p.log); !c.early.IsZero() && f.h.now().Sub(c.early) >= earlyAgain {
+		if c := f.x.State().cursor(p.partKey, p.log); !c.aboveEndAt.IsZero() && f.h.now().Sub(c.aboveEndAt) >= aboveEndRecheck {
 			// The client has been waiting above the log's end, and its offset may be out of range after all.
-			f.inTime(p, f.confirm, done)
+			f.lookUpInBudget(p, f.recheckPosition, done)
 			return
 		}
 		f.resume(p, done)
@@ -214,48 +222,50 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 		p.refuse(kerr.UnknownLeaderEpoch.Code)
 		done()
 	default:
-		// The client would reset or truncate, but this instance's view may only be lagging (H12).
-		f.inTime(p, f.confirm, done)
+		// The result would make the client reset its position or truncate. But this instance's copy of the ledger may only be lagging, so
+		// check again (H12).
+		f.lookUpInBudget(p, f.recheckPosition, done)
 	}
 }
 
-// inTime runs a partition's look-up, or refuses the partition for now if the others have used up the time.
-func (f *fetch) inTime(p *fetchPart, lookup func(p *fetchPart, done func()), done func()) {
-	f.time.run(&p.code, func(done func()) { lookup(p, done) }, done)
+// lookUpInBudget runs a partition's look-up. If other partitions have used up the time for look-ups, the partition gets a retriable error
+// instead.
+func (f *fetch) lookUpInBudget(p *fetchPart, lookup func(p *fetchPart, done func()), done func()) {
+	f.lookupBudget.run(&p.code, func(done func()) { lookup(p, done) }, done)
 }
 
-// blind counts, for a metric, the readers above a cut that send no epochs. Neither the proxy nor Kafka itself can tell them of the cut,
-// so they miss the records that replace the cut ones. The cursor c has what this connection has last read of the partition.
-func (f *fetch) blind(p *fetchPart) {
+// countMissedTruncation updates the metric for consumers that read above a truncation point and send no leader epochs. Neither the proxy
+// nor Kafka itself can report a truncation to such a consumer, so the consumer misses the records that replace the truncated ones.
+func (f *fetch) countMissedTruncation(p *fetchPart) {
 	c := f.x.State().cursors[p.partKey]
 	l := p.log.Log
 	switch {
 	case c == nil:
 		return // The connection has not read the partition before.
 	case p.currentEpoch >= 0 || p.lastEpoch >= 0:
-		return // The reader sends an epoch, by which it learns of a cut.
+		return // The consumer sends a leader epoch, so it will detect a truncation.
 	case c.bump >= l.Bump:
-		// A cut of visible records raises Bump, which is added to the leader epochs that clients see. It has not risen since the last
-		// Fetch.
+		// No visible records were truncated since the last Fetch. Such a truncation would have raised Bump, the number that the proxy adds
+		// to leader epochs.
 		return
 	case c.next.v != p.offset:
-		return // The client has chosen a new offset, so its position is not left over from before the cut.
+		return // The client has chosen a new offset, so its position is not left over from before the truncation.
 	}
 
-	if s := l.Open(); s.Kind == epoch.Mirrored && s.VStart < p.offset && f.h.count.Blind != nil {
-		f.h.count.Blind(p.partKey.Topic, p.partKey.Partition)
+	if s := l.Open(); s.Kind == epoch.Mirrored && s.VStart < p.offset && f.h.count.MissedTruncation != nil {
+		f.h.count.MissedTruncation(p.partKey.Topic, p.partKey.Partition)
 	}
 }
 
-// check validates the position against the virtual log, as a broker does before it reads. The real broker checks the
-// current leader epoch.
-func (p *fetchPart) check(e ends, start int64) (epoch.FetchAnswer, epoch.Entry) {
+// check validates the client's position against the log that clients see, as a broker does before it reads. The current leader epoch is
+// left for the real broker to check.
+func (p *fetchPart) check(e logEnds, start int64) (epoch.FetchAnswer, epoch.Entry) {
 	shown, last := p.currentEpoch, p.lastEpoch
 	if shown < 0 {
 		shown = math.MaxInt32
 	}
-	if asksBroker(p.log.Log, last) {
-		last = -1 // the broker checks it, in the Fetch itself or for settleNative
+	if isNativeEpoch(p.log.Log, last) {
+		last = -1 // The broker checks this epoch, either in the Fetch itself or in the request of checkNativeEpoch.
 	}
 	return p.log.Log.CheckFetch(epoch.FetchCheck{
 		Offset: p.offset, CurrentLeaderEpoch: -1, LastFetchedEpoch: last, LeaderEpoch: shown,
@@ -263,8 +273,8 @@ func (p *fetchPart) check(e ends, start int64) (epoch.FetchAnswer, epoch.Entry) 
 	})
 }
 
-// resume reads on where the connection's last response ended, or else looks the offset up. The cursor remembers the broker's (physical)
-// offset m.p for the offset that the client was to ask for next.
+// resume continues the read where the connection's last response ended, using the broker's offset that the cursor has cached. If the cursor
+// has no usable entry for the client's offset, resume looks the offset up.
 func (f *fetch) resume(p *fetchPart, done func()) {
 	c := f.x.State().cursor(p.partKey, p.log)
 	if m, ok := c.find(p.offset); ok && f.mayResumeAt(p, c, m.p) {
@@ -273,33 +283,35 @@ func (f *fetch) resume(p *fetchPart, done func()) {
 		done()
 		return
 	}
-	f.inTime(p, f.seek, done)
+	f.lookUpInBudget(p, f.seek, done)
 }
 
-// mayResumeAt reports whether the read may begin at physical offset at, which the cursor has kept for the client's offset. The doubt is
-// about an offset that lies beyond hidden batches which an earlier read has skipped.
+// mayResumeAt reports whether the read may begin at the broker's offset that the cursor has cached for the client's offset. A cached offset
+// can be unsafe if it lies after hidden batches that an earlier read has skipped.
 func (f *fetch) mayResumeAt(p *fetchPart, c *cursor, at int64) bool {
 	switch {
 	case f.rounds > 0:
-		return true // The same request asks the broker again, and would otherwise read the same hidden batches for ever.
-	case at == c.far:
-		return true // The last request gave up here, among too many hidden batches. Beginning before them again would never end.
+		return true // This is a later round of the same request, which would otherwise read the same hidden batches for ever.
+	case at == c.resumeAt:
+		// The last request reached its read limit at this offset, among hidden batches. If each request began before them again, none would
+		// get past them.
+		return true
 	}
-	// An offset is astray if it skips hidden batches among the records that clients have written since the failover. It holds for one
-	// request only, because an unclean election may put clients' records in their place.
-	return !p.astray(at)
+	// An offset that skips hidden batches among the records written since the failover is valid for one request only. After an unclean
+	// election, clients' records may replace the hidden batches.
+	return !p.skipsHiddenNative(at)
 }
 
-// seek looks up the physical offset to read from.
+// seek looks up the broker's offset to read from.
 func (f *fetch) seek(p *fetchPart, done func()) {
-	if !f.surveyed {
-		f.surveyed = true
-		survey(f.adrift(), func() { f.seek(p, done) })
+	if !f.boundsPrefetched {
+		f.boundsPrefetched = true
+		prefetchBounds(f.readersNeedingLookup(), func() { f.seek(p, done) })
 		return
 	}
 
 	r := f.reader(p.partKey)
-	r.stillSurveyed(p.log)
+	r.dropStaleBounds(p.log)
 	f.replicaBounds(p, r, func(code int16) {
 		if code != 0 {
 			p.p = 0
@@ -313,19 +325,19 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 				p.refuse(code)
 				done()
 			case p.offset < start:
-				f.confirm(p, done) // The offset seems to lie below the log start (H12).
+				f.recheckPosition(p, done) // The offset seems to lie below the log start (H12).
 			case nativeSpan(p.log.Log) != nil:
 				f.locate(p, r, -1, done) // The broker knows the end, and checks the offset against it.
 			case p.offset <= max(endBelow(p.log, r.end).position, p.log.Log.Open().VStart):
 				f.locate(p, r, -1, done) // The log is known to reach the offset, so its tail need not be read.
 			default:
-				r.tail(p.log, r.end, func(e ends, code int16) {
+				r.findEnds(p.log, r.end, func(e logEnds, code int16) {
 					switch {
 					case code != 0:
 						p.refuse(code)
 						done()
 					case p.offset > e.position:
-						f.confirm(p, done) // The offset seems to lie above the log's end (H12).
+						f.recheckPosition(p, done) // The offset seems to lie above the log's end (H12).
 					default:
 						f.locate(p, r, e.virtual, done)
 					}
@@ -335,9 +347,9 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 	})
 }
 
-// adrift returns the readers of the partitions for which the connection knows no physical offset, or will know none after
-// a stop that may land any moment.
-func (f *fetch) adrift() (readers []*reader) {
+// readersNeedingLookup returns the log readers of the partitions for which the connection has no cached broker offset. It includes the
+// partitions whose cached offset an imminent failover will invalidate.
+func (f *fetch) readersNeedingLookup() (readers []*logReader) {
 	for _, p := range f.parts {
 		if !p.mirror {
 			continue
@@ -354,9 +366,9 @@ func (f *fetch) adrift() (readers []*reader) {
 	return readers
 }
 
-// locate sets the physical offset to read from, and notes it in the cursor. seen is the virtual end if the caller has read
-// it, or else -1.
-func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
+// locate sets the broker's offset to read from, and caches it in the cursor. seen is the client-visible end offset if the caller has read
+// it, and otherwise -1.
+func (f *fetch) locate(p *fetchPart, r *logReader, seen int64, done func()) {
 	found := func(at int64, code int16) {
 		p.p = at
 		p.chain = -1
@@ -365,7 +377,7 @@ func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
 			p.refuse(code)
 		} else {
 			c := f.x.State().cursor(p.partKey, p.log)
-			c.advance(mark{p.offset, at, -1})
+			c.advance(readPosition{p.offset, at, -1})
 			c.seen = max(c.seen, seen)
 		}
 		done()
@@ -377,22 +389,22 @@ func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
 	r.locate(p.log, p.offset, found)
 }
 
-// confirm reads the ledger and the log's end again before an answer that would make the client reset or truncate (H12).
-// If that fails, the client gets a retriable error.
-func (f *fetch) confirm(p *fetchPart, done func()) {
-	f.h.reread(f.x, func(ok bool) {
+// recheckPosition reads the ledger and the log's end again before the proxy sends a response that would make the client reset its position
+// or truncate (H12). If the reads fail, the client gets a retriable error.
+func (f *fetch) recheckPosition(p *fetchPart, done func()) {
+	f.h.syncLedger(f.x, func(ok bool) {
 		p.log = f.h.partition(p.partKey, p.id)
 		if !ok || p.log == nil {
 			p.refuse(retryLater)
 			done()
 			return
 		}
-		f.look(p, f.reader(p.partKey), done)
+		f.rereadBounds(p, f.reader(p.partKey), done)
 	})
 }
 
-// look reads the log's start and end again, and then settles the answer.
-func (f *fetch) look(p *fetchPart, r *reader, done func()) {
+// rereadBounds reads the log's start and end again, and then checks the client's position against them.
+func (f *fetch) rereadBounds(p *fetchPart, r *logReader, done func()) {
 	refuse := func(code int16) bool {
 		if code != 0 {
 			p.refuse(code)
@@ -401,7 +413,7 @@ func (f *fetch) look(p *fetchPart, r *reader, done func()) {
 		return code != 0
 	}
 	r.bounded = false
-	r.sound(p.log, true, func(code int16) {
+	r.checkNative(p.log, true, func(code int16) {
 		if refuse(code) {
 			return
 		}
@@ -413,9 +425,9 @@ func (f *fetch) look(p *fetchPart, r *reader, done func()) {
 				if refuse(code) {
 					return
 				}
-				r.tail(p.log, r.end, func(e ends, code int16) {
+				r.findEnds(p.log, r.end, func(e logEnds, code int16) {
 					if !refuse(code) {
-						f.settleNative(p, r, e, start, done)
+						f.checkNativeEpoch(p, r, e, start, done)
 					}
 				})
 			})
@@ -423,14 +435,15 @@ func (f *fetch) look(p *fetchPart, r *reader, done func()) {
 	})
 }
 
-// settleNative asks the broker about a last fetched epoch of the open native span. It leaves all other cases to settle.
-func (f *fetch) settleNative(p *fetchPart, r *reader, e ends, start int64, done func()) {
-	if nativeSpan(p.log.Log) != nil && !p.tried {
+// checkNativeEpoch checks the client's last fetched epoch with the broker if the epoch belongs to records written since the failover.
+// Unless that check fails, it goes on with checkAndLocate.
+func (f *fetch) checkNativeEpoch(p *fetchPart, r *logReader, e logEnds, start int64, done func()) {
+	if nativeSpan(p.log.Log) != nil && !p.refusalChecked {
 		// An offset above the high watermark may still be in range. The broker decides that.
-		e = ends{maxOffset, maxOffset, -1}
+		e = logEnds{maxOffset, maxOffset, -1}
 	}
-	if !asksBroker(p.log.Log, p.lastEpoch) {
-		f.settle(p, r, e, start, done)
+	if !isNativeEpoch(p.log.Log, p.lastEpoch) {
+		f.checkAndLocate(p, r, e, start, done)
 		return
 	}
 	r.endOffset(p.log, p.lastEpoch, func(at int32, end int64, code int16) {
@@ -438,30 +451,30 @@ func (f *fetch) settleNative(p *fetchPart, r *reader, e ends, start int64, done 
 		case code != 0:
 			p.refuse(code)
 		case at < 0 || p.offset < start:
-			// The log doesn't know the client's last fetched epoch, or no longer has its offset.
+			// The log doesn't have the client's last fetched epoch, or no longer has the client's offset.
 			p.refuse(kerr.OffsetOutOfRange.Code)
 		case at < p.lastEpoch || end < p.offset:
-			// The client has read records that this log lacks, and must truncate to where the logs diverge.
+			// The client has read records that this log doesn't have, and must truncate to where the logs diverge.
 			p.refuse(0)
-			p.split = epoch.Entry{Epoch: at, Start: end}
+			p.diverging = epoch.Entry{Epoch: at, Start: end}
 		default:
-			f.settle(p, r, e, start, done)
+			f.checkAndLocate(p, r, e, start, done)
 			return
 		}
 		done()
 	})
 }
 
-// settle checks the client's position against the log start and the ends that look has read. It then locates the offset,
-// or refuses the partition.
-func (f *fetch) settle(p *fetchPart, r *reader, e ends, start int64, done func()) {
-	answer, split := p.check(e, start)
+// checkAndLocate checks the client's position against the given log start and ends. It then looks up the broker's offset, or refuses the
+// partition.
+func (f *fetch) checkAndLocate(p *fetchPart, r *logReader, e logEnds, start int64, done func()) {
+	result, split := p.check(e, start)
 	c := f.x.State().cursor(p.partKey, p.log)
-	c.early = time.Time{}
-	if answer == epoch.FetchNotAvailable {
-		c.early = f.h.now()
+	c.aboveEndAt = time.Time{}
+	if result == epoch.FetchNotAvailable {
+		c.aboveEndAt = f.h.now()
 	}
-	switch answer {
+	switch result {
 	case epoch.FetchRead, epoch.FetchEmpty:
 		if e.virtual == maxOffset {
 			e.virtual = -1
@@ -469,15 +482,15 @@ func (f *fetch) settle(p *fetchPart, r *reader, e ends, start int64, done func()
 		f.locate(p, r, e.virtual, done)
 		return
 	case epoch.FetchNotAvailable:
-		// The offset may have been shown before, and nothing was cut. The client waits at the end until the records are
-		// back.
+		// Clients may have seen this offset before, and the log was not truncated. The client waits at the log's end until the records have
+		// been mirrored again.
 		f.locate(p, r, e.virtual, done)
 		return
 	case epoch.FetchUnknownEpoch:
 		p.refuse(kerr.UnknownLeaderEpoch.Code)
 	case epoch.FetchDiverging:
 		p.refuse(0)
-		p.split = split
+		p.diverging = split
 	case epoch.FetchOutOfRange:
 		p.refuse(kerr.OffsetOutOfRange.Code)
 	default:

@@ -8,58 +8,61 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// fit cuts a pick down to the room in the answer. The size of a renumbered batch is known only once it is restored, which a
-// worker does. That works on copies, because the answer's buffer may be gone before it is done.
-func (f *fetch) fit(p *fetchPart, out *pick, done func()) {
-	room := f.roomFor(p)
+// fitToBudget drops the selected batches that don't fit into the response. The size of a batch whose records the mirror has renumbered is
+// known only after a worker goroutine has restored its source form. The worker gets copies of the batches, because the response's buffer
+// may be released before the worker finishes.
+func (f *fetch) fitToBudget(p *fetchPart, out *batchSelection, done func()) {
+	room := f.budgetFor(p)
 	slow := false
 	for i := range out.batches {
 		if s := &out.batches[i]; s.head.Flags&epoch.FlagRenumbered != 0 && s.head.Stamped && !p.inJump {
-			s.slow = bytes.Clone(s.batch)
+			s.recoded = bytes.Clone(s.batch)
 			slow = true
 		}
 	}
 	if !slow {
-		_ = p.fill(nil, out, room) // only restoring can fail
+		_ = p.takeBatches(nil, out, room) // takeBatches can fail only for renumbered batches, and there are none.
 		done()
 		return
 	}
 	var err error
-	f.h.work.offload(f.x, func() { err = p.fill(protocol.NewRecoder(protocol.DefaultMaxOut), out, room) }, func() {
+	f.h.work.offload(f.x, func() { err = p.takeBatches(protocol.NewRecoder(protocol.DefaultMaxOut), out, room) }, func() {
 		if err != nil { // the client gets only the batches before the one that failed
 			f.x.Log().Error("a renumbered batch can't be put back", "topic", p.partKey.Topic, "partition", p.partKey.Partition, "err", err)
 			out.chain = -1
-			out.held = true
+			out.blocked = true
 		}
 		done()
 	})
 }
 
-// fill counts the picked batches, and restores those that fit has copied, until the room is used up.
-func (p *fetchPart) fill(r *protocol.Recoder, out *pick, room room) (err error) {
+// takeBatches subtracts the selected batches from the budget until the budget is used up. It also restores the source form of the batches
+// that fitToBudget has copied.
+func (p *fetchPart) takeBatches(r *protocol.Recoder, out *batchSelection, room byteBudget) (err error) {
 	for i := range out.batches {
 		s := &out.batches[i]
 		var whole bool
-		if s.slow == nil {
+		if s.recoded == nil {
 			whole = room.take(s.to - s.from)
 		} else {
 			whole, err = p.restore(r, s, &room)
 			if err != nil {
-				s.slow = nil
+				s.recoded = nil
 			}
 		}
 		if !whole {
-			out.stopAt(i, s.slow != nil)
+			out.stopAt(i, s.recoded != nil)
 			return err
 		}
 	}
 	return nil
 }
 
-// restore replaces the copy of a renumbered batch by what the client gets of it, and reports whether the rest of it had room.
-func (p *fetchPart) restore(r *protocol.Recoder, s *shown, room *room) (whole bool, _ error) {
-	stored := s.slow
-	s.slow = nil
+// restore replaces the copy of a renumbered batch with its source form, as far as that fits into the budget. It reports whether everything
+// from the client's offset onwards did fit.
+func (p *fetchPart) restore(r *protocol.Recoder, s *selectedBatch, room *byteBudget) (whole bool, _ error) {
+	stored := s.recoded
+	s.recoded = nil
 	if !room.fits(protocol.BatchHeaderSize) {
 		return false, nil
 	}
@@ -67,7 +70,7 @@ func (p *fetchPart) restore(r *protocol.Recoder, s *shown, room *room) (whole bo
 	if err != nil {
 		return false, err
 	}
-	b = p.stretched(b, s.at)
+	b = p.extendEmptied(b, s.at)
 	s.at.VEnd = b.NextOffset()
 	if s.at.VEnd <= p.offset {
 		return true, nil
@@ -75,7 +78,7 @@ func (p *fetchPart) restore(r *protocol.Recoder, s *shown, room *room) (whole bo
 	add := func(one protocol.Batch) bool {
 		whole = room.take(len(one))
 		if whole {
-			s.slow = append(s.slow, one...)
+			s.recoded = append(s.recoded, one...)
 			s.at.VEnd = one.NextOffset()
 		}
 		return whole
@@ -87,10 +90,10 @@ func (p *fetchPart) restore(r *protocol.Recoder, s *shown, room *room) (whole bo
 	return whole && err == nil, err
 }
 
-// stretched returns b, unless the cleaner has emptied it and it is the last live
-// batch. Such a batch has lost its true end with its records, while the ledger
-// still names that end as the log's. Readers must be able to get there.
-func (p *fetchPart) stretched(b protocol.Batch, at epoch.Placed) protocol.Batch {
+// extendEmptied returns b unchanged, unless b is the last visible batch and the log cleaner has removed all its records. Such a batch has
+// lost its true end offset, which the ledger still gives as the log's end. extendEmptied then returns an empty batch that reaches that end,
+// so that consumers can reach it too.
+func (p *fetchPart) extendEmptied(b protocol.Batch, at epoch.Placed) protocol.Batch {
 	if b.NumRecords() > 0 {
 		return b
 	}

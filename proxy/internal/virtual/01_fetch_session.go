@@ -5,46 +5,52 @@ import (
 	"math/rand/v2"
 )
 
-// The proxy keeps every fetch session that has or had a mirror partition, by the rules of KIP-227 and Kafka's
-// FetchSession.scala. An incremental answer depends on what the client has seen, and only the proxy knows that (M3).
+// The proxy itself keeps every fetch session that has or had a mirror partition, by the rules of KIP-227 and Kafka's FetchSession.scala.
+// The broker can't keep such a session, because an incremental response depends on what the client has received, and only the proxy knows
+// that (M3).
 
-// Session epochs with a meaning of their own (FetchMetadata).
+// These session epochs have a special meaning (see Kafka's FetchMetadata).
 const (
 	sessionEpochInitial int32 = 0
 	sessionEpochFinal   int32 = -1
 )
 
-// wanted is one partition of a request, with the client's own offsets and epochs.
-type wanted struct {
-	topic        string   // by name (Fetch v0–12), else ""
-	id           [16]byte // by id (v13+), else zero
+// requestedPart is one partition's entry in a client's Fetch request, with the offsets and epochs as the client sent them.
+type requestedPart struct {
+	topic        string   // the topic's name in Fetch v0–12, otherwise ""
+	id           [16]byte // the topic's id in Fetch v13+, otherwise zero
 	partition    int32
 	offset       int64
-	currentEpoch int32 // -1: not given
-	lastEpoch    int32 // -1: not given
-	logStart     int64 // followers only
+	currentEpoch int32 // -1 if the client sent none
+	lastEpoch    int32 // -1 if the client sent none
+	logStart     int64 // sent only by followers
 	maxBytes     int32
 }
 
-type wantedKey struct {
+// requestedKey is the map key for a partition in a Fetch request or fetch session. It identifies the topic as the client does, by name or
+// by id.
+type requestedKey struct {
 	topic     string
 	id        [16]byte
 	partition int32
 }
 
-func (w *wanted) key() wantedKey { return wantedKey{w.topic, w.id, w.partition} }
+func (w *requestedPart) key() requestedKey { return requestedKey{w.topic, w.id, w.partition} }
 
-// sessionPart is a partition of a session, with the offsets of its last answer.
+// sessionPart is a partition of an incremental fetch session, with the high watermark and log start that the client last received. The
+// proxy compares these offsets to decide whether the next response must include the partition.
 type sessionPart struct {
-	wanted
-	hw, logStart int64 // -1: must be answered
+	requestedPart
+	hw, logStart int64 // -1 forces the partition into the next response
 }
 
+// fetchSession is an incremental fetch session (KIP-227) that the proxy keeps for a client in place of the broker. It remembers the
+// client's partitions between Fetch requests.
 type fetchSession struct {
 	id    int32
-	epoch int32 // of the next request
+	epoch int32 // the session epoch that the next request must have
 	byID  bool
-	parts map[wantedKey]*sessionPart
+	parts map[requestedKey]*sessionPart
 	order []*sessionPart // reading order; a partition that got records moves to the end
 }
 
@@ -58,9 +64,9 @@ func nextSessionEpoch(e int32) int32 {
 	return e + 1
 }
 
-// newSession opens a session for the partitions of a full request. It returns nil if there are none or too many. The
-// client then gets no session, as from a broker whose cache is full.
-func (s *ConnState) newSession(byID bool, parts []wanted) *fetchSession {
+// newSession opens a session for the partitions of a full request. It returns nil if there are no partitions or too many. The client then
+// gets no session, as from a broker whose cache is full.
+func (s *ConnState) newSession(byID bool, parts []requestedPart) *fetchSession {
 	if len(parts) == 0 || len(parts) > maxPartitionsPerSess {
 		return nil
 	}
@@ -68,9 +74,9 @@ func (s *ConnState) newSession(byID bool, parts []wanted) *fetchSession {
 		s.sessions = map[int32]*fetchSession{}
 	}
 	if len(s.sessions) >= maxSessionsPerConn {
-		clear(s.sessions) // the client opens a new one after FETCH_SESSION_ID_NOT_FOUND
+		clear(s.sessions) // The client opens a new session after FETCH_SESSION_ID_NOT_FOUND.
 	}
-	fs := &fetchSession{epoch: nextSessionEpoch(sessionEpochInitial), byID: byID, parts: map[wantedKey]*sessionPart{}}
+	fs := &fetchSession{epoch: nextSessionEpoch(sessionEpochInitial), byID: byID, parts: map[requestedKey]*sessionPart{}}
 	for fs.id == 0 || s.sessions[fs.id] != nil {
 		fs.id = rand.Int32N(math.MaxInt32-1) + 1
 	}
@@ -81,17 +87,17 @@ func (s *ConnState) newSession(byID bool, parts []wanted) *fetchSession {
 
 // update adds, changes and forgets partitions as an incremental request says. It returns false if the session would
 // grow too large.
-func (fs *fetchSession) update(parts []wanted, forgotten []wantedKey) bool {
+func (fs *fetchSession) update(parts []requestedPart, forgotten []requestedKey) bool {
 	for i := range parts {
 		k := parts[i].key()
 		if sp := fs.parts[k]; sp != nil {
-			sp.wanted = parts[i]
+			sp.requestedPart = parts[i]
 			continue
 		}
 		if len(fs.parts) >= maxPartitionsPerSess {
 			return false
 		}
-		sp := &sessionPart{wanted: parts[i], hw: -1, logStart: -1}
+		sp := &sessionPart{requestedPart: parts[i], hw: -1, logStart: -1}
 		fs.parts[k] = sp
 		fs.order = append(fs.order, sp)
 	}
@@ -112,45 +118,45 @@ func (fs *fetchSession) update(parts []wanted, forgotten []wantedKey) bool {
 	return true
 }
 
-// wants lists the session's partitions in the order to read them.
-func (fs *fetchSession) wants() []wanted {
-	out := make([]wanted, len(fs.order))
+// requested lists the session's partitions in the order in which to read them.
+func (fs *fetchSession) requested() []requestedPart {
+	out := make([]requestedPart, len(fs.order))
 	for i, sp := range fs.order {
-		out[i] = sp.wanted
+		out[i] = sp.requestedPart
 	}
 	return out
 }
 
-// answered is the part of a partition's answer that the session needs.
-type answered struct {
-	key          wantedKey
+// partSummary is a summary of one partition's entry in a Fetch response. The fetch session uses it to decide whether an incremental
+// response must include the partition.
+type partSummary struct {
+	key          requestedKey
 	hw, logStart int64
-	data         bool // records in it
-	always       bool // an error, a diverging epoch or a preferred replica
-	failed       bool // an error
+	data         bool // the entry has records
+	always       bool // the entry has an error, a diverging epoch or a preferred replica
+	failed       bool // the entry has an error
 }
 
-// record notes an answer, and says whether an incremental one must carry it
-// (CachedPartition.maybeUpdateResponseData).
-func (fs *fetchSession) record(a answered) bool {
+// trackResponse remembers the offsets of a partition's response, and reports whether an incremental response must include the partition. It
+// corresponds to Kafka's CachedPartition.maybeUpdateResponseData.
+func (fs *fetchSession) trackResponse(a partSummary) bool {
 	sp := fs.parts[a.key]
 	if sp == nil {
 		return true
 	}
-	// A client hears of a new high watermark or log start only in a response that carries the partition.
+	// A client learns a new high watermark or log start only from a response that includes the partition.
 	offsetsChanged := sp.hw != a.hw || sp.logStart != a.logStart
 	must := a.data || a.always || offsetsChanged
 	sp.hw = a.hw
 	sp.logStart = a.logStart
 	if a.failed {
-		sp.hw = -1 // so that its next answer, whatever it is, is sent
+		sp.hw = -1 // After an error, the next response must include the partition in any case.
 	}
 	return must
 }
 
-// rotate puts partitions that were given data last, so that a size limit
-// starves none.
-func (fs *fetchSession) rotate(data map[wantedKey]bool) {
+// rotate moves the partitions that got records to the end of the reading order, so that a size limit starves no partition.
+func (fs *fetchSession) rotate(data map[requestedKey]bool) {
 	if len(data) == 0 {
 		return
 	}

@@ -303,7 +303,7 @@ func TestH16OpenTransactionInMirroredSpan(t *testing.T) {
 	other.Put(proxytest.Dense(t, 0, 2, 5))
 	other.LSO = 0
 	alarms := 0
-	b.h.count.Alarm = func(string, int32) { alarms++ }
+	b.h.count.OpenTxn = func(string, int32) { alarms++ }
 	var got []proxytest.LiveRecord
 	pos := int64(0)
 	for range 4 {

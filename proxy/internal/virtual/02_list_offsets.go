@@ -12,34 +12,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// listOffsets is one ListOffsets request that names a mirror topic. It asks the broker for physical offsets and
-// translates those of mirror partitions. Ordinary topics and STOPPED partitions keep the client's isolation level. The
-// others use read_uncommitted, because the last stable offset means nothing in a mirrored span (M8).
+// listOffsets holds the state of one client's ListOffsets request that includes a mirror topic. Its methods get the offsets from the
+// broker, and translate those of mirror partitions to the offsets that clients see.
+//
+// Ordinary topics and STOPPED partitions are requested with the client's isolation level. Other partitions are requested with
+// read_uncommitted, because the broker's last stable offset means nothing for mirrored records (M8).
 type listOffsets struct {
-	h       *Handlers
-	x       Exchange
-	q       *kmsg.ListOffsetsRequest
-	resp    *kmsg.ListOffsetsResponse
-	raw     map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition // of mirror partitions
-	lookups []*offsetLookup
-	spent   int64
-	time    lookupTime
+	h            *Handlers
+	x            Exchange
+	q            *kmsg.ListOffsetsRequest
+	resp         *kmsg.ListOffsetsResponse
+	raw          map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition // the broker's results for the mirror partitions
+	lookups      []*offsetLookup
+	bytesRead    int64
+	lookupBudget lookupBudget
 }
 
-// offsetLookup is one mirror partition of a ListOffsets request.
+// offsetLookup holds the state of one mirror partition in a ListOffsets request: the requested timestamp, the broker's result, and the
+// translated result for the client.
 type offsetLookup struct {
 	key       partkey.Key
 	timestamp int64
 	current   int32
-	isolation int8 // that of the client for a STOPPED partition, else read_uncommitted
+	isolation int8 // the client's level for a STOPPED partition, otherwise read_uncommitted
 	log       *ledger.Partition
-	before    progress // when the request came
+	before    mirrorProgress // the mirror's progress when the request arrived
 	raw       kmsg.ListOffsetsResponseTopicPartition
 	out       kmsg.ListOffsetsResponseTopicPartition
 
 	check      nativeCheck
-	reader     *reader
-	fromLedger bool // see untrimmedStart
+	reader     *logReader
+	fromLedger bool // the log start is known from the ledger alone (see untrimmedStart)
 }
 
 func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
@@ -49,12 +52,12 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 		return
 	}
 	f := &listOffsets{
-		h:    h,
-		x:    x,
-		time: lookupTime{h.now, lookupPatience},
-		q:    q,
-		resp: kmsg.NewPtrListOffsetsResponse(),
-		raw:  map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition{},
+		h:            h,
+		x:            x,
+		lookupBudget: lookupBudget{h.now, maxLookupWait},
+		q:            q,
+		resp:         kmsg.NewPtrListOffsetsResponse(),
+		raw:          map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition{},
 	}
 	f.resp.Version = version
 	rest := *q
@@ -75,8 +78,8 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 			l.log = h.partition(l.key, [16]byte{})
 			p.CurrentLeaderEpoch = -1
 			if l.log != nil {
-				p.CurrentLeaderEpoch = fencedBy(l.log, l.current)
-				l.before = progress{l.log.Checkpoint, l.log.Tail()}
+				p.CurrentLeaderEpoch = fencingEpoch(l.log, l.current)
+				l.before = mirrorProgress{l.log.Checkpoint, l.log.Tail()}
 			}
 			f.lookups = append(f.lookups, l)
 			if l.log != nil && nativeSpan(l.log.Log) != nil {
@@ -98,43 +101,45 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 		return
 	}
 	if len(rest.Topics) > 0 {
-		ask(x, &rest, func(r *kmsg.ListOffsetsResponse) {
+		sendRequest(x, &rest, func(r *kmsg.ListOffsetsResponse) {
 			f.resp.ThrottleMillis = r.ThrottleMillis
 			f.resp.Topics = append(f.resp.Topics, r.Topics...)
 		})
 	}
-	var questions []*kmsg.ListOffsetsRequest
+	var requests []*kmsg.ListOffsetsRequest
 	for _, q := range [...]*kmsg.ListOffsetsRequest{&native, &mirror} {
 		if len(q.Topics) > 0 {
-			questions = append(questions, q)
+			requests = append(requests, q)
 		}
 	}
-	for i, q := range questions {
-		ask(x, q, func(r *kmsg.ListOffsetsResponse) {
+	for i, q := range requests {
+		sendRequest(x, q, func(r *kmsg.ListOffsetsResponse) {
 			f.resp.ThrottleMillis = max(f.resp.ThrottleMillis, r.ThrottleMillis)
 			for _, t := range r.Topics {
 				for _, p := range t.Partitions {
 					f.raw[partkey.Of(t.Topic, p.Partition)] = p
 				}
 			}
-			if i == len(questions)-1 {
-				f.prepare(func() { inTurn(len(f.lookups), func(i int, next func()) { f.translate(f.lookups[i], next) }, f.reply) })
+			if i == len(requests)-1 {
+				f.prepare(func() {
+					runSteps(len(f.lookups), func(i int, next func()) { f.translate(f.lookups[i], next) }, f.reply)
+				})
 			}
 		})
 	}
 }
 
-// prepare asks the questions that the partitions have in common (lookup_bounds.go).
+// prepare sends, for all partitions together, the requests that each look-up would otherwise send by itself (lookup_bounds.go).
 func (f *listOffsets) prepare(done func()) {
 	var checks []*nativeCheck
-	var readers []*reader
+	var readers []*logReader
 	for _, l := range f.lookups {
 		raw, ok := f.raw[l.key]
 		if !ok || raw.ErrorCode != 0 || l.log == nil {
 			continue
 		}
 		l.check = nativeCheck{key: l.key, log: l.log}
-		l.reader = &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent, isolation: l.isolation}
+		l.reader = &logReader{h: f.h, x: f.x, key: l.key, bytesRead: &f.bytesRead, isolation: l.isolation}
 		_, untrimmed := f.untrimmedStart(l, raw.Offset)
 		switch s := nativeSpan(l.log.Log); {
 		case untrimmed:
@@ -142,16 +147,18 @@ func (f *listOffsets) prepare(done func()) {
 		case l.timestamp != protocol.TimestampLatest:
 			checks = append(checks, &l.check)
 			readers = append(readers, l.reader)
-		case s != nil && raw.LeaderEpoch == l.log.Log.NativeEpoch() && raw.Offset >= s.PStart: // the leader that opened the span still leads
-			f.x.State().cursor(l.key, l.log).sound = f.h.now()
+		case s != nil && raw.LeaderEpoch == l.log.Log.NativeEpoch() && raw.Offset >= s.PStart:
+			// The leader has not changed since the failover, so it can't have lost records.
+			f.x.State().cursor(l.key, l.log).nativeCheckedAt = f.h.now()
 		default:
 			checks = append(checks, &l.check)
 		}
 	}
-	f.h.sound(f.x, true, checks, func() { survey(readers, done) })
+	f.h.checkNative(f.x, true, checks, func() { prefetchBounds(readers, done) })
 }
 
-// translate checks that the broker's answer still fits the ledger, and then translates it.
+// translate checks that the partition's ledger state has not changed in a way that outdates the broker's result, and then translates the
+// result.
 func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	l.out = kmsg.NewListOffsetsResponseTopicPartition()
 	l.out.Partition = l.key.Partition
@@ -167,22 +174,22 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		next()
 		return
 	case p == nil || l.log == nil:
-		l.fail(f.h.unserved(l.key))
+		l.fail(f.h.unavailableError(l.key))
 		next()
 		return
-	case f.q.Version == 0: // version 0 lists segment starts, and a virtual log has none
+	case f.q.Version == 0: // Version 0 lists the starts of log segments, and the log that clients see has no segments.
 		l.fail(kerr.UnsupportedVersion.Code)
 		next()
 		return
 	}
 	if fencedSince(l.log, p, l.current) {
-		// The client may have missed a cut or a failover, and must refresh its metadata first.
+		// The client may have missed a truncation or a failover, and must refresh its metadata first.
 		l.fail(kerr.FencedLeaderEpoch.Code)
 		next()
 		return
 	}
 	if spansOf(p) != spansOf(l.log) {
-		// The partition was stopped, or started again, meanwhile.
+		// The partition has failed over or failed back since the request was sent to the broker.
 		l.fail(retryLater)
 		next()
 		return
@@ -190,27 +197,27 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	l.log = p
 	l.raw = raw
 	if v, ok := f.untrimmedStart(l, raw.Offset); ok && l.fromLedger {
-		l.answer(v, -1, nativeEpoch(p.Log, raw.Offset, v, raw.LeaderEpoch))
+		l.setResult(v, -1, nativeEpoch(p.Log, raw.Offset, v, raw.LeaderEpoch))
 		next()
 		return
 	}
 	rd := l.reader
-	rd.stillSurveyed(p)
-	f.time.run(&l.out.ErrorCode, func(next func()) {
-		rd.stillSound(&l.check, p, func(code int16) {
+	rd.dropStaleBounds(p)
+	f.lookupBudget.run(&l.out.ErrorCode, func(next func()) {
+		rd.recheckNative(&l.check, p, func(code int16) {
 			if code != 0 {
 				l.fail(code)
 				next()
 				return
 			}
-			f.turn(l, rd, raw, next)
+			f.dispatchByTimestamp(l, rd, raw, next)
 		})
 	}, next)
 }
 
-// fencedSince reports whether a client's current leader epoch, which is -1 if it sends none, is outdated. was is the partition's ledger
-// entry from when the broker was asked, and now is the present one. Clients see the broker's epoch plus Bump, which a cut or a failover
-// raises.
+// fencedSince reports whether a client's current leader epoch is outdated. current is -1 if the client sends no epoch. was is the
+// partition's ledger entry when the request went to the broker, and now is the present entry. Clients see the broker's epoch plus Bump, and
+// a truncation or a failover raises Bump.
 func fencedSince(was, now *ledger.Partition, current int32) bool {
 	if _, ok := physicalEpoch(now, current); !ok {
 		return true // The epoch is lower than Bump, so the client has it from before Bump was raised.
@@ -219,20 +226,20 @@ func fencedSince(was, now *ledger.Partition, current int32) bool {
 	return now.Log.Bump != was.Log.Bump && current >= 0
 }
 
-// turn chooses the translation by the kind of timestamp that the client sent.
-func (f *listOffsets) turn(l *offsetLookup, rd *reader, raw kmsg.ListOffsetsResponseTopicPartition, next func()) {
+// dispatchByTimestamp chooses the translation by the kind of timestamp that the client sent.
+func (f *listOffsets) dispatchByTimestamp(l *offsetLookup, rd *logReader, raw kmsg.ListOffsetsResponseTopicPartition, next func()) {
 	switch ts := l.timestamp; {
 	case ts == protocol.TimestampLatest:
 		f.latest(l, rd, raw.Offset, next)
 	case ts == protocol.TimestampEarliest, ts == protocol.TimestampEarliestLocal && raw.Offset >= 0:
 		f.earliest(l, rd, raw.Offset, next)
 	case raw.Offset < 0: // the broker found no offset
-		l.answer(-1, -1, -1)
+		l.setResult(-1, -1, -1)
 		next()
 	case ts == protocol.TimestampMax && f.q.Version >= 7:
 		f.maxTimestamp(l, rd, raw.Offset, raw.Timestamp, next)
 	case ts == protocol.TimestampLatestTiered, ts == protocol.TimestampEarliestUpload:
-		f.mapped(l, rd, raw.Offset, next)
+		f.byPhysicalOffset(l, rd, raw.Offset, next)
 	default:
 		f.byTime(l, rd, raw.Offset, ts, next)
 	}
@@ -247,19 +254,19 @@ func (l *offsetLookup) fail(code int16) {
 	l.out.LeaderEpoch = -1
 }
 
-// answer sets the result. The epoch must come from the chain, because OffsetForLeaderEpoch may not know the one that
-// Metadata shows (M13).
-func (l *offsetLookup) answer(v, timestamp int64, epoch int32) {
+// setResult sets the partition's result. The epoch must come from the ledger's leader epoch history, because OffsetForLeaderEpoch may not
+// find the epoch that Metadata shows (M13).
+func (l *offsetLookup) setResult(v, timestamp int64, epoch int32) {
 	l.fail(0)
 	l.out.Offset = v
 	l.out.Timestamp = timestamp
 	l.out.LeaderEpoch = epoch
 }
 
-// earliest answers with the virtual offset of the log start, or of the local log start for timestamp -4. The first
-// physical record may be dead (M7).
-func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next func()) {
-	l.bounded(r, next, func() {
+// earliest sets the result to the log start as clients see it, or to the local log start for timestamp -4. The broker's first record may be
+// hidden (M7).
+func (f *listOffsets) earliest(l *offsetLookup, r *logReader, physical int64, next func()) {
+	l.withBounds(r, next, func() {
 		r.start = physical
 		r.virtualStart(l.log, func(v int64, code int16) {
 			s := nativeSpan(l.log.Log)
@@ -270,16 +277,16 @@ func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next 
 				f.startInNative(l, r, s, v, next)
 				return
 			default:
-				l.answer(v, -1, nativeEpoch(l.log.Log, physical, v, l.raw.LeaderEpoch))
+				l.setResult(v, -1, nativeEpoch(l.log.Log, physical, v, l.raw.LeaderEpoch))
 			}
 			next()
 		})
 	})
 }
 
-// untrimmedStart returns the log's start v as clients see it, if that is asked for, and the ledger alone tells it and its epoch.
-// physical is the broker's log start. This saves reading the log, which matters because some clients ask for each partition's start in
-// a request of its own.
+// untrimmedStart returns the log start v as clients see it. ok is true only if the client requested the log start, and the ledger alone
+// determines that offset and its epoch. physical is the broker's log start. This saves reading the log, which matters because some clients
+// send a separate request for each partition's start.
 func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, ok bool) {
 	if l.timestamp != protocol.TimestampEarliest {
 		return 0, false
@@ -289,16 +296,17 @@ func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, 
 	s := nativeSpan(l.log.Log)
 	v, known := f.h.startKnown(l.key, l.log, physical)
 	if !known || physical > first.PStart {
-		return v, false // Only a read can tell the start, or the broker has deleted batches from the log's first stretch (span) on.
+		// The start can only be found by reading the log, or the broker has deleted batches at or after the start of the first span.
+		return v, false
 	}
-	// s is nil unless the partition has failed over. Clients have written the records from s.VStart on, and only the broker knows their
-	// epochs.
+	// s is nil unless the partition has failed over. Clients have written the records from s.VStart on, and the epochs of those records
+	// must come from the broker.
 	return v, s == nil || v < s.VStart
 }
 
-// startInNative answers when the first live offset v lies in the open native span. The broker's epoch belongs to a dead
-// batch before the span, so the epoch is read from the batch at v.
-func (f *listOffsets) startInNative(l *offsetLookup, r *reader, s *epoch.Span, v int64, next func()) {
+// startInNative sets the result when the first visible offset v lies among the records written since the failover. The epoch in the
+// broker's result belongs to an earlier, hidden batch. So startInNative reads the epoch from the batch at v.
+func (f *listOffsets) startInNative(l *offsetLookup, r *logReader, s *epoch.Span, v int64, next func()) {
 	p, pe := s.PStart+v-s.VStart, s.PEpoch
 	r.scan(l.log.Log, p, r.end, probeBytes, func(_ protocol.Batch, e epoch.Batch) bool {
 		pe = e.PEpoch
@@ -307,17 +315,16 @@ func (f *listOffsets) startInNative(l *offsetLookup, r *reader, s *epoch.Span, v
 		if end.code != 0 {
 			l.fail(end.code)
 		} else {
-			l.answer(v, -1, nativeEpoch(l.log.Log, p, v, pe))
+			l.setResult(v, -1, nativeEpoch(l.log.Log, p, v, pe))
 		}
 		next()
 	})
 }
 
-// mapped turns a physical offset into the virtual one of the record there, or
-// of the next one shown.
-func (f *listOffsets) mapped(l *offsetLookup, r *reader, p int64, next func()) {
-	l.bounded(r, next, func() {
-		r.firstLive(l.log, p, r.end, func(h hit, ok bool, code int16) {
+// byPhysicalOffset sets the result to the client-visible offset of the first visible record at or after the broker's offset p.
+func (f *listOffsets) byPhysicalOffset(l *offsetLookup, r *logReader, p int64, next func()) {
+	l.withBounds(r, next, func() {
+		r.firstVisible(l.log, p, r.end, func(h visibleBatch, ok bool, code int16) {
 			switch {
 			case code != 0:
 				l.fail(code)
@@ -331,27 +338,27 @@ func (f *listOffsets) mapped(l *offsetLookup, r *reader, p int64, next func()) {
 	})
 }
 
-// byTime finds the first live record with a timestamp at or above ts. No record before the broker's answer p has one,
-// so the search begins at p.
-func (f *listOffsets) byTime(l *offsetLookup, r *reader, p, ts int64, next func()) {
+// byTime finds the first visible record with a timestamp at or above ts. The search begins at p, the broker's result, because no earlier
+// record has such a timestamp.
+func (f *listOffsets) byTime(l *offsetLookup, r *logReader, p, ts int64, next func()) {
 	f.atTime(l, r, p, ts, false, next)
 }
 
 // atTime is one step of byTime. If indexed is set, p came from the time index.
-func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bool, next func()) {
-	l.bounded(r, next, func() {
-		r.firstLive(l.log, p, r.end, func(h hit, ok bool, code int16) {
+func (f *listOffsets) atTime(l *offsetLookup, r *logReader, p, ts int64, indexed bool, next func()) {
+	l.withBounds(r, next, func() {
+		r.firstVisible(l.log, p, r.end, func(h visibleBatch, ok bool, code int16) {
 			switch {
 			case code != 0:
 				l.fail(code)
 				next()
 			case !ok:
-				l.answer(-1, -1, -1)
+				l.setResult(-1, -1, -1)
 				next()
 			case h.head.Control:
 				f.atTime(l, r, h.at.PEnd, ts, indexed, next)
 			case h.batch.MaxTimestamp() >= ts:
-				// The header's maximum may be wrong. The search then continues with the next batch.
+				// The batch header's maximum timestamp may be wrong. If no record matches, the search continues with the next batch.
 				found := func() {
 					if l.out.ErrorCode == 0 && l.out.Offset < 0 {
 						f.atTime(l, r, h.at.PEnd, ts, indexed, next)
@@ -364,8 +371,8 @@ func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bo
 					case code != 0:
 						l.fail(code)
 						next()
-					case !ok: // the batch landed after its predecessor was lost, so readers never reach it (H2)
-						l.answer(-1, -1, -1)
+					case !ok: // An earlier batch was lost before this batch was written, so consumers never reach this batch (H2).
+						l.setResult(-1, -1, -1)
 						next()
 					default:
 						f.recordAt(l, h, found, func(delta, t int64) bool { return t >= ts && h.at.P+delta >= p })
@@ -374,9 +381,9 @@ func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bo
 			case indexed:
 				f.atTime(l, r, h.at.PEnd, ts, true, next)
 			default:
-				// The broker's answer is a hidden record, and the next live batch is older. Without an index, every
-				// look-up would scan from here (M8).
-				f.index(l, r, p, func(x *timeline, code int16) {
+				// The broker has found a hidden record, and the next visible batch is too old. The time index is used because every look-up
+				// would otherwise scan the log from this offset (M8).
+				f.extendTimeIndex(l, r, p, func(x *timeIndex, code int16) {
 					if code != 0 {
 						l.fail(code)
 						next()
@@ -384,7 +391,7 @@ func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bo
 					}
 					at, ok := x.first(ts)
 					if !ok {
-						l.answer(-1, -1, -1)
+						l.setResult(-1, -1, -1)
 						next()
 						return
 					}
@@ -395,20 +402,20 @@ func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bo
 	})
 }
 
-// maxTimestamp answers with the live record that has the largest timestamp. It uses the broker's answer if that record
-// is live.
-func (f *listOffsets) maxTimestamp(l *offsetLookup, r *reader, p, ts int64, next func()) {
-	l.bounded(r, next, func() {
-		r.firstLive(l.log, p, min(p+1, r.end), func(h hit, ok bool, code int16) {
+// maxTimestamp sets the result to the visible record with the largest timestamp. It uses the record that the broker has found if that
+// record is visible.
+func (f *listOffsets) maxTimestamp(l *offsetLookup, r *logReader, p, ts int64, next func()) {
+	l.withBounds(r, next, func() {
+		r.firstVisible(l.log, p, min(p+1, r.end), func(h visibleBatch, ok bool, code int16) {
 			switch {
 			case code != 0:
 				l.fail(code)
 				next()
 			case ok && !h.head.Control && h.batch.NumRecords() > 0:
-				// For a compressed batch, an older broker may answer with the batch's last offset.
+				// For a compressed batch, an older broker may return the batch's last offset.
 				f.recordAt(l, h, next, func(delta, t int64) bool { return t >= ts && h.at.P+delta >= r.start })
 			default:
-				f.index(l, r, r.start, func(x *timeline, code int16) {
+				f.extendTimeIndex(l, r, r.start, func(x *timeIndex, code int16) {
 					if code != 0 {
 						l.fail(code)
 						next()
@@ -416,7 +423,7 @@ func (f *listOffsets) maxTimestamp(l *offsetLookup, r *reader, p, ts int64, next
 					}
 					ts, at, ok := x.max()
 					if !ok {
-						l.answer(-1, -1, -1)
+						l.setResult(-1, -1, -1)
 						next()
 						return
 					}
@@ -427,17 +434,16 @@ func (f *listOffsets) maxTimestamp(l *offsetLookup, r *reader, p, ts int64, next
 	})
 }
 
-// index extends the partition's time index, which begins at from or before, to
-// the high watermark.
-func (f *listOffsets) index(l *offsetLookup, r *reader, from int64, done func(x *timeline, code int16)) {
-	x := r.chart(l.log).timeline(max(from, r.start), r.start)
+// extendTimeIndex extends the partition's time index up to the high watermark. The index begins at or before the broker's offset from.
+func (f *listOffsets) extendTimeIndex(l *offsetLookup, r *logReader, from int64, done func(x *timeIndex, code int16)) {
+	x := r.index(l.log).timeIndex(max(from, r.start), r.start)
 	start := x.end()
 	if start >= r.end {
 		done(x, 0)
 		return
 	}
 	r.scan(l.log.Log, start, r.end, maxScanBytes, func(b protocol.Batch, e epochBatch) bool {
-		_, live, ahead := place(l.log.Log, e)
+		_, live, ahead := classifyBatch(l.log.Log, e)
 		if live && !e.Control && b.NumRecords() > 0 {
 			x.add(e.P, e.PEnd(), b.MaxTimestamp())
 		}
@@ -445,9 +451,9 @@ func (f *listOffsets) index(l *offsetLookup, r *reader, from int64, done func(x 
 	}, func(end scanEnd) { done(x, end.code) })
 }
 
-// recordAt answers with the first record of a live batch that want accepts, or with -1. want runs on a worker and gets
-// each record's physical offset delta and timestamp.
-func (f *listOffsets) recordAt(l *offsetLookup, h hit, next func(), want func(delta, timestamp int64) bool) {
+// recordAt sets the result to the first record in a visible batch for which want returns true, or to -1. want runs on a worker goroutine,
+// and gets each record's stored offset delta and timestamp.
+func (f *listOffsets) recordAt(l *offsetLookup, h visibleBatch, next func(), want func(delta, timestamp int64) bool) {
 	b := protocol.Batch(bytes.Clone(h.batch))
 	least := l.log.Log.Start // the log start may lie inside the batch
 	v, ts := int64(-1), int64(-1)
@@ -460,15 +466,15 @@ func (f *listOffsets) recordAt(l *offsetLookup, h hit, next func(), want func(de
 			f.x.Log().Error("a batch can't be read", "topic", l.key.Topic, "partition", l.key.Partition, "offset", h.at.V, "err", err)
 			l.fail(kerr.CorruptMessage.Code)
 		case v < 0:
-			l.answer(-1, -1, -1)
+			l.setResult(-1, -1, -1)
 		default:
-			l.answer(v, ts, h.at.Epoch)
+			l.setResult(v, ts, h.at.Epoch)
 		}
 		next()
 	})
 }
 
-// reply groups the answers by topic and sends them.
+// reply groups the results by topic and sends them to the client.
 func (f *listOffsets) reply() {
 	at := map[string]int{}
 	for _, l := range f.lookups {
@@ -482,12 +488,13 @@ func (f *listOffsets) reply() {
 		}
 		f.resp.Topics[i].Partitions = append(f.resp.Topics[i].Partitions, l.out)
 	}
-	f.resp.ThrottleMillis = max(f.resp.ThrottleMillis, f.x.State().patience.throttle)
+	f.resp.ThrottleMillis = max(f.resp.ThrottleMillis, f.x.State().waitBudget.throttle)
 	replyKmsg(f.x, f.resp)
 }
 
-// bounded calls then once r knows the log's bounds. If they can't be read, the lookup fails and next is called instead.
-func (l *offsetLookup) bounded(r *reader, next, then func()) {
+// withBounds makes sure that r has the log's start and end, and calls the function then. If the bounds can't be read, withBounds fails the
+// look-up and calls next instead.
+func (l *offsetLookup) withBounds(r *logReader, next, then func()) {
 	r.bounds(func(code int16) {
 		if code != 0 {
 			l.fail(code)

@@ -5,33 +5,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The end that ListOffsets tells must not fall while nothing is lost (KIP-207, H34). It comes from the broker's high watermark, the
-// checkpoint and the owner's tail, and each of those moves by itself.
+// The end offset that ListOffsets returns must never fall unless records are lost (KIP-207, H34). That needs care, because the end is
+// computed from three values that change independently: the broker's high watermark, the checkpoint in the ledger, and the end that the
+// mirroring instance has in memory.
 
-// progress is what an instance knows at one moment of how far a partition is mirrored.
-type progress struct {
+// mirrorProgress is a snapshot of how far a partition has been mirrored, according to the ledger and to this instance's memory. ListOffsets
+// takes the snapshot when a request arrives, to compute an end offset that is consistent with the broker's response.
+type mirrorProgress struct {
 	checkpoint *ledger.Checkpoint // may be nil
 	tail       ledger.Tail
 }
 
-// latest answers with the virtual end below the broker's high watermark hw. A mirrored span has no open transactions,
-// so both isolation levels get the same end there, unless the source has told a moved client more.
-func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) {
-	// A detach levels a log: from some offset on, clients see the broker's own offsets. s is the stretch before that offset which
-	// clients have written since the failover, or nil without a level. PStart and PEnd are its bounds at the broker.
+// latest sets the result to the client-visible end of the records below the broker's high watermark hw. Mirrored records have no open
+// transactions, so both isolation levels get the same end for them. The exception is a moved client to which the source may have reported a
+// higher end.
+func (f *listOffsets) latest(l *offsetLookup, r *logReader, hw int64, next func()) {
+	// A detach can make the offsets that clients see jump forward to the broker's own. s is the range that clients wrote between the
+	// failover and that jump, or nil if there was no jump. PStart and PEnd are the range's bounds in the broker's offsets.
 	s := l.log.Log.Continued()
 	belowLevel := s != nil && s.PStart <= hw && hw < s.PEnd
 	if belowLevel && l.isolation != 0 {
-		// For read_committed, hw is the last stable offset. A transaction from before the levelling keeps it within s, so it must be
-		// translated as in s. The code below would take it for a sign of lost records, and refuse the request.
+		// For read_committed, hw is the last stable offset. A transaction that began before the jump keeps hw within s, so hw must be
+		// translated like the offsets in s. The code below would treat such a low hw as a sign of lost records, and refuse the request.
 		v := l.log.Log.NativeAt(hw)
-		l.answer(v, -1, l.log.Log.Chain.At(v))
+		l.setResult(v, -1, l.log.Log.Chain.At(v))
 		next()
 		return
 	}
 
 	p := l.snapshotAt(hw)
-	r.tail(p, hw, func(e ends, code int16) {
+	r.findEnds(p, hw, func(e logEnds, code int16) {
 		end, known := l.endAt(p, hw, e.virtual)
 		switch {
 		case code != 0:
@@ -43,46 +46,50 @@ func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) 
 			if nativeSpan(p.Log) != nil {
 				pe = nativeEpoch(p.Log, hw, e.virtual, l.raw.LeaderEpoch)
 			}
-			l.answer(max(end, f.h.told(f.x, p).At(f.q.IsolationLevel)), -1, pe)
+			l.setResult(max(end, f.h.endsFromSource(f.x, p).At(f.q.IsolationLevel)), -1, pe)
 		}
 		next()
 	})
 }
 
-// elected reports whether the broker has answered under a later leader epoch than the open span accepts.
-func (l *offsetLookup) elected() bool { return l.raw.LeaderEpoch > l.log.Log.Open().PEpoch }
+// leaderChanged reports whether the broker's result has a later leader epoch than the log's newest span accepts.
+func (l *offsetLookup) leaderChanged() bool { return l.raw.LeaderEpoch > l.log.Log.Open().PEpoch }
 
-// snapshotAt returns the partition with the progress that fits the broker's answer hw.
+// snapshotAt returns the partition's ledger state, with a mirroring progress that is consistent with the broker's high watermark hw.
 func (l *offsetLookup) snapshotAt(hw int64) *ledger.Partition {
 	p := *l.log
-	// A new checkpoint has overtaken the broker's answer. Only the one before knows the markers behind the records below hw.
+	// The ledger's newest checkpoint is ahead of the broker's response. Only the previous checkpoint counts the source's markers that
+	// follow the records below hw.
 	if p.Checkpoint != nil && p.Checkpoint.P > hw {
 		p.Checkpoint = l.before.checkpoint
 	}
-	// The owner's tail may count batches that are dead until they are written again (H31), and which no other instance shows.
-	if l.elected() {
+	// After a leader change, the end in the mirroring instance's memory may count batches that are hidden until they are written again
+	// (H31). No other instance shows those batches.
+	if l.leaderChanged() {
 		p.Live = nil
 	}
 	return &p
 }
 
-// endAt returns the end of a log whose records below hw were found to end at the offset reached. It returns false if clients may have
-// been told a higher one.
+// endAt returns the end offset to report for a log whose records below hw end at the client-visible offset reached. known is false if
+// clients may already have received a higher end.
 func (l *offsetLookup) endAt(p *ledger.Partition, hw, reached int64) (end int64, known bool) {
 	open := p.Log.Open()
 	if open.Kind != epoch.Mirrored || p.Record.Shadow != nil {
 		return reached, true
 	}
 	_, end = sourceEnd(p, hw, reached)
-	end = max(end, reached, open.VStart) // the span may begin behind a hole, and have no checkpoint yet
-	// Without the present tail, a client that may not read the log would fall back to the checkpoint.
+	end = max(end, reached, open.VStart) // The newest span may begin after a hole, and have no checkpoint in the ledger yet.
+	// The client has no right to read the log. Use the in-memory end from when the request arrived, because the result would otherwise fall
+	// back to the ledger's older checkpoint.
 	if t := l.before.tail; l.reader.denied && t.Known && t.PEnd <= hw {
 		end = max(end, t.VEnd)
 	}
-	if l.elected() {
-		return end, true // the new leader may really have less
+	if l.leaderChanged() {
+		return end, true // The new leader may really have fewer records.
 	}
-	// With acks=1, a checkpoint can be ahead of the followers. If a hole lies in between, an earlier one may have shown its end.
+	// With acks=1, the ledger's checkpoint can be ahead of the high watermark. If a hole lies between the two, clients may already have
+	// received the hole's end from an earlier checkpoint.
 	cp := checkpointOf(p)
 	return end, cp == nil || cp.P <= hw || cp.V-end <= cp.P-hw
 }

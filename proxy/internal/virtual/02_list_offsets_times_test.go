@@ -111,7 +111,7 @@ func TestM8LookUpsByTimeAtOnce(t *testing.T) {
 	// indexing turns an exchange until it has an index that begins at from.
 	indexing := func(b *bench, x *fakeExchange, from int64) {
 		for {
-			if c := b.h.atlas.chart(partkey.Of("m", 0), b.View.Partition("m", 0)); c.times != nil && c.times.from == from {
+			if c := b.h.indexes.get(partkey.Of("m", 0), b.View.Partition("m", 0)); c.times != nil && c.times.from == from {
 				return
 			}
 			require.Nil(b.t, x.done)
@@ -154,7 +154,7 @@ func TestM8LookUpsByTimeAtOnce(t *testing.T) {
 	t.Run("a leader of before", func(t *testing.T) { // a broker that does not know yet that it is deposed
 		b, h := setUp(t)
 		h.Part.Epoch = 4
-		b.h.atlas.chartUnder(partkey.Of("m", 0), b.View.Partition("m", 0), 5)
+		b.h.indexes.getForLeader(partkey.Of("m", 0), b.View.Partition("m", 0), 5)
 		require.EqualValues(t, 0, offsetsOf(b, 7, protocol.TimestampMax).Offset)
 	})
 }

@@ -1,11 +1,11 @@
 package virtual
 
-// shownEpoch returns the leader epoch that clients see for the broker's epoch pe. It is never below the newest epoch of
-// the partition's records, because a consumer whose committed epoch is above the metadata's refreshes for ever. Fetch
-// subtracts the bump again, so the broker fences by its own epoch.
+// shownEpoch returns the leader epoch that clients see for the broker's epoch pe. The result is never below the newest epoch of the
+// partition's records, because a consumer refreshes its metadata for ever if its committed epoch is above the epoch in the metadata. For a
+// Fetch, the proxy translates the epoch back, so that the broker can fence the client by the broker's own epoch.
 func (h *Handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) int32 {
 	if topic != "" && id != [16]byte{} {
-		h.noteID(topic, id)
+		h.rememberUnknownID(topic, id)
 	}
 	name, ok := h.mirrorTopic(topic, id)
 	if !ok {
@@ -16,25 +16,26 @@ func (h *Handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) in
 		return pe
 	}
 	if id != [16]byte{} && !p.Record.TopicID.IsZero() {
-		if _, alias := h.aliased(id); id != [16]byte(p.Record.TopicID) && !alias {
+		if _, alias := h.topicByAlias(id); id != [16]byte(p.Record.TopicID) && !alias {
 			h.replaced.Store(name, p.Record.TopicID)
-			return pe // a later topic of that name must not begin with a raised epoch, because clients ignore one that falls
+			// The topic was recreated. The new topic must not begin with a raised epoch, because clients would ignore the lower epoch that
+			// follows.
+			return pe
 		}
-		h.replaced.Delete(name) // the other id came from a broker that was lagging
+		h.replaced.Delete(name) // If a broker reported another id earlier, that broker was only lagging.
 	}
 	return max(p.Log.Shown(pe), p.Log.Chain.Newest())
 }
 
-// noteID remembers an id that a broker shows for a mirror topic's name, but
-// that the ledger does not know.
-func (h *Handlers) noteID(topic string, id [16]byte) {
+// rememberUnknownID remembers a topic id that a broker reports for a mirror topic's name, if the id is not in the ledger.
+func (h *Handlers) rememberUnknownID(topic string, id [16]byte) {
 	if !h.view.HasTopic(topic) {
 		return
 	}
 	if _, known := h.view.TopicByID(id); known {
 		return
 	}
-	if _, seen := h.strangers.LoadOrStore(id, topic); !seen {
+	if _, seen := h.unknownIDs.LoadOrStore(id, topic); !seen {
 		h.log.Debug("a mirror topic has an id that the ledger does not know (yet)", "topic", topic, "id", id)
 	}
 }

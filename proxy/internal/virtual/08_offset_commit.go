@@ -12,18 +12,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// commit is an OffsetCommit or a TxnOffsetCommit while topics leave Lockstep. It gives the partitions that it refuses
-// numbers that no topic has. The broker then authorises the whole request and stores only the other offsets.
-type commit struct {
+// offsetCommit holds the state of one OffsetCommit or TxnOffsetCommit request while some topic is detached or prepared for a detach. It
+// converts the offsets of such topics for the broker, or refuses them.
+//
+// A refused partition stays in the request, under a partition number that no topic has. The broker then authorises the whole request, but
+// stores only the other offsets.
+type offsetCommit struct {
 	groupOffsets
 	x       Exchange
 	refused map[partkey.Key]int16
 }
 
-// noPartition lies above every partition's number.
+// noPartition is higher than any real partition number. It is added to the number of a refused partition.
 const noPartition = math.MaxInt32/2 + 1
 
-func (c *commit) add(name string, id [16]byte, partition *int32, offset *int64, epoch *int32) {
+func (c *offsetCommit) add(name string, id [16]byte, partition *int32, offset *int64, epoch *int32) {
 	topic, ok := c.h.mirrorTopic(name, id)
 	if !ok {
 		return
@@ -38,20 +41,21 @@ func (c *commit) add(name string, id [16]byte, partition *int32, offset *int64, 
 	}})
 }
 
-// prepare calls send when the request is ready for the broker. It forwards one that names no topic that is leaving.
-func (c *commit) prepare(left time.Duration, send func()) {
-	if left > 0 && c.unsure() {
-		c.x.After(arrivalPoll, func() { c.prepare(left-arrivalPoll, send) })
+// prepare converts or refuses the request's offsets, and then calls send. If no topic of the request is detached or prepared for a detach,
+// prepare forwards the request unchanged instead.
+func (c *offsetCommit) prepare(left time.Duration, send func()) {
+	if left > 0 && c.numberingUnknown() {
+		c.x.After(switchPoll, func() { c.prepare(left-switchPoll, send) })
 		return
 	}
-	c.x.OnEnd(c.h.writes.begin()) // before the view is looked at
+	c.x.OnEnd(c.h.writes.begin()) // The write must be registered before the ledger is read.
 	var open []*groupOffset
 	for _, o := range c.all {
 		switch step := c.h.detachStep(o.topic); {
 		case step == ledger.Detached:
 			o.refuse(kerr.PolicyViolation.Code)
-		case step != "", c.h.unsure(o.topic):
-			o.refuse(groupWaits)
+		case step != "", c.h.numberingUnknown(o.topic):
+			o.refuse(groupRetryLater)
 		case c.h.detach.FilledForDetach(o.topic), c.h.detachment(o.topic).KeepsOffsets():
 			open = append(open, o)
 		}
@@ -64,7 +68,7 @@ func (c *commit) prepare(left time.Duration, send func()) {
 	c.convert(c.x, true, send)
 }
 
-func (c *commit) restore(name string, id [16]byte, partition *int32, code *int16) {
+func (c *offsetCommit) restoreRefused(name string, id [16]byte, partition *int32, code *int16) {
 	topic, _ := c.h.mirrorTopic(name, id)
 	refusal, ok := c.refused[partkey.Of(topic, *partition-noPartition)]
 	if !ok {
@@ -78,7 +82,7 @@ func (c *commit) restore(name string, id [16]byte, partition *int32, code *int16
 
 func (h *Handlers) handleOffsetCommit(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrOffsetCommitRequest()
-	c := &commit{groupOffsets: groupOffsets{h: h}, x: x}
+	c := &offsetCommit{groupOffsets: groupOffsets{h: h}, x: x}
 	if err := protocol.DecodeBody(version, body, q); err != nil {
 		badRequest(x, err)
 		return
@@ -89,11 +93,11 @@ func (h *Handlers) handleOffsetCommit(x Exchange, version int16, body []byte) {
 			c.add(t.Topic, t.TopicID, &p.Partition, &p.Offset, &p.LeaderEpoch)
 		}
 	}
-	c.prepare(arrivalWait, func() {
-		ask(x, q, func(r *kmsg.OffsetCommitResponse) {
+	c.prepare(switchWait, func() {
+		sendRequest(x, q, func(r *kmsg.OffsetCommitResponse) {
 			for _, t := range r.Topics {
 				for i := range t.Partitions {
-					c.restore(t.Topic, t.TopicID, &t.Partitions[i].Partition, &t.Partitions[i].ErrorCode)
+					c.restoreRefused(t.Topic, t.TopicID, &t.Partitions[i].Partition, &t.Partitions[i].ErrorCode)
 				}
 			}
 			replyKmsg(x, r)

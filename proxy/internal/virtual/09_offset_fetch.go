@@ -12,44 +12,46 @@ import (
 // offsetFetchGroups is the first version of OffsetFetch that can name several groups.
 const offsetFetchGroups = 8
 
-// handleOffsetFetch shows the offsets that groups store for levelled topics as this side's clients need them.
+// handleOffsetFetch serves an OffsetFetch. For topics that were detached with same_offsets, it converts the groups' stored offsets to those
+// that the proxy's clients need.
 func (h *Handlers) handleOffsetFetch(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrOffsetFetchRequest()
 	if err := protocol.DecodeBody(version, body, q); err != nil {
 		badRequest(x, err)
 		return
 	}
-	h.fetchOffsets(x, q, h.now().Add(arrivalWait))
+	h.fetchOffsets(x, q, h.now().Add(switchWait))
 }
 
-// fetchOffsets asks again if a detach may have changed the response's meaning meanwhile. A detach changes the offsets that groups store
-// from the source's numbering to the brokers'. Only the response tells which topics a request for all of them is about.
+// fetchOffsets sends the request to the broker, and repeats it if a detach may have run meanwhile. A detach changes the offsets that groups
+// store from the source's numbering to the brokers'. The check must follow the response, because a request for all of a group's offsets
+// lists no topics.
 func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline time.Time) {
 	version := h.detach.DetachVersion()
-	ask(x, q, func(r *kmsg.OffsetFetchResponse) {
+	sendRequest(x, q, func(r *kmsg.OffsetFetchResponse) {
 		g := h.fetchedOffsets(q, r)
 		switch {
 		case len(g.all) == 0:
-			// The response names no mirror partition, so no detach can concern it.
+			// The response has no mirror partition, so no detach can affect it.
 			g.convert(x, false, func() { replyKmsg(x, r) })
-		case !g.unsure() && h.detach.DetachVersion() == version:
-			// It is known which numbering the groups store, and no detach has changed that since the broker was asked.
+		case !g.numberingUnknown() && h.detach.DetachVersion() == version:
+			// It is known which numbering the groups store, and no detach has changed the numbering since the request was sent.
 			g.convert(x, false, func() { replyKmsg(x, r) })
 		case h.now().Before(deadline):
 			x.After(rereadPoll, func() { h.fetchOffsets(x, q, deadline) })
 		default:
 			for _, o := range g.all {
-				o.refuse(groupWaits)
+				o.refuse(groupRetryLater)
 			}
 			replyKmsg(x, r)
 		}
 	})
 }
 
-// keepsState reports whether an offset goes to an application that may compare it with old offsets in its own state.
-// Kafka Streams restores a table from its source topic up to the group's offset, and would go too far with the brokers'.
-// Such an application commits metadata and asks for stable offsets, which tools that measure a lag don't (H26). Unknown
-// metadata may count from the old offset, so every client gets that.
+// keepsState reports whether a committed offset goes to an application that may compare it with offsets from before the detach. For
+// example, Kafka Streams restores a table from its source topic up to the group's offset, and would read too far with the brokers' offset.
+// Such an application commits metadata and requests stable offsets, while tools that measure lag don't request stable offsets (H26).
+// Metadata in an unknown format may be relative to the old offset, so keepsState then returns true for every client.
 func keepsState(q *kmsg.OffsetFetchRequest, metadata *string) bool {
 	if metadata == nil || *metadata == "" {
 		return false
@@ -57,8 +59,8 @@ func keepsState(q *kmsg.OffsetFetchRequest, metadata *string) bool {
 	return q.RequireStable || !translate.HoldsAtAnyOffset(*metadata)
 }
 
-// fetchedOffsets lists an answer's entries. A refusal concerns the whole group, because clients retry no error of a
-// single partition but that of a pending transaction.
+// fetchedOffsets lists the mirror partitions' entries in an OffsetFetch response. Refusing an entry fails the whole group. The reason is
+// that clients retry only one partition-level error, the error for a pending transaction.
 func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) *groupOffsets {
 	g := &groupOffsets{h: h}
 	if r.Version < offsetFetchGroups {
@@ -79,12 +81,12 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 			for i := range t.Partitions {
 				p := &t.Partitions[i]
 				g.add(t.Topic, [16]byte{}, groupOffset{
-					group:     q.Group,
-					partition: p.Partition,
-					offset:    &p.Offset,
-					epoch:     &p.LeaderEpoch,
-					refuse:    refuse,
-					old:       keepsState(q, p.Metadata),
+					group:          q.Group,
+					partition:      p.Partition,
+					offset:         &p.Offset,
+					epoch:          &p.LeaderEpoch,
+					refuse:         refuse,
+					needsOldOffset: keepsState(q, p.Metadata),
 				})
 			}
 		}
@@ -100,12 +102,12 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 			for j := range t.Partitions {
 				p := &t.Partitions[j]
 				g.add(t.Topic, t.TopicID, groupOffset{
-					group:     group.Group,
-					partition: p.Partition,
-					offset:    &p.Offset,
-					epoch:     &p.LeaderEpoch,
-					refuse:    refuse,
-					old:       keepsState(q, p.Metadata),
+					group:          group.Group,
+					partition:      p.Partition,
+					offset:         &p.Offset,
+					epoch:          &p.LeaderEpoch,
+					refuse:         refuse,
+					needsOldOffset: keepsState(q, p.Metadata),
 				})
 			}
 		}

@@ -8,7 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// topicRef is a topic as a request names it: by name or by id.
+// topicRef identifies a topic in a DeleteTopics request, either by name or by id. It is the key for matching results to the requested
+// topics.
 type topicRef struct {
 	name string
 	id   [16]byte
@@ -30,13 +31,13 @@ func (h *Handlers) handleDeleteTopics(x Exchange, version int16, body []byte) {
 		if !ok {
 			return false
 		}
-		code, message := h.notStopped(name, "its deletion")
+		code, message := h.requireFailedOver(name, "its deletion")
 		if code != 0 {
 			refused[t] = refusal{code, message}
 			names = append(names, name)
 			h.countRefused(name, protocol.KeyDeleteTopics)
 		}
-		if code == 0 && h.awaits(name) {
+		if code == 0 && h.mustAwaitLedger(name) {
 			stopped[name] = true
 		}
 		return code != 0
@@ -94,7 +95,7 @@ func (h *Handlers) handleDeleteTopics(x Exchange, version int16, body []byte) {
 			reply()
 			return
 		}
-		ask(x, &rest, func(r *kmsg.DeleteTopicsResponse) {
+		sendRequest(x, &rest, func(r *kmsg.DeleteTopicsResponse) {
 			resp.ThrottleMillis = r.ThrottleMillis
 			var deleted []string
 			for _, t := range r.Topics {

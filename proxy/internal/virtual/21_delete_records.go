@@ -11,30 +11,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// deletion is one mirror partition in a DeleteRecords request.
-type deletion struct {
+// partDeletion holds the state of one mirror partition in a DeleteRecords request: the offset that the client sent, and the broker's offset
+// to which it translates.
+type partDeletion struct {
 	key  partkey.Key
 	log  *ledger.Partition
-	v    int64 // as asked, -1: to the high watermark
+	v    int64 // the client's offset; -1 deletes up to the high watermark
 	p    *kmsg.DeleteRecordsRequestTopicPartition
 	code int16 // not 0 if the partition is refused
 
-	physical int64 // to delete up to
-	start    int64 // of the log before
-	inHole   bool  // the first record that stays is not at v, or an earlier trim would hide that it is
+	physical int64 // the broker's offset up to which to delete
+	start    int64 // the log start that clients saw before the deletion
+	// storeStart is set if the new log start v must be stored in the ledger. That is so if the first remaining record is not at v, or if an
+	// earlier stored start would override v.
+	storeStart bool
 }
 
-// deleteRecords is one DeleteRecords request that names a mirror topic. The source decides where a mirrored log begins,
-// so such a partition is refused (M7). The broker still gets it with offset 0, which authorises the client and deletes
-// nothing. For a STOPPED partition the broker gets the physical offset of the record, or of the next live one. Ordinary
-// topics stay in the request unchanged. A start that the remaining records wouldn't tell goes into the ledger first.
+// deleteRecords holds the state of one client's DeleteRecords request that includes a mirror topic. Its methods translate the offsets for
+// the broker, or refuse partitions.
+//
+// A partition that is being mirrored is refused, because the source determines its log start (M7). The broker still gets that partition
+// with offset 0, so that it authorises the client and deletes nothing. For a STOPPED partition, the broker gets its own offset of the
+// requested record, or of the next visible record. Ordinary topics stay in the request unchanged. If the new log start can't be derived
+// from the remaining records, it is first stored in the ledger.
 type deleteRecords struct {
-	h     *Handlers
-	x     Exchange
-	q     *kmsg.DeleteRecordsRequest
-	parts []*deletion
-	spent int64
-	time  lookupTime
+	h            *Handlers
+	x            Exchange
+	q            *kmsg.DeleteRecordsRequest
+	parts        []*partDeletion
+	bytesRead    int64
+	lookupBudget lookupBudget
 }
 
 func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
@@ -44,20 +50,20 @@ func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
 		return
 	}
 	x.OnEnd(h.writes.begin())
-	f := &deleteRecords{h: h, x: x, q: q, time: lookupTime{h.now, lookupPatience}}
+	f := &deleteRecords{h: h, x: x, q: q, lookupBudget: lookupBudget{h.now, maxLookupWait}}
 	for i := range q.Topics {
 		t := &q.Topics[i]
 		if !h.view.HasTopic(t.Topic) {
 			continue
 		}
 		for j := range t.Partitions {
-			d := &deletion{key: partkey.Of(t.Topic, t.Partitions[j].Partition), p: &t.Partitions[j], v: t.Partitions[j].Offset}
+			d := &partDeletion{key: partkey.Of(t.Topic, t.Partitions[j].Partition), p: &t.Partitions[j], v: t.Partitions[j].Offset}
 			d.log = h.partition(d.key, [16]byte{})
 			switch {
 			case d.log == nil:
 				d.code = retryLater
 			case !h.writable(d.log):
-				d.code = h.readOnly(d.log)
+				d.code = h.readOnlyError(d.log)
 			}
 			if d.code != 0 && h.count.Refused != nil {
 				h.count.Refused(d.key.Topic, d.key.Partition, "DeleteRecords")
@@ -69,22 +75,22 @@ func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
 		x.Forward()
 		return
 	}
-	inTurn(len(f.parts), func(i int, next func()) { f.translate(f.parts[i], next) }, f.authorise)
+	runSteps(len(f.parts), func(i int, next func()) { f.translate(f.parts[i], next) }, f.authorise)
 }
 
-// translate finds the physical offset.
-func (f *deleteRecords) translate(d *deletion, next func()) {
+// translate finds the broker's offset up to which to delete.
+func (f *deleteRecords) translate(d *partDeletion, next func()) {
 	if d.code != 0 || d.v < 0 || f.h.inJump(d.log, d.v) {
 		d.physical = d.v
 		next()
 		return
 	}
-	f.time.run(&d.code, func(next func()) { f.look(d, next) }, next)
+	f.lookupBudget.run(&d.code, func(next func()) { f.lookUp(d, next) }, next)
 }
 
-// look reads the log for the physical offset, and for the start that the deletion leaves.
-func (f *deleteRecords) look(d *deletion, next func()) {
-	r := &reader{h: f.h, x: f.x, key: d.key, spent: &f.spent}
+// lookUp reads the log to find the broker's offset up to which to delete, and the log start that clients would see afterwards.
+func (f *deleteRecords) lookUp(d *partDeletion, next func()) {
+	r := &logReader{h: f.h, x: f.x, key: d.key, bytesRead: &f.bytesRead}
 	f.find(d, r, func(p, v int64, code int16) {
 		d.physical = p
 		d.code = code
@@ -93,31 +99,30 @@ func (f *deleteRecords) look(d *deletion, next func()) {
 			return
 		}
 		r.virtualStart(d.log, func(start int64, code int16) {
-			if known, ok := r.chart(d.log).startKnown(d.log, p); ok {
+			if known, ok := r.index(d.log).startKnown(d.log, p); ok {
 				v = known
 			}
-			v, _ = f.h.shownStart(d.key, r.chart(d.log), d.log.Record, p, v) // code tells of an error
+			v, _ = f.h.shownStart(d.key, r.index(d.log), d.log.Record, p, v) // The error is ignored because code already reports it.
 			d.start = start
 			d.code = code
-			// The client asks for the log start d.v, and v is the start that the remaining records would show. They differ, for
-			// example, if d.v lies in a hole. putTrim, if there is one, must then store d.v in the ledger, or clients would see another
-			// start.
+			// The client requests the log start d.v, and v is the start that the remaining records would show. The two differ, for example,
+			// if d.v lies in a hole. d.v must then be stored in the ledger, or clients would see another start.
 			movesStart := code == 0 && d.v > start
-			d.inHole = movesStart && v != d.v && f.h.putTrim != nil
+			d.storeStart = movesStart && v != d.v && f.h.putTrim != nil
 			next()
 		})
 	})
 }
 
-// find looks up the physical offset to delete up to, and the virtual offset of the record there. No live record at or
-// above d.v lies below it.
-func (f *deleteRecords) find(d *deletion, r *reader, cb func(p, v int64, code int16)) {
+// find looks up the broker's offset p up to which to delete, and the client-visible offset v of the record at p. No visible record that the
+// client wants to keep lies below p.
+func (f *deleteRecords) find(d *partDeletion, r *logReader, cb func(p, v int64, code int16)) {
 	r.bounds(func(code int16) {
 		if code != 0 {
 			cb(0, 0, code)
 			return
 		}
-		r.tail(d.log, r.end, func(e ends, code int16) {
+		r.findEnds(d.log, r.end, func(e logEnds, code int16) {
 			switch {
 			case code != 0:
 				cb(0, 0, code)
@@ -137,9 +142,9 @@ func (f *deleteRecords) find(d *deletion, r *reader, cb func(p, v int64, code in
 	})
 }
 
-// firstAt searches from physical offset at for the first batch that reaches d.v. end is the log's virtual end.
-func (f *deleteRecords) firstAt(d *deletion, r *reader, at, end int64, cb func(p, v int64, code int16)) {
-	r.firstLive(d.log, at, r.end, func(h hit, ok bool, code int16) {
+// firstAt searches for the first batch that reaches d.v, beginning at the given broker offset. end is the log's end as clients see it.
+func (f *deleteRecords) firstAt(d *partDeletion, r *logReader, at, end int64, cb func(p, v int64, code int16)) {
+	r.firstVisible(d.log, at, r.end, func(h visibleBatch, ok bool, code int16) {
 		switch {
 		case code != 0 || !ok:
 			cb(r.end, end, code)
@@ -151,7 +156,7 @@ func (f *deleteRecords) firstAt(d *deletion, r *reader, at, end int64, cb func(p
 					f.firstAt(d, r, h.at.PEnd, end, cb)
 					return
 				}
-				cb(h.at.P, h.at.V, code) // keeping the whole batch only deletes less
+				cb(h.at.P, h.at.V, code) // Keeping the whole batch is safe, because it only deletes less than requested.
 			})
 		case h.at.VEnd <= d.v:
 			f.firstAt(d, r, h.at.PEnd, end, cb)
@@ -161,13 +166,14 @@ func (f *deleteRecords) firstAt(d *deletion, r *reader, at, end int64, cb func(p
 	})
 }
 
-// authorise lets the broker judge the deletions that need the ledger, with offset 0, and stores those that it allows.
+// authorise handles the deletions whose new log start must be stored in the ledger. It first sends them to the broker with offset 0, so
+// that the broker authorises the client. Then it stores the starts of the deletions that the broker allows.
 func (f *deleteRecords) authorise() {
 	probe := *f.q
 	probe.Topics = nil
-	var asked []*deletion
+	var asked []*partDeletion
 	for _, d := range f.parts {
-		if d.inHole {
+		if d.storeStart {
 			asked = append(asked, d)
 			probe.Topics = append(probe.Topics, kmsg.DeleteRecordsRequestTopic{
 				Topic: d.key.Topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: d.key.Partition}},
@@ -179,7 +185,7 @@ func (f *deleteRecords) authorise() {
 		f.send()
 		return
 	}
-	ask(f.x, &probe, func(r *kmsg.DeleteRecordsResponse) {
+	sendRequest(f.x, &probe, func(r *kmsg.DeleteRecordsResponse) {
 		allowed := map[partkey.Key]int16{}
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
@@ -198,7 +204,7 @@ func (f *deleteRecords) authorise() {
 			if !ok {
 				d.code = retryLater
 			}
-			if d.code == kerr.OffsetOutOfRange.Code { // a broker may say so of an offset below its start
+			if d.code == kerr.OffsetOutOfRange.Code { // A broker may return this error for offset 0 if its log begins higher.
 				d.code = 0
 			}
 			if d.code != 0 {
@@ -220,22 +226,22 @@ func (f *deleteRecords) authorise() {
 }
 
 func (f *deleteRecords) send() {
-	for _, d := range f.parts { // the ledger may have moved meanwhile
+	for _, d := range f.parts { // The ledger may have changed during the look-ups.
 		now := f.h.partition(d.key, [16]byte{})
 		switch {
 		case d.code != 0:
 		case now == nil || spansOf(now) != spansOf(d.log):
 			d.code = retryLater
 		case !f.h.writable(now):
-			d.code = f.h.readOnly(now)
+			d.code = f.h.readOnlyError(now)
 		}
 		d.p.Offset = 0
 		if d.code == 0 {
 			d.p.Offset = d.physical
 		}
 	}
-	ask(f.x, f.q, func(r *kmsg.DeleteRecordsResponse) {
-		asked := make(map[partkey.Key][]*deletion, len(f.parts)) // a client may name a partition twice
+	sendRequest(f.x, f.q, func(r *kmsg.DeleteRecordsResponse) {
+		asked := make(map[partkey.Key][]*partDeletion, len(f.parts)) // a client may name a partition twice
 		for _, d := range f.parts {
 			asked[d.key] = append(asked[d.key], d)
 		}
@@ -245,7 +251,7 @@ func (f *deleteRecords) send() {
 				a := &t.Partitions[j]
 				k := partkey.Of(t.Topic, a.Partition)
 				if ds := asked[k]; len(ds) > 0 {
-					ds[0].answer(a)
+					ds[0].translateResult(a)
 					if len(ds) > 1 {
 						asked[k] = ds[1:]
 					}
@@ -256,9 +262,9 @@ func (f *deleteRecords) send() {
 	})
 }
 
-func (d *deletion) answer(a *kmsg.DeleteRecordsResponseTopicPartition) {
+func (d *partDeletion) translateResult(a *kmsg.DeleteRecordsResponseTopicPartition) {
 	low := a.LowWatermark
-	a.LowWatermark = -1 // a physical offset
+	a.LowWatermark = -1 // The broker's own offset must not reach the client.
 	switch {
 	case d.code != 0:
 		if a.ErrorCode == 0 || a.ErrorCode == kerr.OffsetOutOfRange.Code {

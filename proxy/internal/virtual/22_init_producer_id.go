@@ -8,9 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// handleInitProducerID marks the ids of producers without transactions as this cluster's, so that they can't collide
-// with ids that producers bring from the source (M24). It also lets a transactional producer come back after a
-// failback.
+// handleInitProducerID serves an InitProducerId. For a producer without transactions, it tags the new id as belonging to this cluster, so
+// that the id can't collide with ids that producers bring from the source (M24). It also lets a transactional producer return to this
+// cluster after a failback.
 func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrInitProducerIDRequest()
 	switch err := protocol.DecodeBody(version, body, q); {
@@ -27,13 +27,13 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 
 func (h *Handlers) markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 	meta := kmsg.NewPtrMetadataRequest()
-	meta.Version = 4 // as old as InitProducerId
+	meta.Version = 4 // Every broker that supports InitProducerId is new enough for this version.
 	meta.Topics = []kmsg.MetadataRequestTopic{}
 	if oldest, _, ok := x.UpstreamVersion(protocol.KeyMetadata); ok {
 		meta.Version = max(meta.Version, oldest)
 	}
-	ask(x, meta, func(m *kmsg.MetadataResponse) {
-		ask(x, q, func(r *kmsg.InitProducerIDResponse) {
+	sendRequest(x, meta, func(m *kmsg.MetadataResponse) {
+		sendRequest(x, q, func(r *kmsg.InitProducerIDResponse) {
 			if r.ErrorCode == 0 && m.ClusterID != nil {
 				if h.moves != nil {
 					r.ProducerID = producers.Spread(r.ProducerID, h.moves.TopicID())
@@ -45,19 +45,19 @@ func (h *Handlers) markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 	})
 }
 
-// initMoved asks for an id in place of the one in q, which may be the source's.
+// initMoved requests a new producer id to replace the id in q, which the source may have issued.
 //
-// A coordinator that doesn't know the transactional id gives one. If it knows it
-// under another producer id it answers "fenced", which is right when a successor has
-// started here. It is wrong when what it knows is this producer from before it left:
-// then the last transaction here began before the producer worked at the source.
+// A coordinator that doesn't know the transactional id issues a new producer id. A coordinator that knows the transactional id under
+// another producer id responds "fenced". That error is right if a newer producer has started on this cluster. But it is wrong if the
+// coordinator only remembers this same producer from before it moved away. In that case, the last transaction on this cluster began before
+// the producer wrote to the source, and initMoved requests a fresh id.
 func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 	d := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{*q.TransactionalID}}
 	if _, _, describes := x.UpstreamVersion(d.Key()); !describes {
-		ask(x, q, done)
+		sendRequest(x, q, done)
 		return
 	}
-	if h.stopsAreDue() {
+	if h.failoversPending() {
 		done(&kmsg.InitProducerIDResponse{
 			Version:       q.Version,
 			ErrorCode:     kerr.CoordinatorLoadInProgress.Code,
@@ -66,24 +66,24 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 		})
 		return
 	}
-	there := producers.Recall(h.moves.EachFailoverProducers, producers.Txn{
+	history := producers.Recall(h.moves.EachFailoverProducers, producers.Txn{
 		TransactionalID: *q.TransactionalID,
 		ProducerID:      q.ProducerID,
 		Epoch:           q.ProducerEpoch,
 	})
 	take := func() {
-		ask(x, q, func(r *kmsg.InitProducerIDResponse) {
+		sendRequest(x, q, func(r *kmsg.InitProducerIDResponse) {
 			if r.ErrorCode != kerr.ProducerFenced.Code && r.ErrorCode != kerr.InvalidProducerEpoch.Code {
 				done(r)
 				return
 			}
-			ask(x, d, func(a *kmsg.DescribeTransactionsResponse) {
-				for _, here := range a.TransactionStates {
-					if here.ErrorCode == 0 && here.ProducerID != q.ProducerID && there.Succeeds(here.StartTimestamp, here.TimeoutMillis) {
+			sendRequest(x, d, func(a *kmsg.DescribeTransactionsResponse) {
+				for _, local := range a.TransactionStates {
+					if local.ErrorCode == 0 && local.ProducerID != q.ProducerID && history.Succeeds(local.StartTimestamp, local.TimeoutMillis) {
 						anew := *q
 						anew.ProducerID = -1
 						anew.ProducerEpoch = -1
-						ask(x, &anew, done)
+						sendRequest(x, &anew, done)
 						return
 					}
 				}
@@ -91,12 +91,13 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 			})
 		})
 	}
-	if !there.Fenced {
+	if !history.Fenced {
 		take()
 		return
 	}
-	// A successor has written to the source (W32). If the coordinator knows the id, the identity may be one of its own.
-	ask(x, d, func(a *kmsg.DescribeTransactionsResponse) {
+	// A newer producer with this transactional id has written to the source (W32). The request is refused unless this cluster's coordinator
+	// knows the transactional id, in which case the coordinator may have issued the producer's id and epoch itself.
+	sendRequest(x, d, func(a *kmsg.DescribeTransactionsResponse) {
 		if len(a.TransactionStates) != 1 || a.TransactionStates[0].ErrorCode != kerr.TransactionalIDNotFound.Code {
 			take()
 			return
@@ -108,23 +109,24 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 // maxEpochSteps bounds the round trips of ReplyWithUnusedID. librdkafka raises its epoch only after an error.
 const maxEpochSteps = 8
 
-// ReplyWithUnusedID answers a moved producer's request q with r, or with a higher epoch if the producer may have had r's
-// id and epoch on the other cluster (W5). librdkafka restarts a partition's sequence only if they differ from the ones
-// that it last used there (rd_kafka_toppar_producer_serve), and dies of the broker's refusal otherwise.
+// ReplyWithUnusedID responds to a moved producer's request q with r. If the producer may already have used r's id and epoch on the other
+// cluster, ReplyWithUnusedID first obtains a higher epoch (W5). The reason is that librdkafka restarts a partition's sequence numbers only
+// if the id or epoch differs from the last one it used for that partition (rd_kafka_toppar_producer_serve). Otherwise the broker refuses
+// its batch, which is fatal.
 func ReplyWithUnusedID(x Exchange, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) {
-	// Both clusters count producer ids from 0, so this one may give the id that the producer had on the other. The producer may have
-	// used every epoch up to its own there, and each further InitProducerId raises the epoch here by one.
+	// Both clusters count producer ids from 0, so this cluster may issue the id that the producer had on the other cluster. The producer
+	// may have used every epoch up to its current one. Each further InitProducerId raises the epoch on this cluster by one.
 	behind := q.ProducerEpoch - r.ProducerEpoch
 	maybeUsed := r.ErrorCode == 0 && r.ProducerID == q.ProducerID && behind >= 0
 	if !maybeUsed || behind >= maxEpochSteps {
-		// The epoch need not rise, or that would take too many round trips.
+		// The epoch need not rise, or raising it would take too many round trips.
 		replyKmsg(x, r)
 		return
 	}
 
 	next := *q
 	next.ProducerEpoch = r.ProducerEpoch
-	ask(x, &next, func(a *kmsg.InitProducerIDResponse) {
+	sendRequest(x, &next, func(a *kmsg.InitProducerIDResponse) {
 		if a.ErrorCode != 0 || a.ProducerEpoch <= r.ProducerEpoch {
 			replyKmsg(x, r)
 			return

@@ -12,38 +12,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// epochLookup is one mirror partition in an OffsetForLeaderEpoch request.
+// epochLookup holds the state of one mirror partition in an OffsetForLeaderEpoch request: the requested epoch, the broker's result, and the
+// epoch and end offset to return to the client.
 type epochLookup struct {
-	key     partkey.Key
-	current int32
-	asked   int32
-	log     *ledger.Partition
-	native  bool                                             // the broker's answer is mapped
-	raw     *kmsg.OffsetForLeaderEpochResponseTopicPartition // what the broker says, nil: nothing
-	code    int16
-	epoch   int32
-	end     int64
+	key       partkey.Key
+	current   int32
+	requested int32
+	log       *ledger.Partition
+	// the epoch began with or after the failover, so the result is the broker's, translated
+	native bool
+	raw    *kmsg.OffsetForLeaderEpochResponseTopicPartition // the broker's result, or nil if it returned none
+	code   int16
+	epoch  int32
+	end    int64
 
-	// anchor is the native span if the question to the broker also checks that it is sound. After a switch, librdkafka asks about
-	// each partition in a request of its own.
+	// anchor is the range written since the failover. It is set if the request to the broker also checks that no record below that range
+	// was lost. This saves a round trip, which matters because librdkafka sends a separate request for each partition after a switch.
 	anchor *epoch.Span
 	ended  bool // see [Handlers.justEnded]
 	ending bool // see [Handlers.aboutToEnd]
 	check  nativeCheck
-	reader *reader
+	reader *logReader
 }
 
-// epochLookups is one OffsetForLeaderEpoch request that names a mirror topic. The
-// answer comes from the ledger's epoch chain. The request still goes to the
-// broker, which authorises the client and tells whether the epoch is above the one
-// shown.
+// epochLookups holds the state of one client's OffsetForLeaderEpoch request that includes a mirror topic. The results come from the leader
+// epoch history in the ledger. The request still goes to the broker, which authorises the client and shows whether the requested epoch is
+// above the current one.
 type epochLookups struct {
-	h     *Handlers
-	x     Exchange
-	parts []*epochLookup
-	spent int64
-	time  lookupTime
-	resp  *kmsg.OffsetForLeaderEpochResponse
+	h            *Handlers
+	x            Exchange
+	parts        []*epochLookup
+	bytesRead    int64
+	lookupBudget lookupBudget
+	resp         *kmsg.OffsetForLeaderEpochResponse
 }
 
 func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []byte) {
@@ -58,13 +59,14 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 // completeWait bounds the wait for this instance to read the rest of the ledger, after it has read that a switch is decided.
 const completeWait = time.Second
 
-// awaitComplete starts the look-ups once [Handlers.aboutToEnd] can tell.
+// awaitComplete delays the look-ups until this instance has read the ledger entries that [Handlers.aboutToEnd] needs, or until completeWait
+// has passed.
 func (h *Handlers) awaitComplete(x Exchange, q *kmsg.OffsetForLeaderEpochRequest, waited time.Duration) {
 	for _, t := range q.Topics {
 		for _, asked := range t.Partitions {
 			p := h.partition(partkey.Of(t.Topic, asked.Partition), [16]byte{})
 			if waited < completeWait && h.awaitsLastCheckpoint(p) {
-				// A response now could call the epoch unknown, and franz-go would pay seconds for the retry.
+				// A response now could be UNKNOWN_LEADER_EPOCH, and franz-go would wait seconds before its retry.
 				x.After(rereadPoll, func() { h.awaitComplete(x, q, waited+rereadPoll) })
 				return
 			}
@@ -73,20 +75,20 @@ func (h *Handlers) awaitComplete(x Exchange, q *kmsg.OffsetForLeaderEpochRequest
 	h.lookUpEpochs(x, q)
 }
 
-// awaitsLastCheckpoint reports whether a switch has irrevocably moved a partition's clients here, while this instance can't tell yet
-// where the copy ends. A checkpoint is the ledger entry that tells that. p may be nil.
+// awaitsLastCheckpoint reports whether a switch has irrevocably moved a partition's clients to this cluster, but this instance has not yet
+// read the checkpoint, the ledger entry that says where the copy ends. p may be nil.
 func (h *Handlers) awaitsLastCheckpoint(p *ledger.Partition) bool {
 	if !p.Prepared() || p.Record.State != epoch.StateMirroring {
 		return false // No switch is about to fail the partition over, or it is no longer being mirrored.
 	}
 	// Due means that the switch is decided, and only the partition's failover is left to do. Complete means that this instance has also
-	// read the last checkpoint, which lies in another ledger partition. If the source is lost, only the failover tells where the copy
-	// ends (W35).
+	// read the last checkpoint, which lies in another ledger partition. If the source is lost, the copy's end is known only after the
+	// failover (W35).
 	return h.clientsOf(p).RoleOf(p).Due() && !h.switches.CopyComplete(p)
 }
 
 func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest) {
-	f := &epochLookups{h: h, x: x, time: lookupTime{h.now, lookupPatience}}
+	f := &epochLookups{h: h, x: x, lookupBudget: lookupBudget{h.now, maxLookupWait}}
 	for i := range q.Topics {
 		t := &q.Topics[i]
 		if !h.view.HasTopic(t.Topic) {
@@ -94,19 +96,19 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 		}
 		for j := range t.Partitions {
 			p := &t.Partitions[j]
-			l := &epochLookup{key: partkey.Of(t.Topic, p.Partition), current: p.CurrentLeaderEpoch, asked: p.LeaderEpoch}
+			l := &epochLookup{key: partkey.Of(t.Topic, p.Partition), current: p.CurrentLeaderEpoch, requested: p.LeaderEpoch}
 			l.log = h.partition(l.key, [16]byte{})
 			p.CurrentLeaderEpoch = -1
 			p.LeaderEpoch = 0
 			if l.log != nil {
-				p.CurrentLeaderEpoch = fencedBy(l.log, l.current)
-				// The broker answers (-1, -1) if the epoch is above the one shown. For an epoch of
-				// the open native span, the broker also knows the end.
-				p.LeaderEpoch = max(l.asked-l.log.Log.Bump, 0)
-				l.native = asksBroker(l.log.Log, l.asked)
+				p.CurrentLeaderEpoch = fencingEpoch(l.log, l.current)
+				// The broker returns (-1, -1) if the requested epoch is above the current one. For an epoch written since the failover, the
+				// broker also returns the end offset that the proxy needs.
+				p.LeaderEpoch = max(l.requested-l.log.Log.Bump, 0)
+				l.native = isNativeEpoch(l.log.Log, l.requested)
 				if l.native {
-					p.LeaderEpoch = l.asked - l.log.Log.Open().Bump
-				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.asked < l.log.Log.Chain.Newest() {
+					p.LeaderEpoch = l.requested - l.log.Log.Open().Bump
+				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.requested < l.log.Log.Chain.Newest() {
 					p.LeaderEpoch = s.PEpoch
 					l.anchor = s
 				} else {
@@ -124,69 +126,71 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 		x.Forward()
 		return
 	}
-	ask(x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
+	sendRequest(x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
 		f.resp = r
-		f.index()
-		f.prepare(func() { inTurn(len(f.parts), func(i int, next func()) { f.answer(f.parts[i], next) }, f.reply) })
+		f.matchResults()
+		f.prepare(func() { runSteps(len(f.parts), func(i int, next func()) { f.resolve(f.parts[i], next) }, f.reply) })
 	})
 }
 
-// validating is how long after a stop, which is a partition's failover, its consumers may take to validate their positions.
-const validating = time.Minute
+// validationPeriod is how long consumers may take to validate their positions after a partition's failover.
+const validationPeriod = time.Minute
 
-// justEnded reports whether a client asks for the epoch that a stop has just ended. The ledger alone then answers, which saves two
-// requests for each partition. The log start could raise that end only if records from after the stop were deleted already, and
-// no record of that epoch lies in between (F12).
+// justEnded reports whether a client requests the leader epoch that a recent failover has ended. The result then comes from the ledger
+// alone, which saves two requests for each partition. Ignoring the log start is safe: it could raise the epoch's end only if records from
+// after the failover were already deleted, and none of those records has the requested epoch (F12).
 func (h *Handlers) justEnded(l *epochLookup) bool {
-	found, end := l.log.Log.EndOffsetFor(l.asked, epoch.MaxVirtualOffset)
+	found, end := l.log.Log.EndOffsetFor(l.requested, epoch.MaxVirtualOffset)
 	native := nativeSpan(l.log.Log)
 	left := l.log.Record.Left
 
-	// native holds what clients have written since the stop, and is nil without one. The epoch must end just where that begins. left is
-	// the stop's result, with its time.
-	endedByStop := native != nil && found == l.asked && end == native.VStart
-	return endedByStop && left != nil && h.now().Sub(left.At) < validating
+	// native is the range that clients have written since the failover, or nil without a failover. The requested epoch must end exactly
+	// where that range begins. left is the failover's result, which includes its time.
+	endedByFailover := native != nil && found == l.requested && end == native.VStart
+	return endedByFailover && left != nil && h.now().Sub(left.At) < validationPeriod
 }
 
-// aboutToEnd reports whether a client asks for an epoch that the stop of a planned switch will end. It gets the answer that it
-// would get after the stop. An epoch without records would otherwise be unknown until then, and franz-go pays seconds for a retry.
+// aboutToEnd reports whether a client requests a leader epoch that the failover of a planned switch is about to end. The client then gets
+// the result that it would get after the failover. Otherwise an epoch without records would be unknown until the failover, and franz-go
+// waits seconds before a retry.
 func (h *Handlers) aboutToEnd(l *epochLookup) bool {
 	log := l.log.Log
 	if h.switches == nil {
-		// These handlers know of no switches.
+		// The handlers were created without support for switches.
 		return false
 	}
-	// The stop will end the newest mirrored epoch (Chain.Newest), and all epochs between it and the one that Metadata shows now.
-	// Complete says that the switch is decided and the copy's end is known, so the response can't change any more.
-	endedByStop := l.asked >= max(log.Chain.Newest(), 0) && l.asked < log.Shown(log.Open().PEpoch)
-	return endedByStop && h.switches.CopyComplete(l.log)
+	// The failover will end the newest mirrored epoch, and all later epochs below the epoch that Metadata shows now. Complete means that
+	// the switch is decided and the copy's end is known, so the response can't change any more.
+	endedByFailover := l.requested >= max(log.Chain.Newest(), 0) && l.requested < log.Shown(log.Open().PEpoch)
+	return endedByFailover && h.switches.CopyComplete(l.log)
 }
 
-// prepare asks the questions that the partitions have in common (lookup_bounds.go).
+// prepare sends, for all partitions together, the requests that each look-up would otherwise send by itself (lookup_bounds.go).
 func (f *epochLookups) prepare(done func()) {
 	var checks []*nativeCheck
-	var readers []*reader
+	var readers []*logReader
 	for _, l := range f.parts {
 		if l.log == nil || l.raw == nil || l.raw.ErrorCode != 0 {
 			continue
 		}
 		l.check = nativeCheck{key: l.key, log: l.log}
-		l.reader = &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent}
+		l.reader = &logReader{h: f.h, x: f.x, key: l.key, bytesRead: &f.bytesRead}
 		if l.anchor != nil && l.raw.EndOffset >= l.anchor.PStart {
-			f.x.State().cursor(l.key, l.log).sound = f.h.now()
+			f.x.State().cursor(l.key, l.log).nativeCheckedAt = f.h.now()
 		} else {
 			checks = append(checks, &l.check)
 		}
-		l.ending = l.ending && l.raw.EndOffset == checkpointed(l.log) // otherwise the checkpoint is not the last one after all
+		// If the broker's log ends elsewhere, the ledger's checkpoint is not the final one.
+		l.ending = l.ending && l.raw.EndOffset == checkpointedEnd(l.log)
 		if !l.native && !l.ended && !l.ending {
 			readers = append(readers, l.reader)
 		}
 	}
-	f.h.sound(f.x, true, checks, func() { survey(readers, done) })
+	f.h.checkNative(f.x, true, checks, func() { prefetchBounds(readers, done) })
 }
 
-// checkpointed returns the physical end of a mirrored log, as far as the ledger knows.
-func checkpointed(p *ledger.Partition) int64 {
+// checkpointedEnd returns the end of a mirrored log in the broker's offsets, according to the ledger.
+func checkpointedEnd(p *ledger.Partition) int64 {
 	end := p.Log.Open().PStart
 	if cp := checkpointOf(p); cp != nil {
 		end = max(end, cp.P)
@@ -194,9 +198,9 @@ func checkpointed(p *ledger.Partition) int64 {
 	return end
 }
 
-// index matches the broker's answers to the look-ups. A partition that the client
-// named twice has two answers, in the order of the request.
-func (f *epochLookups) index() {
+// matchResults assigns the broker's results to the look-ups. A partition that the client listed twice has two results, in the order of the
+// request.
+func (f *epochLookups) matchResults() {
 	asked := make(map[partkey.Key][]*epochLookup, len(f.parts))
 	for _, l := range f.parts {
 		asked[l.key] = append(asked[l.key], l)
@@ -213,7 +217,7 @@ func (f *epochLookups) index() {
 	}
 }
 
-// reply puts what was found into the broker's answer.
+// reply overwrites the broker's results with those of the look-ups, and sends the response to the client.
 func (f *epochLookups) reply() {
 	for _, l := range f.parts {
 		if a := l.raw; a != nil {
@@ -225,8 +229,8 @@ func (f *epochLookups) reply() {
 	replyKmsg(f.x, f.resp)
 }
 
-// answer decides about one partition.
-func (f *epochLookups) answer(l *epochLookup, next func()) {
+// resolve determines the result for one partition.
+func (f *epochLookups) resolve(l *epochLookup, next func()) {
 	l.epoch = -1
 	l.end = -1
 	raw := l.raw
@@ -240,12 +244,12 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		next()
 		return
 	case now == nil || l.log == nil:
-		l.code = f.h.unserved(l.key)
+		l.code = f.h.unavailableError(l.key)
 		next()
 		return
 	}
 	if fencedSince(l.log, now, l.current) {
-		// A cut or a failover has outdated the client's current leader epoch, so it must refresh its metadata first.
+		// A truncation or a failover has outdated the client's current leader epoch, so the client must refresh its metadata first.
 		l.code = kerr.FencedLeaderEpoch.Code
 		next()
 		return
@@ -254,70 +258,70 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		l.epoch = l.log.Log.Chain.Newest()
 		l.end = l.log.Position()
 		if l.epoch < 0 {
-			l.epoch = l.asked
+			l.epoch = l.requested
 		}
 		next()
 		return
 	}
 
-	above := raw.EndOffset < 0 // The requested epoch, less the bump, is above the broker's own.
+	above := raw.EndOffset < 0 // The requested epoch, translated for the broker, is above the broker's current epoch.
 	if spansOf(now) != spansOf(l.log) {
-		// The partition was stopped, or started again, meanwhile.
+		// The partition has failed over or failed back since the request was sent to the broker.
 		l.code = retryLater
 		next()
 		return
 	}
 	l.log = now
-	f.time.run(&l.code, func(next func()) { f.look(l, above, next) }, next)
+	f.lookupBudget.run(&l.code, func(next func()) { f.resolveUnchanged(l, above, next) }, next)
 }
 
-// look answers for a partition whose ledger has not changed since the broker was asked.
-func (f *epochLookups) look(l *epochLookup, above bool, next func()) {
+// resolveUnchanged determines the result for a partition whose spans in the ledger have not changed since the request was sent to the
+// broker.
+func (f *epochLookups) resolveUnchanged(l *epochLookup, above bool, next func()) {
 	r := l.reader
 	now := l.log
 	raw := l.raw
-	r.stillSurveyed(now)
-	// After any answer the client treats its position as valid under the current
-	// leader epoch. So if the broker has lost records below the native span, even
-	// older epochs get no answer until the owner has repaired the log.
-	r.stillSound(&l.check, now, func(code int16) {
+	r.dropStaleBounds(now)
+	// After any successful result, the client treats its position as valid under the current leader epoch. So if the broker has lost
+	// records from before the failover, even requests for older epochs get an error until Lockstep has repaired the log.
+	r.recheckNative(&l.check, now, func(code int16) {
 		switch {
 		case code != 0:
 			l.code = code
 			next()
 		case !above && l.ended:
-			l.epoch, l.end = now.Log.EndOffsetFor(l.asked, epoch.MaxVirtualOffset)
+			l.epoch, l.end = now.Log.EndOffsetFor(l.requested, epoch.MaxVirtualOffset)
 			next()
 		case above || !l.native:
-			f.fromChain(l, r, above, next)
+			f.fromEpochHistory(l, r, above, next)
 		default:
 			s := nativeSpan(now.Log)
-			l.epoch, l.end = joined(now.Log, s, answeredEpoch(f.resp.Version, raw, l.asked-s.Bump), raw.EndOffset)
+			l.epoch, l.end = translateEpochEnd(now.Log, s, responseEpoch(f.resp.Version, raw, l.requested-s.Bump), raw.EndOffset)
 			next()
 		}
 	})
 }
 
-// fromChain answers from the ledger's chain. If above is set, the requested epoch
-// is above the broker's own.
-func (f *epochLookups) fromChain(l *epochLookup, r *reader, above bool, next func()) {
+// fromEpochHistory takes the result from the ledger's leader epoch history. If above is set, the requested epoch is above the broker's
+// current epoch.
+func (f *epochLookups) fromEpochHistory(l *epochLookup, r *logReader, above bool, next func()) {
 	f.lookUp(l, r, func() {
 		switch {
-		case l.code != 0 || l.end >= 0 || l.asked < 0:
+		case l.code != 0 || l.end >= 0 || l.requested < 0:
 			next()
 		case !above:
-			// The epoch is possible but not in the chain. This instance's view may lag, or the
-			// epoch is just beginning, so the client must retry (H12).
+			// The epoch is possible, but is not in the ledger's history. This instance's copy of the ledger may lag, or the epoch is just
+			// beginning, so the client must retry (H12).
 			l.code = kerr.UnknownLeaderEpoch.Code
 			next()
 		default:
-			f.confirm(l, r, next)
+			f.recheck(l, r, next)
 		}
 	})
 }
 
-// lookUp asks the chain, with a position that is re-read from the log.
-func (f *epochLookups) lookUp(l *epochLookup, r *reader, done func()) {
+// lookUp reads the log's start and end, and then finds the requested epoch's end in the ledger's leader epoch history.
+func (f *epochLookups) lookUp(l *epochLookup, r *logReader, done func()) {
 	r.bounds(func(code int16) {
 		if code != 0 {
 			l.code = code
@@ -330,15 +334,15 @@ func (f *epochLookups) lookUp(l *epochLookup, r *reader, done func()) {
 				done()
 				return
 			}
-			r.tail(l.log, r.end, func(e ends, code int16) {
+			r.findEnds(l.log, r.end, func(e logEnds, code int16) {
 				l.code = code
-				if code == 0 && !f.renew(l) {
+				if code == 0 && !f.refreshState(l) {
 					l.code = retryLater
 				} else if code == 0 {
-					// The mirror copies a tail again that the destination has lost. So the newest
-					// epoch reaches to the highest end ever shown, and no client truncates. If that
-					// end is unknown, the answer is the largest offset.
-					l.epoch, l.end = l.log.Log.EndOffsetFrom(l.asked, start, max(e.position, min(e.shown, epoch.MaxVirtualOffset)))
+					// If the destination has lost the end of its log, the mirror copies those records again, so clients must not truncate.
+					// The newest epoch therefore ends at the highest end offset that clients have ever seen. If that offset is unknown, the
+					// result is the largest possible offset.
+					l.epoch, l.end = l.log.Log.EndOffsetFrom(l.requested, start, max(e.position, min(e.shown, epoch.MaxVirtualOffset)))
 				}
 				done()
 			})
@@ -346,10 +350,10 @@ func (f *epochLookups) lookUp(l *epochLookup, r *reader, done func()) {
 	})
 }
 
-// renew switches to the ledger's newest record, and reports whether it still has
-// the same spans. While the log's end was read, records of a newer epoch may have
-// arrived. The old chain would count them to the epoch before.
-func (f *epochLookups) renew(l *epochLookup) (ok bool) {
+// refreshState replaces l.log with the partition's newest ledger state. It returns false if the log's spans have changed. The refresh is
+// needed because records of a newer epoch may have arrived while the log's end was being read. The old epoch history would count them as
+// part of the previous epoch.
+func (f *epochLookups) refreshState(l *epochLookup) (ok bool) {
 	now := f.h.partition(l.key, [16]byte{})
 	if now == nil || spansOf(now) != spansOf(l.log) {
 		return false
@@ -358,11 +362,10 @@ func (f *epochLookups) renew(l *epochLookup) (ok bool) {
 	return true
 }
 
-// confirm repeats the look-up after the ledger has been read to its end again. The
-// answer (-1, -1) needs this care, because it makes clients reset their position
-// and makes another cluster's mirror drop its whole log (H12).
-func (f *epochLookups) confirm(l *epochLookup, r *reader, done func()) {
-	f.h.reread(f.x, func(ok bool) {
+// recheck reads the ledger to its end, and then repeats the look-up. The result (-1, -1) needs this care, because it makes clients reset
+// their position, and makes another cluster's mirror drop its whole log (H12).
+func (f *epochLookups) recheck(l *epochLookup, r *logReader, done func()) {
+	f.h.syncLedger(f.x, func(ok bool) {
 		l.log = f.h.partition(l.key, [16]byte{})
 		if !ok || l.log == nil {
 			l.code = retryLater

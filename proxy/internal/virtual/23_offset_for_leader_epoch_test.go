@@ -203,14 +203,14 @@ func TestH12NobodyWaitsForEver(t *testing.T) {
 	sure.SourceEnd = 9
 	sure.EndShown = 9
 	lp.Checkpoint = &sure
-	b.now, b.View.ReadAt = b.now.Add(earlyAgain), b.View.ReadAt.Add(earlyAgain)
+	b.now, b.View.ReadAt = b.now.Add(aboveEndRecheck), b.View.ReadAt.Add(aboveEndRecheck)
 	require.Equal(t, kerr.OffsetOutOfRange.Code, code(1000))
 	require.Zero(t, code(8))
-	b.now, b.View.ReadAt = b.now.Add(earlyAgain), b.View.ReadAt.Add(earlyAgain)
+	b.now, b.View.ReadAt = b.now.Add(aboveEndRecheck), b.View.ReadAt.Add(aboveEndRecheck)
 	require.Zero(t, code(8), "early, still")
 	h.Append(4, 0)
 	h.Show(b.Destination)
-	b.now, b.View.ReadAt = b.now.Add(earlyAgain), b.View.ReadAt.Add(earlyAgain)
+	b.now, b.View.ReadAt = b.now.Add(aboveEndRecheck), b.View.ReadAt.Add(aboveEndRecheck)
 	p := respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 8, 1000)).Topics[0].Partitions[0]
 	require.Zero(t, p.ErrorCode)
 	recs, next := readBatches(t, p.RecordBatches)

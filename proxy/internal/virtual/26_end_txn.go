@@ -10,52 +10,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// endTxnWithID is the first version of EndTxn whose answer gives the producer its
-// next id and epoch (KIP-890).
+// endTxnWithID is the first version of EndTxn whose response gives the producer its next id and epoch (KIP-890).
 const endTxnWithID = 5
 
-// handleEndTxn ends a transaction that began at the source (W5). The coordinator is
-// asked first, so it authorises the client and serves its own producers.
+// handleEndTxn serves an EndTxn, so that a moved producer can end a transaction that began at the source (W5). The request goes to the
+// coordinator first, which authorises the client and serves the producers that it knows.
 func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrEndTxnRequest()
 	if err := protocol.DecodeBody(version, body, q); err != nil {
 		badRequest(x, err)
 		return
 	}
-	ask(x, q, func(r *kmsg.EndTxnResponse) {
+	sendRequest(x, q, func(r *kmsg.EndTxnResponse) {
 		if r.ErrorCode != kerr.InvalidProducerIDMapping.Code {
 			replyKmsg(x, r)
 			return
 		}
-		// The coordinator doesn't know the producer. there is what the mirror has seen of its transaction on the source. fate is what
-		// zero_loss has recorded of it, if that protects transactions.
-		there, fate := h.recall(producers.Txn{
+		// The coordinator doesn't know the producer. history is what the mirror saw of the transaction on the source. outcome is the
+		// transaction's outcome in the zero-loss journal, if zero_loss protects transactions.
+		history, outcome := h.txnHistory(producers.Txn{
 			TransactionalID: q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch, OwnEpoch: version >= endTxnWithID,
 		})
-		_, sink := producers.SinkOf(q.TransactionalID) // the id has the form of a Flink sink's
+		_, sink := producers.SinkOf(q.TransactionalID) // sink is set if the transactional id has the form that a Flink sink uses.
 		sinkCommits := q.Commit && sink
-		// The transaction's records are here, but zero_loss doesn't confirm the transaction as whole.
-		onlyMirrored := there.Outcome == producers.Committed && fate != zeroloss.FateWhole
+		// The transaction's records are on this cluster, but zero_loss doesn't confirm that the transaction is complete.
+		onlyMirrored := history.Outcome == producers.Committed && outcome != zeroloss.FateWhole
 		switch {
-		case fate == zeroloss.FateUnread:
+		case outcome == zeroloss.FateUnread:
 			r.ErrorCode = kerr.CoordinatorLoadInProgress.Code
-		case sinkCommits && onlyMirrored && h.outranMirror(x, q.TransactionalID, there):
-			// The Flink job may have read input that was never mirrored. After a successful commit, it would read on from there, and
-			// skip the new records at those offsets. So the coordinator's refusal stands (W5).
-		case q.Commit && there.Outcome == producers.Committed:
-			// This is the source's answer. The next transaction is the one to be aborted.
+		case sinkCommits && onlyMirrored && h.mayHaveReadLostInput(x, q.TransactionalID, history):
+			// The Flink job may have read input that was never mirrored. After a successful commit, the job would continue after that
+			// input, and skip the new records at those offsets. So the client gets the coordinator's error (W5).
+		case q.Commit && history.Outcome == producers.Committed:
+			// The source committed the transaction, so the client gets the response that the source would have sent. The producer's next
+			// transaction will be aborted instead.
 			r.ErrorCode = 0
 			r.ProducerID = producers.Owned(q.ProducerID)
 			r.ProducerEpoch = q.ProducerEpoch + 1
-		case there.Fenced, moved.ReplacesProducer(x.Header()):
+		case history.Fenced, moved.ReplacesProducer(x.Header()):
 		case q.Commit && sink:
 			// After an abortable error, Flink would drop the transaction and go on (KafkaCommitter.commit).
 			x.Log().Warn("a sink commits a transaction whose records may not be here, and is refused so that it skips no input: "+
 				"restore its job from a checkpoint before the loss of the source",
 				"transactional_id", q.TransactionalID)
-		case q.Commit && there.Outcome == producers.Absent:
+		case q.Commit && history.Outcome == producers.Absent:
 			r.ErrorCode = kerr.UnknownProducerID.Code
-		case q.Commit && there.Lacking:
+		case q.Commit && history.Lacking:
 			x.Log().Warn("a producer must repeat a transaction that began at the source; its records may be here already in some partitions",
 				"transactional_id", q.TransactionalID)
 			r.ErrorCode = kerr.UnknownProducerID.Code
@@ -64,9 +64,9 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 				"and it is not known whether all of its records are here: look for them before it sends them again",
 				"transactional_id", q.TransactionalID, "producer_id", q.ProducerID, "producer_epoch", q.ProducerEpoch)
 		case version < endTxnWithID:
-			r.ErrorCode = 0 // such a client asks for its next id by itself
-		case there.Outcome != producers.Committed:
-			AbortWithNewID(x, q, there.TimeoutMillis, func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
+			r.ErrorCode = 0 // With these versions, the client sends InitProducerId for its next id itself.
+		case history.Outcome != producers.Committed:
+			AbortWithNewID(x, q, history.TimeoutMillis, func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 				h.initMoved(x, next, done)
 			})
 			return
@@ -75,15 +75,15 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 	})
 }
 
-// Bounds of the transaction timeout that AbortWithNewID asks for. The longest is the
-// brokers' default transaction.max.timeout.ms.
+// These constants limit the transaction timeout that AbortWithNewID requests. The longest timeout is the brokers' default
+// transaction.max.timeout.ms.
 const (
 	longestTxnMillis  = 15 * 60 * 1000
 	shortestTxnMillis = 1000
 )
 
-// AbortWithNewID answers an abort with the id that take gets. If the producer's timeout
-// is not known it takes a long one, because a short one would abort its work.
+// AbortWithNewID responds to a producer's abort with a new producer id, which it obtains by calling take. If the producer's transaction
+// timeout is unknown, AbortWithNewID requests a long timeout, because a short one would abort the producer's transactions.
 func AbortWithNewID(
 	x Exchange,
 	q *kmsg.EndTxnRequest,

@@ -5,37 +5,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// UseDecider names who has protected the transactions on the cluster that clients come from.
+// UseDecider sets where the handlers look up the outcomes of transactions that zero_loss protected on the clients' previous cluster.
 func (h *Handlers) UseDecider(d zeroloss.Decider) { h.decider.Store(&d) }
 
-// Recall says what this cluster has of a transaction that began at the source. ok is false while that is not known yet.
-func (h *Handlers) Recall(t producers.Txn) (there producers.History, ok bool) {
+// TxnHistory returns what this cluster has of a transaction that began at the source. ok is false while that is not known yet.
+func (h *Handlers) TxnHistory(t producers.Txn) (history producers.History, ok bool) {
 	if h.moves == nil {
-		return there, true
+		return history, true
 	}
-	there, fate := h.recall(t)
-	return there, fate != zeroloss.FateUnread
+	history, outcome := h.txnHistory(t)
+	return history, outcome != zeroloss.FateUnread
 }
 
-// recall trusts the journal of zero_loss more than the markers, because the failover has gone by it.
-func (h *Handlers) recall(t producers.Txn) (producers.History, zeroloss.Fate) {
-	if h.stopsAreDue() {
+// txnHistory returns the history and the zero-loss outcome of a transaction that began at the source. The zero-loss journal takes
+// precedence over the transaction markers, because the failover also followed the journal.
+func (h *Handlers) txnHistory(t producers.Txn) (producers.History, zeroloss.Fate) {
+	if h.failoversPending() {
 		return producers.History{}, zeroloss.FateUnread
 	}
-	there := producers.Recall(h.moves.EachFailoverProducers, t)
-	fate := zeroloss.FateUntold
+	history := producers.Recall(h.moves.EachFailoverProducers, t)
+	outcome := zeroloss.FateUntold
 	if d := h.decider.Load(); d != nil {
-		fate = (*d).Fate(t.TransactionalID, zeroloss.Identity{Producer: producers.Owned(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
+		outcome = (*d).Fate(t.TransactionalID, zeroloss.Identity{Producer: producers.Owned(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
 	}
 	switch {
-	case there.Fenced:
-	case fate == zeroloss.FateWhole:
-		there.Outcome = producers.Committed
-	case fate == zeroloss.FateAbsent:
-		there.Outcome = producers.Absent
-	case fate == zeroloss.FateUnknown:
-		there.Outcome = producers.Unknown
-		there.Lacking = false
+	case history.Fenced:
+	case outcome == zeroloss.FateWhole:
+		history.Outcome = producers.Committed
+	case outcome == zeroloss.FateAbsent:
+		history.Outcome = producers.Absent
+	case outcome == zeroloss.FateUnknown:
+		history.Outcome = producers.Unknown
+		history.Lacking = false
 	}
-	return there, fate
+	return history, outcome
 }

@@ -8,52 +8,57 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// A job that is restored commits its checkpoint's transactions once more, and reads on from the checkpoint's offsets.
-// Those have no leader epochs. If they lie beyond a partition's mirrored end, new records take the offsets between, and the
-// job skips them (W5). The Fetch looks like any other, so only the commit can be refused. The job read its input before
-// the source committed, so it is safe if every partition has what the source had then.
+// A Flink job that is restored from a checkpoint commits the checkpoint's transactions once more, and continues reading at the checkpoint's
+// offsets. Those offsets have no leader epochs. If such an offset lies beyond a partition's mirrored end, new records get the offsets in
+// between, and the job skips them (W5). The job's Fetch looks like any other, so the proxy can only refuse the commit. The job read its
+// input before the source committed the transaction. So the commit is safe if every partition has all records that the source had at that
+// time.
 const (
-	// clockSlack allows for the clocks of Lockstep and the source's brokers, and for an answer's way between them.
+	// clockSlack allows for the difference between the clocks of Lockstep and the source's brokers, and for the travel time of a response.
 	clockSlack = time.Second
-	// restoreReach is how far back a job can be sent. The stops know no older transactions, and would refuse those too.
-	restoreReach = producers.KeptFor / 2
+	// maxRestoreAge limits how old a checkpoint the proxy may require a Flink job to restore. Failovers don't keep older transactions, so
+	// the commits of an older checkpoint would be refused too.
+	maxRestoreAge = producers.KeptFor / 2
 )
 
-// shortfall is a partition that may lack what the source acknowledged after a time, which is zero if it is not known.
-type shortfall struct {
+// possibleLoss identifies a failed-over partition that may be missing the records which the source acknowledged after a given time. The
+// time is zero if it is unknown. The proxy uses it to decide whether a restored Flink job could skip input.
+type possibleLoss struct {
 	key   string
 	since time.Time
 }
 
-// shortOf looks for stopped partitions that may lack what the source had at a commit. near is the one furthest behind that
-// an earlier checkpoint can make up for. far is any other, for which a refusal would only stop the job for good.
-func shortOf(view View, commit time.Time) (near, far *shortfall) {
+// findPossibleLosses looks for failed-over partitions that may be missing records which the source had at the time of a commit. near is the
+// partition furthest behind for which restoring an earlier Flink checkpoint would help. far is any partition that is too far behind for
+// that, so that a refusal would only stop the job for good.
+func findPossibleLosses(view View, commit time.Time) (near, far *possibleLoss) {
 	view.Each(func(p *ledger.Partition) {
 		r := p.Record
 		switch {
 		case r == nil || r.State != epoch.StateStopped || r.Left == nil:
-			return // The partition has not been failed over, so no failover has left a result (Left) that tells of a loss.
+			return // The partition has not failed over, so it has no failover result (Left) that could show a loss.
 		case ledger.IsDrillTopic(p.Topic):
-			return // A drill has failed its stand-in topic over. No job reads that, so it is no reason to refuse one.
+			return // No job reads a drill's stand-in topic, so its failover is no reason to refuse a commit.
 		}
 
 		since, may := r.Left.MayLack()
 		switch {
 		case !may || since.Sub(commit) >= clockSlack:
-		case commit.Sub(since) > restoreReach:
-			if r.Left.At.After(commit) { // an earlier failover has told its own losses
-				far = &shortfall{r.Key(), since}
+		case commit.Sub(since) > maxRestoreAge:
+			if r.Left.At.After(commit) { // A failover before the commit has already reported its own losses.
+				far = &possibleLoss{r.Key(), since}
 			}
 		case near == nil || since.Before(near.since):
-			near = &shortfall{r.Key(), since}
+			near = &possibleLoss{r.Key(), since}
 		}
 	})
 	return near, far
 }
 
-// outranMirror reports whether a sink's commit must be refused although its records are here.
-func (h *Handlers) outranMirror(x Exchange, id string, there producers.History) bool {
-	near, far := shortOf(h.view, time.UnixMilli(there.CommitMillis))
+// mayHaveReadLostInput reports whether a Flink job may have read input that was never mirrored. Its sink's commit must then be refused,
+// although the transaction's records are on this cluster.
+func (h *Handlers) mayHaveReadLostInput(x Exchange, id string, history producers.History) bool {
+	near, far := findPossibleLosses(h.view, time.UnixMilli(history.CommitMillis))
 	if near != nil {
 		x.Log().Warn("a sink's job may have read records that are not here, and is refused so that it skips no input: "+
 			"restore its job from a checkpoint before the time given",

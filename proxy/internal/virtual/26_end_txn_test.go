@@ -66,13 +66,13 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 			add("failed-back", 0, epoch.StateMirroring, lost(-time.Minute))
 			add(ledger.DrillPrefix+"in", 0, epoch.StateStopped, lost(-time.Minute))
 
-			named := func(s *shortfall) string {
+			named := func(s *possibleLoss) string {
 				if s == nil {
 					return ""
 				}
 				return s.key
 			}
-			near, far := shortOf(b.View, commit)
+			near, far := findPossibleLosses(b.View, commit)
 			require.Equal(t, [2]string{c.near, c.far}, [2]string{named(near), named(far)})
 
 			commits := func(id string) error {

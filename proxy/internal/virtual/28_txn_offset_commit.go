@@ -6,10 +6,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// handleTxnOffsetCommit treats the offsets of topics that leave as handleOffsetCommit does.
+// handleTxnOffsetCommit converts or refuses the offsets of detached topics in the same way as handleOffsetCommit.
 func (h *Handlers) handleTxnOffsetCommit(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrTxnOffsetCommitRequest()
-	c := &commit{groupOffsets: groupOffsets{h: h}, x: x}
+	c := &offsetCommit{groupOffsets: groupOffsets{h: h}, x: x}
 	if err := protocol.DecodeBody(version, body, q); err != nil {
 		badRequest(x, err)
 		return
@@ -20,11 +20,11 @@ func (h *Handlers) handleTxnOffsetCommit(x Exchange, version int16, body []byte)
 			c.add(t.Topic, t.TopicID, &p.Partition, &p.Offset, &p.LeaderEpoch)
 		}
 	}
-	c.prepare(arrivalWait, func() {
-		ask(x, q, func(r *kmsg.TxnOffsetCommitResponse) {
+	c.prepare(switchWait, func() {
+		sendRequest(x, q, func(r *kmsg.TxnOffsetCommitResponse) {
 			for _, t := range r.Topics {
 				for i := range t.Partitions {
-					c.restore(t.Topic, t.TopicID, &t.Partitions[i].Partition, &t.Partitions[i].ErrorCode)
+					c.restoreRefused(t.Topic, t.TopicID, &t.Partitions[i].Partition, &t.Partitions[i].ErrorCode)
 				}
 			}
 			replyKmsg(x, r)

@@ -23,7 +23,7 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 		var code int16
 		var message string
 		if r.ResourceType == kmsg.ConfigResourceTypeTopic && h.view.HasTopic(r.ResourceName) {
-			code, message = h.notStopped(r.ResourceName, "replacing all its configs (use an incremental change)")
+			code, message = h.requireFailedOver(r.ResourceName, "replacing all its configs (use an incremental change)")
 			for _, c := range r.Configs {
 				if code == 0 && c.Value != nil {
 					code, message = h.refuseConfig(r.ResourceName, c.Name, *c.Value, false)
@@ -57,7 +57,7 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 		}
 		replyKmsg(x, resp)
 	}
-	ask(x, &trial, func(r *kmsg.AlterConfigsResponse) {
+	sendRequest(x, &trial, func(r *kmsg.AlterConfigsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, a := range r.Resources {
 			no := refused[a.ResourceName]
@@ -71,7 +71,7 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 			reply()
 			return
 		}
-		ask(x, &rest, func(r *kmsg.AlterConfigsResponse) {
+		sendRequest(x, &rest, func(r *kmsg.AlterConfigsResponse) {
 			resp.ThrottleMillis = max(resp.ThrottleMillis, r.ThrottleMillis)
 			for _, a := range r.Resources {
 				given[place{a.ResourceType, a.ResourceName}] = a

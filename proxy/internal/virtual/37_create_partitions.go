@@ -19,9 +19,9 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 	trial.Topics = nil
 	trial.ValidateOnly = true
 	for _, t := range q.Topics {
-		code, message := h.notStopped(t.Topic, "adding partitions")
+		code, message := h.requireFailedOver(t.Topic, "adding partitions")
 		if code == 0 {
-			if h.awaits(t.Topic) && !q.ValidateOnly {
+			if h.mustAwaitLedger(t.Topic) && !q.ValidateOnly {
 				grown[t.Topic] = t.Count
 			}
 			rest.Topics = append(rest.Topics, t)
@@ -51,7 +51,7 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 			reply()
 			return
 		}
-		ask(x, &rest, func(r *kmsg.CreatePartitionsResponse) {
+		sendRequest(x, &rest, func(r *kmsg.CreatePartitionsResponse) {
 			resp.ThrottleMillis = max(resp.ThrottleMillis, r.ThrottleMillis)
 			for _, t := range r.Topics {
 				given[t.Topic] = t
@@ -59,14 +59,14 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 					delete(grown, t.Topic)
 				}
 			}
-			h.awaitLedger(x, q.TimeoutMillis, func() bool { return h.recorded(grown) }, reply)
+			h.awaitLedger(x, q.TimeoutMillis, func() bool { return h.ledgerHasPartitions(grown) }, reply)
 		})
 	}
 	if len(refused) == 0 {
 		allowed()
 		return
 	}
-	ask(x, &trial, func(r *kmsg.CreatePartitionsResponse) {
+	sendRequest(x, &trial, func(r *kmsg.CreatePartitionsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, t := range r.Topics {
 			no := refused[t.Topic]
@@ -80,8 +80,8 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 	})
 }
 
-// recorded reports whether the ledger has as many partitions of each topic as counts says.
-func (h *Handlers) recorded(counts map[string]int32) bool {
+// ledgerHasPartitions reports whether the ledger has an entry for every partition. counts gives each topic's number of partitions.
+func (h *Handlers) ledgerHasPartitions(counts map[string]int32) bool {
 	for topic, n := range counts {
 		for p := range n {
 			if h.view.Partition(topic, p) == nil {

@@ -8,15 +8,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// incremental is one IncrementalAlterConfigs request.
-type incremental struct {
+// incrementalAlter holds the state of one client's IncrementalAlterConfigs request. Its methods refuse the changes that would break a
+// mirror, and pass the other changes on to the broker.
+type incrementalAlter struct {
 	h *Handlers
 	x Exchange
 	q *kmsg.IncrementalAlterConfigsRequest
 }
 
 func (h *Handlers) handleIncrementalAlterConfigs(x Exchange, version int16, body []byte) {
-	f := &incremental{h: h, x: x, q: kmsg.NewPtrIncrementalAlterConfigsRequest()}
+	f := &incrementalAlter{h: h, x: x, q: kmsg.NewPtrIncrementalAlterConfigsRequest()}
 	if err := protocol.DecodeBody(version, body, f.q); err != nil {
 		badRequest(x, err)
 		return
@@ -38,11 +39,11 @@ func (h *Handlers) handleIncrementalAlterConfigs(x Exchange, version int16, body
 	}
 	_, hi, ok := x.UpstreamVersion(sizes.Key())
 	if len(sizes.Resources) == 0 || !ok {
-		f.judge(nil)
+		f.checkChanges(nil)
 		return
 	}
 	sizes.Version = min(hi, 4)
-	ask(x, sizes, func(r *kmsg.DescribeConfigsResponse) {
+	sendRequest(x, sizes, func(r *kmsg.DescribeConfigsResponse) {
 		now := map[string]int64{}
 		for _, d := range r.Resources {
 			for _, c := range d.Configs {
@@ -53,12 +54,12 @@ func (h *Handlers) handleIncrementalAlterConfigs(x Exchange, version int16, body
 				}
 			}
 		}
-		f.judge(now)
+		f.checkChanges(now)
 	})
 }
 
-// lowers reports whether c may lower max.message.bytes. If known is set, now is the current value.
-func lowers(c *kmsg.IncrementalAlterConfigsRequestResourceConfig, now int64, known bool) bool {
+// mayLowerSize reports whether c may lower max.message.bytes. If known is set, now is the current value.
+func mayLowerSize(c *kmsg.IncrementalAlterConfigsRequestResourceConfig, now int64, known bool) bool {
 	if c.Op != kmsg.IncrementalAlterConfigOpSet || c.Value == nil || !known {
 		return true
 	}
@@ -66,7 +67,7 @@ func lowers(c *kmsg.IncrementalAlterConfigsRequestResourceConfig, now int64, kno
 	return err == nil && n < now
 }
 
-func (f *incremental) judge(now map[string]int64) {
+func (f *incrementalAlter) checkChanges(now map[string]int64) {
 	h, q := f.h, f.q
 	refused := map[string]refusal{}
 	rest, trial := *q, *q
@@ -83,7 +84,7 @@ func (f *incremental) judge(now map[string]int64) {
 					value = *c.Value
 				}
 				size, known := now[r.ResourceName]
-				if code, message := h.refuseConfig(r.ResourceName, c.Name, value, lowers(c, size, known)); code != 0 {
+				if code, message := h.refuseConfig(r.ResourceName, c.Name, value, mayLowerSize(c, size, known)); code != 0 {
 					no = refusal{code, message}
 					break
 				}
@@ -101,10 +102,10 @@ func (f *incremental) judge(now map[string]int64) {
 		f.x.Forward()
 		return
 	}
-	f.answer(&rest, &trial, refused)
+	f.sendAndMerge(&rest, &trial, refused)
 }
 
-func (f *incremental) answer(rest, trial *kmsg.IncrementalAlterConfigsRequest, refused map[string]refusal) {
+func (f *incrementalAlter) sendAndMerge(rest, trial *kmsg.IncrementalAlterConfigsRequest, refused map[string]refusal) {
 	type place struct {
 		kind kmsg.ConfigResourceType
 		name string
@@ -120,7 +121,7 @@ func (f *incremental) answer(rest, trial *kmsg.IncrementalAlterConfigsRequest, r
 		}
 		replyKmsg(f.x, resp)
 	}
-	ask(f.x, trial, func(r *kmsg.IncrementalAlterConfigsResponse) {
+	sendRequest(f.x, trial, func(r *kmsg.IncrementalAlterConfigsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, a := range r.Resources {
 			no := refused[a.ResourceName]
@@ -134,7 +135,7 @@ func (f *incremental) answer(rest, trial *kmsg.IncrementalAlterConfigsRequest, r
 			reply()
 			return
 		}
-		ask(f.x, rest, func(r *kmsg.IncrementalAlterConfigsResponse) {
+		sendRequest(f.x, rest, func(r *kmsg.IncrementalAlterConfigsResponse) {
 			resp.ThrottleMillis = max(resp.ThrottleMillis, r.ThrottleMillis)
 			for _, a := range r.Resources {
 				given[place{a.ResourceType, a.ResourceName}] = a

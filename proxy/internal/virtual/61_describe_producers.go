@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// describeProducers translates the offsets at which open transactions began. An offset that is hidden or can't be
-// translated becomes -1 (M13).
+// describeProducers rewrites a DescribeProducers response, by translating the offsets at which open transactions began. An offset that is
+// hidden or can't be translated becomes -1 (M13).
 func (h *Handlers) describeProducers(version int16, body []byte) ([]byte, error) {
 	r := kmsg.NewPtrDescribeProducersResponse()
 	if err := protocol.DecodeBody(version, body, r); err != nil {

@@ -13,16 +13,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// shareFetch is a ShareFetch of a session with a mirror topic, or behind a gate.
+// shareFetch holds the state of one client's ShareFetch request that the proxy rewrites, because the share session has a mirror topic or
+// because zero loss may withhold records. Its methods translate offsets and acknowledgements, and filter the broker's response.
 type shareFetch struct {
 	*shareCall
-	q        *kmsg.ShareFetchRequest
-	r        *kmsg.ShareFetchResponse
-	left     []*sharePart // those that the client wants and the broker is not asked for
-	got      []*acquired
-	answered time.Time
-	told     bool // the exchange tells what its gate withholds
-	served   bool // the answer has records of a surplus
+	q               *kmsg.ShareFetchRequest
+	r               *kmsg.ShareFetchResponse
+	omitted         []*sharePart // the partitions that the client wants, but that are not fetched from the broker
+	acquired        []*acquiredPart
+	respondedAt     time.Time
+	reportsWithheld bool // the exchange reports which records the zero-loss hold withholds
+	servedSurplus   bool // the response has records that didn't fit into an earlier response
 }
 
 func (h *Handlers) handleShareFetch(x Exchange, version int16, body []byte) {
@@ -36,29 +37,29 @@ func (h *Handlers) handleShareFetch(x Exchange, version int16, body []byte) {
 	case f.epoch == sessionEpochInitial:
 		f.begin()
 	case f.valid():
-	case f.s == nil && f.epoch == sessionEpochFinal && !slices.ContainsFunc(q.Topics, f.ofMirror):
+	case f.s == nil && f.epoch == sessionEpochFinal && !slices.ContainsFunc(q.Topics, f.isMirrorTopic):
 		x.Forward()
 		return
-	default: // the broker's session may have a topic that has become a mirror topic (M3)
+	default: // The session is restarted, because the broker's session may have a topic that has become a mirror topic (M3).
 		f.restart()
 		return
 	}
 	f.update()
-	if gated := f.h.shareGate.used(); gated || !f.s.plain() {
-		if gated {
-			f.watchGate()
+	if holdUsed := f.h.shareHold.used(); holdUsed || !f.s.canForward() {
+		if holdUsed {
+			f.trackWithheld()
 		}
-		askShare(f.shareCall, f.upstream(), f.take)
+		sendShareRequest(f.shareCall, f.upstream(), f.processResponse)
 		return
 	}
 	for _, p := range f.s.parts {
 		p.fetched = p.wanted
 	}
-	f.s.tidy()
+	f.s.dropUnusedParts()
 	x.Forward()
 }
 
-func (f *shareFetch) ofMirror(t kmsg.ShareFetchRequestTopic) bool {
+func (f *shareFetch) isMirrorTopic(t kmsg.ShareFetchRequestTopic) bool {
 	_, ok := f.h.mirrorTopic("", t.TopicID)
 	return ok
 }
@@ -84,24 +85,25 @@ func (f *shareFetch) update() {
 	}
 	for _, t := range f.q.ForgottenTopicsData {
 		for _, partition := range t.Partitions {
-			// A client that has learnt another id of the topic adds that one, and forgets the former.
-			if p := f.s.parts[shareKey{topicIDs{f.h}.Own(t.TopicID), partition}]; p != nil && p.shown == t.TopicID {
+			// A client that has learnt a new id for the topic adds the new id and forgets the old id. The partition must then stay in the
+			// session.
+			if p := f.s.parts[shareKey{topicIDs{f.h}.Own(t.TopicID), partition}]; p != nil && p.clientTopicID == t.TopicID {
 				p.wanted = false
 			}
 		}
 	}
 }
 
-// rebuilt reports whether the mirror may be writing batches that are hidden now and will be shown. It does so during a failover, and
-// while it writes a compacted log anew (Shadow).
-func rebuilt(p *ledger.Partition) bool {
+// isRebuilding reports whether the mirror may be writing batches that are hidden now but will become visible. That happens during a
+// failover, and while the mirror writes a compacted log anew (Shadow).
+func isRebuilding(p *ledger.Partition) bool {
 	return p.Record.Shadow != nil || p.Record.State == epoch.StateStopping
 }
 
-// servable reports whether the broker may hand out a partition's records. It counts a delivery for each one, and gives a
-// record up after a few. So it must not be asked while the proxy could not pass them on.
+// servable reports whether the proxy may fetch a partition's records from the broker. The broker counts a delivery for each record that it
+// returns, and gives a record up after a few deliveries. So the proxy must not fetch records that it couldn't pass on.
 func (f *shareFetch) servable(p *sharePart) bool {
-	if out := f.keptOut(p); out || p.topic == "" {
+	if out := f.mustExclude(p); out || p.topic == "" {
 		return !out
 	}
 
@@ -110,34 +112,36 @@ func (f *shareFetch) servable(p *sharePart) bool {
 	case now == nil:
 		return false // This instance has no fresh, usable ledger entry, so it can't tell which batches are hidden.
 	case len(p.parked) > 0:
-		return false // The member still locks batches (parked) of which the ledger has yet to tell whether they are shown or hidden.
-	case rebuilt(now) || f.h.rewriting(p.topic):
-		return false // The mirror or a detach may be writing batches that are hidden only for now. The group must not pass them (M12).
+		// The member still has locks on batches for which the ledger doesn't yet show whether they are visible or hidden.
+		return false
+	case isRebuilding(now) || f.h.rewriting(p.topic):
+		// The mirror or a detach may be writing batches that are hidden only for now. The group must not skip them (M12).
+		return false
 	}
-	// A partition is Provisional in two cases. A switch that may still be given up could take its newest records back (W15). Or its
-	// readers come from a lost source, and must wait until the failover has fixed the log's end (W35).
+	// A partition is Provisional in two cases. Its newest records could be removed if a switch in progress is abandoned (W15). Or its
+	// consumers come from a lost source, and must wait until the failover has fixed the log's end (W35).
 	return f.h.switches == nil || !f.h.switches.ReadersMustWait(now)
 }
 
 // fetches reports whether the request asks for records.
 func (f *shareFetch) fetches() bool { return !f.q.IsRenewAck && f.epoch != sessionEpochFinal }
 
-// upstream returns the request that brings the broker's session in line with the client's.
+// upstream returns the ShareFetch for the broker, which also updates the broker's share session to match the client's.
 func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 	up := *f.q
 	up.ShareSessionEpoch = f.s.brokerEpoch(f.epoch)
 	up.Topics = nil
 	up.ForgottenTopicsData = nil
 	most := f.h.fetchUpstreamMax
-	if r, ok := f.x.(Rationer); ok {
-		most = r.Ration(most)
+	if r, ok := f.x.(MemoryLimiter); ok {
+		most = r.LimitBytes(most)
 	}
 	up.MaxBytes = min(up.MaxBytes, most)
 	up.MinBytes = min(up.MinBytes, up.MaxBytes)
 	fetches := f.fetches()
-	sated := f.s.hasSurplus()
-	if sated {
-		up.MaxWaitMillis = 0 // the member's records are here already
+	hasSurplus := f.s.hasSurplus()
+	if hasSurplus {
+		up.MaxWaitMillis = 0 // The proxy already has records for the member, so the broker must not wait.
 	}
 	named := map[[16]byte]int{}
 	forgotten := map[[16]byte]int{}
@@ -150,33 +154,34 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 			}
 		}
 
-		// A request names a partition to acknowledge its records, or to add it to the broker's session. wanted says that the client's
-		// session has the partition, and fetched that the broker's has it. A sated member still has records waiting in the proxy.
-		due := p.wanted && !sated && f.servable(p)
+		// A request lists a partition to acknowledge its records, or to add it to the broker's session. wanted means that the client's
+		// session has the partition, and fetched means that the broker's session has it. Nothing is fetched while records for the member
+		// are still waiting in the proxy.
+		due := p.wanted && !hasSurplus && f.servable(p)
 		joins := due && fetches && !p.fetched
 		if len(entry.AcknowledgementBatches) > 0 || joins {
-			t := inTopic(&up.Topics, named, p.id, kmsg.ShareFetchRequestTopic{TopicID: p.id})
+			t := topicEntry(&up.Topics, named, p.id, kmsg.ShareFetchRequestTopic{TopicID: p.id})
 			t.Partitions = append(t.Partitions, entry)
 			p.fetched = true
 		}
 		if p.fetched && !due {
-			t := inTopic(&up.ForgottenTopicsData, forgotten, p.id, kmsg.ShareFetchRequestForgottenTopicsData{TopicID: p.id})
+			t := topicEntry(&up.ForgottenTopicsData, forgotten, p.id, kmsg.ShareFetchRequestForgottenTopicsData{TopicID: p.id})
 			t.Partitions = append(t.Partitions, p.partition)
 			p.fetched = false
 		}
 		if p.wanted && !due && fetches {
-			f.left = append(f.left, p)
+			f.omitted = append(f.omitted, p)
 		}
 	}
 	return &up
 }
 
-// take begins the work on the broker's answer.
-func (f *shareFetch) take(r *kmsg.ShareFetchResponse) {
-	f.answered = f.h.now()
+// processResponse begins to process the broker's ShareFetch response.
+func (f *shareFetch) processResponse(r *kmsg.ShareFetchResponse) {
+	f.respondedAt = f.h.now()
 	f.r = r
 	if r.ErrorCode != 0 {
-		f.end() // it is not known which partitions the broker's session has now
+		f.end() // After an error, it is unknown which partitions the broker's session has.
 		r.Topics = nil
 		replyKmsg(f.x, r)
 		return
@@ -192,60 +197,61 @@ func (f *shareFetch) take(r *kmsg.ShareFetchResponse) {
 				acks.code = cmp.Or(acks.code, a.AcknowledgeErrorCode)
 			}
 			if p.topic != "" {
-				f.got = append(f.got, newAcquired(p, a))
+				f.acquired = append(f.acquired, newAcquiredPart(p, a))
 			}
 		}
 	}
-	f.settle()
-	f.decode(func() { f.learn(func() { f.vouch(f.deliver) }) })
+	f.forgetAcknowledged()
+	f.decode(func() { f.loadLedgerState(func() { f.checkNewLeaders(f.deliver) }) })
 }
 
-// deliver hands the live records to the member, and acknowledges the hidden ones in its name.
+// deliver sends the visible records to the member, and acknowledges the hidden records on the member's behalf.
 func (f *shareFetch) deliver() {
 	if !f.valid() { // a topic has changed during the long poll
 		f.restart()
 		return
 	}
-	own := f.ownAcknowledge(0)
+	own := f.newAcknowledge(0)
 	places := map[[16]byte]int{}
 	for _, p := range f.s.parts {
-		if acks := f.giveBack(p); len(acks) > 0 {
+		if acks := f.releaseSurplus(p); len(acks) > 0 {
 			addAcks(own, places, p, acks)
-			f.left = slices.DeleteFunc(f.left, func(q *sharePart) bool { return q == p }) // a request names a partition once
+			f.omitted = slices.DeleteFunc(f.omitted, func(q *sharePart) bool { return q == p }) // A request may list a partition only once.
 		}
 	}
-	for _, p := range f.left {
+	for _, p := range f.omitted {
 		if len(p.parked) > 0 {
 			addAcks(own, places, p, f.unpark(p))
 		} else {
-			addAcks(own, places, p, f.release(p))
+			addAcks(own, places, p, f.releaseWithheld(p))
 		}
 	}
-	for _, g := range f.got {
-		hidden, ok := f.sort(g)
+	for _, g := range f.acquired {
+		hidden, ok := f.filterPart(g)
 		if !ok {
 			f.restart()
 			return
 		}
 		addAcks(own, places, g.part, hidden)
 	}
-	f.fit()
+	f.fitToBudget()
 	if len(own.Topics) == 0 || f.epoch == sessionEpochFinal {
 		f.linger()
 		return
 	}
-	// If the broker refuses, the locks run out, and the same records come again.
+	// An error is ignored: the locks then expire, and the broker delivers the same records again.
 	own.ShareSessionEpoch = f.s.brokerEpoch(f.epoch%math.MaxInt32 + 1)
-	f.s.own++
-	ask(f.x, own, func(*kmsg.ShareAcknowledgeResponse) { f.reply() })
+	f.s.extraRequests++
+	sendRequest(f.x, own, func(*kmsg.ShareAcknowledgeResponse) { f.reply() })
 }
 
-// shareLinger bounds the wait of a client none of whose partitions can be served.
+// shareLinger limits how long the response is delayed when none of the client's partitions can be served.
 const shareLinger = 500 * time.Millisecond
 
-// linger replies. A broker answers at once if its session has no partition, and the client would then spin.
+// linger sends the response, after a delay if no partition can be served. A broker responds at once if its session has no partition, so
+// without the delay the client would poll in a tight loop.
 func (f *shareFetch) linger() {
-	idle := len(f.left) > 0 && len(f.acks) == 0 && !f.served
+	idle := len(f.omitted) > 0 && len(f.acks) == 0 && !f.servedSurplus
 	for _, p := range f.s.parts {
 		idle = idle && !p.fetched
 	}
@@ -256,50 +262,50 @@ func (f *shareFetch) linger() {
 	f.x.After(min(time.Duration(f.q.MaxWaitMillis)*time.Millisecond, shareLinger), f.reply)
 }
 
-// reply answers with the client's topic ids, and adds what only the proxy has to say.
+// reply sends the broker's response to the client, with the client's topic ids and with the proxy's own errors added.
 func (f *shareFetch) reply() {
 	theirs := f.r.Topics
 	places := map[[16]byte]int{}
-	told := map[*sharePart]bool{}
+	added := map[*sharePart]bool{}
 	f.r.Topics = nil
-	tell := func(p *sharePart, a kmsg.ShareFetchResponseTopicPartition) {
+	add := func(p *sharePart, a kmsg.ShareFetchResponseTopicPartition) {
 		if acks := f.acks[p]; acks != nil {
 			a.AcknowledgeErrorCode = acks.code
 		}
 		if a.Records == nil {
-			a.Records = []byte{} // Java takes no null here
+			a.Records = []byte{} // The Java client doesn't accept null records.
 		}
-		t := inTopic(&f.r.Topics, places, p.shown, kmsg.ShareFetchResponseTopic{TopicID: p.shown})
+		t := topicEntry(&f.r.Topics, places, p.clientTopicID, kmsg.ShareFetchResponseTopic{TopicID: p.clientTopicID})
 		t.Partitions = append(t.Partitions, a)
-		told[p] = true
+		added[p] = true
 	}
 	for _, t := range theirs {
 		for _, a := range t.Partitions {
 			if p := f.s.parts[shareKey{t.TopicID, a.Partition}]; p != nil {
-				tell(p, a)
+				add(p, a)
 			}
 		}
 	}
 	for p, acks := range f.acks {
-		if !told[p] && len(acks.physical) == 0 {
-			tell(p, p.emptyAnswer(0))
+		if !added[p] && len(acks.physical) == 0 {
+			add(p, p.emptyResponse(0))
 		}
 	}
-	for _, p := range f.left { // the client wants these partitions, but the broker was not asked for them
-		if told[p] || f.acks[p] != nil {
-			continue // The partition is in the response already, or the client has acknowledged records of it.
+	for _, p := range f.omitted { // The client wants these partitions, but they were not fetched from the broker.
+		if added[p] || f.acks[p] != nil {
+			continue // The partition is already in the response, or the request has acknowledgements for it.
 		}
 		if p.topic != "" && f.h.shareLog(p) == nil {
-			// The broker was not asked for this mirror partition, because this instance has no fresh, usable ledger entry for it.
-			// Without the retriable error, the client would take the partition for idle.
-			tell(p, p.emptyAnswer(retryLater))
+			// This mirror partition was not fetched, because this instance has no fresh, usable ledger entry for it. Without the retriable
+			// error, the client would assume that the partition is idle.
+			add(p, p.emptyResponse(retryLater))
 		}
 	}
-	f.s.tidy()
+	f.s.dropUnusedParts()
 	replyKmsg(f.x, f.r)
 }
 
-func (p *sharePart) emptyAnswer(code int16) kmsg.ShareFetchResponseTopicPartition {
+func (p *sharePart) emptyResponse(code int16) kmsg.ShareFetchResponseTopicPartition {
 	a := kmsg.NewShareFetchResponseTopicPartition()
 	a.Partition = p.partition
 	a.ErrorCode = code
@@ -308,8 +314,8 @@ func (p *sharePart) emptyAnswer(code int16) kmsg.ShareFetchResponseTopicPartitio
 	return a
 }
 
-// noSharedMirrors is noMirrors for the answer to a ShareFetch.
-func (h *Handlers) noSharedMirrors(version int16, body []byte) error {
+// rejectSharedMirrors returns ErrTopicsMoved if a forwarded ShareFetch response contains a mirror topic, as rejectMirrors does for a Fetch.
+func (h *Handlers) rejectSharedMirrors(version int16, body []byte) error {
 	r := kmsg.NewPtrShareFetchResponse()
 	if err := protocol.DecodeBody(version, body, r); err != nil {
 		return err

@@ -8,15 +8,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Restored batches can outgrow the limit of a ShareFetch, but the broker has locked their records already. A release would
-// use up one of their few deliveries each time (M12). So what doesn't fit waits here for the member's next requests, as it
-// would in the member's own buffer, and the broker is asked for nothing meanwhile.
+// Batches that are restored to their source form can exceed a ShareFetch's size limit, but the broker has already locked their records for
+// the member. Releasing the records would use up one of their few deliveries each time (M12). So the proxy keeps the records that don't
+// fit, the surplus, for the member's next requests. It fetches nothing from the broker until the surplus is delivered.
 
-// surplus is what a member has locked in one partition and not got yet, in virtual offsets.
-type surplus struct {
+// surplusRecords holds records of one partition that the broker has locked for a share group member, but that didn't fit into the
+// ShareFetch response. The proxy keeps them for the member's next requests. Their offsets are those that clients see.
+type surplusRecords struct {
 	records []byte
 	ranges  []acquiredRange
-	spans   spanSet // under which the records were live
+	spans   spanVersion // the log's spans when the records were found to be visible
 }
 
 func (s *shareSession) hasSurplus() bool {
@@ -28,8 +29,8 @@ func (s *shareSession) hasSurplus() bool {
 	return false
 }
 
-// serve moves as much of a partition's surplus into its answer as there is room for.
-func (p *sharePart) serve(a *kmsg.ShareFetchResponseTopicPartition, room *room) {
+// serveSurplus moves as many of a partition's surplus records into the response as fit.
+func (p *sharePart) serveSurplus(a *kmsg.ShareFetchResponseTopicPartition, room *byteBudget) {
 	s := p.surplus
 	n := 0
 	end := int64(0)
@@ -43,8 +44,8 @@ func (p *sharePart) serve(a *kmsg.ShareFetchResponseTopicPartition, room *room) 
 	}
 	a.Records = s.records[:n]
 	a.AcquiredRecords = nil
-	left := sorter{ranges: s.ranges}
-	left.below(end, func(r acquiredRange) { a.AcquiredRecords = append(a.AcquiredRecords, r) })
+	left := rangeSplitter{ranges: s.ranges}
+	left.takeBelow(end, func(r acquiredRange) { a.AcquiredRecords = append(a.AcquiredRecords, r) })
 	s.records = s.records[n:]
 	s.ranges = left.ranges
 	if len(s.records) == 0 {
@@ -52,12 +53,13 @@ func (p *sharePart) serve(a *kmsg.ShareFetchResponseTopicPartition, room *room) 
 	}
 }
 
-// fit makes the answer keep the request's limit, and fills it from the surplus of earlier ones.
-func (f *shareFetch) fit() {
-	room := room{int(min(f.q.MaxBytes, brokerFetchMax)), true}
-	for _, g := range f.got {
-		if a := g.answer; g.recoded() && len(a.Records) > 0 { // these records have a buffer of their own
-			g.part.surplus = &surplus{a.Records, a.AcquiredRecords, spansOf(g.log)}
+// fitToBudget keeps the response within the request's size limit, and adds surplus records that didn't fit into earlier responses.
+func (f *shareFetch) fitToBudget() {
+	room := byteBudget{int(min(f.q.MaxBytes, brokerFetchMax)), true}
+	for _, g := range f.acquired {
+		if a := g.response; g.recoded() && len(a.Records) > 0 {
+			// These records have their own buffer, so they can be kept after the exchange ends.
+			g.part.surplus = &surplusRecords{a.Records, a.AcquiredRecords, spansOf(g.log)}
 			a.Records = nil
 			a.AcquiredRecords = nil
 		}
@@ -70,27 +72,27 @@ func (f *shareFetch) fit() {
 	}
 	for _, p := range f.s.parts {
 		if p.surplus != nil && f.fetches() {
-			if a := f.answerOf(p); a.ErrorCode == 0 && len(a.Records) == 0 {
-				p.serve(a, &room)
-				f.served = true
+			if a := f.responseFor(p); a.ErrorCode == 0 && len(a.Records) == 0 {
+				p.serveSurplus(a, &room)
+				f.servedSurplus = true
 			}
 		}
 	}
 }
 
-// answerOf returns a partition's entry in the broker's answer, which it adds if there is none.
-func (f *shareFetch) answerOf(p *sharePart) *kmsg.ShareFetchResponseTopicPartition {
-	if i := slices.IndexFunc(f.got, func(g *acquired) bool { return g.part == p }); i >= 0 {
-		return f.got[i].answer
+// responseFor returns a partition's entry in the broker's response. It adds an empty entry if there is none.
+func (f *shareFetch) responseFor(p *sharePart) *kmsg.ShareFetchResponseTopicPartition {
+	if i := slices.IndexFunc(f.acquired, func(g *acquiredPart) bool { return g.part == p }); i >= 0 {
+		return f.acquired[i].response
 	}
-	t := kmsg.ShareFetchResponseTopic{TopicID: p.id, Partitions: []kmsg.ShareFetchResponseTopicPartition{p.emptyAnswer(0)}}
+	t := kmsg.ShareFetchResponseTopic{TopicID: p.id, Partitions: []kmsg.ShareFetchResponseTopicPartition{p.emptyResponse(0)}}
 	f.r.Topics = append(f.r.Topics, t)
 	return &t.Partitions[0]
 }
 
-// giveBack returns the acknowledgements that release a surplus which the member no longer wants, or may no longer get. Other members
-// would otherwise have to wait until its locks run out.
-func (f *shareFetch) giveBack(p *sharePart) []acknowledgement {
+// releaseSurplus returns the acknowledgements that release a partition's surplus records, if the member no longer wants them or may no
+// longer get them. Other members would otherwise have to wait until the locks expire.
+func (f *shareFetch) releaseSurplus(p *sharePart) []acknowledgement {
 	s := p.surplus
 	if s == nil {
 		return nil
@@ -100,8 +102,8 @@ func (f *shareFetch) giveBack(p *sharePart) []acknowledgement {
 	case !p.wanted:
 		// The member has taken the partition out of its session.
 	case now == nil || spansOf(now) != s.spans:
-		// This instance has no fresh ledger entry, or the entry's spans, which say what is hidden, have changed. So the records may
-		// have been cut since the broker handed them out.
+		// This instance has no fresh ledger entry, or the entry's spans, which define what is hidden, have changed. So the records may have
+		// been truncated since the broker returned them.
 	case f.servable(p):
 		return nil // The member will get the surplus with its next requests.
 	}
@@ -110,8 +112,8 @@ func (f *shareFetch) giveBack(p *sharePart) []acknowledgement {
 	for _, r := range s.ranges {
 		acks = append(acks, acknowledgement{FirstOffset: r.FirstOffset, LastOffset: r.LastOffset, AcknowledgeTypes: []int8{ackRelease}})
 	}
-	physical, _ := p.held.physical(acks) // after a failure, the locks run out
-	p.held.settle(acks)
+	physical, _ := p.unacked.translateAcks(acks) // If the translation fails, the locks simply expire.
+	p.unacked.removeAcked(acks)
 	p.surplus = nil
 	return physical
 }

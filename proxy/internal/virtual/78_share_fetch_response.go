@@ -15,28 +15,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Each offset that the broker has acquired for a member is delivered, or acknowledged as a gap, or parked. A Fetch can
-// pass over a batch and come back to it, but an acknowledgement is final. So only a batch that can never become live is
-// acknowledged, and any doubt parks it: the member keeps the lock, and gets nothing of that partition until the ledger
-// has decided. A release would use up one of the record's few deliveries with each request.
+// Each offset that the broker has acquired for a member is delivered, acknowledged as a gap, or parked. A Fetch can skip a batch and read
+// it again later, but an acknowledgement is final. So the proxy acknowledges only a batch that can never become visible. In any doubt it
+// parks the batch: the member keeps the lock, and gets no records of that partition until the ledger shows whether the batch is visible.
+// Releasing the batch instead would use up one of its few deliveries with each request.
 
+// acquiredRange is a range of offsets in a ShareFetch response that the broker has locked for a share group member, with its delivery
+// count.
 type acquiredRange = kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 
-// acquired is what the broker has handed out of one mirror partition.
-type acquired struct {
-	part    *sharePart
-	answer  *kmsg.ShareFetchResponseTopicPartition
-	batches []shareBatch
-	log     *ledger.Partition // nil if it is not known
-	current bool              // see fateOf
-	sound   *nativeCheck      // nil if no batch needs that
+// acquiredPart holds the batches of one mirror partition that the broker has locked for a share group member in one ShareFetch response. It
+// also holds the ledger state that decides which of the batches the member may see.
+type acquiredPart struct {
+	part     *sharePart
+	response *kmsg.ShareFetchResponseTopicPartition
+	batches  []shareBatch
+	log      *ledger.Partition // the partition's ledger state, or nil if it is unknown
+	current  bool              // log includes every ledger write from before the broker's response
+	check    *nativeCheck      // the check for lost records, or nil if no batch needs it
 }
 
-// shareBatch is a batch with an acquired offset.
+// shareBatch is a batch in a broker's ShareFetch response in which at least one record is locked for the member. The proxy uses it to
+// convert the batch to its source form and offsets.
 type shareBatch struct {
 	batch protocol.Batch
 	head  epoch.Batch
-	// A renumbered batch has these, unless it can't be read.
+	// restored and runs are the source form and the offset mapping of a batch whose records the mirror has renumbered. They are nil if the
+	// batch can't be read.
 	restored []byte
 	runs     []translate.Run
 }
@@ -46,12 +51,12 @@ func (b *shareBatch) renumbered() bool {
 }
 
 // recoded reports whether the client's batches may have other sizes than the broker's.
-func (g *acquired) recoded() bool {
+func (g *acquiredPart) recoded() bool {
 	return slices.ContainsFunc(g.batches, func(b shareBatch) bool { return b.renumbered() })
 }
 
-func newAcquired(p *sharePart, a *kmsg.ShareFetchResponseTopicPartition) *acquired {
-	g := &acquired{part: p, answer: a}
+func newAcquiredPart(p *sharePart, a *kmsg.ShareFetchResponseTopicPartition) *acquiredPart {
+	g := &acquiredPart{part: p, response: a}
 	for rest, ranges := a.Records, a.AcquiredRecords; len(rest) > 0; {
 		b, after, err := protocol.NextBatch(rest)
 		if err != nil {
@@ -68,22 +73,24 @@ func newAcquired(p *sharePart, a *kmsg.ShareFetchResponseTopicPartition) *acquir
 	return g
 }
 
-// fate is what becomes of an acquired batch.
-type fate uint8
+// batchVisibility says whether a batch that the broker has locked for a share group member is visible to clients, hidden, or still
+// undecided. Accordingly, the proxy delivers the batch, acknowledges it as a gap, or keeps it locked.
+type batchVisibility uint8
 
 const (
-	fateOpen fate = iota
-	fateShown
-	fateHidden
+	batchUndecided batchVisibility = iota
+	batchVisible
+	batchHidden
 )
 
-// fateOf judges a batch. current says that p has all that the ledger had when the broker handed the batch out.
+// visibilityOf decides whether a batch is visible. current says that p includes every ledger write from before the broker returned the
+// batch.
 //
-// It needs no chain: a batch behind a gap has the source's records, and a group that gets it early skips nothing, because
-// it gets the next generation too.
-func fateOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Placed, fate) {
+// Unlike a Fetch, visibilityOf need not check for a missing earlier batch. A batch after a gap still has the source's records. A group that
+// gets it early skips nothing, because the group also gets the batches that the mirror writes again.
+func visibilityOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Placed, batchVisibility) {
 	if p == nil {
-		return epoch.Placed{}, fateOpen
+		return epoch.Placed{}, batchUndecided
 	}
 
 	l := p.Log
@@ -91,28 +98,30 @@ func fateOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Placed, fat
 	placed, verdict := l.Classify(e)
 	switch {
 	case verdict == epoch.Invalid:
-	case e.P < open.PStart && e.PEpoch > open.PEpoch: // the destination has lost its tail, and the spans will change (H4)
-	case verdict == epoch.Live && jump(l, e.P) == e.P:
+	case e.P < open.PStart && e.PEpoch > open.PEpoch:
+		// The destination has lost the end of its log, and the ledger's spans will change (H4).
+	case verdict == epoch.Live && skipHiddenTail(l, e.P) == e.P:
 		if !e.Stamped || placed.Epoch <= l.Chain.Newest() {
-			return placed, fateShown
+			return placed, batchVisible
 		}
 	case e.P < open.PStart:
-		return placed, fateHidden
-	case rebuilt(p), p.Record.State == epoch.StateFailed:
-	case e.PEnd() <= confirmed(p):
-		return placed, fateHidden
-	case verdict == epoch.DeadGeneration && e.Gen == l.LastGen: // the owner has reserved it, and stores its span after its batches (H31)
-	case current: // otherwise it may belong to a span that this instance has yet to read
-		return placed, fateHidden
+		return placed, batchHidden
+	case isRebuilding(p), p.Record.State == epoch.StateFailed:
+	case e.PEnd() <= confirmedEnd(p):
+		return placed, batchHidden
+	case verdict == epoch.DeadGeneration && e.Gen == l.LastGen:
+		// The mirror has reserved this batch's generation number, and stores the span for it only after it has written the batches (H31).
+	case current: // With an older copy of the ledger, the batch could belong to a span that this instance has not read yet.
+		return placed, batchHidden
 	}
-	return placed, fateOpen
+	return placed, batchUndecided
 }
 
-// decode restores the renumbered batches on a worker. It works on copies, because the answer's buffer may be gone before
-// it is done.
+// decode restores the source form of renumbered batches on a worker goroutine. The worker gets copies of the batches, because the
+// response's buffer may be released before the worker finishes.
 func (f *shareFetch) decode(done func()) {
 	var jobs []*shareBatch
-	for _, g := range f.got {
+	for _, g := range f.acquired {
 		for i := range g.batches {
 			if b := &g.batches[i]; b.renumbered() {
 				b.batch = bytes.Clone(b.batch)
@@ -143,54 +152,57 @@ func (f *shareFetch) decode(done func()) {
 	}, done)
 }
 
-// learn takes the partitions' snapshots. If they leave a batch open, it first reads the ledger to its end.
-func (f *shareFetch) learn(done func()) {
-	look := func() (open bool) {
-		for _, g := range f.got {
-			g.current = f.h.readSince(f.answered) // before the snapshot, which must be at least as new
+// loadLedgerState gets each partition's state from this instance's copy of the ledger. If any batch is still undecided, it reads the ledger
+// to its end and gets the states again.
+func (f *shareFetch) loadLedgerState(done func()) {
+	load := func() (open bool) {
+		for _, g := range f.acquired {
+			g.current = f.h.readSince(f.respondedAt) // This call must come first, so that the state taken next is at least as new.
 			g.log = f.h.shareLog(g.part)
 			open = open || slices.ContainsFunc(g.batches, func(b shareBatch) bool {
-				_, fate := fateOf(g.log, b.head, g.current)
-				return fate == fateOpen
+				_, visibility := visibilityOf(g.log, b.head, g.current)
+				return visibility == batchUndecided
 			})
 		}
 		return open
 	}
-	if !look() {
+	if !load() {
 		done()
 		return
 	}
-	f.h.reread(f.x, func(bool) {
-		look()
+	f.h.syncLedger(f.x, func(bool) {
+		load()
 		done()
 	})
 }
 
-// vouch checks the native spans from which a later leader has handed out records (H4).
-func (f *shareFetch) vouch(done func()) {
+// checkNewLeaders checks that no records from before the failover were lost, for each partition that has returned records from a later
+// leader (H4).
+func (f *shareFetch) checkNewLeaders(done func()) {
 	var checks []*nativeCheck
-	for _, g := range f.got {
+	for _, g := range f.acquired {
 		if g.log == nil || len(g.batches) == 0 {
 			continue
 		}
 		if s := nativeSpan(g.log.Log); s != nil && g.batches[len(g.batches)-1].head.PEpoch > s.PEpoch {
-			g.sound = &nativeCheck{key: g.part.key(), log: g.log}
-			checks = append(checks, g.sound)
+			g.check = &nativeCheck{key: g.part.key(), log: g.log}
+			checks = append(checks, g.check)
 		}
 	}
-	f.h.sound(f.x, false, checks, done)
+	f.h.checkNative(f.x, false, checks, done)
 }
 
-// sorter goes through a partition's acquired offsets in physical order.
-type sorter struct {
-	ranges []acquiredRange // what is left of the broker's
+// rangeSplitter splits the offset ranges that the broker has locked for a share group member in one partition into two lists. Visible
+// ranges are translated for the member, and hidden ranges are acknowledged as gaps. It works in the order of the broker's offsets.
+type rangeSplitter struct {
+	ranges []acquiredRange // the broker's ranges that are not processed yet
 	shown  []acquiredRange
-	runs   []translate.Run // the same offsets as shown
+	runs   []translate.Run // the ranges in shown, each with the broker's offset for it
 	hidden []acknowledgement
 }
 
-// below removes the acquired offsets below a physical offset, and calls each for their ranges.
-func (s *sorter) below(end int64, each func(acquiredRange)) {
+// takeBelow removes the acquired offsets below end, and calls the function each for every removed range.
+func (s *rangeSplitter) takeBelow(end int64, each func(acquiredRange)) {
 	for len(s.ranges) > 0 && s.ranges[0].FirstOffset < end {
 		r := s.ranges[0]
 		if r.LastOffset < end {
@@ -203,7 +215,7 @@ func (s *sorter) below(end int64, each func(acquiredRange)) {
 	}
 }
 
-func (s *sorter) hide(r acquiredRange) {
+func (s *rangeSplitter) hide(r acquiredRange) {
 	if n := len(s.hidden) - 1; n >= 0 && s.hidden[n].LastOffset+1 == r.FirstOffset {
 		s.hidden[n].LastOffset = r.LastOffset
 		return
@@ -211,16 +223,17 @@ func (s *sorter) hide(r acquiredRange) {
 	s.hidden = append(s.hidden, acknowledgement{FirstOffset: r.FirstOffset, LastOffset: r.LastOffset, AcknowledgeTypes: []int8{ackGap}})
 }
 
-// show delivers the acquired offsets of a run, and hides those before it. It reports whether the run had any.
-func (s *sorter) show(run translate.Run) (some bool) {
-	s.below(run.P, s.hide)
-	s.below(run.P+run.N, func(r acquiredRange) {
+// show adds the acquired offsets within run to the visible ranges, and hides the acquired offsets before run. It reports whether run had
+// any acquired offsets.
+func (s *rangeSplitter) show(run translate.Run) (some bool) {
+	s.takeBelow(run.P, s.hide)
+	s.takeBelow(run.P+run.N, func(r acquiredRange) {
 		p := r.FirstOffset
 		v := run.V + r.FirstOffset - run.P
 		n := r.LastOffset - r.FirstOffset + 1
 
-		// A range joins the last one if it continues that in the client's offsets (V) and in the broker's (P). Both must have the same
-		// delivery count, because a range has only one.
+		// A range is merged with the previous range if it directly follows in both the client's offsets (V) and the broker's (P). The
+		// delivery counts must also be equal, because a range has only one count.
 		i := len(s.runs) - 1
 		continues := i >= 0 && s.runs[i].V+s.runs[i].N == v && s.runs[i].P+s.runs[i].N == p
 		if continues && s.shown[i].DeliveryCount == r.DeliveryCount {
@@ -235,33 +248,33 @@ func (s *sorter) show(run translate.Run) (some bool) {
 	return some
 }
 
-// sort turns a partition's answer into the client's, and returns the acknowledgements of what it hides. It fails if the
-// member can't hold the records.
-func (f *shareFetch) sort(g *acquired) (hidden []acknowledgement, ok bool) {
-	a := g.answer
-	s := sorter{ranges: g.answer.AcquiredRecords}
-	if g.sound != nil && g.sound.code != 0 {
-		a.ErrorCode = g.sound.code
+// filterPart rewrites a partition's response for the client, and returns the acknowledgements for the hidden records. ok is false if the
+// records can't be added to the member's unacknowledged offsets.
+func (f *shareFetch) filterPart(g *acquiredPart) (hidden []acknowledgement, ok bool) {
+	a := g.response
+	s := rangeSplitter{ranges: g.response.AcquiredRecords}
+	if g.check != nil && g.check.code != 0 {
+		a.ErrorCode = g.check.code
 	}
-	// The batches that are shown move up within the answer's buffer, unless one of them has another size now.
+	// The visible batches are moved to the front of the response's buffer, unless a batch has changed its size.
 	records := a.Records[:0]
 	from := int64(0)
-	dead := 0
+	hiddenBatches := 0
 	if g.recoded() {
 		records = make([]byte, 0, len(a.Records))
 	}
 	for i := range g.batches {
 		b := &g.batches[i]
-		s.below(b.head.P, s.hide) // the cleaner has removed these
-		at, fate := fateOf(g.log, b.head, g.current)
+		s.takeBelow(b.head.P, s.hide) // The log cleaner has removed the records at these offsets.
+		at, visibility := visibilityOf(g.log, b.head, g.current)
 		switch {
-		case fate == fateOpen, a.ErrorCode != 0, fate == fateShown && b.renumbered() && b.restored == nil:
-			s.below(b.head.PEnd(), func(r acquiredRange) {
-				g.part.parked = append(g.part.parked, parked{b.head, r.FirstOffset, r.LastOffset, f.answered, logOf(g.log)})
+		case visibility == batchUndecided, a.ErrorCode != 0, visibility == batchVisible && b.renumbered() && b.restored == nil:
+			s.takeBelow(b.head.PEnd(), func(r acquiredRange) {
+				g.part.parked = append(g.part.parked, parkedRange{b.head, r.FirstOffset, r.LastOffset, f.respondedAt, logOf(g.log)})
 			})
 			continue
-		case fate == fateHidden, at.V < from: // the latter repeats a batch
-			dead++
+		case visibility == batchHidden, at.V < from: // If at.V < from, the batch repeats an earlier batch.
+			hiddenBatches++
 		default:
 			some := false
 			for _, run := range b.restore(at) {
@@ -275,18 +288,18 @@ func (f *shareFetch) sort(g *acquired) (hidden []acknowledgement, ok bool) {
 				records = appendAcquired(records, b.restored, s.shown)
 			}
 		}
-		s.below(b.head.PEnd(), s.hide)
+		s.takeBelow(b.head.PEnd(), s.hide)
 	}
-	if dead > 0 && f.h.count.Hidden != nil {
-		f.h.count.Hidden(g.part.topic, g.part.partition, dead)
+	if hiddenBatches > 0 && f.h.count.Hidden != nil {
+		f.h.count.Hidden(g.part.topic, g.part.partition, hiddenBatches)
 	}
 	a.Records = records
 	a.AcquiredRecords = s.shown
-	return s.hidden, !slices.ContainsFunc(s.runs, func(r translate.Run) bool { return !g.part.held.add(r) })
+	return s.hidden, !slices.ContainsFunc(s.runs, func(r translate.Run) bool { return !g.part.unacked.add(r) })
 }
 
-// appendAcquired appends those of some batches that have an offset in one of the sorted ranges. A member may have locked
-// only a few of the batches that are stored as one.
+// appendAcquired appends to records each batch that has an offset in one of the sorted ranges. The filter is needed because several source
+// batches can be stored as one, and a member may have locked only some of them.
 func appendAcquired(records, batches []byte, ranges []acquiredRange) []byte {
 	for {
 		b, rest, err := protocol.NextBatch(batches)
@@ -301,7 +314,8 @@ func appendAcquired(records, batches []byte, ranges []acquiredRange) []byte {
 	}
 }
 
-// restore gives a live batch the form that it has on the source, and returns its offsets.
+// restore gives a visible batch the form that it has on the source, and returns the mapping between its client-visible offsets and the
+// broker's.
 func (b *shareBatch) restore(at epoch.Placed) []translate.Run {
 	if b.renumbered() {
 		return b.runs
@@ -311,12 +325,13 @@ func (b *shareBatch) restore(at epoch.Placed) []translate.Run {
 	return []translate.Run{{V: at.V, P: at.P, N: at.PEnd - at.P}}
 }
 
-// parked is a range of physical offsets that a member has locked, and that could be neither delivered nor hidden.
-type parked struct {
+// parkedRange is a range of the broker's offsets that a share group member has locked, but that the proxy can neither deliver nor skip yet.
+// The range stays locked until the ledger shows whether its batch is visible or hidden.
+type parkedRange struct {
 	head        epoch.Batch
 	first, last int64
 	at          time.Time
-	under       *epoch.Log // nil if it was not known
+	under       *epoch.Log // the log's state in the ledger when the range was parked, or nil if it was unknown
 }
 
 func logOf(p *ledger.Partition) *epoch.Log {
@@ -326,20 +341,21 @@ func logOf(p *ledger.Partition) *epoch.Log {
 	return p.Log
 }
 
-// parkedFor is how long a live batch stays parked while the ledger doesn't change. It is the default time of a lock.
+// parkedFor is how long a visible batch stays parked while the ledger doesn't change. It equals the default duration of a share group's
+// record lock.
 const parkedFor = 30 * time.Second
 
-// unpark returns the acknowledgements for a partition's parked offsets, once all of them are decided. Live records are
-// released, so the broker hands them out again.
+// unpark returns the acknowledgements for a partition's parked offsets, once each of them is known to be visible or hidden. Visible records
+// are released, so that the broker delivers them again.
 func (f *shareFetch) unpark(p *sharePart) (acks []acknowledgement) {
 	for _, k := range p.parked {
 		what := ackGap
-		read := f.h.readSince(k.at) // before the snapshot, which must be at least as new
+		read := f.h.readSince(k.at) // This call must come first, so that the state taken next is at least as new.
 		now := f.h.shareLog(p)
-		switch _, fate := fateOf(now, k.head, read); {
-		case fate == fateOpen, fate == fateShown && now.Log == k.under && f.h.now().Sub(k.at) < parkedFor:
+		switch _, visibility := visibilityOf(now, k.head, read); {
+		case visibility == batchUndecided, visibility == batchVisible && now.Log == k.under && f.h.now().Sub(k.at) < parkedFor:
 			return nil
-		case fate == fateShown:
+		case visibility == batchVisible:
 			what = ackRelease
 		}
 		acks = append(acks, acknowledgement{FirstOffset: k.first, LastOffset: k.last, AcknowledgeTypes: []int8{what}})

@@ -20,7 +20,7 @@ func (h *Handlers) handleShareAcknowledge(x Exchange, version int16, body []byte
 		_, ok := h.mirrorTopic("", t.TopicID)
 		return ok
 	})
-	if !mirrors && (c.s == nil || c.s.own == 0) {
+	if !mirrors && (c.s == nil || c.s.extraRequests == 0) {
 		x.Forward()
 		return
 	}
@@ -40,12 +40,12 @@ func (h *Handlers) handleShareAcknowledge(x Exchange, version int16, body []byte
 	for p, a := range c.acks {
 		addAcks(&up, places, p, a.physical)
 	}
-	askShare(c, &up, c.acknowledged)
+	sendShareRequest(c, &up, c.replyAcknowledge)
 }
 
 func addAcks(q *kmsg.ShareAcknowledgeRequest, places map[[16]byte]int, p *sharePart, acks []acknowledgement) {
 	if len(acks) > 0 {
-		t := inTopic(&q.Topics, places, p.id, kmsg.ShareAcknowledgeRequestTopic{TopicID: p.id})
+		t := topicEntry(&q.Topics, places, p.id, kmsg.ShareAcknowledgeRequestTopic{TopicID: p.id})
 		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeRequestTopicPartition{
 			Partition:              p.partition,
 			AcknowledgementBatches: acks,
@@ -53,21 +53,22 @@ func addAcks(q *kmsg.ShareAcknowledgeRequest, places map[[16]byte]int, p *shareP
 	}
 }
 
-// acknowledged answers a ShareAcknowledge, with the client's topic ids and the proxy's own refusals.
-func (c *shareCall) acknowledged(r *kmsg.ShareAcknowledgeResponse) {
-	answers := map[shareKey]kmsg.ShareAcknowledgeResponseTopicPartition{}
+// replyAcknowledge sends the broker's ShareAcknowledge response to the client, with the client's topic ids and the proxy's own errors.
+func (c *shareCall) replyAcknowledge(r *kmsg.ShareAcknowledgeResponse) {
+	results := map[shareKey]kmsg.ShareAcknowledgeResponseTopicPartition{}
 	for _, t := range r.Topics {
 		for _, a := range t.Partitions {
-			answers[shareKey{t.TopicID, a.Partition}] = a
+			results[shareKey{t.TopicID, a.Partition}] = a
 		}
 	}
 	r.Topics = nil
 	if r.ErrorCode == 0 {
 		places := map[[16]byte]int{}
 		for p, acks := range c.acks {
-			a, ok := answers[p.shareKey]
+			a, ok := results[p.shareKey]
 			if !ok && len(acks.physical) > 0 {
-				acks.physical = nil // the client must not take the broker's silence for a yes
+				// The broker's response omits the partition, so the client must not be told that the acknowledgement succeeded.
+				acks.physical = nil
 				continue
 			} else if !ok {
 				a = kmsg.NewShareAcknowledgeResponseTopicPartition()
@@ -77,11 +78,11 @@ func (c *shareCall) acknowledged(r *kmsg.ShareAcknowledgeResponse) {
 			}
 			a.ErrorCode = cmp.Or(acks.code, a.ErrorCode)
 			acks.code = a.ErrorCode
-			t := inTopic(&r.Topics, places, p.shown, kmsg.ShareAcknowledgeResponseTopic{TopicID: p.shown})
+			t := topicEntry(&r.Topics, places, p.clientTopicID, kmsg.ShareAcknowledgeResponseTopic{TopicID: p.clientTopicID})
 			t.Partitions = append(t.Partitions, a)
 		}
-		c.settle()
+		c.forgetAcknowledged()
 	}
-	c.s.tidy()
+	c.s.dropUnusedParts()
 	replyKmsg(c.x, r)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
+// describedStart is one partition's entry in a DescribeShareGroupOffsets response, with the share group's start offset and lag.
 type describedStart = kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition
 
 func (h *Handlers) handleDescribeShareOffsets(x Exchange, version int16, body []byte) {
@@ -28,7 +29,7 @@ func (h *Handlers) handleDescribeShareOffsets(x Exchange, version int16, body []
 		x.Forward()
 		return
 	}
-	ask(x, q, func(r *kmsg.DescribeShareGroupOffsetsResponse) {
+	sendRequest(x, q, func(r *kmsg.DescribeShareGroupOffsetsResponse) {
 		d := &shareDescription{h: h}
 		for _, g := range r.Groups {
 			for _, t := range g.Topics {
@@ -43,19 +44,20 @@ func (h *Handlers) handleDescribeShareOffsets(x Exchange, version int16, body []
 			}
 			replyKmsg(x, r)
 		}
-		if len(d.due) == 0 {
+		if len(d.toTranslate) == 0 {
 			reply()
 			return
 		}
-		h.translate(x, d.due, false, reply)
+		h.translate(x, d.toTranslate, false, reply)
 	})
 }
 
-// shareDescription makes the start offsets of an answer virtual.
+// shareDescription collects the mirror partitions of one DescribeShareGroupOffsets response, to translate their start offsets and lags from
+// the broker's offsets to those that clients see.
 type shareDescription struct {
-	h      *Handlers
-	due    []*groupOffset // those that need the log
-	finish []func()
+	h           *Handlers
+	toTranslate []*groupOffset // the start offsets whose translation needs a read of the log
+	finish      []func()
 }
 
 func (d *shareDescription) add(group, topic string, a *describedStart) {
@@ -72,7 +74,7 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 	physical := a.StartOffset
 	p := d.h.snapshot(k, [16]byte{})
 	if p == nil {
-		refuse(groupWaits)
+		refuse(groupRetryLater)
 		return
 	}
 
@@ -87,7 +89,7 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 	case physical >= open.PStart && p.Record.Shadow != nil:
 		a.StartOffset = open.VStart
 	default:
-		d.due = append(d.due, &groupOffset{
+		d.toTranslate = append(d.toTranslate, &groupOffset{
 			group:     group,
 			topic:     topic,
 			partition: a.Partition,
@@ -113,11 +115,11 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 	})
 }
 
-// shareLag corrects the broker's lag by the offsets that only one of the two logs has between a start and its end. Like
-// the lag of other groups, it leaves out the jump of a level (H26).
+// shareLag corrects the broker's lag for a share group. Between the group's start and the log's end, some offsets exist only at the broker,
+// and others only for clients. As for other groups, the result omits the offsets that a detach has skipped (H26).
 //
-// The broker has already subtracted the hidden records that were acknowledged, and doesn't say how many those are. So the
-// result may be too low for a while. It is never 0 for that reason, because a mirror takes such a group for done.
+// The broker has already subtracted the hidden records that were acknowledged, and doesn't report their number. So the result may be too
+// low for a while. But this error never makes the result 0, because a mirror treats a group without lag as finished.
 func shareLag(p *ledger.Partition, lag, physical, virtual int64) int64 {
 	l := p.Log
 	open := l.Open()
@@ -138,30 +140,32 @@ func shareLag(p *ledger.Partition, lag, physical, virtual int64) int64 {
 	return max(lag+physical-virtual-lead, 1)
 }
 
-// shareStart is a physical start offset in a closed span.
+// shareStart is the cache key for translating a share group's start offset. It consists of the partition, the version of the partition's
+// offset mapping, and the broker's offset, which lies before the log's newest span.
 type shareStart struct {
 	partition partkey.Key
-	spans     spanSet
+	spans     spanVersion
 	physical  int64
 }
 
-// shareStarts remembers the virtual offsets of such starts. The mirror that follows this cluster asks for them several
-// times a second, and a group that is behind would cost reads of the log each time.
-type shareStarts struct {
+// shareStartCache caches the translations of share groups' start offsets, from the broker's offsets to those that clients see. A mirror
+// that copies from this cluster requests these offsets several times a second. Without the cache, a group that is behind would cost reads
+// of the log each time.
+type shareStartCache struct {
 	mu    sync.Mutex
 	known map[shareStart]int64
 }
 
 const maxShareStarts = 50_000
 
-func (s *shareStarts) get(k shareStart) (int64, bool) {
+func (s *shareStartCache) get(k shareStart) (int64, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	v, ok := s.known[k]
 	return v, ok
 }
 
-func (s *shareStarts) put(k shareStart, v int64) {
+func (s *shareStartCache) put(k shareStart, v int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.known == nil || len(s.known) >= maxShareStarts {

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// handleAlterShareOffsets sets a share group's start at the record that has the virtual offset. It never sets one beyond
-// the log's end, because any record may come to lie there after a cut.
+// handleAlterShareOffsets sets a share group's start to the record that clients see at the requested offset. It never sets a start beyond
+// the log's end, because after a truncation any record may be written at that broker offset.
 func (h *Handlers) handleAlterShareOffsets(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 	if err := protocol.DecodeBody(version, body, q); err != nil {
@@ -30,27 +30,28 @@ func (h *Handlers) handleAlterShareOffsets(x Exchange, version int16, body []byt
 		return
 	}
 	authorise(x, mirrors, mayRead, func(denied map[string]int16) {
-		a := &shareChange{h: h, q: q}
-		a.sort(denied)
-		if len(a.due) == 0 || a.failed != 0 {
+		a := &shareOffsetChange{h: h, q: q}
+		a.splitDenied(denied)
+		if len(a.toTranslate) == 0 || a.failed != 0 {
 			a.send(x)
 			return
 		}
-		h.translate(x, a.due, true, func() { a.send(x) })
+		h.translate(x, a.toTranslate, true, func() { a.send(x) })
 	})
 }
 
-// shareChange is an AlterShareGroupOffsets on its way to the broker.
-type shareChange struct {
-	h       *Handlers
-	q       *kmsg.AlterShareGroupOffsetsRequest
-	due     []*groupOffset
-	refused []kmsg.AlterShareGroupOffsetsResponseTopic
-	failed  int16 // the client must send all of it again
+// shareOffsetChange holds the state of one client's AlterShareGroupOffsets request while the proxy translates its start offsets to the
+// broker's offsets.
+type shareOffsetChange struct {
+	h           *Handlers
+	q           *kmsg.AlterShareGroupOffsetsRequest
+	toTranslate []*groupOffset
+	refused     []kmsg.AlterShareGroupOffsetsResponseTopic
+	failed      int16 // a retriable error for the whole request, or 0
 }
 
-// sort takes the denied topics out of the request, and finds the offsets to translate.
-func (a *shareChange) sort(denied map[string]int16) {
+// splitDenied removes the topics that the client may not read from the request, and collects the offsets to translate.
+func (a *shareOffsetChange) splitDenied(denied map[string]int16) {
 	asked := a.q.Topics
 	a.q.Topics = nil
 	for _, t := range asked {
@@ -70,14 +71,14 @@ func (a *shareChange) sort(denied map[string]int16) {
 	}
 }
 
-func (a *shareChange) add(topic string, partition int32, start *int64) {
+func (a *shareOffsetChange) add(topic string, partition int32, start *int64) {
 	switch p := a.h.snapshot(partkey.Of(topic, partition), [16]byte{}); {
-	case *start < 0: // the group begins where its config says
+	case *start < 0: // With a negative offset, the group's config determines the start.
 	case a.h.view.Fresh() && a.h.view.Partition(topic, partition) == nil: // the broker refuses a partition that doesn't exist
-	case p == nil || rebuilt(p) || a.h.rewriting(topic):
-		a.failed = groupWaits
+	case p == nil || isRebuilding(p) || a.h.rewriting(topic):
+		a.failed = groupRetryLater
 	case !a.h.inJump(p, *start):
-		a.due = append(a.due, &groupOffset{
+		a.toTranslate = append(a.toTranslate, &groupOffset{
 			group:     a.q.GroupID,
 			topic:     topic,
 			partition: partition,
@@ -92,9 +93,10 @@ func (a *shareChange) add(topic string, partition int32, start *int64) {
 
 var errNotCopied = errors.New("the copy has not reached the offset")
 
-// startWithin limits the brokers' offset of a start to their log. While the log is mirrored, the source may have records between the
-// copy's end and the start. The group would get those, so the client must retry until they are here.
-func (o *groupOffset) startWithin(ctx context.Context, t Translator, k partkey.Key, at int64) (int64, error) {
+// clampStart limits a share group's new start, given as a broker's offset, to the high watermark. While the partition is being mirrored,
+// the source may have records between the copy's end and the requested start. The group would wrongly get those records, so clampStart
+// returns errNotCopied until they are copied, and the client retries.
+func (o *groupOffset) clampStart(ctx context.Context, t Translator, k partkey.Key, at int64) (int64, error) {
 	hw, err := t.End(ctx, k)
 	at = min(at, hw)
 	if err != nil || o.log.Open().Kind != epoch.Mirrored {
@@ -104,19 +106,20 @@ func (o *groupOffset) startWithin(ctx context.Context, t Translator, k partkey.K
 	if err != nil {
 		return 0, err
 	}
-	// The log lacks the source's last markers, and whatever retention has removed. The checkpoint counts both.
+	// The broker's log has neither the source's last markers nor the records that retention has removed. The end in the ledger's checkpoint
+	// counts both.
 	if _, end := sourceEnd(o.startIn, at, reached); max(reached, end) < o.given {
 		return 0, errNotCopied
 	}
 	return at, nil
 }
 
-func (a *shareChange) send(x Exchange) {
+func (a *shareOffsetChange) send(x Exchange) {
 	if a.failed != 0 {
 		replyKmsg(x, &kmsg.AlterShareGroupOffsetsResponse{Version: a.q.Version, ErrorCode: a.failed})
 		return
 	}
-	ask(x, a.q, func(r *kmsg.AlterShareGroupOffsetsResponse) {
+	sendRequest(x, a.q, func(r *kmsg.AlterShareGroupOffsetsResponse) {
 		if r.ErrorCode == 0 { // an error of the group takes precedence
 			r.Topics = append(r.Topics, a.refused...)
 		}

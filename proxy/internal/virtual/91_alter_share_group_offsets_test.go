@@ -54,6 +54,6 @@ func requireStarts(t *testing.T, translator Translator, starts map[int64][]int64
 			}
 		}
 		require.Equal(t, want, sent, "start %d", start)
-		require.Equal(t, want == nil, r.ErrorCode == groupWaits, "start %d", start)
+		require.Equal(t, want == nil, r.ErrorCode == groupRetryLater, "start %d", start)
 	}
 }

@@ -183,7 +183,7 @@ func TestM13DescribeProducers(t *testing.T) {
 		p.ActiveProducers = append(p.ActiveProducers, a)
 	}
 	r.Topics = []kmsg.DescribeProducersResponseTopic{{Topic: "m", Partitions: []kmsg.DescribeProducersResponseTopicPartition{p}}}
-	body, err := b.h.Response(protocol.KeyDescribeProducers, 0, r.AppendTo(nil))
+	body, err := b.h.RewriteResponse(protocol.KeyDescribeProducers, 0, r.AppendTo(nil))
 	require.NoError(t, err)
 	require.NoError(t, r.ReadFrom(body))
 	var got []int64

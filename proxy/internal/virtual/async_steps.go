@@ -1,38 +1,39 @@
 package virtual
 
-// inTurn runs step for 0 … n-1 and then done, all on the connection's loop. Each step calls next once, either directly
-// or after a broker's answer. A direct call does not grow the stack, because a request can name enough partitions to
-// overflow it.
-func inTurn(n int, step func(i int, next func()), done func()) {
-	t := &turns{n: n, step: step, done: done}
+// runSteps runs step for 0 … n-1 in order and then calls done, all on the connection's event loop. Each step must call next once, either
+// directly or after a broker's response. A direct call does not grow the stack, because a request can list enough partitions to overflow
+// the stack.
+func runSteps(n int, step func(i int, next func()), done func()) {
+	t := &stepRunner{n: n, step: step, done: done}
 	t.next = t.run
 	t.run()
 }
 
-type turns struct {
-	i, n   int
-	inside bool // a step is being called
-	again  bool // it has called next meanwhile
+// stepRunner is the loop state of runSteps. It runs asynchronous steps one after another, without recursion.
+type stepRunner struct {
+	i, n       int
+	inStep     bool // a step is being called
+	nextCalled bool // the running step has called next
 
 	step func(i int, next func())
 	next func()
 	done func()
 }
 
-func (t *turns) run() {
-	t.again = true
-	if t.inside {
+func (t *stepRunner) run() {
+	t.nextCalled = true
+	if t.inStep {
 		return
 	}
-	for t.inside = true; t.again; {
+	for t.inStep = true; t.nextCalled; {
 		if t.i == t.n {
 			t.done()
 			return
 		}
 		i := t.i
 		t.i++
-		t.again = false
+		t.nextCalled = false
 		t.step(i, t.next)
 	}
-	t.inside = false
+	t.inStep = false
 }

@@ -18,7 +18,7 @@ func TestInTurn(t *testing.T) {
 	var later func()
 	deepest, ended := 0, 0
 	pcs := make([]uintptr, n)
-	inTurn(n, func(i int, next func()) {
+	runSteps(n, func(i int, next func()) {
 		order = append(order, i)
 		deepest = max(deepest, runtime.Callers(0, pcs))
 		if i%100 == 50 {
@@ -37,7 +37,7 @@ func TestInTurn(t *testing.T) {
 	for i, v := range order {
 		require.Equal(t, i, v)
 	}
-	inTurn(0, nil, func() { ended++ })
+	runSteps(0, nil, func() { ended++ })
 	require.Equal(t, 2, ended)
 }
 

@@ -7,13 +7,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Bits of the operations that metadata says a client may do (KIP-430).
+// These are bits of the authorised operations in a Metadata response (KIP-430).
 const (
 	mayRead   int32 = 1 << 3
 	mayDelete int32 = 1 << 6
 )
 
-// authorise uses Metadata to ask whether the client may do op on topics. It serves APIs that have no dry run. cb gets
+// authorise sends a Metadata request to find out whether the client may perform op on topics. It is for APIs that have no dry run. cb gets
 // an error code for each topic that is denied.
 func authorise(x Exchange, topics []string, op int32, cb func(denied map[string]int16)) {
 	denied := map[string]int16{}
@@ -34,7 +34,7 @@ func authorise(x Exchange, topics []string, op int32, cb func(denied map[string]
 		rt.Topic = &t
 		q.Topics = append(q.Topics, rt)
 	}
-	ask(x, q, func(r *kmsg.MetadataResponse) {
+	sendRequest(x, q, func(r *kmsg.MetadataResponse) {
 		for _, t := range topics {
 			denied[t] = kerr.UnknownTopicOrPartition.Code
 			for i := range r.Topics {

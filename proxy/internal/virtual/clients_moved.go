@@ -7,7 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// movesView is what the handlers need of ledger.View for clients that move here.
+// movesView is the part of the in-memory ledger (ledger.View) that the handlers read to serve clients that have moved from the source. It
+// provides the topic ids of both clusters, and the producers' state at each failover.
 type movesView interface {
 	moved.Stops
 	TopicID() ledger.ID
@@ -19,48 +20,48 @@ type movesView interface {
 
 var _ movesView = (*ledger.View)(nil)
 
-// edits reports whether Outgoing needs to see the requests of an API.
-func (h *Handlers) edits(hdr protocol.RequestHeader) bool {
+// needsEdit reports whether a request with this API key and version must go through EditRequest.
+func (h *Handlers) needsEdit(hdr protocol.RequestHeader) bool {
 	return h.moves != nil && (protocol.HasTopicIDs(hdr.Key, hdr.Version) || moved.Concerns(h.moves, hdr.Key, hdr.Version))
 }
 
-// Outgoing puts the brokers' topic ids into a request just before it is sent, and
-// returns the edit for its answer. asked is set if a handler made the request.
-func (h *Handlers) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
+// EditRequest puts the brokers' topic ids into a request just before it is sent, and returns the edit to apply to the response. fromHandler
+// is set if a handler created the request.
+func (h *Handlers) EditRequest(hdr protocol.RequestHeader, fromHandler bool, body ...[]byte) moved.Edit {
 	if h.moves == nil || len(body) == 0 {
 		return nil
 	}
 	edit := moved.Errors(h.moves, h.members, hdr, body[0])
 	switch {
-	case !asked && (hdr.Key == protocol.KeyProduce || hdr.Key == protocol.KeyFetch):
-		return edit // these are passed on only if they name no mirror topic
-	case asked && hdr.Key == protocol.KeyMetadata:
-		return edit // no client sees the answer
+	case !fromHandler && (hdr.Key == protocol.KeyProduce || hdr.Key == protocol.KeyFetch):
+		return edit // These requests are forwarded only if they include no mirror topic.
+	case fromHandler && hdr.Key == protocol.KeyMetadata:
+		return edit // No client sees the response.
 	}
 	return moved.TopicIDs(topicIDs{h}, hdr.Key, hdr.Version, body...).Then(edit)
 }
 
-// aliased finds a mirror topic by an id that the brokers don't know.
-func (h *Handlers) aliased(id [16]byte) (string, bool) {
+// topicByAlias finds a mirror topic by an id that clients may use but that this cluster's brokers don't know.
+func (h *Handlers) topicByAlias(id [16]byte) (string, bool) {
 	if h.moves == nil {
 		return "", false
 	}
 	return h.moves.TopicByAlias(id)
 }
 
-// topicIDs implements moved.IDs. Between a topic's creation and the record that
-// names its id, it goes by the id that the brokers' metadata showed.
+// topicIDs translates between the topic ids that clients use and the ids that this cluster's brokers use. It implements moved.IDs. If a new
+// topic's id is not in the ledger yet, topicIDs uses the id from the brokers' metadata.
 type topicIDs struct{ h *Handlers }
 
 func (t topicIDs) Own(id [16]byte) [16]byte {
-	name, ok := t.h.aliased(id)
+	name, ok := t.h.topicByAlias(id)
 	if !ok {
 		return id
 	}
 	if own := t.h.moves.TopicIDs(name).Own; !own.IsZero() {
 		return own
 	}
-	for own, of := range t.h.strangers.Range {
+	for own, of := range t.h.unknownIDs.Range {
 		if of == name {
 			return own.([16]byte)
 		}
@@ -73,8 +74,7 @@ func (t topicIDs) Shown(own [16]byte) [16]byte {
 	if !ok {
 		return own
 	}
-	// A topic that was recreated without Lockstep must show a different id, or clients would take it for the old one
-	// (M22).
+	// A topic that was recreated without Lockstep must show a different id, or clients would mistake it for the old topic (M22).
 	if ids := t.h.moves.TopicIDs(name); !ids.Shown.IsZero() && (ids.Own == own || ids.Own.IsZero()) {
 		return ids.Shown
 	}

@@ -7,19 +7,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// ConnState is what the handlers keep for one client connection. Its zero
-// value is ready to use; it is touched on the connection's event loop only.
+// ConnState is the state that the request handlers keep for one client connection, such as its fetch sessions and read positions. The zero
+// value is ready for use. Only the connection's event loop may access it.
 type ConnState struct {
-	retries  retries
+	retries  pendingRetries
 	sessions map[int32]*fetchSession
-	// passedVersion is the view's TopicsVersion at the last forwarded Fetch that opened a session; hasPassed is set if
-	// there was one. A broker's session may continue only while the set of mirror topics stays the same (M3).
+	// passedVersion is the ledger's TopicsVersion when the proxy last forwarded a Fetch that opened a session at the broker. hasPassed is
+	// set if there was such a Fetch. A broker's session may continue only while the set of mirror topics stays the same (M3).
 	passedVersion uint64
 	hasPassed     bool
 
-	cursors  map[partkey.Key]*cursor
-	patience patience
-	checks   checkRate
+	cursors    map[partkey.Key]*cursor
+	waitBudget waitBudget
+	checks     checkRate
 
 	shares map[shareMember]*shareSession
 }
@@ -31,45 +31,51 @@ const (
 	maxPartitionsPerSess = 100_000
 )
 
-// cursor remembers where a connection continues to read a mirror partition. It keeps the previous mark too, so that a
-// repeated Fetch needs no look-up.
+// cursor is one connection's read position in a mirror partition. It caches the broker's offset for the offset that the client will fetch
+// next, so that the Fetch needs no search of the log. It also keeps the previous position, for a repeated Fetch.
 type cursor struct {
-	next, prev mark
-	spans      spanSet
-	seen       int64 // highest virtual end this connection was shown, -1: none
-	// ru is set if the partition is read uncommitted, because alarm found an open transaction in a mirrored span (H16).
-	ru bool
-	// sound is when the broker last confirmed that it has everything below the open native span (native.go).
-	sound  time.Time
-	bump   int32 // the log's bump at the last use
-	deadPE int32 // newest physical epoch of the dead batches skipped in the open native span, or -1
-	// far is a physical offset that the next request may use although it is astray, because one request could not read
-	// past all the dead batches.
-	far int64
-	// early is when the client was last made to wait above the log's end. It is zero while the client is in range.
-	early time.Time
-	// startAgain is when a failed look-up of the log start may be repeated.
-	startAgain time.Time
+	next, prev readPosition
+	spans      spanVersion
+	seen       int64 // the highest client-visible end offset returned on this connection, or -1
+	// readUncommitted is set if the partition is read with read_uncommitted, because detectOpenTxn found an open transaction among the
+	// mirrored records (H16).
+	readUncommitted bool
+	// nativeCheckedAt is when the broker last confirmed that it has lost no records from before the failover (native.go).
+	nativeCheckedAt time.Time
+	bump            int32 // what the proxy added to the partition's leader epochs when the cursor was last used
+	hiddenPE        int32 // the broker's newest leader epoch among the skipped hidden batches written since the failover, or -1
+	// resumeAt is the broker's offset at which a request reached its read limit among hidden batches. The next request may begin at this
+	// offset, although an offset that skips hidden batches is normally valid for one request only.
+	resumeAt int64
+	// aboveEndAt is when the client was last made to wait above the log's end. It is zero while the client's offset is in range.
+	aboveEndAt time.Time
+	// retryStartAt is when a failed look-up of the log start may be repeated.
+	retryStartAt time.Time
 
-	// level is set once the client has asked for an offset that is the same at the brokers (detach_same_offsets.go).
-	level bool
+	// pastJump is set once the client has fetched an offset that a detach has made equal to the broker's (detach_same_offsets.go).
+	pastJump bool
 
-	referral referral
+	referral followerReferral
 }
 
-// earlyAgain is how often the proxy checks whether a client that waits above the log's end is out of range after all.
-const earlyAgain = time.Second
+// aboveEndRecheck is how often the proxy checks whether a client that waits above the log's end is out of range after all.
+const aboveEndRecheck = time.Second
 
-// mark says that a read of virtual offset v continues at physical offset p, where the previous batch's chain end is
-// chain. After a look-up chain is -1, and the first batch only has to reach down to v.
-type mark struct {
+// readPosition maps an offset that a client fetches (v) to the broker's offset from which to read it (p).
+//
+// The field chain is the client-visible offset at which the previous batch ends, and serves to detect a missing batch. After a look-up,
+// chain is -1, and the first batch only has to reach down to v.
+type readPosition struct {
 	v, p, chain int64
 }
 
-// spanSet identifies the lineage and the spans under which a physical offset was found. A new span invalidates cursors,
-// because the destination may have lost its tail and the same virtual offset may now lie lower. The lineage tells a
-// recreated topic from the old one, which had the same numbers.
-type spanSet struct {
+// spanVersion is a comparable version of a partition's mapping between the offsets that clients see and the broker's offsets. A cached
+// offset is valid only while the version stays the same.
+//
+// The version changes with each new span (range of the log), because the destination may have lost the end of its log, and an offset may
+// then map to a lower broker offset. The version includes the id of the log's history (lineage), which distinguishes a recreated topic from
+// the old one.
+type spanVersion struct {
 	lineage  string
 	n        int
 	vs, ps   int64
@@ -78,8 +84,8 @@ type spanSet struct {
 	occupied bool
 }
 
-func spansOf(p *ledger.Partition) spanSet {
-	set := spanSet{}
+func spansOf(p *ledger.Partition) spanVersion {
+	set := spanVersion{}
 	if p.Record != nil {
 		set.lineage = p.Record.Lineage
 	}
@@ -88,10 +94,10 @@ func spansOf(p *ledger.Partition) spanSet {
 		return set
 	}
 	s := l.Spans[len(l.Spans)-1]
-	return spanSet{lineage: set.lineage, n: len(l.Spans), vs: s.VStart, ps: s.PStart, gen: s.Gen, pe: s.PEpoch, occupied: true}
+	return spanVersion{lineage: set.lineage, n: len(l.Spans), vs: s.VStart, ps: s.PStart, gen: s.Gen, pe: s.PEpoch, occupied: true}
 }
 
-// cursor returns the partition's cursor. It creates a missing one, and resets one whose spans have changed.
+// cursor returns the partition's cursor. It creates the cursor if there is none, and resets it if the log's spans have changed.
 func (s *ConnState) cursor(k partkey.Key, p *ledger.Partition) *cursor {
 	c := s.cursors[k]
 	if c == nil {
@@ -102,48 +108,48 @@ func (s *ConnState) cursor(k partkey.Key, p *ledger.Partition) *cursor {
 			s.cursors = map[partkey.Key]*cursor{}
 		}
 		c = &cursor{}
-		c.forget()
+		c.reset()
 		s.cursors[k] = c
 	}
 	if set := spansOf(p); c.spans != set {
-		c.forget()
+		c.reset()
 		c.spans = set
 	}
 	c.bump = p.Log.Bump
 	return c
 }
 
-// find returns where to read on for virtual offset v.
-func (c *cursor) find(v int64) (m mark, ok bool) {
-	for _, m := range [...]mark{c.next, c.prev} {
+// find returns the cached position for client-visible offset v.
+func (c *cursor) find(v int64) (m readPosition, ok bool) {
+	for _, m := range [...]readPosition{c.next, c.prev} {
 		if m.v == v {
 			return m, true
 		}
 	}
-	return mark{}, false
+	return readPosition{}, false
 }
 
-// advance records that a read of m.v continues at m.p. Either the client will ask for m.v next, or it has asked and the
-// batches before m.p were hidden.
-func (c *cursor) advance(m mark) {
+// advance remembers that a read of m.v continues at the broker's offset m.p. Either the client will fetch m.v next, or it has just fetched
+// m.v and the batches before m.p were hidden.
+func (c *cursor) advance(m readPosition) {
 	if c.next.v != m.v {
 		c.prev = c.next
 	}
 	c.next = m
 }
 
-// forget resets what the cursor knows of the log. It keeps ru.
-func (c *cursor) forget() {
-	c.lose()
+// reset clears what the cursor has cached about the log. It keeps readUncommitted.
+func (c *cursor) reset() {
+	c.dropPositions()
 	c.seen = -1
-	c.deadPE = -1
-	c.far = -1
-	c.sound = time.Time{}
-	c.early = time.Time{}
+	c.hiddenPE = -1
+	c.resumeAt = -1
+	c.nativeCheckedAt = time.Time{}
+	c.aboveEndAt = time.Time{}
 }
 
-// lose drops both marks, so the next read needs a look-up.
-func (c *cursor) lose() {
-	c.next = mark{-1, -1, -1}
-	c.prev = mark{-1, -1, -1}
+// dropPositions clears both cached positions, so the next read needs a look-up.
+func (c *cursor) dropPositions() {
+	c.next = readPosition{-1, -1, -1}
+	c.prev = readPosition{-1, -1, -1}
 }

@@ -85,7 +85,7 @@ func TestM2CutBeforeTheAnswer(t *testing.T) {
 func TestBlindReadersAreCounted(t *testing.T) {
 	b, cut := cutBench(t)
 	blind := 0
-	b.h.count.Blind = func(topic string, _ int32) {
+	b.h.count.MissedTruncation = func(topic string, _ int32) {
 		require.Equal(t, "m", topic)
 		blind++
 	}
@@ -104,7 +104,7 @@ func TestBlindReadersAreCounted(t *testing.T) {
 
 	// Below the cut there is nothing to count; nor with epochs.
 	b, cut = cutBench(t)
-	b.h.count.Blind = func(string, int32) { blind++ }
+	b.h.count.MissedTruncation = func(string, int32) { blind++ }
 	only(t, b.fetch(cutFetch(4, 4, -1, -1)))
 	cut()
 	only(t, b.fetch(cutFetch(4, 4, -1, -1)))

@@ -7,11 +7,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A detached topic's groups have the brokers' offsets, while a consumer that still runs has the source's. The proxy
-// can't tell the two apart, and serving either kind would let the other skip records. So it serves no reads and takes
-// no commits. Writes name no offset, and go on. None of this concerns a topic that keeps its offsets (detach_same_offsets.go).
+// After a detach, a topic's groups store the brokers' offsets, while a consumer that still runs has the source's offsets. The proxy can't
+// tell which kind of offset a request has, and a wrong guess would make the consumer skip records. So the proxy refuses reads and offset
+// commits for the topic. Writes contain no offset, and are still served. None of this applies to a topic that keeps its offsets
+// (detach_same_offsets.go).
 
-// detachView is what the handlers need of ledger.View for topics that leave.
+// detachView is the part of the in-memory ledger (ledger.View) that the handlers read to find out which topics are detached, or are
+// prepared for a detach.
 type detachView interface {
 	AnyDetached() bool
 	Detachment(topic string) ledger.Detachment
@@ -33,7 +35,7 @@ func (h *Handlers) detachment(topic string) ledger.Detachment {
 	return h.detach.Detachment(topic)
 }
 
-// detachStep returns the step that has closed a topic, or "" if it is open.
+// detachStep returns the step of a detach that has closed the topic for reads, or "" if the proxy still serves reads.
 func (h *Handlers) detachStep(topic string) ledger.DetachStep {
 	if d := h.detachment(topic); !d.KeepsOffsets() {
 		return d.Step
@@ -41,11 +43,11 @@ func (h *Handlers) detachStep(topic string) ledger.DetachStep {
 	return ""
 }
 
-// rewriting reports whether writes must wait for a copy of the log.
+// rewriting reports whether a detach is rewriting the topic's log, so that writes must wait.
 func (h *Handlers) rewriting(topic string) bool { return h.detachStep(topic) == ledger.Rewriting }
 
-// partition returns the snapshot of a mirror partition for a request that deals in offsets. It returns nil if snapshot
-// does, if a detach has closed the topic, or if a switch may still take its newest records back (W15).
+// partition returns a mirror partition's ledger state for a request that involves offsets. It returns nil if snapshot returns nil, if a
+// detach has closed the topic, or if a switch may still remove the partition's newest records (W15).
 func (h *Handlers) partition(k partkey.Key, id [16]byte) *ledger.Partition {
 	if h.detachStep(k.Topic) != "" {
 		return nil
@@ -57,9 +59,9 @@ func (h *Handlers) partition(k partkey.Key, id [16]byte) *ledger.Partition {
 	return p
 }
 
-// unserved returns the error for a read for which partition has returned nil. Clients report POLICY_VIOLATION to their
-// application, and none resets its position for it.
-func (h *Handlers) unserved(k partkey.Key) int16 {
+// unavailableError returns the error for a read when [Handlers.partition] has returned nil. A detached topic gets POLICY_VIOLATION, because
+// clients report that error to their application, and no client resets its position for it.
+func (h *Handlers) unavailableError(k partkey.Key) int16 {
 	if h.detachStep(k.Topic) != ledger.Detached {
 		return retryLater
 	}

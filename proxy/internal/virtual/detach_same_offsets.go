@@ -16,42 +16,46 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A topic that is detached with its offsets has clients here and at the brokers, even within one group. From its level
-// on, both see the same offsets. Groups store what a member at the brokers needs: the brokers' offset, and no leader
-// epoch, because the epochs of the two sides differ. So the proxy drops the epoch of each offset that it commits or
-// fetches, and translates those below the level.
+// A topic that is detached with same_offsets has some clients at the proxy and others directly at the brokers, even within one group. The
+// detach makes the offsets that the proxy shows jump forward to the brokers' own. From the end of this jump (the level) onwards, both kinds
+// of client see the same offsets. Groups store what a direct member needs: the brokers' offset, and no leader epoch, because the proxy's
+// epochs differ from the brokers'. So the proxy drops the epoch of each offset that it commits or fetches, and translates the offsets below
+// the level.
 //
-// The old offsets end where the log has jumped to its level, so a lag that is reckoned from one would count the jump.
-// But the offsets within the jump are free. They are the brokers' too: a group that stands there is shown its offset as it
-// is stored, and a reader there gets the older records at the brokers' offsets (H26).
+// A lag that is computed from an offset before the jump would include the whole jump. But the proxy's records don't use the offsets within
+// the jump, so the proxy treats these as the brokers' offsets. A group whose stored offset lies within the jump gets that offset unchanged.
+// A consumer that fetches such an offset gets the older records at the brokers' offsets (H26).
 
-// Translator converts share groups' offsets, and those below a partition's level. That may need the log, which the group's
-// coordinator lacks, so it uses Lockstep's own login.
+// Translator converts a group's offsets between the numbering that clients see and the brokers' numbering. It is used for share groups, and
+// for offsets from before a detach. A conversion may have to read the partition, which the client's connection to the group coordinator
+// can't do. So a Translator uses Lockstep's own login.
 type Translator interface {
-	// Go runs work on another goroutine. It returns false if the proxy is ending.
+	// Go runs work on another goroutine. It returns false if the proxy is shutting down.
 	Go(work func(context.Context)) bool
 	Translate(ctx context.Context, k partkey.Key, l *epoch.Log, offset int64, toBrokers bool) (int64, error)
 	// End returns the brokers' high watermark.
 	End(ctx context.Context, k partkey.Key) (int64, error)
 }
 
-// groupWaits is the error for a group's request that must be sent again.
-var groupWaits = kerr.CoordinatorLoadInProgress.Code
+// groupRetryLater is the error that makes a client send a group request again.
+var groupRetryLater = kerr.CoordinatorLoadInProgress.Code
 
-// anyLeaving reports whether the requests of groups need a handler. They do before the detach too: the command waits for
-// the commits in flight, and an instance that is cut off from the ledger doesn't hear of it.
-func (h *Handlers) anyLeaving() bool {
+// anyDetaching reports whether any topic is detached or prepared for a detach, in which case groups' offset requests need a handler. The
+// handler is needed even before the detach, for two reasons. The detach command waits for the commits in flight, and an instance that can't
+// read the ledger wouldn't notice the detach.
+func (h *Handlers) anyDetaching() bool {
 	return h.detach != nil && (h.detach.AnyDetached() || h.detach.AnyFilled())
 }
 
-// levelling reports whether writes to a partition must wait until every instance knows its level.
-func (h *Handlers) levelling(p *ledger.Partition) bool {
+// writesAwaitDetach reports whether writes to a partition must wait until every instance has read at which offset a detach switches to the
+// brokers' offsets.
+func (h *Handlers) writesAwaitDetach(p *ledger.Partition) bool {
 	d := h.detachment(p.Topic)
 	return d.PauseWrites && d.PausesClients(h.now())
 }
 
-// unsure reports whether it is unknown for now whose offsets a topic's groups store.
-func (h *Handlers) unsure(topic string) bool {
+// numberingUnknown reports whether it is unknown for now if a topic's groups store the source's offsets or the brokers'.
+func (h *Handlers) numberingUnknown(topic string) bool {
 	if h.view.Fresh() {
 		return h.detachment(topic).PausesClients(h.now())
 	}
@@ -59,21 +63,26 @@ func (h *Handlers) unsure(topic string) bool {
 	return h.detach.FilledForDetach(topic) && (!usable(p) || p.Record.State.Writable())
 }
 
-// groupOffset points to a mirror partition's entry in a group's request or answer.
+// groupOffset refers to one group's offset for one mirror partition, inside a request or a response. The proxy uses it to translate the
+// offset in place, or to refuse it.
 type groupOffset struct {
-	group, topic  string
-	partition     int32
-	offset        *int64
-	epoch         *int32
-	refuse        func(code int16)
-	old           bool              // the client needs the old offset, even within the jump
-	startIn       *ledger.Partition // set for a share group's new start, which must lie within that log
-	log           *epoch.Log
-	move          *ledger.Note // may say that the stored offset is still an old one
+	group, topic string
+	partition    int32
+	offset       *int64
+	epoch        *int32
+	refuse       func(code int16)
+	// the client needs the offset as it was before the detach, even if the stored offset lies in the range that the detach skipped
+	needsOldOffset bool
+	// startIn is the partition's ledger state if the offset is a share group's new start, which must lie within the log.
+	startIn *ledger.Partition
+	log     *epoch.Log
+	// move is the detach's ledger note for the group. It may show that the stored offset has not been converted yet.
+	move          *ledger.Note
 	given, result int64
 }
 
-// groupOffsets collects the entries of mirror partitions.
+// groupOffsets collects the offsets of mirror partitions in one offset commit or OffsetFetch response, so that the proxy can convert them
+// together for detached topics.
 type groupOffsets struct {
 	h   *Handlers
 	all []*groupOffset
@@ -86,11 +95,12 @@ func (g *groupOffsets) add(name string, id [16]byte, o groupOffset) {
 	}
 }
 
-func (g *groupOffsets) unsure() bool {
-	return slices.ContainsFunc(g.all, func(o *groupOffset) bool { return g.h.unsure(o.topic) })
+func (g *groupOffsets) numberingUnknown() bool {
+	return slices.ContainsFunc(g.all, func(o *groupOffset) bool { return g.h.numberingUnknown(o.topic) })
 }
 
-// convert changes the entries of levelled topics for the brokers, or for the client. It refuses those that it can't.
+// convert translates the offsets of topics that were detached with same_offsets, either for the brokers or for the client. It refuses the
+// offsets that it can't translate.
 func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 	var due []*groupOffset
 	topics := map[string]bool{}
@@ -105,10 +115,10 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 		}
 		p := g.h.snapshot(partkey.Of(o.topic, o.partition), [16]byte{})
 		if p == nil {
-			o.refuse(groupWaits)
+			o.refuse(groupRetryLater)
 			continue
 		}
-		if !o.old && d.InJump(o.partition, p.Log, *o.offset) {
+		if !o.needsOldOffset && d.InJump(o.partition, p.Log, *o.offset) {
 			continue
 		}
 		o.log = p.Log
@@ -123,7 +133,7 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 		done()
 		return
 	}
-	if !toBrokers { // the broker has shown the offsets to this client
+	if !toBrokers { // No authorisation is needed, because the broker has already returned the offsets to this client.
 		g.h.translate(x, due, false, done)
 		return
 	}
@@ -148,7 +158,7 @@ func (h *Handlers) translate(x Exchange, due []*groupOffset, toBrokers bool, don
 			if failures[i] != nil {
 				x.Log().Debug("a group's offset can't be translated now",
 					"group", o.group, "topic", o.topic, "partition", o.partition, "err", failures[i])
-				o.refuse(groupWaits)
+				o.refuse(groupRetryLater)
 			} else {
 				*o.offset = o.result
 			}
@@ -173,7 +183,7 @@ func (h *Handlers) translate(x Exchange, due []*groupOffset, toBrokers bool, don
 }
 
 func (o *groupOffset) translate(ctx context.Context, t Translator, toBrokers bool) (int64, error) {
-	if o.move != nil { // the command ended before it had committed the new offsets
+	if o.move != nil { // The detach command ended before it had committed the converted offsets.
 		m, err := ledger.GroupTranslationNote.Read(o.move)
 		if err != nil {
 			return 0, err
@@ -187,45 +197,48 @@ func (o *groupOffset) translate(ctx context.Context, t Translator, toBrokers boo
 	if err != nil || o.startIn == nil {
 		return at, err
 	}
-	return o.startWithin(ctx, t, k, at)
+	return o.clampStart(ctx, t, k, at)
 }
 
-// inJump reports whether a client's offset is the brokers', although it lies below the level.
+// inJump reports whether a client's offset lies in the range that a detach skipped when it switched to the brokers' offsets. Such an offset
+// is treated as the brokers' own.
 func (h *Handlers) inJump(p *ledger.Partition, offset int64) bool {
 	return h.detachment(p.Topic).InJump(p.Partition, p.Log, offset)
 }
 
-// atBrokers returns the place of a live batch for a reader within the jump. It has the epoch of the jump, so that the
-// reader's position is still valid after an election.
-func atBrokers(l *epoch.Log, at epoch.Placed) epoch.Placed {
+// withBrokerOffsets returns a visible batch's position with the broker's own offsets, for a consumer in the range that a detach has
+// skipped. The batch gets at least the leader epoch of that range, so that the consumer's position is still valid after a leader election.
+func withBrokerOffsets(l *epoch.Log, at epoch.Placed) epoch.Placed {
 	at.V = at.P
 	at.VEnd = at.PEnd
 	at.Epoch = max(at.Epoch, l.Chain.At(l.Open().VStart-1))
 	return at
 }
 
-// stragglerLife is how long a client counts as reading below a level, unless it is seen above. A consumer may pause for
-// that long between two polls.
-const stragglerLife = 5 * time.Minute
+// stragglerTTL is how long a client is remembered after it has fetched an offset from before a detach, unless it fetches a later offset. A
+// consumer may pause for that long between two polls.
+const stragglerTTL = 5 * time.Minute
 
-// stragglers remembers who reads below a level. Such a client may store an offset that doesn't hold at the brokers.
+// stragglers is the set of clients that have recently fetched offsets from before a topic's detach. The proxy reports these clients,
+// because they may store an offset that is wrong when they connect to the brokers directly.
 type stragglers struct {
 	mu   sync.Mutex
 	seen map[clientnote.Straggler]time.Time
 }
 
-// straggling notes a reader's position, if it is below its partition's level or has just reached that.
-func (f *fetch) straggling(p *fetchPart) {
+// trackStraggler remembers the client if it fetches an offset from before the topic's detach, and forgets the client once it has reached
+// the brokers' offsets.
+func (f *fetch) trackStraggler(p *fetchPart) {
 	same := f.h.detachment(p.partKey.Topic).SameFrom(p.partKey.Partition)
 	if same == 0 {
 		return
 	}
 	c := f.x.State().cursor(p.partKey, p.log)
 	level := p.offset >= same
-	if level && c.level {
+	if level && c.pastJump {
 		return
 	}
-	c.level = level
+	c.pastJump = level
 	who := clientnote.Straggler{Topic: p.log.Topic, Partition: p.partKey.Partition, Client: clientnote.Name(f.x.Header().ClientID)}
 	s := &f.h.stragglers
 	s.mu.Lock()
@@ -239,11 +252,11 @@ func (f *fetch) straggling(p *fetchPart) {
 	}
 }
 
-// Stragglers returns the clients that have lately read below a level.
+// Stragglers returns the clients that have recently fetched offsets from before a topic's detach.
 func (h *Handlers) Stragglers() []clientnote.Straggler {
 	s := &h.stragglers
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.seen, func(_ clientnote.Straggler, at time.Time) bool { return h.now().Sub(at) > stragglerLife })
+	maps.DeleteFunc(s.seen, func(_ clientnote.Straggler, at time.Time) bool { return h.now().Sub(at) > stragglerTTL })
 	return slices.Collect(maps.Keys(s.seen))
 }

@@ -19,11 +19,11 @@ type scriptedExchange struct {
 	answers []byte
 }
 
-func (x *scriptedExchange) Ask(req kmsg.Request, cb func([]byte, error)) {
-	x.AskFrame(req.Key(), req.GetVersion(), nil, cb)
+func (x *scriptedExchange) Send(req kmsg.Request, cb func([]byte, error)) {
+	x.SendFrame(req.Key(), req.GetVersion(), nil, cb)
 }
 
-func (x *scriptedExchange) AskFrame(_, _ int16, _ [][]byte, cb func([]byte, error)) {
+func (x *scriptedExchange) SendFrame(_, _ int16, _ [][]byte, cb func([]byte, error)) {
 	if x.done != nil {
 		return
 	}
@@ -116,7 +116,7 @@ func FuzzHandlers(f *testing.F) {
 	for _, native := range []bool{false, true} {
 		b := start(f, native)
 		proxytest.NewAdminBroker(f, b.Broker)
-		for _, req := range proxytest.MirrorRequests(f, b.h.Takes, [16]byte{15: 9}) {
+		for _, req := range proxytest.MirrorRequests(f, b.h.Intercepts, [16]byte{15: 9}) {
 			body, answers := b.recorded(req)
 			f.Add(req.Key(), req.GetVersion(), native, body, answers)
 		}

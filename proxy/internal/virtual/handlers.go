@@ -17,16 +17,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Handlers answers clients' requests about mirror topics. One value serves all connections, on several event loops at
-// once.
+// Handlers serves clients' Kafka requests for mirror topics. It translates between the offsets and epochs that clients see and the broker's
+// own. One value serves all connections, on several event loops at once.
 //
-// Before it answers for a mirror topic, it asks the broker on the client's own connection and passes on any error. So
-// the broker's authorisation applies.
+// Before a handler responds for a mirror topic, it sends a request to the broker on the client's own connection, and passes on any error.
+// So the broker's authorisation applies.
 type Handlers struct {
 	view             View
-	moves            movesView                        // the same view; nil if it knows nothing of clients that move
-	switches         switchView                       // the same view; nil if it knows no switches
-	notes            ledger.Notes                     // the same view; nil if it has no notes
+	moves            movesView                        // view as a movesView, or nil if it doesn't implement that
+	switches         switchView                       // view as a switchView, or nil if it doesn't implement that
+	notes            ledger.Notes                     // view as ledger.Notes, or nil if it doesn't implement that
 	decider          atomic.Pointer[zeroloss.Decider] // see UseDecider
 	putTrim          PutTrim
 	members          moved.Members
@@ -34,48 +34,53 @@ type Handlers struct {
 	detach           detachView
 	translator       Translator
 	stragglers       stragglers
-	shareStarts      shareStarts
-	shareGate        shareGate
+	shareStarts      shareStartCache
+	shareHold        shareHold
 	log              *slog.Logger
-	work             *workers
-	atlas            atlas
+	work             *workerPool
+	indexes          indexCache
 	order            producers.Order
-	fetchUpstreamMax int32 // most bytes asked of a broker for one Fetch
+	fetchUpstreamMax int32 // the most bytes to request from a broker in one Fetch
 	now              func() time.Time
 	count            Counters
-	writes           writes // clients' writes to mirror topics that are under way
+	writes           inflightWrites // clients' writes to mirror topics that are under way
 
-	// strangers holds the ids of topics that have a mirror topic's name but another id, as after somebody recreated the
-	// topic (M22). Without it, a Fetch by such an id would pass as one for an ordinary topic.
-	strangers sync.Map // [16]byte → topic name
-	// replaced holds the topics for which the newest Metadata had such an id. A request by name can't tell the two topics
-	// apart, and would read the new log by the old one's offsets until the ledger has followed.
-	replaced sync.Map // topic name → the ledger.ID that its records had then
+	// unknownIDs holds the topic ids that brokers report for a mirror topic's name but that are not in the ledger, for example after
+	// somebody has recreated the topic (M22). Without this map, a Fetch with such an id would be forwarded like a Fetch for an ordinary
+	// topic.
+	unknownIDs sync.Map // [16]byte → topic name
+	// replaced holds the mirror topics for which the newest Metadata response had a different id than the ledger. A request by topic name
+	// can't distinguish the old topic from the new one. Until the ledger is updated, such a request would read the new log with the old
+	// log's offsets.
+	replaced sync.Map // topic name → the topic id that the ledger had at that time
 }
 
-// Counters feed the metrics. They run on event loops, and any of them may be nil.
+// Counters holds the callbacks through which the request handlers report events to the metrics. The callbacks run on event loops, and any
+// of them may be nil.
 type Counters struct {
-	Hidden  func(topic string, partition int32, batches int)
-	Alarm   func(topic string, partition int32) // LSO below the high watermark in a mirrored span (H16)
-	Refused func(topic string, partition int32, api string)
-	Unsound func(topic string, partition int32) // what lies below an open native span was lost (H4)
-	DeadDup func(topic string, partition int32) // a producer was answered with the offset of a record that is not shown (H8)
-	Blind   func(topic string, partition int32) // a Fetch without epochs went on above a cut
+	Hidden func(topic string, partition int32, batches int)
+	// a transaction is open among mirrored records, so the LSO is below the high watermark (H16)
+	OpenTxn          func(topic string, partition int32)
+	Refused          func(topic string, partition int32, api string)
+	NativeLost       func(topic string, partition int32) // the broker has lost records from before the failover (H4)
+	HiddenDuplicate  func(topic string, partition int32) // the broker acknowledged a write with the offset of a hidden record (H8)
+	MissedTruncation func(topic string, partition int32) // a Fetch without leader epochs continued above a truncation point
 }
 
-// Options configures New. Only View is required.
+// Options holds the dependencies and limits with which New creates the request handlers. Only View is required.
 type Options struct {
 	View             View
 	Logger           *slog.Logger
 	Workers          int   // goroutines for decompression, default 2
 	FetchUpstreamMax int32 // bytes, default 8 MiB
 	Counters         Counters
-	Translator       Translator    // if it is nil, share groups' offsets and those below a level can't be translated
-	PutTrim          PutTrim       // if it is nil, DeleteRecords in a hole moves the start to the next record
-	Members          moved.Members // if it is nil, any member may have come from the source
+	// Without a Translator, the offsets of share groups and offsets from before a detach can't be translated.
+	Translator Translator
+	PutTrim    PutTrim       // Without PutTrim, a DeleteRecords to an offset in a hole moves the log start to the next record.
+	Members    moved.Members // Without Members, every group member is treated as one that may have moved from the source.
 }
 
-// New returns handlers that answer from o.View.
+// New returns handlers that serve requests according to the ledger in o.View.
 func New(o Options) *Handlers {
 	h := &Handlers{
 		view: o.View, log: o.Logger, count: o.Counters, putTrim: o.PutTrim, members: o.Members,
@@ -94,26 +99,25 @@ func New(o Options) *Handlers {
 	if h.fetchUpstreamMax <= 0 {
 		h.fetchUpstreamMax = 8 << 20
 	}
-	h.work = newWorkers(o.Workers)
+	h.work = newWorkerPool(o.Workers)
 	return h
 }
 
-// Wait returns when no worker of the handlers runs any more. Call it after the
-// last connection has gone.
+// Wait returns when all of the handlers' worker goroutines have finished. Call it after the last connection has closed.
 func (h *Handlers) Wait() { h.work.wait() }
 
-// Takes chooses the requests that have a handler or are edited, once there is a
-// mirror topic. Producer ids are marked before that too, as producers keep them.
-func (h *Handlers) Takes(hdr protocol.RequestHeader) bool {
+// Intercepts reports, from the header alone, whether a request may need a handler or an edit. Most requests need neither until a mirror
+// topic exists. InitProducerId is intercepted even before that, because producers keep their ids.
+func (h *Handlers) Intercepts(hdr protocol.RequestHeader) bool {
 	switch {
-	case hdr.Key == protocol.KeyShareFetch && h.shareGate.used():
-		return true // Once the hold of zero loss has been active, the proxy keeps the share sessions of all topics (Z9).
+	case hdr.Key == protocol.KeyShareFetch && h.shareHold.used():
+		return true // Once the zero-loss hold has been active, the proxy keeps the share sessions of all topics (Z9).
 	case !h.view.HasAnyTopic() && hdr.Key != protocol.KeyInitProducerID:
 		return false // Without a mirror topic, only producer ids need a change.
 	}
-	// A request without a handler may still need edits for a client that has moved. It may name a topic by the source's id, or its
-	// response may have an error that would be fatal to such a client.
-	return h.handlerOf(hdr.Key) != nil || h.edits(hdr)
+	// A request without a handler may still need edits for a client that has moved. The request may have the source's id for a topic, or
+	// its response may have an error that would be fatal to such a client.
+	return h.handlerOf(hdr.Key) != nil || h.needsEdit(hdr)
 }
 
 func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []byte) {
@@ -145,15 +149,15 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 	case protocol.KeyAlterShareOffsets:
 		return h.handleAlterShareOffsets
 	case protocol.KeyOffsetCommit:
-		if h.anyLeaving() {
+		if h.anyDetaching() {
 			return h.handleOffsetCommit
 		}
 	case protocol.KeyOffsetFetch:
-		if h.anyLeaving() {
+		if h.anyDetaching() {
 			return h.handleOffsetFetch
 		}
 	case protocol.KeyTxnOffsetCommit:
-		if h.anyLeaving() {
+		if h.anyDetaching() {
 			return h.handleTxnOffsetCommit
 		}
 	case protocol.KeyInitProducerID:
@@ -168,11 +172,11 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 	return nil
 }
 
-// Concerns reports whether a frame needs Handle. A Produce does if it names a mirror topic. A Fetch always does,
-// because its session may hold one.
-func (h *Handlers) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
+// NeedsHandler reports whether a request must be passed to Handle. A Produce must if it includes a mirror topic. A Fetch always must,
+// because its session may include a mirror topic.
+func (h *Handlers) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
 	if hdr.Key != protocol.KeyProduce {
-		return hdr.Key == protocol.KeyFetch || h.handlerOf(hdr.Key) != nil // handlerOf allocates
+		return hdr.Key == protocol.KeyFetch || h.handlerOf(hdr.Key) != nil // Fetch is tested first because handlerOf allocates.
 	}
 	var q protocol.ProduceRequest
 	if q.Decode(hdr.Version, frame[hdr.HeaderLen:]) != nil {
@@ -202,7 +206,7 @@ func badRequest(x Exchange, err error) {
 	x.Close(FaultBadFrame, fmt.Errorf("request of client %q: %w", x.Header().ClientID, err))
 }
 
-// mirrorTopic resolves a topic as a request names it: by name, or by id.
+// mirrorTopic finds a topic by its name or, if name is empty, by its id. It returns the topic's name and whether it is a mirror topic.
 func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 	if name != "" {
 		return name, h.view.HasTopic(name)
@@ -210,14 +214,14 @@ func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 	if name, ok := h.view.TopicByID(id); ok {
 		return name, true
 	}
-	if name, ok := h.strangers.Load(id); ok && h.view.HasTopic(name.(string)) {
+	if name, ok := h.unknownIDs.Load(id); ok && h.view.HasTopic(name.(string)) {
 		return name.(string), true
 	}
-	return h.aliased(id)
+	return h.topicByAlias(id)
 }
 
-// snapshot returns the ledger entry of a mirror partition. It returns nil if the view is stale and might miss a cut
-// (H10), if the snapshot is not usable, or if the id or the name belongs to another topic.
+// snapshot returns the ledger entry of a mirror partition. It returns nil if this instance's copy of the ledger is stale and might miss a
+// truncation (H10), if the entry is not usable, or if the id or the name belongs to another topic.
 func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 	if !h.view.Fresh() {
 		return nil
@@ -227,7 +231,7 @@ func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 		return nil
 	}
 	if id != [16]byte{} && !p.Record.TopicID.IsZero() && id != [16]byte(p.Record.TopicID) {
-		if name, _ := h.aliased(id); name != k.Topic {
+		if name, _ := h.topicByAlias(id); name != k.Topic {
 			return nil
 		}
 	}
@@ -239,33 +243,34 @@ func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 	return p
 }
 
-// The ledger must be read again before an answer that makes a client reset, because this instance may only be lagging
-// (H12). The view follows the ledger all the time, so reread only waits until it next reaches the end.
+// These constants are the poll interval and the time limit of syncLedger. The ledger must be read to its end before a response that makes a
+// client reset its position, because this instance may only be lagging (H12). The instance reads the ledger continuously, so syncLedger
+// only waits until it next reaches the end.
 const (
 	rereadPoll = 20 * time.Millisecond
 	rereadMax  = 3 * time.Second
 )
 
-// reread calls cb(true) once the ledger has been read to its end after now, or
-// cb(false) if that does not happen soon.
-func (h *Handlers) reread(x Exchange, cb func(ok bool)) {
+// syncLedger calls cb(true) once this instance has read everything that was in the ledger at the time of the call. It calls cb(false) if
+// that takes longer than rereadMax.
+func (h *Handlers) syncLedger(x Exchange, cb func(ok bool)) {
 	asked := h.now()
-	var look func()
-	look = func() {
+	var poll func()
+	poll = func() {
 		switch {
 		case h.view.Fresh() && h.readSince(asked):
 			cb(true)
 		case h.now().Sub(asked) > rereadMax:
 			cb(false)
 		default:
-			x.After(rereadPoll, look)
+			x.After(rereadPoll, poll)
 		}
 	}
-	look()
+	poll()
 }
 
-// addresses returns the mapping for node endpoints (KIP-951) in answers that handlers build. If it is nil, they leave
-// the endpoints out and clients ask for metadata.
+// addresses returns the function that rewrites node endpoints (KIP-951) in responses that handlers build. If the result is nil, the
+// handlers omit the endpoints, and clients request metadata instead.
 func addresses(x Exchange) protocol.AddressFunc {
 	if a, ok := x.(Addresser); ok {
 		return a.Advertise
@@ -273,13 +278,13 @@ func addresses(x Exchange) protocol.AddressFunc {
 	return nil
 }
 
-// replyKmsg answers with a kmsg response of the request's version.
+// replyKmsg sends resp to the client. resp must have the request's version.
 func replyKmsg(x Exchange, resp kmsg.Response) {
 	x.Reply([][]byte{resp.AppendTo(nil)})
 }
 
-// physicalEpoch translates a client's leader epoch to the broker's, so that the broker can fence by its current epoch.
-// ok is false if the client's epoch is below all that were shown under this bump.
+// physicalEpoch translates a client's leader epoch to the broker's, so that the broker can fence the client by its own epoch. ok is false
+// if the client's epoch is below Bump, the number that the proxy adds to the broker's epochs. The client's epoch is then outdated.
 func physicalEpoch(p *ledger.Partition, shown int32) (pe int32, ok bool) {
 	if shown < 0 {
 		return -1, true
@@ -288,10 +293,10 @@ func physicalEpoch(p *ledger.Partition, shown int32) (pe int32, ok bool) {
 	return pe, pe >= 0
 }
 
-// fencedBy returns the leader epoch to send in a request that can't recover from a wrong refusal. It returns -1 for the
-// chain's newest epoch, which clients see even while the broker's own is still lower (see shownEpoch). Metadata and
-// fencing must move together, or franz-go stalls.
-func fencedBy(p *ledger.Partition, shown int32) int32 {
+// fencingEpoch returns the current leader epoch to send to the broker in a request that can't recover from a wrong refusal. It returns -1
+// (no check) for the newest epoch in the ledger's history, because Metadata shows that epoch even while the broker's own is still lower
+// (see shownEpoch). If the broker refused an epoch that Metadata shows, franz-go would stall.
+func fencingEpoch(p *ledger.Partition, shown int32) int32 {
 	pe, ok := physicalEpoch(p, shown)
 	if !ok || shown == p.Log.Chain.Newest() {
 		return -1
@@ -299,13 +304,13 @@ func fencedBy(p *ledger.Partition, shown int32) int32 {
 	return pe
 }
 
-// Response rewrites an answer that otherwise passes through. It adds the bump to the leader epochs of mirror topics,
-// except to -1 (M13), and translates or hides their offsets. The result may be body itself. Produce and Fetch answers
-// for mirror topics come from their handlers instead.
-func (h *Handlers) Response(key, version int16, body []byte) ([]byte, error) {
+// RewriteResponse rewrites a broker's response to a forwarded request. For mirror topics, it raises the leader epochs, except -1, to those
+// that clients see (M13), and translates or hides the offsets. The result may be body itself. Produce and Fetch responses for mirror topics
+// come from their handlers instead.
+func (h *Handlers) RewriteResponse(key, version int16, body []byte) ([]byte, error) {
 	switch key {
 	case protocol.KeyFetch:
-		return body, h.noMirrors(version, body)
+		return body, h.rejectMirrors(version, body)
 	case protocol.KeyDescribeProducers:
 		if h.view.HasAnyTopic() {
 			return h.describeProducers(version, body)
@@ -313,7 +318,7 @@ func (h *Handlers) Response(key, version int16, body []byte) ([]byte, error) {
 		return body, nil
 	case protocol.KeyShareFetch:
 		if h.view.HasAnyTopic() {
-			if err := h.noSharedMirrors(version, body); err != nil {
+			if err := h.rejectSharedMirrors(version, body); err != nil {
 				return nil, err
 			}
 		}
@@ -328,9 +333,9 @@ func (h *Handlers) Response(key, version int16, body []byte) ([]byte, error) {
 	return body, err
 }
 
-// noMirrors refuses a Fetch answer with a mirror topic in it: it was asked for
-// before the topic became one, so its offsets are physical.
-func (h *Handlers) noMirrors(version int16, body []byte) error {
+// rejectMirrors returns ErrTopicsMoved if a forwarded Fetch response contains a mirror topic. The request was then sent before the topic
+// became a mirror topic, so the response has the broker's untranslated offsets.
+func (h *Handlers) rejectMirrors(version int16, body []byte) error {
 	var r protocol.FetchResponse
 	if err := r.Decode(version, body); err != nil {
 		return err

@@ -106,11 +106,11 @@ func (x *fakeExchange) UpstreamVersion(key int16) (lo, hi int16, ok bool) {
 	return 1, 8, true
 }
 
-func (x *fakeExchange) Ask(req kmsg.Request, cb func([]byte, error)) {
-	x.AskFrame(req.Key(), req.GetVersion(), [][]byte{req.AppendTo(nil)}, cb)
+func (x *fakeExchange) Send(req kmsg.Request, cb func([]byte, error)) {
+	x.SendFrame(req.Key(), req.GetVersion(), [][]byte{req.AppendTo(nil)}, cb)
 }
 
-func (x *fakeExchange) AskFrame(key, version int16, bufs [][]byte, cb func([]byte, error)) {
+func (x *fakeExchange) SendFrame(key, version int16, bufs [][]byte, cb func([]byte, error)) {
 	if x.done != nil {
 		return
 	}

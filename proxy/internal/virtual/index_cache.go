@@ -8,103 +8,106 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// atlas caches what look-ups have learned about the physical logs of mirror
-// partitions. All connections share it. Losing an entry only costs reads, because
-// every batch describes itself. It is safe for concurrent use.
-type atlas struct {
-	mu     sync.Mutex
-	charts map[partkey.Key]*chart
+// indexCache caches, for each mirror partition, where earlier look-ups found batches in the broker's log, so that later look-ups need fewer
+// reads. All connections share it, and it is safe for concurrent use. Losing an entry only costs reads, because every batch can be
+// identified from its header.
+type indexCache struct {
+	mu         sync.Mutex
+	partitions map[partkey.Key]*partitionIndex
 }
 
-// maxCharts and maxSamples bound the atlas's memory. An offset sample takes 16
-// bytes and a timestamp sample 24.
+// maxIndexes and maxSamples limit the memory of the indexCache. An offset sample takes 16 bytes and a timestamp sample 24.
 const (
-	maxCharts  = 50_000
+	maxIndexes = 50_000
 	maxSamples = 1024
 )
 
-// chart is the cache of one partition. It holds for one set of spans, which map the broker's offsets to those that clients see, and for
-// one leader epoch of the destination. When either changes, the atlas replaces the chart. A look-up that began earlier writes to the
-// old chart, so it can't mislead later ones.
-type chart struct {
-	spans  spanSet
-	leader int32 // newest physical leader epoch that a reader met; -1: none so far
+// partitionIndex is the cache of offset look-ups for one mirror partition. It stores samples that map the offsets that clients see to the
+// broker's offsets, and ranges that contain only hidden batches.
+//
+// An index is valid for one version of the offset mapping and one leader epoch of the destination. When either changes, the indexCache
+// replaces the index. A look-up that began earlier writes to the old index, so it can't mislead later look-ups.
+type partitionIndex struct {
+	spans  spanVersion
+	leader int32 // the broker's newest leader epoch that a look-up has seen, or -1
 
 	mu    sync.Mutex
-	index *epoch.Index // (v, p) of live batches
+	index *epoch.Index // samples of visible batches, each with its client-visible offset and its broker offset
 
-	dead []deadRange // stretches without a live batch that were read through
+	hidden []hiddenRange // ranges that were read completely and have no visible batch
 
-	pe int32 // newest physical epoch in the open native span whose leader was asked
+	checkedEpoch int32 // the broker's newest leader epoch whose leader was checked for records lost from before the failover
 
-	startP, startV int64 // the first live batch at or above physical log start startP begins at startV
+	startP, startV int64 // If the broker's log start is startP, the first visible record has the client-visible offset startV.
 
-	trimID string // of the partition's note, see shownStart
+	trimID string // the id of the ledger note with the partition's log start (see shownStart)
 
-	times *timeline // nil: not needed so far
+	times *timeIndex // nil until a look-up by timestamp needs it
 }
 
-func newChart(set spanSet, leader int32) *chart {
-	return &chart{spans: set, leader: leader, index: epoch.NewIndex(maxSamples), startP: -1, startV: -1}
+func newPartitionIndex(set spanVersion, leader int32) *partitionIndex {
+	return &partitionIndex{spans: set, leader: leader, index: epoch.NewIndex(maxSamples), startP: -1, startV: -1}
 }
 
-// chart returns the partition's chart, or a new one if the spans have changed.
-func (a *atlas) chart(k partkey.Key, p *ledger.Partition) *chart { return a.chartUnder(k, p, -1) }
+// get returns the partition's index. It creates a new index if the log's spans have changed.
+func (a *indexCache) get(k partkey.Key, p *ledger.Partition) *partitionIndex {
+	return a.getForLeader(k, p, -1)
+}
 
-// chartUnder returns the chart for reads from the leader of physical epoch pe (-1:
-// unknown). A later leader gets a new chart, because it may have lost the log's
-// end and hold other records there. An earlier leader gets a chart that is not
-// stored.
-func (a *atlas) chartUnder(k partkey.Key, p *ledger.Partition, pe int32) *chart {
+// getForLeader returns the partition's index for reads from the leader with the broker's epoch pe, which is -1 if unknown. A later leader
+// gets a new index, because it may have lost the log's end and have other records at those offsets. An earlier leader gets a temporary
+// index that is not stored.
+func (a *indexCache) getForLeader(k partkey.Key, p *ledger.Partition, pe int32) *partitionIndex {
 	set := spansOf(p)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	c, known := a.charts[k]
+	c, known := a.partitions[k]
 	current := known && c.spans == set
 	switch {
 	case current && pe >= 0 && pe < c.leader:
-		return newChart(set, pe) // The read is from a former leader, whose log may differ. It must not spoil the stored chart.
+		return newPartitionIndex(set, pe) // The read is from a former leader, whose log may differ. It must not change the stored index.
 	case current && pe <= c.leader:
 		return c
 	}
 
-	c = newChart(set, pe)
-	full := !known && len(a.charts) >= maxCharts
-	if a.charts == nil || full {
-		// The first chart creates the map. A full map is dropped to bound its memory, which only makes look-ups read again.
-		a.charts = map[partkey.Key]*chart{}
+	c = newPartitionIndex(set, pe)
+	full := !known && len(a.partitions) >= maxIndexes
+	if a.partitions == nil || full {
+		// The first index creates the map. A full map is dropped to limit its memory, which only makes look-ups read again.
+		a.partitions = map[partkey.Key]*partitionIndex{}
 	}
-	a.charts[k] = c
+	a.partitions[k] = c
 	return c
 }
 
-// deadRange is a physical range (from, to] in which no live batch ends.
-type deadRange struct{ from, to int64 }
+// hiddenRange is a range (from, to] of the broker's offsets in which no batch that clients can see ends. Look-ups skip such a range without
+// reading it.
+type hiddenRange struct{ from, to int64 }
 
-const maxDeadRanges = 32
+const maxHiddenRanges = 32
 
-// noteDead records a range without live batches, so that later look-ups skip it.
-func (c *chart) noteDead(from, to int64) {
+// addHidden remembers a range without visible batches, so that later look-ups skip it.
+func (c *partitionIndex) addHidden(from, to int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for i := range c.dead {
-		if d := &c.dead[i]; from <= d.to && to >= d.from {
+	for i := range c.hidden {
+		if d := &c.hidden[i]; from <= d.to && to >= d.from {
 			d.from = min(d.from, from)
 			d.to = max(d.to, to)
 			return
 		}
 	}
-	if len(c.dead) == maxDeadRanges {
-		c.dead = c.dead[1:]
+	if len(c.hidden) == maxHiddenRanges {
+		c.hidden = c.hidden[1:]
 	}
-	c.dead = append(c.dead, deadRange{from, to})
+	c.hidden = append(c.hidden, hiddenRange{from, to})
 }
 
-// skip returns the first physical offset from p on that is not known to be dead.
-func (c *chart) skip(p int64) int64 {
+// skip returns the first broker offset at or after p that is not in a known hidden range.
+func (c *partitionIndex) skip(p int64) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, d := range c.dead {
+	for _, d := range c.hidden {
 		if p >= d.from && p < d.to {
 			p = d.to
 		}
@@ -112,82 +115,78 @@ func (c *chart) skip(p int64) int64 {
 	return p
 }
 
-// add notes a live batch.
-func (c *chart) add(v, p int64) {
+// add remembers that a visible batch begins at client-visible offset v and at the broker's offset p.
+func (c *partitionIndex) add(v, p int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.index.Add(v, p)
 }
 
-// skipBack moves p back over the known dead ranges that end at it or contain it.
-func (c *chart) skipBack(p int64) int64 {
+// skipBack moves p back over the known hidden ranges that end at p or contain p.
+func (c *partitionIndex) skipBack(p int64) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for i := len(c.dead) - 1; i >= 0; i-- {
-		if d := c.dead[i]; p > d.from && p <= d.to {
+	for i := len(c.hidden) - 1; i >= 0; i-- {
+		if d := c.hidden[i]; p > d.from && p <= d.to {
 			p = d.from
 		}
 	}
 	return p
 }
 
-// forget drops the samples and the dead ranges.
-func (c *chart) forget() {
+// forget drops the samples and the hidden ranges.
+func (c *partitionIndex) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.index = epoch.NewIndex(maxSamples)
-	c.dead = nil
+	c.hidden = nil
 }
 
-// floor returns the last known live batch that begins at or below virtual offset
-// v.
-func (c *chart) floor(v int64) (epoch.Sample, bool) {
+// floor returns the last known visible batch that begins at or below client-visible offset v.
+func (c *partitionIndex) floor(v int64) (epoch.Sample, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.index.Floor(v)
 }
 
-// vouched notes that the leader of physical epoch pe had lost nothing below the
-// open native span, and returns the newest such epoch.
-func (c *chart) vouched(pe int32) int32 {
+// markLeaderChecked remembers that the leader with the broker's epoch pe has lost no records from before the failover. It returns the
+// newest epoch checked so far.
+func (c *partitionIndex) markLeaderChecked(pe int32) int32 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.pe = max(c.pe, pe)
-	return c.pe
+	c.checkedEpoch = max(c.checkedEpoch, pe)
+	return c.checkedEpoch
 }
 
-func (c *chart) setStart(p, v int64) {
+func (c *partitionIndex) setStart(p, v int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.startP = p
 	c.startV = v
 }
 
-// start returns the virtual offset of the first live batch at or above physical
-// log start p, if a look-up has recorded it.
-func (c *chart) start(p int64) (v int64, ok bool) {
+// start returns the client-visible offset of the first visible batch at or above the broker's log start p, if a look-up has cached that
+// offset.
+func (c *partitionIndex) start(p int64) (v int64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.startV, c.startP == p && p >= 0
 }
 
-// timeline returns a time index that begins at or before from. It makes a new one
-// if there is none, or if retention has removed the batch with the largest
-// timestamp. The caller must query the index that it filled, because the chart may
-// replace it meanwhile.
-func (c *chart) timeline(from, start int64) *timeline {
+// timeIndex returns a time index that begins at or before from. It creates a new index if there is no such index, or if retention has
+// removed the batch with the largest timestamp. The caller must keep using the returned index, because c may replace its index at any time.
+func (c *partitionIndex) timeIndex(from, start int64) *timeIndex {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.times == nil || c.times.from > from || c.times.outlived(start) {
-		c.times = &timeline{from: from, to: from, index: epoch.NewTimeIndex(maxSamples)}
+	if c.times == nil || c.times.from > from || c.times.maxIsDeleted(start) {
+		c.times = &timeIndex{from: from, to: from, index: epoch.NewTimeIndex(maxSamples)}
 	}
 	return c.times
 }
 
-// timeline is a time index of every live batch in the physical range [from, to).
-// Several connections may fill it at once: each reads on from where it ends, in
-// order.
-type timeline struct {
+// timeIndex is an index by timestamp of all visible batches in the range [from, to) of a broker's log. ListOffsets uses it to find a record
+// by time without scanning the log again. Several connections may extend it at once; each adds batches in order, from the index's end.
+type timeIndex struct {
 	from int64
 
 	mu    sync.Mutex
@@ -195,36 +194,36 @@ type timeline struct {
 	index *epoch.TimeIndex
 }
 
-// end returns the first physical offset that is not indexed.
-func (t *timeline) end() int64 {
+// end returns the first broker offset that is not indexed.
+func (t *timeIndex) end() int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.to
 }
 
-// add indexes the next live batch, which lies at [p, pEnd).
-func (t *timeline) add(p, pEnd, maxTimestamp int64) {
+// add indexes the next visible batch, which has the broker's offsets [p, pEnd).
+func (t *timeIndex) add(p, pEnd, maxTimestamp int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if pEnd > t.to { // else another connection was here first
+	if pEnd > t.to { // Otherwise another connection has already added the batch.
 		t.index.Add(max(p, t.from), maxTimestamp)
 		t.to = pEnd
 	}
 }
 
-// outlived reports whether the batch with the largest timestamp lies below start.
-func (t *timeline) outlived(start int64) bool {
+// maxIsDeleted reports whether the batch with the largest timestamp lies below the log start.
+func (t *timeIndex) maxIsDeleted(start int64) bool {
 	_, p, ok := t.max()
 	return ok && p < start
 }
 
-func (t *timeline) first(ts int64) (p int64, ok bool) {
+func (t *timeIndex) first(ts int64) (p int64, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.index.FirstAtOrAbove(ts)
 }
 
-func (t *timeline) max() (ts, p int64, ok bool) {
+func (t *timeIndex) max() (ts, p int64, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.index.Max()

@@ -42,7 +42,7 @@ func TestM3LargeDeadZone(t *testing.T) {
 	require.EqualValues(t, 2, offsetsOf(b, 7, 4001).Offset)
 	require.Less(t, b.Broker.Reads, 10)
 
-	b.h.atlas = atlas{} // another instance
+	b.h.indexes = indexCache{} // another instance
 	pos, rounds := int64(0), 0
 	for pos < 5 {
 		rounds++

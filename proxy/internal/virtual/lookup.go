@@ -8,59 +8,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// hit is a live batch, which is one that is not hidden: a copy when a look-up found it, a piece of the response in a Fetch.
-type hit struct {
+// visibleBatch is a batch in the broker's log that clients may see, with its parsed header and the offsets at which clients see it.
+// Look-ups return it with a copy of the batch's bytes. In a Fetch, the bytes are part of the broker's response.
+type visibleBatch struct {
 	batch protocol.Batch
 	head  epoch.Batch
 	at    epoch.Placed
 }
 
-// firstLive finds the first live batch that ends above physical offset from and begins below to. If there is none, cb
-// gets false and code 0.
-func (r *reader) firstLive(lp *ledger.Partition, from, to int64, cb func(h hit, ok bool, code int16)) {
-	var found hit
+// firstVisible finds the first visible batch that overlaps the range [from, to) of the broker's offsets. If there is none, cb gets false
+// and code 0.
+func (r *logReader) firstVisible(lp *ledger.Partition, from, to int64, cb func(h visibleBatch, ok bool, code int16)) {
+	var found visibleBatch
 	l := lp.Log
-	c := r.chart(lp)
-	dead := from
+	c := r.index(lp)
+	hiddenEnd := from
 	r.scan(l, c.skip(from), to, probeBytes, func(b protocol.Batch, e epoch.Batch) bool {
-		at, live, ahead := place(l, e)
+		at, live, ahead := classifyBatch(l, e)
 		switch {
 		case live:
-			found = hit{bytes.Clone(b), e, at} // copied, because the buffer will be released
+			found = visibleBatch{bytes.Clone(b), e, at} // copied, because the buffer will be released
 		case !ahead:
-			dead = e.PEnd()
+			hiddenEnd = e.PEnd()
 		}
 		return !live && !ahead
 	}, func(end scanEnd) {
-		if dead > from {
-			c.noteDead(from, dead)
+		if hiddenEnd > from {
+			c.addHidden(from, hiddenEnd)
 		}
 		cb(found, found.batch != nil, end.code)
 	})
 }
 
-// search looks up the physical offset for virtual offset v. It bisects a span by the stamps of its batches. It guesses
-// first, because virtual and physical distances are usually equal.
-type search struct {
-	r     *reader
+// offsetSearch is the state of a binary search for the broker's offset that corresponds to client-visible offset v. It reads the source
+// offsets in the headers of mirrored batches. The first steps are guesses, because distances in both numberings are usually equal.
+type offsetSearch struct {
+	r     *logReader
 	log   *ledger.Partition
-	chart *chart
+	index *partitionIndex
 	v     int64
 
-	lo, loEnd int64 // the live batch at lo begins at or below v; it ends at loEnd (= lo: none known)
-	hi        int64 // every live batch at or above hi begins above v
+	lo, loEnd int64 // The visible batch at lo begins at or below v, and ends at loEnd. loEnd equals lo if no such batch is known.
+	hi        int64 // every visible batch at or above hi begins above v
 	guess     int64
 	steps     int
 	cb        func(p int64, code int16)
 }
 
-// maxGuesses steps may be guesses; then every other step halves the range.
+// maxGuesses is the number of initial search steps that guess the offset. After these, every other step halves the range.
 const maxGuesses = 4
 
-// locate finds a physical offset (the broker's) from which to read virtual offset v (the client's). No live batch before that offset
-// ends above v. It lies close to the batch that contains v, or to the next batch if v is in a hole. The search covers [lo, hi), within
-// the span s, the stretch of the log that holds v.
-func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int16)) {
+// locate finds a broker offset from which to read client-visible offset v. No visible batch before the result ends above v. The result lies
+// close to the batch that contains v, or to the next batch if v is in a hole. The search covers only the span (range of the log) that
+// contains v.
+func (r *logReader) locate(p *ledger.Partition, v int64, cb func(at int64, code int16)) {
 	l := p.Log
 	i := max(l.SpanAtV(v), 0)
 	s := l.Spans[i]
@@ -86,9 +87,9 @@ func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int
 			return
 		}
 
-		// Most readers that a switch brings stand at the end, and a search for each would keep the others waiting. end is the last
-		// batch's end as far as it is known without a read: end.v for clients, and end.p at the broker. The offsets from there up to
-		// end.position have no records, so a reader at any of them goes on at end.p.
+		// After a switch, most consumers are at the log's end, and a search for each would delay the others. end is the last batch's end as
+		// far as it is known without a read: end.v for clients, and end.p at the broker. The offsets from end.v up to end.position have no
+		// records, so a consumer at any of them continues at end.p.
 		end := endBelow(p, hi)
 		endsInSpan := end.ok && i+1 == len(l.Spans) && end.p >= lo
 		if endsInSpan && end.v <= v && v <= end.position {
@@ -96,13 +97,13 @@ func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int
 			return
 		}
 
-		f := &search{r: r, log: p, chart: r.chart(p), v: v, lo: lo, loEnd: lo, hi: hi, cb: cb}
+		f := &offsetSearch{r: r, log: p, index: r.index(p), v: v, lo: lo, loEnd: lo, hi: hi, cb: cb}
 		f.guess = s.PStart + v - s.VStart
-		known, ok := f.chart.floor(v)
+		known, ok := f.index.floor(v)
 		inSpan := ok && known.V >= s.VStart
 		if inSpan && known.P > lo && known.P < hi {
-			// The chart caches the offsets of batches that earlier reads have found. This one begins at or below v, and lies in the
-			// range, so starting there saves reads.
+			// An earlier read has cached a batch that begins at or below v and lies in the search range. Starting at that batch saves
+			// reads.
 			f.lo = known.P
 			f.loEnd = known.P
 			f.guess = known.P + v - known.V
@@ -111,7 +112,7 @@ func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int
 	})
 }
 
-func (f *search) step() {
+func (f *offsetSearch) step() {
 	if f.loEnd >= f.hi {
 		f.cb(f.lo, 0)
 		return
@@ -121,10 +122,10 @@ func (f *search) step() {
 		q = min(max(f.guess, f.loEnd), f.hi-1)
 	}
 	f.steps++
-	f.r.firstLive(f.log, q, f.hi, func(h hit, _ bool, code int16) { f.judge(q, h, code) })
+	f.r.firstVisible(f.log, q, f.hi, func(h visibleBatch, _ bool, code int16) { f.narrow(q, h, code) })
 }
 
-func (f *search) judge(q int64, h hit, code int16) {
+func (f *offsetSearch) narrow(q int64, h visibleBatch, code int16) {
 	switch {
 	case code != 0:
 		f.cb(-1, code)
@@ -135,16 +136,16 @@ func (f *search) judge(q int64, h hit, code int16) {
 		f.hi = min(q, h.at.P)
 		f.guess = h.at.P - (h.at.V - f.v)
 	default:
-		f.chart.add(h.at.V, h.at.P)
-		f.lo = max(h.at.P, f.r.start) // DeleteRecords may have cut into the batch
+		f.index.add(h.at.V, h.at.P)
+		f.lo = max(h.at.P, f.r.start) // DeleteRecords may have moved the log start into the batch.
 		f.loEnd = h.at.PEnd
 		f.guess = h.at.P + (f.v - h.at.V)
 		end := h.head.ChainEnd()
 		switch {
 		case f.v < end:
-			f.hi = f.loEnd // it contains v
+			f.hi = f.loEnd // The batch contains v.
 		case f.v == end && h.head.VCount != 0:
-			f.lo = f.loEnd // what comes next begins at v or above
+			f.lo = f.loEnd // The next batch begins at v or above.
 			f.hi = f.loEnd
 		}
 	}

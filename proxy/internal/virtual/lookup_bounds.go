@@ -11,12 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Handlers work through a request's partitions one after the other. A consumer that connects names hundreds of them, and
-// would wait for several round trips for each. So the handlers first ask for what most of them need, all at once.
+// Handlers work through a request's partitions one after the other. A consumer that has just connected requests hundreds of partitions, and
+// would wait for several round trips for each. So the handlers first request the data that most partitions need, for all partitions at
+// once.
 
-// survey finds the log start and end (the bounds) for all readers of one client request, with two ListOffsets. A reader that it leaves
-// unbounded asks by itself later, and then learns the reason. Each reader must call stillSurveyed when its turn comes.
-func survey(readers []*reader, done func()) {
+// prefetchBounds gets the log start and end for all log readers of one client request, with two ListOffsets requests. A reader that gets no
+// bounds later sends its own requests, and then gets the error. Each reader must call dropStaleBounds before it uses the bounds.
+func prefetchBounds(readers []*logReader, done func()) {
 	if len(readers) < 2 {
 		done()
 		return
@@ -25,56 +26,58 @@ func survey(readers []*reader, done func()) {
 	x := readers[0].x
 	isolation := readers[0].isolation
 	_, hi, ok := x.UpstreamVersion(protocol.KeyListOffsets)
-	if !ok || hi < 1 || muted(x) {
+	if !ok || hi < 1 || isThrottled(x) {
 		done()
 		return
 	}
 	under := map[partkey.Key]*ledger.Partition{}
-	readers = slices.DeleteFunc(readers, func(r *reader) bool {
-		if _, twice := under[r.key]; twice || r.isolation != isolation { // a broker refuses a partition that is named twice
+	readers = slices.DeleteFunc(readers, func(r *logReader) bool {
+		if _, twice := under[r.key]; twice || r.isolation != isolation { // A broker refuses a partition that is listed twice.
 			return true
 		}
 		under[r.key] = h.view.Partition(r.key.Topic, r.key.Partition)
 		return false
 	})
-	var starts listed
-	listAll(readers, hi, protocol.TimestampEarliest, func(l listed) { starts = l })
-	listAll(readers, hi, protocol.TimestampLatest, func(ends listed) {
+	var starts listedOffsets
+	listAll(readers, hi, protocol.TimestampEarliest, func(l listedOffsets) { starts = l })
+	listAll(readers, hi, protocol.TimestampLatest, func(ends listedOffsets) {
 		for _, r := range readers {
 			if start, end, p := starts[r.key], ends[r.key], under[r.key]; start != nil && end != nil && p != nil {
 				r.start = start.Offset
-				r.end = frozen(p, end.Offset)
+				r.end = limitToVisible(p, end.Offset)
 				r.leader = end.LeaderEpoch
 				r.bounded = true
 				r.private = nil
-				r.surveyed = p
+				r.prefetchedUnder = p
 			}
 		}
 		done()
 	})
 }
 
-// stillSurveyed drops the bounds from a survey if the partition's ledger entry has changed since, because they may be outdated.
-func (r *reader) stillSurveyed(now *ledger.Partition) {
-	if was := r.surveyed; was != nil && (was.Record != now.Record || was.Log != now.Log) {
+// dropStaleBounds drops the bounds from prefetchBounds if the partition's ledger entry has changed since, because they may be outdated.
+func (r *logReader) dropStaleBounds(now *ledger.Partition) {
+	if was := r.prefetchedUnder; was != nil && (was.Record != now.Record || was.Log != now.Log) {
 		s := nativeSpan(now.Log)
-		// The bounds still hold if the change is the failover that a switch had prepared, and the log has not grown before it. After a
-		// switch, hundreds of those land during one request, and asking again for each would be slow.
-		r.bounded = r.bounded && was.Prepared() && r.endsAt(s, now.Log)
+		// The bounds are still valid if the change is the failover that a switch had prepared, and the log did not grow before the
+		// failover. After a switch, hundreds of partitions fail over during one request, and requesting the bounds again for each would be
+		// slow.
+		r.bounded = r.bounded && was.Prepared() && r.failedOverAtEnd(s, now.Log)
 	}
-	r.surveyed = nil
+	r.prefetchedUnder = nil
 }
 
-// endsAt reports whether a failover has happened just where the reader saw the log end, and under the same leader. s is the stretch of
-// l that clients write since the failover, or nil without one.
-func (r *reader) endsAt(s *epoch.Span, l *epoch.Log) bool {
+// failedOverAtEnd reports whether the partition has failed over exactly at the log end that r has read, and under the same leader. s is the
+// range of l that clients have written since the failover, or nil without a failover.
+func (r *logReader) failedOverAtEnd(s *epoch.Span, l *epoch.Log) bool {
 	return s != nil && s.PStart == r.end && l.NativeEpoch() == r.leader
 }
 
-// listed holds the answers to ListOffsets that have no error.
-type listed map[partkey.Key]*kmsg.ListOffsetsResponseTopicPartition
+// listedOffsets holds the successful results of a ListOffsets response, by partition. It is used to get the log starts or ends of many
+// partitions at once.
+type listedOffsets map[partkey.Key]*kmsg.ListOffsetsResponseTopicPartition
 
-func listAll(readers []*reader, version int16, timestamp int64, cb func(listed)) {
+func listAll(readers []*logReader, version int16, timestamp int64, cb func(listedOffsets)) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.Version = min(version, firstLocalOffsets)
 	req.ReplicaID = -1
@@ -89,8 +92,8 @@ func listAll(readers []*reader, version int16, timestamp int64, cb func(listed))
 		part.Timestamp = timestamp
 		t.Partitions = append(t.Partitions, part)
 	}
-	ask(readers[0].x, req, func(resp *kmsg.ListOffsetsResponse) {
-		found := listed{}
+	sendRequest(readers[0].x, req, func(resp *kmsg.ListOffsetsResponse) {
+		found := listedOffsets{}
 		for _, t := range resp.Topics {
 			for i := range t.Partitions {
 				if a := &t.Partitions[i]; a.ErrorCode == 0 {
@@ -102,11 +105,12 @@ func listAll(readers []*reader, version int16, timestamp int64, cb func(listed))
 	})
 }
 
-// stillSound repeats a check that was made for all partitions together, if it is no longer recent.
-func (r *reader) stillSound(c *nativeCheck, now *ledger.Partition, cb func(code int16)) {
+// recheckNative returns the error of c, an earlier check for lost records that covered all partitions together. If c succeeded but is no
+// longer recent, recheckNative repeats the check.
+func (r *logReader) recheckNative(c *nativeCheck, now *ledger.Partition, cb func(code int16)) {
 	if c.code != 0 {
 		cb(c.code)
 		return
 	}
-	r.sound(now, false, cb)
+	r.checkNative(now, false, cb)
 }

@@ -28,7 +28,7 @@ func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
 		h := proxytest.NewHistory(t, b.Broker.Part("m", p))
 		h.Append(int(p)+1, 0)
 		h.Foreign(3)
-		addEpochQuestion(epochs, "m", kmsg.OffsetForLeaderEpochRequestTopicPartition{
+		addEpochPartition(epochs, "m", kmsg.OffsetForLeaderEpochRequestTopicPartition{
 			Partition:          p,
 			CurrentLeaderEpoch: -1,
 			LeaderEpoch:        h.Log.Chain.Newest(),
@@ -75,12 +75,12 @@ func TestASurveyOutlastsOnlyAStopAtItsEnd(t *testing.T) {
 		b, h := chainBench(t)
 		was := b.View.Partition("m", 0)
 		was.Command = &ledger.Command{By: ledger.PreparedOrigin(1, false)}
-		r := &reader{bounded: true, surveyed: was, end: h.Part.End(), leader: h.Part.Epoch}
+		r := &logReader{bounded: true, prefetchedUnder: was, end: h.Part.End(), leader: h.Part.Epoch}
 		if appended > 0 {
 			h.Append(appended, 0)
 		}
 		h.StopBare(0, 0)
-		r.stillSurveyed(b.Mirror("m", 0, h.Log))
+		r.dropStaleBounds(b.Mirror("m", 0, h.Log))
 		require.Equal(t, appended == 0, r.bounded)
 	}
 }

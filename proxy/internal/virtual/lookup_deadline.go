@@ -2,22 +2,22 @@ package virtual
 
 import "time"
 
-// lookupTime keeps a request with thousands of partitions within its client's timeout. A client that times out closes
-// the connection and sends the same request again, so it would never get an answer. Once the time is used up, the
-// remaining partitions get retryLater instead, and the client asks again for only those.
+// lookupBudget is the time that one client request has left for looking up offsets in the broker's log. It keeps a request with thousands
+// of partitions within the client's timeout. A client that times out closes the connection and sends the same request again, so it would
+// never get a response. Once the time is used up, the remaining partitions get a retriable error, and the client requests only those again.
 //
-// Look-ups that end in retryLater are not counted. Otherwise a few partitions that can't be served, such as those that
-// wait for remote storage, would keep all later ones from their turn.
-type lookupTime struct {
+// Look-ups that end in retryLater are not counted. Otherwise a few partitions that can't be served, such as those that wait for remote
+// storage, would starve all later partitions.
+type lookupBudget struct {
 	now  func() time.Time
 	left time.Duration
 }
 
 // fetchLookupTime leaves half of a client's timeout for the read that follows the look-ups.
-const fetchLookupTime = lookupPatience / 2
+const fetchLookupTime = maxLookupWait / 2
 
-// run runs one partition's look-up, which leaves its error in code. If no time is left, run sets code itself.
-func (t *lookupTime) run(code *int16, lookup func(done func()), done func()) {
+// run runs one partition's look-up, which stores its error in code. If no time is left, run skips the look-up and sets code to retryLater.
+func (t *lookupBudget) run(code *int16, lookup func(done func()), done func()) {
 	if t.left <= 0 {
 		*code = retryLater
 		done()

@@ -56,7 +56,7 @@ func epochEnds(b *bench, partitions []int32) (out []offsetOrError) {
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	q.Version = 4
 	for _, p := range partitions {
-		addEpochQuestion(q, "m", kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, LeaderEpoch: 3})
+		addEpochPartition(q, "m", kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, LeaderEpoch: 3})
 	}
 	for _, a := range respond[*kmsg.OffsetForLeaderEpochResponse](b, q).Topics[0].Partitions {
 		out = append(out, offsetOrError{a.Partition, a.ErrorCode, a.EndOffset})

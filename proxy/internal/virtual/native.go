@@ -12,13 +12,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The open native span of a STOPPED partition holds the records that clients have written since the failover. It begins at VStart in
-// clients' (virtual) offsets, and at PStart in the broker's (physical) ones. Within it, the offsets differ by a constant, and leader
-// epochs by the span's Bump. So the proxy only shifts the broker's responses. This is right as long as the span is sound, which means
-// that the broker still has everything below its start. After an unclean election, new records could take the offsets of lost ones (H4,
-// F5). The span is sound while the broker says that the epoch of the batch before it ends at or after its start.
+// The open native span of a STOPPED partition is the range of the log that clients have written since the failover. It begins at VStart in
+// the offsets that clients see (virtual), and at PStart in the broker's offsets (physical). Within the span, the two kinds of offset differ
+// by a constant, and leader epochs differ by the span's Bump. So the proxy only has to shift the numbers in the broker's responses.
+//
+// This is correct only while the broker still has the whole log below the span. After an unclean election, new records could get the
+// offsets of lost records (H4, F5). So the proxy checks with OffsetForLeaderEpoch that the epoch of the batch before the span ends at or
+// after the span's start.
 
-// nativeSpan returns the open span if it is native, or nil.
+// nativeSpan returns the range of the log that clients are writing since a failover, or nil if the log's newest span is mirrored.
 func nativeSpan(l *epoch.Log) *epoch.Span {
 	if s := l.Open(); s != nil && s.Kind == epoch.Native {
 		return s
@@ -26,34 +28,35 @@ func nativeSpan(l *epoch.Log) *epoch.Span {
 	return nil
 }
 
-// soundFor is how long a connection trusts that a span is sound. A leader loses its log's tail only if it goes down,
-// which ends its connections, or if it follows another leader, which takes longer than this.
-const soundFor = time.Second
+// nativeCheckTTL is how long a connection relies on a successful check for lost records. A leader can lose the end of its log in only two
+// ways. It goes down, which closes its connections, or it follows another leader, which takes longer than this time.
+const nativeCheckTTL = time.Second
 
-// recent reports whether less than soundFor has passed since at.
-func recent(at, now time.Time) bool { return now.Sub(at) < soundFor && now.Sub(at) >= 0 }
+// recent reports whether less than nativeCheckTTL has passed since at.
+func recent(at, now time.Time) bool { return now.Sub(at) < nativeCheckTTL && now.Sub(at) >= 0 }
 
-// roundTripWorth is about how many partitions a broker checks in the time that one more request would take.
-const roundTripWorth = 32
+// partitionsPerRoundTrip is about how many partitions a broker checks in the time that one more request would take.
+const partitionsPerRoundTrip = 32
 
-// checkRate counts the checks that a connection has needed since a recent time.
+// checkRate counts how often one connection has recently had to check a failed-over partition for lost records. The proxy uses the count to
+// decide when checking all partitions of a topic at once is cheaper.
 type checkRate struct {
 	since time.Time
 	n     int32
 }
 
-// neighbours returns the other partitions of a topic if it pays to check them too. Some producers send one partition in
-// each request. Without this, each of their requests to a large topic would wait for a check.
+// neighbours returns checks for the other partitions of a topic, if the connection needs checks so often that adding them is cheaper. Some
+// producers send one partition in each request. Without the added checks, each of their requests to a large topic would wait for a check.
 func (h *Handlers) neighbours(x Exchange, k partkey.Key, now time.Time) (out []*nativeCheck) {
 	r := &x.State().checks
 	if !recent(r.since, now) {
 		*r = checkRate{since: now}
 	}
 	r.n++
-	if h.view.Partition(k.Topic, r.n*roundTripWorth) != nil {
+	if h.view.Partition(k.Topic, r.n*partitionsPerRoundTrip) != nil {
 		return nil
 	}
-	for i := range r.n * roundTripWorth {
+	for i := range r.n * partitionsPerRoundTrip {
 		p := h.view.Partition(k.Topic, i)
 		if p == nil {
 			break
@@ -65,28 +68,29 @@ func (h *Handlers) neighbours(x Exchange, k partkey.Key, now time.Time) (out []*
 	return out
 }
 
-// nativeCheck is one partition for sound to check. Afterwards, code is 0 or says why its native span can't be served
-// now.
+// nativeCheck is the input and result of a check that the broker has not lost records of a failed-over partition from before the failover.
+// After such a loss, the proxy's offset translation would be wrong. code is 0 if the check passed, and otherwise the error for the client.
 type nativeCheck struct {
 	key  partkey.Key
 	log  *ledger.Partition
 	code int16
 }
 
-// sound checks in one request that the native spans of parts are sound. It skips recently checked ones unless anew is
-// set. A log needs no check if its open span is not native or begins at physical offset 0.
-func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func()) {
+// checkNative checks, in one request, that the broker has lost no records from before the failover in any of the given partitions. It skips
+// recently checked partitions unless anew is set. A partition needs no check if it has not failed over, or if clients' writes begin at the
+// broker's offset 0.
+func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done func()) {
 	now := h.now()
-	q, ok := epochQuestions(x)
+	q, ok := newEpochRequest(x)
 	asked := map[partkey.Key][]*nativeCheck{} // a client may name a partition twice
 	add := func(c *nativeCheck) {
 		c.code = 0
 		s := nativeSpan(c.log.Log)
 		switch {
 		case s == nil || s.PStart == 0:
-			return // The partition is not failed over, or nothing lies below its native span that could be lost.
-		case !anew && recent(x.State().cursor(c.key, c.log).sound, now):
-			return // The broker has just confirmed the span on this connection, so another round trip is not worth it.
+			return // The partition has not failed over, or the broker had no records before the failover that could be lost.
+		case !anew && recent(x.State().cursor(c.key, c.log).nativeCheckedAt, now):
+			return // The check has just passed on this connection, so another round trip is not worth it.
 		}
 
 		c.code = kerr.UnknownServerError.Code
@@ -98,7 +102,7 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 		p.Partition = c.key.Partition
 		p.CurrentLeaderEpoch = -1
 		p.LeaderEpoch = s.PEpoch
-		addEpochQuestion(q, c.key.Topic, p)
+		addEpochPartition(q, c.key.Topic, p)
 	}
 	for _, c := range parts {
 		add(c)
@@ -113,7 +117,7 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 			add(c)
 		}
 	}
-	if !ok || muted(x) {
+	if !ok || isThrottled(x) {
 		code := retryLater
 		if !ok {
 			code = kerr.UnsupportedVersion.Code
@@ -126,12 +130,12 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 		done()
 		return
 	}
-	ask(x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
+	sendRequest(x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
 		for i := range r.Topics {
 			for j := range r.Topics[i].Partitions {
 				a := &r.Topics[i].Partitions[j]
 				for _, c := range asked[partkey.Of(r.Topics[i].Topic, a.Partition)] {
-					h.judgeSound(x, c, a, now)
+					h.applyNativeCheck(x, c, a, now)
 				}
 			}
 		}
@@ -139,23 +143,23 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 	})
 }
 
-// judgeSound sets c.code from the end of the epoch that anchors the native span.
-func (h *Handlers) judgeSound(x Exchange, c *nativeCheck, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, now time.Time) {
+// applyNativeCheck sets c.code from the broker's end offset for the leader epoch that precedes the records written since the failover.
+func (h *Handlers) applyNativeCheck(x Exchange, c *nativeCheck, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, now time.Time) {
 	switch s := nativeSpan(c.log.Log); {
 	case a.ErrorCode != 0:
 		c.code = a.ErrorCode
-	case a.EndOffset < s.PStart: // or -1: the epoch is not known any more
+	case a.EndOffset < s.PStart: // This includes -1, which means that the broker no longer knows the epoch.
 		c.code = retryLater
-		if h.count.Unsound != nil {
-			h.count.Unsound(c.key.Topic, c.key.Partition)
+		if h.count.NativeLost != nil {
+			h.count.NativeLost(c.key.Topic, c.key.Partition)
 		}
 	default:
 		c.code = 0
-		x.State().cursor(c.key, c.log).sound = now
+		x.State().cursor(c.key, c.log).nativeCheckedAt = now
 	}
 }
 
-func addEpochQuestion(q *kmsg.OffsetForLeaderEpochRequest, topic string, p kmsg.OffsetForLeaderEpochRequestTopicPartition) {
+func addEpochPartition(q *kmsg.OffsetForLeaderEpochRequest, topic string, p kmsg.OffsetForLeaderEpochRequestTopicPartition) {
 	n := len(q.Topics)
 	if n == 0 || q.Topics[n-1].Topic != topic {
 		t := kmsg.NewOffsetForLeaderEpochRequestTopic()
@@ -166,45 +170,46 @@ func addEpochQuestion(q *kmsg.OffsetForLeaderEpochRequest, topic string, p kmsg.
 	q.Topics[n-1].Partitions = append(q.Topics[n-1].Partitions, p)
 }
 
-// sound calls Handlers.sound for the reader's partition.
-func (r *reader) sound(p *ledger.Partition, anew bool, cb func(code int16)) {
+// checkNative calls [Handlers.checkNative] for the reader's partition.
+func (r *logReader) checkNative(p *ledger.Partition, anew bool, cb func(code int16)) {
 	c := &nativeCheck{key: r.key, log: p}
-	r.h.sound(r.x, anew, []*nativeCheck{c}, func() { cb(c.code) })
+	r.h.checkNative(r.x, anew, []*nativeCheck{c}, func() { cb(c.code) })
 }
 
-// nativeTail finds the ends of an open native span by shifting the broker's.
-func (r *reader) nativeTail(p *ledger.Partition, s *epoch.Span, hw int64, cb func(e ends, code int16)) {
+// nativeEnds finds the client-visible ends of a failed-over partition by shifting the broker's high watermark.
+func (r *logReader) nativeEnds(p *ledger.Partition, s *epoch.Span, hw int64, cb func(e logEnds, code int16)) {
 	if hw < s.PStart { // records were lost, or a new leader does not know its high watermark yet
-		cb(ends{}, retryLater)
+		cb(logEnds{}, retryLater)
 		return
 	}
-	r.sound(p, false, func(code int16) {
+	r.checkNative(p, false, func(code int16) {
 		v := hw - s.PStart + s.VStart
-		cb(ends{v, v, v}, code)
+		cb(logEnds{v, v, v}, code)
 	})
 }
 
-// asksBroker reports whether leader epoch e belongs to the open native span, so that only the broker knows its end.
-func asksBroker(l *epoch.Log, e int32) bool {
+// isNativeEpoch reports whether leader epoch e belongs to the records written since the failover. The end offset of such an epoch must come
+// from the broker.
+func isNativeEpoch(l *epoch.Log, e int32) bool {
 	s := nativeSpan(l)
 	return s != nil && e >= l.Chain.Newest() && e >= s.Bump
 }
 
-// joined translates the broker's end of an epoch in the open native span. The result is what the ledger's chain, joined
-// with the broker's, would answer. (-1, -1) stays unchanged.
-func joined(l *epoch.Log, s *epoch.Span, e int32, end int64) (int32, int64) {
+// translateEpochEnd translates the broker's OffsetForLeaderEpoch result for a failed-over partition to the epoch and offset that clients
+// see. The result is as if the broker's leader epoch history were appended to the ledger's. (-1, -1) stays unchanged.
+func translateEpochEnd(l *epoch.Log, s *epoch.Span, e int32, end int64) (int32, int64) {
 	if end < 0 {
 		return -1, -1
 	}
 	e += s.Bump
-	if e < l.Chain.Newest() { // an epoch from before the span ends no later than the span's start
+	if e < l.Chain.Newest() { // An epoch from before the failover ends no later than where clients' writes begin.
 		return l.Chain.Newest(), s.VStart
 	}
 	return e, max(end, s.PStart) - s.PStart + s.VStart
 }
 
-// endOffset asks the broker where epoch e of the open native span ends.
-func (r *reader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32, end int64, code int16)) {
+// endOffset requests from the broker the end offset of leader epoch e, which belongs to the records written since the failover.
+func (r *logReader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32, end int64, code int16)) {
 	s := nativeSpan(p.Log)
 	_, hi, ok := r.x.UpstreamVersion(protocol.KeyOffsetForLeaderEpoch)
 	if !ok {
@@ -218,8 +223,8 @@ func (r *reader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32, en
 	part.Partition = r.key.Partition
 	part.CurrentLeaderEpoch = -1
 	part.LeaderEpoch = e - s.Bump
-	addEpochQuestion(q, r.key.Topic, part)
-	ask(r.x, q, func(resp *kmsg.OffsetForLeaderEpochResponse) {
+	addEpochPartition(q, r.key.Topic, part)
+	sendRequest(r.x, q, func(resp *kmsg.OffsetForLeaderEpochResponse) {
 		for _, t := range resp.Topics {
 			for _, a := range t.Partitions {
 				if t.Topic != r.key.Topic || a.Partition != r.key.Partition {
@@ -229,7 +234,7 @@ func (r *reader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32, en
 					cb(-1, -1, a.ErrorCode)
 					return
 				}
-				at, end := joined(p.Log, s, answeredEpoch(q.Version, &a, e-s.Bump), a.EndOffset)
+				at, end := translateEpochEnd(p.Log, s, responseEpoch(q.Version, &a, e-s.Bump), a.EndOffset)
 				cb(at, end, 0)
 				return
 			}
@@ -238,17 +243,18 @@ func (r *reader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32, en
 	})
 }
 
-// answeredEpoch returns the epoch whose end a holds. Version 0 does not name it.
-func answeredEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, asked int32) int32 {
+// responseEpoch returns the leader epoch to which the end offset in the broker's result belongs. Version 0 has no such field, so the result
+// is then the requested epoch.
+func responseEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, asked int32) int32 {
 	if version == 0 {
 		return asked
 	}
 	return a.LeaderEpoch
 }
 
-// nativeEpoch returns the epoch that ListOffsets shows for physical offset p, which is virtual offset v. pe is the broker's epoch
-// there, or -1 if it has told none. In the open native span, the result is pe plus Bump. Elsewhere it comes from the chain, the
-// ledger's list of the log's epochs.
+// nativeEpoch returns the leader epoch that ListOffsets reports for the broker's offset p, which clients see as offset v. pe is the
+// broker's epoch at p, or -1 if unknown. For records written since the failover, the result is pe plus Bump. For other records, it comes
+// from the ledger's leader epoch history.
 func nativeEpoch(l *epoch.Log, p, v int64, pe int32) int32 {
 	s := nativeSpan(l)
 	inNativeSpan := s != nil && p >= s.PStart && v >= s.VStart
@@ -258,8 +264,8 @@ func nativeEpoch(l *epoch.Log, p, v int64, pe int32) int32 {
 	return l.Chain.At(v)
 }
 
-// nativeOffset returns the virtual offset of a physical one in a native span. It returns false if clients don't see a record of theirs
-// at that offset. A failback closes a native span, and sets PEnd to the end of its visible batches.
+// nativeOffset translates the broker's offset of a record that a client wrote after a failover to the offset that clients see. It returns
+// false if the record is mirrored or hidden.
 func nativeOffset(p *ledger.Partition, at int64) (int64, bool) {
 	i := p.Log.SpanAtP(at)
 	if i < 0 || p.Log.Spans[i].Kind != epoch.Native {
@@ -269,15 +275,16 @@ func nativeOffset(p *ledger.Partition, at int64) (int64, bool) {
 	v := at - s.PStart + s.VStart
 	switch {
 	case s.PEnd >= 0 && at >= s.PEnd:
-		return -1, false // The record lies at or above that end, so it is hidden.
+		return -1, false // The record is hidden, because a failback has ended the span's visible batches at PEnd.
 	case i+1 < len(p.Log.Spans) && v >= p.Log.Spans[i+1].VStart:
-		return -1, false // The next span has taken over that virtual offset, so the record was cut.
+		return -1, false // The next span uses that client-visible offset, so the record was truncated.
 	}
 	return v, true
 }
 
-// epochQuestions returns an empty OffsetForLeaderEpoch of a consumer, and whether the broker offers that API.
-func epochQuestions(x Exchange) (*kmsg.OffsetForLeaderEpochRequest, bool) {
+// newEpochRequest returns an empty OffsetForLeaderEpoch request as a consumer would send it, and reports whether the broker supports that
+// API.
+func newEpochRequest(x Exchange) (*kmsg.OffsetForLeaderEpochRequest, bool) {
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	_, hi, ok := x.UpstreamVersion(q.Key())
 	q.Version = min(hi, 4)

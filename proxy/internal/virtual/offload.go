@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// workers run jobs that would block an event loop, namely decompression for look-ups by time and for renumbered
-// batches. At most size jobs run at once, and the others wait in order.
-type workers struct {
+// workerPool is a pool of goroutines for jobs that would block an event loop. The jobs decompress batches, for look-ups by timestamp and to
+// restore the source's offsets. At most size jobs run at once, and the other jobs wait in order.
+type workerPool struct {
 	mu      sync.Mutex
 	size    int
 	running int
@@ -16,10 +16,10 @@ type workers struct {
 	wg      sync.WaitGroup
 }
 
-func newWorkers(size int) *workers { return &workers{size: max(size, 1)} }
+func newWorkerPool(size int) *workerPool { return &workerPool{size: max(size, 1)} }
 
 // do runs job on a worker.
-func (w *workers) do(job func()) {
+func (w *workerPool) do(job func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.queue = append(w.queue, job)
@@ -29,7 +29,7 @@ func (w *workers) do(job func()) {
 	}
 }
 
-func (w *workers) drain() {
+func (w *workerPool) drain() {
 	for {
 		w.mu.Lock()
 		if len(w.queue) == 0 {
@@ -46,15 +46,14 @@ func (w *workers) drain() {
 }
 
 // wait returns when no job is left.
-func (w *workers) wait() { w.wg.Wait() }
+func (w *workerPool) wait() { w.wg.Wait() }
 
-// offloadPoll is how often the loop looks for a worker's result when the
-// exchange can't be woken.
+// offloadPoll is how often the event loop polls for a worker's result if the exchange is not a Poster.
 const offloadPoll = time.Millisecond
 
-// offload runs work on a worker and then done on the exchange's loop. work must not use the exchange, or any buffer
-// that it shares.
-func (w *workers) offload(x Exchange, work, done func()) {
+// offload runs work on a worker goroutine, and then done on the exchange's event loop. work must not use the exchange or any of the
+// exchange's buffers.
+func (w *workerPool) offload(x Exchange, work, done func()) {
 	if p, ok := x.(Poster); ok {
 		w.do(func() {
 			work()
@@ -67,13 +66,13 @@ func (w *workers) offload(x Exchange, work, done func()) {
 		work()
 		ready.Store(true)
 	})
-	var look func()
-	look = func() {
+	var poll func()
+	poll = func() {
 		if ready.Load() {
 			done()
 			return
 		}
-		x.After(offloadPoll, look)
+		x.After(offloadPoll, poll)
 	}
-	x.After(offloadPoll, look)
+	x.After(offloadPoll, poll)
 }

@@ -14,25 +14,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// retryLater is the error for a mirror topic while the proxy has no certain answer (H10). It makes all clients refresh
-// their metadata and retry, in Fetch, ListOffsets, OffsetForLeaderEpoch and Produce. A Java Fetch does not expect
-// LEADER_NOT_AVAILABLE, and BROKER_NOT_AVAILABLE is fatal.
+// retryLater is the error for a mirror topic while the proxy can't be sure of the correct response (H10). It makes all clients refresh
+// their metadata and retry, in Fetch, ListOffsets, OffsetForLeaderEpoch and Produce. Other codes don't work: the Java client doesn't expect
+// LEADER_NOT_AVAILABLE in a Fetch, and BROKER_NOT_AVAILABLE is fatal.
 var retryLater = kerr.NotLeaderForPartition.Code
 
 // Sizes of look-up reads.
 const (
-	probeBytes     int32 = 1        // one batch: a broker always returns the first whole
+	probeBytes     int32 = 1        // reads one batch, because a broker always returns the first batch whole
 	scanBytes      int32 = 64 << 10 // first read of a scan
-	maxScanBytes   int32 = 1 << 20  // what a scan's reads grow to
+	maxScanBytes   int32 = 1 << 20  // the largest read of a scan
 	maxLookupBytes int64 = 32 << 20 // after reading this much, an exchange tells the client to retry
 )
 
-// ask sends a request upstream as the client and decodes the answer. When that
-// fails the connection is closed, and cb is not called. The answer's buffer is
-// given back when cb returns: records in it (Fetch, ShareFetch) must be used up
-// or copied by then; kmsg copies everything else.
-func ask[R kmsg.Response](x Exchange, req kmsg.Request, cb func(R)) {
-	x.Ask(req, func(body []byte, err error) {
+// sendRequest sends a request to the broker on the client's connection, and passes the decoded response to cb. If that fails, the
+// connection is closed, and cb is not called. The response's buffer is released when cb returns. So cb must consume or copy the records of
+// a Fetch or ShareFetch; kmsg copies everything else.
+func sendRequest[R kmsg.Response](x Exchange, req kmsg.Request, cb func(R)) {
+	x.Send(req, func(body []byte, err error) {
 		if err != nil {
 			if !errors.Is(err, ErrExchangeOver) {
 				x.Close(FaultBrokerEOF, err)
@@ -49,43 +48,42 @@ func ask[R kmsg.Response](x Exchange, req kmsg.Request, cb func(R)) {
 	})
 }
 
-// reader reads one mirror partition's physical log for one exchange: on the
-// client's own connection, so that the broker authorises every read as the
-// client's.
-type reader struct {
-	h     *Handlers
-	x     Exchange
-	key   partkey.Key
-	spent *int64 // bytes of batches read by the exchange so far
+// logReader reads one mirror partition's log from the broker, to look up offsets for one client request. It uses the client's own
+// connection, so the broker applies the client's ACLs to every read.
+type logReader struct {
+	h         *Handlers
+	x         Exchange
+	key       partkey.Key
+	bytesRead *int64 // bytes of batches read by the exchange so far
 	// isolation decides whether bounds takes the high watermark or the last stable offset as the end.
 	isolation int8
 
-	start, end int64 // physical log start and high watermark, once bounded
-	leader     int32 // the physical leader epoch at that time; -1 from an old broker
-	bounded    bool
-	surveyed   *ledger.Partition // the ledger at the time of a survey, until stillSurveyed
-	// private takes the atlas's place while the bounds are a follower's, so that
-	// a lagging log misleads no other reader.
-	private *chart
+	start, end      int64 // the broker's log start and high watermark; valid if bounded is set
+	leader          int32 // the broker's leader epoch when the bounds were read; -1 from an old broker
+	bounded         bool
+	prefetchedUnder *ledger.Partition // the partition's ledger state when prefetchBounds ran; cleared by dropStaleBounds
+	// private replaces the shared index while the bounds come from a follower, so that the follower's lagging log can't mislead other
+	// readers.
+	private *partitionIndex
 	// optional is set if the caller can do without the result. No read then waits for remote storage.
 	optional bool
 
-	denied bool // tail has done without the log, which the client may not read
+	denied bool // findEnds had to use the ledger's checkpoint, because the client may not read the log
 }
 
-// chart returns the cache for the log that r reads.
-func (r *reader) chart(p *ledger.Partition) *chart {
+// index returns the cache of look-ups for the log that r reads.
+func (r *logReader) index(p *ledger.Partition) *partitionIndex {
 	if !r.bounded {
-		return r.h.atlas.chart(r.key, p)
+		return r.h.indexes.get(r.key, p)
 	}
 	if r.private != nil {
 		return r.private
 	}
-	return r.h.atlas.chartUnder(r.key, p, r.leader)
+	return r.h.indexes.getForLeader(r.key, p, r.leader)
 }
 
-// bounds asks for the physical log start and high watermark, unless r has them already.
-func (r *reader) bounds(cb func(code int16)) {
+// bounds requests the broker's log start and high watermark, unless r has them already.
+func (r *logReader) bounds(cb func(code int16)) {
 	if r.bounded {
 		cb(0)
 		return
@@ -101,20 +99,19 @@ func (r *reader) bounds(cb func(code int16)) {
 		}
 		r.leader = pe
 		r.private = nil
-		r.end = frozen(r.h.view.Partition(r.key.Topic, r.key.Partition), p)
+		r.end = limitToVisible(r.h.view.Partition(r.key.Topic, r.key.Partition), p)
 		r.bounded = code == 0
 		cb(code)
 	})
 }
 
-// listOffset asks the broker for one physical offset and its leader epoch (-1: it
-// does not say).
-func (r *reader) listOffset(timestamp int64, cb func(p int64, pe int32, code int16)) {
+// listOffset requests one offset and its leader epoch from the broker. The epoch is -1 if the broker doesn't report it.
+func (r *logReader) listOffset(timestamp int64, cb func(p int64, pe int32, code int16)) {
 	r.listOffsetAs(-1, timestamp, cb)
 }
 
-func (r *reader) listOffsetAs(replica int32, timestamp int64, cb func(p int64, pe int32, code int16)) {
-	if muted(r.x) {
+func (r *logReader) listOffsetAs(replica int32, timestamp int64, cb func(p int64, pe int32, code int16)) {
+	if isThrottled(r.x) {
 		cb(-1, -1, retryLater)
 		return
 	}
@@ -131,7 +128,7 @@ func (r *reader) listOffsetAs(replica int32, timestamp int64, cb func(p int64, p
 	part.Partition = r.key.Partition
 	part.Timestamp = timestamp
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: r.key.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{part}}}
-	ask(r.x, req, func(resp *kmsg.ListOffsetsResponse) {
+	sendRequest(r.x, req, func(resp *kmsg.ListOffsetsResponse) {
 		for _, t := range resp.Topics {
 			for _, a := range t.Partitions {
 				if t.Topic == r.key.Topic && a.Partition == r.key.Partition {
@@ -144,28 +141,30 @@ func (r *reader) listOffsetAs(replica int32, timestamp int64, cb func(p int64, p
 	})
 }
 
-// scanEnd says how a scan ended. It failed if code is not 0, and the visitor ended it if stopped is set. Otherwise it
-// reached its limit or the high watermark.
+// scanEnd is the result of a scan over the batches of a broker's log: the offset at which the scan ended, and the reason. The scan failed
+// if code is not 0, and the caller's callback ended it if stopped is set. Otherwise the scan reached its limit or the high watermark.
 type scanEnd struct {
-	next    int64 // physical offset behind the last batch visited
+	next    int64 // the broker's offset after the last batch visited
 	code    int16
 	stopped bool
 }
 
-// scan calls visit for the batches of [from, to) in physical order, until visit returns false. It includes a batch that
-// contains from, and skips the dead ends of closed spans. The first read asks for first bytes, and later reads grow.
-func (r *reader) scan(l *epoch.Log, from, to int64, first int32, visit func(protocol.Batch, epoch.Batch) bool, done func(scanEnd)) {
-	p := jump(l, from)
+// scan calls visit for each batch in the range [from, to) of the broker's offsets, in order, until visit returns false. It includes a batch
+// that contains from, and skips the hidden batches at the end of closed spans. The parameter first is the size of the first read in bytes,
+// and later reads grow.
+func (r *logReader) scan(l *epoch.Log, from, to int64, first int32, visit func(protocol.Batch, epoch.Batch) bool, done func(scanEnd)) {
+	p := skipHiddenTail(l, from)
 	if p >= to {
 		done(scanEnd{next: p})
 		return
 	}
-	r.read(p, first, func(c chunk) {
+	r.read(p, first, func(c readResult) {
 		if c.code != 0 && r.private != nil {
-			c.code = retryLater // only the leader can say that an offset is out of range
+			c.code = retryLater // These bounds are a follower's, and only the leader can decide that an offset is out of range.
 		}
 		if c.code == kerr.OffsetOutOfRange.Code && r.bounded {
-			c.code = retryLater // retention has passed the bounds, which says nothing about the client's offset
+			// Retention has deleted records since the bounds were read. That doesn't mean that the client's offset is out of range.
+			c.code = retryLater
 		}
 		if c.code != 0 {
 			done(scanEnd{next: p, code: c.code})
@@ -192,12 +191,12 @@ func (r *reader) scan(l *epoch.Log, from, to int64, first int32, visit func(prot
 				done(scanEnd{next: at, stopped: true})
 				return
 			}
-			if j := jump(l, at); j > at {
+			if j := skipHiddenTail(l, at); j > at {
 				at = j
-				break // what follows in this chunk is dead
+				break // The next batches in this response are hidden.
 			}
 		}
-		if at == p { // nothing there: the high watermark, or a batch that can't be read
+		if at == p { // The read made no progress: it is at the high watermark, or at a batch that can't be read.
 			done(scanEnd{next: p})
 			return
 		}

@@ -12,107 +12,106 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A look-up takes a read without records for the end of the log. But brokers
-// also answer without records when the client is over its quota (KIP-219), when
-// a read from remote storage is late or over its quota (KIP-405), and when they
-// refer the client to another replica (KIP-392). This file tells these apart, as
-// logread.Fetch does for Lockstep's own connections.
+// A look-up treats a Fetch response without records as the end of the log. But brokers also return no records in three other cases: the
+// client is over its quota (KIP-219), a read from remote storage is slow or over its quota (KIP-405), or the broker refers the client to
+// another replica (KIP-392). This file distinguishes these cases, as logread.Fetch does for Lockstep's own connections.
 
 const (
-	// lookupPatience is how long the look-ups of one request wait for a broker in
-	// all. It stays below the 10 s that franz-go allows a request.
-	lookupPatience = 8 * time.Second
-	// firstRemoteWait is the wait of the first repeated read; it doubles. Older
-	// brokers give a remote read only the request's own wait.
+	// maxLookupWait is the total time that the look-ups of one request may wait for a broker. It stays below the 10 s that franz-go allows
+	// a request.
+	maxLookupWait = 8 * time.Second
+	// firstRemoteWait is the maximum wait of the first repeated read, and doubles with each further read. A wait is needed because older
+	// brokers give a read from remote storage only the request's own wait.
 	firstRemoteWait = 250 * time.Millisecond
 
 	lastFetchByName     = 12
-	lastFetchFromLeader = 10 // later versions ask the broker's replica selector
-	firstLocalOffsets   = 8  // ListOffsets knows TimestampEarliestLocal from here on
+	lastFetchFromLeader = 10 // the last Fetch version for which the broker never refers to another replica
+	firstLocalOffsets   = 8  // the first ListOffsets version with TimestampEarliestLocal
 )
 
-// patience is how long the running exchange may still wait for its look-ups.
-type patience struct {
-	until    time.Time // zero: it has not waited yet
+// waitBudget tracks how long the current client request may still wait for a broker that throttles the proxy's look-ups or reads from
+// remote storage. It keeps the request within the client's timeout.
+type waitBudget struct {
+	until    time.Time // the deadline, or zero if the request has not waited yet
 	throttle int32     // a throttle time (ms) that was too long to wait for; the client gets it
 }
 
 // mayWait reports whether the exchange has time for a wait of d.
-func (r *reader) mayWait(d time.Duration) bool {
-	w := &r.x.State().patience
+func (r *logReader) mayWait(d time.Duration) bool {
+	w := &r.x.State().waitBudget
 	now := r.h.now()
 	if w.until.IsZero() {
-		w.until = now.Add(lookupPatience)
-		r.x.OnEnd(func() { *w = patience{} })
+		w.until = now.Add(maxLookupWait)
+		r.x.OnEnd(func() { *w = waitBudget{} })
 	}
 	return !now.Add(d).After(w.until)
 }
 
-// muted reports whether the broker ignores this connection for longer than the
-// exchange can wait, so that nothing more should be asked.
-func muted(x Exchange) bool { return x.State().patience.throttle > 0 }
+// isThrottled reports whether the broker throttles this connection for longer than the exchange can wait. No further requests should then
+// be sent to the broker.
+func isThrottled(x Exchange) bool { return x.State().waitBudget.throttle > 0 }
 
-// chunk is one answer; its records live until the callback returns.
-type chunk struct {
+// readResult is one partition's result of a Fetch that the proxy has sent to look up an offset. Its records are valid only until the
+// callback returns.
+type readResult struct {
 	code    int16
 	records []byte
-	start   int64 // physical log start
+	start   int64 // the broker's log start
 	hw      int64
 }
 
-// physicalRead is one Fetch of a look-up.
+// physicalRead holds the parameters of one Fetch that the proxy sends to the broker to look up an offset. Its offset is the broker's own.
 type physicalRead struct {
 	from     int64
 	maxBytes int32
 	wait     time.Duration
-	version  int16 // the highest to use
+	version  int16 // the highest Fetch version to use
 }
 
-// read fetches from physical offset p, up to maxBytes but one batch at least.
-// It reads uncommitted transactions too, because stamps decide what is live. A
-// chunk without records and without a code means that the log has no more.
-func (r *reader) read(p int64, maxBytes int32, cb func(chunk)) {
-	r.insist(physicalRead{from: p, maxBytes: max(maxBytes, 1), version: lastFetchByName}, cb)
+// read fetches up to maxBytes, but at least one batch, from the broker's offset p. It uses read_uncommitted, because the batch headers and
+// the ledger decide which batches are visible. A result without records and without an error means that the log has no more records.
+func (r *logReader) read(p int64, maxBytes int32, cb func(readResult)) {
+	r.readWithRetry(physicalRead{from: p, maxBytes: max(maxBytes, 1), version: lastFetchByName}, cb)
 }
 
-// insist repeats q while the broker holds records back.
-func (r *reader) insist(q physicalRead, cb func(chunk)) {
+// readWithRetry repeats q while the broker has records at the offset but doesn't return them.
+func (r *logReader) readWithRetry(q physicalRead, cb func(readResult)) {
 	due := r.h.now().Add(q.wait)
-	r.fetch(q, func(c chunk) {
+	r.fetch(q, func(c readResult) {
 		if c.code != 0 || len(c.records) > 0 || q.from >= c.hw {
 			cb(c)
 			return
 		}
-		r.withheld(q, c.hw, func(held bool, code int16) {
+		r.hasUnreturnedRecords(q, c.hw, func(exist bool, code int16) {
 			pause := max(due.Sub(r.h.now()), 0)
-			q.wait = backoff.After(q.wait, firstRemoteWait, math.MaxInt64) // mayWait limits it
+			q.wait = backoff.After(q.wait, firstRemoteWait, math.MaxInt64) // mayWait limits the wait.
 			switch {
-			case code != 0 || !held:
-				cb(chunk{code: code, hw: c.hw})
+			case code != 0 || !exist:
+				cb(readResult{code: code, hw: c.hw})
 			case r.optional || !r.mayWait(pause+q.wait):
-				cb(chunk{code: retryLater})
+				cb(readResult{code: retryLater})
 			default:
-				r.x.After(pause, func() { r.insist(q, cb) })
+				r.x.After(pause, func() { r.readWithRetry(q, cb) })
 			}
 		})
 	})
 }
 
-// withheld finds out whether the log has records in [q.from, hw) although q
-// brought none. A cleaner before Kafka 4 may remove a log's last batches. Then
-// the last offset is empty too, and q.from lies in the local log.
-func (r *reader) withheld(q physicalRead, hw int64, cb func(held bool, code int16)) {
+// hasUnreturnedRecords finds out whether the log has records in [q.from, hw) although q returned none. The range can really be empty,
+// because the log cleaner before Kafka 4 may remove a log's last batches. In that case, a read of the last offset is empty too, and q.from
+// is not in remote storage.
+func (r *logReader) hasUnreturnedRecords(q physicalRead, hw int64, cb func(exist bool, code int16)) {
 	probe := func() {
-		r.fetch(physicalRead{from: hw - 1, maxBytes: probeBytes, version: lastFetchByName}, func(last chunk) {
+		r.fetch(physicalRead{from: hw - 1, maxBytes: probeBytes, version: lastFetchByName}, func(last readResult) {
 			cb(len(last.records) > 0, last.code)
 		})
 	}
 	switch _, hi, _ := r.x.UpstreamVersion(protocol.KeyListOffsets); {
-	case q.wait > 0: // the first read has found that out
+	case q.wait > 0: // This is a repeated read, so the records were already found to exist.
 		cb(true, 0)
 	case hi < firstLocalOffsets:
 		probe()
-	default: // before the probe, which would use up the quota of remote reads
+	default: // Check the local log start first, because the probe would use up the quota for remote reads.
 		r.listOffset(protocol.TimestampEarliestLocal, func(local int64, _ int32, code int16) {
 			if code != 0 || q.from < local {
 				cb(true, code)
@@ -123,17 +122,17 @@ func (r *reader) withheld(q physicalRead, hw int64, cb func(held bool, code int1
 	}
 }
 
-// fetch sends q, and sends it again after a throttled answer or a referral.
-func (r *reader) fetch(q physicalRead, cb func(chunk)) {
+// fetch sends q to the broker. It sends q again after a throttled response or a referral to another replica.
+func (r *logReader) fetch(q physicalRead, cb func(readResult)) {
 	lo, hi, ok := r.x.UpstreamVersion(protocol.KeyFetch)
 	version := min(hi, q.version)
 	if !ok || version < max(lo, 4) {
 		r.x.Log().Error("the broker speaks no Fetch version that can be used for look-ups", "topic", r.key.Topic, "min", lo, "max", hi)
-		cb(chunk{code: kerr.UnsupportedVersion.Code})
+		cb(readResult{code: kerr.UnsupportedVersion.Code})
 		return
 	}
-	if *r.spent > maxLookupBytes || muted(r.x) {
-		cb(chunk{code: retryLater})
+	if *r.bytesRead > maxLookupBytes || isThrottled(r.x) {
+		cb(readResult{code: retryLater})
 		return
 	}
 	req := kmsg.NewPtrFetchRequest()
@@ -150,15 +149,15 @@ func (r *reader) fetch(q physicalRead, cb func(chunk)) {
 	part.FetchOffset = q.from
 	part.PartitionMaxBytes = q.maxBytes
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: r.key.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
-	ask(r.x, req, func(resp *kmsg.FetchResponse) {
+	sendRequest(r.x, req, func(resp *kmsg.FetchResponse) {
 		switch a := r.partitionOf(resp); {
 		case resp.ErrorCode != 0:
-			cb(chunk{code: resp.ErrorCode})
+			cb(readResult{code: resp.ErrorCode})
 		case a == nil:
-			wait := max(kconn.ThrottleOf(resp), heldPause)
+			wait := max(kconn.ThrottleOf(resp), blockedPause)
 			if !r.mayWait(wait) {
-				r.x.State().patience.throttle = max(resp.ThrottleMillis, 0)
-				cb(chunk{code: retryLater})
+				r.x.State().waitBudget.throttle = max(resp.ThrottleMillis, 0)
+				cb(readResult{code: retryLater})
 				return
 			}
 			r.x.After(wait, func() { r.fetch(q, cb) })
@@ -166,14 +165,14 @@ func (r *reader) fetch(q physicalRead, cb func(chunk)) {
 			q.version = lastFetchFromLeader
 			r.fetch(q, cb)
 		default:
-			*r.spent += int64(len(a.RecordBatches))
-			cb(chunk{code: a.ErrorCode, records: a.RecordBatches, start: a.LogStartOffset, hw: a.HighWatermark})
+			*r.bytesRead += int64(len(a.RecordBatches))
+			cb(readResult{code: a.ErrorCode, records: a.RecordBatches, start: a.LogStartOffset, hw: a.HighWatermark})
 		}
 	})
 }
 
 // partitionOf returns the reader's partition in resp, or nil.
-func (r *reader) partitionOf(resp *kmsg.FetchResponse) *kmsg.FetchResponseTopicPartition {
+func (r *logReader) partitionOf(resp *kmsg.FetchResponse) *kmsg.FetchResponseTopicPartition {
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
 			if t.Topic == r.key.Topic && t.Partitions[i].Partition == r.key.Partition {

@@ -5,19 +5,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// epochBatch is a batch's header as package epoch wants it.
+// epochBatch is an alias of epoch.Batch, the parsed header of a record batch from which package epoch decides whether the batch is visible.
 type epochBatch = epoch.Batch
 
-// findRecord returns the virtual offset and timestamp of the first record at or above virtual offset least that want
-// accepts, or (-1, -1). want gets the physical offset delta and the timestamp in ms. Only workers may call findRecord,
-// because it decompresses.
-func findRecord(b protocol.Batch, h hit, least int64, want func(delta, timestamp int64) bool) (v, timestamp int64, err error) {
+// findRecord returns the client-visible offset and the timestamp of the batch's first record that is at or above offset least and for which
+// want returns true. It returns (-1, -1) if there is none. want gets the record's stored offset delta and its timestamp in ms. Only worker
+// goroutines may call findRecord, because it decompresses the batch.
+func findRecord(b protocol.Batch, h visibleBatch, least int64, want func(delta, timestamp int64) bool) (v, timestamp int64, err error) {
 	offset, err := virtualOffsets(b, h)
 	if err != nil {
 		return -1, -1, err
 	}
 	v, timestamp = -1, -1
-	n := 0 // place of the record among those of the batch
+	n := 0 // the record's index in the batch
 	err = protocol.NewRecoder(protocol.DefaultMaxOut).Records(b, func(r protocol.RecordView) bool {
 		at := offset(n, r)
 		t := b.Timestamp(r)
@@ -31,9 +31,9 @@ func findRecord(b protocol.Batch, h hit, least int64, want func(delta, timestamp
 	return v, timestamp, err
 }
 
-// virtualOffsets returns a function that gives the virtual offset of r, the n-th record of a live batch. A renumbered
-// record carries its true offset inside.
-func virtualOffsets(b protocol.Batch, h hit) (func(n int, r protocol.RecordView) int64, error) {
+// virtualOffsets returns a function that gives the client-visible offset of r, the n-th record of a visible batch. If the mirror has
+// renumbered the batch, each record contains its source offset.
+func virtualOffsets(b protocol.Batch, h visibleBatch) (func(n int, r protocol.RecordView) int64, error) {
 	if h.head.Flags&epoch.FlagRenumbered == 0 {
 		return func(_ int, r protocol.RecordView) int64 { return h.at.V + int64(r.OffsetDelta) }, nil
 	}

@@ -16,38 +16,40 @@ const (
 	maxRefusals  = 100
 )
 
-// refusalLog says why writes are refused. Some clients, such as franz-go, show only
-// the error code's standard text and drop the message. Its zero value is ready.
+// refusalLog is a rate-limited logger for the reasons why the proxy refuses clients' writes. It is needed because some clients, such as
+// franz-go, drop the error message and show only the code's standard text. The zero value is ready for use.
 type refusalLog struct {
-	mu    sync.Mutex
-	since time.Time
-	said  map[refusedWrite]bool
+	mu     sync.Mutex
+	since  time.Time
+	logged map[refusedWrite]bool
 }
 
+// refusedWrite identifies a refused write by topic, client id and error code. It is the key with which refusalLog avoids logging the same
+// refusal repeatedly.
 type refusedWrite struct {
 	topic, client string
 	code          int16
 }
 
-func (l *refusalLog) say(x Exchange, now time.Time, k partkey.Key, code int16, why string) {
+func (l *refusalLog) log(x Exchange, now time.Time, k partkey.Key, code int16, why string) {
 	id := x.Header().ClientID
 	r := refusedWrite{k.Topic, string(id[:min(len(id), 256)]), code}
-	if l.first(r, now) {
+	if l.shouldLog(r, now) {
 		x.Log().Warn("a client's write was refused", "topic", k.Topic, "partition", k.Partition, "client_id", r.client,
 			"error", kerr.TypedErrorForCode(code).Message, "why", why)
 	}
 }
 
-func (l *refusalLog) first(r refusedWrite, now time.Time) bool {
+func (l *refusalLog) shouldLog(r refusedWrite, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.said == nil || now.Sub(l.since) >= refusalEvery {
+	if l.logged == nil || now.Sub(l.since) >= refusalEvery {
 		l.since = now
-		l.said = map[refusedWrite]bool{}
+		l.logged = map[refusedWrite]bool{}
 	}
-	if l.said[r] || len(l.said) >= maxRefusals {
+	if l.logged[r] || len(l.logged) >= maxRefusals {
 		return false
 	}
-	l.said[r] = true
+	l.logged[r] = true
 	return true
 }

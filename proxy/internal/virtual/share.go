@@ -13,66 +13,72 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The broker keeps a share group's start, locks and delivery counts (KIP-932), in physical offsets. The proxy shows each
-// delivery at its virtual offsets, maps the member's acknowledgements back, and acknowledges hidden records itself (M12).
+// The broker keeps a share group's start offset, locks and delivery counts (KIP-932) in its own offsets. The proxy translates each delivery
+// to the offsets that clients see, translates the member's acknowledgements back, and acknowledges hidden records itself (M12).
 //
-// So a member has two share sessions, one with the proxy and one with the broker. Both end with the connection, as they
-// do on a plain cluster. The broker's has more requests, and lacks the partitions that can't be served for now.
+// So a member has two share sessions, one with the proxy and one with the broker. Both end with the connection, as on a plain cluster. The
+// broker's session gets additional requests from the proxy, and omits the partitions that can't be served for now.
 
-// shareMember names a share session.
+// shareMember identifies a member of a share group by group id and member id. It is the key of a connection's share sessions.
 type shareMember struct{ group, member string }
 
-// shareKey names a partition by the brokers' topic id.
+// shareKey identifies a partition within a share session, by the brokers' topic id and the partition number.
 type shareKey struct {
 	id        [16]byte
 	partition int32
 }
 
-// sharePart is a partition of a share session.
+// sharePart is the proxy's state for one partition of a share session. It tracks whether the partition is being fetched, and which of its
+// records the member has locked.
 type sharePart struct {
 	shareKey
-	shown    [16]byte // the topic id that the client uses
-	topic    string   // empty unless it is a mirror topic
-	maxBytes int32    // as version 0 has it
-	wanted   bool     // the client's session has it
-	fetched  bool     // the broker's session has it
-	held     held
-	parked   []parked
-	surplus  *surplus  // nil unless an answer had no room for some records
-	withheld *withheld // nil unless a gate has kept records from the member
+	clientTopicID [16]byte // the topic id that the client uses
+	topic         string   // the topic's name if it is a mirror topic, otherwise empty
+	maxBytes      int32    // PartitionMaxBytes, which only version 0 has
+	wanted        bool     // the partition is in the client's session
+	fetched       bool     // the partition is in the broker's session
+	unacked       unackedOffsets
+	parked        []parkedRange
+	surplus       *surplusRecords  // nil unless some records didn't fit into a response
+	withheld      *withheldRecords // nil unless the zero-loss hold has withheld records from the member
 }
 
 func (p *sharePart) key() partkey.Key { return partkey.Of(p.topic, p.partition) }
 
+// shareSession is the proxy's state for one member's share session (KIP-932) on one connection. It links the client's session with the
+// proxy to the corresponding session with the broker.
 type shareSession struct {
-	parts map[shareKey]*sharePart
-	own   int64 // how many requests the proxy has added
+	parts         map[shareKey]*sharePart
+	extraRequests int64 // the number of requests that the proxy has added to the broker's session
 }
 
-// brokerEpoch returns the epoch of the broker's session that stands for the client's. After the highest epoch comes 1.
+// brokerEpoch translates the client's session epoch to the epoch of the broker's session. After the highest epoch comes 1.
 func (s *shareSession) brokerEpoch(client int32) int32 {
 	if client <= sessionEpochInitial {
 		return client
 	}
-	return int32((int64(client)-1+s.own)%math.MaxInt32) + 1
+	return int32((int64(client)-1+s.extraRequests)%math.MaxInt32) + 1
 }
 
-// plain reports whether the session's requests can pass as they are.
-func (s *shareSession) plain() bool {
+// canForward reports whether the session's requests can be forwarded to the broker unchanged.
+func (s *shareSession) canForward() bool {
 	for _, p := range s.parts {
 		if p.topic != "" {
 			return false
 		}
 	}
-	return s.own == 0
+	return s.extraRequests == 0
 }
 
-// tidy forgets the partitions that nothing refers to any more.
-func (s *shareSession) tidy() {
-	maps.DeleteFunc(s.parts, func(_ shareKey, p *sharePart) bool { return !p.wanted && !p.fetched && len(p.held)+len(p.parked) == 0 })
+// dropUnusedParts removes the partitions that are in neither the client's nor the broker's session, and have no locked records.
+func (s *shareSession) dropUnusedParts() {
+	maps.DeleteFunc(s.parts, func(_ shareKey, p *sharePart) bool {
+		return !p.wanted && !p.fetched && len(p.unacked)+len(p.parked) == 0
+	})
 }
 
-// shareCall is a ShareFetch or a ShareAcknowledge.
+// shareCall holds the state that a client's ShareFetch and ShareAcknowledge requests have in common while the proxy serves them: the
+// member, its share session, and the acknowledgements to translate.
 type shareCall struct {
 	h       *Handlers
 	x       Exchange
@@ -80,45 +86,46 @@ type shareCall struct {
 	group   *string
 	member  *string
 	epoch   int32
-	s       *shareSession // nil if the connection has none for this member
+	s       *shareSession // nil if the connection has no session for this member
 	acks    map[*sharePart]*shareAcks
 }
 
-// shareAcks is what a client says about one partition.
+// shareAcks holds a share group member's acknowledgements for one partition in one request, both as the client sent them and translated to
+// the broker's offsets.
 type shareAcks struct {
 	given, physical []acknowledgement
-	code            int16 // the proxy's or the broker's
+	code            int16 // the error from the proxy or from the broker
 }
 
 func (h *Handlers) newShareCall(x Exchange, req kmsg.Request, group, member *string, epoch int32) *shareCall {
 	c := &shareCall{h: h, x: x, request: req, group: group, member: member, epoch: epoch, acks: map[*sharePart]*shareAcks{}}
-	c.s = x.State().shares[c.who()]
+	c.s = x.State().shares[c.memberKey()]
 	if epoch == sessionEpochFinal {
 		c.end()
 	}
 	return c
 }
 
-func (c *shareCall) who() (m shareMember) {
+func (c *shareCall) memberKey() (m shareMember) {
 	if c.group != nil && c.member != nil {
 		m = shareMember{*c.group, *c.member}
 	}
 	return m
 }
 
-func (c *shareCall) end() { delete(c.x.State().shares, c.who()) }
+func (c *shareCall) end() { delete(c.x.State().shares, c.memberKey()) }
 
-// begin starts a session. The member keeps what it holds, because the broker leaves it its locks.
+// begin opens a share session. The member's unacknowledged offsets are kept, because the broker also keeps the member's locks.
 func (c *shareCall) begin() {
 	st := c.x.State()
 	if c.s == nil {
 		if st.shares == nil || len(st.shares) >= maxSessionsPerConn {
-			st.shares = map[shareMember]*shareSession{} // the earlier members must begin anew
+			st.shares = map[shareMember]*shareSession{} // The members of the dropped sessions must open new sessions.
 		}
 		c.s = &shareSession{parts: map[shareKey]*sharePart{}}
-		st.shares[c.who()] = c.s
+		st.shares[c.memberKey()] = c.s
 	}
-	c.s.own = 0
+	c.s.extraRequests = 0
 	for k, p := range c.s.parts {
 		p.wanted = false
 		p.fetched = false
@@ -126,18 +133,19 @@ func (c *shareCall) begin() {
 			delete(c.s.parts, k)
 		}
 	}
-	c.s.tidy()
+	c.s.dropUnusedParts()
 }
 
 // outdated reports whether a partition's topic has become a mirror topic, has ceased to be one, or has got another id.
 func (c *shareCall) outdated(p *sharePart) bool {
 	// Both names are empty for an ordinary topic. The session would translate offsets wrongly if it went on after a change.
-	topic, _ := c.h.mirrorTopic("", p.shown)
+	topic, _ := c.h.mirrorTopic("", p.clientTopicID)
 	if topic != p.topic {
 		return true // The topic has become a mirror topic, or has ceased to be one.
 	}
-	// Clients may know a mirror topic by the source's id (shown). Own gives the brokers' id for it, which is no longer the session's.
-	return topic != "" && (topicIDs{c.h}).Own(p.shown) != p.id
+	// Clients may use the source's id for a mirror topic. The partition is outdated if that id now maps to a different id at the brokers
+	// than the session has.
+	return topic != "" && (topicIDs{c.h}).Own(p.clientTopicID) != p.id
 }
 
 // valid reports whether the session may go on.
@@ -153,7 +161,7 @@ func (c *shareCall) valid() bool {
 	return true
 }
 
-// part returns a partition of the session, which it adds if it is new.
+// part returns a partition of the session, and adds the partition if it is new.
 func (c *shareCall) part(id [16]byte, partition int32) *sharePart {
 	k := shareKey{topicIDs{c.h}.Own(id), partition}
 	p := c.s.parts[k]
@@ -162,11 +170,11 @@ func (c *shareCall) part(id [16]byte, partition int32) *sharePart {
 		p.topic, _ = c.h.mirrorTopic("", id)
 		c.s.parts[k] = p
 	}
-	p.shown = id
+	p.clientTopicID = id
 	return p
 }
 
-// acknowledge takes in what the client says about a partition.
+// acknowledge stores the client's acknowledgements for a partition, and translates them to the broker's offsets.
 func (c *shareCall) acknowledge(p *sharePart, given []acknowledgement) {
 	if before := c.acks[p]; before != nil { // the request names the partition twice
 		before.physical = nil
@@ -176,21 +184,22 @@ func (c *shareCall) acknowledge(p *sharePart, given []acknowledgement) {
 	a := &shareAcks{given: given, physical: given}
 	c.acks[p] = a
 	if p.topic != "" {
-		a.physical, a.code = p.held.physical(given)
+		a.physical, a.code = p.unacked.translateAcks(given)
 	}
 }
 
-// settle forgets the records that the client is done with. It sends an acknowledgement again after a retriable error.
-func (c *shareCall) settle() {
+// forgetAcknowledged removes the acknowledged records from the member's unacknowledged offsets. After a retriable error it keeps the
+// records, because the client sends the acknowledgement again.
+func (c *shareCall) forgetAcknowledged() {
 	for p, a := range c.acks {
 		if p.topic != "" && len(a.physical) > 0 && !kerr.IsRetriable(kerr.ErrorForCode(a.code)) {
-			p.held.settle(a.given)
+			p.unacked.removeAcked(a.given)
 		}
 	}
 }
 
-// ownAcknowledge returns an empty ShareAcknowledge of the member.
-func (c *shareCall) ownAcknowledge(epoch int32) *kmsg.ShareAcknowledgeRequest {
+// newAcknowledge returns an empty ShareAcknowledge request for the proxy to send on the member's behalf.
+func (c *shareCall) newAcknowledge(epoch int32) *kmsg.ShareAcknowledgeRequest {
 	q := kmsg.NewPtrShareAcknowledgeRequest()
 	q.Version = c.request.GetVersion()
 	q.GroupID = c.group
@@ -202,12 +211,12 @@ func (c *shareCall) ownAcknowledge(epoch int32) *kmsg.ShareAcknowledgeRequest {
 	return q
 }
 
-// restart makes the client begin another session, in which it names its topics again. It ends the broker's first, which
+// restart makes the client open a new session, in which the client lists its topics again. restart first closes the broker's session, which
 // releases the member's records at once.
 func (c *shareCall) restart() {
 	c.end()
-	ask(c.x, c.ownAcknowledge(sessionEpochFinal), func(ended *kmsg.ShareAcknowledgeResponse) {
-		code := ended.ErrorCode // the member may lack the right to the group
+	sendRequest(c.x, c.newAcknowledge(sessionEpochFinal), func(ended *kmsg.ShareAcknowledgeResponse) {
+		code := ended.ErrorCode // The broker's error takes precedence, because the member may not be authorised for the group.
 		if code == 0 {
 			code = kerr.ShareSessionNotFound.Code
 		}
@@ -222,12 +231,15 @@ func (c *shareCall) restart() {
 	})
 }
 
-// shareLog returns the snapshot by which a partition's records are judged, or nil if the ledger is not known for sure. A
-// detach doesn't shut share groups out as it does others, because no member chooses an offset.
-func (h *Handlers) shareLog(p *sharePart) *ledger.Partition { return h.snapshot(p.key(), p.shown) }
+// shareLog returns the ledger state that decides which of a partition's records are visible, or nil if that state is not known for sure.
+// Unlike other consumers, share groups are still served after a detach, because their members never choose an offset.
+func (h *Handlers) shareLog(p *sharePart) *ledger.Partition {
+	return h.snapshot(p.key(), p.clientTopicID)
+}
 
-// inTopic returns the entry of a list of topics that has an id, which it adds if there is none.
-func inTopic[T any](topics *[]T, places map[[16]byte]int, id [16]byte, empty T) *T {
+// topicEntry returns the entry for the given topic id in topics. If there is no such entry, it appends empty. places maps topic ids to
+// indexes in topics.
+func topicEntry[T any](topics *[]T, places map[[16]byte]int, id [16]byte, empty T) *T {
 	i, ok := places[id]
 	if !ok {
 		i = len(*topics)
@@ -237,10 +249,10 @@ func inTopic[T any](topics *[]T, places map[[16]byte]int, id [16]byte, empty T) 
 	return &(*topics)[i]
 }
 
-// askShare sends a share request, and puts the proxy's addresses and leader epochs into the answer. The answer's records
-// stay valid until the exchange ends.
-func askShare[R kmsg.Response](c *shareCall, req kmsg.Request, cb func(R)) {
-	c.x.Ask(req, func(body []byte, err error) {
+// sendShareRequest sends a share request to the broker, and rewrites the addresses and leader epochs in the response to those that clients
+// see. The response's records stay valid until the exchange ends.
+func sendShareRequest[R kmsg.Response](c *shareCall, req kmsg.Request, cb func(R)) {
+	c.x.Send(req, func(body []byte, err error) {
 		if to := addresses(c.x); err == nil && to != nil {
 			body, err = protocol.RewriteAddresses(req.Key(), req.GetVersion(), body, to)
 		}

@@ -12,7 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 )
 
-// acknowledgement says what has become of a range of offsets. It has one type for all of them, or one for each.
+// acknowledgement is a share group member's acknowledgement of a range of offsets, such as accepting or releasing the records. It has one
+// acknowledge type for the whole range, or one type for each offset.
 type acknowledgement = kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch
 
 // These are the types of acknowledgement that the proxy must know (KIP-932, KIP-1222).
@@ -22,38 +23,41 @@ const (
 	ackRenew   int8 = 4
 )
 
-// maxHeldRuns is far more than a broker lets a member lock. Only a client that never acknowledges gets there.
-const maxHeldRuns = 20_000
+// maxUnackedRuns limits a member's unacknowledged offset ranges in one partition. It is far more than a broker lets a member lock, so only
+// a client that never acknowledges reaches it.
+const maxUnackedRuns = 20_000
 
-// held has the offsets that a member has got in one partition and not yet acknowledged. Its runs are disjoint, and
-// sorted by their virtual offsets. An acknowledgement is mapped by them and not by the ledger, because after a cut the
-// same virtual offset names another record, which the member has never seen.
-type held []translate.Run
+// unackedOffsets lists the offset ranges of one partition that a share group member has received and not yet acknowledged, each with the
+// broker's offsets. The proxy translates the member's acknowledgements with this list. It can't use the ledger, because after a truncation
+// the same offset refers to another record, which the member has never seen. The ranges are disjoint, and sorted by the offsets that
+// clients see.
+type unackedOffsets []translate.Run
 
-// overlap returns the range of the runs that have a virtual offset in [from, to).
-func (h held) overlap(from, to int64) (i, j int) {
+// overlap returns the indexes [i, j) of the runs that overlap the client-visible offsets [from, to).
+func (h unackedOffsets) overlap(from, to int64) (i, j int) {
 	i = sort.Search(len(h), func(i int) bool { return h[i].V+h[i].N > from })
 	return i, i + sort.Search(len(h)-i, func(j int) bool { return h[i+j].V >= to })
 }
 
-// clip returns the part of r that lies in the virtual offsets [from, to). It may have a length of 0 or less.
+// clip returns the part of r that lies in the client-visible offsets [from, to). The result may have a length of 0 or less.
 func clip(r translate.Run, from, to int64) translate.Run {
 	v := max(r.V, from)
 	return translate.Run{V: v, P: r.P + v - r.V, N: min(r.V+r.N, to) - v}
 }
 
-// add notes a delivery. It fails if the member holds another record under one of the offsets, or too many.
-func (h *held) add(r translate.Run) bool {
+// add remembers a delivered range. It returns false if the member already has a different record at one of the offsets, or has too many
+// unacknowledged ranges.
+func (h *unackedOffsets) add(r translate.Run) bool {
 	i, j := h.overlap(r.V, r.V+r.N)
-	if len(*h) >= maxHeldRuns || slices.ContainsFunc((*h)[i:j], func(o translate.Run) bool { return o.P-o.V != r.P-r.V }) {
+	if len(*h) >= maxUnackedRuns || slices.ContainsFunc((*h)[i:j], func(o translate.Run) bool { return o.P-o.V != r.P-r.V }) {
 		return false
 	}
 	h.replace(r.V, r.V+r.N, r)
 	return true
 }
 
-// replace forgets the virtual offsets [from, to), and puts runs in their place.
-func (h *held) replace(from, to int64, runs ...translate.Run) {
+// replace removes the client-visible offsets [from, to), and inserts runs in their place.
+func (h *unackedOffsets) replace(from, to int64, runs ...translate.Run) {
 	i, j := h.overlap(from, to)
 	if i < j {
 		if before := clip((*h)[i], 0, from); before.N > 0 {
@@ -66,7 +70,7 @@ func (h *held) replace(from, to int64, runs ...translate.Run) {
 	*h = slices.Replace(*h, i, j, runs...)
 }
 
-// typesOf returns the types of the offsets [from, to), which lie within a.
+// typesOf returns the acknowledge types of the offsets [from, to), which must lie within the acknowledged range.
 func typesOf(a acknowledgement, from, to int64) []int8 {
 	if len(a.AcknowledgeTypes) == 1 && from < to {
 		return a.AcknowledgeTypes
@@ -76,8 +80,8 @@ func typesOf(a acknowledgement, from, to int64) []int8 {
 	return a.AcknowledgeTypes[from-a.FirstOffset : to-a.FirstOffset]
 }
 
-// physical returns a client's acknowledgements in the broker's offsets. Like a broker, it takes all or none.
-func (h held) physical(acks []acknowledgement) (out []acknowledgement, code int16) {
+// translateAcks translates a client's acknowledgements to the broker's offsets. Like a broker, it rejects all of them if one is invalid.
+func (h unackedOffsets) translateAcks(acks []acknowledgement) (out []acknowledgement, code int16) {
 	last := int64(-1)
 	for _, a := range acks {
 		n := int64(len(a.AcknowledgeTypes))
@@ -91,30 +95,31 @@ func (h held) physical(acks []acknowledgement) (out []acknowledgement, code int1
 		}
 
 		last = a.LastOffset
-		claims := func(from, to int64) bool {
+		acksRecord := func(from, to int64) bool {
 			return slices.ContainsFunc(typesOf(a, from, to), func(t int8) bool { return t != ackGap })
 		}
 		at := a.FirstOffset
 		i, j := h.overlap(at, last+1)
 		for _, r := range h[i:j] {
 			r = clip(r, at, last+1)
-			if claims(at, r.V) {
+			if acksRecord(at, r.V) {
 				return nil, kerr.InvalidRecordState.Code
 			}
 			at = r.V + r.N
 			out = append(out, acknowledgement{FirstOffset: r.P, LastOffset: r.P + r.N - 1, AcknowledgeTypes: typesOf(a, r.V, at)})
 		}
-		if claims(at, last+1) {
+		if acksRecord(at, last+1) {
 			return nil, kerr.InvalidRecordState.Code
 		}
 	}
-	// After a cut, a member may hold a lower virtual offset at a higher physical one.
+	// Sorting is needed because, after a truncation, a lower client-visible offset may map to a higher broker offset.
 	slices.SortFunc(out, func(a, b acknowledgement) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 	return out, 0
 }
 
-// settle forgets the offsets of acknowledgements that physical has taken. A record whose lock was renewed stays held.
-func (h *held) settle(acks []acknowledgement) {
+// removeAcked removes the offsets of acknowledgements that translateAcks has accepted. An offset whose lock was only renewed stays in the
+// list.
+func (h *unackedOffsets) removeAcked(acks []acknowledgement) {
 	for _, a := range acks {
 		if !slices.Contains(a.AcknowledgeTypes, ackRenew) {
 			h.replace(a.FirstOffset, a.LastOffset+1)

@@ -398,7 +398,7 @@ func TestM12ShareSessionWhenTopicsMove(t *testing.T) {
 	require.False(t, passes())
 
 	r := kmsg.ShareFetchResponse{Version: 2, Topics: []kmsg.ShareFetchResponseTopic{{TopicID: m.id}}}
-	_, err := b.h.Response(protocol.KeyShareFetch, 2, r.AppendTo(nil))
+	_, err := b.h.RewriteResponse(protocol.KeyShareFetch, 2, r.AppendTo(nil))
 	require.ErrorIs(t, err, ErrTopicsMoved, "the answer to a request that has passed before")
 
 	m.id = b.ID("z", 3)
@@ -410,7 +410,7 @@ func TestM12ShareSessionWhenTopicsMove(t *testing.T) {
 }
 
 func TestShareSessionEpochsWrap(t *testing.T) {
-	s := shareSession{own: 3}
+	s := shareSession{extraRequests: 3}
 	require.EqualValues(t, []int32{-1, 0, 4, math.MaxInt32, 1, 3}, []int32{
 		s.brokerEpoch(-1), s.brokerEpoch(0), s.brokerEpoch(1), s.brokerEpoch(math.MaxInt32 - 3),
 		s.brokerEpoch(math.MaxInt32 - 2), s.brokerEpoch(math.MaxInt32),
@@ -420,7 +420,7 @@ func TestShareSessionEpochsWrap(t *testing.T) {
 // Whatever a client sends, held agrees with a map from each virtual offset to its physical one.
 func TestHeldOffsets(t *testing.T) {
 	histories.Check(t, func(rt *rapid.T) {
-		var h held
+		var h unackedOffsets
 		model := map[int64]int64{}
 		for range rapid.IntRange(1, 30).Draw(rt, "steps") {
 			v, n := rapid.Int64Range(0, 30).Draw(rt, "v"), rapid.Int64Range(1, 6).Draw(rt, "n")
@@ -449,7 +449,7 @@ func TestHeldOffsets(t *testing.T) {
 					valid = false
 				}
 			}
-			out, code := h.physical([]acknowledgement{a})
+			out, code := h.translateAcks([]acknowledgement{a})
 			require.Equal(rt, valid, code == 0)
 			if !valid {
 				continue
@@ -460,7 +460,7 @@ func TestHeldOffsets(t *testing.T) {
 				}
 			}
 			require.Equal(rt, want, got)
-			h.settle([]acknowledgement{a})
+			h.removeAcked([]acknowledgement{a})
 			for at := v; at < v+n; at++ {
 				if a.AcknowledgeTypes[int(at-v)%count] != ackRenew {
 					delete(model, at)
@@ -530,10 +530,10 @@ func TestShareGroupOffsets(t *testing.T) {
 	}
 
 	log.err = kerr.LeaderNotAvailable
-	require.Equal(t, describedStart{StartOffset: -1, LeaderEpoch: -1, Lag: -1, ErrorCode: groupWaits}, describe("m", 8, 12))
+	require.Equal(t, describedStart{StartOffset: -1, LeaderEpoch: -1, Lag: -1, ErrorCode: groupRetryLater}, describe("m", 8, 12))
 	sent, r := alter(4)
 	require.Empty(t, sent)
-	require.Equal(t, groupWaits, r.ErrorCode)
+	require.Equal(t, groupRetryLater, r.ErrorCode)
 	admin.May = 0
 	sent, r = alter(4)
 	require.Equal(t, []int64{4}, sent, "only the other topic")

@@ -7,22 +7,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A mirrored partition ends where its source does, although the markers and aborted records there are not copied (H11).
+// Clients see the source's end offset for a mirrored partition, even if the source's log ends in markers or aborted records, which are not
+// copied (H11).
 
-// sourceEnd returns the end of a mirrored log's last record, and the end offset that the mirror has reached on the source. Both are -1
-// if that is not known. It goes by the checkpoint, the ledger entry with the mirror's progress, even on the instance that mirrors the
-// partition, because all instances and any later failover know that. hw is the broker's high watermark, and reached an offset up to
-// which the caller has seen the log's records.
+// sourceEnd returns the end of a mirrored log's last record, and the offset that the mirror has reached on the source. Both are -1 if
+// unknown. hw is the broker's high watermark, and reached is an offset up to which the caller has seen the log's records.
+//
+// The result comes from the checkpoint, the ledger entry with the mirror's progress. The mirroring instance has newer values in memory, but
+// doesn't use them, because other instances and a later failover have only the checkpoint.
 func sourceEnd(p *ledger.Partition, hw, reached int64) (lastRecord, end int64) {
 	switch cp := p.Checkpoint; {
 	case cp == nil || p.Record == nil:
-		// No checkpoint tells how far the mirror has come.
+		// The ledger has no entry with the mirror's progress.
 	case cp.P > hw:
-		// The checkpoint's end at the broker (P) is above the high watermark. A reader that was sent to the end would skip records.
+		// The checkpoint's end in the broker's offsets (P) is above the high watermark. A consumer that was advanced to that end would skip
+		// records.
 	case p.Record.Shadow != nil || p.Log.Open().Kind != epoch.Mirrored:
-		// The log that clients see doesn't follow the source now. A new copy (Shadow) is being built to replace it, or it has failed
-		// over.
-	case cp.V <= reached && cp.Stands(p.Record): // a new generation must not lower the end until its first checkpoint (H31)
+		// The log that clients see doesn't follow the source now. Either the mirror is building a new copy (Shadow) to replace it, or the
+		// partition has failed over.
+	case cp.V <= reached && cp.Stands(p.Record):
+		// When the mirror opens a new span, the end must not fall while that span has no checkpoint yet (H31).
 		return cp.V, cp.Position
 	case checkpointOf(p) != nil:
 		return cp.V, positionOf(p.Log, cp)
@@ -30,25 +34,27 @@ func sourceEnd(p *ledger.Partition, hw, reached int64) (lastRecord, end int64) {
 	return -1, -1
 }
 
-// behindLastRecord returns the end that lies ahead of a reader which has had all records, or -1.
-func (p *fetchPart) behindLastRecord(hw int64) int64 {
+// endAfterLastRecord returns the source's end offset if the consumer has received all records but has not reached that offset. Otherwise it
+// returns -1.
+func (p *fetchPart) endAfterLastRecord(hw int64) int64 {
 	if last, end := sourceEnd(p.log, hw, p.offset); last <= p.offset && p.offset < end && p.offset >= p.log.Log.Open().VStart {
 		return end
 	}
 	return -1
 }
 
-// overMarkers returns the batch that takes such a reader to the end. It is a marker, as on the source.
-func (p *fetchPart) overMarkers(c *cursor, out pick, end int64) protocol.Batch {
-	p.outcome = outAnswer
-	c.advance(mark{p.offset, p.p, p.chain})
-	c.advance(mark{end, out.next, out.chain})
+// endMarker returns a transaction marker that advances a consumer from the last record to the source's end offset. The source's log also
+// ends in a marker.
+func (p *fetchPart) endMarker(c *cursor, out batchSelection, end int64) protocol.Batch {
+	p.outcome = outRespond
+	c.advance(readPosition{p.offset, p.p, p.chain})
+	c.advance(readPosition{end, out.next, out.chain})
 	return protocol.MarkerBatch(end-1, p.log.Log.Chain.At(end-1))
 }
 
-// told returns the ends that the source may have told a wave's clients before their switch.
-func (h *Handlers) told(x Exchange, p *ledger.Partition) wavenote.End {
-	if f, ok := x.(Fronter); ok {
+// endsFromSource returns the end offsets that the source may have reported to a wave's clients before their switch.
+func (h *Handlers) endsFromSource(x Exchange, p *ledger.Partition) wavenote.End {
+	if f, ok := x.(FrontNamer); ok {
 		return wavenote.Told(h.notes, f.Front(), p)
 	}
 	return wavenote.End{}

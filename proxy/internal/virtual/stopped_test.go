@@ -41,7 +41,7 @@ func TestH8DeadDuplicates(t *testing.T) {
 		return produceOne(b, proxytest.Idempotent(proxytest.Dense(t, 0, 1, 5), pid))
 	}
 	dups := 0
-	b.h.count.DeadDup = func(string, int32) { dups++ }
+	b.h.count.HiddenDuplicate = func(string, int32) { dups++ }
 	a := send(7, 16)
 	require.Zero(t, a.ErrorCode)
 	require.EqualValues(t, 13, a.BaseOffset, "a true duplicate in an older native part")
@@ -336,7 +336,7 @@ func TestH4TailLostBelowNativeSpan(t *testing.T) {
 	require.LessOrEqual(t, b.Broker.AskedFor(23), 2)
 
 	unsound := 0
-	b.h.count.Unsound = func(string, int32) { unsound++ }
+	b.h.count.NativeLost = func(string, int32) { unsound++ }
 	h.LoseOnly(6) // of 4 + 3 native, hidden and foreign batches and the last mirrored one
 	require.True(t, h.Lost)
 	end := h.Part.End()
@@ -346,7 +346,7 @@ func TestH4TailLostBelowNativeSpan(t *testing.T) {
 	require.Equal(t, retryLater, a.ErrorCode)
 	require.EqualValues(t, -1, a.BaseOffset)
 	// A second later it isn't even sent.
-	b.pass(2 * soundFor)
+	b.pass(2 * nativeCheckTTL)
 	before := h.Part.End()
 	require.Equal(t, retryLater, produceOne(b, proxytest.Dense(t, 0, 1, 5)).ErrorCode)
 	require.Equal(t, before, h.Part.End())
@@ -611,7 +611,7 @@ func TestOneCheckServesManyPartitions(t *testing.T) {
 	for p := int32(partitions - 1); p > 0; p-- {
 		require.Zero(t, write(p))
 	}
-	require.Equal(t, 1+partitions/roundTripWorth, b.Broker.AskedFor(23))
+	require.Equal(t, 1+partitions/partitionsPerRoundTrip, b.Broker.AskedFor(23))
 	require.Equal(t, retryLater, write(0), "a neighbour that has lost records stays refused")
 }
 
@@ -636,7 +636,7 @@ func TestProduceNamesAPartitionTwice(t *testing.T) {
 	h.Part.Lead(6)
 	h.LoseOnly(8)
 	require.True(t, h.Lost)
-	b.pass(2 * soundFor)
+	b.pass(2 * nativeCheckTTL)
 	before := h.Part.End()
 	for _, a := range twice() {
 		require.Equal(t, retryLater, a.ErrorCode)

@@ -48,7 +48,7 @@ func TestHeldPartitionTakesNoWritesW8(t *testing.T) {
 		produce, admin int16
 		wait           time.Duration // in simulated time
 	}{
-		"arriving": {epoch.SideSource, epoch.SwitchHeld, retryLater, kerr.RequestTimedOut.Code, arrivalWait},
+		"arriving": {epoch.SideSource, epoch.SwitchHeld, retryLater, kerr.RequestTimedOut.Code, switchWait},
 		"leaving":  {epoch.SideDestination, epoch.SwitchFenced, retryLater, kerr.RequestTimedOut.Code, 0},
 		"left":     {epoch.SideSource, epoch.SwitchSettled, kerr.PolicyViolation.Code, kerr.PolicyViolation.Code, 0},
 	} {
@@ -59,7 +59,7 @@ func TestHeldPartitionTakesNoWritesW8(t *testing.T) {
 		require.Equal(t, row.wait, b.now.Sub(began), name)
 		require.Equal(t, end, h.Part.End(), name)
 		require.Equal(t, row.admin, deleteOne(b, 5).ErrorCode, name)
-		code, _ := b.h.notStopped("m", "deleting it")
+		code, _ := b.h.requireFailedOver("m", "deleting it")
 		require.Equal(t, row.admin, code, name)
 	}
 }
@@ -94,7 +94,7 @@ func TestLaggingViewRefusesNoMovedClientW12(t *testing.T) {
 }
 
 func TestAWriteWithoutAcksWaitsForALateStop(t *testing.T) {
-	for late, written := range map[time.Duration]bool{20 * time.Second: true, 2 * stopsWait: false} {
+	for late, written := range map[time.Duration]bool{20 * time.Second: true, 2 * failoverWait: false} {
 		b, h := stoppedBench(t)
 		b.switchIs(epoch.SideSource, epoch.SwitchHeld)
 		end, began := h.Part.End(), b.now

@@ -15,8 +15,8 @@ import (
 // DeleteTopics and CreatePartitions are refused while any partition of the topic is being mirrored (M17). An error from
 // the broker takes precedence.
 
-// mirrored returns the partitions of a mirror topic.
-func (h *Handlers) mirrored(topic string) (out []*ledger.Partition) {
+// partitionsOf returns the ledger states of a mirror topic's partitions, in order.
+func (h *Handlers) partitionsOf(topic string) (out []*ledger.Partition) {
 	h.view.Each(func(p *ledger.Partition) {
 		if p.Topic == topic {
 			out = append(out, p)
@@ -26,16 +26,16 @@ func (h *Handlers) mirrored(topic string) (out []*ledger.Partition) {
 	return out
 }
 
-// notStopped returns the error for a change that a running mirror would not survive. The code is 0 for an ordinary
-// topic, or if all partitions are STOPPED.
-func (h *Handlers) notStopped(topic, what string) (code int16, message string) {
+// requireFailedOver returns the error for a change of a topic that would break a running mirror. The code is 0 for an ordinary topic, or if
+// all partitions are STOPPED.
+func (h *Handlers) requireFailedOver(topic, what string) (code int16, message string) {
 	if !h.view.HasTopic(topic) {
 		return 0, ""
 	}
 	if !h.view.Fresh() {
 		return kerr.RequestTimedOut.Code, fmt.Sprintf("topic %s belongs to a mirror whose state is not known right now", topic)
 	}
-	for _, p := range h.mirrored(topic) {
+	for _, p := range h.partitionsOf(topic) {
 		switch {
 		case p.Err != nil || p.Record == nil:
 			return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s belongs to a mirror whose state can't be read: %s is refused",
@@ -45,7 +45,7 @@ func (h *Handlers) notStopped(topic, what string) (code int16, message string) {
 				fmt.Sprintf("topic %s is mirrored by mirror %q, its partition %d is %s: %s is refused until it is failed over",
 					topic, p.Record.Mirror, p.Partition, p.Record.State, what)
 		case !h.writable(p):
-			return h.readOnly(p), fmt.Sprintf("a switch of mirror %q holds topic %s: %s is refused until its clients are here",
+			return h.readOnlyError(p), fmt.Sprintf("a switch of mirror %q holds topic %s: %s is refused until its clients are here",
 				p.Record.Mirror, topic, what)
 		}
 	}
@@ -59,7 +59,8 @@ func (h *Handlers) countRefused(topic string, key int16) {
 	}
 }
 
-// refusal is an error that the proxy gives in place of the broker.
+// refusal is an error code and message with which the proxy itself rejects an administrator's change of a topic, instead of letting the
+// broker apply it.
 type refusal struct {
 	code    int16
 	message string

@@ -6,41 +6,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The proxy answers a change of a failed-over topic only when the ledger knows of it. The client's next request then
-// finds a new partition writable, and a deleted topic's name free. After ledgerWait it answers all the same, and
-// clients retry until the ledger has followed.
+// When a client deletes a failed-over topic or adds partitions to it, the proxy delays the response until the ledger reflects the change.
+// The client's next request then finds the new partitions writable, or the deleted topic's name free. After ledgerWait the proxy responds
+// anyway, and clients retry until the ledger is updated.
 const (
 	ledgerWait = 8 * time.Second
 	ledgerPoll = 20 * time.Millisecond
 )
 
-// nudger is a view that a mirror keeps true to the destination's topics.
-type nudger interface{ NotifyTopicsChanged() }
+// topicChangeNotifier is an optional interface of the in-memory ledger (View). The proxy uses it to tell this instance's mirrors that a
+// client has deleted a topic or added partitions, so that they update the ledger soon.
+type topicChangeNotifier interface{ NotifyTopicsChanged() }
 
-var _ nudger = (*ledger.View)(nil)
+var _ topicChangeNotifier = (*ledger.View)(nil)
 
-// awaits reports whether the answer to a change of a topic waits for the ledger.
-func (h *Handlers) awaits(topic string) bool {
-	_, ok := h.view.(nudger)
+// mustAwaitLedger reports whether the response to a change of a topic must wait until the ledger reflects the change.
+func (h *Handlers) mustAwaitLedger(topic string) bool {
+	_, ok := h.view.(topicChangeNotifier)
 	return ok && h.view.HasTopic(topic)
 }
 
-// awaitLedger calls done when fits reports true, or when half of the request's timeout has passed.
+// awaitLedger calls done when fits returns true, or at the latest after ledgerWait or half of the request's timeout, whichever is shorter.
 func (h *Handlers) awaitLedger(x Exchange, timeoutMillis int32, fits func() bool, done func()) {
-	view, ok := h.view.(nudger)
+	view, ok := h.view.(topicChangeNotifier)
 	limit := h.now().Add(min(ledgerWait, time.Duration(timeoutMillis)*time.Millisecond/2))
-	var look func()
-	look = func() {
+	var poll func()
+	poll = func() {
 		if !ok || fits() {
 			done()
 			return
 		}
-		view.NotifyTopicsChanged() // again and again, because the brokers may not show the change yet
+		view.NotifyTopicsChanged() // The mirrors are notified at each poll, because the brokers may not show the change yet.
 		if h.now().Before(limit) {
-			x.After(ledgerPoll, look)
+			x.After(ledgerPoll, poll)
 		} else {
 			done()
 		}
 	}
-	look()
+	poll()
 }

@@ -24,7 +24,7 @@ func TestH15ReadersSeeWhatIsShown(t *testing.T) {
 	}}
 	require.NoError(t, r.Shadow.Validate(&r.Log))
 	p := &ledger.Partition{Record: r, Log: &r.Log, Live: &ledger.LocalState{}}
-	require.Equal(t, int64(80), frozen(p, 1000))
+	require.Equal(t, int64(80), limitToVisible(p, 1000))
 	require.Equal(t, int64(50), everShown(p))
 	p.Checkpoint = &ledger.Checkpoint{Lineage: "l", Gen: 3, V: 30, ChainEnd: 30, P: 110, Position: 30, EndShown: 50, StateEpoch: 9}
 	require.False(t, endBelow(p, 1000).ok, "that is the shadow's end")
@@ -33,5 +33,5 @@ func TestH15ReadersSeeWhatIsShown(t *testing.T) {
 	r.CutAt = 8
 	require.Equal(t, int64(40), endBelow(p, 1000).shown, "what was shown before the cut is gone")
 	r.Shadow = nil
-	require.Equal(t, int64(1000), frozen(p, 1000))
+	require.Equal(t, int64(1000), limitToVisible(p, 1000))
 }

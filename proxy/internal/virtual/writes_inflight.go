@@ -9,24 +9,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// writes counts the clients' writes to mirror topics that are under way. A write begins before the view is checked, and
-// ends with the broker's answer or with the connection. A partition that leaves STOPPED waits for them (H10). The zero
-// value is ready and safe for concurrent use.
-type writes struct {
+// inflightWrites tracks the clients' writes to mirror topics that are in flight, so that a failback can wait for them to end (H10). A write
+// is registered before its handler reads the ledger, and ends with the broker's response or when the connection closes. The zero value is
+// ready for use, and is safe for concurrent use.
+type inflightWrites struct {
 	mu     sync.Mutex
 	groups []*writeGroup // new writes join the last group; the others are closed
 }
 
-// writeGroup holds the writes that began between two drains.
+// writeGroup counts the clients' in-flight writes that began between two calls of inflightWrites.drain. Grouping lets a drain wait for
+// earlier writes only, while new writes keep arriving.
 type writeGroup struct {
 	open   int
 	closed bool
 	empty  chan struct{} // closed once the group is closed and its last write has ended
 }
 
-// begin registers a write. Call it before reading the view. Then either a drain waits for the write, or the write sees
-// the state that the drain's caller saw.
-func (w *writes) begin() (end func()) {
+// begin registers a write. Call begin before reading the ledger. Then either a drain waits for the write, or the write sees the ledger
+// state that the drain's caller saw.
+func (w *inflightWrites) begin() (end func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	g := w.last()
@@ -37,20 +38,20 @@ func (w *writes) begin() (end func()) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			g.open--
-			w.settle(g)
+			w.removeIfDrained(g)
 		})
 	}
 }
 
-func (w *writes) last() *writeGroup {
+func (w *inflightWrites) last() *writeGroup {
 	if len(w.groups) == 0 {
 		w.groups = []*writeGroup{{empty: make(chan struct{})}}
 	}
 	return w.groups[len(w.groups)-1]
 }
 
-// settle removes a group that is closed and empty. The caller holds w.mu.
-func (w *writes) settle(g *writeGroup) {
+// removeIfDrained removes g if it is closed and has no writes left. The caller holds w.mu.
+func (w *inflightWrites) removeIfDrained(g *writeGroup) {
 	if g.closed && g.open == 0 {
 		close(g.empty)
 		w.groups = slices.DeleteFunc(w.groups, func(o *writeGroup) bool { return o == g })
@@ -58,12 +59,12 @@ func (w *writes) settle(g *writeGroup) {
 }
 
 // drain waits until every write that began before the call has ended.
-func (w *writes) drain(ctx context.Context) error {
+func (w *inflightWrites) drain(ctx context.Context) error {
 	w.mu.Lock()
 	g := w.last()
 	g.closed = true
 	w.groups = append(w.groups, &writeGroup{empty: make(chan struct{})})
-	w.settle(g)
+	w.removeIfDrained(g)
 	wait := slices.Clone(w.groups[:len(w.groups)-1])
 	w.mu.Unlock()
 	for _, g := range wait {

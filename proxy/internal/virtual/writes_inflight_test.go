@@ -8,7 +8,7 @@ import (
 )
 
 func TestWritesDrain(t *testing.T) {
-	var w writes
+	var w inflightWrites
 	require.NoError(t, w.drain(t.Context()))
 	first, second := w.begin(), w.begin()
 	ended, cancel := context.WithCancel(t.Context())

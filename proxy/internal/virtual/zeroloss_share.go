@@ -11,118 +11,126 @@ import (
 	hold "github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 )
 
-// A front may withhold records that the other cluster lacks. The broker counts a delivery all the same, and gives a record up after
-// a few (Z9). So a group that has reached such records gets no more of their partition, even if its topic is no mirror topic. The
-// member keeps their locks until they are safe, and then releases them.
+// With zero loss, a front withholds records that the other cluster doesn't have yet. The broker still counts a delivery for each withheld
+// record, and gives a record up after a few deliveries (Z9). So once a share group has reached withheld records, the proxy stops fetching
+// that partition for the group, even if the topic is not a mirror topic. The member keeps its locks until the other cluster has the
+// records, and then the proxy releases them.
 
-// Withholder is implemented by an exchange whose answer may go without some records.
+// Withholder is an optional interface of an Exchange whose response may lose records to the zero-loss hold. The ShareFetch handler uses it
+// to learn which locked records the member did not get.
 type Withholder interface {
-	// OnWithheld has f called on the event loop for each such partition, also after the exchange has ended. It reports
-	// whether it can tell.
+	// OnWithheld registers f, which is called on the event loop for each partition with withheld records, even after the exchange has
+	// ended. OnWithheld returns false if the exchange can't report withheld records.
 	OnWithheld(f func(hold.Withheld)) bool
 }
 
-// shareGate has the gate, which decides for zero_loss which records the front of the handlers' cluster may pass on. Records are safe
-// once the other cluster has them. The zero value has no gate.
-type shareGate struct {
-	gate zeroloss.Gate
-	seen atomic.Bool // it has been active
+// shareHold is the state of the zero-loss hold for share groups, shared by all connections. It has the policy that decides which records
+// the front may pass on, and it remembers in which partitions each group has reached withheld records. In the zero value, nothing is
+// withheld.
+type shareHold struct {
+	policy     zeroloss.Gate
+	everActive atomic.Bool // the policy has been active at some time
 
-	mu     sync.Mutex
-	groups map[groupPart]*withheld
-	tidied time.Time
+	mu       sync.Mutex
+	groups   map[groupPart]*withheldRecords
+	prunedAt time.Time
 }
 
-// groupPart names a group's share of a partition, by the brokers' topic id.
+// groupPart identifies one partition as consumed by one share group, using the brokers' topic id. It is the key under which the group's
+// withheld records are remembered.
 type groupPart struct {
 	group string
 	shareKey
 }
 
-// withheld are records that a member has locked and not got.
-type withheld struct {
+// withheldRecords describes records that a share group member has locked but not received, because the zero-loss hold removed them from the
+// response. The proxy keeps it to release the locks once the other cluster has the records.
+type withheldRecords struct {
 	hold.Withheld
 	at time.Time
 }
 
-// waits reports whether the records are still not safe. After twice the time of a lock, the partition's lag tells.
-func (w *withheld) waits(g zeroloss.Gate, now time.Time) bool {
+// stillUnsafe reports whether the records must still be withheld because the other cluster doesn't have them. It returns false after twice
+// the duration of a lock; from then on, only the partition's lag decides whether it is fetched.
+func (w *withheldRecords) stillUnsafe(g zeroloss.Gate, now time.Time) bool {
 	return now.Sub(w.at) < 2*parkedFor && !g.Passes(&w.Need)
 }
 
-// Protect must be called before any client's request is handled.
-func (h *Handlers) Protect(g zeroloss.Gate) { h.shareGate.gate = g }
+// Protect sets the zero-loss policy that decides which records share groups may get. It must be called before any client's request is
+// handled.
+func (h *Handlers) Protect(g zeroloss.Gate) { h.shareHold.policy = g }
 
-// used reports whether the proxy keeps all share sessions. That never ends, because it must bring back the partitions that have left.
-func (s *shareGate) used() bool {
-	if s.gate != nil && !s.seen.Load() && s.gate.Active() {
-		s.seen.Store(true)
+// used reports whether the zero-loss hold has ever been active, in which case the proxy keeps all share sessions. The result never becomes
+// false again, because the proxy must add the partitions back that it has removed from the broker's sessions.
+func (s *shareHold) used() bool {
+	if s.policy != nil && !s.everActive.Load() && s.policy.Active() {
+		s.everActive.Store(true)
 	}
-	return s.seen.Load()
+	return s.everActive.Load()
 }
 
-// watchGate has the exchange tell what it withholds.
-func (f *shareFetch) watchGate() {
+// trackWithheld registers a callback that remembers which records the exchange withholds from the response.
+func (f *shareFetch) trackWithheld() {
 	x, ok := f.x.(Withholder)
 	h := f.h
 	session := f.s
-	group := f.who().group
-	f.told = ok && x.OnWithheld(func(w hold.Withheld) {
-		s := &h.shareGate
+	group := f.memberKey().group
+	f.reportsWithheld = ok && x.OnWithheld(func(w hold.Withheld) {
+		s := &h.shareHold
 		now := h.now()
 		key := shareKey{topicIDs{h}.Own(w.ID), w.Partition}
 		if p := session.parts[key]; p != nil {
-			p.withheld = &withheld{w, now}
+			p.withheld = &withheldRecords{w, now}
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.groups == nil {
-			s.groups = map[groupPart]*withheld{}
+			s.groups = map[groupPart]*withheldRecords{}
 		}
-		if now.Sub(s.tidied) > parkedFor {
-			s.tidied = now
-			maps.DeleteFunc(s.groups, func(_ groupPart, w *withheld) bool { return !w.waits(s.gate, now) })
+		if now.Sub(s.prunedAt) > parkedFor {
+			s.prunedAt = now
+			maps.DeleteFunc(s.groups, func(_ groupPart, w *withheldRecords) bool { return !w.stillUnsafe(s.policy, now) })
 		}
-		s.groups[groupPart{group, key}] = &withheld{w, now}
+		s.groups[groupPart{group, key}] = &withheldRecords{w, now}
 	})
 }
 
-// keptOut reports whether a partition must leave the broker's share session, so that withheld records use up no more deliveries. A
-// group that is behind gets the safe records for as long as a lock lasts (parkedFor). After that, each front would use up one more
-// delivery of those that the first one has withheld.
-func (f *shareFetch) keptOut(p *sharePart) bool {
-	s := &f.h.shareGate
-	if !s.seen.Load() {
+// mustExclude reports whether a partition must be removed from the broker's share session, so that withheld records use up no more
+// deliveries. A group that is behind still gets the records that both clusters have, until the copy has lagged for the duration of a lock
+// (parkedFor). After that, the locks of withheld records expire, and each further front would use up one more of their deliveries.
+func (f *shareFetch) mustExclude(p *sharePart) bool {
+	s := &f.h.shareHold
+	if !s.everActive.Load() {
 		return false
 	}
 
-	n := zeroloss.Need{Key: partkey.Of("", p.partition), ID: p.shown}
-	switch lag := s.gate.Lag(&n); {
+	n := zeroloss.Need{Key: partkey.Of("", p.partition), ID: p.clientTopicID}
+	switch lag := s.policy.Lag(&n); {
 	case p.withheld != nil:
-		return true // The member already locks withheld records, and any further ones would be withheld too.
+		return true // The member already has locks on withheld records, and any further records would be withheld too.
 	case lag >= parkedFor:
-		return true // The copy has stood still for as long as a lock lasts, so withheld records would be handed out again.
-	case lag >= zeroloss.LagsAfter && (!f.told || !s.gate.End(&n).Known):
-		// The copy lags, so records may be withheld. That is too risky if this request won't report them (told), because nobody would
-		// release them. It is also too risky if it is unknown where the safe records end.
+		return true // The copy has made no progress for the duration of a lock, so the broker would deliver withheld records again.
+	case lag >= zeroloss.LagsAfter && (!f.reportsWithheld || !s.policy.End(&n).Known):
+		// The copy lags, so records may be withheld. Fetching is then too risky in two cases. The exchange can't report withheld records,
+		// so nothing would release them. Or it is unknown up to which offset both clusters have the records.
 		return true
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	key := groupPart{f.who().group, p.shareKey}
-	if w := s.groups[key]; w != nil && w.waits(s.gate, f.h.now()) {
+	key := groupPart{f.memberKey().group, p.shareKey}
+	if w := s.groups[key]; w != nil && w.stillUnsafe(s.policy, f.h.now()) {
 		return true
 	}
 	delete(s.groups, key)
 	return false
 }
 
-// release returns the acknowledgements that give withheld records back once they are safe. The broker would otherwise hand them
-// out again only when their locks have run out.
-func (f *shareFetch) release(p *sharePart) (acks []acknowledgement) {
+// releaseWithheld returns the acknowledgements that release withheld records once the other cluster has them. The broker would otherwise
+// deliver the records again only when their locks have expired.
+func (f *shareFetch) releaseWithheld(p *sharePart) (acks []acknowledgement) {
 	w := p.withheld
-	if w == nil || w.waits(f.h.shareGate.gate, f.h.now()) {
+	if w == nil || w.stillUnsafe(f.h.shareHold.policy, f.h.now()) {
 		return nil
 	}
 	for _, r := range w.Ranges {
@@ -132,7 +140,7 @@ func (f *shareFetch) release(p *sharePart) (acks []acknowledgement) {
 	if p.topic == "" {
 		return acks
 	}
-	physical, _ := p.held.physical(acks) // after a failure, the locks run out
-	p.held.settle(acks)
+	physical, _ := p.unacked.translateAcks(acks) // If the translation fails, the locks simply expire.
+	p.unacked.removeAcked(acks)
 	return physical
 }
