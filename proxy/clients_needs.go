@@ -16,7 +16,7 @@ import (
 // It stores the findings in Options.Needs, so that the checks before a switch can verify that the other cluster offers the same. Sampling
 // doesn't change the requests or responses.
 type needsSampler struct {
-	sampler.Ear
+	sampler.Sampler
 	s         *session
 	side      epoch.Side
 	connNeeds needs.Held
@@ -33,7 +33,7 @@ func (s *session) beginSampling() {
 	h := s.frontState.sampler
 	if h == nil {
 		h = &needsSampler{s: s, connNeeds: needs.Held{}}
-		h.To = h
+		h.Listener = h
 		s.frontState.sampler = h
 	}
 	s.endSampling()
@@ -58,7 +58,7 @@ func (h *needsSampler) setLoginIdentity() {
 	// It also is if the proxy swaps logins and the client has not begun SASL, because the subject then selects the user.
 	if s.listener.Identity != nil || (s.listener.swapsAnywhere() && h.Login.Mechanism == "") {
 		h.Login.Subject = tlsconf.Subject(s.cert)
-		h.SASLOutranks = s.listener.Identity == nil
+		h.SASLOverridesSubject = s.listener.Identity == nil
 	}
 }
 
@@ -66,8 +66,8 @@ func (h *needsSampler) setLoginIdentity() {
 func (s *session) endSampling() {
 	if h := s.frontState.sampler; h != nil {
 		s.p.needs.Release(h.connNeeds, time.Now())
-		h.Forget()
-		h.Restart()
+		h.WipeToken()
+		h.Reset()
 	}
 }
 
@@ -90,8 +90,8 @@ func (h *needsSampler) clientInfo() needs.Sighting {
 	return needs.Sighting{Client: *h.s.frontState.client, Library: h.Library, At: time.Now()}
 }
 
-// Heard implements [sampler.Listener]. It stores something that the client relies on in Options.Needs.
-func (h *needsSampler) Heard(n needs.Need, refusal string) {
+// OnNeed implements [sampler.Listener]. It stores something that the client relies on in Options.Needs.
+func (h *needsSampler) OnNeed(n needs.Need, refusal string) {
 	h.s.p.needs.Note(needs.Key{Front: h.s.front.mirror, Side: h.side, Need: n, Refusal: refusal}, h.clientInfo(), h.connNeeds)
 }
 
@@ -131,7 +131,7 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 		if servesAPI && (head.version < api.Min || head.version > api.Max) {
 			// The request is refused because the proxy doesn't support this version of its API. The checks before a switch list such
 			// clients.
-			h.Heard(needs.Need{Kind: needs.Unserved, API: head.key, Value: int64(min(max(head.version, 0), api.Max+1))}, "")
+			h.OnNeed(needs.Need{Kind: needs.Unserved, API: head.key, Value: int64(min(max(head.version, 0), api.Max+1))}, "")
 		}
 		return 0, head, err
 	}
@@ -145,9 +145,9 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 		// The proxy responds to this request itself, so the request shows nothing that the client needs from a broker.
 		head.sampled = false
 	default:
-		head.sampled = h.Wants(head.key, head.size, s.lastActive)
+		head.sampled = h.WantsFrame(head.key, head.size, s.lastActive)
 	}
-	if whole := protocol.FrameSizeLen + min(head.size, sampler.MostBytes); head.sampled && len(b) < whole {
+	if whole := protocol.FrameSizeLen + min(head.size, sampler.MaxSampleBytes); head.sampled && len(b) < whole {
 		return whole, head, nil
 	}
 	return 0, head, nil
@@ -157,17 +157,17 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 func (h *needsSampler) sampleRequest(head *requestHead, start []byte) {
 	var frame []byte
 	if head.sampled {
-		frame = start[protocol.FrameSizeLen:][:min(head.size, sampler.MostBytes)]
+		frame = start[protocol.FrameSizeLen:][:min(head.size, sampler.MaxSampleBytes)]
 	}
 	if head.kind == reqToken {
-		h.Token(frame)
+		h.ObserveToken(frame)
 	} else {
-		h.Begin(sampler.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoAnswer: head.noResponse}, frame)
+		h.BeginRequest(sampler.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoResponse: head.noResponse}, frame)
 	}
 
 	// To test whether the client could log in after a switch, the proxy may send the client's SASL messages to the other cluster instead of
-	// its broker. This needs the whole message, and the sampler reads at most MostBytes.
-	readWhole := head.sampled && head.size > 0 && head.size <= sampler.MostBytes
+	// its broker. This needs the whole message, and the sampler reads at most MaxSampleBytes.
+	readWhole := head.sampled && head.size > 0 && head.size <= sampler.MaxSampleBytes
 	if !readWhole {
 		return
 	}
@@ -185,14 +185,14 @@ func (s *session) sampleStreamed(a *inflightRequest, size int, b []byte) (buffer
 	switch {
 	case h == nil:
 	case a.kind == respToken:
-		h.TokenAnswered(size)
-	case !h.Awaits(a.key, a.corr):
+		h.ObserveTokenResponse(size)
+	case !h.AwaitsResponse(a.key, a.corr):
 	case len(b) >= protocol.FrameSizeLen+size:
-		h.Told(a.key, a.version, a.corr, s.sampleResponse(a, b[protocol.FrameSizeLen:][:size]))
-	case size <= sampler.MostBytes && !returnsRecords(a.key):
+		h.ObserveClientResponse(a.key, a.version, a.corr, s.sampleResponse(a, b[protocol.FrameSizeLen:][:size]))
+	case size <= sampler.MaxSampleBytes && !returnsRecords(a.key):
 		return true
 	default:
-		h.Answer(a.key, a.version, a.corr, nil)
+		h.ObserveBrokerResponse(a.key, a.version, a.corr, nil)
 	}
 	return false
 }
@@ -200,11 +200,11 @@ func (s *session) sampleStreamed(a *inflightRequest, size int, b []byte) (buffer
 // sampleResponse passes a whole response to the sampler as the broker has sent it, so that Lockstep's own refusals don't count. It returns
 // the body that the sampler has read.
 func (s *session) sampleResponse(a *inflightRequest, frame []byte) (body []byte) {
-	if h := s.frontState.sampler; h != nil && h.Awaits(a.key, a.corr) {
-		if _, n, err := protocol.ParseResponseHeader(a.key, a.version, frame); err == nil && len(frame) <= sampler.MostBytes {
+	if h := s.frontState.sampler; h != nil && h.AwaitsResponse(a.key, a.corr) {
+		if _, n, err := protocol.ParseResponseHeader(a.key, a.version, frame); err == nil && len(frame) <= sampler.MaxSampleBytes {
 			body = frame[n:]
 		}
-		h.Answer(a.key, a.version, a.corr, body)
+		h.ObserveBrokerResponse(a.key, a.version, a.corr, body)
 	}
 	return body
 }
@@ -212,7 +212,7 @@ func (s *session) sampleResponse(a *inflightRequest, frame []byte) (body []byte)
 // sampleReply passes a response to the sampler as the client will get it, after any changes by the front.
 func (s *session) sampleReply(head requestHead, body ...[]byte) {
 	if h := s.frontState.sampler; h != nil {
-		h.Told(head.key, head.version, head.corr, body...)
+		h.ObserveClientResponse(head.key, head.version, head.corr, body...)
 	}
 }
 
@@ -220,7 +220,7 @@ func (s *session) sampleReply(head requestHead, body ...[]byte) {
 // sampler.
 func (s *session) sampleClose(reason CloseReason) {
 	if h := s.frontState.sampler; h != nil && reason == ReasonBrokerEOF && s.inflight.len() > 0 {
-		h.Closed(s.inflight.head().key, s.inflight.head().corr)
+		h.ObserveClose(s.inflight.head().key, s.inflight.head().corr)
 	}
 	s.endSampling()
 }

@@ -59,7 +59,7 @@ func (s *session) delaysClient() bool {
 func (s *session) slowConsumer(now time.Time, limit time.Duration) bool {
 	st := &s.stall
 	waits := int64(s.client.Buffered())
-	sent := s.client.Progress()
+	sent := s.client.BytesSent()
 	if waits == 0 {
 		st.backlog = 0
 		return false

@@ -51,7 +51,7 @@ func (p *Proxy) drain() {
 		select {
 		case <-p.pool.connClosed:
 		case <-grace:
-			if held, _ := p.pool.Held(); held == 0 {
+			if held, _ := p.pool.Buffered(); held == 0 {
 				return
 			}
 			grace = nil // some bytes are still buffered
@@ -99,7 +99,7 @@ func (p *Proxy) drainQuickly() {
 		<-tick.C
 	}
 	for closed := time.Now(); p.pool.Connections() > 0; <-tick.C {
-		held, _ := p.pool.Held() // the bytes that the proxy still buffers
+		held, _ := p.pool.Buffered() // the bytes that the proxy still buffers
 		waited := time.Since(closed)
 		if waited > drainLinger {
 			// The clients have had enough time to notice the close.

@@ -26,7 +26,7 @@ func (l *loop) countFrameBytes(n, size int) {
 	if size >= largeFrameBytes {
 		l.grantedBytes.Add(int64(n))
 	}
-	l.Hold(n)
+	l.AddBuffered(n)
 }
 
 func (l *loop) getFrame(n int) []byte {

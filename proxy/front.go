@@ -70,10 +70,10 @@ type Front struct {
 
 	mu          sync.Mutex // serialises changes of routing and source; event loops never take it
 	endSource   context.CancelFunc
-	otherTxnIDs *switched.Census // the transactional ids that the other cluster had when the switch's last fence began
-	dropped     bool             // Drop was called since the last Open
-	writer      *ledger.Writer   // set by UseLedger
-	policies    [2]zeroloss.Gate // by side; set by Protect
+	otherTxnIDs *switched.TxnIDSnapshot // the transactional ids that the other cluster had when the switch's last fence began
+	dropped     bool                    // Drop was called since the last Open
+	writer      *ledger.Writer          // set by UseLedger
+	policies    [2]zeroloss.Gate        // by side; set by Protect
 }
 
 // routing is an immutable snapshot of a front's state. It says to which cluster the front's clients go, and which of their requests may
@@ -198,14 +198,14 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 		as = epoch.SideDestination
 		f.p.readSeats(r)
 		if raise > 0 {
-			r.handler = switched.NewReturn(raise, moving, r.cluster).WithEnds(returnnote.Get(at.view, f.mirror))
+			r.handler = switched.NewReturnHandler(raise, moving, r.cluster).WithEnds(returnnote.Get(at.view, f.mirror))
 			r.through = &route{cluster: r.cluster, handler: at.handlers}
 		}
 		book, noted = txnnote.OfCluster(book, f.ledgerOf(side.Other()).book(f.mirror))
 	case side == epoch.SideSource:
 		r.handler = noHandler{}
 		if moving || raise > 0 {
-			r.handler = switched.NewReturn(raise, moving, r.cluster)
+			r.handler = switched.NewReturnHandler(raise, moving, r.cluster)
 		}
 	}
 
@@ -217,22 +217,22 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	if stay != nil {
 		if len(stay.IDs) > 0 || stay.Blind {
 			if !ok {
-				inner = switched.NewReturn(raise, moving, r.cluster)
+				inner = switched.NewReturnHandler(raise, moving, r.cluster)
 			}
-			carried := switched.NewCarried(inner, f.coordinators(side), book, stay)
-			carried.Adopted = func(t txnnote.Taking) { inits.store(t) }
+			carried := switched.NewProducerAdopter(inner, f.coordinators(side), book, stay)
+			carried.OnAdoption = func(t txnnote.Taking) { inits.store(t) }
 			if as == epoch.SideDestination && at.handlers != nil {
-				carried.Recall = at.handlers.TxnHistory
+				carried.TxnHistory = at.handlers.TxnHistory
 			}
 			r.handler = carried
 		}
 	} else if ok && moving && f.otherTxnIDs != nil {
 		// The ledger has no note about this switch's producers, so each transactional producer aborts once, and then continues.
-		var behind *switched.Census
+		var behind *switched.TxnIDSnapshot
 		if !f.dropped {
-			behind = switched.TakeCensus(f.coordinators(side.Other()))
+			behind = switched.StartTxnIDSnapshot(f.coordinators(side.Other()))
 		}
-		r.handler = switched.NewTransactions(inner, f.otherTxnIDs, behind)
+		r.handler = switched.NewTxnAborter(inner, f.otherTxnIDs, behind)
 	}
 
 	r.plain = r.handler == requestHandler(noHandler{}) || r.handler == requestHandler(at.handlers)

@@ -92,7 +92,7 @@ func (s *session) longPollResponse(h requestHead) []byte {
 	if h.key == protocol.KeyFetch {
 		return responseFrame(h, s.noRecordsBody(h.version))
 	}
-	if body := switched.Resigned(h.key, h.version); body != nil {
+	if body := switched.NotCoordinatorResponse(h.key, h.version); body != nil {
 		return responseFrame(h, body)
 	}
 	return nil

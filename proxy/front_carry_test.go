@@ -135,7 +135,7 @@ func TestMoveEndsAHandledFetchW9(t *testing.T) {
 		require.ErrorIs(t, <-handler.ended, virtual.ErrExchangeOver)
 		c.send(produceFrame(2, 1))
 		c.hears(2, "source")
-		eventually(t, "no memory is held", func() bool { held, _ := r.p.pool.Held(); return held == 0 })
+		eventually(t, "no memory is held", func() bool { held, _ := r.p.pool.Buffered(); return held == 0 })
 	})
 }
 

@@ -25,7 +25,7 @@ const (
 )
 
 // passes reports whether a front at this level lets a kind of request go on to the broker.
-func (l fenceLevel) passes(k switched.Kind) bool {
+func (l fenceLevel) passes(k switched.RequestKind) bool {
 	switch {
 	case l == levelOpen:
 		return true
@@ -34,7 +34,7 @@ func (l fenceLevel) passes(k switched.Kind) bool {
 		return true
 	case l == levelClosing:
 		// Clients may still commit or leave their group (Finishing) and ask for offsets (Asking), so that they can finish their work.
-		return k == switched.Finishing || k == switched.Asking
+		return k == switched.Finishing || k == switched.QueryingOffsets
 	}
 	return false
 }
@@ -96,7 +96,7 @@ func (f *Front) beginFence() *routing {
 		f.stats.begin()
 		f.setRouting(&routing{route: g.route, level: levelClosing})
 		f.clusterOn(other).topology.requestRefresh()
-		f.otherTxnIDs = switched.TakeCensus(f.coordinators(other))
+		f.otherTxnIDs = switched.StartTxnIDSnapshot(f.coordinators(other))
 	}
 	return f.routing.Load()
 }
@@ -205,7 +205,7 @@ func (s *session) hasOpenWrites() bool {
 	case s.req.midFrame():
 		// A request is half sent, and may be a write.
 		return true
-	case s.countOpen(switched.Kind.Changes) > 0:
+	case s.countOpen(switched.RequestKind.IsWrite) > 0:
 		// A write awaits its response.
 		return true
 	}
@@ -220,7 +220,7 @@ func (s *session) hasOpenWrites() bool {
 }
 
 // countOpen counts the client's requests that have no response yet, and for whose kind counts returns true.
-func (s *session) countOpen(counts func(switched.Kind) bool) (n int) {
+func (s *session) countOpen(counts func(switched.RequestKind) bool) (n int) {
 	for h := range s.openRequests {
 		if counts(switched.KindOf(h.key)) {
 			n++
@@ -301,12 +301,12 @@ func (l fenceLevel) admits(b []byte) bool {
 		return false
 	}
 	next, _, ok := peekKind(b[size:])
-	return ok && l.passes(next) && switched.DontWait(b[protocol.FrameSizeLen:size])
+	return ok && l.passes(next) && switched.ClearMaxWait(b[protocol.FrameSizeLen:size])
 }
 
 // peekKind returns the kind and the whole length of the frame at the start of b. ok is false if b is too short. A frame that is not a known
 // request counts as harmless, because it is either a SASL token or refused by inspect.
-func peekKind(b []byte) (kind switched.Kind, size int, ok bool) {
+func peekKind(b []byte) (kind switched.RequestKind, size int, ok bool) {
 	if len(b) < protocol.FrameSizeLen {
 		return 0, 0, false
 	}

@@ -225,8 +225,8 @@ func (s *session) move() {
 	}
 
 	briefResponseOwed := s.resp.midFrame() ||
-		s.countOpen(func(k switched.Kind) bool { return k == switched.Harmless || k == switched.Asking }) > 0
-	writes := s.req.midFrame() || s.countOpen(switched.Kind.Changes) > 0
+		s.countOpen(func(k switched.RequestKind) bool { return k == switched.Harmless || k == switched.QueryingOffsets }) > 0
+	writes := s.req.midFrame() || s.countOpen(switched.RequestKind.IsWrite) > 0
 	switch {
 	case s.loggingIn() && late < keepOpenWait:
 		// The move waits for a login that is under way, because some clients take an interrupted login for a wrong password.
@@ -301,7 +301,7 @@ func (s *session) leaveFront() {
 	}
 	f.stats.routed.Add(-1)
 	if f.routing.Load().level != levelOpen {
-		f.stats.unread.Add(int64(s.countOpen(switched.Kind.Changes)))
+		f.stats.unread.Add(int64(s.countOpen(switched.RequestKind.IsWrite)))
 	}
 
 	if !s.hasOpenWrites() {
@@ -318,7 +318,7 @@ func (s *session) leaveFront() {
 	if left > 0 {
 		done = time.Now().Add(s.p.limits().linger())
 	}
-	up.AtEnd(func() {
+	up.OnClose(func() {
 		if bounded && !time.Now().Before(reset) && time.Now().Before(done) {
 			l.AfterFunc(time.Until(done), func() { delete(l.orphans, up) })
 		} else {

@@ -180,7 +180,7 @@ func (s *session) holdup(g *routing) string {
 		"and has yet to read its writes"
 	t, writes := &s.frontState.throttle, 0
 	for a := range s.inflight.all {
-		if switched.KindOf(a.key).Changes() {
+		if switched.KindOf(a.key).IsWrite() {
 			writes++
 		}
 	}

@@ -12,7 +12,7 @@ import (
 // txnPause is a period at the start of a switch in which a front makes requests wait that would begin a transaction, so that the open
 // transactions can end.
 type txnPause struct {
-	checker *switched.Hold
+	checker *switched.TxnPause
 	ctx     context.Context // is cancelled when the pause ends
 	end     context.CancelFunc
 }
@@ -33,7 +33,7 @@ func (f *Front) HoldTransactions(ctx context.Context) {
 	f.mu.Lock()
 	g := f.routing.Load()
 	if g.level == levelOpen && g.txnPause == nil {
-		h := &txnPause{checker: &switched.Hold{Coordinators: f.coordinators(g.route.side)}}
+		h := &txnPause{checker: &switched.TxnPause{Coordinators: f.coordinators(g.route.side)}}
 		h.ctx, h.end = context.WithCancel(f.p.ctx)
 		g = &routing{route: g.route, level: levelOpen, txnPause: h}
 		f.setRouting(g)
@@ -69,11 +69,11 @@ func (s *session) mayBeBeginningTxn(h *txnPause) bool {
 	may := false
 	for r := range s.openRequests {
 		open++
-		may = may || switched.MayBegin(r.key, r.version)
+		may = may || switched.MayBeginTxn(r.key, r.version)
 	}
 	if s.req.size > 0 {
 		open++
-		may = may || switched.MayBegin(s.req.head.key, s.req.head.version)
+		may = may || switched.MayBeginTxn(s.req.head.key, s.req.head.version)
 	}
 	return s.requests-open < s.pauseState(h).before && may
 }
@@ -95,10 +95,10 @@ func (s *session) wouldBeginTxn(h *txnPause, b []byte) bool {
 	}
 
 	frame := b[protocol.FrameSizeLen:min(size, len(b))]
-	if !switched.MayBegin(int16(binary.BigEndian.Uint16(frame)), int16(binary.BigEndian.Uint16(frame[2:]))) {
+	if !switched.MayBeginTxn(int16(binary.BigEndian.Uint16(frame)), int16(binary.BigEndian.Uint16(frame[2:]))) {
 		return false
 	}
-	id, ok := switched.PeekID(frame)
+	id, ok := switched.PeekTxnID(frame)
 	if !ok {
 		// The transactional id may be in the bytes that are still to come. A whole request that can't be parsed may pass, because the
 		// broker refuses it.

@@ -15,8 +15,8 @@ import (
 
 var _ guard.Exchange = (*exchange)(nil)
 
-// Refused implements [guard.Exchange].
-func (x *exchange) Refused(what guard.Refusal) { x.s.logRefusal(x.hdr.Key, what) }
+// LogRefusal implements [guard.Exchange].
+func (x *exchange) LogRefusal(what guard.Refusal) { x.s.logRefusal(x.hdr.Key, what) }
 
 // Admit implements [guard.Exchange].
 func (x *exchange) Admit(body []byte, edit moved.Edit) {
@@ -72,7 +72,7 @@ func (s *session) guardStreamed(b []byte) bool {
 	}
 	r.isProduce = false
 	what, edit := r.produce.End()
-	if edit == nil && len(r.produce.News) == 0 {
+	if edit == nil && len(r.produce.NewFacts) == 0 {
 		return true
 	}
 	s.logRefusal(protocol.KeyProduce, what)
@@ -93,14 +93,14 @@ func (s *session) guardBuffered(x *exchange) error {
 	p.Begin(x.hdr.Version, &s.route.topology.ownTopics, minRequest)
 	head, err := x.produceHead()
 	if err == nil && head.acks == 0 {
-		p.Heard = s.acks0Callback()
+		p.OnTopic = s.acks0Callback()
 		if s.frontState.sampler != nil {
-			s.frontState.sampler.Unanswered()
+			s.frontState.sampler.ExpectNoResponse()
 		}
 	}
 	if h := s.homes(); h != nil && s.route.side == epoch.SideDestination {
 		p.Homes = h
-		p.Written = &s.frontState.usage.written
+		p.TopicNames = &s.frontState.usage.written
 	}
 	s.configureGuard(p)
 	if err := p.Feed(x.frame); err != nil {
@@ -116,7 +116,7 @@ func (s *session) guardBuffered(x *exchange) error {
 // topics, for two reasons: the names of the spool topics are not known, and brokers log each requested name that the user may not describe.
 func (t *topology) listOwnTopics(ctx context.Context) {
 	_, newest, _ := t.snap.Load().common.get(protocol.KeyProduce)
-	if newest < guard.ByID || time.Since(t.listed) < t.interval {
+	if newest < guard.ProduceByIDVersion || time.Since(t.listed) < t.interval {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)

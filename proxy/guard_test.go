@@ -120,7 +120,7 @@ func converse(t *testing.T, h requestHandler, req kmsg.Request, cuts []byte) (se
 	require.NoError(t, answer.ReadFrom(client.out[protocol.FrameSizeLen+n:]))
 	s.close(ReasonClientEOF, nil)
 	s.l.RunLater()
-	require.Zero(t, s.l.Held())
+	require.Zero(t, s.l.Buffered())
 	return sent, answer
 }
 

@@ -63,7 +63,7 @@ func TestTheProxyDoesNotReadAheadForItsOwnClient(t *testing.T) {
 		require.NoError(t, c.SetDeadline(time.Now().Add(testPatience)))
 		_, err = c.Write(request(protocol.KeyFetch, 4, 1, nil, nil))
 		require.NoError(t, err)
-		eventually(t, "the pipe is full", func() bool { held, _ := p.pool.Held(); return held >= eventloop.ChunkBytes })
+		eventually(t, "the pipe is full", func() bool { held, _ := p.pool.Buffered(); return held >= eventloop.ChunkBytes })
 		return c
 	}
 
@@ -74,7 +74,7 @@ func TestTheProxyDoesNotReadAheadForItsOwnClient(t *testing.T) {
 	pattern(want, 0)
 	require.True(t, bytes.Equal(bytes.Repeat(want, size/len(want)), answer[4:]))
 	require.NoError(t, slow.Close())
-	_, peak := p.pool.Held()
+	_, peak := p.pool.Buffered()
 	require.LessOrEqual(t, peak, int64(eventloop.ReadBufferBytes+eventloop.ChunkBytes))
 
 	require.NoError(t, asks().Close())

@@ -135,7 +135,7 @@ func (s *session) drainIfPasswordChanges() {
 	case table == w.table:
 		// The session has been checked since the users file last changed.
 		return
-	case h == nil || !h.Admitted():
+	case h == nil || !h.LoggedIn():
 		// The proxy has not seen the broker accept a login, so it doesn't know the user.
 		return
 	case !slices.Contains(users.Mechanisms(), h.Login.Mechanism):

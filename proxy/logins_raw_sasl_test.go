@@ -131,7 +131,7 @@ func TestRawSASL(t *testing.T) {
 					require.Zero(t, s.inflight.len())
 					s.close(ReasonClientEOF, nil)
 					s.l.RunLater()
-					require.Zero(t, s.l.Held())
+					require.Zero(t, s.l.Buffered())
 				})
 			}
 		}
@@ -221,7 +221,7 @@ func TestRawSASLHostile(t *testing.T) {
 				}
 				s.close(ReasonClientEOF, nil)
 				s.l.RunLater()
-				require.Zero(t, s.l.Held())
+				require.Zero(t, s.l.Buffered())
 			})
 		}
 	}

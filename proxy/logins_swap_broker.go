@@ -79,7 +79,7 @@ func (s *session) send(request [][]byte) {
 	b := &s.swap.broker
 	for _, part := range request {
 		b.queued = append(b.queued, part...)
-		s.l.Hold(len(part))
+		s.l.AddBuffered(len(part))
 	}
 	if !s.inflight.newestIsAcks0 {
 		b.queuedEntries++
@@ -175,7 +175,7 @@ func (s *session) loginRefused() bool { return s.swap != nil && s.swap.broker.re
 
 func (s *session) finishLogin(life time.Duration) {
 	b := &s.swap.broker
-	s.l.Hold(-len(b.queued))
+	s.l.AddBuffered(-len(b.queued))
 	s.writeUpstream(b.queued)
 	*b = (brokerLogin{done: true})
 	if life > 0 {

@@ -174,7 +174,7 @@ func (s *session) logInByCertificate(key int16) {
 		err = fmt.Errorf("%w, and the users file has no entry for its subject %.200q", err, tlsconf.Subject(s.cert))
 	}
 	if h := s.frontState.sampler; h != nil {
-		h.Closed(key, 0)
+		h.ObserveClose(key, 0)
 	}
 	s.close(ReasonLoginRefused, err)
 }
@@ -228,12 +228,12 @@ func catchPanic(work func() error) (err error) {
 func (s *session) sampleLogin(key int16, frame []byte) func(saslserver.Result) {
 	h := s.frontState.sampler
 	if h != nil && s.swap.sasl.Bare() {
-		h.Token(frame)
+		h.ObserveToken(frame)
 		return func(r saslserver.Result) {
 			if r.Frame == nil {
-				h.Closed(key, 0)
+				h.ObserveClose(key, 0)
 			} else {
-				h.TokenAnswered(len(r.Body))
+				h.ObserveTokenResponse(len(r.Body))
 			}
 		}
 	}
@@ -246,15 +246,15 @@ func (s *session) sampleLogin(key int16, frame []byte) func(saslserver.Result) {
 	case err != nil || !saslserver.IsSASL(key):
 		// The frame is not a SASL request, or can't be parsed.
 		return ignore
-	case !h.Wants(key, len(frame), s.lastActive):
+	case !h.WantsFrame(key, len(frame), s.lastActive):
 		// Only a sample of the requests is read, and this one is not in it.
 		return ignore
 	}
 
-	h.Begin(sampler.Request{Key: key, Version: hdr.Version, Corr: hdr.CorrelationID, Size: len(frame)}, frame)
+	h.BeginRequest(sampler.Request{Key: key, Version: hdr.Version, Corr: hdr.CorrelationID, Size: len(frame)}, frame)
 	return func(r saslserver.Result) {
-		if r.Frame != nil && h.Awaits(key, hdr.CorrelationID) {
-			h.Answer(key, hdr.Version, hdr.CorrelationID, r.Body)
+		if r.Frame != nil && h.AwaitsResponse(key, hdr.CorrelationID) {
+			h.ObserveBrokerResponse(key, hdr.Version, hdr.CorrelationID, r.Body)
 		}
 	}
 }
@@ -287,7 +287,7 @@ func (s *session) endSwap() {
 				stop()
 			}
 		}
-		s.l.Hold(-len(w.broker.queued))
+		s.l.AddBuffered(-len(w.broker.queued))
 		w.broker = brokerLogin{}
 		w.cancelTimeout = nil
 	}

@@ -68,19 +68,19 @@ func (h *needsSampler) secretStaysSafe() bool {
 	return there >= on(h.side) && (h.s.listener.TLS == nil || there == tlsconf.Verified)
 }
 
-// Repeats implements [sampler.Listener]. It reports whether the client's login is to be repeated at the other cluster.
-func (h *needsSampler) Repeats() bool {
-	return h.triesTokens() && h.s.p.trials.Due(h.trialKey(h.LogsIn())) && h.secretStaysSafe()
+// WantsToken implements [sampler.Listener]. It reports whether the client's login is to be repeated at the other cluster.
+func (h *needsSampler) WantsToken() bool {
+	return h.triesTokens() && h.s.p.trials.Due(h.trialKey(h.LoginNeed())) && h.secretStaysSafe()
 }
 
-// LetIn implements [sampler.Listener]. It is called when the broker has accepted the client. token is the client's SASL message if that is
+// OnLogin implements [sampler.Listener]. It is called when the broker has accepted the client. token is the client's SASL message if that is
 // to be repeated at the other cluster, and otherwise nil.
-func (h *needsSampler) LetIn(token []byte) {
+func (h *needsSampler) OnLogin(token []byte) {
 	h.tryWithoutSecret()
 	trials := h.s.p.trials
 	switch {
 	case token != nil:
-		trials.Repeat(h.newTrial(h.LogsIn()), token)
+		trials.Repeat(h.newTrial(h.LoginNeed()), token)
 	case !h.triesTokens():
 		// No trial is needed: the clients will never return to the other cluster, or the listener swaps logins.
 	case !h.Login.SCRAM() && !h.Login.Repeatable():
@@ -88,14 +88,14 @@ func (h *needsSampler) LetIn(token []byte) {
 	case !h.secretStaysSafe():
 		// The login could be tried, but its secret would be less safe on the way to the other cluster. The checks before a switch report
 		// that.
-		trials.Withhold(h.newTrial(h.LogsIn()))
+		trials.Withhold(h.newTrial(h.LoginNeed()))
 	}
 }
 
 // tryWithoutSecret tries the part of a login that needs no secret, if such a trial is due. It tests whether the other cluster has the port,
 // and accepts the client's TLS certificate and SASL mechanism. h may be nil.
 func (h *needsSampler) tryWithoutSecret() {
-	if h == nil || !h.Admitted() || !h.triesLogins() {
+	if h == nil || !h.LoggedIn() || !h.triesLogins() {
 		return
 	}
 	s := h.s
@@ -142,7 +142,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 				for s := range l.sessions {
 					h := s.frontState.sampler
 					switch {
-					case h == nil || !h.Admitted():
+					case h == nil || !h.LoggedIn():
 						// The proxy has not seen the broker accept this client, so it has no login to try.
 					case cmp.Or(mirror, s.front.mirror) != s.front.mirror:
 						// The client belongs to another front than the one that was asked for.
@@ -161,11 +161,11 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 func (h *needsSampler) closeForTrial(pause time.Duration) {
 	s := h.s
 	h.tryWithoutSecret() // this trial needs no new connection from the client
-	if !h.triesTokens() || !h.LogsIn().Triable() || !s.p.trials.Want(h.trialKey(h.LogsIn()), *s.frontState.client, pause) {
+	if !h.triesTokens() || !h.LoginNeed().Triable() || !s.p.trials.Want(h.trialKey(h.LoginNeed()), *s.frontState.client, pause) {
 		return
 	}
 	if !h.secretStaysSafe() {
-		s.p.trials.Withhold(h.newTrial(h.LogsIn()))
+		s.p.trials.Withhold(h.newTrial(h.LoginNeed()))
 		return
 	}
 	s.enter()
@@ -210,7 +210,7 @@ func (h *needsSampler) diverts(bare bool) bool {
 			s.close(ReasonLoginTrial, nil)
 		})
 	}
-	if s.p.trials.Divert(h.newTrial(h.LogsIn()), d.tokens, challenge, end) {
+	if s.p.trials.Divert(h.newTrial(h.LoginNeed()), d.tokens, challenge, end) {
 		h.diverted = d
 	}
 	return h.diverted != nil
@@ -223,13 +223,13 @@ func (h *needsSampler) mayDivert() bool {
 	case !h.triesTokens():
 		// No trial is needed: the clients will never return to the other cluster, or the listener swaps logins.
 		return false
-	case !h.Challengeable():
+	case !h.CanDivertLogin():
 		// Only a SCRAM login is diverted, and only from its first message on.
 		return false
 	case s.inflight.len() > 0:
 		// A response from the broker is outstanding, and the other cluster's challenge must not overtake it.
 		return false
-	case !s.p.trials.Wanted(h.trialKey(h.LogsIn()), *s.frontState.client):
+	case !s.p.trials.Wanted(h.trialKey(h.LoginNeed()), *s.frontState.client):
 		// No trial waits for a login of this client.
 		return false
 	}

@@ -75,7 +75,7 @@ func (e *loopPool) next() *loop {
 // streamedBytes returns the number of buffered bytes, without the frames for which the memory budget has granted room.
 func (e *loopPool) streamedBytes() (n int64) {
 	for _, l := range e.loops {
-		n += l.Held() - l.grantedBytes.Load()
+		n += l.Buffered() - l.grantedBytes.Load()
 	}
 	return n
 }

@@ -67,7 +67,7 @@ func (s *session) needsMember(h requestHead) bool {
 func (s *session) translateMember(x *exchange) {
 	r, body := s.route, x.frame[x.hdr.HeaderLen:]
 	if s.heartbeatOverdue() {
-		x.amend = x.amend.Then(func([]byte) ([]byte, error) { return switched.Resigned(x.hdr.Key, x.hdr.Version), nil })
+		x.amend = x.amend.Then(func([]byte) ([]byte, error) { return switched.NotCoordinatorResponse(x.hdr.Key, x.hdr.Version), nil })
 	}
 	s.frontState.heartbeatSince = time.Time{}
 	if x.hdr.Key == protocol.KeyStreamsGroupHeartbeat {

@@ -107,7 +107,7 @@ func (s *session) retryResponse(request []byte) []byte {
 	if hdr.Key == protocol.KeyFetch && hdr.Version >= fetchWithError {
 		return responseFrame(head, s.noRecordsBody(hdr.Version))
 	}
-	if body := switched.Later(hdr, request); body != nil {
+	if body := switched.RetryLaterResponse(hdr, request); body != nil {
 		return responseFrame(head, body)
 	}
 	return nil
@@ -138,7 +138,7 @@ func (s *session) awaitsWorkers(b []byte) bool {
 		return false
 	}
 	after := time.Since(s.route.movedAt)
-	if after >= workersMaxWait || !switched.SyncsWorkers(b[protocol.FrameSizeLen:]) {
+	if after >= workersMaxWait || !switched.IsConnectSync(b[protocol.FrameSizeLen:]) {
 		return false
 	}
 	left := s.route.workersWaitLeft(after)

@@ -306,7 +306,7 @@ func (s *session) endReservations() {
 		*h = reservation{}
 	}
 	if room > 0 {
-		s.client.AtEnd(func() {
+		s.client.OnClose(func() {
 			s.p.budget.inSockets.Add(-rest)
 			s.p.budget.release(room)
 		})

@@ -89,7 +89,7 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 		Name: "lockstep_proxy_buffered_bytes",
 		Help: "Bytes of clients and brokers that wait in Lockstep's own buffers.",
 	}, func() float64 {
-		now, _ := p.pool.Held()
+		now, _ := p.pool.Buffered()
 		return float64(now)
 	})
 	waiting := prometheus.NewGaugeFunc(prometheus.GaugeOpts{

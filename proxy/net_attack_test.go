@@ -236,7 +236,7 @@ func TestLingeringClientsCount(t *testing.T) {
 		c := dialRaw(t, p)
 		require.NoError(t, c.SetReadBuffer(4<<10))
 		c.send(request(keyHeartbeat, 0, 1, nil, nil))
-		eventually(t, "an answer waits", func() bool { now, _ := p.pool.Held(); return now > 0 })
+		eventually(t, "an answer waits", func() bool { now, _ := p.pool.Buffered(); return now > 0 })
 		c.send([]byte("GET / HTTP/1.1\r\n\r\n"))
 		return c
 	}
@@ -266,7 +266,7 @@ func TestLingerEndsForDrips(t *testing.T) {
 	c := dialRaw(t, p)
 	require.NoError(t, c.SetReadBuffer(4<<10))
 	c.send(request(keyHeartbeat, 0, 1, nil, nil))
-	eventually(t, "an answer waits", func() bool { now, _ := p.pool.Held(); return now > 0 })
+	eventually(t, "an answer waits", func() bool { now, _ := p.pool.Buffered(); return now > 0 })
 	p.SetLimits(Limits{HandshakeTimeout: 200 * time.Millisecond})
 	c.send([]byte("GET / HTTP/1.1\r\n\r\n"))
 	dripped := make(chan struct{})
@@ -330,7 +330,7 @@ func TestIdleSessionKeepsNoBuffer(t *testing.T) {
 	c := dialRaw(t, p)
 	c.send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
 	c.send(request(keyHeartbeat, 0, 2, nil, make([]byte, 100<<10)))
-	eventually(t, "waits", func() bool { now, _ := p.pool.Held(); return now > 50<<10 })
+	eventually(t, "waits", func() bool { now, _ := p.pool.Buffered(); return now > 50<<10 })
 	close(release)
 	c.answer()
 	c.answer()

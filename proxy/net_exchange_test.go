@@ -234,7 +234,7 @@ func TestExchangeRespectsBacklog(t *testing.T) {
 		c.send(request(protocol.KeyListOffsets, 1, i, nil, nil))
 	}
 	eventually(t, "backlog", func() bool {
-		now, _ := p.pool.Held()
+		now, _ := p.pool.Buffered()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	require.Less(t, made.Load(), int64(n))
@@ -242,7 +242,7 @@ func TestExchangeRespectsBacklog(t *testing.T) {
 		_, got := c.answer()
 		require.Len(t, got, len(body))
 	}
-	_, peak := p.pool.Held()
+	_, peak := p.pool.Buffered()
 	require.LessOrEqual(t, peak, bound(p)+int64(len(body)))
 }
 
@@ -277,7 +277,7 @@ func TestExchangeReleases(t *testing.T) {
 	c.send(request(protocol.KeyListOffsets, 1, 2, nil, nil))
 	_, body := c.answer()
 	require.Len(t, body, 3)
-	_, most := p.pool.Held()
+	_, most := p.pool.Buffered()
 	require.Less(t, most, int64(4*len(answer)))
 }
 
@@ -294,7 +294,7 @@ func TestLargestHandledRequest(t *testing.T) {
 	c.send(frame)
 	c.ended()
 	eventually(t, "reason", func() bool { return closedFor(p, ReasonFrameTooLarge) == 1 })
-	held, most := p.pool.Held()
+	held, most := p.pool.Buffered()
 	require.LessOrEqual(t, held, int64(1<<20))
 	require.LessOrEqual(t, most, int64(1<<20))
 }

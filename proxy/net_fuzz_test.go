@@ -28,8 +28,8 @@ func (c *memConn) Writev(bufs [][]byte) {
 	}
 }
 func (c *memConn) Buffered() int        { return 0 }
-func (c *memConn) AtEnd(f func())       { f() }
-func (c *memConn) Progress() int64      { return 0 }
+func (c *memConn) OnClose(f func())     { f() }
+func (c *memConn) BytesSent() int64     { return 0 }
 func (c *memConn) HungUp() bool         { return false }
 func (c *memConn) SetReading(on bool)   { c.reading = on }
 func (c *memConn) Finish(time.Duration) { c.over = true }
@@ -96,7 +96,7 @@ func FuzzClientBytes(f *testing.F) {
 		}
 		s.close(ReasonClientEOF, nil)
 		s.l.RunLater()
-		require.Zero(t, s.l.Held())
+		require.Zero(t, s.l.Buffered())
 		require.Zero(t, closedFor(s.p, ReasonInternal), "panic")
 	})
 }
@@ -122,7 +122,7 @@ func FuzzBrokerBytes(f *testing.F) {
 		feed(s, broker, b, cuts)
 		s.close(ReasonClientEOF, nil)
 		s.l.RunLater()
-		require.Zero(t, s.l.Held())
+		require.Zero(t, s.l.Buffered())
 		require.Zero(t, closedFor(s.p, ReasonInternal), "panic")
 	})
 }
@@ -164,7 +164,7 @@ func FuzzRawSASL(f *testing.F) {
 		}
 		s.close(ReasonClientEOF, nil)
 		s.l.RunLater()
-		require.Zero(t, s.l.Held())
+		require.Zero(t, s.l.Buffered())
 		require.Zero(t, closedFor(s.p, ReasonInternal), "panic")
 	})
 }

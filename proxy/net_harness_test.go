@@ -78,7 +78,7 @@ func runProxy(t testing.TB, p *Proxy) (stop func()) {
 		once.Do(func() {
 			cancel()
 			require.NoError(t, <-done)
-			held, _ := p.pool.Held()
+			held, _ := p.pool.Buffered()
 			require.Zero(t, held, "bytes still counted as buffered")
 			require.Zero(t, p.open.Load())
 			require.Zero(t, p.sockets.Load())

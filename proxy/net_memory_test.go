@@ -106,7 +106,7 @@ func memoryBound(t *testing.T, clients, answer, limit int) {
 			}
 			const each = floorBytes + eventloop.ChunkBytes + 2<<10 // 2 KiB: the stash and pending of each are below the floor
 			most := int64(limit + clients*each + len(p.pool.loops)*eventloop.ReadBufferBytes)
-			_, peak := p.pool.Held()
+			_, peak := p.pool.Buffered()
 			heap := heapInUse() - before
 			t.Logf("held at most %d MiB, heap %d MiB, limit %d MiB", peak>>20, heap>>20, limit>>20)
 			require.LessOrEqual(t, peak, most)

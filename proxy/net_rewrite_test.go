@@ -102,7 +102,7 @@ func TestTLSBroker(t *testing.T) {
 		c.send(request(keyHeartbeat, 0, corr, nil, make([]byte, 1000)))
 	}
 	eventually(t, "the mark is reached", func() bool {
-		now, _ := p.pool.Held()
+		now, _ := p.pool.Buffered()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	for range n {
@@ -110,7 +110,7 @@ func TestTLSBroker(t *testing.T) {
 		require.NoError(t, err)
 		checkPattern(t, c.r, 1<<20)
 	}
-	_, peak := p.pool.Held()
+	_, peak := p.pool.Buffered()
 	require.LessOrEqual(t, peak, bound(p))
 	require.NoError(t, c.Close())
 	eventually(t, "closed", func() bool { return closedFor(p, ReasonClientEOF) == 1 })

@@ -158,7 +158,7 @@ func TestSlowReader(t *testing.T) {
 		c.send(request(keyHeartbeat, 0, corr, nil, nil))
 	}
 	eventually(t, "the mark is reached", func() bool {
-		now, _ := p.pool.Held()
+		now, _ := p.pool.Buffered()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	in := testutil.ToFloat64(p.m.upstreamIn)
@@ -171,7 +171,7 @@ func TestSlowReader(t *testing.T) {
 		require.EqualValues(t, corr, binary.BigEndian.Uint32(head[4:]))
 		checkPattern(t, c.r, slowFrame)
 	}
-	_, peak := p.pool.Held()
+	_, peak := p.pool.Buffered()
 	require.LessOrEqual(t, peak, bound(p))
 }
 
@@ -203,7 +203,7 @@ func TestSlowBroker(t *testing.T) {
 		sent <- nil
 	}()
 	eventually(t, "the mark is reached", func() bool {
-		now, _ := p.pool.Held()
+		now, _ := p.pool.Buffered()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	require.Less(t, testutil.ToFloat64(p.m.clientIn), float64(slowTotal))
@@ -217,7 +217,7 @@ func TestSlowBroker(t *testing.T) {
 		checkPattern(t, b, slowFrame)
 	}
 	require.NoError(t, <-sent)
-	_, peak := p.pool.Held()
+	_, peak := p.pool.Buffered()
 	require.LessOrEqual(t, peak, bound(p))
 }
 
@@ -251,7 +251,7 @@ func TestHalfCloseDeliversAcks0Tail(t *testing.T) {
 			}
 		}()
 		eventually(t, "the broker's side backs up", func() bool {
-			now, _ := p.pool.Held()
+			now, _ := p.pool.Buffered()
 			return now > int64(p.limits().ClientOutboundMax)
 		})
 		close(read)

@@ -103,7 +103,7 @@ func TestStressTinyMarks(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	_, peak := p.pool.Held()
+	_, peak := p.pool.Buffered()
 	// Per connection: both directions over the mark by one read or one frame,
 	// one read pending, one request and one answer buffered.
 	require.LessOrEqual(t, peak, int64(conns*(2*(16<<10+eventloop.ReadBufferBytes)+eventloop.ReadBufferBytes+2*150_000+40_000)))

@@ -241,7 +241,7 @@ func TestTLSSlowReader(t *testing.T) {
 		c.send(request(keyHeartbeat, 0, corr, nil, make([]byte, 1000)))
 	}
 	eventually(t, "the mark is reached", func() bool {
-		now, _ := p.pool.Held()
+		now, _ := p.pool.Buffered()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	for range n {
@@ -249,6 +249,6 @@ func TestTLSSlowReader(t *testing.T) {
 		require.NoError(t, err)
 		checkPattern(t, c.r, 1<<20)
 	}
-	_, peak := p.pool.Held()
+	_, peak := p.pool.Buffered()
 	require.LessOrEqual(t, peak, bound(p))
 }

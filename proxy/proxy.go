@@ -137,7 +137,7 @@ type Proxy struct {
 	view          *ledger.View      // nil if the proxy only passes requests through
 	handlers      *virtual.Handlers // the destination's handler, if there is a view
 	pool          *loopPool
-	handshakes    eventloop.Handshakes
+	handshakes    eventloop.HandshakeLimiter
 	budget        *memoryBudget
 	m             *metrics
 	closeWarnings [numReasons]warnLimiter
@@ -172,7 +172,7 @@ func New(opts Options) (_ *Proxy, err error) {
 	}
 	p := &Proxy{
 		log: opts.Logger, names: opts.Names, users: opts.Users, refresh: opts.Refresh, fronts: map[string]*Front{},
-		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep, handshakes: eventloop.NewHandshakes(),
+		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep, handshakes: eventloop.NewHandshakeLimiter(),
 	}
 	p.trials = trylogin.New(opts.Needs, p.background)
 	p.needs = opts.Needs

@@ -26,8 +26,8 @@ type requestParser struct {
 	head  requestHead
 
 	isProduce bool // the frame that streams is a Produce
-	produce   guard.Produce
-	headers   *guard.Headers // collects a Produce's batch headers; nil until zero loss needs them
+	produce   guard.ProduceScanner
+	headers   *guard.HeaderScanner // collects a Produce's batch headers; nil until zero loss needs them
 }
 
 func (r *requestParser) midFrame() bool { return r.left > 0 || r.size > 0 || len(r.carry) > 0 }
@@ -43,7 +43,7 @@ func (r *requestParser) dropCarry() {
 }
 
 func (r *requestParser) release(l *loop) {
-	l.Hold(-len(r.carry))
+	l.AddBuffered(-len(r.carry))
 	l.countFrameBytes(-len(r.frame), r.size)
 	l.putFrame(r.frame)
 	*r = requestParser{}
@@ -129,7 +129,7 @@ func (s *session) consume(b []byte) int {
 			}
 			n := min(need-len(r.carry), len(b)-i)
 			r.carry = append(r.carry, b[i:i+n]...)
-			s.l.Hold(n)
+			s.l.AddBuffered(n)
 			i += n
 			run = i
 			again = len(r.carry) == need
@@ -175,7 +175,7 @@ func (s *session) consume(b []byte) int {
 			if r.isProduce {
 				r.produce.Begin(head.version, &s.route.topology.ownTopics, protocol.FrameSizeLen+minRequest)
 				if head.noResponse {
-					r.produce.Heard = s.acks0Callback()
+					r.produce.OnTopic = s.acks0Callback()
 				} else {
 					s.beginHeaders(head.version, protocol.FrameSizeLen+minRequest)
 				}
@@ -186,7 +186,7 @@ func (s *session) consume(b []byte) int {
 					return i
 				}
 				s.writeUpstream(r.carry)
-				s.l.Hold(-n)
+				s.l.AddBuffered(-n)
 				r.dropCarry()
 				run = i
 			}
@@ -199,7 +199,7 @@ func (s *session) consume(b []byte) int {
 			i += protocol.FrameSizeLen
 		} else {
 			r.frame = s.l.appendFrame(nil, r.carry[protocol.FrameSizeLen:], head.size)
-			s.l.Hold(-len(r.carry))
+			s.l.AddBuffered(-len(r.carry))
 			r.dropCarry()
 		}
 		run = i
@@ -320,7 +320,7 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		return 0, h, nil
 	}
 
-	if guard.Concerns(h.key, h.version, frame, size) {
+	if guard.NeedsCheck(h.key, h.version, frame, size) {
 		// The request may change one of Lockstep's own topics, groups or transactional ids (I50).
 		if len(frame) < min(size, guardPrefixLen) {
 			return protocol.FrameSizeLen + min(size, guardPrefixLen), h, nil
@@ -426,7 +426,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	if h.key == protocol.KeyDeleteRecords {
 		s.touchDeleteRecords(x)
 	}
-	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
+	x.guarded = guard.NeedsCheck(h.key, h.version, frame, len(frame))
 	s.readUsage(x, h)
 	s.translateMember(x)
 	x.reportTxnEnd()

@@ -31,7 +31,7 @@ func (r *responseParser) midFrame() bool {
 
 func (r *responseParser) release(l *loop) {
 	l.countFrameBytes(-len(r.frame), r.size)
-	l.Hold(-len(r.stash))
+	l.AddBuffered(-len(r.stash))
 	l.putFrame(r.frame)
 	*r = responseParser{}
 }
@@ -310,14 +310,14 @@ func (s *session) completeIfBuffered() {
 // stashResponses keeps the broker's bytes while a response waits for memory.
 func (s *session) stashResponses(b []byte) {
 	s.resp.stash = append(s.resp.stash, b...)
-	s.l.Hold(len(b))
+	s.l.AddBuffered(len(b))
 }
 
 func (s *session) unstash() {
 	b := s.resp.stash
 	s.resp.stash = nil
 	s.consumeResponses(b)
-	s.l.Hold(-len(b))
+	s.l.AddBuffered(-len(b))
 	if s.brokerEOF && s.respMemory.request == nil {
 		s.close(ReasonBrokerEOF, s.brokerErr)
 	}

@@ -233,7 +233,7 @@ func (s *session) dropPending(n int) {
 	if s.closed {
 		return // close has already freed s.pending
 	}
-	s.l.Hold(-n)
+	s.l.AddBuffered(-n)
 	s.pending = s.pending[:copy(s.pending, s.pending[n:])]
 	if len(s.pending) == 0 { // thousands of idle clients must not each keep a buffer
 		s.l.putFrame(s.pending)
@@ -433,7 +433,7 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 			s.pending = s.l.getFrame(len(b))
 		}
 		s.pending = append(s.pending, b...)
-		s.l.Hold(len(b))
+		s.l.AddBuffered(len(b))
 	}
 }
 
@@ -567,7 +567,7 @@ func (s *session) close(reason CloseReason, err error) {
 	if s.cancelCheck != nil {
 		s.cancelCheck()
 	}
-	if reason.invitesRetry(err) && s.frontState.requests <= int64(s.countOpen(func(switched.Kind) bool { return true })) {
+	if reason.invitesRetry(err) && s.frontState.requests <= int64(s.countOpen(func(switched.RequestKind) bool { return true })) {
 		// The client has had no response except to ApiVersions. franz-go would take an orderly close for wrong settings.
 		s.inviteRetry()
 	}
@@ -593,7 +593,7 @@ func (s *session) close(reason CloseReason, err error) {
 	} else {
 		s.client.Finish(s.p.limits().linger())
 	}
-	s.client.AtEnd(func() { s.p.uncountSocket(s.ip) })
+	s.client.OnClose(func() { s.p.uncountSocket(s.ip) })
 	if s.upstream != nil {
 		s.closeUpstream(reason)
 	}
@@ -649,7 +649,7 @@ func (s *session) abandonRequests() {
 func (s *session) release() {
 	s.endReservations()
 	s.dropHeld()
-	s.l.Hold(-len(s.pending))
+	s.l.AddBuffered(-len(s.pending))
 	s.pending = nil
 	s.req.release(s.l)
 	s.resp.release(s.l)

@@ -57,7 +57,7 @@ func (s *session) stale(key int16) bool {
 	}
 	if now := time.Now(); !st.stale && now.Sub(st.checkedAt) >= staleAfter {
 		st.checkedAt = now
-		st.stale = s.client.HungUp() && eventloop.Silence(s.client) >= staleAfter
+		st.stale = s.client.HungUp() && eventloop.SinceLastByte(s.client) >= staleAfter
 	}
 	return st.stale && !st.sentAcks0
 }
@@ -132,7 +132,7 @@ func (s *session) closeUpstream(reason CloseReason) {
 		upstream.Abort()
 	default:
 		if bounded {
-			upstream.AtEnd(s.l.AfterFunc(left, func() { eventloop.Reset(upstream) }))
+			upstream.OnClose(s.l.AfterFunc(left, func() { eventloop.Reset(upstream) }))
 		}
 		upstream.Finish(s.p.limits().linger())
 	}

@@ -34,8 +34,8 @@ func newProducedCounts() producedCounts {
 	return producedCounts{run: rand.Text(), topics: map[ledger.TopicHash]ledger.RecordCount{}}
 }
 
-// Sends implements [guard.Writer]. It counts records that the client produces to the topic s.writesTo.
-func (s *session) Sends(c ledger.RecordCount) {
+// OnWriteRecords implements [guard.WriteObserver]. It counts records that the client produces to the topic s.writesTo.
+func (s *session) OnWriteRecords(c ledger.RecordCount) {
 	counts := &s.l.passed[s.route.side]
 	if len(counts.topics) >= maxCountedTopics {
 		*counts = newProducedCounts()
@@ -198,7 +198,7 @@ func (f *inflightQueue) throughLastWrite() (n uint64) {
 	var seen uint64
 	for a := range f.all {
 		seen++
-		if a.afterAcks0 || switched.KindOf(a.key).Changes() {
+		if a.afterAcks0 || switched.KindOf(a.key).IsWrite() {
 			n = seen
 		}
 	}

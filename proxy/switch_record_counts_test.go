@@ -52,12 +52,12 @@ func TestPassedNamesTheWritesThatTheBrokerHasNotHandled(t *testing.T) {
 
 func TestCountingAllocatesNothingAndIsBounded(t *testing.T) {
 	s := &session{l: newLoop(nil), route: &route{cluster: &cluster{}}}
-	require.Zero(t, testing.AllocsPerRun(100, func() { s.Sends(ledger.RecordCount{Offsets: 1}) }))
+	require.Zero(t, testing.AllocsPerRun(100, func() { s.OnWriteRecords(ledger.RecordCount{Offsets: 1}) }))
 	counts := &s.l.passed[s.route.side]
 	run := counts.run
 	for topic := range ledger.TopicHash(maxCountedTopics + 1) {
 		s.writesTo = topic
-		s.Sends(ledger.RecordCount{Offsets: 1})
+		s.OnWriteRecords(ledger.RecordCount{Offsets: 1})
 	}
 	require.Len(t, counts.topics, 1)
 	require.NotEqual(t, run, counts.run)

@@ -81,17 +81,17 @@ func (s *session) touchDeleteRecords(x *exchange) {
 	q := kmsg.NewPtrDeleteRecordsRequest()
 	s.touch(ledger.Touched{All: protocol.DecodeBody(x.hdr.Version, x.frame[x.hdr.HeaderLen:], q) != nil})
 	for _, t := range q.Topics {
-		s.Writes([]byte(t.Topic))
+		s.OnWriteTopic([]byte(t.Topic))
 	}
 }
 
-// Writes implements [guard.Writer]. It marks a topic as written by the client.
-func (s *session) Writes(topic []byte) {
+// OnWriteTopic implements [guard.WriteObserver]. It marks a topic as written by the client.
+func (s *session) OnWriteTopic(topic []byte) {
 	hash := ledger.HashTopic(topic)
 	s.writesTo = hash
 	s.touch(ledger.Touched{Topics: []ledger.TopicHash{hash}})
 	if h := s.frontState.sampler; h != nil {
-		h.Writes(topic, hash)
+		h.ObserveWrite(topic, hash)
 	}
 }
 

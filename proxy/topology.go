@@ -40,9 +40,9 @@ type topology struct {
 	// oldTransactions is set if some broker lacked the transaction protocol of KIP-890 when the brokers last responded.
 	oldTransactions atomic.Bool
 
-	ownTopics guard.IDs   // the ids of Lockstep's own topics on this cluster
-	listed    time.Time   // when listOwnTopics last succeeded
-	refusals  warnLimiter // limits the warnings about requests that the guard has refused
+	ownTopics guard.OwnTopicIDs // the ids of Lockstep's own topics on this cluster
+	listed    time.Time         // when listOwnTopics last succeeded
+	refusals  warnLimiter       // limits the warnings about requests that the guard has refused
 
 	snap atomic.Pointer[topoSnap]
 	mu   sync.Mutex // guards changed

@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-var _ guard.Housed = (*exchange)(nil)
+var _ guard.WaveExchange = (*exchange)(nil)
 
 // homes returns the table that says on which cluster each topic and group is in use. It returns nil unless the session's front is on
 // another cluster than some other mirror or wave with the same source.
@@ -69,17 +69,17 @@ func (s *session) joined(group string) bool {
 	return known
 }
 
-// Homes implements [guard.Housed].
+// Homes implements [guard.WaveExchange].
 func (x *exchange) Homes() (waves.Homes, epoch.Side) { return x.s.homes(), x.s.route.side }
 
-// Joined implements [guard.Housed].
+// Joined implements [guard.WaveExchange].
 func (x *exchange) Joined(group string) bool { return x.s.joined(group) }
 
-// Written implements [guard.Housed].
-func (x *exchange) Written() *guard.Written { return &x.s.frontState.usage.written }
+// TopicNames implements [guard.WaveExchange].
+func (x *exchange) TopicNames() *guard.TopicNameCache { return &x.s.frontState.usage.written }
 
-// Aside implements [guard.Housed].
-func (x *exchange) Aside(work func(context.Context), then func()) {
+// RunOffLoop implements [guard.WaveExchange].
+func (x *exchange) RunOffLoop(work func(context.Context), then func()) {
 	if !x.s.p.background(func(ctx context.Context) {
 		work(ctx)
 		x.Post(then)
@@ -88,9 +88,9 @@ func (x *exchange) Aside(work func(context.Context), then func()) {
 	}
 }
 
-// RefusedFromAfar implements [guard.Housed]. It logs why a request for a topic or group of the other cluster was refused, because many
+// LogHomeRefusal implements [guard.WaveExchange]. It logs why a request for a topic or group of the other cluster was refused, because many
 // responses have no field for the reason.
-func (x *exchange) RefusedFromAfar(why string) {
+func (x *exchange) LogHomeRefusal(why string) {
 	s := x.s
 	level, skipped := s.route.topology.refusals.next(time.Now())
 	s.log.Log(context.Background(), level, "a client is refused what lives on the other cluster", "why", why,

@@ -78,7 +78,7 @@ func (s *session) hasUnsettledWrites(round int64, over bool) bool {
 	if st.round != round {
 		noMovingTopic := s.writesNoMovingTopic()
 		counts := func(key int16) bool {
-			return switched.KindOf(key).Changes() && (!noMovingTopic || key != protocol.KeyProduce)
+			return switched.KindOf(key).IsWrite() && (!noMovingTopic || key != protocol.KeyProduce)
 		}
 		sending := s.req.midFrame() || s.inflight.newestIsAcks0
 		r := &s.req

@@ -32,7 +32,7 @@ type usageState struct {
 	// shares has the topics of the share session. It is nil until the client has opened a share session, and so has listed all its topics.
 	shares map[[16]byte]bool
 
-	written guard.Written
+	written guard.TopicNameCache
 
 	period time.Time // when the current sampling period began
 	sample []requestShape
@@ -53,7 +53,7 @@ const (
 	sessionFacts = 1024
 )
 
-var _ guard.Door = (*session)(nil)
+var _ guard.UsageTracker = (*session)(nil)
 
 // rules returns the rules of the session's front (SetRules), or nil if there are none.
 func (s *session) rules() *waves.Rules {
@@ -71,25 +71,25 @@ func (s *session) Closed() *waves.Rules {
 	return s.rules()
 }
 
-// Closed implements [guard.Exchange].
-func (x *exchange) Closed() *waves.Rules { return x.s.Closed() }
+// ClosedRules implements [guard.Exchange].
+func (x *exchange) ClosedRules() *waves.Rules { return x.s.Closed() }
 
 // configureGuard prepares the guard p for reading a Produce. It sets the session as the receiver of the request's topics, and sets which
 // topics are closed.
-func (s *session) configureGuard(p *guard.Produce) {
+func (s *session) configureGuard(p *guard.ProduceScanner) {
 	p.Writer = s
-	p.Door = nil
+	p.Usage = nil
 	p.Closed = nil
 	if s.rules() != nil {
 		p.Closed = s.Closed()
-		p.Door = s
+		p.Usage = s
 	} else {
 		s.frontState.usage.missed = true
 	}
 }
 
-// Knows implements [guard.Door].
-func (s *session) Knows(kind waves.Kind, byID bool, name []byte) bool {
+// Tracked implements [guard.UsageTracker].
+func (s *session) Tracked(kind waves.Kind, byID bool, name []byte) bool {
 	if _, known := s.frontState.usage.facts[waves.Fact{Kind: kind, ByID: byID, Name: string(name)}]; known {
 		return true
 	}
@@ -108,7 +108,7 @@ func (s *session) recordIfAllowed(key, version int16, facts []waves.Fact) moved.
 		return nil
 	}
 	return func(response []byte) ([]byte, error) {
-		for _, f := range guard.Allowed(key, version, response, facts) {
+		for _, f := range guard.AuthorisedFacts(key, version, response, facts) {
 			s.recordFact(f)
 		}
 		return response, nil
@@ -117,10 +117,10 @@ func (s *session) recordIfAllowed(key, version int16, facts []waves.Fact) moved.
 
 // recordWrites is like recordIfAllowed, for a Produce. The topics of a Produce with acks=0 are stored at once, because no response will
 // come, and the producer must not be overlooked.
-func (s *session) recordWrites(p *guard.Produce, version int16, hasResponse bool) moved.Edit {
+func (s *session) recordWrites(p *guard.ProduceScanner, version int16, hasResponse bool) moved.Edit {
 	w := &s.frontState.usage
 	if hasResponse {
-		for _, f := range p.News {
+		for _, f := range p.NewFacts {
 			if w.unconfirmed == nil {
 				w.unconfirmed = map[waves.Fact]struct{}{}
 			}
@@ -128,9 +128,9 @@ func (s *session) recordWrites(p *guard.Produce, version int16, hasResponse bool
 				w.unconfirmed[f] = struct{}{}
 			}
 		}
-		return s.recordIfAllowed(protocol.KeyProduce, version, p.News)
+		return s.recordIfAllowed(protocol.KeyProduce, version, p.NewFacts)
 	}
-	for _, f := range p.News {
+	for _, f := range p.NewFacts {
 		s.recordFact(f)
 	}
 	return nil
@@ -180,7 +180,7 @@ func (s *session) needsUsage(h requestHead) bool {
 	case r.Homes != nil && guard.NeedsHomes(h.key, s.route.side):
 		// The request may be about a topic or a group that is in use on the other cluster.
 		return true
-	case h.key != protocol.KeyFetch && h.key != protocol.KeyInitProducerID && !guard.NamesGroup(h.key):
+	case h.key != protocol.KeyFetch && h.key != protocol.KeyInitProducerID && !guard.IsMemberAPI(h.key):
 		// Such a request matters only if it may change a topic that is closed on the source.
 		return closed && guard.ChangesTopics(h.key)
 	}
@@ -213,7 +213,7 @@ func (s *session) readUsage(x *exchange, h requestHead) {
 		return
 	}
 	if h.key == protocol.KeyProduce {
-		x.guarded = s.req.produce.Homeless
+		x.guarded = s.req.produce.NeedsHome
 		return
 	}
 	if w.wantsSample(h, s.lastActive) {
@@ -234,7 +234,7 @@ func (s *session) readUsage(x *exchange, h requestHead) {
 		x.amend = s.refuseOffsetsInFence(h.version)
 		return
 	}
-	group, transaction := guard.Names(x.hdr, body)
+	group, transaction := guard.GroupAndTxnID(x.hdr, body)
 	// closed has the topics and groups that other mirrors or waves have moved off the source, or are moving. It is nil on the destination.
 	// Package guard must refuse a change to them, or to anything else that is in use on the other cluster. The broker would accept the
 	// change, and the change would be lost.

@@ -160,7 +160,7 @@ func (s *session) queueBehind(b []byte) {
 
 func (s *session) countHeld(n int) {
 	s.held.bytes += n
-	s.l.Hold(n)
+	s.l.AddBuffered(n)
 }
 
 // holdsTooMuch reports whether so many bytes of responses are held that reading from the broker must pause, as it does for a slow client.
@@ -269,7 +269,7 @@ func (s *session) dropHeld() {
 	if s.held.cancelTimer != nil {
 		s.held.cancelTimer()
 	}
-	s.l.Hold(-s.held.bytes)
+	s.l.AddBuffered(-s.held.bytes)
 	s.held = heldResponses{}
 	delete(s.l.holding, s)
 }

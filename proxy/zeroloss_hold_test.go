@@ -130,7 +130,7 @@ func TestHeldAnswersCountAgainstTheMemory(t *testing.T) {
 			all = append(all, c)
 		}
 		time.Sleep(100 * time.Millisecond)
-		held, _ := f.p.pool.Held()
+		held, _ := f.p.pool.Buffered()
 		require.Greater(t, held, int64(clients*size))
 		require.Less(t, held, int64(limit), "all answers have four times as much")
 		gate.safe.Store(each)
@@ -142,6 +142,6 @@ func TestHeldAnswersCountAgainstTheMemory(t *testing.T) {
 				require.True(t, bytes.Contains(body, record))
 			}
 		}
-		eventually(t, "the memory is free", func() bool { held, _ := f.p.pool.Held(); return held == 0 })
+		eventually(t, "the memory is free", func() bool { held, _ := f.p.pool.Buffered(); return held == 0 })
 	})
 }

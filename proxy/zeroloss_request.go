@@ -53,7 +53,7 @@ func (s *session) beginHeaders(version int16, skip int) bool {
 		return false
 	}
 	if s.req.headers == nil {
-		s.req.headers = &guard.Headers{}
+		s.req.headers = &guard.HeaderScanner{}
 	}
 	s.req.headers.Begin(version, skip)
 	return true

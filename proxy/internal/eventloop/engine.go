@@ -15,60 +15,65 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
-// Engine is a set of event loops, each with a poller: epoll on Linux and gnet's kqueue elsewhere. It does not use the
-// connections of gnet 2.9.7, for three reasons:
+// Engine is the set of event loops that serve the proxy's connections. Each loop has a poller: epoll on Linux, and the gnet library's
+// kqueue poller elsewhere. Engine doesn't use the connections of gnet 2.9.7, for three reasons:
 //
-//   - They can't pause reading, and they buffer unconsumed input without bound. The work-around (duplicate the fd,
-//     close it, enrol the duplicate) costs a goroutine, two dups and several epoll calls, and a slow reader causes
-//     pauses all the time. Here a pause is one epoll_ctl call.
-//   - They don't report that their output has drained, so only polling could end a pause. Here the handler hears of
-//     EPOLLOUT.
-//   - Their Close drops the bytes left after EAGAIN, and they treat a half-close as a close. Here a connection flushes,
-//     shuts down its writing side and then closes.
+//   - gnet's connections can't pause reading, and they buffer unconsumed input without bound. The work-around (duplicate the fd, close it,
+//     enrol the duplicate) costs a goroutine, two dups and several epoll calls, and a slow reader causes pauses all the time. In this
+//     package, a pause is one epoll_ctl call.
+//   - gnet's connections don't report that their output has drained, so only polling could end a pause. In this package, EPOLLOUT leads to
+//     a call of the handler.
+//   - gnet's Close drops the bytes left after EAGAIN, and gnet treats a half-close as a close. In this package, a connection flushes, shuts
+//     down its writing side and then closes.
 //
-// So bytes wait only in sockConn.out, where they are counted and can be bounded.
+// As a result, bytes wait only in sockConn.out, where they are counted and can be bounded.
 type Engine struct {
 	loops []*Loop
 	log   *slog.Logger
 	wg    sync.WaitGroup
 }
 
-// ReadBufferBytes is the most that one read takes. Every bound on buffered bytes can be exceeded by this much.
+// ReadBufferBytes is the maximum size of one read from a socket. Every limit on buffered bytes can be exceeded by this much.
 const ReadBufferBytes = 128 << 10
 
-// Loop is one event loop. State that only its callbacks use needs no lock.
+// Loop is an event loop: one goroutine that serves many connections, and runs their callbacks and timers one at a time. State that only
+// these callbacks use needs no lock.
 type Loop struct {
 	idx    int
 	log    *slog.Logger
-	events events
-	poller *poller // the same, or nil on a simulated network
+	events eventSource
+	poller *poller // same object as events, or nil on a simulated network
 	conns  map[int]*sockConn
 
-	inMemory int // the last number that a socket in memory has got in place of an fd; it is negative, as no fd is
+	// lastFakeFD is the number that was last given to an in-memory socket in place of an fd. These numbers are negative, so they can't
+	// collide with real fds.
+	lastFakeFD int
 
-	gone chan<- struct{} // signalled when a connection closes
+	connClosed chan<- struct{} // signalled when a connection closes
 
-	buf    []byte     // the read buffer, shared by all connections of the loop
-	plain  []byte     // the same, decrypted; the next two are scratch of tlsConn, too
-	stage  []byte     // small pieces put together for a TLS record
-	cipher []byte     // encrypted, not yet given to the socket
-	iov    [][]byte   // scratch of flush
-	chunks [][]byte   // free list of outQueue chunks
-	later  []func()   // run when the current event is done
-	timers timerQueue // see timers.go
-	wake   *time.Timer
+	buf []byte // the read buffer, shared by all connections of the loop
+	// plain is the read buffer for decrypted bytes. plain, stage and cipher are scratch space that all TLS connections of the loop share.
+	plain    []byte
+	stage    []byte     // small writes, collected into one TLS record
+	cipher   []byte     // encrypted bytes, not yet written to the socket
+	iov      [][]byte   // scratch space for sockConn.flush
+	freeList [][]byte   // unused chunks for outQueues
+	later    []func()   // functions to run after the current event
+	timers   timerQueue // see timers.go
+	wake     *time.Timer
 
-	load atomic.Int64 // connections, for placing new ones
-	held atomic.Int64 // bytes waiting in outQueues and session buffers
-	peak atomic.Int64 // highest held ever
+	connCount atomic.Int64 // number of connections, used to choose a loop for a new connection
+	buffered  atomic.Int64 // bytes waiting in outQueues and session buffers
+	peak      atomic.Int64 // highest value that buffered has had
 
 	mu     sync.Mutex // guards ended and closed
-	ended  bool       // the last task is queued, so Post refuses more
-	closed bool       // the poller's fds are gone
+	ended  bool       // the last task is queued, so Post refuses further tasks
+	closed bool       // the poller's fds are closed
 }
 
-// events hands a loop its work.
-type events interface {
+// eventSource is where an event loop gets its work: socket events, and tasks that other goroutines have posted. It is the operating
+// system's poller, or a plain task queue on a simulated network.
+type eventSource interface {
 	Trigger(task func() error) error
 	Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error) error
 	Close() error
@@ -84,11 +89,12 @@ func (l *Loop) open(on network.Net) (err error) {
 	return err
 }
 
-// New opens n loops, or one per usable CPU if n <= 0, without starting them. Whenever a connection closes, its loop
-// sends on gone unless that would block.
-func New(on network.Net, n int, gone chan<- struct{}, log *slog.Logger) (*Engine, error) {
+// New opens n loops without starting them. If n <= 0, it opens one loop for each usable CPU. Whenever a connection closes, its loop sends
+// on connClosed, unless the send would block.
+func New(on network.Net, n int, connClosed chan<- struct{}, log *slog.Logger) (*Engine, error) {
 	if _, simulated := on.(network.Simulated); n <= 0 && simulated {
-		n = 2 // so a simulation is the same on every machine, and its loops can race on one processor too
+		// A fixed number makes a simulation the same on every machine. Two loops can race with each other even on one processor.
+		n = 2
 	} else if n <= 0 {
 		n = runtime.GOMAXPROCS(0)
 	}
@@ -100,7 +106,7 @@ func New(on network.Net, n int, gone chan<- struct{}, log *slog.Logger) (*Engine
 			return nil, fmt.Errorf("open an event loop (raise the limit on open files?): %w", err)
 		}
 		l.idx = i
-		l.gone = gone
+		l.connClosed = connClosed
 		l.buf = make([]byte, ReadBufferBytes)
 		l.closed = false
 		e.loops = append(e.loops, l)
@@ -120,17 +126,17 @@ func NewLoop(log *slog.Logger) *Loop {
 // Loops returns the engine's loops. The caller must not change the slice.
 func (e *Engine) Loops() []*Loop { return e.loops }
 
-// Start runs the loops until Stop.
+// Start starts a goroutine for each loop. The loops run until Stop is called.
 func (e *Engine) Start() {
 	for _, l := range e.loops {
 		e.wg.Go(l.run)
 	}
 }
 
-// Stop closes every connection that is left, ends the loops and waits for them.
+// Stop closes all remaining connections, ends the loops, and waits until they have returned.
 func (e *Engine) Stop() {
 	for _, l := range e.loops {
-		l.last(func() error {
+		l.postLast(func() error {
 			for _, c := range l.conns {
 				c.Abort()
 			}
@@ -142,7 +148,7 @@ func (e *Engine) Stop() {
 	e.Close()
 }
 
-// Close closes the pollers of an engine that does not run. Stop calls it too.
+// Close closes the pollers. The engine must not be running. Stop calls Close too.
 func (e *Engine) Close() {
 	for _, l := range e.loops {
 		l.mu.Lock()
@@ -160,15 +166,15 @@ func (e *Engine) Close() {
 // Connections returns the number of open sockets.
 func (e *Engine) Connections() (n int64) {
 	for _, l := range e.loops {
-		n += l.load.Load()
+		n += l.connCount.Load()
 	}
 	return n
 }
 
-// Held returns the buffered bytes of all loops, and the sum of their peaks.
-func (e *Engine) Held() (now, peak int64) {
+// Buffered returns the number of bytes that all loops have buffered, and the sum of the loops' peaks.
+func (e *Engine) Buffered() (now, peak int64) {
 	for _, l := range e.loops {
-		now += l.held.Load()
+		now += l.buffered.Load()
 		peak += l.peak.Load()
 	}
 	return now, peak
@@ -176,8 +182,8 @@ func (e *Engine) Held() (now, peak int64) {
 
 func (l *Loop) run() {
 	err := l.events.Polling(func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error {
-		// An earlier event of this round may have closed the connection. Its fd can't belong to another one yet,
-		// because connections are registered between rounds.
+		// An earlier event of this round may have closed the connection. The fd can't belong to another connection yet, because connections
+		// are only registered between rounds.
 		if c := l.conns[fd]; c != nil {
 			c.onReady(netpoll.IsReadEvent(ev), netpoll.IsWriteEvent(ev), netpoll.IsErrorEvent(ev, flags))
 			l.RunLater()
@@ -208,9 +214,9 @@ func (l *Loop) trigger(f func() error) bool {
 	return l.events.Trigger(f) == nil
 }
 
-// last queues the task that ends the loop. Earlier tasks still run. Later ones are refused, so that a dial that ends
-// just now knows to close its socket.
-func (l *Loop) last(f func() error) {
+// postLast queues the task that ends the loop. Tasks that were queued earlier still run. Later tasks are refused, so a goroutine that has
+// just dialled a connection learns that it must close the socket itself.
+func (l *Loop) postLast(f func() error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.ended && !l.closed {
@@ -225,22 +231,22 @@ func (l *Loop) Later(f func()) { l.later = append(l.later, f) }
 // RunLater runs the functions that Later has queued. A running loop calls it after
 // each event.
 func (l *Loop) RunLater() {
-	for i := 0; i < len(l.later); i++ { // may grow while it runs
+	for i := 0; i < len(l.later); i++ { // the functions may append to l.later
 		l.later[i]()
 		l.later[i] = nil
 	}
 	l.later = l.later[:0]
 }
 
-// Hold adds n, which may be negative, to the count of buffered bytes. It must be called on the loop.
-func (l *Loop) Hold(n int) {
-	if h := l.held.Add(int64(n)); h > l.peak.Load() {
+// AddBuffered adds n, which may be negative, to the loop's count of buffered bytes. It must be called on the loop.
+func (l *Loop) AddBuffered(n int) {
+	if h := l.buffered.Add(int64(n)); h > l.peak.Load() {
 		l.peak.Store(h)
 	}
 }
 
-// Held returns the number of bytes that Hold has counted. Any goroutine may call it.
-func (l *Loop) Held() int64 { return l.held.Load() }
+// Buffered returns the loop's count of buffered bytes. Any goroutine may call it.
+func (l *Loop) Buffered() int64 { return l.buffered.Load() }
 
 // Connections returns the number of open sockets. Any goroutine may call it.
-func (l *Loop) Connections() int64 { return l.load.Load() }
+func (l *Loop) Connections() int64 { return l.connCount.Load() }

@@ -8,65 +8,68 @@ import (
 	"time"
 )
 
-// Handshakes lets only as many TLS handshakes compute at once as there are cores. Go's scheduler knows no priorities, so a loop
-// would otherwise wait behind thousands of them after a switch. One that waits for its peer holds no place.
-type Handshakes chan struct{}
+// HandshakeLimiter is a semaphore that lets only as many TLS handshakes compute at once as there are cores. Go's scheduler has no
+// priorities, so after a switch an event loop would otherwise wait behind thousands of handshakes. A handshake releases its slot while it
+// waits for its peer.
+type HandshakeLimiter chan struct{}
 
-// NewHandshakes returns one for a whole proxy.
-func NewHandshakes() Handshakes { return make(Handshakes, runtime.GOMAXPROCS(0)) }
+// NewHandshakeLimiter returns a limiter, which all connections of a proxy should share.
+func NewHandshakeLimiter() HandshakeLimiter { return make(HandshakeLimiter, runtime.GOMAXPROCS(0)) }
 
-// Run makes the handshake of a connection over pipe.
-func (h Handshakes) Run(ctx context.Context, tc *tls.Conn, pipe *TLSPipe) error {
-	c := &pacedConn{conn: pipe.Conn, ctx: ctx, places: h}
+// Run performs the TLS handshake of tc, which must use pipe as its connection. The handshake computes only while it has a slot.
+func (h HandshakeLimiter) Run(ctx context.Context, tc *tls.Conn, pipe *TLSPipe) error {
+	c := &pacedConn{conn: pipe.Conn, ctx: ctx, slots: h}
 	pipe.peer = c
 	defer func() {
-		c.leave()
+		c.release()
 		pipe.peer = pipe.Conn
 	}()
-	if err := c.enter(); err != nil {
+	if err := c.acquire(); err != nil {
 		return err
 	}
 	return tc.HandshakeContext(ctx)
 }
 
-// longestStep is when a handshake loses its place, because a callback of its tls.Config may block.
-const longestStep = 50 * time.Millisecond
+// maxSlotTime is how long a handshake may keep its slot without reading or writing. The limit is needed because a callback of the
+// tls.Config may block.
+const maxSlotTime = 50 * time.Millisecond
 
-// pacedConn gives its place up during each read and write.
+// pacedConn wraps a connection during its TLS handshake. It releases the handshake's slot in the [HandshakeLimiter] during each read and
+// write, so that a handshake which waits for the network doesn't delay others.
 type pacedConn struct {
-	conn   net.Conn
-	ctx    context.Context
-	places Handshakes
-	lease  *time.Timer // it runs while the connection has a place
+	conn  net.Conn
+	ctx   context.Context
+	slots HandshakeLimiter
+	lease *time.Timer // frees the slot after maxSlotTime; runs while the connection has a slot
 }
 
-func (c *pacedConn) enter() error {
+func (c *pacedConn) acquire() error {
 	select {
-	case c.places <- struct{}{}:
-		c.lease = time.AfterFunc(longestStep, func() { <-c.places })
+	case c.slots <- struct{}{}:
+		c.lease = time.AfterFunc(maxSlotTime, func() { <-c.slots })
 		return nil
 	case <-c.ctx.Done():
 		return c.ctx.Err()
 	}
 }
 
-func (c *pacedConn) leave() {
+func (c *pacedConn) release() {
 	if c.lease != nil && c.lease.Stop() {
-		<-c.places
+		<-c.slots
 	}
 }
 
 func (c *pacedConn) Read(b []byte) (int, error) {
-	c.leave()
+	c.release()
 	n, err := c.conn.Read(b)
 	if err == nil {
-		err = c.enter()
+		err = c.acquire()
 	}
 	return n, err
 }
 
-// Write takes no new place, because the costly steps all follow a read.
+// Write releases the slot and doesn't acquire a new one, because all costly steps of a handshake follow a read.
 func (c *pacedConn) Write(b []byte) (int, error) {
-	c.leave()
+	c.release()
 	return c.conn.Write(b)
 }

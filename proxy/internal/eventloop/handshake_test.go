@@ -26,7 +26,7 @@ func TestHandshakesTakeTurns(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}}
-		h, clients := make(Handshakes, 2), make([]net.Conn, 10)
+		h, clients := make(HandshakeLimiter, 2), make([]net.Conn, 10)
 		var wg sync.WaitGroup
 		for i := range clients {
 			near, far := net.Pipe()
@@ -39,9 +39,9 @@ func TestHandshakesTakeTurns(t *testing.T) {
 		for _, c := range clients {
 			wg.Go(func() { assert.Error(t, tls.Client(c, &tls.Config{ServerName: "front.test"}).HandshakeContext(ctx)) })
 		}
-		time.Sleep(longestStep / 2)
+		time.Sleep(maxSlotTime / 2)
 		require.EqualValues(t, 2, computing.Load())
-		time.Sleep(longestStep)
+		time.Sleep(maxSlotTime)
 		require.EqualValues(t, 4, computing.Load(), "a callback that blocks keeps no place")
 		cancel()
 		wg.Wait()

@@ -1,19 +1,19 @@
 package eventloop
 
-// outQueue holds what a socket didn't take, in chunks of one size from the
+// outQueue buffers a connection's outgoing bytes that the socket has not accepted yet. It stores them in fixed-size chunks from the event
 // loop's free list.
 type outQueue struct {
 	chunks [][]byte
-	head   int // bytes of chunks[0] that are sent
-	n      int // bytes waiting
+	head   int // number of bytes of chunks[0] that are already sent
+	n      int // number of bytes that wait to be sent
 }
 
-// ChunkBytes is the unit in which output is buffered and counted as held. One
-// waiting byte costs a whole chunk.
+// ChunkBytes is the size of the chunks in which output is buffered. Buffered output is counted in whole chunks, so a single waiting byte
+// counts as ChunkBytes.
 const ChunkBytes = 16 << 10
 
 const (
-	freeChunks     = 256 // kept per loop: 4 MiB
+	maxFreeChunks  = 256 // limit of each loop's free list: 4 MiB
 	maxFlushChunks = 64
 )
 
@@ -22,8 +22,8 @@ func (q *outQueue) push(l *Loop, b []byte) {
 	for len(b) > 0 {
 		last := len(q.chunks) - 1
 		if last < 0 || len(q.chunks[last]) == cap(q.chunks[last]) {
-			q.chunks = append(q.chunks, l.chunk())
-			l.Hold(ChunkBytes)
+			q.chunks = append(q.chunks, l.allocChunk())
+			l.AddBuffered(ChunkBytes)
 			last++
 		}
 		c := q.chunks[last]
@@ -33,7 +33,7 @@ func (q *outQueue) push(l *Loop, b []byte) {
 	}
 }
 
-// drop takes n sent bytes off the front.
+// drop removes the first n bytes from the queue.
 func (q *outQueue) drop(l *Loop, n int) {
 	q.n -= n
 	done := 0
@@ -47,7 +47,7 @@ func (q *outQueue) drop(l *Loop, n int) {
 		n -= left
 		q.head = 0
 		l.freeChunk(c)
-		l.Hold(-ChunkBytes)
+		l.AddBuffered(-ChunkBytes)
 		done++
 	}
 	k := copy(q.chunks, q.chunks[done:])
@@ -55,18 +55,18 @@ func (q *outQueue) drop(l *Loop, n int) {
 	q.chunks = q.chunks[:k]
 }
 
-func (l *Loop) chunk() []byte {
-	if n := len(l.chunks); n > 0 {
-		c := l.chunks[n-1]
-		l.chunks[n-1] = nil
-		l.chunks = l.chunks[:n-1]
+func (l *Loop) allocChunk() []byte {
+	if n := len(l.freeList); n > 0 {
+		c := l.freeList[n-1]
+		l.freeList[n-1] = nil
+		l.freeList = l.freeList[:n-1]
 		return c
 	}
 	return make([]byte, 0, ChunkBytes)
 }
 
 func (l *Loop) freeChunk(c []byte) {
-	if len(l.chunks) < freeChunks {
-		l.chunks = append(l.chunks, c[:0])
+	if len(l.freeList) < maxFreeChunks {
+		l.freeList = append(l.freeList, c[:0])
 	}
 }

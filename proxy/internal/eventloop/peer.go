@@ -2,7 +2,7 @@ package eventloop
 
 import "time"
 
-// socketOf returns the open socket below c, or nil.
+// socketOf returns the socket that c uses, or nil if c has no open socket.
 func socketOf(c Conn) *sockConn {
 	sock, _ := c.(*sockConn)
 	if t, ok := c.(*tlsConn); ok {
@@ -14,7 +14,7 @@ func socketOf(c Conn) *sockConn {
 	return sock
 }
 
-// Reset is like Abort, but the peer reads an error instead of the end of the stream.
+// Reset closes c like [Conn.Abort], but the peer reads an error instead of the end of the stream.
 func Reset(c Conn) {
 	if sock := socketOf(c); sock != nil && !sock.closed {
 		sock.sysReset()
@@ -22,17 +22,17 @@ func Reset(c Conn) {
 	c.Abort()
 }
 
-// Silence returns how long ago the kernel has received the peer's last byte, whether that has been read or not. It
-// returns 0 if it can't tell.
-func Silence(c Conn) time.Duration {
+// SinceLastByte returns the time since the kernel last received a byte from the peer, whether or not that byte has been read. It returns 0
+// if the time is unknown.
+func SinceLastByte(c Conn) time.Duration {
 	if sock := socketOf(c); sock != nil {
-		return sock.sysSilence()
+		return sock.sysSinceLastByte()
 	}
 	return 0
 }
 
-// Retransmits reports whether the kernel keeps sending bytes that the peer doesn't acknowledge, as it does into a link that is
-// cut. A peer that only reads slowly doesn't count. It returns false if it can't tell.
+// Retransmits reports whether the kernel keeps resending bytes that the peer doesn't acknowledge, as happens when the network link is down.
+// It returns false for a peer that merely reads slowly, and if the information is not available.
 func Retransmits(c Conn) bool {
 	sock := socketOf(c)
 	return sock != nil && sock.sysRetransmits()

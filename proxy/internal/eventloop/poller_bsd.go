@@ -7,8 +7,8 @@ import (
 	"github.com/panjf2000/gnet/v2/pkg/queue"
 )
 
-// poller is gnet's, which waits in kevent: see poller_linux.go for what that
-// costs.
+// poller waits for an event loop's socket events on macOS and the BSDs. It wraps the gnet library's poller, which blocks in kevent.
+// poller_linux.go explains the cost of blocking in a system call.
 type poller struct{ *netpoll.Poller }
 
 func openPoller() (*poller, error) {
@@ -21,7 +21,7 @@ func (p *poller) Trigger(task func() error) error {
 	return p.Poller.Trigger(queue.HighPriority, func(any) error { return task() }, nil)
 }
 
-// Polling hands out events and runs tasks until a task ends it.
+// Polling calls event for each socket event and runs queued tasks, until a task ends the loop.
 func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error) error {
 	return p.Poller.Polling(event)
 }

@@ -13,16 +13,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio"
 )
 
-// poller is an epoll set that waits in the Go runtime's poller, where the set is a file that becomes readable.
+// poller waits for an event loop's socket events on Linux. It has its own epoll set, but doesn't block in epoll_wait. Instead, it waits in
+// the Go runtime's poller until the set's fd becomes readable.
 //
-// A goroutine that blocks in epoll_wait keeps its processor (P) until the runtime's monitor takes it away, which can
-// take 20 ms. With one loop per processor, idle loops could hold them all. The process's other sockets, such as the
-// mirror's, would not be served for that long.
+// A goroutine that blocks in epoll_wait keeps its processor (P) until the runtime's monitor takes it away, which can take 20 ms. With one
+// loop per processor, idle loops could occupy all processors. The process's other sockets, such as the mirror's, would not be served for
+// that long.
 type poller struct {
-	set  int      // the epoll set
-	file *os.File // the same
+	set  int      // fd of the epoll set
+	file *os.File // the epoll set, as a file that the runtime can poll
 	wait syscall.RawConn
-	wake int // an eventfd in the set
+	wake int // an eventfd in the set, by which Trigger wakes the loop
 
 	mu    sync.Mutex
 	tasks []func() error
@@ -31,8 +32,9 @@ type poller struct {
 // pollEvents is the most events that one epoll_wait returns.
 const pollEvents = 256
 
-// After busyLooks without a pause, a loop makes ordinary system calls, so that the runtime preempts it ([rawio]).
-const busyLooks = 8
+// maxBusyPolls is the number of consecutive polls with events after which a loop polls with ordinary system calls instead of those of
+// [rawio]. Ordinary system calls let the runtime preempt the busy loop.
+const maxBusyPolls = 8
 
 func openPoller() (*poller, error) {
 	set, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
@@ -45,7 +47,7 @@ func openPoller() (*poller, error) {
 	}
 	p := &poller{set: set, file: os.NewFile(uintptr(set), "epoll"), wake: -1}
 	err = p.file.SetReadDeadline(time.Time{})
-	if err == nil { // else the runtime can't wait for it
+	if err == nil { // SetReadDeadline fails if the runtime can't poll the file
 		p.wait, err = p.file.SyscallConn()
 	}
 	if err == nil {
@@ -75,12 +77,12 @@ func (p *poller) Trigger(task func() error) error {
 	defer p.mu.Unlock()
 	p.tasks = append(p.tasks, task)
 	if len(p.tasks) > 1 {
-		return nil // an earlier call has sent the wake-up
+		return nil // an earlier call has already woken the loop
 	}
 	one := [8]byte{1}
 	for {
 		switch _, err := rawio.Write(p.wake, one[:]); {
-		case err == nil, errors.Is(err, unix.EAGAIN): // it is readable
+		case err == nil, errors.Is(err, unix.EAGAIN): // the eventfd is readable, so the loop will wake up
 			return nil
 		case !errors.Is(err, unix.EINTR):
 			return os.NewSyscallError("write", err)
@@ -88,17 +90,17 @@ func (p *poller) Trigger(task func() error) error {
 	}
 }
 
-// Polling hands out events and runs tasks until a task returns an error.
+// Polling calls event for each socket event and runs queued tasks, until a task returns an error.
 func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error) error {
 	var events [pollEvents]unix.EpollEvent
 	var n, busy int
 	var failed error
-	// The runtime watches the set edge-triggered. It arms the wait first, and parks the goroutine only if look then
+	// The runtime watches the epoll set edge-triggered. It arms its wait first and then calls poll, and it parks the goroutine only if poll
 	// finds no event.
-	look := func(uintptr) bool {
+	poll := func(uintptr) bool {
 		for {
 			busy++
-			if busy < busyLooks {
+			if busy < maxBusyPolls {
 				n, failed = rawio.EpollNow(p.set, events[:])
 			} else {
 				n, failed = unix.EpollWait(p.set, events[:], 0)
@@ -112,7 +114,7 @@ func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IO
 		}
 	}
 	for {
-		if err := p.wait.Read(look); err != nil {
+		if err := p.wait.Read(poll); err != nil {
 			return err
 		}
 		if failed != nil {
@@ -129,17 +131,16 @@ func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IO
 			woken = true
 		}
 		if woken {
-			if err := p.run(); err != nil {
+			if err := p.runTasks(); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-// run runs the queued tasks.
-func (p *poller) run() error {
+func (p *poller) runTasks() error {
 	var count [8]byte
-	_, _ = rawio.Read(p.wake, count[:]) // reset first, so that a later Trigger wakes the loop again
+	_, _ = rawio.Read(p.wake, count[:]) // reset the eventfd first, so that a later Trigger wakes the loop again
 	p.mu.Lock()
 	tasks := p.tasks
 	p.tasks = nil

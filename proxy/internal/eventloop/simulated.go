@@ -8,7 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
-// taskQueue takes the place of a poller on a simulated network, whose sockets post their events as tasks.
+// taskQueue is an event loop's queue of tasks, which replaces the operating system's poller on a simulated network. Simulated sockets post
+// their events to the queue as tasks.
 type taskQueue struct {
 	net   network.Simulated
 	woken chan struct{}
@@ -24,7 +25,7 @@ func (q *taskQueue) Trigger(task func() error) error {
 	defer q.mu.Unlock()
 	q.tasks = append(q.tasks, task)
 	if len(q.tasks) == 1 {
-		q.woken <- struct{}{} // it has room, because Polling takes the wake-up before the tasks
+		q.woken <- struct{}{} // never blocks, because Polling empties the channel before it empties the queue
 	}
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// registration is what the poller has been told about a socket.
+// registration is the set of events, read and write, for which a socket is currently registered with the poller.
 type registration uint8
 
 const (
@@ -18,12 +18,11 @@ const (
 	regWrite
 )
 
-// update tells the poller what the connection waits for now.
+// updatePoller registers the socket for the events that the connection now waits for.
 //
-// gnet's kqueue poller can add both filters and remove the write filter, but
-// not the read filter. kqueue forgets an fd that is closed, so to stop reading
-// the socket goes on under a duplicate of its fd.
-func (c *sockConn) update() error {
+// gnet's kqueue poller can add both filters and remove the write filter, but it can't remove the read filter. kqueue drops all filters of
+// an fd that is closed. So to pause reading, updatePoller duplicates the fd and closes the original.
+func (c *sockConn) updatePoller() error {
 	var want registration
 	if c.wantRead() {
 		want |= regRead
@@ -68,11 +67,11 @@ func (c *sockConn) update() error {
 	return nil
 }
 
-func (c *sockConn) unregister() { c.reg = 0 } // closing the fd does it
+func (c *sockConn) unregister() { c.reg = 0 } // closing the fd removes it from the kqueue
 
-// peerClosed returns false, because only a read could tell on these systems.
+// peerClosed always returns false, because on these systems only a read could detect that the peer has closed.
 func peerClosed(int) bool { return false }
 
-func silence(int) time.Duration { return 0 }
+func sinceLastByte(int) time.Duration { return 0 }
 
 func retransmits(int) bool { return false }

@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio"
 )
 
-// These are the system calls of a sockConn, each beside its counterpart for a socket in memory. That is the end of a pipe,
-// or a connection of a simulated network.
+// This file has the system calls of a sockConn, each beside its counterpart for an in-memory socket. An in-memory socket is one end of a
+// pipe, or a connection of a simulated network.
 
 func (c *sockConn) sysRead(b []byte) (int, error) {
 	if c.mem != nil {
@@ -46,13 +46,14 @@ func (c *sockConn) sysClose() error {
 	return unix.Close(c.fd)
 }
 
-// sysReset makes the close that follows a reset.
+// sysReset makes the next close reset the connection.
 func (c *sockConn) sysReset() {
 	if c.mem != nil {
 		c.mem.Reset()
 		return
 	}
-	_ = unix.SetsockoptLinger(c.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}) // if it fails, the close is an ordinary one
+	// if this fails, the socket is closed without a reset
+	_ = unix.SetsockoptLinger(c.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 }
 
 func (c *sockConn) sysHungUp() bool {
@@ -62,11 +63,11 @@ func (c *sockConn) sysHungUp() bool {
 	return peerClosed(c.fd)
 }
 
-func (c *sockConn) sysSilence() time.Duration {
+func (c *sockConn) sysSinceLastByte() time.Duration {
 	if c.mem != nil {
 		return time.Since(c.mem.LastReceived())
 	}
-	return silence(c.fd)
+	return sinceLastByte(c.fd)
 }
 
 func (c *sockConn) sysRetransmits() bool {
@@ -76,37 +77,37 @@ func (c *sockConn) sysRetransmits() bool {
 	return retransmits(c.fd)
 }
 
-// sysWatch tells the poller what the connection waits for now.
+// sysWatch registers the socket for the events that the connection now waits for.
 func (c *sockConn) sysWatch() error {
 	if c.mem != nil {
 		c.pollSoon()
 		return nil
 	}
-	return c.update()
+	return c.updatePoller()
 }
 
-// pollSoon has the loop look at a socket in memory. Any goroutine may call it.
+// pollSoon queues a poll of an in-memory socket on the loop. Any goroutine may call it.
 func (c *sockConn) pollSoon() {
-	if c.polling.CompareAndSwap(false, true) {
+	if c.pollQueued.CompareAndSwap(false, true) {
 		c.l.Post(c.poll)
 	}
 }
 
-// poll does for a socket in memory what the poller does for a real one.
+// poll checks an in-memory socket for events and handles them, as the poller does for a real socket.
 func (c *sockConn) poll() {
-	c.polling.Store(false)
+	c.pollQueued.Store(false)
 	if c.closed {
 		return
 	}
 	if read, write, failed := c.ready(); read || write || failed {
 		c.onReady(read, write, failed)
 	}
-	if read, write, _ := c.ready(); (read || write) && !c.closed { // these events are level-triggered
+	if read, write, _ := c.ready(); (read || write) && !c.closed { // read and write events are level-triggered, so poll again
 		c.pollSoon()
 	}
 }
 
-// ready returns the events of a socket in memory that the connection waits for.
+// ready returns the pending events of an in-memory socket, limited to the events that the connection waits for.
 func (c *sockConn) ready() (read, write, failed bool) {
 	ev := c.mem.Poll()
 	return ev.Read && c.wantRead(), ev.Write && c.out.n > 0, ev.Failed

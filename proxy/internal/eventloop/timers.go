@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// timer is one callback of a loop's timer queue.
+// timer is a callback that an event loop runs at a given time.
 type timer struct {
 	when time.Time
 	f    func()
-	i    int // place in the heap, -1: not in it
+	i    int // index in the heap, or -1 if the timer is not queued
 }
 
-// timerQueue is a heap by time. One runtime timer per loop waits for its head,
-// so timers cost nothing while they wait.
+// timerQueue is a heap of an event loop's timers, with the earliest first. Each loop uses a single runtime timer, set for the earliest
+// entry, so the entries cost nothing while they wait.
 type timerQueue []*timer
 
 func (q timerQueue) Len() int           { return len(q) }
@@ -39,7 +39,7 @@ func (q *timerQueue) Pop() any {
 	return t
 }
 
-// AfterFunc runs f on the loop after d, unless cancel is called first. Both must be called on the loop.
+// AfterFunc runs f on the loop after d, unless cancel is called first. AfterFunc and cancel must be called on the loop.
 func (l *Loop) AfterFunc(d time.Duration, f func()) (cancel func()) {
 	t := &timer{when: time.Now().Add(d), f: f}
 	heap.Push(&l.timers, t)
@@ -53,7 +53,7 @@ func (l *Loop) AfterFunc(d time.Duration, f func()) (cancel func()) {
 	}
 }
 
-// runTimers runs what is due and sets the runtime timer for the rest.
+// runTimers runs the timers that are due, and sets the runtime timer for the next one.
 func (l *Loop) runTimers() {
 	now := time.Now()
 	for len(l.timers) > 0 && !l.timers[0].when.After(now) {

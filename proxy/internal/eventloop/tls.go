@@ -8,31 +8,32 @@ import (
 	"time"
 )
 
-// tlsConn is a Conn over TLS. The caller does the slow handshake on a goroutine. Afterwards crypto/tls runs on the
-// loop, with no goroutine or extra buffer per connection.
+// tlsConn is a non-blocking TLS connection that an event loop serves. The caller does the slow handshake on a goroutine. Afterwards
+// crypto/tls runs on the loop, with no goroutine or extra buffer per connection.
 //
-// crypto/tls expects a blocking connection, but TLSPipe never blocks on the loop. Its Write fills a scratch buffer, and
-// its Read fails with errNoData when it has nothing. That is a temporary net.Error, like a passed deadline, and
-// crypto/tls resumes after it. TestTLSByteByByte checks that this stays so.
+// crypto/tls expects a blocking connection, but the [TLSPipe] below it never blocks on the loop. The pipe's Write fills a scratch buffer,
+// and its Read fails with errNoData when no bytes are available. errNoData is a temporary net.Error, like an expired deadline, so
+// crypto/tls can resume after it. TestTLSByteByByte checks that crypto/tls still behaves this way.
 type tlsConn struct {
 	sock *sockConn
 	tls  *tls.Conn
 	pipe *TLSPipe
-	h    Handler // nil: finishing, or closed
-	eof  bool    // no more data comes
+	h    Handler // nil once Finish or Abort has been called
+	eof  bool    // no more data will arrive
 }
 
-// TLSPipe is the connection that crypto/tls reads and writes.
+// TLSPipe is the net.Conn that lets crypto/tls run on an event loop. During the handshake, it reads and writes the real connection.
+// Afterwards it exchanges bytes with the loop's buffers, and never blocks.
 type TLSPipe struct {
-	net.Conn               // while the handshake runs
-	peer     io.ReadWriter // the way to Conn, which Handshakes may pace
-	in       []byte        // received and not yet taken
-	l        *Loop         // nil: the handshake runs
-	Refused  error         // a handshake callback may note here why it refused the peer
+	net.Conn               // the real connection, used only during the handshake
+	peer     io.ReadWriter // Conn, or the HandshakeLimiter's wrapper around Conn
+	in       []byte        // received bytes that crypto/tls has not read yet
+	l        *Loop         // nil during the handshake
+	Refused  error         // a handshake callback may store here why it refused the peer
 }
 
-// NewTLSPipe wraps c for tls.Client or tls.Server. Reads first return early, the
-// bytes that the caller has already taken from c.
+// NewTLSPipe wraps c for tls.Client or tls.Server. early holds the bytes that the caller has already read from c, and Read returns them
+// first.
 func NewTLSPipe(c net.Conn, early []byte) *TLSPipe { return &TLSPipe{Conn: c, peer: c, in: early} }
 
 func (p *TLSPipe) Read(b []byte) (int, error) {
@@ -55,7 +56,7 @@ func (p *TLSPipe) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// SetWriteDeadline is called by crypto/tls for its close_notify.
+// SetWriteDeadline does nothing after the handshake. crypto/tls calls it when it sends close_notify.
 func (p *TLSPipe) SetWriteDeadline(t time.Time) error {
 	if p.l == nil {
 		return p.Conn.SetWriteDeadline(t)
@@ -63,7 +64,8 @@ func (p *TLSPipe) SetWriteDeadline(t time.Time) error {
 	return nil
 }
 
-// noDataError is the error of a Read that would have to wait.
+// noDataError is the temporary error that [TLSPipe.Read] returns instead of blocking when no bytes have arrived. crypto/tls treats it like
+// a timeout, and can resume reading later.
 type noDataError struct{}
 
 func (noDataError) Error() string   { return "no more data yet" }
@@ -72,15 +74,13 @@ func (noDataError) Temporary() bool { return true }
 
 var errNoData net.Error = noDataError{}
 
-// tlsBatch is how much is encrypted before it is handed to the socket;
-// tlsRecord is the most that a TLS record holds.
+// tlsRecord is the maximum payload of a TLS record. tlsBatch is how many bytes are encrypted before they are written to the socket.
 const (
 	tlsRecord = 16 << 10
 	tlsBatch  = 4 * tlsRecord
 )
 
-// AdoptTLS takes over a connection whose handshake is done; its socket is
-// pipe.Conn's. Any goroutine may call it.
+// AdoptTLS takes over a TLS connection whose handshake is done, together with the socket of pipe.Conn. Any goroutine may call it.
 func AdoptTLS(tc *tls.Conn, pipe *TLSPipe, name string) (NetConn, error) {
 	sock, err := adopt(pipe.Conn, name)
 	if err != nil {
@@ -99,27 +99,27 @@ func (c *tlsConn) Attach(l *Loop, h Handler, in, sent Counter) error {
 	if err := c.sock.Attach(l, c, in, sent); err != nil {
 		return err
 	}
-	l.Later(c.pump) // the handshake may have read more than it needed
+	l.Later(c.decryptAndDeliver) // the handshake may have read more than it needed
 	return nil
 }
 
-func (c *tlsConn) Discard()        { c.sock.Discard() }
-func (c *tlsConn) Remote() string  { return c.sock.Remote() }
-func (c *tlsConn) Buffered() int   { return c.sock.Buffered() }
-func (c *tlsConn) Progress() int64 { return c.sock.Progress() }
-func (c *tlsConn) HungUp() bool    { return c.sock.HungUp() }
+func (c *tlsConn) Discard()         { c.sock.Discard() }
+func (c *tlsConn) Remote() string   { return c.sock.Remote() }
+func (c *tlsConn) Buffered() int    { return c.sock.Buffered() }
+func (c *tlsConn) BytesSent() int64 { return c.sock.BytesSent() }
+func (c *tlsConn) HungUp() bool     { return c.sock.HungUp() }
 
-// SetReading pauses the socket. Bytes that were already read are still delivered.
+// SetReading resumes or pauses reading from the socket. Bytes that were read before a pause are still delivered.
 func (c *tlsConn) SetReading(on bool) { c.sock.SetReading(on) }
 
 func (c *tlsConn) OnData(_ Conn, b []byte) {
 	c.pipe.in = b
-	c.pump()
-	c.pipe.in = nil // b is the loop's
+	c.decryptAndDeliver()
+	c.pipe.in = nil // b is the loop's buffer, and must not be kept
 }
 
-// pump decrypts what there is, and delivers it.
-func (c *tlsConn) pump() {
+// decryptAndDeliver decrypts all bytes that have been received, and passes them to the handler.
+func (c *tlsConn) decryptAndDeliver() {
 	for c.h != nil && !c.eof {
 		b := c.pipe.l.plain
 		n, err := 0, error(nil)
@@ -128,7 +128,7 @@ func (c *tlsConn) pump() {
 			k, err = c.tls.Read(b[n:])
 			n += k
 		}
-		c.flush() // an alert, or the answer to a key update
+		c.flush() // reading may have produced an alert, or the response to a key update
 		if n > 0 {
 			c.h.OnData(c, b[:n])
 		}
@@ -144,7 +144,7 @@ func (c *tlsConn) pump() {
 	}
 }
 
-// flush hands what crypto/tls has written to the socket.
+// flush writes the encrypted output of crypto/tls to the socket.
 func (c *tlsConn) flush() {
 	l := c.pipe.l
 	if len(l.cipher) > 0 {
@@ -166,7 +166,7 @@ func (c *tlsConn) Write(b []byte) {
 	}
 }
 
-// Writev puts small pieces together, as each write is at least one record.
+// Writev combines small buffers before it encrypts them, because each write produces at least one TLS record.
 func (c *tlsConn) Writev(bufs [][]byte) {
 	stage := c.pipe.l.stage
 	for _, b := range bufs {
@@ -202,7 +202,7 @@ func (c *tlsConn) OnDrained(Conn) {
 	}
 }
 
-// OnEOF accepts an end without close_notify. The handler detects a truncated frame by its length.
+// OnEOF accepts a connection that ends without TLS's close_notify. The handler detects an incomplete frame by its length.
 func (c *tlsConn) OnEOF(_ Conn, err error) {
 	switch {
 	case c.h == nil:
@@ -225,12 +225,12 @@ func (c *tlsConn) Finish(linger time.Duration) {
 		return
 	}
 	c.h = nil
-	_ = c.tls.CloseWrite() // fails only when writing has failed before
+	_ = c.tls.CloseWrite() // fails only if an earlier write has failed
 	c.flush()
 	c.sock.Finish(linger)
 }
 
-func (c *tlsConn) AtEnd(f func()) { c.sock.AtEnd(f) }
+func (c *tlsConn) OnClose(f func()) { c.sock.OnClose(f) }
 
 func (c *tlsConn) Abort() {
 	c.h = nil

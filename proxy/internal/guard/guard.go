@@ -1,16 +1,19 @@
-// Package guard keeps clients from changing what is Lockstep's own in the cluster behind a listener: its topics, its group
-// and its transactional ids. They may read all of it. The rule needs no ledger, so it also holds on a front that shows
-// the source, where the names are a peer's.
+// Package guard keeps clients from changing Lockstep's own topics, group and transactional ids in the cluster behind a listener. Clients
+// may still read all of them. This rule needs no ledger, so it also applies on a front that leads to the source, where these names belong
+// to a second Lockstep (the peer).
 //
-//   - guard.go says which APIs can change those things, and takes the refused part out of a request.
-//   - request_filter.go finds that part and answers it, by the names of kmsg's fields.
-//   - produce.go does the same for a Produce while it streams.
-//   - topicids.go knows the topics' ids.
-//   - waves_moved.go refuses in the same way what has left a front's source with another mirror.
-//   - waves_homes.go refuses an administrator's change of what lives on the other cluster.
-//   - waves_topic_creation.go gives a new topic its home, and waves_first_write.go does so at a moved client's first write.
-//   - rights.go asks the broker what the client may do, and waves_authorise.go puts a missing right before any word about waves.
-//   - waves_describe.go answers truly about what lives there, or refuses.
+// While only some waves of a source have moved, the package also refuses requests for topics and groups whose home is the other cluster.
+//
+//   - guard.go says which APIs can change Lockstep's own resources, and removes the refused part from a request.
+//   - request_filter.go finds the refused part and builds its response, by the names of kmsg's fields.
+//   - produce.go does the same for a Produce request while it streams.
+//   - topicids.go remembers the ids of Lockstep's topics.
+//   - waves_moved.go refuses topics and groups that another mirror has moved away from a front's source.
+//   - waves_homes.go refuses an administrator's changes to topics and groups that live on the other cluster.
+//   - waves_topic_creation.go decides on which cluster a new topic lives, and waves_first_write.go does so at a moved client's first write.
+//   - rights.go queries the client's rights at the broker. waves_authorise.go makes an authorisation error take precedence over a refusal
+//     that mentions waves.
+//   - waves_describe.go handles read-only requests about the other cluster's topics and groups: it returns true data, or refuses.
 package guard
 
 import (
@@ -30,84 +33,89 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// scope says where a request names what it changes.
-type scope uint8
+// nameScope is a set of flags that say where a Kafka request has the names of the topics, groups or transactional ids that it changes. The
+// guard uses it to find the names that it must check.
+type nameScope uint8
 
 const (
-	// leading means that the body begins with the group or the transactional id on which the whole request acts. The topics
-	// that it names, such as those of a commit, stay as they are.
-	leading scope = 1 << iota
-	// later means that such a name stands further back.
-	later
-	// listed means that the request acts on each topic or group of a list.
-	listed
+	// scopeLeading means that the body begins with the group or the transactional id on which the whole request acts. The request doesn't
+	// change any topics that it lists, such as the topics of an offset commit.
+	scopeLeading nameScope = 1 << iota
+	// scopeLater means that the group or the transactional id comes later in the body.
+	scopeLater
+	// scopeListed means that the request acts on each topic or group of a list.
+	scopeListed
 )
 
-// scopeOf returns 0 for Produce, and for an API that changes nothing of Lockstep's. TestOwnNamesReachOnlyReaders lists those.
-func scopeOf(key int16) scope {
+// scopeOf returns where the requests of an API name what they change. It returns 0 for Produce, and for APIs that can't change Lockstep's
+// own resources. TestOwnNamesReachOnlyReaders lists those APIs.
+func scopeOf(key int16) nameScope {
 	switch kmsg.Key(key) {
 	case kmsg.OffsetCommit, kmsg.OffsetDelete, kmsg.JoinGroup, kmsg.SyncGroup, kmsg.Heartbeat, kmsg.LeaveGroup,
 		kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.ShareFetch, kmsg.ShareAcknowledge,
 		kmsg.AlterShareGroupOffsets, kmsg.DeleteShareGroupOffsets, kmsg.StreamsGroupTopologyDescriptionUpdate,
 		kmsg.InitProducerID, kmsg.EndTxn:
-		return leading
+		return scopeLeading
 	case kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.StreamsGroupHeartbeat:
-		return later
+		return scopeLater
 	case kmsg.AddPartitionsToTxn:
-		return later | listed
+		return scopeLater | scopeListed
 	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.DeleteRecords, kmsg.AlterConfigs,
 		kmsg.IncrementalAlterConfigs, kmsg.AlterPartitionAssignments, kmsg.AlterReplicaLogDirs, kmsg.WriteTxnMarkers,
 		kmsg.DeleteGroups, kmsg.Metadata: // Metadata can create a topic
-		return listed
+		return scopeListed
 	}
 	return 0
 }
 
 const (
-	// leadingBytes hold a string's length and enough of its text to tell.
+	// leadingBytes is enough bytes for a string's length field, and for enough of the string to recognise one of Lockstep's own names.
 	leadingBytes = 5 + len(ledger.TransactionalIDPrefix)
-	// deletesByID is the first version of DeleteTopics with topic ids.
-	deletesByID = 6
+	// deleteByIDVersion is the first version of DeleteTopics with topic ids.
+	deleteByIDVersion = 6
 )
 
-// marked reports whether one of Lockstep's names may stand in b.
-func marked(b []byte) bool {
+// mayContainOwnName reports whether b may contain the name of one of Lockstep's own topics, its group or its transactional ids.
+func mayContainOwnName(b []byte) bool {
 	return bytes.Contains(b, []byte(ledger.Group)) || bytes.Contains(b, []byte(ledger.TransactionalIDPrefix)) ||
 		bytes.Contains(b, []byte(ledger.FormerTopic))
 }
 
-// Concerns reports whether a request may need [Handle]. start is as much of its frame as has come, and size the length of all
-// of it. Too short a start counts as a yes, so ask again when the frame is whole.
-func Concerns(key, version int16, start []byte, size int) bool {
+// NeedsCheck reports whether a request may need [Handle]. start is the part of the frame that has arrived, and size is the length of the
+// whole frame. If start is too short to decide, NeedsCheck returns true, so call it again when the frame is complete.
+func NeedsCheck(key, version int16, start []byte, size int) bool {
 	switch s := scopeOf(key); {
 	case s == 0:
 		return false
-	case key == protocol.KeyDeleteTopics && version >= deletesByID:
+	case key == protocol.KeyDeleteTopics && version >= deleteByIDVersion:
 		return true
-	case s == leading:
+	case s == scopeLeading:
 		if hdr, err := protocol.ParseRequestHeader(start); err == nil && hdr.HeaderLen+leadingBytes <= len(start) {
-			return marked(start[hdr.HeaderLen:][:leadingBytes])
+			return mayContainOwnName(start[hdr.HeaderLen:][:leadingBytes])
 		}
 	}
-	return len(start) < size || marked(start)
+	return len(start) < size || mayContainOwnName(start)
 }
 
-// Exchange is a request that the guard sees before any handler.
+// Exchange is one client request together with the means to respond to it or forward it. The guard gets it before any other handler, to
+// refuse the parts that the client must not change or use.
 type Exchange interface {
 	virtual.Exchange
-	// Closed returns the rules if the connection leads to the source, and otherwise nil.
-	Closed() *waves.Rules
-	// Refused hears of one thing that the client may not use.
-	Refused(Refusal)
-	// Admit lets the request go its usual way. A body replaces the client's, and answer then completes the answer.
-	Admit(body []byte, answer moved.Edit)
+	// ClosedRules returns the rules that list the topics and groups which have left the source, or are leaving it. It returns nil unless
+	// the connection leads to the source.
+	ClosedRules() *waves.Rules
+	// LogRefusal logs one topic, group or transactional id that the client was refused.
+	LogRefusal(Refusal)
+	// Admit passes the request on to its usual handler, or to the broker. If body is not nil, it replaces the client's request body, and
+	// edit then adds the refused parts to the response.
+	Admit(body []byte, edit moved.Edit)
 }
 
-// Handle refuses the parts of a request that would change something of Lockstep's, and admits the rest.
+// Handle refuses the parts of a request that would change Lockstep's own resources, and passes the rest on.
 func Handle(x Exchange) {
 	hdr := x.Header()
-	if housed, ok := x.(Housed); ok && hdr.Key == protocol.KeyProduce {
-		houseWrites(housed)
+	if wx, ok := x.(WaveExchange); ok && hdr.Key == protocol.KeyProduce {
+		assignProduceHomes(wx)
 		return
 	}
 	body := x.Frame()[hdr.HeaderLen:]
@@ -122,104 +130,108 @@ func Handle(x Exchange) {
 		x.Close(virtual.FaultBadFrame, fmt.Errorf("request of client %q: %w", hdr.ClientID, err))
 		return
 	}
-	locate(x, req, func(x Exchange) { dispatch(x, req) })
+	resolveHomes(x, req, func(x Exchange) { dispatch(x, req) })
 }
 
 func dispatch(x Exchange, req kmsg.Request) {
-	far, _ := x.(*located)
-	if far != nil && far.answers(req) {
+	hc, _ := x.(*homeChecker)
+	if hc != nil && hc.handleReadOnly(req) {
 		return
 	}
 	switch q := req.(type) {
 	case *kmsg.MetadataRequest:
-		createsNone(x, q)
+		filterMetadata(x, q)
 	case *kmsg.CreateTopicsRequest:
-		far.claim(q, false, func() { decide(x, q, func(name string, _ [16]byte) *refusal { return ofTopic(name) }) })
+		hc.claimNewTopics(q, false, func() { filterRequest(x, q, func(name string, _ [16]byte) *refusal { return checkOwnTopic(name) }) })
 	case *kmsg.FetchRequest:
-		refuseFetch(x, q)
+		filterFetch(x, q)
 	case *kmsg.ShareFetchRequest:
 		if q.ShareSessionEpoch != 0 || !refuseShareFetch(x, q) {
-			decide(x, q, ofNone)
+			filterRequest(x, q, allowAnyTopic)
 		}
 	case *kmsg.DeleteTopicsRequest:
-		deletesNone(x, q)
+		filterDeleteTopics(x, q)
 	case *kmsg.AddPartitionsToTxnRequest:
-		// Producers abort after this error, and take any that Kafka doesn't give here for fatal.
-		far.claimByTransaction(q, func() {
-			decide(x, q, func(name string, _ [16]byte) *refusal { return ofTopic(name).as(kerr.TopicAuthorizationFailed) })
+		// Producers abort their transaction after TOPIC_AUTHORIZATION_FAILED. They would treat an error that Kafka never returns for this
+		// API as fatal.
+		hc.claimByTransaction(q, func() {
+			filterRequest(x, q, func(name string, _ [16]byte) *refusal {
+				return checkOwnTopic(name).withError(kerr.TopicAuthorizationFailed)
+			})
 		})
 	default:
-		decide(x, q, func(name string, _ [16]byte) *refusal { return ofTopic(name) })
+		filterRequest(x, q, func(name string, _ [16]byte) *refusal { return checkOwnTopic(name) })
 	}
 }
 
-func decide(x Exchange, req kmsg.Request, topic func(name string, id [16]byte) *refusal) {
-	closed := x.Closed()
+func filterRequest(x Exchange, req kmsg.Request, topic func(name string, id [16]byte) *refusal) {
+	closed := x.ClosedRules()
 	sc := scopeOf(req.Key())
-	far, _ := x.(*located)
-	s := sifter{group: func(name string) *refusal { return cmp.Or(ofGroup(name), far.group(name)) }}
-	if sc&listed != 0 || req.Key() == protocol.KeyFetch {
+	hc, _ := x.(*homeChecker)
+	s := requestFilter{group: func(name string) *refusal { return cmp.Or(checkOwnGroup(name), hc.checkGroup(name)) }}
+	if sc&scopeListed != 0 || req.Key() == protocol.KeyFetch {
 		s.topic = func(name string, id [16]byte) *refusal {
-			if no := cmp.Or(topic(name, id), ofClosed(closed, req.Key(), name, id)); no != nil {
+			if no := cmp.Or(topic(name, id), checkClosedTopic(closed, req.Key(), name, id)); no != nil {
 				return no
 			}
-			return far.topic(name, id)
+			return hc.checkTopic(name, id)
 		}
-	} else if far.freezes(req) {
-		s.topic = far.offsetsIn
+	} else if hc.altersSourceOffsets(req) {
+		s.topic = hc.checkOffsetsTopic
 	}
-	if sc&(leading|later) != 0 {
-		s.first = cmp.Or(ofSubject(req), ofClosedGroup(closed, req))
+	if sc&(scopeLeading|scopeLater) != 0 {
+		s.first = cmp.Or(checkWholeRequest(req), checkClosedGroup(closed, req))
 		if s.first == nil {
-			s.first = far.group(subjectGroup(req))
+			s.first = hc.checkGroup(requestGroup(req))
 		}
 	}
-	s.refuse(x, req)
+	s.apply(x, req)
 }
 
-// refuse answers the whole request if s has a refusal already. Otherwise it answers the entries that s refuses, and admits the rest.
-func (s *sifter) refuse(x Exchange, req kmsg.Request) {
+// apply refuses the whole request if s.first is already set. Otherwise it refuses the entries that the filter rejects, and passes the rest
+// of the request on.
+func (s *requestFilter) apply(x Exchange, req kmsg.Request) {
 	var found []*refusal
-	s.final = func(no *refusal) *refusal { // this pass takes nothing out
+	s.finalise = func(no *refusal) *refusal { // this first pass only collects the refusals, and removes no entry
 		if no != nil {
 			found = append(found, no)
 		}
 		return nil
 	}
-	s.final(s.first)
+	s.finalise(s.first)
 	if s.first == nil && s.topic != nil {
-		s.sift(reflect.ValueOf(req).Elem(), reflect.ValueOf(req.ResponseKind()).Elem())
+		s.filter(reflect.ValueOf(req).Elem(), reflect.ValueOf(req.ResponseKind()).Elem())
 	}
 	if len(found) == 0 {
 		x.Admit(nil, nil)
 		return
 	}
-	vet(x, req, found, func(vetted func(*refusal) *refusal) {
-		far, _ := x.(*located)
-		s.final = func(no *refusal) *refusal { return far.said(vetted(no)) }
-		s.first = s.final(s.first)
-		s.answer(x, req)
+	authoriseRefusals(x, req, found, func(replace func(*refusal) *refusal) {
+		hc, _ := x.(*homeChecker)
+		s.finalise = func(no *refusal) *refusal { return hc.report(replace(no)) }
+		s.first = s.finalise(s.first)
+		s.respond(x, req)
 	})
 }
 
-func (s *sifter) answer(x Exchange, req kmsg.Request) {
+func (s *requestFilter) respond(x Exchange, req kmsg.Request) {
 	own := req.ResponseKind()
 	left := 0
 	q := reflect.ValueOf(req).Elem()
 	a := reflect.ValueOf(own).Elem()
 	if s.first != nil {
-		echo(q, a, s.first)
+		fillRefusal(q, a, s.first)
 	} else if s.topic != nil {
-		left = s.sift(q, a)
+		left = s.filter(q, a)
 	}
 	if s.first == nil {
 		x.Admit(nil, nil)
 		return
 	}
 	if s.first.what != "" {
-		x.Refused(s.first.told())
+		x.LogRefusal(s.first.forLog())
 	}
-	if left == 0 && req.Key() != protocol.KeyMetadata { // only the broker knows the rest of that answer
+	if left == 0 && req.Key() != protocol.KeyMetadata { // the rest of a Metadata response must come from the broker
 		x.Reply([][]byte{own.AppendTo(nil)})
 		return
 	}
@@ -228,63 +240,66 @@ func (s *sifter) answer(x Exchange, req kmsg.Request) {
 		if err := protocol.DecodeBody(req.GetVersion(), body, all); err != nil {
 			return nil, err
 		}
-		merge(a, reflect.ValueOf(all).Elem())
+		mergeResponses(a, reflect.ValueOf(all).Elem())
 		return all.AppendTo(nil), nil
 	})
 }
 
-// These are the first versions of Metadata that can forbid a creation, that answer with ids, and that look an id up.
+// These are the first versions of Metadata in which a request can forbid topic creation, a response has topic ids, and a request can look a
+// topic up by its id.
 const (
-	createsOnRequest = 4
-	answersIDs       = 10
-	findsIDs         = 12
+	autoCreateFlagVersion = 4
+	returnsIDsVersion     = 10
+	lookupByIDVersion     = 12
 )
 
-// deletesNone asks the broker whose the ids in a request are, because [IDs] may not have met a new topic yet.
-func deletesNone(x Exchange, q *kmsg.DeleteTopicsRequest) {
+// filterDeleteTopics refuses the deletion of Lockstep's own topics. It looks the request's topic ids up at the broker, because
+// [OwnTopicIDs] may not have a new topic yet.
+func filterDeleteTopics(x Exchange, q *kmsg.DeleteTopicsRequest) {
 	names := map[[16]byte]string{}
 	topic := func(name string, id [16]byte) *refusal {
-		if no := ofTopic(name); no != nil {
+		if no := checkOwnTopic(name); no != nil {
 			return no
 		}
-		return ofTopic(names[id])
+		return checkOwnTopic(names[id])
 	}
-	look := kmsg.NewPtrMetadataRequest()
-	look.Version = findsIDs
-	look.AllowAutoTopicCreation = false
+	lookup := kmsg.NewPtrMetadataRequest()
+	lookup.Version = lookupByIDVersion
+	lookup.AllowAutoTopicCreation = false
 	for _, t := range q.Topics {
 		if t.TopicID != [16]byte{} {
-			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{TopicID: t.TopicID})
+			lookup.Topics = append(lookup.Topics, kmsg.MetadataRequestTopic{TopicID: t.TopicID})
 		}
 	}
-	if len(look.Topics) == 0 {
-		decide(x, q, topic)
+	if len(lookup.Topics) == 0 {
+		filterRequest(x, q, topic)
 		return
 	}
-	if _, newest, _ := x.UpstreamVersion(protocol.KeyMetadata); newest < findsIDs {
-		look.Version = answersIDs
-		look.Topics = nil // all topics
+	if _, newest, _ := x.UpstreamVersion(protocol.KeyMetadata); newest < lookupByIDVersion {
+		lookup.Version = returnsIDsVersion
+		lookup.Topics = nil // all topics
 	}
-	virtual.SendRequest(x, look, func(r *kmsg.MetadataResponse) {
+	virtual.SendRequest(x, lookup, func(r *kmsg.MetadataResponse) {
 		for _, t := range r.Topics {
 			if t.Topic != nil && t.TopicID != [16]byte{} {
 				names[t.TopicID] = *t.Topic
 			}
 		}
-		decide(x, q, topic)
+		filterRequest(x, q, topic)
 	})
 }
 
-// ofSubject judges the group and the transactional id on which a whole request acts.
-func ofSubject(req kmsg.Request) *refusal {
+// checkWholeRequest returns a refusal if the whole request acts on Lockstep's own group or transactional id, or would make the brokers
+// create one of Lockstep's topics.
+func checkWholeRequest(req kmsg.Request) *refusal {
 	if q, ok := req.(*kmsg.StreamsGroupHeartbeatRequest); ok && q.Topology != nil {
 		for _, s := range q.Topology.Subtopologies {
-			for _, t := range slices.Concat(s.StateChangelogTopics, s.RepartitionSourceTopics) { // the brokers create these
-				if no := ofTopic(t.Topic); no != nil {
-					return no.as(kerr.TopicAuthorizationFailed)
+			for _, t := range slices.Concat(s.StateChangelogTopics, s.RepartitionSourceTopics) { // the brokers create these topics
+				if no := checkOwnTopic(t.Topic); no != nil {
+					return no.withError(kerr.TopicAuthorizationFailed)
 				}
 			}
 		}
 	}
-	return ofOwner(reflect.ValueOf(req).Elem())
+	return checkOwnIDs(reflect.ValueOf(req).Elem())
 }

@@ -12,77 +12,84 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Produce follows one Produce request as it passes in chunks, and steps over the records. The frame's size is on its way to
-// the broker by the time a topic is named, so nothing can be taken out. Instead it changes the last byte of the name or id
-// to one that names no topic, and replaces the broker's answer for that.
+// ProduceScanner parses a Produce request while it streams to the broker, and blocks writes to topics that the client must not write. It
+// skips the records.
 //
-// It reads whatever Kafka reads. Of a request that Kafka refuses as malformed, it may make anything.
-type Produce struct {
-	// Door is the connection, which records the topics that its client writes. It is asked about each topic that is not Closed. Closed
-	// has the topics that take no writes on the source, because they have moved or are moving. Either may be nil.
-	Door   Door
+// The frame's size has already been sent when a topic's name arrives, so the scanner can't remove the topic. Instead it changes the last
+// byte of the name or id, so that no topic matches. It then replaces the broker's error for that topic with the refusal.
+//
+// The scanner parses every request that Kafka accepts. Its result is undefined for a request that Kafka refuses as malformed.
+type ProduceScanner struct {
+	// Usage tracks the topics that the connection's client writes. The scanner looks each topic up in Usage, unless the topic is in Closed.
+	// Closed has the topics that accept no writes on the source, because they have moved or are moving. Either field may be nil.
+	Usage  UsageTracker
 	Closed *waves.Rules
-	// Writer, which may be nil, is told each topic that is not refused and its records, before the broker can act on them.
-	Writer Writer
-	// Heard is told the same for one request. Begin sets it to nil.
-	Heard func(byID bool, topic []byte)
-	// News is what this request names, and the door does not know.
-	News []waves.Fact
-	// Homes and Written are set for one request of a moved client. Homeless then says that it needs [Handle].
-	Homes    waves.Homes
-	Written  *Written
-	Homeless bool
+	// Writer is called for each topic that is not refused, and for the topic's records, before the broker can act on them. It may be nil.
+	Writer WriteObserver
+	// OnTopic is called for each topic that is not refused. It applies to one request only, because Begin sets it to nil.
+	OnTopic func(byID bool, topic []byte)
+	// NewFacts lists the topics and the transactional id of this request that Usage doesn't have yet.
+	NewFacts []waves.Fact
+	// Homes and TopicNames are set by the caller for each request of a client that has moved. The scanner then sets NeedsHome if a topic
+	// may not belong to a cluster yet. Such a request must go through [Handle].
+	Homes      waves.Homes
+	TopicNames *TopicNameCache
+	NeedsHome  bool
 
-	further func(byID bool, topic []byte) *refusal // judges what is not refused otherwise; it may be nil
+	extraCheck func(byID bool, topic []byte) *refusal // optional check of the topics that pass all other checks
 
-	admitted []byte       // the last topic that the door has known, which most requests repeat
-	under    *waves.Rules // what was closed then
+	lastAdmitted []byte       // the last topic that Usage already had; most requests repeat it
+	lastClosed   *waves.Rules // value of Closed when lastAdmitted was set
 
-	ids     *IDs
+	ids     *OwnTopicIDs
 	version int16
-	field   field
-	skip    int // bytes before the field
+	field   produceField
+	skip    int // bytes to skip before field
 
-	number uint32 // the one being read
-	digits int    // how many bytes of it have come
+	number uint32 // the number that is being read
+	digits int    // bytes of number that have been read
 
-	topics, partitions, tags int   // still to come
-	afterTags                field // what follows the tagged fields being read
+	topics, partitions, tags int          // how many of each are still to be read
+	afterTags                produceField // the field after the tagged fields that are being read
 
-	text      [maxName]byte // the start of the name or the batch being read
-	have, all int           // how many of its bytes have come, and its length
+	text              [maxName]byte // the start of the name or batch that is being read
+	textRead, textLen int           // bytes of that name or batch read so far, and its full length
 
-	whole   *refusal // of the transactional id
-	current *refusal // of the topic being read
-	refused []refusedTopic
-	entries int // topics and partitions in refused
+	txnRefusal   *refusal // set if the request's transactional id is refused
+	topicRefusal *refusal // set if the topic that is being read is refused
+	refused      []refusedTopic
+	entries      int // number of topics and partitions in refused
 }
 
-// Writer is the connection that sends a Produce.
-type Writer interface {
-	// Writes takes a topic's name or id, which it must not keep.
-	Writes(topic []byte)
-	// Sends takes the records for one of that topic's partitions.
-	Sends(ledger.RecordCount)
+// WriteObserver receives the topics and record counts of a Produce request while the request streams to the broker. The client's connection
+// implements it, to track what the client writes.
+type WriteObserver interface {
+	// OnWriteTopic is called with the name or id of each topic. It must not keep the slice.
+	OnWriteTopic(topic []byte)
+	// OnWriteRecords is called for each partition of the last topic, with the count of the partition's records.
+	OnWriteRecords(ledger.RecordCount)
 }
 
+// refusedTopic is a topic of a Produce request that the guard has refused. It holds what is needed to put the refusal into the response:
+// the requested name, the altered name that the broker got, and the partitions.
 type refusedTopic struct {
-	no         *refusal
-	asked      topicRef
-	sent       topicRef
+	refusal    *refusal
+	requested  topicRef
+	forwarded  topicRef
 	partitions []int32
 }
 
+// topicRef identifies a topic as a Kafka request does, either by its name or by its id.
 type topicRef struct {
 	name string
 	id   [16]byte
 }
 
-// field is what a [Produce] reads next.
-type field uint8
+// produceField is the state of a [ProduceScanner]: the field of the Produce request that it reads next.
+type produceField uint8
 
 const (
-	atEnd field = iota
+	atEnd produceField = iota
 	atClientID
 	atTagCount
 	atTag
@@ -96,28 +103,28 @@ const (
 	atPartition
 	atRecordsSize
 	atBatchHeader
-	// These have no bytes, and only choose the next field.
+	// These states read no bytes. They only choose the next field.
 	afterHeader
 	afterPartition
 	afterTopic
 )
 
 const (
-	maxName = 249 // no topic's name is longer
+	maxName = 249 // Kafka's limit for a topic's name
 	// maxRefused bounds the memory for one request's refusals.
 	maxRefused = 10_000
 
-	// These are the first versions of Produce with a transactional id, and with compact lengths.
-	withTransaction = 3
-	flexible        = 9
-	// ByID is the first version of Produce that names topics by their ids.
-	ByID = 13
+	// These are the first version of Produce with a transactional id, and the first with compact lengths.
+	transactionalVersion = 3
+	flexibleVersion      = 9
+	// ProduceByIDVersion is the first version of Produce that identifies topics by their ids.
+	ProduceByIDVersion = 13
 )
 
 var errTooMany = errors.New("a Produce request names too many partitions that are refused")
 
-// Begin starts a request, whose client id follows the first skip bytes that Feed gets.
-func (p *Produce) Begin(version int16, ids *IDs, skip int) {
+// Begin prepares the scanner for a new request. skip is the number of bytes that Feed will get before the request's client id.
+func (p *ProduceScanner) Begin(version int16, ids *OwnTopicIDs, skip int) {
 	p.ids = ids
 	p.version = version
 	p.field = atClientID
@@ -125,17 +132,18 @@ func (p *Produce) Begin(version int16, ids *IDs, skip int) {
 	p.number = 0
 	p.digits = 0
 	p.entries = 0
-	p.whole = nil
-	p.current = nil
+	p.txnRefusal = nil
+	p.topicRefusal = nil
 	p.refused = nil
-	p.Heard = nil
-	p.News = nil
+	p.OnTopic = nil
+	p.NewFacts = nil
 	p.Homes = nil
-	p.Homeless = false
+	p.NeedsHome = false
 }
 
-// Feed takes the next bytes of the request, and may change them. After an error they must not reach the broker.
-func (p *Produce) Feed(b []byte) error {
+// Feed parses the next bytes of the request, and may change them in place. If Feed returns an error, the bytes must not be sent to the
+// broker.
+func (p *ProduceScanner) Feed(b []byte) error {
 	for p.field != atEnd {
 		if p.skip >= len(b) {
 			p.skip -= len(b)
@@ -158,14 +166,15 @@ func (p *Produce) Feed(b []byte) error {
 	return nil
 }
 
-// readNumber reads as much of a length, a count or a partition as b has.
-func (p *Produce) readNumber(b []byte) (rest []byte) {
+// readNumber reads a length, a count or a partition number from b, and returns the remaining bytes. The number may continue in the next
+// chunk.
+func (p *ProduceScanner) readNumber(b []byte) (rest []byte) {
 	width := 4
 	switch {
 	case p.field == atClientID:
 		width = 2
 	case p.field == atPartition:
-	case p.version >= flexible:
+	case p.version >= flexibleVersion:
 		width = 0
 	case p.field == atTransactionSize || p.field == atTopicSize:
 		width = 2
@@ -191,19 +200,19 @@ func (p *Produce) readNumber(b []byte) (rest []byte) {
 		case width == 2:
 			n = int(int16(p.number))
 		case width == 0 && p.field > atTagSize:
-			n-- // a compact length or count
+			n-- // a compact length or count is encoded as n+1
 		}
 		p.number = 0
 		p.digits = 0
-		p.take(n)
+		p.useNumber(n)
 		return b[i+1:]
 	}
 	return nil
 }
 
-// take goes on from a whole number.
-func (p *Produce) take(n int) {
-	size := max(n, 0) // null is empty
+// useNumber handles a number that has been read completely, and moves on to the next field.
+func (p *ProduceScanner) useNumber(n int) {
+	size := max(n, 0) // null is treated as empty
 	switch p.field {
 	case atClientID:
 		p.skip = size
@@ -227,7 +236,7 @@ func (p *Produce) take(n int) {
 		p.partitions = size
 		p.enter(afterPartition)
 	case atPartition:
-		if p.current != nil {
+		if p.topicRefusal != nil {
 			t := &p.refused[len(p.refused)-1]
 			t.partitions = append(t.partitions, int32(n))
 			p.entries++
@@ -238,12 +247,12 @@ func (p *Produce) take(n int) {
 	}
 }
 
-func (p *Produce) beginRecords(size int) {
+func (p *ProduceScanner) beginRecords(size int) {
 	switch {
-	case p.Writer == nil || p.current != nil || size == 0:
-	case p.version < withTransaction:
-		p.Writer.Sends(ledger.RecordCount{Uncounted: 1})
-	case size >= protocol.BatchHeaderSize: // brokers take exactly one batch
+	case p.Writer == nil || p.topicRefusal != nil || size == 0:
+	case p.version < transactionalVersion:
+		p.Writer.OnWriteRecords(ledger.RecordCount{Uncounted: 1})
+	case size >= protocol.BatchHeaderSize: // brokers accept exactly one batch for each partition
 		p.expect(atBatchHeader, size)
 		return
 	}
@@ -251,11 +260,11 @@ func (p *Produce) beginRecords(size int) {
 	p.tagsThen(afterPartition)
 }
 
-// readBatchHeader reads as much of it as b has.
-func (p *Produce) readBatchHeader(b []byte) (rest []byte) {
-	n := copy(p.text[p.have:protocol.BatchHeaderSize], b)
-	p.have += n
-	if p.have < protocol.BatchHeaderSize {
+// readBatchHeader reads a batch's header from b, and returns the remaining bytes. The header may continue in the next chunk.
+func (p *ProduceScanner) readBatchHeader(b []byte) (rest []byte) {
+	n := copy(p.text[p.textRead:protocol.BatchHeaderSize], b)
+	p.textRead += n
+	if p.textRead < protocol.BatchHeaderSize {
 		return nil
 	}
 	batch := protocol.Batch(p.text[:protocol.BatchHeaderSize])
@@ -263,14 +272,14 @@ func (p *Produce) readBatchHeader(b []byte) (rest []byte) {
 	if batch.IsTransactional() {
 		offsets++
 	}
-	p.Writer.Sends(ledger.RecordCount{Offsets: offsets})
-	p.skip = p.all - protocol.BatchHeaderSize
+	p.Writer.OnWriteRecords(ledger.RecordCount{Offsets: offsets})
+	p.skip = p.textLen - protocol.BatchHeaderSize
 	p.tagsThen(afterPartition)
 	return b[n:]
 }
 
-func (p *Produce) tagsThen(next field) {
-	if p.version < flexible {
+func (p *ProduceScanner) tagsThen(next produceField) {
+	if p.version < flexibleVersion {
 		p.enter(next)
 		return
 	}
@@ -278,7 +287,7 @@ func (p *Produce) tagsThen(next field) {
 	p.afterTags = next
 }
 
-func (p *Produce) nextTag() {
+func (p *ProduceScanner) nextTag() {
 	p.tags--
 	if p.tags < 0 {
 		p.enter(p.afterTags)
@@ -287,9 +296,9 @@ func (p *Produce) nextTag() {
 	p.field = atTag
 }
 
-func (p *Produce) enter(f field) {
+func (p *ProduceScanner) enter(f produceField) {
 	switch {
-	case f == afterHeader && p.version >= withTransaction:
+	case f == afterHeader && p.version >= transactionalVersion:
 		p.field = atTransactionSize
 	case f == afterHeader:
 		p.toTopics()
@@ -300,7 +309,7 @@ func (p *Produce) enter(f field) {
 		p.tagsThen(afterTopic)
 	case p.topics == 0:
 		p.field = atEnd
-	case p.version >= ByID:
+	case p.version >= ProduceByIDVersion:
 		p.topics--
 		p.expect(atTopic, 16)
 	default:
@@ -309,107 +318,109 @@ func (p *Produce) enter(f field) {
 	}
 }
 
-func (p *Produce) toTopics() {
+func (p *ProduceScanner) toTopics() {
 	p.skip += 2 + 4 // acks and timeout
 	p.field = atTopicCount
 }
 
-func (p *Produce) expect(f field, size int) {
+func (p *ProduceScanner) expect(f produceField, size int) {
 	p.field = f
-	p.have = 0
-	p.all = size
+	p.textRead = 0
+	p.textLen = size
 	if size == 0 {
 		p.readText(nil)
 	}
 }
 
-// readText reads as much of a name or an id as b has. The last byte is always judged before it is passed on.
-func (p *Produce) readText(b []byte) (rest []byte) {
-	n := min(p.all-p.have, len(b))
-	copy(p.text[min(p.have, maxName):], b[:n])
-	p.have += n
-	if p.have < p.all {
+// readText reads a topic's name or id, or a transactional id, from b, and returns the remaining bytes. The text may continue in the next
+// chunk. It is always checked before its last byte is forwarded.
+func (p *ProduceScanner) readText(b []byte) (rest []byte) {
+	n := min(p.textLen-p.textRead, len(b))
+	copy(p.text[min(p.textRead, maxName):], b[:n])
+	p.textRead += n
+	if p.textRead < p.textLen {
 		return nil
 	}
-	text := p.text[:min(p.all, maxName)]
+	text := p.text[:min(p.textLen, maxName)]
 	if p.field == atTransaction {
 		if prefix := ledger.TransactionalIDPrefix; len(text) >= len(prefix) && string(text[:len(prefix)]) == prefix {
-			p.whole = ofTransaction(string(text))
+			p.txnRefusal = checkOwnTxnID(string(text))
 		}
-		if p.Door != nil && p.all > 0 && p.all <= maxName {
-			p.see(waves.Transacts, false, text)
+		if p.Usage != nil && p.textLen > 0 && p.textLen <= maxName {
+			p.trackFact(waves.Transacts, false, text)
 		}
 		p.toTopics()
 		return b[n:]
 	}
 	p.field = atPartitionCount
-	p.current = nil
-	if p.all > 0 && p.all <= maxName {
-		p.judge(text, &b[n-1])
+	p.topicRefusal = nil
+	if p.textLen > 0 && p.textLen <= maxName {
+		p.checkTopic(text, &b[n-1])
 	}
 	return b[n:]
 }
 
-func (p *Produce) judge(text []byte, last *byte) {
-	byID := p.version >= ByID
+func (p *ProduceScanner) checkTopic(text []byte, last *byte) {
+	byID := p.version >= ProduceByIDVersion
 	switch {
-	case p.whole != nil:
-		p.current = p.whole
+	case p.txnRefusal != nil:
+		p.topicRefusal = p.txnRefusal
 	case byID:
-		p.current = ofTopic(p.ids.name([16]byte(text)))
-	case text[0] == '_' && marked(text):
-		p.current = ofTopic(string(text))
+		p.topicRefusal = checkOwnTopic(p.ids.name([16]byte(text)))
+	case text[0] == '_' && mayContainOwnName(text):
+		p.topicRefusal = checkOwnTopic(string(text))
 	}
-	if p.current == nil && p.Door != nil {
-		// Nothing has refused the topic so far (current is nil), but it may be closed, or new to the Door. Most requests repeat the
-		// last topic that was admitted. That one needs no second look-up while Closed is the same as it was then (under).
-		justAdmitted := p.under == p.Closed && string(p.admitted) == string(text)
+	if p.topicRefusal == nil && p.Usage != nil {
+		// The topic is not refused so far, but it may be in Closed, or be new to Usage. Most requests repeat the last admitted topic, which
+		// needs no second look-up as long as Closed has not changed.
+		justAdmitted := p.lastClosed == p.Closed && string(p.lastAdmitted) == string(text)
 		if !justAdmitted {
-			p.current = p.atDoor(byID, text)
+			p.topicRefusal = p.admitTopic(byID, text)
 		}
 	}
-	if p.current == nil && p.further != nil {
-		p.current = p.further(byID, text)
+	if p.topicRefusal == nil && p.extraCheck != nil {
+		p.topicRefusal = p.extraCheck(byID, text)
 	}
-	if p.current == nil {
-		if p.Homes != nil && p.Written.NeedsHome(p.Homes, byID, text) {
-			p.Homeless = true
+	if p.topicRefusal == nil {
+		if p.Homes != nil && p.TopicNames.NeedsHome(p.Homes, byID, text) {
+			p.NeedsHome = true
 		}
 		if p.Writer != nil {
-			p.Writer.Writes(text)
+			p.Writer.OnWriteTopic(text)
 		}
-		if p.Heard != nil {
-			p.Heard(byID, text)
+		if p.OnTopic != nil {
+			p.OnTopic(byID, text)
 		}
 		return
 	}
-	t := refusedTopic{no: p.current}
+	t := refusedTopic{refusal: p.topicRefusal}
 	if byID {
 		*last ^= 0xff
-		t.asked.id = [16]byte(text)
-		t.sent.id = [16]byte(text)
-		t.sent.id[15] = *last
+		t.requested.id = [16]byte(text)
+		t.forwarded.id = [16]byte(text)
+		t.forwarded.id[15] = *last
 	} else {
-		*last = '!' // Kafka allows it in no topic's name
-		t.asked.name = string(text)
-		t.sent.name = string(text[:len(text)-1]) + "!"
+		*last = '!' // Kafka doesn't allow this character in a topic's name
+		t.requested.name = string(text)
+		t.forwarded.name = string(text[:len(text)-1]) + "!"
 	}
 	p.refused = append(p.refused, t)
 	p.entries++
 }
 
-// End ends the request. If any of it was refused, it names one such thing, and returns the change to the broker's answer.
-func (p *Produce) End() (first Refusal, answer moved.Edit) {
+// End finishes the request. If any topic was refused, End returns the first refusal, and an edit that puts all refusals into the broker's
+// response.
+func (p *ProduceScanner) End() (first Refusal, edit moved.Edit) {
 	refused, version := p.refused, p.version
 	p.field = atEnd
 	p.refused = nil
 	if len(refused) == 0 {
 		return first, nil
 	}
-	return refused[0].no.told(), answerProduce(version, refused)
+	return refused[0].refusal.forLog(), editProduceResponse(version, refused)
 }
 
-func answerProduce(version int16, refused []refusedTopic) moved.Edit {
+func editProduceResponse(version int16, refused []refusedTopic) moved.Edit {
 	return func(body []byte) ([]byte, error) {
 		a := kmsg.NewPtrProduceResponse()
 		if err := protocol.DecodeBody(version, body, a); err != nil {
@@ -417,17 +428,17 @@ func answerProduce(version int16, refused []refusedTopic) moved.Edit {
 		}
 		sent := map[topicRef]bool{}
 		for _, t := range refused {
-			sent[t.sent] = true
+			sent[t.forwarded] = true
 		}
 		a.Topics = slices.DeleteFunc(a.Topics, func(t kmsg.ProduceResponseTopic) bool { return sent[topicRef{t.Topic, t.TopicID}] })
 		for _, t := range refused {
-			message := t.no.message()
-			out := kmsg.ProduceResponseTopic{Topic: t.asked.name, TopicID: t.asked.id}
+			message := t.refusal.message()
+			out := kmsg.ProduceResponseTopic{Topic: t.requested.name, TopicID: t.requested.id}
 			for _, partition := range t.partitions {
 				o := kmsg.NewProduceResponseTopicPartition()
 				o.Partition = partition
 				o.BaseOffset = -1
-				o.ErrorCode = t.no.code
+				o.ErrorCode = t.refusal.code
 				o.ErrorMessage = message
 				out.Partitions = append(out.Partitions, o)
 			}

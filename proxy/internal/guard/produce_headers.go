@@ -6,30 +6,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 )
 
-// Headers follows a request as [Produce] does, and collects the headers of the batches that have a producer id. It changes nothing.
-type Headers struct {
-	walk    Produce
+// HeaderScanner parses a Produce request while it streams to the broker, and collects the headers of the batches that have a producer id.
+// The proxy uses them to track producers' sequence numbers. Unlike [ProduceScanner], it changes no byte.
+type HeaderScanner struct {
+	scanner ProduceScanner
 	next    held.Header
-	size    int // of the records that next begins
-	missing int // how many bytes of next have yet to come
+	size    int // size of the partition's records that begin with the header next
+	missing int // bytes of the header next that have not been read yet
 	found   []held.Header
 }
 
-// maxHeaders bounds the memory for one request. It is far above the partitions that a broker leads.
+// maxHeaders bounds the memory for one request. It is far above the number of partitions that a broker leads.
 const maxHeaders = 50_000
 
-// Begin starts a request, whose client id follows the first skip bytes that Feed gets.
-func (h *Headers) Begin(version int16, skip int) {
-	h.walk.Begin(version, nil, skip)
+// Begin prepares the scanner for a new request. skip is the number of bytes that Feed will get before the request's client id.
+func (h *HeaderScanner) Begin(version int16, skip int) {
+	h.scanner.Begin(version, nil, skip)
 	h.missing = 0
 	h.found = nil
 	h.next.Owner = overdue.Anonymous
 }
 
-// Feed takes the next bytes of the request. It does nothing unless one has begun.
-func (h *Headers) Feed(b []byte) {
-	for p := &h.walk; len(b) > 0; {
-		if h.missing > 0 { // these bytes are among those to skip
+// Feed parses the next bytes of the request. It does nothing unless Begin has been called for the request.
+func (h *HeaderScanner) Feed(b []byte) {
+	for p := &h.scanner; len(b) > 0; {
+		if h.missing > 0 { // the header is part of the records, which are skipped below
 			h.readHeader(b)
 		}
 		n := min(p.skip, len(b))
@@ -42,20 +43,20 @@ func (h *Headers) Feed(b []byte) {
 		case atEnd:
 			return
 		case atTransaction:
-			n = min(p.all-p.have, len(b))
+			n = min(p.textLen-p.textRead, len(b))
 			h.next.Owner = h.next.Owner.With(b[:n])
 			b = b[n:]
-			p.have += n
-			if p.have == p.all {
+			p.textRead += n
+			if p.textRead == p.textLen {
 				p.toTopics()
 			}
 		case atTopic:
-			n = min(p.all-p.have, len(b))
-			copy(p.text[min(p.have, maxName):], b[:n])
+			n = min(p.textLen-p.textRead, len(b))
+			copy(p.text[min(p.textRead, maxName):], b[:n])
 			b = b[n:]
-			p.have += n
-			if p.have == p.all {
-				h.next.Topic = ledger.HashTopic(p.text[:min(p.all, maxName)])
+			p.textRead += n
+			if p.textRead == p.textLen {
+				h.next.Topic = ledger.HashTopic(p.text[:min(p.textLen, maxName)])
 				p.field = atPartitionCount
 			}
 		case atPartition:
@@ -74,7 +75,7 @@ func (h *Headers) Feed(b []byte) {
 	}
 }
 
-func (h *Headers) readHeader(b []byte) {
+func (h *HeaderScanner) readHeader(b []byte) {
 	batch := h.next.Batch()
 	h.missing -= copy(batch[len(batch)-h.missing:], b)
 	switch {
@@ -83,17 +84,17 @@ func (h *Headers) readHeader(b []byte) {
 	case batch.Magic() != 2 || batch.ProducerID() < 0:
 		// The batch has no producer id, so it has no sequence numbers to keep track of. Formats before version 2 never have one.
 	case batch.Size() > h.size:
-		// The batch is malformed, because it claims more bytes than the partition's records have.
+		// The batch is malformed, because its length field exceeds the size of the partition's records.
 	case len(h.found) < maxHeaders:
 		h.found = append(h.found, h.next)
 	}
 }
 
-// End ends the request, and returns its headers.
-func (h *Headers) End() (found []held.Header) {
+// End finishes the request, and returns the headers that were collected.
+func (h *HeaderScanner) End() (found []held.Header) {
 	found = h.found
 	h.found = nil
 	h.missing = 0
-	h.walk.field = atEnd
+	h.scanner.field = atEnd
 	return found
 }

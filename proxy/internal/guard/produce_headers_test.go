@@ -15,8 +15,8 @@ import (
 )
 
 func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {
-	var h Headers
-	for version := int16(withTransaction); version <= protocol.MaxVersion(protocol.KeyProduce); version++ {
+	var h HeaderScanner
+	for version := int16(transactionalVersion); version <= protocol.MaxVersion(protocol.KeyProduce); version++ {
 		q := &kmsg.ProduceRequest{Version: version, TransactionID: new("app")}
 		records := []memlog.Record{{Value: "v"}}
 		var want []held.Header
@@ -28,7 +28,7 @@ func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {
 					Records:   memlog.Batch{Records: records}.Bytes(),
 				}, {Partition: 2}, {Partition: 3, Records: batch[:30]}, {Partition: 70_000, Records: batch},
 			}})
-			if version >= ByID {
+			if version >= ProduceByIDVersion {
 				name = string(id[:])
 			}
 			want = append(want, held.Header{

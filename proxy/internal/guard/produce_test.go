@@ -15,7 +15,7 @@ import (
 )
 
 // watch feeds a frame in chunks of at most some bytes.
-func watch(p *Produce, version int16, ids *IDs, frame []byte, chunk func() int) error {
+func watch(p *ProduceScanner, version int16, ids *OwnTopicIDs, frame []byte, chunk func() int) error {
 	p.Begin(version, ids, 8)
 	for len(frame) > 0 {
 		n := min(len(frame), chunk())
@@ -34,9 +34,9 @@ func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 		ledger.Topic, ledger.FormerTopic, ledger.FailoversTopic, ledger.ProbeTopic, ledger.SpoolPrefix + "_" + strings.Repeat("x", 200),
 	}
 	near := []string{ledger.Topic + "2", "_" + ledger.Topic, ledger.DrillPrefix + "1_0", ledger.Group, strings.Repeat("_", 300)}
-	var p Produce
+	var p ProduceScanner
 	for seed := range uint64(2000) {
-		rnd, ids := rand.New(rand.NewPCG(seed, 1)), &IDs{}
+		rnd, ids := rand.New(rand.NewPCG(seed, 1)), &OwnTopicIDs{}
 		q := kmsg.NewPtrProduceRequest()
 		wiregen.Fill(rnd, q, true)
 		q.Version = int16(seed) % (api.Max + 1)
@@ -66,7 +66,7 @@ func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 			topic := &got.Topics[i]
 			if own[i] {
 				require.Empty(t, ids.name(topic.TopicID), "seed %d", seed)
-				require.True(t, q.Version >= ByID || strings.HasSuffix(topic.Topic, "!"), "seed %d", seed)
+				require.True(t, q.Version >= ProduceByIDVersion || strings.HasSuffix(topic.Topic, "!"), "seed %d", seed)
 				topic.Topic, topic.TopicID = q.Topics[i].Topic, q.Topics[i].TopicID
 				refused++
 			}
@@ -78,8 +78,8 @@ func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 
 type counter struct{ ledger.RecordCount }
 
-func (*counter) Writes([]byte)                {}
-func (c *counter) Sends(n ledger.RecordCount) { c.RecordCount = c.Plus(n) }
+func (*counter) OnWriteTopic([]byte)                   {}
+func (c *counter) OnWriteRecords(n ledger.RecordCount) { c.RecordCount = c.Plus(n) }
 
 func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
 	batch := func(records int32, attributes int16) kmsg.ProduceRequestTopicPartition {
@@ -101,7 +101,7 @@ func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
 		for _, chunk := range []int{1, 7, 60, 1 << 20} {
 			got := new(counter)
 			frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, nil))
-			require.NoError(t, watch(&Produce{Writer: got}, version, new(IDs), frame, func() int { return chunk }))
+			require.NoError(t, watch(&ProduceScanner{Writer: got}, version, new(OwnTopicIDs), frame, func() int { return chunk }))
 			require.Equal(t, want, got.RecordCount, "version %d in chunks of %d", version, chunk)
 		}
 	}
@@ -113,7 +113,7 @@ func TestProduceBoundsItsRefusals(t *testing.T) {
 		Topics:  []kmsg.ProduceRequestTopic{{Topic: ledger.Topic, Partitions: make([]kmsg.ProduceRequestTopicPartition, maxRefused)}},
 	}
 	frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, 9, 1, nil))
-	require.ErrorIs(t, watch(&Produce{}, 9, &IDs{}, frame, func() int { return 100 }), errTooMany)
+	require.ErrorIs(t, watch(&ProduceScanner{}, 9, &OwnTopicIDs{}, frame, func() int { return 100 }), errTooMany)
 }
 
 // Whatever comes, the result doesn't depend on how it was cut, and Lockstep's own parser finds no topic of Lockstep's in it.
@@ -128,14 +128,14 @@ func FuzzProduce(f *testing.F) {
 		f.Add(uint8(version), q.AppendTo(nil))
 	}
 	f.Fuzz(func(t *testing.T, v uint8, body []byte) {
-		version := int16(v % ByID)
+		version := int16(v % ProduceByIDVersion)
 		head := protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, nil)
 		whole := append(bytes.Clone(head), body...)
 		cut := bytes.Clone(whole)
-		if watch(&Produce{}, version, &IDs{}, whole, func() int { return 1 << 30 }) != nil {
+		if watch(&ProduceScanner{}, version, &OwnTopicIDs{}, whole, func() int { return 1 << 30 }) != nil {
 			return
 		}
-		require.NoError(t, watch(&Produce{}, version, &IDs{}, cut, func() int { return 1 }))
+		require.NoError(t, watch(&ProduceScanner{}, version, &OwnTopicIDs{}, cut, func() int { return 1 }))
 		require.Equal(t, whole, cut)
 		var q protocol.ProduceRequest
 		if q.Decode(version, whole[len(head):]) == nil {
@@ -147,16 +147,16 @@ func FuzzProduce(f *testing.F) {
 }
 
 func BenchmarkGuardProduce(b *testing.B) {
-	ids := &IDs{}
+	ids := &OwnTopicIDs{}
 	ids.Learn(ledger.Topic, [16]byte{1})
-	for name, version := range map[string]int16{"name": 12, "id": ByID} {
+	for name, version := range map[string]int16{"name": 12, "id": ProduceByIDVersion} {
 		q := kmsg.ProduceRequest{Version: version, TransactionID: new("an application's"), Topics: []kmsg.ProduceRequestTopic{
 			{Topic: "orders", TopicID: [16]byte{2}, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, 1<<20)}}},
 		}}
 		frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, []byte("client")))
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
-			p := Produce{Writer: new(counter)}
+			p := ProduceScanner{Writer: new(counter)}
 			for b.Loop() {
 				p.Begin(version, ids, 8)
 				if err := p.Feed(frame); err != nil {

@@ -13,33 +13,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// refusal is the answer to a part of a request. A nil refusal admits it.
+// refusal is the error code and message with which the guard rejects a request, or one topic or group in it. A nil refusal means that the
+// request or entry is allowed.
 type refusal struct {
-	code  int16
-	what  string // as in `the topic "__lockstep_ledger"`; empty if the refusal is worth no warning
-	why   string // the whole message, unless the thing is Lockstep's own
-	plain bool   // the broker would answer the same, and why is its message
+	code int16
+	// what describes the refused thing for the log, as in `the topic "__lockstep_ledger"`. It is empty if no warning should be logged.
+	what       string
+	why        string // why is the whole error message. It is empty if the refused thing is one of Lockstep's own.
+	fromBroker bool   // the broker would return the same error, and why is the broker's message
 
-	about subject
-	afar  bool // it comes from the homes
-	stray bool // and shows a client on the wrong side
+	about        resourceRef
+	byHome       bool // the refusal concerns which cluster is the topic's or group's home
+	wrongCluster bool // the refusal shows that the client uses the wrong cluster
 }
 
-// likeBroker returns the refusal that the broker has given, or would give. Its message may be nil.
-func likeBroker(code int16, message *string) *refusal {
-	return &refusal{code: code, why: *cmp.Or(message, new("")), plain: true}
+// brokerRefusal returns a refusal with the error that the broker has returned, or would return. message may be nil.
+func brokerRefusal(code int16, message *string) *refusal {
+	return &refusal{code: code, why: *cmp.Or(message, new("")), fromBroker: true}
 }
 
 func (r *refusal) message() *string {
-	if r.plain && r.why == "" {
+	if r.fromBroker && r.why == "" {
 		return nil
 	}
 	return new(cmp.Or(r.why,
 		r.what+" is Lockstep's own, and clients of its listeners can only read it; an administrator can change it at the brokers"))
 }
 
-func (r *refusal) as(err *kerr.Error) *refusal {
-	if r == nil || r.plain {
+func (r *refusal) withError(err *kerr.Error) *refusal {
+	if r == nil || r.fromBroker {
 		return r
 	}
 	other := *r
@@ -54,61 +56,63 @@ func refuseIf(own bool, err *kerr.Error, kind, name string) *refusal {
 	return &refusal{code: err.Code, what: fmt.Sprintf("the %s %s", kind, problem.Name(name, maxName))}
 }
 
-func ofTopic(name string) *refusal {
+func checkOwnTopic(name string) *refusal {
 	return refuseIf(ledger.IsLockstepTopic(name), kerr.PolicyViolation, "topic", name)
 }
 
-func ofGroup(name string) *refusal {
+func checkOwnGroup(name string) *refusal {
 	return refuseIf(name == ledger.Group, kerr.GroupAuthorizationFailed, "group", name)
 }
 
-func ofTransaction(id string) *refusal {
+func checkOwnTxnID(id string) *refusal {
 	return refuseIf(strings.HasPrefix(id, ledger.TransactionalIDPrefix), kerr.TransactionalIDAuthorizationFailed, "transactional id", id)
 }
 
-// ofOwner judges the group and the transactional id in a request, or in an entry of it.
-func ofOwner(v reflect.Value) *refusal {
-	return cmp.Or(ofTransaction(text(v, "TransactionalID")), ofGroup(text(v, "Group")), ofGroup(text(v, "GroupID")))
+// checkOwnIDs returns a refusal if v has Lockstep's own group or one of Lockstep's transactional ids. v is a request or an entry of a
+// request.
+func checkOwnIDs(v reflect.Value) *refusal {
+	return cmp.Or(checkOwnTxnID(stringField(v, "TransactionalID")), checkOwnGroup(stringField(v, "Group")), checkOwnGroup(stringField(v, "GroupID")))
 }
 
-// text returns a field that is a string or points to one, or else "".
-func text(v reflect.Value, field string) string {
+// stringField returns the value of the named field of v if the field is a string or points to one. Otherwise it returns "".
+func stringField(v reflect.Value, field string) string {
 	if f := reflect.Indirect(v.FieldByName(field)); f.Kind() == reflect.String {
 		return f.String()
 	}
 	return ""
 }
 
-// lists are the fields of requests and answers whose entries are judged or answered one by one.
-func lists() []string {
+// listFields returns the names of the list fields in requests and responses whose entries are checked or refused individually.
+func listFields() []string {
 	return []string{"Topics", "TopicNames", "Groups", "GroupIDs", "Resources", "Markers", "Transactions", "Dirs", "Partitions", "Members"}
 }
 
-// groupOf returns the group that a request or an entry of it is about, or "".
+// groupOf returns the name of the group in v, or "" if there is none. v is a request or an entry of a request.
 func groupOf(v reflect.Value) string {
 	if v.Kind() == reflect.String {
 		return v.String()
 	}
-	return cmp.Or(text(v, "Group"), text(v, "GroupID"))
+	return cmp.Or(stringField(v, "Group"), stringField(v, "GroupID"))
 }
 
-// sifter takes the refused entries out of a request.
-type sifter struct {
+// requestFilter removes the refused topics and groups from a decoded Kafka request, and builds the error responses for them. It uses
+// reflection, so that one filter serves all APIs.
+type requestFilter struct {
 	topic func(name string, id [16]byte) *refusal
 	group func(name string) *refusal
 	first *refusal
-	// final has the last word on each refusal, which may be nil.
-	final func(*refusal) *refusal
+	// finalise is applied to the result of each check, and returns the refusal that takes effect. Its argument and its result may be nil.
+	finalise func(*refusal) *refusal
 }
 
-func (s *sifter) judge(list string, entry reflect.Value) *refusal {
+func (s *requestFilter) checkEntry(list string, entry reflect.Value) *refusal {
 	switch list {
 	case "TopicNames":
 		return s.topic(entry.String(), [16]byte{})
 	case "Groups", "GroupIDs":
 		return s.group(groupOf(entry))
 	case "Resources":
-		name := text(entry, "ResourceName")
+		name := stringField(entry, "ResourceName")
 		switch kmsg.ConfigResourceType(entry.FieldByName("ResourceType").Int()) {
 		case kmsg.ConfigResourceTypeTopic:
 			return s.topic(name, [16]byte{})
@@ -121,21 +125,22 @@ func (s *sifter) judge(list string, entry reflect.Value) *refusal {
 		if f := entry.FieldByName("TopicID"); f.IsValid() {
 			id = f.Interface().([16]byte)
 		}
-		return s.topic(text(entry, "Topic"), id)
+		return s.topic(stringField(entry, "Topic"), id)
 	}
-	return ofOwner(entry)
+	return checkOwnIDs(entry)
 }
 
-// sift moves the refused entries of q into the answer a, and returns how many entries are left.
-func (s *sifter) sift(q, a reflect.Value) (left int) {
-	for _, list := range lists() {
+// filter removes the refused entries from the request q, and adds their errors to the response a. It returns the number of entries that
+// remain in q.
+func (s *requestFilter) filter(q, a reflect.Value) (left int) {
+	for _, list := range listFields() {
 		entries := q.FieldByName(list)
 		if list == "Partitions" || !entries.IsValid() || entries.Len() == 0 {
 			continue
 		}
 		kept := reflect.MakeSlice(entries.Type(), 0, entries.Len())
 		for i := range entries.Len() {
-			if entry := entries.Index(i); s.keeps(list, entry, a) {
+			if entry := entries.Index(i); s.keepEntry(list, entry, a) {
 				kept = reflect.Append(kept, entry)
 			}
 		}
@@ -145,47 +150,48 @@ func (s *sifter) sift(q, a reflect.Value) (left int) {
 	return left
 }
 
-func (s *sifter) keeps(list string, entry, a reflect.Value) bool {
-	answers := a.FieldByName(strings.NewReplacer("TopicNames", "Topics", "GroupIDs", "Groups").Replace(list))
-	if no := s.final(s.judge(list, entry)); no != nil {
+func (s *requestFilter) keepEntry(list string, entry, a reflect.Value) bool {
+	responses := a.FieldByName(strings.NewReplacer("TopicNames", "Topics", "GroupIDs", "Groups").Replace(list))
+	if no := s.finalise(s.checkEntry(list, entry)); no != nil {
 		s.first = cmp.Or(s.first, no)
-		answers.Set(reflect.Append(answers, answerTo(entry, answers, no)))
+		responses.Set(reflect.Append(responses, refusedEntry(entry, responses, no)))
 		return false
 	}
 	switch {
 	case list == "Groups":
-		// A group is judged as a whole, whichever topics its entry names.
+		// A group is checked as a whole, so the topics in its entry are not checked.
 		return true
 	case entry.Kind() != reflect.Struct || !entry.FieldByName("Topics").IsValid() || entry.FieldByName("Topics").Len() == 0:
-		// The entry has no topics of its own to judge.
+		// The entry has no nested topics to check.
 		return true
-	case !answers.IsValid(): // AlterReplicaLogDirs is asked by directory, and answered by topic
-		return s.sift(entry, a) > 0
+	case !responses.IsValid(): // AlterReplicaLogDirs lists directories in its request, but topics in its response
+		return s.filter(entry, a) > 0
 	}
-	inner := blank(answers)
-	identify(entry, inner)
-	left := s.sift(entry, inner)
+	inner := newEntry(responses)
+	copyKeys(entry, inner)
+	left := s.filter(entry, inner)
 	if inner.FieldByName("Topics").Len() > 0 {
-		answers.Set(reflect.Append(answers, inner))
+		responses.Set(reflect.Append(responses, inner))
 	}
 	return left > 0
 }
 
-// blank returns a new entry for a list, with Kafka's defaults.
-func blank(list reflect.Value) reflect.Value {
+// newEntry returns a new element for list, with Kafka's default values.
+func newEntry(list reflect.Value) reflect.Value {
 	p := reflect.New(list.Type().Elem())
 	p.Interface().(interface{ Default() }).Default()
 	return p.Elem()
 }
 
-func answerTo(entry, answers reflect.Value, no *refusal) reflect.Value {
-	a := blank(answers)
-	echo(entry, a, no)
+func refusedEntry(entry, responses reflect.Value, no *refusal) reflect.Value {
+	a := newEntry(responses)
+	fillRefusal(entry, a, no)
 	return a
 }
 
-// identify copies the fields by which a client finds the answer a to its question q, which may be a bare name or number.
-func identify(q, a reflect.Value) {
+// copyKeys copies the identifying fields, such as topic and partition, from the request entry q to the response entry a. The client matches
+// the entries by these fields. q may also be a bare name or number.
+func copyKeys(q, a reflect.Value) {
 	for _, field := range []string{
 		"Topic", "Group", "GroupID", "Partition", "TopicID", "ResourceType",
 		"ResourceName", "TransactionalID", "ProducerID", "MemberID", "InstanceID",
@@ -201,7 +207,7 @@ func identify(q, a reflect.Value) {
 	}
 }
 
-// assign bridges the difference between a string that may be null and one that may not.
+// assign sets to to the value of from. Either of them may be a pointer, because some of Kafka's strings are nullable.
 func assign(to, from reflect.Value) {
 	from = reflect.Indirect(from)
 	if !from.IsValid() {
@@ -213,9 +219,9 @@ func assign(to, from reflect.Value) {
 	reflect.Indirect(to).Set(from)
 }
 
-// echo makes a refuse all that q asks, at every level that has an error code.
-func echo(q, a reflect.Value, no *refusal) {
-	identify(q, a)
+// fillRefusal fills the response a so that it refuses everything in the request q. It sets the error at every level that has an error code.
+func fillRefusal(q, a reflect.Value, no *refusal) {
+	copyKeys(q, a)
 	if f := a.FieldByName("ErrorCode"); f.IsValid() {
 		f.SetInt(int64(no.code))
 	}
@@ -228,26 +234,27 @@ func echo(q, a reflect.Value, no *refusal) {
 		}
 	}
 	if f := a.FieldByName("RecordBatches"); f.IsValid() {
-		f.SetBytes([]byte{}) // as from a broker; some clients can't read null
+		f.SetBytes([]byte{}) // empty as in a broker's response, because some clients can't read null
 	}
 	if q.Kind() != reflect.Struct {
 		return
 	}
-	for _, list := range lists() {
+	for _, list := range listFields() {
 		entries := q.FieldByName(list)
-		answers := a.FieldByName(list)
-		if entries.Kind() != reflect.Slice || answers.Kind() != reflect.Slice {
+		responses := a.FieldByName(list)
+		if entries.Kind() != reflect.Slice || responses.Kind() != reflect.Slice {
 			continue
 		}
 		for i := range entries.Len() {
-			answers.Set(reflect.Append(answers, answerTo(entries.Index(i), answers, no)))
+			responses.Set(reflect.Append(responses, refusedEntry(entries.Index(i), responses, no)))
 		}
 	}
 }
 
-// merge adds the entries of the answer own to the broker's. A producer or a transaction that both have stays one entry.
-func merge(own, all reflect.Value) {
-	for _, list := range lists() {
+// mergeResponses adds the entries of the guard's response, own, to the broker's response, all. If both have an entry for the same producer
+// or transaction, the two entries are merged.
+func mergeResponses(own, all reflect.Value) {
+	for _, list := range listFields() {
 		from := own.FieldByName(list)
 		to := all.FieldByName(list)
 		if !from.IsValid() {
@@ -262,7 +269,7 @@ func merge(own, all reflect.Value) {
 		for i := range from.Len() {
 			entry := from.Index(i)
 			if k, ok := at[entry.Field(0).Interface()]; ok {
-				merge(entry, to.Index(k))
+				mergeResponses(entry, to.Index(k))
 			} else {
 				to.Set(reflect.Append(to, entry))
 			}

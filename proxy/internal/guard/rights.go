@@ -10,54 +10,56 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// described is what the broker tells a client about a topic.
-type described struct {
-	name string
-	code int16
-	may  int32 // a bit for each operation (KIP-430), or untold
+// topicRights is what the broker's Metadata response says about one topic for one client: the topic's name, its error code, and the
+// operations that the client is authorised for.
+type topicRights struct {
+	name       string
+	code       int16
+	allowedOps int32 // a bit for each authorised operation (KIP-430), or opsUnknown
 }
 
-const untold = math.MinInt32
+const opsUnknown = math.MinInt32
 
-// denies reports whether the broker has said that the client lacks the right to an operation on the topic.
-func (t described) denies(op kmsg.ACLOperation) bool {
+// denies reports whether the broker's response shows that the client is not authorised for op on the topic.
+func (t topicRights) denies(op kmsg.ACLOperation) bool {
 	switch {
 	case t.code == kerr.TopicAuthorizationFailed.Code:
 		// The client may not even describe the topic.
 		return true
-	case t.name == "" || t.may == untold:
-		// The broker has not named the topic, or has not told which operations are allowed. That proves no lack of the right.
+	case t.name == "" || t.allowedOps == opsUnknown:
+		// The response lacks the topic's name or the authorised operations, so the client may well have the right.
 		return false
 	}
-	return t.may&(1<<op) == 0
+	return t.allowedOps&(1<<op) == 0
 }
 
-// describe asks over the client's connection, and creates nothing. Either all topics have a name, or none has.
-func describe(x Exchange, topics []topicRef, then func(map[topicRef]described)) {
-	found := map[topicRef]described{}
-	look := &kmsg.MetadataRequest{IncludeTopicAuthorizedOperations: true}
+// describeTopics queries the client's rights on topics, and calls then with the result. It sends a Metadata request over the client's
+// connection, which creates no topic. Either all topics must be given by name, or all by id.
+func describeTopics(x Exchange, topics []topicRef, then func(map[topicRef]topicRights)) {
+	found := map[topicRef]topicRights{}
+	lookup := &kmsg.MetadataRequest{IncludeTopicAuthorizedOperations: true}
 	_, newest, _ := x.UpstreamVersion(protocol.KeyMetadata)
-	look.Version = min(max(newest, createsOnRequest), findsIDs)
+	lookup.Version = min(max(newest, autoCreateFlagVersion), lookupByIDVersion)
 	for _, ref := range topics {
 		t := kmsg.MetadataRequestTopic{TopicID: ref.id}
 		if ref.name != "" {
 			t.Topic = &ref.name
 		}
-		found[ref] = described{ref.name, kerr.UnknownTopicOrPartition.Code, untold}
-		look.Topics = append(look.Topics, t)
+		found[ref] = topicRights{ref.name, kerr.UnknownTopicOrPartition.Code, opsUnknown}
+		lookup.Topics = append(lookup.Topics, t)
 	}
 	if len(topics) == 0 {
 		then(found)
 		return
 	}
-	virtual.SendRequest(x, look, func(r *kmsg.MetadataResponse) {
+	virtual.SendRequest(x, lookup, func(r *kmsg.MetadataResponse) {
 		for _, t := range r.Topics {
-			d := described{code: t.ErrorCode, may: t.AuthorizedOperations}
+			d := topicRights{code: t.ErrorCode, allowedOps: t.AuthorizedOperations}
 			if t.Topic != nil {
 				d.name = *t.Topic
 			}
 			for _, ref := range []topicRef{{name: d.name}, {id: t.TopicID}} {
-				if _, asked := found[ref]; asked {
+				if _, requested := found[ref]; requested {
 					found[ref] = d
 				}
 			}

@@ -8,21 +8,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// IDs has the ids of Lockstep's topics in one cluster, because a Produce that streams can't wait for a look-up. Its zero value
-// is ready, and it is safe for concurrent use.
-type IDs struct {
-	names atomic.Pointer[map[[16]byte]string] // replaced, never changed
+// OwnTopicIDs maps the ids of Lockstep's own topics in one cluster to their names. The guard needs it to refuse writes by topic id, because
+// a streaming Produce request can't wait for a look-up at the broker. The zero value is ready for use, and it is safe for concurrent use.
+type OwnTopicIDs struct {
+	names atomic.Pointer[map[[16]byte]string] // the map is replaced as a whole, and never modified
 }
 
-func (s *IDs) name(id [16]byte) string {
+func (s *OwnTopicIDs) name(id [16]byte) string {
 	if names := s.names.Load(); names != nil {
 		return (*names)[id]
 	}
 	return ""
 }
 
-// Learn takes the id of any topic.
-func (s *IDs) Learn(topic string, id [16]byte) {
+// Learn remembers the id if topic is one of Lockstep's own topics. It ignores all other topics.
+func (s *OwnTopicIDs) Learn(topic string, id [16]byte) {
 	for ledger.IsLockstepTopic(topic) && id != [16]byte{} && s.name(id) == "" {
 		was := s.names.Load()
 		now := map[[16]byte]string{id: topic}
@@ -33,20 +33,21 @@ func (s *IDs) Learn(topic string, id [16]byte) {
 	}
 }
 
-// LearnFrom sees an answer before the client does, so that no client is told an id that is unknown here.
-func (s *IDs) LearnFrom(key, version int16, body []byte) {
+// LearnFrom remembers the ids of Lockstep's own topics in a broker's response. It must be called before the client gets the response, so
+// that no client learns such an id before the guard does.
+func (s *OwnTopicIDs) LearnFrom(key, version int16, body []byte) {
 	switch {
 	case key != protocol.KeyMetadata && key != protocol.KeyDescribeTopicPartitions:
 		// Clients look topics' ids up with these two APIs, so other responses are not read.
 		return
 	case !protocol.HasTopicIDs(key, version):
 		return
-	case !marked(body):
-		// marked has found none of Lockstep's own names in the bytes, so parsing them would teach nothing.
+	case !mayContainOwnName(body):
+		// The response contains none of Lockstep's own names, so it needn't be parsed.
 		return
 	}
 
-	// A client can't read an id from an answer that fails here.
+	// The error is ignored: if the response can't be parsed, the client can't read an id from it either.
 	_ = protocol.AdjustLeaderEpochs(key, version, body, func(topic string, id [16]byte, _, epoch int32) int32 {
 		s.Learn(topic, id)
 		return epoch

@@ -13,45 +13,50 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A refusal that comes from the waves names a mirror, and puts the client into the status. So the broker has the first word: it closes
-// a connection that has not logged in, and a client without the right gets the broker's error and nothing else.
+// A refusal that is caused by waves reveals a mirror's name, and makes the client appear in the status. So the broker must check the client
+// first. The broker closes a connection that has not logged in. A client without the right gets only the broker's authorisation error.
 
-// subject is the topic or the group that such a refusal is about. It is zero for any other refusal.
-type subject struct{ kind, name string }
+// resourceRef is the kind (topic or group) and name of a resource that a client is refused because of waves. It tells the guard for which
+// resource to check the client's rights. It is zero in any other refusal.
+type resourceRef struct{ kind, name string }
 
-func (s subject) String() string {
+func (s resourceRef) String() string {
 	return fmt.Sprintf("the %s %s", s.kind, problem.Name(s.name, maxName))
 }
 
-// vet asks the broker about the subjects of some refusals, and calls then with the function that puts its errors in their place.
-func vet(x Exchange, req kmsg.Request, refusals []*refusal, then func(vetted func(*refusal) *refusal)) {
-	v := &vetting{x: x, req: req, denied: map[subject]*kerr.Error{}}
+// authoriseRefusals checks at the broker whether the client has the right to the topics and groups of the refusals. It then calls then with
+// the function replace, which turns a refusal into the broker's authorisation error if the client lacks the right.
+func authoriseRefusals(x Exchange, req kmsg.Request, refusals []*refusal, then func(replace func(*refusal) *refusal)) {
+	v := &rightsCheck{x: x, req: req, denied: map[resourceRef]*kerr.Error{}}
 	names := map[string]map[string]bool{"topic": {}, "group": {}}
 	for _, no := range refusals {
 		if no != nil && no.about.kind != "" {
 			names[no.about.kind][no.about.name] = true
 		}
 	}
-	v.groups(slices.Sorted(maps.Keys(names["group"])), func() {
-		v.topics(slices.Sorted(maps.Keys(names["topic"])), func() { then(v.vetted) })
+	v.checkGroups(slices.Sorted(maps.Keys(names["group"])), func() {
+		v.checkTopics(slices.Sorted(maps.Keys(names["topic"])), func() { then(v.replace) })
 	})
 }
 
-type vetting struct {
+// rightsCheck checks at the broker whether a client is authorised for the topics and groups that the guard is about to refuse. An
+// unauthorised client gets the broker's authorisation error instead, and so learns nothing about mirrors or waves.
+type rightsCheck struct {
 	x      Exchange
 	req    kmsg.Request
-	denied map[subject]*kerr.Error
+	denied map[resourceRef]*kerr.Error
 }
 
-func (v *vetting) vetted(no *refusal) *refusal {
+func (v *rightsCheck) replace(no *refusal) *refusal {
 	if no != nil && v.denied[no.about] != nil {
-		return likeBroker(v.denied[no.about].Code, nil)
+		return brokerRefusal(v.denied[no.about].Code, nil)
 	}
 	return no
 }
 
-// groups asks for the right to describe them. A broker checks that before it knows whether it is their coordinator.
-func (v *vetting) groups(names []string, then func()) {
+// checkGroups checks the client's right to describe the groups. Any broker can be used, because a broker checks this right before it checks
+// whether it is the group's coordinator.
+func (v *rightsCheck) checkGroups(names []string, then func()) {
 	if len(names) == 0 {
 		then()
 		return
@@ -61,22 +66,23 @@ func (v *vetting) groups(names []string, then func()) {
 	virtual.SendRequest(v.x, q, func(r *kmsg.DescribeGroupsResponse) {
 		for _, g := range r.Groups {
 			if g.ErrorCode == kerr.GroupAuthorizationFailed.Code {
-				v.denied[subject{"group", g.Group}] = kerr.GroupAuthorizationFailed
+				v.denied[resourceRef{"group", g.Group}] = kerr.GroupAuthorizationFailed
 			}
 		}
 		then()
 	})
 }
 
-// topics prefers a dry run, because the rights to create and to configure don't include the one that Metadata needs.
-func (v *vetting) topics(names []string, then func()) {
+// checkTopics checks the client's rights on the topics. It prefers a dry run of the request to a Metadata request, because the rights to
+// create and to configure a topic don't include the right that Metadata needs.
+func (v *rightsCheck) checkTopics(names []string, then func()) {
 	if len(names) == 0 {
 		then()
 		return
 	}
 	if try := dryRun(v.req); try != nil {
 		virtual.SendRequest(v.x, try, func(r kmsg.Response) {
-			v.heed(reflect.ValueOf(r).Elem())
+			v.readDryRun(reflect.ValueOf(r).Elem())
 			then()
 		})
 		return
@@ -85,18 +91,19 @@ func (v *vetting) topics(names []string, then func()) {
 	for _, name := range names {
 		refs = append(refs, topicRef{name: name})
 	}
-	describe(v.x, refs, func(found map[topicRef]described) {
+	describeTopics(v.x, refs, func(found map[topicRef]topicRights) {
 		for ref, t := range found {
-			if t.denies(needs(v.req.Key())) {
-				v.denied[subject{"topic", ref.name}] = kerr.TopicAuthorizationFailed
+			if t.denies(requiredOperation(v.req.Key())) {
+				v.denied[resourceRef{"topic", ref.name}] = kerr.TopicAuthorizationFailed
 			}
 		}
-		v.transaction(names, then)
+		v.checkTransaction(names, then)
 	})
 }
 
-// transaction lets a missing right on the transactional id come before those on the topics, as a broker does.
-func (v *vetting) transaction(topics []string, then func()) {
+// checkTransaction checks the client's right to the transactional id of an AddPartitionsToTxn request. As at a broker, this error takes
+// precedence over missing rights on the topics.
+func (v *rightsCheck) checkTransaction(topics []string, then func()) {
 	q, ok := v.req.(*kmsg.AddPartitionsToTxnRequest)
 	if !ok {
 		then()
@@ -107,27 +114,28 @@ func (v *vetting) transaction(topics []string, then func()) {
 	virtual.SendRequest(v.x, find, func(r *kmsg.FindCoordinatorResponse) {
 		for _, name := range topics {
 			if r.ErrorCode == kerr.TransactionalIDAuthorizationFailed.Code {
-				v.denied[subject{"topic", name}] = kerr.TransactionalIDAuthorizationFailed
+				v.denied[resourceRef{"topic", name}] = kerr.TransactionalIDAuthorizationFailed
 			}
 		}
 		then()
 	})
 }
 
-// heed takes the missing rights from the answer to a dry run.
-func (v *vetting) heed(a reflect.Value) {
+// readDryRun remembers the topics for which the response to a dry run has an authorisation error.
+func (v *rightsCheck) readDryRun(a reflect.Value) {
 	entries := a.FieldByName("Topics")
 	if !entries.IsValid() {
 		entries = a.FieldByName("Resources")
 	}
 	for _, entry := range entries.Seq2() {
-		if denies(entry, kerr.TopicAuthorizationFailed) {
-			v.denied[subject{"topic", text(entry, "Topic") + text(entry, "ResourceName")}] = kerr.TopicAuthorizationFailed
+		if hasError(entry, kerr.TopicAuthorizationFailed) {
+			v.denied[resourceRef{"topic", stringField(entry, "Topic") + stringField(entry, "ResourceName")}] = kerr.TopicAuthorizationFailed
 		}
 	}
 }
 
-// dryRun returns a form of a request that is authorised like it and changes nothing, or nil.
+// dryRun returns a copy of req with ValidateOnly set, which needs the same rights as req and changes nothing. It returns nil if the API has
+// no such option.
 func dryRun(req kmsg.Request) kmsg.Request {
 	q := reflect.ValueOf(req).Elem()
 	if !q.FieldByName("ValidateOnly").IsValid() {
@@ -138,13 +146,13 @@ func dryRun(req kmsg.Request) kmsg.Request {
 	to.Set(q)
 	to.FieldByName("ValidateOnly").SetBool(true)
 	if req.Key() == kmsg.CreateTopics.Int16() {
-		try.SetVersion(max(req.GetVersion(), validates))
+		try.SetVersion(max(req.GetVersion(), validateOnlyVersion))
 	}
 	return try
 }
 
-// needs returns the right on a topic that an API without a dry run needs.
-func needs(key int16) kmsg.ACLOperation {
+// requiredOperation returns the ACL operation that an API requires on a topic. It covers only APIs without a dry run.
+func requiredOperation(key int16) kmsg.ACLOperation {
 	switch kmsg.Key(key) {
 	case kmsg.AddPartitionsToTxn:
 		return kmsg.ACLOperationWrite

@@ -12,15 +12,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A copy or a leftover would give a false answer about what lives on the other cluster, such as a group without members. So
-// a front hides that as a broker hides what a client may not describe, unless it can tell the truth.
+// This file handles read-only requests about topics and groups that live on the other cluster. The local copy or leftover would give a
+// false response, such as a group without members. So a front returns the true data if it can. Otherwise it hides the topic or group, as a
+// broker hides what a client may not describe.
 
-// answers deals with a request that only asks, and reports whether req is one.
-func (l *located) answers(req kmsg.Request) bool {
+// handleReadOnly serves req if it is a read-only request, and reports whether it has done so.
+func (l *homeChecker) handleReadOnly(req kmsg.Request) bool {
 	switch q := req.(type) {
 	case *kmsg.ListGroupsRequest:
 		virtual.SendRequest(l, q, func(r *kmsg.ListGroupsResponse) {
-			// A group that may live on the source is listed here within seconds if it does not.
+			// A group whose home is not known yet is left out, because it may live on the source. If the group turns out to live here, it
+			// is listed within seconds.
 			r.Groups = slices.DeleteFunc(r.Groups, func(g kmsg.ListGroupsResponseGroup) bool {
 				home, sure := l.homes.Group(g.Group)
 				return g.Group != ledger.Group && (!sure || home.Elsewhere(l.side))
@@ -30,23 +32,24 @@ func (l *located) answers(req kmsg.Request) bool {
 	case *kmsg.DescribeConfigsRequest:
 		l.describeConfigs(q)
 	default:
-		if !l.asks {
+		if !l.readOnly {
 			return false
 		}
-		s := sifter{group: l.group, topic: l.topic}
-		if group := subjectGroup(req); group != "" { // its offsets are its own, in whichever topic
-			s.first = l.group(group)
+		s := requestFilter{group: l.checkGroup, topic: l.checkTopic}
+		if group := requestGroup(req); group != "" { // a group's offsets belong to the group's home, so their topics are not checked
+			s.first = l.checkGroup(group)
 			s.topic = nil
 		}
-		s.refuse(l, req)
+		s.apply(l, req)
 	}
 	return true
 }
 
-// describeConfigs lets the client's own cluster decide what it may see, and then asks each topic's home. A copy has configs of its own.
-func (l *located) describeConfigs(q *kmsg.DescribeConfigsRequest) {
-	afar := *q
-	afar.Resources = slices.DeleteFunc(slices.Clone(q.Resources), func(r kmsg.DescribeConfigsRequestResource) bool {
+// describeConfigs returns each topic's or group's configs from the cluster on which it lives, because a copy has different configs. The
+// client's own cluster still decides which resources the client may see.
+func (l *homeChecker) describeConfigs(q *kmsg.DescribeConfigsRequest) {
+	remote := *q
+	remote.Resources = slices.DeleteFunc(slices.Clone(q.Resources), func(r kmsg.DescribeConfigsRequestResource) bool {
 		switch r.ResourceType {
 		case kmsg.ConfigResourceTypeTopic:
 			return !l.homes.Topic(r.ResourceName, [16]byte{}).Elsewhere(l.side)
@@ -56,7 +59,7 @@ func (l *located) describeConfigs(q *kmsg.DescribeConfigsRequest) {
 		}
 		return true
 	})
-	if len(afar.Resources) == 0 {
+	if len(remote.Resources) == 0 {
 		l.Admit(nil, nil)
 		return
 	}
@@ -67,25 +70,27 @@ func (l *located) describeConfigs(q *kmsg.DescribeConfigsRequest) {
 	virtual.SendRequest(l, q, func(own *kmsg.DescribeConfigsResponse) {
 		var there kmsg.Response
 		var err error
-		l.Aside(func(ctx context.Context) { there, err = l.homes.Ask(ctx, l.side.Other(), &afar) }, func() {
-			// truth has the other cluster's response for each resource that lives there, or an error if none has come.
-			truth := map[resource]kmsg.DescribeConfigsResponseResource{}
-			for _, r := range afar.Resources {
-				truth[resource{r.ResourceType, r.ResourceName}] = kmsg.DescribeConfigsResponseResource{
+		l.RunOffLoop(func(ctx context.Context) { there, err = l.homes.Ask(ctx, l.side.Other(), &remote) }, func() {
+			// remoteConfigs has the other cluster's response for each resource that lives on that cluster, or an error if no response has
+			// come.
+			remoteConfigs := map[resource]kmsg.DescribeConfigsResponseResource{}
+			for _, r := range remote.Resources {
+				remoteConfigs[resource{r.ResourceType, r.ResourceName}] = kmsg.DescribeConfigsResponseResource{
 					ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: kerr.RequestTimedOut.Code,
 					ErrorMessage: new(fmt.Sprintf("it lives on the %v, which has not answered: %v", l.side.Other(), err)),
 				}
 			}
 			if there, ok := there.(*kmsg.DescribeConfigsResponse); ok && there != nil {
 				for _, r := range there.Resources {
-					truth[resource{r.ResourceType, r.ResourceName}] = r
+					remoteConfigs[resource{r.ResourceType, r.ResourceName}] = r
 				}
 			}
 			for i, r := range own.Resources {
-				t, livesAfar := truth[resource{r.ResourceType, r.ResourceName}]
-				// The other cluster was asked with Lockstep's login, so only a client that may see the configs here gets them. A broker
-				// checks the right before it looks for the topic, so both codes prove that right.
-				if livesAfar && (r.ErrorCode == 0 || r.ErrorCode == kerr.UnknownTopicOrPartition.Code) {
+				t, isRemote := remoteConfigs[resource{r.ResourceType, r.ResourceName}]
+				// The other cluster was queried with Lockstep's login, so the client gets the configs only if it may see them on its own
+				// cluster. Success and UNKNOWN_TOPIC_OR_PARTITION both show that right, because a broker checks the right before it looks
+				// for the topic.
+				if isRemote && (r.ErrorCode == 0 || r.ErrorCode == kerr.UnknownTopicOrPartition.Code) {
 					own.Resources[i] = t
 				}
 			}

@@ -14,26 +14,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// The destination may have a topic that has no home yet, because a reader has named it. A moved client's first write claims it.
-// That write waits for the outcome, because a refusal would lose it with acks=0, and let the next batch overtake it.
+// A topic can exist on the destination without belonging to either cluster yet, because a consumer's request has created it. The first
+// write of a moved client then claims the topic for the destination. The write waits for the outcome of that claim instead of being
+// refused. A refusal would lose a write with acks=0, and would let the next batch overtake this one.
 
-// Written has the names of the topics that a connection writes by an id which the ledger lacks. Its zero value is ready.
-type Written struct{ names map[[16]byte]string }
+// TopicNameCache maps topic ids to names for one client connection. It holds the topics that the client writes by an id which is not in the
+// ledger, so that later writes need no look-up at the broker. The zero value is ready for use.
+type TopicNameCache struct{ names map[[16]byte]string }
 
-// maxWritten bounds those. Further names are looked up for each write.
-const maxWritten = 4096
+// maxCachedNames bounds the size of a [TopicNameCache]. Further names are looked up for each write.
+const maxCachedNames = 4096
 
-func (w *Written) learn(id [16]byte, name string) {
+func (w *TopicNameCache) learn(id [16]byte, name string) {
 	if w.names == nil {
 		w.names = map[[16]byte]string{}
 	}
-	if len(w.names) < maxWritten {
+	if len(w.names) < maxCachedNames {
 		w.names[id] = name
 	}
 }
 
-// NeedsHome reports whether a Produce on the destination needs [Handle] for one of its topics.
-func (w *Written) NeedsHome(h waves.Homes, byID bool, topic []byte) bool {
+// NeedsHome reports whether a topic of a Produce request on the destination may not belong to a cluster yet. Such a request must go through
+// [Handle].
+func (w *TopicNameCache) NeedsHome(h waves.Homes, byID bool, topic []byte) bool {
 	if !byID {
 		return h.Homeless(string(topic))
 	}
@@ -50,73 +53,77 @@ func refOf(byID bool, topic []byte) topicRef {
 	return topicRef{name: string(topic)}
 }
 
-// houseWrites admits a Produce once each of its topics has a home, and refuses those whose home is the source.
-func houseWrites(x Housed) {
-	l := &located{Housed: x, topics: map[string]*refusal{}}
+// assignProduceHomes passes a Produce request on once each of its topics belongs to a cluster. It refuses the topics that belong to the
+// source.
+func assignProduceHomes(x WaveExchange) {
+	l := &homeChecker{WaveExchange: x, topics: map[string]*refusal{}}
 	l.homes, l.side = x.Homes()
 	if l.homes == nil {
 		x.Admit(nil, nil)
 		return
 	}
 	var open []topicRef
-	walk(x, func(byID bool, topic []byte) *refusal {
-		if x.Written().NeedsHome(l.homes, byID, topic) {
+	scanProduce(x, func(byID bool, topic []byte) *refusal {
+		if x.TopicNames().NeedsHome(l.homes, byID, topic) {
 			open = append(open, refOf(byID, topic))
 		}
 		return nil
 	}, func(moved.Edit) {
 		l.claimByWrite(open, func(refused map[topicRef]*refusal) {
-			walk(x, func(byID bool, topic []byte) *refusal {
+			scanProduce(x, func(byID bool, topic []byte) *refusal {
 				no := refused[refOf(byID, topic)]
-				if no != nil && no.code == kerr.RequestTimedOut.Code { // that would leave the producer in doubt about its batch
-					no = no.as(kerr.NotEnoughReplicas)
+				if no != nil && no.code == kerr.RequestTimedOut.Code {
+					// REQUEST_TIMED_OUT would leave the producer unsure whether its batch was written
+					no = no.withError(kerr.NotEnoughReplicas)
 				}
-				return l.said(no)
-			}, func(answer moved.Edit) {
-				if answer == nil {
+				return l.report(no)
+			}, func(edit moved.Edit) {
+				if edit == nil {
 					x.Admit(nil, nil)
 				} else {
-					x.Admit(x.Frame()[x.Header().HeaderLen:], answer)
+					x.Admit(x.Frame()[x.Header().HeaderLen:], edit)
 				}
 			})
 		})
 	})
 }
 
-// walk has each topic of a whole Produce judged, and calls then with the change to its answer, or nil.
-func walk(x Exchange, judge func(byID bool, topic []byte) *refusal, then func(moved.Edit)) {
+// scanProduce calls check for each topic of a complete Produce request. It then calls then with the edit that puts the refusals into the
+// response, or with nil if no topic was refused.
+func scanProduce(x Exchange, check func(byID bool, topic []byte) *refusal, then func(moved.Edit)) {
 	const beforeClientID = 8
-	p := Produce{further: judge}
-	p.Begin(x.Header().Version, new(IDs), beforeClientID)
+	p := ProduceScanner{extraCheck: check}
+	p.Begin(x.Header().Version, new(OwnTopicIDs), beforeClientID)
 	if err := p.Feed(x.Frame()); err != nil {
 		x.Close(virtual.FaultBadFrame, err)
 		return
 	}
-	_, answer := p.End()
-	then(answer)
+	_, edit := p.End()
+	then(edit)
 }
 
-// claimByWrite claims those of some topics that have no home, if the client may write them. A topic that the broker does not know is
-// refused too, because it could appear before the write arrives.
-func (l *located) claimByWrite(topics []topicRef, then func(refused map[topicRef]*refusal)) {
-	describe(l, topics, func(found map[topicRef]described) {
+// claimByWrite claims each of the topics for the client's cluster, if the topic belongs to no cluster yet and the client may write to it.
+// It then calls then with the refusals. A topic that the broker doesn't have is refused too, because it could be created before the write
+// arrives.
+func (l *homeChecker) claimByWrite(topics []topicRef, then func(refused map[topicRef]*refusal)) {
+	describeTopics(l, topics, func(found map[topicRef]topicRights) {
 		refused := map[topicRef]*refusal{}
 		homeless := map[string]topicRef{}
 		for ref, t := range found {
 			if ref.name == "" && t.name != "" {
-				l.Written().learn(ref.id, t.name)
+				l.TopicNames().learn(ref.id, t.name)
 			}
 			switch {
 			case t.name != "" && !l.homes.Homeless(t.name):
 			case t.denies(kmsg.ACLOperationWrite):
-				refused[ref] = likeBroker(kerr.TopicAuthorizationFailed.Code, nil)
+				refused[ref] = brokerRefusal(kerr.TopicAuthorizationFailed.Code, nil)
 			case t.code != 0 || t.name == "":
-				refused[ref] = likeBroker(cmp.Or(t.code, kerr.UnknownTopicID.Code), nil)
+				refused[ref] = brokerRefusal(cmp.Or(t.code, kerr.UnknownTopicID.Code), nil)
 			default:
 				homeless[t.name] = ref
 			}
 		}
-		l.settle(slices.Sorted(maps.Keys(homeless)), false, func() {
+		l.claimTopics(slices.Sorted(maps.Keys(homeless)), false, func() {
 			for name, ref := range homeless {
 				refused[ref] = l.topics[name]
 			}
@@ -125,8 +132,9 @@ func (l *located) claimByWrite(topics []topicRef, then func(refused map[topicRef
 	})
 }
 
-// claimByTransaction counts it as a write that a transaction adds a topic, because its marker will be one.
-func (l *located) claimByTransaction(q *kmsg.AddPartitionsToTxnRequest, then func()) {
+// claimByTransaction claims the topics that a transaction adds, like claimByWrite. Adding a topic is treated as a write, because the
+// transaction's marker will be written to the topic.
+func (l *homeChecker) claimByTransaction(q *kmsg.AddPartitionsToTxnRequest, then func()) {
 	var open []topicRef
 	for _, t := range q.Topics {
 		if l != nil && l.side == epoch.SideDestination && l.homes.Homeless(t.Topic) {

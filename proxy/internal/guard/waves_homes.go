@@ -16,47 +16,53 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// While mirrors of one source are apart, each cluster has copies or leftovers of what lives on the other one. The brokers
-// would accept a change of those, and it would be lost. So a front refuses it, on whichever side it is.
+// While only some mirrors or waves of a source have moved, each topic and group lives on one cluster, its home. The other cluster may have
+// a copy or a leftover of it. The brokers would accept a change to the copy, but the change would be lost. So fronts refuse such changes,
+// on either cluster.
 
-// Housed is an [Exchange] of a front that may have siblings.
-type Housed interface {
+// WaveExchange is a client request (an [Exchange]) at a front whose source may have other mirrors or waves. It adds the methods that the
+// guard needs to refuse requests for topics and groups that live on the other cluster.
+type WaveExchange interface {
 	Exchange
-	// Homes returns nil unless the front is apart from a sibling. side is the one that the connection leads to.
+	// Homes returns the look-up for the cluster on which each topic and group lives. It returns nil unless the clients of another mirror or
+	// wave of the same source may be on the other cluster. side is the cluster that the connection leads to.
 	Homes() (_ waves.Homes, side epoch.Side)
-	// Joined reports whether the connection has been let into a group before.
+	// Joined reports whether the client has already been accepted into the group on this connection.
 	Joined(group string) bool
-	// Written returns the connection's memory of topic ids.
-	Written() *Written
-	// Aside runs work off the event loop, and then calls then on it.
-	Aside(work func(context.Context), then func())
-	// RefusedFromAfar hears why a request was refused.
-	RefusedFromAfar(why string)
+	// TopicNames returns the connection's cache of topic names by id.
+	TopicNames() *TopicNameCache
+	// RunOffLoop runs work on another goroutine, and afterwards calls then on the event loop.
+	RunOffLoop(work func(context.Context), then func())
+	// LogHomeRefusal logs why a request for a topic or group of the other cluster was refused.
+	LogHomeRefusal(why string)
 }
 
-// NeedsHomes reports whether the guard must see a request of an API on a side, while mirrors are apart.
+// NeedsHomes reports whether the guard must check requests of this API on the given cluster, while the mirrors or waves of a source are on
+// different clusters.
 func NeedsHomes(key int16, side epoch.Side) bool {
 	api, _ := protocol.LookupAPI(key)
 	return api.Apart > protocol.ApartUse && (api.Apart != protocol.ApartCopy || side == epoch.SideSource)
 }
 
-// located is an exchange for which the homes of the request's groups are known. A nil one refuses nothing.
-type located struct {
-	Housed
-	homes  waves.Homes
-	side   epoch.Side
-	asks   bool // the request changes nothing
-	groups map[string]*refusal
-	topics map[string]*refusal // those that it has tried to claim
+// homeChecker wraps one client request while the waves of a source are on different clusters. It refuses the request's topics and groups
+// that live on the other cluster. The groups' clusters are looked up when it is created. A nil homeChecker refuses nothing.
+type homeChecker struct {
+	WaveExchange
+	homes    waves.Homes
+	side     epoch.Side
+	readOnly bool // the request changes nothing
+	groups   map[string]*refusal
+	topics   map[string]*refusal // outcome for each topic that this request has tried to claim
 
-	validation bool // it is a CreateTopics that creates nothing
+	validateOnly bool // the request is a CreateTopics with ValidateOnly
 }
 
-// locate calls then with an exchange that knows what the request may not change, or not ask about.
-func locate(x Exchange, req kmsg.Request, then func(Exchange)) {
-	l := &located{groups: map[string]*refusal{}, topics: map[string]*refusal{}}
-	l.Housed, _ = x.(Housed)
-	if l.Housed != nil {
+// resolveHomes looks up on which cluster each of the request's groups lives, and calls then with a homeChecker that wraps x. If the request
+// needs no such check, then gets x itself.
+func resolveHomes(x Exchange, req kmsg.Request, then func(Exchange)) {
+	l := &homeChecker{groups: map[string]*refusal{}, topics: map[string]*refusal{}}
+	l.WaveExchange, _ = x.(WaveExchange)
+	if l.WaveExchange != nil {
 		l.homes, l.side = l.Homes()
 	}
 	if l.homes == nil || !NeedsHomes(req.Key(), l.side) {
@@ -64,11 +70,11 @@ func locate(x Exchange, req kmsg.Request, then func(Exchange)) {
 		return
 	}
 	api, _ := protocol.LookupAPI(req.Key())
-	l.asks = api.Apart == protocol.ApartCopy || api.Apart == protocol.ApartHome
+	l.readOnly = api.Apart == protocol.ApartCopy || api.Apart == protocol.ApartHome
 	var unsure, deleted []string
-	for _, group := range judgedGroups(req) {
+	for _, group := range groupsToCheck(req) {
 		if home, sure := l.homes.Group(group); sure {
-			l.groups[group] = l.ofHome(home, "group", group)
+			l.groups[group] = l.checkHome(home, "group", group)
 		} else if !l.Joined(group) {
 			unsure = append(unsure, group)
 		}
@@ -80,18 +86,20 @@ func locate(x Exchange, req kmsg.Request, then func(Exchange)) {
 		then(l)
 		return
 	}
-	// The broker closes a connection that has not logged in, so such a client can't have Lockstep ask the source.
-	virtual.SendRequest(x, &kmsg.MetadataRequest{Version: createsOnRequest, Topics: []kmsg.MetadataRequestTopic{}}, func(*kmsg.MetadataResponse) {
-		l.find(unsure, deleted, func() { then(l) })
+	// Send an empty Metadata request first. The broker closes a connection that has not logged in, so an unauthenticated client can't make
+	// Lockstep query the source.
+	virtual.SendRequest(x, &kmsg.MetadataRequest{Version: autoCreateFlagVersion, Topics: []kmsg.MetadataRequestTopic{}}, func(*kmsg.MetadataResponse) {
+		l.querySource(unsure, deleted, func() { then(l) })
 	})
 }
 
-// find asks the source about groups that may live there, and about those that are to be deleted there.
-func (l *located) find(unsure, deleted []string, then func()) {
+// querySource looks groups up on the source, stores their refusals in l.groups, and calls then. unsure has the groups that may live on the
+// source, and deleted has the groups that the request deletes on the source.
+func (l *homeChecker) querySource(unsure, deleted []string, then func()) {
 	var found map[string]waves.Home
 	var anchors map[string]string
 	var err error
-	l.Aside(func(ctx context.Context) {
+	l.RunOffLoop(func(ctx context.Context) {
 		if len(unsure) > 0 {
 			found, err = l.homes.Find(ctx, unsure)
 		} else {
@@ -99,16 +107,16 @@ func (l *located) find(unsure, deleted []string, then func()) {
 		}
 	}, func() {
 		for _, group := range slices.Concat(unsure, deleted) {
-			home, told := found[group]
-			l.groups[group] = l.ofHome(home, "group", group)
+			home, known := found[group]
+			l.groups[group] = l.checkHome(home, "group", group)
 			switch {
 			case anchors[group] != "":
 				why := fmt.Sprintf("the group %.*q has offsets in the topic %q, which has moved to the destination, "+
 					"so it can be deleted once it has moved too",
 					maxName, group, anchors[group])
-				l.groups[group] = fromAfar(kerr.GroupAuthorizationFailed, subject{"group", group}, why)
-			case err != nil && !told:
-				l.groups[group] = fromAfar(kerr.CoordinatorLoadInProgress, subject{"group", group},
+				l.groups[group] = homeRefusal(kerr.GroupAuthorizationFailed, resourceRef{"group", group}, why)
+			case err != nil && !known:
+				l.groups[group] = homeRefusal(kerr.CoordinatorLoadInProgress, resourceRef{"group", group},
 					fmt.Sprintf("the source does not say what it has of the group %.*q: %v", maxName, group, err))
 			}
 		}
@@ -116,8 +124,9 @@ func (l *located) find(unsure, deleted []string, then func()) {
 	})
 }
 
-// judgedGroups returns the groups that a request changes from outside, or asks about. A member's commit belongs to the cluster that it has joined.
-func judgedGroups(req kmsg.Request) (groups []string) {
+// groupsToCheck returns the groups that a request reads, or changes without being a member. A member's offset commit is not checked,
+// because it belongs on the cluster on which the member has joined.
+func groupsToCheck(req kmsg.Request) (groups []string) {
 	switch q := req.(type) {
 	case *kmsg.OffsetCommitRequest:
 		if q.Generation >= 0 {
@@ -130,7 +139,7 @@ func judgedGroups(req kmsg.Request) (groups []string) {
 			}
 		}
 	}
-	if group := subjectGroup(req); group != "" {
+	if group := requestGroup(req); group != "" {
 		return []string{group}
 	}
 	for _, list := range []string{"Groups", "GroupIDs"} {
@@ -143,24 +152,25 @@ func judgedGroups(req kmsg.Request) (groups []string) {
 	return groups
 }
 
-func subjectGroup(req kmsg.Request) string { return groupOf(reflect.ValueOf(req).Elem()) }
+func requestGroup(req kmsg.Request) string { return groupOf(reflect.ValueOf(req).Elem()) }
 
-// ofHome returns the refusal for a topic or a group, or nil if the request may pass. home says on which cluster it lives, and whether a
-// switch is moving it. The other cluster has at most a copy, whose changes would be lost.
-func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
+// checkHome returns the refusal for a topic or a group, or nil if the request may pass. home says on which cluster the topic or group
+// lives, and whether a switch is moving it. The other cluster has at most a copy, and changes to a copy would be lost.
+func (l *homeChecker) checkHome(home waves.Home, kind, name string) *refusal {
 	if !home.Away(l.side) {
-		// It is on the client's cluster, and no other mirror's switch is taking it away.
+		// The topic or group lives on the client's cluster, and no other mirror's switch is moving it away.
 		return nil
 	}
-	if l.asks && !home.Elsewhere(l.side) {
-		// It is being moved, but still lives here. The request only asks, so the broker's response is still true.
+	if l.readOnly && !home.Elsewhere(l.side) {
+		// The topic or group is being moved, but still lives on the client's cluster. The request only reads, so the broker's response is
+		// still true.
 		return nil
 	}
 
 	later := kerr.RequestTimedOut
 	never := kerr.PolicyViolation
 	verb := "change"
-	if l.asks {
+	if l.readOnly {
 		never = kerr.TopicAuthorizationFailed
 		verb = "ask about"
 	}
@@ -168,68 +178,70 @@ func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
 		later = kerr.CoordinatorLoadInProgress
 		never = kerr.GroupAuthorizationFailed
 	}
-	what := subject{kind, name}
+	what := resourceRef{kind, name}
 	if home.Moving {
-		return fromAfar(later, what,
+		return homeRefusal(later, what,
 			fmt.Sprintf("no client can %s %v while those of mirror %s are being switched", verb, what, home.Mirror))
 	}
-	no := fromAfar(never, what,
+	no := homeRefusal(never, what,
 		fmt.Sprintf("%v lives on the %v with mirror %s, so only a client there can %s it", what, home.Side, home.Mirror, verb))
-	no.stray = !l.asks // a console asks about everything all day
+	no.wrongCluster = !l.readOnly // a read doesn't show a misplaced client, because admin consoles query everything all the time
 	return no
 }
 
-func fromAfar(err *kerr.Error, about subject, why string) *refusal {
-	return &refusal{code: err.Code, why: why, about: about, afar: true}
+func homeRefusal(err *kerr.Error, about resourceRef, why string) *refusal {
+	return &refusal{code: err.Code, why: why, about: about, byHome: true}
 }
 
-// said tells the log and the status of a refusal that the client gets.
-func (l *located) said(no *refusal) *refusal {
-	if no != nil && no.afar {
-		l.RefusedFromAfar(no.why)
-		if no.stray {
-			virtual.ReportRefusal(l.Housed, no.about.String())
+// report logs a refusal that concerns the home of a topic or group, and returns the refusal unchanged. If the client uses the wrong
+// cluster, report also adds the client to the status.
+func (l *homeChecker) report(no *refusal) *refusal {
+	if no != nil && no.byHome {
+		l.LogHomeRefusal(no.why)
+		if no.wrongCluster {
+			virtual.ReportRefusal(l.WaveExchange, no.about.String())
 		}
 	}
 	return no
 }
 
-func (l *located) topic(name string, id [16]byte) *refusal {
+func (l *homeChecker) checkTopic(name string, id [16]byte) *refusal {
 	switch {
 	case l == nil:
 		return nil
 	case l.Header().Key == kmsg.CreateTopics.Int16():
-		return l.creation(name)
+		return l.checkCreation(name)
 	case name == "":
 		name = l.homes.Name(id)
 	}
-	no := cmp.Or(l.topics[name], l.ofHome(l.homes.Topic(name, id), "topic", name))
-	if l.Header().Key == protocol.KeyAddPartitionsToTxn { // its marker would be written into the copy
-		return no.as(unlessPassing(no, kerr.ConcurrentTransactions))
+	no := cmp.Or(l.topics[name], l.checkHome(l.homes.Topic(name, id), "topic", name))
+	if l.Header().Key == protocol.KeyAddPartitionsToTxn { // the transaction's marker would be written into the copy
+		return no.withError(retriableOrDenied(no, kerr.ConcurrentTransactions))
 	}
 	return no
 }
 
-// unlessPassing returns the error for a topic in a request of a transaction or a group, which know no other lasting one.
-func unlessPassing(no *refusal, passing *kerr.Error) *kerr.Error {
+// retriableOrDenied returns the error for a refused topic in a request about a transaction or a group. It returns retriable if the refusal
+// is temporary. Otherwise it returns TOPIC_AUTHORIZATION_FAILED, because these APIs have no other permanent error for a topic.
+func retriableOrDenied(no *refusal, retriable *kerr.Error) *kerr.Error {
 	if no != nil && no.code == kerr.RequestTimedOut.Code {
-		return passing
+		return retriable
 	}
 	return kerr.TopicAuthorizationFailed
 }
 
-// freezes reports whether a request changes a group's offsets on the source from outside. Those in moved topics are the destination's
-// by then, so they stay as they are until the group has followed.
-func (l *located) freezes(req kmsg.Request) bool {
-	return l != nil && l.side == epoch.SideSource && len(judgedGroups(req)) > 0
+// altersSourceOffsets reports whether a request changes a group's offsets on the source without coming from a member. The group's offsets
+// in topics that have moved already belong to the destination, so they must not change until the group has moved too.
+func (l *homeChecker) altersSourceOffsets(req kmsg.Request) bool {
+	return l != nil && l.side == epoch.SideSource && len(groupsToCheck(req)) > 0
 }
 
-func (l *located) offsetsIn(name string, id [16]byte) *refusal {
-	no := l.topic(name, id)
-	return no.as(unlessPassing(no, kerr.CoordinatorLoadInProgress))
+func (l *homeChecker) checkOffsetsTopic(name string, id [16]byte) *refusal {
+	no := l.checkTopic(name, id)
+	return no.withError(retriableOrDenied(no, kerr.CoordinatorLoadInProgress))
 }
 
-func (l *located) group(name string) *refusal {
+func (l *homeChecker) checkGroup(name string) *refusal {
 	if l == nil {
 		return nil
 	}

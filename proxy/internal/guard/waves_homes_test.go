@@ -48,13 +48,13 @@ func (f *movedFront) Header() protocol.RequestHeader {
 	return protocol.RequestHeader{Key: f.req.Key(), Version: f.req.GetVersion()}
 }
 func (f *movedFront) Frame() []byte                   { return f.req.AppendTo(nil) }
-func (*movedFront) Closed() *waves.Rules              { return nil }
-func (*movedFront) Written() *Written                 { return new(Written) }
+func (*movedFront) ClosedRules() *waves.Rules         { return nil }
+func (*movedFront) TopicNames() *TopicNameCache       { return new(TopicNameCache) }
 func (*movedFront) Release([]byte)                    {}
 func (*movedFront) Joined(string) bool                { return false }
 func (f *movedFront) Admit(body []byte, _ moved.Edit) { f.admitted, f.changed = true, body != nil }
 func (f *movedFront) Reply(body [][]byte)             { f.answer = body[0] }
-func (f *movedFront) RefusedFromAfar(why string)      { f.logged = append(f.logged, why) }
+func (f *movedFront) LogHomeRefusal(why string)       { f.logged = append(f.logged, why) }
 func (f *movedFront) Homes() (waves.Homes, epoch.Side) {
 	return sourceOf{f}, f.side
 }
@@ -70,7 +70,7 @@ func (f *movedFront) Send(req kmsg.Request, cb func([]byte, error)) {
 
 func (*movedFront) UpstreamVersion(int16) (_, _ int16, _ bool) { return 0, 12, true }
 
-func (*movedFront) Aside(work func(context.Context), then func()) {
+func (*movedFront) RunOffLoop(work func(context.Context), then func()) {
 	work(context.Background())
 	then()
 }
@@ -154,7 +154,7 @@ func firstCode(a reflect.Value) int16 {
 	if f := a.FieldByName("ErrorCode"); f.IsValid() && f.Int() != 0 {
 		return int16(f.Int())
 	}
-	for _, list := range lists() {
+	for _, list := range listFields() {
 		if entries := a.FieldByName(list); entries.IsValid() && entries.Len() > 0 {
 			return firstCode(entries.Index(0))
 		}
@@ -387,7 +387,7 @@ func withRights(t *testing.T, ops int32) func(kmsg.Request) kmsg.Response {
 			require.NoError(t, protocol.DecodeBody(req.GetVersion(), req.AppendTo(nil), sent))
 			require.True(t, reflect.ValueOf(sent).Elem().FieldByName("ValidateOnly").Bool())
 		}
-		echo(reflect.ValueOf(req).Elem(), reflect.ValueOf(a).Elem(), likeBroker(code, nil))
+		fillRefusal(reflect.ValueOf(req).Elem(), reflect.ValueOf(a).Elem(), brokerRefusal(code, nil))
 		return a
 	}
 }
@@ -436,8 +436,8 @@ func TestOnlyWhatTheBrokerAllowsCounts(t *testing.T) {
 		}}).AppendTo(nil)
 	}
 	require.Equal(t, facts()[1:],
-		Allowed(protocol.KeyProduce, 9, produced(kerr.TopicAuthorizationFailed, kerr.NotLeaderForPartition), facts()))
-	require.Empty(t, Allowed(protocol.KeyProduce, 9,
+		AuthorisedFacts(protocol.KeyProduce, 9, produced(kerr.TopicAuthorizationFailed, kerr.NotLeaderForPartition), facts()))
+	require.Empty(t, AuthorisedFacts(protocol.KeyProduce, 9,
 		produced(kerr.TransactionalIDAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed), facts()))
 	for code, want := range map[[2]int16]int{{}: 1, {0, kerr.TopicAuthorizationFailed.Code}: 0, {kerr.FetchSessionIDNotFound.Code}: 0} {
 		a := &kmsg.FetchResponse{
@@ -445,7 +445,7 @@ func TestOnlyWhatTheBrokerAllowsCounts(t *testing.T) {
 			ErrorCode: code[0],
 			Topics:    []kmsg.FetchResponseTopic{{TopicID: id, Partitions: []kmsg.FetchResponseTopicPartition{{ErrorCode: code[1]}}}},
 		}
-		require.Len(t, Allowed(protocol.KeyFetch, 13, a.AppendTo(nil), []waves.Fact{
+		require.Len(t, AuthorisedFacts(protocol.KeyFetch, 13, a.AppendTo(nil), []waves.Fact{
 			{Kind: waves.Reads, ByID: true, Name: string(id[:])},
 		}), want, code)
 	}

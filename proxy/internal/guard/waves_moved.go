@@ -16,66 +16,69 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The source would go on acknowledging writes to a topic that has moved, and its readers would wait for ever (W30). So the
-// fronts of the mirrors that stay refuse both. They leave Metadata alone: many clients ask for all topics, and some fail as
-// a whole if one has an error.
+// After a topic has moved to the destination, the source would go on acknowledging writes to it, and its consumers on the source would wait
+// for ever (W30). So the fronts of the mirrors that stay on the source refuse writes and reads of the topic. They don't change Metadata
+// responses, because many clients request all topics, and some clients fail completely if one topic has an error.
 
-// Door is a connection of a front that has [waves.Rules].
-type Door interface {
-	// Knows reports whether the connection has no need to hear of something that a Produce names. The bytes are not kept.
-	Knows(kind waves.Kind, byID bool, name []byte) bool
+// UsageTracker remembers which topics and transactional ids a client connection uses, so that Lockstep can tell which clients a wave's
+// switch affects. A connection provides one if its front has [waves.Rules].
+type UsageTracker interface {
+	// Tracked reports whether a topic or transactional id of a Produce request needn't be reported to the tracker, for example because it
+	// was reported before. Tracked must not keep name.
+	Tracked(kind waves.Kind, byID bool, name []byte) bool
 }
 
-// Refusal names something that a client was refused, for the log.
+// Refusal describes, for the log, a topic, group or transactional id that a client was not allowed to use.
 type Refusal struct {
-	What  string // empty if it is worth no warning
-	Moved bool   // otherwise it is Lockstep's own
+	What  string // the refused thing, or empty if no warning should be logged
+	Moved bool   // refused because of a move to the other cluster; if false, the thing is Lockstep's own
 }
 
-func (r *refusal) told() Refusal { return Refusal{r.what, r.why != ""} }
+func (r *refusal) forLog() Refusal { return Refusal{r.what, r.why != ""} }
 
-// atDoor judges a topic of a Produce. A write that is refused is no use of it.
-func (p *Produce) atDoor(byID bool, text []byte) *refusal {
+// admitTopic returns a refusal if a topic of a Produce request is closed on the source. Otherwise it tracks that the client writes the
+// topic. A refused write is not tracked.
+func (p *ProduceScanner) admitTopic(byID bool, text []byte) *refusal {
 	if r := p.Closed; r != nil && len(r.Topics) > 0 {
 		var no *refusal
 		if byID {
-			no = ofClosed(r, protocol.KeyProduce, "", [16]byte(text))
+			no = checkClosedTopic(r, protocol.KeyProduce, "", [16]byte(text))
 		} else if _, closed := r.Topics[string(text)]; closed {
-			no = ofClosed(r, protocol.KeyProduce, string(text), [16]byte{})
+			no = checkClosedTopic(r, protocol.KeyProduce, string(text), [16]byte{})
 		}
 		if no != nil {
 			return no
 		}
 	}
-	if p.see(waves.Writes, byID, text) {
-		p.admitted = append(p.admitted[:0], text...)
-		p.under = p.Closed
+	if p.trackFact(waves.Writes, byID, text) {
+		p.lastAdmitted = append(p.lastAdmitted[:0], text...)
+		p.lastClosed = p.Closed
 	}
 	return nil
 }
 
-// see adds a fact to the request's news, unless the door knows it.
-func (p *Produce) see(kind waves.Kind, byID bool, name []byte) (known bool) {
-	known = p.Door.Knows(kind, byID, name)
-	if !known && len(p.News) < maxRefused {
-		p.News = append(p.News, waves.Fact{Kind: kind, ByID: byID, Name: string(name)})
+// trackFact adds the use of a topic or transactional id to p.NewFacts, unless p.Usage already has it.
+func (p *ProduceScanner) trackFact(kind waves.Kind, byID bool, name []byte) (known bool) {
+	known = p.Usage.Tracked(kind, byID, name)
+	if !known && len(p.NewFacts) < maxRefused {
+		p.NewFacts = append(p.NewFacts, waves.Fact{Kind: kind, ByID: byID, Name: string(name)})
 	}
 	return known
 }
 
-func movedAway(code int16, kind, name, mirror string) *refusal {
+func movedRefusal(code int16, kind, name, mirror string) *refusal {
 	what := fmt.Sprintf("the %s %s", kind, problem.Name(name, maxName))
 	return &refusal{
 		code:  code,
 		what:  what,
-		about: subject{kind, name},
+		about: resourceRef{kind, name},
 		why:   fmt.Sprintf("%s has moved to the destination with mirror %s, and this client has not", what, mirror),
 	}
 }
 
-// ofClosed returns the refusal for a topic in a request of an API, or nil. A topic is closed on the source if another mirror or wave
-// has moved it to the destination (Moved), or is moving it. Until it has moved, the client is to try again.
-func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
+// checkClosedTopic returns the refusal for a topic that is closed on the source, or nil. A topic is closed if another mirror or wave has
+// moved it to the destination, or is moving it. The error depends on the API, and is retriable until the topic has moved.
+func checkClosedTopic(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 	name, c, closed := r.Topic(name, id)
 	switch {
 	case !closed:
@@ -84,7 +87,8 @@ func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 		// Some clients fail as a whole if any topic in a Metadata response has an error.
 		return nil
 	case key == protocol.KeyFetch && !c.Moved:
-		// Consumers may stay, because the topic's switch may yet be given up, or a failover is bringing the topic back to the source.
+		// Consumers may go on reading. The topic's switch may still be given up, or a failover may be bringing the topic back to the
+		// source.
 		return nil
 	}
 
@@ -100,27 +104,27 @@ func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 	if !c.Moved {
 		return &refusal{
 			code:  later.Code,
-			about: subject{"topic", name},
+			about: resourceRef{"topic", name},
 			why: fmt.Sprintf("the topic %s takes no writes while the clients of mirror %s are being switched",
 				problem.Quoted(name), c.Mirror),
 		}
 	}
-	return movedAway(never.Code, "topic", name, c.Mirror)
+	return movedRefusal(never.Code, "topic", name, c.Mirror)
 }
 
-func ofClosedGroup(r *waves.Rules, req kmsg.Request) *refusal {
-	if r == nil || !NamesGroup(req.Key()) {
+func checkClosedGroup(r *waves.Rules, req kmsg.Request) *refusal {
+	if r == nil || !IsMemberAPI(req.Key()) {
 		return nil
 	}
-	group := subjectGroup(req)
+	group := requestGroup(req)
 	if mirror := r.Groups[group]; mirror != "" {
-		return movedAway(kerr.GroupAuthorizationFailed.Code, "group", group, mirror)
+		return movedRefusal(kerr.GroupAuthorizationFailed.Code, "group", group, mirror)
 	}
 	return nil
 }
 
-// NamesGroup reports whether an API makes a client a member of a group, or commits for one.
-func NamesGroup(key int16) bool {
+// IsMemberAPI reports whether an API makes a client a member of a group, or commits offsets for a group.
+func IsMemberAPI(key int16) bool {
 	switch key {
 	case protocol.KeyJoinGroup, protocol.KeyHeartbeat, protocol.KeyConsumerGroupHeartbeat, protocol.KeyStreamsGroupHeartbeat,
 		protocol.KeyShareGroupHeartbeat, protocol.KeyOffsetCommit, protocol.KeyTxnOffsetCommit, protocol.KeyAlterShareOffsets:
@@ -129,9 +133,9 @@ func NamesGroup(key int16) bool {
 	return false
 }
 
-// Names returns the group and the transactional id at the start of a request. Each is empty if the API has none there, or if
-// the request can't be read.
-func Names(hdr protocol.RequestHeader, body []byte) (group, transaction []byte) {
+// GroupAndTxnID returns the group and the transactional id at the start of a request's body. Each is empty if the API doesn't have that
+// field at the start, or if the request can't be parsed.
+func GroupAndTxnID(hdr protocol.RequestHeader, body []byte) (group, transaction []byte) {
 	api, _ := protocol.LookupAPI(hdr.Key)
 	r := kbin.Reader{Src: body}
 	next := func() []byte {
@@ -143,112 +147,116 @@ func Names(hdr protocol.RequestHeader, body []byte) (group, transaction []byte) 
 	if hdr.Key == protocol.KeyTxnOffsetCommit || hdr.Key == protocol.KeyInitProducerID {
 		transaction = next()
 	}
-	if NamesGroup(hdr.Key) {
+	if IsMemberAPI(hdr.Key) {
 		group = next()
 	}
 	return group, transaction
 }
 
 // ChangesTopics reports whether an API other than Produce can change a topic.
-func ChangesTopics(key int16) bool { return scopeOf(key)&listed != 0 && key != protocol.KeyMetadata }
-
-// refusalPace keeps a reader from spinning whose topics are all closed.
-const refusalPace = 500 * time.Millisecond
-
-// refuseFetch takes the closed topics out of a full Fetch. It ends the fetch session, so that the client names them, and is
-// refused, every time.
-func refuseFetch(x Exchange, q *kmsg.FetchRequest) {
-	q.SessionEpoch = -1
-	open := func(t kmsg.FetchRequestTopic) bool { return ofClosed(x.Closed(), q.Key(), t.Topic, t.TopicID) == nil }
-	if slices.ContainsFunc(q.Topics, open) {
-		decide(x, q, ofNone)
-		return
-	}
-	x.After(min(refusalPace, time.Duration(q.MaxWaitMillis)*time.Millisecond), func() { decide(x, q, ofNone) })
+func ChangesTopics(key int16) bool {
+	return scopeOf(key)&scopeListed != 0 && key != protocol.KeyMetadata
 }
 
-// refuseShareFetch refuses the start of a share session that names a topic which has moved. It passes no other topic on, because
-// no acknowledgement could follow, and the broker would give those records up.
+// refusalDelay delays the response to a consumer whose topics are all refused, so that the consumer doesn't retry in a tight loop.
+const refusalDelay = 500 * time.Millisecond
+
+// filterFetch removes the topics that have left the source from a full Fetch request. It also ends the fetch session, so that the client
+// lists these topics in every Fetch, and is refused every time.
+func filterFetch(x Exchange, q *kmsg.FetchRequest) {
+	q.SessionEpoch = -1
+	open := func(t kmsg.FetchRequestTopic) bool {
+		return checkClosedTopic(x.ClosedRules(), q.Key(), t.Topic, t.TopicID) == nil
+	}
+	if slices.ContainsFunc(q.Topics, open) {
+		filterRequest(x, q, allowAnyTopic)
+		return
+	}
+	x.After(min(refusalDelay, time.Duration(q.MaxWaitMillis)*time.Millisecond), func() { filterRequest(x, q, allowAnyTopic) })
+}
+
+// refuseShareFetch refuses the first request of a share session if it lists a topic that has moved. The request's other topics are not
+// fetched either, because the client could not acknowledge their records, and the broker would give up on those records.
 func refuseShareFetch(x Exchange, q *kmsg.ShareFetchRequest) (refused bool) {
 	var found []*refusal
 	for _, t := range q.Topics {
-		found = append(found, ofClosed(x.Closed(), protocol.KeyFetch, "", t.TopicID))
+		found = append(found, checkClosedTopic(x.ClosedRules(), protocol.KeyFetch, "", t.TopicID))
 	}
 	refused = cmp.Or(found...) != nil
 	if refused {
-		vet(x, q, found, func(vetted func(*refusal) *refusal) { answerShareFetch(x, q, found, vetted) })
+		authoriseRefusals(x, q, found, func(replace func(*refusal) *refusal) { sendShareFetchRefusal(x, q, found, replace) })
 	}
 	return refused
 }
 
-func answerShareFetch(x Exchange, q *kmsg.ShareFetchRequest, found []*refusal, vetted func(*refusal) *refusal) {
+func sendShareFetchRefusal(x Exchange, q *kmsg.ShareFetchRequest, found []*refusal, replace func(*refusal) *refusal) {
 	var first *refusal
 	own := q.ResponseKind().(*kmsg.ShareFetchResponse)
 	for i, t := range q.Topics {
-		no := vetted(found[i])
-		answer := kmsg.NewShareFetchResponseTopic()
+		no := replace(found[i])
+		topic := kmsg.NewShareFetchResponseTopic()
 		if no == nil {
 			continue
 		}
 		first = cmp.Or(first, no)
-		answer.TopicID = t.TopicID
+		topic.TopicID = t.TopicID
 		for _, p := range t.Partitions {
 			a := kmsg.NewShareFetchResponseTopicPartition()
 			a.Partition = p.Partition
 			a.ErrorMessage = no.message()
 			a.ErrorCode = no.code
 			a.Records = []byte{}
-			answer.Partitions = append(answer.Partitions, a)
+			topic.Partitions = append(topic.Partitions, a)
 		}
-		own.Topics = append(own.Topics, answer)
+		own.Topics = append(own.Topics, topic)
 	}
-	x.Refused(first.told())
-	x.After(refusalPace, func() { x.Reply([][]byte{own.AppendTo(nil)}) })
+	x.LogRefusal(first.forLog())
+	x.After(refusalDelay, func() { x.Reply([][]byte{own.AppendTo(nil)}) })
 }
 
-func ofNone(string, [16]byte) *refusal { return nil }
+func allowAnyTopic(string, [16]byte) *refusal { return nil }
 
-// Allowed returns those of a request's facts that the response does not deny, or leave undecided. A fact says that the client uses a
-// topic, a group or a transactional id. Without this check, a client could hold up a switch by naming what it may not use.
-func Allowed(key, version int16, body []byte, facts []waves.Fact) []waves.Fact {
-	answer := kmsg.ResponseForKey(key)
-	answer.SetVersion(version)
-	if answer.ReadFrom(body) != nil {
+// AuthorisedFacts returns the facts of a request that the broker's response shows to be authorised. A fact says that the client uses a
+// topic, a group or a transactional id. Without this check, a client could delay a switch by naming something that it may not use.
+func AuthorisedFacts(key, version int16, body []byte, facts []waves.Fact) []waves.Fact {
+	resp := kmsg.ResponseForKey(key)
+	resp.SetVersion(version)
+	if resp.ReadFrom(body) != nil {
 		return nil
 	}
-	a := reflect.ValueOf(answer).Elem()
+	a := reflect.ValueOf(resp).Elem()
 	denied := map[string]bool{}
 	if topics := a.FieldByName("Topics"); topics.IsValid() {
 		for _, t := range topics.Seq2() {
-			name := text(t, "Topic")
+			name := stringField(t, "Topic")
 			if id := t.FieldByName("TopicID"); name == "" && id.IsValid() {
 				name = string(id.Bytes())
 			}
-			denied[name] = denies(t, kerr.TopicAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed)
+			denied[name] = hasError(t, kerr.TopicAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed)
 		}
 	}
-	whole := denies(a, kerr.GroupAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed, kerr.CoordinatorLoadInProgress)
+	whole := hasError(a, kerr.GroupAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed, kerr.CoordinatorLoadInProgress)
 	code := a.FieldByName("ErrorCode")
-	unread := code.IsValid() && code.Int() != 0 // the broker has not looked at the topics
+	unread := code.IsValid() && code.Int() != 0 // after a top-level error, the broker has not checked the topics
 	return slices.DeleteFunc(facts, func(f waves.Fact) (drop bool) {
 		if whole {
 			// The broker has denied the whole request, or its coordinator is still loading, so every fact is dropped.
 			return true
 		}
-		// A fact about a topic is also dropped if the broker has not looked at that topic, or has denied it.
+		// A fact about a topic is also dropped if the broker has not checked that topic, or has denied it.
 		return f.Kind.OfTopic() && (unread || denied[f.Name])
 	})
 }
 
-// denies reports whether the first error code of an answer is one of some.
-func denies(a reflect.Value, errs ...*kerr.Error) bool {
+// hasError reports whether the first error code in the response a is one of errs.
+func hasError(a reflect.Value, errs ...*kerr.Error) bool {
 	if f := a.FieldByName("ErrorCode"); f.IsValid() {
 		return slices.ContainsFunc(errs, func(e *kerr.Error) bool { return int64(e.Code) == f.Int() })
 	}
 	for _, list := range []string{"Topics", "Partitions"} {
 		if entries := a.FieldByName(list); entries.IsValid() && entries.Len() > 0 {
-			return denies(entries.Index(0), errs...)
+			return hasError(entries.Index(0), errs...)
 		}
 	}
-	return true // it has done nothing
+	return true // a response without any entry shows that the broker has done nothing
 }

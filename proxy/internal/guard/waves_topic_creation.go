@@ -15,25 +15,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// createsNone keeps a Metadata request from creating one of Lockstep's topics with the brokers' defaults, or a topic that is to
-// live on the other cluster.
-func createsNone(x Exchange, q *kmsg.MetadataRequest) {
-	far, _ := x.(*located)
-	look := kmsg.NewPtrMetadataRequest()
-	look.Version = max(q.Version, createsOnRequest)
-	look.AllowAutoTopicCreation = false
+// filterMetadata keeps a Metadata request from auto-creating two kinds of topics: Lockstep's own topics, which would get the brokers'
+// defaults, and topics that are to live on the other cluster.
+func filterMetadata(x Exchange, q *kmsg.MetadataRequest) {
+	hc, _ := x.(*homeChecker)
+	lookup := kmsg.NewPtrMetadataRequest()
+	lookup.Version = max(q.Version, autoCreateFlagVersion)
+	lookup.AllowAutoTopicCreation = false
 	for _, t := range q.Topics {
-		if t.Topic != nil && (ledger.IsLockstepTopic(*t.Topic) || far.mayLiveAfar(*t.Topic)) {
-			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
+		if t.Topic != nil && (ledger.IsLockstepTopic(*t.Topic) || hc.mayLiveElsewhere(*t.Topic)) {
+			lookup.Topics = append(lookup.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
 		}
 	}
-	forbidsCreation := q.Version >= createsOnRequest && !q.AllowAutoTopicCreation
-	if len(look.Topics) == 0 || forbidsCreation {
-		// The request names no topic that must not be created here, or can't create any. So it passes unchanged.
+	forbidsCreation := q.Version >= autoCreateFlagVersion && !q.AllowAutoTopicCreation
+	if len(lookup.Topics) == 0 || forbidsCreation {
+		// The request passes unchanged, because it can't create topics, or lists only topics that may be created on this cluster.
 		x.Admit(nil, nil)
 		return
 	}
-	virtual.SendRequest(x, look, func(r *kmsg.MetadataResponse) {
+	virtual.SendRequest(x, lookup, func(r *kmsg.MetadataResponse) {
 		absent := map[string]bool{}
 		create := &kmsg.CreateTopicsRequest{TimeoutMillis: 5000}
 		for _, t := range r.Topics {
@@ -48,20 +48,22 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 		}
 		_, newest, _ := x.UpstreamVersion(create.Key())
 		create.Version = min(newest, create.MaxVersion())
-		far.claim(create, true, func() {
-			(&sifter{topic: func(name string, _ [16]byte) *refusal {
-				if absent[name] && (ledger.IsLockstepTopic(name) || far.mayLiveAfar(name)) {
-					return &refusal{code: kerr.UnknownTopicOrPartition.Code} // a reader may have asked, so that is worth no warning
+		hc.claimNewTopics(create, true, func() {
+			(&requestFilter{topic: func(name string, _ [16]byte) *refusal {
+				if absent[name] && (ledger.IsLockstepTopic(name) || hc.mayLiveElsewhere(name)) {
+					// no warning is logged, because the request may come from a mere consumer
+					return &refusal{code: kerr.UnknownTopicOrPartition.Code}
 				}
 				return nil
-			}}).refuse(x, q)
+			}}).apply(x, q)
 		})
 	})
 }
 
-// mayLiveAfar reports whether a topic without a copy may belong on the other cluster, so that this one must not create it. While
-// clients use both clusters, the creator of a new topic first claims its name, so that only one cluster gets the topic (W40).
-func (l *located) mayLiveAfar(name string) bool {
+// mayLiveElsewhere reports whether a topic that has no copy may belong on the other cluster, so that the client's cluster must not create
+// it. While clients use both clusters, the creator of a new topic first claims the topic's name, so that only one cluster gets the topic
+// (W40).
+func (l *homeChecker) mayLiveElsewhere(name string) bool {
 	if l == nil {
 		return false
 	}
@@ -77,16 +79,17 @@ func (l *located) mayLiveAfar(name string) bool {
 	return home.Away(l.side) && !home.Copied
 }
 
-// claim claims the topics that need it, and then calls then. The broker validates the creation first, so only a client with the
-// right to create a topic decides where it lives.
-func (l *located) claim(q *kmsg.CreateTopicsRequest, unasked bool, then func()) {
+// claimNewTopics reserves the names of a CreateTopics request for the client's cluster, and then calls then. It skips topics whose cluster
+// is already decided. The broker validates the creation first, so only a client with the right to create a topic decides where the topic
+// lives. autoCreate says that the client has only named the topics in a Metadata request.
+func (l *homeChecker) claimNewTopics(q *kmsg.CreateTopicsRequest, autoCreate bool, then func()) {
 	if l == nil {
 		then()
 		return
 	}
-	l.validation = q.ValidateOnly
+	l.validateOnly = q.ValidateOnly
 	try := *q
-	try.Version = max(q.Version, validates)
+	try.Version = max(q.Version, validateOnlyVersion)
 	try.ValidateOnly = true
 	try.Topics = slices.DeleteFunc(slices.Clone(q.Topics), func(t kmsg.CreateTopicsRequestTopic) bool {
 		_, sure := l.homes.Birthplace(t.Topic)
@@ -100,63 +103,66 @@ func (l *located) claim(q *kmsg.CreateTopicsRequest, unasked bool, then func()) 
 		var valid []string
 		for _, t := range r.Topics {
 			switch {
-			case unasked && (t.ErrorCode == kerr.TopicAuthorizationFailed.Code || t.ErrorCode == kerr.InvalidTopicException.Code):
-				l.topics[t.Topic] = nil // the broker refuses that again, in the words of Metadata
-			case unasked, t.ErrorCode == 0: // on demand, a broker takes its own defaults, and need not be the controller
+			case autoCreate && (t.ErrorCode == kerr.TopicAuthorizationFailed.Code || t.ErrorCode == kerr.InvalidTopicException.Code):
+				l.topics[t.Topic] = nil // the broker will refuse the topic itself, in its Metadata response
+			case autoCreate, t.ErrorCode == 0:
+				// Other errors don't apply to auto-creation, for which a broker uses its own defaults and needn't be the controller.
 				valid = append(valid, t.Topic)
-			default: // a second try could succeed, and would have no claim
-				l.topics[t.Topic] = likeBroker(t.ErrorCode, t.ErrorMessage)
+			default:
+				// Return the broker's error. If the real request were forwarded, it could succeed although the name is not claimed.
+				l.topics[t.Topic] = brokerRefusal(t.ErrorCode, t.ErrorMessage)
 			}
 		}
-		l.settle(valid, unasked, then)
+		l.claimTopics(valid, autoCreate, then)
 	})
 }
 
-// settle enters the outcome of a claim in l.topics, and then calls then.
-func (l *located) settle(topics []string, unasked bool, then func()) {
+// claimTopics tries to reserve the topics' names for the client's cluster. It stores each topic's outcome in l.topics, and then calls then.
+func (l *homeChecker) claimTopics(topics []string, autoCreate bool, then func()) {
 	if len(topics) == 0 {
 		then()
 		return
 	}
 	var homes map[string]waves.Home
 	var err error
-	l.Aside(func(ctx context.Context) { homes, err = l.homes.Claim(ctx, l.side, topics, unasked) }, func() {
+	l.RunOffLoop(func(ctx context.Context) { homes, err = l.homes.Claim(ctx, l.side, topics, autoCreate) }, func() {
 		for _, name := range topics {
 			switch home, decided := homes[name]; {
 			case !decided:
-				l.topics[name] = undecided(name, err)
+				l.topics[name] = undecidedRefusal(name, err)
 			case home.Elsewhere(l.side) && l.Header().Key == kmsg.CreateTopics.Int16() && l.side == epoch.SideDestination:
-				l.topics[name] = fromAfar(kerr.TopicAlreadyExists, subject{"topic", name},
+				l.topics[name] = homeRefusal(kerr.TopicAlreadyExists, resourceRef{"topic", name},
 					fmt.Sprintf("the topic %q exists on the source, and is about to be mirrored", name))
 			default:
-				l.topics[name] = l.ofHome(home, "topic", name)
+				l.topics[name] = l.checkHome(home, "topic", name)
 			}
 		}
 		then()
 	})
 }
 
-func undecided(topic string, why error) *refusal {
-	return fromAfar(kerr.RequestTimedOut, subject{"topic", topic}, fmt.Sprintf("the topic %q can't be given a home now: %v", topic, why))
+func undecidedRefusal(topic string, why error) *refusal {
+	return homeRefusal(kerr.RequestTimedOut, resourceRef{"topic", topic}, fmt.Sprintf("the topic %q can't be given a home now: %v", topic, why))
 }
 
-// validates is the first version of CreateTopics that can leave it at a validation.
-const validates = 1
+// validateOnlyVersion is the first version of CreateTopics with ValidateOnly.
+const validateOnlyVersion = 1
 
-// creation judges a topic of a CreateTopics request.
-func (l *located) creation(name string) *refusal {
+// checkCreation returns the refusal for a topic of a CreateTopics request, or nil.
+func (l *homeChecker) checkCreation(name string) *refusal {
 	if no, claimed := l.topics[name]; claimed {
 		return no
 	}
 	home, sure := l.homes.Birthplace(name)
-	if home.Copied && l.side == epoch.SideDestination { // many applications create their topics at each start, and expect to hear that they exist
+	if home.Copied && l.side == epoch.SideDestination {
+		// Let the broker respond. Many applications create their topics at each start, and expect TOPIC_ALREADY_EXISTS.
 		return nil
 	}
 	switch {
 	case sure:
-		return l.ofHome(home, "topic", name)
-	case l.validation:
+		return l.checkHome(home, "topic", name)
+	case l.validateOnly:
 		return nil
 	}
-	return undecided(name, errors.New("a wave has just been switched"))
+	return undecidedRefusal(name, errors.New("a wave has just been switched"))
 }

@@ -1,10 +1,13 @@
-// Package switched holds what a front must know about Kafka's requests to move its clients between two clusters.
+// Package switched inspects and rewrites Kafka requests, so that a front can move its running clients between two clusters.
 //
-//   - fence_requests.go sorts requests for the fence.
-//   - return.go shows the source to clients that have been on the destination.
-//   - txn_pause.go tells the requests that begin a transaction from those that go on with one.
-//   - producers.go translates the producers that have come with a switch. producers_adopt.go takes their ids for them, and
-//     producers_rewrite.go changes their requests. producers_sequences.go learns how far they have counted, if the switch could not.
-//   - members.go has what keeps members in their groups: answers for a request in a heartbeat's way, and Connect's requests.
-//   - producers_open_txn.go makes a producer abort whose transaction was left open. producers_coordinators.go tells it who holds each id.
+//   - fence_requests.go classifies requests for the switch's fence, the time in which fronts make requests wait.
+//   - return.go serves clients that have come back to the source from the destination.
+//   - txn_pause.go distinguishes requests that begin a transaction from requests that continue one.
+//   - producers.go lets transactional producers go on after a switch. producers_adopt.go registers their transactional ids on the new
+//     cluster, and producers_rewrite.go rewrites their requests. producers_sequences.go learns their sequence numbers, if the switch could
+//     not.
+//   - members.go helps to keep members in their groups. It builds responses for requests that delay a heartbeat, and recognises Kafka
+//     Connect's requests.
+//   - producers_open_txn.go makes a producer abort if its transaction was left open. producers_coordinators.go queries which producer has
+//     each transactional id.
 package switched

@@ -8,35 +8,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Kind says what a fence does with a request.
-type Kind uint8
+// RequestKind classifies a Kafka request by how a front treats it during the switch's fence, the time in which fronts make requests wait.
+// The kind says whether the request must wait, and whether the switch must wait for its response.
+type RequestKind uint8
 
-// These are the kinds.
+// These are the kinds of requests.
 const (
-	Writing   Kind = iota // it is held at once, and the fence waits for its answer
-	Finishing             // it ends a client's work, so it passes a little longer than other writes
-	Reading               // it is a Fetch, which is held unless it blocks something else
-	Waiting               // it is held, but brokers may keep it for long and nothing that it changes is mirrored
-	Asking                // it asks for an offset, and is held because another front may show the other cluster already
-	Harmless              // it always passes
+	// Writing requests wait from the start of the fence. The switch waits for the responses to those already sent.
+	Writing   RequestKind = iota
+	Finishing             // Finishing requests end a client's work, so they are forwarded a little longer than other writes.
+	Reading               // Reading requests are Fetch requests. They wait, unless they block another request.
+	// LongPolling requests wait. The switch doesn't wait for their responses, because brokers may delay these for long, and nothing that
+	// the requests change is mirrored.
+	LongPolling
+	// QueryingOffsets requests look offsets up. They wait, because another front may already lead to the other cluster.
+	QueryingOffsets
+	Harmless // Harmless requests are always forwarded.
 )
 
-// Changes reports whether a fence must wait for the answer.
-func (k Kind) Changes() bool { return k == Writing || k == Finishing }
+// IsWrite reports whether the switch's fence must wait for the responses to requests of this kind.
+func (k RequestKind) IsWrite() bool { return k == Writing || k == Finishing }
 
-// KindOf sorts an API. One that is not listed counts as a write.
-func KindOf(key int16) Kind {
+// KindOf returns the kind of an API's requests. An API that is not listed is treated as a write.
+func KindOf(key int16) RequestKind {
 	switch kmsg.Key(key) {
 	case kmsg.OffsetCommit, kmsg.LeaveGroup, kmsg.EndTxn, kmsg.ShareAcknowledge:
 		return Finishing
-	case kmsg.ConsumerGroupHeartbeat: // it joins, leaves, and hands partitions over (W45)
+	case kmsg.ConsumerGroupHeartbeat: // members use this heartbeat to join, leave and hand partitions over (W45)
 		return Finishing
 	case kmsg.Fetch:
 		return Reading
 	case kmsg.JoinGroup, kmsg.SyncGroup, kmsg.ShareFetch:
-		return Waiting
+		return LongPolling
 	case kmsg.ListOffsets, kmsg.OffsetFetch, kmsg.OffsetForLeaderEpoch:
-		return Asking
+		return QueryingOffsets
 	case kmsg.ApiVersions, kmsg.SASLHandshake, kmsg.SASLAuthenticate, kmsg.Metadata, kmsg.FindCoordinator,
 		kmsg.Heartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat,
 		kmsg.DescribeCluster, kmsg.DescribeTopicPartitions,
@@ -46,14 +51,15 @@ func KindOf(key int16) Kind {
 	return Writing
 }
 
-// fetchWithoutReplica is the first version of Fetch that begins with the time to wait (KIP-903).
+// fetchWithoutReplica is the first version of Fetch whose body begins with MaxWaitMillis instead of a replica id (KIP-903).
 const fetchWithoutReplica = 15
 
 // fetchWithSession is the first version of Fetch that can have a session.
 const fetchWithSession = 7
 
-// fromWait returns the part of a Fetch that begins with the time to wait, as far as it is there, and its version.
-func fromWait(start []byte) ([]byte, int16) {
+// fetchFromMaxWait returns the bytes of a Fetch request from the field MaxWaitMillis on, and the request's version. start may be an
+// incomplete frame.
+func fetchFromMaxWait(start []byte) ([]byte, int16) {
 	hdr, err := protocol.ParseRequestHeader(start)
 	at := hdr.HeaderLen
 	if hdr.Version < fetchWithoutReplica {
@@ -65,9 +71,10 @@ func fromWait(start []byte) ([]byte, int16) {
 	return start[at:], hdr.Version
 }
 
-// DontWait changes a whole Fetch request in place, so that the broker answers at once. It reports whether it could.
-func DontWait(frame []byte) bool {
-	b, _ := fromWait(frame)
+// ClearMaxWait sets MaxWaitMillis to 0 in a complete Fetch request, so that the broker responds at once. It changes frame in place, and
+// reports whether it succeeded.
+func ClearMaxWait(frame []byte) bool {
+	b, _ := fetchFromMaxWait(frame)
 	if len(b) < 4 {
 		return false
 	}
@@ -75,10 +82,11 @@ func DontWait(frame []byte) bool {
 	return true
 }
 
-// Sessionless reports whether the start of a Fetch asks for no fetch session, if it is long enough to tell.
+// Sessionless reports whether a Fetch request uses no fetch session. known is false if start is too short to decide, or if the request's
+// version has no sessions.
 func Sessionless(start []byte) (sessionless, known bool) {
-	const epochAt = 4 + 4 + 4 + 1 + 4 // the wait, two sizes, the isolation level and the session's id
-	b, version := fromWait(start)
+	const epochAt = 4 + 4 + 4 + 1 + 4 // the maximum wait, two sizes, the isolation level and the session's id
+	b, version := fetchFromMaxWait(start)
 	if version < fetchWithSession || len(b) < epochAt+4 {
 		return false, false
 	}

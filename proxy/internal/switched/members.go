@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// IsHeartbeat reports whether an API keeps a client in its group.
+// IsHeartbeat reports whether an API is a heartbeat, which keeps a member in its group.
 func IsHeartbeat(key int16) bool {
 	switch kmsg.Key(key) {
 	case kmsg.Heartbeat, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat:
@@ -17,13 +17,14 @@ func IsHeartbeat(key int16) bool {
 	return false
 }
 
-// Later returns the body of an answer on which a client sends a request to its coordinator again. It is nil for other
-// requests, and for those that can't be read.
-func Later(hdr protocol.RequestHeader, frame []byte) []byte {
+// RetryLaterResponse returns a response body with COORDINATOR_LOAD_IN_PROGRESS, which makes the client send the request to its coordinator
+// again. It supports OffsetCommit and the requests of transactions except Produce. It returns nil for other requests, and for requests that
+// can't be parsed.
+func RetryLaterResponse(hdr protocol.RequestHeader, frame []byte) []byte {
 	code := kerr.CoordinatorLoadInProgress.Code
 	if transactional(hdr) && hdr.Key != protocol.KeyProduce {
 		if q, err := readRequest(hdr, frame); err == nil {
-			return q.answerBody(code)
+			return q.responseBody(code)
 		}
 	}
 	q := kmsg.NewPtrOffsetCommitRequest()
@@ -41,9 +42,10 @@ func Later(hdr protocol.RequestHeader, frame []byte) []byte {
 	return a.AppendTo(nil)
 }
 
-// Resigned returns the body of the answer that a member gets when its broker ceases to be the coordinator. It is
-// nil for other requests. A closed connection is no substitute, because sarama hands its EOF to the application.
-func Resigned(key, version int16) []byte {
+// NotCoordinatorResponse returns the response body that a member gets when its broker is no longer the coordinator. It returns nil unless
+// the API is JoinGroup, SyncGroup or ConsumerGroupHeartbeat. Closing the connection would not do instead, because sarama passes the EOF to
+// the application.
+func NotCoordinatorResponse(key, version int16) []byte {
 	code := kerr.NotCoordinator.Code
 	switch key {
 	case protocol.KeyJoinGroup:
@@ -56,18 +58,18 @@ func Resigned(key, version int16) []byte {
 	return nil
 }
 
-// namesItsProtocol is the first version of SyncGroup with the group's protocol type (KIP-559).
-const namesItsProtocol = 5
+// syncProtocolTypeVersion is the first version of SyncGroup with the group's protocol type (KIP-559).
+const syncProtocolTypeVersion = 5
 
-// SyncsWorkers reports whether the start of a SyncGroup request is that of a Connect worker.
-func SyncsWorkers(start []byte) bool {
+// IsConnectSync reports whether a SyncGroup request comes from a Kafka Connect worker. start may be an incomplete frame.
+func IsConnectSync(start []byte) bool {
 	hdr, err := protocol.ParseRequestHeader(start)
-	if err != nil || hdr.Version < namesItsProtocol {
+	if err != nil || hdr.Version < syncProtocolTypeVersion {
 		return false
 	}
 	r := kbin.Reader{Src: start[hdr.HeaderLen:]}
 	r.CompactBytes()         // the group
-	r.Int32()                // the generation
+	r.Int32()                // the group generation
 	r.CompactBytes()         // the member id
 	r.CompactNullableBytes() // the instance id
 	return string(r.CompactNullableBytes()) == "connect"

@@ -13,57 +13,61 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Carried lets transactional producers go on after a switch under the identity (producer id and epoch) that they have (W5). Lockstep
-// adopts such a producer: it gets an identity from this cluster, and stores the pair in the ledger. Carried puts that one into the
-// producer's requests, and moves their sequences to begin at 0. The broker still authorises and fences each request. Producers whose
-// transaction was left open go to the embedded handler, and abort.
-type Carried struct {
-	*Transactions
-	// Recall is [virtual.Handlers.TxnHistory]. Adopted hears of each adoption, and must not block. Either may be nil, and neither may
-	// change once a request has come.
-	Recall  func(producers.Txn) (producers.History, bool)
-	Adopted func(txnnote.Taking)
+// ProducerAdopter is the request handler that lets transactional producers go on after a switch with their old identity, which is the
+// producer id and epoch (W5). To adopt a producer, it gets a new identity from this cluster, and stores both identities in the ledger. It
+// then puts the new identity into the producer's requests, and lowers their sequence numbers so that they begin at 0.
+//
+// The broker still authorises and fences each request. A producer whose transaction was left open goes to the embedded [TxnAborter], which
+// makes it abort.
+type ProducerAdopter struct {
+	*TxnAborter
+	// TxnHistory is [virtual.Handlers.TxnHistory], which returns what the mirror has seen of a producer's transactions. OnAdoption is
+	// called for each adoption, and must not block. Either may be nil. Neither may be changed after the first request.
+	TxnHistory func(producers.Txn) (producers.History, bool)
+	OnAdoption func(txnnote.Taking)
 
 	book txnnote.Book
-	stay *txnnote.Stay // what the switch has found out about the transactional ids
-	// These hold the ids that this instance is taking, and those about which it is storing a note.
-	taking, storing sync.Map
+	stay *txnnote.Stay // what the switch has stored about the transactional ids
+	// adopting has the transactional ids that this instance is adopting. storing has the ids for which it is writing a note to the ledger.
+	adopting, storing sync.Map
 }
 
-// NewCarried wraps the handler of the cluster at which clients have arrived.
-func NewCarried(inner Handler, of Coordinators, book txnnote.Book, stay *txnnote.Stay) *Carried {
-	census := func(holder func(txnnote.Passage) *producers.Holder) *Census {
-		c := &Census{of: of, holders: map[string]*producers.Holder{}}
+// NewProducerAdopter wraps inner, the handler of the cluster to which the clients have moved.
+func NewProducerAdopter(inner Handler, of Coordinators, book txnnote.Book, stay *txnnote.Stay) *ProducerAdopter {
+	snapshot := func(holder func(txnnote.Passage) *producers.Holder) *TxnIDSnapshot {
+		c := &TxnIDSnapshot{coordinators: of, holders: map[string]*producers.Holder{}}
 		for id, p := range stay.IDs {
 			c.holders[id] = holder(p)
 		}
 		c.done.Store(true)
 		return c
 	}
-	t := &Transactions{Handler: inner, since: stay.At, here: census(func(p txnnote.Passage) *producers.Holder { return p.Here })}
+	t := &TxnAborter{Handler: inner, since: stay.At, thisCluster: snapshot(func(p txnnote.Passage) *producers.Holder { return p.Here })}
 	if !stay.Blind {
-		t.there = census(func(p txnnote.Passage) *producers.Holder { return p.There })
+		t.otherCluster = snapshot(func(p txnnote.Passage) *producers.Holder { return p.There })
 	}
-	return &Carried{Transactions: t, book: book, stay: stay}
+	return &ProducerAdopter{TxnAborter: t, book: book, stay: stay}
 }
 
-// Intercepts adds the requests of transactions for as long as the clients stay.
-func (c *Carried) Intercepts(hdr protocol.RequestHeader) bool {
+// Intercepts reports true for all requests of transactions, and for the requests that the inner handler intercepts. Unlike in [TxnAborter],
+// there is no time limit: it applies for as long as the clients stay on this cluster.
+func (c *ProducerAdopter) Intercepts(hdr protocol.RequestHeader) bool {
 	return transactional(hdr) || c.Handler.Intercepts(hdr)
 }
 
-// NeedsHandler reports whether a frame needs Handle.
-func (c *Carried) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
-	if c.carries(hdr, frame) && !c.isOwn(hdr, frame) {
-		// The producer may have come from the other cluster. The broker here would refuse its identity, or take it for another's.
+// NeedsHandler reports whether a request must be passed to Handle.
+func (c *ProducerAdopter) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
+	if c.mayHaveMoved(hdr, frame) && !c.hasLocalIdentity(hdr, frame) {
+		// The producer may have come from the other cluster. This cluster's broker would refuse its producer id and epoch, or mistake them
+		// for another producer's.
 		return true
 	}
-	return c.Transactions.NeedsHandler(hdr, frame)
+	return c.TxnAborter.NeedsHandler(hdr, frame)
 }
 
-// isOwn reports whether a frame is a Produce under an identity that this cluster has given. Such a request needs no change, so it stays
-// pipelined.
-func (c *Carried) isOwn(hdr protocol.RequestHeader, frame []byte) bool {
+// hasLocalIdentity reports whether frame is a Produce request with a producer id and epoch that this cluster has assigned. Such a request
+// needs no change, so it stays pipelined.
+func (c *ProducerAdopter) hasLocalIdentity(hdr protocol.RequestHeader, frame []byte) bool {
 	if hdr.Key != protocol.KeyProduce {
 		return false
 	}
@@ -71,28 +75,30 @@ func (c *Carried) isOwn(hdr protocol.RequestHeader, frame []byte) bool {
 	if err != nil {
 		return false
 	}
-	p, adopted, err := c.passage(q.TransactionalID)
-	if adopted == nil && c.expectsStranger(hdr, q.TransactionalID) {
+	p, adopted, err := c.lookUpID(q.TransactionalID)
+	if adopted == nil && c.expectsUnknownProducer(hdr, q.TransactionalID) {
 		return false
 	}
 	who := q.identity()
 	switch {
 	case err != nil || p.Client == nil:
-		// The ledger's entry can't be read, or no producer is known to have moved with this id (p.Client). So Handle must decide.
+		// The ledger entry can't be read, or no producer is known to have moved with this transactional id. So Handle must decide.
 		return false
 	case who == *p.Client:
-		// This is the producer that has moved, and it still uses the other cluster's identity.
+		// This is the producer that has moved, and it still uses its producer id and epoch from the other cluster.
 		return false
 	case who != who.Real():
-		// The proxy has given the producer an alias of its producer id, to tell it from the moved one. The broker must get the real id.
+		// The proxy has given this producer an alias for its producer id, to distinguish it from the moved producer. The broker must get
+		// the real id.
 		return false
 	}
-	// An Outdated identity belongs to a predecessor of the moved producer, and must be fenced. Any other is this cluster's.
+	// An outdated identity belongs to a predecessor of the moved producer, which must be fenced. Any other identity was assigned by this
+	// cluster.
 	return !p.Outdated(who)
 }
 
-// carries reports whether a request names a transactional id with which a producer may have come from the other cluster.
-func (c *Carried) carries(hdr protocol.RequestHeader, frame []byte) bool {
+// mayHaveMoved reports whether a request has a transactional id whose producer may have come from the other cluster.
+func (c *ProducerAdopter) mayHaveMoved(hdr protocol.RequestHeader, frame []byte) bool {
 	if !transactional(hdr) {
 		return false
 	}
@@ -101,31 +107,32 @@ func (c *Carried) carries(hdr protocol.RequestHeader, frame []byte) bool {
 	case id == "":
 		return false
 	case c.stay.IDs[id].Client != nil:
-		// The switch has noted a producer that comes with this id.
+		// The switch has stored that a producer with this transactional id is moving.
 		return true
-	case c.expectsStranger(hdr, id):
-		// The cluster that clients have left did not describe its ids (stay.Blind), so an unknown producer may come with this one.
+	case c.expectsUnknownProducer(hdr, id):
+		// The cluster that the clients have left did not describe its transactional ids, so an unknown producer may come with this id.
 		return true
 	}
-	// Such an unknown producer may have been adopted already, and its identity must then be replaced in every request.
+	// An unknown producer may have been adopted already. Its producer id and epoch must then be replaced in every request.
 	return c.stay.Blind && c.mayBeAdopted(id)
 }
 
-func (c *Carried) mayBeAdopted(id string) bool {
+func (c *ProducerAdopter) mayBeAdopted(id string) bool {
 	a, err := c.book.Adoption(c.stay, id)
 	return a != nil || err != nil
 }
 
-// expectsStranger reports whether a producer of whom nothing is known may come from a lost cluster with this id.
-func (c *Carried) expectsStranger(hdr protocol.RequestHeader, id string) bool {
+// expectsUnknownProducer reports whether a producer that the switch knows nothing about may still come from a lost cluster with this
+// transactional id.
+func (c *ProducerAdopter) expectsUnknownProducer(hdr protocol.RequestHeader, id string) bool {
 	_, taken := c.taken.Load(id)
-	return c.stay.Blind && !taken && c.watches(hdr)
+	return c.stay.Blind && !taken && c.isRecentTxnRequest(hdr)
 }
 
 // Handle serves one request.
-func (c *Carried) Handle(x virtual.Exchange) {
-	if !c.carries(x.Header(), x.Frame()) {
-		c.Transactions.Handle(x)
+func (c *ProducerAdopter) Handle(x virtual.Exchange) {
+	if !c.mayHaveMoved(x.Header(), x.Frame()) {
+		c.TxnAborter.Handle(x)
 		return
 	}
 	q, err := readRequest(x.Header(), x.Frame())
@@ -134,17 +141,18 @@ func (c *Carried) Handle(x virtual.Exchange) {
 		return
 	}
 	if key := x.Header().Key; key == protocol.KeyInitProducerID || key == protocol.KeyEndTxn {
-		x = &showing{Exchange: x, Poster: x.(virtual.Poster), passage: func() txnnote.Passage {
-			p, _, _ := c.passage(q.TransactionalID) // serve has read it
+		x = &aliasingExchange{Exchange: x, Poster: x.(virtual.Poster), lookUpID: func() txnnote.Passage {
+			p, _, _ := c.lookUpID(q.TransactionalID) // the error is ignored, because serve has already read the same entry
 			return p
 		}}
 	}
 	c.serve(x, q)
 }
 
-// passage returns what is known of a transactional id. Its field Client is the identity that the moved producer uses, or nil if none is
-// known. Its field There is the coordinator's entry on the other cluster. The adoption is nil until the producer has been adopted.
-func (c *Carried) passage(id string) (txnnote.Passage, *txnnote.Adoption, error) {
+// lookUpID returns what the ledger has about a transactional id. In the first result, Client is the producer id and epoch that the moved
+// producer uses, or nil if they are unknown, and There is the coordinator's entry on the other cluster. The second result is nil until the
+// producer has been adopted.
+func (c *ProducerAdopter) lookUpID(id string) (txnnote.Passage, *txnnote.Adoption, error) {
 	p := c.stay.IDs[id]
 	a, err := c.book.Adoption(c.stay, id)
 	if a != nil {
@@ -153,64 +161,66 @@ func (c *Carried) passage(id string) (txnnote.Passage, *txnnote.Adoption, error)
 	return p, a, err
 }
 
-func (c *Carried) serve(x virtual.Exchange, q *request) {
-	p, adopted, err := c.passage(q.TransactionalID)
+func (c *ProducerAdopter) serve(x virtual.Exchange, q *txnRequest) {
+	p, adopted, err := c.lookUpID(q.TransactionalID)
 	who := q.identity()
 	switch {
 	case who.ID < 0:
 		c.Handler.Handle(x)
-	case err != nil: // a second adoption would fence the producer, and another instance may be able to serve it
+	case err != nil:
+		// The adoption can't be read, and adopting the producer again would fence it. Close the connection, because another instance may be
+		// able to serve the producer.
 		x.Close(virtual.FaultViewStale, fmt.Errorf("transactional id %q: %w", q.TransactionalID, err))
 	case adopted != nil && who == adopted.Client:
 		lower := func(topic string, id [16]byte, partition int32) int32 {
-			by, _ := c.lowering(c.book, q.TransactionalID, p, c.topicOf(topic, id), partition)
+			by, _ := c.sequenceShift(c.book, q.TransactionalID, p, c.topicOf(topic, id), partition)
 			return by
 		}
 		switch end, _ := q.decoded.(*kmsg.EndTxnRequest); {
-		case len(c.firstBatches(c.book, q, p)) > 0:
-			c.learn(x, q, p)
-		case !q.become(x, adopted.Broker, lower):
+		case len(c.firstSequences(c.book, q, p)) > 0:
+			c.storeFirstSequences(x, q, p)
+		case !q.rewriteIdentity(x, adopted.Broker, lower):
 		case adopted.Aborted && q.OwnEpoch && !end.Commit:
 			c.abortAdopted(x, end, p)
 		default:
 			c.Handler.Handle(x)
 		}
-	case adopted == nil && unknownProducer(&p, who) && c.expectsStranger(x.Header(), q.TransactionalID):
-		// Nothing is known of this producer (a stranger). It may have come from the lost cluster with an open transaction, whose
-		// records may be missing here. Broken makes it abort, unless arrive finds that it has started on this cluster.
+	case adopted == nil && unknownProducer(&p, who) && c.expectsUnknownProducer(x.Header(), q.TransactionalID):
+		// Nothing is known about this producer. It may have come from the lost cluster with an open transaction, whose records may be
+		// missing on this cluster. Setting Broken makes the producer abort, unless it turns out to have started on this cluster.
 		p.Client = &who
 		p.Broken = true
-		c.arrive(&arrival{Carried: c, x: x, q: q, p: p, stranger: true})
+		c.beginAdoption(&adoptionRequest{ProducerAdopter: c, x: x, q: q, p: p, unknown: true})
 	case p.Client == nil:
 		c.Handler.Handle(x)
 	case who == *p.Client:
-		c.arrive(&arrival{Carried: c, x: x, q: q, p: p})
+		c.beginAdoption(&adoptionRequest{ProducerAdopter: c, x: x, q: q, p: p})
 	case !p.Outdated(who):
-		if who == who.Real() || q.become(x, who.Real(), nil) {
-			c.Transactions.Handle(x)
+		if who == who.Real() || q.rewriteIdentity(x, who.Real(), nil) {
+			c.TxnAborter.Handle(x)
 		}
-	case adopted == nil && behindItsCoordinator(q, p):
+	case adopted == nil && missedEpochBump(q, p):
 		p.Client = &who
 		p.Broken = true
-		c.arrive(&arrival{Carried: c, x: x, q: q, p: p, behind: true})
+		c.beginAdoption(&adoptionRequest{ProducerAdopter: c, x: x, q: q, p: p, missedBump: true})
 	default:
-		c.fence(x, q)
+		c.fenceProducer(x, q)
 	}
 }
 
-// unknownProducer reports whether an identity is neither that of the producer that is known to come, nor a predecessor's.
+// unknownProducer reports whether who is neither the producer that the switch expects to move, nor one of that producer's predecessors.
 func unknownProducer(p *txnnote.Passage, who txnnote.Identity) bool {
 	expected := p.Client != nil && who == *p.Client
 	return !expected && !p.Outdated(who)
 }
 
-// behindItsCoordinator reports whether a request with an old epoch comes from the moved producer itself, and must not be fenced as a
-// predecessor's. That is so if the end of its last transaction has raised its epoch without its knowledge, because the transaction has
-// timed out or the response to the commit was lost.
-func behindItsCoordinator(q *request, p txnnote.Passage) bool {
+// missedEpochBump reports whether a request with an old producer epoch comes from the moved producer itself, and not from a predecessor
+// that must be fenced. The end of a transaction can raise the epoch without the producer learning of it. This happens if the transaction
+// has timed out, or if the response to the commit was lost.
+func missedEpochBump(q *txnRequest, p txnnote.Passage) bool {
 	t := q.Txn
 	t.ProducerID = q.identity().Real().ID
-	if _, ok := q.decoded.(*kmsg.InitProducerIDRequest); ok { // it doesn't say whether the producer has KIP-890
+	if _, ok := q.decoded.(*kmsg.InitProducerIDRequest); ok { // InitProducerId doesn't show whether the producer uses KIP-890
 		t.OwnEpoch = true
 	}
 	switch {
@@ -218,26 +228,29 @@ func behindItsCoordinator(q *request, p txnnote.Passage) bool {
 		// Next has the sequence numbers that were written under the raised epoch. Only a successor can have used that epoch.
 		return false
 	case q.ProducerID != p.Client.ID:
-		// The request has another producer id than the moved producer, so a raised epoch doesn't explain it.
+		// The request's producer id differs from the moved producer's, which a raised epoch doesn't explain.
 		return false
 	case p.Client.Real() != txnnote.Of(p.There):
-		// The moved producer uses another identity than the other cluster's coordinator has, so their epochs can't be compared.
+		// The moved producer's identity differs from the entry of the other cluster's coordinator, so the two epochs can't be compared.
 		return false
 	}
-	// Judge says Moves if the coordinator's entry is this producer's, and the state of its last transaction explains the higher epoch.
+	// The producer has missed the bump if the coordinator's entry belongs to it, and the state of its last transaction explains the higher
+	// epoch.
 	return producers.Handover{There: p.There}.Judge(t) == producers.Moves
 }
 
-// showing changes the identity in an answer to InitProducerId or EndTxn by [txnnote.Passage.Shown].
-type showing struct {
+// aliasingExchange wraps an InitProducerId or EndTxn request after a switch, to rewrite the producer id in its response. The client gets an
+// alias if the real id could be confused with that of a producer from the other cluster ([txnnote.Passage.Shown]).
+type aliasingExchange struct {
 	virtual.Exchange
 	virtual.Poster
-	passage func() txnnote.Passage
+	lookUpID func() txnnote.Passage
 }
 
-func (s *showing) Forward() { forwardAndReply(s) }
+func (s *aliasingExchange) Forward() { forwardAndReply(s) }
 
-// forwardAndReply is Forward for an exchange whose Reply must see the broker's answer.
+// forwardAndReply sends the request to the broker, and passes the response to x.Reply. It implements Forward for wrappers whose Reply must
+// see the broker's response.
 func forwardAndReply(x virtual.Exchange) {
 	hdr := x.Header()
 	x.SendFrame(hdr.Key, hdr.Version, [][]byte{x.Frame()[hdr.HeaderLen:]}, func(body []byte, err error) {
@@ -249,8 +262,9 @@ func forwardAndReply(x virtual.Exchange) {
 	})
 }
 
-// Reply takes the body in one piece, as both APIs' handlers give it.
-func (s *showing) Reply(body [][]byte) {
+// Reply rewrites the producer id in the response, and sends the response to the client. body must have a single element, as it does with
+// the handlers of both APIs.
+func (s *aliasingExchange) Reply(body [][]byte) {
 	r := kmsg.ResponseForKey(s.Header().Key)
 	if err := protocol.DecodeBody(s.Header().Version, body[0], r); err != nil {
 		s.Close(virtual.FaultProtocolError, fmt.Errorf("answer to key %d: %w", r.Key(), err))
@@ -258,9 +272,9 @@ func (s *showing) Reply(body [][]byte) {
 	}
 	switch a := r.(type) {
 	case *kmsg.InitProducerIDResponse:
-		a.ProducerID = s.passage().Shown(txnnote.Identity{ID: a.ProducerID, Epoch: a.ProducerEpoch}).ID
+		a.ProducerID = s.lookUpID().Shown(txnnote.Identity{ID: a.ProducerID, Epoch: a.ProducerEpoch}).ID
 	case *kmsg.EndTxnResponse:
-		a.ProducerID = s.passage().Shown(txnnote.Identity{ID: a.ProducerID, Epoch: a.ProducerEpoch}).ID
+		a.ProducerID = s.lookUpID().Shown(txnnote.Identity{ID: a.ProducerID, Epoch: a.ProducerEpoch}).ID
 	}
 	s.Exchange.Reply([][]byte{r.AppendTo(nil)})
 }

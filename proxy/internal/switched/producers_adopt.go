@@ -20,111 +20,115 @@ import (
 )
 
 const (
-	arrivalPoll = 20 * time.Millisecond
-	// storeWait is how long another instance gets to store an adoption, before the producer counts as fenced.
+	adoptionPoll = 20 * time.Millisecond
+	// storeWait is how long this instance waits for another instance to store an adoption, before it treats the producer as fenced.
 	storeWait = 5 * time.Second
-	// arrivalLimit bounds a request's wait. Its connection closes then, and the client sends it again.
-	arrivalLimit = 10 * time.Second
-	// unknownTimeoutMillis is the brokers' default transaction.max.timeout.ms. A short timeout would abort a producer's work.
+	// adoptionTimeout bounds how long a request waits. After that time the connection is closed, and the client sends the request again.
+	adoptionTimeout = 10 * time.Second
+	// unknownTimeoutMillis is the transaction timeout for a producer whose own timeout is unknown. It is the brokers' default
+	// transaction.max.timeout.ms, because a short timeout would abort the producer's transactions.
 	unknownTimeoutMillis = 15 * 60 * 1000
-	// minSigned is the shortest transaction timeout that can spare a few milliseconds.
-	minSigned = 997
+	// minTaggedTimeout is the shortest transaction timeout, in milliseconds, that taggedTimeout may shorten.
+	minTaggedTimeout = 997
 )
 
-// signed returns a slightly shorter transaction timeout that no producer asks for. By it, a coordinator's entry shows that
-// Lockstep has taken the id, even if the instance died before it could store the adoption (W23).
-func signed(millis int32) int32 {
-	if millis < minSigned {
+// taggedTimeout returns a slightly shorter transaction timeout that ends in 97, which no producer requests. This timeout in a coordinator's
+// entry shows that Lockstep has taken the transactional id over, even if the instance died before it could store the adoption (W23).
+func taggedTimeout(millis int32) int32 {
+	if millis < minTaggedTimeout {
 		return millis
 	}
 	return (millis+3)/100*100 - 3
 }
 
 func takenByLockstep(h *producers.Holder) bool {
-	return h.TimeoutMillis == signed(h.TimeoutMillis) && h.TimeoutMillis >= minSigned
+	return h.TimeoutMillis == taggedTimeout(h.TimeoutMillis) && h.TimeoutMillis >= minTaggedTimeout
 }
 
-// startedHere reports whether a producer has got its identity from this cluster's coordinator. The proxy may have shown the producer
-// an alias of its id, which Real undoes.
+// startedOnThisCluster reports whether a producer has got its identity (producer id and epoch) from this cluster's coordinator. The proxy
+// may have given the producer an alias of its id, which Real undoes.
 //
-// An equal identity proves nothing by itself, because both clusters count ids from 0. Another instance may just have adopted the
-// producer, and got that very identity for it. The proxy must lower an adopted producer's sequence numbers, so that they begin at 0.
-// If it passed them on unchanged, the broker would take a later batch for a duplicate.
-func startedHere(client txnnote.Identity, now *producers.Holder) bool {
+// It is not enough that the coordinator has the same identity, because both clusters count producer ids from 0. Another instance may just
+// have adopted the producer, and got that very identity for it. The proxy must lower an adopted producer's sequence numbers, so that they
+// begin at 0. If it passed them on unchanged, the broker would mistake a later batch for a duplicate.
+func startedOnThisCluster(client txnnote.Identity, now *producers.Holder) bool {
 	return txnnote.Of(now) == client.Real() && !takenByLockstep(now)
 }
 
-// arrival serves a request of a producer that has come from the other cluster and has no identity (producer id and epoch) here yet.
-// Lockstep adopts the producer: it takes the transactional id with an InitProducerId, and stores both identities in the ledger.
-type arrival struct {
-	*Carried
+// adoptionRequest holds the state of one request from a transactional producer that has moved to this cluster, and has no producer id and
+// epoch here yet. While the request waits, Lockstep adopts the producer: it sends InitProducerId on the producer's behalf, and stores the
+// old and the new producer id and epoch in the ledger.
+type adoptionRequest struct {
+	*ProducerAdopter
 	x virtual.Exchange
-	q *request
+	q *txnRequest
 	p txnnote.Passage
 
-	stranger bool // nothing is known of it, and it may as well have started here
-	behind   bool // see behindItsCoordinator
-	resumed  bool // see resume
-	timeout  int32
-	history  producers.History // see recall
+	unknown    bool // the switch has no entry for the producer, which may also have started on this cluster
+	missedBump bool // the producer's epoch was raised without its knowledge; see missedEpochBump
+	resumed    bool // the ledger has lost the producer's earlier adoption; see resume
+	timeout    int32
+	history    producers.History // what the mirror has seen of the producer; see lookUpHistory
 }
 
-// arrive lets the requests of one transactional id go on one by one.
-func (c *Carried) arrive(a *arrival) {
+// beginAdoption starts to serve a request whose producer may need to be adopted. Requests with the same transactional id are served one at
+// a time.
+func (c *ProducerAdopter) beginAdoption(a *adoptionRequest) {
 	id := a.q.TransactionalID
-	if _, busy := c.taking.LoadOrStore(id, true); busy {
-		a.x.After(arrivalPoll, func() { c.serve(a.x, a.q) })
+	if _, busy := c.adopting.LoadOrStore(id, true); busy {
+		a.x.After(adoptionPoll, func() { c.serve(a.x, a.q) })
 		return
 	}
-	a.x.OnEnd(func() { c.taking.Delete(id) })
-	a.x.After(arrivalLimit, func() {
+	a.x.OnEnd(func() { c.adopting.Delete(id) })
+	a.x.After(adoptionTimeout, func() {
 		a.x.Close(virtual.FaultViewStale, fmt.Errorf("transactional id %q could not be taken over in time", id))
 	})
-	a.timeout = signed(timeoutOf(a.p))
-	c.authorise(a.x, a.q, a.look)
+	a.timeout = taggedTimeout(timeoutOf(a.p))
+	c.authorise(a.x, a.q, a.queryCoordinator)
 }
 
-// timeoutOf returns the transaction timeout of the producer that has come.
+// timeoutOf returns the transaction timeout of the moved producer.
 func timeoutOf(p txnnote.Passage) int32 {
 	return cmp.Or(producers.Handover{Here: p.Here, There: p.There}.TimeoutMillis(), unknownTimeoutMillis)
 }
 
-// off runs f on another goroutine, and its result on the event loop.
-func (a *arrival) off(f func(context.Context) (then func())) {
-	a.here.of.Go(func(ctx context.Context) { a.x.(virtual.Poster).Post(f(ctx)) })
+// runOffLoop runs f on another goroutine, and then runs the function that f returns on the event loop.
+func (a *adoptionRequest) runOffLoop(f func(context.Context) (then func())) {
+	a.thisCluster.coordinators.Go(func(ctx context.Context) { a.x.(virtual.Poster).Post(f(ctx)) })
 }
 
-// look asks the coordinator whether somebody has taken the id since the switch.
-func (a *arrival) look() {
+// queryCoordinator checks at the coordinator whether anybody has taken the transactional id over since the switch, and then chooses how to
+// serve the request.
+func (a *adoptionRequest) queryCoordinator() {
 	id := a.q.TransactionalID
 	_, _, describes := a.x.UpstreamVersion(kmsg.DescribeTransactions.Int16())
-	a.off(func(ctx context.Context) func() {
-		all, err := a.here.of.describe(ctx, id)
+	a.runOffLoop(func(ctx context.Context) func() {
+		all, err := a.thisCluster.coordinators.describe(ctx, id)
 		now := all[id]
-		// The coordinator's entry stays hidden if Lockstep may not describe the id, or if the brokers lack DescribeTransactions. Asking
-		// again would then only stall the producer.
+		// The coordinator's entry can't be read if Lockstep may not describe the id, or if the brokers lack DescribeTransactions. Retrying
+		// would then only stall the producer.
 		hidden := errors.Is(err, kerr.TransactionalIDAuthorizationFailed) || (err != nil && !describes)
 		if a.stay.HeldBefore(now) {
 			a.p.Here = now
 		}
 		taken := producers.Handover{Here: a.p.Here}.Taken(now)
-		history, recalled := a.recall()
+		history, recalled := a.lookUpHistory()
 		return func() {
 			a.history = history
 			switch {
 			case err != nil && !hidden, !recalled && !taken:
-				a.x.After(arrivalPoll, a.look)
-			case a.adopted():
-			case a.stranger && hidden:
-				// The switch has not noted this producer, and the coordinator won't tell about it. It may have started here, so its
-				// request passes with its identity unchanged.
-				a.pass()
-			case a.stranger && taken && startedHere(*a.p.Client, now):
-				// The switch has not noted this producer, and this cluster's coordinator has given it its identity since. It has not
-				// moved at all, and needs no adoption.
-				a.pass()
-			case history.Fenced, a.stranger && !taken && a.p.Superseded(*a.p.Client):
-				a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
+				a.x.After(adoptionPoll, a.queryCoordinator)
+			case a.serveIfAdopted():
+			case a.unknown && hidden:
+				// The switch has no entry for this producer, and the coordinator's entry can't be read. The producer may have started on
+				// this cluster, so its request is forwarded unchanged.
+				a.skipAdoption()
+			case a.unknown && taken && startedOnThisCluster(*a.p.Client, now):
+				// The switch has no entry for this producer, and this cluster's coordinator has assigned its producer id and epoch since
+				// the switch. So the producer has not moved, and needs no adoption.
+				a.skipAdoption()
+			case history.Fenced, a.unknown && !taken && a.p.Superseded(*a.p.Client):
+				a.q.respond(a.x, kerr.InvalidProducerEpoch.Code)
 			case taken:
 				a.awaitAdoption(now)
 			case a.p.Broken:
@@ -136,33 +140,33 @@ func (a *arrival) look() {
 	})
 }
 
-// recall says what the mirror has seen of the producer on the lost cluster. Both clusters count ids from 0, so that says nothing
-// about an identity that this one may have given.
-func (a *arrival) recall() (_ producers.History, ok bool) {
-	there := a.p.Client.Real()
+// lookUpHistory returns what the mirror has seen of the producer on the lost cluster. The history is empty if this cluster may have
+// assigned the producer id. Both clusters count producer ids from 0, so the history could then describe a different producer.
+func (a *adoptionRequest) lookUpHistory() (_ producers.History, ok bool) {
+	old := a.p.Client.Real()
 	switch {
-	case !a.stay.Blind || a.Recall == nil, a.stranger && a.p.Here != nil && a.p.Here.ProducerID == there.ID:
+	case !a.stay.Blind || a.TxnHistory == nil, a.unknown && a.p.Here != nil && a.p.Here.ProducerID == old.ID:
 		return producers.History{}, true
-	case !a.stranger:
-		there = txnnote.Of(a.p.There)
+	case !a.unknown:
+		old = txnnote.Of(a.p.There)
 	}
-	return a.Recall(producers.Txn{TransactionalID: a.q.TransactionalID, ProducerID: there.ID, Epoch: there.Epoch, OwnEpoch: a.q.OwnEpoch})
+	return a.TxnHistory(producers.Txn{TransactionalID: a.q.TransactionalID, ProducerID: old.ID, Epoch: old.Epoch, OwnEpoch: a.q.OwnEpoch})
 }
 
-// adopt takes the id from its present holder, and serves the request.
-func (a *arrival) adopt(now *producers.Holder) {
+// adopt takes the transactional id over from now, the producer that currently has it, and then serves the request.
+func (a *adoptionRequest) adopt(now *producers.Holder) {
 	switch {
 	case a.p.Broken:
 		a.abort(true)
-	case a.repeatsItsEnd():
-		a.q.answer(a.x, 0)
+	case a.isRepeatedEndTxn():
+		a.q.respond(a.x, 0)
 	default:
-		a.take(now, func() { a.serve(a.x, a.q) }, func() { a.abort(false) })
+		a.takeOverID(now, func() { a.serve(a.x, a.q) }, func() { a.abort(false) })
 	}
 }
 
-// adopted serves the request if the id's adoption has been stored meanwhile.
-func (a *arrival) adopted() bool {
+// serveIfAdopted serves the request if an adoption of its transactional id has been stored meanwhile, and reports whether it has done so.
+func (a *adoptionRequest) serveIfAdopted() bool {
 	found := a.mayBeAdopted(a.q.TransactionalID)
 	if found {
 		a.serve(a.x, a.q)
@@ -170,14 +174,15 @@ func (a *arrival) adopted() bool {
 	return found
 }
 
-func (a *arrival) pass() {
+func (a *adoptionRequest) skipAdoption() {
 	a.taken.Store(a.q.TransactionalID, true)
 	a.serve(a.x, a.q)
 }
 
-// awaitAdoption finds out whether the id was taken for this producer or by a successor. An adoption is stored before the
-// first transaction begins.
-func (a *arrival) awaitAdoption(now *producers.Holder) {
+// awaitAdoption is called when somebody has taken the transactional id over. It waits for an adoption to appear in the ledger, which would
+// show that the id was taken for this producer and not by a successor. An adoption is stored before the first transaction begins, so there
+// is no need to wait long for an id that has been used.
+func (a *adoptionRequest) awaitAdoption(now *producers.Holder) {
 	after := time.Now()
 	if a.unused(now) {
 		after = after.Add(storeWait)
@@ -186,48 +191,50 @@ func (a *arrival) awaitAdoption(now *producers.Holder) {
 	poll = func() {
 		_, storing := a.storing.Load(a.q.TransactionalID)
 		if current, read := a.book.View.SyncedSince(after); read && !storing {
-			a.settle(current, now)
-		} else if !a.adopted() {
-			a.x.After(arrivalPoll, poll)
+			a.decideAfterWait(current, now)
+		} else if !a.serveIfAdopted() {
+			a.x.After(adoptionPoll, poll)
 		}
 	}
 	poll()
 }
 
-// settle ends that wait. If current has no adoption, none is on its way.
-func (a *arrival) settle(current ledger.SyncedView, now *producers.Holder) {
+// decideAfterWait serves the request once awaitAdoption has finished waiting. If the ledger, read to its end as current, has no adoption,
+// then no instance is about to store one.
+func (a *adoptionRequest) decideAfterWait(current ledger.SyncedView, now *producers.Holder) {
 	switch found, err := a.book.In(current).Adoption(a.stay, a.q.TransactionalID); {
 	case found != nil || err != nil:
 		a.serve(a.x, a.q)
 	case a.abandoned(now):
 		a.adopt(now)
-	case takenByLockstep(now): // a successor would have asked for its own timeout
+	case takenByLockstep(now): // a successor would have set its own transaction timeout
 		a.resume(now)
-	case a.stranger:
-		a.pass()
+	case a.unknown:
+		a.skipAdoption()
 	default:
-		a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
+		a.q.respond(a.x, kerr.InvalidProducerEpoch.Code)
 	}
 }
 
-// unused reports whether no transaction has begun under the id on this cluster since the switch. now is the coordinator's present entry
-// for the id, and a.p.Here is its entry from before the switch, or nil.
-func (a *arrival) unused(now *producers.Holder) bool {
+// unused reports whether no transaction has begun with the transactional id on this cluster since the switch. now is the coordinator's
+// present entry for the id.
+func (a *adoptionRequest) unused(now *producers.Holder) bool {
 	if now.StartMillis <= 0 {
 		// No transaction has begun since the id's last InitProducerId.
 		return true
 	}
-	// The newest transaction is still the one that the coordinator had before the switch.
+	// The id is unused if its newest transaction is still the one that the coordinator had before the switch.
 	return a.p.Here != nil && now.StartMillis == a.p.Here.StartMillis
 }
 
-// abandoned reports whether Lockstep has taken the id, and no producer has used it. No adoption may be on its way.
-func (a *arrival) abandoned(now *producers.Holder) bool {
+// abandoned reports whether Lockstep has taken the transactional id over, and no producer has used the id since. The caller must know that
+// no instance is about to store an adoption.
+func (a *adoptionRequest) abandoned(now *producers.Holder) bool {
 	return a.unused(now) && takenByLockstep(now)
 }
 
-// repeatsItsEnd reports whether the request is an EndTxn that the other cluster has carried out.
-func (a *arrival) repeatsItsEnd() bool {
+// isRepeatedEndTxn reports whether the request is an EndTxn that the other cluster has already carried out.
+func (a *adoptionRequest) isRepeatedEndTxn() bool {
 	r, ok := a.q.decoded.(*kmsg.EndTxnRequest)
 	if !ok || a.q.OwnEpoch {
 		return false
@@ -239,9 +246,10 @@ func (a *arrival) repeatsItsEnd() bool {
 	return state == "PrepareAbort" || state == "CompleteAbort"
 }
 
-// take gets the producer an identity here and stores it. The request names the present holder, or an id that nobody has,
-// so the coordinator refuses it if a successor comes first (TransactionCoordinator.prepareInitProducerIdTransit).
-func (a *arrival) take(now *producers.Holder, done, refused func()) {
+// takeOverID gets a producer id and epoch from this cluster for the moved producer, and stores them in the ledger. Its InitProducerId
+// request carries the identity in now, or an unused producer id if now is nil. So the coordinator refuses the request if a successor has
+// come first (TransactionCoordinator.prepareInitProducerIdTransit).
+func (a *adoptionRequest) takeOverID(now *producers.Holder, done, refused func()) {
 	expected := txnnote.Identity{ID: math.MaxInt64}
 	if now != nil {
 		expected = txnnote.Of(now)
@@ -249,24 +257,26 @@ func (a *arrival) take(now *producers.Holder, done, refused func()) {
 	a.init(expected, done, refused)
 }
 
-// namesItsHolder is the first version of InitProducerId with a producer id (KIP-360).
-const namesItsHolder = 3
+// initWithIDVersion is the first version of InitProducerId with a producer id (KIP-360).
+const initWithIDVersion = 3
 
-func (a *arrival) init(expected txnnote.Identity, done, refused func()) {
+func (a *adoptionRequest) init(expected txnnote.Identity, done, refused func()) {
 	req := &kmsg.InitProducerIDRequest{
-		Version: namesItsHolder, TransactionalID: &a.q.TransactionalID, TransactionTimeoutMillis: a.timeout,
+		Version: initWithIDVersion, TransactionalID: &a.q.TransactionalID, TransactionTimeoutMillis: a.timeout,
 		ProducerID: expected.ID, ProducerEpoch: expected.Epoch,
 	}
 	failed := func(err error) {
 		switch {
-		case errors.Is(err, kerr.InvalidProducerIDMapping) && expected.ID == math.MaxInt64: // not from Apache Kafka
+		case errors.Is(err, kerr.InvalidProducerIDMapping) && expected.ID == math.MaxInt64:
+			// Apache Kafka doesn't return this error here, but other brokers may
 			a.init(txnnote.Identity{ID: -1, Epoch: -1}, done, refused)
 		case errors.Is(err, kerr.InvalidTransactionTimeout) && a.timeout > 1000:
-			a.timeout = signed(a.timeout / 4 * 3)
+			a.timeout = taggedTimeout(a.timeout / 4 * 3)
 			a.init(expected, done, refused)
-		case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.ProducerFenced), // the next look tells who was quicker
+		// After these two errors, the next try finds out who has taken the id first.
+		case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.ProducerFenced),
 			errors.Is(err, kerr.ConcurrentTransactions), kerr.IsRetriable(err):
-			a.x.After(arrivalPoll, a.again(done, refused))
+			a.x.After(adoptionPoll, a.nextTry(done, refused))
 		default:
 			a.x.Log().Warn("a transactional producer must abort once, because its id could not be taken over for it",
 				"transactional_id", a.q.TransactionalID, "err", err)
@@ -277,70 +287,74 @@ func (a *arrival) init(expected txnnote.Identity, done, refused func()) {
 		key := a.x.Header().Key
 		switch err := kerr.ErrorForCode(r.ErrorCode); {
 		case err == nil:
-			a.off(func(ctx context.Context) func() {
-				a.store(ctx, r)
+			a.runOffLoop(func(ctx context.Context) func() {
+				a.storeAdoption(ctx, r)
 				return done
 			})
 		case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
-			a.q.answer(a.x, r.ErrorCode)
+			a.q.respond(a.x, r.ErrorCode)
 		case !errors.Is(err, kerr.NotCoordinator):
 			failed(err)
 		case key != protocol.KeyProduce && key != protocol.KeyTxnOffsetCommit:
-			a.q.answer(a.x, r.ErrorCode) // the client looks for its coordinator
+			a.q.respond(a.x, r.ErrorCode) // the client then looks its coordinator up again
 		default:
-			// With KIP-890 a transaction begins at any broker, and the client's login can't be taken to another one. A broker
-			// authorises before it says NOT_COORDINATOR, so the client has the right that Lockstep now uses for it (W14).
-			a.off(func(ctx context.Context) func() {
+			// With KIP-890, a transaction can begin at any broker, so this broker need not be the coordinator. The client's login can't be
+			// used at another broker, so Lockstep sends the request with its own login. This is safe, because a broker authorises a request
+			// before it returns NOT_COORDINATOR, which shows that the client has the right (W14).
+			a.runOffLoop(func(ctx context.Context) func() {
 				own := *req
-				r, err := own.RequestWith(ctx, a.here.of.Client())
+				r, err := own.RequestWith(ctx, a.thisCluster.coordinators.Client())
 				if err == nil {
 					err = kerr.ErrorForCode(r.ErrorCode)
 				}
 				if err != nil {
 					return func() { failed(err) }
 				}
-				a.store(ctx, r)
+				a.storeAdoption(ctx, r)
 				return done
 			})
 		}
 	})
 }
 
-// again returns the next try. The coordinator may have raised the epoch to end a transaction that was left behind.
-func (a *arrival) again(done, refused func()) func() {
+// nextTry returns a function that tries again to take the transactional id over. The function reads the coordinator's entry anew, because
+// the coordinator may have raised the epoch to end a leftover transaction.
+func (a *adoptionRequest) nextTry(done, refused func()) func() {
 	if !a.p.Broken {
-		return a.look
+		return a.queryCoordinator
 	}
 	return func() {
 		id := a.q.TransactionalID
-		a.off(func(ctx context.Context) func() {
-			all, err := a.here.of.describe(ctx, id)
+		a.runOffLoop(func(ctx context.Context) func() {
+			all, err := a.thisCluster.coordinators.describe(ctx, id)
 			now := all[id]
 			return func() {
 				switch {
 				case err != nil:
-					a.x.After(arrivalPoll, a.again(done, refused))
+					a.x.After(adoptionPoll, a.nextTry(done, refused))
 				case a.mayBeAdopted(id):
 					done()
 				case a.takenBySuccessor(now):
-					// Taking the id back would fence the newer producer in favour of the one that it has replaced.
+					// Taking the id back would fence the newer producer in favour of its predecessor.
 					refused()
 				default:
-					a.take(now, done, refused)
+					a.takeOverID(now, done, refused)
 				}
 			}
 		})
 	}
 }
 
-// takenBySuccessor reports whether another producer has taken the id here since the switch, so that it must not be taken back.
-func (a *arrival) takenBySuccessor(now *producers.Holder) bool {
+// takenBySuccessor reports whether another producer has taken the transactional id on this cluster since the switch. Lockstep must not take
+// such an id back.
+func (a *adoptionRequest) takenBySuccessor(now *producers.Holder) bool {
 	taken := producers.Handover{Here: a.p.Here}.Taken(now)
 	switch {
 	case !taken:
 		return false
 	case a.abandoned(now):
-		// Lockstep itself has taken the id, and no producer has used it since. An instance may have died in mid-adoption (W23).
+		// Lockstep itself has taken the id, and no producer has used it since. An instance may have died in the middle of an adoption
+		// (W23).
 		return false
 	case a.resumed && takenByLockstep(now):
 		// Lockstep has taken the id for this very producer, and the ledger has lost that adoption (W33).
@@ -349,36 +363,37 @@ func (a *arrival) takenBySuccessor(now *producers.Holder) bool {
 	return true
 }
 
-// store outlasts the request, because without the note the producer would count as fenced.
-func (a *arrival) store(ctx context.Context, r *kmsg.InitProducerIDResponse) {
+// storeAdoption writes the producer's old and new identity to the ledger. It goes on even if the client's request ends, because without
+// this ledger note the producer would be treated as fenced.
+func (a *adoptionRequest) storeAdoption(ctx context.Context, r *kmsg.InitProducerIDResponse) {
 	id := a.q.TransactionalID
 	a.storing.Store(id, true)
 	defer a.storing.Delete(id)
 	note := txnnote.Adoption{Client: *a.p.Client, Broker: txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}, Aborted: a.p.Broken}
-	if a.resumed { // the sequences of its earlier epoch must not count
+	if a.resumed { // delete the sequence numbers that were stored for the producer's earlier epoch
 		a.persist(ctx, id, func() error { return a.book.Forget(ctx, a.stay, []string{id}) })
 	}
 	if a.persist(ctx, id, func() error { return a.book.PutAdoption(ctx, a.stay, id, note) }) {
-		if a.Adopted != nil {
-			a.Adopted(txnnote.Taking{ID: id, TimeoutMillis: a.timeout, Adoption: &note})
+		if a.OnAdoption != nil {
+			a.OnAdoption(txnnote.Taking{ID: id, TimeoutMillis: a.timeout, Adoption: &note})
 		}
-		a.here.of.Log.Info("a transactional producer goes on here",
+		a.thisCluster.coordinators.Log.Info("a transactional producer goes on here",
 			"transactional_id", id, "producer_id", r.ProducerID, "epoch", r.ProducerEpoch)
 	}
 }
 
-// persist tries a write to the ledger until it succeeds, and returns false if ctx ends first.
-func (c *Carried) persist(ctx context.Context, id string, write func() error) bool {
+// persist retries a write to the ledger until it succeeds. It returns false if ctx ends first.
+func (c *ProducerAdopter) persist(ctx context.Context, id string, write func() error) bool {
 	for {
 		err := write()
 		if err == nil || !backoff.Sleep(ctx, time.Second) {
 			return err == nil
 		}
-		c.here.of.Log.Warn("a transactional producer waits until the ledger can be written", "transactional_id", id, "err", err)
+		c.thisCluster.coordinators.Log.Warn("a transactional producer waits until the ledger can be written", "transactional_id", id, "err", err)
 	}
 }
 
-// fence answers a producer that has a successor.
-func (c *Carried) fence(x virtual.Exchange, q *request) {
-	c.authorise(x, q, func() { q.answer(x, kerr.InvalidProducerEpoch.Code) })
+// fenceProducer responds with INVALID_PRODUCER_EPOCH to a producer that a successor has replaced.
+func (c *ProducerAdopter) fenceProducer(x virtual.Exchange, q *txnRequest) {
+	c.authorise(x, q, func() { q.respond(x, kerr.InvalidProducerEpoch.Code) })
 }

@@ -11,114 +11,122 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// This file serves a producer that has moved here and can't go on with its transaction. To adopt it, Lockstep takes its transactional
-// id on this cluster, and stores the new producer id and epoch in the ledger. Whichever request does that, the adoption is stored
-// before the response. Otherwise a producer that misses that response would be taken for its own predecessor (W33).
+// This file serves a producer that has moved to this cluster and can't go on with its transaction. To adopt the producer, Lockstep takes
+// its transactional id over on this cluster, and stores the new producer id and epoch in the ledger. The adoption is always stored before
+// the response is sent. Otherwise a producer that misses the response would be mistaken for its own predecessor (W33).
 
-// abort makes the producer give its transaction up. Without KIP-890, clients differ in the errors after which they ask
-// for a new identity, and some never do. So if the front can adopt the producer, it does that when the producer aborts.
-func (a *arrival) abort(adopt bool) {
+// abort makes the producer abort its transaction. If adopt is true, the front adopts the producer when the producer aborts. The reason is
+// that without KIP-890, clients differ in the errors after which they request a new producer id, and some never request one.
+func (a *adoptionRequest) abort(adopt bool) {
 	x := a.x
 	key := x.Header().Key
 	adopt = adopt && !moved.IsStreams(x.Header())
 	switch end, _ := a.q.decoded.(*kmsg.EndTxnRequest); {
 	case !adopt:
 	case key == protocol.KeyAddPartitionsToTxn, key == protocol.KeyAddOffsetsToTxn:
-		a.q.answer(x, 0) // what follows fails instead, because a client that has added nothing sends no abort
+		// Respond with success, and let the next request fail instead. A client that has added nothing to its transaction would send no
+		// abort.
+		a.q.respond(x, 0)
 		return
-	case key == protocol.KeyProduce && x.Header().Version < addsItsPartitions:
-		a.q.answer(x, kerr.TransactionAbortable.Code) // clients that don't know this code abort too
+	case key == protocol.KeyProduce && x.Header().Version < implicitAddVersion:
+		a.q.respond(x, kerr.TransactionAbortable.Code) // clients that don't know this error code abort too
 		return
-	case end != nil && !end.Commit && a.givesUpItsCommit():
+	case end != nil && !end.Commit && a.abortsCommittedTxn():
 		// The producer aborts (end is its EndTxn), but the lost cluster has committed the transaction already. If the abort succeeded,
 		// the application would write the same records again.
-		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
+		a.q.respond(x, kerr.InvalidProducerIDMapping.Code)
 		return
 	case key == protocol.KeyInitProducerID, end != nil && !end.Commit && a.q.OwnEpoch:
-		a.renew()
+		a.renewIdentity()
 		return
 	case end != nil && !end.Commit:
-		x = &aborting{Exchange: x, Poster: x.(virtual.Poster), a: a}
+		x = &adoptOnAbortExchange{Exchange: x, Poster: x.(virtual.Poster), a: a}
 	}
 
-	there := a.p.Client.Real()
-	if !a.stranger && !a.behind {
-		there = txnnote.Of(a.p.There)
+	old := a.p.Client.Real()
+	if !a.unknown && !a.missedBump {
+		old = txnnote.Of(a.p.There)
 	}
 	initsOrEnds := key == protocol.KeyInitProducerID || key == protocol.KeyEndTxn
 	switch {
-	case !a.q.become(x, there, nil):
-	case !a.stranger, // it is known, or else:
-		a.p.Here != nil && a.p.Here.ProducerID == there.ID,   // the coordinator might take it for its own
-		a.p.There != nil && a.p.There.ProducerID == there.ID: // it has raised its epoch there
-		a.move(x, a.q, a.handover(a.q.TransactionalID))
+	case !a.q.rewriteIdentity(x, old, nil):
+	case !a.unknown, // the switch has an entry for the producer
+		// this cluster's coordinator might mistake the producer for one of its own
+		a.p.Here != nil && a.p.Here.ProducerID == old.ID,
+		a.p.There != nil && a.p.There.ProducerID == old.ID: // the producer has raised its epoch on the other cluster
+		a.serveMoved(x, a.q, a.handover(a.q.TransactionalID))
 	case key == protocol.KeyProduce:
-		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
+		a.q.respond(x, kerr.InvalidProducerIDMapping.Code)
 	case !adopt && a.p.Here != nil && initsOrEnds:
-		// The switch has not noted this producer (a stranger). The coordinator has an entry for the id from an earlier time that
-		// clients spent here (p.Here), and may take that for a successor and fence the producer. succeeding catches that error, and
-		// treats the producer as one that has moved.
-		a.Handler.Handle(&succeeding{Exchange: x, Poster: x.(virtual.Poster), a: a})
-	default: // the mirror may know more of it
+		// The switch has no entry for this producer. The coordinator still has an entry for the transactional id from an earlier time that
+		// the clients spent on this cluster (p.Here). It may mistake that entry for a successor, and fence the producer. falseFenceExchange
+		// catches this error, and treats the producer as moved.
+		a.Handler.Handle(&falseFenceExchange{Exchange: x, Poster: x.(virtual.Poster), a: a})
+	default: // the inner handler may know more about the producer from the mirror
 		a.Handler.Handle(x)
 	}
 }
 
-// givesUpItsCommit reports whether a producer aborts a transaction that the mirror has seen the lost cluster commit. Only with KIP-890
-// (OwnEpoch) does the epoch tell which transaction that was. A resumed producer has worked here since, so its abort is about a later
-// transaction.
-func (a *arrival) givesUpItsCommit() bool {
+// abortsCommittedTxn reports whether the transaction that the producer aborts is one that the mirror has seen committed on the lost
+// cluster. The producer epoch identifies the transaction only with KIP-890 (OwnEpoch). A resumed producer has worked on this cluster since
+// the switch, so it aborts a later transaction.
+func (a *adoptionRequest) abortsCommittedTxn() bool {
 	return a.q.OwnEpoch && a.history.Outcome == producers.Committed && !a.resumed
 }
 
-// renew serves a request that asks for a new identity. The adopted one stands in for the producer's own, so the coordinator
-// recognises the request if it comes again.
-func (a *arrival) renew() {
-	a.again(func() { a.serve(a.x, a.q) }, func() {
-		if !a.adopted() {
-			a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
+// renewIdentity serves a request for a new producer id and epoch. It adopts the producer first, and forwards the request with the adopted
+// identity, so that the coordinator recognises a retry of the request.
+func (a *adoptionRequest) renewIdentity() {
+	a.nextTry(func() { a.serve(a.x, a.q) }, func() {
+		if !a.serveIfAdopted() {
+			a.q.respond(a.x, kerr.InvalidProducerEpoch.Code)
 		}
 	})()
 }
 
-// abortAdopted answers the abort of an adopted producer with KIP-890, which has no transaction here and expects its next identity.
-func (c *Carried) abortAdopted(x virtual.Exchange, q *kmsg.EndTxnRequest, p txnnote.Passage) {
+// abortAdopted responds to the abort of an adopted producer that uses KIP-890. The producer has no transaction on this cluster, and expects
+// its next producer id and epoch in the response.
+func (c *ProducerAdopter) abortAdopted(x virtual.Exchange, q *kmsg.EndTxnRequest, p txnnote.Passage) {
 	virtual.AbortWithNewID(x, q, timeoutOf(p), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 		virtual.SendRequest(x, next, done)
 	})
 }
 
-// aborting takes the id before the producer hears that its abort has succeeded.
-type aborting struct {
+// adoptOnAbortExchange wraps the EndTxn request with which a moved producer aborts its transaction. It delays a successful response until
+// Lockstep has got a producer id for that producer on the new cluster.
+type adoptOnAbortExchange struct {
 	virtual.Exchange
 	virtual.Poster
-	a *arrival
+	a *adoptionRequest
 }
 
-func (w *aborting) Forward() { forwardAndReply(w) }
+func (w *adoptOnAbortExchange) Forward() { forwardAndReply(w) }
 
-func (w *aborting) Reply(body [][]byte) {
+func (w *adoptOnAbortExchange) Reply(body [][]byte) {
 	r := kmsg.NewPtrEndTxnResponse()
 	reply := func() { w.Exchange.Reply(body) }
 	switch {
 	case protocol.DecodeBody(w.Header().Version, body[0], r) != nil || r.ErrorCode != 0:
 		reply()
-	case w.a.q.become(w.Exchange, *w.a.p.Client, nil):
-		w.a.again(reply, reply)()
+	case w.a.q.rewriteIdentity(w.Exchange, *w.a.p.Client, nil):
+		w.a.nextTry(reply, reply)()
 	}
 }
 
-// succeeding moves a stranger that is fenced although nobody has taken its id since the switch. The coordinator takes the holder of
-// an earlier stay for a successor, and the mirror may have seen too little of the stranger to tell better.
-type succeeding struct {
+// falseFenceExchange wraps a request of a transactional producer that may have moved without the switch knowing of it. If the response
+// fences the producer, the wrapper discards the response and treats the producer as moved.
+//
+// Such a fencing is false, because nobody has taken the transactional id since the switch. The coordinator mistakes a producer from the
+// clients' earlier time on this cluster for a successor, and the mirror may have seen too little of the moved producer to correct that.
+type falseFenceExchange struct {
 	virtual.Exchange
 	virtual.Poster
-	a *arrival
+	a *adoptionRequest
 }
 
-func (s *succeeding) Forward() { forwardAndReply(s) }
+func (s *falseFenceExchange) Forward() { forwardAndReply(s) }
 
-func (s *succeeding) Reply(body [][]byte) {
+func (s *falseFenceExchange) Reply(body [][]byte) {
 	var code int16
 	if r := kmsg.ResponseForKey(s.Header().Key); protocol.DecodeBody(s.Header().Version, body[0], r) == nil {
 		switch r := r.(type) {
@@ -132,12 +140,13 @@ func (s *succeeding) Reply(body [][]byte) {
 		s.Exchange.Reply(body)
 		return
 	}
-	s.a.move(s.Exchange, s.a.q, s.a.handover(s.a.q.TransactionalID))
+	s.a.serveMoved(s.Exchange, s.a.q, s.a.handover(s.a.q.TransactionalID))
 }
 
-// resume serves a producer whose adoption the ledger has lost, as after an import from an old export. Its sequences may be lost
-// too, so it aborts and is adopted again. now is the identity under which it has worked here.
-func (a *arrival) resume(now *producers.Holder) {
+// resume serves a producer whose adoption the ledger has lost, for example after an import from an old export. The stored sequence numbers
+// may be lost too, so the producer must abort, and is adopted again. now is the identity with which the producer has worked on this
+// cluster.
+func (a *adoptionRequest) resume(now *producers.Holder) {
 	a.p.Broken = true
 	a.resumed = true
 	switch r := a.q.decoded.(type) {
@@ -146,20 +155,22 @@ func (a *arrival) resume(now *producers.Holder) {
 			break
 		}
 		if now.State != "PrepareCommit" && now.State != "CompleteCommit" {
-			a.q.answer(a.x, kerr.UnknownProducerID.Code)
+			a.q.respond(a.x, kerr.UnknownProducerID.Code)
 			return
 		}
-		// It has missed the answer, which the coordinator repeats.
+		// The transaction is committed, but the producer has missed the response. Forward the request, so that the coordinator repeats the
+		// response.
 		was := txnnote.Of(now)
 		if a.q.OwnEpoch {
 			was.Epoch--
 		}
-		if a.q.become(a.x, was, nil) {
+		if a.q.rewriteIdentity(a.x, was, nil) {
 			a.Handler.Handle(a.x)
 		}
 		return
-	case *kmsg.TxnOffsetCommitRequest: // after a success, the next commit could be taken for the last one
-		a.q.answer(a.x, kerr.InvalidProducerIDMapping.Code)
+	case *kmsg.TxnOffsetCommitRequest:
+		// If this request succeeded, the producer's next commit could be mistaken for a retry of its last commit.
+		a.q.respond(a.x, kerr.InvalidProducerIDMapping.Code)
 		return
 	}
 	a.abort(true)

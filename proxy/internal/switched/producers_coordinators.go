@@ -14,20 +14,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// coordinatorWait bounds each question to the coordinators. Only transactional producers wait for the answer.
-const coordinatorWait = 3 * time.Second
+// coordinatorTimeout bounds each query to the transaction coordinators. Only transactional producers wait for these queries.
+const coordinatorTimeout = 3 * time.Second
 
-// Coordinators reaches one cluster's transaction coordinators. It only reads, with Lockstep's own login.
+// Coordinators is a client for one cluster's transaction coordinators, with Lockstep's own login. Around a switch, the proxy uses it to
+// look up which producer has a transactional id, and whether its transaction is open.
 type Coordinators struct {
 	Client func() *kgo.Client
-	Go     func(func(context.Context)) bool // runs a function on a goroutine that the proxy owns, unless it has ended
+	Go     func(func(context.Context)) bool // Go runs a function on a goroutine that the proxy owns, unless the proxy has shut down.
 	Log    *slog.Logger
 }
 
-// describe returns the holders of some transactional ids, or of all if none is named. It leaves out ids that the
+// describe returns the coordinators' entries for the given transactional ids, or for all ids if none is given. It leaves out ids that the
 // cluster doesn't know.
 func (c Coordinators) describe(ctx context.Context, ids ...string) (map[string]*producers.Holder, error) {
-	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
+	ctx, cancel := context.WithTimeout(ctx, coordinatorTimeout)
 	defer cancel()
 	all, err := kadm.NewClient(c.Client()).DescribeTransactions(ctx, ids...)
 	if err != nil {
@@ -52,21 +53,22 @@ func (c Coordinators) describe(ctx context.Context, ids ...string) (map[string]*
 	return found, nil
 }
 
-// Census says who held a cluster's transactional ids while no client of the front could change that.
-type Census struct {
-	of      Coordinators
-	done    atomic.Bool
-	holders map[string]*producers.Holder // set before done; nil if the cluster did not tell
+// TxnIDSnapshot lists which producer had each transactional id of one cluster at a switch, taken while the front's clients could not change
+// that. It is used to recognise the producers that have moved.
+type TxnIDSnapshot struct {
+	coordinators Coordinators
+	done         atomic.Bool
+	holders      map[string]*producers.Holder // set before done; nil if the cluster did not describe its ids
 }
 
-// TakeCensus begins a census and returns at once.
-func TakeCensus(of Coordinators) *Census {
-	c := &Census{of: of}
-	of.Go(func(ctx context.Context) {
+// StartTxnIDSnapshot begins to read a cluster's transactional ids in the background, and returns at once.
+func StartTxnIDSnapshot(coordinators Coordinators) *TxnIDSnapshot {
+	c := &TxnIDSnapshot{coordinators: coordinators}
+	coordinators.Go(func(ctx context.Context) {
 		var err error
-		c.holders, err = of.describe(ctx)
+		c.holders, err = coordinators.describe(ctx)
 		if err != nil && ctx.Err() == nil {
-			of.Log.Info("the cluster did not describe its transactional ids, "+
+			coordinators.Log.Info("the cluster did not describe its transactional ids, "+
 				"so a transactional producer that returns to a cluster may need a restart", "err", err)
 		}
 		c.done.Store(true)
@@ -74,6 +76,6 @@ func TakeCensus(of Coordinators) *Census {
 	return c
 }
 
-func (c *Census) pending() bool { return c != nil && !c.done.Load() }
+func (c *TxnIDSnapshot) pending() bool { return c != nil && !c.done.Load() }
 
-func (c *Census) known() bool { return c != nil && c.holders != nil }
+func (c *TxnIDSnapshot) known() bool { return c != nil && c.holders != nil }

@@ -16,75 +16,79 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Transactions hands transactional ids over after a switch, so that each producer aborts once and goes on (W5). It
-// answers a producer that has moved until the producer has taken its id here. All else goes to the inner handler.
-type Transactions struct {
+// TxnAborter is the request handler that makes each transactional producer abort once after a switch, so that the producer gets a new
+// producer id and goes on (W5). It responds to a moved producer's requests until the producer has registered its transactional id on the
+// new cluster. It passes all other requests to the inner handler.
+type TxnAborter struct {
 	Handler
-	here, there *Census
-	since       time.Time
-	taken       sync.Map // the ids of either census that need no more help
+	thisCluster, otherCluster *TxnIDSnapshot
+	since                     time.Time
+	taken                     sync.Map // transactional ids whose requests now go straight to the inner handler
 }
 
-// NewTransactions wraps the handler of the cluster at which clients arrive. there is nil if the other one is lost.
-func NewTransactions(inner Handler, here, there *Census) *Transactions {
-	return &Transactions{Handler: inner, here: here, there: there, since: time.Now()}
+// NewTxnAborter wraps inner, the handler of the cluster to which the clients move. otherCluster is nil if the cluster that they leave is
+// lost.
+func NewTxnAborter(inner Handler, thisCluster, otherCluster *TxnIDSnapshot) *TxnAborter {
+	return &TxnAborter{Handler: inner, thisCluster: thisCluster, otherCluster: otherCluster, since: time.Now()}
 }
 
-const censusPoll = 5 * time.Millisecond
+const snapshotPoll = 5 * time.Millisecond
 
-func (t *Transactions) watches(hdr protocol.RequestHeader) bool {
+func (t *TxnAborter) isRecentTxnRequest(hdr protocol.RequestHeader) bool {
 	return transactional(hdr) && time.Since(t.since) < producers.Retention
 }
 
-// Intercepts adds the requests of transactions to the inner handler's.
-func (t *Transactions) Intercepts(hdr protocol.RequestHeader) bool {
-	return t.watches(hdr) || t.Handler.Intercepts(hdr)
+// Intercepts reports true for requests of transactions for a limited time after the switch, and for the requests that the inner handler
+// intercepts.
+func (t *TxnAborter) Intercepts(hdr protocol.RequestHeader) bool {
+	return t.isRecentTxnRequest(hdr) || t.Handler.Intercepts(hdr)
 }
 
-// NeedsHandler reports whether a frame needs Handle.
-func (t *Transactions) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
+// NeedsHandler reports whether a request must be passed to Handle.
+func (t *TxnAborter) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
 	return t.undecided(hdr, frame) || t.Handler.NeedsHandler(hdr, frame)
 }
 
-// undecided reports whether a request names a transactional id whose producer may have moved, and has yet to get a producer id here.
-// t.here and t.there list the coordinators' entries at the switch, on this cluster and on the one that the clients have left.
-func (t *Transactions) undecided(hdr protocol.RequestHeader, frame []byte) bool {
-	if !t.watches(hdr) {
+// undecided reports whether a request has a transactional id whose producer may have moved, and has not got a producer id from this cluster
+// yet.
+func (t *TxnAborter) undecided(hdr protocol.RequestHeader, frame []byte) bool {
+	if !t.isRecentTxnRequest(hdr) {
 		return false
 	}
 	id := transactionalID(hdr, frame[hdr.HeaderLen:])
-	if id == "" || t.here.pending() || t.there.pending() {
+	if id == "" || t.thisCluster.pending() || t.otherCluster.pending() {
 		return id != ""
 	}
 	_, taken := t.taken.Load(id)
 	o := t.handover(id)
 	switch {
 	case taken:
-		// A producer has taken the id here since the switch, or Lockstep may not describe it. The coordinator alone serves it now.
+		// A producer has taken the id on this cluster since the switch, or Lockstep may not describe the id. Its requests are left to the
+		// coordinator.
 		return false
-	case !t.here.known():
-		// This cluster has not described its ids, so there is nothing to judge a producer by.
+	case !t.thisCluster.known():
+		// This cluster has not described its transactional ids, so a moved producer can't be recognised.
 		return false
 	}
 	// If neither cluster knew the id at the switch, no producer is known to have moved with it.
 	return o.Here != nil || o.There != nil
 }
 
-func (t *Transactions) handover(id string) producers.Handover {
-	if !t.there.known() {
-		return producers.Handover{Here: t.here.holders[id], Blind: true}
+func (t *TxnAborter) handover(id string) producers.Handover {
+	if !t.otherCluster.known() {
+		return producers.Handover{Here: t.thisCluster.holders[id], Blind: true}
 	}
-	return producers.Handover{Here: t.here.holders[id], There: t.there.holders[id]}
+	return producers.Handover{Here: t.thisCluster.holders[id], There: t.otherCluster.holders[id]}
 }
 
 // Handle serves one request.
-func (t *Transactions) Handle(x virtual.Exchange) {
+func (t *TxnAborter) Handle(x virtual.Exchange) {
 	if !t.undecided(x.Header(), x.Frame()) {
 		t.Handler.Handle(x)
 		return
 	}
-	if t.here.pending() || t.there.pending() {
-		x.After(censusPoll, func() { t.Handle(x) })
+	if t.thisCluster.pending() || t.otherCluster.pending() {
+		x.After(snapshotPoll, func() { t.Handle(x) })
 		return
 	}
 	q, err := readRequest(x.Header(), x.Frame())
@@ -92,16 +96,16 @@ func (t *Transactions) Handle(x virtual.Exchange) {
 		x.Close(virtual.FaultBadFrame, err)
 		return
 	}
-	if q.ProducerID < 0 { // a new producer takes the id by itself
+	if q.ProducerID < 0 { // a new producer registers the transactional id itself
 		t.Handler.Handle(x)
 		return
 	}
 	t.authorise(x, q, func() { t.decide(x, q) })
 }
 
-// authorise calls allowed if the broker lets the client know about its transactional id. Otherwise the broker gets the
-// request, and refuses it.
-func (t *Transactions) authorise(x virtual.Exchange, q *request, allowed func()) {
+// authorise calls allowed if the client has the right to describe its transactional id. Otherwise the request goes on to the broker, which
+// refuses it.
+func (t *TxnAborter) authorise(x virtual.Exchange, q *txnRequest, allowed func()) {
 	find := &kmsg.FindCoordinatorRequest{Version: 1, CoordinatorKey: q.TransactionalID, CoordinatorType: 1}
 	virtual.SendRequest(x, find, func(r *kmsg.FindCoordinatorResponse) {
 		if r.ErrorCode == kerr.TransactionalIDAuthorizationFailed.Code {
@@ -112,32 +116,33 @@ func (t *Transactions) authorise(x virtual.Exchange, q *request, allowed func())
 	})
 }
 
-// decide asks the coordinator whether the id has been taken, which may have happened through another instance.
-func (t *Transactions) decide(x virtual.Exchange, q *request) {
+// decide serves a request whose producer may have moved. It first checks at the coordinator whether the transactional id has been taken
+// since the switch, which may have happened through another instance.
+func (t *TxnAborter) decide(x virtual.Exchange, q *txnRequest) {
 	id := q.TransactionalID
 	o := t.handover(id)
-	t.here.of.Go(func(ctx context.Context) {
-		now, err := t.here.of.describe(ctx, id)
+	t.thisCluster.coordinators.Go(func(ctx context.Context) {
+		now, err := t.thisCluster.coordinators.describe(ctx, id)
 		x.(virtual.Poster).Post(func() {
-			switch verdict := o.Judge(q.Txn); {
+			switch judgement := o.Judge(q.Txn); {
 			case errors.Is(err, kerr.TransactionalIDAuthorizationFailed), err == nil && o.Taken(now[id]):
 				t.taken.Store(id, true)
 				t.Handler.Handle(x)
-			case verdict == producers.Stays:
+			case judgement == producers.Stays:
 				t.Handler.Handle(x)
-			case err != nil: // the client tries again
+			case err != nil: // the client retries after the connection closes
 				x.Close(virtual.FaultBrokerEOF, fmt.Errorf("describe transactional id %q: %w", id, err))
-			case verdict == producers.Zombie:
-				q.answer(x, kerr.InvalidProducerEpoch.Code)
+			case judgement == producers.Zombie:
+				q.respond(x, kerr.InvalidProducerEpoch.Code)
 			default:
-				t.move(x, q, o)
+				t.serveMoved(x, q, o)
 			}
 		})
 	})
 }
 
-// move answers a producer that has no id of this cluster yet.
-func (t *Transactions) move(x virtual.Exchange, q *request, o producers.Handover) {
+// serveMoved responds to a moved producer that has no producer id from this cluster yet.
+func (t *TxnAborter) serveMoved(x virtual.Exchange, q *txnRequest, o producers.Handover) {
 	switch r := q.decoded.(type) {
 	case *kmsg.InitProducerIDRequest:
 		fresh := *r
@@ -146,24 +151,25 @@ func (t *Transactions) move(x virtual.Exchange, q *request, o producers.Handover
 		virtual.SendRequest(x, &fresh, func(a *kmsg.InitProducerIDResponse) { virtual.ReplyWithUnusedID(x, r, a) })
 		return
 	case *kmsg.EndTxnRequest:
-		t.end(x, q, r, o)
+		t.endMovedTxn(x, q, r, o)
 		return
 	case *kmsg.TxnOffsetCommitRequest:
-		// No error in this answer makes a client without KIP-890 ask for a new id, so it would abort twice. The offsets
-		// count only with the commit, and end refuses that.
-		if r.Version < ownEpochs && o.Uncommitted(q.Txn) && !moved.ReplacesProducer(x.Header()) {
-			q.answer(x, 0)
+		// Respond with success. Without KIP-890, no error in this response makes a client request a new producer id, so an error would make
+		// the client abort twice. The offsets take effect only with the commit, which endMovedTxn refuses.
+		if r.Version < epochPerTxnVersion && o.Uncommitted(q.Txn) && !moved.ReplacesProducer(x.Header()) {
+			q.respond(x, 0)
 			return
 		}
 	}
-	q.answer(x, kerr.InvalidProducerIDMapping.Code)
+	q.respond(x, kerr.InvalidProducerIDMapping.Code)
 }
 
-// end ends a transaction that began on the other cluster.
-func (t *Transactions) end(x virtual.Exchange, q *request, r *kmsg.EndTxnRequest, o producers.Handover) {
+// endMovedTxn handles the EndTxn request of a transaction that began on the other cluster.
+func (t *TxnAborter) endMovedTxn(x virtual.Exchange, q *txnRequest, r *kmsg.EndTxnRequest, o producers.Handover) {
 	switch {
 	case r.Commit && !o.Uncommitted(q.Txn):
-		// Only the mirror knows whether the records are here. Its handler looks if the coordinator disowns the producer.
+		// Only the mirror knows whether the transaction's records have reached this cluster. The inner handler checks that when the
+		// coordinator rejects the producer id, so replace the id with one that the coordinator will reject.
 		r.ProducerID = producers.Disowned(r.ProducerID)
 		body := x.Frame()[x.Header().HeaderLen:]
 		changed := r.AppendTo(nil)
@@ -174,11 +180,11 @@ func (t *Transactions) end(x virtual.Exchange, q *request, r *kmsg.EndTxnRequest
 		copy(body, changed)
 		t.Handler.Handle(x)
 	case moved.ReplacesProducer(x.Header()):
-		q.answer(x, kerr.InvalidProducerIDMapping.Code)
+		q.respond(x, kerr.InvalidProducerIDMapping.Code)
 	case r.Commit:
-		q.answer(x, kerr.UnknownProducerID.Code)
+		q.respond(x, kerr.UnknownProducerID.Code)
 	case !q.OwnEpoch:
-		q.answer(x, 0) // such a client asks for its next id by itself
+		q.respond(x, 0) // without KIP-890, a client requests its next producer id itself
 	default:
 		virtual.AbortWithNewID(x, r, o.TimeoutMillis(), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 			next.ProducerID = -1

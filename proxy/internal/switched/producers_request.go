@@ -10,10 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// ownEpochs is the first version of EndTxn and TxnOffsetCommit that gives each transaction an epoch (KIP-890).
-const ownEpochs = 5
+// epochPerTxnVersion is the first version of EndTxn and TxnOffsetCommit that gives each transaction its own producer epoch (KIP-890).
+const epochPerTxnVersion = 5
 
-// maxDecoded bounds the requests other than Produce that are decoded, because they grow by that.
+// maxDecoded limits the size of the requests other than Produce that are decoded, because a decoded request takes more memory than its
+// bytes.
 const maxDecoded = 4 << 20
 
 // transactional reports whether a request begins with a producer's transactional id.
@@ -29,7 +30,7 @@ func transactional(hdr protocol.RequestHeader) bool {
 	return false
 }
 
-// transactionalID returns that id, or "" if it is null.
+// transactionalID returns the transactional id at the start of a request's body, or "" if the id is null.
 func transactionalID(hdr protocol.RequestHeader, body []byte) string {
 	return readID(hdr, &kbin.Reader{Src: body})
 }
@@ -41,16 +42,17 @@ func readID(hdr protocol.RequestHeader, r *kbin.Reader) string {
 	return string(r.Span(max(int(r.Int16()), 0)))
 }
 
-// request is a decoded request of a transactional producer.
-type request struct {
+// txnRequest is a decoded request of a transactional producer, with its transactional id, producer id and epoch. After a switch, the proxy
+// uses it to rewrite the request or to respond to it.
+type txnRequest struct {
 	producers.Txn
 	decoded kmsg.Request // nil for Produce
 	produce protocol.ProduceRequest
 }
 
-func readRequest(hdr protocol.RequestHeader, frame []byte) (*request, error) {
+func readRequest(hdr protocol.RequestHeader, frame []byte) (*txnRequest, error) {
 	body := frame[hdr.HeaderLen:]
-	q := &request{Txn: producers.Txn{TransactionalID: transactionalID(hdr, body), ProducerID: -1}}
+	q := &txnRequest{Txn: producers.Txn{TransactionalID: transactionalID(hdr, body), ProducerID: -1}}
 	if hdr.Key == protocol.KeyProduce {
 		return q, q.readProduce(hdr.Version, body)
 	}
@@ -77,13 +79,13 @@ func readRequest(hdr protocol.RequestHeader, frame []byte) (*request, error) {
 	case *kmsg.EndTxnRequest:
 		q.ProducerID = r.ProducerID
 		q.Epoch = r.ProducerEpoch
-		q.OwnEpoch = r.Version >= ownEpochs
+		q.OwnEpoch = r.Version >= epochPerTxnVersion
 	}
 	return q, nil
 }
 
-func (q *request) readProduce(version int16, body []byte) error {
-	if err := q.produce.Decode(version, body); err != nil || q.produce.Acks == 0 { // transactions need answers
+func (q *txnRequest) readProduce(version int16, body []byte) error {
+	if err := q.produce.Decode(version, body); err != nil || q.produce.Acks == 0 { // a transactional producer never uses acks=0
 		return err
 	}
 	for _, t := range q.produce.Topics {
@@ -98,10 +100,10 @@ func (q *request) readProduce(version int16, body []byte) error {
 	return nil
 }
 
-// answer gives the whole request one error code. INVALID_PRODUCER_ID_MAPPING becomes the error that makes this client
-// abort, as it does when a broker gives it.
-func (q *request) answer(x virtual.Exchange, code int16) {
-	body := q.answerBody(code)
+// respond sends the client a response with one error code for the whole request. INVALID_PRODUCER_ID_MAPPING is replaced with the error
+// that makes this client abort, just as in a broker's response.
+func (q *txnRequest) respond(x virtual.Exchange, code int16) {
+	body := q.responseBody(code)
 	if edit := moved.TransactionErrors(x.Header()); edit != nil {
 		var err error
 		body, err = edit(body)
@@ -113,7 +115,7 @@ func (q *request) answer(x virtual.Exchange, code int16) {
 	x.Reply([][]byte{body})
 }
 
-func (q *request) answerBody(code int16) []byte {
+func (q *txnRequest) responseBody(code int16) []byte {
 	switch r := q.decoded.(type) {
 	case *kmsg.InitProducerIDRequest:
 		return (&kmsg.InitProducerIDResponse{Version: r.Version, ErrorCode: code, ProducerID: -1, ProducerEpoch: -1}).AppendTo(nil)

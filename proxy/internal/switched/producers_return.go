@@ -14,19 +14,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// returning is the batch of an idempotent producer that is back on the source.
-type returning struct {
+// returnedBatch is a batch in a Produce request of an idempotent producer that has moved back to the source. It holds the new producer id
+// that the proxy gives the batch.
+type returnedBatch struct {
 	who   producers.Arrival
 	part  *protocol.ProducePartition
 	batch protocol.Batch
 }
 
-func placeOf(topic string, id [16]byte, partition int32) producers.Arrival {
+func partitionKey(topic string, id [16]byte, partition int32) producers.Arrival {
 	return producers.Arrival{Topic: cmp.Or(topic, string(id[:])), Partition: partition}
 }
 
-func (r *Return) batches(q *protocol.ProduceRequest) iter.Seq[returning] {
-	return func(yield func(returning) bool) {
+func (r *ReturnHandler) batches(q *protocol.ProduceRequest) iter.Seq[returnedBatch] {
+	return func(yield func(returnedBatch) bool) {
 		for _, t := range q.Topics {
 			for i := range t.Partitions {
 				p := &t.Partitions[i]
@@ -34,9 +35,9 @@ func (r *Return) batches(q *protocol.ProduceRequest) iter.Seq[returning] {
 				if err != nil || b.ProducerID() < 0 || b.IsTransactional() {
 					continue
 				}
-				who := placeOf(t.Name, t.ID, p.Partition)
-				who.ID = producers.Returning(b.ProducerID(), r.raise)
-				if !yield(returning{who, p, b}) {
+				who := partitionKey(t.Name, t.ID, p.Partition)
+				who.ID = producers.Returning(b.ProducerID(), r.epochShift)
+				if !yield(returnedBatch{who, p, b}) {
 					return
 				}
 			}
@@ -44,9 +45,10 @@ func (r *Return) batches(q *protocol.ProduceRequest) iter.Seq[returning] {
 	}
 }
 
-// renumber gives idempotent producers an id for this stay. The broker remembers their sequences from before they left,
-// and would refuse the later ones with which they return.
-func (r *Return) renumber(version int16, body []byte) {
+// replaceProducerIDs gives the batches of idempotent producers a new producer id, which is specific to this return to the source. The
+// broker remembers each producer's sequence numbers from before the producer left, and would refuse the higher numbers with which it
+// returns.
+func (r *ReturnHandler) replaceProducerIDs(version int16, body []byte) {
 	var q protocol.ProduceRequest
 	if q.Decode(version, body) == nil {
 		for b := range r.batches(&q) {
@@ -55,10 +57,10 @@ func (r *Return) renumber(version int16, body []byte) {
 	}
 }
 
-// arriving returns a Produce request if the broker may not know one of its producers under the new id yet. It then
-// can't notice that one batch has overtaken another (W17).
-func (r *Return) arriving(hdr protocol.RequestHeader, frame []byte) *protocol.ProduceRequest {
-	if hdr.Key != protocol.KeyProduce || r.raise == 0 || !r.StoppedWithin(producers.Retention) {
+// needsOrdering returns the decoded Produce request if the broker may not have seen one of its producers under the new producer id yet.
+// Otherwise it returns nil. For such a producer, the broker can't notice that one batch has overtaken another (W17).
+func (r *ReturnHandler) needsOrdering(hdr protocol.RequestHeader, frame []byte) *protocol.ProduceRequest {
+	if hdr.Key != protocol.KeyProduce || r.epochShift == 0 || !r.StoppedWithin(producers.Retention) {
 		return nil
 	}
 	q := &protocol.ProduceRequest{}
@@ -72,19 +74,19 @@ func (r *Return) arriving(hdr protocol.RequestHeader, frame []byte) *protocol.Pr
 	return nil
 }
 
-// NeedsHandler is true only for a producer's first batches. All other changes are made in passing.
-func (r *Return) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
-	return r.arriving(hdr, frame) != nil
+// NeedsHandler reports true only for a producer's first batches after its return. All other requests are edited while they are forwarded.
+func (r *ReturnHandler) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
+	return r.needsOrdering(hdr, frame) != nil
 }
 
-// Handle keeps a producer's first batches in order, and passes all else on.
-func (r *Return) Handle(x virtual.Exchange) {
-	q := r.arriving(x.Header(), x.Frame())
+// Handle keeps a producer's first batches in order, and forwards all other requests.
+func (r *ReturnHandler) Handle(x virtual.Exchange) {
+	q := r.needsOrdering(x.Header(), x.Frame())
 	if q == nil {
 		x.Forward()
 		return
 	}
-	sent := map[producers.Arrival]producers.Arrival{} // by placeOf
+	sent := map[producers.Arrival]producers.Arrival{} // the producer of each forwarded batch, by partitionKey
 	for b := range r.batches(q) {
 		b.batch.SetProducerID(b.who.ID)
 		if r.order.Admits(b.who, b.batch, false, time.Now()) {
@@ -101,7 +103,7 @@ func (r *Return) Handle(x virtual.Exchange) {
 	q.EncodeAllowed(&parts)
 	x.SendFrame(protocol.KeyProduce, q.Version, parts.Bufs(), func(body []byte, err error) {
 		if err == nil {
-			body, err = r.answer(q, sent, body)
+			body, err = r.completeResponse(q, sent, body)
 		}
 		if to, ok := x.(virtual.Addresser); ok && err == nil {
 			body, err = protocol.RewriteAddresses(protocol.KeyProduce, q.Version, body, to.Advertise)
@@ -114,15 +116,15 @@ func (r *Return) Handle(x virtual.Exchange) {
 	})
 }
 
-// answer notes what the broker has written, and adds the refusals to its answer.
-func (r *Return) answer(q *protocol.ProduceRequest, sent map[producers.Arrival]producers.Arrival, body []byte) ([]byte, error) {
+// completeResponse remembers which producers' batches the broker has written, and adds the refused partitions to the broker's response.
+func (r *ReturnHandler) completeResponse(q *protocol.ProduceRequest, sent map[producers.Arrival]producers.Arrival, body []byte) ([]byte, error) {
 	a := kmsg.NewPtrProduceResponse()
 	if err := protocol.DecodeBody(q.Version, body, a); err != nil {
 		return nil, err
 	}
 	for _, t := range a.Topics {
 		for _, p := range t.Partitions {
-			if who, ok := sent[placeOf(t.Topic, t.TopicID, p.Partition)]; ok && p.ErrorCode == 0 {
+			if who, ok := sent[partitionKey(t.Topic, t.TopicID, p.Partition)]; ok && p.ErrorCode == 0 {
 				r.order.Written(who)
 			}
 		}

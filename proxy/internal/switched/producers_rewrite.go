@@ -13,13 +13,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-func (q *request) identity() txnnote.Identity {
+func (q *txnRequest) identity() txnnote.Identity {
 	return txnnote.Identity{ID: q.ProducerID, Epoch: q.Epoch}
 }
 
-// become puts another identity into the request in place, and lowers its sequences. If it can't, it closes the connection
-// and returns false.
-func (q *request) become(x virtual.Exchange, to txnnote.Identity, lower func(topic string, id [16]byte, partition int32) int32) bool {
+// rewriteIdentity replaces the producer id and epoch of the request in place. If lower is not nil, it also lowers each batch's sequence
+// numbers by the result of lower. If the request can't be rewritten, it closes the connection and returns false.
+func (q *txnRequest) rewriteIdentity(x virtual.Exchange, to txnnote.Identity, lower func(topic string, id [16]byte, partition int32) int32) bool {
 	from := q.identity()
 	q.ProducerID = to.ID
 	q.Epoch = to.Epoch
@@ -65,14 +65,16 @@ func (q *request) become(x virtual.Exchange, to txnnote.Identity, lower func(top
 	return true
 }
 
-// These are places in a batch's header. The producer's id, epoch and first sequence lie between the last two.
+// These are byte offsets in a batch's header. The producer id, the producer epoch and the base sequence lie between atProducer and
+// afterProducer.
 const (
 	atCRC         = 17
 	atProducer    = 43
 	afterProducer = 57
 )
 
-// setProducer leaves a wrong CRC as wrong as it was.
+// setProducer writes a producer id, epoch and base sequence into a batch, and updates the CRC incrementally. A CRC that was wrong stays
+// wrong.
 func setProducer(b protocol.Batch, who txnnote.Identity, first int32) {
 	fields := b[atProducer:afterProducer]
 	table := crc32.MakeTable(crc32.Castagnoli)

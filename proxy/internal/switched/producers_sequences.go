@@ -15,11 +15,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A broker expects the sequence 0 from a producer's new epoch. Nobody knows how far a producer has counted whose cluster
-// is lost, or whose batches have failed. So its first batch to each partition tells, and that goes into the ledger before
-// the broker gets the batch.
+// A broker expects a producer's new epoch to begin with sequence number 0, so the proxy lowers an adopted producer's sequence numbers. The
+// amount is unknown if the producer's old cluster is lost, or if its batches have failed. The proxy then takes the amount from the
+// producer's first batch to each partition, and stores it in the ledger before the broker gets the batch.
 
-func (c *Carried) topicOf(name string, id [16]byte) string {
+func (c *ProducerAdopter) topicOf(name string, id [16]byte) string {
 	if name != "" {
 		return name
 	}
@@ -28,9 +28,10 @@ func (c *Carried) topicOf(name string, id [16]byte) string {
 	return cmp.Or(own, alias)
 }
 
-// lowering returns by how much a producer's sequences are lowered in a partition. known is false if that has yet to be
-// learned. Even a topic that this ledger lacks may have been written to on the other cluster, which it never followed.
-func (c *Carried) lowering(book txnnote.Book, id string, p txnnote.Passage, topic string, partition int32) (by int32, known bool) {
+// sequenceShift returns by how much a producer's sequence numbers are lowered in a partition. known is false if the amount must still be
+// learnt from the producer's first batch. That applies even to a topic that is not in this ledger, because the producer may have written to
+// it on the other cluster without the topic being mirrored.
+func (c *ProducerAdopter) sequenceShift(book txnnote.Book, id string, p txnnote.Passage, topic string, partition int32) (by int32, known bool) {
 	by, known = p.Next[topic][partition]
 	if known || !p.Partial || topic == "" {
 		return by, true
@@ -38,8 +39,9 @@ func (c *Carried) lowering(book txnnote.Book, id string, p txnnote.Passage, topi
 	return book.First(c.stay, id, topic, partition)
 }
 
-// firstBatches returns the sequences of a Produce in the partitions whose lowering is not known.
-func (c *Carried) firstBatches(book txnnote.Book, q *request, p txnnote.Passage) txnnote.Sequences {
+// firstSequences returns the base sequences of a Produce request's batches, for the partitions in which the sequence shift is not known
+// yet.
+func (c *ProducerAdopter) firstSequences(book txnnote.Book, q *txnRequest, p txnnote.Passage) txnnote.Sequences {
 	if !p.Partial {
 		return nil
 	}
@@ -47,7 +49,7 @@ func (c *Carried) firstBatches(book txnnote.Book, q *request, p txnnote.Passage)
 	for _, t := range q.produce.Topics {
 		topic := c.topicOf(t.Name, t.ID)
 		for _, part := range t.Partitions {
-			_, known := c.lowering(book, q.TransactionalID, p, topic, part.Partition)
+			_, known := c.sequenceShift(book, q.TransactionalID, p, topic, part.Partition)
 			if b, _, err := protocol.NextBatch(part.Records); err == nil && !known {
 				first.Add(topic, part.Partition, b.BaseSequence())
 			}
@@ -56,38 +58,40 @@ func (c *Carried) firstBatches(book txnnote.Book, q *request, p txnnote.Passage)
 	return first
 }
 
-// learn stores the first sequences of a Produce, and then serves it.
-func (c *Carried) learn(x virtual.Exchange, q *request, p txnnote.Passage) {
+// storeFirstSequences stores the base sequences of a producer's first batches in the ledger, and then serves the Produce request.
+func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest, p txnnote.Passage) {
 	id := q.TransactionalID
 	began := time.Now()
-	x.After(arrivalLimit, func() {
+	x.After(adoptionTimeout, func() {
 		x.Close(virtual.FaultViewStale, fmt.Errorf("the sequences of transactional id %q could not be stored in time", id))
 	})
 	var poll func()
 	poll = func() {
-		// Another instance may have had an earlier batch. The broker would take this one for its duplicate.
+		// Read the ledger to its end, because another instance may have stored the sequence number of an earlier batch. If both batches
+		// were lowered to 0, the broker would mistake this one for a duplicate.
 		now, read := c.book.View.SyncedSince(began)
 		if !read {
-			x.After(arrivalPoll, poll)
+			x.After(adoptionPoll, poll)
 			return
 		}
 		if _, busy := c.storing.LoadOrStore(id, true); busy {
-			x.After(arrivalPoll, poll)
+			x.After(adoptionPoll, poll)
 			return
 		}
-		first := c.firstBatches(c.book.In(now), q, p)
-		c.here.of.Go(func(ctx context.Context) {
+		first := c.firstSequences(c.book.In(now), q, p)
+		c.thisCluster.coordinators.Go(func(ctx context.Context) {
 			defer c.storing.Delete(id)
 			if c.persist(ctx, id, func() error { return c.book.PutFirst(ctx, c.stay, id, first) }) {
 				x.(virtual.Poster).Post(func() { c.serve(x, q) })
 			}
 		})
 	}
-	// No producer has this id, so the broker only says whether the client may write as that transactional id.
+	// Check that the client may write with this transactional id. No producer has the probe's producer id, so the probe has no other
+	// effect.
 	probe := &kmsg.EndTxnRequest{Version: 1, TransactionalID: id, ProducerID: math.MaxInt64}
 	virtual.SendRequest(x, probe, func(r *kmsg.EndTxnResponse) {
 		if r.ErrorCode == kerr.TransactionalIDAuthorizationFailed.Code {
-			q.answer(x, r.ErrorCode)
+			q.respond(x, r.ErrorCode)
 			return
 		}
 		poll()

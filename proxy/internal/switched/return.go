@@ -14,7 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Handler is what the proxy's sessions call. [virtual.Handlers] documents the methods.
+// Handler inspects, rewrites or serves Kafka requests and responses for the cluster that a client's connection leads to. The proxy calls it
+// for each connection's requests. [virtual.Handlers] documents the methods.
 type Handler interface {
 	Intercepts(hdr protocol.RequestHeader) bool
 	NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool
@@ -24,99 +25,106 @@ type Handler interface {
 	TopicsVersion() uint64
 }
 
-// Return shows the source to clients that have been on the destination.
+// ReturnHandler is the request handler for clients that have moved back to the source after using the destination.
 //
-// They have seen higher leader epochs there, and ignore metadata with lower ones (W11). So Return raises each
-// partition's current epoch in answers, and lowers it in requests. The epochs of records stay as they are. To a client,
-// that looks like a series of elections during which nothing was written.
-type Return struct {
-	order   producers.Order
-	raise   int32
-	members moved.Members
-	ends    returnnote.Ends
-	at      time.Time // when the clients came back; zero if that was before this process began
+// These clients have seen higher leader epochs on the destination, and ignore metadata with lower epochs (W11). So the handler raises each
+// partition's current leader epoch in responses, and lowers it in requests. The epochs of records are not changed. To a client, this looks
+// like a series of elections during which nothing was written.
+type ReturnHandler struct {
+	order      producers.Order
+	epochShift int32
+	members    moved.Members
+	ends       returnnote.Ends
+	returnedAt time.Time // when the clients came back; zero if that was before this process began
 }
 
-var _ Handler = (*Return)(nil)
+var _ Handler = (*ReturnHandler)(nil)
 
-// NewReturn returns the handler for one stay on the source. now says that the clients are just coming back.
-func NewReturn(raise int32, now bool, members moved.Members) *Return {
-	r := &Return{raise: raise, members: members}
-	if now {
-		r.at = time.Now()
+// NewReturnHandler returns the handler for one period that the clients spend on the source. epochShift is added to the source's leader
+// epochs. justReturned says that the clients are coming back right now.
+func NewReturnHandler(epochShift int32, justReturned bool, members moved.Members) *ReturnHandler {
+	r := &ReturnHandler{epochShift: epochShift, members: members}
+	if justReturned {
+		r.returnedAt = time.Now()
 	}
 	return r
 }
 
-// StoppedWithin implements [moved.Stops].
-func (r *Return) StoppedWithin(d time.Duration) bool { return time.Since(r.at) < d }
+// ClientsMovedWithin reports whether the clients came back to the source less than d ago.
+func (r *ReturnHandler) StoppedWithin(d time.Duration) bool { return time.Since(r.returnedAt) < d }
 
-// Intercepts chooses the requests that Outgoing changes.
-func (r *Return) Intercepts(hdr protocol.RequestHeader) bool {
-	if r.raise > 0 && (hdr.Key == protocol.KeyProduce || protocol.HasRequestEpochs(hdr.Key, hdr.Version)) {
-		// Clients see leader epochs that are higher by raise. The broker would refuse those as unknown, so they must be lowered again
-		// (W11). An idempotent producer needs a new producer id, because the broker still expects the sequence numbers from before it
-		// left.
+// Intercepts reports whether EditRequest must be called for a request.
+func (r *ReturnHandler) Intercepts(hdr protocol.RequestHeader) bool {
+	if r.epochShift > 0 && (hdr.Key == protocol.KeyProduce || protocol.HasRequestEpochs(hdr.Key, hdr.Version)) {
+		// Clients see leader epochs that are higher by epochShift. The broker would refuse these epochs as unknown, so they must be lowered
+		// again (W11). An idempotent producer needs a new producer id, because the broker still expects the sequence numbers from before
+		// the producer left.
 		return true
 	}
-	// A coordinator that doesn't know a client which has moved may give a fatal error. Outgoing replaces it with a recoverable one.
+	// A coordinator may return a fatal error to a moved client that it doesn't know. The error must be replaced with a recoverable one.
 	return moved.Concerns(r, hdr.Key, hdr.Version)
 }
 
-// TopicsVersion never changes, because the source has no mirror topics of this Lockstep.
-func (*Return) TopicsVersion() uint64 { return 0 }
+// TopicsVersion always returns 0, because this Lockstep mirrors no topics into the source.
+func (*ReturnHandler) TopicsVersion() uint64 { return 0 }
 
-// fetchNamesLeader is the first version of Fetch whose answer can name the current leader.
-const fetchNamesLeader = 12
+// fetchLeaderVersion is the first version of Fetch whose response can contain the current leader.
+const fetchLeaderVersion = 12
 
-// EditRequest changes a client's request in place. One that can't be read is left for the broker to refuse.
-func (r *Return) EditRequest(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
-	if asked {
+// EditRequest rewrites a client's request in place, and returns the edit for its response, if any. A request that can't be parsed is left
+// for the broker to refuse.
+func (r *ReturnHandler) EditRequest(hdr protocol.RequestHeader, fromHandler bool, body ...[]byte) moved.Edit {
+	if fromHandler {
 		return nil
 	}
-	if r.raise > 0 {
+	if r.epochShift > 0 {
 		lost := r.lostPositions(hdr, body[0])
-		lower := r.lower
+		lower := r.lowerEpochs
 		if hdr.Key == protocol.KeyFetch && len(r.ends) > 0 {
 			lower = r.lowerOrRefuse
 		}
 		_ = protocol.AdjustRequestEpochs(hdr.Key, hdr.Version, body[0], lower)
 		switch version := hdr.Version; {
 		case len(lost) > 0:
-			return func(answer []byte) ([]byte, error) { return endAt(lost, version, answer) }
+			return func(resp []byte) ([]byte, error) { return capEndOffsets(lost, version, resp) }
 		case hdr.Key == protocol.KeyProduce:
-			r.renumber(version, body[0])
-		case hdr.Key == protocol.KeyFetch && (version >= fetchNamesLeader || len(r.ends) > 0):
-			return func(answer []byte) ([]byte, error) { return r.raiseFetch(version, answer) }
+			r.replaceProducerIDs(version, body[0])
+		case hdr.Key == protocol.KeyFetch && (version >= fetchLeaderVersion || len(r.ends) > 0):
+			return func(resp []byte) ([]byte, error) { return r.raiseFetch(version, resp) }
 		}
 	}
 	return moved.Errors(r, r.members, hdr, body[0])
 }
 
-// lower turns a request's epochs into the source's. A current epoch from before the return becomes 0, which the broker
-// fences unless it is right. A position may carry an epoch that only the destination had, such as one from its
-// ListOffsets. The source would call that unknown, and the client would reset, so it counts as the current one.
-func (r *Return) lower(current, position int32) (newCurrent, newPosition int32) {
+// lowerEpochs converts the two leader epochs of a request into the source's epochs. current is the partition's current epoch, and position
+// is the epoch of the consumer's position.
+//
+// A current epoch from before the return becomes 0, which the broker fences unless its epoch really is 0. position may be an epoch that
+// only the destination had, for example from a ListOffsets response. The source would treat that epoch as unknown, and the client would
+// reset its position. So position is capped at the current epoch.
+func (r *ReturnHandler) lowerEpochs(current, position int32) (newCurrent, newPosition int32) {
 	if current < 0 {
 		return current, position
 	}
-	current = max(current-r.raise, 0)
+	current = max(current-r.epochShift, 0)
 	return current, min(position, current)
 }
 
-func (r *Return) raised(epoch int32) int32 { return min(epoch, math.MaxInt32-r.raise) + r.raise }
+func (r *ReturnHandler) raiseEpoch(epoch int32) int32 {
+	return min(epoch, math.MaxInt32-r.epochShift) + r.epochShift
+}
 
-// RewriteResponse raises the current epochs in an answer.
-func (r *Return) RewriteResponse(key, version int16, body []byte) ([]byte, error) {
-	if r.raise == 0 {
+// RewriteResponse raises the current leader epochs in a response.
+func (r *ReturnHandler) RewriteResponse(key, version int16, body []byte) ([]byte, error) {
+	if r.epochShift == 0 {
 		return body, nil
 	}
 	return body, protocol.AdjustLeaderEpochs(key, version, body, func(_ string, _ [16]byte, _, epoch int32) int32 {
-		return r.raised(epoch)
+		return r.raiseEpoch(epoch)
 	})
 }
 
-func (r *Return) raiseFetch(version int16, body []byte) ([]byte, error) {
+func (r *ReturnHandler) raiseFetch(version int16, body []byte) ([]byte, error) {
 	var a protocol.FetchResponse
 	if err := a.Decode(version, body); err != nil {
 		return nil, err
@@ -126,10 +134,10 @@ func (r *Return) raiseFetch(version int16, body []byte) ([]byte, error) {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			if l := &p.CurrentLeader; l.Set && l.Epoch >= 0 {
-				l.Epoch = r.raised(l.Epoch)
+				l.Epoch = r.raiseEpoch(l.Epoch)
 				changed = true
 			}
-			if p.ErrorCode == kerr.UnknownLeaderEpoch.Code && len(r.ends) > 0 { // see lowerOrRefuse
+			if p.ErrorCode == kerr.UnknownLeaderEpoch.Code && len(r.ends) > 0 { // lowerOrRefuse has caused this error on purpose
 				p.ErrorCode = kerr.FencedLeaderEpoch.Code
 				changed = true
 			}

@@ -10,26 +10,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// This file takes consumers back that have read further on a lost cluster than this one had followed.
+// This file handles consumers that come back from a lost cluster, on which they have read records that were never copied to this cluster.
 
-// WithEnds lets r tell consumers where the logs ended that had not followed a lost cluster.
-func (r *Return) WithEnds(e returnnote.Ends) *Return {
+// WithEnds sets the offsets at which this cluster's logs ended when the clients came back, for the partitions that were not copied back
+// from a lost cluster. r reports these offsets to consumers that validate their positions.
+func (r *ReturnHandler) WithEnds(e returnnote.Ends) *ReturnHandler {
 	r.ends = e
 	return r
 }
 
-// lowerOrRefuse keeps a consumer from fetching before it has checked its position. A broker that has never had an election
-// fences no epoch, so it gets one that it doesn't know. Its refusal then becomes FENCED_LEADER_EPOCH.
-func (r *Return) lowerOrRefuse(current, position int32) (newCurrent, newPosition int32) {
-	if current >= 0 && current < r.raise {
+// lowerOrRefuse is like lowerEpochs, but makes a Fetch with an epoch from before the return fail, so that the consumer validates its
+// position first. Epoch 0 would not do, because a broker that has never had an election accepts it. So the broker gets an epoch that it
+// doesn't know, and raiseFetch turns the resulting error into FENCED_LEADER_EPOCH.
+func (r *ReturnHandler) lowerOrRefuse(current, position int32) (newCurrent, newPosition int32) {
+	if current >= 0 && current < r.epochShift {
 		return math.MaxInt32, position
 	}
-	return r.lower(current, position)
+	return r.lowerEpochs(current, position)
 }
 
-// lostPositions finds the partitions of an OffsetForLeaderEpoch whose epoch only a lost cluster had, and returns where the
-// clients have left them. The broker would answer with its present end, and a consumer would skip what was written since.
-func (r *Return) lostPositions(hdr protocol.RequestHeader, body []byte) map[partkey.Key]int64 {
+// lostPositions finds the partitions of an OffsetForLeaderEpoch request whose epoch only a lost cluster had. For each, it returns the log's
+// end offset at the time when the clients came back. The broker would return its present end offset, and the consumer would skip the
+// records that were written since.
+func (r *ReturnHandler) lostPositions(hdr protocol.RequestHeader, body []byte) map[partkey.Key]int64 {
 	if hdr.Key != protocol.KeyOffsetForLeaderEpoch || len(r.ends) == 0 {
 		return nil
 	}
@@ -40,7 +43,7 @@ func (r *Return) lostPositions(hdr protocol.RequestHeader, body []byte) map[part
 	lost := map[partkey.Key]int64{}
 	for _, t := range q.Topics {
 		for _, p := range t.Partitions {
-			if end, ok := r.ends.Of(t.Topic, p.Partition); ok && r.onlyLost(p.CurrentLeaderEpoch, p.LeaderEpoch) {
+			if end, ok := r.ends.Of(t.Topic, p.Partition); ok && r.isLostClusterEpoch(p.CurrentLeaderEpoch, p.LeaderEpoch) {
 				lost[partkey.Of(t.Topic, p.Partition)] = end
 			}
 		}
@@ -48,12 +51,13 @@ func (r *Return) lostPositions(hdr protocol.RequestHeader, body []byte) map[part
 	return lost
 }
 
-// onlyLost reports whether a position's epoch lies between the source's own and the raised ones.
-func (r *Return) onlyLost(current, position int32) bool {
-	return current >= r.raise && current-r.raise < position && position < r.raise
+// isLostClusterEpoch reports whether the leader epoch of a consumer's position is above the source's real epoch and below the raised
+// epochs. Only the lost cluster can have had such an epoch.
+func (r *ReturnHandler) isLostClusterEpoch(current, position int32) bool {
+	return current >= r.epochShift && current-r.epochShift < position && position < r.epochShift
 }
 
-func endAt(ends map[partkey.Key]int64, version int16, body []byte) ([]byte, error) {
+func capEndOffsets(ends map[partkey.Key]int64, version int16, body []byte) ([]byte, error) {
 	a := kmsg.NewPtrOffsetForLeaderEpochResponse()
 	if err := protocol.DecodeBody(version, body, a); err != nil {
 		return nil, err

@@ -22,7 +22,7 @@ func TestDontWait(t *testing.T) {
 		q := proxytest.FetchOne(v, "t", [16]byte{1}, 5, 100)
 		q.MaxWaitMillis = 500
 		frame := frameOf(q)
-		require.True(t, DontWait(frame))
+		require.True(t, ClearMaxWait(frame))
 		q.MaxWaitMillis = 0
 		require.Equal(t, frameOf(q), frame, "v%d", v)
 	}
@@ -34,7 +34,7 @@ func TestNewLeaderInAFetchIsRaisedW11(t *testing.T) {
 	p.CurrentLeader.LeaderEpoch = 5
 	p.RecordBatches = proxytest.Dense(t, 0, 3, 1)
 	a := &kmsg.FetchResponse{Version: 16, Topics: []kmsg.FetchResponseTopic{{Partitions: []kmsg.FetchResponseTopicPartition{p}}}}
-	edit := NewReturn(1000, false, nil).EditRequest(protocol.RequestHeader{Key: protocol.KeyFetch, Version: 16}, false, nil)
+	edit := NewReturnHandler(1000, false, nil).EditRequest(protocol.RequestHeader{Key: protocol.KeyFetch, Version: 16}, false, nil)
 	got, err := edit(a.AppendTo(nil))
 	require.NoError(t, err)
 	a.Topics[0].Partitions[0].CurrentLeader.LeaderEpoch = 1005
@@ -58,26 +58,26 @@ func FuzzRequests(f *testing.F) {
 		f.Add(frameOf(q))
 	}
 	f.Fuzz(func(t *testing.T, frame []byte) {
-		DontWait(bytes.Clone(frame))
+		ClearMaxWait(bytes.Clone(frame))
 		hdr, err := protocol.ParseRequestHeader(frame)
 		if err != nil {
 			return
 		}
-		NewReturn(5, true, nil).EditRequest(hdr, false, bytes.Clone(frame[hdr.HeaderLen:]))
+		NewReturnHandler(5, true, nil).EditRequest(hdr, false, bytes.Clone(frame[hdr.HeaderLen:]))
 		if !transactional(hdr) {
 			return
 		}
 		if q, err := readRequest(hdr, frame); err == nil {
-			require.NoError(t, protocol.DecodeBody(hdr.Version, q.answerBody(49), kmsg.ResponseForKey(hdr.Key)))
+			require.NoError(t, protocol.DecodeBody(hdr.Version, q.responseBody(49), kmsg.ResponseForKey(hdr.Key)))
 		}
 	})
 }
 
 func TestAnAdoptionWithTheClientsOwnIdentityIsNoStartHere(t *testing.T) {
 	client := txnnote.Identity{ID: 103}
-	require.True(t, startedHere(client, &producers.Holder{ProducerID: 103, TimeoutMillis: unknownTimeoutMillis}))
-	require.False(t, startedHere(client, &producers.Holder{ProducerID: 103, TimeoutMillis: signed(unknownTimeoutMillis)}))
-	require.False(t, startedHere(client, &producers.Holder{ProducerID: 104, TimeoutMillis: unknownTimeoutMillis}))
+	require.True(t, startedOnThisCluster(client, &producers.Holder{ProducerID: 103, TimeoutMillis: unknownTimeoutMillis}))
+	require.False(t, startedOnThisCluster(client, &producers.Holder{ProducerID: 103, TimeoutMillis: taggedTimeout(unknownTimeoutMillis)}))
+	require.False(t, startedOnThisCluster(client, &producers.Holder{ProducerID: 104, TimeoutMillis: unknownTimeoutMillis}))
 }
 
 func TestSessionless(t *testing.T) {

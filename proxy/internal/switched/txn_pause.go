@@ -15,26 +15,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// addsItsPartitions is the first version of Produce that needs no AddPartitionsToTxn before it (KIP-890).
-const addsItsPartitions = 12
+// implicitAddVersion is the first version of Produce that needs no AddPartitionsToTxn before it (KIP-890).
+const implicitAddVersion = 12
 
-// MayBegin reports whether a request of this API can be the first of a transaction. InitProducerId can't. It must not
-// wait either, because Flink calls it between the flush of one transaction and the commit.
-func MayBegin(key, version int16) bool {
+// MayBeginTxn reports whether a request of this API can be the first request of a transaction. It returns false for InitProducerId. That
+// request must not be delayed either, because Flink sends it between the flush of a transaction and the commit.
+func MayBeginTxn(key, version int16) bool {
 	switch key {
 	case protocol.KeyProduce:
-		return version >= addsItsPartitions
+		return version >= implicitAddVersion
 	case protocol.KeyTxnOffsetCommit:
-		return version >= ownEpochs
+		return version >= epochPerTxnVersion
 	case protocol.KeyAddPartitionsToTxn:
 		return version < 4 // later versions are for brokers
 	}
 	return key == protocol.KeyAddOffsetsToTxn
 }
 
-// PeekID returns the transactional id at the start of a request for which MayBegin holds, or "" if it is null. ok is
-// false if start ends before the id does.
-func PeekID(start []byte) (id string, ok bool) {
+// PeekTxnID returns the transactional id at the start of a request for which MayBeginTxn is true, or "" if the id is null. ok is false if
+// start doesn't contain the whole id.
+func PeekTxnID(start []byte) (id string, ok bool) {
 	hdr, err := protocol.ParseRequestHeader(start)
 	if err != nil {
 		return "", false
@@ -44,26 +44,27 @@ func PeekID(start []byte) (id string, ok bool) {
 	return id, r.Ok()
 }
 
-// Hold tells which requests may pass while a front lets no transaction begin. It is safe for concurrent use.
-type Hold struct {
+// TxnPause decides which transactional requests may pass while a front makes new transactions wait before a switch. It lets through the
+// requests that open transactions need in order to end. It is safe for concurrent use.
+type TxnPause struct {
 	Coordinators
 
-	turn   turn.Turn
-	open   []string // the ids with an open transaction
-	listed time.Time
+	turn     turn.Turn
+	open     []string // transactional ids that have an open transaction
+	listedAt time.Time
 }
 
 const (
-	// listLife is how long all waiting requests share one list of the open transactions.
-	listLife = 100 * time.Millisecond
-	// commitSkew is how far apart the subtasks of a sink are taken to commit one checkpoint.
+	// openListTTL is how long the list of open transactions is cached. All waiting requests share the list.
+	openListTTL = 100 * time.Millisecond
+	// commitSkew is the longest time that is assumed to pass between the commits of a Flink sink's subtasks for one Flink checkpoint.
 	commitSkew = time.Second
 )
 
-// Await returns true when a request with this transactional id may pass, because its transaction is open, or an open one
-// can't end without it. Only the coordinators know that, as the producer's other connections may lead through other
-// instances. If they don't tell, the request may pass too. Await returns false when ctx ends.
-func (h *Hold) Await(ctx context.Context, id string) bool {
+// Await blocks until a request with this transactional id may pass, and then returns true. A request may pass if its transaction is open,
+// or if another open transaction can't end without it. Await queries the coordinators for this, because the producer's other connections
+// may go through other instances. If the query fails permanently, the request may pass too. Await returns false when ctx ends.
+func (h *TxnPause) Await(ctx context.Context, id string) bool {
 	// Each subtask of a Flink sink has its own transactions. They are committed only when all subtasks have written their records for a
 	// checkpoint, so one transaction may have to begin before another can end.
 	sink, isSink := producers.SinkOf(id)
@@ -80,17 +81,18 @@ func (h *Hold) Await(ctx context.Context, id string) bool {
 		refused, ok := errors.AsType[*kerr.Error](err)
 		switch {
 		case now.Open():
-			// The request belongs to a transaction that is open, and that must be able to end.
+			// The request belongs to an open transaction, which must be able to end.
 			return ctx.Err() == nil
 		case need == producers.Needed:
-			// A sink's open transaction can't end before this one has begun, so the switch would wait for it in vain (W18).
+			// An open transaction of the sink can't end before this transaction has begun. If the request waited, the switch would wait for
+			// the open transaction in vain (W18).
 			return ctx.Err() == nil
 		case time.Since(unneeded) > commitSkew:
-			// Other subtasks of the sink have open transactions, and this one has none. That has lasted longer than they take to commit
-			// one checkpoint, so they are taken to wait for this one.
+			// Other subtasks of the sink have open transactions, and this subtask has none. This has lasted longer than the commit of one
+			// Flink checkpoint takes, so the other subtasks are assumed to wait for this subtask.
 			return ctx.Err() == nil
 		case err != nil && (!ok || !refused.Retriable):
-			// The coordinator can't be asked, and a retry won't help. The request passes, because its transaction may be open.
+			// The query to the coordinator has failed, and a retry won't help. The request passes, because its transaction may be open.
 			return ctx.Err() == nil
 		}
 		if !pauses.Sleep(ctx) {
@@ -99,17 +101,18 @@ func (h *Hold) Await(ctx context.Context, id string) bool {
 	}
 }
 
-func (h *Hold) openIDs(ctx context.Context) []string {
+func (h *TxnPause) openIDs(ctx context.Context) []string {
 	if h.turn.Take(ctx) != nil {
 		return nil
 	}
 	defer h.turn.End()
-	if time.Since(h.listed) > listLife {
-		ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
+	if time.Since(h.listedAt) > openListTTL {
+		ctx, cancel := context.WithTimeout(ctx, coordinatorTimeout)
 		defer cancel()
-		listed, _ := kadm.NewClient(h.Client()).ListTransactions(ctx, nil, []string{"Ongoing"}) // the next round asks again
+		// after an error, a later round lists the transactions again
+		listed, _ := kadm.NewClient(h.Client()).ListTransactions(ctx, nil, []string{"Ongoing"})
 		h.open = listed.TransactionalIDs()
-		h.listed = time.Now()
+		h.listedAt = time.Now()
 	}
 	return h.open
 }

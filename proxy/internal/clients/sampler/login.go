@@ -15,31 +15,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// sasl is the state of a connection's first login. A broker accepts a later one only from the same user (KIP-368).
-type sasl struct {
-	tokens  int    // that the client has sent
-	replies int    // to those
-	done    bool   // the broker has accepted it
-	answers int    // to other requests
-	library string // as known before the login; Java's client names itself only afterwards
-	nonce   string // the client's, for SCRAM
-	oddity  int64  // what is unusual about a SCRAM login: needs.Delegated, needs.Fragile or needs.WrongNonce; else 0
-	token   []byte // a secret, which is kept only until the broker has answered it
+// saslState tracks the progress of a client connection's first SASL login. Later logins on the connection are not tracked, because a broker
+// accepts them only from the same user (KIP-368).
+type saslState struct {
+	tokens         int  // number of SASL messages from the client
+	responses      int  // number of the broker's responses to SASL messages
+	done           bool // the broker has accepted the login
+	otherResponses int  // number of responses to requests other than SASL
+	// library is the client's library, as far as it was known before the login. The Java client sends its name only after the login.
+	library string
+	nonce   string // the client's SCRAM nonce
+	// anomaly says what is unusual about a SCRAM login: needs.Delegated, needs.Fragile or needs.WrongNonce. It is 0 for a normal login.
+	anomaly int64
+	token   []byte // token is the client's SASL message. It is a secret, and is kept only until the broker has responded.
 }
 
-// unfinished is called for each answer to an ordinary request. The end of a Kerberos or IAM login can't be read, but a broker
-// gives a second answer only after it.
-func (s *sasl) unfinished(l needs.Login) bool {
-	s.answers++
-	return l.Mechanism != "" && !s.done && s.answers < 2
+// countResponse counts a response to an ordinary request, and reports whether the SASL login may still be unfinished. The sampler can't
+// recognise the end of a Kerberos or IAM login. But a broker responds to a second ordinary request only after the login has succeeded.
+func (s *saslState) countResponse(l needs.Login) bool {
+	s.otherResponses++
+	return l.Mechanism != "" && !s.done && s.otherResponses < 2
 }
 
-// mechanismName is the grammar of RFC 4422.
+// mechanismName matches the SASL mechanism names that RFC 4422 allows.
 var mechanismName = regexp.MustCompile(`^[A-Z0-9_-]{1,20}$`)
 
-func (e *Ear) handshake(mechanism string) {
-	if e.Login.Mechanism == "" && !e.admitted {
-		if e.SASLOutranks {
+func (e *Sampler) observeHandshake(mechanism string) {
+	if e.Login.Mechanism == "" && !e.loggedIn {
+		if e.SASLOverridesSubject {
 			e.Login.Subject = ""
 		}
 		e.Login.Mechanism = mechanism
@@ -50,30 +53,32 @@ func (e *Ear) handshake(mechanism string) {
 	}
 }
 
-// LogsIn returns the need of the client's login.
-func (e *Ear) LogsIn() needs.Need {
-	return needs.Need{Kind: needs.LogsIn, Login: e.Login, Library: e.sasl.library, Value: e.sasl.oddity}
+// LoginNeed returns the need which says that the client must be able to log in with its current login.
+func (e *Sampler) LoginNeed() needs.Need {
+	return needs.Need{Kind: needs.LogsIn, Login: e.Login, Library: e.sasl.library, Value: e.sasl.anomaly}
 }
 
-// Challengeable reports whether the client has just sent the first message of a SCRAM login that may be diverted. The proxy then lets
-// the other cluster challenge the client, to test whether the login would work after a switch, and breaks the login off.
-func (e *Ear) Challengeable() bool {
+// CanDivertLogin reports whether the client has just sent the first message of a SCRAM login that the proxy may divert to the other
+// cluster. The proxy diverts a login to test whether it would work after a switch: the other cluster challenges the client, and the proxy
+// then breaks the login off.
+func (e *Sampler) CanDivertLogin() bool {
 	firstMessage := e.Login.SCRAM() && e.sasl.tokens == 1 && !e.sasl.done
-	// A delegation token is valid only on the cluster that has issued it, and a fragile library would not survive the test.
-	return firstMessage && e.sasl.oddity == 0
+	// Unusual logins are not diverted. A delegation token is valid only on the cluster that has issued it, and a fragile library fails when
+	// its login is broken off.
+	return firstMessage && e.sasl.anomaly == 0
 }
 
-// fragile reports whether the client's library comes to harm if a SCRAM login breaks off. kafkajs takes that for a wrong password,
-// which ends its consumer for good (authenticate in saslAuthenticator/scram.js). kafka-python forgets the request for which it has
+// fragileLibrary reports whether the client's library fails if a SCRAM login is broken off. kafkajs treats the broken login as a wrong
+// password, and ends its consumer for good (authenticate in saslAuthenticator/scram.js). kafka-python forgets the request for which it has
 // connected, so its transaction hangs (_maybe_send_pending_request in producer/sender.py).
-func (s *sasl) fragile() bool {
-	const kafkajsNonce = 22 // kafkajs does not name itself, so only the length of its nonce gives it away
+func (s *saslState) fragileLibrary() bool {
+	const kafkajsNonce = 22 // kafkajs doesn't send its name, so it is recognised by the length of its nonce.
 	kafkajs := s.library == "" && len(s.nonce) == kafkajsNonce
 	return kafkajs || strings.HasPrefix(s.library, "kafka-python ")
 }
 
-// Token takes a SASL message of the client.
-func (e *Ear) Token(token []byte) {
+// ObserveToken reads a SASL message that the client has sent.
+func (e *Sampler) ObserveToken(token []byte) {
 	s := &e.sasl
 	if s.done {
 		return
@@ -81,42 +86,45 @@ func (e *Ear) Token(token []byte) {
 	s.tokens++
 	switch {
 	case s.tokens == 1 && e.Login.SCRAM():
-		e.Login.User = userName(strings.NewReplacer("=2C", ",", "=3D", "=").Replace(attribute(token, "n=")))
+		e.Login.User = sanitiseUser(strings.NewReplacer("=2C", ",", "=3D", "=").Replace(attribute(token, "n=")))
 		s.nonce = attribute(token, "r=")
 		if strings.EqualFold(attribute(token, "tokenauth="), "true") {
 			e.Login.User = ""
-			s.oddity = needs.Delegated
-		} else if s.fragile() {
-			s.oddity = needs.Fragile
+			s.anomaly = needs.Delegated
+		} else if s.fragileLibrary() {
+			s.anomaly = needs.Fragile
 		}
 	case s.tokens == 2 && e.Login.SCRAM():
-		if rest, ok := strings.CutPrefix(attribute(token, "r="), s.nonce); s.oddity == 0 && s.wrongNonce(rest, ok) {
+		if rest, ok := strings.CutPrefix(attribute(token, "r="), s.nonce); s.anomaly == 0 && s.wrongNonce(rest, ok) {
 			// librdkafka before 2.6.1 sends a wrong nonce, which older brokers accept and Kafka 4 refuses. So this client could fail to
 			// log in after a switch.
-			s.oddity = needs.WrongNonce
+			s.anomaly = needs.WrongNonce
 		}
 		s.nonce = ""
 	case s.tokens == 1 && e.Login.Repeatable():
-		e.Login.User = userName(userIn(e.Login.Mechanism, token))
-		if len(token) > 0 && len(token) < MostBytes && e.To.Repeats() {
+		e.Login.User = sanitiseUser(userIn(e.Login.Mechanism, token))
+		if len(token) > 0 && len(token) < MaxSampleBytes && e.Listener.WantsToken() {
 			s.token = slices.Clone(token)
 		}
 	}
 }
 
-// wrongNonce reports whether the nonce in the client's last SCRAM message can't be the broker's, which is the client's own followed
-// by random characters (RFC 5802). prefixed says that it begins with the client's own, and rest is what follows that.
-func (s *sasl) wrongNonce(rest string, prefixed bool) bool {
+// wrongNonce reports whether the nonce in the client's last SCRAM message can't be the nonce that the broker has sent. The broker's nonce
+// is the client's first nonce followed by random characters (RFC 5802). prefixed says whether the message's nonce begins with the client's
+// first nonce, and rest is the part after that prefix.
+func (s *saslState) wrongNonce(rest string, prefixed bool) bool {
 	if !prefixed || rest == "" {
-		// The client's part or the broker's part is missing.
+		// The nonce lacks the client's part or the broker's part.
 		return true
 	}
-	// The client has put its own nonce in front of the broker's once more. A short one could repeat by chance.
+	// The nonce is wrong if the client has put its own nonce in front of the broker's once more. A short nonce could repeat by chance, so
+	// it is not checked.
 	return len(s.nonce) >= 8 && strings.HasPrefix(rest, s.nonce)
 }
 
-// userName bounds what a stranger may send. It keeps more than of a client id, because a name that is cut finds no entry and no ACL.
-func userName(name string) string {
+// sanitiseUser limits the length of a user name that an unauthenticated client has sent, and makes the name valid UTF-8. The limit is
+// higher than for a client id, because a shortened user name would match no user's entry and no ACL.
+func sanitiseUser(name string) string {
 	const longest = 1024
 	return strings.Clone(strings.ToValidUTF8(name[:min(len(name), longest)], "?"))
 }
@@ -130,7 +138,8 @@ func attribute(message []byte, prefix string) string {
 	return ""
 }
 
-// userIn reads a message of PLAIN (RFC 4616) or OAUTHBEARER (RFC 7628). The broker verifies it.
+// userIn returns the user name in a SASL message of PLAIN (RFC 4616) or OAUTHBEARER (RFC 7628). Verifying the message is left to the
+// broker.
 func userIn(mechanism string, token []byte) string {
 	if mechanism == "PLAIN" {
 		if parts := bytes.SplitN(token, []byte{0}, 4); len(parts) == 3 {
@@ -143,70 +152,71 @@ func userIn(mechanism string, token []byte) string {
 	var claims struct{ Sub string }
 	if len(parts) == 3 {
 		text, _ := base64.RawURLEncoding.AppendDecode(nil, bytes.TrimRight(parts[1], "="))
-		_ = json.Unmarshal(text, &claims) // an opaque token names no user
+		_ = json.Unmarshal(text, &claims) // an opaque token contains no user name
 	}
 	return claims.Sub
 }
 
-func (e *Ear) loginAnswered(key, version int16, body []byte) {
+func (e *Sampler) observeLoginResponse(key, version int16, body []byte) {
 	var shake kmsg.SASLHandshakeResponse
 	var auth kmsg.SASLAuthenticateResponse
 	switch {
 	case e.sasl.done:
 	case key == protocol.KeySaslHandshake:
 		if protocol.DecodeBody(version, body, &shake) == nil && shake.ErrorCode != 0 {
-			e.To.Heard(e.Login.Entrance(), kerr.TypedErrorForCode(shake.ErrorCode).Message)
+			e.Listener.OnNeed(e.Login.Entrance(), kerr.TypedErrorForCode(shake.ErrorCode).Message)
 		}
 	case protocol.DecodeBody(version, body, &auth) != nil:
 	case auth.ErrorCode != 0:
-		e.Forget()
-		e.To.Heard(e.LogsIn(), kerr.TypedErrorForCode(auth.ErrorCode).Message)
+		e.WipeToken()
+		e.Listener.OnNeed(e.LoginNeed(), kerr.TypedErrorForCode(auth.ErrorCode).Message)
 	default:
-		e.TokenAnswered(len(auth.SASLAuthBytes))
+		e.ObserveTokenResponse(len(auth.SASLAuthBytes))
 	}
 }
 
-// TokenAnswered takes the size of the broker's response to a SASL message that it has not refused with an error code, and notes when
-// the login has succeeded. OAUTHBEARER refuses with a text instead.
-func (e *Ear) TokenAnswered(size int) {
+// ObserveTokenResponse detects the successful end of a login from the size of the broker's response to a SASL message. It must be called
+// only for responses without an error code. The size matters because OAUTHBEARER refuses a login with a text instead of an error code.
+func (e *Sampler) ObserveTokenResponse(size int) {
 	s := &e.sasl
-	// The answers are counted, because a client could send its second token before the first is answered.
-	s.replies++
+	// Responses are counted separately, because a client could send its second message before the broker has responded to the first.
+	s.responses++
 	switch {
 	case s.done:
-	case e.Login.Repeatable() && s.replies == 1 && size == 0:
+	case e.Login.Repeatable() && s.responses == 1 && size == 0:
 		// PLAIN and OAUTHBEARER (the Repeatable mechanisms) have a single message, which the broker accepts with an empty response.
-		e.admit()
-	case e.Login.SCRAM() && s.replies == 2:
+		e.acceptLogin()
+	case e.Login.SCRAM() && s.responses == 2:
 		// SCRAM ends with the broker's second message.
-		e.admit()
+		e.acceptLogin()
 	}
-	e.Forget()
+	e.WipeToken()
 }
 
-// Forget wipes the secret of a login that is under way.
-func (e *Ear) Forget() {
+// WipeToken erases the stored secret of a login that is under way.
+func (e *Sampler) WipeToken() {
 	clear(e.sasl.token)
 	e.sasl.token = nil
 }
 
-func (e *Ear) admit() {
-	if e.admitted {
+func (e *Sampler) acceptLogin() {
+	if e.loggedIn {
 		return
 	}
 	token := e.sasl.token
-	e.admitted = true
+	e.loggedIn = true
 	e.sasl.done = true
 	e.sasl.token = nil
-	e.To.Heard(e.Login.Entrance(), "")
+	e.Listener.OnNeed(e.Login.Entrance(), "")
 	if e.Login.Mechanism != "" {
-		e.To.Heard(e.LogsIn(), "")
+		e.Listener.OnNeed(e.LoginNeed(), "")
 	}
-	e.To.LetIn(token)
+	e.Listener.OnLogin(token)
 }
 
-// Admitted reports whether the broker has let the client in.
-func (e *Ear) Admitted() bool { return e.admitted }
+// LoggedIn reports whether the broker has accepted the client.
+func (e *Sampler) LoggedIn() bool { return e.loggedIn }
 
-// LoggingIn reports whether the client is in the middle of a login whose end the ear can tell.
-func (e *Ear) LoggingIn() bool { return (e.Login.SCRAM() || e.Login.Repeatable()) && !e.sasl.done }
+// LoggingIn reports whether the client is in the middle of a SCRAM, PLAIN or OAUTHBEARER login. These are the logins whose end the sampler
+// can recognise.
+func (e *Sampler) LoggingIn() bool { return (e.Login.SCRAM() || e.Login.Repeatable()) && !e.sasl.done }

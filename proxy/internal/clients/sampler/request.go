@@ -14,24 +14,24 @@ import (
 
 const longestName = 255
 
-func (e *Ear) use(kind needs.Kind, name string) {
+func (e *Sampler) addNamedNeed(kind needs.Kind, name string) {
 	if name != "" && len(name) <= longestName && utf8.ValidString(name) {
 		n := needs.Need{Kind: kind, Name: strings.Clone(name)}
 		if kind != needs.Creates && kind != needs.Assignor {
 			n.Login = e.Login
 		}
-		e.ask(n)
+		e.addNeeds(n)
 	}
 }
 
-func (e *Ear) amount(kind needs.Kind, value int64) {
+func (e *Sampler) addAmountNeed(kind needs.Kind, value int64) {
 	if value > 0 {
-		e.ask(needs.Need{Kind: kind, Value: value})
+		e.addNeeds(needs.Need{Kind: kind, Value: value})
 	}
 }
 
-// decoded returns as much of a request as can be read. One that is cut short has its first fields, and the broker answers none
-// that is malformed.
+// decoded decodes as much of a request as it can, and ignores errors. A request that was sampled only in part still yields its first
+// fields. A malformed request does no harm, because the broker won't respond to it.
 func decoded[T any, P interface {
 	*T
 	kmsg.Request
@@ -41,71 +41,72 @@ func decoded[T any, P interface {
 	return q
 }
 
-func (e *Ear) read(hdr protocol.RequestHeader, body []byte) {
-	if hdr.Key == protocol.KeyApiVersions { // brokers answer it before the login
+func (e *Sampler) readRequest(hdr protocol.RequestHeader, body []byte) {
+	if hdr.Key == protocol.KeyApiVersions { // brokers respond to ApiVersions before the login
 		if q := decoded[kmsg.ApiVersionsRequest](hdr, body); q.ClientSoftwareName != "" && e.Library == "" {
 			e.Library = clientnote.Name(q.ClientSoftwareName + " " + q.ClientSoftwareVersion)
 		}
-		e.asked = true
+		e.sentAPIVersions = true
 		return
 	}
-	e.ask()
-	group, transaction := guard.Names(hdr, body)
-	e.use(needs.Joins, string(group))
-	e.use(needs.Transacts, string(transaction))
+	e.addNeeds()
+	group, transaction := guard.GroupAndTxnID(hdr, body)
+	e.addNamedNeed(needs.Joins, string(group))
+	e.addNamedNeed(needs.Transacts, string(transaction))
 	switch key := kmsg.Key(hdr.Key); key {
 	case kmsg.SASLHandshake:
-		e.handshake(decoded[kmsg.SASLHandshakeRequest](hdr, body).Mechanism)
+		e.observeHandshake(decoded[kmsg.SASLHandshakeRequest](hdr, body).Mechanism)
 	case kmsg.SASLAuthenticate:
-		e.Token(decoded[kmsg.SASLAuthenticateRequest](hdr, body).SASLAuthBytes)
+		e.ObserveToken(decoded[kmsg.SASLAuthenticateRequest](hdr, body).SASLAuthBytes)
 	case kmsg.Metadata:
 		q := decoded[kmsg.MetadataRequest](hdr, body)
 		for _, t := range q.Topics {
 			if t.Topic != nil {
-				e.use(needs.Finds, *t.Topic)
+				e.addNamedNeed(needs.Finds, *t.Topic)
 				if q.AllowAutoTopicCreation || q.Version < 4 {
-					e.use(needs.Creates, *t.Topic)
+					e.addNamedNeed(needs.Creates, *t.Topic)
 				}
 			}
 		}
 	case kmsg.FindCoordinator:
 		q := decoded[kmsg.FindCoordinatorRequest](hdr, body)
 		for _, name := range append(q.CoordinatorKeys, q.CoordinatorKey) {
-			e.use(needs.Finds, name)
+			e.addNamedNeed(needs.Finds, name)
 		}
 	case kmsg.Fetch:
 		for _, t := range decoded[kmsg.FetchRequest](hdr, body).Topics {
-			e.use(needs.Reads, e.topic(t.Topic, t.TopicID))
+			e.addNamedNeed(needs.Reads, e.topicName(t.Topic, t.TopicID))
 		}
 	case kmsg.ShareFetch:
 		for _, t := range decoded[kmsg.ShareFetchRequest](hdr, body).Topics {
-			e.use(needs.Reads, e.topic("", t.TopicID))
+			e.addNamedNeed(needs.Reads, e.topicName("", t.TopicID))
 		}
 	case kmsg.InitProducerID:
-		// A producer that only bumps its epoch repeats the timeout, and one without transactions sends any.
+		// A producer that only bumps its epoch sends its timeout again. A producer without transactions sends an arbitrary timeout, which
+		// is ignored.
 		if len(transaction) > 0 {
-			e.amount(needs.TransactionTimeout, int64(decoded[kmsg.InitProducerIDRequest](hdr, body).TransactionTimeoutMillis))
+			e.addAmountNeed(needs.TransactionTimeout, int64(decoded[kmsg.InitProducerIDRequest](hdr, body).TransactionTimeoutMillis))
 		}
 	case kmsg.JoinGroup:
-		e.amount(needs.SessionTimeout, int64(decoded[kmsg.JoinGroupRequest](hdr, body).SessionTimeoutMillis))
+		e.addAmountNeed(needs.SessionTimeout, int64(decoded[kmsg.JoinGroupRequest](hdr, body).SessionTimeoutMillis))
 	case kmsg.Heartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat, kmsg.ConsumerGroupHeartbeat:
-		e.ask(needs.Need{Kind: needs.Protocol, API: hdr.Key})
+		e.addNeeds(needs.Need{Kind: needs.Protocol, API: hdr.Key})
 		if key == kmsg.ConsumerGroupHeartbeat {
 			if name := decoded[kmsg.ConsumerGroupHeartbeatRequest](hdr, body).ServerAssignor; name != nil {
-				e.use(needs.Assignor, *name)
+				e.addNamedNeed(needs.Assignor, *name)
 			}
 		}
 	case kmsg.OffsetCommit:
-		e.amount(needs.CommitBytes, roundDown(longestMetadata(decoded[kmsg.OffsetCommitRequest](hdr, body))))
+		e.addAmountNeed(needs.CommitBytes, roundDown(longestMetadata(decoded[kmsg.OffsetCommitRequest](hdr, body))))
 	case kmsg.CreateTopics:
 		q := decoded[kmsg.CreateTopicsRequest](hdr, body)
 		for _, t := range q.Topics {
 			if !q.ValidateOnly {
-				e.amount(needs.Replicas, int64(t.ReplicationFactor))
+				e.addAmountNeed(needs.Replicas, int64(t.ReplicationFactor))
 			}
 		}
 	case kmsg.DeleteTopics:
-		e.ask(needs.Need{Kind: needs.Deletes})
+		e.addNeeds(needs.Need{Kind: needs.Deletes})
 	}
 }
 

@@ -14,8 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// refuses returns the kinds of needs that an error refuses for good. Any other error shows that the broker has taken the request.
-func refuses(code int16) []needs.Kind {
+// refusedKinds returns the kinds of needs that an error code refuses permanently. It returns nil for any other error, which shows that the
+// broker has accepted the request as such.
+func refusedKinds(code int16) []needs.Kind {
 	switch code {
 	case kerr.TopicAuthorizationFailed.Code:
 		return []needs.Kind{needs.Writes, needs.Reads, needs.Finds, needs.Replicas, needs.Deletes}
@@ -44,125 +45,132 @@ func refuses(code int16) []needs.Kind {
 	return nil
 }
 
-// errorCodes are those of one answer.
+// errorCodes holds the error codes of one Kafka response. The sampler uses them to decide which parts of the request the broker has
+// refused.
 type errorCodes struct {
-	by      map[string]int16 // the first of each topic or coordinator's key; "" is the whole answer
-	refusal int16            // the first that refuses anything
+	// byName has the first error code for each topic or coordinator key. The name "" stands for the whole response.
+	byName  map[string]int16
+	refusal int16 // the first error code that permanently refuses any need
 }
 
-func (e *Ear) collect(v reflect.Value, name string, into *errorCodes) {
+func (e *Sampler) collectErrorCodes(v reflect.Value, name string, into *errorCodes) {
 	for _, field := range []string{"Topic", "Key"} {
 		if f := reflect.Indirect(v.FieldByName(field)); f.Kind() == reflect.String {
 			name = f.String()
 		}
 	}
 	if id := v.FieldByName("TopicID"); id.IsValid() {
-		name = e.topic(name, id.Interface().([16]byte))
+		name = e.topicName(name, id.Interface().([16]byte))
 	}
 	if f := v.FieldByName("ErrorCode"); f.IsValid() && f.Int() != 0 {
 		code := int16(f.Int())
-		into.by[name] = cmp.Or(into.by[name], code)
-		if refuses(code) != nil {
+		into.byName[name] = cmp.Or(into.byName[name], code)
+		if refusedKinds(code) != nil {
 			into.refusal = cmp.Or(into.refusal, code)
 		}
 	}
 	if v.Type() == reflect.TypeFor[kmsg.MetadataResponseTopic]() {
-		return // a partition without a leader must not read as a new topic
+		return // Skip the partitions' errors. Otherwise a partition without a leader would make the topic look newly created.
 	}
 	for _, field := range []string{"Topics", "Partitions", "Coordinators"} {
 		if list := v.FieldByName(field); list.Kind() == reflect.Slice && list.Type().Elem().Kind() == reflect.Struct {
 			for _, item := range list.Seq2() {
-				e.collect(item, name, into)
+				e.collectErrorCodes(item, name, into)
 			}
 		}
 	}
 }
 
-// Answer takes the broker's answer to a request that the ear awaits. body is nil if it is too large to be a refusal.
-func (e *Ear) Answer(key, version int16, corr int32, body []byte) {
-	i := e.find(key, corr)
-	if e.questions[i].refused { // the front has asked twice for one request
+// ObserveBrokerResponse reads the broker's response to a pending request, and reports the needs that the broker has accepted. It may be
+// called only if [Sampler.AwaitsResponse] is true. body is nil if the response is too large to be a refusal.
+func (e *Sampler) ObserveBrokerResponse(key, version int16, corr int32, body []byte) {
+	i := e.findPending(key, corr)
+	if e.pending[i].refused { // the front has sent two requests to the broker for one request of the client
 		return
 	}
-	q := e.take(i)
+	q := e.popPending(i)
 	if key == protocol.KeySaslHandshake || key == protocol.KeySaslAuthenticate {
-		e.loginAnswered(key, version, body)
+		e.observeLoginResponse(key, version, body)
 		return
 	}
 	if key == protocol.KeyApiVersions {
 		return
 	}
-	// A broker that is in the middle of a login answers any request once, with an error for which not every answer has room.
-	if e.sasl.unfinished(e.Login) && !e.admitted {
+	// In the middle of a login, a broker responds once to any request, with an error. Some responses have no field for that error, so this
+	// response doesn't prove that the client is logged in.
+	if e.sasl.countResponse(e.Login) && !e.loggedIn {
 		return
 	}
-	e.admit()
-	e.To.Heard(e.speaks(q.Request), "")
+	e.acceptLogin()
+	e.Listener.OnNeed(e.versionNeed(q.Request), "")
 	codes := e.codesIn(q, version, body)
-	doubted := question{Request: q.Request, refused: true}
+	doubted := pendingRequest{Request: q.Request, refused: true}
 	for _, n := range q.needs {
-		code := codes.of(n)
+		code := codes.forNeed(n)
 		absent := code == kerr.UnknownTopicOrPartition.Code || code == kerr.LeaderNotAvailable.Code || code == kerr.UnknownTopicID.Code
-		switch refused := refuses(code); {
+		switch refused := refusedKinds(code); {
 		case slices.Contains(refused, n.Kind):
 			doubted.needs = append(doubted.needs, n)
 		case refused == nil && n.Kind != needs.Finds && absent == (n.Kind == needs.Creates):
-			e.To.Heard(n, "")
+			e.Listener.OnNeed(n, "")
 		}
 	}
 	if len(doubted.needs) > 0 {
-		e.questions = slices.Insert(e.questions, 0, doubted)
+		e.pending = slices.Insert(e.pending, 0, doubted)
 	}
 }
 
-// Told takes an answer as the client gets it. Only now does a broker's refusal count, because the front may have caused it and
-// kept it from the client. For example, it tests the right to write with an empty Produce.
-func (e *Ear) Told(key, version int16, corr int32, body ...[]byte) {
-	if e.find(key, corr) != 0 || !e.questions[0].refused {
+// ObserveClientResponse reads a response in the form in which the client gets it, and reports the needs that the response refuses. A
+// broker's refusal is not reported earlier, because the front may have caused the refusal itself and hidden it from the client. For
+// example, the front tests the right to write with an empty Produce.
+func (e *Sampler) ObserveClientResponse(key, version int16, corr int32, body ...[]byte) {
+	if e.findPending(key, corr) != 0 || !e.pending[0].refused {
 		return
 	}
-	q := e.take(0)
+	q := e.popPending(0)
 	codes := e.codesIn(q, version, slices.Concat(body...))
 	unwritten := map[string]bool{}
 	for _, n := range q.needs {
-		if code := codes.of(n); slices.Contains(refuses(code), n.Kind) {
-			e.To.Heard(n, kerr.TypedErrorForCode(code).Message)
+		if code := codes.forNeed(n); slices.Contains(refusedKinds(code), n.Kind) {
+			e.Listener.OnNeed(n, kerr.TypedErrorForCode(code).Message)
 		}
 		if n.Kind == needs.Writes {
 			unwritten[n.Name] = true
 		}
 	}
-	// The next write may succeed, and be the last one for hours.
+	// Forget the refused topics, so that the next write to them is sampled. That write may succeed, and may be the last one for hours.
 	maps.DeleteFunc(e.written, func(_ ledger.TopicHash, topic string) bool { return unwritten[topic] })
 }
 
-// take removes a question together with the older ones, which the front has answered itself.
-func (e *Ear) take(i int) question {
-	q := e.questions[i]
-	e.questions = e.questions[i+1:]
-	if len(e.questions) == 0 {
-		e.questions = nil
+// popPending removes and returns the pending request at index i. It also drops all older pending requests, because the front has responded
+// to them itself.
+func (e *Sampler) popPending(i int) pendingRequest {
+	q := e.pending[i]
+	e.pending = e.pending[i+1:]
+	if len(e.pending) == 0 {
+		e.pending = nil
 	}
 	return q
 }
 
-func (e *Ear) codesIn(q question, version int16, body []byte) errorCodes {
-	codes := errorCodes{by: map[string]int16{}}
-	if answer := kmsg.ResponseForKey(q.Key); len(q.needs) > 0 && body != nil && protocol.DecodeBody(version, body, answer) == nil {
-		if produced, ok := answer.(*kmsg.ProduceResponse); ok && version >= namesRecordsFrom {
-			passOverEmpty(produced)
+func (e *Sampler) codesIn(q pendingRequest, version int16, body []byte) errorCodes {
+	codes := errorCodes{byName: map[string]int16{}}
+	if resp := kmsg.ResponseForKey(q.Key); len(q.needs) > 0 && body != nil && protocol.DecodeBody(version, body, resp) == nil {
+		if produced, ok := resp.(*kmsg.ProduceResponse); ok && version >= recordErrorsVersion {
+			ignoreEmptyPartitionErrors(produced)
 		}
-		e.collect(reflect.ValueOf(answer).Elem(), "", &codes)
+		e.collectErrorCodes(reflect.ValueOf(resp).Elem(), "", &codes)
 	}
 	return codes
 }
 
-// namesRecordsFrom is the version of Produce from which a broker names the records that it finds invalid (KIP-467).
-const namesRecordsFrom = 8
+// recordErrorsVersion is the first version of Produce whose response lists the records that the broker finds invalid (KIP-467).
+const recordErrorsVersion = 8
 
-// passOverEmpty removes each INVALID_RECORD that names no record. That is any broker's answer to a partition without a batch, which
-// franz-go sends if it aborts a transaction while it writes the request. So it tells nothing about the cluster.
-func passOverEmpty(a *kmsg.ProduceResponse) {
+// ignoreEmptyPartitionErrors clears each INVALID_RECORD error that lists no record. Every broker returns this error for a partition without
+// a batch, so the error says nothing about the cluster. franz-go sends such a partition if it aborts a transaction while it writes the
+// request.
+func ignoreEmptyPartitionErrors(a *kmsg.ProduceResponse) {
 	for _, t := range a.Topics {
 		for i, p := range t.Partitions {
 			if p.ErrorCode == kerr.InvalidRecord.Code && len(p.ErrorRecords) == 0 {
@@ -172,36 +180,37 @@ func passOverEmpty(a *kmsg.ProduceResponse) {
 	}
 }
 
-func (c errorCodes) of(n needs.Need) int16 {
+func (c errorCodes) forNeed(n needs.Need) int16 {
 	if n.Kind == needs.Writes || n.Kind == needs.Reads || n.Kind == needs.Finds || n.Kind == needs.Creates {
-		return cmp.Or(c.by[""], c.by[n.Name])
+		return cmp.Or(c.byName[""], c.byName[n.Name])
 	}
 	return c.refusal
 }
 
-func (e *Ear) speaks(r Request) needs.Need {
+func (e *Sampler) versionNeed(r Request) needs.Need {
 	n := needs.Need{Kind: needs.Assumes, API: r.Key, Value: int64(r.Version)}
-	if e.asked {
+	if e.sentAPIVersions {
 		n.Kind = needs.Speaks
 	}
 	return n
 }
 
-// Closed says that the broker has ended the connection in place of an answer. That is how it refuses a client without a login, a
-// bare SASL token, and a version that it lacks.
-func (e *Ear) Closed(key int16, corr int32) {
-	i := e.find(key, corr)
+// ObserveClose is called when the broker has closed the connection instead of responding to a request. A broker refuses three things in
+// this way: a client without a login, a bare SASL token, and an API version that the broker doesn't support.
+func (e *Sampler) ObserveClose(key int16, corr int32) {
+	i := e.findPending(key, corr)
 	switch {
 	case key == protocol.KeyApiVersions, key == protocol.KeySaslHandshake:
-		// A broker answers these for anybody. So it is down, and a proxy in front of it has taken the connection.
-	case !e.admitted && e.sasl.tokens > 0:
-		e.To.Heard(e.LogsIn(), needs.Closed)
-	case !e.admitted:
-		e.To.Heard(e.Login.Entrance(), needs.Closed)
+		// A running broker responds to these requests for any client. So the broker is down, and the connection was accepted by a proxy in
+		// front of it.
+	case !e.loggedIn && e.sasl.tokens > 0:
+		e.Listener.OnNeed(e.LoginNeed(), needs.Closed)
+	case !e.loggedIn:
+		e.Listener.OnNeed(e.Login.Entrance(), needs.Closed)
 		fallthrough
 	default:
-		if i >= 0 && !e.asked {
-			e.To.Heard(e.speaks(e.questions[i].Request), needs.Closed)
+		if i >= 0 && !e.sentAPIVersions {
+			e.Listener.OnNeed(e.versionNeed(e.pending[i].Request), needs.Closed)
 		}
 	}
 }

@@ -1,8 +1,9 @@
-// Package sampler learns from a sample of a connection's requests and answers what its client relies on. It changes no byte and
-// does no I/O.
+// Package sampler reads a sample of a connection's requests and responses, to learn what the client relies on, such as a login, a topic or
+// a timeout. Each such thing is called a need. Before a switch, Lockstep checks that the other cluster meets the needs. The package changes
+// no byte and does no I/O.
 //
-// A need counts only once the broker has answered the request. Otherwise anybody could forbid a switch without logging in.
-// request.go reads the requests, response.go the answers, and login.go follows SASL.
+// A need is reported only after the broker has responded to the request. Otherwise anybody could block a switch without logging in.
+// request.go reads the requests, response.go reads the responses, and login.go follows the SASL login.
 package sampler
 
 import (
@@ -20,93 +21,102 @@ import (
 )
 
 const (
-	// MostBytes is how much of a request or an answer is read.
-	MostBytes = 32 << 10
+	// MaxSampleBytes is the number of bytes that the sampler reads at most of a request or a response.
+	MaxSampleBytes = 32 << 10
 
-	period        = time.Minute
-	perPeriod     = 16 // requests of one API
-	mostQuestions = 32
-	largeRequest  = 64 << 10
+	period       = time.Minute
+	perPeriod    = 16 // most requests of one API that are sampled in a period
+	maxPending   = 32
+	largeRequest = 64 << 10
 )
 
-// Listener hears what an [Ear] has learnt.
+// Listener receives what a [Sampler] learns about a client connection: when the client has logged in, and which topics, groups and limits
+// the client relies on.
 type Listener interface {
-	// Heard takes a need with the broker's refusal, which is empty if it has accepted the need.
-	Heard(n needs.Need, refusal string)
-	// TopicName returns "" for an id that it does not know.
+	// OnNeed is called for each thing that the client relies on. refusal is the broker's error, or empty if the broker has accepted the
+	// need.
+	OnNeed(n needs.Need, refusal string)
+	// TopicName returns the name of the topic with the given id, or "" if the id is unknown.
 	TopicName(id [16]byte) string
-	// LetIn is called when the broker has let the client in. token is nil unless Repeats has asked for it, and is the
-	// listener's to keep.
-	LetIn(token []byte)
-	// Repeats reports whether the listener wants the token of the login that is under way.
-	Repeats() bool
+	// OnLogin is called when the broker has accepted the client. token is the client's SASL message if WantsToken has returned true, and
+	// otherwise nil. The listener may keep token.
+	OnLogin(token []byte)
+	// WantsToken reports whether OnLogin should get the SASL message of the login that is under way.
+	WantsToken() bool
 }
 
-// Ear follows one connection.
-type Ear struct {
-	To      Listener
-	Login   needs.Login
-	Library string
-	// SASLOutranks says that the subject stops mattering if the client begins SASL, because no broker sees it.
-	SASLOutranks bool
+// Sampler reads a sample of one client connection's requests and responses, to learn what the client relies on, such as its login, topics
+// and timeouts. Before a switch, Lockstep checks that the other cluster offers these things too.
+type Sampler struct {
+	Listener Listener
+	Login    needs.Login
+	Library  string
+	// SASLOverridesSubject says that the subject of the client's certificate is dropped from Login if the client begins SASL. The subject
+	// no longer matters then, because no broker sees it.
+	SASLOverridesSubject bool
 
-	sasl     sasl
-	asked    bool // the client has asked for the API versions
-	admitted bool
+	sasl            saslState
+	sentAPIVersions bool // the client has sent an ApiVersions request
+	loggedIn        bool
 
-	began     time.Time // of the period
-	sample    []shape
-	written   map[ledger.TopicHash]string // the topics of the period
-	largest   int
-	current   Request
-	questions []question // oldest first
+	periodStart time.Time // start of the current sampling period
+	sampled     []sampleKey
+	written     map[ledger.TopicHash]string // topics that the client has written to in this period
+	largest     int
+	current     Request
+	pending     []pendingRequest // oldest first
 }
 
-// Request is what the header of any request says.
+// Request describes a client's Kafka request by its header and size. The sampler gets this description for every request, including those
+// whose body it doesn't read.
 type Request struct {
 	Key, Version int16
 	Corr         int32
 	Size         int
-	NoAnswer     bool
+	NoResponse   bool
 }
 
-type shape struct {
+// sampleKey is the API key and size of a request that has been sampled. The sampler uses it to skip later requests that probably repeat
+// that request.
+type sampleKey struct {
 	key  int16
 	size int32
 }
 
-// question is a request whose answer decides about its needs.
-type question struct {
+// pendingRequest is a client's request that the sampler keeps until the response arrives, with the things that the request relies on, such
+// as the right to read a topic. The response shows whether the broker grants them.
+type pendingRequest struct {
 	Request
 	needs   []needs.Need
-	refused bool // the broker has refused all these needs, and the client has yet to be told
+	refused bool // refused says that the broker has refused all these needs, and that the client has not received the response yet.
 }
 
-// Restart makes the ear tell everything again, for another cluster or another front.
-func (e *Ear) Restart() {
-	e.admitted = false
-	e.began = time.Time{}
+// Reset makes the sampler report the login and all needs again. It is called when the connection moves to another cluster or another front.
+func (e *Sampler) Reset() {
+	e.loggedIn = false
+	e.periodStart = time.Time{}
 }
 
-// Wants reports whether [Ear.Begin] is to get a request's bytes. A client repeats its heartbeats and fetches, and one that names
-// something new mostly has a new size.
-func (e *Ear) Wants(key int16, size int, now time.Time) bool {
-	if now.Sub(e.began) >= period {
-		e.began = now
-		e.sample = e.sample[:0]
+// WantsFrame reports whether the request should be sampled, in which case [Sampler.BeginRequest] must get its bytes. For most APIs, a
+// request is skipped if one of the same size was sampled in this period. Clients repeat their heartbeats and fetches, and a request for a
+// new topic or group usually has a new size.
+func (e *Sampler) WantsFrame(key int16, size int, now time.Time) bool {
+	if now.Sub(e.periodStart) >= period {
+		e.periodStart = now
+		e.sampled = e.sampled[:0]
 		e.largest = largeRequest
 		clear(e.written)
 	}
 	rare := false
 	switch key {
-	case protocol.KeyProduce: // see Writes
+	case protocol.KeyProduce: // ObserveWrite gets the topics of a Produce instead
 		return false
 	case protocol.KeyMetadata, protocol.KeyFindCoordinator, protocol.KeyInitProducerID, protocol.KeyJoinGroup,
 		int16(kmsg.CreateTopics), protocol.KeySaslAuthenticate:
 		rare = true
 	}
 	taken := 0
-	for _, s := range e.sample {
+	for _, s := range e.sampled {
 		if s.key == key {
 			taken++
 			if !rare && s.size == int32(size) {
@@ -117,27 +127,29 @@ func (e *Ear) Wants(key int16, size int, now time.Time) bool {
 	return taken < perPeriod
 }
 
-// Begin takes every request. frame is nil unless the ear wants it, and may end after [MostBytes].
-func (e *Ear) Begin(r Request, frame []byte) {
+// BeginRequest must be called for every request. frame is nil unless [Sampler.WantsFrame] has returned true, and may end after
+// [MaxSampleBytes].
+func (e *Sampler) BeginRequest(r Request, frame []byte) {
 	e.current = r
 	if r.Size > e.largest {
 		e.largest = r.Size
-		e.ask(needs.Need{Kind: needs.RequestBytes, Value: roundDown(r.Size)})
+		e.addNeeds(needs.Need{Kind: needs.RequestBytes, Value: roundDown(r.Size)})
 	}
 	if frame == nil {
 		return
 	}
-	e.sample = append(e.sample, shape{r.Key, int32(r.Size)})
+	e.sampled = append(e.sampled, sampleKey{r.Key, int32(r.Size)})
 	if hdr, err := protocol.ParseRequestHeader(frame); err == nil {
-		e.read(hdr, frame[hdr.HeaderLen:])
+		e.readRequest(hdr, frame[hdr.HeaderLen:])
 	}
 }
 
-// Unanswered says that the current request is a Produce with acks=0, if its header did not tell that yet.
-func (e *Ear) Unanswered() { e.current.NoAnswer = true }
+// ExpectNoResponse marks the current request as a Produce with acks=0. It is for a request whose acks were not yet known when BeginRequest
+// was called.
+func (e *Sampler) ExpectNoResponse() { e.current.NoResponse = true }
 
-// Writes takes each topic of a Produce, whose records need not be read.
-func (e *Ear) Writes(topic []byte, hash ledger.TopicHash) {
+// ObserveWrite must be called for each topic of a Produce request. The sampler doesn't need the records.
+func (e *Sampler) ObserveWrite(topic []byte, hash ledger.TopicHash) {
 	if _, known := e.written[hash]; known || e.current.Key != protocol.KeyProduce || len(e.written) >= needs.MostRows {
 		return
 	}
@@ -145,54 +157,55 @@ func (e *Ear) Writes(topic []byte, hash ledger.TopicHash) {
 		e.written = map[ledger.TopicHash]string{}
 	}
 	name := string(topic)
-	if e.current.Version >= guard.ByID && len(topic) == 16 {
-		name = e.topic("", [16]byte(topic))
+	if e.current.Version >= guard.ProduceByIDVersion && len(topic) == 16 {
+		name = e.topicName("", [16]byte(topic))
 	}
 	e.written[hash] = ""
 	if len(name) <= longestName {
 		e.written[hash] = name
 	}
-	e.use(needs.Writes, name)
+	e.addNamedNeed(needs.Writes, name)
 }
 
-func (e *Ear) topic(name string, id [16]byte) string {
+func (e *Sampler) topicName(name string, id [16]byte) string {
 	if name != "" || id == [16]byte{} {
 		return name
 	}
-	name = e.To.TopicName(id)
+	name = e.Listener.TopicName(id)
 	if name == "" {
 		return needs.ByID + hex.EncodeToString(id[:])
 	}
 	return name
 }
 
-// ask adds needs to the current request.
-func (e *Ear) ask(some ...needs.Need) {
-	if e.current.NoAnswer {
+// addNeeds attaches needs to the current request, to be reported when the response arrives. If the request gets no response, the needs are
+// reported at once, provided that the client is logged in.
+func (e *Sampler) addNeeds(some ...needs.Need) {
+	if e.current.NoResponse {
 		for _, n := range some {
-			if e.admitted {
-				e.To.Heard(n, "")
+			if e.loggedIn {
+				e.Listener.OnNeed(n, "")
 			}
 		}
 		return
 	}
-	if n := len(e.questions); n == 0 || e.questions[n-1].Request != e.current {
-		e.questions = append(e.questions[max(n+1-mostQuestions, 0):], question{Request: e.current})
+	if n := len(e.pending); n == 0 || e.pending[n-1].Request != e.current {
+		e.pending = append(e.pending[max(n+1-maxPending, 0):], pendingRequest{Request: e.current})
 	}
-	q := &e.questions[len(e.questions)-1]
+	q := &e.pending[len(e.pending)-1]
 	q.needs = append(q.needs, some...)
 }
 
-func (e *Ear) find(key int16, corr int32) int {
-	return slices.IndexFunc(e.questions, func(q question) bool { return q.Key == key && q.Corr == corr })
+func (e *Sampler) findPending(key int16, corr int32) int {
+	return slices.IndexFunc(e.pending, func(q pendingRequest) bool { return q.Key == key && q.Corr == corr })
 }
 
-// Awaits reports whether [Ear.Answer] is to get an answer.
-func (e *Ear) Awaits(key int16, corr int32) bool {
-	return len(e.questions) > 0 && e.find(key, corr) >= 0
+// AwaitsResponse reports whether the response to a request must be passed to [Sampler.ObserveBrokerResponse].
+func (e *Sampler) AwaitsResponse(key int16, corr int32) bool {
+	return len(e.pending) > 0 && e.findPending(key, corr) >= 0
 }
 
-// roundDown keeps a number's four leading bits, so that sizes make few rows.
+// roundDown keeps only the four leading bits of n, so that similar sizes share one row in the table of needs.
 func roundDown(n int) int64 {
 	drop := max(bits.Len(uint(n))-4, 0)
 	return int64(n >> drop << drop)

@@ -17,7 +17,7 @@ import (
 )
 
 type talk struct {
-	Ear
+	Sampler
 	now   time.Time
 	corr  int32
 	heard map[needs.Need]string
@@ -26,24 +26,24 @@ type talk struct {
 
 func newTalk() *talk {
 	t := &talk{now: time.Unix(1e9, 0), heard: map[needs.Need]string{}}
-	t.To = t
+	t.Listener = t
 	return t
 }
 
-func (t *talk) Heard(n needs.Need, refusal string) { t.heard[n] = refusal }
-func (t *talk) TopicName([16]byte) string          { return "" }
-func (t *talk) LetIn(token []byte)                 { t.token = token }
-func (t *talk) Repeats() bool                      { return true }
+func (t *talk) OnNeed(n needs.Need, refusal string) { t.heard[n] = refusal }
+func (t *talk) TopicName([16]byte) string           { return "" }
+func (t *talk) OnLogin(token []byte)                { t.token = token }
+func (t *talk) WantsToken() bool                    { return true }
 
 func (t *talk) send(key, version int16, body []byte) (sampled bool) {
 	t.corr++
 	frame := append(protocol.AppendRequestHeader(nil, key, version, t.corr, nil), body...)
 	r := Request{Key: key, Version: version, Corr: t.corr, Size: len(frame)}
-	sampled = t.Wants(key, len(frame), t.now)
+	sampled = t.WantsFrame(key, len(frame), t.now)
 	if !sampled {
 		frame = nil
 	}
-	t.Begin(r, frame[:min(len(frame), MostBytes)])
+	t.BeginRequest(r, frame[:min(len(frame), MaxSampleBytes)])
 	return sampled
 }
 
@@ -54,9 +54,9 @@ func (t *talk) say(q kmsg.Request, answer kmsg.Response) {
 		answer = q.ResponseKind()
 	}
 	answer.SetVersion(q.GetVersion())
-	if t.Awaits(q.Key(), t.corr) {
-		t.Answer(q.Key(), q.GetVersion(), t.corr, answer.AppendTo(nil))
-		t.Told(q.Key(), q.GetVersion(), t.corr, answer.AppendTo(nil))
+	if t.AwaitsResponse(q.Key(), t.corr) {
+		t.ObserveBrokerResponse(q.Key(), q.GetVersion(), t.corr, answer.AppendTo(nil))
+		t.ObserveClientResponse(q.Key(), q.GetVersion(), t.corr, answer.AppendTo(nil))
 	}
 }
 
@@ -134,11 +134,11 @@ func TestARefusalCountsOnlyIfTheBrokerSendsItAndTheClientGetsIt(t *testing.T) {
 	}
 	write := func(fromBroker, toClient int16) {
 		talk.send(protocol.KeyProduce, 9, nil)
-		talk.Writes([]byte("orders"), 1)
-		require.True(t, talk.Awaits(protocol.KeyProduce, talk.corr), "each write is looked at until one is accepted")
-		talk.Answer(protocol.KeyProduce, 9, talk.corr, answer(fromBroker))
-		talk.Told(protocol.KeyProduce, 9, talk.corr, answer(toClient))
-		require.Empty(t, talk.questions)
+		talk.ObserveWrite([]byte("orders"), 1)
+		require.True(t, talk.AwaitsResponse(protocol.KeyProduce, talk.corr), "each write is looked at until one is accepted")
+		talk.ObserveBrokerResponse(protocol.KeyProduce, 9, talk.corr, answer(fromBroker))
+		talk.ObserveClientResponse(protocol.KeyProduce, 9, talk.corr, answer(toClient))
+		require.Empty(t, talk.pending)
 	}
 	invalid := kerr.InvalidRecord.Code
 	write(invalid, kerr.NotLeaderForPartition.Code)
@@ -157,7 +157,7 @@ func TestADeadBrokerBehindAProxyRefusesNobody(t *testing.T) {
 	for key, refuses := range map[int16]bool{protocol.KeyApiVersions: false, protocol.KeySaslHandshake: false, protocol.KeyMetadata: true} {
 		talk := newTalk()
 		talk.send(key, 0, nil)
-		talk.Closed(key, talk.corr)
+		talk.ObserveClose(key, talk.corr)
 		require.Equal(t, refuses, len(talk.heard) > 0, "key %d", key)
 	}
 }
@@ -212,12 +212,12 @@ func TestASteadyClientCostsNoAllocation(t *testing.T) {
 	require.True(t, talk.send(protocol.KeyFetch, 11, make([]byte, 90)))
 	wanted := false
 	require.Zero(t, testing.AllocsPerRun(100, func() {
-		wanted = wanted || talk.Wants(protocol.KeyFetch, 100, talk.now)
-		talk.Begin(Request{Key: protocol.KeyProduce, Version: 9, Size: 1 << 20}, nil)
-		talk.Writes(topic, ledger.HashTopic(topic))
+		wanted = wanted || talk.WantsFrame(protocol.KeyFetch, 100, talk.now)
+		talk.BeginRequest(Request{Key: protocol.KeyProduce, Version: 9, Size: 1 << 20}, nil)
+		talk.ObserveWrite(topic, ledger.HashTopic(topic))
 	}))
 	require.False(t, wanted)
-	require.True(t, talk.Wants(protocol.KeyFetch, 100, talk.now.Add(period)))
+	require.True(t, talk.WantsFrame(protocol.KeyFetch, 100, talk.now.Add(period)))
 }
 
 func FuzzEar(f *testing.F) {
@@ -233,16 +233,16 @@ func FuzzEar(f *testing.F) {
 			return
 		}
 		talk := newTalk()
-		talk.handshake(mechanism)
+		talk.observeHandshake(mechanism)
 		for range 3 {
-			talk.Token(request)
+			talk.ObserveToken(request)
 			talk.send(key, version, request)
-			if talk.Awaits(key, talk.corr) {
-				talk.Answer(key, version, talk.corr, answer)
+			if talk.AwaitsResponse(key, talk.corr) {
+				talk.ObserveBrokerResponse(key, version, talk.corr, answer)
 			}
 			talk.now = talk.now.Add(period)
 		}
-		talk.Closed(key, talk.corr)
+		talk.ObserveClose(key, talk.corr)
 		for n := range talk.heard {
 			require.LessOrEqual(t, max(len(n.Name), len(n.User), len(n.Mechanism), len(n.Library)), longestName)
 		}
@@ -254,6 +254,6 @@ func TestALoginKeepsItsKeyWhenJavaNamesItself(t *testing.T) {
 	talk.say(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"}, nil)
 	talk.say(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00app\x00secret")}, nil)
 	talk.say(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: "apache-kafka-java", ClientSoftwareVersion: "4"}, nil)
-	require.Contains(t, talk.heard, talk.LogsIn())
+	require.Contains(t, talk.heard, talk.LoginNeed())
 	require.Equal(t, "apache-kafka-java 4", talk.Library)
 }
