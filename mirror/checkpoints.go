@@ -77,12 +77,12 @@ func (m *Manager) save(ctx context.Context, s *source, changed []ledger.Checkpoi
 	for n, cps := range by {
 		begun := m.saves.begin(saveKey{s.o.Name, n}, func() {
 			if err := m.owned.Checkpoint(ctx, cps); err != nil && ctx.Err() == nil {
-				s.engine.Unsaved(cps)
+				s.engine.MarkUnsaved(cps)
 				m.log.Warn("checkpoints not written", "mirror", s.o.Name, "err", err)
 			}
 		})
 		if !begun {
-			s.engine.Unsaved(cps)
+			s.engine.MarkUnsaved(cps)
 		}
 	}
 }

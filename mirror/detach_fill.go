@@ -31,7 +31,7 @@ func (m *Manager) fillOptions(s *source) *engine.FillOptions {
 		o.Source = s.client
 		o.Room = s.o.SameOffsets.Room
 		o.RoomFor = s.o.SameOffsets.RoomFor.rules()
-		o.Anew = s.o.SameOffsets.Anew
+		o.MayRecopy = s.o.SameOffsets.Anew
 	}
 	return o
 }

@@ -215,7 +215,7 @@ func TestAStopWaitsForAFill(t *testing.T) {
 		for n := range int32(fill.AtOnce + 1) {
 			eventually(t, "the partition is excused, whether it has a seat or not", func() bool {
 				p := x.m.sources[0].engine.Partition("t", n)
-				return p != nil && x.view.Fill("t", n) != nil && p.Sight("").Excused
+				return p != nil && x.view.Fill("t", n) != nil && p.CatchUpProgress("").Excused
 			})
 		}
 	})

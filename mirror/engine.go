@@ -96,11 +96,11 @@ func NewEngine(o EngineOptions) *Engine {
 	inner := engine.Options{
 		Mirror: o.Mirror, Source: o.Source, Dest: o.Dest, Store: o.Store, Logger: o.Logger,
 		Memory: (*engine.Memory)(o.Memory), Metrics: (*engine.Metrics)(o.Metrics), Tuning: engine.Tuning(o.Tuning),
-		RefreshSource: o.RefreshSource, RefreshDest: o.RefreshDest, Clusters: o.Clusters, Unclean: o.Unclean,
-		SourceLedger: o.SourceLedger, Unready: o.Unready, EndTxns: o.EndTxns, Cleaner: o.Cleaner, Fenced: o.Fenced,
+		RefreshSource: o.RefreshSource, RefreshDest: o.RefreshDest, Clusters: o.Clusters, FollowsUnclean: o.Unclean,
+		SourceLedger: o.SourceLedger, WhyNotReady: o.Unready, EndTxns: o.EndTxns, Cleaner: o.Cleaner, OnFenced: o.Fenced,
 	}
 	if last := o.LastGroups; last != nil {
-		inner.LastGroups = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
+		inner.FinalGroupSync = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
 			return nil, last(ctx, partKey{k}, groupBounds{b})
 		}
 	}
@@ -109,11 +109,11 @@ func NewEngine(o EngineOptions) *Engine {
 	o.RefreshSource = e.RefreshSource
 	o.RefreshDest = e.RefreshDest
 	o.Clusters = e.Clusters
-	o.Unclean = e.Unclean
+	o.Unclean = e.FollowsUnclean
 	o.SourceLedger = e.SourceLedger
 	o.EndTxns = e.EndTxns
 	o.Cleaner = e.Cleaner
-	o.Fenced = e.Fenced
+	o.Fenced = e.OnFenced
 	return &Engine{EngineOptions: o, engine: e}
 }
 
@@ -151,7 +151,7 @@ func (e *Engine) Partition(topic string, partition int32) *Partition {
 }
 
 // Poke makes all partitions check the ledger for new commands.
-func (e *Engine) Poke() { e.engine.Poke() }
+func (e *Engine) Poke() { e.engine.CheckLedger() }
 
 // Checkpoints returns the checkpoints that have changed since the last call. The caller must write them at least every
 // 10 s, because only a checkpoint tells the position once retention has emptied the log (M22).
@@ -192,7 +192,7 @@ func (c *Cluster) forEngine() *engine.Cluster {
 	if c == nil {
 		return nil
 	}
-	out := &engine.Cluster{Brokers: c.Brokers, Topics: make(map[string]*engine.TopicMeta, len(c.Topics)), Unsure: c.Unsure}
+	out := &engine.Cluster{Brokers: c.Brokers, Topics: make(map[string]*engine.TopicMeta, len(c.Topics)), TopicErrors: c.Unsure}
 	for name, t := range c.Topics {
 		if t == nil {
 			continue

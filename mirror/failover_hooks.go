@@ -66,7 +66,7 @@ func (h stopsHost) CompleteGroups(ctx context.Context, parts []failover.Partitio
 	}
 	bounds := make(map[partkey.Key]groups.Bounds, len(parts))
 	for _, p := range parts {
-		if b, ok := p.(*engine.Partition).CompleteBounds(); ok {
+		if b, ok := p.(*engine.Partition).CaughtUpBounds(); ok {
 			bounds[p.Key()] = b
 		}
 	}

@@ -74,7 +74,7 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		runsHere := p != nil && r.Mine
 		if runsHere && r.Motion != groups.Ended && !r.Quiet {
 			// This instance copies the partition, which is neither STOPPED nor quiet. So its copy can be further than the ledger says.
-			if kept, ok := p.Kept(fenced); ok {
+			if kept, ok := p.DurableOffset(fenced); ok {
 				r.InHand = kept
 			}
 			if r.Stop != 0 && p.Stopping() {

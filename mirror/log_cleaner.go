@@ -95,11 +95,11 @@ func (t topicCleaner) hold(ctx context.Context, topic string, patience time.Dura
 		return errors.Join(err, ctx.Err())
 	case len(lacking) == len(brokers):
 		// The refusals stay text, because a missing right must not make a stop fail.
-		return fmt.Errorf("%w for topic %s: %s", engine.ErrNoHold, topic, strings.ReplaceAll(errors.Join(refusals...).Error(), "\n", "; "))
+		return fmt.Errorf("%w for topic %s: %s", engine.ErrCannotSuspendCleaner, topic, strings.ReplaceAll(errors.Join(refusals...).Error(), "\n", "; "))
 	case len(lacking) > 0:
 		return fmt.Errorf("broker %d has not yet applied the configs that switch off the cleaner for topic %s", lacking[0], topic)
 	case t.m.contested(topic):
-		return engine.ErrHoldContested
+		return engine.ErrCleanerContested
 	}
 	return nil
 }

@@ -215,7 +215,7 @@ func New(o Options) (*Manager, error) {
 		}
 		m.sources = append(m.sources, s)
 	}
-	metrics.ShowAbsent(m.absent)
+	metrics.SetAbsentLister(m.absent)
 	if o.Registerer != nil {
 		o.Registerer.MustRegister(m.stops.Collector())
 	}
@@ -224,8 +224,8 @@ func New(o Options) (*Manager, error) {
 
 // absent lists the partitions that should run here and don't, for the metrics. Either the source has been unreachable since the start, or
 // the instance has dropped out of the consumer group in which the instances share the partitions, and can't tell who owns them.
-func (m *Manager) absent() []engine.Place {
-	var out []engine.Place
+func (m *Manager) absent() []engine.MirrorPartition {
+	var out []engine.MirrorPartition
 	lost := !m.owner.Healthy()
 	mine := m.owned.Mine()
 	m.opts.View.Each(func(e *ledger.Partition) {
@@ -240,7 +240,7 @@ func (m *Manager) absent() []engine.Place {
 		}
 		for _, s := range m.sources {
 			if s.o.Name == r.Mirror && s.engine.Partition(e.Topic, e.Partition) == nil {
-				out = append(out, engine.Place{Mirror: r.Mirror, Key: partkey.Of(e.Topic, e.Partition)})
+				out = append(out, engine.MirrorPartition{Mirror: r.Mirror, Key: partkey.Of(e.Topic, e.Partition)})
 			}
 		}
 	})
@@ -284,29 +284,29 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, m
 	eo := engine.Options{
 		Mirror: o.Name, Source: o.Source.Dialer, Dest: m.opts.Destination.Dialer, Store: m.owned,
 		Memory: memory, Metrics: metrics, Logger: m.log, Tuning: engine.Tuning(o.Tuning),
-		RefreshDest: m.dest.refresh, Fenced: m.fenced, EndTxns: m.endTxns,
+		RefreshDest: m.dest.refresh, OnFenced: m.fenced, EndTxns: m.endTxns,
 		Spools: newSpools(m.clients), AbortTxns: m.abortTxns,
 		Cleaner: topicCleaner{m}, SplitsTimes: func() bool { return ledger.AllSupportPrepared(m.opts.View.Instances(), time.Now()) },
 		Clusters: func() (string, string) { return m.self(), "" },
 	}
 	if s != nil {
 		if o.Groups != nil { // their sync is made after the engine, whose logs it reads
-			eo.LastGroups = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
+			eo.FinalGroupSync = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
 				notes, err := s.groups.Last(ctx, k, b)
 				// An entry that can't be read is never overwritten, and must not hold up the stop.
 				return slices.DeleteFunc(notes, func(n *ledger.Note) bool { return m.opts.View.UnreadableEntries()[n.Key()] != nil }), err
 			}
 		}
-		eo.UnlessLost = s.unlessLost
+		eo.SourceContext = s.unlessLost
 		eo.RefreshSource = s.poll.refresh
 		eo.Clusters = s.clusters
 		eo.SourceLedger = s.sourceRecord
-		eo.Unclean = s.unclean
-		eo.Unready = s.unready
+		eo.FollowsUnclean = s.unclean
+		eo.WhyNotReady = s.unready
 		eo.Configs = topicsHost{s}
-		eo.Swept = newSweeps(s).swept
+		eo.MassDeleted = newSweeps(s).swept
 		if len(s.parts) > 0 {
-			eo.Beside = s.parts[0].engine
+			eo.ShareWith = s.parts[0].engine
 		}
 	}
 	eo.NoteProducers = m.stops.ProducerNotes(o.Name)

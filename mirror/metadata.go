@@ -168,12 +168,12 @@ func (p *poller) ask(ctx context.Context, of func(*reader) []string) (_ *engine.
 
 // about returns the answer that a request for only some topics would have got.
 func about(c *engine.Cluster, topics map[string]bool) *engine.Cluster {
-	own := &engine.Cluster{Brokers: c.Brokers, Topics: make(map[string]*engine.TopicMeta, len(topics)), Unsure: map[string]error{}}
+	own := &engine.Cluster{Brokers: c.Brokers, Topics: make(map[string]*engine.TopicMeta, len(topics)), TopicErrors: map[string]error{}}
 	for topic := range topics {
 		if t := c.Topics[topic]; t != nil {
 			own.Topics[topic] = t
-		} else if err := c.Unsure[topic]; err != nil {
-			own.Unsure[topic] = err
+		} else if err := c.TopicErrors[topic]; err != nil {
+			own.TopicErrors[topic] = err
 		}
 	}
 	return own
@@ -205,8 +205,8 @@ func answered(ctx context.Context, cl *kgo.Client, do func(context.Context) erro
 }
 
 func firstUnsure(c *engine.Cluster) error {
-	for _, name := range sortedKeys(c.Unsure) {
-		return fmt.Errorf("metadata of topic %s: %w", name, c.Unsure[name])
+	for _, name := range sortedKeys(c.TopicErrors) {
+		return fmt.Errorf("metadata of topic %s: %w", name, c.TopicErrors[name])
 	}
 	return nil
 }
@@ -225,7 +225,7 @@ func metadata(ctx context.Context, cl *kgo.Client, topics []string) (*engine.Clu
 }
 
 func clusterOf(m *ask.Picture) *engine.Cluster {
-	c := &engine.Cluster{Brokers: map[int32]string{}, Topics: map[string]*engine.TopicMeta{}, Unsure: map[string]error{}}
+	c := &engine.Cluster{Brokers: map[int32]string{}, Topics: map[string]*engine.TopicMeta{}, TopicErrors: map[string]error{}}
 	for _, b := range m.Brokers {
 		c.Brokers[b.NodeID] = net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
 	}
@@ -234,7 +234,7 @@ func clusterOf(m *ask.Picture) *engine.Cluster {
 		case t.Err == nil:
 			c.Topics[name] = topicMeta(t)
 		case !ask.Absent(t.Err):
-			c.Unsure[name] = t.Err
+			c.TopicErrors[name] = t.Err
 		}
 	}
 	return c

@@ -26,7 +26,7 @@ type plan struct {
 }
 
 // fits reports whether p runs as planned. A partition restarts when its cleanup
-// policy changes, because it must then examine its log (nowCompacted).
+// policy changes, because it must then examine its log (rebuildIfNewlyCompacted).
 func (w plan) fits(p *engine.Partition) bool {
 	return w.idle == p.Idle() && (w.topic == nil || w.topic.Dest.Compacted == p.Compacted())
 }
@@ -231,7 +231,7 @@ func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, r
 		}
 		d := group[k].Dest
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && e.Record != nil && e.Log.Open() == nil {
-			s.engine.Distrust(k.Topic, e.Record.SourceTopicID, e.Record.TopicID)
+			s.engine.DropStaleTopic(k.Topic, e.Record.SourceTopicID, e.Record.TopicID)
 		}
 		s.engine.Add(engine.Spec{Topic: k.Topic, Partition: k.Partition, Compacted: d.Compacted, KeepsTombs: d.KeepsTombs})
 	}

@@ -107,7 +107,7 @@ func BenchmarkLook(b *testing.B) {
 			s := looked(b, n)
 			began := cpuTime()
 			for b.Loop() {
-				s.engine.Poke()
+				s.engine.CheckLedger()
 				s.m.keep(context.Background())
 				require.False(b, s.stale())
 			}

@@ -32,7 +32,7 @@ func (m *Manager) notice(ctx context.Context) error {
 		case <-tick.C:
 			for _, e := range m.engines() {
 				for _, p := range e.Active() {
-					p.Poke()
+					p.CheckLedger()
 				}
 			}
 			fitted = m.fit(ctx, fitted)
@@ -62,7 +62,7 @@ type premises struct {
 func (m *Manager) premises() *premises {
 	x := &premises{mine: m.owned.Mine(), fates: deletenote.All(m.opts.View), leaving: map[string]bool{}}
 	for _, e := range m.engines() {
-		x.rosters = append(x.rosters, e.Roster())
+		x.rosters = append(x.rosters, e.RosterVersion())
 	}
 	for _, s := range m.sources {
 		x.synced = append(x.synced, s.topics.State())
@@ -102,7 +102,7 @@ func (m *Manager) fit(ctx context.Context, fitted *premises) *premises {
 
 // audit looks for work that no wake-up has announced. It returns fitted if that still counts, and the number of partitions.
 func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, fitted *premises) (_ *premises, partitions int) {
-	var missed []engine.Missed
+	var missed []engine.MissedWakeUp
 	for _, e := range m.engines() {
 		missed = append(missed, e.Audit()...)
 	}
@@ -116,7 +116,7 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, fitted *pr
 		fitted = nil
 	}
 	for _, x := range missed {
-		if x.Mend() {
+		if x.WakeIfStillInactive() {
 			active.Missed(m.log, x.What, "topic", x.Key().Topic, "partition", x.Key().Partition)
 		}
 	}
@@ -134,7 +134,7 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.ChangeFeed) (fit boo
 			s.entries.Add(1)
 			p := s.engine.Partition(topic, partition)
 			if p != nil {
-				p.Poke()
+				p.CheckLedger()
 			}
 			if s.misfit(k, e, p, mine) {
 				fit = false
@@ -152,7 +152,7 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.ChangeFeed) (fit boo
 		}
 		p := m.keeper.Partition(topic, partition)
 		if p != nil {
-			p.Poke()
+			p.CheckLedger()
 		}
 		keep = keep || (p != nil) != (e != nil && mine[e.LedgerPartition] && m.kept(e, names))
 	})

@@ -402,7 +402,7 @@ func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*
 		case cp.P != physical:
 			continue // The broker's log doesn't start at that end, so it is not known to be empty.
 		}
-		if n := engine.Pin(m.opts.View, e.Record, cp.V, physical); n != nil {
+		if n := engine.PinLogStart(m.opts.View, e.Record, cp.V, physical); n != nil {
 			notes = append(notes, n)
 		}
 	}

@@ -66,7 +66,7 @@ func routeEnds(e *failover.Ends, resp *ask.Picture, recs []*ledger.PartitionStat
 	for _, r := range recs {
 		k := partkey.Of(r.Topic, r.Partition)
 		l := meta.Leader(r.Topic, r.Partition)
-		unsure := meta.Unsure[r.Topic]
+		unsure := meta.TopicErrors[r.Topic]
 		switch {
 		case resp.Cluster != "" && r.SourceCluster != "" && resp.Cluster != r.SourceCluster:
 			e.Absent[k] = fmt.Errorf("source.bootstrap leads to cluster %s, not to %s", resp.Cluster, r.SourceCluster)

@@ -56,7 +56,7 @@ func (s *source) look(ctx context.Context) (*topics.Snapshot, error) {
 		}
 		l.Metadata = all
 		all.Topics = l.Found
-		for _, addr := range s.engine.Unfetched(clusterOf(l.Metadata)) {
+		for _, addr := range s.engine.LeadersToDial(clusterOf(l.Metadata)) {
 			s.m.wg.Go(func() { s.engine.SourcePool().Warm(s.m.life, addr) })
 		}
 		var configErr error

@@ -108,14 +108,14 @@ const probeSilence = 3 * time.Second
 func (s *source) probeLags(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
 		backoff.Sleep(ctx, fault.Pause(failures, engine.ProbeEvery, fault.PauseMax))
-		parts, recs := s.engine.Unheard()
+		parts, recs := s.engine.NeedingProbe()
 		if len(parts) == 0 {
 			failures = 0
 			continue
 		}
 		ends := s.askHigh(ctx, recs, failover.Patience{Silence: probeSilence, Knock: engine.ProbeEvery / 2})
 		for _, p := range parts {
-			p.Heard(ends)
+			p.SetSourceEnd(ends)
 		}
 		if ends.Err == nil {
 			failures = 0

@@ -53,8 +53,8 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 		last.homes = [ledger.Partitions]int{}
 		last.single = map[partkey.Key]bool{}
 		last.covered = covered{}
-		last.roster = s.engine.Roster()
-		last.seen = s.engine.Now()
+		last.roster = s.engine.RosterVersion()
+		last.seen = s.engine.ChangeCursor()
 		own := make([]*ledger.Partition, 0, len(entries)/len(m.sources))
 		last.elsewhere = false
 		for _, e := range entries {
@@ -94,9 +94,9 @@ func (s *source) glance(mine [ledger.Partitions]bool, now time.Time) (_ judged.S
 	last.mu.Lock()
 	defer last.mu.Unlock()
 	rest := judged.Vouched{Homes: last.homes}
-	rest.Safe, rest.Heard = s.engine.Vouched()
+	rest.Safe, rest.Heard = s.engine.InactiveFetchTimes()
 	changed, _ := s.engine.Changed(&last.seen)
-	if last.single == nil || last.mine != mine || last.roster != s.engine.Roster() {
+	if last.single == nil || last.mine != mine || last.roster != s.engine.RosterVersion() {
 		return judged.Sample{}, false
 	}
 	for _, p := range changed {

@@ -387,8 +387,8 @@ func TestTheCleanerIsHeldAnotherWay(t *testing.T) {
 	}{
 		"the ratio is refused": {kerr.PolicyViolation.Code, []string{ratio}, nil},
 		"the ratio is ignored": {0, []string{ratio}, nil},
-		"both are refused":     {kerr.InvalidConfig.Code, []string{ratio, lag}, engine.ErrNoHold},
-		"both are ignored":     {0, []string{ratio, lag}, engine.ErrNoHold},
+		"both are refused":     {kerr.InvalidConfig.Code, []string{ratio, lag}, engine.ErrCannotSuspendCleaner},
+		"both are ignored":     {0, []string{ratio, lag}, engine.ErrCannotSuspendCleaner},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {

@@ -49,14 +49,14 @@ func (m *Manager) newSyncer(s *source) *topics.Syncer {
 	return m.local.NewSyncer(o, topicsHost{s}, topicsHost{s})
 }
 
-// topicsHost implements [topics.Host], [topics.SourceLedger] and [engine.ConfigKeeper].
+// topicsHost implements [topics.Host], [topics.SourceLedger] and [engine.ConfigSyncer].
 type topicsHost struct{ s *source }
 
 func (h topicsHost) Look(ctx context.Context) (*topics.Snapshot, error) { return h.s.look(ctx) }
 
 func (h topicsHost) Accepted(l *topics.Snapshot) {
 	if time.Since(l.Began) < metadataEvery { // older metadata could hide that a topic was created again
-		h.s.engine.FirstSource(clusterOf(l.Metadata))
+		h.s.engine.InitSource(clusterOf(l.Metadata))
 	}
 }
 
@@ -134,9 +134,9 @@ func (m *Manager) contested(topic string) bool {
 func listing(c *engine.Cluster) topics.Listing {
 	return func(topic string) (_ *topics.Shape, sure bool) {
 		if t := c.Topics[topic]; t != nil {
-			return &topics.Shape{ID: t.ID, Partitions: int32(len(t.Partitions))}, c.Sure(topic)
+			return &topics.Shape{ID: t.ID, Partitions: int32(len(t.Partitions))}, c.Covers(topic)
 		}
-		return nil, c.Sure(topic)
+		return nil, c.Covers(topic)
 	}
 }
 

@@ -423,8 +423,8 @@ func TestDescribeLostOnOneTopic(t *testing.T) {
 		require.Equal(t, epoch.StateMirroring, x.state("t", 0))
 		c, err := metadata(t.Context(), x.m.sources[0].client, []string{"t", "u"})
 		require.NoError(t, err)
-		require.False(t, c.Sure("t"))
-		require.True(t, c.Sure("u"))
+		require.False(t, c.Covers("t"))
+		require.True(t, c.Covers("u"))
 		require.NotNil(t, c.Topics["u"])
 		require.ErrorContains(t, firstUnsure(c), "topic t", "who needs all of it")
 

@@ -39,7 +39,7 @@ func (s *source) followTxns(ctx context.Context) error {
 	for ctx.Err() == nil {
 		backoff.Sleep(ctx, rest)
 		rest = heldEvery
-		held := s.engine.HeldBack(heldMost)
+		held := s.engine.BlockedByTxns(heldMost)
 		if len(held) == 0 {
 			continue
 		}
@@ -59,7 +59,7 @@ func (s *source) followTxns(ctx context.Context) error {
 
 // lookUpTxns asks the source for the partitions' open transactions, and hands each partition its result. It returns
 // the first error.
-func lookUpTxns(ctx context.Context, cl *kgo.Client, held map[partkey.Key]engine.TxnsFound) error {
+func lookUpTxns(ctx context.Context, cl *kgo.Client, held map[partkey.Key]engine.OpenTxnsCallback) error {
 	ctx, cancel := context.WithTimeout(ctx, heldWait)
 	defer cancel()
 	keys := slices.SortedFunc(maps.Keys(held), func(a, b partkey.Key) int {

@@ -81,7 +81,7 @@ func TestLookUpTxnsRefused(t *testing.T) {
 				})
 				var found []ledger.SourceTxn
 				var told error
-				err := lookUpTxns(t.Context(), fakeClient(t, c), map[partkey.Key]engine.TxnsFound{
+				err := lookUpTxns(t.Context(), fakeClient(t, c), map[partkey.Key]engine.OpenTxnsCallback{
 					partkey.Of("t", 0): func(txns []ledger.SourceTxn, err error) { found, told = txns, err },
 				})
 				require.ErrorContains(t, err, "describe its producers")

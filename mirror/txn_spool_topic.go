@@ -64,7 +64,7 @@ func (s *spoolTopics) Leader(ctx context.Context, topic string, partition int32,
 		return conns.Leader{}, fmt.Errorf("metadata: %w", err)
 	}
 	c := clusterOf(p)
-	switch l, unsure := c.Leader(name, partition), c.Unsure[name]; {
+	switch l, unsure := c.Leader(name, partition), c.TopicErrors[name]; {
 	case l.Broker >= 0:
 		return l, nil
 	case l.Known:

@@ -52,7 +52,7 @@ func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
 				again = time.After(siblingPace)
 			}
 		}
-		s.engine.Outrank(raise)
+		s.engine.SetFrontEpochRaise(raise)
 		m.save(ctx, s, s.engine.CheckpointsOf(inputs))
 	}
 	return again

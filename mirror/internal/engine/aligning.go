@@ -16,21 +16,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// aligning is the state LOG_ALIGNMENT of a first start or a failback. It closes the
-// partition to clients' writes and cuts the log to what it shares with the source.
-// [epoch.Alignment] decides the steps.
+// aligning is the partition state LOG_ALIGNMENT, which comes before a partition is mirrored for the first time or after a failback. In this
+// state, Lockstep refuses clients' writes, and truncates the destination's log to the records that the source has too. [epoch.Alignment]
+// decides the steps.
 type aligning struct {
-	afterCut
-	since time.Time
-	al    *epoch.Alignment
-	early *sourceStart // the answer that askAhead got in the previous step, or nil
-	front int64        // the broker's log start when al.Local was read
+	afterTruncation
+	since       time.Time
+	al          *epoch.Alignment
+	prefetched  *prefetchedOffsets // offsets that readSourceState fetched in the previous step, or nil
+	brokerStart int64              // the broker's log start offset when al.Local was read
 }
 
 func (p *aligning) next() job { return p.step }
 
-// step takes one step of LOG_ALIGNMENT. Its decisions are in the ledger, and a new owner can look up everything else
-// again.
+// step performs one step of LOG_ALIGNMENT. Every decision is stored in the ledger. If another instance takes the partition over, that
+// instance can look everything else up again.
 func (p *aligning) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
@@ -38,13 +38,13 @@ func (p *aligning) step(ctx context.Context) error {
 	src := p.src
 	dst := p.dst
 	if p.al != nil && p.al.Local != nil && p.al.Local.PEpoch != dst.Epoch {
-		p.al = nil // the log was read under another leader
+		p.al = nil // the destination's leader has changed since the log was read
 	}
 	if p.al == nil {
-		p.al = &epoch.Alignment{Compacted: p.compacted, Away: -1, AwaySource: -1, KeepTombs: p.keepTombs.Milliseconds()}
+		p.al = &epoch.Alignment{Compacted: p.compacted, Away: -1, AwaySource: -1, KeepTombs: p.tombstoneRetention.Milliseconds()}
 	}
-	al, early := p.al, p.early
-	p.early = nil // only the step that follows may use it
+	al, early := p.al, p.prefetched
+	p.prefetched = nil // prefetched offsets are valid for one step only
 	p.mu.Unlock()
 
 	if err := destlog.Reachable(rec, dst); err != nil {
@@ -59,87 +59,91 @@ func (p *aligning) step(ctx context.Context) error {
 	al.TopicID = epochstate.IDText(src.ID)
 	al.Discard = rec.DiscardLocal
 	al.Book.Self.TopicID = epochstate.IDText(dst.ID)
-	al.Discard = al.Discard || p.leftEmpty(rec, al.Record, src.ID)
+	al.Discard = al.Discard || p.mayDiscardLog(rec, al.Record, src.ID)
 	al.Transactions = true
 
 	step := al.Next()
 	switch step.Do {
 	case epoch.AlignGate:
 		var awaited []string
-		if !p.unwritten() {
-			awaited = p.instances()
+		if !p.unreachedByClients() {
+			awaited = p.laggingInstances()
 		}
 		al.GateClosed = p.waitFor(ctx, awaited, awaitPause)
 		return nil
 	case epoch.AlignReadLocal:
-		return p.alignLocal(ctx, al, rec, dst)
+		return p.readLocalLog(ctx, al, rec, dst)
 	case epoch.AlignRepair:
 		al.Local = nil
-		return p.repair(ctx, rec, dst, step.Repair)
+		return p.reopenNativeSpan(ctx, rec, dst, step.Repair)
 	case epoch.AlignReadPair:
-		if !p.configured(ctx, rec.Log.Open()) {
+		if !p.awaitConfigs(ctx, rec.Log.Open()) {
 			return nil
 		}
-		p.askAhead(ctx, al, src)
-		p.away(al, rec)
+		p.readSourceState(ctx, al, src)
+		p.measureDowntime(al, rec)
 		return ctx.Err()
 	case epoch.AlignRound:
-		return p.alignRound(ctx, al, rec, dst, step.T)
+		return p.roundToBatch(ctx, al, rec, dst, step.T)
 	case epoch.AlignWait:
 		al.Record = nil
 		p.waitFor(ctx, []string{step.Why}, 10*awaitPause)
 		return nil
 	case epoch.AlignCut:
-		if step.Pair.None() && !al.Discard && replaced(rec, source, src.ID) {
-			// Without a pair the cut would drop the whole log, whose records now exist only here.
+		if step.Pair.None() && !al.Discard && topicRecreated(rec, source, src.ID) {
+			// No failover has stored a point up to which the two logs agree, so the truncation would drop the whole log. But the source
+			// topic was created again, and the old records now exist only on the destination.
 			return fault.ForGood(fault.Recreated, "the source topic was deleted and created again: %s", topics.Choices(p.topic))
 		}
-		return p.alignCut(ctx, al, step, src, dst, early)
+		return p.truncateLog(ctx, al, step, src, dst, early)
 	case epoch.AlignEndTxns:
 		al.Local = nil
 		return p.endLocalTxns(ctx)
 	case epoch.AlignAbort:
-		return p.alignAbort(ctx, al, step.Pair.LeftOut())
+		return p.abortLeftOutTxns(ctx, al, step.Pair.LeftOut())
 	case epoch.AlignTxns:
-		return p.alignTxns(ctx, al, step, dst)
+		return p.findAgreedOffset(ctx, al, step, dst)
 	case epoch.AlignInstances:
-		al.Taken = p.waitFor(ctx, p.instances(), awaitPause)
+		al.Taken = p.waitFor(ctx, p.laggingInstances(), awaitPause)
 		return nil
 	case epoch.AlignMirror:
-		return p.mirroring(ctx)
+		return p.enterMirroring(ctx)
 	case epoch.AlignFail:
-		return p.alignFailed(al, step)
+		return p.alignmentError(al, step)
 	}
 	return fault.New(fault.Ledger, "LOG_ALIGNMENT can't go on: step %d, %s", step.Do, step.Why)
 }
 
-// sourceStart is where the source's log starts, as its leader said.
-type sourceStart struct {
-	from conns.Leader
-	at   int64
-	end  int64 // 0 unless it is the partition's first leader, and has told its end
-	err  error
+// prefetchedOffsets holds the start and end offsets of a source partition. LOG_ALIGNMENT requests them one step early, so that the step
+// that truncates the destination's log saves a round trip.
+type prefetchedOffsets struct {
+	from  conns.Leader
+	start int64
+	end   int64 // end is the source's end offset. It is 0 unless the leader epoch is 0 and the request has succeeded.
+	err   error
 }
 
-var errNotAsked = errors.New("the source's leader was not asked")
+var errNotPrefetched = errors.New("the source's leader was not asked")
 
-// of returns the log start, provided that src is the leader that was asked.
-func (s *sourceStart) of(src conns.Leader) (int64, error) {
+// startFrom returns the prefetched log start offset. It returns an error unless src is the leader that reported the offset.
+func (s *prefetchedOffsets) startFrom(src conns.Leader) (int64, error) {
 	if s == nil || s.from != src {
-		return 0, errNotAsked
+		return 0, errNotPrefetched
 	}
-	return s.at, s.err
+	return s.start, s.err
 }
 
-// askAhead reads the partition's record in the source's ledger. In parallel it asks for the source's log start, because
-// the cut needs it and usually comes next. It keeps that answer only if the source has no record: a Lockstep there
-// could have replaced the log between the two answers (H7).
-func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src conns.Leader) {
-	early := &sourceStart{from: src, err: errNotAsked}
+// readSourceState reads the partition's state from the source's ledger. In parallel, it requests the source's log start offset, because the
+// next step usually truncates the log and needs that offset.
+//
+// The offset is kept only if the source's ledger has no entry for the partition. Otherwise a Lockstep instance at the source could have
+// replaced the log between the two reads (H7).
+func (p *aligning) readSourceState(ctx context.Context, al *epoch.Alignment, src conns.Leader) {
+	early := &prefetchedOffsets{from: src, err: errNotPrefetched}
 	var asking sync.WaitGroup
 	if src.Broker >= 0 {
 		asking.Go(func() {
-			early.at, early.err = p.sourceOffset(ctx, src, conns.Earliest)
+			early.start, early.err = p.sourceOffset(ctx, src, conns.Earliest)
 		})
 	}
 	if src.Broker >= 0 && src.Epoch == 0 && al.Book.Log.Open() == nil {
@@ -156,14 +160,15 @@ func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src conns.
 		return
 	}
 	p.mu.Lock()
-	p.early = early
+	p.prefetched = early
 	p.mu.Unlock()
 }
 
-// away finds out for how long this log has not followed the source, because it may have missed tombstones meanwhile
-// (M26). It uses the local checkpoint, and the time at which the source stopped mirroring from here.
-func (p *aligning) away(al *epoch.Alignment, rec *ledger.PartitionState) {
-	if cp := p.usable(rec); cp != nil && !cp.CaughtUp.IsZero() {
+// measureDowntime stores in al for how long this log has not been mirrored from the source, because the log may have missed tombstones
+// meanwhile (M26). It uses two times: when the local checkpoint says that the copy was last caught up, and when the source ended its own
+// mirroring from this cluster.
+func (p *aligning) measureDowntime(al *epoch.Alignment, rec *ledger.PartitionState) {
+	if cp := p.usableCheckpoint(rec); cp != nil && !cp.CaughtUp.IsZero() {
 		al.Away = max(time.Since(cp.CaughtUp).Milliseconds(), 0)
 	}
 	if at := al.Record.StoppedAt; at > 0 {
@@ -171,7 +176,7 @@ func (p *aligning) away(al *epoch.Alignment, rec *ledger.PartitionState) {
 	}
 }
 
-func (p *aligning) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error {
+func (p *aligning) alignmentError(al *epoch.Alignment, step epoch.AlignStep) error {
 	switch {
 	case step.Retry:
 		return fault.New(fault.SourceLedger, "%s", step.Why)
@@ -183,8 +188,8 @@ func (p *aligning) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error 
 	return fault.ForGood(fault.Foreign, "%s", step.Why)
 }
 
-// alignLocal reads the destination's log, which clients can no longer write to.
-func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.PartitionState, dst conns.Leader) error {
+// readLocalLog reads the destination's log. Clients can no longer write to the log at this point.
+func (p *aligning) readLocalLog(ctx context.Context, al *epoch.Alignment, rec *ledger.PartitionState, dst conns.Leader) error {
 	if end, ok, err := p.onlyFiller(ctx, rec); ok || err != nil {
 		if ok {
 			al.Local = &epoch.LocalLog{PEnd: end, PEpoch: dst.Epoch}
@@ -208,7 +213,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	if err != nil {
 		return err
 	}
-	adopts := l.Open() == nil && ph.End > 0 // the topic existed before the mirror, so all of it is native
+	adopts := l.Open() == nil && ph.End > 0 // The topic existed before it was mirrored, so clients have written all of its records.
 	stable := int64(-1)
 	if !adopts {
 		stable, err = p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
@@ -242,12 +247,12 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	}
 	al.Local = local
 	al.OnlyMarkers = false
-	p.front = ph.Start
+	p.brokerStart = ph.Start
 	return nil
 }
 
-// alignRound rounds the cut at t down to the base of the live batch that contains it.
-func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.PartitionState, dst conns.Leader, t int64) error {
+// roundToBatch rounds the truncation offset t down to the base offset of the visible batch that contains t.
+func (p *aligning) roundToBatch(ctx context.Context, al *epoch.Alignment, rec *ledger.PartitionState, dst conns.Leader, t int64) error {
 	return p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		r, err := p.dest.RoundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
 		if err == nil {
@@ -260,19 +265,19 @@ func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *led
 	})
 }
 
-// alignCut cuts the log, in one ledger write. Unless the log has never had a record, the state stays LOG_ALIGNMENT until
-// the instances have read the cut.
-func (p *aligning) alignCut(
+// truncateLog truncates the destination's log with one ledger write. The state stays LOG_ALIGNMENT until all instances have read that
+// write. A log that has never had a record goes to MIRRORING at once.
+func (p *aligning) truncateLog(
 	ctx context.Context,
 	al *epoch.Alignment,
 	step epoch.AlignStep,
 	src, dst conns.Leader,
-	early *sourceStart,
+	early *prefetchedOffsets,
 ) error {
 	if src.Broker < 0 {
 		return errors.New("the source partition has no leader")
 	}
-	start, err := early.of(src)
+	start, err := early.startFrom(src)
 	if err != nil {
 		start, err = p.sourceOffset(ctx, src, conns.Earliest)
 	}
@@ -282,7 +287,7 @@ func (p *aligning) alignCut(
 	if al.Book.Log.Open() == nil {
 		start = p.firstOffset(start)
 	}
-	if done, err := p.filled(ctx, al, start, dst.ID); !done {
+	if done, err := p.fillNewLog(ctx, al, start, dst.ID); !done {
 		return err
 	}
 
@@ -291,7 +296,7 @@ func (p *aligning) alignCut(
 		return err
 	}
 	if end != al.Local.PEnd {
-		// The log's end has moved since it was read, so the cut was decided on an outdated reading. The alignment starts over.
+		// The log's end has moved since the log was read, so the truncation was computed from outdated data. The alignment starts over.
 		p.mu.Lock()
 		p.al = &epoch.Alignment{
 			GateClosed: true,
@@ -319,20 +324,20 @@ func (p *aligning) alignCut(
 		return fault.New(fault.Ledger, "%w", err)
 	}
 
-	// After a failover, the source is a copy of this log, and may have skipped the old records: begun is the offset at which that copy
-	// began. If the source still starts there, it has deleted nothing, so the log start here must not follow and hide the older records.
-	// They are also kept if that offset is unknown (-1).
-	begun := p.begunThere()
+	// After a failover, the source is a copy of this log, and that copy may have skipped old records. begun is the offset at which the copy
+	// began. If the source's log still starts at begun, the source has deleted nothing. The local log start must then stay, so that the
+	// older records remain visible. The log start also stays if begun is unknown (-1).
+	begun := p.sourceCopyStart()
 	followsStart := begun >= 0 && start != begun
 	if !anew && followsStart {
-		// A start that is in doubt is left to the running partition, which asks again.
-		if p.mayHide(ctx, b.Log, min(al.Local.VEnd, b.Log.Open().VStart), start) == nil {
+		// If moving the log start would hide too much, the start stays for now. The partition checks again when it is copying.
+		if p.checkStartMove(ctx, b.Log, min(al.Local.VEnd, b.Log.Open().VStart), start) == nil {
 			b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
 		}
 	}
 
-	b.Log = p.raised(b.Log, src.Epoch, dst.Epoch)
-	// If nothing but filler was ever written, the cut takes nothing from any reader, so there is no need to wait
+	b.Log = p.withRaisedEpoch(b.Log, src.Epoch, dst.Epoch)
+	// If the log has only ever had a fill's empty records, the truncation hides nothing from any reader. The partition then need not wait
 	// for the other instances.
 	b.State = epoch.StateLogAlignment
 	// untouched says that the log has never had a record for clients, and needs no rebuild.
@@ -341,7 +346,7 @@ func (p *aligning) alignCut(
 		b.State = epoch.StateMirroring
 	}
 	o := b.Log.Open()
-	if err := p.pinEmptied(ctx, al.Book.Log, p.front, o.VStart); err != nil {
+	if err := p.pinStartIfEmptied(ctx, al.Book.Log, p.brokerStart, o.VStart); err != nil {
 		return err
 	}
 
@@ -356,17 +361,18 @@ func (p *aligning) alignCut(
 	if anew {
 		t.VEnd = o.VStart
 	}
-	// All records of a new topic have its first leader's epoch. That epoch is stored with the cut, which spares the first batch a ledger
-	// write of its own. early has the source's end only if askAhead has asked this leader, and its epoch is 0.
+	// While a source partition has its first leader, all of its records have leader epoch 0. Storing that epoch now spares the first batch
+	// a separate ledger write. early.end is set only if the source's leader epoch is 0.
 	firstLeaderHasRecords := early != nil && early.from == src && early.end > 0
 	if untouched && start == 0 && firstLeaderHasRecords {
 		b.Log = b.Log.WithEpoch(src.Epoch, start)
 	}
-	// OpenAt says that a transaction of the source may be open where mirroring resumes. A log that begins anew has no part of one.
-	t.OpenAt = !anew && txnMaySpanCut(step)
+	// OpenAt says that a source transaction may be open at the offset where mirroring resumes. A log that was emptied contains no part of a
+	// transaction.
+	t.OpenAt = !anew && txnMaySpanTruncation(step)
 	if step.Shadow {
 		s := epoch.ShadowStart{From: start, Target: o.VStart, PEnd: end, PEpoch: dst.Epoch}
-		b, t, err = p.besideAt(ctx, nil, b, s, dst, destlog.Ends{End: end})
+		b, t, err = p.beginRebuildAt(ctx, nil, b, s, dst, destlog.Ends{End: end})
 		if err != nil {
 			return err
 		}
@@ -376,22 +382,22 @@ func (p *aligning) alignCut(
 	if anew {
 		why = "alignment_anew"
 	}
-	cut := ledger.Truncation{From: al.Local.VEnd, End: al.Local.VEnd}
+	truncation := ledger.Truncation{From: al.Local.VEnd, End: al.Local.VEnd}
 	if !step.Live && al.OnlyMarkers && !anew {
-		cut.From = step.T
-		cut.End = step.T
+		truncation.From = step.T
+		truncation.End = step.T
 	}
 	if step.Live {
-		cut.From = o.VStart
+		truncation.From = o.VStart
 		if anew {
-			cut.From = al.Local.VStart
+			truncation.From = al.Local.VStart
 		}
 	}
 	if step.Same > step.T {
-		cut.Same = step.Same
+		truncation.Same = step.Same
 	}
 
-	p.met.generation(why)
+	p.met.countGeneration(why)
 	said := []any{
 		"with", al.Cluster, "pair", step.Pair, "pair_of", step.Holder, "v", o.VStart, "p", o.PStart, "gen", o.Gen,
 		"end", al.Local.VEnd, "live", step.Live, "anew", anew, "beside", step.Shadow,
@@ -404,7 +410,7 @@ func (p *aligning) alignCut(
 	err = p.put(ctx, func(r *ledger.PartitionState) {
 		epochstate.Set(r, b)
 		r.TopicID = dst.ID
-		r.Plain = r.Plain && step.Shadow // on a compacted topic, the alignment has looked for dead records
+		r.Plain = r.Plain && step.Shadow // on a compacted topic, the alignment has checked for hidden records
 		r.SourceCluster = al.Cluster
 		r.SourceTopicID = src.ID
 		r.SourceLineage = b.Source.Lineage
@@ -412,7 +418,7 @@ func (p *aligning) alignCut(
 		r.Path = al.Record.PathOf(al.Cluster)
 		r.Error = ""
 		r.Checked = 0
-		r.Cut = &cut
+		r.Cut = &truncation
 		r.CutAt = r.StateEpoch
 		if p.compacted && (anew || step.Shadow) {
 			r.CopyFrom = time.Now().UTC()
@@ -421,21 +427,22 @@ func (p *aligning) alignCut(
 	if err != nil {
 		return err
 	}
-	if step.Live && cut.End > cut.Same { // the source has the others too, and they are mirrored again
+	if step.Live && truncation.End > truncation.Same { // The source also has the records below Same, and they will be mirrored again.
 		p.slog.Warn("records here that the source does not have are cut: lockstep diverged lists and exports them",
-			"from", cut.From, "end", cut.End)
+			"from", truncation.From, "end", truncation.End)
 	}
 
 	p.mu.Lock()
 	p.pipe.Advance(pipeline.Done{Cut: &t.Position, Settled: true, Recopy: true, Window: pipeline.DropWindows})
-	p.live.Forget(0)
-	p.pending = &resumption{dst: dst, t: t}
-	p.aligned = time.Now()
+	p.shared.Forget(0)
+	p.pending = &resumePoint{dst: dst, t: t}
+	p.alignedAt = time.Now()
 	p.mu.Unlock()
 
-	// The topic's settings are synced soon in three cases. A compacted topic that was filled needs its cleanup policy back, which was
-	// changed to delete the filler. A log that was replaced may now belong to another source topic. Or clients are shown another topic id
-	// than the source's.
+	// The topic's configs must be synced soon in three cases:
+	//   - A compacted topic was filled. Its cleanup policy was changed to delete the filler records, and must be restored.
+	//   - The log was replaced, and may now belong to another source topic.
+	//   - Clients see a topic id that differs from the source's.
 	if c := p.eng.Configs; c != nil {
 		wasFilled := untouched && p.compacted && end > 0
 		logReplaced := !untouched && anew
@@ -444,18 +451,19 @@ func (p *aligning) alignCut(
 		}
 	}
 	if untouched {
-		p.goOn()
+		p.resumeOrRecover()
 	}
 	return nil
 }
 
-// txnMaySpanCut reports whether a transaction may be open at the offset at which a step cuts the log.
-func txnMaySpanCut(step epoch.AlignStep) bool {
+// txnMaySpanTruncation reports whether a transaction may be open at the offset at which step truncates the log.
+func txnMaySpanTruncation(step epoch.AlignStep) bool {
 	if step.Same > step.T && len(step.Pair.LeftOut()) > 0 {
-		// The logs agree up to Same, but the cut at T is lower, to remove a transaction that the failover left out (R7). That may be in the
-		// middle of another transaction.
+		// The logs agree up to the offset Same. The log is truncated at the lower offset T, to remove a transaction that the failover left
+		// out (R7). T may lie in the middle of another transaction.
 		return true
 	}
-	// The pair says where a copy ended at its failover. If that copy is this log (HeldByUs), it may have kept only a part of a transaction.
+	// step.Pair says where a copy ended at its failover. If that copy is this log (HeldByUs), the log may have kept only a part of a
+	// transaction.
 	return step.Pair.Part() && step.Holder == epoch.HeldByUs
 }

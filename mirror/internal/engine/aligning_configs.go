@@ -8,18 +8,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// ConfigKeeper is what partitions need of their mirror's sync of configs.
-type ConfigKeeper interface {
-	// Unfit says what a topic waits for, unless a sync has given it the configs for mirroring after since.
+// ConfigSyncer is the interface to the task that copies topic configs from the source to the destination. Partitions use it to request a
+// sync, and to wait until their topic has the configs that mirroring needs.
+type ConfigSyncer interface {
+	// Unfit returns descriptions of what a topic is still waiting for. The list is empty if a sync after the time since has given the topic
+	// the configs for mirroring.
 	Unfit(topic string, since time.Time) []string
-	// SyncSoon must not block.
+	// SyncSoon requests a sync of the configs. It must not block.
 	SyncSoon()
-	// ShowsOtherID reports whether clients see another id for a topic than its source's.
+	// ShowsOtherID reports whether the topic id that clients see differs from the source's topic id.
 	ShowsOtherID(topic string, source ledger.ID) bool
 }
 
-// configured waits until the topic has mirroring's configs. A log that clients could write to has had others.
-func (p *aligning) configured(ctx context.Context, open *epoch.Span) bool {
+// awaitConfigs reports whether the topic has the configs that mirroring needs, and pauses briefly if it doesn't. Only a log that clients
+// could write to is checked, because its topic had different configs during that time.
+func (p *aligning) awaitConfigs(ctx context.Context, open *epoch.Span) bool {
 	if p.eng.Configs == nil || open == nil || open.Kind != epoch.Native {
 		return true
 	}

@@ -10,12 +10,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
-// At a failback the old source looks at the transactions that the failover left
-// out (R7). The aborted ones make no difference. One that committed here is
-// missing on the other cluster, so the cut goes down to its first record.
+// A failover leaves out the transactions that were still open on the source. At the failback, the former source checks how these
+// transactions ended (R7). An aborted transaction makes no difference. A committed transaction is missing on the other cluster, so the log
+// is truncated at that transaction's first record.
 
-// nativeAt is the physical offset of a virtual one in a native span, or -1.
-func nativeAt(l *epoch.Log, v int64) int64 {
+// nativePhysicalOffset translates v, an offset as clients see it, to the broker's offset. It returns -1 unless v lies in a range of the log
+// that clients have written.
+func nativePhysicalOffset(l *epoch.Log, v int64) int64 {
 	i := l.SpanAtV(v)
 	if i < 0 || l.Spans[i].Kind != epoch.Native {
 		return -1
@@ -23,13 +24,13 @@ func nativeAt(l *epoch.Log, v int64) int64 {
 	return l.Spans[i].PStart + v - l.Spans[i].VStart
 }
 
-// alignAbort aborts those of the transactions that are still open here.
-func (p *aligning) alignAbort(ctx context.Context, al *epoch.Alignment, leftOut []epoch.Txn) error {
+// abortLeftOutTxns aborts each transaction in leftOut that is still open in the destination's log.
+func (p *aligning) abortLeftOutTxns(ctx context.Context, al *epoch.Alignment, leftOut []epoch.Txn) error {
 	p.waitFor(ctx, []string{"the abort of the transactions that the failover left out"}, awaitPause)
 	al.Local = nil
 	txns := slices.Clone(leftOut)
 	for i := range txns {
-		txns[i].First = nativeAt(al.Book.Log, txns[i].First)
+		txns[i].First = nativePhysicalOffset(al.Book.Log, txns[i].First)
 	}
 	found, err := p.eng.AbortTxns(ctx, partkey.Of(p.topic, p.partition), txns)
 	if err != nil {
@@ -39,9 +40,8 @@ func (p *aligning) alignAbort(ctx context.Context, al *epoch.Alignment, leftOut 
 	return nil
 }
 
-// alignTxns finds up to where the transactions below step.T ended here as they did
-// for the other cluster.
-func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst conns.Leader) error {
+// findAgreedOffset sets al.Agreed to the offset, at most step.T, below which every transaction has the same outcome on both clusters.
+func (p *aligning) findAgreedOffset(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst conns.Leader) error {
 	return p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		ph, err := p.dest.NativeEnds(ctx, c, dst)
 		if err != nil {
@@ -54,7 +54,7 @@ func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoc
 			if t.First >= agreed {
 				break
 			}
-			aborted, err := p.dest.AbortedHere(ctx, c, dst, ph, t.Producer, nativeAt(l, t.First))
+			aborted, err := p.dest.AbortedHere(ctx, c, dst, ph, t.Producer, nativePhysicalOffset(l, t.First))
 			if err != nil {
 				return err
 			}
@@ -62,7 +62,7 @@ func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoc
 				agreed = t.First
 			}
 		}
-		if last := nativeAt(l, step.T-1); step.Spanning && last >= ph.Start {
+		if last := nativePhysicalOffset(l, step.T-1); step.Spanning && last >= ph.Start {
 			span := &l.Spans[l.SpanAtP(last)]
 			ph.Start = max(ph.Start, span.PStart)
 			spanning, err := p.dest.SpanningTxns(ctx, c, dst, ph, last+1)

@@ -16,63 +16,64 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
-// sourceProbe is what a partition was told about its source outside of its own
-// fetches. Partition.mu guards it.
+// sourceProbe holds what separate requests, outside a partition's own fetches, have found out about the source partition: its high
+// watermark, and whether a failover that waits for the copy to catch up may go ahead. Partition.mu guards it.
 type sourceProbe struct {
-	high heardEnd
-	stop failover.Permit
+	high   probedEnd
+	permit failover.Permit
 }
 
-// heardEnd is the high watermark of the source's log. The zero value means that none is known.
-type heardEnd struct {
+// probedEnd is a source partition's high watermark, with the time at which it was requested. It is used to compute the lag while fetches
+// don't report the source's end. The zero value means that the high watermark is unknown.
+type probedEnd struct {
 	offset int64
-	at     time.Time // when the question was sent
-	stale  bool      // a later question got no answer
+	at     time.Time // when the request was sent
+	stale  bool      // a later request has failed
 }
 
-// Heard stores the partition's high watermark from an answer.
-func (p *Partition) Heard(e *failover.Ends) {
+// SetSourceEnd stores the source's high watermark for this partition from e. If e lacks the partition, the stored value is marked as stale.
+func (p *Partition) SetSourceEnd(e *failover.Ends) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e.At.Before(p.probe.high.at) {
 		return
 	}
 	if end, ok := e.High[partkey.Of(p.topic, p.partition)]; ok {
-		p.probe.high = heardEnd{offset: end, at: e.At}
+		p.probe.high = probedEnd{offset: end, at: e.At}
 	} else {
 		p.probe.high.stale = true
 	}
 }
 
-// measureLife is how long the next answer may be overdue before a lag is unknown.
-const measureLife = 1500 * time.Millisecond
+// responseGrace is how long the source's next response may be overdue before the lag counts as unknown.
+const responseGrace = 1500 * time.Millisecond
 
-// fetchesAnswered reports whether the source's present leader answers the
-// partition's fetches. mu is held.
-func (p *Partition) fetchesAnswered(s pipeline.Snapshot) bool {
+// fetchesSucceed reports whether the source's current leader is responding to the partition's fetches without errors. The caller holds mu.
+func (p *Partition) fetchesSucceed(s pipeline.Snapshot) bool {
 	switch {
 	case !s.Flowing || s.Error != "":
 		return false // The partition doesn't fetch now, or has had an error since its last success.
 	case s.Asking || s.Verified != p.src.Epoch:
-		return false // The source's leader has objected to the fetch offset (Asking), or has not accepted it under its present epoch yet.
+		// The source's leader has rejected the fetch offset, or has not yet accepted the offset under its current leader epoch.
+		return false
 	}
-	return time.Since(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
+	return time.Since(s.LastFetch) < p.eng.Tuning.FetchWaitMax+responseGrace
 }
 
-// measuredEnd returns the source's last known end, -1 if there is none, and
-// reports whether it is current. mu is held.
+// measuredEnd returns the source's last known end offset, or -1 if no end is known. current reports whether the offset is up to date. The
+// caller holds mu.
 func (p *Partition) measuredEnd(s pipeline.Snapshot) (end int64, current bool) {
-	answered := p.fetchesAnswered(s)
-	if h := p.probe.high; !answered && h.at.After(s.LastFetch) {
-		return h.offset, !h.stale && time.Since(h.at) < ProbeEvery+measureLife
+	fetching := p.fetchesSucceed(s)
+	if h := p.probe.high; !fetching && h.at.After(s.LastFetch) {
+		return h.offset, !h.stale && time.Since(h.at) < ProbeEvery+responseGrace
 	}
-	return s.SourceEnd, answered
+	return s.SourceEnd, fetching
 }
 
-// knownPosition is how far the partition is mirrored, -1 if that is not known.
-// An owner that found it paused has only the checkpoint. mu is held.
+// knownPosition returns the next source offset to mirror, or -1 if that offset is unknown. If this instance has not copied the partition
+// yet, for example because it is paused, the offset comes from the checkpoint in the ledger. The caller holds mu.
 func (p *Partition) knownPosition(s pipeline.Snapshot) int64 {
-	if p.everRan {
+	if p.tailKnown {
 		return s.Tail.Position
 	}
 	if e := p.eng.Store.Partition(p.topic, p.partition); e != nil && e.Checkpoint != nil {
@@ -81,47 +82,50 @@ func (p *Partition) knownPosition(s pipeline.Snapshot) int64 {
 	return -1
 }
 
-// holdsBack reports whether cmd has to wait for the partition to catch up. mu is held.
-func (p *Partition) holdsBack(cmd *ledger.Command) bool {
+// commandMustWait reports whether cmd must wait until the copy has caught up with the source. The caller holds mu.
+func (p *Partition) commandMustWait(cmd *ledger.Command) bool {
 	r := p.rec
 	switch {
 	case cmd.By.Prepared && r.State != epoch.StateStopped && r.State != epoch.StateStopping:
-		return p.holdsPrepared(cmd)
+		return p.preparedMustWait(cmd)
 	case !cmd.CatchUp:
 		return false // The command doesn't ask for catching up.
 	case p.eng.Mirror != r.Mirror:
 		return false // The partition belongs to another mirror, so this engine copies nothing for it.
 	case r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
-		return false // An earlier command has stopped the partition, or is stopping it.
+		return false // An earlier command has failed the partition over, or is doing so now.
 	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).RoleForSeq(cmd.By.Mark).Awaited():
-		// A failover doesn't wait for a partition that has not begun. If the source returns, its clients must not wait for that.
+		// A switch has already moved the clients to this cluster, and mirroring of the partition has not begun. The failover doesn't wait,
+		// because these clients would otherwise have to wait for the copy if the source came back.
 		return false
 	case r.Log.Open() == nil && r.Lineage == "", r.Log.Open() != nil && r.Log.Open().Kind == epoch.Native:
-		// An operator's stop calls off a start. Catching up would cut the local records
-		// that the operator wants to keep. A switch wants the source's log instead.
+		// Mirroring has not begun, so an operator's failover cancels the pending failback. Catching up would truncate the local records
+		// that the operator wants to keep. A switch's failover does catch up, because the switch needs the source's log.
 		if cmd.By.Mark == 0 {
 			return false
 		}
 	}
-	return p.probe.stop.Seq != cmd.Seq || !p.probe.stop.Released
+	return p.probe.permit.Seq != cmd.Seq || !p.probe.permit.Released
 }
 
-// tellLeft adds what is known about the source to left, the report of a failover that ends the copy at left.Offset. It takes mu.
-func (p *Partition) tellLeft(left *ledger.Left) {
+// addSourceToReport adds what is known about the source to left, the report of a failover that ends the copy at left.Offset. It locks mu.
+func (p *Partition) addSourceToReport(left *ledger.Left) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := p.look()
+	s := p.syncState()
 	left.SourceEnd = max(left.SourceEnd, s.SourceHigh)
 	if h := p.probe.high; h.at.After(s.LastFetch) {
 		left.SourceEnd = max(left.SourceEnd, h.offset)
 	}
-	if left.SourceEnd >= 0 { // a broker notes its high watermark before it reads, so an answer's records may reach beyond it
+	if left.SourceEnd >= 0 {
+		// A broker reads its high watermark before it reads the records, so the records in a Fetch response may lie beyond the reported
+		// watermark.
 		left.SourceEnd = max(left.SourceEnd, left.Offset)
 	}
 	if p.eng.store.OlderInstance() {
-		return // it could not read the fields below, and would refuse to serve the partition
+		return // An instance of an older release could not read the fields below, and would refuse to serve the partition.
 	}
-	if v := p.probe.stop; v.Released && v.Seq == p.rec.CommandSeq {
+	if v := p.probe.permit; v.Released && v.Seq == p.rec.CommandSeq {
 		left.Asked = v.Asked
 		left.Why = v.Why
 		left.Writing = v.Writing
@@ -130,56 +134,58 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
 		}
 	}
-	// An answer vouches for the time of its question. It may have been under way, or have lain unread, for long.
-	var heard time.Time
+	// A response only shows the source's state at the time when the request was sent. The response may have been in transit, or unread, for
+	// a long time.
+	var caughtUpAt time.Time
 	var fellBack bool
 	p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) {
-		heard = m.Safe(left.Offset)
+		caughtUpAt = m.Safe(left.Offset)
 		fellBack = m.FellBack(left.Offset)
 	})
-	if h := p.probe.high; h.at.After(heard) && left.Offset >= left.SourceEnd {
-		heard = h.at
+	if h := p.probe.high; h.at.After(caughtUpAt) && left.Offset >= left.SourceEnd {
+		caughtUpAt = h.at
 	}
-	// heard is when the copy last had all of the source's records. If this instance doesn't know that, it takes the time from the
-	// checkpoint, the progress that is stored in the ledger. That time would understate the loss if the log has since lost records.
-	useCheckpoint := heard.IsZero() && !fellBack
+	// caughtUpAt is when the copy last had all of the source's records. If this instance doesn't know that time, it takes the time from the
+	// checkpoint in the ledger. But if the copy has lost records since, the checkpoint's time would understate the loss, and is not used.
+	useCheckpoint := caughtUpAt.IsZero() && !fellBack
 	if e := p.eng.Store.Partition(p.topic, p.partition); useCheckpoint && e != nil && e.Checkpoint != nil {
-		heard = e.Checkpoint.CaughtUp
+		caughtUpAt = e.Checkpoint.CaughtUp
 	}
-	left.Heard = heard.UTC()
+	left.Heard = caughtUpAt.UTC()
 }
 
-// HeldStop returns the stop command that waits for p to catch up.
-func (p *Partition) HeldStop() *ledger.Command {
+// WaitingFailover returns the failover command that is waiting for the partition to catch up, or nil.
+func (p *Partition) WaitingFailover() *ledger.Command {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if cmd := p.pendingCommand(); cmd != nil && p.holdsBack(cmd) && !is[complete](p.state) {
+	if cmd := p.pendingCommand(); cmd != nil && p.commandMustWait(cmd) && !is[caughtUp](p.state) {
 		return cmd
 	}
 	return nil
 }
 
-// Sight describes the partition. refused is why its topic can't be mirrored.
-func (p *Partition) Sight(refused string) catchup.Sight {
+// CatchUpProgress returns the partition's progress, for a failover that waits for the copy to catch up. refused is the reason why the topic
+// can't be mirrored, if there is one.
+func (p *Partition) CatchUpProgress(refused string) catchup.Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := p.look()
+	s := p.syncState()
 	if p.rec == nil {
 		return catchup.Sight{Mine: true, Position: -1, Trouble: s.Error}
 	}
 	x := catchup.Sight{
 		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, Carrying: p.pipe.Carrying(),
-		Agreed: p.fetchesAnswered(s) && !p.shadowing(),
+		Agreed: p.fetchesSucceed(s) && !p.rebuilding(),
 		Failed: p.rec.State == epoch.StateFailed,
-		// An excused partition doesn't count as stalled: the destination has no leader, or the log is being filled.
-		Excused: (p.dst.Known && p.dst.Broker < 0) || p.filling.getsOn(),
+		// The partition doesn't count as stalled while the destination has no leader, or while the log is being filled.
+		Excused: (p.dst.Known && p.dst.Broker < 0) || p.filling.inProgress(),
 		Trouble: cmp.Or(s.Error, p.rec.Error),
 	}
 	x.Position = max(x.Position, s.InHand)
 	switch {
 	case s.InHand > s.Tail.Position:
-		x.Appended = time.Now() // records behind an open transaction may be new
-	case s.HighMoved.Before(x.Appended): // the mirror has only worked off a backlog since then
+		x.Appended = time.Now() // the records that wait behind an open transaction may be new
+	case s.HighMoved.Before(x.Appended): // Since the source's end last moved, the mirror has only copied older records.
 		x.Appended = s.HighMoved
 	}
 	if err := s.Window.SpoolErr; err != nil {
@@ -189,7 +195,7 @@ func (p *Partition) Sight(refused string) catchup.Sight {
 		x.Trouble = "it waited for " + strings.Join(p.waiting, ", ")
 	}
 	switch {
-	case p.idleOnly && refused != "":
+	case p.unselected && refused != "":
 		x.Hopeless = refused
 	case is[failed](p.state) && p.rec.Retries < 0:
 		x.Hopeless = ledger.WhyFailed(x.Trouble)
@@ -197,49 +203,51 @@ func (p *Partition) Sight(refused string) catchup.Sight {
 	return x
 }
 
-// Decide stores a verdict and lets the partition act on it.
-func (p *Partition) Decide(v failover.Permit) {
+// SetPermit stores the decision whether a failover that waits for catching up may go ahead, and wakes the partition.
+func (p *Partition) SetPermit(v failover.Permit) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !v.Released && p.probe.stop.Seq == v.Seq {
+	if !v.Released && p.probe.permit.Seq == v.Seq {
 		return
 	}
-	p.probe.stop = v
+	p.probe.permit = v
 	if s, ok := p.state.(*failed); ok {
-		s.retryAt = time.Now() // its next try may be minutes away
+		s.retryAt = time.Now() // the next regular retry may be minutes away
 	}
-	p.wake.Wake()
+	p.task.Wake()
 }
 
-// Producers returns the partition's record, its table of producers, and the offset up to which that is filled.
+// Producers returns the partition's state in the ledger, the table of the source's producers, and the offset after the last batch that the
+// table has seen.
 func (p *Partition) Producers() (rec *ledger.PartitionState, t *producers.Table, next int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.rec, &p.producers, p.producers.Next()
 }
 
-// Hurry frees the partition from the mirror's limit in bytes per second, for some seconds.
-func (p *Partition) Hurry() { p.pipe.Hurry() }
+// SuspendRateLimit exempts the partition from the mirror's limit in bytes per second, for a few seconds.
+func (p *Partition) SuspendRateLimit() { p.pipe.Hurry() }
 
-// SourceEnd returns the source's last known end, or -1, and reports whether it is current.
+// SourceEnd returns the source's last known end offset, or -1. current reports whether the offset is up to date.
 func (p *Partition) SourceEnd() (end int64, current bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.measuredEnd(p.look())
+	return p.measuredEnd(p.syncState())
 }
 
-// ProbeEvery is how often the source must be asked for the ends of the partitions that [Engine.Unheard] returns.
+// ProbeEvery is how often the caller must request the source's end offsets for the partitions that [Engine.NeedingProbe] returns.
 const ProbeEvery = time.Second
 
-// Unheard returns the partitions that have a lag which no fetch tells, and their records.
-func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.PartitionState) {
-	e.rouseUnheard()
+// NeedingProbe returns the partitions whose lag is unknown because their fetches don't succeed. It also returns the state of each partition
+// in the ledger.
+func (e *Engine) NeedingProbe() (parts []*Partition, recs []*ledger.PartitionState) {
+	e.wakeOverdue()
 	for _, p := range e.Active() {
 		p.mu.Lock()
 		r := p.rec
-		// Only a partition that has begun, and is not failing over or failed over, has a lag.
+		// A partition has a lag only if it has loaded its state from the ledger, and is neither STOPPING nor STOPPED.
 		follows := r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping
-		if follows && !p.fetchesAnswered(p.look()) {
+		if follows && !p.fetchesSucceed(p.syncState()) {
 			parts = append(parts, p)
 			recs = append(recs, r)
 		}
@@ -248,12 +256,13 @@ func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.PartitionState) {
 	return parts, recs
 }
 
-// TxnsFound takes the open transactions of one partition, or the reason why they are not known.
-type TxnsFound = func([]ledger.SourceTxn, error)
+// OpenTxnsCallback is a function that receives the list of transactions that are open in one source partition, or the error that prevented
+// the lookup. It passes the list to the partition whose mirroring these transactions block.
+type OpenTxnsCallback = func([]ledger.SourceTxn, error)
 
-// HeldBack returns at most so many partitions that an open transaction on the source holds back.
-// It prefers those held for the longest time.
-func (e *Engine) HeldBack(most int) map[partkey.Key]TxnsFound {
+// BlockedByTxns returns the partitions whose mirroring is blocked by an open transaction on the source. If there are more than most, it
+// returns the partitions that have been blocked the longest.
+func (e *Engine) BlockedByTxns(most int) map[partkey.Key]OpenTxnsCallback {
 	type at struct {
 		p     *Partition
 		since time.Time
@@ -265,7 +274,7 @@ func (e *Engine) HeldBack(most int) map[partkey.Key]TxnsFound {
 		}
 	}
 	slices.SortFunc(all, func(a, b at) int { return a.since.Compare(b.since) })
-	out := map[partkey.Key]TxnsFound{}
+	out := map[partkey.Key]OpenTxnsCallback{}
 	for _, x := range all[:min(len(all), most)] {
 		out[x.p.Key()] = x.p.pipe.HeldBy
 	}

@@ -15,13 +15,13 @@ func TestBacklogIsNoSignOfAWriter(t *testing.T) {
 		r := idleRig(t, func(*fakeBroker) {})
 		p := r.eng.Partition("t", 3)
 		r.afterFetches(2)
-		written := p.Sight("").Appended
+		written := p.CatchUpProgress("").Appended
 		require.False(t, written.IsZero())
 		require.Less(t, written, p.Status().LastAppend)
 
 		since := time.Now()
 		r.write(3, rawBatch{base: 2, n: 1})
 		r.reached(3, 3)
-		require.Greater(t, p.Sight("").Appended, since)
+		require.Greater(t, p.CatchUpProgress("").Appended, since)
 	})
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A command in the ledger says where the operator wants a partition. Its owner obeys
-// with one ledger write, and then enters the new state (state.go).
+// A command is a ledger entry that names the state into which an operator wants a partition to go. The instance that mirrors the partition
+// applies the command with one ledger write, and then enters the new state (state.go).
 
 // nextState returns the next state on the way to desired. ok is false if the partition is already there, or can't go
 // there now.
@@ -32,8 +32,9 @@ func nextState(state, desired ledger.State) (to ledger.State, ok bool) {
 	return to, ok && epoch.Allowed(state, to)
 }
 
-// begunState reports whether a record's state implies that its log has a generation.
-func begunState(r *ledger.PartitionState) bool {
+// stateImpliesLog reports whether the state in r is one that a partition reaches only after LOG_ALIGNMENT. In such a state, r must describe
+// a log.
+func stateImpliesLog(r *ledger.PartitionState) bool {
 	st := r.State
 	if st == epoch.StateFailed {
 		st = r.Previous
@@ -45,9 +46,9 @@ func begunState(r *ledger.PartitionState) bool {
 	return false
 }
 
-// accepts reports whether a command makes sense in a state. Only a partition that is mirroring or is pausing already can be paused. An
-// empty desired state asks for no change.
-func accepts(state, desired ledger.State) bool {
+// commandFits reports whether a command for the state desired is valid for a partition in the given state. A partition can be paused only
+// if it is mirroring, pausing or paused. An empty desired state requests no change, and is always valid.
+func commandFits(state, desired ledger.State) bool {
 	switch desired {
 	case epoch.StatePaused:
 		return state == epoch.StateMirroring || state == epoch.StateEpochFencing ||
@@ -58,92 +59,93 @@ func accepts(state, desired ledger.State) bool {
 	return false
 }
 
-// command returns the command to obey now, or nil. While a stop waits for the
-// partition to catch up, a paused partition is told to resume. mu is held.
-func (p *Partition) command() *ledger.Command {
+// readyCommand returns the command to apply now, or nil. If a failover waits for a paused partition to catch up, readyCommand returns a
+// command that resumes the partition. The caller holds mu.
+func (p *Partition) readyCommand() *ledger.Command {
 	cmd := p.pendingCommand()
 	switch {
-	case cmd == nil || !p.holdsBack(cmd):
+	case cmd == nil || !p.commandMustWait(cmd):
 		return cmd
-	case p.rec.State == epoch.StatePaused && p.probe.stop.Seq == cmd.Seq:
+	case p.rec.State == epoch.StatePaused && p.probe.permit.Seq == cmd.Seq:
 		return &ledger.Command{Mirror: cmd.Mirror, Desired: epoch.StateMirroring, Seq: p.rec.CommandSeq, By: cmd.By}
 	}
 	return nil
 }
 
-// pendingCommand returns the operator's or the switch's newest command, unless it has been obeyed. p.rec is the partition's state as the
-// ledger stores it, and has the sequence number of the last command that was obeyed. mu is held.
+// pendingCommand returns the newest command from an operator or a switch, or nil if that command has been applied already. The caller holds
+// mu.
 func (p *Partition) pendingCommand() *ledger.Command {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	switch {
 	case s == nil || s.Err != nil || s.Command == nil:
-		return nil // The ledger has no command, or its entry can't be used.
+		return nil // The ledger has no command for the partition, or the partition's ledger entry is unusable.
 	case p.rec == nil:
-		return nil // The partition has not begun, so it can't obey anything.
+		return nil // The partition has not loaded its state from the ledger, so it can't apply a command.
 	case s.Command.Seq <= p.rec.CommandSeq:
-		return nil // The command has been obeyed already.
+		return nil // The command has been applied already.
 	}
 	return s.Command
 }
 
-// awaitsSwitch reports whether the pending command is a prepared stop. mu is held.
-func (p *Partition) awaitsSwitch() bool {
+// hasPreparedFailover reports whether the pending command is a failover that a switch has stored in advance. The caller holds mu.
+func (p *Partition) hasPreparedFailover() bool {
 	cmd := p.pendingCommand()
 	return cmd != nil && cmd.By.Prepared
 }
 
-// forLostSource reports whether a command comes from `switch --lost`. Its mark names the state of the switch that has given it, and is 0
-// for an operator's own command. mu is held.
-func (p *Partition) forLostSource(mark int64) bool {
-	return p.eng.store.Clients(p.rec.Mirror).RoleForSeq(mark).SourceLost()
+// isLostSourceSwitch reports whether a command comes from `switch --lost`. switchSeq is the switch sequence number in the command, which is
+// 0 for an operator's own command. The caller holds mu.
+func (p *Partition) isLostSourceSwitch(switchSeq int64) bool {
+	return p.eng.store.Clients(p.rec.Mirror).RoleForSeq(switchSeq).SourceLost()
 }
 
-// stepDue reports whether the desired state asks for a transition. mu is held.
-func (p *Partition) stepDue() bool {
-	if p.stepping != "" && p.stepping != p.rec.State {
-		return true // A write of unknown outcome has landed, and the partition has yet to enter its state.
+// transitionDue reports whether the partition must change its state now to reach the desired state. The caller holds mu.
+func (p *Partition) transitionDue() bool {
+	if p.transitionFrom != "" && p.transitionFrom != p.rec.State {
+		return true // A ledger write that seemed to fail was stored after all, and the partition has not yet entered the new state.
 	}
 	if is[pausing](p.state) || is[stopping](p.state) {
 		return false // The transition that is under way must end first.
 	}
-	// The engine without a mirror's name runs the partitions of all mirrors that were removed from the configuration.
+	// The engine with an empty mirror name runs the partitions of all mirrors that were removed from the configuration.
 	if p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
-		return false // The partition belongs to another mirror, whose engine takes the step.
+		return false // The partition belongs to another mirror, whose engine makes the transition.
 	}
 	_, ok := nextState(p.rec.State, p.rec.Desired)
 	return ok
 }
 
-// obey acknowledges the newest command and moves towards the desired state, in one ledger write.
-func (p *Partition) obey(ctx context.Context) error {
+// applyCommand acknowledges the newest command and moves the partition one state towards the desired state, in one ledger write.
+func (p *Partition) applyCommand(ctx context.Context) error {
 	p.mu.Lock()
-	if p.stepping == "" {
-		p.stepping = p.rec.State
+	if p.transitionFrom == "" {
+		p.transitionFrom = p.rec.State
 	}
-	was := p.stepping // matches p.state; p.rec is ahead if an earlier write has landed after all
+	was := p.transitionFrom // was matches p.state. p.rec has a later state if an earlier write that seemed to fail was stored after all.
 	p.reload()
-	p.permitDue()
-	cmd := p.command()
-	if was == p.rec.State && p.stopClean(cmd) {
+	p.permitDueFailover()
+	cmd := p.readyCommand()
+	if was == p.rec.State && p.tryFastFailover(cmd) {
 		p.mu.Unlock()
 		return nil
 	}
-	leaves := p.leaves(cmd)
-	due := p.watchDue()
-	// `switch --lost` fails a partition over again, even if it is still STOPPED from an earlier failover. That happens when the source is
-	// lost before the partition has failed back. A log without an open span has never had records for clients.
-	stops := cmd != nil && cmd.Desired == epoch.StateStopped
-	again := stops && p.rec.Log.Open() != nil && p.forLostSource(cmd.By.Mark)
+	leaves := p.beginsFailback(cmd)
+	due := p.electionCheckDue()
+	// `switch --lost` fails a partition over again, even if the partition is still STOPPED from an earlier failover. That happens when the
+	// source is lost before the partition has failed back. A log that has never had records for clients (Open returns nil) needs no second
+	// failover.
+	failsOver := cmd != nil && cmd.Desired == epoch.StateStopped
+	again := failsOver && p.rec.Log.Open() != nil && p.isLostSourceSwitch(cmd.By.Mark)
 	st := p.asStopped()
 	p.mu.Unlock()
 
 	refused := ""
 	if leaves {
 		if due {
-			return st.watch(ctx) // clients may be waiting for this check, so a held start must not delay it
+			return st.checkAfterElection(ctx) // Clients may be waiting for this check, so a failback that has to wait must not delay the check.
 		}
 		var err error
-		refused, err = st.rehearse(ctx, cmd != nil && cmd.DiscardLocal)
+		refused, err = st.checkFailback(ctx, cmd != nil && cmd.DiscardLocal)
 		if err != nil {
 			return err
 		}
@@ -152,15 +154,16 @@ func (p *Partition) obey(ctx context.Context) error {
 	took := true
 	err := p.put(ctx, func(r *ledger.PartitionState) {
 		if refused != "" {
-			refuseStart(r, cmd, refused)
+			refuseFailback(r, cmd, refused)
 			return
 		}
 		if cmd != nil {
-			took = accepts(r.State, cmd.Desired)
-			note(r, cmd, took)
+			took = commandFits(r.State, cmd.Desired)
+			ackCommand(r, cmd, took)
 		}
 		if again && r.State == epoch.StateStopped {
-			// The source was lost before the start that follows a switch back. No other state leads to STOPPING.
+			// The source was lost before this partition had failed back. STOPPED can't lead directly to STOPPING, so the partition goes
+			// through LOG_ALIGNMENT.
 			r.State = epoch.StateLogAlignment
 			r.DiscardLocal = false
 			return
@@ -184,9 +187,9 @@ func (p *Partition) obey(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.rec.State
-	st.rehearsed = time.Time{}
+	st.checkingSince = time.Time{}
 	if now == epoch.StateStopped {
-		p.pipe.SetError("", false) // clears the reason why a start was held
+		p.pipe.SetError("", false) // clears the reason why a failback had to wait
 	}
 	switch {
 	case refused != "":
@@ -196,7 +199,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	case now != was:
 		p.slog.Info("state", "from", was, "to", now, "desired", p.rec.Desired)
 	}
-	p.stepping = ""
+	p.transitionFrom = ""
 	if now == was {
 		return nil
 	}
@@ -205,26 +208,26 @@ func (p *Partition) obey(ctx context.Context) error {
 	return nil
 }
 
-// note acknowledges a command in the record, and applies it if it fits the state.
-func note(r *ledger.PartitionState, cmd *ledger.Command, fits bool) {
+// ackCommand marks cmd as handled in r. If fits is true, it also applies the command to r.
+func ackCommand(r *ledger.PartitionState, cmd *ledger.Command, fits bool) {
 	r.CommandSeq = cmd.Seq
 	if !fits {
 		return
 	}
 	if r.State == epoch.StateStopped {
-		r.Error = "" // clears the reason why a start was refused
+		r.Error = "" // clears the reason why a failback was refused
 	}
 	again := cmd.Recover
 	if cmd.DiscardLocal && r.State == epoch.StateFailed && r.Previous == epoch.StateLogAlignment {
-		// retries a start that failed without --discard-local
+		// The command retries a LOG_ALIGNMENT that failed without --discard-local.
 		r.DiscardLocal = true
 		again = true
 	}
 	if cmd.DiscardLocal && !cmd.Recover && r.State == epoch.StateLogAlignment {
-		r.DiscardLocal = true // the topic has got records of its own since it was announced
+		r.DiscardLocal = true // Clients have written to the destination's topic since it was registered for mirroring.
 	}
-	// A retry takes a FAILED partition back to the state in which it has failed. Another LOG_ALIGNMENT would cut the log where an old
-	// failover has ended, and so drop records that were mirrored since (F13).
+	// A retry returns a FAILED partition to the state in which it failed, and not to LOG_ALIGNMENT. A second LOG_ALIGNMENT would truncate
+	// the log at the offset of an old failover, and so drop the records that were mirrored since (F13).
 	retries := again && r.State == epoch.StateFailed
 	if retries && epoch.AllowedBack(r.State, r.Previous, r.Previous) && r.Previous.Valid() {
 		r.State = r.Previous

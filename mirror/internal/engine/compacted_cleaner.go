@@ -9,32 +9,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The destination's log cleaner keeps the later record of a key, even a dead one.
-// It must therefore not run while live records precede dead ones. The floor for
-// min.compaction.lag.ms is not enough, because mirrored records bring their old
-// timestamps along. [topicrules.Holds] lists the configs that keep it away.
+// The destination's log cleaner keeps the latest record of each key, even if that record is hidden from clients. So the cleaner must not
+// run while hidden records follow visible ones. A minimum value for min.compaction.lag.ms is not enough, because mirrored records keep
+// their old timestamps. [topicrules.Holds] lists the configs that suspend the cleaner.
 
-// These errors of Hold don't keep a partition from stopping (stopping_compacted_latest.go).
+// A failover goes on despite these errors of [Cleaner.Hold] (stopping_compacted_latest.go).
 var (
-	// ErrNoHold says that the destination refuses or ignores every way to do it.
-	ErrNoHold = errors.New("the destination's cleaner can't be switched off")
-	// ErrHoldContested says that the cleaner is off, but may not stay so.
-	ErrHoldContested = errors.New("somebody keeps taking back the topic's configs")
+	// ErrCannotSuspendCleaner says that the destination refuses or ignores every config that would suspend its log cleaner.
+	ErrCannotSuspendCleaner = errors.New("the destination's cleaner can't be switched off")
+	// ErrCleanerContested says that the log cleaner is suspended now, but somebody keeps reverting the configs that suspend it.
+	ErrCleanerContested = errors.New("somebody keeps taking back the topic's configs")
 )
 
-// Cleaner lets a partition suspend compaction of its destination topic.
+// Cleaner is the interface through which a partition suspends and resumes log compaction of its destination topic, by changing the topic's
+// configs. Compaction is suspended while a compacted partition is copied again, because the log cleaner could otherwise keep hidden records
+// in place of visible ones.
 type Cleaner interface {
-	// Was returns the topic's own values of the configs that Hold changes, as they
-	// were before any partition's Hold; "" means not set. A nil map means that
-	// compaction can't be suspended.
+	// Was returns the topic's original values of the configs that Hold changes, from before any partition called Hold. An empty value means
+	// that the config was not set. A nil map means that compaction can't be suspended.
 	Was(ctx context.Context, topic string) (map[string]string, error)
 	// Hold suspends compaction. It succeeds only if every broker has the new configs.
 	Hold(ctx context.Context, topic string) error
-	// Release restores the configs. It does nothing and returns false while another
-	// partition of the topic still needs the hold.
+	// Release restores the configs in was. While another partition of the topic still needs compaction to be suspended, Release does
+	// nothing and returns false.
 	Release(ctx context.Context, topic string, partition int32, was map[string]string) (bool, error)
 }
 
+// noCleaner is a [Cleaner] that never suspends log compaction. An engine uses it if [Options] has no Cleaner.
 type noCleaner struct{}
 
 func (noCleaner) Was(context.Context, string) (map[string]string, error) { return nil, nil }
@@ -43,21 +44,21 @@ func (noCleaner) Release(context.Context, string, int32, map[string]string) (boo
 	return true, nil
 }
 
-// holdAgain is how often a hold is renewed. An operator, or a sync of another
-// instance that was already under way, may have undone it.
-const holdAgain = 5 * time.Second
+// resuspendInterval is how often the configs that suspend the log cleaner are set again. An operator may have reverted them, and so may a
+// config sync that was already running on another instance.
+const resuspendInterval = 5 * time.Second
 
-// holdCleaner suspends compaction for a shadow that is filled from the source. Such a shadow can do with a contested
-// hold, because it gets every record again.
-func (p *Partition) holdCleaner(ctx context.Context) error {
-	if err := p.tryHold(ctx); !errors.Is(err, ErrHoldContested) {
+// suspendCleaner suspends compaction while a compacted log is copied again from the source. It ignores ErrCleanerContested, because the new
+// copy gets every record from the source again.
+func (p *Partition) suspendCleaner(ctx context.Context) error {
+	if err := p.trySuspendCleaner(ctx); !errors.Is(err, ErrCleanerContested) {
 		return err
 	}
 	return nil
 }
 
-// tryHold suspends compaction, after storing the previous configs in the ledger.
-func (p *Partition) tryHold(ctx context.Context) error {
+// trySuspendCleaner stores the topic's original configs in the ledger, and then suspends compaction.
+func (p *Partition) trySuspendCleaner(ctx context.Context) error {
 	if p.rec.Cleaner == nil {
 		was, err := p.eng.Cleaner.Was(ctx, p.topic)
 		if err != nil {
@@ -70,32 +71,34 @@ func (p *Partition) tryHold(ctx context.Context) error {
 		}
 	}
 	err := p.eng.Cleaner.Hold(ctx, p.topic)
-	if err == nil || errors.Is(err, ErrHoldContested) {
+	if err == nil || errors.Is(err, ErrCleanerContested) {
 		p.mu.Lock()
-		p.heldAt = time.Now()
+		p.suspendedAt = time.Now()
 		p.mu.Unlock()
-		time.AfterFunc(holdAgain, p.wake.Wake)
+		time.AfterFunc(resuspendInterval, p.task.Wake)
 	}
 	return err
 }
 
-// holdDue reports whether the hold must be renewed. The caller holds mu.
-func (p *Partition) holdDue() bool { return p.shadowing() && time.Since(p.heldAt) >= holdAgain }
+// resuspendDue reports whether it is time to set the configs that suspend the log cleaner again. The caller holds mu.
+func (p *Partition) resuspendDue() bool {
+	return p.rebuilding() && time.Since(p.suspendedAt) >= resuspendInterval
+}
 
-// releasable reports whether compaction may resume, which is once the switch to
-// the shadow log has been read back from the ledger. The caller holds mu.
-func (p *Partition) releasable() bool {
+// mayResumeCleaner reports whether compaction is suspended and may resume. Compaction may resume once the ledger shows that the rebuilt log
+// has replaced the old one. The caller holds mu.
+func (p *Partition) mayResumeCleaner() bool {
 	return p.rec != nil && p.rec.Cleaner != nil && p.rec.Shadow == nil
 }
 
-// releaseCleaner puts the topic's configs back.
-func (p *Partition) releaseCleaner(ctx context.Context) error {
+// resumeCleaner resumes compaction by restoring the topic's original configs.
+func (p *Partition) resumeCleaner(ctx context.Context) error {
 	done, err := p.eng.Cleaner.Release(ctx, p.topic, p.partition, p.rec.Cleaner)
 	switch {
 	case err != nil:
 		return fmt.Errorf("resume compaction of the topic: %w", err)
 	case !done:
-		p.rest(ctx, time.Second)
+		p.sleep(ctx, time.Second)
 		return nil
 	}
 	return p.put(ctx, func(r *ledger.PartitionState) { r.Cleaner = nil })

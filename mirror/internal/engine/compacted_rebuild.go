@@ -17,30 +17,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Clients see only live records. The others are dead, as after a cut or a write that landed twice. When the log cleaner could keep a dead
-// record instead of a live one with the same key, a compacted partition is rebuilt (H1, H15). The mirror writes a second log, the shadow
-// ([epoch.Shadow]), while readers go on seeing the old one, the shown log. During that time the pipeline writes the shadow like any other
-// log. This file begins a shadow, keeps serving the shown log, and switches over.
+// A truncation or a duplicate write leaves records in the broker's log that are hidden from clients. The log cleaner could keep such a
+// hidden record in place of a visible record with the same key. A compacted partition is then rebuilt (H1, H15): the mirror appends the
+// records once more, as a replacement log ([epoch.Shadow]). Meanwhile, clients go on reading the old log, and the pipeline writes the
+// replacement log like any other log. This file begins a rebuild, keeps the old log readable, and finally moves the clients to the
+// replacement log.
 
-// compaction is the part of a partition's state that only compacted topics need.
-type compaction struct {
-	caughtOnce time.Time // when the log had last caught up, as of the last recovery and counting the checkpoint
-	// awaits is the end of the dead batches whose live copies are still to come (H1).
-	// Until then no checkpoint is written, and a stop makes a local copy. If a later
-	// leader epoch begins below it, the copies won't come.
-	awaits int64
-	heldAt time.Time      // when the cleaner was last found held back
-	anew   groups.Rebuild // the last switch to a shadow
+// compactionState holds the fields of a [Partition] that only compacted topics need. They serve to keep the log cleaner from deleting
+// visible records in favour of hidden ones, and to detect missed tombstones.
+type compactionState struct {
+	// lastCaughtUp is when the copy had last caught up with the source. Each recovery sets it, from the pipeline or from the checkpoint in
+	// the ledger.
+	lastCaughtUp time.Time
+	// uncopiedEnd is the source offset after the last hidden batch whose records the mirror has yet to write again as visible records (H1).
+	// Until mirroring reaches this offset, no checkpoint is written, and a failover must copy the log locally. If a later leader epoch
+	// begins below this offset, the source has lost these records, and they will never be written again.
+	uncopiedEnd int64
+	suspendedAt time.Time      // when the log cleaner was last confirmed to be suspended
+	lastRebuild groups.Rebuild // the last rebuild that has finished
 }
 
-// rebuild asks for a shadow.
-type rebuild struct {
-	keep bool  // keep the log below from: the dead batches are only copies of live ones
-	from int64 // where the shadow begins, if keep is set
+// rebuildRequest is a request to copy a compacted partition's records again, either all of them or from a given offset on. The new copy
+// keeps the log cleaner from deleting visible records in favour of later, hidden records with the same key.
+type rebuildRequest struct {
+	keep bool  // keep says that the log below from is kept, because the hidden batches only duplicate visible ones.
+	from int64 // the first offset to copy again, if keep is set
 }
 
-// merge returns a request that covers both. Either may be nil.
-func (r *rebuild) merge(o *rebuild) *rebuild {
+// merge returns a request that covers both r and o. Either may be nil.
+func (r *rebuildRequest) merge(o *rebuildRequest) *rebuildRequest {
 	switch {
 	case r == nil:
 		return o
@@ -49,15 +54,15 @@ func (r *rebuild) merge(o *rebuild) *rebuild {
 	case !o.keep:
 		return o
 	}
-	return &rebuild{keep: true, from: min(r.from, o.from)}
+	return &rebuildRequest{keep: true, from: min(r.from, o.from)}
 }
 
-// beside adds a new shadow to b, the book that recovery is about to write. If b already has a shadow, the new one
-// replaces it.
-func (p *recovering) beside(
+// beginRebuild adds a new replacement log to b, the log state that the recovery is about to write to the ledger. If b already has a
+// replacement log, the earlier one is discarded.
+func (p *recovering) beginRebuild(
 	ctx context.Context,
 	c *kconn.Conn,
-	r *regen,
+	r *recoveryRequest,
 	b epoch.Book,
 	dst conns.Leader,
 	ph destlog.Ends,
@@ -76,10 +81,10 @@ func (p *recovering) beside(
 			return b, destlog.Tail{}, err
 		}
 	}
-	return p.besideAt(ctx, c, b, s, dst, ph)
+	return p.beginRebuildAt(ctx, c, b, s, dst, ph)
 }
 
-func (p *Partition) besideAt(
+func (p *Partition) beginRebuildAt(
 	ctx context.Context,
 	c *kconn.Conn,
 	b epoch.Book,
@@ -105,15 +110,15 @@ func (p *Partition) besideAt(
 		t.Position = max(o.VStart, b.Work().Start)
 		t.Epoch = b.Work().Chain.Newest()
 	}
-	p.met.generation("shadow")
+	p.met.countGeneration("shadow")
 	p.slog.Warn("the compacted topic is rebuilt, and clients read the old copy until that is done",
 		"from", o.VStart, "until", s.Target, "local", s.Local, "gen", o.Gen, "p", o.PStart)
 	return b, t, nil
 }
 
-// viewLost checks whether the destination has lost records of the shown log while the shadow was being built. If so, it
-// cuts the shown log there and returns true.
-func (p *Partition) viewLost(
+// truncateLostVisible checks whether the destination has lost visible records during a rebuild. If so, it truncates the old log, which
+// clients still read, at the first lost record, and returns true.
+func (p *Partition) truncateLostVisible(
 	ctx context.Context,
 	c *kconn.Conn,
 	b epoch.Book,
@@ -136,7 +141,7 @@ func (p *Partition) viewLost(
 		return b, false, nil
 	}
 	v.End = v.Bound
-	got, _, err := p.reread(ctx, c, l, dst, v, nil, destlog.Written{Unsure: -1})
+	got, _, err := p.findLastVisible(ctx, c, l, dst, v, nil, destlog.Written{Unsure: -1})
 	if err != nil {
 		return b, false, err
 	}
@@ -152,12 +157,13 @@ func (p *Partition) viewLost(
 	return b, true, nil
 }
 
-// shadowing reports whether a shadow is being built. mu is held.
-func (p *Partition) shadowing() bool { return p.rec != nil && p.rec.Shadow != nil }
+// rebuilding reports whether the compacted log is being copied again. The caller holds mu.
+func (p *Partition) rebuilding() bool { return p.rec != nil && p.rec.Shadow != nil }
 
-// prepare suspends compaction and finds the end of the shown log. Nothing is fetched for a shadow before that.
-func (p *running) prepare(ctx context.Context) error {
-	if err := p.holdCleaner(ctx); err != nil {
+// prepareRebuild suspends compaction, and finds the end of the old log that clients read during the rebuild. The pipeline fetches nothing
+// for the rebuild until both are done.
+func (p *running) prepareRebuild(ctx context.Context) error {
+	if err := p.suspendCleaner(ctx); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -175,16 +181,16 @@ func (p *running) prepare(ctx context.Context) error {
 	return nil
 }
 
-// switchOver replaces the shown log with the shadow. No write is in flight. It first asks the source how much of the
-// shown log it still has, because the epoch chain is kept up to there.
-func (p *running) switchOver(ctx context.Context) error {
+// finishRebuild replaces the old log with the rebuilt one. No write is in flight when it is called. finishRebuild first checks up to which
+// offset the source still has the old log's records, because the leader epoch history is kept up to that offset.
+func (p *running) finishRebuild(ctx context.Context) error {
 	p.mu.Lock()
 	rec := p.rec
 	src := p.src
-	shown := p.look().Shown
+	shown := p.syncState().Shown
 	due := p.pipe.Needs().Switch
 	p.mu.Unlock()
-	if !due { // the destination has changed its leader meanwhile
+	if !due { // the destination's leader has changed meanwhile
 		return nil
 	}
 	self, _ := p.eng.Clusters()
@@ -193,16 +199,16 @@ func (p *running) switchOver(ctx context.Context) error {
 	start := max(b.Log.Start, b.Log.Spans[0].VStart)
 	x := &epoch.Truncation{
 		Chain: b.Log.Chain.AdvanceStart(b.Log.Start), Position: end, VEnd: shown.VEnd, RereadEnd: end, Start: start,
-		Support: p.eng.Unclean(p.topic), Compacted: true,
+		Support: p.eng.FollowsUnclean(p.topic), Compacted: true,
 	}
 	x.Ask()
 	var step epoch.TruncStep
 	err := p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) (err error) {
-		step, err = p.truncation(ctx, c, x, src)
+		step, err = p.queryTruncation(ctx, c, x, src)
 		return err
 	})
 	if err == nil {
-		err = p.mayCut(step, start, shown.VEnd)
+		err = p.checkTruncation(step, start, shown.VEnd)
 	}
 	if err != nil {
 		return err
@@ -210,7 +216,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	t := end
 	switch step.Do {
 	case epoch.TruncFail:
-		return p.truncated(step)
+		return p.truncationError(step)
 	case epoch.TruncGoOn:
 		p.pipe.Advance(pipeline.Done{Compared: true})
 		if p.pipe.Snapshot().Tail.Position < rec.Shadow.Target {
@@ -224,24 +230,24 @@ func (p *running) switchOver(ctx context.Context) error {
 	if b.WantsAnew(t) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.rec == rec && p.look().Flowing {
+		if p.rec == rec && p.syncState().Flowing {
 			p.slog.Warn("the source lost records that are shown here: the compacted topic is rebuilt", "from", t, "was", end)
-			p.doubt(regen{why: "source_cut", force: true, rebuild: &rebuild{}})
+			p.requestRecovery(recoveryRequest{why: "source_cut", force: true, rebuild: &rebuildRequest{}})
 		}
 		return nil
 	}
-	live := step.Do == epoch.TruncULE || step.Do == epoch.TruncShadow
+	hidesVisible := step.Do == epoch.TruncULE || step.Do == epoch.TruncShadow
 	b, err = b.Switch(t)
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
 	release := p.pipe.HoldWrites()
 	if release == nil {
-		return nil // the destination has changed its leader, or a new batch from the source is in flight
+		return nil // the destination's leader has changed, or a new batch is being written
 	}
 	defer release()
-	if live {
-		p.live.Retract()
+	if hidesVisible {
+		p.shared.Retract()
 		b.State = epoch.StateULERecovery
 	}
 	err = p.put(ctx, func(r *ledger.PartitionState) {
@@ -255,35 +261,36 @@ func (p *running) switchOver(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// After a doubt, recovery reads the tail again and finds the state in the ledger.
-	awaits := live && p.pipe.Halt()
+	// If the pipeline has already halted, a recovery follows. The recovery reads the log's end again, and finds the state ULE_RECOVERY in
+	// the ledger.
+	awaits := hidesVisible && p.pipe.Halt()
 	tail := p.pipe.Snapshot().Tail
 	p.slog.Info("the compacted topic is rebuilt, and clients read the new copy",
 		"v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
-	p.live.Forget(0)
-	p.anew = groups.Rebuild{Done: true, Gen: b.Log.Open().Gen, At: t}
+	p.shared.Forget(0)
+	p.lastRebuild = groups.Rebuild{Done: true, Gen: b.Log.Open().Gen, At: t}
 	done := pipeline.Done{Switched: true}
 	if t < end {
 		done.Cut = &tail.Position
 	}
 	p.pipe.Advance(done)
 	if awaits {
-		p.become(&awaiting{afterCut{p.Partition, &resumption{dst: p.dst, t: tail}}})
+		p.become(&uleRecovery{afterTruncation{p.Partition, &resumePoint{dst: p.dst, t: tail}}})
 	}
-	p.wake.Wake()
+	p.task.Wake()
 	return nil
 }
 
-// missedTombstones asks for a shadow if the mirror has not caught up with a compacted source for longer than the source
-// keeps tombstones. Keys that were deleted there would otherwise live on here (M26). A log that has never caught up is
-// still the first copy, for which the pipeline can only warn.
-func (p *recovering) missedTombstones(r *regen, rec *ledger.PartitionState, cp *ledger.Checkpoint) {
+// rebuildIfMissedTombstones adds a rebuild to r if the copy of a compacted topic has been behind the source for longer than the source
+// keeps tombstones. Keys that were deleted on the source would otherwise remain in the copy (M26). The first copy of a log, which has never
+// caught up, is not rebuilt. The pipeline only logs a warning for it.
+func (p *recovering) rebuildIfMissedTombstones(r *recoveryRequest, rec *ledger.PartitionState, cp *ledger.Checkpoint) {
 	p.mu.Lock()
-	last := p.look().Caught
+	last := p.syncState().Caught
 	if cp != nil && cp.CaughtUp.After(last) {
 		last = cp.CaughtUp
 	}
-	p.caughtOnce = last
+	p.lastCaughtUp = last
 	p.mu.Unlock()
 	switch {
 	case last.IsZero():
@@ -293,28 +300,30 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.PartitionState, cp *
 	case r.hasRestart, r.rebuild != nil && !r.rebuild.keep:
 		return // This recovery copies the whole log again anyway: it empties the log, or rebuilds it and keeps nothing.
 	}
-	if away := time.Since(last); epoch.TombstonesMissed(p.compacted, away.Milliseconds(), p.keepTombs.Milliseconds()) {
+	if away := time.Since(last); epoch.TombstonesMissed(p.compacted, away.Milliseconds(), p.tombstoneRetention.Milliseconds()) {
 		p.slog.Warn("the mirror was away for longer than the source keeps tombstones: the compacted topic is rebuilt",
-			"away", away, "delete.retention.ms", p.keepTombs.Milliseconds())
+			"away", away, "delete.retention.ms", p.tombstoneRetention.Milliseconds())
 		r.force = true
-		r.rebuild = &rebuild{}
+		r.rebuild = &rebuildRequest{}
 	}
 }
 
-// nowCompacted asks for a shadow if the topic has become compacted, and batches that were cut or given up earlier may
-// follow live records (M17, H1).
-func (p *recovering) nowCompacted(r *regen, rec *ledger.PartitionState) {
+// rebuildIfNewlyCompacted adds a rebuild to r if the topic has become compacted, and hidden batches from earlier truncations or abandoned
+// writes may follow visible records (M17, H1).
+func (p *recovering) rebuildIfNewlyCompacted(r *recoveryRequest, rec *ledger.PartitionState) {
 	if p.compacted && epochstate.Of(rec, "").Unlooked() && !r.hasRestart {
 		p.slog.Warn("the topic is compacted now, and may hold hidden records that compaction would keep: it is rebuilt")
 		r.force = true
-		r.rebuild = &rebuild{}
+		r.rebuild = &rebuildRequest{}
 	}
 }
 
-// givenUpBefore runs GivenUp for a new owner. It starts at the checkpoint, because the former owner wrote that only
-// when all earlier dead batches had live copies. This doesn't hold within a shadow. There it starts at the shadow's
-// first own span, because the shadow is itself the copy of the batches before it.
-func (p *recovering) givenUpBefore(
+// findInheritedHidden searches the log for hidden batches that the partition's former owners have left, and adds them to r.
+//
+// The search normally starts at the checkpoint, because an owner writes a checkpoint only when all earlier hidden batches have visible
+// copies. That rule doesn't apply during a rebuild. The search then starts at the first batch of the rebuild, because the rebuild itself is
+// the copy of all earlier batches.
+func (p *recovering) findInheritedHidden(
 	ctx context.Context,
 	c *kconn.Conn,
 	l *epoch.Log,
@@ -326,8 +335,8 @@ func (p *recovering) givenUpBefore(
 	p.mu.Lock()
 	from := int64(0)
 	switch {
-	case p.shadowing():
-		from = ownSpan(epochstate.Of(p.rec, "")).PStart
+	case p.rebuilding():
+		from = firstRebuiltSpan(epochstate.Of(p.rec, "")).PStart
 	case cp != nil:
 		from = cp.P
 	}
@@ -335,29 +344,30 @@ func (p *recovering) givenUpBefore(
 	return p.dest.GivenUp(ctx, c, l, dst, ph, from, r)
 }
 
-// inspect reads another writer's batches in a compacted partition, and asks for a shadow if they could displace live
-// records (H1).
-func (p *running) inspect(ctx context.Context) error {
+// inspectForeignBatches reads the batches that another writer has appended to a compacted partition. It requests a rebuild if the log
+// cleaner could keep these batches in place of visible records (H1).
+func (p *running) inspectForeignBatches(ctx context.Context) error {
 	p.mu.Lock()
-	s := p.look().Suspect
+	s := p.syncState().Suspect
 	dst := p.dst
 	chain := p.rec.Work().Chain
 	p.mu.Unlock()
-	var dead *rebuild
-	awaits := int64(0)
+	var needed *rebuildRequest
+	uncopiedEnd := int64(0)
 	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
 		return conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), s.From, s.To, func(raw protocol.Batch) error {
 			b := logread.Header(raw)
 			if err := destlog.CountV(raw, &b); err != nil {
 				return err
 			}
-			d := deadBehind(chain, b, s.From, s.V)
-			dead = dead.merge(d)
-			// A dead batch that needs no rebuild (d is nil) may be a former owner's copy of source records, which its stamp shows. It is
-			// harmless only once this mirror has written the same records behind it, so awaits notes the source offset at which they end.
+			d := rebuildForHidden(chain, b, s.From, s.V)
+			needed = needed.merge(d)
+			// A hidden batch that needs no rebuild (d is nil) may contain source records that the partition's former owner has written.
+			// Such a batch is harmless only after this instance has written the same records again. uncopiedEnd remembers the source offset
+			// at which these records end.
 			mirrored := b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0
 			if d == nil && b.P >= s.From && mirrored {
-				awaits = max(awaits, b.V+max(b.Count, b.VCount, 1))
+				uncopiedEnd = max(uncopiedEnd, b.V+max(b.Count, b.VCount, 1))
 			}
 			return nil
 		})
@@ -367,33 +377,34 @@ func (p *running) inspect(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.look().Suspect == s {
-		p.awaits = max(p.awaits, awaits)
-		if dead == nil {
+	if p.syncState().Suspect == s {
+		p.uncopiedEnd = max(p.uncopiedEnd, uncopiedEnd)
+		if needed == nil {
 			p.pipe.Advance(pipeline.Done{Inspected: s})
-		} else { // suspect stays until the shadow is in the ledger: an earlier stop must find it too
+		} else {
+			// The range stays marked as suspect until the rebuild is in the ledger, so that a failover before then finds the range too.
 			p.slog.Warn("another writer appended to this compacted topic, and compaction would keep its records instead of mirrored ones",
 				"from", s.From, "to", s.To)
-			p.doubt(regen{why: "dead_behind", force: true, rebuild: dead})
+			p.requestRecovery(recoveryRequest{why: "dead_behind", force: true, rebuild: needed})
 		}
 	}
 	return nil
 }
 
-// deadBehind returns the rebuild that dead batch b makes necessary, or nil. The cleaner keeps the later record of a key
-// (H1), so dead records are harmless only if live copies follow them. Mirroring continues at virtual offset v, and
-// batches below physical offset p are ignored.
-func deadBehind(chain epoch.Chain, b epoch.Batch, p, v int64) *rebuild {
-	// The stamp in a mirrored batch's header has its source offset (V) and leader epoch. If the log has the same epoch at that offset, the
-	// batch holds the same records.
+// rebuildForHidden returns the rebuild that the hidden batch b makes necessary, or nil. The log cleaner keeps the latest record of each key
+// (H1), so hidden records are harmless only if visible copies will follow them. v is the source offset at which mirroring continues.
+// Batches below the broker's offset p are ignored.
+func rebuildForHidden(chain epoch.Chain, b epoch.Batch, p, v int64) *rebuildRequest {
+	// A mirrored batch's header contains its source offset (V) and leader epoch. If the log has the same leader epoch at that offset, the
+	// batch contains the same records as the log.
 	same := b.Stamped && chain.At(b.V) == b.Epoch
 	switch {
 	case b.P < p:
 		return nil // The batch lies before the range that is inspected.
 	case b.Control, b.Stamped && b.Flags&epoch.FlagHidden != 0:
-		return nil // Neither a transaction marker nor Lockstep's own padding (FlagHidden) can displace a live record.
+		return nil // Neither a transaction marker nor Lockstep's own padding (FlagHidden) can displace a visible record.
 	case same && b.V >= v:
-		return nil // The mirror has yet to copy the same records, so their live copies will follow.
+		return nil // The mirror has yet to copy the same records, so visible copies will follow.
 	}
-	return &rebuild{keep: same, from: b.V}
+	return &rebuildRequest{keep: same, from: b.V}
 }

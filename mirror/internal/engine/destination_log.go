@@ -18,8 +18,9 @@ func (e *Engine) Reader(topic string, partition int32, compacted bool) *destlog.
 	return &destlog.Reader{Topic: topic, Partition: partition, Compacted: compacted, Pool: e.dst, Offsets: e.ends.dst}
 }
 
-// reread finds the last live batch below ph.Bound, and counts the writes of others that it passes.
-func (p *Partition) reread(
+// findLastVisible finds the last visible batch below the broker's offset ph.Bound. If it reads batches of other writers on the way, it
+// counts them in the metrics.
+func (p *Partition) findLastVisible(
 	ctx context.Context,
 	c conns.Broker,
 	l *epoch.Log,
@@ -37,14 +38,15 @@ func (p *Partition) reread(
 	p.mu.Unlock()
 	if got.Foreign > 0 {
 		p.met.Foreign.Add(float64(got.Foreign))
-		p.past.direct.Store(new(time.Now()))
+		p.incidents.direct.Store(new(time.Now()))
 	}
 	return got.Recovered, got.Anchor, nil
 }
 
-// keep writes again what the destination has confirmed under a leader epoch that the open span doesn't accept (H31). It
-// returns nil if there is no such batch. A shadow's batches need no keeping, because the log shown has their records.
-func (p *Partition) keep(ctx context.Context, k *stranded.Rewriter, rec *ledger.PartitionState, r stranded.Reading) (*stranded.Kept, error) {
+// rewriteStranded writes batches again that the destination has acknowledged under an unexpected leader epoch, because such batches are
+// hidden from clients (H31). It returns nil if there is no such batch. During a rebuild it does nothing, because the old log still has the
+// records.
+func (p *Partition) rewriteStranded(ctx context.Context, k *stranded.Rewriter, rec *ledger.PartitionState, r stranded.Reading) (*stranded.Kept, error) {
 	if rec.Shadow != nil {
 		return nil, nil
 	}
@@ -55,20 +57,21 @@ func (p *Partition) keep(ctx context.Context, k *stranded.Rewriter, rec *ledger.
 		},
 	}, r)
 	if kept != nil {
-		p.live.Forget(max(r.Recovered.LivePEnd, 0))
+		p.shared.Forget(max(r.Recovered.LivePEnd, 0))
 	}
 	return kept, err
 }
 
-// written is what this owner knows about its own writes. mu is held.
-func (p *Partition) written() destlog.Written {
+// ownWrites returns what this instance knows about its own writes to the destination's log. The caller holds mu.
+func (p *Partition) ownWrites() destlog.Written {
 	m := p.pipe.Written()
-	m.Known = p.everRan
+	m.Known = p.tailKnown
 	return m
 }
 
-// repair opens a native span in place of the one whose beginning is lost.
-func (p *Partition) repair(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader, r epoch.Repair) error {
+// reopenNativeSpan opens a new span, a range of the log, for clients' writes. It is called when the destination has lost the beginning of
+// the current span.
+func (p *Partition) reopenNativeSpan(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader, r epoch.Repair) error {
 	l := &rec.Log
 	var vEnd int64
 	err := p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
@@ -78,19 +81,19 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.PartitionState, dst 
 		}
 		ph.End = min(ph.End, r.P)
 		ph.Bound = ph.End
-		vEnd, err = p.liveEnd(ctx, c, l, dst, ph)
+		vEnd, err = p.visibleEnd(ctx, c, l, dst, ph)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	self, _ := p.eng.Clusters()
-	// Clients' writes are shown under the current leader's epoch from now on.
+	// From now on, the leader epoch that clients see for new writes is based on the current leader's epoch.
 	b, err := epochstate.Of(rec, self).Repair(r, vEnd)
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	p.met.generation("native_lost")
+	p.met.countGeneration("native_lost")
 	p.slog.Warn("the destination lost records that were written here, so the leader epoch is raised",
 		"was", *l.Open(), "now", *b.Log.Open(), "epoch", dst.Epoch)
 	return p.put(ctx, func(n *ledger.PartitionState) {
@@ -99,8 +102,8 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.PartitionState, dst 
 	})
 }
 
-// liveEnd returns the virtual end of the live records below ph.end.
-func (p *Partition) liveEnd(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph destlog.Ends) (int64, error) {
+// visibleEnd returns the offset, as clients see it, after the last visible record below the broker's offset ph.End.
+func (p *Partition) visibleEnd(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph destlog.Ends) (int64, error) {
 	if i := l.SpanAtP(ph.End - 1); i >= 0 && l.Spans[i].Kind == epoch.Native {
 		v := l.Spans[i].VStart + ph.End - l.Spans[i].PStart
 		if i+1 < len(l.Spans) {
@@ -108,6 +111,6 @@ func (p *Partition) liveEnd(ctx context.Context, c conns.Broker, l *epoch.Log, d
 		}
 		return v, nil
 	}
-	got, _, err := p.reread(ctx, c, l, dst, ph, nil, destlog.Written{Unsure: -1})
+	got, _, err := p.findLastVisible(ctx, c, l, dst, ph, nil, destlog.Written{Unsure: -1})
 	return got.VEnd, err
 }

@@ -24,114 +24,126 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// With same_offsets, a log is advanced by package fill before it gets its first span, and again if it begins anew because
-// the source's retention has overtaken it. A fill goes in short turns, so that commands are obeyed meanwhile.
+// With same_offsets, package fill advances a log to the source's offsets before the first record is mirrored. The log is filled again if
+// mirroring must start over because the source's retention has overtaken the copy. A fill runs in short steps, so that the partition can
+// apply commands in between.
 
 const (
-	fillTurn  = time.Second
-	fillNotes = 3 * time.Second // between two notes of the progress
-	// fillIdle is how long a partition keeps its seat between two turns. It may have left the fill for a command.
-	fillIdle = 10 * time.Second
-	// topicKnown is how long the partitions of a topic share one look at it.
-	topicKnown = time.Minute
+	fillStepTime         = time.Second
+	fillProgressInterval = 3 * time.Second // minimum time between two ledger writes of a fill's progress
+	// fillSlotTimeout is how long a partition keeps its [fillSlot] between two steps. The limit is needed because a command may have ended
+	// the fill.
+	fillSlotTimeout = 10 * time.Second
+	// topicCheckTTL is how long the partitions of a topic share the result of one [topicCheck].
+	topicCheckTTL = time.Minute
 )
 
-// FillOptions are what an engine needs to write and delete filler, and to note what that does to a log's start.
+// FillOptions holds the clients and settings that an engine needs for fills, which advance a new partition to the source's offsets by
+// writing and deleting empty records. The engine also uses the options to store in the ledger where an empty log starts.
 type FillOptions struct {
 	View   *ledger.View
 	Writer *ledger.Writer
 	Dest   *conns.Clients
-	// Source is nil unless new logs are filled. [Options].Configs is then required.
+	// Source is the client for the source cluster. It is nil unless new logs are filled. If Source is set, [Options].Configs is required.
 	Source *kgo.Client
-	// Room is how many holes a partition may get while it is mirrored, if its topic has some already or matches RoomFor.
+	// Room is how many offsets a log is filled beyond the source's end, to make up for holes that the source gets later. Room applies if
+	// the topic already has holes, or matches RoomFor.
 	Room    int64
 	RoomFor *topicrules.TopicFilter // may be nil
-	// Anew allows what detach_recopy.go does.
-	Anew bool
+	// MayRecopy allows the engine to copy a log again when the log gets its first holes and has no room for them (detach_recopy.go).
+	MayRecopy bool
 }
 
-// filler is what the partitions of one engine share for their fills.
-type filler struct {
+// fillScheduler runs the fills of one engine's partitions. It plans each fill, limits how many partitions are filled at once, and stores
+// their progress in the ledger.
+type fillScheduler struct {
 	FillOptions
-	places [priority.Levels]places
-	looks  sync.Map // lookKey → *topicLook
+	limits [priority.Levels]fillLimits
+	checks sync.Map // topicCheckKey → *topicCheck
 }
 
-// places are what the fills of one priority wait for. Each has room for fill.AtOnce.
-type places struct {
-	turns chan struct{}
-	// A partition keeps one of these seats until its fill is done, because the brokers free its last segment only then.
+// fillLimits is a set of semaphores that limit how many fills of one priority run at the same time. Each semaphore has fill.AtOnce slots.
+type fillLimits struct {
+	steps chan struct{}
+	// short and long limit the unfinished short and long fills. A partition keeps its slot until its fill is done, because the brokers free
+	// the last segment of empty records only then.
 	short, long chan struct{}
 }
 
-func newFiller(o *FillOptions) *filler {
+func newFillScheduler(o *FillOptions) *fillScheduler {
 	if o == nil {
 		return nil
 	}
-	f := &filler{FillOptions: *o}
+	f := &fillScheduler{FillOptions: *o}
 	some := func() chan struct{} { return make(chan struct{}, fill.AtOnce) }
-	for i := range f.places {
-		f.places[i] = places{some(), some(), some()}
+	for i := range f.limits {
+		f.limits[i] = fillLimits{some(), some(), some()}
 	}
 	return f
 }
 
-// topicLook is the answer to the question that comes before a topic's first fill. For a compacted topic that is whether the
-// destination allows one, and for any other whether it has holes.
-type topicLook struct {
+// topicCheck is the cached result of the check that precedes a topic's first fill, shared by the topic's partitions. For a compacted topic,
+// the check is whether the destination allows a fill. For any other topic, the check is whether the source's log has holes.
+type topicCheck struct {
 	turn  turn.Turn
 	at    time.Time
 	found bool
 }
 
-// fillState is what a partition remembers between two turns.
+// fillState is the progress of one partition's fill. A fill runs in short steps, and the partition keeps this state from one step to the
+// next.
 type fillState struct {
-	first *fill.First // the source's batch at start
-	start int64
-	noted time.Time
-	seat  seat
-	// discard is the end of the log that the fill of a round replaces.
+	first    *fill.First // the source's batch at the offset start
+	start    int64
+	storedAt time.Time
+	slot     fillSlot
+	// discard is the end offset of the old log that this round of the fill replaces.
 	discard int64
 	round   int16
-	// well is when a turn has last ended without an error, in Unix nanoseconds. Other goroutines read it.
-	well atomic.Int64
+	// lastSuccess is when a step last ended without an error, in Unix nanoseconds. Other goroutines read it.
+	lastSuccess atomic.Int64
 }
 
-// getsOn reports whether the partition is being filled, or waits for others that are. Its position stands still meanwhile.
-func (s *fillState) getsOn() bool { return time.Since(time.Unix(0, s.well.Load())) < fillIdle }
-
-// seat is a partition's place among the unfinished fills.
-type seat struct {
-	of   chan struct{}
-	idle *time.Timer // gives it up; nil during a turn, and without a seat
+// inProgress reports whether the partition is being filled, or is waiting for other partitions' fills. The partition copies no records
+// meanwhile.
+func (s *fillState) inProgress() bool {
+	return time.Since(time.Unix(0, s.lastSuccess.Load())) < fillSlotTimeout
 }
 
-// take reports whether the partition has kept its seat, or has got one in time.
-func (s *seat) take(ctx context.Context, of chan struct{}) bool {
+// fillSlot is a partition's slot in a semaphore that limits the number of unfinished fills. The partition keeps the slot between the steps
+// of its fill, and loses the slot if the next step doesn't follow in time.
+type fillSlot struct {
+	sem  chan struct{}
+	idle *time.Timer // releases the slot; nil during a step, and if no slot is held
+}
+
+// acquire reports whether the partition still has its slot, or has got a slot in sem before the timeout.
+func (s *fillSlot) acquire(ctx context.Context, sem chan struct{}) bool {
 	kept := s.idle != nil && s.idle.Stop()
 	s.idle = nil
 	if !kept {
-		s.of = of
+		s.sem = sem
 	}
-	return kept || enter(ctx, of)
+	return kept || tryAcquire(ctx, sem)
 }
 
-// leave ends a turn.
-func (s *seat) leave(keep bool) {
-	of := s.of
+// endStep ends a step of the fill. If keep is true, the slot stays reserved for fillSlotTimeout. Otherwise the slot is released.
+func (s *fillSlot) endStep(keep bool) {
+	sem := s.sem
 	if keep {
-		s.idle = time.AfterFunc(fillIdle, func() { <-of })
+		s.idle = time.AfterFunc(fillSlotTimeout, func() { <-sem })
 	} else {
-		<-of
+		<-sem
 	}
 }
 
-// enter takes one of some places. It waits no longer than a turn, because a command may have come.
-func enter(ctx context.Context, places chan struct{}) bool {
-	wait := time.NewTimer(fillTurn)
+// tryAcquire takes a slot in sem, and reports whether it succeeded. It waits at most fillStepTime, because a command may have arrived for
+// the partition.
+func tryAcquire(ctx context.Context, sem chan struct{}) bool {
+	wait := time.NewTimer(fillStepTime)
 	defer wait.Stop()
 	select {
-	case places <- struct{}{}:
+	case sem <- struct{}{}:
 		return true
 	case <-wait.C:
 	case <-ctx.Done():
@@ -139,48 +151,51 @@ func enter(ctx context.Context, places chan struct{}) bool {
 	return false
 }
 
-// wanted reports whether new partitions of a topic are filled.
-func (f *filler) wanted(topic string) bool {
+// appliesTo reports whether new partitions of a topic are filled.
+func (f *fillScheduler) appliesTo(topic string) bool {
 	return f != nil && f.Source != nil && !ledger.IsDrillTopic(topic)
 }
 
-func (f *filler) noteOf(p *Partition) *ledger.Fill {
+func (f *fillScheduler) noteOf(p *Partition) *ledger.Fill {
 	if f == nil {
 		return nil
 	}
 	return f.View.Fill(p.topic, p.partition)
 }
 
-// look returns what ask has lately said about a partition's topic.
-func (f *filler) look(ctx context.Context, p *Partition, ask func() (bool, error)) (bool, error) {
-	shared, _ := f.looks.LoadOrStore(lookKey{p.topic, p.compacted}, &topicLook{})
-	look := shared.(*topicLook)
-	if err := look.turn.Take(ctx); err != nil {
+// checkTopic returns the cached result of query for the partition's topic. It calls query if the result is older than topicCheckTTL.
+func (f *fillScheduler) checkTopic(ctx context.Context, p *Partition, query func() (bool, error)) (bool, error) {
+	shared, _ := f.checks.LoadOrStore(topicCheckKey{p.topic, p.compacted}, &topicCheck{})
+	check := shared.(*topicCheck)
+	if err := check.turn.Take(ctx); err != nil {
 		return false, err
 	}
-	defer look.turn.End()
-	if time.Since(look.at) > topicKnown {
-		found, err := ask()
+	defer check.turn.End()
+	if time.Since(check.at) > topicCheckTTL {
+		found, err := query()
 		if err != nil {
 			return false, err
 		}
-		look.at = time.Now()
-		look.found = found
+		check.at = time.Now()
+		check.found = found
 	}
-	return look.found, nil
+	return check.found, nil
 }
 
-type lookKey struct {
+// topicCheckKey is the key under which the result of a topic's check before a fill is cached: the topic's name, and whether the topic is
+// compacted.
+type topicCheckKey struct {
 	topic     string
 	compacted bool
 }
 
-// allowed reports whether a new partition can be filled. Some services never let a topic's policy change.
-func (f *filler) allowed(ctx context.Context, p *Partition) (bool, error) {
+// allowed reports whether the destination allows a new partition to be filled. Filling a compacted topic changes its cleanup policy, which
+// some hosted Kafka services forbid.
+func (f *fillScheduler) allowed(ctx context.Context, p *Partition) (bool, error) {
 	if !p.compacted || f.noteOf(p) != nil {
 		return true, nil
 	}
-	return f.look(ctx, p, func() (bool, error) {
+	return f.checkTopic(ctx, p, func() (bool, error) {
 		err := fill.TryPolicy(ctx, f.Dest.For(ctx), p.topic)
 		if trial.Refused(err) {
 			p.slog.Warn("same_offsets can't apply to the topic, because the destination doesn't let its filler be deleted: "+
@@ -191,17 +206,17 @@ func (f *filler) allowed(ctx context.Context, p *Partition) (bool, error) {
 	})
 }
 
-// room returns how far a partition is filled beyond the source's end. Holes take offsets on the source and none here, so without such room
-// the broker's offsets would fall behind the source's.
-func (f *filler) room(ctx context.Context, p *Partition) (int64, error) {
-	// Compaction will leave holes, and an operator can name other topics that will get some. These need no search for holes.
+// room returns how many offsets a partition is filled beyond the source's end. A hole uses offsets on the source and none on the
+// destination. Without the extra offsets, the destination broker's offsets would therefore fall behind the source's.
+func (f *fillScheduler) room(ctx context.Context, p *Partition) (int64, error) {
+	// Compaction will leave holes, and an operator can name other topics that will get holes. These topics need not be searched for holes.
 	if p.compacted || (f.RoomFor != nil && f.RoomFor.Match(p.topic)) {
 		return f.Room, nil
 	}
-	if f.View.LackedRoom(p.topic) { // the samples may miss rare transactions
+	if f.View.LackedRoom(p.topic) { // the search below reads only samples, and may miss rare transactions
 		return f.Room, nil
 	}
-	switch holes, err := f.look(ctx, p, func() (bool, error) { return fill.Holes(ctx, f.Source, p.topic) }); {
+	switch holes, err := f.checkTopic(ctx, p, func() (bool, error) { return fill.Holes(ctx, f.Source, p.topic) }); {
 	case err != nil:
 		return 0, fmt.Errorf("look for holes in the source's log: %w", err)
 	case holes:
@@ -210,8 +225,8 @@ func (f *filler) room(ctx context.Context, p *Partition) (int64, error) {
 	return 0, nil
 }
 
-// plan returns the note for a log that is to begin at a source offset.
-func (f *filler) plan(ctx context.Context, p *Partition, start int64) (note ledger.Fill, err error) {
+// plan returns the ledger note that describes the fill of a log that is to begin at the source offset start.
+func (f *fillScheduler) plan(ctx context.Context, p *Partition, start int64) (note ledger.Fill, err error) {
 	if was := f.noteOf(p); was != nil {
 		note = *was
 	} else {
@@ -222,7 +237,7 @@ func (f *filler) plan(ctx context.Context, p *Partition, start int64) (note ledg
 	}
 	if p.filling.first == nil || p.filling.start != start {
 		first, err := fill.FirstAt(ctx, f.Source, p.topic, p.partition, start)
-		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) { // the mirror will find that out too
+		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) { // the mirror's own fetch will get this error too
 			return note, fmt.Errorf("read the source's first batch: %w", err)
 		}
 		p.filling.first = &first
@@ -244,20 +259,20 @@ func (f *filler) plan(ctx context.Context, p *Partition, start int64) (note ledg
 	return note, nil
 }
 
-// advance takes one turn of the fill for a log that ends at end, and returns its new end.
-func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start, end int64) (_ int64, done bool, err error) {
+// advance performs one step of the fill for a log whose end offset is end. It returns the log's new end offset.
+func (f *fillScheduler) advance(ctx context.Context, p *Partition, id ledger.ID, start, end int64) (_ int64, done bool, err error) {
 	note, err := f.plan(ctx, p, start)
 	if err != nil {
 		return end, false, err
 	}
 	note.TopicID = id
 	note.Reached = min(end, note.Target)
-	// The note is the ledger's entry about the fill, with its target and its progress. It must be stored before any filler is written.
+	// The ledger note contains the fill's target and progress. The note must be stored before any empty record is written.
 	if was := f.noteOf(p); p.filling.noteDue(was, note) {
 		if err := f.Writer.PutNotes(ctx, ledger.FillNote.New(ledger.PartitionKey(p.topic, p.partition), note)); err != nil {
 			return end, false, err
 		}
-		p.filling.noted = time.Now()
+		p.filling.storedAt = time.Now()
 		if end < note.Target && (was == nil || was.Target != note.Target) {
 			p.slog.Info("filling", "from", end, "to", note.Target, "room", note.Room)
 		}
@@ -266,39 +281,39 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 		return end, true, nil
 	}
 	defer func() {
-		if err == nil { // a fill can take hours, for which status would show an error of its first moments
+		if err == nil { // Clear an earlier error. A fill can take hours, and the status would show the error for all that time.
 			p.pipe.SetError("", false)
-			p.filling.well.Store(time.Now().UnixNano())
+			p.filling.lastSuccess.Store(time.Now().UnixNano())
 		}
 	}()
-	own := f.places[priority.Of(ctx)]
-	seats := own.short
+	own := f.limits[priority.Of(ctx)]
+	slots := own.short
 	if note.Target-end >= fill.Long {
-		seats = own.long
+		slots = own.long
 	}
-	if !p.filling.seat.take(ctx, seats) {
+	if !p.filling.slot.acquire(ctx, slots) {
 		return end, false, ctx.Err()
 	}
-	defer func() { p.filling.seat.leave(!done && err == nil) }() // a partition that fails must not hold the others up
-	if !enter(ctx, own.turns) {
+	defer func() { p.filling.slot.endStep(!done && err == nil) }() // a partition that fails must not block the others
+	if !tryAcquire(ctx, own.steps) {
 		return end, false, ctx.Err()
 	}
-	defer func() { <-own.turns }()
+	defer func() { <-own.steps }()
 	log := fill.Partition{
 		Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition, Round: p.filling.round, Discard: p.filling.discard,
 		Timeless: p.filling.first.Timeless, Seal: !p.filling.first.Sure,
 	}
-	if p.HeldStop() == nil && !p.pipe.Held() {
+	if p.WaitingFailover() == nil && !p.pipe.Held() {
 		log.Limit = &p.eng.workers.Limit
 	}
-	end, err = log.Advance(ctx, note.Target, fillTurn)
+	end, err = log.Advance(ctx, note.Target, fillStepTime)
 	if errors.Is(err, kerr.PolicyViolation) {
-		p.eng.Configs.SyncSoon() // a compacted topic has yet to get the policy for this
+		p.eng.Configs.SyncSoon() // the compacted topic doesn't have the cleanup policy for a fill yet
 	}
 	return end, err == nil && end >= note.Target, err
 }
 
-// noteDue reports whether a fill's note must replace the one in the ledger, which may be nil.
+// noteDue reports whether note must be written to the ledger. stored is the fill's current note in the ledger, and may be nil.
 func (s *fillState) noteDue(stored *ledger.Fill, note ledger.Fill) bool {
 	switch {
 	case stored == nil:
@@ -306,14 +321,14 @@ func (s *fillState) noteDue(stored *ledger.Fill, note ledger.Fill) bool {
 	case *stored == note:
 		return false
 	case stored.Target != note.Target:
-		return true // The fill leads to another offset now.
+		return true // The fill's target offset has changed.
 	}
-	// Mere progress is written only now and then.
-	return time.Since(s.noted) > fillNotes
+	// If only the progress has changed, the note is written every few seconds.
+	return time.Since(s.storedAt) > fillProgressInterval
 }
 
-// onlyFiller deletes what an interrupted fill has left in a log without spans. It returns the log's end, and false if the
-// log has had no fill or holds other records.
+// onlyFiller deletes the empty records that an interrupted fill has left in a log that was never mirrored. It returns the log's end offset.
+// ok is false if the log has had no fill, or contains other records.
 func (p *Partition) onlyFiller(ctx context.Context, rec *ledger.PartitionState) (end int64, ok bool, err error) {
 	f := p.eng.filler
 	if rec.Log.Open() != nil || f.noteOf(p) == nil {
@@ -326,10 +341,10 @@ func (p *Partition) onlyFiller(ctx context.Context, rec *ledger.PartitionState) 
 	return end, err == nil, err
 }
 
-// filled takes a turn of a new log's fill, and reports whether the log can begin at the source offset start.
-func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64, id ledger.ID) (done bool, err error) {
+// fillNewLog performs one step of a new log's fill. It reports whether mirroring can now begin at the source offset start.
+func (p *aligning) fillNewLog(ctx context.Context, al *epoch.Alignment, start int64, id ledger.ID) (done bool, err error) {
 	f := p.eng.filler
-	if al.Book.Log.Open() != nil || !f.wanted(p.topic) {
+	if al.Book.Log.Open() != nil || !f.appliesTo(p.topic) {
 		return true, nil
 	}
 	if allowed, err := f.allowed(ctx, p.Partition); !allowed {
@@ -340,7 +355,7 @@ func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64,
 	p.mu.Lock()
 	known := p.rec.TopicID
 	p.mu.Unlock()
-	if known != id { // or the topics' sync would take the filler for somebody's records
+	if known != id { // Store the topic id first. Otherwise the topic sync would mistake the fill's records for a client's records.
 		return false, p.put(ctx, func(r *ledger.PartitionState) { r.TopicID = id })
 	}
 	al.Local.PEnd, done, err = f.advance(ctx, p.Partition, id, start, al.Local.PEnd)
@@ -350,18 +365,21 @@ func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64,
 	return done, err
 }
 
-// refilled takes a turn of the fill for a log that is to begin anew at a source offset, and reports whether it can. The
-// source has deleted all that the log holds. Records that a failback has cut are kept for an export, at the cost of the
-// offsets.
-func (p *recovering) refilled(ctx context.Context, rec *ledger.PartitionState, start int64) (done bool, err error) {
+// fillEmptiedLog performs one step of the fill for a log that starts over at the source offset start, because the source has deleted all
+// records that the log contains. It reports whether mirroring can now resume.
+//
+// A log with diverged records that a failback has truncated is not filled, so that these records can still be exported. The broker's
+// offsets then differ from the source's.
+func (p *recovering) fillEmptiedLog(ctx context.Context, rec *ledger.PartitionState, start int64) (done bool, err error) {
 	f := p.eng.filler
 	switch {
-	case !f.wanted(p.topic) || f.noteOf(p.Partition) == nil:
-		return true, nil // The topic gets no fills, or this log has never had one. It can begin at once.
+	case !f.appliesTo(p.topic) || f.noteOf(p.Partition) == nil:
+		return true, nil // The topic is not filled, or this log never was. Mirroring can resume at once.
 	case p.compacted:
-		return true, nil // Brokers may refuse to delete the filler of a compacted topic, so only its new logs are filled.
+		// Brokers may refuse to delete the fill's records in a compacted topic, so a compacted log is filled only when it is new.
+		return true, nil
 	case rec.Cut != nil && rec.Cut.End > rec.Cut.From:
-		return true, nil // The fill would delete the records that a failback has cut.
+		return true, nil // The fill would delete the diverged records that a failback has truncated.
 	}
 	broker, target, err := ask.Leader(ctx, f.Dest.For(ctx), p.topic, p.partition)
 	if err != nil {
@@ -372,7 +390,8 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.PartitionState, s
 		return false, err
 	}
 	if round := max(rec.Log.LastGen, 1); p.filling.round != round {
-		// Only the owner can write the record. So nothing below the end was mirrored by a successor.
+		// This ledger write succeeds only if this instance still owns the partition. Success therefore proves that no later owner has
+		// mirrored any record below end.
 		if err := p.put(ctx, func(*ledger.PartitionState) {}); err != nil {
 			return false, err
 		}
@@ -382,25 +401,26 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.PartitionState, s
 	}
 	_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end)
 	if errors.Is(err, fill.ErrForeign) {
-		p.filling.round = 0 // a write of the old log has landed late, or there is a successor
+		p.filling.round = 0 // a delayed write for the old log has arrived, or the partition has a new owner
 	}
 	return done, err
 }
 
-// prime writes and deletes one filler record if the source has had records and none was copied, because they were deleted
-// or aborted. From Kafka 4.5 on, a log that never had a record takes only the sequence number 0 from a producer that it
-// doesn't know (KAFKA-15591, W20), and librdkafka dies of the refusal. A stop tries once, and goes on in any case. prime
-// reports whether the log must be read again.
-func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) bool {
+// primeEmptyLog writes and deletes one empty record if the source has had records but none was copied, because all were deleted or aborted.
+// It reports whether the log must be read again.
+//
+// From Kafka 4.5 on, a log that has never had a record accepts only sequence number 0 from an unknown producer (KAFKA-15591, W20).
+// librdkafka treats the refusal as fatal. A failover tries the write only once, and goes on even if the write fails.
+func (p *stopping) primeEmptyLog(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) bool {
 	switch {
 	case p.eng.filler == nil || p.primed:
-		return false // This engine writes no filler, or this failover has had its one try.
+		return false // This engine can't write empty records, or this failover has tried already.
 	case p.compacted:
-		return false // Brokers may refuse to delete the filler of a compacted topic.
+		return false // Brokers may refuse to delete the empty record in a compacted topic.
 	case st.Read == nil || st.Read.PEnd > 0:
-		return false // The failover has not read the log yet, or the broker's end offset shows that it has had a record.
+		return false // The failover has not read the log yet, or the broker's end offset shows that the log has had a record.
 	case st.Book.BeforeCut():
-		return false // Mirroring has not begun, so the log knows of no record of the source.
+		return false // Mirroring has not begun, so nothing shows that the source has had records.
 	}
 	start := st.Book.Log.Start
 	end := st.Read.Recovered.Position
@@ -409,23 +429,24 @@ func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Partit
 	}
 	p.primed = true
 	st.Read = nil
-	if err := p.primeAbove(ctx, rec, start, end); err != nil {
+	if err := p.writePrimer(ctx, rec, start, end); err != nil {
 		p.slog.Info("the log has never had a record, so Kafka 4.5 and later will refuse the first batch of a producer that moves here",
 			"err", err)
 	}
 	return true
 }
 
-// primeAbove writes and deletes the filler of a log that shows no record between the offsets start and end.
-func (p *stopping) primeAbove(ctx context.Context, rec *ledger.PartitionState, start, end int64) error {
+// writePrimer writes and deletes one empty record in a log that has no visible record between the offsets start and end.
+func (p *stopping) writePrimer(ctx context.Context, rec *ledger.PartitionState, start, end int64) error {
 	f := p.eng.filler
-	if start < end { // the deletion would otherwise move the start shown to the end
+	if start < end { // Pin the log start. Otherwise the deletion would move the start that clients see up to end.
 		if err := f.Writer.PutNotes(ctx, trimnote.Subject.New(rec.Key(), trimnote.Of(rec, start, 1))); err != nil {
 			return err
 		}
 	}
-	_, err := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition}.Advance(ctx, 1, fillTurn)
-	if err != nil && start < end { // a client's record may get the filler's place
+	_, err := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition}.Advance(ctx, 1, fillStepTime)
+	if err != nil && start < end {
+		// Remove the pin, because a client's record may get the offset that the empty record was meant to have.
 		return errors.Join(err, f.Writer.PutNotes(ctx, trimnote.Subject.Tombstone(rec.Key())))
 	}
 	return err

@@ -17,94 +17,102 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// A log that got no room falls behind the source's with its first hole. Filler can only lie in front of the records, so the
-// owner copies such a log again (H35):
+// A fill can leave room: spare offsets that make up for later holes in the source's log. In a log without room, the broker's offsets fall
+// behind the source's at the first hole. A fill is possible only before the first record, so the instance that mirrors such a log copies
+// the log again (H35):
 //
-//  1. It finds out that the source has all that the log holds, once while it runs and once when it has halted.
-//  2. It notes the new fill, and stores an empty virtual log. From then on nobody counts on the old records.
-//  3. It deletes the records that it has read in step 1, fills, and lets the log begin behind the filler.
+//  1. The instance checks that the source still has all of the log's records. It checks once while mirroring runs, and again after halting
+//     it.
+//  2. The instance stores the new fill in the ledger, and marks the log as empty. From then on, nobody relies on the old records.
+//  3. The instance deletes the records that it has read in step 1, fills the log, and resumes mirroring after the fill.
 //
-// The topic is never deleted, because that request could land after a failover. After any surprise the partition goes on
-// mirroring, and the note brings it or its next owner back to step 1.
+// The topic is never deleted, because that request could take effect after a failover. If anything unexpected happens, the partition goes
+// on mirroring. The fill's note in the ledger then makes this instance, or the partition's next owner, start again at step 1.
 
 const (
-	// roomAgain is the pause after a try that has decided nothing.
-	roomAgain = 3 * time.Second
-	// roomLimit bounds step 1, because commands wait for it.
-	roomLimit = 15 * time.Second
+	// recopyRetryInterval is the pause after a check that could not decide whether to copy the log again.
+	recopyRetryInterval = 3 * time.Second
+	// recopyCheckTimeout limits the check in step 1, because commands for the partition wait until the check ends.
+	recopyCheckTimeout = 15 * time.Second
 )
 
-// roomStep is what a recovery is to do about the room.
-type roomStep struct {
-	source  conns.Leader // has confirmed the log
-	emptied bool         // step 2 is done
-	read    int64        // the end of what step 1 has read
+// recopyRequest is a request to empty a partition's copy, fill it, and mirror it again, together with the progress of that work. With
+// same_offsets, this is needed when the source's log gets its first holes and the earlier fill has left no spare offsets for them.
+type recopyRequest struct {
+	source     conns.Leader // the source's leader that has confirmed the log's records
+	emptied    bool         // the ledger already describes the log as empty (step 2)
+	checkedEnd int64        // the end offset of the records that step 1 has checked
 }
 
-// seekRoom notices that a running partition lacks room. mu is held.
-func (p *Partition) seekRoom(s pipeline.Snapshot) {
+// checkRoom checks whether a running partition has too few spare offsets for the source's holes. If so, it wakes the partition, which may
+// then copy the log again. The caller holds mu.
+func (p *Partition) checkRoom(s pipeline.Snapshot) {
 	r, ok := p.state.(*running)
-	if !ok || !p.eng.filler.wanted(p.topic) || p.shadowing() {
+	if !ok || !p.eng.filler.appliesTo(p.topic) || p.rebuilding() {
 		return
 	}
 	open := p.rec.Log.Open()
 	if !p.eng.filler.noteOf(p).AwaitsRoom(open, max(s.Tail.P, open.PStart)-max(s.Tail.Position, open.VStart)) {
 		return
 	}
-	p.touchIn(roomAgain)
-	if p.undisturbed() {
-		r.short = true
-		p.wake.Wake()
+	p.markChangedAfter(recopyRetryInterval)
+	if p.staysOnSource() {
+		r.lacksRoom = true
+		p.task.Wake()
 	}
 }
 
-// undisturbed reports whether the clients are on the source, and nobody is about to change that. mu is held.
-func (p *Partition) undisturbed() bool {
+// staysOnSource reports whether the clients use the source, and neither a switch nor a command is under way. The caller holds mu.
+func (p *Partition) staysOnSource() bool {
 	c := p.eng.store.Clients(p.rec.Mirror)
 	onSource := c.Err == nil && !c.OnThisCluster // Err means that the switch's state can't be read, and Here that the clients use the destination.
-	// A switch that is under way (Moving) or a pending command may fail the partition over, which must not find its log emptied.
+	// A switch that is under way (Moving) or a pending command may fail the partition over. The log must not be empty at that moment.
 	return onSource && !c.Moving && p.pendingCommand() == nil
 }
 
-// makesRoom reports whether the partition copies nothing because it is in step 3 above. mu is held.
-func (p *Partition) makesRoom() bool {
+// fillingForRecopy reports whether mirroring is halted because the emptied log is being filled (step 3 above). The caller holds mu.
+func (p *Partition) fillingForRecopy() bool {
 	r, ok := p.state.(*recovering)
-	if !ok || r.regen == nil {
-		return false // Step 3 runs as a part of a recovery, and none has been asked for.
+	if !ok || r.request == nil {
+		return false // Step 3 runs as part of a recovery, and no recovery has been requested.
 	}
-	// room is set if the recovery is to copy the log again, and emptied once step 2 is done.
-	return r.regen.room != nil && r.regen.room.emptied
+	// recopy is set if the recovery is to copy the log again. emptied is set once step 2 is done.
+	return r.request.recopy != nil && r.request.recopy.emptied
 }
 
-// askForRoom halts the partition only if it is likely to begin anew.
-func (p *running) askForRoom(ctx context.Context) error {
+// requestRecopy checks whether the log can be copied again, while mirroring still runs. Only if the check passes does it halt the partition
+// and request the new copy.
+func (p *running) requestRecopy(ctx context.Context) error {
 	p.mu.Lock()
-	p.short = false
+	p.lacksRoom = false
 	src := p.src
-	confirmed := p.fetchesAnswered(p.look())
+	confirmed := p.fetchesSucceed(p.syncState())
 	p.mu.Unlock()
-	turns := p.eng.filler.places[priority.Of(ctx)].turns
-	if !confirmed || !enter(ctx, turns) {
+	turns := p.eng.filler.limits[priority.Of(ctx)].steps
+	if !confirmed || !tryAcquire(ctx, turns) {
 		return ctx.Err()
 	}
 	defer func() { <-turns }()
-	if p.planRoom(ctx, src) != nil {
+	if p.planRecopy(ctx, src) != nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.doubt(regen{why: "room", room: &roomStep{source: src}})
+		p.requestRecovery(recoveryRequest{why: "room", recopy: &recopyRequest{source: src}})
 	}
 	return nil
 }
 
-// planRoom is step 1. It returns the note of the new fill, whose At is the end of what it has read. It returns nil if the
-// log stays, and stores the reason if that lasts. No failure here may stop the mirror.
-func (p *Partition) planRoom(ctx context.Context, src conns.Leader) *ledger.Fill {
+// planRecopy performs step 1, and returns the ledger note for the new fill. The note's field At is the end offset of the records that were
+// checked.
+//
+// planRecopy returns nil if the log is not to be copied again. If the reason is permanent, it stores the reason in the ledger. Errors are
+// only logged, because they must not interrupt mirroring.
+func (p *Partition) planRecopy(ctx context.Context, src conns.Leader) *ledger.Fill {
 	f := p.eng.filler
 	was := f.noteOf(p)
 	if was == nil || was.NoRecopyReason != "" {
 		return nil
 	}
-	next, err := p.examine(ctx, src, *was)
+	next, err := p.checkRecopyable(ctx, src, *was)
 	if kept, ok := errors.AsType[fill.KeptError](err); ok {
 		p.slog.Warn("the log has no room for its holes, and is not copied again without a command", "why", kept)
 		why := ledger.HolesNote.New(ledger.PartitionKey(p.topic, p.partition), ledger.HoleRecopy{TopicID: was.TopicID, NoRecopyReason: string(kept)})
@@ -119,28 +127,29 @@ func (p *Partition) planRoom(ctx context.Context, src conns.Leader) *ledger.Fill
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.undisturbed() {
+	if !p.staysOnSource() {
 		return nil
 	}
 	return &next
 }
 
-// examine reads the log, and then asks the source.
-func (p *Partition) examine(ctx context.Context, src conns.Leader, note ledger.Fill) (ledger.Fill, error) {
+// checkRecopyable reads the destination's log, and then checks that the source still has all of its records. It returns note with the new
+// fill's target.
+func (p *Partition) checkRecopyable(ctx context.Context, src conns.Leader, note ledger.Fill) (ledger.Fill, error) {
 	f := p.eng.filler
 	p.mu.Lock()
 	rec := p.rec
 	position := p.pipe.Snapshot().Tail.Position
 	p.mu.Unlock()
 	switch {
-	case !f.Anew:
+	case !f.MayRecopy:
 		return note, fill.KeptError("the copy may have readers, or serve as a standby")
 	case f.Room <= 0:
 		return note, fill.KeptError("same_offsets.room is 0, which you must raise first")
 	}
-	ctx, done := p.eng.UnlessLost(ctx)
+	ctx, done := p.eng.SourceContext(ctx)
 	defer done()
-	ctx, cancel := context.WithTimeout(ctx, roomLimit)
+	ctx, cancel := context.WithTimeout(ctx, recopyCheckTimeout)
 	defer cancel()
 	log := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition}
 	read, err := log.Replaceable(ctx, fill.Copy{Log: &rec.Log, From: note.Target, To: position + f.Room, Begun: note.Recopying})
@@ -152,14 +161,14 @@ func (p *Partition) examine(ctx context.Context, src conns.Leader, note ledger.F
 		return note, err
 	}
 	if target.Epoch != src.Epoch || ledger.ID(target.TopicID) != src.ID {
-		return note, kerr.FencedLeaderEpoch // this leader may have other records
+		return note, kerr.FencedLeaderEpoch // another leader may have different records
 	}
 	start, errStart := logread.OffsetOf(ctx, broker, logread.Start, target)
 	end, errEnd := logread.OffsetOf(ctx, broker, logread.HighWatermark, target)
 	if err := errors.Join(errStart, errEnd); err != nil {
 		return note, err
 	}
-	if start > firstShown(&rec.Log) || end < position {
+	if start > firstVisibleOffset(&rec.Log) || end < position {
 		return note, fill.KeptError("the copy had records that the source had deleted")
 	}
 	note.Room = f.Room
@@ -168,13 +177,14 @@ func (p *Partition) examine(ctx context.Context, src conns.Leader, note ledger.F
 	return note, nil
 }
 
-func firstShown(l *epoch.Log) int64 { return max(l.Start, l.Spans[0].VStart) }
+func firstVisibleOffset(l *epoch.Log) int64 { return max(l.Start, l.Spans[0].VStart) }
 
-// emptyForRoom turns r into step 2, if the log that ends at end may begin anew.
-func (p *recovering) emptyForRoom(ctx context.Context, r *regen, rec *ledger.PartitionState, end int64) error {
-	note := p.planRoom(ctx, r.room.source)
+// emptyForRecopy checks again that the log, whose end offset is end, may be copied again. If so, it changes r so that the recovery empties
+// the log (step 2).
+func (p *recovering) emptyForRecopy(ctx context.Context, r *recoveryRequest, rec *ledger.PartitionState, end int64) error {
+	note := p.planRecopy(ctx, r.recopy.source)
 	if note == nil || note.Reached != end {
-		r.room = nil
+		r.recopy = nil
 		return nil
 	}
 	anew := ledger.HolesNote.New(rec.Key(), ledger.HoleRecopy{TopicID: note.TopicID})
@@ -182,26 +192,27 @@ func (p *recovering) emptyForRoom(ctx context.Context, r *regen, rec *ledger.Par
 		return err
 	}
 	p.slog.Info("the log has got its first holes, so it is copied again with room for them", "room", note.Room)
-	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow}) // now, because the ledger's write may land without an answer
+	// Drop the transaction buffer now, because the ledger write that empties the log may succeed although it returns an error.
+	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
 	r.force = true
 	r.hasRestart = true
-	r.restart = firstShown(&rec.Log)
+	r.restart = firstVisibleOffset(&rec.Log)
 	p.filling.first = nil
 	return nil
 }
 
-// fillForRoom takes a turn of step 3, and reports whether the recovery can go on with r.
-func (p *recovering) fillForRoom(ctx context.Context, r *regen, rec *ledger.PartitionState) (done bool, err error) {
+// fillForRecopy performs a part of step 3, and reports whether the recovery can go on with r.
+func (p *recovering) fillForRecopy(ctx context.Context, r *recoveryRequest, rec *ledger.PartitionState) (done bool, err error) {
 	f := p.eng.filler
-	start := firstShown(&rec.Log)
+	start := firstVisibleOffset(&rec.Log)
 	p.filling.round = max(rec.Log.LastGen, 1)
-	p.filling.discard = r.room.read
+	p.filling.discard = r.recopy.checkedEnd
 	end, err := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition, Discard: p.filling.discard}.Clear(ctx)
 	if err == nil {
 		_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end)
 	}
 	p.filling.round = 0
-	r.room = nil
+	r.recopy = nil
 	r.force = true
 	if errors.Is(err, fill.ErrForeign) {
 		return true, nil

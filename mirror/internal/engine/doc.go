@@ -1,45 +1,46 @@
-// Package engine runs the partitions of one mirror, and takes each from state to state.
+// Package engine runs the partitions of one mirror, and moves each partition from state to state.
 //
-// It knows no manager. Its owner adds and removes partitions, hands over metadata, and
-// writes the checkpoints. All that an engine asks of its owner is in [Options].
+// An engine doesn't depend on the mirror's manager. The caller adds and removes partitions, passes in cluster metadata, and writes the
+// checkpoints to the ledger. Everything that an engine needs from the caller is in [Options].
 //
 // # Files
 //
-//   - engine.go starts and ends partitions. metadata.go, store.go, memory.go and metrics.go
-//     have what they share. Occasional requests go through package conns.
-//   - partition.go is a partition's goroutine. It obeys command.go, follows leaders.go, and
-//     writes the ledger in ledger_writes.go.
-//   - quiet.go keeps the set of the partitions that have something to do, and audits the others. partition_telemetry.go keeps those small.
-//   - state.go lists the states, and each has a file of its own. A failover is stopping.go,
-//     and a first start or a failback is aligning.go.
-//   - compacted_rebuild.go rebuilds a compacted partition while readers still see the old log.
-//   - first_offset.go, detach_fill.go and log_start_pin.go decide where a log begins. source_loss.go keeps the records that
-//     a source has lost in large numbers, and destination_log.go reads the log back.
-//   - zeroloss.go claims a protected partition in the journal, and says how far it is safe.
-//   - catchup_progress.go, status_measure.go, repair_direct_writes.go and groups.go tell a stop, the verdict and the sync of
-//     groups how far a partition is.
+//   - engine.go adds and removes partitions. metadata.go, store.go, memory.go and metrics.go contain what the partitions share. Occasional
+//     requests go through package conns.
+//   - partition.go contains a partition's goroutine. The goroutine applies commands (command.go), follows leader changes (leaders.go), and
+//     writes to the ledger (ledger_writes.go).
+//   - activity.go tracks which partitions have work, and audits the others. partition_telemetry.go saves memory by sharing counters and
+//     loggers.
+//   - state.go lists the states, and each state has its own file. stopping.go performs a failover. aligning.go prepares a new partition or
+//     a failback.
+//   - compacted_rebuild.go copies a compacted partition again while readers still see the old log.
+//   - first_offset.go, detach_fill.go and log_start_pin.go decide where a log begins. source_loss.go keeps the copy's records when the
+//     source has lost many records at once. destination_log.go reads the destination's log.
+//   - zeroloss.go announces in the zero-loss journal that this instance has taken a partition over, and reports up to which offset both
+//     clusters have the partition.
+//   - catchup_progress.go, status_measure.go, repair_direct_writes.go and groups.go report a partition's progress to a failover, to the
+//     verdict and to the sync of group offsets.
 //
-// A partition has two parts that are packages of their own, and know nothing of its
-// states. Package pipeline is the hot path, which copies batches while the partition
-// runs. Package destlog reads the partition's log back from the destination.
-// Package stranded keeps the batches that have landed there under an unnoticed leader epoch.
+// Three parts of a partition are separate packages, which don't depend on the states. Package pipeline is the hot path, which copies
+// batches. Package destlog reads the partition's log from the destination. Package stranded writes batches again that the destination has
+// appended under an unexpected leader epoch.
 //
 // # Goroutines
 //
-// [Engine.Run] starts and waits for an engine's goroutines: one for each partition that has
-// work, and the workers that drive the pipelines. Only a partition's own goroutine changes
-// its log, its generation and its state in the ledger, and it may block to do so.
+// [Engine.Run] starts an engine's goroutines and waits for them. There is one goroutine for each partition that has work, and there are the
+// workers that drive the pipelines. Only a partition's own goroutine changes the partition's log, generation and state in the ledger. That
+// goroutine may block.
 //
 // # Locks
 //
-// The order is:
+// Locks are acquired in this order:
 //
 //  1. Engine.saving, then Engine.mu
 //  2. Partition.mu
 //  3. the lock of the pipelines' workers
 //  4. the lock of one pipeline
-//  5. those of Memory, Metrics, [ledger.LocalState], the ledger's view, the crew of goroutines and the active set
+//  5. the locks of Memory, Metrics, [ledger.LocalState], [ledger.View], the task runner and the set of active partitions
 //
-// None is held across I/O, a ledger write or a channel send that may block. Fetchers and
-// writers never take the first two: a pipeline only wakes its partition's goroutine.
+// No lock is held across I/O, a ledger write or a channel send that may block. Fetchers and writers never acquire the locks of the first
+// two levels, because a pipeline only wakes its partition's goroutine.
 package engine

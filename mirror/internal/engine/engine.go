@@ -22,19 +22,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Store is what an engine needs of the ledger ([ledger.View] and
-// [ledger.Writer] together).
+// Store is the interface through which an engine reads and writes its partitions' states in the ledger. It combines methods of
+// [ledger.View] and [ledger.Writer].
 type Store interface {
-	// Partition returns the newest entry as read back from the ledger, or nil.
+	// Partition returns the partition's newest entry that this instance has read from the ledger, or nil.
 	Partition(topic string, p int32) *ledger.Partition
-	// Put writes r and returns when it has been read back. Its StateEpoch must be one above that of the record it
+	// Put writes r to the ledger, and returns after this instance has read r back. r.StateEpoch must be one higher than in the entry that r
 	// replaces ([ledger.PartitionState.Next]). [ledger.ErrFenced] means that another instance owns the partition now.
 	Put(ctx context.Context, r *ledger.PartitionState) error
-	// Waiting returns the ids of the instances that have not read the newest record of p ([ledger.MissingAcks]).
+	// Waiting returns the ids of the instances that have not yet read p's newest state from the ledger ([ledger.MissingAcks]).
 	Waiting(p *ledger.Partition, all bool) []string
 }
 
-// Tuning are a mirror's settings. Zero values are replaced by defaults, which mirror.Tuning names.
+// Tuning holds the settings with which a mirror fetches, produces and retries, such as size limits and timeouts. Zero values are replaced
+// by defaults. mirror.Tuning documents the fields and their defaults.
 type Tuning struct {
 	Acks                   int16
 	FetchMaxBytes          int32
@@ -58,25 +59,26 @@ func (t *Tuning) defaults() {
 	if t.Acks == 0 {
 		t.Acks = -1
 	}
-	def(&t.FetchMaxBytes, 16<<20)
-	def(&t.FetchPartitionMaxBytes, 1<<20)
-	def(&t.FetchWaitMax, 500*time.Millisecond)
-	def(&t.ProduceMaxBytes, 8<<20)
-	def(&t.ProduceTimeout, 30*time.Second)
-	def(&t.Lanes, 2)
-	def(&t.SpoolMaxBytes, 64<<30)
-	def(&t.SlowWorkers, 2)
-	def(&t.RetryMin, 100*time.Millisecond)
-	def(&t.RetryMax, 300*time.Second)
-	def(&t.RetryAttempts, 20)
-	def(&t.GoneAfter, 30*time.Second)
+	setDefault(&t.FetchMaxBytes, 16<<20)
+	setDefault(&t.FetchPartitionMaxBytes, 1<<20)
+	setDefault(&t.FetchWaitMax, 500*time.Millisecond)
+	setDefault(&t.ProduceMaxBytes, 8<<20)
+	setDefault(&t.ProduceTimeout, 30*time.Second)
+	setDefault(&t.Lanes, 2)
+	setDefault(&t.SpoolMaxBytes, 64<<30)
+	setDefault(&t.SlowWorkers, 2)
+	setDefault(&t.RetryMin, 100*time.Millisecond)
+	setDefault(&t.RetryMax, 300*time.Second)
+	setDefault(&t.RetryAttempts, 20)
+	setDefault(&t.GoneAfter, 30*time.Second)
 	if t.BumpStep != 1 || t.FencingStep != 0 {
-		def(&t.FencingStep, epoch.FenceHeadroom)
+		setDefault(&t.FencingStep, epoch.FenceHeadroom)
 	}
-	def(&t.BumpStep, epoch.BumpStep)
+	setDefault(&t.BumpStep, epoch.BumpStep)
 }
 
-// fencingMargin is how close the source's epoch may come to the one shown, before that is raised.
+// fencingMargin returns how close the source's leader epoch may come to the leader epoch that clients see, before the clients' epoch is
+// raised.
 func (t *Tuning) fencingMargin() int32 {
 	if t.FencingStep == 0 {
 		return 0
@@ -84,98 +86,101 @@ func (t *Tuning) fencingMargin() int32 {
 	return epoch.FenceMargin
 }
 
-func def[T ~int | ~int32 | ~int64](v *T, d T) {
+func setDefault[T ~int | ~int32 | ~int64](v *T, d T) {
 	if *v <= 0 {
 		*v = d
 	}
 }
 
-// Options configures an [Engine]. All fields but the callbacks and Tuning are required.
+// Options holds the settings, dependencies and callbacks with which [New] creates the [Engine] of one mirror. The callbacks and Tuning are
+// optional. Every other field is required unless its comment allows nil.
 type Options struct {
 	Mirror       string
 	Source, Dest *kconn.Dialer
 	Store        Store
-	Memory       *Memory // one for the process
+	Memory       *Memory // shared by all engines of the process
 	Metrics      *Metrics
 	Logger       *slog.Logger
 	Tuning       Tuning
-	// RefreshSource and RefreshDest ask for newer metadata soon; they must not
-	// block, and are called often while something is wrong.
+	// RefreshSource and RefreshDest request newer metadata of a cluster. They must not block, and are called often while errors occur.
 	RefreshSource, RefreshDest func()
 	// Clusters returns the cluster ids of the destination and the source.
 	Clusters func() (self, source string)
-	// Unclean reports whether a topic follows unclean leader elections on the source (epoch.SettingULE). The answer may
-	// change at any time.
-	Unclean func(topic string) bool
-	// SplitsTimes reports whether all instances serve merged batches with LogAppendTime. It may be nil.
+	// FollowsUnclean reports whether a topic's copy may be truncated after an unclean leader election on the source (epoch.SettingULE). The
+	// result may change at any time.
+	FollowsUnclean func(topic string) bool
+	// SplitsTimes reports whether all instances can serve a batch that was merged from several batches with LogAppendTime. It may be nil.
 	SplitsTimes func() bool
-	// UnlessLost returns the context for a question to the source, which ends if an operator declares that source lost.
-	UnlessLost func(context.Context) (_ context.Context, done func())
-	// SourceLedger returns a partition's record in the source's own ledger. It must read that ledger up to an end that
-	// is no older than the call.
+	// SourceContext returns the context for a request to the source. The context is cancelled if an operator declares the source lost.
+	SourceContext func(context.Context) (_ context.Context, done func())
+	// SourceLedger returns a partition's state in the source cluster's ledger. The result must include everything that was written to that
+	// ledger before the call.
 	SourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
-	// Unready returns why an idle partition ([Spec]) of a topic can't be started. sure means that waiting won't help.
-	// It must not rely on answers of the source from before since. It is nil if the mirror is not configured here.
-	Unready func(topic string, since time.Time) (why string, sure bool)
-	// EndTxns ends the transactions open in a destination partition. One that stayed open across a cut would hold back
-	// read_committed readers (H9).
+	// WhyNotReady returns the reason why a topic that the mirror doesn't select ([Spec].Idle) can't fail back. sure means that waiting
+	// won't help. The function must not use responses that the source sent before the time since. It is nil if this instance's
+	// configuration lacks the mirror.
+	WhyNotReady func(topic string, since time.Time) (why string, sure bool)
+	// EndTxns ends the transactions that are open in a destination partition. A transaction that stayed open across a truncation would
+	// block read_committed consumers (H9).
 	EndTxns func(ctx context.Context, topic string, partition int32) error
-	// LastGroups syncs a partition's group offsets within these bounds before it becomes STOPPED. It must return in a
-	// bounded time, and may be nil.
-	// The notes that it returns are stored with the stop.
-	LastGroups func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error)
-	// Swept reports whether a topic is one of many whose records the source has deleted at once. It may be nil.
-	Swept func(ctx context.Context, topic string) (bool, error)
+	// FinalGroupSync copies the groups' offsets for a partition one last time, within the bounds b, before the partition becomes STOPPED.
+	// The returned ledger notes are written together with the state STOPPED. The function must return in a bounded time, and may be nil.
+	FinalGroupSync func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error)
+	// MassDeleted reports whether the source has deleted the records of many topics at once, including this topic's. It may be nil.
+	MassDeleted func(ctx context.Context, topic string) (bool, error)
 	// Cleaner suspends compaction on the destination. It may be nil.
 	Cleaner Cleaner
-	// Fenced is called after a partition has ended because another instance owns it. It must not block, so call Remove
-	// from another goroutine.
-	Fenced func(topic string, partition int32)
+	// OnFenced is called after a partition has ended because another instance owns it. OnFenced must not block, so it must call Remove on
+	// another goroutine.
+	OnFenced func(topic string, partition int32)
 
-	// Beside is an engine with the same clusters and settings, whose connections this one shares. Both must be made before
-	// either runs, and they must end together. It may be nil.
-	Beside *Engine
+	// ShareWith is another engine, with the same clusters and settings, whose connections this engine shares. Both engines must be created
+	// before either runs, and must end together. ShareWith may be nil.
+	ShareWith *Engine
 
-	NoteProducers failover.NoteProducers // nil: nothing is noted
-	Configs       ConfigKeeper           // nil: the topics are taken as they are
-	Spools        pipeline.Spools        // nil: windows stay in memory
-	Fill          *FillOptions           // nil: no log is filled
-	Journal       Journal                // nil: no partition is protected
-	// AbortTxns aborts the listed transactions in a destination partition, and reports whether any was open. Their
-	// offsets are physical.
+	NoteProducers failover.NoteProducers // if nil, a failover doesn't store the source's producers
+	Configs       ConfigSyncer           // if nil, the topics' configs are not checked
+	Spools        pipeline.Spools        // if nil, records behind open transactions stay in memory
+	Fill          *FillOptions           // if nil, no log is filled
+	Journal       Journal                // if nil, zero_loss protects no partition
+	// AbortTxns aborts the listed transactions in a destination partition, and reports whether any of them was open. The offsets in txns
+	// are the broker's offsets.
 	AbortTxns func(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error)
 
-	farAway    time.Duration // the round trip above which a source broker gets several connections
-	spoolAfter time.Duration // timing.SpoolAfter
+	distantRTT time.Duration // distantRTT is the round-trip time above which the engine opens several connections to a source broker.
+	spoolAfter time.Duration // defaults to timing.SpoolAfter
 }
 
-// Engine mirrors partitions of one mirror. Its methods may be called from any
-// goroutine, before Run too.
+// Engine runs those partitions of one mirror that are assigned to this instance. It copies their records, and performs their failovers and
+// failbacks. Its methods may be called from any goroutine, even before Run.
 type Engine struct {
-	raise   atomic.Int32 // see Outrank
-	waiters atomic.Int32 // partitions that pause in waitFor
+	frontEpochRaise atomic.Int32 // what a front adds to the source's leader epochs; see SetFrontEpochRaise
+	waiters         atomic.Int32 // number of partitions that are sleeping in waitFor
 
 	Options
-	store    wholeStore
+	store    extendedStore
 	src, dst *conns.Pool
 	ends     struct{ src, dst *conns.Ends }
 	workers  *pipeline.Workers
-	filler   *filler // nil without Options.Fill
+	filler   *fillScheduler // nil without Options.Fill
 
-	crew   jobs.Crew              // the partitions' goroutines
-	active active.Set[*Partition] // quiet.go
-	seed   maphash.Seed           // of the audit
+	runner jobs.Crew              // runs the partitions' goroutines
+	active active.Set[*Partition] // tracks which partitions have work (activity.go)
+	seed   maphash.Seed           // for the hashes that Audit compares
 
-	saving sync.Mutex                    // comes before mu
-	saved  active.Cursor                 // up to when CheckpointsDue has looked
-	due    map[int32]map[*Partition]bool // have changed before that moment, by ledger partition; saving guards it
+	saving sync.Mutex    // guards saved and due; must be locked before mu
+	saved  active.Cursor // CheckpointsDue has seen all changes up to this cursor
+	// due holds the partitions that have changed before the cursor saved, and whose checkpoints have not been taken yet. The key is the
+	// ledger partition.
+	due map[int32]map[*Partition]bool
 
-	mu       sync.Mutex
-	ran      bool // Run was called
-	parts    map[partkey.Key]*Partition
-	topics   map[string]int          // how many of each are in parts
-	watched  map[string]int          // how many of each the destination's sessions keep (repair_direct_writes.go)
-	counters map[string]*partMetrics // by topic
+	mu     sync.Mutex
+	ran    bool // Run was called
+	parts  map[partkey.Key]*Partition
+	topics map[string]int // number of partitions in parts, by topic
+	// watched counts, by topic, the partitions that are in a fetch session of WatchDirect (repair_direct_writes.go).
+	watched  map[string]int
+	counters map[string]*topicMetrics // by topic
 	source   *Cluster
 	dest     *Cluster
 }
@@ -183,8 +188,8 @@ type Engine struct {
 // New makes an engine without partitions.
 func New(o Options) *Engine {
 	o.Tuning.defaults()
-	def(&o.spoolAfter, timing.SpoolAfter)
-	def(&o.farAway, pipeline.FarAway)
+	setDefault(&o.spoolAfter, timing.SpoolAfter)
+	setDefault(&o.distantRTT, pipeline.FarAway)
 	if o.RefreshSource == nil {
 		o.RefreshSource = func() {}
 	}
@@ -194,11 +199,11 @@ func New(o Options) *Engine {
 	if o.Clusters == nil {
 		o.Clusters = func() (string, string) { return "destination", "source" }
 	}
-	if o.Unclean == nil {
-		o.Unclean = func(string) bool { return false }
+	if o.FollowsUnclean == nil {
+		o.FollowsUnclean = func(string) bool { return false }
 	}
-	if o.UnlessLost == nil {
-		o.UnlessLost = func(ctx context.Context) (context.Context, func()) { return ctx, func() {} }
+	if o.SourceContext == nil {
+		o.SourceContext = func(ctx context.Context) (context.Context, func()) { return ctx, func() {} }
 	}
 	if o.SourceLedger == nil {
 		o.SourceLedger = func(context.Context, string, int32) epoch.SourceRecord {
@@ -214,21 +219,21 @@ func New(o Options) *Engine {
 	if o.Cleaner == nil {
 		o.Cleaner = noCleaner{}
 	}
-	if o.Fenced == nil {
-		o.Fenced = func(string, int32) {}
+	if o.OnFenced == nil {
+		o.OnFenced = func(string, int32) {}
 	}
 	e := &Engine{
-		store:    wholeOf(o.Store),
+		store:    extendStore(o.Store),
 		Options:  o,
 		seed:     maphash.MakeSeed(),
-		filler:   newFiller(o.Fill),
+		filler:   newFillScheduler(o.Fill),
 		parts:    map[partkey.Key]*Partition{},
 		topics:   map[string]int{},
 		watched:  map[string]int{},
-		counters: map[string]*partMetrics{},
+		counters: map[string]*topicMetrics{},
 	}
 	var beside *pipeline.Workers
-	if b := o.Beside; b != nil {
+	if b := o.ShareWith; b != nil {
 		e.src = b.src.Beside()
 		e.dst = b.dst.Beside()
 		beside = b.workers
@@ -249,22 +254,22 @@ func (e *Engine) workersConfig() pipeline.Config {
 	t := &e.Tuning
 	c := pipeline.Config{
 		Mirror: e.Mirror, Source: e.Source, Dest: e.Dest, SourcePool: e.src, DestPool: e.dst, SourceEnds: e.ends.src,
-		Spools: e.Spools, Logger: e.Logger, HoldsStart: e.LastGroups != nil,
-		RefreshSource: e.RefreshSource, RefreshDest: e.RefreshDest, SyncConfigs: func() {}, Unclean: e.Unclean, SplitsTimes: e.SplitsTimes,
+		Spools: e.Spools, Logger: e.Logger, HoldsStart: e.FinalGroupSync != nil,
+		RefreshSource: e.RefreshSource, RefreshDest: e.RefreshDest, SyncConfigs: func() {}, Unclean: e.FollowsUnclean, SplitsTimes: e.SplitsTimes,
 		Decides: func() bool { return e.Journal != nil && e.Journal.Decides() }, Ended: func(k partkey.Key) { e.Journal.Ended(k) },
 		Tuning: pipeline.Tuning{
 			Acks: t.Acks, FetchMaxBytes: t.FetchMaxBytes, FetchPartitionMaxBytes: t.FetchPartitionMaxBytes,
 			ProduceMaxBytes: t.ProduceMaxBytes, Lanes: t.Lanes, SlowWorkers: t.SlowWorkers,
-			FetchWaitMax: t.FetchWaitMax, ProduceTimeout: t.ProduceTimeout, FarAway: e.farAway, SpoolAfter: e.spoolAfter,
+			FetchWaitMax: t.FetchWaitMax, ProduceTimeout: t.ProduceTimeout, FarAway: e.distantRTT, SpoolAfter: e.spoolAfter,
 			SpoolMaxBytes: t.SpoolMaxBytes, KeepBatches: t.KeepBatches, NoNewHeaders: e.Fill != nil && e.Fill.Source != nil,
 		},
 	}
 	if e.Configs != nil {
 		c.SyncConfigs = e.Configs.SyncSoon
 	}
-	// An engine that never gets a partition may do without these two.
+	// Memory and Metrics may be nil in an engine that never gets a partition.
 	if e.Memory != nil {
-		c.Memory = &e.Memory.held
+		c.Memory = &e.Memory.pools
 	}
 	if e.Metrics != nil {
 		c.Metrics = e.Metrics.workers(e.Mirror)
@@ -272,8 +277,8 @@ func (e *Engine) workersConfig() pipeline.Config {
 	return c
 }
 
-// Run runs everything until ctx ends, and returns when every goroutine has.
-// Partitions are not released by it: Remove them first for a clean hand-over.
+// Run runs the partitions and the workers until ctx ends, and returns after all their goroutines have ended. Run doesn't release the
+// partitions. To hand them over cleanly to another instance, call Remove first.
 func (e *Engine) Run(ctx context.Context) error {
 	e.mu.Lock()
 	twice := e.ran
@@ -284,7 +289,7 @@ func (e *Engine) Run(ctx context.Context) error {
 	}
 	var workers sync.WaitGroup
 	workers.Go(func() { e.workers.Run(ctx) })
-	e.crew.Run(ctx)
+	e.runner.Run(ctx)
 	workers.Wait()
 	e.src.Close()
 	e.dst.Close()
@@ -296,21 +301,24 @@ func (e *Engine) Run(ctx context.Context) error {
 	return nil
 }
 
-// Spec names a partition to mirror. Its ledger record must exist.
+// Spec describes a partition that [Engine.Add] is to run: its topic and number, and the topic's settings that affect mirroring. The ledger
+// must already have an entry for the partition.
 type Spec struct {
 	Topic     string
 	Partition int32
-	Compacted bool // the destination topic's cleanup.policy contains compact, so its cleaner could prefer dead records (H1)
+	// Compacted says that the destination topic's cleanup.policy contains compact. The log cleaner could then keep hidden records in place
+	// of visible ones (H1).
+	Compacted bool
 	// KeepsTombs is the source topic's delete.retention.ms, or 0 if that is not known. A mirror that lags for longer
 	// may miss tombstones (M26).
 	KeepsTombs time.Duration
-	// Idle means that the mirror doesn't select the topic now. The partition can be stopped and is then watched, but it
-	// copies nothing and can't leave STOPPED.
+	// Idle means that the mirror's configuration doesn't select the topic now. The partition can still fail over, and its log is then
+	// checked after each leader election. But the partition copies nothing, and can't leave STOPPED.
 	Idle bool
 }
 
-// Add starts a partition from what the ledger says of it. The ledger partition
-// must have been acquired.
+// Add starts running a partition, in the state that the ledger has for it. This instance must already own the ledger partition in which
+// that state is stored.
 func (e *Engine) Add(s Spec) *Partition {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -321,19 +329,19 @@ func (e *Engine) Add(s Spec) *Partition {
 	p := newPartition(e, s)
 	e.parts[k] = p
 	e.topics[s.Topic]++
-	p.setSource(e.source.Leader(s.Topic, s.Partition), e.source.Sure(s.Topic))
+	p.setSource(e.source.Leader(s.Topic, s.Partition), e.source.Covers(s.Topic))
 	d := e.dest.Leader(s.Topic, s.Partition)
 	p.setDest(d)
-	if !d.Known { // its topic is new
+	if !d.Known { // the topic is newer than the metadata
 		e.RefreshDest()
 	}
-	p.wake.Wake()
+	p.task.Wake()
 	return p
 }
 
-// Remove ends a partition. It waits for the write in flight until ctx ends, and returns the last checkpoint for the
-// caller to write. The checkpoint says Released only if nothing was left in flight (M20). ok is false if there is no
-// checkpoint to write.
+// Remove ends the work on a partition. It waits for the write in flight until ctx ends. It returns the partition's last checkpoint, which
+// the caller must write to the ledger. The checkpoint's field Released is set only if no write remains in flight (M20). ok is false if
+// there is no checkpoint to write.
 func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
 	e.mu.Lock()
 	k := partkey.Of(topic, partition)
@@ -343,22 +351,22 @@ func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp 
 		return cp, false
 	}
 	delete(e.parts, k)
-	count(e.topics, topic, -1)
+	addCount(e.topics, topic, -1)
 	if e.topics[topic] == 0 {
 		delete(e.counters, topic)
 	}
-	p.member.Remove()
+	p.activity.Remove()
 	e.mu.Unlock()
 	clean := p.quiesce(ctx)
-	p.wake.End()
+	p.task.End()
 	p.pipe.HandOver(ctx)
 	cp, ok = p.checkpoint(true, clean)
 	p.shutdown()
 	return cp, ok
 }
 
-// count changes a number in a map that holds no zeros.
-func count(m map[string]int, key string, by int) {
+// addCount adds by to m[key], and deletes the key if the sum is zero.
+func addCount(m map[string]int, key string, by int) {
 	m[key] += by
 	if m[key] == 0 {
 		delete(m, key)
@@ -372,10 +380,10 @@ func (e *Engine) Partition(topic string, partition int32) *Partition {
 	return e.parts[partkey.Of(topic, partition)]
 }
 
-// Poke makes all partitions check the ledger for new commands.
-func (e *Engine) Poke() {
+// CheckLedger makes all partitions check the ledger for new commands.
+func (e *Engine) CheckLedger() {
 	for _, p := range e.All() {
-		p.Poke()
+		p.CheckLedger()
 	}
 }
 
@@ -390,20 +398,20 @@ func (e *Engine) All() []*Partition {
 	return ps
 }
 
-// SetSource hands over newer metadata of the source.
+// SetSource gives the engine newer metadata of the source.
 func (e *Engine) SetSource(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.follow(&e.source, c, func(p *Partition, l conns.Leader) { p.setSource(l, true) })
+	e.applyMetadata(&e.source, c, func(p *Partition, l conns.Leader) { p.setSource(l, true) })
 }
 
-// SetDest hands over newer metadata of the destination. A new leader epoch
-// makes the partition re-read its tail and open a new generation (F4b), so it
-// should be polled every few seconds.
+// SetDest gives the engine newer metadata of the destination. When a partition's leader epoch has changed, the partition reads the end of
+// its log again, and opens a new generation, so that delayed writes stay hidden (F4b). The caller should therefore poll the metadata every
+// few seconds.
 func (e *Engine) SetDest(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.follow(&e.dest, c, (*Partition).setDest)
+	e.applyMetadata(&e.dest, c, (*Partition).setDest)
 }
 
 // SourcePool returns the connections for occasional requests to the source's brokers.
@@ -412,5 +420,5 @@ func (e *Engine) SourcePool() *conns.Pool { return e.src }
 // DestPool returns the connections for occasional requests to the destination's brokers.
 func (e *Engine) DestPool() *conns.Pool { return e.dst }
 
-// Workers returns the fetchers and writers, which know their traffic and have its limit.
+// Workers returns the engine's fetchers and writers, which measure the mirror's traffic and enforce its rate limit.
 func (e *Engine) Workers() *pipeline.Workers { return e.workers }

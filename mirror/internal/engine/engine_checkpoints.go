@@ -8,8 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Checkpoints returns the checkpoints that have changed since they were last returned. The caller must write them at least every
-// 10 s, because only a checkpoint tells the position once retention has emptied the log (M22).
+// Checkpoints returns the checkpoints that have changed since they were last returned. A checkpoint says how far a partition is copied. The
+// caller must write them to the ledger at least every 10 s, because once retention has emptied a log, only the checkpoint shows where to
+// resume (M22).
 func (e *Engine) Checkpoints() (out []ledger.Checkpoint) {
 	for _, n := range e.CheckpointsDue() {
 		out = append(out, e.CheckpointsIn(n)...)
@@ -17,7 +18,8 @@ func (e *Engine) Checkpoints() (out []ledger.Checkpoint) {
 	return out
 }
 
-// CheckpointsDue returns the ledger partitions whose checkpoints may have changed. [Engine.CheckpointsIn] must follow for each.
+// CheckpointsDue returns the ledger partitions in which checkpoints may have changed. The caller must then call [Engine.CheckpointsIn] for
+// each of them.
 func (e *Engine) CheckpointsDue() []int32 {
 	e.saving.Lock()
 	defer e.saving.Unlock()
@@ -35,12 +37,12 @@ func (e *Engine) CheckpointsDue() []int32 {
 	return slices.Sorted(maps.Keys(e.due))
 }
 
-// CheckpointsIn returns the checkpoints that are due in one ledger partition, as they are now.
+// CheckpointsIn returns the current value of each changed checkpoint that belongs in the ledger partition n.
 func (e *Engine) CheckpointsIn(n int32) (out []ledger.Checkpoint) {
 	e.saving.Lock()
 	defer e.saving.Unlock()
 	for p := range e.due[n] {
-		if e.Partition(p.topic, p.partition) != p { // one that has left has written its last checkpoint
+		if e.Partition(p.topic, p.partition) != p { // Remove has already returned the last checkpoint of a removed partition
 			continue
 		}
 		if cp, ok := p.checkpoint(false, false); ok {
@@ -51,18 +53,19 @@ func (e *Engine) CheckpointsIn(n int32) (out []ledger.Checkpoint) {
 	return out
 }
 
-// lookedAt reports whether the partition's checkpoint was taken since it last changed. saving is held.
-func (e *Engine) lookedAt(p *Partition, changed active.Cursor) bool {
+// checkpointTaken reports whether the partition's checkpoint was taken after the partition last changed. The caller holds e.saving.
+func (e *Engine) checkpointTaken(p *Partition, changed active.Cursor) bool {
 	return changed <= e.saved && !e.due[ledger.PartitionOf(p.topic, p.partition)][p]
 }
 
-// Unsaved makes Checkpoints return these partitions again after a failed write, even if they don't move.
-func (e *Engine) Unsaved(cps []ledger.Checkpoint) {
+// MarkUnsaved tells the engine that writing cps to the ledger has failed. Checkpoints then returns the checkpoints of these partitions
+// again, even if they have not changed.
+func (e *Engine) MarkUnsaved(cps []ledger.Checkpoint) {
 	for i := range cps {
 		if p := e.Partition(cps[i].Topic, cps[i].Partition); p != nil {
 			p.mu.Lock()
 			p.saved = ledger.Checkpoint{Position: -1}
-			p.member.Touch()
+			p.activity.Touch()
 			p.mu.Unlock()
 		}
 	}

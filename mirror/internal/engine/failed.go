@@ -10,17 +10,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// failed is the state FAILED. After a pause the partition returns to its previous state. If trying again can't help, it
-// waits for the command recover.
+// failed is the partition state FAILED, in which mirroring is halted because of an error. After a backoff, the partition retries its
+// previous state. If retrying can't help, the partition waits for `lockstep recover`.
 type failed struct {
 	*Partition
-	retryAt time.Time // zero until the pause has begun
+	retryAt time.Time // zero until the backoff has begun
 	since   time.Time
 }
 
-// stopPause returns how long a stop that has failed waits for its next try. It never runs out of tries, because clients
-// wait for it. Without a pause, it would fill the ledger, which the other partitions need for their stops. mu is held.
-func (p *Partition) stopPause() time.Duration {
+// failoverBackoff returns how much longer a failover that has hit an error must wait before it retries. A failover retries without limit,
+// because clients are waiting for it. Without a backoff, the retries would flood the ledger, which other partitions need for their own
+// failovers. The caller holds mu.
+func (p *Partition) failoverBackoff() time.Duration {
 	if s, ok := p.state.(*failed); ok && p.rec.State == epoch.StateFailed && p.rec.Previous == epoch.StateStopping {
 		return time.Until(s.since.Add(min(5*p.eng.Tuning.RetryMin, time.Second)))
 	}
@@ -32,12 +33,12 @@ func (p *failed) next() job {
 	case p.rec.Retries >= 0 && p.rec.Retries < p.eng.Tuning.RetryAttempts:
 		return p.retry
 	case p.rec.State != epoch.StateFailed:
-		return p.tellFailed
+		return p.storeFailed
 	}
 	return nil
 }
 
-// enterFailed makes the partition FAILED, in the ledger too.
+// enterFailed puts the partition into the state FAILED, and writes that state to the ledger.
 func (p *Partition) enterFailed(ctx context.Context) error {
 	p.mu.Lock()
 	p.pipe.Abandon()
@@ -51,57 +52,57 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	p.pipe.Fail(nil)
 	p.pipe.SetError(f.Error(), true) // the reason for FAILED is more useful than any later error
 	retries := p.rec.Retries + 1
-	if bytes := p.pipe.Snapshot().Bytes; bytes > p.appended { // the last try got somewhere
+	if bytes := p.pipe.Snapshot().Bytes; bytes > p.bytesAtFailure { // the last try has copied some records
 		retries = 1
-		p.outside = 0
-		p.appended = bytes
+		p.externalFailures = 0
+		p.bytesAtFailure = bytes
 	}
 	switch {
 	case f.Permanent:
 		retries = -1
 	case f.Outside():
-		// A missing right or an unreachable broker may take any time to mend. The partition therefore never runs out of
-		// tries, and only its pauses grow.
-		p.outside = min(p.outside+1, 30)
+		// Fixing a missing ACL or an unreachable broker can take any amount of time. The partition therefore retries without limit, and
+		// only its backoff grows.
+		p.externalFailures = min(p.externalFailures+1, 30)
 		retries = min(retries, p.eng.Tuning.RetryAttempts-1)
 	default:
-		p.outside = 0
+		p.externalFailures = 0
 	}
 	prev := p.rec.State
 	if prev == epoch.StateFailed {
 		prev = p.rec.Previous
 	}
 	p.mu.Unlock()
-	p.met.failures(f.Kind)
+	p.met.countFailure(f.Kind)
 	p.slog.Error("FAILED", "reason", f.Kind, "err", f.Cause, "retries", retries)
-	err = p.putAnyway(ctx, func(r *ledger.PartitionState) {
+	err = p.putOnLatest(ctx, func(r *ledger.PartitionState) {
 		r.State = epoch.StateFailed
 		r.Previous = prev
 		r.Error = f.Error()
 		r.Retries = retries
 	})
 	if err != nil && !errors.Is(err, ledger.ErrFenced) && ctx.Err() == nil {
-		// The partition is FAILED in memory only. A new owner would meet the error itself.
+		// The partition is FAILED in memory only. An instance that takes the partition over would hit the same error itself.
 		p.slog.Warn("FAILED could not be written to the ledger", "err", err)
 		p.mu.Lock()
 		r := p.rec.Next()
 		r.StateEpoch--
 		r.Retries = retries
-		p.setRecord(r)
+		p.setLedgerState(r)
 		p.mu.Unlock()
 		return nil
 	}
 	return err
 }
 
-// tellFailed writes FAILED if enterFailed could not and no retry is coming. Otherwise other instances would not show
-// the failure, and `lockstep recover` would find nothing to recover.
-func (p *failed) tellFailed(ctx context.Context) error {
+// storeFailed writes FAILED to the ledger, if enterFailed could not do so and no retry will follow. Otherwise other instances would not
+// show the failure, and `lockstep recover` would find nothing to recover.
+func (p *failed) storeFailed(ctx context.Context) error {
 	p.mu.Lock()
 	text := p.pipe.Snapshot().Error
 	retries := p.rec.Retries
 	p.mu.Unlock()
-	return p.putAnyway(ctx, func(r *ledger.PartitionState) {
+	return p.putOnLatest(ctx, func(r *ledger.PartitionState) {
 		if r.State != epoch.StateFailed {
 			r.State, r.Previous = epoch.StateFailed, r.State
 		}
@@ -110,11 +111,11 @@ func (p *failed) tellFailed(ctx context.Context) error {
 	})
 }
 
-// retry waits for the next try of a FAILED partition and takes it back to where it was. It never goes back further,
-// because a second alignment could cut mirrored records (F13).
+// retry waits for the backoff of a FAILED partition, and then returns the partition to the state in which it failed. It never returns to an
+// earlier state, because a second LOG_ALIGNMENT could truncate mirrored records (F13).
 func (p *failed) retry(ctx context.Context) error {
 	p.mu.Lock()
-	n := max(p.rec.Retries, p.outside, 1)
+	n := max(p.rec.Retries, p.externalFailures, 1)
 	prev := p.rec.Previous
 	written := p.rec.State == epoch.StateFailed
 	if !written { // FAILED was never written, so the ledger still has the previous state
@@ -126,21 +127,21 @@ func (p *failed) retry(ctx context.Context) error {
 	wait := time.Until(p.retryAt)
 	p.mu.Unlock()
 	if wait > 0 { // a command ends the wait early
-		p.rest(ctx, wait)
+		p.sleep(ctx, wait)
 		return ctx.Err()
 	}
 	switch prev {
 	case epoch.StateEpochFencing, epoch.StateULERecovery, epoch.StateMirroring:
-		// The recovery's own ledger write restores the state.
+		// Nothing is written to the ledger yet. The recovery will replace FAILED with its own ledger write.
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.idleOnly {
-			r := *p.rec // a copy, because the ledger's view shares the record
+		if p.unselected {
+			r := *p.rec // a copy, because p.rec is shared with the instance's copy of the ledger
 			r.Retries = -1
-			p.setRecord(&r)
+			p.setLedgerState(&r)
 			return nil
 		}
-		p.become(&recovering{Partition: p.Partition, regen: &regen{why: "retry"}})
+		p.become(&recovering{Partition: p.Partition, request: &recoveryRequest{why: "retry"}})
 		p.pipe.Halt() // lets the status show newer errors again
 		return nil
 	}

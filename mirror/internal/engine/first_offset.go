@@ -6,16 +6,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// firstOffset returns where a log that has never had a record begins, given the source's log start.
+// firstOffset returns the offset at which mirroring begins in a log that has never had a record. sourceStart is the source's log start
+// offset.
 func (p *Partition) firstOffset(sourceStart int64) int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return max(sourceStart, beginnote.Of(p.eng.store, p.rec))
 }
 
-// begunThere returns the offset at which the source's copy of this log has begun, or 0. A failback keeps the records
-// below it. It is -1 if that is unknown, and all records are then kept.
-func (p *Partition) begunThere() int64 {
+// sourceCopyStart returns the offset at which the current source began to copy this log before a failover, or 0. A failback keeps the local
+// records below that offset. The result is -1 if the offset is unknown, and the failback then keeps all records.
+func (p *Partition) sourceCopyStart() int64 {
 	point, err := beginnote.There.Shared(p.eng.store, p.topic)
 	if err != nil {
 		p.slog.Warn("the log start does not follow the source's", "err", err)

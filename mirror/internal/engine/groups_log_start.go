@@ -9,36 +9,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Kafka Streams deletes the records of a repartition topic as soon as it has committed them. Here its group stands
-// further back until the output has arrived, and needs those records after a failover. So the source's log start takes
-// effect only when it has passed the gate that holds the groups' offsets (R9).
+// Kafka Streams deletes the records of a repartition topic as soon as it has committed their offsets. On the destination, the group's
+// offset stays lower until the application's output has been mirrored. After a failover, the group would therefore need the deleted
+// records. So the copy follows the source's log start only after that start has passed the commit barrier, which delays the groups' offsets
+// in the same way (R9).
 
-// heldStart is the source's log start if it lies above that of l and waits for the gate, or else 0.
-func heldStart(s pipeline.Snapshot, l *epoch.Log) int64 {
+// pendingLogStart returns the source's log start offset if that offset is above the start of l, and has not passed the groups' commit
+// barrier yet. Otherwise it returns 0.
+func pendingLogStart(s pipeline.Snapshot, l *epoch.Log) int64 {
 	if s.SourceStart > max(s.PassedStart, l.Start) {
 		return s.SourceStart
 	}
 	return 0
 }
 
-// PassStart takes a log start that the gate has let through.
+// PassStart tells the partition that the source's log start offset start has passed the groups' commit barrier, so the copy's log start may
+// follow.
 func (p *Partition) PassStart(start int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.pipe.PassStart(start, is[stopping](p.state) || is[complete](p.state)) // the last sync has asked the source itself
+	// the last group sync has read the log start from the source itself
+	p.pipe.PassStart(start, is[stopping](p.state) || is[caughtUp](p.state))
 }
 
-// mayJump reports whether the log may begin anew at the source's start, which has overtaken the position. That drops all
-// records here, so it waits for the gate too. It waits no longer than the gate does for a stuck partition, because
-// nothing is mirrored meanwhile.
-func (p *running) mayJump(a *pipeline.Question, start int64) bool {
+// maySkipToStart reports whether mirroring may start over at the source's log start, which retention has moved beyond the next offset to
+// copy. Starting over drops all records of the copy, so the new start must first pass the groups' commit barrier. Nothing is mirrored
+// meanwhile, so the wait ends after [groups.StuckLimit].
+func (p *running) maySkipToStart(a *pipeline.Question, start int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	first, passed := p.pipe.Overtaken(start)
 	if first {
-		p.overtaken = time.Now()
+		p.overtakenAt = time.Now()
 	}
-	if passed || time.Since(p.overtaken) >= groups.StuckLimit {
+	if passed || time.Since(p.overtakenAt) >= groups.StuckLimit {
 		return true
 	}
 	p.pipe.SetError(fmt.Sprintf("the source has deleted the records below offset %d; "+

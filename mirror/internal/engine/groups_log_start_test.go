@@ -115,7 +115,7 @@ func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
 		"it takes too long": func(p *Partition) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			p.overtaken = time.Now().Add(-groups.StuckLimit)
+			p.overtakenAt = time.Now().Add(-groups.StuckLimit)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -157,7 +157,7 @@ func TestR9CountsNothingThatIsOnlyInMemory(t *testing.T) {
 		b.reads(0)
 		kept := func(want int64) {
 			t.Helper()
-			eventually(t, "the reach", func() bool { got, ok := b.eng.Partition("t", 0).Kept(true); return ok && got == want })
+			eventually(t, "the reach", func() bool { got, ok := b.eng.Partition("t", 0).DurableOffset(true); return ok && got == want })
 		}
 		kept(1)
 		b.eng.Partition("t", 0).pipe.HandOver(t.Context())

@@ -12,18 +12,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// Physical implements [groups.Places] by reading the destination's log.
+// Physical translates v, an offset as clients see it, to the broker's offset, by reading the destination's log. It implements
+// [groups.Places].
 func (e *Engine) Physical(ctx context.Context, k partkey.Key, l *epoch.Log, v int64) (at int64, err error) {
-	err = e.read(ctx, k, func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) (err error) {
+	err = e.withDestLog(ctx, k, func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) (err error) {
 		at, err = p.dest.PhysicalAt(ctx, c, l, dst, ph, v)
 		return err
 	})
 	return at, err
 }
 
-// Virtual implements [groups.Places] by reading the destination's log.
+// Virtual translates the broker's offset at to the offset that clients see, by reading the destination's log. It implements
+// [groups.Places].
 func (e *Engine) Virtual(ctx context.Context, k partkey.Key, l *epoch.Log, at int64) (v int64, err error) {
-	err = e.read(ctx, k, func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) (err error) {
+	err = e.withDestLog(ctx, k, func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) (err error) {
 		if at > ph.End {
 			v = groups.Beyond
 			return nil
@@ -34,8 +36,9 @@ func (e *Engine) Virtual(ctx context.Context, k partkey.Key, l *epoch.Log, at in
 	return v, err
 }
 
-// read calls f with a connection to the partition's leader on the destination, and the ends of its log.
-func (e *Engine) read(
+// withDestLog calls f with a connection to the partition's leader on the destination, and with the start and end offsets of that leader's
+// log.
+func (e *Engine) withDestLog(
 	ctx context.Context,
 	k partkey.Key,
 	f func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) error,

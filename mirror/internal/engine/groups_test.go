@@ -21,15 +21,15 @@ func TestLastGroupsOnlyForANewSpan(t *testing.T) {
 	require.NoError(t, err)
 	syncs := 0
 	p := &stopping{Partition: runningPartition(t)}
-	p.eng.LastGroups = func(context.Context, partkey.Key, groups.Bounds) ([]*ledger.Note, error) { syncs++; return nil, nil }
-	require.True(t, p.lastGroups(t.Context(), &epoch.Stop{Book: epoch.Book{Log: native}}, native))
+	p.eng.FinalGroupSync = func(context.Context, partkey.Key, groups.Bounds) ([]*ledger.Note, error) { syncs++; return nil, nil }
+	require.True(t, p.syncGroupsOnce(t.Context(), &epoch.Stop{Book: epoch.Book{Log: native}}, native))
 	require.Zero(t, syncs)
 
 	st := &epoch.Stop{Book: epoch.Book{Log: mirrored}}
 	for i := range 2 { // the span is opened again after a leader change
 		st.Opened = &epoch.StopOpened{}
-		require.False(t, p.lastGroups(t.Context(), st, native))
-		require.True(t, p.lastGroups(t.Context(), st, native))
+		require.False(t, p.syncGroupsOnce(t.Context(), st, native))
+		require.True(t, p.syncGroupsOnce(t.Context(), st, native))
 		require.Equal(t, i+1, syncs)
 	}
 }

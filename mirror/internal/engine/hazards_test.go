@@ -199,7 +199,7 @@ func TestH1LateCopyInAnIdlePartition(t *testing.T) {
 		b.shows("0(0) 1(0)")
 		gen := b.rec().Log.LastGen
 		b.phys.with("t", 0, func(l *fakeLog) { l.land(rawBatch{n: 1, pid: 1, control: true, abort: true}.bytes()) })
-		time.Sleep(directEvery)
+		time.Sleep(directPollInterval)
 		require.Equal(t, gen, b.rec().Log.LastGen, "a marker displaces nothing")
 
 		b.phys.with("t", 0, func(l *fakeLog) { l.land(slices.Clone(l.batches[0])) })
@@ -207,7 +207,7 @@ func TestH1LateCopyInAnIdlePartition(t *testing.T) {
 		eventually(t, "repaired", func() bool { return b.rec().Shadow == nil && len(b.deadBehind()) == 0 })
 		b.shows("0(0) 1(0)")
 		gen = b.rec().Log.LastGen
-		time.Sleep(directEvery)
+		time.Sleep(directPollInterval)
 		require.Equal(t, gen, b.rec().Log.LastGen, "once is enough")
 	})
 }
@@ -377,7 +377,7 @@ func TestF4dCutAboveReread(t *testing.T) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			s, ok := p.state.(*recovering)
-			return ok && s.regen.hasCut && s.regen.cut == 5
+			return ok && s.request.hasTruncation && s.request.truncateAt == 5
 		})
 		r.meta()
 		r.reached(0, 6)
@@ -575,7 +575,7 @@ func TestM20ForeignRecordStopsOwner(t *testing.T) {
 		n.Log = *l
 		require.NoError(t, r.store.Put(t.Context(), n))
 		r.src.with("t", 0, func(l *fakeLog) { l.append(rawBatch{base: 1, n: 1, epoch: 3}.bytes()); l.epoch = 3 })
-		r.eng.Poke() // as Manager.notice does at every change
+		r.eng.CheckLedger() // as Manager.notice does at every change
 		eventually(t, "fenced", func() bool { return len(r.fenced) == 1 })
 		require.EqualValues(t, 2, r.store.Partition("t", 0).Log.LastGen)
 		require.EqualValues(t, 500, r.store.Partition("t", 0).Log.Bump)

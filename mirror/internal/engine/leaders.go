@@ -17,19 +17,19 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 	if !known || l.Older(p.src) {
 		return
 	}
-	// The failure comes before the new leader, so that nothing is fetched from another topic.
+	// Check for failures before storing the new leader, so that nothing is fetched from a topic that was created again.
 	switch {
 	case l.Known:
 		p.goneSince = time.Time{}
-		// Another topic id means another log, whose records must not be appended to the old ones. A partition that isn't copying now checks
-		// that when it resumes.
-		if mirrored := p.mirroredID(); p.copying() && knownToDiffer(l.ID, mirrored) {
+		// A different topic id means a different log, whose records must not be appended to the old ones. A partition that isn't copying
+		// now makes this check when it resumes.
+		if mirrored := p.mirroredID(); p.dependsOnSource() && knownToDiffer(l.ID, mirrored) {
 			p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s",
 				l.ID, mirrored, topics.Choices(p.topic)))
 		}
 	case p.goneSince.IsZero():
 		p.goneSince = time.Now()
-	case time.Since(p.goneSince) >= p.eng.Tuning.GoneAfter && p.copying():
+	case time.Since(p.goneSince) >= p.eng.Tuning.GoneAfter && p.dependsOnSource():
 		p.fail(fault.ForGood(fault.Deleted, "the source topic is gone from the source cluster: %s", topics.Choices(p.topic)))
 	}
 	if l == p.src {
@@ -37,13 +37,14 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 	}
 	p.src = l
 	p.pipe.SetLeaders(p.src, p.dst)
-	if s, ok := p.state.(*running); ok && p.near(l.Epoch, p.rec.Work(), p.dst.Epoch) {
-		s.bump = true
+	if s, ok := p.state.(*running); ok && p.epochNeedsRaise(l.Epoch, p.rec.Work(), p.dst.Epoch) {
+		s.needsRaise = true
 	}
-	p.wake.Wake()
+	p.task.Wake()
 }
 
-// knownToDiffer reports whether two topic ids prove that they are of different topics. A zero id is unknown, and proves nothing.
+// knownToDiffer reports whether two topic ids certainly belong to different topics. It returns false if either id is zero, which means
+// unknown.
 func knownToDiffer(a, b ledger.ID) bool { return !a.IsZero() && !b.IsZero() && a != b }
 
 // setDest applies new metadata of the destination.
@@ -59,7 +60,7 @@ func (p *Partition) setDest(l conns.Leader) {
 	}
 	p.dst = l
 	p.pipe.SetLeaders(p.src, p.dst)
-	p.wake.Wake()
+	p.task.Wake()
 }
 
 // leaders returns the partition's leaders on the source and on the destination.
@@ -69,9 +70,9 @@ func (p *Partition) leaders() (src, dst conns.Leader) {
 	return p.src, p.dst
 }
 
-// failIfRecreated fails the partition if the source's topic is not the mirrored one. New metadata only fails a
-// partition that is copying at that moment. One that is resumed, recovered or restarted must check before it fetches,
-// or it would append the new topic's records to the old ones. mu is held.
+// failIfRecreated fails the partition if the source topic was deleted and created again. setSource makes the same check, but only for a
+// partition that is copying at that moment. So a partition that resumes, recovers or restarts must call failIfRecreated before it fetches.
+// Otherwise it would append the new topic's records to the old ones. The caller holds mu.
 func (p *Partition) failIfRecreated() {
 	if mirrored := p.mirroredID(); !p.src.ID.IsZero() && p.src.ID != mirrored {
 		p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s",
@@ -79,8 +80,7 @@ func (p *Partition) failIfRecreated() {
 	}
 }
 
-// mirroredID is the source topic's id as it was when mirroring began, zero if
-// not known. mu is held.
+// mirroredID returns the id that the source topic had when mirroring began, or zero if the id is unknown. The caller holds mu.
 func (p *Partition) mirroredID() ledger.ID {
 	if p.rec != nil && !p.rec.SourceTopicID.IsZero() {
 		return p.rec.SourceTopicID
@@ -88,31 +88,34 @@ func (p *Partition) mirroredID() ledger.ID {
 	return p.src.ID
 }
 
-// copying reports whether the current state depends on the source. mu is held.
-func (p *Partition) copying() bool {
-	return is[running](p.state) || is[recovering](p.state) || is[awaiting](p.state)
+// dependsOnSource reports whether the partition is copying from the source, or is in a recovery that leads back to copying. The caller
+// holds mu.
+func (p *Partition) dependsOnSource() bool {
+	return is[running](p.state) || is[recovering](p.state) || is[uleRecovery](p.state)
 }
 
-// near reports whether the source's leader epoch sle is so close to the epoch shown to clients that the latter must be
-// raised. pe is the destination's leader epoch.
-func (p *Partition) near(sle int32, l *epoch.Log, pe int32) bool {
-	return sle+p.eng.raise.Load()+p.lead() > l.Shown(pe)-p.eng.Tuning.fencingMargin()
+// epochNeedsRaise reports whether the leader epoch that clients see must be raised, because the source's leader epoch sle has come too
+// close to it. pe is the destination's leader epoch.
+func (p *Partition) epochNeedsRaise(sle int32, l *epoch.Log, pe int32) bool {
+	return sle+p.eng.frontEpochRaise.Load()+p.epochHeadroom() > l.Shown(pe)-p.eng.Tuning.fencingMargin()
 }
 
-// lead is how far the epoch shown stays ahead of the source's even before the stop, which then need not raise it. A Lockstep
-// that only follows another one's switches has no front of its own.
-func (p *Partition) lead() int32 {
+// epochHeadroom returns how far the leader epoch that clients see is kept above the source's during mirroring, so that a failover need not
+// raise the epoch. The headroom applies if the mirror has a front. It also applies if Lockstep has no front of its own, but follows the
+// switches of another Lockstep installation.
+func (p *Partition) epochHeadroom() int32 {
 	if p.eng.Tuning.Fronted || p.eng.store.Clients(p.eng.Mirror).Known {
 		return p.eng.Tuning.BumpStep
 	}
 	return 0
 }
 
-// FailLoop fails a partition that is copying, because the source cluster mirrors its topic from here (M18).
+// FailLoop fails the partition if it is copying. It is called when the mirrors form a loop: the source cluster mirrors the topic from this
+// destination (M18).
 func (p *Partition) FailLoop(source string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.copying() {
+	if p.dependsOnSource() {
 		p.fail(fault.ForGood(fault.Loop,
 			"mirror loop: the source %s mirrors this topic from here over other clusters. Fail one of them over", source))
 	}

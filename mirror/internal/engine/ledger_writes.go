@@ -12,32 +12,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// maxTries bounds how many writes of unknown outcome are remembered.
-const maxTries = 16
+// maxUnconfirmed is how many ledger writes with an unknown outcome a partition remembers.
+const maxUnconfirmed = 16
 
-// trying remembers a write before it is made. mu is held.
-func (p *Partition) trying(r *ledger.PartitionState) {
-	if len(p.tries) == maxTries {
-		p.tries = p.tries[1:]
+// rememberWrite remembers r before r is written to the ledger. If the write returns an error but is stored anyway, hasForeignEntry can then
+// recognise the entry as this instance's own. The caller holds mu.
+func (p *Partition) rememberWrite(r *ledger.PartitionState) {
+	if len(p.unconfirmed) == maxUnconfirmed {
+		p.unconfirmed = p.unconfirmed[1:]
 	}
-	p.tries = append(p.tries, r)
+	p.unconfirmed = append(p.unconfirmed, r)
 }
 
-// foreign reports whether the ledger holds a record that this owner has not tried to write. Another instance has then
-// acted as the owner, and the state in memory is out of date (M20). mu is held.
-func (p *Partition) foreign() bool {
+// hasForeignEntry reports whether the ledger has a newer state of the partition that this instance has not tried to write. Another instance
+// has then acted as the partition's owner, and the state in memory is outdated (M20). The caller holds mu.
+func (p *Partition) hasForeignEntry() bool {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if p.rec == nil || s == nil || s.Record == nil {
-		return false // This instance or the ledger has no usable record of the partition, so nothing can be compared.
+		return false // This instance or the ledger has no usable state of the partition, so there is nothing to compare.
 	}
 	if s.Record.StateEpoch <= p.rec.StateEpoch {
-		return false // StateEpoch counts the writes of the record, so nobody has written it since this owner did.
+		return false // StateEpoch grows with each write of the entry, so the ledger has nothing newer than p.rec.
 	}
 	have, err := s.Record.Encode()
 	if err != nil {
 		return true
 	}
-	for _, t := range p.tries {
+	for _, t := range p.unconfirmed {
 		if b, err := t.Encode(); err == nil && bytes.Equal(b, have) {
 			return false
 		}
@@ -45,54 +46,57 @@ func (p *Partition) foreign() bool {
 	return true
 }
 
-// superseded reports whether another instance has taken the partition over, so that this one must quit. It is false for a partition that
-// this mirror doesn't copy now: one that is paused or not selected (idle), or has ended here (closed). Another mirror may rightly have
-// written its record.
+// superseded reports whether another instance has taken the partition over, so that this instance must give the partition up. It returns
+// false for a partition that is paused, not selected by the mirror, or closed, because another mirror may rightly have written the ledger
+// entry of such a partition.
 func (p *Partition) superseded() bool {
-	inCharge := !is[idle](p.state) && !is[closed](p.state) && !p.idleOnly
-	return inCharge && p.foreign()
+	inCharge := !is[idle](p.state) && !is[closed](p.state) && !p.unselected
+	return inCharge && p.hasForeignEntry()
 }
 
-// supersededBy is the error that ends the partition here.
-func (p *Partition) supersededBy() error {
+// supersededError returns the error with which this instance gives the partition up after another instance has taken it over.
+func (p *Partition) supersededError() error {
 	return fmt.Errorf("the ledger has a record of %s/%d that this instance did not write: %w", p.topic, p.partition, ledger.ErrFenced)
 }
 
-// errMoved says that the ledger has a newer record than the one that a change
-// was computed from: nothing was written, compute it again.
-var errMoved = errors.New("the ledger has a newer record of the partition")
+// errStaleState says that a change was not written, because it was computed from an outdated state of the partition. The caller must
+// compute the change again.
+var errStaleState = errors.New("the ledger has a newer record of the partition")
 
-// put applies change to a copy of the record, writes it and adopts it. It returns errMoved instead if the ledger has a
-// newer record with another log or state, because the caller computed its change from the old one.
+// put applies change to a copy of the partition's state, writes the copy to the ledger, and stores it in p.rec. If the ledger already has a
+// newer entry with a different log or state, put writes nothing and returns errStaleState, because the caller has computed the change from
+// the old entry.
 func (p *Partition) put(ctx context.Context, change func(*ledger.PartitionState)) error {
-	return p.putBy(ctx, p.eng.Store.Put, change)
+	return p.putWith(ctx, p.eng.Store.Put, change)
 }
 
-// putBy is put with another way to store the record.
-func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledger.PartitionState) error, change func(*ledger.PartitionState)) error {
+// putWith is like put, but calls store to write the entry.
+func (p *Partition) putWith(ctx context.Context, store func(context.Context, *ledger.PartitionState) error, change func(*ledger.PartitionState)) error {
 	p.mu.Lock()
-	if p.foreign() {
+	if p.hasForeignEntry() {
 		p.mu.Unlock()
-		return p.supersededBy()
+		return p.supersededError()
 	}
 	moved := p.reload()
 	base := p.rec
 	p.mu.Unlock()
 	if moved {
-		return errMoved
+		return errStaleState
 	}
 	next := base.Next()
 	change(next)
-	// Plain says that the topic was uncompacted for a while, when nobody looked for hidden batches. The log cleaner could keep those in
-	// place of visible records, so such a log is rebuilt once it is compacted. Plain is cleared, to spare that rebuild, if the log is still
-	// one unbroken stretch of mirrored batches (one span), because that has hidden nothing. Each later span is checked as it begins.
+	// Plain says that the topic was uncompacted for some time, during which nobody checked for hidden batches. The log cleaner could keep
+	// hidden batches in place of visible records, so such a log is rebuilt once the topic is compacted.
+	//
+	// A log that is still one unbroken range of mirrored batches (one span) has no hidden batches. Plain is then cleared, which avoids the
+	// rebuild. Each later span is checked when it is opened.
 	inFirstGeneration := base.State == epoch.StateMirroring && len(base.Log.Spans) <= 1
 	next.Plain = !p.compacted || (next.Plain && !inFirstGeneration)
 	if !next.State.Valid() {
 		return fmt.Errorf("ledger: state %q is invalid, so nothing is written: this is a bug in Lockstep", next.State)
 	}
 	p.mu.Lock()
-	p.trying(next)
+	p.rememberWrite(next)
 	p.mu.Unlock()
 	if err := store(ctx, next); err != nil {
 		return fmt.Errorf("ledger: %w", err)
@@ -100,32 +104,35 @@ func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledg
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if s := p.eng.Store.Partition(p.topic, p.partition); s != nil && s.Record != nil && s.Record.StateEpoch == next.StateEpoch {
-		next = s.Record // the same as it was read back, which spares each partition a copy
+		next = s.Record // Share the equal value that was read back from the ledger, to save memory.
 	}
-	p.setRecord(next)
-	p.tries = nil
+	p.setLedgerState(next)
+	p.unconfirmed = nil
 	return nil
 }
 
-// setRecord adopts a record. mu is held.
-func (p *Partition) setRecord(rec *ledger.PartitionState) {
+// setLedgerState stores rec as the partition's current state, in p.rec and in the pipeline. The caller holds mu.
+func (p *Partition) setLedgerState(rec *ledger.PartitionState) {
 	p.rec = rec
-	p.pipe.SetRecord(rec, p.live)
+	p.pipe.SetRecord(rec, p.shared)
 }
 
-// putAnyway is like put, for a change that depends on neither the log nor the state.
-func (p *Partition) putAnyway(ctx context.Context, change func(*ledger.PartitionState)) error {
+// putOnLatest is like put, but first loads the newest entry from the ledger. It is for changes that depend on neither the log nor the
+// state.
+func (p *Partition) putOnLatest(ctx context.Context, change func(*ledger.PartitionState)) error {
 	p.mu.Lock()
-	if !p.foreign() {
+	if !p.hasForeignEntry() {
 		p.reload()
 	}
 	p.mu.Unlock()
 	return p.put(ctx, change)
 }
 
-// reload adopts the newest ledger record. That may come from a write of unknown outcome, from the manager, or from
-// another owner. moved reports that the log or the state has changed. A running partition then goes into recovery, and
-// the caller must not write anything that it computed from the old record. mu is held.
+// reload loads the partition's newest entry from the ledger into p.rec. A newer entry can come from a write with an unknown outcome, from
+// the mirror's manager, or from another instance.
+//
+// moved reports that the log or the state has changed. A running partition then goes into recovery, and the caller must not write anything
+// that it has computed from the old entry. The caller holds mu.
 func (p *Partition) reload() (moved bool) {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Record == nil || s.Record.StateEpoch <= p.rec.StateEpoch {
@@ -133,25 +140,25 @@ func (p *Partition) reload() (moved bool) {
 	}
 	was := p.rec
 	p.rec = s.Record
-	defer p.setRecord(s.Record) // last, because the pipeline must not go on in a log that has moved
+	defer p.setLedgerState(s.Record) // Update the pipeline last, because it must be halted before it sees a changed log.
 	if is[running](p.state) {
 		p.failIfRecreated()
 	}
 	if sameLogAndState(was, s) {
-		return false // What the caller has computed from the old record still holds.
+		return false // What the caller has computed from the old entry is still valid.
 	}
-	if s, ok := p.state.(interface{ forgetCut() }); ok {
-		s.forgetCut()
+	if s, ok := p.state.(interface{ forgetResumePoint() }); ok {
+		s.forgetResumePoint()
 	}
 	if is[running](p.state) || is[recovering](p.state) {
 		p.slog.Warn("the partition's record in the ledger has changed: the log is read again")
-		p.doubt(regen{why: "ledger", force: true})
+		p.requestRecovery(recoveryRequest{why: "ledger", force: true})
 	}
 	return true
 }
 
-// sameLogAndState reports whether the ledger's entry has the same state and the same logs as an earlier record. Lineage identifies the
-// log's history, Shadow is the second log of a rebuild, and Pairs say what the log shares with other clusters' logs.
+// sameLogAndState reports whether the ledger entry now has the same state and the same logs as the earlier entry was. Lineage is the id of
+// the log's history. Shadow is the replacement log of a rebuild. Pairs say up to where the log agrees with other clusters' logs.
 func sameLogAndState(was *ledger.PartitionState, now *ledger.Partition) bool {
 	return was.State == now.Record.State &&
 		was.Lineage == now.Record.Lineage &&
@@ -167,17 +174,19 @@ func genOf(l *epoch.Log) int16 {
 	return l.Open().Gen
 }
 
-// usable returns the ledger's checkpoint if it belongs to rec's lineage, or else nil.
-func (p *Partition) usable(rec *ledger.PartitionState) *ledger.Checkpoint {
+// usableCheckpoint returns the partition's checkpoint in the ledger. It returns nil unless the checkpoint has the same lineage, the id of
+// the log's history, as rec.
+func (p *Partition) usableCheckpoint(rec *ledger.PartitionState) *ledger.Checkpoint {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Checkpoint == nil || s.Checkpoint.Lineage != rec.Lineage {
 		return nil
 	}
 	cp, l := s.Checkpoint, &rec.Log
-	// A new generation replaces the one that the checkpoint names, if that has no batch. The position still holds unless the log
-	// was cut, so an owner that dies before its first checkpoint leaves as much as it has found.
+	// The checkpoint names the generation under which it was taken. If that generation had no batch, a recovery has replaced it with a
+	// newer one. The checkpoint's position is still valid unless the log was truncated, so the checkpoint is applied to the newer
+	// generation. The position thus survives an instance that dies before it writes a checkpoint of its own.
 	if l.Open() != nil && !l.HasGeneration(cp.Under) && cp.Stands(rec) {
-		cp = new(*cp) // the view's is shared
+		cp = new(*cp) // a copy, because cp is shared with the instance's copy of the ledger
 		cp.Under = l.Open().Gen
 	}
 	return cp

@@ -8,37 +8,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
 )
 
-// The proxy derives a log's start from its first live record. In a log that has lost all of them, whatever comes next may
-// follow a hole, and the start would jump over that although nothing was deleted. So the start is pinned when the log is found
-// empty: by the alignment after clients have written to it, and by the watch on retention while it is mirrored.
+// The proxy derives a log's start offset from the first visible record. If a log has lost all of its visible records, the next record may
+// follow a hole. The start would then jump over the hole, although nothing was deleted. So when a log is found to be empty, its start is
+// pinned with a note in the ledger. LOG_ALIGNMENT does this for a log that clients have written to. The task that watches retention does it
+// for a log that is being mirrored.
 
-// Pin returns the note that keeps an empty log's start at or below offset, or nil if a note already covers the broker's start.
-// One that can't be read may do so, and stays.
-func Pin(v *ledger.View, r *ledger.PartitionState, offset, physical int64) *ledger.Note {
+// PinLogStart returns a ledger note that keeps an empty log's start at or below offset. physical is the broker's log start offset. It
+// returns nil if an existing note already covers that broker offset. It also returns nil if the existing note can't be read, because that
+// note may cover the offset.
+func PinLogStart(v *ledger.View, r *ledger.PartitionState, offset, physical int64) *ledger.Note {
 	if t, err := trimnote.Subject.Get(v, r.Key()); err != nil || t.Holds(r, physical) {
 		return nil
 	}
 	return trimnote.Subject.New(r.Key(), trimnote.AtMost(r, offset, physical))
 }
 
-// pinEmptied pins the start of a log of which a cut at t will leave no record. physical is the log start in the broker's offsets, and t is
-// an offset as clients see it. The log's spans map the one to the other, and a native span holds what clients have written here.
-func (p *aligning) pinEmptied(ctx context.Context, l *epoch.Log, physical, t int64) error {
+// pinStartIfEmptied pins the start of a log that will have no record left after a truncation at t. t is an offset as clients see it, and
+// physical is the broker's log start offset.
+func (p *aligning) pinStartIfEmptied(ctx context.Context, l *epoch.Log, physical, t int64) error {
 	switch s := l.Open(); {
 	case p.eng.filler == nil:
-		return nil // The filler has the writer for the ledger, so without it no pin can be stored.
+		return nil // The pin can't be stored, because the ledger's writer is part of the fill's options.
 	case s == nil || s.Kind != epoch.Native:
-		return nil // Clients have not written here last. While a log is mirrored, the watch on retention pins it.
+		// The log doesn't end with clients' writes. The start of a mirrored log is pinned by the task that watches retention.
+		return nil
 	case physical <= l.Spans[0].PStart:
 		return nil // The broker has deleted nothing, so the first record still shows the start.
 	case physical < s.PStart || l.NativeAt(physical) < t:
-		return nil // The broker may still have records below the cut, of which the first shows the start.
+		return nil // The broker may still have records below t, and the first of them shows the start.
 	}
 	p.mu.Lock()
 	rec := p.rec
 	p.mu.Unlock()
 	f := p.eng.filler
-	n := Pin(f.View, rec, t, physical)
+	n := PinLogStart(f.View, rec, t, physical)
 	if n == nil {
 		return nil
 	}

@@ -2,21 +2,22 @@ package engine
 
 import "github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 
-// Memory bounds the source data that a process holds (limits.mirror_memory). It counts the buffer of an answer until
-// all its batches are written, and the output of the slow path. All engines share one.
-type Memory struct{ held pipeline.Memories }
+// Memory is the budget for the source data that a process keeps in memory while mirroring (limits.mirror_memory). A Fetch response counts
+// against the budget until all its batches are written. Re-encoded batches count too. All engines share one Memory.
+type Memory struct{ pools pipeline.Memories }
 
-// NewMemory allows each priority limit bytes; a single answer may be larger, and is then let in alone.
+// NewMemory returns a budget of limit bytes for each priority. A response that is larger than the limit is admitted only while nothing else
+// uses the budget.
 func NewMemory(limit int64) *Memory {
 	m := &Memory{}
-	m.held.SetLimit(limit)
+	m.pools.SetLimit(limit)
 	return m
 }
 
-// Used returns the number of bytes held now.
+// Used returns the number of bytes that are in use now.
 func (m *Memory) Used() (n int64) {
-	for i := range m.held {
-		n += m.held[i].Used()
+	for i := range m.pools {
+		n += m.pools[i].Used()
 	}
 	return n
 }

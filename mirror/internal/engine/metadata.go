@@ -8,10 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
-// Unfetched returns the addresses of the source's leaders, so that connections can
-// be opened ahead of the first fetch. It returns none once the engine has
-// metadata.
-func (e *Engine) Unfetched(c *Cluster) (addrs []string) {
+// LeadersToDial returns the addresses of the source's leaders in c, so that connections can be opened before the first fetch. It returns
+// nil once the engine has metadata of the source.
+func (e *Engine) LeadersToDial(c *Cluster) (addrs []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.source != nil {
@@ -28,9 +27,9 @@ func (e *Engine) Unfetched(c *Cluster) (addrs []string) {
 	return slices.Sorted(maps.Keys(set))
 }
 
-// FirstSource gives the engine its first metadata of the source, which saves the
-// poller's round trip. It does nothing if the engine already has some.
-func (e *Engine) FirstSource(c *Cluster) {
+// InitSource gives the engine its first metadata of the source, so that the engine need not wait for the first metadata poll. It does
+// nothing if the engine already has metadata of the source.
+func (e *Engine) InitSource(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.source != nil {
@@ -42,14 +41,15 @@ func (e *Engine) FirstSource(c *Cluster) {
 			p.setSource(c.Leader(k.Topic, k.Partition), true)
 		}
 	}
-	e.route()
+	e.updateWorkers()
 }
 
-// Distrust drops the metadata of earlier topics of a name, before a partition begins with these ids.
-func (e *Engine) Distrust(topic string, source, dest ledger.ID) {
+// DropStaleTopic removes a topic from the engine's metadata of each cluster in which the topic's id differs from the given id. Such
+// metadata describes an earlier topic with the same name. Call it before adding a partition with these topic ids.
+func (e *Engine) DropStaleTopic(topic string, source, dest ledger.ID) {
 	without := func(c *Cluster, id ledger.ID) *Cluster {
 		if c == nil || c.Topics[topic] == nil || !knownToDiffer(c.Topics[topic].ID, id) {
-			return c // The metadata lacks the topic, or its id doesn't prove it to be an earlier one.
+			return c // The metadata lacks the topic, or the topic's id is the same or unknown.
 		}
 		next := *c
 		next.Topics = maps.Clone(c.Topics)
@@ -62,34 +62,35 @@ func (e *Engine) Distrust(topic string, source, dest ledger.ID) {
 	e.dest = without(e.dest, dest)
 }
 
-// follow takes newer metadata of a cluster. Quiet partitions hear of it only if something has changed. mu is held.
-func (e *Engine) follow(known **Cluster, c *Cluster, set func(*Partition, conns.Leader)) {
+// applyMetadata merges the newer metadata c into known, and calls set with each partition's leader. Inactive partitions are skipped unless
+// the metadata has changed. The caller holds mu.
+func (e *Engine) applyMetadata(known **Cluster, c *Cluster, set func(*Partition, conns.Leader)) {
 	was := *known
 	parts := e.Active()
-	*known = was.with(c)
+	*known = was.merge(c)
 	same := was.equal(*known)
 	if !same {
 		parts = slices.Collect(maps.Values(e.parts))
 	}
 	for _, p := range parts {
-		if c.Sure(p.topic) {
+		if c.Covers(p.topic) {
 			set(p, c.Leader(p.topic, p.partition))
 		}
 	}
 	if !same {
-		e.route()
+		e.updateWorkers()
 	}
 }
 
-// Topics returns the topics of which partitions run here.
+// Topics returns the topics of which the engine runs at least one partition.
 func (e *Engine) Topics() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return slices.Collect(maps.Keys(e.topics))
 }
 
-// route has the workers follow the newest metadata. mu is held.
-func (e *Engine) route() {
+// updateWorkers gives the fetchers and writers the newest broker addresses. The caller holds mu.
+func (e *Engine) updateWorkers() {
 	var source, dest map[int32]string
 	if e.source != nil {
 		source = e.source.Brokers
@@ -100,32 +101,32 @@ func (e *Engine) route() {
 	e.workers.SetBrokers(source, dest)
 }
 
-// Cluster is a snapshot of a cluster's metadata. It is not changed after it
-// was handed over.
+// Cluster is a snapshot of a Kafka cluster's metadata: its brokers, topics and partition leaders. An engine uses it to find the brokers to
+// fetch from and to write to. A snapshot must not be changed after it was passed to an engine.
 type Cluster struct {
 	Brokers map[int32]string // node id -> host:port
 	Topics  map[string]*TopicMeta
-	// Unsure holds the topics for which the cluster returned an error. Their previous
-	// metadata stays in use.
-	Unsure map[string]error
-	// Only holds the topics that were asked for, if the others are to stay as they were. It is nil otherwise.
+	// TopicErrors holds the topics for which the cluster returned an error. The previous metadata of these topics stays in use.
+	TopicErrors map[string]error
+	// Only lists the requested topics if the snapshot is partial. All other topics then keep their previous metadata. Only is nil in a full
+	// snapshot.
 	Only map[string]bool
 }
 
-// with returns what is known after a newer snapshot.
-func (c *Cluster) with(newer *Cluster) *Cluster {
+// merge returns the metadata that results from applying the snapshot newer to c.
+func (c *Cluster) merge(newer *Cluster) *Cluster {
 	if c == nil || newer == nil || newer.Only == nil {
 		return newer
 	}
-	sum := &Cluster{Brokers: newer.Brokers, Topics: c.Topics, Unsure: c.Unsure, Only: c.Only}
+	sum := &Cluster{Brokers: newer.Brokers, Topics: c.Topics, TopicErrors: c.TopicErrors, Only: c.Only}
 	if len(newer.Only) > 0 {
 		sum.Topics = overlay(c.Topics, newer.Topics, newer.Only)
-		sum.Unsure = overlay(c.Unsure, newer.Unsure, newer.Only)
+		sum.TopicErrors = overlay(c.TopicErrors, newer.TopicErrors, newer.Only)
 	}
 	return sum
 }
 
-// overlay returns a copy of old in which some keys are as in newer.
+// overlay returns a copy of old, without the entries for keys, and with all entries of newer added.
 func overlay[V any](old, newer map[string]V, keys map[string]bool) map[string]V {
 	out := make(map[string]V, len(old))
 	maps.Copy(out, old)
@@ -136,14 +137,14 @@ func overlay[V any](old, newer map[string]V, keys map[string]bool) map[string]V 
 	return out
 }
 
-// equal reports whether two snapshots have the same brokers, topics and leaders, and errors for the same topics. A missing snapshot equals
-// none, so that all partitions hear of the first one.
+// equal reports whether two snapshots have the same brokers, topics and leaders, and errors for the same topics. It returns false if either
+// snapshot is nil, so that the first snapshot is applied to all partitions.
 func (c *Cluster) equal(o *Cluster) bool {
 	if c == nil || o == nil {
 		return false
 	}
 	return maps.Equal(c.Brokers, o.Brokers) &&
-		maps.EqualFunc(c.Unsure, o.Unsure, func(error, error) bool { return true }) &&
+		maps.EqualFunc(c.TopicErrors, o.TopicErrors, func(error, error) bool { return true }) &&
 		maps.EqualFunc(c.Topics, o.Topics, func(a, b *TopicMeta) bool {
 			if a == b {
 				return true
@@ -155,30 +156,30 @@ func (c *Cluster) equal(o *Cluster) bool {
 		})
 }
 
-// Sure reports whether the snapshot is reliable for a topic, which may mean that
-// the topic does not exist.
-func (c *Cluster) Sure(topic string) bool {
-	if c == nil || c.Unsure[topic] != nil {
+// Covers reports whether the snapshot has reliable information about a topic. That information may be that the topic doesn't exist.
+func (c *Cluster) Covers(topic string) bool {
+	if c == nil || c.TopicErrors[topic] != nil {
 		return false // There is no snapshot, or the cluster has returned an error for the topic.
 	}
 	// A snapshot of only some topics says nothing about the others.
 	return c.Only == nil || c.Only[topic]
 }
 
-// TopicMeta is one topic of a Cluster. ID is zero when the cluster has no
-// topic ids.
+// TopicMeta is the metadata of one topic in a [Cluster] snapshot: the topic's id and its partitions' leaders. ID is zero if the cluster has
+// no topic ids.
 type TopicMeta struct {
 	ID         ledger.ID
-	Partitions []PartitionMeta // by partition
+	Partitions []PartitionMeta // indexed by partition number
 }
 
-// PartitionMeta is a partition's leader and its epoch. Each is -1 if unknown.
+// PartitionMeta is the metadata of one partition in a [Cluster] snapshot: the leader's broker id and the leader epoch. Each is -1 if
+// unknown.
 type PartitionMeta struct {
 	Leader int32
 	Epoch  int32
 }
 
-// Leader returns who leads a partition.
+// Leader returns a partition's leader, with its address and leader epoch.
 func (c *Cluster) Leader(topic string, p int32) conns.Leader {
 	l := conns.NoLeader()
 	if c == nil {

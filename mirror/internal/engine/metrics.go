@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Metrics are the mirror's Prometheus collectors, one set for a process.
+// Metrics holds the Prometheus collectors for mirroring, such as bytes copied, errors and lag. All mirrors of a process share one Metrics.
 type Metrics struct {
 	bytes, batches, records                     *prometheus.CounterVec
 	slow, merged                                *prometheus.CounterVec
@@ -23,21 +23,24 @@ type Metrics struct {
 	dials                                       *prometheus.CounterVec
 	produced                                    *prometheus.HistogramVec
 
-	mu      sync.Mutex
-	parts   map[*Partition]struct{}
-	absent  func() []Place
-	left    map[Place]absentLag // each partition's lag when it stopped running
-	started time.Time
+	mu       sync.Mutex
+	parts    map[*Partition]struct{}
+	absent   func() []MirrorPartition
+	lastLags map[MirrorPartition]lastLag // each partition's lag when it stopped running
+	started  time.Time
 }
 
-// Place names a partition of a mirror.
-type Place struct {
+// MirrorPartition identifies one partition of one mirror, by the mirror's name, the topic and the partition number. It labels the
+// partition's lag metrics.
+type MirrorPartition struct {
 	Mirror string
 	partkey.Key
 }
 
-type absentLag struct {
-	since          time.Time // when it was caught up, as far as known
+// lastCloseLag is the lag that a partition had when this instance ceased to run it. The metrics go on reporting this lag while the
+// partition should run but doesn't, so that alerts keep firing.
+type lastLag struct {
+	since          time.Time // when the partition was last caught up, as far as is known
 	offsets, bytes int64
 }
 
@@ -71,10 +74,10 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Help:      "Time that a produce request to a destination broker took, failed ones included.",
 			Buckets:   prometheus.ExponentialBuckets(0.001, 4, 8),
 		}, []string{"mirror", "broker"}),
-		parts:   map[*Partition]struct{}{},
-		absent:  func() []Place { return nil },
-		left:    map[Place]absentLag{},
-		started: time.Now(),
+		parts:    map[*Partition]struct{}{},
+		absent:   func() []MirrorPartition { return nil },
+		lastLags: map[MirrorPartition]lastLag{},
+		started:  time.Now(),
 	}
 	if reg != nil {
 		reg.MustRegister(m.bytes, m.batches, m.records, m.slow, m.merged, m.gens, m.foreign, m.gaps,
@@ -83,29 +86,30 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	return m
 }
 
-// ShowAbsent takes the list of the partitions that should run and don't, because their lag must stay visible to alerts.
-// It is called before any engine runs.
-func (m *Metrics) ShowAbsent(list func() []Place) { m.absent = list }
+// SetAbsentLister sets the function that lists the partitions that should run but don't. The lag of these partitions is still reported, so
+// that alerts see it. SetAbsentLister is called before any engine runs.
+func (m *Metrics) SetAbsentLister(list func() []MirrorPartition) { m.absent = list }
 
-// SourceDialFailed counts a failed connection to a source that no engine has made.
+// SourceDialFailed counts a failed attempt to connect to a source. It is for connections that are made outside an engine.
 func (m *Metrics) SourceDialFailed(mirror, cause string) {
 	m.dials.WithLabelValues(mirror, "source", cause).Inc()
 }
 
-// partMetrics are the counters of one topic's partitions, bound to their labels once.
-type partMetrics struct {
+// topicMetrics holds the Prometheus counters for the mirroring of one topic, already bound to the labels of the mirror and the topic. All
+// partitions of the topic share them.
+type topicMetrics struct {
 	pipeline.Counters
 	m                *Metrics
 	mirror, topic    string
 	gaps, gapOffsets prometheus.Counter
 }
 
-func (m *Metrics) partition(mirror, topic string) *partMetrics {
+func (m *Metrics) forTopic(mirror, topic string) *topicMetrics {
 	if ledger.IsDrillTopic(topic) {
-		topic = ledger.DrillPrefix // each drill has new names, whose series would pile up
+		topic = ledger.DrillPrefix // each drill has new topic names, whose time series would pile up
 	}
 	of := func(v *prometheus.CounterVec) prometheus.Counter { return v.WithLabelValues(mirror, topic) }
-	return &partMetrics{
+	return &topicMetrics{
 		m: m, mirror: mirror, topic: topic, gaps: of(m.gaps), gapOffsets: of(m.gapOffsets),
 		Counters: pipeline.Counters{
 			Bytes: of(m.bytes), Batches: of(m.batches), Records: of(m.records), Slow: of(m.slow), Merged: of(m.merged),
@@ -123,11 +127,11 @@ func (m *Metrics) workers(mirror string) pipeline.Metrics {
 	}
 }
 
-func (p *partMetrics) generation(cause string) {
+func (p *topicMetrics) countGeneration(cause string) {
 	p.m.gens.WithLabelValues(p.mirror, p.topic, cause).Inc()
 }
 
-func (p *partMetrics) failures(reason string) {
+func (p *topicMetrics) countFailure(reason string) {
 	p.m.fails.WithLabelValues(p.mirror, p.topic, reason).Inc()
 }
 
@@ -137,47 +141,46 @@ func (m *Metrics) add(p *Partition) {
 	m.mu.Unlock()
 }
 
-// remove stops collecting from a partition, and remembers its last lag. p.mu is held.
+// remove ends the collection of a partition's metrics, and remembers the partition's last lag. The caller holds p.mu.
 func (m *Metrics) remove(p *Partition) {
 	l := p.lag()
-	k := Place{p.eng.Mirror, p.Key()}
+	k := MirrorPartition{p.eng.Mirror, p.Key()}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.parts, p)
 	if !ledger.IsDrillTopic(p.topic) {
-		m.left[k] = absentLag{since: time.Now().Add(-l.Time), offsets: l.Offsets, bytes: l.Bytes}
+		m.lastLags[k] = lastLag{since: time.Now().Add(-l.Time), offsets: l.Offsets, bytes: l.Bytes}
 	}
 }
 
-// Lag is how far a partition is behind its source.
+// Lag says how far the copy of a partition is behind the source, in offsets, bytes and time.
 type Lag struct {
-	Offsets int64         // source offsets up to its last stable offset
-	Bytes   int64         // estimated by the mean size so far
-	Time    time.Duration // since it had caught up last
-	// Unknown reports that the source has not told its end lately. Offsets and
-	// Bytes are then only what was known before.
+	Offsets int64         // offsets still to copy, up to the source's last stable offset
+	Bytes   int64         // estimated from the mean record size so far
+	Time    time.Duration // time since the copy was last caught up
+	// Unknown says that the source has not reported its end offset recently. Offsets and Bytes are then based on the last known end.
 	Unknown bool
 }
 
-// staleAfter is how long after its last successful fetch a partition may count as caught up. Even a partition without
-// new records is fetched more often than that.
+// staleAfter is how long after its last successful fetch a partition may count as caught up. Even a partition without new records is
+// fetched more often.
 const staleAfter = 5 * time.Second
 
-// Lag is zero when the partition has caught up, or isn't to be mirrored now
-// (STOPPED). While nothing can be fetched its time grows.
+// Lag returns the partition's lag. The lag is zero if the copy has caught up, or if the partition is STOPPING or STOPPED. While fetches
+// fail, the lag's Time grows.
 func (p *Partition) Lag() Lag {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.lag()
 }
 
-// lag is Lag; p.mu is held.
+// lag is like Lag, but the caller holds p.mu.
 func (p *Partition) lag() Lag {
 	var l Lag
 	if p.rec != nil && (p.rec.State == epoch.StateStopped || p.rec.State == epoch.StateStopping) {
 		return l
 	}
-	s := p.look()
+	s := p.syncState()
 	end, current := p.measuredEnd(s)
 	position := p.knownPosition(s)
 	l.Unknown = !current || position < 0
@@ -209,7 +212,7 @@ var (
 	descFailed = prometheus.NewDesc("lockstep_mirror_partition_failed", "1 while the partition is FAILED.", lagLabels, nil)
 )
 
-// lagCollector computes the lag of every partition when it is asked for.
+// lagCollector is the Prometheus collector that computes the lag of every mirrored partition at each scrape.
 type lagCollector struct{ m *Metrics }
 
 func (c lagCollector) Describe(ch chan<- *prometheus.Desc) {
@@ -230,12 +233,12 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	c.m.mu.Unlock()
 	for _, p := range ps {
-		collectLag(ch, Place{p.eng.Mirror, p.Key()}, p.Lag(), p.Status().Failed)
-		p.collectWindow(ch)
+		collectLag(ch, MirrorPartition{p.eng.Mirror, p.Key()}, p.Lag(), p.Status().Failed)
+		p.collectTxnBuffer(ch)
 	}
 	for _, k := range c.m.absent() {
 		c.m.mu.Lock()
-		was, ok := c.m.left[k]
+		was, ok := c.m.lastLags[k]
 		c.m.mu.Unlock()
 		if !ok {
 			was.since = c.m.started
@@ -244,14 +247,15 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func collectLag(ch chan<- prometheus.Metric, k Place, l Lag, failed bool) {
+func collectLag(ch chan<- prometheus.Metric, k MirrorPartition, l Lag, failed bool) {
 	if ledger.IsDrillTopic(k.Topic) {
 		return
 	}
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, k.Mirror, k.Topic, itoa(k.Partition))
 	}
-	// A lag above 0 stays, so that an alert on it doesn't end when the source goes.
+	// While the lag is unknown, the last value above 0 is still reported, so that an alert on the lag doesn't end when the source goes
+	// down.
 	lag := func(n int64) float64 {
 		if l.Unknown && n == 0 {
 			return math.NaN()
@@ -265,8 +269,9 @@ func collectLag(ch chan<- prometheus.Metric, k Place, l Lag, failed bool) {
 	gauge(descFailed, oneIf(failed))
 }
 
-// collectWindow reports on a partition that holds records behind an open transaction.
-func (p *Partition) collectWindow(ch chan<- prometheus.Metric) {
+// collectTxnBuffer reports the spool's size and whether the transaction buffer is full, if the partition has records that wait behind an
+// open transaction.
+func (p *Partition) collectTxnBuffer(ch chan<- prometheus.Metric) {
 	if w := p.pipe.Snapshot().Window; w.Open {
 		labels := []string{p.eng.Mirror, p.topic, itoa(p.partition)}
 		ch <- prometheus.MustNewConstMetric(descSpool, prometheus.GaugeValue, float64(w.Spooled), labels...)

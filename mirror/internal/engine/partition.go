@@ -25,104 +25,110 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Partition is one mirrored partition. Its goroutine takes it from state to state (state.go), and owns the pipeline
-// that copies its batches.
+// Partition is one mirrored partition on the instance that copies it. It holds the pipeline that copies the batches, and the state machine
+// (state.go) that its goroutine runs to recover, pause, fail over and fail back.
 type Partition struct {
-	eng       *Engine
-	topic     string
-	partition int32
-	compacted bool
-	keepTombs time.Duration // the source's delete.retention.ms
-	idleOnly  bool          // the mirror doesn't select the topic: it can be stopped, and is not mirrored
-	pipe      *pipeline.Pipeline
-	dest      *destlog.Reader
-	producers producers.Table // the newest batches of each producer on the source
-	slog      *slog.Logger
-	met       *partMetrics
-	past      incidents
-	wake      *jobs.Task // runs the goroutine
-	member    *active.Member[*Partition]
-	filling   fillState // only the goroutine changes it
-	begun     bool      // only the goroutine uses it
-	// keepsStart says that the source's log start belongs to a disaster, so a stop must not take it over either.
+	eng                *Engine
+	topic              string
+	partition          int32
+	compacted          bool
+	tombstoneRetention time.Duration // the source's delete.retention.ms
+	// unselected says that the mirror doesn't select the topic. The partition can fail over, but is not mirrored.
+	unselected bool
+	pipe       *pipeline.Pipeline
+	dest       *destlog.Reader
+	producers  producers.Table // the newest batches of each producer on the source
+	slog       *slog.Logger
+	met        *topicMetrics
+	incidents  incidents
+	task       *jobs.Task // runs the partition's goroutine
+	activity   *active.Member[*Partition]
+	filling    fillState // changed only by the partition's goroutine
+	started    bool      // loadState was called; used only by the partition's goroutine
+	// keepsStart says that the source has moved its log start by deleting the records of many topics at once. The copy's log start must
+	// then not follow, not even at a failover.
 	keepsStart atomic.Bool
 
 	mu    sync.Mutex // guards all that follows
-	state state      // may still be running after the pipeline has halted, until look is called
-	waits
-	// rec is nil until the goroutine has begun, and stays so if the entry can't be used. Others see the partition as soon as
-	// it is added, so every exported method must work without it. The pipeline has the same one; see setRecord.
-	rec   *ledger.PartitionState
-	live  *ledger.LocalState
-	tries []*ledger.PartitionState // the ledger writes since rec that failed, and may have landed
-	// stepping is the ledger state that a transition began in. rec is ahead of it
-	// when a write of unknown outcome has landed.
-	stepping ledger.State
-	saved    ledger.Checkpoint // the checkpoint that was handed out last
-	claimed  claim             // zeroloss.go
-	reminder *time.Timer       // see touchIn
-	audited  audited
+	state state      // state can still be running although the pipeline has halted. The next call of syncState corrects that.
+	waitState
+	// rec is the partition's state as stored in the ledger. It is nil until the partition's goroutine has loaded it, and stays nil if the
+	// ledger entry is unusable. Other goroutines can reach the partition as soon as it is added, so every exported method must work while
+	// rec is nil. setLedgerState gives the pipeline the same value.
+	rec *ledger.PartitionState
+	// shared is the in-memory state that the mirror shares with this instance's proxy, such as the current end of the log.
+	shared      *ledger.LocalState
+	unconfirmed []*ledger.PartitionState // unconfirmed holds the ledger writes since rec that returned an error, but may have been stored.
+	// transitionFrom is the ledger state in which the current transition began. rec has a later state if a write with an unknown outcome
+	// was stored after all.
+	transitionFrom ledger.State
+	saved          ledger.Checkpoint // the checkpoint that was last returned for writing
+	takeover       journalTakeover   // this instance's takeover in the zero-loss journal
+	reminder       *time.Timer       // the timer of markChangedAfter
+	lastAudit      auditSnapshot
 
-	src, dst  conns.Leader // the pipeline has the same ones
-	goneSince time.Time    // since when the source's metadata lacks the topic
-	overtaken time.Time    // since when the source's log start lies above the position
-	probe     sourceProbe  // what a stop or a lag check heard from the source
+	src, dst    conns.Leader // the leaders on both clusters; the pipeline has the same values
+	goneSince   time.Time    // when the topic first went missing from the source's metadata
+	overtakenAt time.Time    // when the source's log start moved beyond the next offset to copy
+	probe       sourceProbe  // what a failover or a lag check has found out about the source
 
-	taken      time.Time // when this process took the partition on
-	aligned    time.Time // when this process last began or cut the log; zero if it has not
-	everRan    bool      // the pipeline's tail is the end of the log
-	lastTS     int64     // the largest timestamp of the last live batch in ms, or -1
-	outside    int       // failures in a row for reasons outside of the data ([fault.Error.Outside])
-	appended   int64     // the bytes that the pipeline had appended at the last failure
-	closed     bool      // shutdown was called
-	compaction           // compacted_rebuild.go
+	addedAt   time.Time // when the partition was added to this engine
+	alignedAt time.Time // when this process last aligned the log; zero if it never has
+	// tailKnown says that this instance has found the end of the log, and that the pipeline has tracked the end since.
+	tailKnown bool
+	lastTS    int64 // the largest timestamp of the last visible batch in ms, or -1
+	// externalFailures counts consecutive failures whose cause is not the data, such as an unreachable broker ([fault.Error.Outside]).
+	externalFailures int
+	bytesAtFailure   int64 // the bytes that the pipeline had appended at the last failure
+	closed           bool  // shutdown was called
+	compactionState        // only for compacted topics
 }
 
 func newPartition(e *Engine, s Spec) *Partition {
 	p := &Partition{
-		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, keepTombs: s.KeepsTombs, idleOnly: s.Idle,
-		dest:  e.Reader(s.Topic, s.Partition, s.Compacted),
-		met:   e.countersOf(s.Topic),
-		taken: time.Now(),
-		state: &idle{}, src: conns.NoLeader(), dst: conns.NoLeader(), lastTS: -1, saved: ledger.Checkpoint{Position: -1},
+		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, tombstoneRetention: s.KeepsTombs, unselected: s.Idle,
+		dest:    e.Reader(s.Topic, s.Partition, s.Compacted),
+		met:     e.countersOf(s.Topic),
+		addedAt: time.Now(),
+		state:   &idle{}, src: conns.NoLeader(), dst: conns.NoLeader(), lastTS: -1, saved: ledger.Checkpoint{Position: -1},
 	}
-	p.slog = slog.New(partitionLog{p})
-	if p.keepTombs <= 0 {
-		p.keepTombs = 24 * time.Hour // Kafka's default
+	p.slog = slog.New(partitionLogHandler{p})
+	if p.tombstoneRetention <= 0 {
+		p.tombstoneRetention = 24 * time.Hour // Kafka's default
 	}
-	p.member = e.active.Outsider(p)
-	p.wake = e.crew.Add(p.run, func(busy bool) { p.member.Mark(working, busy) })
+	p.activity = e.active.Outsider(p)
+	p.task = e.runner.Add(p.run, func(busy bool) { p.activity.Mark(working, busy) })
 	p.pipe = pipeline.New(e.workers, pipeline.Options{
-		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, KeepTombs: p.keepTombs,
-		Logger: p.slog, Counters: &p.met.Counters, Producers: &p.producers, Wake: p.wake.Wake,
-		Stirred: func(awake bool) { p.member.Mark(copying, awake) },
+		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, KeepTombs: p.tombstoneRetention,
+		Logger: p.slog, Counters: &p.met.Counters, Producers: &p.producers, Wake: p.task.Wake,
+		Stirred: func(awake bool) { p.activity.Mark(copying, awake) },
 	})
-	p.member.Join()
+	p.activity.Join()
 	e.Metrics.add(p)
 	return p
 }
 
-// Key names the partition.
+// Key returns the partition's topic and number.
 func (p *Partition) Key() partkey.Key { return partkey.Of(p.topic, p.partition) }
 
-// Idle is [Spec].Idle.
-func (p *Partition) Idle() bool { return p.idleOnly }
+// Idle reports whether the mirror's configuration excludes the partition's topic, so that the partition copies nothing.
+func (p *Partition) Idle() bool { return p.unselected }
 
-// Compacted is [Spec].Compacted.
+// Compacted reports whether the destination topic's cleanup.policy contains compact.
 func (p *Partition) Compacted() bool { return p.compacted }
 
-// tries counts the failures since the last success, separately for each cause. A new cause, as at the end of an outage,
-// is thus retried soon, and two alternating causes can't keep each other's pauses short.
-type tries map[string]int
+// failureCounts counts a partition's failures since the last success, separately for each cause, to compute the backoff. A new cause, such
+// as at the end of an outage, is thus retried soon. Two alternating causes can't reset each other's backoff.
+type failureCounts map[string]int
 
-// failed counts a failure and returns the number of earlier ones with that cause.
-func (t tries) failed(cause string) int {
+// add counts a failure, and returns the number of earlier failures with the same cause.
+func (t failureCounts) add(cause string) int {
 	n := t[cause]
 	t[cause]++
 	return n
 }
 
-// mayFail reports whether an error can make the partition FAILED now. mu is held.
+// mayFail reports whether an error can make the partition FAILED now. The caller holds mu.
 func (p *Partition) mayFail() bool {
 	switch p.state.(type) {
 	case *closed, *failed, *stopped, *idle:
@@ -131,20 +137,20 @@ func (p *Partition) mayFail() bool {
 	return true
 }
 
-// fail makes the partition fail if it may. mu is held.
+// fail makes the partition FAILED with err, unless mayFail returns false. The caller holds mu.
 func (p *Partition) fail(err error) {
 	if p.mayFail() {
 		p.pipe.Fail(err)
 	}
 }
 
-// run is the partition's own goroutine. It ends when nothing is left to do, and the next wake-up starts another.
+// run is the body of the partition's goroutine. It returns when no work is left, and the next wake-up starts a new goroutine.
 func (p *Partition) run(ctx context.Context) {
-	if !p.begun {
-		p.begun = true
-		p.begin()
+	if !p.started {
+		p.started = true
+		p.loadState()
 	}
-	for failed := (tries{}); ctx.Err() == nil; {
+	for failed := (failureCounts{}); ctx.Err() == nil; {
 		job := p.nextJob()
 		if job == nil {
 			return
@@ -160,9 +166,9 @@ func (p *Partition) run(ctx context.Context) {
 			p.mu.Lock()
 			p.state = &closed{}
 			p.pipe.Halt()
-			p.live.Retract()
+			p.shared.Retract()
 			p.mu.Unlock()
-			p.eng.Fenced(p.topic, p.partition)
+			p.eng.OnFenced(p.topic, p.partition)
 			return
 		default:
 			p.pipe.Note(err)
@@ -173,7 +179,8 @@ func (p *Partition) run(ctx context.Context) {
 			}
 			if errors.As(err, &f) {
 				p.mu.Lock()
-				// If a failure waits already, a failing command keeps coming first, and needs the pause below.
+				// If the pipeline already has an error, the loop must not continue at once. A command has priority over entering FAILED, so
+				// a failing command would be retried without the backoff below.
 				failing := p.mayFail() && p.pipe.Needs().Err == nil
 				if failing {
 					p.pipe.Fail(f)
@@ -182,29 +189,30 @@ func (p *Partition) run(ctx context.Context) {
 				if failing {
 					continue
 				}
-				// STOPPED never becomes FAILED.
+				// The error is retried below. In particular, STOPPED never becomes FAILED.
 			}
-			try := failed.failed(fault.Code(err))
+			try := failed.add(fault.Code(err))
 			d := fault.Pause(try, fault.PauseMin, fault.PauseMax)
 			level := slog.LevelDebug
-			if try%10 == 5 { // warn late, because a new topic briefly has no leader
+			if try%10 == 5 { // warn only after several tries, because a new topic briefly has no leader
 				level = slog.LevelWarn
 			}
 			p.slog.Log(ctx, level, "will try again", "err", err, "cause", fault.Code(err), "in", d)
 			p.eng.RefreshSource()
 			p.eng.RefreshDest()
-			p.rest(ctx, d)
+			p.sleep(ctx, d)
 		}
 	}
 }
 
-// rest waits for d or until ctx ends. A wake-up, such as for a new leader, ends the wait early.
-func (p *Partition) rest(ctx context.Context, d time.Duration) {
-	backoff.SleepOrWake(ctx, d, p.wake.Woken)
+// sleep waits for d or until ctx ends. A wake-up, such as for a new leader, ends the wait early.
+func (p *Partition) sleep(ctx context.Context, d time.Duration) {
+	backoff.SleepOrWake(ctx, d, p.task.Woken)
 }
 
-// begin enters the state that the ledger names. It returns false if the partition has no usable record.
-func (p *Partition) begin() bool {
+// loadState reads the partition's state from the ledger, and enters that state. It returns false if the ledger has no usable entry for the
+// partition.
+func (p *Partition) loadState() bool {
 	snap := p.eng.Store.Partition(p.topic, p.partition)
 	if snap == nil {
 		p.slog.Error("the ledger has no record of the partition")
@@ -212,95 +220,103 @@ func (p *Partition) begin() bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.live = snap.Live
+	p.shared = snap.Live
 	err := snap.Err
-	if err == nil && snap.Record.Log.Open() == nil && begunState(snap.Record) {
+	if err == nil && snap.Record.Log.Open() == nil && stateImpliesLog(snap.Record) {
 		err = fmt.Errorf("the ledger's entry %s says %s, and has no log", snap.Record.Key(), snap.Record.State)
 	}
 	if err != nil {
-		// The partition writes nothing. It reads a repaired entry at its next start.
+		// The partition writes nothing to the ledger. If the entry is repaired, the partition reads it the next time it is added to an
+		// engine.
 		p.state = &failed{Partition: p}
-		p.pipe.SetRecord(nil, p.live)
+		p.pipe.SetRecord(nil, p.shared)
 		p.pipe.SetError(err.Error(), true)
 		p.slog.Error("the ledger's entry can't be used", "err", err)
 		return false
 	}
-	p.setRecord(snap.Record)
+	p.setLedgerState(snap.Record)
 	p.enter("take-over")
 	return true
 }
 
-// Poke lets the partition look at the ledger again.
-func (p *Partition) Poke() {
+// CheckLedger wakes the partition if its entries in the ledger, such as a new command, give it work.
+func (p *Partition) CheckLedger() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.rec != nil && p.needsWaking() {
-		p.wake.Wake()
+		p.task.Wake()
 	}
-	// A switch prepares a stop for every partition, and all that follow changes would still be looking at them behind its fence.
-	if _, quiet := p.member.Quiet(); !quiet || p.isPending() || !p.awaitsSwitch() {
-		p.notePending()
+	// A switch stores a failover command for every partition in advance. Such a command must not mark an inactive partition as changed.
+	// Otherwise all tasks that process changed partitions would still be busy while the switch makes clients wait.
+	if _, quiet := p.activity.Quiet(); !quiet || p.isPending() || !p.hasPreparedFailover() {
+		p.updatePending()
 	}
 }
 
-// needsWaking reports whether the ledger or the passing of time has given the partition's goroutine work. mu is held.
+// needsWaking reports whether a change in the ledger, or the passing of time, has given the partition's goroutine work. The caller holds
+// mu.
 func (p *Partition) needsWaking() bool {
-	switch c, completed := p.state.(*complete); {
+	switch c, completed := p.state.(*caughtUp); {
 	case completed && c.next() != nil:
-		return true // A switch has halted the partition to fail it over, but another command has replaced that failover. It must resume.
-	case p.command() != nil:
-		return true // There is a command to obey.
+		// A switch has halted the partition to fail it over, but another command has replaced that failover. The partition must resume
+		// mirroring.
+		return true
+	case p.readyCommand() != nil:
+		return true // There is a command to apply.
 	case p.superseded():
-		return true // Another instance has written the partition's record, so this owner must quit (M20).
-	case p.holdDue():
-		return true // The compacted log is being copied again, and the configs that keep the log cleaner off meanwhile must be renewed.
+		// Another instance has written the partition's state to the ledger, so this instance must give the partition up (M20).
+		return true
+	case p.resuspendDue():
+		return true // The compacted log is being copied again, and the configs that suspend the log cleaner must be set again.
 	case p.pipe.Needs().Chore != nil:
 		return true // The pipeline has I/O for the goroutine to do, such as writing the spool.
 	}
 	return false
 }
 
-// checkpoint returns the current checkpoint, which tells the partition's next owner where the log ends. ok is false if it has not changed
-// since the last call, or if none may be written now. final says that the partition has ended here, and clean that no write was in flight
-// then.
+// checkpoint returns the current checkpoint, a ledger entry from which the partition's next owner learns where the log ends. ok is false if
+// the checkpoint has not changed since the last call, or if no checkpoint may be written now. final says that this instance is giving the
+// partition up. clean says that no write was in flight at that moment.
 func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := p.look()
-	p.seekRoom(s)
+	s := p.syncState()
+	p.checkRoom(s)
 	return p.checkpointOf(s, final, clean)
 }
 
-// position returns the checkpoint for one moment of the pipeline, without its times. mu is held.
-func (p *Partition) position(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
-	if p.rec == nil || p.rec.Work().Open() == nil || p.live == nil {
+// buildCheckpoint returns the checkpoint for the pipeline snapshot s, without its timestamps. ok is false if no checkpoint may be written
+// now. The caller holds mu.
+func (p *Partition) buildCheckpoint(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
+	if p.rec == nil || p.rec.Work().Open() == nil || p.shared == nil {
 		return cp, false
 	}
-	// The pipeline's tail is the last write that the broker has confirmed. The log is known to end there while batches flow, and after an
-	// orderly halt: for a pause, for a switch that has all it needs (complete), or at the end.
-	paused := is[idle](p.state) && p.everRan && p.rec.State == epoch.StatePaused
-	resting := paused || is[complete](p.state)
+	// The pipeline's tail is the last write that the broker has acknowledged. The log is known to end at the tail while batches are being
+	// copied. It is also known after an orderly halt: for a pause, for a switch (caughtUp), or when the partition is removed.
+	paused := is[idle](p.state) && p.tailKnown && p.rec.State == epoch.StatePaused
+	resting := paused || is[caughtUp](p.state)
 	closedCleanly := final && is[closed](p.state) && clean
 	switch {
 	case !s.Flowing && !resting && !closedCleanly:
 		return cp, false // The pipeline has halted, and the log may not end at its tail.
 	case s.Suspect != nil:
-		// Another writer's batches in this compacted log have not been inspected. A new owner would read on from the checkpoint and miss
-		// them, although the log cleaner could keep them in place of mirrored records (H1).
+		// Another writer's batches in this compacted log have not been inspected yet. The partition's next owner would read from the
+		// checkpoint on, and miss these batches. The log cleaner could then keep them in place of mirrored records (H1).
 		return cp, false
-	case p.awaits > s.Tail.Position && !p.shadowing():
-		// Up to p.awaits, the log has hidden copies of records that the mirror has yet to write again. A new owner would take a checkpoint
-		// as proof that this is done (H1). A rebuild (shadowing) is exempt, because a new owner inspects all of it.
+	case p.uncopiedEnd > s.Tail.Position && !p.rebuilding():
+		// Up to p.uncopiedEnd, the log has hidden copies of records that the mirror has yet to write again. The partition's next owner
+		// would conclude from a checkpoint that they have been written (H1). During a rebuild a checkpoint is safe, because the next owner
+		// inspects the whole rebuilt log.
 		return cp, false
 	}
 	cp = ledger.Checkpoint{
 		Topic: p.topic, Partition: p.partition, Lineage: p.rec.Lineage, Gen: s.Tail.Gen, Under: s.Tail.Under,
 		V: s.Tail.VEnd, ChainEnd: s.Tail.ChainEnd, P: s.Tail.P,
 		Position: s.Tail.Position, LastEpoch: s.Tail.Epoch,
-		EndShown: p.live.Tail().EverShown, SourceEnd: s.SourceEnd, Open: s.Tail.OpenAt,
+		EndShown: p.shared.Tail().EverShown, SourceEnd: s.SourceEnd, Open: s.Tail.OpenAt,
 		Released: final && clean, StateEpoch: p.rec.StateEpoch,
 	}
-	if p.shadowing() {
+	if p.rebuilding() {
 		cp.EndShown = max(cp.EndShown, p.rec.Shadow.Target)
 	}
 	if s.MayShow < 0 {
@@ -309,23 +325,23 @@ func (p *Partition) position(s pipeline.Snapshot, final, clean bool) (cp ledger.
 	return cp, true
 }
 
-// checkpointOf is checkpoint for one moment of the pipeline. mu is held.
+// checkpointOf is like checkpoint, but uses the pipeline snapshot s. The caller holds mu.
 func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
-	cp, ok = p.position(s, final, clean)
+	cp, ok = p.buildCheckpoint(s, final, clean)
 	if !ok {
 		return cp, false
 	}
 	if p.compacted && !final {
-		defer func() { p.touchIn(time.Until(p.saved.CaughtUp.Add(p.keepTombs / 24))) }()
+		defer func() { p.markChangedAfter(time.Until(p.saved.CaughtUp.Add(p.tombstoneRetention / 24))) }()
 	}
-	// Vouched is when the copy last had all of the source's records. On a compacted topic that time is stored even if nothing else is new,
-	// because a mirror that was away for long may have missed tombstones (M26).
+	// CaughtUp is when the copy last had all of the source's records. On a compacted topic, that time is stored even if nothing else has
+	// changed, because a copy that was behind for long may have missed tombstones (M26).
 	switch {
 	case !p.compacted:
 	case s.Vouched.IsZero():
-		cp.CaughtUp = p.saved.CaughtUp // This owner doesn't know yet when the copy was caught up.
-	case s.Vouched.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero():
-		// Compared with the tombstones' retention, the time has moved too little to be worth a write by itself.
+		cp.CaughtUp = p.saved.CaughtUp // This instance doesn't know yet when the copy was caught up.
+	case s.Vouched.Sub(p.saved.CaughtUp) < p.tombstoneRetention/24 && !p.saved.CaughtUp.IsZero():
+		// Compared with the tombstones' retention, the time has advanced too little to justify a ledger write.
 		cp.CaughtUp = p.saved.CaughtUp
 	default:
 		cp.CaughtUp = s.Vouched
@@ -338,22 +354,25 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	}
 	p.saved = cp
 	cp.CaughtUp = s.Vouched
-	if s.Vouched.IsZero() { // it tells an owner that never reaches the source when that was last heard
-		cp.CaughtUp = p.caughtUpEarlier(cp)
+	if s.Vouched.IsZero() {
+		// Keep the stored time, so that an instance that never reaches the source still knows when the copy was last caught up.
+		cp.CaughtUp = p.storedCaughtUp(cp)
 	}
 	cp.At = time.Now()
 	return cp, true
 }
 
-// caughtUpEarlier returns the time of the stored checkpoint if cp merely continues that, and otherwise zero. So an owner that
-// has not reached the source yet doesn't erase what the one before has measured. mu is held.
-func (p *Partition) caughtUpEarlier(cp ledger.Checkpoint) time.Time {
-	old := p.usable(p.rec)
+// storedCaughtUp returns the time CaughtUp of the checkpoint in the ledger, if the log has only grown between that checkpoint and cp.
+// Otherwise it returns zero. An instance that has not reached the source yet uses the result, so as not to erase the time that the
+// partition's former owner measured. The caller holds mu.
+func (p *Partition) storedCaughtUp(cp ledger.Checkpoint) time.Time {
+	old := p.usableCheckpoint(p.rec)
 	switch {
 	case old == nil:
 		return time.Time{} // The ledger has no checkpoint of this log.
 	case old.StateEpoch < p.rec.CutAt || old.Position > cp.Position:
-		return time.Time{} // The log has been cut or has fallen back since, so it may lack what it had at that time.
+		// The log has been truncated or has lost records since that checkpoint, so it may no longer have all records from that time.
+		return time.Time{}
 	case p.rec.Shadow != nil:
 		return time.Time{} // The compacted log is being copied again.
 	}
@@ -364,17 +383,17 @@ func (p *Partition) caughtUpEarlier(cp ledger.Checkpoint) time.Time {
 // is known.
 func (p *Partition) quiesce(ctx context.Context) bool {
 	p.mu.Lock()
-	// The outcome of all earlier writes is known if the partition was copying until now. It is also known if this instance has halted it in
-	// order, for a pause or for a switch that has all it needs (complete).
+	// The outcome of all earlier writes is known if the partition was copying until now. It is also known if this instance has halted the
+	// partition in an orderly way, for a pause or for a switch (caughtUp).
 	flowed := p.pipe.Halt()
-	paused := is[idle](p.state) && p.everRan
-	sure := flowed || paused || is[complete](p.state)
+	paused := is[idle](p.state) && p.tailKnown
+	sure := flowed || paused || is[caughtUp](p.state)
 	p.state = &closed{}
 	p.mu.Unlock()
 	return sure && p.pipe.Drain(ctx)
 }
 
-// shutdown forgets everything; the partition is not used again.
+// shutdown releases the partition's resources. The partition must not be used afterwards.
 func (p *Partition) shutdown() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -390,29 +409,29 @@ func (p *Partition) shutdown() {
 	p.eng.Metrics.remove(p)
 }
 
-// Status is what describe says about a partition.
+// Status is a snapshot of one mirrored partition's state, offsets and last error, as `lockstep describe` shows them to an operator.
 type Status struct {
 	State       ledger.State
 	Failed      bool
 	Error       string // the most recent error; empty after a success
 	Position    int64  // first source offset not yet mirrored
 	VirtualEnd  int64
-	SourceStart int64 // -1: not known
-	SourceEnd   int64 // last stable offset; -1: not known
+	SourceStart int64 // the source's log start offset, or -1 if unknown
+	SourceEnd   int64 // the source's last stable offset, or -1 if unknown
 	SourceEpoch int32
 	DestEpoch   int32
 	LastFetch   time.Time
 	LastAppend  time.Time
 	// Waiting lists the instances or conditions that LOG_ALIGNMENT, ULE_RECOVERY or STOPPING waits for.
 	Waiting []string
-	Left    *ledger.Left // what the newest stop left behind
+	Left    *ledger.Left // the report of the latest failover, which says where the copy ended
 }
 
-// Status is a snapshot for describe.
+// Status returns the partition's current status, for `lockstep describe`.
 func (p *Partition) Status() Status {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now := p.look()
+	now := p.syncState()
 	s := Status{
 		State: epoch.StateUnknown, Failed: is[failed](p.state), Error: now.Error,
 		Position: now.Tail.Position, VirtualEnd: now.Tail.VEnd,
@@ -437,6 +456,5 @@ func (p *Partition) Appended() (bytes, offsets int64) {
 	return s.Bytes, s.Records
 }
 
-// canceled reports whether the work is being shut down, so that its error means
-// nothing.
+// canceled reports whether ctx has ended. The work is then being shut down, and its errors can be ignored.
 func canceled(ctx context.Context) bool { return ctx.Err() != nil }

@@ -33,20 +33,20 @@ func runningPartition(t testing.TB) *Partition {
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	p := newPartition(e, Spec{Topic: "t"})
-	require.True(t, p.begin())
+	require.True(t, p.loadState())
 	l := conns.Leader{Broker: 1, Known: true}
 	p.setSource(l, true)
 	p.setDest(l)
 	p.resume(l, true, destlog.Tail{Gen: -1, Epoch: -1}, nil)
 	require.IsType(t, &running{}, p.state)
-	p.state.(*running).bump = false
+	p.state.(*running).needsRaise = false
 	woken(p)
 	return p
 }
 
 func woken(p *Partition) bool {
 	select {
-	case <-p.wake.Woken:
+	case <-p.task.Woken:
 		return true
 	default:
 		return false
@@ -57,7 +57,7 @@ func woken(p *Partition) bool {
 // the source is taken up and the moment that it is asked.
 func TestQuestionOvertakenByALeader(t *testing.T) {
 	p := runningPartition(t)
-	job := p.state.(*running).askSource
+	job := p.state.(*running).checkSource
 	p.setDest(conns.Leader{Broker: 2, Epoch: 1, Known: true})
 	require.NoError(t, job(t.Context()))
 	require.IsType(t, &recovering{}, p.state)
@@ -128,7 +128,7 @@ func TestLedgersRecordIsNotChanged(t *testing.T) {
 	rec.Retries = 1
 	p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
 	idle := newPartition(p.eng, Spec{Topic: "t", Idle: true})
-	require.True(t, idle.begin())
+	require.True(t, idle.loadState())
 	idle.state.(*failed).retryAt = time.Now()
 	for job := idle.nextJob(); job != nil; job = idle.nextJob() {
 		require.NoError(t, job(t.Context()))
@@ -144,12 +144,12 @@ func TestEntryWithoutALog(t *testing.T) {
 		rec := &ledger.PartitionState{Mirror: "m", Topic: "t", State: st, Previous: epoch.StateMirroring, StateEpoch: 1}
 		p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
 		n := newPartition(p.eng, Spec{Topic: "t"})
-		require.False(t, n.begin(), st)
+		require.False(t, n.loadState(), st)
 		require.True(t, n.Status().Failed)
 		require.Contains(t, n.Status().Error, "has no log")
 		n.setSource(conns.Leader{Known: true, Broker: 1, Epoch: 1}, true)
 		n.setDest(conns.Leader{Known: true, Broker: 1, Epoch: 1})
-		n.Poke()
+		n.CheckLedger()
 		n.shutdown()
 	}
 }
@@ -158,15 +158,15 @@ func TestEntryWithoutALog(t *testing.T) {
 // too.
 func TestHoldIsLookedAfterWithoutTheSource(t *testing.T) {
 	p := runningPartition(t)
-	p.Poke()
+	p.CheckLedger()
 	require.False(t, woken(p))
 	p.rec = p.rec.Next()
 	p.rec.Shadow = &epoch.Shadow{}
-	require.True(t, p.shadowing())
-	p.Poke()
+	require.True(t, p.rebuilding())
+	p.CheckLedger()
 	require.True(t, woken(p))
-	p.heldAt = time.Now()
-	p.Poke()
+	p.suspendedAt = time.Now()
+	p.CheckLedger()
 	require.False(t, woken(p))
 }
 
@@ -188,6 +188,6 @@ func TestADoubtCountsBeforeTheStateFollows(t *testing.T) {
 	require.False(t, doubting().quiesce(t.Context()), "no clean hand-over")
 
 	p := doubting()
-	p.doubt(regen{force: true})
-	require.Equal(t, &regen{why: "no_leader", force: true}, p.state.(*recovering).regen)
+	p.requestRecovery(recoveryRequest{force: true})
+	require.Equal(t, &recoveryRequest{why: "no_leader", force: true}, p.state.(*recovering).request)
 }

@@ -24,7 +24,7 @@ func TestEveryMethodWorksWithoutARecord(t *testing.T) {
 			entry.Checkpoint, entry.Err = &ledger.Checkpoint{Position: 7}, damage
 			entry.Command = &ledger.Command{Seq: 1, Desired: epoch.StateStopped, CatchUp: true}
 			p := newPartition(was.eng, Spec{Topic: "t"})
-			require.False(t, damage != nil && p.begin())
+			require.False(t, damage != nil && p.loadState())
 			return p
 		}
 		for m := range reflect.TypeFor[*Partition]().Methods() {

@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// pausing is the state PAUSING. It ends when no write is in flight.
+// pausing is the partition state PAUSING. The partition waits for its last write to the destination to end, and then becomes PAUSED.
 type pausing struct {
 	*Partition
 	since time.Time
@@ -18,7 +18,7 @@ func (p *pausing) next() job { return p.step }
 
 // step waits for the write in flight, and then writes PAUSED.
 func (p *pausing) step(ctx context.Context) error {
-	if !p.quiet(ctx, p.since) {
+	if !p.awaitInFlight(ctx, p.since) {
 		return nil
 	}
 	if err := p.put(ctx, func(r *ledger.PartitionState) { r.State = epoch.StatePaused }); err != nil {
@@ -31,20 +31,20 @@ func (p *pausing) step(ctx context.Context) error {
 	return nil
 }
 
-// quiet reports whether no write is in flight, and pauses briefly if one is. After quietTime it gives the write up, and
-// the outcome counts as unknown.
-func (p *Partition) quiet(ctx context.Context, since time.Time) bool {
+// awaitInFlight returns true if no write is in flight. Otherwise it pauses briefly and returns false. Once inFlightTimeout has passed after
+// the time since, it abandons the write, whose outcome then counts as unknown.
+func (p *Partition) awaitInFlight(ctx context.Context, since time.Time) bool {
 	busy := p.pipe.Snapshot().InFlight
-	if busy && time.Since(since) >= quietTime {
+	if busy && time.Since(since) >= inFlightTimeout {
 		p.slog.Warn("gave up waiting for a write in flight; its outcome is unknown")
 		p.pipe.Abandon()
 		busy = false
 	}
 	if busy {
-		p.rest(ctx, 20*time.Millisecond)
+		p.sleep(ctx, 20*time.Millisecond)
 	}
 	return !busy
 }
 
-// quietTime is how long a stop or a pause waits for a write in flight.
-const quietTime = 5 * time.Second
+// inFlightTimeout is how long a failover or a pause waits for a write in flight.
+const inFlightTimeout = 5 * time.Second

@@ -57,7 +57,7 @@ func TestMemoryOfManyPartitions(t *testing.T) {
 		eventually(t, "standstill", func() bool {
 			queued = 0
 			_, recoding := r.eng.workers.Load()
-			ready := r.eng.Memory.held[priority.Ordinary].Waiting() > 0 && recoding == 0
+			ready := r.eng.Memory.pools[priority.Ordinary].Waiting() > 0 && recoding == 0
 			for p := range int32(parts) {
 				queued += int64(r.eng.Partition("t", p).pipe.Snapshot().Queued)
 			}

@@ -10,39 +10,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// Most partitions of a large mirror have nothing to do. So no loop goes over all of them. It takes either those that are
-// active, or those that have changed since it last looked.
+// Most partitions of a large mirror have nothing to do, and are called inactive. Periodic tasks therefore don't loop over all partitions. A
+// task processes either the active partitions, or the partitions that have changed since its last run.
 
 // These are the reasons for which a partition is active.
 const (
-	working active.Reason = 1 << iota // its goroutine runs
-	copying                           // its pipeline flows, and is not quiet
-	pending                           // see notePending
+	working active.Reason = 1 << iota // the partition's goroutine is running
+	copying                           // the partition's pipeline is running, and is not idle
+	pending                           // see updatePending
 )
 
-// notePending keeps a partition active while it needs something that only time or a poll brings. mu is held.
-func (p *Partition) notePending() { p.member.Mark(pending, p.isPending()) }
+// updatePending keeps a partition active while the partition waits for a timer or a poll, because no event would wake it. The caller holds
+// mu.
+func (p *Partition) updatePending() { p.activity.Mark(pending, p.isPending()) }
 
 func (p *Partition) isPending() bool {
 	switch {
 	case p.rec == nil || is[closed](p.state):
 		return false
-	case p.shadowing():
+	case p.rebuilding():
 		return true
-	case p.pendingCommand() != nil && !p.awaitsSwitch(): // a switch gives those to all, and wakes them itself
+	case p.pendingCommand() != nil && !p.hasPreparedFailover():
+		// A switch stores a failover command for every partition in advance, and wakes the partitions itself.
 		return true
 	case is[running](p.state):
 		return false
-	case is[complete](p.state):
+	case is[caughtUp](p.state):
 		return p.pipe.Spooling()
 	}
-	return p.rec.State != epoch.StateStopped || p.pipe.Spooling() // no fetch tells its lag, or finds its chore due
+	// The partition doesn't fetch, so only a poll can measure its lag, or notice that its spool needs work.
+	return p.rec.State != epoch.StateStopped || p.pipe.Spooling()
 }
 
-// touchIn has the partition count as changed after d. mu is held.
-func (p *Partition) touchIn(d time.Duration) {
+// markChangedAfter makes [Engine.Changed] return the partition once d has passed. The caller holds mu.
+func (p *Partition) markChangedAfter(d time.Duration) {
 	if p.reminder == nil {
-		p.reminder = time.AfterFunc(d, p.member.Touch)
+		p.reminder = time.AfterFunc(d, p.activity.Touch)
 		return
 	}
 	p.reminder.Reset(d)
@@ -51,72 +54,78 @@ func (p *Partition) touchIn(d time.Duration) {
 // Active returns the partitions that have something to do, in no order.
 func (e *Engine) Active() []*Partition { return e.active.Active(nil) }
 
-// Changed returns the partitions that are active or have changed since c, which it moves on. lost reports that one was removed.
+// Changed returns the partitions that are active or have changed since the cursor c, and advances c. lost reports that a partition was
+// removed meanwhile.
 func (e *Engine) Changed(c *active.Cursor) (parts []*Partition, lost bool) { return e.active.Since(c) }
 
 // Working returns how many partitions have a goroutine now.
-func (e *Engine) Working() int { return e.crew.Busy() }
+func (e *Engine) Working() int { return e.runner.Busy() }
 
-// Now returns the moment from which [Engine.Changed] reports only later changes.
-func (e *Engine) Now() active.Cursor { return e.active.Now() }
+// ChangeCursor returns a cursor for the current moment. With this cursor, [Engine.Changed] reports only later changes.
+func (e *Engine) ChangeCursor() active.Cursor { return e.active.Now() }
 
-// Roster changes whenever a partition is added or removed.
-func (e *Engine) Roster() active.Cursor { return e.active.Roster() }
+// RosterVersion returns a value that changes whenever a partition is added or removed.
+func (e *Engine) RosterVersion() active.Cursor { return e.active.Roster() }
 
-// rouseUnheard ends the quiet of the partitions whose fetch session is overdue.
-func (e *Engine) rouseUnheard() {
-	e.workers.RouseUnheard(time.Now().Add(-e.Tuning.FetchWaitMax - measureLife))
+// wakeOverdue activates the inactive partitions whose fetch session has not had a response in time.
+func (e *Engine) wakeOverdue() {
+	e.workers.RouseUnheard(time.Now().Add(-e.Tuning.FetchWaitMax - responseGrace))
 }
 
-// Vouched returns the earliest Safe and the latest Heard of the quiet partitions' readings. They hold for each running
-// partition that a later call of [Engine.Changed] leaves out.
-func (e *Engine) Vouched() (safe, heard time.Time) {
-	e.rouseUnheard()
+// InactiveFetchTimes returns two times for the inactive partitions. safe is when the oldest of their latest Fetch requests was sent, so all
+// their copies were caught up at that time. heard is when the newest response arrived. Both times apply to each running partition that a
+// later call of [Engine.Changed] doesn't return.
+func (e *Engine) InactiveFetchTimes() (safe, heard time.Time) {
+	e.wakeOverdue()
 	return e.workers.Vouched()
 }
 
-// Missed is a quiet partition that seemed to have work.
-type Missed struct {
+// MissedWakeUp describes a partition that is marked as inactive although it seems to have work. [Engine.Audit] returns these, so that the
+// caller can wake partitions whose wake-up was lost.
+type MissedWakeUp struct {
 	*Partition
 	What  string
 	since active.Cursor
 }
 
-// Audit looks at every quiet partition. A wake-up may still be on its way from the ledger, so only [Missed.Mend] is sure.
-func (e *Engine) Audit() (found []Missed) {
+// Audit checks every inactive partition, and returns those that seem to have work. A wake-up from the ledger may still be on its way, so
+// only [MissedWakeUp.WakeIfStillInactive] can confirm that a wake-up was missed.
+func (e *Engine) Audit() (found []MissedWakeUp) {
 	for _, p := range e.All() {
-		if since, quiet := p.member.Quiet(); quiet {
+		if since, quiet := p.activity.Quiet(); quiet {
 			if what := p.audit(since); what != "" {
-				found = append(found, Missed{p, what, since})
+				found = append(found, MissedWakeUp{p, what, since})
 			}
 		}
 	}
 	return found
 }
 
-// Mend wakes the partition. It returns false instead if something else has done so since the audit.
-func (m Missed) Mend() bool {
-	m.eng.mu.Lock() // whoever changes a partition marks it before giving up one of these locks
+// WakeIfStillInactive wakes the partition and returns true. If the partition has been active since the audit, it only returns false.
+func (m MissedWakeUp) WakeIfStillInactive() bool {
+	// Code that changes a partition marks it as changed before releasing the lock. Taking each lock in turn waits for such code.
+	m.eng.mu.Lock()
 	defer m.eng.mu.Unlock()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.pipe.Snapshot()
-	if since, quiet := m.member.Quiet(); !quiet || since != m.since {
+	if since, quiet := m.activity.Quiet(); !quiet || since != m.since {
 		return false
 	}
 	m.pipe.Rouse()
-	m.wake.Wake()
+	m.task.Wake()
 	return true
 }
 
-// audited is what the last audit has seen of a quiet partition.
-type audited struct {
+// auditSnapshot is the data that the periodic check for missed wake-ups last saw of an inactive partition. The next check compares with it,
+// to detect that the partition has changed without being marked as active.
+type auditSnapshot struct {
 	since  active.Cursor
-	bounds uint64 // a hash
+	bounds uint64 // a hash of the result of GroupBounds
 }
 
-// audit names the work of a partition that has been quiet, that is not active, since a moment. Such work shows that a wake-up was missed.
-// It returns "" if there is none.
+// audit describes the work that an inactive partition has, or returns "" if there is none. Such work shows that a wake-up was missed. since
+// is the moment at which the partition became inactive.
 func (p *Partition) audit(since active.Cursor) string {
 	if what := p.pipe.Audit(); what != "" {
 		return what
@@ -128,28 +137,30 @@ func (p *Partition) audit(since active.Cursor) string {
 	defer p.eng.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch _, quiet := p.member.Quiet(); {
+	switch _, quiet := p.activity.Quiet(); {
 	case !quiet:
-		return "" // It has become active meanwhile, so it will do its work anyway.
+		return "" // The partition has become active meanwhile, so it will do its work anyway.
 	case p.rec == nil || is[closed](p.state):
-		return "" // It has not read its state from the ledger yet, or this instance has given it up.
-	case p.due():
-		return "" // A switch has moved the clients, and fails such partitions over a few at a time. So this one waits on purpose.
+		return "" // The partition has not read its state from the ledger yet, or this instance has given the partition up.
+	case p.failoverDue():
+		// A switch has moved the clients, and now fails the partitions over a few at a time. So this partition is waiting on purpose.
+		return ""
 	}
 	src := p.eng.source.Leader(p.topic, p.partition)
 	dst := p.eng.dest.Leader(p.topic, p.partition)
-	cp, ok := p.position(p.look(), false, false)
-	was := p.audited
-	p.audited = audited{since, maphash.Comparable(p.eng.seed, groups.Scope{Bounds: bounds, Why: why})}
+	cp, ok := p.buildCheckpoint(p.syncState(), false, false)
+	was := p.lastAudit
+	p.lastAudit = auditSnapshot{since, maphash.Comparable(p.eng.seed, groups.Scope{Bounds: bounds, Why: why})}
 	cp.CaughtUp = p.saved.CaughtUp
 	switch {
-	case was.since == since && was != p.audited:
+	case was.since == since && was != p.lastAudit:
 		return "its bounds for groups have changed"
-	case p.dueJob() != nil && !p.claimDue(), p.isPending(): // nothing announces a claim; see FollowJournal
+	case p.dueJob() != nil && !p.takeoverDue(), p.isPending():
+		// A takeover that becomes due causes no wake-up, so it doesn't count. FollowJournal polls for it.
 		return fmt.Sprintf("it has a job as %T", p.state)
 	case src.Known && src != p.src && !src.Older(p.src), dst.Known && dst != p.dst && !dst.Older(p.dst):
 		return "it has another leader"
-	case ok && cp != p.saved && p.eng.lookedAt(p, since):
+	case ok && cp != p.saved && p.eng.checkpointTaken(p, since):
 		return "its checkpoint has changed"
 	}
 	return ""

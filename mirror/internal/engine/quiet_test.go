@@ -29,7 +29,7 @@ func quietRigOf(t testing.TB, parts int32) (*rig, *active.Cursor) {
 	}
 	eventually(t, "quiet", func() bool { return len(r.eng.Active()) == 0 })
 	require.Len(t, r.eng.Checkpoints(), int(parts))
-	return r, new(r.eng.Now())
+	return r, new(r.eng.ChangeCursor())
 }
 
 func TestOnlyChangesAreVisited(t *testing.T) {
@@ -101,10 +101,10 @@ func TestQuietEndsWhenNoAnswerVouches(t *testing.T) {
 		r.src.with("t", 0, func(*fakeLog) { r.src.sessions.throttle = true })
 		since := time.Now()
 		time.Sleep(time.Second)
-		safe, _ := r.eng.Vouched()
+		safe, _ := r.eng.InactiveFetchTimes()
 		require.False(t, safe.IsZero() || safe.After(since))
 		time.Sleep(2 * time.Second)
-		unheard, _ := r.eng.Unheard()
+		unheard, _ := r.eng.NeedingProbe()
 		require.Len(t, unheard, idleParts)
 		require.True(t, unheard[0].Lag().Unknown)
 	})
@@ -124,9 +124,9 @@ func TestTheAuditFindsWhatHasNotWokenAPartition(t *testing.T) {
 		pause(2)
 		found := r.eng.Audit()
 		require.Len(t, found, 2)
-		found[0].Poke()
-		require.False(t, found[0].Mend(), "its wake-up was only late")
-		require.True(t, found[1].Mend())
+		found[0].CheckLedger()
+		require.False(t, found[0].WakeIfStillInactive(), "its wake-up was only late")
+		require.True(t, found[1].WakeIfStillInactive())
 		eventually(t, "the pause", func() bool { return found[1].Status().State == epoch.StatePaused })
 		require.Contains(t, r.eng.Active(), found[1].Partition, "a paused partition's lag has to be asked for")
 	})
@@ -139,7 +139,7 @@ func TestTheWatchTellsOfANewLeader(t *testing.T) {
 		go r.eng.WatchDirect(t.Context(), time.Minute)
 		eventually(t, "all are watched", func() bool { return len(r.eng.Unwatched()) == 0 })
 		r.dst.with("t", 4, func(l *fakeLog) { l.epoch++ })
-		time.Sleep(directEvery + time.Second)
+		time.Sleep(directPollInterval + time.Second)
 		require.Equal(t, []string{"t"}, r.eng.Unwatched(), "the next poll asks for the topic")
 	})
 }
@@ -147,19 +147,19 @@ func TestTheWatchTellsOfANewLeader(t *testing.T) {
 func TestAStretchThatCantBeReadIsNoAlarmAtOnce(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, _ := quietRig(t)
-		p, w := r.eng.Partition("t", 4), &watch{Engine: r.eng, unread: map[*Partition]unread{}}
+		p, w := r.eng.Partition("t", 4), &directWatcher{Engine: r.eng, unread: map[*Partition]unreadRange{}}
 		_, dst := p.leaders()
 		wrong := dst
 		wrong.Epoch++
 		own := &pipeline.Stretch{To: 1}
-		require.False(t, w.judge(t.Context(), p, wrong, own))
-		require.True(t, w.judge(t.Context(), p, dst, own))
-		require.Nil(t, p.past.direct.Load())
+		require.False(t, w.inspectForeignRange(t.Context(), p, wrong, own))
+		require.True(t, w.inspectForeignRange(t.Context(), p, dst, own))
+		require.Nil(t, p.incidents.direct.Load())
 
 		own = new(*own)
 		for try := 1; try <= directTries; try++ {
-			require.Equal(t, try == directTries, w.judge(t.Context(), p, wrong, own))
+			require.Equal(t, try == directTries, w.inspectForeignRange(t.Context(), p, wrong, own))
 		}
-		require.NotNil(t, p.past.direct.Load())
+		require.NotNil(t, p.incidents.direct.Load())
 	})
 }

@@ -17,46 +17,51 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
-// recovering is the state after a take-over or any doubt about the end of the
-// destination's log. Nothing is fetched or written until that end has been read again.
+// recovering is the state of a partition while the end of the destination's log is uncertain, for example after this instance has taken the
+// partition over or has lost a connection. The partition reads the end of that log to find out where to resume, and copies nothing until
+// then.
 type recovering struct {
 	*Partition
-	regen    *regen
+	request  *recoveryRequest
 	stranded stranded.Rewriter
 }
 
 func (p *recovering) next() job { return p.step }
 
-// regen asks for a recovery, which reads the tail again and opens a new generation if one is needed.
-type regen struct {
-	why        string
-	force      bool  // open a new generation even if nothing seems to have changed
-	hasCut     bool  // cut is set
-	cut        int64 // continue at this source offset at the latest; live records above it are of the same branch
-	hasRestart bool  // start over with an empty log at the source offset restart
+// recoveryRequest says why a partition must halt and read the end of the destination's log again. It also says what must happen to the log
+// before mirroring resumes, such as truncating, emptying or rebuilding it.
+type recoveryRequest struct {
+	why           string
+	force         bool // open a new generation even if nothing seems to have changed
+	hasTruncation bool // truncateAt is set
+	// truncateAt is the highest source offset at which mirroring may continue. Visible records above it belong to the same history of the
+	// log.
+	truncateAt int64
+	hasRestart bool // start over with an empty log at the source offset restart
 	restart    int64
-	ule        bool // live records are cut, which takes ULE_RECOVERY
-	truncated  bool // the source has records at the cut, so a higher virtual log start is lowered to it
-	rebuild    *rebuild
-	room       *roomStep
+	ule        bool // visible records are truncated, which requires the state ULE_RECOVERY
+	// lowerStart says that the source has records at truncateAt. If the log start that clients see is higher, it is lowered to that offset.
+	lowerStart bool
+	rebuild    *rebuildRequest
+	recopy     *recopyRequest
 }
 
-func (r *regen) merge(o regen) *regen {
+func (r *recoveryRequest) merge(o recoveryRequest) *recoveryRequest {
 	if r == nil {
 		return &o
 	}
 	m := *r
 	m.force = m.force || o.force
 	m.ule = m.ule || o.ule
-	m.truncated = m.truncated || o.truncated
+	m.lowerStart = m.lowerStart || o.lowerStart
 	m.rebuild = m.rebuild.merge(o.rebuild)
-	m.room = cmp.Or(o.room, m.room)
-	if o.hasCut {
-		if m.hasCut {
-			m.cut = min(m.cut, o.cut)
+	m.recopy = cmp.Or(o.recopy, m.recopy)
+	if o.hasTruncation {
+		if m.hasTruncation {
+			m.truncateAt = min(m.truncateAt, o.truncateAt)
 		} else {
-			m.hasCut = true
-			m.cut = o.cut
+			m.hasTruncation = true
+			m.truncateAt = o.truncateAt
 		}
 	}
 	if o.hasRestart {
@@ -69,17 +74,19 @@ func (r *regen) merge(o regen) *regen {
 	return &m
 }
 
-// step re-reads the destination's tail and takes up work there. Each mirrored batch carries a generation number. Clients see only the live
-// batches, which have the generation that the ledger names for their offsets. All others are dead. So a new generation hides late writes
-// and cut records, and is in the ledger before anything is fetched or written.
+// step reads the end of the destination's log again, and resumes mirroring at that point.
+//
+// Each mirrored batch carries a generation number. Clients see a batch only if it has the generation that the ledger names for its offsets.
+// A new generation thus hides delayed writes and truncated records. step stores a new generation in the ledger before anything is fetched
+// or written.
 func (p *recovering) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
-	r := p.regen.merge(regen{}) // a copy, because the steps below add to it
+	r := p.request.merge(recoveryRequest{}) // a copy, because the steps below add to it
 	dst := p.dst
 	rec := p.rec
 	l := p.rec.Work()
-	m := p.written()
+	m := p.ownWrites()
 	suspect := p.pipe.Snapshot().Suspect
 	p.mu.Unlock()
 
@@ -87,66 +94,66 @@ func (p *recovering) step(ctx context.Context) error {
 		return err
 	}
 	if r.hasRestart {
-		if done, err := p.refilled(ctx, rec, r.restart); !done {
+		if done, err := p.fillEmptiedLog(ctx, rec, r.restart); !done {
 			return err
 		}
 	}
-	if r.hasCut || r.hasRestart || r.rebuild != nil {
-		r.room = nil // it is asked for again afterwards
+	if r.hasTruncation || r.hasRestart || r.rebuild != nil {
+		r.recopy = nil // the new copy is requested again after this recovery
 	}
-	if r.room != nil && r.room.emptied {
-		if done, err := p.fillForRoom(ctx, r, rec); !done {
+	if r.recopy != nil && r.recopy.emptied {
+		if done, err := p.fillForRecopy(ctx, r, rec); !done {
 			return err
 		}
 	}
-	if !r.hasCut && !r.hasRestart { // a cut must not wait, and drops the end of the log anyway
+	if !r.hasTruncation && !r.hasRestart { // a truncation must not wait, and drops the end of the log anyway
 		if err := p.dest.AwaitReplicas(ctx, dst); err != nil {
 			return err
 		}
 	}
 
-	cp := p.usable(rec)
+	cp := p.usableCheckpoint(rec)
 	var next *epoch.Log
 	var b epoch.Book
 	var t destlog.Tail
 	var got epoch.Recovered
 	lost := false
 	ph, err := p.dest.ReadEnds(ctx, dst, l, m, cp)
-	if err == nil && r.room != nil {
-		err = p.emptyForRoom(ctx, r, rec, ph.End)
+	if err == nil && r.recopy != nil {
+		err = p.emptyForRecopy(ctx, r, rec, ph.End)
 	}
 	if err != nil {
 		return err
 	}
 	err = p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) (err error) {
-		p.missedTombstones(r, rec, cp)
-		p.nowCompacted(r, rec)
+		p.rebuildIfMissedTombstones(r, rec, cp)
+		p.rebuildIfNewlyCompacted(r, rec)
 		var anchor *epoch.Checkpoint
-		got, anchor, err = p.reread(ctx, c, l, dst, ph, cp, m)
-		// The log cleaner would keep a dead record in place of an earlier live one with the same key (H1). An instance that has had no
-		// write confirmed yet (!m.Known) doesn't know what former owners have left, so it looks for dead batches. That is needless if the
-		// log starts over.
+		got, anchor, err = p.findLastVisible(ctx, c, l, dst, ph, cp, m)
+		// The log cleaner would keep a hidden record in place of an earlier visible record with the same key (H1). An instance that has not
+		// copied the partition yet (!m.Known) doesn't know what former owners have left in the log, so it searches for hidden batches. The
+		// search is unnecessary if the log is about to be emptied.
 		inheritsLog := !m.Known && !r.hasRestart
 		if err == nil && p.compacted && inheritsLog {
-			err = p.givenUpBefore(ctx, c, l, dst, ph, cp, &got)
+			err = p.findInheritedHidden(ctx, c, l, dst, ph, cp, &got)
 		}
 		if err != nil {
 			return err
 		}
 		m.Passed(l, ph, rec, cp, &got)
-		next, t, err = p.continued(ctx, c, r, l, dst, ph, got, anchor)
+		next, t, err = p.nextLog(ctx, c, r, l, dst, ph, got, anchor)
 		if err != nil {
 			return err
 		}
-		b, next = p.takenOn(rec, l, next, dst)
+		b, next = p.withNextLog(rec, l, next, dst)
 		if rec.Shadow != nil {
-			b, lost, err = p.viewLost(ctx, c, b, dst, ph)
+			b, lost, err = p.truncateLostVisible(ctx, c, b, dst, ph)
 			if err != nil {
 				return err
 			}
 		}
 		if r.rebuild != nil {
-			b, t, err = p.beside(ctx, c, r, b, dst, ph)
+			b, t, err = p.beginRebuild(ctx, c, r, b, dst, ph)
 		}
 		return err
 	})
@@ -154,10 +161,10 @@ func (p *recovering) step(ctx context.Context) error {
 		return err
 	}
 
-	if !r.hasCut && !r.hasRestart && r.rebuild == nil {
-		// Batches that were confirmed under a new leader epoch are dead, and the source may not be there to send them again.
-		// So they are written again from the destination's log (H31).
-		kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{
+	if !r.hasTruncation && !r.hasRestart && r.rebuild == nil {
+		// Batches that the destination has acknowledged under a new leader epoch are hidden, and the source may no longer be available to
+		// send them again. So they are read from the destination's log and written again (H31).
+		kept, err := p.rewriteStranded(ctx, &p.stranded, rec, stranded.Reading{
 			Log:        l,
 			Leader:     dst,
 			Ends:       ph,
@@ -170,43 +177,43 @@ func (p *recovering) step(ctx context.Context) error {
 		}
 		if kept != nil {
 			t = kept.Tail
-			b, next = p.takenOn(rec, l, kept.Log, dst)
+			b, next = p.withNextLog(rec, l, kept.Log, dst)
 		}
 	}
 
 	fresh := genOf(next) != genOf(l) // The recovery opens a new generation.
 	state := epoch.StateMirroring
-	// A cut after an unclean election on the source leads to ULE_RECOVERY, which waits until all instances know of the cut. A change of the
-	// owner or a failure must not skip that wait.
+	// A truncation after an unclean leader election on the source leads to ULE_RECOVERY, which waits until all instances have read the
+	// truncation. That wait must not be skipped when the partition changes its owner or fails.
 	interrupted := rec.State == epoch.StateULERecovery || (rec.State == epoch.StateFailed && rec.Previous == epoch.StateULERecovery)
 	if r.ule || interrupted {
 		state = epoch.StateULERecovery
 	}
 	if fresh || lost || rec.State != state {
 		if fresh {
-			p.met.generation(r.why)
+			p.met.countGeneration(r.why)
 			o := next.Open()
 			p.slog.Info("new generation", "why", r.why, "gen", o.Gen, "v", o.VStart, "p", o.PStart, "epoch", o.PEpoch)
 		}
 		err := p.put(ctx, func(rec *ledger.PartitionState) {
-			// A shadow is a second log that is being written to replace a compacted one. While there is one, a cut or a restart concerns
-			// only that, and not the log that readers see.
-			renewsShown := fresh && rec.Shadow == nil
-			cut := renewsShown && (r.hasCut || r.hasRestart)
-			restarted := renewsShown && r.hasRestart
+			// During the rebuild of a compacted log (Shadow is set), a truncation or a restart affects only the replacement log, and not
+			// the log that clients read.
+			renewsVisible := fresh && rec.Shadow == nil
+			truncated := renewsVisible && (r.hasTruncation || r.hasRestart)
+			restarted := renewsVisible && r.hasRestart
 			epochstate.Set(rec, b)
-			if cut {
+			if truncated {
 				rec.CutAt = rec.StateEpoch
 			}
-			// A rebuild or a restart copies a compacted log again. Its start is noted, because the source may remove tombstones before a
-			// slow copy has reached them, and their keys would live on here (M26).
+			// A rebuild or a restart copies a compacted log again. The time at which the copy begins is stored, because the source may
+			// remove tombstones before a slow copy has reached them. The deleted keys would then remain on the destination (M26).
 			copiesAgain := r.rebuild != nil || (fresh && r.hasRestart)
 			if p.compacted && copiesAgain {
 				rec.CopyFrom = time.Now().UTC()
 			}
 			if restarted {
-				// An emptied log begins another history. No earlier pair, in this ledger or in the other cluster's, may
-				// apply to it (H7).
+				// An emptied log begins a new history. The offsets and epochs that earlier failovers have stored, in this ledger or in the
+				// other cluster's, must not be applied to the new history (H7).
 				rec.Lineage = epochstate.NewLineage()
 				rec.Past = nil
 				rec.Pairs = nil
@@ -222,32 +229,33 @@ func (p *recovering) step(ctx context.Context) error {
 		}
 	}
 
-	if fresh && (r.hasCut || r.hasRestart) {
-		// Offsets above the cut no longer count as ever shown.
-		p.live.Retract()
+	if fresh && (r.hasTruncation || r.hasRestart) {
+		// Forget that clients may have seen offsets above the truncation.
+		p.shared.Retract()
 		cp = nil
 	}
-	done := pipeline.Done{Inspected: suspect, Recopy: r.rebuild != nil || r.room != nil} // the re-read has covered the suspect
-	if fresh && (r.hasCut || r.hasRestart) {
+	// The recovery has also read the other writer's batches (suspect).
+	done := pipeline.Done{Inspected: suspect, Recopy: r.rebuild != nil || r.recopy != nil}
+	if fresh && (r.hasTruncation || r.hasRestart) {
 		done.Cut = &t.Position
 	}
 	if r.rebuild != nil && rec.Shadow == nil {
 		done.Window = pipeline.ParkWindow
 	}
 	p.mu.Lock()
-	// p.awaits is the offset up to which records must still be mirrored, so that each dead batch is followed by a live copy (H1).
+	// p.uncopiedEnd is the offset up to which records must still be mirrored, so that each hidden batch is followed by a visible copy (H1).
 	switch {
 	case fresh && r.hasRestart:
-		p.awaits = 0 // The log starts over, so no live record precedes the dead batches any more.
+		p.uncopiedEnd = 0 // The log starts over, so no visible record precedes the hidden batches any more.
 	case r.rebuild != nil && !r.rebuild.keep:
-		p.awaits = 0 // The whole log is rebuilt, which has the same effect.
+		p.uncopiedEnd = 0 // The whole log is rebuilt, so all visible records will follow the hidden batches.
 	}
 	p.pipe.Advance(done)
 	p.mu.Unlock()
 
-	// A new owner takes up what earlier ones have left in the spool, because the source may not be there to send it again. Those records
-	// continue the log only if that is neither cut, emptied nor being rebuilt.
-	logContinues := b.Shadow == nil && !r.hasCut && !r.hasRestart
+	// An instance that has taken the partition over loads the records that former owners have left in the spool, because the source may no
+	// longer be available to send them again. These records fit the log only if the log is not being truncated, emptied or rebuilt.
+	logContinues := b.Shadow == nil && !r.hasTruncation && !r.hasRestart
 	if !m.Known && logContinues {
 		if err := p.pipe.RestoreWindow(ctx, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
 			p.slog.Warn("the spool can't be read: its records are fetched from the source again", "err", err)
@@ -259,66 +267,67 @@ func (p *recovering) step(ctx context.Context) error {
 		defer p.mu.Unlock()
 		if is[recovering](p.state) {
 			p.slog.Info("state", "to", state, "v", t.VEnd)
-			// The checkpoint is left out, because its end was cut. A reader above the new end is now out of range, and
-			// must not be told to wait (H12).
-			p.state = &awaiting{afterCut{p.Partition, &resumption{dst: dst, t: t}}}
-			p.live.Retract()
+			// The checkpoint is not passed on, because its end offset was truncated. A consumer above the new end must get an out-of-range
+			// error, and must not be made to wait (H12).
+			p.state = &uleRecovery{afterTruncation{p.Partition, &resumePoint{dst: dst, t: t}}}
+			p.shared.Retract()
 		}
 		return nil
 	}
 	p.resume(dst, fresh, t, cp)
-	if r.room != nil { // the pipeline had to learn that the log is empty
+	if r.recopy != nil { // The pipeline had to be started once, so that it sees the empty log. A second recovery now fills the log.
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.doubt(regen{why: "room", room: &roomStep{emptied: true, read: ph.End}})
+		p.requestRecovery(recoveryRequest{why: "room", recopy: &recopyRequest{emptied: true, checkedEnd: ph.End}})
 	}
 	return nil
 }
 
-// takenOn returns the record's book with next in place of l, and the pairs lowered to match. It also returns next, with
-// its shown epoch raised if necessary.
-func (p *recovering) takenOn(rec *ledger.PartitionState, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
+// withNextLog returns the log state of rec, with next in place of l. The offsets that earlier failovers have stored are lowered to fit
+// next. withNextLog also returns next, in which the leader epoch that clients see is raised if necessary.
+func (p *recovering) withNextLog(rec *ledger.PartitionState, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
 	b := epochstate.Of(rec, "")
 	if genOf(next) == genOf(l) {
 		return b, next
 	}
 	src, _ := p.leaders()
-	next = p.raised(next, src.Epoch, dst.Epoch)
+	next = p.withRaisedEpoch(next, src.Epoch, dst.Epoch)
 	if rec.Shadow != nil {
 		return b.WithWork(next), next
 	}
 	return epochstate.Lowered(b, l, next), next
 }
 
-// resume puts the partition to work at t.
+// resume starts the pipeline at t, the end of the log, and enters the state running.
 func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *ledger.Checkpoint) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !is[recovering](p.state) {
 		return
 	}
-	p.everRan = true
+	p.tailKnown = true
 	if fresh {
-		p.live.Forget(t.P)
+		p.shared.Forget(t.P)
 	}
 	if cp != nil {
-		if last, shown := p.live.Tail(), cp.Shown(p.rec); shown > last.EverShown {
+		if last, shown := p.shared.Tail(), cp.Shown(p.rec); shown > last.EverShown {
 			last.EverShown = shown
-			p.live.Publish(last)
+			p.shared.Publish(last)
 		}
 	}
 	p.failIfRecreated()
-	p.pipe.KeepBelow(p.begunThere())
-	p.pipe.Start(pipeline.From{Tail: t, Leader: dst, Fresh: fresh, CaughtUp: p.caughtOnce})
-	p.state = &running{Partition: p, bump: p.near(p.src.Epoch, p.rec.Work(), dst.Epoch)}
-	p.look() // the destination's leader may have changed again
+	p.pipe.KeepBelow(p.sourceCopyStart())
+	p.pipe.Start(pipeline.From{Tail: t, Leader: dst, Fresh: fresh, CaughtUp: p.lastCaughtUp})
+	p.state = &running{Partition: p, needsRaise: p.epochNeedsRaise(p.src.Epoch, p.rec.Work(), dst.Epoch)}
+	p.syncState() // the destination's leader may have changed again
 }
 
-// continued makes a new generation behind the last live batch, if one is needed; else it returns l itself.
-func (p *recovering) continued(
+// nextLog returns the log in which mirroring continues, and that log's end. If a new generation is needed, nextLog opens one after the last
+// visible batch. Otherwise it returns l itself.
+func (p *recovering) nextLog(
 	ctx context.Context,
 	c *kconn.Conn,
-	r *regen,
+	r *recoveryRequest,
 	l *epoch.Log,
 	dst conns.Leader,
 	ph destlog.Ends,
@@ -349,15 +358,15 @@ func (p *recovering) continued(
 
 	if p.compacted {
 		p.mu.Lock()
-		p.awaits = max(p.awaits, got.Dead.AheadEnd)
+		p.uncopiedEnd = max(p.uncopiedEnd, got.Dead.AheadEnd)
 		p.mu.Unlock()
 	}
 	if p.compacted && got.Dead.Any() && !r.hasRestart {
-		// The cleaner would keep the dead batches in place of live records (H1), so the log is rebuilt.
+		// The log cleaner would keep the hidden batches in place of visible records (H1), so the log is rebuilt.
 		p.slog.Warn("on this compacted topic hidden batches follow mirrored records, and compaction would keep them instead",
 			"copies", got.Dead.SameBelow, "other", got.Dead.Foreign)
 		r.force = true
-		r.rebuild = r.rebuild.merge(&rebuild{keep: got.Dead.Foreign == 0 && got.Dead.LowestV >= 0, from: got.Dead.LowestV})
+		r.rebuild = r.rebuild.merge(&rebuildRequest{keep: got.Dead.Foreign == 0 && got.Dead.LowestV >= 0, from: got.Dead.LowestV})
 	}
 	if r.rebuild != nil && r.rebuild.keep {
 		r.rebuild.from, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, r.rebuild.from)
@@ -386,46 +395,46 @@ func (p *recovering) continued(
 		return n, destlog.Tail{VEnd: r.restart, ChainEnd: r.restart, P: ph.End, Position: r.restart, Epoch: -1, Gen: -1}, nil
 	}
 
-	cut := t.Position
-	if r.hasCut {
-		cut = min(cut, r.cut)
-		if cut < got.VEnd {
-			cut, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, cut)
+	truncateAt := t.Position
+	if r.hasTruncation {
+		truncateAt = min(truncateAt, r.truncateAt)
+		if truncateAt < got.VEnd {
+			truncateAt, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, truncateAt)
 			if err != nil {
 				return nil, t, err
 			}
 		}
 	}
-	n, err := l.Cut(cut, ph.End, dst.Epoch, gen)
+	n, err := l.Cut(truncateAt, ph.End, dst.Epoch, gen)
 	if err == nil && n.Open().VStart < t.VEnd {
-		n, err = l.CutLive(cut, ph.End, dst.Epoch, gen)
+		n, err = l.CutLive(truncateAt, ph.End, dst.Epoch, gen)
 	}
 	if err != nil {
 		return nil, t, fault.New(fault.Ledger, "%w", err)
 	}
 	n = n.WithLiveEnd(t.P)
-	vs := n.Open().VStart // at most cut, and no higher than any span that the cut removes (H5)
-	if r.truncated && vs < n.Start {
-		// The source has records at the cut, which a higher log start would hide.
+	vs := n.Open().VStart // vs is at most truncateAt, and no higher than the start of any span that the truncation removes (H5).
+	if r.lowerStart && vs < n.Start {
+		// The source has records at the truncation offset, and a higher log start would hide them.
 		c := *n
 		c.Start = vs
 		n = &c
 	}
 
-	if t.VEnd > vs { // live records were cut: the last live batch is another one
+	if t.VEnd > vs { // visible records were truncated, so find the new last visible batch
 		t, err = p.dest.LastBelow(ctx, c, n, dst, ph)
 		if err != nil {
 			return nil, t, err
 		}
-	} else if !r.hasCut {
-		// The span begins lower if it replaces an empty one, but only markers and aborted records lie in between. Readers
-		// have passed those, the spool goes on behind them, and the source may not be there to send them again (Z3).
-		vs = cut
-		n.Chain = l.Chain.Truncate(cut)
+	} else if !r.hasTruncation {
+		// If the new span replaces an empty span, it begins below truncateAt. Only transaction markers and aborted records lie in between.
+		// Mirroring still resumes at truncateAt, for three reasons (Z3): consumers have passed these offsets, the spool continues after
+		// them, and the source may no longer be available to send them again.
+		vs = truncateAt
+		n.Chain = l.Chain.Truncate(truncateAt)
 	}
 	t.Epoch = n.Chain.Newest()
-	// The position never lies below the source's log start. A fetch at the start also returns a batch that begins below
-	// it (F8).
+	// Mirroring never resumes below the source's log start. A fetch at the log start also returns a batch that begins below the start (F8).
 	t.Position = max(vs, n.Start)
 	return n, t, nil
 }

@@ -23,25 +23,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A busy partition notices a write past the proxy with its next batch, and a new leader too. An idle one never would.
-// So a fetch session at each of the destination's brokers keeps the idle ones at their ends, and its answers name those
-// to which either has happened. For the verdict, only records without a stamp count: neither a marker nor a late write of
-// Lockstep's own is somebody else's loss. In a compacted log a late write counts too, because the cleaner would keep it in
-// place of a live record (H1).
+// A direct write is a client's write to the destination's broker that bypasses the proxy. A busy partition notices a direct write, or a new
+// leader, when it writes its next batch. An idle partition would never notice either. So the engine keeps a fetch session with each
+// destination broker, which fetches the idle partitions at their end offsets. The responses list the partitions that have new records or a
+// new leader.
+//
+// The verdict counts only records that the mirror has not written, because a failover loses no client's data with a transaction marker or
+// with a delayed write of the mirror. In a compacted log a delayed write matters too, because the log cleaner would keep it in place of a
+// visible record (H1).
 
 const (
-	// directEvery is how often the sessions are asked, unless the mirror's refresh interval is shorter. A new leader
-	// may have lost the end of an idle log (F4b).
-	directEvery = 3 * time.Second
-	directLimit = 5 * time.Second // for the questions to one broker
-	// directTries outlast an election. The stretch mostly holds only the marker of a transaction that a failback has ended.
+	// directPollInterval is how often each fetch session is polled, unless the mirror's refresh interval is shorter. The poll also detects
+	// a new leader, which may have lost the end of an idle log (F4b).
+	directPollInterval = 3 * time.Second
+	directTimeout      = 5 * time.Second // for the requests to one broker
+	// directTries is how often the engine tries to read another writer's batches before it reports a direct write. The tries last longer
+	// than a leader election. Usually the batches are only the marker of a transaction that a failback has ended.
 	directTries = 3
 )
 
-// incidents holds what the verdict says about a partition's past. It needs no lock.
+// incidents holds the times at which a partition last had two problems that the verdict reports: a client wrote directly to the
+// destination's broker, and the source deleted records before they were mirrored. It is safe for concurrent use.
 type incidents struct {
 	direct, removed atomic.Pointer[time.Time]
-	read            atomic.Pointer[pipeline.Stretch] // the newest one of another writer that the watch has seen
+	lastForeign     atomic.Pointer[pipeline.Stretch] // the newest range of another writer's batches that directWatcher has seen
 }
 
 func (i *incidents) times() (direct, removed time.Time) {
@@ -54,54 +59,56 @@ func (i *incidents) times() (direct, removed time.Time) {
 	return direct, removed
 }
 
-// watch belongs to the goroutine of [Engine.WatchDirect].
-type watch struct {
-	*Engine // any of them, for what they share
-	seen    map[*Engine]*active.Cursor
-	open    map[*Partition]struct{}         // those that may flow, and that no session keeps
-	read    map[*Partition]pipeline.Stretch // what is read already behind the last mirrored batch, if anything
-	unread  map[*Partition]unread
-	keeper  map[*Partition]*brokerWatch
-	brokers map[string]*brokerWatch // by address
+// directWatcher is the state of the loop in [Engine.WatchDirect]. The loop polls the destination's brokers about idle partitions, to detect
+// leader changes and writes that have bypassed Lockstep's proxy.
+type directWatcher struct {
+	*Engine   // any of the watched engines; they share their connections
+	cursors   map[*Engine]*active.Cursor
+	unwatched map[*Partition]struct{}         // partitions that may be copying, and are in no fetch session
+	read      map[*Partition]pipeline.Stretch // the range after each partition's last mirrored batch that was already read
+	unread    map[*Partition]unreadRange
+	sessionOf map[*Partition]*brokerSession
+	brokers   map[string]*brokerSession // by address
 }
 
-// brokerWatch is the session at one broker.
-type brokerWatch struct {
+// brokerSession is the incremental fetch session with one destination broker, together with the idle partitions in that session. It is
+// polled to detect leader changes and writes that have bypassed Lockstep's proxy.
+type brokerSession struct {
 	session fetchsession.Session
-	kept    map[partkey.Key]*Partition
+	watched map[partkey.Key]*Partition
 
-	parts []*Partition // those of the next request, by their index in it
+	parts []*Partition // the partitions of the next request, by their index in the request
 	want  []fetchsession.Partition
-	high  map[int]int64 // what the answer has said of them
+	high  map[int]int64 // the high watermarks in the last response, by the same index
 	err   error
 }
 
-// WatchDirect looks for writes past the proxy and for new leaders until ctx ends. refresh is the mirror's refresh interval.
-// The same sessions serve the engines that run beside e.
+// WatchDirect polls the destination for leader changes and for writes that have bypassed the proxy, until ctx ends. refresh is the mirror's
+// refresh interval. The same fetch sessions also cover the engines in beside, which share e's connections.
 func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, beside ...*Engine) {
-	w := &watch{
-		Engine:  e,
-		seen:    map[*Engine]*active.Cursor{e: new(active.Cursor)},
-		open:    map[*Partition]struct{}{},
-		read:    map[*Partition]pipeline.Stretch{},
-		unread:  map[*Partition]unread{},
-		keeper:  map[*Partition]*brokerWatch{},
-		brokers: map[string]*brokerWatch{},
+	w := &directWatcher{
+		Engine:    e,
+		cursors:   map[*Engine]*active.Cursor{e: new(active.Cursor)},
+		unwatched: map[*Partition]struct{}{},
+		read:      map[*Partition]pipeline.Stretch{},
+		unread:    map[*Partition]unreadRange{},
+		sessionOf: map[*Partition]*brokerSession{},
+		brokers:   map[string]*brokerSession{},
 	}
 	for _, other := range beside {
-		w.seen[other] = new(active.Cursor)
+		w.cursors[other] = new(active.Cursor)
 	}
-	for every := min(directEvery, max(refresh, time.Second)); backoff.Sleep(ctx, every); {
-		w.takeChanges()
-		w.plan(ctx, time.Now().Add(-every))
+	for every := min(directPollInterval, max(refresh, time.Second)); backoff.Sleep(ctx, every); {
+		w.collectChanges()
+		w.planRequests(ctx, time.Now().Add(-every))
 		var asking sync.WaitGroup
 		for addr, b := range w.brokers {
-			asking.Go(func() { b.ask(ctx, e, addr) })
+			asking.Go(func() { b.fetch(ctx, e, addr) })
 		}
 		asking.Wait()
 		for addr, b := range w.brokers {
-			w.take(ctx, b)
-			if len(b.kept) == 0 && !e.isDestBroker(addr) {
+			w.handleResponse(ctx, b)
+			if len(b.watched) == 0 && !e.isDestBroker(addr) {
 				delete(w.brokers, addr)
 			}
 		}
@@ -114,7 +121,8 @@ func (e *Engine) isDestBroker(addr string) bool {
 	return e.dest != nil && slices.Contains(slices.Collect(maps.Values(e.dest.Brokers)), addr)
 }
 
-// Unwatched returns the topics with a partition here of whose new leader on the destination only metadata would tell.
+// Unwatched returns the topics that have a partition in no fetch session of WatchDirect. For these topics, only a metadata poll can detect
+// a new leader on the destination.
 func (e *Engine) Unwatched() (topics []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -126,17 +134,17 @@ func (e *Engine) Unwatched() (topics []string) {
 	return topics
 }
 
-func (w *watch) takeChanges() {
+func (w *directWatcher) collectChanges() {
 	var changed []*Partition
 	lost := false
-	for e, seen := range w.seen {
+	for e, seen := range w.cursors {
 		more, gone := e.Changed(seen)
 		changed = append(changed, more...)
 		lost = lost || gone
 	}
 	if lost {
 		changed = slices.AppendSeq(changed, maps.Keys(w.read))
-		for p := range w.keeper {
+		for p := range w.sessionOf {
 			if p.removed() {
 				changed = append(changed, p)
 			}
@@ -150,36 +158,37 @@ func (w *watch) takeChanges() {
 // removed reports whether the partition's engine no longer runs it.
 func (p *Partition) removed() bool { return p.eng.Partition(p.topic, p.partition) != p }
 
-// release makes the next round look at a partition.
-func (w *watch) release(p *Partition) {
-	w.open[p] = struct{}{}
-	if b := w.keeper[p]; b != nil {
+// release removes a partition from its fetch session, so that the next round checks the partition again.
+func (w *directWatcher) release(p *Partition) {
+	w.unwatched[p] = struct{}{}
+	if b := w.sessionOf[p]; b != nil {
 		b.session.Release(p.Key())
-		delete(b.kept, p.Key())
-		delete(w.keeper, p)
+		delete(b.watched, p.Key())
+		delete(w.sessionOf, p)
 		w.count(p, -1)
 	}
 }
 
-func (w *watch) count(p *Partition, by int) {
+func (w *directWatcher) count(p *Partition, by int) {
 	p.eng.mu.Lock()
 	defer p.eng.mu.Unlock()
-	count(p.eng.watched, p.topic, by)
+	addCount(p.eng.watched, p.topic, by)
 }
 
-// plan puts the open partitions that have been idle since a time into the next requests.
-func (w *watch) plan(ctx context.Context, since time.Time) {
-	ctx, cancel := transit.WithTimeout(ctx, directLimit)
+// planRequests adds partitions to the next Fetch requests. It picks the partitions that are in no fetch session, and have appended nothing
+// after the time since.
+func (w *directWatcher) planRequests(ctx context.Context, since time.Time) {
+	ctx, cancel := transit.WithTimeout(ctx, directTimeout)
 	defer cancel()
 	planned := map[partkey.Key]bool{}
-	for p := range w.open {
+	for p := range w.unwatched {
 		_, dst := p.leaders()
 		now := p.pipe.Snapshot()
-		if !w.judge(ctx, p, dst, now.Foreign) {
+		if !w.inspectForeignRange(ctx, p, dst, now.Foreign) {
 			continue
 		}
 		if !now.Flowing || p.removed() {
-			delete(w.open, p) // its next start is a change
+			delete(w.unwatched, p) // when the partition resumes, collectChanges adds it again
 			delete(w.read, p)
 			continue
 		}
@@ -189,17 +198,18 @@ func (w *watch) plan(ctx context.Context, since time.Time) {
 			delete(w.read, p)
 		}
 		if !dst.Known || dst.Broker < 0 {
-			continue // There is no leader to ask.
+			continue // The partition has no leader on the destination.
 		}
 		if now.InFlight || !now.LastAppend.Before(since) {
-			continue // The partition is busy, so the responses to its own writes tell of other writers.
+			continue // The partition is busy, so the responses to its own writes reveal other writers.
 		}
 		b := w.brokers[dst.Addr]
 		if b == nil {
-			b = &brokerWatch{kept: map[partkey.Key]*Partition{}}
+			b = &brokerSession{watched: map[partkey.Key]*Partition{}}
 			w.brokers[dst.Addr] = b
 		}
-		if planned[p.Key()] || b.kept[p.Key()] != nil { // it is changing hands, and the next round sees the other one end
+		if planned[p.Key()] || b.watched[p.Key()] != nil {
+			// The partition is moving between two engines. The next round sees that the old engine has removed it.
 			continue
 		}
 		planned[p.Key()] = true
@@ -214,22 +224,24 @@ func (w *watch) plan(ctx context.Context, since time.Time) {
 			MaxBytes:    1,
 		})
 	}
-	if len(w.open) == 0 {
-		w.open = map[*Partition]struct{}{} // a map that was once large stays slow to walk
+	if len(w.unwatched) == 0 {
+		w.unwatched = map[*Partition]struct{}{} // a map that was once large stays slow to iterate over
 	}
 }
 
-// unread is a stretch of another writer that could not be read yet.
-type unread struct {
+// unreadRange is a range of offsets that another writer has appended to a destination partition, and that Lockstep has so far failed to
+// read. It is kept, with the number of tries, so that the check for clients' direct writes can be retried.
+type unreadRange struct {
 	pipeline.Stretch
 	tries int
 }
 
-// judge reads a partition's newest stretch of another writer, which may be nil. It returns false if the next round must try again.
-func (w *watch) judge(ctx context.Context, p *Partition, dst conns.Leader, newest *pipeline.Stretch) bool {
+// inspectForeignRange reads the batches that another writer has appended to a partition, to find out whether they contain a client's
+// records. newest is the latest such range, and may be nil. It returns false if the next round must try again.
+func (w *directWatcher) inspectForeignRange(ctx context.Context, p *Partition, dst conns.Leader, newest *pipeline.Stretch) bool {
 	u, due := w.unread[p]
 	delete(w.unread, p)
-	if p.past.read.Swap(newest) != newest {
+	if p.incidents.lastForeign.Swap(newest) != newest {
 		if !due {
 			u.Stretch = *newest
 		}
@@ -246,20 +258,20 @@ func (w *watch) judge(ctx context.Context, p *Partition, dst conns.Leader, newes
 		w.RefreshDest()
 		return false
 	}
-	p.writtenPast() // a needless alarm is better than a missed one
+	p.reportDirectWrite() // a needless alarm is better than a missed one
 	return true
 }
 
-var errUnvouched = errors.New("the answer says nothing about the partitions that it leaves out")
+var errIncompleteResponse = errors.New("the answer says nothing about the partitions that it leaves out")
 
-// ask sends one request, if there is anything to ask.
-func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
+// fetch sends one Fetch request to the broker, unless the session has no partitions.
+func (b *brokerSession) fetch(ctx context.Context, e *Engine, addr string) {
 	b.high = map[int]int64{}
-	b.err = errUnvouched
-	if len(b.want)+len(b.kept) == 0 {
+	b.err = errIncompleteResponse
+	if len(b.want)+len(b.watched) == 0 {
 		return
 	}
-	ctx, cancel := transit.WithTimeout(ctx, directLimit)
+	ctx, cancel := transit.WithTimeout(ctx, directTimeout)
 	defer cancel()
 	b.err = e.dst.With(ctx, addr, func(c *kconn.Conn) error {
 		v, err := c.Version(int16(kmsg.Fetch), 4, b.session.Newest(b.want))
@@ -282,7 +294,7 @@ func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
 			return err
 		}
 		if resp.ErrorCode != 0 || b.session.Lost(&resp) || kconn.Throttled(&resp) {
-			return errUnvouched
+			return errIncompleteResponse
 		}
 		return b.session.Read(&resp, func(i int, a *fetchsession.Answer) {
 			if a.ErrorCode == 0 {
@@ -294,53 +306,54 @@ func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
 	})
 }
 
-// take acts on an answer. The metadata poll covers whatever no session keeps afterwards.
-func (w *watch) take(ctx context.Context, b *brokerWatch) {
+// handleResponse processes a broker's Fetch response. Partitions that are in no fetch session afterwards are covered by the metadata poll.
+func (w *directWatcher) handleResponse(ctx context.Context, b *brokerSession) {
 	parts := b.parts
 	b.parts = nil
 	b.want = nil
 	if b.err != nil {
-		if len(b.kept) > 0 {
+		if len(b.watched) > 0 {
 			w.RefreshDest()
 		}
-		for _, p := range b.kept {
+		for _, p := range b.watched {
 			w.release(p)
 		}
 		return
 	}
-	ctx, cancel := transit.WithTimeout(ctx, directLimit)
+	ctx, cancel := transit.WithTimeout(ctx, directTimeout)
 	defer cancel()
 	for i := range b.session.Len() {
 		q := b.session.Asked(i)
 		if i >= len(parts) {
-			parts = append(parts, b.kept[partkey.Of(q.Topic, q.Partition)])
+			parts = append(parts, b.watched[partkey.Of(q.Topic, q.Partition)])
 			w.release(parts[i])
 		}
 		p := parts[i]
-		high, told := b.high[i]
+		high, reported := b.high[i]
 		if same, ok := b.session.Unchanged(i); ok {
-			high, told = same.HighWatermark, true
+			high, reported = same.HighWatermark, true
 		}
 		switch {
 		case b.session.AtEnd(i):
 			b.session.Keep(i)
-			b.kept[p.Key()] = p
-			w.keeper[p] = b
-			delete(w.open, p)
+			b.watched[p.Key()] = p
+			w.sessionOf[p] = b
+			delete(w.unwatched, p)
 			w.count(p, 1)
-		case told && high > q.Offset:
-			w.readBehind(ctx, p, q.Offset, high)
+		case reported && high > q.Offset:
+			w.readNewBatches(ctx, p, q.Offset, high)
 		}
 	}
 }
 
-// readBehind reads what has newly come to lie behind a partition's last mirrored batch.
-func (w *watch) readBehind(ctx context.Context, p *Partition, from, to int64) {
+// readNewBatches reads the batches that another writer has newly appended after a partition's last mirrored batch.
+func (w *directWatcher) readNewBatches(ctx context.Context, p *Partition, from, to int64) {
 	read, ok := w.read[p]
 	if !ok {
 		read.From = from
 	}
-	// A kept partition may have had a batch of its own since, and the answer to that tells the same.
+	// The mirror may have written another batch to the partition meanwhile. The read is then skipped, because the Produce response reveals
+	// the other writer too.
 	if _, dst := p.leaders(); p.pipe.Snapshot().Expected == read.From && p.readForeign(ctx, dst, from, to) {
 		w.read[p] = pipeline.Stretch{From: read.From, To: to}
 		p.pipe.FoundBehind(dst, read.From, to)
@@ -349,7 +362,8 @@ func (w *watch) readBehind(ctx context.Context, p *Partition, from, to int64) {
 
 var errDirect = errors.New("a record was written past the proxy")
 
-// readForeign notes whether a stretch holds a client's record. It returns false if that is still unknown.
+// readForeign reads the destination's log between two offsets, and reports a direct write if it finds a client's record. It returns false
+// if the read has failed.
 func (p *Partition) readForeign(ctx context.Context, dst conns.Leader, from, to int64) bool {
 	found := false
 	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
@@ -361,17 +375,17 @@ func (p *Partition) readForeign(ctx context.Context, dst conns.Leader, from, to 
 		})
 		found = errors.Is(err, errDirect)
 		if found {
-			return nil // the connection is well
+			return nil // the connection can be used again
 		}
 		return err
 	})
 	if found {
-		p.writtenPast()
+		p.reportDirectWrite()
 	}
 	return err == nil
 }
 
-func (p *Partition) writtenPast() {
-	p.past.direct.Store(new(time.Now()))
-	p.member.Touch()
+func (p *Partition) reportDirectWrite() {
+	p.incidents.direct.Store(new(time.Now()))
+	p.activity.Touch()
 }

@@ -74,7 +74,7 @@ func (s *fakeStore) Waiting(p *ledger.Partition, all bool) []string {
 	return s.waiting(p, all)
 }
 
-var _ wholeStore = (*fakeStore)(nil)
+var _ extendedStore = (*fakeStore)(nil)
 
 func (s *fakeStore) OlderInstance() bool {
 	s.mu.Lock()
@@ -236,12 +236,12 @@ func (r *rig) start() {
 		Mirror: "m",
 		Source: (&kconn.Dialer{DialFunc: r.src.dial, RequestTimeout: 5 * time.Second, MaxFrame: r.maxFrame}).Init(),
 		Dest:   (&kconn.Dialer{DialFunc: r.dst.dial, RequestTimeout: 5 * time.Second}).Init(),
-		Store:  r.store, Memory: memory, Metrics: r.met, Tuning: r.tuning, farAway: r.farAway,
-		Logger:       slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})),
-		Fenced:       func(topic string, _ int32) { r.fenced <- topic },
-		SourceLedger: r.sourceLedger,
-		UnlessLost:   r.unlessLost,
-		SplitsTimes:  func() bool { return !r.olderProxy },
+		Store:  r.store, Memory: memory, Metrics: r.met, Tuning: r.tuning, distantRTT: r.farAway,
+		Logger:        slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})),
+		OnFenced:      func(topic string, _ int32) { r.fenced <- topic },
+		SourceLedger:  r.sourceLedger,
+		SourceContext: r.unlessLost,
+		SplitsTimes:   func() bool { return !r.olderProxy },
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup

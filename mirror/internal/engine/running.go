@@ -9,62 +9,64 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// running is the state in which fetchers and writers drive the pipeline. The
-// partition's goroutine does what they can't wait for: ledger writes, and questions
-// to the source (running_truncation.go). Any doubt leads to [recovering].
+// running is the state of a partition while fetchers and writers copy its batches. The partition's goroutine does the blocking work for
+// them: ledger writes, and the requests that check the source for a truncation (running_truncation.go). If the end of the destination's log
+// becomes uncertain, the partition enters [recovering].
 type running struct {
 	*Partition
-	bump  bool // the epoch shown must be raised, because the source's comes near it
-	short bool // the log lacks room for its holes
+	// needsRaise says that the leader epoch that clients see must be raised, because the source's leader epoch has come close to it.
+	needsRaise bool
+	lacksRoom  bool // the fill has left too few spare offsets for the source's holes
 }
 
-// next returns the most urgent job of a running partition, or nil. mu is held.
+// next returns the most urgent job of a running partition, or nil. The caller holds mu.
 func (p *running) next() job {
 	switch needs := p.pipe.Needs(); {
 	case needs.Inspect != nil:
-		return p.inspect
-	case p.rec.State == epoch.StateEpochFencing: // assign has written the raised epoch, but its second write failed
+		return p.inspectForeignBatches
+	case p.rec.State == epoch.StateEpochFencing:
+		// storeEpoch has written the raised epoch, but failed to set the state back to MIRRORING.
 		return func(ctx context.Context) error {
 			return p.put(ctx, func(r *ledger.PartitionState) { r.State = epoch.StateMirroring })
 		}
 	case needs.Prepare:
-		return p.prepare
-	case p.holdDue():
-		return p.holdCleaner
+		return p.prepareRebuild
+	case p.resuspendDue():
+		return p.suspendCleaner
 	case needs.Switch:
-		return p.switchOver
+		return p.finishRebuild
 	case needs.Question != nil:
-		return p.askSource
+		return p.checkSource
 	case needs.Epoch != nil:
-		return p.assign
-	case p.bump:
-		return p.raise
+		return p.storeEpoch
+	case p.needsRaise:
+		return p.raiseEpoch
 	case needs.LogStart > 0:
 		return p.advanceStart
-	case p.releasable():
-		return p.releaseCleaner
-	case p.short:
-		return p.askForRoom
+	case p.mayResumeCleaner():
+		return p.resumeCleaner
+	case p.lacksRoom:
+		return p.requestRecopy
 	}
 	return nil
 }
 
-// assign adds the epoch of the queue's head to the chain, before any batch of that epoch is appended. The same write
-// keeps the epoch shown to clients at or above it.
-func (p *running) assign(ctx context.Context) error {
+// storeEpoch adds the leader epoch of the next queued batch to the leader epoch history in the ledger. This happens before any batch of
+// that epoch is appended. The same write raises the leader epoch that clients see, if necessary, so that it is at least the batch's epoch.
+func (p *running) storeEpoch(ctx context.Context) error {
 	p.mu.Lock()
 	next := p.pipe.Needs().Epoch
 	if next == nil {
 		p.mu.Unlock()
 		return nil
 	}
-	if end := p.pipe.Snapshot().Tail.VEnd; p.compacted && end < p.awaits {
-		// The dead batches that await their copies are from an epoch that the source has since lost. That also holds
-		// where the source now has only a transaction marker.
+	if end := p.pipe.Snapshot().Tail.VEnd; p.compacted && end < p.uncopiedEnd {
+		// The log has hidden batches whose records were to be mirrored again. But a new leader epoch begins below their end, so the source
+		// has lost these records. This is true even if the source now has only a transaction marker at these offsets.
 		p.slog.Warn("on this compacted topic hidden batches hold records that the source has lost, "+
 			"and compaction would keep them instead of mirrored ones",
-			"from", end, "to", p.awaits)
-		p.doubt(regen{why: "dead_behind", force: true, rebuild: &rebuild{}})
+			"from", end, "to", p.uncopiedEnd)
+		p.requestRecovery(recoveryRequest{why: "dead_behind", force: true, rebuild: &rebuildRequest{}})
 		p.mu.Unlock()
 		return nil
 	}
@@ -75,11 +77,11 @@ func (p *running) assign(ctx context.Context) error {
 	l = l.WithEpoch(next.Epoch, next.Start)
 	state := epoch.StateMirroring
 	if next.Epoch > l.Shown(pe) {
-		// No batch of this epoch is appended before the raise is in the ledger.
+		// No batch of this epoch is appended before the raised epoch is in the ledger.
 		p.slog.Info("state", "to", epoch.StateEpochFencing, "epoch", next.Epoch, "shown", l.Shown(pe))
 		state = epoch.StateEpochFencing
 	}
-	l = p.raised(l, sle, pe)
+	l = p.withRaisedEpoch(l, sle, pe)
 	err := p.put(ctx, func(r *ledger.PartitionState) {
 		epochstate.SetWork(r, l)
 		r.State = state
@@ -94,40 +96,40 @@ func (p *running) assign(ctx context.Context) error {
 	return nil
 }
 
-// raised is l with a bump such that the epoch shown stays above the source's
-// leader epoch sle.
-func (p *Partition) raised(l *epoch.Log, sle, pe int32) *epoch.Log {
-	if !p.near(sle, l, pe) {
+// withRaisedEpoch returns a log in which the leader epoch that clients see is safely above the source's leader epoch sle. It returns l
+// itself if no raise is needed. pe is the destination's leader epoch.
+func (p *Partition) withRaisedEpoch(l *epoch.Log, sle, pe int32) *epoch.Log {
+	if !p.epochNeedsRaise(sle, l, pe) {
 		return l
 	}
 	n := *l
-	n.Bump = max(l.Bump, sle+p.eng.raise.Load()+p.lead()+p.eng.Tuning.FencingStep-pe)
+	n.Bump = max(l.Bump, sle+p.eng.frontEpochRaise.Load()+p.epochHeadroom()+p.eng.Tuning.FencingStep-pe)
 	return &n
 }
 
-// raise raises the shown epoch for a source epoch that no batch carries yet.
-func (p *running) raise(ctx context.Context) error {
+// raiseEpoch raises the leader epoch that clients see, after metadata has shown a source epoch that no batch carries yet.
+func (p *running) raiseEpoch(ctx context.Context) error {
 	p.mu.Lock()
 	l := p.rec.Work()
 	sle := p.src.Epoch
 	pe := max(p.dst.Epoch, l.Open().PEpoch)
-	p.bump = false
+	p.needsRaise = false
 	p.mu.Unlock()
-	n := p.raised(l, sle, pe)
+	n := p.withRaisedEpoch(l, sle, pe)
 	if n == l {
 		return nil
 	}
 	err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetWork(r, n) })
 	if err != nil {
 		p.mu.Lock()
-		p.bump = true
+		p.needsRaise = true
 		p.mu.Unlock()
 	}
 	return err
 }
 
-// advanceStart takes the source's log start into the ledger (retention and
-// DeleteRecords there move the virtual start here).
+// advanceStart stores the source's log start offset in the ledger. Retention and DeleteRecords on the source thus also move the log start
+// that clients see on the destination.
 func (p *running) advanceStart(ctx context.Context) error {
 	p.mu.Lock()
 	l := p.rec.Work()
@@ -136,7 +138,7 @@ func (p *running) advanceStart(ctx context.Context) error {
 	if n == l {
 		return nil
 	}
-	if err := p.mayHide(ctx, l, p.pipe.Snapshot().Tail.VEnd, n.Start); err != nil {
+	if err := p.checkStartMove(ctx, l, p.pipe.Snapshot().Tail.VEnd, n.Start); err != nil {
 		return err
 	}
 	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetWork(r, n) })

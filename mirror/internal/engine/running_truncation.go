@@ -13,24 +13,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// askSource finds out whether the mirrored log must be cut, and acts on the result.
-func (p *running) askSource(ctx context.Context) error {
+// checkSource queries the source to find out whether the copy must be truncated, and acts on the result.
+func (p *running) checkSource(ctx context.Context) error {
 	p.mu.Lock()
 	a := p.pipe.Needs().Question
-	now := p.look()
+	now := p.syncState()
 	t := now.Tail
 	l := p.rec.Work()
 	src := p.src
-	deleted := min(now.SourceStart, t.Position) // the source knows nothing of records that are only kept for groups
+	// The copy may keep records for groups that the source has deleted. These records can't be compared.
+	deleted := min(now.SourceStart, t.Position)
 	p.mu.Unlock()
-	if a == nil { // the destination changed its leader since the job was taken (setDest): recovery comes first
+	if a == nil { // The destination's leader has changed since this job was chosen (setDest), so a recovery comes first.
 		return nil
 	}
 	deleted = max(deleted, l.Start)
 	start := max(deleted, l.Spans[0].VStart)
 	x := &epoch.Truncation{
 		Chain: l.Chain.AdvanceStart(deleted), Position: t.Position, VEnd: t.VEnd, RereadEnd: t.Position, Start: start,
-		Support: p.eng.Unclean(p.topic), Compacted: p.compacted,
+		Support: p.eng.FollowsUnclean(p.topic), Compacted: p.compacted,
 	}
 	switch a.Kind {
 	case pipeline.Diverging:
@@ -44,26 +45,26 @@ func (p *running) askSource(ctx context.Context) error {
 	}
 	var step epoch.TruncStep
 	err := p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) (err error) {
-		step, err = p.truncation(ctx, c, x, src)
+		step, err = p.queryTruncation(ctx, c, x, src)
 		if err == nil && a.Kind == pipeline.NewLeader {
 			err = p.pipe.CheckWindow(ctx, c, src)
 		}
 		return err
 	})
 	if err == nil {
-		err = p.mayCut(step, start, t.VEnd)
+		err = p.checkTruncation(step, start, t.VEnd)
 	}
 	if err == nil && step.Do == epoch.TruncRestart && step.T > t.Position {
-		err = p.mayHide(ctx, l, t.VEnd, step.T)
+		err = p.checkStartMove(ctx, l, t.VEnd, step.T)
 	}
 	if err != nil {
 		return err
 	}
-	return p.truncate(ctx, a, step, t, src.Epoch)
+	return p.applyTruncation(ctx, a, step, t, src.Epoch)
 }
 
-// truncation asks the source what x wants to know.
-func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Truncation, src conns.Leader) (epoch.TruncStep, error) {
+// queryTruncation sends the requests that x needs to the source, until x reaches a decision. It returns that decision.
+func (p *running) queryTruncation(ctx context.Context, c *kconn.Conn, x *epoch.Truncation, src conns.Leader) (epoch.TruncStep, error) {
 	for {
 		step := x.Next()
 		switch step.Do {
@@ -95,8 +96,8 @@ func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Trunca
 	}
 }
 
-// truncate carries out a decision. under is the epoch of the source's leader that answered.
-func (p *running) truncate(ctx context.Context, a *pipeline.Question, step epoch.TruncStep, t destlog.Tail, under int32) error {
+// applyTruncation carries out the decision in step. under is the leader epoch of the source broker that responded.
+func (p *running) applyTruncation(ctx context.Context, a *pipeline.Question, step epoch.TruncStep, t destlog.Tail, under int32) error {
 	if step.Do != epoch.TruncGoOn {
 		p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
 	}
@@ -105,48 +106,49 @@ func (p *running) truncate(ctx context.Context, a *pipeline.Question, step epoch
 		p.pipe.Advance(pipeline.Done{Answered: a, Under: under})
 		return nil
 	case epoch.TruncCut:
-		// The cut removes no live record, so it doesn't count as an unclean election. Compaction of whole epochs can
-		// cause it.
+		// The truncation removes no visible record, so it doesn't count as an unclean leader election. It can occur when compaction has
+		// removed all records of a leader epoch.
 		p.slog.Info("cut without a record that clients saw", "to", step.T, "position", t.Position)
-		return p.regenerate(a, regen{why: "source_cut", force: true, truncated: true, hasCut: true, cut: step.T})
+		return p.recoverIfPending(a, recoveryRequest{why: "source_cut", force: true, lowerStart: true, hasTruncation: true, truncateAt: step.T})
 	case epoch.TruncULE:
 		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too",
 			"from", step.T, "end", t.VEnd)
-		return p.regenerate(a, regen{why: "unclean_election", force: true, ule: true, truncated: true, hasCut: true, cut: step.T})
+		return p.recoverIfPending(a, recoveryRequest{why: "unclean_election", force: true, ule: true, lowerStart: true, hasTruncation: true, truncateAt: step.T})
 	case epoch.TruncShadow:
 		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): "+
 			"they are cut off here too, and the compacted topic is rebuilt",
 			"from", step.T, "end", t.VEnd)
-		if p.shadowing() {
-			// This restarts only the shadow. switchOver checks the shown log.
-			return p.restartAtSource(ctx, a, regen{why: "unclean_election", force: true})
+		if p.rebuilding() {
+			// Only the replacement log starts over. finishRebuild checks the old log, which clients still read.
+			return p.restartAtSource(ctx, a, recoveryRequest{why: "unclean_election", force: true})
 		}
-		return p.regenerate(a, regen{
-			why:       "unclean_election",
-			force:     true,
-			ule:       true,
-			truncated: true,
-			hasCut:    true,
-			cut:       step.T,
-			rebuild:   &rebuild{},
+		return p.recoverIfPending(a, recoveryRequest{
+			why:           "unclean_election",
+			force:         true,
+			ule:           true,
+			lowerStart:    true,
+			hasTruncation: true,
+			truncateAt:    step.T,
+			rebuild:       &rebuildRequest{},
 		})
 	case epoch.TruncRestart:
 		if step.T <= t.Position { // the source shares no history with this log
-			return p.restartAtSource(ctx, a, regen{why: "source_unknown", force: true})
+			return p.restartAtSource(ctx, a, recoveryRequest{why: "source_unknown", force: true})
 		}
-		if !p.mayJump(a, step.T) {
+		if !p.maySkipToStart(a, step.T) {
 			return nil
 		}
-		p.gap(t.Position, step.T)
-		return p.regenerate(a, regen{why: "source_retention", force: true, hasRestart: true, restart: step.T})
+		p.reportGap(t.Position, step.T)
+		return p.recoverIfPending(a, recoveryRequest{why: "source_retention", force: true, hasRestart: true, restart: step.T})
 	case epoch.TruncFail:
-		return p.truncated(step)
+		return p.truncationError(step)
 	}
 	return fault.New(fault.Ledger, "the source's answer can't be judged: step %d, %s", step.Do, step.Why)
 }
 
-// truncated returns the failure, with advice, for records that the source has lost and that may not be cut here.
-func (p *running) truncated(step epoch.TruncStep) error {
+// truncationError returns the error, with advice for the operator, for the case that the source has lost records and the copy may not be
+// truncated.
+func (p *running) truncationError(step epoch.TruncStep) error {
 	if !step.NeedsULE {
 		return fault.ForGood(fault.Truncation, "%s", step.Why)
 	}
@@ -157,7 +159,7 @@ func (p *running) truncated(step epoch.TruncStep) error {
 }
 
 // restartAtSource starts over with an empty log at the source's log start.
-func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r regen) error {
+func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r recoveryRequest) error {
 	src, _ := p.leaders()
 	return p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) error {
 		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
@@ -166,25 +168,24 @@ func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r r
 		}
 		r.hasRestart = true
 		r.restart = start
-		return p.regenerate(a, r)
+		return p.recoverIfPending(a, r)
 	})
 }
 
-// regenerate sends the partition into recovery, unless a is no longer the pending question.
-func (p *running) regenerate(a *pipeline.Question, r regen) error {
+// recoverIfPending starts the recovery r, unless the pipeline no longer waits for the check a.
+func (p *running) recoverIfPending(a *pipeline.Question, r recoveryRequest) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.pipe.Needs().Question == a {
-		p.doubt(r)
+		p.requestRecovery(r)
 	}
 	return nil
 }
 
-// gap counts and reports source offsets that retention removed before they were
-// mirrored.
-func (p *running) gap(from, to int64) {
+// reportGap counts and logs a range of source offsets that retention removed before they were mirrored.
+func (p *running) reportGap(from, to int64) {
 	p.met.gaps.Inc()
-	p.past.removed.Store(new(time.Now()))
+	p.incidents.removed.Store(new(time.Now()))
 	p.met.gapOffsets.Add(float64(to - from))
 	p.slog.Warn("the source removed records before they were mirrored: raise its retention or the mirror's throughput",
 		"from", from, "to", to, "offsets", to-from)

@@ -128,14 +128,14 @@ func (s *site) run() {
 		Source: (&kconn.Dialer{DialFunc: src.phys.dial, RequestTimeout: 2 * time.Second}).Init(),
 		Dest:   (&kconn.Dialer{DialFunc: fakekafka.Dial(s.t), RequestTimeout: 2 * time.Second}).Init(),
 		Store:  s.store, Memory: memory, Metrics: NewMetrics(nil), Tuning: s.tuning, spoolAfter: s.spoolAfter,
-		Logger:     slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})).With("site", s.name),
-		Clusters:   func() (string, string) { return s.name, src.name },
-		Unclean:    func(string) bool { return s.unclean.Load() },
-		Cleaner:    s.cleaner,
-		Spools:     s.spool,
-		LastGroups: s.withoutNotes(),
-		AbortTxns:  s.abortTxns,
-		Unready:    s.unready,
+		Logger:         slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})).With("site", s.name),
+		Clusters:       func() (string, string) { return s.name, src.name },
+		FollowsUnclean: func(string) bool { return s.unclean.Load() },
+		Cleaner:        s.cleaner,
+		Spools:         s.spool,
+		FinalGroupSync: s.withoutNotes(),
+		AbortTxns:      s.abortTxns,
+		WhyNotReady:    s.unready,
 		EndTxns: func(context.Context, string, int32) error {
 			if s.endTxns == nil {
 				return nil
@@ -164,8 +164,8 @@ func (s *site) run() {
 			cancel()
 			wg.Wait()
 			require.Zero(s.t, memory.Used(), "memory not given back")
-			for i := range memory.held {
-				require.Zero(s.t, memory.held[i].Windows.Used(), "the windows' memory not given back")
+			for i := range memory.pools {
+				require.Zero(s.t, memory.pools[i].Windows.Used(), "the windows' memory not given back")
 			}
 		})
 	}
@@ -312,7 +312,7 @@ func (s *site) command(c ledger.Command) {
 	n.Command = &c
 	s.store.parts[k] = &n
 	s.store.mu.Unlock()
-	s.eng.Poke()
+	s.eng.CheckLedger()
 }
 
 func (s *site) want(d ledger.State) { s.t.Helper(); s.command(ledger.Command{Desired: d}) }

@@ -8,17 +8,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
-// A partition obeys a failover only between two steps. So a step asks the source's leader through these functions, which don't
-// wait for a source that was declared lost.
+// A partition can apply a failover command only between two steps, so a step must not wait for a lost source. Steps therefore send their
+// requests to the source through these functions, which cancel the request when an operator declares the source lost.
 
-func (p *Partition) withSource(ctx context.Context, src conns.Leader, ask func(context.Context, *kconn.Conn) error) error {
-	ctx, done := p.eng.UnlessLost(ctx)
+func (p *Partition) withSource(ctx context.Context, src conns.Leader, f func(context.Context, *kconn.Conn) error) error {
+	ctx, done := p.eng.SourceContext(ctx)
 	defer done()
-	return p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) error { return ask(ctx, c) })
+	return p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) error { return f(ctx, c) })
 }
 
 func (p *Partition) sourceOffset(ctx context.Context, src conns.Leader, which logread.Which) (int64, error) {
-	ctx, done := p.eng.UnlessLost(ctx)
+	ctx, done := p.eng.SourceContext(ctx)
 	defer done()
 	return p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, which)
 }

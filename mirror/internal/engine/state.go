@@ -8,34 +8,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// A partition is in one state at a time. Each state is a type with a file of
-// its own, holds what only it needs, and enters the next one itself:
+// A partition is in one state at a time. Each state is a type that holds its own data, and enters the next state itself:
 //
-//	state       in the ledger             leads to
-//	aligning    LOG_ALIGNMENT             running, recovering
-//	recovering  MIRRORING                 running, awaiting
-//	awaiting    ULE_RECOVERY              running, recovering
-//	running     MIRRORING, EPOCH_FENCING  recovering, awaiting, pausing, complete
-//	complete    MIRRORING                 stopping, recovering
-//	pausing     PAUSING                   idle
-//	idle        PAUSED                    recovering
-//	stopping    STOPPING                  stopped
-//	stopped     STOPPED                   aligning
-//	failed      FAILED                    the state before
+//	state        in the ledger             leads to
+//	aligning     LOG_ALIGNMENT             running, recovering
+//	recovering   MIRRORING                 running, uleRecovery
+//	uleRecovery  ULE_RECOVERY              running, recovering
+//	running      MIRRORING, EPOCH_FENCING  recovering, uleRecovery, pausing, caughtUp
+//	caughtUp     MIRRORING                 stopping, recovering
+//	pausing      PAUSING                   idle
+//	idle         PAUSED                    recovering
+//	stopping     STOPPING                  stopped
+//	stopped      STOPPED                   aligning
+//	failed       FAILED                    the state before
 //
-// A stop command (command.go) leads from any state to stopping, and a hand-over to
-// closed. The ledger is written before a state acts, so a new owner enters the same
-// state and repeats its work.
+// A failover command (command.go) leads from any state to stopping. Handing the partition over to another instance leads to closed. A state
+// is written to the ledger before its work begins, so the partition's next owner enters the same state and repeats the work.
 //
-// The pipeline flows only in running. Every other state has halted it.
+// The pipeline copies batches only in the state running.
 
+// state is one state in the state machine of a mirrored partition, such as copying, pausing or failing over. The current state decides
+// which job the partition's goroutine does next.
 type state interface {
-	// next returns what the partition's goroutine has to do now, or nil. mu is held.
+	// next returns the job that the partition's goroutine must do now, or nil. The caller holds mu.
 	next() job
 }
 
-// job is one step of a state. It runs without mu and may block. After an error the
-// state is asked again.
+// job is a function that performs one step of work in a partition's current state, such as a ledger write. The partition's goroutine runs
+// it without holding mu, so it may block. After an error, the goroutine gets the next job from the state again.
 type job = func(context.Context) error
 
 // is reports whether s is the state S.
@@ -44,124 +44,124 @@ func is[S any](s state) bool {
 	return ok
 }
 
-// idle is the state of a partition that is paused, or whose topic the mirror doesn't
-// select now.
+// idle is the state of a partition that has no work, because it is paused, or because the mirror doesn't select its topic now.
 type idle struct {
-	start *stopped // see asStopped
+	forFailback *stopped // the state in which a failback is checked; see asStopped
 }
 
 func (*idle) next() job { return nil }
 
-// closed is the last state: the partition is handed over, removed or fenced.
+// closed is the final state of a partition on this instance. The partition does no more work, because it was removed or another instance
+// has taken it over.
 type closed struct{}
 
 func (*closed) next() job { return nil }
 
-// become changes the state. A closed partition stays closed, whatever its goroutine
-// was about to do. mu is held.
+// become sets the partition's state to s, unless the partition is closed. The caller holds mu.
 func (p *Partition) become(s state) {
 	if !is[closed](p.state) {
 		p.state = s
 	}
 }
 
-// look returns the pipeline as it is now, and brings the state in line with it. A pipeline that has a doubt halts under
-// its own lock, and the state follows here. So ask the snapshot whether the partition runs, not the state. mu is held.
-func (p *Partition) look() pipeline.Snapshot {
+// syncState returns a snapshot of the pipeline, and moves the partition from running to recovering if the pipeline has halted. The pipeline
+// halts under its own lock, so p.state can lag behind. To find out whether the partition is copying, check the snapshot and not p.state.
+// The caller holds mu.
+func (p *Partition) syncState() pipeline.Snapshot {
 	s := p.pipe.Snapshot()
 	if is[running](p.state) && !s.Flowing {
 		d := p.pipe.Needs().Doubt
-		p.state = &recovering{Partition: p, regen: &regen{why: d.Why, force: d.Force, hasCut: d.HasCut, cut: d.Cut}}
+		p.state = &recovering{Partition: p, request: &recoveryRequest{why: d.Why, force: d.Force, hasTruncation: d.HasCut, truncateAt: d.Cut}}
 	}
 	return s
 }
 
-// doubt sends a running partition into recovery, or adds r to the recovery that is under way. The outcome of a write in
-// flight counts as unknown. mu is held.
-func (p *Partition) doubt(r regen) {
+// requestRecovery sends a running partition into recovery, or merges r into the recovery that is under way. The outcome of a write in
+// flight then counts as unknown. The caller holds mu.
+func (p *Partition) requestRecovery(r recoveryRequest) {
 	if is[running](p.state) {
 		p.pipe.Abandon()
-		p.look()
+		p.syncState()
 	}
 	if s, ok := p.state.(*recovering); ok {
-		s.regen = s.regen.merge(r)
+		s.request = s.request.merge(r)
 	}
-	p.wake.Wake()
+	p.task.Wake()
 }
 
-// nextJob returns the most urgent thing to do, or nil.
+// nextJob returns the partition's most urgent job, or nil.
 func (p *Partition) nextJob() job {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.tellDemand()
+	p.updatePriority()
 	j := p.dueJob()
 	if j == nil {
-		p.notePending()
+		p.updatePending()
 	}
 	return j
 }
 
-// dueJob is nextJob while mu is held.
+// dueJob returns the partition's most urgent job, or nil. The caller holds mu.
 func (p *Partition) dueJob() job {
-	p.look()
+	p.syncState()
 	needs := p.pipe.Needs()
 	switch {
 	case is[closed](p.state), p.rec == nil:
 		return nil
 	case p.superseded():
-		return func(context.Context) error { return p.supersededBy() }
-	case p.command() == nil && p.stopPause() > 0:
-		wait := p.stopPause()
+		return func(context.Context) error { return p.supersededError() }
+	case p.readyCommand() == nil && p.failoverBackoff() > 0:
+		wait := p.failoverBackoff()
 		return func(ctx context.Context) error {
-			p.rest(ctx, wait)
+			p.sleep(ctx, wait)
 			return ctx.Err()
 		}
-	case p.command() != nil || p.stepDue():
-		return p.obey
+	case p.readyCommand() != nil || p.transitionDue():
+		return p.applyCommand
 	case needs.Err != nil && p.mayFail():
 		return p.enterFailed
-	case p.claimFirst():
-		return p.claimNow
+	case p.takeoverComesFirst():
+		return p.announceTakeover
 	}
 	if j := p.state.next(); j != nil {
 		return j
 	}
-	if needs.Chore == nil && is[running](p.state) && p.claimDue() {
-		return p.claimNow
+	if needs.Chore == nil && is[running](p.state) && p.takeoverDue() {
+		return p.announceTakeover
 	}
 	return needs.Chore
 }
 
-// enter enters the state that the ledger's record names. why is the cause to count a
-// new generation under. mu is held.
+// enter puts the partition into the state that its ledger entry names. If a recovery follows and opens a new generation, why is the cause
+// that the metrics show. The caller holds mu.
 func (p *Partition) enter(why string) {
 	if is[closed](p.state) {
-		return // the next owner acts on the record
+		return // the partition's next owner acts on the ledger entry
 	}
-	p.pipe.Halt() // stopping and pausing wait for the write in flight
+	p.pipe.Halt() // the states stopping and pausing wait for the write in flight
 	copies := true
 	switch p.rec.State {
 	case epoch.StateStopped, epoch.StateStopping, epoch.StateFailed, epoch.StatePausing, epoch.StatePaused:
 		copies = false
 	}
-	// The partition stays idle if it belongs to another mirror now, or if it would copy a topic that this mirror doesn't select (idleOnly).
-	// The engine without a mirror's name runs the partitions of all mirrors that were removed from the configuration.
+	// The partition stays idle if it now belongs to another mirror. It also stays idle if it would have to copy a topic that this mirror
+	// doesn't select. The engine with an empty mirror name runs the partitions of all mirrors that were removed from the configuration.
 	otherMirror := p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != ""
-	rests := otherMirror || (copies && p.idleOnly)
+	rests := otherMirror || (copies && p.unselected)
 	if rests || !copies || !p.mayFail() {
-		p.pipe.Fail(nil) // a failure that waits concerns only a state that goes on copying
+		p.pipe.Fail(nil) // Clear the pipeline's pending error, which matters only if the partition goes on copying.
 	}
 	p.waiting = nil
-	p.stepping = ""
+	p.transitionFrom = ""
 	p.state = &idle{}
 	if rests {
 		return
 	}
 	switch p.rec.State {
 	case epoch.StateLogAlignment:
-		p.state = &aligning{afterCut: afterCut{Partition: p}, since: time.Now()}
+		p.state = &aligning{afterTruncation: afterTruncation{Partition: p}, since: time.Now()}
 	case epoch.StateEpochFencing, epoch.StateULERecovery, epoch.StateMirroring:
-		p.state = &recovering{Partition: p, regen: &regen{why: why}}
+		p.state = &recovering{Partition: p, request: &recoveryRequest{why: why}}
 	case epoch.StatePausing:
 		p.state = &pausing{Partition: p, since: time.Now()}
 	case epoch.StateStopping:
@@ -172,21 +172,22 @@ func (p *Partition) enter(why string) {
 		p.state = &failed{Partition: p}
 		p.pipe.SetError(p.rec.Error, true)
 	}
-	p.wake.Wake()
+	p.task.Wake()
 }
 
-// waits is what a state is waiting for, for status and the log.
-type waits struct {
-	waiting    []string // ids of instances, or descriptions
+// waitState says which instances or conditions a partition is waiting for, and since when. It is shown in the partition's status, and
+// logged if the wait lasts long.
+type waitState struct {
+	waiting    []string // ids of instances, or descriptions of conditions
 	waitsSince time.Time
-	waitTold   bool // the log has said so
+	waitLogged bool // this wait has been logged
 }
 
-// waitUnsaid is how long a wait stays out of the log, because every instance needs a moment to read a record. Status
-// shows the wait at once.
-const waitUnsaid = 2 * time.Second
+// waitLogDelay is how long a partition waits before the wait is logged. Short waits are normal, because every instance needs a moment to
+// read a ledger entry. The status shows a wait at once.
+const waitLogDelay = 2 * time.Second
 
-// waitFor returns true if ids is empty. Otherwise it records ids as the reason for waiting, and pauses for about d at most.
+// waitFor returns true if ids is empty. Otherwise it stores ids as the reason for waiting, pauses for about d at most, and returns false.
 func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) bool {
 	p.mu.Lock()
 	now := time.Now()
@@ -195,34 +196,35 @@ func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) 
 		p.waitsSince = time.Time{}
 	case p.waitsSince.IsZero():
 		p.waitsSince = now
-		p.waitTold = false
-	case !p.waitTold && now.Sub(p.waitsSince) >= waitUnsaid:
+		p.waitLogged = false
+	case !p.waitLogged && now.Sub(p.waitsSince) >= waitLogDelay:
 		p.slog.Info("waiting", "state", p.rec.State, "for", ids)
-		p.waitTold = true
+		p.waitLogged = true
 	}
 	p.waiting = ids
 	// The pause grows with the time waited so far, so that a short wait stays short.
-	d = min(d, max(now.Sub(p.waitsSince), leastWait))
+	d = min(d, max(now.Sub(p.waitsSince), minWaitPause))
 	p.mu.Unlock()
 	if len(ids) > 0 {
 		defer p.eng.waiters.Add(-1)
-		p.rest(ctx, max(d, time.Duration(p.eng.waiters.Add(1))*waitEach))
+		p.sleep(ctx, max(d, time.Duration(p.eng.waiters.Add(1))*pausePerWaiter))
 	}
 	return len(ids) == 0
 }
 
-// instances returns the ids of the instances that have not yet read the newest record.
-func (p *Partition) instances() []string {
+// laggingInstances returns the ids of the instances that have not yet read the partition's newest state from the ledger.
+func (p *Partition) laggingInstances() []string {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil {
 		return nil
 	}
-	return p.eng.Store.Waiting(s, p.eng.Unclean(p.topic))
+	return p.eng.Store.Waiting(s, p.eng.FollowsUnclean(p.topic))
 }
 
 const (
-	awaitPause = 50 * time.Millisecond
-	leastWait  = 5 * time.Millisecond
-	// waitEach lengthens the pause for each partition that waits, or thousands would starve the work that they wait for.
-	waitEach = 50 * time.Microsecond
+	awaitPause   = 50 * time.Millisecond
+	minWaitPause = 5 * time.Millisecond
+	// pausePerWaiter is how much the pause in waitFor grows with each waiting partition. Otherwise thousands of polling partitions would
+	// starve the work that they are waiting for.
+	pausePerWaiter = 50 * time.Microsecond
 )

@@ -12,18 +12,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
-// Measure says what a failover would cost the partition.
+// Measure fills r with the data for the verdict: what the partition would lose if it failed over now.
 func (p *Partition) Measure(r *judged.Reading, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r.Direct, r.Removed = p.past.times()
-	r.Taken = p.taken
-	r.Aligned = p.aligned
-	p.look() // blame depends on the state
+	r.Direct, r.Removed = p.incidents.times()
+	r.Taken = p.addedAt
+	r.Aligned = p.alignedAt
+	p.syncState() // errorByCluster needs an up-to-date state
 	p.pipe.Measure(func(s pipeline.Snapshot, meter *exposure.Meter) { p.measureAt(r, s, meter, now) })
 }
 
-// measureAt runs under the locks of the partition and its pipeline.
+// measureAt does the work of Measure. The caller holds the locks of the partition and of its pipeline.
 func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exposure.Meter, now time.Time) {
 	high := s.SourceHigh
 	position := p.knownPosition(s)
@@ -42,7 +42,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 	r.Singly = s.Singly
 	r.Distant = s.Distant
 	r.TCPWindow = s.TCPWindow
-	r.SourceError, r.DestinationError = p.blame(s, meter.Refusal)
+	r.SourceError, r.DestinationError = p.errorByCluster(s, meter.Refusal)
 	if f, ok := errors.AsType[*fault.Error](meter.Refusal); ok {
 		r.DestinationKind = f.Kind
 	}
@@ -50,7 +50,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		return
 	}
 	inHand := position
-	if p.everRan {
+	if p.tailKnown {
 		inHand = s.InHand
 	}
 	r.Safe, r.Stored = meter.Safe(inHand), meter.Safe(position)
@@ -60,7 +60,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		r.Records = max(high-max(inHand, s.SourceStart), 0)
 	}
 	var pace exposure.Pace
-	if p.rec.State == epoch.StatePaused || p.makesRoom() {
+	if p.rec.State == epoch.StatePaused || p.fillingForRecopy() {
 		meter.Paused()
 	} else if r.Records >= 0 {
 		pace = meter.Pace(exposure.Sighting{At: now, Position: inHand, Lag: r.Records, Bytes: s.Bytes})
@@ -68,19 +68,21 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		r.Gain = pace.Gain
 		r.Still = pace.Still
 	}
-	if pace.Bytes > 0 && pace.Offsets > 0 { // the backlog's own records tell its size better than all earlier ones
+	if pace.Bytes > 0 && pace.Offsets > 0 {
+		// The records being copied now give a better size estimate than the mean of all earlier records.
 		r.Bytes = int64(float64(r.Records) * pace.Bytes / pace.Offsets)
 	} else if r.Records >= 0 && s.Records > 0 {
 		r.Bytes = int64(float64(r.Records) * float64(s.Bytes) / float64(s.Records))
 	}
 	if r.Records == 0 && !r.Queued {
-		meter.Wrote(nil) // a recovery may have found the batch whose answer was an error
+		meter.Wrote(nil) // Clear the write error. A recovery may have found that the batch was written despite the error.
 	}
 }
 
-// blame says which cluster keeps the partition from mirroring, if one does. mu is held.
-func (p *Partition) blame(s pipeline.Snapshot, refusal error) (source, destination string) {
-	sourceResponds := p.src.Known && !p.probe.high.stale // stale means that the last request for its end has failed.
+// errorByCluster returns the error that keeps the partition from being mirrored, as either the source's or the destination's error. Both
+// results are empty if there is no error. The caller holds mu.
+func (p *Partition) errorByCluster(s pipeline.Snapshot, refusal error) (source, destination string) {
+	sourceResponds := p.src.Known && !p.probe.high.stale // stale means that the last request for the source's end offset has failed.
 	switch {
 	case refusal != nil:
 		return "", refusal.Error()
@@ -89,8 +91,8 @@ func (p *Partition) blame(s pipeline.Snapshot, refusal error) (source, destinati
 	case p.src.Known && p.src.Broker < 0:
 		return cmp.Or(s.Error, "they have no leader there"), ""
 	case is[recovering](p.state) && sourceResponds && s.Error != p.rec.Error:
-		// While it recovers, a partition reads the end of the destination's log. So if the source responds, a new error is the
-		// destination's. The error that the ledger has stored (p.rec.Error) is from an earlier failure, and may be the source's.
+		// A recovering partition reads the end of the destination's log. So if the source responds, a new error comes from the destination.
+		// The error in the ledger (p.rec.Error) is from an earlier failure, and may come from the source.
 		return "", s.Error
 	}
 	return s.Error, ""

@@ -18,33 +18,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// stopped is the state STOPPED, in which clients write. The partition checks its log after each election on the
-// destination, and rehearses a start before it leaves.
+// stopped is the partition state STOPPED: the partition has failed over, and clients write to it. In this state, Lockstep checks the log
+// for lost records after each leader election on the destination. It also checks that a requested failback can succeed, before the failback
+// begins.
 type stopped struct {
 	*Partition
-	rehearsed time.Time // when the pending start was first rehearsed
+	checkingSince time.Time // when the pending failback was first checked
 }
 
-// enterStopped forgets what was known of the source. mu is held.
+// enterStopped enters the state stopped, and discards what is known about the source. The caller holds mu.
 func (p *Partition) enterStopped() {
 	p.state = &stopped{Partition: p}
-	p.everRan = false
-	p.awaits = 0
+	p.tailKnown = false
+	p.uncopiedEnd = 0
 	p.probe = sourceProbe{}
 	p.pipe.Advance(pipeline.Done{Stopped: true})
-	p.live.Retract()
+	p.shared.Retract()
 }
 
-// asStopped returns the state in which a start is rehearsed. mu is held.
+// asStopped returns the stopped value on which a pending failback is checked, even if p.state is another state. The caller holds mu.
 func (p *Partition) asStopped() *stopped {
 	switch s := p.state.(type) {
 	case *stopped:
 		return s
-	case *idle: // the start gives the partition to another mirror
-		s.start = cmp.Or(s.start, &stopped{Partition: p})
-		return s.start
+	case *idle: // the failback assigns the partition to another mirror
+		s.forFailback = cmp.Or(s.forFailback, &stopped{Partition: p})
+		return s.forFailback
 	case *stopping:
-		if p.rec.State == epoch.StateStopped { // its last write has landed without an answer
+		if p.rec.State == epoch.StateStopped { // the failover's last ledger write was stored, although it returned an error
 			p.enterStopped()
 			return p.asStopped()
 		}
@@ -54,17 +55,18 @@ func (p *Partition) asStopped() *stopped {
 
 func (p *stopped) next() job {
 	switch {
-	case p.watchDue():
-		return p.watch
-	case p.releasable():
-		return p.releaseCleaner
+	case p.electionCheckDue():
+		return p.checkAfterElection
+	case p.mayResumeCleaner():
+		return p.resumeCleaner
 	}
 	return nil
 }
 
-// watch checks a STOPPED log after a leader election. If the destination has lost records below the start of the native
-// span, a new span is needed (H4, F5). Clients get retriable errors until the result is in the ledger.
-func (p *stopped) watch(ctx context.Context) error {
+// checkAfterElection checks a STOPPED log after a leader election on the destination. If the destination has lost records below the offset
+// at which clients' writes began, a new span, or range of the log, is opened for clients' writes (H4, F5). Clients get retriable errors
+// until the result of the check is in the ledger.
+func (p *stopped) checkAfterElection(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
 	rec, dst := p.rec, p.dst
@@ -89,67 +91,68 @@ func (p *stopped) watch(ctx context.Context) error {
 		return err
 	}
 	if lost != nil {
-		return p.repair(ctx, rec, dst, *lost)
+		return p.reopenNativeSpan(ctx, rec, dst, *lost)
 	}
 	return p.put(ctx, func(r *ledger.PartitionState) { r.Checked = dst.Epoch })
 }
 
-// watchDue reports whether the destination has had an election since watch last checked that the log has lost nothing. mu is held.
-func (p *Partition) watchDue() bool {
-	// A partition without a leader can't be read. One without an open span has never had records for clients, so it has nothing to lose.
+// electionCheckDue reports whether the destination has had a leader election since checkAfterElection last ran. The caller holds mu.
+func (p *Partition) electionCheckDue() bool {
+	// A partition without a leader can't be read. A log for which Open returns nil has never had records for clients, so it has nothing to
+	// lose.
 	hasLeader := p.dst.Known && p.dst.Broker >= 0
 	return hasLeader && p.dst.Epoch > p.rec.Checked && p.rec.Log.Open() != nil
 }
 
-// A start first closes the topic to clients' writes, and after a failed start it stays closed until an operator stops
-// it. The partition therefore rehearses the start while it is still STOPPED. It refuses a start that can't succeed, and
-// holds one that it can't judge yet. Clients notice neither.
+// A failback first closes the topic to clients' writes. If the failback then fails, the topic stays closed until an operator fails it over
+// again. The partition therefore checks the failback while it is still STOPPED. It refuses a failback that can't succeed, and postpones a
+// failback whose outcome it can't predict yet. Clients are not affected in either case.
 
-// leaves reports whether obeying cmd takes the partition out of STOPPED. If cmd is nil, the record's desired state
-// decides. mu is held.
-func (p *Partition) leaves(cmd *ledger.Command) bool {
+// beginsFailback reports whether applying cmd would take the partition out of STOPPED. If cmd is nil, the desired state in the ledger
+// decides. The caller holds mu.
+func (p *Partition) beginsFailback(cmd *ledger.Command) bool {
 	want := p.rec.Desired
-	if cmd != nil && cmd.Desired != "" && accepts(p.rec.State, cmd.Desired) {
+	if cmd != nil && cmd.Desired != "" && commandFits(p.rec.State, cmd.Desired) {
 		want = cmd.Desired
 	}
 	return p.rec.State == epoch.StateStopped && want == epoch.StateMirroring
 }
 
-// rehearse returns the reason for refusing a start, or "" if there is none. An error means that the start must wait.
-func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, err error) {
+// checkFailback returns the reason for refusing a failback, or "" if the failback may begin. An error means that the failback must wait.
+func (p *stopped) checkFailback(ctx context.Context, discard bool) (refused string, err error) {
 	p.mu.Lock()
-	if p.rehearsed.IsZero() {
-		p.rehearsed = time.Now()
+	if p.checkingSince.IsZero() {
+		p.checkingSince = time.Now()
 	}
 	rec := p.rec
 	src := p.src
 	dst := p.dst
-	since := p.rehearsed
+	since := p.checkingSince
 	p.mu.Unlock()
 
-	if why := p.unstartable(discard); why != "" {
+	if why := p.detachRefusal(discard); why != "" {
 		return why, nil
 	}
 	switch {
-	case p.idleOnly && p.eng.Unready == nil:
+	case p.unselected && p.eng.WhyNotReady == nil:
 		return "its mirror is not in the configuration of the instance that owns the partition: declare it there under mirrors", nil
-	case p.idleOnly:
-		why, sure := p.eng.Unready(p.topic, since)
+	case p.unselected:
+		why, sure := p.eng.WhyNotReady(p.topic, since)
 		if sure {
 			return why, nil
 		}
-		return "", held(errors.New(why))
+		return "", failbackWaits(errors.New(why))
 	}
 	var f *fault.Error
 	switch err := destlog.Reachable(rec, dst); {
 	case errors.As(err, &f) && f.Permanent:
 		return f.Error(), nil
 	case err != nil:
-		return "", held(err)
+		return "", failbackWaits(err)
 	}
 	self, source := p.eng.Clusters()
 	if self == "" || source == "" || !src.Known {
-		return "", held(errNotKnown)
+		return "", failbackWaits(errNotKnown)
 	}
 
 	al := epoch.Alignment{Book: epochstate.Of(rec, self), Cluster: source, TopicID: epochstate.IDText(src.ID), Discard: discard}
@@ -159,24 +162,24 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 		case epoch.AlignReadPair:
 			r := p.eng.SourceLedger(ctx, p.topic, p.partition)
 			al.Record = &r
-			al.Discard = discard || p.leftEmpty(rec, &r, src.ID)
-		case epoch.AlignReadLocal: // no pair says that the logs share anything
-			if replaced(rec, source, src.ID) {
+			al.Discard = discard || p.mayDiscardLog(rec, &r, src.ID)
+		case epoch.AlignReadLocal: // no failover has stored a point up to which the two logs agree
+			if topicRecreated(rec, source, src.ID) {
 				return problem.Say("the source has deleted this topic and created it again, so the old records exist only here: %s drops them",
 					problem.Run("failback --topic", p.topic, "--discard-local")).Words, nil
 			}
 			native, err := p.dest.HoldsNative(ctx, rec, dst)
 			if err != nil {
-				return "", held(err)
+				return "", failbackWaits(err)
 			}
 			al.Local = &epoch.LocalLog{LiveNative: native}
 		case epoch.AlignFail:
 			if step.Retry {
-				return "", held(errors.New(step.Why))
+				return "", failbackWaits(errors.New(step.Why))
 			}
 			return step.Why, nil
 		case epoch.AlignWait:
-			return "", held(errors.New(step.Why))
+			return "", failbackWaits(errors.New(step.Why))
 		default:
 			return "", nil
 		}
@@ -186,20 +189,21 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 	}
 }
 
-// replaced reports whether the source's topic was deleted and created again since it was mirrored: the cluster is the one that the ledger's
-// record names, but the topic's id differs.
-func replaced(rec *ledger.PartitionState, source string, id ledger.ID) bool {
+// topicRecreated reports whether the source's topic was deleted and created again since it was mirrored. That is the case if rec names the
+// same source cluster, but a different topic id.
+func topicRecreated(rec *ledger.PartitionState, source string, id ledger.ID) bool {
 	return rec.SourceCluster == source && knownToDiffer(rec.SourceTopicID, id)
 }
 
 var errNotKnown = errors.New("the clusters, or the source's partition, are not known yet")
 
-func held(err error) error {
+func failbackWaits(err error) error {
 	return fmt.Errorf("the failback waits, and the topic stays STOPPED: %w", err)
 }
 
-// refuseStart records why a start was refused. cmd is the start's command, and may be nil.
-func refuseStart(r *ledger.PartitionState, cmd *ledger.Command, why string) {
+// refuseFailback stores in r why a failback was refused, and sets the desired state back to STOPPED. cmd is the failback's command, and may
+// be nil.
+func refuseFailback(r *ledger.PartitionState, cmd *ledger.Command, why string) {
 	if cmd != nil {
 		r.CommandSeq = cmd.Seq
 	}
@@ -207,8 +211,8 @@ func refuseStart(r *ledger.PartitionState, cmd *ledger.Command, why string) {
 	r.Error = why
 }
 
-// unstartable returns why a detach forbids the start, or "".
-func (p *stopped) unstartable(discard bool) string {
+// detachRefusal returns the reason why a detach forbids the failback, or "".
+func (p *stopped) detachRefusal(discard bool) string {
 	s, ok := p.eng.Store.(interface {
 		Unstartable(topic string, partition int32, discard bool) string
 	})
@@ -218,19 +222,21 @@ func (p *stopped) unstartable(discard bool) string {
 	return s.Unstartable(p.topic, p.partition, discard)
 }
 
-// leftEmpty reports whether a failback may cut the whole log if no pair says what the source shares with it. A pair is the offset and
-// leader epoch at which a copy ended at its failover. The cut is allowed if either log is a copy of the other that had no record then, and
-// the clients have left this cluster without the state FENCED (Unfenced), as in `switch --lost`. theirs is the partition's entry in the
-// source's ledger, and is nil until it has been read.
-func (p *Partition) leftEmpty(rec *ledger.PartitionState, theirs *epoch.SourceRecord, id ledger.ID) bool {
+// mayDiscardLog reports whether a failback may truncate the whole log, in case no failover has stored a point up to which the two logs
+// agree. Two conditions must be met:
+//   - One of the two logs is a copy of the other. The point is then missing only because the copy was empty at its failover.
+//   - The clients have left this cluster without the state FENCED, as in `switch --lost`.
+//
+// theirs is the partition's entry in the source's ledger, or nil if that entry has not been read yet.
+func (p *Partition) mayDiscardLog(rec *ledger.PartitionState, theirs *epoch.SourceRecord, id ledger.ID) bool {
 	self, source := p.eng.Clusters()
 	theyCopied := theirs != nil && theirs.From == self && theirs.TopicID == epochstate.IDText(id)
 	weCopied := slices.ContainsFunc(rec.Pairs, func(pair ledger.LastMirrored) bool { return pair.Cluster == source && pair.TopicID == id })
 	switch {
 	case !theyCopied && !weCopied:
-		return false // Neither log is a copy of the other, so the records here may be unrelated and must stay.
-	case replaced(rec, source, id):
-		return false // The source has created the topic again, so the old records exist only here.
+		return false // Neither log is a copy of the other, so the local records may be unrelated and must stay.
+	case topicRecreated(rec, source, id):
+		return false // The source has created the topic again, so the old records exist only on this cluster.
 	}
 	return p.eng.store.Clients(rec.Mirror).Unfenced
 }

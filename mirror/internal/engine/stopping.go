@@ -20,43 +20,47 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stranded"
 )
 
-// stopping is the state STOPPING: the way from `lockstep failover` to STOPPED. Before it,
-// the command has waited for the mirror to catch up (package failover). [epoch.Stop]
-// decides the steps:
+// stopping is the partition state STOPPING, in which a partition fails over: it ends the mirroring and opens the copy for clients' writes.
+// Waiting for the copy to catch up comes before this state (package failover). [epoch.Stop] decides the steps:
 //
-//  1. Wait for the write in flight, and read the end of the log again. Keep what has landed under a new leader epoch.
-//  2. On a compacted topic, if dead batches follow live ones, append the live ones again so that the cleaner keeps them
+//  1. Wait for the write in flight, and read the end of the log again. Write batches again that were appended under a new leader epoch.
+//  2. On a compacted topic, if hidden batches follow visible ones, append the visible ones again, so that the log cleaner keeps them
 //     (stopping_compacted.go).
-//  3. Append what has committed in the window (stopping_window.go).
-//  4. Ask the leader how the log ends, because the native span begins there, and end local transactions.
-//  5. Sync the consumer groups once more.
-//  6. Write pair, native span, the source's producers and STOPPED to the ledger at once.
+//  3. Append the committed records that still wait behind open transactions (stopping_txn_buffer.go).
+//  4. Request the log's end offset from the leader, because clients' writes will begin at that offset. End the destination's open
+//     transactions.
+//  5. Sync the consumer groups' offsets once more.
+//  6. In one ledger write, store STOPPED, the last mirrored epoch and offset, the offset at which clients' writes begin, and the source's
+//     producers.
 //
-// In a switch, a clean partition takes short cuts (stopping_fast_path.go).
+// During a switch, a partition whose copy is known to be complete skips some of this work (stopping_fast_path.go).
 type stopping struct {
 	*Partition
 	since      time.Time
-	st         *epoch.Stop // nil until nothing is in flight
-	groupsDone *epoch.Stop // st as it was when the groups were synced
-	noWindow   bool        // the window can't be appended, and the stop goes on without it
-	unmerged   bool        // the window's batches are appended one by one, because merged ones have failed
-	sealed     bool        // see seal
-	primed     bool        // see prime
-	start      int64       // of the physical log, when it was last read
+	st         *epoch.Stop // the failover's progress; nil until no write is in flight
+	groupsDone *epoch.Stop // a copy of st from the time when the groups were synced
+	skipBuffer bool        // the transaction buffer can't be appended, so the failover goes on without it
+	// unmerged says that the transaction buffer's batches are appended one by one, because appending merged batches has failed.
+	unmerged bool
+	sealed   bool  // sealJournal has run
+	primed   bool  // primeEmptyLog has tried its write
+	start    int64 // the broker's log start offset when the log was last read
 
-	clean     cleanEnd // where a clean partition was halted, until its log has been read
-	unwritten bool     // the ledger doesn't say STOPPING yet
+	clean          cleanEnd // the log's end for the fast path; zero once the log has been read
+	stateUnwritten bool     // the ledger doesn't say STOPPING yet
 
 	stranded stranded.Rewriter
-	kept     *destlog.Tail // of the batches that it has written again, which outdates the pipeline's memory of the log
+	// rewrittenTail is the end of the batches that this failover has written again. If it is set, the pipeline's tail is outdated.
+	rewrittenTail *destlog.Tail
 
-	groupsNotes   []*ledger.Note // those that the last sync of the groups has left to the stop
+	groupsNotes   []*ledger.Note // ledger notes from the last group sync, to be written with STOPPED
 	producersNote *ledger.Note   // may be nil
-	noteFor       noteBasis
+	noteInputs    producersNoteInputs
 }
 
-// noteBasis is what a note about the source's producers was made from.
-type noteBasis struct {
+// producersNoteInputs holds the values, such as the log's end offset, from which a failover has built its ledger entry about the source's
+// producers. The failover compares them at each step, and builds the entry again only if they have changed.
+type producersNoteInputs struct {
 	opened  *epoch.StopOpened
 	lineage string
 	gen     int16
@@ -65,13 +69,13 @@ type noteBasis struct {
 
 func (p *stopping) next() job { return p.step }
 
-// step takes one step of STOPPING. After a crash the next owner starts over from the ledger. No step
-// depends on an answer from the source.
+// step performs one step of STOPPING. After a crash, the partition's next owner starts over from the state in the ledger. No step depends
+// on a response from the source.
 func (p *stopping) step(ctx context.Context) error {
-	if !p.quiet(ctx, p.since) {
-		return nil // A write is still in flight, and could land behind the end that the stop reads.
+	if !p.awaitInFlight(ctx, p.since) {
+		return nil // A write is still in flight, and could be appended after the log end that the failover reads.
 	}
-	if err := p.seal(ctx); err != nil {
+	if err := p.sealJournal(ctx); err != nil {
 		return err
 	}
 
@@ -79,18 +83,20 @@ func (p *stopping) step(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	if p.st == nil {
-		// The clients come from a lost source, from which nothing has been mirrored since they last wrote here (W22).
-		away := epochstate.Of(rec, "").BeforeCut() && p.forLostSource(p.eng.Store.Partition(p.topic, p.partition).Mark())
-		p.st = &epoch.Stop{BumpStep: p.bumpStep(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
+		// away says that the clients return from a lost source, and that nothing has been mirrored since they last wrote to this cluster
+		// (W22).
+		away := epochstate.Of(rec, "").BeforeCut() && p.isLostSourceSwitch(p.eng.Store.Partition(p.topic, p.partition).Mark())
+		p.st = &epoch.Stop{BumpStep: p.failoverEpochRaise(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
-			p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow}) // it belongs to the shadow, which the stop gives up
+			// The transaction buffer belongs to the rebuild, which the failover abandons.
+			p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
 		}
-		p.live.Retract()
+		p.shared.Retract()
 	}
 	st := p.st
 	p.mu.Unlock()
 
-	// The filler of an interrupted fill is deleted, or clients would read it.
+	// Delete the empty records of an interrupted fill, because clients would otherwise read them.
 	if _, _, err := p.onlyFiller(ctx, rec); err != nil {
 		return err
 	}
@@ -99,13 +105,13 @@ func (p *stopping) step(ctx context.Context) error {
 	st.Book = epochstate.Of(rec, self)
 	st.Leader = dst.Epoch
 	if p.clean != (cleanEnd{}) {
-		p.answerClean(ctx, st, rec)
+		p.readOnFastPath(ctx, st, rec)
 	}
 	step := st.Next()
-	if p.unwritten && step.Do != epoch.StopWrite {
-		// The short cut has failed. The following steps may change the log, so the ledger must say STOPPING first (W26).
+	if p.stateUnwritten && step.Do != epoch.StopWrite {
+		// The fast path has failed. The following steps may change the log, so the ledger must say STOPPING first (W26).
 		err := p.put(ctx, func(*ledger.PartitionState) {})
-		p.unwritten = err != nil
+		p.stateUnwritten = err != nil
 		return err
 	}
 	if step.Do != epoch.StopWrite {
@@ -113,8 +119,8 @@ func (p *stopping) step(ctx context.Context) error {
 			return err
 		}
 	}
-	if p.prime(ctx, st, rec) {
-		return nil // Filler may have been written, so the log is read again.
+	if p.primeEmptyLog(ctx, st, rec) {
+		return nil // An empty record may have been written, so the next step reads the log again.
 	}
 
 	switch step.Do {
@@ -124,42 +130,44 @@ func (p *stopping) step(ctx context.Context) error {
 			st.Waited++
 			p.waitFor(ctx, []string{"writes that have reached the destination's leader"}, awaitPause)
 		}
-		return p.stopRead(ctx, st, rec, dst)
+		return p.readLog(ctx, st, rec, dst)
 	case epoch.StopWindow:
-		return p.stopWindow(ctx, st, rec, dst)
+		return p.appendTxnBuffer(ctx, st, rec, dst)
 	case epoch.StopRebuild:
-		return p.stopRebuild(ctx, st, step, rec, dst)
+		return p.beginLocalCopy(ctx, st, step, rec, dst)
 	case epoch.StopCopy:
-		return p.stopCopy(ctx, st, dst)
+		return p.runLocalCopy(ctx, st, dst)
 	case epoch.StopLook:
-		return p.stopLook(ctx, st, dst)
+		return p.confirmLogEnd(ctx, st, dst)
 	case epoch.StopWaitTxns:
 		st.Read = nil
 		st.Opened = nil
 		st.Unstable = false
 		return p.endLocalTxns(ctx)
 	case epoch.StopWrite:
-		if err := p.prepareNote(ctx, step, st); err != nil {
+		if err := p.prepareProducersNote(ctx, step, st); err != nil {
 			return err
 		}
-		if !p.lastGroups(ctx, st, step.Book.Log) {
-			return nil // The sync of the groups has taken time, so the next step looks at the log again.
+		if !p.syncGroupsOnce(ctx, st, step.Book.Log) {
+			return nil // The group sync has taken time, so the next step checks the log again.
 		}
 		return p.writeStopped(ctx, step, st)
 	}
 	return fault.New(fault.Ledger, "STOPPING can't go on: step %d, %s", step.Do, step.Why)
 }
 
-// bumpStep returns by how much the stop raises the epoch shown. A front may have shown clients the source's epochs
-// raised, and the step counts from the highest of those (W11). If the clients have been away since this log was last
-// written, the source's own stop has raised them by a step that nobody here may have seen. mu is held.
-func (p *Partition) bumpStep(away bool) int32 {
+// failoverEpochRaise returns by how much the failover raises the leader epoch that clients see. The new epoch must lie one step above the
+// highest epoch that clients may have seen, which includes source epochs that a front has raised (W11).
+//
+// away says that the clients have used the other cluster since this log was last written. The other cluster's own failover has then raised
+// their epoch by one step, which this cluster may never have seen. The caller holds mu.
+func (p *Partition) failoverEpochRaise(away bool) int32 {
 	step := p.eng.Tuning.BumpStep
 	c := p.eng.store.Clients(p.rec.Mirror)
 	seen := max(p.src.Epoch, p.rec.Log.Chain.Newest()) + c.EpochRaise
 	shown := p.rec.Log.Shown(p.dst.Epoch)
 	switch open := p.rec.Log.Open(); {
-	case p.lead() > 0 && open != nil && open.Kind == epoch.Mirrored: // mirroring has mostly taken the step already
+	case p.epochHeadroom() > 0 && open != nil && open.Kind == epoch.Mirrored: // the epoch was usually raised far enough during mirroring
 		return max(seen+step-shown, 0)
 	case !c.Known:
 		return step
@@ -169,8 +177,8 @@ func (p *Partition) bumpStep(away bool) int32 {
 	return step + max(seen-shown, 0)
 }
 
-// endLocalTxns ends the transactions that are open in the destination's log. One that stayed open across a span's start
-// would hold back read_committed readers (H9).
+// endLocalTxns ends the transactions that are open in the destination's log. A transaction that stayed open across a failover or a
+// truncation would block read_committed consumers (H9).
 func (p *Partition) endLocalTxns(ctx context.Context) error {
 	p.waitFor(ctx, []string{"open transactions in the destination's log"}, awaitPause)
 	if err := p.eng.EndTxns(ctx, p.topic, p.partition); err != nil {
@@ -179,24 +187,24 @@ func (p *Partition) endLocalTxns(ctx context.Context) error {
 	return nil
 }
 
-// stopRead reads the log again under the leader epoch known now.
-func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState, dst conns.Leader) error {
+// readLog reads the end of the destination's log again, under the current leader epoch.
+func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState, dst conns.Leader) error {
 	l := &rec.Log
 	p.mu.Lock()
-	m := p.written()
-	awaits := p.awaits
+	m := p.ownWrites()
+	awaits := p.uncopiedEnd
 	p.mu.Unlock()
 	if m.Unsure >= m.Tail.P {
-		// Readers have seen a write that landed without an answer, and the source may
-		// not be there to send it again (T1). A new owner would count it too.
+		// A write whose response was lost is kept if it is in the log. Consumers have seen the write, and the source may no longer be
+		// available to send it again (T1). An instance that took the partition over would keep the write too.
 		m.Unsure = -1
 	}
-	if p.kept != nil && l.HasGeneration(p.kept.Gen) {
-		// This stop has written batches again (H31), so the pipeline's memory of the log is out of date.
-		m = destlog.Written{Known: true, Tail: *p.kept, Unsure: -1}
+	if p.rewrittenTail != nil && l.HasGeneration(p.rewrittenTail.Gen) {
+		// This failover has written batches again (H31), so the pipeline's tail is outdated.
+		m = destlog.Written{Known: true, Tail: *p.rewrittenTail, Unsure: -1}
 	}
 
-	cp := p.usable(rec)
+	cp := p.usableCheckpoint(rec)
 	var lost *epoch.Repair
 	ph, err := p.dest.ReadEnds(ctx, dst, l, m, cp)
 	if err != nil {
@@ -216,7 +224,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Par
 			v := l.NativeEnd(ph.End)
 			r.Recovered = epoch.Recovered{VEnd: v, Position: v}
 		} else {
-			r.Recovered, _, err = p.reread(ctx, c, l, dst, ph, cp, m)
+			r.Recovered, _, err = p.findLastVisible(ctx, c, l, dst, ph, cp, m)
 			if err != nil {
 				return err
 			}
@@ -226,7 +234,8 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Par
 					return err
 				}
 				if awaits > r.Recovered.Position {
-					r.Recovered.Dead.SameAhead++ // This owner has seen such a dead batch earlier in the log.
+					// This instance has earlier seen a hidden batch whose records were not mirrored again.
+					r.Recovered.Dead.SameAhead++
 				}
 			}
 		}
@@ -239,12 +248,13 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Par
 	case err != nil:
 		return err
 	case lost != nil:
-		return p.repair(ctx, rec, dst, *lost) // records below the native span are lost (H4); the next step reads the log again
+		// Records below the start of clients' writes are lost (H4). The next step reads the log again.
+		return p.reopenNativeSpan(ctx, rec, dst, *lost)
 	}
 
 	read := st.Read
 	st.Read = nil
-	kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{
+	kept, err := p.rewriteStranded(ctx, &p.stranded, rec, stranded.Reading{
 		Log:        l,
 		Leader:     dst,
 		Ends:       ph,
@@ -253,7 +263,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Par
 		Written:    m,
 	})
 	if kept != nil {
-		p.kept = &kept.Tail
+		p.rewrittenTail = &kept.Tail
 		return p.put(ctx, func(r *ledger.PartitionState) {
 			epochstate.Set(r, epochstate.Lowered(epochstate.Of(rec, ""), l, kept.Log))
 		})
@@ -264,8 +274,8 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Par
 	return err
 }
 
-// stopLook finds out whether the log still ends as it was read.
-func (p *stopping) stopLook(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
+// confirmLogEnd checks whether the log still ends where readLog found its end.
+func (p *stopping) confirmLogEnd(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
 	read := st.Read
 	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
@@ -276,7 +286,7 @@ func (p *stopping) stopLook(ctx context.Context, st *epoch.Stop, dst conns.Leade
 		found, err = p.dest.Look(ctx, c, cmp.Or(read.Log, st.Book.Log), dst, read, p.start)
 		return err
 	})
-	if errors.Is(err, kerr.OffsetOutOfRange) { // retention has taken the last batch meanwhile
+	if errors.Is(err, kerr.OffsetOutOfRange) { // retention has deleted the last batch meanwhile
 		st.Read = nil
 	}
 	if err != nil {
@@ -287,53 +297,53 @@ func (p *stopping) stopLook(ctx context.Context, st *epoch.Stop, dst conns.Leade
 	return nil
 }
 
-// stopEnd returns the first source offset that a stop leaves out.
-func stopEnd(step epoch.StopStep, st *epoch.Stop) int64 {
-	if step.Pair.LMO < 0 || st.Away { // the pair is an earlier stop's then
+// failoverEnd returns the first source offset that the copy lacks after the failover.
+func failoverEnd(step epoch.StopStep, st *epoch.Stop) int64 {
+	if step.Pair.LMO < 0 || st.Away { // in these cases, step.Pair doesn't describe this failover
 		return step.Book.Log.Open().VStart
 	}
 	return step.Pair.LMO
 }
 
-// prepareNote makes the note about the source's producers. It may have to ask the source, so it comes before the groups'
-// sync. That sync releases all partitions at once, and their last writes then share few transactions.
-func (p *stopping) prepareNote(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
+// prepareProducersNote builds the ledger note about the source's producers. It may have to query the source, so it runs before the last
+// group sync. That sync ends for all partitions at once, and their final ledger writes can then share a few transactions.
+func (p *stopping) prepareProducersNote(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
 	if st.Opened == nil || p.eng.NoteProducers == nil {
 		p.producersNote = nil
-		p.noteFor = noteBasis{}
+		p.noteInputs = producersNoteInputs{}
 		return nil
 	}
-	basis := noteBasis{st.Opened, step.Book.Self.Lineage, step.Book.Log.LastGen, stopEnd(step, st)}
-	if basis == p.noteFor {
+	basis := producersNoteInputs{st.Opened, step.Book.Self.Lineage, step.Book.Log.LastGen, failoverEnd(step, st)}
+	if basis == p.noteInputs {
 		return nil
 	}
-	p.learnHeaders()
+	p.loadJournalHeaders()
 	note, err := p.eng.NoteProducers(ctx, partkey.Of(p.topic, p.partition), &p.producers, step.Book, basis.end)
 	if err != nil {
 		return fmt.Errorf("note the source's producers: %w", err)
 	}
 	p.producersNote = note
-	p.noteFor = basis
+	p.noteInputs = basis
 	return nil
 }
 
-// store writes a record together with its notes.
-func (p *stopping) store(ctx context.Context, r *ledger.PartitionState) error {
+// putWithNotes writes r to the ledger, in one transaction with the notes about the producers and the groups.
+func (p *stopping) putWithNotes(ctx context.Context, r *ledger.PartitionState) error {
 	return p.eng.store.PutNoted(ctx, r, append([]*ledger.Note{p.producersNote}, p.groupsNotes...)...)
 }
 
-// writeStopped makes the partition STOPPED: pair, bump, chain, native span and state
-// in one write.
+// writeStopped makes the partition STOPPED with one ledger write. Besides the state, the write contains the last mirrored epoch and offset,
+// the leader epoch history, what the proxy adds to the leader epoch, and the offset at which clients' writes begin.
 func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
 	p.mu.Lock()
-	left := &ledger.Left{Offset: -1, Epoch: -1, Timestamp: -1, SourceEnd: p.look().SourceEnd, At: time.Now().UTC()}
+	left := &ledger.Left{Offset: -1, Epoch: -1, Timestamp: -1, SourceEnd: p.syncState().SourceEnd, At: time.Now().UTC()}
 	ts := p.lastTS
 	p.mu.Unlock()
 	if s := p.eng.Store.Partition(p.topic, p.partition); left.SourceEnd < 0 && s != nil && s.Checkpoint != nil {
 		left.SourceEnd = s.Checkpoint.SourceEnd
 	}
 	if st.Opened != nil {
-		left.Offset = stopEnd(step, st)
+		left.Offset = failoverEnd(step, st)
 		left.Epoch = step.Pair.LME
 		if !st.Away {
 			left.Open = step.Pair.LeftOut()
@@ -343,9 +353,9 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 			left.Timestamp = ts
 		}
 	}
-	p.tellLeft(left)
+	p.addSourceToReport(left)
 
-	err := p.putBy(ctx, p.store, func(r *ledger.PartitionState) {
+	err := p.putWith(ctx, p.putWithNotes, func(r *ledger.PartitionState) {
 		epochstate.Set(r, step.Book)
 		r.Error = ""
 		r.Retries = 0
@@ -353,7 +363,8 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 			return
 		}
 		r.Checked = st.Opened.PEpoch
-		// If nothing was written since the last stop, that one knew more of the source.
+		// If nothing was written since the previous failover, that failover's report is kept, because it has more information about the
+		// source.
 		if !st.Away || r.Left == nil || r.Left.Offset != left.Offset {
 			r.Left = left
 		}
@@ -369,7 +380,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 		"end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.Epoch))
 	p.pipe.SetError("", false)
 	p.producers.Reset()
-	p.live.Forget(0)
+	p.shared.Forget(0)
 	p.enter("")
 	return nil
 }

@@ -21,12 +21,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A compacted partition becomes STOPPED only if no dead record follows a live one, because the cleaner would keep the
-// dead one (H1). The source may be gone by then. The stop therefore fills a shadow from the shown log itself: it copies
-// the live records, with their offsets and epochs, to the end of the physical log.
+// A compacted partition may become STOPPED only if no hidden record follows a visible one, because the log cleaner would keep the hidden
+// record (H1). The source may be lost by then. So the failover rebuilds the log from the destination's own records. This local copy appends
+// the visible records, with their offsets and leader epochs, to the end of the broker's log.
 
-// stopRebuild begins that shadow with one ledger write. The state stays STOPPING.
-func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.PartitionState, dst conns.Leader) error {
+// beginLocalCopy begins the local copy with one ledger write. The state stays STOPPING.
+func (p *stopping) beginLocalCopy(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.PartitionState, dst conns.Leader) error {
 	read := st.Read
 	st.Read = nil
 	self, _ := p.eng.Clusters()
@@ -37,7 +37,7 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 			return err
 		}
 		if ph.End != read.PEnd {
-			return errMoved
+			return errStaleState
 		}
 		from := step.From
 		if step.Keep {
@@ -52,7 +52,9 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 		case err != nil:
 		case b.Shadow == nil:
 			b, err = b.Cut(cut)
-		default: // the batches of a shadow from the source must not pass for spares, because they may hold deleted keys
+		default:
+			// A rebuild from the source was under way. The local copy must not use that rebuild's batches as spares, because they may
+			// contain deleted keys.
 			cut.T = b.Log.Open().VStart
 			b, err = b.ViewLost(cut)
 		}
@@ -60,7 +62,7 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 			return fault.New(fault.Ledger, "%w", err)
 		}
 		p.slog.Warn("the failover must first copy the compacted partition", "why", step.Why)
-		b, _, err = p.besideAt(ctx, c, b, epoch.ShadowStart{
+		b, _, err = p.beginRebuildAt(ctx, c, b, epoch.ShadowStart{
 			From: from, Keep: step.Keep, Local: true, Target: b.Log.Open().VStart, PEnd: ph.End, PEpoch: dst.Epoch,
 		}, dst, ph)
 		p.slog.Warn("compaction may have removed values in favour of records that are now hidden: they stay missing until a failback")
@@ -72,10 +74,10 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.Set(r, b) })
 }
 
-// stopCopy copies the shown log and then switches to the copy. After a crash, the next owner continues at the end of
-// the copy in a new generation.
-func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
-	unheld, err := p.holdForCopy(ctx)
+// runLocalCopy appends the visible records to the log again, and then makes clients read the new copy. After a crash, the partition's next
+// owner continues at the end of the unfinished copy, in a new generation.
+func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
+	cleanerMayRun, err := p.suspendCleanerForCopy(ctx)
 	if err != nil {
 		return err
 	}
@@ -85,15 +87,15 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 	var end int64
 	err = p.eng.dst.Long(ctx, dst.Addr, func(c *kconn.Conn) (err error) {
 		p.mu.Lock()
-		rec := p.rec // on a retry it has the previous try's generation, whose last write may still land
+		rec := p.rec // On a retry, rec has the generation of the previous try, whose last write may still arrive.
 		p.mu.Unlock()
-		x := &localCopy{p: p.Partition, c: c, dst: dst, unheld: unheld, heldAt: time.Now()}
-		x.rec, err = p.copyOn(ctx, c, rec, dst, x)
+		x := &localCopy{p: p.Partition, c: c, dst: dst, cleanerMayRun: cleanerMayRun, suspendedAt: time.Now()}
+		x.rec, err = p.resumeLocalCopy(ctx, c, rec, dst, x)
 		if err != nil {
 			return err
 		}
 		done, err = x.run(ctx)
-		end = x.at
+		end = x.end
 		return err
 	})
 	if err != nil {
@@ -104,7 +106,7 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 	p.mu.Unlock()
 	b, err := epochstate.Of(rec, self).Switch(rec.Log.Open().VStart)
 	if err == nil && done.Position > done.VEnd {
-		b, err = withHole(b, done.Position, end, dst.Epoch)
+		b, err = withTrailingHole(b, done.Position, end, dst.Epoch)
 	}
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
@@ -113,12 +115,12 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 		return err
 	}
 	p.mu.Lock()
-	p.everRan = false
-	p.awaits = 0
+	p.tailKnown = false
+	p.uncopiedEnd = 0
 	p.pipe.Advance(pipeline.Done{Settled: true})
-	p.anew = groups.Rebuild{Done: true, Gen: b.Log.Open().Gen, At: rec.Log.Open().VStart}
+	p.lastRebuild = groups.Rebuild{Done: true, Gen: b.Log.Open().Gen, At: rec.Log.Open().VStart}
 	p.waiting = nil
-	p.live.Forget(0)
+	p.shared.Forget(0)
 	p.mu.Unlock()
 	st.Read = &epoch.StopReading{PEpoch: dst.Epoch, PEnd: end, Recovered: *done}
 	st.Opened = nil
@@ -126,9 +128,9 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 	return nil
 }
 
-// withHole opens an empty generation behind the markers at the end of a copy. No checkpoint tells of them any more, so another
-// reading of the log would end before them.
-func withHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.Book, error) {
+// withTrailingHole makes b cover the hole that transaction markers have left at the end of a local copy. It opens an empty span, or range
+// of the log, at position. No checkpoint includes the hole any more, so the next reading of the log would otherwise end before the hole.
+func withTrailingHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.Book, error) {
 	gen, err := b.NextGeneration(-1)
 	if err != nil {
 		return b, err
@@ -140,21 +142,21 @@ func withHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.Book, err
 	return b.WithWork(l), nil
 }
 
-// copyOn opens a new generation at the end of the copy, because a write of an earlier try may still land. If such a
-// write has already landed after the record that it duplicates, the copy starts over. No live record would supersede
-// the dead one otherwise.
-func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.PartitionState, dst conns.Leader, x *localCopy) (*ledger.PartitionState, error) {
+// resumeLocalCopy opens a new generation at the end of the local copy, so that a delayed write of an earlier try stays hidden. If such a
+// write has already been appended after the record that it duplicates, the copy starts over. Otherwise the hidden record would remain the
+// latest of its key.
+func (p *stopping) resumeLocalCopy(ctx context.Context, c *kconn.Conn, rec *ledger.PartitionState, dst conns.Leader, x *localCopy) (*ledger.PartitionState, error) {
 	b := epochstate.Of(rec, "")
 	work := b.Work()
 	ph, err := p.dest.ReadEnds(ctx, dst, work, destlog.Written{Unsure: -1}, nil)
 	if err != nil {
 		return nil, err
 	}
-	got, _, err := p.reread(ctx, c, work, dst, ph, nil, destlog.Written{Unsure: -1})
+	got, _, err := p.findLastVisible(ctx, c, work, dst, ph, nil, destlog.Written{Unsure: -1})
 	if err != nil {
 		return nil, err
 	}
-	own := ownSpan(b)
+	own := firstRebuiltSpan(b)
 	clean, shared, err := p.dest.CopyClean(ctx, c, b, own, dst, ph)
 	if err != nil {
 		return nil, err
@@ -188,7 +190,7 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Partit
 	if err != nil {
 		return nil, fault.New(fault.Ledger, "%w", err)
 	}
-	b, _, err = p.viewLost(ctx, c, b, dst, ph)
+	b, _, err = p.truncateLostVisible(ctx, c, b, dst, ph)
 	if err != nil {
 		return nil, err
 	}
@@ -197,15 +199,16 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Partit
 	}
 	v := b.Work().Open().VStart
 	x.start = ph.Start
-	x.at = ph.End
+	x.end = ph.End
 	x.st = chunks.Cursor{Position: v, Floor: v, ChainEnd: v, Epoch: -1}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.rec, nil
 }
 
-// ownSpan is the shadow's first span that the log shown does not have.
-func ownSpan(b epoch.Book) epoch.Span {
+// firstRebuiltSpan returns the first span, or range of the log, that a rebuild has written. Earlier spans of the replacement log are shared
+// with the old log.
+func firstRebuiltSpan(b epoch.Book) epoch.Span {
 	w := b.Work()
 	for _, s := range w.Spans {
 		if s.Kind == epoch.Mirrored && !b.Log.HasGeneration(s.Gen) {
@@ -215,49 +218,50 @@ func ownSpan(b epoch.Book) epoch.Span {
 	return *w.Open()
 }
 
-// localCopy appends a copy of a log's live batches to the same partition.
+// localCopy is the task that reads the visible batches of a compacted destination partition, and appends them to the same partition again.
+// A failover runs it when hidden records follow visible ones, so that the log cleaner keeps the visible records.
 type localCopy struct {
-	p         *Partition
-	c         *kconn.Conn
-	dst       conns.Leader
-	rec       *ledger.PartitionState
-	start, at int64 // the physical log's start and end
-	st        chunks.Cursor
+	p          *Partition
+	c          *kconn.Conn
+	dst        conns.Leader
+	rec        *ledger.PartitionState
+	start, end int64 // the broker's log start and end offsets
+	st         chunks.Cursor
 
-	out    epoch.Recovered // of the copy so far
+	out    epoch.Recovered // describes the end of the copy so far
 	spares []spares.Place
 
-	unheld bool      // the cleaner may run, so only the latest record of each key is copied
-	heldAt time.Time // when the hold was last renewed
-	latest latestOffsets
+	cleanerMayRun bool      // the log cleaner may run, so only the latest record of each key is copied
+	suspendedAt   time.Time // when the configs that suspend the log cleaner were last set
+	latest        latestOffsets
 }
 
-// run copies the rest of the shown log. It returns what a re-read of the copy would find, except that the position is
-// that of the shown log.
+// run appends the visible records that are not copied yet. It returns what a recovery would find at the end of the copy, except that the
+// next offset to mirror (Position) is taken from the old log.
 func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
-	view := &x.rec.Log
+	visible := &x.rec.Log
 	gen := x.rec.Shadow.Log.Open().Gen
 	x.out = epoch.Recovered{Basis: epoch.BasisLog, VEnd: x.st.Position, ClosedV: -1}
 	if err := x.findSpares(ctx); err != nil {
 		return nil, err
 	}
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
-	err := x.each(ctx, x.st.Position, func(b protocol.Batch, is traits) error {
-		err := x.outrunCleaner(ctx)
+	err := x.forEachBatch(ctx, x.st.Position, func(b protocol.Batch, is batchFlags) error {
+		err := x.guardAgainstCleaner(ctx)
 		if err != nil {
 			return err
 		}
 		base := b.BaseOffset()
-		b, err = x.latest.thin(rec, b)
+		b, err = x.latest.dropSuperseded(rec, b)
 		if err == nil && b != nil && is.merged {
 			b, err = rec.ByAppendTime(b, 0)
 		}
 		if err != nil {
 			return fault.New(fault.Destination, "the destination's batch with offset %d can't be read: %w", base, err)
 		}
-		var run chunks.Run // it merges the append times again, and so stamps them as such
+		var run chunks.Run // run merges the batches with different append times again, and marks the result as merged.
 		stop := chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { run.Add(c, run.Size() > 0) })
-		if err := uncopied(stop); err != nil || run.Size() == 0 {
+		if err := walkError(stop); err != nil || run.Size() == 0 {
 			return err
 		}
 		return x.append(ctx, &run, is.open, gen, rec)
@@ -265,11 +269,11 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 	if err != nil {
 		return nil, err
 	}
-	if now, err := conns.ListOffset(ctx, x.c, x.p.topic, x.p.partition, x.dst.Epoch, conns.Latest); err != nil || now != x.at {
-		return nil, errors.Join(err, fmt.Errorf("the destination's log ends at offset %d, the copy at %d: looking again", now, x.at))
+	if now, err := conns.ListOffset(ctx, x.c, x.p.topic, x.p.partition, x.dst.Epoch, conns.Latest); err != nil || now != x.end {
+		return nil, errors.Join(err, fmt.Errorf("the destination's log ends at offset %d, the copy at %d: looking again", now, x.end))
 	}
-	x.out.Position = max(x.out.VEnd, view.Open().VStart)
-	x.out.LastEpoch = view.Chain.Newest()
+	x.out.Position = max(x.out.VEnd, visible.Open().VStart)
+	x.out.LastEpoch = visible.Chain.Newest()
 	return &x.out, nil
 }
 
@@ -294,12 +298,12 @@ func (x *localCopy) append(ctx context.Context, run *chunks.Run, open bool, gen 
 	if err != nil {
 		return err
 	}
-	if base != x.at {
-		return fmt.Errorf("the copy was appended at offset %d, not %d: somebody else writes, or the destination lost its end", base, x.at)
+	if base != x.end {
+		return fmt.Errorf("the copy was appended at offset %d, not %d: somebody else writes, or the destination lost its end", base, x.end)
 	}
-	x.at = base + c.Count
+	x.end = base + c.Count
 	x.out.VEnd = c.Next
-	x.out.LivePEnd = x.at
+	x.out.LivePEnd = x.end
 	x.out.Open = open
 	if t := c.MaxTS; t >= 0 {
 		x.p.mu.Lock()

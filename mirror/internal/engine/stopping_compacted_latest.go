@@ -11,35 +11,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A stop's local copy (stopping_compacted.go) appends old values of a key after its latest one. A cleaner that runs
-// then removes the latest value before it is copied. So if the cleaner can't be kept off, the copy leaves out each
-// record that a later one replaces, as the cleaner itself may. Whatever the cleaner then removes has been copied.
+// A failover's local copy (stopping_compacted.go) appends old values of a key after the key's latest value. If the log cleaner ran at that
+// moment, it would remove the latest value before that value is copied. So if the cleaner can't be suspended, the copy includes only the
+// latest record of each key, as compaction would. The cleaner can then only remove records that are already copied or superseded.
 
-// holdForCopy suspends compaction. unheld reports that the copy can't rely on that.
-func (p *Partition) holdForCopy(ctx context.Context) (unheld bool, err error) {
-	err = p.tryHold(ctx)
-	if errors.Is(err, ErrNoHold) || errors.Is(err, ErrHoldContested) {
+// suspendCleanerForCopy suspends compaction for a local copy. cleanerMayRun reports that the suspension has failed or is unreliable.
+func (p *Partition) suspendCleanerForCopy(ctx context.Context) (cleanerMayRun bool, err error) {
+	err = p.trySuspendCleaner(ctx)
+	if errors.Is(err, ErrCannotSuspendCleaner) || errors.Is(err, ErrCleanerContested) {
 		p.slog.Warn("the failover copies only the latest record of each key, because the cleaner may run meanwhile", "why", err)
 		return true, nil
 	}
 	return false, err
 }
 
-// outrunCleaner renews the hold, or else finds the latest records among those that are not copied yet.
-func (x *localCopy) outrunCleaner(ctx context.Context) (err error) {
-	if !x.unheld && time.Since(x.heldAt) >= topics.GuardEvery {
-		x.unheld, err = x.p.holdForCopy(ctx)
+// guardAgainstCleaner regularly suspends the log cleaner again. If the cleaner may run anyway, it finds the latest record of each key among
+// the records that are not copied yet.
+func (x *localCopy) guardAgainstCleaner(ctx context.Context) (err error) {
+	if !x.cleanerMayRun && time.Since(x.suspendedAt) >= topics.GuardEvery {
+		x.cleanerMayRun, err = x.p.suspendCleanerForCopy(ctx)
 		if err != nil {
 			return err
 		}
-		x.heldAt = time.Now()
+		x.suspendedAt = time.Now()
 	}
-	if !x.unheld || x.latest != nil {
+	if !x.cleanerMayRun || x.latest != nil {
 		return nil
 	}
 	x.latest = latestOffsets{}
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
-	return x.each(ctx, x.st.Position, func(b protocol.Batch, _ traits) error {
+	return x.forEachBatch(ctx, x.st.Position, func(b protocol.Batch, _ batchFlags) error {
 		if err := rec.Records(b, func(r protocol.RecordView) bool {
 			x.latest[keyDigest(r.Key)] = b.BaseOffset() + int64(r.OffsetDelta)
 			return true
@@ -50,7 +51,8 @@ func (x *localCopy) outrunCleaner(ctx context.Context) (err error) {
 	})
 }
 
-// latestOffsets holds the offset of each key's latest committed record, by a digest of the key.
+// latestOffsets maps the digest of each record key in a compacted partition to the offset of that key's latest committed record. When a
+// failover copies the partition while the log cleaner may run, it uses the map to copy only these records.
 type latestOffsets map[[16]byte]int64
 
 func keyDigest(key []byte) [16]byte {
@@ -58,8 +60,9 @@ func keyDigest(key []byte) [16]byte {
 	return [16]byte(sum[:16])
 }
 
-// thin returns a batch without the records that later ones replace, or nil if none is left. A nil map keeps all.
-func (l latestOffsets) thin(rec *protocol.Recoder, b protocol.Batch) (protocol.Batch, error) {
+// dropSuperseded returns b without the records whose keys have later records, or nil if no record is left. If l is nil, b is returned
+// unchanged.
+func (l latestOffsets) dropSuperseded(rec *protocol.Recoder, b protocol.Batch) (protocol.Batch, error) {
 	if l == nil {
 		return b, nil
 	}

@@ -27,7 +27,7 @@ func (c unholdable) Hold(context.Context, string) error { return c.err }
 // The cleaner may run after any write of the copy, so each must hold only latest values. The owner changes in between.
 func TestH1StopWithoutHoldingTheCleaner(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
-		for _, why := range []error{ErrNoHold, ErrHoldContested} {
+		for _, why := range []error{ErrCannotSuspendCleaner, ErrCleanerContested} {
 			a, b := newSite(t, "A"), newSite(t, "B")
 			b.compact, b.cleaner = true, unholdable{err: why}
 			b.unclean.Store(true)                 // batches stay apart
@@ -117,7 +117,7 @@ func TestH1ACopyThatStartsOverLosesNoKey(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
 				a, b := newSite(t, "A"), newSite(t, "B")
-				b.compact, b.cleaner = true, unholdable{err: ErrNoHold}
+				b.compact, b.cleaner = true, unholdable{err: ErrCannotSuspendCleaner}
 				b.unclean.Store(true) // batches stay apart
 				for _, n := range []int{4, 2, 3, 1} {
 					a.write(n)

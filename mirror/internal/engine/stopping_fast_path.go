@@ -12,56 +12,59 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// A stop is the failover of a partition. Most partitions that a switch stops are clean: the destination has confirmed all that the source
-// has, and nothing waits in the window, the buffer for records behind an open transaction. Such a partition takes the same steps as any
-// other, with two short cuts (W26). It reads only its log's last batch. And STOPPING is not written by itself, but with the next write,
-// which is mostly STOPPED. Until then the stop changes nothing in the log, and the pending command makes a new owner start over.
+// Most partitions that a switch fails over are clean: the destination has acknowledged all of the source's records, and no records wait
+// behind an open transaction. A clean partition goes through the same steps as any other, but takes a fast path with two savings (W26):
+//   - Only the log's last batch is read.
+//   - STOPPING gets no ledger write of its own. The next write usually stores STOPPED at once. Until that write, the failover changes
+//     nothing in the log, and the pending command would make the partition's next owner start over.
 //
-// At the first doubt, the partition writes STOPPING and reads its log as usual.
+// If any check fails, the partition writes STOPPING and reads its log as usual.
 
-// cleanEnd is the end of a log that its owner has no doubt about. The zero value stands for a partition that isn't clean.
+// cleanEnd is the end of a destination log that is known for certain, because every write was acknowledged and nothing waits to be written.
+// With it, a switch can fail the partition over after reading only the last batch. The zero value means that the end is not certain.
 type cleanEnd struct {
 	stateEpoch int64
 	leader     conns.Leader
 	tail       destlog.Tail
-	end        int64 // physical
-	windowed   bool  // a drained window proves that no transaction is open there
+	end        int64 // the broker's end offset
+	// bufferDrained says that the transaction buffer was in use and is drained, which proves that no transaction is open at the log's end.
+	bufferDrained bool
 }
 
-// cleanEnd returns the zero value unless the partition is clean. mu is held.
+// cleanEnd returns the end of the log if the failover can take the fast path, and otherwise the zero value. The caller holds mu.
 func (p *Partition) cleanEnd() cleanEnd {
 	s := p.pipe.Snapshot()
-	if !p.undoubted(&s) {
+	if !p.endsAtTail(&s) {
 		return cleanEnd{}
 	}
 	if s.Expected == 0 && max(s.Tail.Position, p.rec.Log.Start) > 0 {
-		// The source has had records, but the broker's log here still ends at offset 0. From Kafka 4.5 on, such a log refuses a producer
-		// that moves here, so the full stop must write a filler record first (W20).
+		// The source has had records, but the destination broker's log still ends at offset 0. From Kafka 4.5 on, such a log refuses a
+		// producer that moves to it. So the failover must take the normal path, which first writes an empty record (W20).
 		return cleanEnd{}
 	}
 	return cleanEnd{p.rec.StateEpoch, p.dst, s.Tail, s.Expected, s.Window.Open}
 }
 
-// undoubted reports whether the log is known to end at the pipeline's tail, and nothing waits to be written. mu is held. The tail is the
-// last write that the broker has confirmed.
-func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
+// endsAtTail reports whether the log is known to end at the pipeline's tail, and nothing waits to be written. The tail is the last write
+// that the broker has acknowledged. The caller holds mu.
+func (p *Partition) endsAtTail(s *pipeline.Snapshot) bool {
 	switch open := p.rec.Log.Open(); {
 	case p.rec.State != epoch.StateMirroring && p.rec.State != epoch.StateStopping:
-		return false // The partition neither mirrors nor stops.
-	case !p.everRan:
-		return false // This owner has not found the end of the log yet.
-	case len(p.tries) > 0:
-		return false // A write to the ledger has failed, and may have landed.
-	case p.rec.Shadow != nil, p.awaits > s.Tail.Position:
-		// The compacted log is being copied again, or has hidden batches whose records the mirror has yet to write behind them. The log
-		// cleaner would keep the hidden ones, so the full stop must mend that (H1).
+		return false // The partition is neither mirroring nor failing over.
+	case !p.tailKnown:
+		return false // This instance has not found the end of the log yet.
+	case len(p.unconfirmed) > 0:
+		return false // A ledger write has returned an error, but may have been stored.
+	case p.rec.Shadow != nil, p.uncopiedEnd > s.Tail.Position:
+		// The compacted log is being copied again, or has hidden batches whose records the mirror has yet to write again. The log cleaner
+		// would keep the hidden batches, so the failover must take the normal path, which repairs the log (H1).
 		return false
 	case open == nil, open.Kind != epoch.Mirrored:
 		return false // The log doesn't end in mirrored records, so mirroring has not begun.
 	case open.PEpoch != p.dst.Epoch, destlog.Reachable(p.rec, p.dst) != nil:
 		return false // The destination has had an election, or its log can't be reached.
 	case s.Busy, s.Window.Open && !s.Window.Drained:
-		return false // Batches are queued or in flight, or the window still has records or an open transaction.
+		return false // Batches are queued or in flight, or the transaction buffer still has records or an open transaction.
 	case s.Suspect != nil:
 		return false // Somebody else has written to this compacted log, and those batches have not been inspected.
 	case p.pipe.Written().Unsure >= 0:
@@ -72,48 +75,52 @@ func (p *Partition) undoubted(s *pipeline.Snapshot) bool {
 	return true
 }
 
-// stopClean begins the stop of a switch without a ledger write, if the partition is clean. mu is held.
-func (p *Partition) stopClean(cmd *ledger.Command) bool {
-	// v is the result of catching up with the source, which comes before a stop.
-	v := p.probe.stop
+// tryFastFailover begins a switch's failover without a ledger write, if the partition can take the fast path. It reports whether it has
+// done so. The caller holds mu.
+func (p *Partition) tryFastFailover(cmd *ledger.Command) bool {
+	// v is the result of catching up with the source, which comes before a failover.
+	v := p.probe.permit
 	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.By.Mark == 0 {
-		return false // There is no stop, or it is an operator's. Only a switch gives its commands a mark.
+		// There is no failover command, or the command is an operator's. Only a switch's commands have a switch sequence number.
+		return false
 	}
 	if v.Seq != cmd.Seq {
-		return false // What is known about catching up belongs to another command.
+		return false // The result of catching up belongs to another command.
 	}
-	p.look()
+	p.syncState()
 	switch {
-	case is[complete](p.state):
-		// The switch has found the copy at the source's end, and has halted it there.
+	case is[caughtUp](p.state):
+		// The switch has found that the copy reaches the source's end, and has halted the partition.
 	case !is[running](p.state):
-		return false // The partition isn't copying, so its last confirmed write may not be the end of the log.
-	case p.forLostSource(cmd.By.Mark):
+		return false // The partition isn't copying, so its last acknowledged write may not be the end of the log.
+	case p.isLostSourceSwitch(cmd.By.Mark):
 		return false // A lost source can't confirm that the copy has everything.
 	case !v.Asked || v.Why != "":
-		return false // The source has not told its end (Asked), or catching up was given up, for the reason in Why.
+		return false // The source has not reported its end offset, or catching up was abandoned for the reason in Why.
 	}
 	at := p.cleanEnd()
 	if at == (cleanEnd{}) {
-		return false // The end of the log is in doubt, or something has yet to be written.
+		return false // The end of the log is uncertain, or something has yet to be written.
 	}
 	if at.tail.Position < p.probe.high.offset {
-		return false // The copy ends below the source's end. The spool may have what is missing, and the short cut would skip it.
+		// The copy ends below the source's end. The spool may have the missing records, and the fast path would skip them.
+		return false
 	}
 
-	r := *p.rec // a copy, because the ledger's view shares the record
-	note(&r, cmd, true)
+	r := *p.rec // a copy, because p.rec is shared with the instance's copy of the ledger
+	ackCommand(&r, cmd, true)
 	r.State = epoch.StateStopping
 	r.Error = ""
 	r.Retries = 0
-	p.setRecord(&r)
+	p.setLedgerState(&r)
 	p.pipe.SetError("", false)
 	p.enter("")
-	p.become(&stopping{Partition: p, since: time.Now(), clean: at, unwritten: true})
+	p.become(&stopping{Partition: p, since: time.Now(), clean: at, stateUnwritten: true})
 	return true
 }
 
-// cleanReading is what a stop needs to know about a clean log.
+// cleanReading is the result of reading the last batch of a destination log whose end was already known: the end offsets, the leader epoch
+// and the last timestamp. With it, a switch fails the partition over without further reads.
 type cleanReading struct {
 	read   epoch.StopReading
 	opened epoch.StopOpened
@@ -122,11 +129,12 @@ type cleanReading struct {
 
 var errNotClean = errors.New("the log does not end where its owner has left it")
 
-// answerClean answers the stop's steps up to the last one, unless the log turns out not to be clean.
-func (p *stopping) answerClean(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) {
+// readOnFastPath reads the log's last batch, and stores the result in st, so that only the failover's final write remains. If the log
+// doesn't end where expected, st stays unchanged, and the failover takes the normal path.
+func (p *stopping) readOnFastPath(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) {
 	p.mu.Lock()
 	at := p.clean
-	same := at == p.cleanEnd() // the pipeline has flowed until it was halted
+	same := at == p.cleanEnd() // the pipeline may have appended more batches before it halted
 	p.clean = cleanEnd{}
 	p.mu.Unlock()
 	if !same {
@@ -144,8 +152,9 @@ func (p *stopping) answerClean(ctx context.Context, st *epoch.Stop, rec *ledger.
 	p.lastTS = r.lastTS
 }
 
-// stableAt fails unless all of the log up to its clean end, and nothing more, is replicated and outside of transactions.
-func (p *Partition) stableAt(ctx context.Context, at cleanEnd) error {
+// checkStableEnd returns an error unless the destination's last stable offset equals at.end. Everything up to at.end is then replicated,
+// and no transaction is open below it.
+func (p *Partition) checkStableEnd(ctx context.Context, at cleanEnd) error {
 	stable, err := p.eng.ends.dst.Stable(ctx, at.leader.Addr, p.topic, p.partition, at.leader.Epoch)
 	if err == nil && stable != at.end {
 		return errNotClean
@@ -153,24 +162,25 @@ func (p *Partition) stableAt(ctx context.Context, at cleanEnd) error {
 	return err
 }
 
-// readClean reads a log as stopRead and stopLook do.
+// readClean does the work of readLog and confirmLogEnd for a log that is expected to end at at. It returns errNotClean if the log ends
+// elsewhere.
 func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_ *cleanReading, err error) {
-	if err := p.stableAt(ctx, at); err != nil {
+	if err := p.checkStableEnd(ctx, at); err != nil {
 		return nil, err
 	}
 	dst := at.leader
 	m := destlog.Written{Known: true, Tail: at.tail, Unsure: -1}
 	ph := destlog.Ends{End: at.end, Bound: at.end}
-	// The log start costs a request, and matters only if more than the last batch is read. That is so for a compacted log, which is
-	// searched for hidden batches, and if the last batch is not this mirror's newest write. Otherwise, if retention has taken the last
-	// batch, the read fails.
+	// Getting the log start costs a request, and is needed only if more than the last batch is read. That happens in a compacted log, which
+	// is searched for hidden batches. It also happens if the last batch is not this mirror's newest write. In all other cases, the read
+	// simply fails if retention has deleted the last batch.
 	if at.end > 0 && (p.compacted || !at.endsInOpenGeneration(l)) {
 		ph.Start, err = p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest)
 		if err != nil {
 			return nil, err
 		}
 	}
-	// The source has nothing beyond the position, so no window and no spool has.
+	// The source has no records beyond the copy's end, so neither the transaction buffer nor the spool has any.
 	r := &cleanReading{read: epoch.StopReading{PEpoch: dst.Epoch, PEnd: at.end, WindowDone: true}}
 	return r, p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		got, err := p.dest.Reread(ctx, c, l, dst, ph, nil, m)
@@ -182,14 +192,15 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 		}
 		m.Passed(l, ph, nil, nil, &got.Recovered)
 		if got.Foreign > 0 || got.Lost {
-			return errNotClean // Somebody else has written to the log, or it has lost records.
+			return errNotClean // Somebody else has written to the log, or the log has lost records.
 		}
 		if max(got.Position, l.Start) != at.tail.Position {
-			return errNotClean // The log gives another position than the owner remembers.
+			// According to the log, the next offset to mirror differs from the offset that this instance remembers.
+			return errNotClean
 		}
 		r.read.Recovered = got.Recovered
 		r.lastTS = got.LastTS
-		r.read.Recovered.Open = got.Open && !at.windowed
+		r.read.Recovered.Open = got.Open && !at.bufferDrained
 		opened, err := p.dest.Look(ctx, c, l, dst, &r.read, ph.Start)
 		if err != nil {
 			return err
@@ -202,15 +213,16 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	})
 }
 
-// endsInOpenGeneration reports whether the broker's log ends with the last confirmed write, and that belongs to the generation that is
-// being written. The mirror begins a new generation of batches when it recovers or cuts the log.
+// endsInOpenGeneration reports whether the broker's log ends with the last acknowledged write, and whether that write belongs to the
+// current generation. The mirror begins a new generation of batches when it recovers or truncates the log.
 func (at cleanEnd) endsInOpenGeneration(l *epoch.Log) bool {
 	return at.tail.Gen == l.Open().Gen && at.tail.P == at.end
 }
 
-// Stopping reports whether the partition is STOPPING or complete, which the ledger may not say.
+// Stopping reports whether the partition is failing over, or was halted by a switch to fail over later. In both cases, the ledger may still
+// say MIRRORING.
 func (p *Partition) Stopping() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return is[stopping](p.state) || is[complete](p.state)
+	return is[stopping](p.state) || is[caughtUp](p.state)
 }

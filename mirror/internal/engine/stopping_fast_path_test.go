@@ -25,8 +25,8 @@ func (s *site) switchStop() {
 
 func (s *site) release() {
 	p := s.eng.Partition("t", 0)
-	p.Heard(&failover.Ends{At: time.Now(), High: map[partkey.Key]int64{p.Key(): s.src.end()}})
-	p.Decide(failover.Permit{Seq: s.part().Command.Seq, Released: true, Asked: true})
+	p.SetSourceEnd(&failover.Ends{At: time.Now(), High: map[partkey.Key]int64{p.Key(): s.src.end()}})
+	p.SetPermit(failover.Permit{Seq: s.part().Command.Seq, Released: true, Asked: true})
 }
 
 func statesOf(records []*ledger.PartitionState) (states []ledger.State) {
@@ -114,7 +114,7 @@ func TestW26ADrainedWindowIsClean(t *testing.T) {
 				b.mirrors(a)
 				b.holdsAll()
 				time.Sleep(2 * time.Second)
-				require.True(t, b.partition(func(p *Partition) bool { return p.look().Window.Open }))
+				require.True(t, b.partition(func(p *Partition) bool { return p.syncState().Window.Open }))
 				if !switched {
 					b.stopped()
 					return b

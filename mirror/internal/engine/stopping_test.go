@@ -208,7 +208,7 @@ func TestM11EndedTransactions(t *testing.T) {
 					b.eng.mu.Unlock()
 					p.mu.Lock()
 					defer p.mu.Unlock()
-					return p.look().Tail.Position, p.look().Tail.OpenAt
+					return p.syncState().Tail.Position, p.syncState().Tail.OpenAt
 				}
 				if owner == "another" {
 					b.run()
@@ -491,7 +491,7 @@ func TestStopAsksTogether(t *testing.T) {
 			r.store.parts[k] = &x
 		}
 		r.store.mu.Unlock()
-		r.eng.Poke()
+		r.eng.CheckLedger()
 		addr := r.dst.ln.Addr().String()
 		<-first
 		eventually(t, "all wait", func() bool { return r.eng.ends.dst.Waiting(addr, conns.Earliest) == n-1 || requests.Load() > 1 })

@@ -17,20 +17,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// STOPPING appends what has committed in the window and leaves out the open
-// transactions (R5). It writes a generation that no span names yet, so readers see
-// all of it with the ledger write that says STOPPED, or nothing after a crash.
+// The transaction buffer holds the fetched records that wait behind an open transaction of the source. A failover appends the buffer's
+// committed records, and leaves out the open transactions (R5). The batches get a new generation number that the ledger doesn't make
+// visible yet. So clients see all of the records with the ledger write that stores STOPPED, and none of them after a crash.
 
-// stopWindow appends the window and extends st.Read by it. If it fails, the log
-// has to be read again.
-func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState, dst conns.Leader) error {
+// appendTxnBuffer appends the committed records of the transaction buffer to the log, and updates st.Read with the new end. After an error,
+// st.Read is nil, so the log is read again.
+func (p *stopping) appendTxnBuffer(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState, dst conns.Leader) error {
 	read := *st.Read
 	st.Read = nil
 	read.WindowDone = true
 	from := max(read.Recovered.Position, rec.Log.Start)
-	w, err := p.pipe.Leftover(ctx, window.Start{Offset: from, Floor: from, Epoch: rec.Log.Chain.Truncate(from).Newest()}, !p.noWindow)
+	w, err := p.pipe.Leftover(ctx, window.Start{Offset: from, Floor: from, Epoch: rec.Log.Chain.Truncate(from).Newest()}, !p.skipBuffer)
 	if err != nil {
-		return p.spoolBlocks(err)
+		return p.spoolError(err)
 	}
 	if w == nil {
 		st.Read = &read
@@ -42,8 +42,8 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.P
 		}
 	}
 
-	// The span can't open behind a local transaction, which would hold its readers back (H9), and each further try
-	// would append the window again.
+	// End the destination's open transactions first. The appended records can't become visible behind an open transaction, which would
+	// block their consumers (H9). Each retry would then append the buffer again.
 	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
 		return err
@@ -52,7 +52,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.P
 		return p.endLocalTxns(ctx)
 	}
 
-	x := &windowCopy{p: p.Partition, dst: dst, open: w.Open, end: w.End, at: read.PEnd, merges: w.Merges && !p.unmerged}
+	x := &txnBufferAppender{p: p.Partition, dst: dst, open: w.Open, end: w.End, brokerEnd: read.PEnd, merges: w.Merges && !p.unmerged}
 	if x.end > from {
 		if err := x.begin(ctx, rec, &read, from); err != nil {
 			return err
@@ -60,14 +60,14 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.P
 		switch err := x.run(ctx); {
 		case err == nil:
 		case pipeline.SpoolGone(err), unwritable(err):
-			return p.windowFailed(x, err)
+			return p.fallBackAfterAppend(x, err)
 		default:
 			return err
 		}
-		read.Log = withLiveEnd(x.log, read.Recovered.LivePEnd)
-		read.PEnd = x.at
+		read.Log = withVisibleEnd(x.log, read.Recovered.LivePEnd)
+		read.PEnd = x.brokerEnd
 		read.Recovered.Position = x.end
-		read.Recovered.LivePEnd = x.at
+		read.Recovered.LivePEnd = x.brokerEnd
 	}
 
 	read.LeftOut = x.open
@@ -76,22 +76,22 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.P
 	return nil
 }
 
-func (p *Partition) spoolBlocks(err error) error {
+func (p *Partition) spoolError(err error) error {
 	return fmt.Errorf("the failover waits for committed records that may be in the spool (to go on without them, "+
 		"delete the topic %s on the destination): %w",
 		pipeline.SpoolTopic(p.topic), err)
 }
 
-// unwritable reports whether a batch can't be appended however often it is tried.
+// unwritable reports whether err means that a batch can never be appended, so that retrying is useless.
 func unwritable(err error) bool {
 	var f *fault.Error
 	return errors.As(err, &f) && (f.Kind == fault.Rejected || f.Kind == fault.SourceData)
 }
 
-// windowFailed decides how the stop goes on after an error that won't pass: with
-// the batches one by one, or else without the window. A failover must stay
-// possible, and its report counts the window as missing.
-func (p *stopping) windowFailed(x *windowCopy, err error) error {
+// fallBackAfterAppend decides how the failover goes on after a permanent error in appending the transaction buffer. If batches were being
+// merged, the next try appends them one by one. Otherwise the buffer is dropped, because a failover must stay possible. The failover's
+// report then counts these records as missing.
+func (p *stopping) fallBackAfterAppend(x *txnBufferAppender, err error) error {
 	if x.merges && !pipeline.SpoolGone(err) {
 		p.unmerged = true
 		return nil
@@ -99,28 +99,28 @@ func (p *stopping) windowFailed(x *windowCopy, err error) error {
 	p.slog.Error("records that were fetched can't be appended, and the partition fails over without them",
 		"from", x.log.Open().VStart, "to", x.end, "err", err)
 	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
-	p.noWindow = true
+	p.skipBuffer = true
 	return nil
 }
 
-// windowCopy appends one window.
-type windowCopy struct {
+// txnBufferAppender is the task that, during a failover, appends to the destination's log the committed records that were still waiting
+// behind an open transaction of the source. It leaves out the open transactions.
+type txnBufferAppender struct {
 	p      *Partition
 	dst    conns.Leader
-	open   []epoch.Txn // left out
-	end    int64       // of the window
+	open   []epoch.Txn // the open transactions, which are left out
+	end    int64       // the source offset at which the buffer ends
 	merges bool
 
-	log      *epoch.Log // as it will be, with the window in its open span
-	at       int64      // the physical end
-	walk     chunks.Cursor
-	gathered chunks.Run
-	recoder  *protocol.Recoder
+	log       *epoch.Log // the log as it will be once the appended records are visible
+	brokerEnd int64      // the broker's end offset
+	walk      chunks.Cursor
+	gathered  chunks.Run
+	recoder   *protocol.Recoder
 }
 
-// begin reserves a generation in the ledger, so that no later try takes this one's
-// batches for its own.
-func (x *windowCopy) begin(ctx context.Context, rec *ledger.PartitionState, read *epoch.StopReading, from int64) error {
+// begin reserves a generation number in the ledger, so that a later try can't mistake this try's batches for its own.
+func (x *txnBufferAppender) begin(ctx context.Context, rec *ledger.PartitionState, read *epoch.StopReading, from int64) error {
 	gen, err := rec.Log.NextGeneration(nil)
 	if err == nil {
 		x.log, err = rec.Log.Cut(from, read.PEnd, read.PEpoch, gen)
@@ -128,8 +128,8 @@ func (x *windowCopy) begin(ctx context.Context, rec *ledger.PartitionState, read
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	// The span begins lower where it replaces an empty one; the epochs of the markers
-	// in between still count.
+	// If the new span replaces an empty span, it begins below the offset from. The leader epochs of the transaction markers in between must
+	// stay in the history.
 	x.log.Chain = rec.Log.Chain.Truncate(from)
 	vStart := x.log.Open().VStart
 	x.walk = chunks.Cursor{Position: from, Floor: max(vStart, read.Recovered.VEnd), Epoch: x.log.Chain.Newest()}
@@ -139,13 +139,13 @@ func (x *windowCopy) begin(ctx context.Context, rec *ledger.PartitionState, read
 	return x.p.put(ctx, func(r *ledger.PartitionState) { r.Log.LastGen = gen })
 }
 
-func (x *windowCopy) run(ctx context.Context) error {
+func (x *txnBufferAppender) run(ctx context.Context) error {
 	var records []byte
 	for x.walk.Position < x.end {
 		var err error
 		records, err = x.p.pipe.ReadLeftover(ctx, records[:0], x.walk.Position, x.end)
 		if err != nil {
-			return x.p.spoolBlocks(err)
+			return x.p.spoolError(err)
 		}
 		var list []chunks.Chunk
 		stop := chunks.Walk(&x.walk, -1, records, nil, func(c chunks.Chunk) { list = append(list, c) })
@@ -164,20 +164,19 @@ func (x *windowCopy) run(ctx context.Context) error {
 	return nil
 }
 
-// gather joins small batches, also across markers: every batch costs a round trip
-// while clients wait for the failover.
-func (x *windowCopy) gather(ctx context.Context, c chunks.Chunk) error {
+// gather merges small batches, even across transaction markers. Each batch costs a round trip, and clients are waiting for the failover.
+func (x *txnBufferAppender) gather(ctx context.Context, c chunks.Chunk) error {
 	if c.Epoch != x.log.Chain.Newest() {
 		x.log = x.log.WithEpoch(c.Epoch, c.Base)
 	}
 	if c.Batch == nil {
-		// A failback may cut where a transaction that is left out begins.
+		// End the batch where a left-out transaction begins, because a failback may truncate the log at that offset.
 		if slices.ContainsFunc(x.open, func(t epoch.Txn) bool { return c.Base <= t.First && t.First < c.Next }) {
 			return x.flush(ctx)
 		}
 		return nil
 	}
-	c.Stamp.Flags &^= epoch.FlagOpen // the span is shown whole or not at all
+	c.Stamp.Flags &^= epoch.FlagOpen // the appended records become visible together, or not at all
 	r := &x.gathered
 	alone := !x.merges || !chunks.Small(c)
 	joins, sparse := r.Joins(c, true)
@@ -194,8 +193,8 @@ func (x *windowCopy) gather(ctx context.Context, c chunks.Chunk) error {
 	return nil
 }
 
-// flush appends what is gathered as one batch.
-func (x *windowCopy) flush(ctx context.Context) error {
+// flush appends the gathered records as one batch.
+func (x *txnBufferAppender) flush(ctx context.Context) error {
 	if x.gathered.Size() == 0 {
 		return nil
 	}
@@ -221,28 +220,28 @@ func (x *windowCopy) flush(ctx context.Context) error {
 		Compacted: p.compacted,
 		Timeout:   p.eng.Tuning.ProduceTimeout,
 	}
-	base, err := to.Extend(ctx, x.at, raw)
+	base, err := to.Extend(ctx, x.brokerEnd, raw)
 	if err != nil {
 		return err
 	}
-	x.at = base + c.Count
+	x.brokerEnd = base + c.Count
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lastTS = c.MaxTS
 	return nil
 }
 
-// withLiveEnd notes p as the broker's offset at which the batches that clients see end, in the stretch of mirrored batches (the span) that
-// a failover has closed. That is the last span but one. The end tells the proxy whether hidden batches follow, and so whether the topic may
-// become compacted (M17). Readers skip what follows, so p must lie in that span.
-func withLiveEnd(l *epoch.Log, p int64) *epoch.Log {
+// withVisibleEnd returns l with the broker's offset p stored as the end of the visible batches in the second-last span. That span is the
+// range of mirrored batches that the failover has closed. The proxy uses the stored end to find out whether hidden batches follow, and so
+// whether the topic may become compacted (M17). Readers skip the rest of the span, so p must lie within that span.
+func withVisibleEnd(l *epoch.Log, p int64) *epoch.Log {
 	switch n := len(l.Spans); {
 	case n < 2 || l.Spans[n-2].Kind != epoch.Mirrored:
-		return l // No span precedes the newest, or that one holds what clients have written here.
+		return l // There is no second-last span, or clients have written its records.
 	case l.Spans[n-2].PEnd >= 0:
-		return l // Its end is noted already. It is negative until then.
+		return l // The span's end is already stored. PEnd is negative until then.
 	case p <= l.Spans[n-2].PStart:
-		return l // The last batch that clients see lies before that span.
+		return l // The last visible batch lies before the second-last span.
 	}
 	return l.WithLiveEnd(p)
 }

@@ -7,35 +7,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
-// wholeStore is all that an engine asks of the ledger. The public Store can't gain methods, because others implement it.
-type wholeStore interface {
+// extendedStore is the engine's internal interface to the ledger. It adds methods to [Store] for extra ledger entries (notes), the other
+// instances' versions, and the state of a switch. The public Store can't gain these methods, because code outside Lockstep implements it.
+type extendedStore interface {
 	Store
 	ledger.Notes
-	// PutNoted is like Put, and stores the notes that are not nil in the same transaction.
+	// PutNoted is like Put, but also writes the non-nil notes in the same ledger transaction.
 	PutNoted(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error
-	// OlderInstance reports whether an instance runs that can't read the newest format.
+	// OlderInstance reports whether any running instance is too old to read the ledger's newest format.
 	OlderInstance() bool
 	Clients(mirror string) ledger.ClientLocation
 }
 
-var _ wholeStore = (*ownership.Store)(nil)
+var _ extendedStore = (*ownership.Store)(nil)
 
-func wholeOf(s Store) wholeStore {
-	if whole, ok := s.(wholeStore); ok {
+func extendStore(s Store) extendedStore {
+	if whole, ok := s.(extendedStore); ok {
 		return whole
 	}
-	return bareStore{s}
+	return storeAdapter{s}
 }
 
-// bareStore serves an engine without a manager. Such an engine makes no notes, and knows no instances and no switch.
-type bareStore struct{ Store }
+// storeAdapter wraps a plain [Store] as an extendedStore, for an engine that runs without the mirror's manager. It stores only the
+// partitions' states, and reports that there is no older instance and no switch.
+type storeAdapter struct{ Store }
 
-func (s bareStore) PutNoted(ctx context.Context, r *ledger.PartitionState, _ ...*ledger.Note) error {
+func (s storeAdapter) PutNoted(ctx context.Context, r *ledger.PartitionState, _ ...*ledger.Note) error {
 	return s.Put(ctx, r)
 }
 
-func (bareStore) OlderInstance() bool { return false }
+func (storeAdapter) OlderInstance() bool { return false }
 
-func (bareStore) Note(_, _ string) *ledger.Note { return nil }
+func (storeAdapter) Note(_, _ string) *ledger.Note { return nil }
 
-func (bareStore) Clients(string) ledger.ClientLocation { return ledger.ClientLocation{} }
+func (storeAdapter) Clients(string) ledger.ClientLocation { return ledger.ClientLocation{} }

@@ -38,7 +38,7 @@ func TestABareStoreGetsTheRecordWithoutItsNote(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		_, b := examples(t)
 		b.stop()
-		bare, next := wholeOf(struct{ Store }{b.store}), *b.rec()
+		bare, next := extendStore(struct{ Store }{b.store}), *b.rec()
 		next.StateEpoch++
 		require.NoError(t, bare.PutNoted(t.Context(), &next, &ledger.Note{}))
 		require.Equal(t, next.StateEpoch, b.rec().StateEpoch)

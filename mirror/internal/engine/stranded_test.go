@@ -29,7 +29,7 @@ func strand(t testing.TB, compacted bool) (a, b *site) {
 		}
 		a.play(".")
 		eventually(t, "the batch to be confirmed", func() bool {
-			return b.partition(func(p *Partition) bool { return p.look().Tail.Position == n+1 })
+			return b.partition(func(p *Partition) bool { return p.syncState().Tail.Position == n+1 })
 		})
 	}
 	a.cutOff()
@@ -87,7 +87,7 @@ func TestH31TheLastMarkerOutlastsTheCopy(t *testing.T) {
 				b.phys.with("t", 0, func(l *fakeLog) { l.epoch++ })
 				a.play("x x x+")
 				eventually(t, "the marker to be passed", func() bool {
-					return b.partition(func(p *Partition) bool { return p.look().Tail.Position == 4 })
+					return b.partition(func(p *Partition) bool { return p.syncState().Tail.Position == 4 })
 				})
 				b.store.checkpoint(b.eng.Checkpoints()[0])
 				a.cutOff()

@@ -10,20 +10,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// A switch gives each partition a failover command in advance, the prepared stop. The switch's decision is the moment from which the
-// clients use the destination for good. Most partitions fail over only after that, which keeps the clients' wait short.
+// A switch stores a failover command for each partition in advance, the prepared failover. The switch's decision is the moment from which
+// the clients use the destination for good. Most partitions fail over only after the decision, which keeps the clients' wait short.
 
-// complete is the state of a partition that has all that a switch needs of it, and whose stop may follow the decision. The
-// ledger still says MIRRORING, and has the prepared stop. The pipeline is halted, so nothing that happens at the source
-// reaches the log any more (W35).
-type complete struct {
+// caughtUp is the state of a partition whose copy is complete for a switch, and that waits to fail over until the switch has moved the
+// clients. Copying is halted, so no later change on the source reaches the log (W35). The ledger still says MIRRORING, and has the switch's
+// failover command.
+type caughtUp struct {
 	*Partition
-	seq   int64 // of the command
+	seq   int64 // the sequence number of the failover command
 	since time.Time
 }
 
-// next goes back to mirroring when another command has replaced the stop. mu is held.
-func (p *complete) next() job {
+// next returns a job that resumes mirroring if another command has replaced the prepared failover. Otherwise it returns nil. The caller
+// holds mu.
+func (p *caughtUp) next() job {
 	if cmd := p.pendingCommand(); cmd != nil && cmd.Seq == p.seq {
 		return nil
 	}
@@ -37,19 +38,21 @@ func (p *complete) next() job {
 	}
 }
 
-// Complete halts a partition that has a prepared stop, if it has all that d asks for. Otherwise soon says whether that may still come
-// about. A partition that never gets complete is stopped before the decision. d has the source's ends as the switch has read them while
-// clients wait, unless the source is lost.
-func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, soon bool) {
+// HaltIfCaughtUp halts a partition that has a prepared failover, if the copy has reached the source's end, and enters the state caughtUp. d
+// contains the source's end offsets, which the switch has read while clients wait, unless the source is lost.
+//
+// done reports that the partition was halted. If done is false, soon reports whether a later call may succeed. A partition that never
+// becomes caughtUp fails over before the switch moves the clients.
+func (p *Partition) HaltIfCaughtUp(d *completenote.Drained, v failover.Permit) (done, soon bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := p.look()
+	s := p.syncState()
 	cmd := p.pendingCommand()
-	if !p.mayComplete() {
-		return false, false // The partition doesn't run, or its stop has a compacted log to mend.
+	if !p.mayHaltForSwitch() {
+		return false, false // The partition isn't copying, or its failover must first repair a compacted log.
 	}
-	if !p.awaitsSwitch() || cmd.Seq != v.Seq {
-		return false, false // The prepared stop is gone, or another command has replaced it.
+	if !p.hasPreparedFailover() || cmd.Seq != v.Seq {
+		return false, false // The prepared failover is gone, or another command has replaced it.
 	}
 
 	end := s.Tail.Position
@@ -57,69 +60,72 @@ func (p *Partition) Complete(d *completenote.Drained, v failover.Permit) (done, 
 	case !d.Lost():
 		end = p.drainedEnd(d)
 	case p.pipe.Spooling():
-		// Records may wait behind an open transaction, in memory or in the spool. With the source lost, only the stop can tell which of
-		// them it keeps, so the log's end is not known yet.
+		// Records may wait behind an open transaction, in memory or in the spool. With the source lost, only the failover determines which
+		// of these records are kept, so the log's end is not known yet.
 		return false, false
 	case p.protected(), p.eng.Journal != nil && p.eng.Journal.Decides():
-		// zero_loss protects the partition or transactions. Its report of what was kept is due before the decision, and needs the stop.
+		// zero_loss protects the partition, or protects transactions. The report of what was kept must be ready before the clients move,
+		// and that report needs the failover.
 		return false, false
 	}
 
-	// Waiting for a partition that is not ready yet is of use only while the source is there.
+	// Waiting for a partition that is not ready yet helps only if the source is still available.
 	switch {
 	case end == completenote.StopsFirst:
-		return false, false // The switch wants the partition stopped before its decision.
+		return false, false // The switch requires this partition to fail over before the clients move.
 	case s.Tail.Position > end:
 		return false, false // The copy reaches beyond the end that the switch has found on the source.
 	case s.Tail.Position < max(end, s.SourceHigh) && !d.Lost():
 		return false, !d.Lost() // The last records are still to be copied.
-	case !p.undoubted(&s), p.state.next() != nil:
-		return false, !d.Lost() // The end of the log is in doubt, or the partition has work left.
-	case !d.Lost() && !p.fetchesAnswered(s):
-		return false, !d.Lost() // The source's present leader has not confirmed the copy lately.
-	case p.bumpStep(false) > 0:
-		return false, false // The stop would raise the leader epoch, so readers would have to find their leader twice.
+	case !p.endsAtTail(&s), p.state.next() != nil:
+		return false, !d.Lost() // The end of the log is uncertain, or the partition has work left.
+	case !d.Lost() && !p.fetchesSucceed(s):
+		return false, !d.Lost() // The source's current leader has not recently responded to a fetch without an error.
+	case p.failoverEpochRaise(false) > 0:
+		return false, false // The failover would raise the leader epoch, so consumers would have to look up the leader twice.
 	}
 
 	p.pipe.HaltQuietly()
-	if now := p.pipe.Snapshot(); now.Tail != s.Tail || !p.undoubted(&now) {
-		// The pipeline has moved between the look and the halt, so the checks above don't hold. The partition recovers.
-		p.wake.Wake()
+	if now := p.pipe.Snapshot(); now.Tail != s.Tail || !p.endsAtTail(&now) {
+		// The pipeline has made progress between the snapshot and the halt, so the checks above are outdated. The partition goes into
+		// recovery.
+		p.task.Wake()
 		return false, false
 	}
 
 	v.Asked = !d.Lost()
 	if v.Asked {
-		p.probe.high = heardEnd{offset: end, at: d.Read}
+		p.probe.high = probedEnd{offset: end, at: d.Read}
 	}
-	p.state = &complete{p, v.Seq, time.Now()}
-	p.probe.stop = v
-	p.audited = audited{}
+	p.state = &caughtUp{p, v.Seq, time.Now()}
+	p.probe.permit = v
+	p.lastAudit = auditSnapshot{}
 	if !d.Quiet(p.topic) || p.isPending() {
-		p.notePending()
+		p.updatePending()
 	}
 	return true, false
 }
 
-// mayComplete reports whether the partition runs, and its stop would have nothing to mend. mu is held.
-func (p *Partition) mayComplete() bool {
+// mayHaltForSwitch reports whether the partition is copying, and its failover would not have to repair a compacted log. The caller holds
+// mu.
+func (p *Partition) mayHaltForSwitch() bool {
 	if !is[running](p.state) {
-		return false // It isn't copying, so the end of its log may be in doubt.
+		return false // The partition isn't copying, so the end of its log may be uncertain.
 	}
-	// A compacted partition must not be in the middle of a second copy (Shadow), have its log cleaner switched off for one (Cleaner), or
-	// lack values that the source has after an earlier failover (Lacks).
+	// A compacted partition needs repair if it is being copied again (Shadow), if its log cleaner is suspended for such a copy (Cleaner),
+	// or if an earlier failover has left it without values that the source has (Lacks).
 	return p.rec.Shadow == nil && p.rec.Cleaner == nil && !p.rec.Lacks
 }
 
-// Quiet reports whether a switch need do nothing for the partition before its decision, provided that the source ends at the position that
-// the ledger has stored. The partition would then be complete at once.
-func (p *Partition) Quiet() bool {
+// ReadyForSwitch reports whether a switch has no work to do for the partition before it moves the clients. The result assumes that the
+// source's log ends at the offset up to which the ledger says that the partition is copied. HaltIfCaughtUp would then succeed at once.
+func (p *Partition) ReadyForSwitch() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := p.look()
+	s := p.syncState()
 	e := p.eng.Store.Partition(p.topic, p.partition)
 	switch {
-	case !p.mayComplete():
+	case !p.mayHaltForSwitch():
 		return false
 	case e == nil || e.Record == nil || e.Position() != s.Tail.Position:
 		return false // The ledger doesn't have the offset up to which the partition is copied yet.
@@ -127,16 +133,18 @@ func (p *Partition) Quiet() bool {
 		return false // The source has more to copy.
 	case max(s.SourceStart, s.AllowedStart) > p.rec.Log.Start:
 		return false // The log start has yet to follow the source's.
-	case !p.undoubted(&s) || p.state.next() != nil:
-		return false // The end of the log is in doubt, or the partition has work left.
-	case !p.fetchesAnswered(s):
-		return false // The source's present leader has not confirmed the copy lately.
+	case !p.endsAtTail(&s) || p.state.next() != nil:
+		return false // The end of the log is uncertain, or the partition has work left.
+	case !p.fetchesSucceed(s):
+		return false // The source's current leader has not recently responded to a fetch without an error.
 	}
-	// A stop that raises the leader epoch must come before the decision, or readers would have to find their leader twice.
-	return p.bumpStep(false) == 0
+	// A failover that raises the leader epoch must happen before the clients move. Otherwise consumers would have to look up the leader
+	// twice.
+	return p.failoverEpochRaise(false) == 0
 }
 
-// drainedEnd returns where the source's log ends behind the fence, or [completenote.StopsFirst]. mu is held.
+// drainedEnd returns the end offset that the source's log has while the switch makes clients' requests wait, or [completenote.StopsFirst].
+// The caller holds mu.
 func (p *Partition) drainedEnd(d *completenote.Drained) int64 {
 	if end, listed := d.End(p.topic, p.partition); listed {
 		return end
@@ -144,17 +152,19 @@ func (p *Partition) drainedEnd(d *completenote.Drained) int64 {
 	return p.eng.Store.Partition(p.topic, p.partition).Position()
 }
 
-// Standing says how far a partition is on its way to a stop after the decision.
-func (p *Partition) Standing() failover.Standing {
+// SwitchProgress reports whether the partition can wait to fail over until the switch has moved the clients. For that, the partition must
+// be caughtUp, and the ledger must have its current offsets.
+func (p *Partition) SwitchProgress() failover.Standing {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c, ok := p.state.(*complete)
-	if !ok || c.next() != nil || p.probe.stop.Released {
-		p.member.Touch() // the groups' last sync may have taken it for complete
+	c, ok := p.state.(*caughtUp)
+	if !ok || c.next() != nil || p.probe.permit.Released {
+		p.activity.Touch() // Mark the partition as changed, because the last group sync may have treated it as caughtUp.
 		return failover.NotComplete
 	}
 	switch s := p.pipe.Snapshot(); {
-	case min(s.AllowedStart, s.Tail.Position) > p.rec.Log.Start && !p.keepsStart.Load(): // only memory has that
+	case min(s.AllowedStart, s.Tail.Position) > p.rec.Log.Start && !p.keepsStart.Load():
+		// the new log start is in memory only, and not in the ledger
 		return failover.StartMoved
 	case p.eng.Store.Partition(p.topic, p.partition).Position() != max(s.Tail.Position, p.rec.Log.Start):
 		return failover.Unstored
@@ -162,66 +172,71 @@ func (p *Partition) Standing() failover.Standing {
 	return failover.Stored
 }
 
-// Stop lets a partition obey its prepared stop now.
+// Stop lets a partition carry out its prepared failover now.
 func (p *Partition) Stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if is[complete](p.state) {
-		p.probe.stop.Released = true
+	if is[caughtUp](p.state) {
+		p.probe.permit.Released = true
 	}
-	p.wake.Wake()
+	p.task.Wake()
 }
 
-// CompleteBounds returns the bounds for the last sync of a complete partition's groups.
-func (p *Partition) CompleteBounds() (_ groups.Bounds, ok bool) {
+// CaughtUpBounds returns the bounds for the last sync of groups' offsets. ok is false unless the partition is in the state caughtUp.
+func (p *Partition) CaughtUpBounds() (_ groups.Bounds, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c, ok := p.state.(*complete)
+	c, ok := p.state.(*caughtUp)
 	if !ok {
 		return groups.Bounds{}, false
 	}
 	s := p.pipe.Snapshot()
 	l := &p.rec.Log
 	end := max(s.Tail.Position, l.Start)
-	return p.lastBounds(groups.Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: s.Verified, Exact: true}, c.since), true
+	return p.finalBounds(groups.Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: s.Verified, Exact: true}, c.since), true
 }
 
-// holdsPrepared reports whether a prepared stop has to wait. After the decision, only a complete partition can afford to,
-// and only until a client wants it. Any other could still follow the source. mu is held.
-func (p *Partition) holdsPrepared(cmd *ledger.Command) bool {
-	switch v, role := p.probe.stop, p.eng.store.Clients(p.rec.Mirror).RoleForSeq(cmd.By.Mark); {
+// preparedMustWait reports whether a failover that a switch has stored in advance must still wait. After the switch has moved the clients,
+// only a caughtUp partition may wait, and only until a client needs it. Any other partition must fail over at once, because changes on the
+// source could still reach it. The caller holds mu.
+func (p *Partition) preparedMustWait(cmd *ledger.Command) bool {
+	switch v, role := p.probe.permit, p.eng.store.Clients(p.rec.Mirror).RoleForSeq(cmd.By.Mark); {
 	case v.Seq == cmd.Seq && v.Released:
 		return false
 	case !role.Undecided():
-		return cmd.CatchUp && is[complete](p.state)
-	default: // nobody would release a partition whose mirror is not configured here
+		return cmd.CatchUp && is[caughtUp](p.state)
+	default:
+		// If the source is lost and this instance's configuration lacks the partition's mirror, the failover doesn't wait, because nothing
+		// would release it.
 		return p.eng.Mirror == p.rec.Mirror || !role.SourceLost()
 	}
 }
 
-// due reports whether a switch has made its decision, and the partition's prepared stop is still to be done. mu is held.
-func (p *Partition) due() bool {
+// failoverDue reports whether a switch has moved the clients, and the partition's prepared failover has not been done yet. The caller holds
+// mu.
+func (p *Partition) failoverDue() bool {
 	e := p.eng.Store.Partition(p.topic, p.partition)
 	return e.Prepared() && p.eng.store.Clients(p.rec.Mirror).RoleOf(e).Due()
 }
 
-// permitDue gives a stop that is due what its report needs. An owner that has not seen the partition complete takes that
-// from the ledger. mu is held.
-func (p *Partition) permitDue() {
-	if !p.due() {
+// permitDueFailover releases a prepared failover after the switch has moved the clients, and collects the source's end offset for the
+// failover's report. If this instance didn't halt the partition itself, it reads that offset from the ledger. The caller holds mu.
+func (p *Partition) permitDueFailover() {
+	if !p.failoverDue() {
 		return
 	}
 	cmd := p.eng.Store.Partition(p.topic, p.partition).Command
-	// The permit allows the stop, and tells its report whether the copy had caught up. It is made anew if it is for another command, or has
-	// neither the source's end (Asked) nor a reason why that is missing (Why). The report could otherwise not say that the copy is whole.
-	v := p.probe.stop
+	// The permit allows the failover, and tells the failover's report whether the copy had caught up. The permit is replaced if it is for
+	// another command. It is also replaced if it has neither the source's end offset nor a reason why that offset is missing, because the
+	// report could then not say that the copy is complete.
+	v := p.probe.permit
 	saysNothing := !v.Asked && v.Why == ""
 	if v.Seq != cmd.Seq || saysNothing {
-		p.probe.stop = failover.Permit{Seq: cmd.Seq}
+		p.probe.permit = failover.Permit{Seq: cmd.Seq}
 		if d := completenote.Of(p.eng.store, p.rec.Mirror, cmd.At); d != nil && !d.Lost() && p.drainedEnd(d) != completenote.StopsFirst {
-			p.probe.high = heardEnd{offset: p.drainedEnd(d), at: d.Read}
-			p.probe.stop.Asked = true
+			p.probe.high = probedEnd{offset: p.drainedEnd(d), at: d.Read}
+			p.probe.permit.Asked = true
 		}
 	}
-	p.probe.stop.Released = true
+	p.probe.permit.Released = true
 }

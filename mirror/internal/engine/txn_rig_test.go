@@ -134,8 +134,8 @@ func (s *site) holdsAll() {
 	eventually(s.t, "everything in hand", func() bool {
 		s.meta()
 		return s.partition(func(p *Partition) bool {
-			now := p.look()
-			if !now.Flowing || p.shadowing() {
+			now := p.syncState()
+			if !now.Flowing || p.rebuilding() {
 				return false
 			}
 			whole := !now.Window.Open || now.Window.Whole
@@ -188,7 +188,7 @@ func (s fakeSpool) entries() (n int64) {
 func (s *site) spooledAll() {
 	s.t.Helper()
 	s.holdsAll()
-	eventually(s.t, "spooled", func() bool { return s.eng.Memory.held[priority.Ordinary].Windows.Used() == 0 })
+	eventually(s.t, "spooled", func() bool { return s.eng.Memory.pools[priority.Ordinary].Windows.Used() == 0 })
 }
 
 // txnSites are a source A that ends its transactions when asked, and a site B with

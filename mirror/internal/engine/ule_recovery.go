@@ -9,37 +9,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 )
 
-// awaiting is the state ULE_RECOVERY. The log is cut, and nothing is appended until
-// every instance has read the cut.
-type awaiting struct{ afterCut }
+// uleRecovery is the partition state ULE_RECOVERY. The copy has been truncated after an unclean leader election on the source. Nothing is
+// appended until every instance has read the truncation from the ledger.
+type uleRecovery struct{ afterTruncation }
 
-func (p *awaiting) next() job { return p.await }
+func (p *uleRecovery) next() job { return p.step }
 
-// await ends ULE_RECOVERY when every instance has read the new generation.
-func (p *awaiting) await(ctx context.Context) error {
-	if !p.waitFor(ctx, p.instances(), awaitPause) {
+// step ends ULE_RECOVERY once every instance has read the truncation from the ledger.
+func (p *uleRecovery) step(ctx context.Context) error {
+	if !p.waitFor(ctx, p.laggingInstances(), awaitPause) {
 		return nil
 	}
-	return p.mirroring(ctx)
+	return p.enterMirroring(ctx)
 }
 
-// resumption says where the pipeline continues once the state is MIRRORING.
-type resumption struct {
+// resumePoint is the end of a destination log that has just been truncated, with the leader under which the end was determined. Mirroring
+// resumes from this point without reading the log again.
+type resumePoint struct {
 	dst conns.Leader
 	t   destlog.Tail
 	cp  *ledger.Checkpoint
 }
 
-// afterCut resumes mirroring after a cut. [aligning] and [awaiting] share it.
-type afterCut struct {
+// afterTruncation is the part that the two partition states LOG_ALIGNMENT ([aligning]) and ULE_RECOVERY ([uleRecovery]) share. It remembers
+// where the destination's log was truncated, and resumes mirroring at that offset.
+type afterTruncation struct {
 	*Partition
-	pending *resumption // nil if another owner made the cut, or the ledger has moved on
+	pending *resumePoint // nil if another instance truncated the log, or the ledger entry has changed since
 }
 
-func (p *afterCut) forgetCut() { p.pending = nil }
+func (p *afterTruncation) forgetResumePoint() { p.pending = nil }
 
-// mirroring writes MIRRORING and goes on.
-func (p *afterCut) mirroring(ctx context.Context) error {
+// enterMirroring writes the state MIRRORING to the ledger, and resumes copying.
+func (p *afterTruncation) enterMirroring(ctx context.Context) error {
 	err := p.put(ctx, func(r *ledger.PartitionState) {
 		r.State = epoch.StateMirroring
 		r.Error = ""
@@ -47,12 +49,12 @@ func (p *afterCut) mirroring(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.goOn()
+	p.resumeOrRecover()
 	return nil
 }
 
-// goOn resumes at the cut if it is known, and else leaves that to a recovery.
-func (p *afterCut) goOn() {
+// resumeOrRecover resumes copying at the truncation offset, if that offset is known. Otherwise a recovery finds the end of the log first.
+func (p *afterTruncation) resumeOrRecover() {
 	p.mu.Lock()
 	next := p.pending
 	p.enter("take-over")

@@ -2,23 +2,24 @@ package engine
 
 import "github.com/lockstep-kafka/lockstep/internal/ledger"
 
-// Outrank keeps the epochs shown above the source's plus raise. A front shows them raised by that much, and
-// its clients may come here before these partitions are stopped (W11).
-func (e *Engine) Outrank(raise int32) {
-	if e.raise.Swap(raise) >= raise {
+// SetFrontEpochRaise tells the engine that a front adds raise to the source's leader epochs. The engine then keeps the leader epochs that
+// clients see on the destination above the raised ones. This is needed because the front's clients may move to the destination before these
+// partitions fail over (W11).
+func (e *Engine) SetFrontEpochRaise(raise int32) {
+	if e.frontEpochRaise.Swap(raise) >= raise {
 		return
 	}
 	for _, p := range e.All() {
 		p.mu.Lock()
 		if s, ok := p.state.(*running); ok {
-			s.bump = true
-			p.wake.Wake()
+			s.needsRaise = true
+			p.task.Wake()
 		}
 		p.mu.Unlock()
 	}
 }
 
-// CheckpointsOf is [Engine.Checkpoints] for some topics.
+// CheckpointsOf is like [Engine.Checkpoints], but returns only the checkpoints of the given topics.
 func (e *Engine) CheckpointsOf(topics []string) (out []ledger.Checkpoint) {
 	if len(topics) == 0 {
 		return nil

@@ -12,49 +12,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Journal is the topic in which the owner of a partition with zero_loss tells the fronts how far that is copied, so that they can release
-// responses. Only Claim and Seal may block.
+// Journal is the engine's interface to the zero-loss journal. In that Kafka topic, the instance that mirrors a partition reports up to
+// which offset both clusters have the records. Fronts read these reports to release producers' acknowledgements. Only Claim and Seal may
+// block.
 type Journal interface {
-	Outcomes
-	Headers
+	TxnJournal
+	ProducerJournal
 	Protects(topic string) bool
-	// Excepts reports whether fronts let the answers of a protected partition pass until it has caught up.
+	// Excepts reports whether fronts skip the hold for a protected partition until its copy has caught up.
 	Excepts(k partkey.Key) bool
-	// Claim voids what earlier owners write from now on. promised is the highest offset that they have called safe.
+	// Claim announces in the journal that this instance has taken the partition over. Whatever former owners write to the journal
+	// afterwards is ignored. promised is the highest offset that they have reported as safe.
 	Claim(ctx context.Context, k partkey.Key, history string) (token uint64, promised int64, err error)
-	// Voided reports whether a claim is known to count no more.
+	// Voided reports whether the takeover with this token is known to be no longer valid.
 	Voided(k partkey.Key, token uint64) bool
-	// Moved says that [Partition.Reach] may have grown. It must not call the partition.
+	// Moved tells the journal that the result of [Partition.Reach] may have advanced. Moved must not call any method of the partition.
 	Moved(*Partition)
 }
 
-// claim is an owner's statement in the journal that it has taken a partition over. Fronts believe only the reports of progress that carry
-// the token of the newest claim.
-type claim struct {
-	token   uint64 // 0 if it has none
-	history string
-	failing time.Time // since when it can't get one
+// journalTakeover is this instance's announcement, in the zero-loss journal, that it now mirrors a partition. Fronts accept only progress
+// reports with the token of the newest takeover, so the reports of an instance that has lost the partition are ignored.
+type journalTakeover struct {
+	token        uint64 // 0 if this instance has no valid takeover
+	history      string
+	failingSince time.Time // when the unsuccessful tries to announce a takeover began
 }
 
-// claimPatience is how long a recovery or a stop waits for the journal. Mirroring without a claim is safer than none, and a
-// failover's report finds what a former owner has promised meanwhile.
-const claimPatience = 5 * time.Second
+// takeoverTimeout is how long a recovery or a failover waits for the zero-loss journal. Mirroring without a takeover is safer than not
+// mirroring. If a former owner reports offsets as safe meanwhile, a failover's report detects that.
+const takeoverTimeout = 5 * time.Second
 
 func historyOf(r *ledger.PartitionState) string {
 	return r.Lineage + "/" + strconv.FormatInt(r.CutAt, 10)
 }
 
-// protected reports whether clients may be waiting for the partition. mu is held.
+// protected reports whether zero_loss applies to the partition, so that clients may be waiting for its copy. The caller holds mu.
 func (p *Partition) protected() bool {
 	if p.eng.Journal == nil || p.rec == nil {
 		return false // The mirror has no zero_loss, or the partition has not read its state from the ledger.
 	}
-	// Clients write to a STOPPED partition here, so nobody waits for its copy.
+	// Clients write to a STOPPED partition on this cluster, so no client waits for a copy.
 	return p.rec.State != epoch.StateStopped && p.eng.Journal.Protects(p.topic)
 }
 
-// tellDemand gives the partition its priority. That needs no claim, because clients wait for the claim too. mu is held.
-func (p *Partition) tellDemand() {
+// updatePriority sets the pipeline's priority according to whether clients wait for the copy. The priority applies even before the takeover
+// is announced in the journal, because clients wait for the takeover too. The caller holds mu.
+func (p *Partition) updatePriority() {
 	switch {
 	case p.eng.Journal == nil:
 	case !p.protected():
@@ -66,103 +69,110 @@ func (p *Partition) tellDemand() {
 	}
 }
 
-// claimDue reports whether the partition needs a claim. mu is held.
-func (p *Partition) claimDue() bool {
+// takeoverDue reports whether this instance must announce a takeover of the partition in the zero-loss journal. The caller holds mu.
+func (p *Partition) takeoverDue() bool {
 	switch {
 	case !p.protected():
-		return false // No front waits for its progress.
-	case p.claimed.token == 0:
-		return true // It has no claim.
-	case p.claimed.history != historyOf(p.rec):
-		return true // The log has been cut or replaced since the claim, so the progress reported under that no longer holds.
+		return false // No front waits for the partition's progress.
+	case p.takeover.token == 0:
+		return true // No takeover has been announced yet.
+	case p.takeover.history != historyOf(p.rec):
+		// The log has been truncated or replaced since the takeover, so the progress reported under the takeover's token is no longer
+		// valid.
+		return true
 	}
-	return p.eng.Journal.Voided(p.Key(), p.claimed.token)
+	return p.eng.Journal.Voided(p.Key(), p.takeover.token)
 }
 
-// claimFirst reports whether a claim must come before a recovery or a failover reads the log's end. A former owner that was only frozen
-// could otherwise write a batch behind that end, and have a front acknowledge it, although the batch is hidden (Z2). mu is held.
-func (p *Partition) claimFirst() bool {
+// takeoverComesFirst reports whether the takeover must be announced in the journal before a recovery or a failover reads the log's end.
+// Otherwise a former owner that was only frozen could append a batch after that end. A front would then acknowledge the batch to the
+// producer, although the batch is hidden (Z2). The caller holds mu.
+func (p *Partition) takeoverComesFirst() bool {
 	readsLog := is[recovering](p.state) || is[stopping](p.state)
-	if !readsLog || !p.claimDue() {
+	if !readsLog || !p.takeoverDue() {
 		return false
 	}
-	// If the journal stays out of reach, the partition goes on without a claim.
-	return p.claimed.failing.IsZero() || time.Since(p.claimed.failing) < claimPatience
+	// If the journal stays unreachable, the partition goes on without a takeover.
+	return p.takeover.failingSince.IsZero() || time.Since(p.takeover.failingSince) < takeoverTimeout
 }
 
-// claimNow gets a claim. It counts only after a write to the ledger, which proves that no successor had claimed before.
-func (p *Partition) claimNow(ctx context.Context) error {
+// announceTakeover announces in the zero-loss journal that this instance has taken the partition over. The takeover is used only after a
+// ledger write has succeeded too. That write proves that no later owner of the partition had announced a takeover before.
+func (p *Partition) announceTakeover(ctx context.Context) error {
 	p.mu.Lock()
 	history := historyOf(p.rec)
-	p.claimed.token = 0
-	if p.claimed.failing.IsZero() {
-		p.claimed.failing = time.Now()
+	p.takeover.token = 0
+	if p.takeover.failingSince.IsZero() {
+		p.takeover.failingSince = time.Now()
 	}
 	p.mu.Unlock()
 	token, promised, err := p.eng.Journal.Claim(ctx, p.Key(), history)
 	if err == nil {
-		err = p.putAnyway(ctx, func(*ledger.PartitionState) {})
+		err = p.putOnLatest(ctx, func(*ledger.PartitionState) {})
 	}
 	if err != nil {
 		return err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.claimed = claim{token: token, history: history}
+	p.takeover = journalTakeover{token: token, history: history}
 	p.producers.SaveAhead(func() { p.eng.Journal.Observed(p) })
 	p.pipe.Protect(func() { p.eng.Journal.Moved(p) }, promised)
 	return nil
 }
 
-// FollowJournal lets the partition look whether it is protected, and whether its claim still counts.
+// FollowJournal checks again whether zero_loss protects the partition, and whether its takeover in the journal is still valid. It wakes the
+// partition if a new takeover is needed.
 func (p *Partition) FollowJournal() (protected bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.tellDemand()
+	p.updatePriority()
 	switch {
 	case is[closed](p.state):
 		return false
-	case p.claimDue():
-		p.wake.Wake()
-	case p.claimed != claim{} && !p.protected():
-		p.claimed = claim{}
+	case p.takeoverDue():
+		p.task.Wake()
+	case p.takeover != journalTakeover{} && !p.protected():
+		p.takeover = journalTakeover{}
 		p.producers.SaveAhead(nil)
 		p.pipe.Protect(nil, 0)
 	}
 	return p.protected()
 }
 
-// Reach is how far a partition is safe under a claim.
-type Reach struct {
+// SafeProgress is a report for the zero-loss journal: the offset up to which both clusters have a partition's records. It includes the
+// token that identifies the instance that currently mirrors the partition. Fronts use the report to release producers' acknowledgements.
+type SafeProgress struct {
 	pipeline.Reach
 	Token    uint64
-	SourceID ledger.ID // of the topic that is mirrored; zero if that has none
+	SourceID ledger.ID // the id of the source topic; zero if the topic has no id
 }
 
-// Reach returns false if the partition can promise nothing now.
-func (p *Partition) Reach() (r Reach, ok bool) {
+// Reach returns up to which offset both clusters have the partition's records. ok is false if no offset may be reported as safe now.
+func (p *Partition) Reach() (r SafeProgress, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.claimed.token == 0 || p.claimed.history != historyOf(p.rec) {
+	if p.takeover.token == 0 || p.takeover.history != historyOf(p.rec) {
 		return r, false
 	}
-	r.Token = p.claimed.token
+	r.Token = p.takeover.token
 	r.SourceID = p.rec.SourceTopicID
-	r.Reach, ok = p.pipe.Reach(p.usable(p.rec))
+	r.Reach, ok = p.pipe.Reach(p.usableCheckpoint(p.rec))
 	return r, ok
 }
 
-// Stalled reports whether clients wait for the partition's recovery.
+// Stalled reports whether the partition is in recovery while fronts hold clients' responses back for it.
 func (p *Partition) Stalled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.look()
+	p.syncState()
 	return is[recovering](p.state) && p.pipe.Held()
 }
 
-// unwritten reports whether a protected partition is new here, and no client can reach it, because all have been on the
-// source for longer than a write may be under way. Its start then waits for no instance, of which one may be dead (H10).
-func (p *Partition) unwritten() bool {
+// unreachedByClients reports whether a protected partition is new on the destination, and no client can be writing to it. That is the case
+// if all clients have used the source for longer than a write can be in flight. LOG_ALIGNMENT then need not wait for the other instances,
+// one of which may have died (H10).
+func (p *Partition) unreachedByClients() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.eng.store.Clients(p.rec.Mirror)
@@ -170,16 +180,17 @@ func (p *Partition) unwritten() bool {
 	case !p.protected():
 		return false
 	case p.rec.Log.Open() != nil || p.rec.Lineage == "":
-		// The log has been mirrored or written to before, or held records when Lockstep found it, which leaves its lineage id empty.
+		// The log has been mirrored or written to before. Or it already had records when Lockstep found it, in which case Lineage is empty.
 		return false
 	case c.Err != nil:
 		return false // It is not known where the clients are.
 	case c.OnThisCluster || c.Moving:
-		return false // They are on this cluster, or a switch is under way.
+		return false // The clients use this cluster, or a switch is under way.
 	case c.Unfenced:
-		return false // They have left this cluster without the state FENCED, as in `switch --lost`, so some may still write here.
+		// The clients have left this cluster without the state FENCED, as in `switch --lost`, so some may still write to it.
+		return false
 	}
-	// Attempt is 0 if there has never been a switch. After one, an instance that has not heard of it may pass writes on until its lease in
-	// the ledger ends, and its last write may take a while to land.
+	// Attempt is 0 if there has never been a switch. After a switch, an instance that has not read it from the ledger may forward writes
+	// until the instance's lease ends. Its last write may then take some more time to arrive.
 	return c.Attempt == 0 || time.Since(c.Since) > timing.Lease+timing.LateWrite
 }

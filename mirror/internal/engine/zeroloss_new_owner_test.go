@@ -28,7 +28,7 @@ func TestZ3NewOwnersKeepWhatWasPassed(t *testing.T) {
 				}
 				passes := func(position int64) {
 					eventually(t, "the position", func() bool {
-						return b.partition(func(p *Partition) bool { return p.look().Tail.Position == position })
+						return b.partition(func(p *Partition) bool { return p.syncState().Tail.Position == position })
 					})
 				}
 				a.play(before)

@@ -6,15 +6,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Headers is the part of a [Journal] that keeps who has written a protected partition's last batches. No method blocks.
-type Headers interface {
-	// Observed says that [Partition.UnsentHeaders] has something. It must not call the partition.
+// ProducerJournal is the part of the zero-loss [Journal] that stores the producer ids and sequence numbers from the headers of a
+// partition's latest batches. A failover reads them, so that the source's producers can continue on the destination. No method blocks.
+type ProducerJournal interface {
+	// Observed tells the journal that [Partition.UnsentHeaders] has new headers to return. Observed must not call any method of the
+	// partition.
 	Observed(*Partition)
-	// Written returns what the owners of one history have sent.
+	// Written returns the producers' headers that the partition's owners have written to the journal for the given history of the log.
 	Written(k partkey.Key, history string) producers.Set
 }
 
-// UnsentHeaders returns a mark that has only headers. Their batches wait until [Partition.HeadersStored].
+// UnsentHeaders returns a journal entry with the producers' batch headers that are not in the journal yet. The entry has no safe offset.
+// The batches are not written to the destination until [Partition.HeadersStored] is called.
 func (p *Partition) UnsentHeaders() (m zeroloss.Mark, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -25,25 +28,27 @@ func (p *Partition) UnsentHeaders() (m zeroloss.Mark, ok bool) {
 	return zeroloss.Mark{
 		Topic:     p.topic,
 		Partition: p.partition,
-		Token:     p.claimed.token,
+		Token:     p.takeover.token,
 		Headers:   &zeroloss.Headers{History: historyOf(p.rec), Headers: *h},
 	}, true
 }
 
-// HeadersStored lets the batches go.
+// HeadersStored tells the partition that the journal has the headers, so that their batches can be written to the destination.
 func (p *Partition) HeadersStored() {
 	p.producers.Stored()
 	p.pipe.Proceed()
 }
 
-// HeadersFailed is [producers.Table.Failed].
+// HeadersFailed tells the partition that the headers in m could not be written to the journal, so they count as unsent again. If waive is
+// set, batches don't wait for the journal until HeadersStored is next called.
 func (p *Partition) HeadersFailed(m zeroloss.Mark, waive bool) {
 	p.producers.Failed(&m.Headers.Headers, waive)
 	p.pipe.Proceed()
 }
 
-// learnHeaders must precede the note about the source's producers. The partition's claim has read the journal up to its end.
-func (p *stopping) learnHeaders() {
+// loadJournalHeaders adds the producers' headers from the zero-loss journal to the table of producers. It must run before the ledger note
+// about the source's producers is built. The journal was already read to its end when the takeover was announced.
+func (p *stopping) loadJournalHeaders() {
 	if p.eng.Journal == nil {
 		return
 	}

@@ -8,39 +8,44 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Outcomes is the part of a [Journal] that protects transactions. Only Seal may block.
-type Outcomes interface {
+// TxnJournal is the part of the zero-loss [Journal] that stores whether source transactions have committed. It lets a failover treat a
+// transaction in the same way in all of the transaction's partitions. Only Seal may block.
+type TxnJournal interface {
 	// Decides reports whether a transaction must wait until the journal has its outcome.
 	Decides() bool
-	// Ended says that [Partition.Ended] may have grown. It must not call the partition.
+	// Ended tells the journal that [Partition.Ended] may return more transactions now. Ended must not call any method of the partition.
 	Ended(partkey.Key)
-	// Seal ends the decisions for the failover in a state of the switch, if the journal makes any.
+	// Seal closes the journal to further transaction outcomes, for the failover with the switch sequence number seq. It does nothing if the
+	// journal doesn't store outcomes.
 	Seal(ctx context.Context, seq int64) error
-	// Keeps returns what a failover does with a partition's transactions, or nil if their markers decide.
+	// Keeps returns a function that reports whether a failover keeps a transaction of the partition. It returns nil if the transaction
+	// markers decide that.
 	Keeps(partkey.Key) func(r zeroloss.Run, end int64) bool
 }
 
-// Ended returns the transactions that wait for [Partition.Release].
+// Ended returns the transactions that have ended on the source, and wait for [Partition.Release].
 func (p *Partition) Ended() []zeroloss.Run { return p.pipe.Ended() }
 
-// Release lets transactions go on into the log.
+// Release allows the given transactions to be written to the destination's log.
 func (p *Partition) Release(runs []zeroloss.Run) { p.pipe.Release(runs) }
 
-// sealPatience is how long a failover waits for the journal. It must stay possible without, and its report then says so.
-const sealPatience = 10 * time.Second
+// sealTimeout is how long a failover waits for the zero-loss journal. A failover must stay possible without the journal. Its report then
+// says that the journal was missing.
+const sealTimeout = 10 * time.Second
 
-// seal must precede the window and the groups of a stop from a lost source.
-func (p *stopping) seal(ctx context.Context) error {
+// sealJournal closes the zero-loss journal to further transaction outcomes, if the failover is from a lost source. It must run before the
+// failover appends the transaction buffer and syncs the groups.
+func (p *stopping) sealJournal(ctx context.Context) error {
 	p.mu.Lock()
-	mark := p.eng.Store.Partition(p.topic, p.partition).Mark()
-	due := p.eng.Journal != nil && !p.sealed && p.forLostSource(mark)
+	switchSeq := p.eng.Store.Partition(p.topic, p.partition).Mark()
+	due := p.eng.Journal != nil && !p.sealed && p.isLostSourceSwitch(switchSeq)
 	p.mu.Unlock()
 	if !due {
 		return nil
 	}
-	limit, cancel := context.WithTimeout(ctx, sealPatience)
+	limit, cancel := context.WithTimeout(ctx, sealTimeout)
 	defer cancel()
-	err := p.eng.Journal.Seal(limit, mark)
+	err := p.eng.Journal.Seal(limit, switchSeq)
 	p.sealed = ctx.Err() == nil
 	if err != nil && p.sealed {
 		p.slog.Error("the partition fails over without the journal's outcomes, so transactions may be torn", "err", err)

@@ -73,7 +73,7 @@ func heldStop(p Partition) *ledger.Command {
 	if p == nil {
 		return nil
 	}
-	return p.HeldStop()
+	return p.WaitingFailover()
 }
 
 // catchUp is this instance's share of one stop.
@@ -136,7 +136,7 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 			return
 		}
 		for p := range held {
-			p.Hurry()
+			p.SuspendRateLimit()
 		}
 		ends := c.s.Source.Ends(ctx, recs, wait)
 		if ctx.Err() != nil {
@@ -147,7 +147,7 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 		}
 		all, held := c.members() // more may have come meanwhile
 		for p := range held {
-			p.Heard(ends)
+			p.SetSourceEnd(ends)
 		}
 
 		// Round reports whether each partition has caught up or was given up. Catching up is then over, unless a partition has got its
@@ -172,7 +172,7 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 		}
 
 		for p, seq := range held {
-			p.Decide(Permit{Seq: seq})
+			p.SetPermit(Permit{Seq: seq})
 		}
 		if time.Now().After(due) {
 			due = time.Now().Add(progressEvery)
@@ -200,7 +200,7 @@ func awaitEnds(ctx context.Context, held map[Partition]int64, ends *Ends) {
 	limit := time.Now().Add(catchUpPause)
 	for p := range held {
 		for end := ends.High[p.Key()]; ; {
-			if x := p.Sight(""); !x.Agreed || x.Position >= end {
+			if x := p.CatchUpProgress(""); !x.Agreed || x.Position >= end {
 				break
 			}
 			if time.Now().After(limit) || !backoff.Sleep(ctx, fencedPoll) {
@@ -298,7 +298,7 @@ func (c *catchUp) sights(recs []*ledger.PartitionState, held map[Partition]int64
 		p := c.s.Host.Partition(k.Topic, k.Partition)
 		if _, mine := held[p]; mine {
 			refused := c.s.Topics.Refusal(k.Topic)
-			x = p.Sight(refused)
+			x = p.CatchUpProgress(refused)
 			x.Excused = x.Excused || !view.Fresh()
 			// A topic that is STOPPED gets no more partitions, so the known ones wait for the new.
 			if n := ends.Partitions[k.Topic]; n > 0 && refused == "" && x.Agreed {
@@ -340,7 +340,7 @@ func (c *catchUp) release(held map[Partition]int64, ends *Ends) {
 		case !v.Asked:
 			continue // its command came during the last question
 		case len(ends.Silent) > 0:
-			if x := p.Sight(""); !x.Agreed || x.Position < end {
+			if x := p.CatchUpProgress(""); !x.Agreed || x.Position < end {
 				v.Why = "the source answered only for some partitions"
 			}
 		}
@@ -348,7 +348,7 @@ func (c *catchUp) release(held map[Partition]int64, ends *Ends) {
 			v.Writing = &ledger.WriteActivity{}
 			v.Writing.Add(ledger.WriteActivity{Rate: st.Rate, Producers: c.producers[k]})
 		}
-		p.Decide(v)
+		p.SetPermit(v)
 	}
 	if len(ends.Silent) > 0 {
 		c.s.log.Warn("failing over without catching up: the source does not answer",

@@ -135,20 +135,20 @@ type Host interface {
 // Partition is a running partition. Values are compared and serve as keys. No method blocks.
 type Partition interface {
 	Key() partkey.Key
-	// HeldStop returns the stop command that waits for the partition to catch up, or nil. A complete partition has none.
-	HeldStop() *ledger.Command
-	// Hurry frees the partition from the mirror's limit in bytes per second, for some seconds.
-	Hurry()
-	// Heard hands over the source's high watermark.
-	Heard(*Ends)
-	// Sight describes the partition. refused is why its topic can't be mirrored.
-	Sight(refused string) catchup.Sight
-	Decide(Permit)
-	// Complete halts a partition with a prepared stop if it has all that the note asks for. Otherwise soon says whether it may.
-	Complete(*completenote.Drained, Permit) (done, soon bool)
-	Standing() Standing
-	// Quiet reports whether it would be complete and stored at once, if the source ends at its checkpoint.
-	Quiet() bool
+	// WaitingFailover returns the stop command that waits for the partition to catch up, or nil. A complete partition has none.
+	WaitingFailover() *ledger.Command
+	// SuspendRateLimit frees the partition from the mirror's limit in bytes per second, for some seconds.
+	SuspendRateLimit()
+	// SetSourceEnd hands over the source's high watermark.
+	SetSourceEnd(*Ends)
+	// CatchUpProgress describes the partition. refused is why its topic can't be mirrored.
+	CatchUpProgress(refused string) catchup.Sight
+	SetPermit(Permit)
+	// HaltIfCaughtUp halts a partition with a prepared stop if it has all that the note asks for. Otherwise soon says whether it may.
+	HaltIfCaughtUp(*completenote.Drained, Permit) (done, soon bool)
+	SwitchProgress() Standing
+	// ReadyForSwitch reports whether it would be complete and stored at once, if the source ends at its checkpoint.
+	ReadyForSwitch() bool
 	// Stop lets a complete partition stop now.
 	Stop()
 	// Producers returns the record, the table of the source's producers, and the offset up to which that is filled.

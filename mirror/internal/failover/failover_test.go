@@ -154,11 +154,11 @@ func (*rig) CompleteGroups(context.Context, []Partition, map[string]bool) (*grou
 }
 
 func (*rig) Unsynced() map[string]bool { return nil }
-func (*part) Quiet() bool              { return false }
+func (*part) ReadyForSwitch() bool     { return false }
 
-func (*part) Complete(*completenote.Drained, Permit) (done, soon bool) { return false, false }
-func (*part) Standing() Standing                                       { return NotComplete }
-func (*part) Stop()                                                    {}
+func (*part) HaltIfCaughtUp(*completenote.Drained, Permit) (done, soon bool) { return false, false }
+func (*part) SwitchProgress() Standing                                       { return NotComplete }
+func (*part) Stop()                                                          {}
 
 func (*rig) AllTopics(context.Context, time.Duration) (*ask.Picture, error) {
 	return nil, errors.New("it lists nothing")
@@ -168,14 +168,14 @@ func (*rig) Ledger(context.Context, time.Time) (*ledger.View, map[string]bool, e
 	return nil, nil, nil
 }
 
-func (p *part) Key() partkey.Key { return partkey.Of("t", p.n) }
-func (p *part) Hurry()           { p.r.with(func() { p.hurried = true }) }
-func (*part) Heard(*Ends)        {}
-func (p *part) Decide(v Permit)  { p.r.with(func() { p.verdict = v }) }
+func (p *part) Key() partkey.Key   { return partkey.Of("t", p.n) }
+func (p *part) SuspendRateLimit()  { p.r.with(func() { p.hurried = true }) }
+func (*part) SetSourceEnd(*Ends)   {}
+func (p *part) SetPermit(v Permit) { p.r.with(func() { p.verdict = v }) }
 
 func (*part) Producers() (*ledger.PartitionState, *producers.Table, int64) { return nil, nil, 0 }
 
-func (p *part) HeldStop() (c *ledger.Command) {
+func (p *part) WaitingFailover() (c *ledger.Command) {
 	p.r.with(func() {
 		if !p.verdict.Released {
 			c = p.r.co.View.Command("t", p.n)
@@ -184,7 +184,7 @@ func (p *part) HeldStop() (c *ledger.Command) {
 	return c
 }
 
-func (p *part) Sight(string) (x catchup.Sight) {
+func (p *part) CatchUpProgress(string) (x catchup.Sight) {
 	p.r.with(func() { x = catchup.Sight{Mine: true, Agreed: true, Position: p.position} })
 	return x
 }

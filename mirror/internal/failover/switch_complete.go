@@ -74,12 +74,12 @@ func (c *catchUp) complete(ctx context.Context, held map[Partition]int64, v Perm
 		waiting = slices.DeleteFunc(waiting, func(p Partition) bool {
 			v.Seq = held[p]
 			v.Trimmed = trimmed[p.Key().Topic]
-			ok, soon := p.Complete(c.drained, v)
+			ok, soon := p.HaltIfCaughtUp(c.drained, v)
 			if ok {
 				done = append(done, p)
 				delete(held, p)
 			} else if soon {
-				p.Hurry()
+				p.SuspendRateLimit()
 			}
 			return !soon
 		})
@@ -120,7 +120,7 @@ func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 	shapes := c.s.shapers()
 	for _, p := range parts {
 		switch {
-		case p.Standing() != Stored:
+		case p.SwitchProgress() != Stored:
 			c.stopFirst(p) // It is complete no more, or the ledger lacks its position or its log start.
 		case err != nil, synced != nil && synced.Behind[p.Key()]:
 			c.stopFirst(p) // A group's offset may differ from the source's, and only a stop stores a report that names the group.
@@ -161,7 +161,7 @@ func (c *catchUp) stopFirst(p Partition) {
 func (c *catchUp) store(ctx context.Context, parts []Partition) {
 	var begun time.Time
 	for c.s.undecided(c.drained) {
-		parts = slices.DeleteFunc(parts, func(p Partition) bool { return p.Standing() != Unstored })
+		parts = slices.DeleteFunc(parts, func(p Partition) bool { return p.SwitchProgress() != Unstored })
 		if len(parts) == 0 {
 			return
 		}
@@ -195,7 +195,7 @@ func (c *catchUp) answer(synced *groups.Completion) *ledger.Note {
 		if e.Record == nil || e.Record.Mirror != c.s.Name || !mine[e.LedgerPartition] {
 			return
 		}
-		if p := c.s.Host.Partition(e.Topic, e.Partition); p == nil || !c.concerns(e) || p.Standing() != Stored {
+		if p := c.s.Host.Partition(e.Topic, e.Partition); p == nil || !c.concerns(e) || p.SwitchProgress() != Stored {
 			if p != nil {
 				c.stopFirst(p)
 			}

@@ -35,7 +35,7 @@ func (co *Coordinator) Survey(mirror string) {
 			busy = busy || e.Record == nil || e.Record.Mirror != mirror
 			if !busy && q.mine[e.LedgerPartition] {
 				p := s.Host.Partition(topic, e.Partition)
-				busy = p == nil || !p.Quiet()
+				busy = p == nil || !p.ReadyForSwitch()
 			}
 		})
 		return busy
@@ -55,7 +55,7 @@ func (c *catchUp) rouse(busy func(topic string) bool) {
 	lost = lost || q.mine != c.s.co.Owned.Mine()
 	maps.DeleteFunc(q.names, func(topic string, _ bool) bool { return lost || busy(topic) })
 	for _, p := range changed {
-		if topic := p.Key().Topic; q.names[topic] && !p.Quiet() {
+		if topic := p.Key().Topic; q.names[topic] && !p.ReadyForSwitch() {
 			delete(q.names, topic)
 		}
 	}
@@ -90,7 +90,7 @@ func (c *catchUp) haltQuiet() {
 		}
 		c.s.co.View.EachOf(topic, func(e *ledger.Partition) {
 			if p := c.s.Host.Partition(topic, e.Partition); p != nil && c.concerns(e) {
-				if done, _ := p.Complete(c.drained, Permit{Seq: e.Command.Seq, Trimmed: trimmed[topic]}); !done {
+				if done, _ := p.HaltIfCaughtUp(c.drained, Permit{Seq: e.Command.Seq, Trimmed: trimmed[topic]}); !done {
 					c.quiet.mu.Lock()
 					delete(c.quiet.names, topic)
 					c.quiet.mu.Unlock()

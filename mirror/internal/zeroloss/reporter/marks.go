@@ -40,7 +40,7 @@ func (r *Reporter) dispatch(ctx context.Context, lanes *sync.WaitGroup) {
 
 // markOf returns a partition's mark, which says how far it would survive the loss of the source. Fronts read the marks from the journal, a
 // topic on the destination, and hold their clients' responses until then. news says that the mark is worth writing.
-func (r *Reporter) markOf(p *engine.Partition) (m zeroloss.Mark, reach engine.Reach, news bool) {
+func (r *Reporter) markOf(p *engine.Partition) (m zeroloss.Mark, reach engine.SafeProgress, news bool) {
 	reach, ok := p.Reach()
 	k := p.Key()
 	m = zeroloss.Mark{

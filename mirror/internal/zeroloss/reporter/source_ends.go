@@ -23,7 +23,7 @@ type probe struct {
 const near = 2 * time.Second
 
 // upto returns the position up to which a partition has all that the source had, or 0.
-func (r *Reporter) upto(k partkey.Key, reach engine.Reach) int64 {
+func (r *Reporter) upto(k partkey.Key, reach engine.SafeProgress) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if p := r.probes[k]; p.token == reach.Token && reach.Safe >= p.end && time.Now().Before(p.until) {
@@ -42,7 +42,7 @@ func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows
 	var keys []partkey.Key
 	var topics []string
 	at := r.o.Journal.Position()
-	before := map[*engine.Partition]engine.Reach{}
+	before := map[*engine.Partition]engine.SafeProgress{}
 	for _, p := range wanted {
 		reach, ok := p.Reach()
 		told, _ := r.part(p.Key())

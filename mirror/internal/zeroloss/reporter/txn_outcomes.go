@@ -18,13 +18,13 @@ type Transactions interface {
 	Seal(ctx context.Context, seq int64) error
 }
 
-// Decides implements [engine.Outcomes].
+// Decides implements [engine.TxnJournal].
 func (r *Reporter) Decides() bool { return r.o.Transactions.Decides() }
 
-// Seal implements [engine.Outcomes].
+// Seal implements [engine.TxnJournal].
 func (r *Reporter) Seal(ctx context.Context, seq int64) error { return r.o.Transactions.Seal(ctx, seq) }
 
-// Ended implements [engine.Outcomes].
+// Ended implements [engine.TxnJournal].
 func (r *Reporter) Ended(k partkey.Key) {
 	r.mu.Lock()
 	r.ended[k] = true
@@ -32,7 +32,7 @@ func (r *Reporter) Ended(k partkey.Key) {
 	r.endedWake.Wake()
 }
 
-// Keeps implements [engine.Outcomes].
+// Keeps implements [engine.TxnJournal].
 func (r *Reporter) Keeps(k partkey.Key) func(zeroloss.Run, int64) bool {
 	var trusted bool
 	r.o.Journal.Read(func(s *zeroloss.State) { trusted = s.Trusted })
