@@ -45,5 +45,5 @@ func (x *groupLooks) versions() (_ groups.Entries, moves uint64) {
 	for _, part := range s.parts { // the reach has the other waves' partitions too
 		entries.Switch += s.m.opts.View.Switch(part.o.Name).Seq
 	}
-	return entries, s.engine.Workers().Moves()
+	return entries, s.engine.Workers().Changes()
 }

@@ -49,7 +49,7 @@ func (c *common) followLimits(ctx context.Context) {
 
 // placeLanes gives a wave fetchers and writers of its own while it has a limit, or a switch waits for its copies.
 func (s *source) placeLanes(limited bool) {
-	s.engine.Workers().SetApart(limited || s.switching())
+	s.engine.Workers().SetDedicated(limited || s.switching())
 }
 
 // shareLimit keeps the engine at this instance's share of the mirror's limit in bytes per second, until ctx ends.

@@ -24,7 +24,7 @@ func (m *Manager) ReadAhead(ctx context.Context, mirror string) {
 	if s.groupIO != nil {
 		wg.Go(func() { s.groupIO.DialAhead(dialling) })
 	}
-	s.engine.Workers().AwaitLanes(dialling)
+	s.engine.Workers().AwaitDialled(dialling)
 	m.stops.Survey(mirror)
 	wg.Wait()
 }

@@ -433,7 +433,7 @@ func (p *aligning) truncateLog(
 	}
 
 	p.mu.Lock()
-	p.pipe.Advance(pipeline.Done{Cut: &t.Position, Settled: true, Recopy: true, Window: pipeline.DropWindows})
+	p.pipe.Advance(pipeline.Done{TruncatedAt: &t.Position, Settled: true, Recopy: true, TxnBuffer: pipeline.DropAllTxnBuffers})
 	p.shared.Forget(0)
 	p.pending = &resumePoint{dst: dst, t: t}
 	p.alignedAt = time.Now()

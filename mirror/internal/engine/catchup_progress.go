@@ -51,9 +51,9 @@ const responseGrace = 1500 * time.Millisecond
 // fetchesSucceed reports whether the source's current leader is responding to the partition's fetches without errors. The caller holds mu.
 func (p *Partition) fetchesSucceed(s pipeline.Snapshot) bool {
 	switch {
-	case !s.Flowing || s.Error != "":
+	case !s.Running || s.Error != "":
 		return false // The partition doesn't fetch now, or has had an error since its last success.
-	case s.Asking || s.Verified != p.src.Epoch:
+	case s.CheckingEnd || s.Verified != p.src.Epoch:
 		// The source's leader has rejected the fetch offset, or has not yet accepted the offset under its current leader epoch.
 		return false
 	}
@@ -174,21 +174,21 @@ func (p *Partition) CatchUpProgress(refused string) catchup.Sight {
 		return catchup.Sight{Mine: true, Position: -1, Trouble: s.Error}
 	}
 	x := catchup.Sight{
-		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, Carrying: p.pipe.Carrying(),
+		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, Carrying: p.pipe.TransferTime(),
 		Agreed: p.fetchesSucceed(s) && !p.rebuilding(),
 		Failed: p.rec.State == epoch.StateFailed,
 		// The partition doesn't count as stalled while the destination has no leader, or while the log is being filled.
 		Excused: (p.dst.Known && p.dst.Broker < 0) || p.filling.inProgress(),
 		Trouble: cmp.Or(s.Error, p.rec.Error),
 	}
-	x.Position = max(x.Position, s.InHand)
+	x.Position = max(x.Position, s.FetchedEnd)
 	switch {
-	case s.InHand > s.Tail.Position:
+	case s.FetchedEnd > s.Tail.Position:
 		x.Appended = time.Now() // the records that wait behind an open transaction may be new
 	case s.HighMoved.Before(x.Appended): // Since the source's end last moved, the mirror has only copied older records.
 		x.Appended = s.HighMoved
 	}
-	if err := s.Window.SpoolErr; err != nil {
+	if err := s.TxnBuffer.SpoolErr; err != nil {
 		x.Trouble = err.Error()
 	}
 	if len(p.waiting) > 0 {
@@ -269,14 +269,14 @@ func (e *Engine) BlockedByTxns(most int) map[partkey.Key]OpenTxnsCallback {
 	}
 	var all []at
 	for _, p := range e.Active() {
-		if s := p.pipe.Snapshot(); s.Held != nil && s.Flowing {
-			all = append(all, at{p, s.Held.Since})
+		if s := p.pipe.Snapshot(); s.Stall != nil && s.Running {
+			all = append(all, at{p, s.Stall.Since})
 		}
 	}
 	slices.SortFunc(all, func(a, b at) int { return a.since.Compare(b.since) })
 	out := map[partkey.Key]OpenTxnsCallback{}
 	for _, x := range all[:min(len(all), most)] {
-		out[x.p.Key()] = x.p.pipe.HeldBy
+		out[x.p.Key()] = x.p.pipe.SetBlockingTxns
 	}
 	return out
 }

@@ -242,7 +242,7 @@ func TestH1StopBeforeTheCopyOfALateWrite(t *testing.T) {
 				eventually(t, "it was looked at", func() bool {
 					p.mu.Lock()
 					defer p.mu.Unlock()
-					return p.syncState().Suspect == nil && p.syncState().Tail.Position == v && p.uncopiedEnd == v+2
+					return p.syncState().Uninspected == nil && p.syncState().Tail.Position == v && p.uncopiedEnd == v+2
 				})
 				_, ok := p.checkpoint(false, false)
 				require.False(t, ok, "the next owner has to find it")
@@ -262,7 +262,7 @@ func TestH1StopBeforeTheCopyOfALateWrite(t *testing.T) {
 						_, ok := p.checkpoint(false, false)
 						p.mu.Lock()
 						defer p.mu.Unlock()
-						return p.syncState().Flowing && p.uncopiedEnd == v+2 && !ok
+						return p.syncState().Running && p.uncopiedEnd == v+2 && !ok
 					})
 				}
 				b.stopped()

@@ -176,7 +176,7 @@ func (p *running) prepareRebuild(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.rec == rec {
-		p.pipe.Advance(pipeline.Done{Prepared: &t})
+		p.pipe.Advance(pipeline.Done{VisibleTail: &t})
 	}
 	return nil
 }
@@ -187,8 +187,8 @@ func (p *running) finishRebuild(ctx context.Context) error {
 	p.mu.Lock()
 	rec := p.rec
 	src := p.src
-	shown := p.syncState().Shown
-	due := p.pipe.Needs().Switch
+	shown := p.syncState().VisibleTail
+	due := p.pipe.Needs().ReplaceLog
 	p.mu.Unlock()
 	if !due { // the destination's leader has changed meanwhile
 		return nil
@@ -230,7 +230,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 	if b.WantsAnew(t) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.rec == rec && p.syncState().Flowing {
+		if p.rec == rec && p.syncState().Running {
 			p.slog.Warn("the source lost records that are shown here: the compacted topic is rebuilt", "from", t, "was", end)
 			p.requestRecovery(recoveryRequest{why: "source_cut", force: true, rebuild: &rebuildRequest{}})
 		}
@@ -241,7 +241,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	release := p.pipe.HoldWrites()
+	release := p.pipe.SuspendWrites()
 	if release == nil {
 		return nil // the destination's leader has changed, or a new batch is being written
 	}
@@ -269,9 +269,9 @@ func (p *running) finishRebuild(ctx context.Context) error {
 		"v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
 	p.shared.Forget(0)
 	p.lastRebuild = groups.Rebuild{Done: true, Gen: b.Log.Open().Gen, At: t}
-	done := pipeline.Done{Switched: true}
+	done := pipeline.Done{ReplacedLog: true}
 	if t < end {
-		done.Cut = &tail.Position
+		done.TruncatedAt = &tail.Position
 	}
 	p.pipe.Advance(done)
 	if awaits {
@@ -286,7 +286,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 // caught up, is not rebuilt. The pipeline only logs a warning for it.
 func (p *recovering) rebuildIfMissedTombstones(r *recoveryRequest, rec *ledger.PartitionState, cp *ledger.Checkpoint) {
 	p.mu.Lock()
-	last := p.syncState().Caught
+	last := p.syncState().SourceDrainedAt
 	if cp != nil && cp.CaughtUp.After(last) {
 		last = cp.CaughtUp
 	}
@@ -348,7 +348,7 @@ func (p *recovering) findInheritedHidden(
 // cleaner could keep these batches in place of visible records (H1).
 func (p *running) inspectForeignBatches(ctx context.Context) error {
 	p.mu.Lock()
-	s := p.syncState().Suspect
+	s := p.syncState().Uninspected
 	dst := p.dst
 	chain := p.rec.Work().Chain
 	p.mu.Unlock()
@@ -377,7 +377,7 @@ func (p *running) inspectForeignBatches(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.syncState().Suspect == s {
+	if p.syncState().Uninspected == s {
 		p.uncopiedEnd = max(p.uncopiedEnd, uncopiedEnd)
 		if needed == nil {
 			p.pipe.Advance(pipeline.Done{Inspected: s})

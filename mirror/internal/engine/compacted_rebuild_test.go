@@ -323,7 +323,7 @@ func TestH15SwitchOvertakenByALeader(t *testing.T) {
 		p, eng := b.eng.Partition("t", 0), b.eng
 		var once sync.Once
 		overtake := func() {
-			if !p.pipe.Needs().Switch {
+			if !p.pipe.Needs().ReplaceLog {
 				return
 			}
 			once.Do(func() {

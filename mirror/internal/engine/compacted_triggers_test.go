@@ -141,7 +141,7 @@ func TestH1DeadAheadOfALostBranch(t *testing.T) {
 				eventually(t, "it was looked at", func() bool {
 					p.mu.Lock()
 					defer p.mu.Unlock()
-					return p.syncState().Suspect == nil && p.syncState().Tail.Position == 2 && p.uncopiedEnd == 3
+					return p.syncState().Uninspected == nil && p.syncState().Tail.Position == 2 && p.uncopiedEnd == 3
 				})
 				uncleanElection(a, 2, 5)
 				want := "0(0) 1(0) 2(5)"

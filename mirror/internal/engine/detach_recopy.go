@@ -193,7 +193,7 @@ func (p *recovering) emptyForRecopy(ctx context.Context, r *recoveryRequest, rec
 	}
 	p.slog.Info("the log has got its first holes, so it is copied again with room for them", "room", note.Room)
 	// Drop the transaction buffer now, because the ledger write that empties the log may succeed although it returns an error.
-	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
+	p.pipe.Advance(pipeline.Done{TxnBuffer: pipeline.DropTxnBuffer})
 	r.force = true
 	r.hasRestart = true
 	r.restart = firstVisibleOffset(&rec.Log)

@@ -185,7 +185,7 @@ func TestH12CutByFailback(t *testing.T) {
 		b.write(10)
 		a.write(1)
 		p := b.eng.Partition("t", 0)
-		p.pipe.Advance(pipeline.Done{Cut: new(int64(1000))}) // so far ahead the source was
+		p.pipe.Advance(pipeline.Done{TruncatedAt: new(int64(1000))}) // so far ahead the source was
 		b.want(epoch.StateMirroring)
 		b.shows("0(0) 1(1) 2(1)")
 		tail := func() ledger.Tail { return b.part().Tail() }

@@ -36,7 +36,7 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	// partition, if this instance has copied the partition before.
 	paused := is[idle](p.state) && p.rec.State == epoch.StatePaused
 	resting := p.tailKnown && (is[failed](p.state) || paused)
-	if !s.Flowing && !resting {
+	if !s.Running && !resting {
 		return groups.Bounds{}, groups.NotReady // The end of the log is not known now.
 	}
 	if p.rec.Work().Open().Kind != epoch.Mirrored {
@@ -55,13 +55,13 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 		return groups.Bounds{}, groups.NotReady
 	}
 	if p.rebuilding() { // During a rebuild, the bounds are those of the old log, which clients still read (H15).
-		if !s.Shown.Known {
+		if !s.VisibleTail.Known {
 			return groups.Bounds{}, groups.NotReady
 		}
 		l := &p.rec.Log
-		v := max(s.Shown.VEnd, min(l.Start, s.Shown.Position))
+		v := max(s.VisibleTail.VEnd, min(l.Start, s.VisibleTail.Position))
 		return groups.Bounds{
-			Log: l, Start: l.Start, End: v, Position: max(s.Shown.Position, v), Verified: -1, Rebuild: p.lastRebuild, Refill: refill,
+			Log: l, Start: l.Start, End: v, Position: max(s.VisibleTail.Position, v), Verified: -1, Rebuild: p.lastRebuild, Refill: refill,
 			NextStart: pendingLogStart(s, p.rec.Work()), TopicID: p.rec.SourceTopicID, Replaced: p.sourceRecreated(),
 		}, 0
 	}
@@ -164,7 +164,7 @@ func (p *Partition) DurableOffset(fenced bool) (offset int64, ok bool) {
 	}
 	s := p.syncState()
 	if fenced && is[stopping](p.state) {
-		return s.InHand, true
+		return s.FetchedEnd, true
 	}
-	return s.Kept, true
+	return s.DurableEnd, true
 }

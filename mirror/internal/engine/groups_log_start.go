@@ -29,16 +29,16 @@ func (p *Partition) PassStart(start int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	// the last group sync has read the log start from the source itself
-	p.pipe.PassStart(start, is[stopping](p.state) || is[caughtUp](p.state))
+	p.pipe.AllowStart(start, is[stopping](p.state) || is[caughtUp](p.state))
 }
 
 // maySkipToStart reports whether mirroring may start over at the source's log start, which retention has moved beyond the next offset to
 // copy. Starting over drops all records of the copy, so the new start must first pass the groups' commit barrier. Nothing is mirrored
 // meanwhile, so the wait ends after [groups.StuckLimit].
-func (p *running) maySkipToStart(a *pipeline.Question, start int64) bool {
+func (p *running) maySkipToStart(a *pipeline.EndCheck, start int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	first, passed := p.pipe.Overtaken(start)
+	first, passed := p.pipe.ReportOvertaken(start)
 	if first {
 		p.overtakenAt = time.Now()
 	}

@@ -95,7 +95,7 @@ func TestH12SourceThatLags(t *testing.T) {
 	cp, ok := p.checkpointOf(s, false, false)
 	require.True(t, ok)
 	require.EqualValues(t, -1, cp.SourceEnd)
-	p.pipe.Advance(pipeline.Done{Cut: new(int64(8)), Switched: true}) // publishes, as the source's answer does
+	p.pipe.Advance(pipeline.Done{TruncatedAt: new(int64(8)), ReplacedLog: true}) // publishes, as the source's answer does
 	s = p.pipe.Snapshot()
 	s.SourceEnd = 8
 	cp, ok = p.checkpointOf(s, false, false)

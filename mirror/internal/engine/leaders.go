@@ -52,7 +52,7 @@ func (p *Partition) setDest(l conns.Leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l == p.dst {
-		p.pipe.LeaderStays()
+		p.pipe.ConfirmSameLeader()
 		return
 	}
 	if l.Older(p.dst) {

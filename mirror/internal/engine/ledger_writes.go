@@ -114,7 +114,7 @@ func (p *Partition) putWith(ctx context.Context, store func(context.Context, *le
 // setLedgerState stores rec as the partition's current state, in p.rec and in the pipeline. The caller holds mu.
 func (p *Partition) setLedgerState(rec *ledger.PartitionState) {
 	p.rec = rec
-	p.pipe.SetRecord(rec, p.shared)
+	p.pipe.SetLedgerEntry(rec, p.shared)
 }
 
 // putOnLatest is like put, but first loads the newest entry from the ledger. It is for changes that depend on neither the log nor the

@@ -272,7 +272,7 @@ func collectLag(ch chan<- prometheus.Metric, k MirrorPartition, l Lag, failed bo
 // collectTxnBuffer reports the spool's size and whether the transaction buffer is full, if the partition has records that wait behind an
 // open transaction.
 func (p *Partition) collectTxnBuffer(ch chan<- prometheus.Metric) {
-	if w := p.pipe.Snapshot().Window; w.Open {
+	if w := p.pipe.Snapshot().TxnBuffer; w.Open {
 		labels := []string{p.eng.Mirror, p.topic, itoa(p.partition)}
 		ch <- prometheus.MustNewConstMetric(descSpool, prometheus.GaugeValue, float64(w.Spooled), labels...)
 		ch <- prometheus.MustNewConstMetric(descFull, prometheus.GaugeValue, oneIf(w.Full && w.SpoolErr != nil), labels...)

@@ -99,9 +99,9 @@ func newPartition(e *Engine, s Spec) *Partition {
 	p.activity = e.active.Outsider(p)
 	p.task = e.runner.Add(p.run, func(busy bool) { p.activity.Mark(working, busy) })
 	p.pipe = pipeline.New(e.workers, pipeline.Options{
-		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, KeepTombs: p.tombstoneRetention,
+		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, DeleteRetention: p.tombstoneRetention,
 		Logger: p.slog, Counters: &p.met.Counters, Producers: &p.producers, Wake: p.task.Wake,
-		Stirred: func(awake bool) { p.activity.Mark(copying, awake) },
+		OnChange: func(awake bool) { p.activity.Mark(copying, awake) },
 	})
 	p.activity.Join()
 	e.Metrics.add(p)
@@ -171,7 +171,7 @@ func (p *Partition) run(ctx context.Context) {
 			p.eng.OnFenced(p.topic, p.partition)
 			return
 		default:
-			p.pipe.Note(err)
+			p.pipe.ReportError(err)
 			var f *fault.Error
 			if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) {
 				err = fault.New(fault.Auth,
@@ -229,7 +229,7 @@ func (p *Partition) loadState() bool {
 		// The partition writes nothing to the ledger. If the entry is repaired, the partition reads it the next time it is added to an
 		// engine.
 		p.state = &failed{Partition: p}
-		p.pipe.SetRecord(nil, p.shared)
+		p.pipe.SetLedgerEntry(nil, p.shared)
 		p.pipe.SetError(err.Error(), true)
 		p.slog.Error("the ledger's entry can't be used", "err", err)
 		return false
@@ -297,9 +297,9 @@ func (p *Partition) buildCheckpoint(s pipeline.Snapshot, final, clean bool) (cp 
 	resting := paused || is[caughtUp](p.state)
 	closedCleanly := final && is[closed](p.state) && clean
 	switch {
-	case !s.Flowing && !resting && !closedCleanly:
+	case !s.Running && !resting && !closedCleanly:
 		return cp, false // The pipeline has halted, and the log may not end at its tail.
-	case s.Suspect != nil:
+	case s.Uninspected != nil:
 		// Another writer's batches in this compacted log have not been inspected yet. The partition's next owner would read from the
 		// checkpoint on, and miss these batches. The log cleaner could then keep them in place of mirrored records (H1).
 		return cp, false
@@ -319,7 +319,7 @@ func (p *Partition) buildCheckpoint(s pipeline.Snapshot, final, clean bool) (cp 
 	if p.rebuilding() {
 		cp.EndShown = max(cp.EndShown, p.rec.Shadow.Target)
 	}
-	if s.MayShow < 0 {
+	if s.MaxVisible < 0 {
 		cp.SourceEnd = -1 // readers may have seen more than the end that the source reported
 	}
 	return cp, true
@@ -338,23 +338,23 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	// changed, because a copy that was behind for long may have missed tombstones (M26).
 	switch {
 	case !p.compacted:
-	case s.Vouched.IsZero():
+	case s.DurableAsOf.IsZero():
 		cp.CaughtUp = p.saved.CaughtUp // This instance doesn't know yet when the copy was caught up.
-	case s.Vouched.Sub(p.saved.CaughtUp) < p.tombstoneRetention/24 && !p.saved.CaughtUp.IsZero():
+	case s.DurableAsOf.Sub(p.saved.CaughtUp) < p.tombstoneRetention/24 && !p.saved.CaughtUp.IsZero():
 		// Compared with the tombstones' retention, the time has advanced too little to justify a ledger write.
 		cp.CaughtUp = p.saved.CaughtUp
 	default:
-		cp.CaughtUp = s.Vouched
+		cp.CaughtUp = s.DurableAsOf
 	}
 	if cp == p.saved {
 		return cp, false
 	}
 	if p.compacted {
-		cp.CaughtUp = s.Vouched
+		cp.CaughtUp = s.DurableAsOf
 	}
 	p.saved = cp
-	cp.CaughtUp = s.Vouched
-	if s.Vouched.IsZero() {
+	cp.CaughtUp = s.DurableAsOf
+	if s.DurableAsOf.IsZero() {
 		// Keep the stored time, so that an instance that never reaches the source still knows when the copy was last caught up.
 		cp.CaughtUp = p.storedCaughtUp(cp)
 	}

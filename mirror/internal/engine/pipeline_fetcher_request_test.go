@@ -119,7 +119,7 @@ func TestStableOffsetMovesAlone(t *testing.T) {
 		r.src.with("t", 0, func(l *fakeLog) { l.lso = 2 })
 		r.write(0, rawBatch{base: 2, n: 1, pid: 9, txn: true}, rawBatch{base: 3, n: 1, pid: 9, control: true})
 		p := r.eng.Partition("t", 0)
-		eventually(t, "the marker in the window", func() bool { return p.pipe.Snapshot().InHand == 4 })
+		eventually(t, "the marker in the window", func() bool { return p.pipe.Snapshot().FetchedEnd == 4 })
 		r.afterFetches(6)
 		r.src.with("t", 0, func(l *fakeLog) { l.lso = -1 })
 		r.reached(0, 4)

@@ -254,7 +254,7 @@ func randomRanges(tb testing.TB, seed uint64) {
 			return some
 		})
 		time.Sleep(time.Duration(s.IntN(600)) * time.Millisecond)
-		position := b.eng.Partition("t", 0).pipe.Snapshot().InHand
+		position := b.eng.Partition("t", 0).pipe.Snapshot().FetchedEnd
 		switch s.IntN(8) {
 		case 0:
 			change(func(l *fakeLog) { l.epoch++; s.cut(l, position) })

@@ -69,7 +69,7 @@ func (e *Engine) RosterVersion() active.Cursor { return e.active.Roster() }
 
 // wakeOverdue activates the inactive partitions whose fetch session has not had a response in time.
 func (e *Engine) wakeOverdue() {
-	e.workers.RouseUnheard(time.Now().Add(-e.Tuning.FetchWaitMax - responseGrace))
+	e.workers.ActivateUnconfirmed(time.Now().Add(-e.Tuning.FetchWaitMax - responseGrace))
 }
 
 // InactiveFetchTimes returns two times for the inactive partitions. safe is when the oldest of their latest Fetch requests was sent, so all
@@ -77,7 +77,7 @@ func (e *Engine) wakeOverdue() {
 // later call of [Engine.Changed] doesn't return.
 func (e *Engine) InactiveFetchTimes() (safe, heard time.Time) {
 	e.wakeOverdue()
-	return e.workers.Vouched()
+	return e.workers.IdleConfirmedAt()
 }
 
 // MissedWakeUp describes a partition that is marked as inactive although it seems to have work. [Engine.Audit] returns these, so that the
@@ -112,7 +112,7 @@ func (m MissedWakeUp) WakeIfStillInactive() bool {
 	if since, quiet := m.activity.Quiet(); !quiet || since != m.since {
 		return false
 	}
-	m.pipe.Rouse()
+	m.pipe.Activate()
 	m.task.Wake()
 	return true
 }

@@ -151,7 +151,7 @@ func TestAStretchThatCantBeReadIsNoAlarmAtOnce(t *testing.T) {
 		_, dst := p.leaders()
 		wrong := dst
 		wrong.Epoch++
-		own := &pipeline.Stretch{To: 1}
+		own := &pipeline.ForeignRange{To: 1}
 		require.False(t, w.inspectForeignRange(t.Context(), p, wrong, own))
 		require.True(t, w.inspectForeignRange(t.Context(), p, dst, own))
 		require.Nil(t, p.incidents.direct.Load())

@@ -87,7 +87,7 @@ func (p *recovering) step(ctx context.Context) error {
 	rec := p.rec
 	l := p.rec.Work()
 	m := p.ownWrites()
-	suspect := p.pipe.Snapshot().Suspect
+	suspect := p.pipe.Snapshot().Uninspected
 	p.mu.Unlock()
 
 	if err := destlog.Reachable(rec, dst); err != nil {
@@ -237,10 +237,10 @@ func (p *recovering) step(ctx context.Context) error {
 	// The recovery has also read the other writer's batches (suspect).
 	done := pipeline.Done{Inspected: suspect, Recopy: r.rebuild != nil || r.recopy != nil}
 	if fresh && (r.hasTruncation || r.hasRestart) {
-		done.Cut = &t.Position
+		done.TruncatedAt = &t.Position
 	}
 	if r.rebuild != nil && rec.Shadow == nil {
-		done.Window = pipeline.ParkWindow
+		done.TxnBuffer = pipeline.ParkTxnBuffer
 	}
 	p.mu.Lock()
 	// p.uncopiedEnd is the offset up to which records must still be mirrored, so that each hidden batch is followed by a visible copy (H1).
@@ -257,7 +257,7 @@ func (p *recovering) step(ctx context.Context) error {
 	// longer be available to send them again. These records fit the log only if the log is not being truncated, emptied or rebuilt.
 	logContinues := b.Shadow == nil && !r.hasTruncation && !r.hasRestart
 	if !m.Known && logContinues {
-		if err := p.pipe.RestoreWindow(ctx, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
+		if err := p.pipe.RestoreTxnBuffer(ctx, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
 			p.slog.Warn("the spool can't be read: its records are fetched from the source again", "err", err)
 		}
 	}
@@ -317,7 +317,7 @@ func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *led
 	}
 	p.failIfRecreated()
 	p.pipe.KeepBelow(p.sourceCopyStart())
-	p.pipe.Start(pipeline.From{Tail: t, Leader: dst, Fresh: fresh, CaughtUp: p.lastCaughtUp})
+	p.pipe.Start(pipeline.StartPoint{Tail: t, Leader: dst, Fresh: fresh, CaughtUp: p.lastCaughtUp})
 	p.state = &running{Partition: p, needsRaise: p.epochNeedsRaise(p.src.Epoch, p.rec.Work(), dst.Epoch)}
 	p.syncState() // the destination's leader may have changed again
 }

@@ -46,7 +46,7 @@ const (
 // destination's broker, and the source deleted records before they were mirrored. It is safe for concurrent use.
 type incidents struct {
 	direct, removed atomic.Pointer[time.Time]
-	lastForeign     atomic.Pointer[pipeline.Stretch] // the newest range of another writer's batches that directWatcher has seen
+	lastForeign     atomic.Pointer[pipeline.ForeignRange] // the newest range of another writer's batches that directWatcher has seen
 }
 
 func (i *incidents) times() (direct, removed time.Time) {
@@ -64,8 +64,8 @@ func (i *incidents) times() (direct, removed time.Time) {
 type directWatcher struct {
 	*Engine   // any of the watched engines; they share their connections
 	cursors   map[*Engine]*active.Cursor
-	unwatched map[*Partition]struct{}         // partitions that may be copying, and are in no fetch session
-	read      map[*Partition]pipeline.Stretch // the range after each partition's last mirrored batch that was already read
+	unwatched map[*Partition]struct{}              // partitions that may be copying, and are in no fetch session
+	read      map[*Partition]pipeline.ForeignRange // the range after each partition's last mirrored batch that was already read
 	unread    map[*Partition]unreadRange
 	sessionOf map[*Partition]*brokerSession
 	brokers   map[string]*brokerSession // by address
@@ -90,7 +90,7 @@ func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, beside 
 		Engine:    e,
 		cursors:   map[*Engine]*active.Cursor{e: new(active.Cursor)},
 		unwatched: map[*Partition]struct{}{},
-		read:      map[*Partition]pipeline.Stretch{},
+		read:      map[*Partition]pipeline.ForeignRange{},
 		unread:    map[*Partition]unreadRange{},
 		sessionOf: map[*Partition]*brokerSession{},
 		brokers:   map[string]*brokerSession{},
@@ -187,7 +187,7 @@ func (w *directWatcher) planRequests(ctx context.Context, since time.Time) {
 		if !w.inspectForeignRange(ctx, p, dst, now.Foreign) {
 			continue
 		}
-		if !now.Flowing || p.removed() {
+		if !now.Running || p.removed() {
 			delete(w.unwatched, p) // when the partition resumes, collectChanges adds it again
 			delete(w.read, p)
 			continue
@@ -232,18 +232,18 @@ func (w *directWatcher) planRequests(ctx context.Context, since time.Time) {
 // unreadRange is a range of offsets that another writer has appended to a destination partition, and that Lockstep has so far failed to
 // read. It is kept, with the number of tries, so that the check for clients' direct writes can be retried.
 type unreadRange struct {
-	pipeline.Stretch
+	pipeline.ForeignRange
 	tries int
 }
 
 // inspectForeignRange reads the batches that another writer has appended to a partition, to find out whether they contain a client's
 // records. newest is the latest such range, and may be nil. It returns false if the next round must try again.
-func (w *directWatcher) inspectForeignRange(ctx context.Context, p *Partition, dst conns.Leader, newest *pipeline.Stretch) bool {
+func (w *directWatcher) inspectForeignRange(ctx context.Context, p *Partition, dst conns.Leader, newest *pipeline.ForeignRange) bool {
 	u, due := w.unread[p]
 	delete(w.unread, p)
 	if p.incidents.lastForeign.Swap(newest) != newest {
 		if !due {
-			u.Stretch = *newest
+			u.ForeignRange = *newest
 		}
 		u.From = min(u.From, newest.From)
 		u.To = max(u.To, newest.To)
@@ -355,8 +355,8 @@ func (w *directWatcher) readNewBatches(ctx context.Context, p *Partition, from, 
 	// The mirror may have written another batch to the partition meanwhile. The read is then skipped, because the Produce response reveals
 	// the other writer too.
 	if _, dst := p.leaders(); p.pipe.Snapshot().Expected == read.From && p.readForeign(ctx, dst, from, to) {
-		w.read[p] = pipeline.Stretch{From: read.From, To: to}
-		p.pipe.FoundBehind(dst, read.From, to)
+		w.read[p] = pipeline.ForeignRange{From: read.From, To: to}
+		p.pipe.ReportForeignRange(dst, read.From, to)
 	}
 }
 

@@ -296,7 +296,7 @@ func (r *rig) reached(p int32, pos int64) {
 }
 
 func (p *Partition) running() bool {
-	return p.pipe.Snapshot().Flowing
+	return p.pipe.Snapshot().Running
 }
 
 // failedWith waits for FAILED with a text in its error.

@@ -29,13 +29,13 @@ func (p *running) next() job {
 		return func(ctx context.Context) error {
 			return p.put(ctx, func(r *ledger.PartitionState) { r.State = epoch.StateMirroring })
 		}
-	case needs.Prepare:
+	case needs.VisibleTail:
 		return p.prepareRebuild
 	case p.resuspendDue():
 		return p.suspendCleaner
-	case needs.Switch:
+	case needs.ReplaceLog:
 		return p.finishRebuild
-	case needs.Question != nil:
+	case needs.EndCheck != nil:
 		return p.checkSource
 	case needs.Epoch != nil:
 		return p.storeEpoch

@@ -16,7 +16,7 @@ import (
 // checkSource queries the source to find out whether the copy must be truncated, and acts on the result.
 func (p *running) checkSource(ctx context.Context) error {
 	p.mu.Lock()
-	a := p.pipe.Needs().Question
+	a := p.pipe.Needs().EndCheck
 	now := p.syncState()
 	t := now.Tail
 	l := p.rec.Work()
@@ -47,7 +47,7 @@ func (p *running) checkSource(ctx context.Context) error {
 	err := p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) (err error) {
 		step, err = p.queryTruncation(ctx, c, x, src)
 		if err == nil && a.Kind == pipeline.NewLeader {
-			err = p.pipe.CheckWindow(ctx, c, src)
+			err = p.pipe.CheckTxnBuffer(ctx, c, src)
 		}
 		return err
 	})
@@ -97,13 +97,13 @@ func (p *running) queryTruncation(ctx context.Context, c *kconn.Conn, x *epoch.T
 }
 
 // applyTruncation carries out the decision in step. under is the leader epoch of the source broker that responded.
-func (p *running) applyTruncation(ctx context.Context, a *pipeline.Question, step epoch.TruncStep, t destlog.Tail, under int32) error {
+func (p *running) applyTruncation(ctx context.Context, a *pipeline.EndCheck, step epoch.TruncStep, t destlog.Tail, under int32) error {
 	if step.Do != epoch.TruncGoOn {
-		p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
+		p.pipe.Advance(pipeline.Done{TxnBuffer: pipeline.DropTxnBuffer})
 	}
 	switch step.Do {
 	case epoch.TruncGoOn:
-		p.pipe.Advance(pipeline.Done{Answered: a, Under: under})
+		p.pipe.Advance(pipeline.Done{Checked: a, CheckedEpoch: under})
 		return nil
 	case epoch.TruncCut:
 		// The truncation removes no visible record, so it doesn't count as an unclean leader election. It can occur when compaction has
@@ -159,7 +159,7 @@ func (p *running) truncationError(step epoch.TruncStep) error {
 }
 
 // restartAtSource starts over with an empty log at the source's log start.
-func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r recoveryRequest) error {
+func (p *running) restartAtSource(ctx context.Context, a *pipeline.EndCheck, r recoveryRequest) error {
 	src, _ := p.leaders()
 	return p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) error {
 		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
@@ -173,10 +173,10 @@ func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r r
 }
 
 // recoverIfPending starts the recovery r, unless the pipeline no longer waits for the check a.
-func (p *running) recoverIfPending(a *pipeline.Question, r recoveryRequest) error {
+func (p *running) recoverIfPending(a *pipeline.EndCheck, r recoveryRequest) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.pipe.Needs().Question == a {
+	if p.pipe.Needs().EndCheck == a {
 		p.requestRecovery(r)
 	}
 	return nil

@@ -165,7 +165,7 @@ func (s *site) run() {
 			wg.Wait()
 			require.Zero(s.t, memory.Used(), "memory not given back")
 			for i := range memory.pools {
-				require.Zero(s.t, memory.pools[i].Windows.Used(), "the windows' memory not given back")
+				require.Zero(s.t, memory.pools[i].TxnBuffers.Used(), "the windows' memory not given back")
 			}
 		})
 	}

@@ -69,9 +69,9 @@ func (p *Partition) become(s state) {
 // The caller holds mu.
 func (p *Partition) syncState() pipeline.Snapshot {
 	s := p.pipe.Snapshot()
-	if is[running](p.state) && !s.Flowing {
-		d := p.pipe.Needs().Doubt
-		p.state = &recovering{Partition: p, request: &recoveryRequest{why: d.Why, force: d.Force, hasTruncation: d.HasCut, truncateAt: d.Cut}}
+	if is[running](p.state) && !s.Running {
+		d := p.pipe.Needs().HaltReason
+		p.state = &recovering{Partition: p, request: &recoveryRequest{why: d.Why, force: d.Force, hasTruncation: d.Truncate, truncateAt: d.TruncateAt}}
 	}
 	return s
 }

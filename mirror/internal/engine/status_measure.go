@@ -39,7 +39,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		}
 	}
 	r.Limited = s.Limited
-	r.Singly = s.Singly
+	r.Singly = s.WhyNotMerged
 	r.Distant = s.Distant
 	r.TCPWindow = s.TCPWindow
 	r.SourceError, r.DestinationError = p.errorByCluster(s, meter.Refusal)
@@ -51,11 +51,11 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 	}
 	inHand := position
 	if p.tailKnown {
-		inHand = s.InHand
+		inHand = s.FetchedEnd
 	}
 	r.Safe, r.Stored = meter.Safe(inHand), meter.Safe(position)
 	r.Queued = s.Busy
-	r.Held = s.Held
+	r.Held = s.Stall
 	if high >= 0 {
 		r.Records = max(high-max(inHand, s.SourceStart), 0)
 	}

@@ -32,7 +32,7 @@ func (p *Partition) enterStopped() {
 	p.tailKnown = false
 	p.uncopiedEnd = 0
 	p.probe = sourceProbe{}
-	p.pipe.Advance(pipeline.Done{Stopped: true})
+	p.pipe.Advance(pipeline.Done{FailedOver: true})
 	p.shared.Retract()
 }
 

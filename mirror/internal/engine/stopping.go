@@ -89,7 +89,7 @@ func (p *stopping) step(ctx context.Context) error {
 		p.st = &epoch.Stop{BumpStep: p.failoverEpochRaise(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
 			// The transaction buffer belongs to the rebuild, which the failover abandons.
-			p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
+			p.pipe.Advance(pipeline.Done{TxnBuffer: pipeline.DropTxnBuffer})
 		}
 		p.shared.Retract()
 	}

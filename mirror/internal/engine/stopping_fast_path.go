@@ -42,7 +42,7 @@ func (p *Partition) cleanEnd() cleanEnd {
 		// producer that moves to it. So the failover must take the normal path, which first writes an empty record (W20).
 		return cleanEnd{}
 	}
-	return cleanEnd{p.rec.StateEpoch, p.dst, s.Tail, s.Expected, s.Window.Open}
+	return cleanEnd{p.rec.StateEpoch, p.dst, s.Tail, s.Expected, s.TxnBuffer.Open}
 }
 
 // endsAtTail reports whether the log is known to end at the pipeline's tail, and nothing waits to be written. The tail is the last write
@@ -63,9 +63,9 @@ func (p *Partition) endsAtTail(s *pipeline.Snapshot) bool {
 		return false // The log doesn't end in mirrored records, so mirroring has not begun.
 	case open.PEpoch != p.dst.Epoch, destlog.Reachable(p.rec, p.dst) != nil:
 		return false // The destination has had an election, or its log can't be reached.
-	case s.Busy, s.Window.Open && !s.Window.Drained:
+	case s.Busy, s.TxnBuffer.Open && !s.TxnBuffer.Drained:
 		return false // Batches are queued or in flight, or the transaction buffer still has records or an open transaction.
-	case s.Suspect != nil:
+	case s.Uninspected != nil:
 		return false // Somebody else has written to this compacted log, and those batches have not been inspected.
 	case p.pipe.Written().Unsure >= 0:
 		return false // The outcome of a write is unknown.

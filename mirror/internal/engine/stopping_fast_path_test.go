@@ -114,7 +114,7 @@ func TestW26ADrainedWindowIsClean(t *testing.T) {
 				b.mirrors(a)
 				b.holdsAll()
 				time.Sleep(2 * time.Second)
-				require.True(t, b.partition(func(p *Partition) bool { return p.syncState().Window.Open }))
+				require.True(t, b.partition(func(p *Partition) bool { return p.syncState().TxnBuffer.Open }))
 				if !switched {
 					b.stopped()
 					return b

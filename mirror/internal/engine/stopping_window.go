@@ -98,7 +98,7 @@ func (p *stopping) fallBackAfterAppend(x *txnBufferAppender, err error) error {
 	}
 	p.slog.Error("records that were fetched can't be appended, and the partition fails over without them",
 		"from", x.log.Open().VStart, "to", x.end, "err", err)
-	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
+	p.pipe.Advance(pipeline.Done{TxnBuffer: pipeline.DropTxnBuffer})
 	p.skipBuffer = true
 	return nil
 }

@@ -85,7 +85,7 @@ func (p *Partition) HaltIfCaughtUp(d *completenote.Drained, v failover.Permit) (
 		return false, false // The failover would raise the leader epoch, so consumers would have to look up the leader twice.
 	}
 
-	p.pipe.HaltQuietly()
+	p.pipe.HaltKeepingIdle()
 	if now := p.pipe.Snapshot(); now.Tail != s.Tail || !p.endsAtTail(&now) {
 		// The pipeline has made progress between the snapshot and the halt, so the checks above are outdated. The partition goes into
 		// recovery.

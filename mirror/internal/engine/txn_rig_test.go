@@ -135,11 +135,11 @@ func (s *site) holdsAll() {
 		s.meta()
 		return s.partition(func(p *Partition) bool {
 			now := p.syncState()
-			if !now.Flowing || p.rebuilding() {
+			if !now.Running || p.rebuilding() {
 				return false
 			}
-			whole := !now.Window.Open || now.Window.Whole
-			return now.InHand == end && now.Verified == newest && whole
+			whole := !now.TxnBuffer.Open || now.TxnBuffer.Whole
+			return now.FetchedEnd == end && now.Verified == newest && whole
 		})
 	})
 }
@@ -188,7 +188,7 @@ func (s fakeSpool) entries() (n int64) {
 func (s *site) spooledAll() {
 	s.t.Helper()
 	s.holdsAll()
-	eventually(s.t, "spooled", func() bool { return s.eng.Memory.pools[priority.Ordinary].Windows.Used() == 0 })
+	eventually(s.t, "spooled", func() bool { return s.eng.Memory.pools[priority.Ordinary].TxnBuffers.Used() == 0 })
 }
 
 // txnSites are a source A that ends its transactions when asked, and a site B with

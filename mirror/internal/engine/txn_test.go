@@ -63,7 +63,7 @@ func TestM11HalfATransaction(t *testing.T) {
 			a.phys.breakFetch = func(r *kmsg.FetchRequest) bool { return r.Topics[0].Partitions[0].FetchOffset >= 3 }
 		})
 		b.mirrors(a)
-		eventually(t, "half in hand", func() bool { return b.partition(func(p *Partition) bool { return p.syncState().InHand == 3 }) })
+		eventually(t, "half in hand", func() bool { return b.partition(func(p *Partition) bool { return p.syncState().FetchedEnd == 3 }) })
 		require.Equal(t, []int64{0}, b.offsets())
 		r := b.stopped()
 		require.Equal(t, []int64{0, 2}, b.offsets())
@@ -110,7 +110,7 @@ func TestT3BehindAnOpenTransaction(t *testing.T) {
 					b.holdsAll()
 					require.Positive(t, spool.entries())
 				}
-				require.LessOrEqual(t, b.eng.Memory.pools[priority.Ordinary].Windows.Used(), 3*b.memory)
+				require.LessOrEqual(t, b.eng.Memory.pools[priority.Ordinary].TxnBuffers.Used(), 3*b.memory)
 				b.reads(0)
 				switch then {
 				case "stop":
@@ -413,7 +413,7 @@ func TestR3ElectionThatNobodyHasSeen(t *testing.T) {
 		})
 		a.play("b") // the fetch after this one trims the window
 		eventually(t, "the next fetch", func() bool {
-			return b.partition(func(p *Partition) bool { return p.syncState().InHand == 6 })
+			return b.partition(func(p *Partition) bool { return p.syncState().FetchedEnd == 6 })
 		})
 		a.cutOff()
 		b.meta()

@@ -61,11 +61,11 @@ func (p *Partition) updatePriority() {
 	switch {
 	case p.eng.Journal == nil:
 	case !p.protected():
-		p.pipe.SetDemand(pipeline.Unprotected)
+		p.pipe.SetHoldState(pipeline.Unprotected)
 	case p.eng.Journal.Excepts(p.Key()):
-		p.pipe.SetDemand(pipeline.NotYetHeld)
+		p.pipe.SetHoldState(pipeline.NotYetHeld)
 	default:
-		p.pipe.SetDemand(pipeline.Held)
+		p.pipe.SetHoldState(pipeline.Held)
 	}
 }
 
@@ -143,7 +143,7 @@ func (p *Partition) FollowJournal() (protected bool) {
 // SafeProgress is a report for the zero-loss journal: the offset up to which both clusters have a partition's records. It includes the
 // token that identifies the instance that currently mirrors the partition. Fronts use the report to release producers' acknowledgements.
 type SafeProgress struct {
-	pipeline.Reach
+	pipeline.SafeOffsets
 	Token    uint64
 	SourceID ledger.ID // the id of the source topic; zero if the topic has no id
 }
@@ -157,7 +157,7 @@ func (p *Partition) Reach() (r SafeProgress, ok bool) {
 	}
 	r.Token = p.takeover.token
 	r.SourceID = p.rec.SourceTopicID
-	r.Reach, ok = p.pipe.Reach(p.usableCheckpoint(p.rec))
+	r.SafeOffsets, ok = p.pipe.SafeOffsets(p.usableCheckpoint(p.rec))
 	return r, ok
 }
 

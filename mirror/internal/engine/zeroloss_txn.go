@@ -24,7 +24,7 @@ type TxnJournal interface {
 }
 
 // Ended returns the transactions that have ended on the source, and wait for [Partition.Release].
-func (p *Partition) Ended() []zeroloss.Run { return p.pipe.Ended() }
+func (p *Partition) Ended() []zeroloss.Run { return p.pipe.EndedTxns() }
 
 // Release allows the given transactions to be written to the destination's log.
 func (p *Partition) Release(runs []zeroloss.Run) { p.pipe.Release(runs) }

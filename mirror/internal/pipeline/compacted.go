@@ -8,99 +8,104 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
-// A compacted partition is sometimes written once more, so that Kafka's cleaner keeps no hidden record in place of a visible
-// one (H1). Its ledger entry, rec, then has a second log, the shadow. The pipeline fills it like any other, but shows readers the
-// end of the old log until the owner switches over. The owner is the partition's goroutine, which does all that may block.
+// A compacted partition is sometimes rebuilt: its records are written a second time, so that Kafka's log cleaner keeps no hidden record in
+// place of a visible one (H1). The partition's ledger entry then describes a second log. The pipeline writes to the second log as usual.
+// Clients keep seeing the old log until the partition's goroutine replaces the old log with the new one.
 
-// compaction is what only compacted topics need.
-type compaction struct {
-	keepTombs  time.Duration // the source's delete.retention.ms
-	caught     time.Time     // when this log had last caught up, and so had seen every tombstone (M26)
-	caughtOnce time.Time     // the same at the last Start, counting former owners too
-	suspect    *Stretch      // a write of another that the owner has not inspected; no batch is sent behind it
+// compactionState is the part of a partition's mirroring state that only compacted topics need. It tracks whether tombstones may have been
+// missed, whether another writer's records await inspection, and the progress of rewriting the log.
+type compactionState struct {
+	deleteRetention     time.Duration // the source's delete.retention.ms
+	caughtUpAt          time.Time     // caughtUpAt is when this log last caught up with the source, and so had received every tombstone (M26).
+	caughtUpBeforeStart time.Time     // caughtUpBeforeStart is when this or a former owner had last caught up, as passed to the last Start.
+	// uninspected is a range that another writer has filled. No batch is sent until the partition's goroutine has inspected the range.
+	uninspected *ForeignRange
 
-	shown    ledger.Tail // the end of the log that readers see while a shadow is built
-	compared time.Time   // when the source was last asked about that log
-	switches bool        // the switch to the shadow is under way, so nothing is sent
+	visibleTail  ledger.Tail // the end of the log that clients see during a rebuild
+	comparedAt   time.Time   // when the log that clients see was last compared with the source
+	replacingLog bool        // replacingLog is set while the rebuilt log replaces the old log. No batch is sent meanwhile.
 }
 
-// FoundBehind takes the broker's offsets [from, to), which the leader dst has after the last mirrored batch. The owner
-// of a compacted partition must inspect it. If the pipeline has written since from was its end, the range may hold its own
-// batches. It is then ignored, because the answer to that write tells the same.
-func (p *Pipeline) FoundBehind(dst conns.Leader, from, to int64) {
+// ReportForeignRange reports that the leader dst has records at the broker's offsets [from, to), after the last mirrored batch. If the
+// partition is compacted, the partition's goroutine is woken to inspect the range.
+//
+// If the pipeline has written since its log ended at from, the range may contain the pipeline's own batches. The range is then ignored,
+// because the response to that write also reveals another writer's records.
+func (p *Pipeline) ReportForeignRange(dst conns.Leader, from, to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case !p.compacted:
 		// Without compaction, another writer's record can't displace a mirrored one with the same key (H1).
-	case !p.flowing:
-		// The pipeline is halted, and the owner reads the log again before it goes on.
+	case !p.running:
+		// The pipeline is halted, and the log is read again before the pipeline restarts.
 	case p.inflight != nil:
 		// The range may hold the batch in flight.
-	case p.suspect != nil:
-		// The owner has yet to inspect an earlier range.
+	case p.uninspected != nil:
+		// An earlier range has yet to be inspected.
 	case p.dst != dst || p.expected != from:
 		// The leader has changed, or the pipeline has written, since the range was found.
 	default:
-		p.suspect = &Stretch{From: from, To: to, V: p.tail.Position}
+		p.uninspected = &ForeignRange{From: from, To: to, V: p.tail.Position}
 		p.wake()
 	}
 }
 
-// shadowing reports whether a shadow is being built. mu is held.
-func (p *Pipeline) shadowing() bool { return p.rec != nil && p.rec.Shadow != nil }
+// rebuilding reports whether a second copy of the compacted partition is being written. mu is held.
+func (p *Pipeline) rebuilding() bool { return p.rec != nil && p.rec.Shadow != nil }
 
-// prepared reports whether the owner has told the end of the shown log since that was last cut. mu is held.
-func (p *Pipeline) prepared() bool {
+// visibleTailKnown reports whether the pipeline has been given the end of the log that clients see during a rebuild. An end from before
+// that log's last truncation doesn't count. mu is held.
+func (p *Pipeline) visibleTailKnown() bool {
 	o := p.rec.Log.Open()
-	return p.shown.Known && p.shown.Gen == o.Gen && p.shown.Position == o.VStart
+	return p.visibleTail.Known && p.visibleTail.Gen == o.Gen && p.visibleTail.Position == o.VStart
 }
 
-// switchDue reports whether the shadow is far enough to replace the shown log. mu is held.
-func (p *Pipeline) switchDue() bool {
-	if !p.shadowing() || !p.prepared() {
-		return false // There is no shadow, or the end of the shown log is not known yet.
+// replaceDue reports whether the rebuilt copy of a compacted partition is far enough to replace the log that clients see. mu is held.
+func (p *Pipeline) replaceDue() bool {
+	if !p.rebuilding() || !p.visibleTailKnown() {
+		return false // No rebuild is under way, or the end of the log that clients see is not known yet.
 	}
 	if !p.rec.Shadow.Due(p.tail.Position, p.stats.SourceEnd) {
-		return false // The shadow has reached neither its Target, the offset at which it is complete, nor the source's end.
+		return false // The rebuilt copy has reached neither its Target, the offset at which it is complete, nor the source's end.
 	}
-	// A shadow below its Target replaces the shown log only if the source has lost records. The owner asks the source about
-	// that at most once a second.
-	return p.tail.Position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second
+	// A rebuilt copy that ends below its Target replaces the old log only if the source has lost records. The source is checked for such a
+	// loss at most once a second.
+	return p.tail.Position >= p.rec.Shadow.Target || time.Since(p.comparedAt) >= time.Second
 }
 
-// HoldWrites keeps a flowing pipeline from sending until release is called, for the switch to a shadow. It returns nil
-// if the pipeline is halted, or has a write in flight.
-func (p *Pipeline) HoldWrites() (release func()) {
+// SuspendWrites keeps a running pipeline from sending until release is called, so that a rebuilt log can replace the old log. SuspendWrites
+// returns nil if the pipeline is halted, or has a write in flight.
+func (p *Pipeline) SuspendWrites() (release func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.flowing || p.inflight != nil {
+	if !p.running || p.inflight != nil {
 		return nil
 	}
-	p.switches = true
+	p.replacingLog = true
 	return func() {
 		p.mu.Lock()
-		p.switches = false
+		p.replacingLog = false
 		p.mu.Unlock()
-		p.kick()
+		p.wakeWorkers()
 	}
 }
 
-// lateCopy warns if a compacted partition took longer to catch up for the first time than the source keeps tombstones.
-// A record that was copied early may have had a tombstone that the mirror never saw (M26). mu is held.
-func (p *Pipeline) lateCopy() {
+// warnIfSlowCopy warns if a compacted partition took longer to catch up for the first time than the source keeps tombstones. A record that
+// was copied early may have had a tombstone that the mirror never fetched (M26). mu is held.
+func (p *Pipeline) warnIfSlowCopy() {
 	began := p.rec.CopyFrom
 	if !p.compacted || began.IsZero() {
 		return // The topic has no tombstones to miss, or it is not known when its copy began.
 	}
-	if p.caught.After(began) || p.caughtOnce.After(began) {
+	if p.caughtUpAt.After(began) || p.caughtUpBeforeStart.After(began) {
 		// This is not the first time that the copy has caught up, in this process or in an earlier one.
 		return
 	}
-	if took := time.Since(began); epoch.TombstonesMissed(true, took.Milliseconds(), p.keepTombs.Milliseconds()) {
+	if took := time.Since(began); epoch.TombstonesMissed(true, took.Milliseconds(), p.deleteRetention.Milliseconds()) {
 		p.met.LateCopies.Inc()
 		p.slog.Warn("the compacted topic was copied for longer than the source keeps tombstones: records that were deleted there "+
 			"meanwhile may be left here; raise delete.retention.ms of the source's topic and start the copy again",
-			"took", took, "delete.retention.ms", p.keepTombs.Milliseconds())
+			"took", took, "delete.retention.ms", p.deleteRetention.Milliseconds())
 	}
 }

@@ -17,71 +17,79 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// reading is the pipeline's side towards the source.
-type reading struct {
-	src     conns.Leader
-	token   uint64   // changes whenever the fetch offset is reset or the leader changes, so that late answers are ignored
-	ranged  bool     // a reader fetches the partition in place of its fetcher (parallel_fetch.go)
-	trickle *trickle // nil except while a small answer is taken in, or its batches stop lingering
-	handy   bool     // the last answer was a trickle from a near broker, so the next takes no longer than a write
-	// awaited is the fetcher with a backlog that has asked for the partition. It needs no lock.
-	awaited atomic.Pointer[fetcher]
-	// drain says that the source has cast doubt on the end of the log. The next fetch
-	// waits until nothing is queued or in flight.
-	drain      bool
-	asked      int32     // below Fetch v12, the source's leader epoch for which the end was checked
-	sourceWait time.Time // no fetch is sent before
-	sourceTry  int       // failed fetches in a row
-	badTries   int       // answers in a row that could not be mirrored, all because of badText
-	badText    string
-	advanced   time.Time // when the source's log start was last taken over
-	start      logStart
-	held       heldBack // the open transaction on the source that holds the partition back
+// fetchProgress is the part of a partition's mirroring state that concerns fetching from the source: the source's leader, the back-off
+// after errors, and the source's log start and last stable offsets.
+type fetchProgress struct {
+	src conns.Leader
+	// token changes whenever the fetch offset is reset or the leader changes, so that responses to earlier requests are ignored.
+	token         uint64
+	fetchesRanges bool // fetchesRanges is set while a rangeReader fetches the partition in place of its fetcher.
+	// smallResponse is set only while a small Fetch response is being handled, or while lingering batches are being queued.
+	smallResponse *smallResponse
+	// sourceIsQuick says that the last response was small and came from a near broker. The next fetch then takes no longer than a write.
+	sourceIsQuick bool
+	// awaitedBy is the fetcher that has a backlog and is waiting for a response with this partition. The field needs no lock.
+	awaitedBy atomic.Pointer[fetcher]
+	// drain says that the source may lack the end of the copy. The next fetch waits until no batch is queued or in flight.
+	drain bool
+	// checkedEpoch is the source's leader epoch under which the end of the copy was last checked. It is used only below Fetch v12.
+	checkedEpoch   int32
+	fetchNotBefore time.Time // no fetch is sent before this time
+	fetchFailures  int       // failed fetches in a row
+	// badResponses counts the consecutive responses that could not be mirrored because of the same error, badText.
+	badResponses    int
+	badText         string
+	startFollowedAt time.Time // when a move of the copy's log start was last requested
+	start           logStartState
+	stall           stableOffsetStall // tracks an open transaction that blocks the source's last stable offset
 }
 
-// fetched handles one partition's part of a Fetch answer that arrived at now, and notes in due who has work after it.
-func (p *Pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time, due *wakeUps) {
+// handleFetchResponse handles one partition's part of a Fetch response that arrived at now. It adds to due the goroutines that must be
+// woken afterwards.
+func (p *Pipeline) handleFetchResponse(q *fetchPart, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time, due *wakeUps) {
 	if a.ErrorCode != 0 {
 		due.source = p.fetchFailed(q.token, a.ErrorCode) || due.source
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.trickle = due.trickle
-	p.handy = due.trickle != nil && due.trickle.near
-	due.source = p.took(q.token, q.spec, a, buf, now) || due.source
-	p.trickle = nil
-	p.noteWork(due)
+	p.smallResponse = due.smallResponse
+	p.sourceIsQuick = due.smallResponse != nil && due.smallResponse.near
+	due.source = p.applyFetchResponse(q.token, q.spec, a, buf, now) || due.source
+	p.smallResponse = nil
+	p.addWriterWakeUp(due)
 }
 
-// noteWork names the pipeline's writer in due, if that has work. mu is held.
-func (p *Pipeline) noteWork(due *wakeUps) {
-	if len(p.queue) > 0 || p.txns.window != nil {
+// addWriterWakeUp adds the pipeline's writer to due, if the pipeline may have batches to write. mu is held.
+func (p *Pipeline) addWriterWakeUp(due *wakeUps) {
+	if len(p.queue) > 0 || p.txns.buffer != nil {
 		k := p.ws.writerKey(p, p.dst.Broker)
-		if due.trickle != nil {
-			due.trickle.fed = append(due.trickle.fed, fed{p, k})
+		if due.smallResponse != nil {
+			due.smallResponse.pending = append(due.smallResponse.pending, pendingWrite{p, k})
 		} else {
 			due.writers = including(due.writers, k)
 		}
 	}
 }
 
-// took takes in a response without an error, unless it is of no use any more. token and spec are those of its request. It reports
-// whether the source's metadata is out of date, which a response that is ignored doesn't show. mu is held.
-func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time) (stale bool) {
+// applyFetchResponse processes a partition's Fetch response that has no error code, unless the response is outdated. token and spec belong
+// to the request. applyFetchResponse reports whether the source's metadata is out of date, and returns false for a response that it
+// ignores. mu is held.
+func (p *Pipeline) applyFetchResponse(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time) (stale bool) {
 	switch {
-	case p.token != token || !p.flowing:
+	case p.token != token || !p.running:
 		return false // Since the request, the position was reset, the leader has changed, or the pipeline has halted.
-	case p.todo.question != nil:
-		return false // The source may lack the end of the copy. No record is appended until it is known whether the copy must be cut.
+	case p.todo.endCheck != nil:
+		// The source may lack the end of the copy. No record is appended until it is known whether the copy must be truncated.
+		return false
 	case p.fetchOffset() != spec.offset:
-		return false // The response doesn't continue what the pipeline has, so its records would leave a gap or be doubled.
+		return false // The response doesn't begin at the fetch offset, so its records would leave a gap or be duplicated.
 	}
 
-	p.sourceTry = 0
+	p.fetchFailures = 0
 	p.stats.LastFetch = now
 	if p.tail.Position >= p.stats.SourceEnd {
-		p.stats.CaughtUp = p.stats.LastFetch // the partition was caught up until this answer
+		p.stats.CaughtUp = p.stats.LastFetch // the partition was caught up until this response
 	}
 	if a.HighWatermark >= 0 && a.HighWatermark != p.stats.SourceHigh {
 		p.stats.SourceHigh = a.HighWatermark
@@ -93,88 +101,90 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.stats.SourceEnd = a.HighWatermark
 	}
 	if p.tail.Position >= p.stats.SourceEnd && a.DivergingEpoch.EndOffset < 0 {
-		p.lateCopy()
-		p.caught = spec.asked // a checkpoint passes it on as a promise, and the answer may be old
-		if p.switchDue() {
+		p.warnIfSlowCopy()
+		// The request's time is used, because a checkpoint in the ledger guarantees this time, and the response may be old.
+		p.caughtUpAt = spec.requestedAt
+		if p.replaceDue() {
 			p.wake()
 		}
 	}
 	if a.LogStartOffset >= 0 {
-		p.heardStart(a.LogStartOffset)
+		p.setSourceStart(a.LogStartOffset)
 		p.start.overtaken = false
-		if time.Since(p.advanced) >= advanceEvery {
+		if time.Since(p.startFollowedAt) >= logStartInterval {
 			p.followStart()
 		}
 	}
 
 	switch d := a.DivergingEpoch; {
 	case d.EndOffset >= 0 || d.Epoch >= 0:
-		// The source's log has diverged from what was fetched, so its next records must not be appended to that.
-		p.doubtEnd(&Question{Kind: Diverging, Epoch: d.Epoch, End: d.EndOffset})
+		// The source's log has diverged from the fetched records, so the source's next records must not be appended to them.
+		p.handleMissingOffset(&EndCheck{Kind: Diverging, Epoch: d.Epoch, End: d.EndOffset})
 		return false
 	case a.LastStableOffset >= 0 && a.LastStableOffset < p.walk.Position && a.HighWatermark >= spec.offset:
-		// A high watermark below the position would mean a new leader that has not caught up. If only the last stable
-		// offset is below it, a transaction that had ended is open again (H17).
-		p.ask(&Question{Kind: Unstable, End: a.LastStableOffset})
+		// The last stable offset is below the position, so a transaction that had ended is open again (H17). If the high watermark were
+		// below the position too, the cause would be a new leader that has not caught up.
+		p.requestEndCheck(&EndCheck{Kind: Unstable, End: a.LastStableOffset})
 		return false
 	}
 
-	if p.mayShow < 0 && a.HighWatermark >= spec.offset { // a lower one comes from a new leader that has not caught up
-		p.mayHaveShown(p.stats.SourceEnd) // no former owner can have shown more
+	if p.maxVisible < 0 && a.HighWatermark >= spec.offset { // a lower high watermark comes from a new leader that has not caught up
+		p.raiseMaxVisible(p.stats.SourceEnd) // No former owner of the partition can have shown records above the source's end.
 	}
-	p.hold(a.LastStableOffset, a.HighWatermark)
-	if p.stats.Verified != spec.current || spec.windowed { // both matter to group offsets, also without a write
-		p.ws.moves.Add(1)
+	p.trackStall(a.LastStableOffset, a.HighWatermark)
+	if p.stats.Verified != spec.current || spec.buffered {
+		// Both cases matter to the copying of groups' offsets, even if no batch is written.
+		p.ws.changes.Add(1)
 	}
 	p.stats.Verified = spec.current
-	p.exposure.Told(a.HighWatermark, spec.asked, p.tail.Position)
-	if p.setOpen && a.HighWatermark >= 0 {
+	p.exposure.Told(a.HighWatermark, spec.requestedAt, p.tail.Position)
+	if p.awaitsOpenUntil && a.HighWatermark >= 0 {
 		p.walk.Open.Until = max(a.HighWatermark, a.LastStableOffset)
-		p.setOpen = false
+		p.awaitsOpenUntil = false
 	}
 
 	p.lastErr = ""
-	bad := p.badTries
-	if spec.windowed || hasTxns(a, spec.offset) {
-		// Transactional records wait in the window for their markers, or a failover could keep half a transaction (M11).
-		stale = p.walkEnded(p.intoWindow(spec, a))
-		p.tellMoved() // the last stable offset may have risen
+	bad := p.badResponses
+	if spec.buffered || hasTxns(a, spec.offset) {
+		// Transactional records wait in the transaction buffer for their markers. Otherwise a failover could keep half a transaction (M11).
+		stale = p.handleWalkStop(p.addToTxnBuffer(spec, a))
+		p.notifyProgress() // the last stable offset may have risen
 	} else if len(a.RecordBatches) > 0 {
-		stale = p.walkEnded(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, p.producers, buf))
+		stale = p.handleWalkStop(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, p.producers, buf))
 	}
-	if p.badTries == bad {
-		// This response had no bad data, which ends a row of bad ones.
-		p.badTries = 0
+	if p.badResponses == bad {
+		// This response had no bad data, so the count of consecutive bad responses is reset.
+		p.badResponses = 0
 		p.badText = ""
 	}
 
 	if p.fetchOffset() >= p.stats.SourceEnd {
-		p.reached = now
-		p.standing.recopies = false
+		p.reachedEndAt = now
+		p.prio.recopies = false
 	}
 	p.prioritize()
 	p.advance()
 	if p.tail.Position == a.HighWatermark && a.LastStableOffset == a.HighWatermark {
-		p.tail.OpenAt = false // every transaction has ended, whether its marker was seen or not
+		p.tail.OpenAt = false // every transaction has ended, whether its marker was fetched or not
 		p.walk.Open.Clear()
 	}
 	if p.spoolJob() != nil {
 		p.wake()
 	}
-	p.report()
+	p.publishStatus()
 	return stale
 }
 
-// fetchOffset is where the next fetch begins. mu is held.
+// fetchOffset returns the source offset at which the next fetch begins. mu is held.
 func (p *Pipeline) fetchOffset() int64 {
-	if w := p.txns.window; w != nil {
+	if w := p.txns.buffer; w != nil {
 		return w.End()
 	}
 	return p.walk.Position
 }
 
-// queueRecords queues committed batches that lie in buf; see [chunks.Walk]. seen,
-// which may be nil, is shown their headers. mu is held.
+// queueRecords queues the committed batches in records, which lie in buf; see [chunks.Walk]. The batches' headers are passed to seen,
+// unless seen is nil. mu is held.
 func (p *Pipeline) queueRecords(
 	records []byte,
 	aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction,
@@ -193,105 +203,106 @@ func (p *Pipeline) queueRecords(
 	if failed == nil {
 		failed = p.endGathering()
 	}
-	p.walk.ChainEnd = p.gathered.ChainEnd // joined batches may end before the walk's count
+	p.walk.ChainEnd = p.gathered.ChainEnd // merged batches may end at a lower offset than chunks.Walk has counted
 	if failed != nil {
-		// The walk has passed the batches behind it already.
-		p.unprepared(stop.Base, failed)
+		// The cursor has already passed the batches after the failed batch, so the partition must fail.
+		p.failUnqueueable(stop.Base, failed)
 		return chunks.Stop{}
 	}
 	return stop
 }
 
-// walkEnded acts on the reason why a walk ended early, and reports whether the
-// source's metadata is out of date. mu is held.
-func (p *Pipeline) walkEnded(stop chunks.Stop) (stale bool) {
+// handleWalkStop acts on the reason why [chunks.Walk] ended before the last batch. It reports whether the source's metadata is out of date.
+// mu is held.
+func (p *Pipeline) handleWalkStop(stop chunks.Stop) (stale bool) {
 	switch {
 	case stop.Kind == chunks.StopNewerEpoch:
 		// A batch has a newer leader epoch than the request, so it is fetched again with newer metadata.
 		stale = true
 		p.backOff()
 	case stop.Kind == chunks.StopRebase:
-		// A batch overlaps the end of the log and can only be appended whole, so the log is cut to its base offset (F8).
-		p.drainThen(func() { p.doubt(Doubt{Why: "rebase", Force: true, HasCut: true, Cut: stop.Base}) })
+		// A batch overlaps the end of the log and can only be appended whole. So the log is truncated to the batch's base offset (F8).
+		p.drainThen(func() {
+			p.haltForRecovery(HaltReason{Why: "rebase", Force: true, Truncate: true, TruncateAt: stop.Base})
+		})
 	case stop.Kind == chunks.StopBareMirror:
-		p.badAnswer(fault.ForGood(fault.BareMirror, "%w", stop.Err))
+		p.handleBadData(fault.ForGood(fault.BareMirror, "%w", stop.Err))
 	case stop.Kind == chunks.StopOldFormat:
-		p.badAnswer(fault.ForGood(fault.SourceData,
+		p.handleBadData(fault.ForGood(fault.SourceData,
 			"the source has records of message format v0 or v1 at offset %d, which Lockstep does not convert: %w; "+
 				"let the source rewrite or expire them", stop.Base, stop.Err))
 	case errors.Is(stop.Err, protocol.ErrPartialBatch):
-		p.badAnswer(fault.New(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
+		p.handleBadData(fault.New(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
 	case stop.Kind != chunks.StopNone:
-		p.badAnswer(fault.ForGood(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
+		p.handleBadData(fault.ForGood(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
 	}
 	return stale
 }
 
-// mayHaveShown raises the offset up to which readers may have seen records. A batch is visible as soon as the
-// destination has it, even if its answer is lost and the next generation declares it dead. Its records are then
-// mirrored again, and a reader that is already past them must wait (H12).
+// raiseMaxVisible raises the offset up to which clients may have read records. A batch is visible as soon as the destination has it, even
+// if the Produce response is lost and recovery then hides the batch. Its records are then mirrored again, and a consumer that is already
+// past them must wait (H12).
 //
-// The offset must not be higher than necessary. OffsetForLeaderEpoch reports it as the end of the chain's newest epoch,
-// and a reader above it continues there after an unclean election. With the source's end, that reader would skip the
-// records of an epoch that is fetched but not yet in the chain. mu is held.
-func (p *Pipeline) mayHaveShown(end int64) {
-	if end > p.mayShow {
-		p.mayShow = end
+// The offset must not be higher than necessary. OffsetForLeaderEpoch reports this offset as the end of the newest leader epoch in the
+// ledger. After an unclean election, a consumer whose position is higher continues at this offset. If the offset were the source's end,
+// that consumer would skip the records of an epoch that is fetched but not yet in the ledger. mu is held.
+func (p *Pipeline) raiseMaxVisible(end int64) {
+	if end > p.maxVisible {
+		p.maxVisible = end
 		p.publish()
 	}
 }
 
-// badAnswers is how often in a row the source must return the same bad data before the fault is blamed on its log
-// rather than on a garbled answer.
-const badAnswers = 5
+// maxBadResponses is how often in a row the source must return the same bad data before the partition fails. The source's log is then
+// assumed to be at fault, rather than a garbled response.
+const maxBadResponses = 5
 
-// badAnswer handles data that can't be mirrored. The partition fetches it again, and fails if the error stays the same.
-// mu is held.
-func (p *Pipeline) badAnswer(err error) {
+// handleBadData handles data that can't be mirrored. The data is fetched again, and the partition fails if the error stays the same. mu is
+// held.
+func (p *Pipeline) handleBadData(err error) {
 	if text := err.Error(); text != p.badText {
-		p.badTries = 0
+		p.badResponses = 0
 		p.badText = text
 	}
-	p.badTries++
+	p.badResponses++
 	p.ws.Metrics.FetchErrors.WithLabelValues("bad_data").Inc()
-	if p.badTries >= badAnswers {
-		p.badTries = 0
+	if p.badResponses >= maxBadResponses {
+		p.badResponses = 0
 		p.badText = ""
 		p.fail(err)
 		return
 	}
-	p.lastErr = fmt.Sprintf("fetch from the source (answer %d of %d before it FAILS): %v", p.badTries, badAnswers, err)
-	d := fault.Pause(p.badTries-1, fault.PauseMin, fault.PauseMax)
+	p.lastErr = fmt.Sprintf("fetch from the source (answer %d of %d before it FAILS): %v", p.badResponses, maxBadResponses, err)
+	d := fault.Pause(p.badResponses-1, fault.PauseMin, fault.PauseMax)
 	p.slog.Warn("the source's answer can't be mirrored; it is asked again", "err", err, "in", d)
-	p.sourceWait = time.Now().Add(d)
+	p.fetchNotBefore = time.Now().Add(d)
 }
 
-// advanceEvery bounds how often a moving log start of the source is written to
-// the ledger.
-const advanceEvery = time.Second
+// logStartInterval bounds how often a moving log start offset of the source is written to the ledger.
+const logStartInterval = time.Second
 
-// doubtEnd handles an answer that says the source doesn't have the fetch offset. If that was the end of a window, the
-// next fetch tries the end of the log. mu is held.
-func (p *Pipeline) doubtEnd(a *Question) {
-	if p.txns.window != nil {
-		p.setWindow(nil)
+// handleMissingOffset handles a response which says that the source doesn't have the fetch offset. If the fetch offset was the end of the
+// transaction buffer, the buffer is dropped, and the next fetch tries the end of the copy. Otherwise the check a is requested. mu is held.
+func (p *Pipeline) handleMissingOffset(a *EndCheck) {
+	if p.txns.buffer != nil {
+		p.setTxnBuffer(nil)
 		p.drainThen(func() {}) // queued records may belong to a transaction that has lost its marker
 		return
 	}
-	p.ask(a)
+	p.requestEndCheck(a)
 }
 
-// ask has the owner examine the source's objection to the end of the log. Queued batches might be
-// cut, so they are dropped first. mu is held.
-func (p *Pipeline) ask(a *Question) {
+// requestEndCheck makes the partition's goroutine check whether the source still has the end of the copy. Queued batches might have to be
+// truncated, so they are dropped first. mu is held.
+func (p *Pipeline) requestEndCheck(a *EndCheck) {
 	p.drainThen(func() {
-		p.todo.question = a
+		p.todo.endCheck = a
 		p.wake()
 	})
 }
 
-// drainThen runs f if nothing is queued or in flight. Otherwise it only drops the queue. The next fetch then waits for
-// the write in flight, and gets the same answer again. mu is held.
+// drainThen runs f if no batch is queued or in flight. Otherwise drainThen only drops the queue. The next fetch then waits for the write in
+// flight, and gets the same response again. mu is held.
 func (p *Pipeline) drainThen(f func()) {
 	if len(p.queue) == 0 && p.inflight == nil {
 		f()
@@ -303,21 +314,21 @@ func (p *Pipeline) drainThen(f func()) {
 
 // backOff delays the next fetch after an error. mu is held.
 func (p *Pipeline) backOff() {
-	p.sourceWait = time.Now().Add(fault.Pause(p.sourceTry, fault.PauseMin, fault.PauseMax))
-	p.sourceTry++
+	p.fetchNotBefore = time.Now().Add(fault.Pause(p.fetchFailures, fault.PauseMin, fault.PauseMax))
+	p.fetchFailures++
 }
 
-// leftOut backs off after an answer that omits the partition although it had room. An immediate retry would get the
-// same answer.
-func (p *Pipeline) leftOut(token uint64) {
+// handleOmitted backs off after a Fetch response that had room for the partition but omitted it. An immediate retry would get the same
+// response.
+func (p *Pipeline) handleOmitted(token uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token != token || !p.flowing {
+	if p.token != token || !p.running {
 		return
 	}
 	p.ws.Metrics.FetchErrors.WithLabelValues(fault.Code(kconn.ErrNonsense)).Inc()
 	p.lastErr = "fetch from the source: its broker's answer leaves the partition out"
-	p.report()
+	p.publishStatus()
 	p.backOff()
 }
 
@@ -325,21 +336,21 @@ func (p *Pipeline) leftOut(token uint64) {
 func (p *Pipeline) fetchFailed(token uint64, code int16) (stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token != token || !p.flowing {
+	if p.token != token || !p.running {
 		return false
 	}
 	err := kerr.ErrorForCode(code)
 	p.ws.Metrics.FetchErrors.WithLabelValues(fault.Code(err)).Inc()
 	p.lastErr = fmt.Sprintf("fetch from the source: %v", err)
-	p.report()
+	p.publishStatus()
 	switch {
 	case code == kerr.OffsetOutOfRange.Code:
-		p.doubtEnd(&Question{Kind: OutOfRange})
+		p.handleMissingOffset(&EndCheck{Kind: OutOfRange})
 	case staleMetadata(code):
 		p.backOff()
 		return true
 	case unknownTopic(code):
-		// The next metadata tells the owner whether the topic was deleted or created again.
+		// The next Metadata response shows whether the topic was deleted or created again.
 		p.backOff()
 		return true
 	case code == kerr.TopicAuthorizationFailed.Code:

@@ -12,37 +12,42 @@ import (
 )
 
 const (
-	// An answer holds its memory while it travels, and all other partitions of its fetcher wait for it. So one from a distant
-	// broker is sized to last answerTrips round trips. It has a least size, because its last batch is cut off and wasted.
-	answerTrips  = 8
-	leastBatches = 15
-	leastAnswer  = 1<<20 - 16<<10
-	// Large batches would waste too much of that. A limit below their size gets one of them, and nothing of the next.
+	// A response occupies memory while it is in transit, and all other partitions of the fetcher wait for it. So a response from a distant
+	// broker is sized to take responseTrips round trips. A response also has a minimum size, because its last batch is incomplete and so is
+	// wasted.
+	responseTrips    = 8
+	leastBatches     = 15
+	minResponseBytes = 1<<20 - 16<<10
+	// With batches of largeBatch bytes or more, the incomplete last batch would waste too much. The size limit singleBatch is below the
+	// size of such a batch, so the broker returns one whole batch and nothing of the next.
 	largeBatch  = 192 << 10
 	singleBatch = 128 << 10
 )
 
-// backlogs is what a fetcher's answers from a distant broker have shown.
-type backlogs struct {
-	fit     int32         // bounds the next answer; 0 for a broker that is near
-	behind  bool          // the last answer has left records behind, and the link counts that
-	skipped bool          // it has had no room for a partition that lags
-	best    int           // the most bytes in a round trip during this backlog
-	capped  bool          // answers take several round trips, and TCP's slow start is over
-	stalled time.Duration // for how long the last answer has waited for memory
-	heavy   heaviest
+// backlogStats holds a fetcher's measurements of its recent Fetch responses from a distant source broker. They show whether the fetcher has
+// a backlog, and determine the size of the next response.
+type backlogStats struct {
+	sizeLimit int32 // the size limit of the next response; 0 for a near broker
+	// behind says that the last response left records on the source. link.behind counts the fetchers that have this field set.
+	behind      bool
+	skipped     bool          // the last response had no room for a partition that lags
+	bestPerTrip int           // the most bytes in a round trip during this backlog
+	capped      bool          // responses take several round trips, and TCP's slow start is over
+	memoryWait  time.Duration // how long the last response waited for memory
+	largest     largestBacklog
 }
 
-// heaviest is the partition that has got the most of an answer, among those with more to come.
-type heaviest struct {
+// largestBacklog describes the partition that got the most bytes in a Fetch response, among the partitions that have more records on the
+// source. That partition is the candidate for being fetched over several connections.
+type largestBacklog struct {
 	p            *Pipeline
-	bytes, batch int          // of its records, and of their first batch
-	plan         *ranges.Plan // nil unless the rest is worth ranges
+	bytes, batch int          // the size of the partition's records, and of the first batch
+	plan         *ranges.Plan // nil unless the remaining backlog is worth fetching in parallel ranges
 }
 
-// weigh looks at one partition's part of an answer.
-func (f *fetcher) weigh(q *asked, a *fetchsession.Answer) {
-	if f.fit == 0 || len(a.RecordBatches) <= f.heavy.bytes {
+// trackLargestBacklog updates f.largest with one partition's part of a response.
+func (f *fetcher) trackLargestBacklog(q *fetchPart, a *fetchsession.Answer) {
+	if f.sizeLimit == 0 || len(a.RecordBatches) <= f.largest.bytes {
 		return
 	}
 	end := endOf(a, q.spec.offset)
@@ -54,58 +59,59 @@ func (f *fetcher) weigh(q *asked, a *fetchsession.Answer) {
 		return
 	}
 	first, _, _ := protocol.NextBatch(a.RecordBatches) // the pipeline reports bad records
-	f.heavy = heaviest{p: q.p, bytes: len(a.RecordBatches), batch: len(first)}
-	if plan := ranges.New(a.RecordBatches); plan != nil && plan.Bytes(a.LastStableOffset-end.next) >= aheadFrom && q.p.starves() {
-		f.heavy.plan = plan
+	f.largest = largestBacklog{p: q.p, bytes: len(a.RecordBatches), batch: len(first)}
+	if plan := ranges.New(a.RecordBatches); plan != nil && plan.Bytes(a.LastStableOffset-end.next) >= aheadFrom && q.p.queueIsLow() {
+		f.largest.plan = plan
 	}
 }
 
-// sizeFor is called before each request.
-func (f *fetcher) sizeFor(rtt time.Duration) {
-	f.stalled = 0
-	f.heavy = heaviest{}
+// resetSizing clears the measurements of the last response, and sets the initial size limit for the round-trip time. It is called before
+// each request.
+func (f *fetcher) resetSizing(rtt time.Duration) {
+	f.memoryWait = 0
+	f.largest = largestBacklog{}
 	if rtt <= f.ws.Tuning.FarAway {
-		f.fit = 0
-	} else if f.fit == 0 {
-		f.fit = singleBatch // nothing is known of the batches yet
+		f.sizeLimit = 0
+	} else if f.sizeLimit == 0 {
+		f.sizeLimit = singleBatch // the size of the batches is not known yet
 	}
 }
 
-// measure takes in how long the last answer took. That tells something only if the broker had its records at hand, as it
-// has after an answer that left some behind.
-func (f *fetcher) measure(list []asked, took, rtt time.Duration) {
-	each := perTrip(f.brought, took, rtt)
+// measure uses the duration of the last response to size the next response and to adjust the number of connections. The duration is
+// meaningful only if the broker didn't have to wait for records. That is the case if the previous response left records on the source.
+func (f *fetcher) measure(list []fetchPart, took, rtt time.Duration) {
+	each := perTrip(f.responseBytes, took, rtt)
 	atHand := f.behind
-	f.skipped = f.fit > 0 && slices.ContainsFunc(list, func(a asked) bool { return a.spec.lags && !a.fed })
-	// The response has left records on the source if a partition has more to come (heavy), if a lagging one got nothing (skipped), or
-	// if its size (brought) has reached the limit. That is a backlog only at a distant broker (fit > 0), and only if the response was not
-	// small. Without a backlog, its time says nothing about the connection's speed, so the measurements begin anew.
-	leftBehind := f.heavy.p != nil || f.skipped || f.brought >= max(int(f.fit), leastAnswer)
-	full := f.fit > 0 && leftBehind && f.brought >= largeBatch/2
+	f.skipped = f.sizeLimit > 0 && slices.ContainsFunc(list, func(a fetchPart) bool { return a.spec.lags && !a.gotRecords })
+	// The response has left records on the source in three cases: a partition has more to come (largest), a lagging partition got nothing
+	// (skipped), or the response's size has reached the limit. That is a backlog only at a distant broker (sizeLimit > 0), and only if the
+	// response was not small. Without a backlog, the duration says nothing about the connection's speed, so the measurements are reset.
+	leftBehind := f.largest.p != nil || f.skipped || f.responseBytes >= max(int(f.sizeLimit), minResponseBytes)
+	full := f.sizeLimit > 0 && leftBehind && f.responseBytes >= largeBatch/2
 	f.setBehind(full)
 	if !full {
-		f.fit = max(f.fit, leastAnswer)
-		f.best = 0
+		f.sizeLimit = max(f.sizeLimit, minResponseBytes)
+		f.bestPerTrip = 0
 		f.capped = false
 		return
 	}
-	// While an answer waits for memory, an unknown part of it arrives in the socket's buffer.
-	if f.stalled < rtt {
-		f.capped = each < f.best*7/4 && (took > rtt*7/4 || f.capped)
+	// While a response waits for memory, an unknown part of it arrives in the socket's buffer. So a long wait makes the duration unusable.
+	if f.memoryWait < rtt {
+		f.capped = each < f.bestPerTrip*7/4 && (took > rtt*7/4 || f.capped)
 	}
-	f.best = max(f.best, each)
-	narrow := f.capped && f.best <= tcpwindow.Small
-	f.fit = int32(min(max(answerTrips*each, leastAnswer, leastBatches*f.heavy.batch), farBytes))
-	if f.heavy.batch >= max(largeBatch, f.best/2) && (narrow || took > rtt*7/4) {
-		f.fit = singleBatch
+	f.bestPerTrip = max(f.bestPerTrip, each)
+	narrow := f.capped && f.bestPerTrip <= tcpwindow.Small
+	f.sizeLimit = int32(min(max(responseTrips*each, minResponseBytes, leastBatches*f.largest.batch), farBytes))
+	if f.largest.batch >= max(largeBatch, f.bestPerTrip/2) && (narrow || took > rtt*7/4) {
+		f.sizeLimit = singleBatch
 	}
 	if atHand {
 		f.changeLink(func(l *link) {
-			l.resize(perTrip(f.brought, took-f.stalled, rtt))
+			l.resize(perTrip(f.responseBytes, took-f.memoryWait, rtt))
 			if narrow {
 				l.widen(time.Now())
 			}
-			l.sawAnswer(f.brought, took, rtt, time.Now())
+			l.observeResponse(f.responseBytes, took, rtt, time.Now())
 		})
 	}
 }
@@ -117,43 +123,46 @@ func (f *fetcher) setBehind(behind bool) {
 		} else if f.behind && !behind {
 			l.behind--
 		}
-		l.age(time.Now())
+		l.expire(time.Now())
 	})
 	f.behind = behind
 }
 
-// handOver has the heaviest partition read in ranges, if the window limits it and they would be faster. The reader ends with ctx.
-func (f *fetcher) handOver(ctx context.Context, truncates bool) {
-	h, share := f.heavy, 0
+// maybeStartRangeReader starts a rangeReader for the partition with the largest backlog. It does so only if the TCP window limits the
+// fetcher, and fetching ranges in parallel would be faster. The rangeReader ends with ctx.
+func (f *fetcher) maybeStartRangeReader(ctx context.Context, truncates bool) {
+	h, share := f.largest, 0
 	if h.plan == nil || !f.capped {
 		return
 	}
 	f.changeLink(func(l *link) {
-		// Many fetchers with several backlogs each are about to get further lanes, which waste nothing. If they all began
-		// ranges first, those would use up the memory, and the link would back off instead of widening.
+		// If many fetchers have several backlogs each, the broker is about to get more fetchers, which waste nothing. So no rangeReader
+		// starts in that case. The ranges would use up the memory, and the link would reduce its connections instead of adding fetchers.
 		if !f.skipped || l.behind+l.readers < widenFrom {
 			share = l.share(time.Now())
 		}
 	})
-	// A range holds its memory for about four round trips, while it travels and waits for those before it.
-	expected := min(share*min(h.plan.Size(), f.best), int(f.ws.Memory[f.level].Limit/4))
-	if share >= leastShare && expected > f.best*3/2 && h.p.beginRanges() {
+	// A range occupies memory for about four round trips, while it is in transit and while it waits for the earlier ranges.
+	expected := min(share*min(h.plan.Size(), f.bestPerTrip), int(f.ws.Memory[f.level].Limit/4))
+	if share >= leastShare && expected > f.bestPerTrip*3/2 && h.p.beginRanges() {
 		f.changeLink(func(l *link) { l.readers++ })
 		f.setBehind(false)
-		r := newReader(f, h.p, h.plan, truncates)
+		r := newRangeReader(f, h.p, h.plan, truncates)
 		f.started.Go(func() { r.run(ctx) })
 	}
 }
 
-// markAwaited keeps a partition that changes its lane during a long answer from being fetched twice.
-func (f *fetcher) markAwaited(list []asked, from, to *fetcher) {
+// markAwaited changes awaitedBy of the listed partitions, if the fetcher has a backlog. The field keeps a partition from being fetched
+// twice if it moves to another fetcher during a long response.
+func (f *fetcher) markAwaited(list []fetchPart, from, to *fetcher) {
 	for i := 0; f.behind && i < len(list); i++ {
-		list[i].p.awaited.CompareAndSwap(from, to)
+		list[i].p.awaitedBy.CompareAndSwap(from, to)
 	}
 }
 
-// awaitedBeside is false for a partition that has got another priority or its wave's own lanes, because that is in a hurry.
-func (f *fetcher) awaitedBeside(p *Pipeline) bool {
-	other := p.awaited.Load()
+// awaitedByOther reports whether another fetcher of the same link and Workers still awaits a response with the partition. It returns false
+// if the partition has moved to another priority or to its wave's own fetchers, because the partition is then urgent.
+func (f *fetcher) awaitedByOther(p *Pipeline) bool {
+	other := p.awaitedBy.Load()
 	return other != nil && other.link == f.link && other.ws == f.ws
 }

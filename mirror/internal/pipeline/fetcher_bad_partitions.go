@@ -7,28 +7,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// isolation finds the partitions that break the connection whenever they are in a Fetch, so that the others can go on.
-// Only its fetcher's goroutine uses it.
+// badPartitionSearch is a binary search for the partitions that break the connection whenever they are in a Fetch request. It isolates
+// those partitions, so that the other partitions can still be mirrored. Only the fetcher's goroutine uses it.
 //
-// After sentErrors broken requests in a row, it splits the partitions into halves and fetches each half separately,
-// down to single partitions. Such a partition is then fetched alone, with a back-off, until it gets an answer.
-type isolation struct {
-	errors int           // broken common requests in a row
-	groups [][]*Pipeline // halves that are still to be tried, once each
-	alone  map[*Pipeline]*loner
-	others bool // the common request goes next
+// After errorsBeforeSearch failed requests in a row, the search splits the partitions into halves and fetches each half separately, down to
+// single partitions. A bad partition is then fetched alone, with a back-off, until it gets a response.
+type badPartitionSearch struct {
+	errors     int           // consecutive failures of the common request, which has all unsuspected partitions
+	groups     [][]*Pipeline // halves that are still to be tried, once each
+	alone      map[*Pipeline]*isolatedPartition
+	commonNext bool // the common request goes next
 }
 
-// loner is a partition that is asked alone.
-type loner struct {
+// isolatedPartition is the back-off state of a partition that is fetched in a request of its own, because fetching it has broken the
+// connection.
+type isolatedPartition struct {
 	fails int
 	next  time.Time
 }
 
-const sentErrors = 2
+const errorsBeforeSearch = 2
 
-// prune forgets partitions that are not the fetcher's any more.
-func (x *isolation) prune(ps []*Pipeline) {
+// prune forgets the partitions that no longer belong to the fetcher.
+func (x *badPartitionSearch) prune(ps []*Pipeline) {
 	for p := range x.alone {
 		if !slices.Contains(ps, p) {
 			delete(x.alone, p)
@@ -41,11 +42,11 @@ func (x *isolation) prune(ps []*Pipeline) {
 	}
 }
 
-// unused reports whether no partition is under suspicion.
-func (x *isolation) unused() bool { return x.errors+len(x.groups)+len(x.alone) == 0 }
+// inactive reports whether no request has failed lately and no partition is under suspicion.
+func (x *badPartitionSearch) inactive() bool { return x.errors+len(x.groups)+len(x.alone) == 0 }
 
-// apart reports whether a partition is left out of the common request.
-func (x *isolation) apart(p *Pipeline) bool {
+// excludes reports whether a partition is left out of the common request, because it is under suspicion.
+func (x *badPartitionSearch) excludes(p *Pipeline) bool {
 	if x.alone[p] != nil {
 		return true
 	}
@@ -57,8 +58,8 @@ func (x *isolation) apart(p *Pipeline) bool {
 	return false
 }
 
-// answered records that a request got an answer.
-func (x *isolation) answered(list []asked, kind fetchKind) {
+// handleSuccess updates the search after a request has got a response.
+func (x *badPartitionSearch) handleSuccess(list []fetchPart, kind fetchKind) {
 	switch kind {
 	case fetchGroup:
 		x.groups = x.groups[1:]
@@ -69,9 +70,9 @@ func (x *isolation) answered(list []asked, kind fetchKind) {
 	}
 }
 
-// broke records that a request broke the connection. If now is set, the error points to the request's content, and the
-// search begins at once. found is the partition that has just been identified as the cause, or nil.
-func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Pipeline) {
+// handleFailure updates the search after a request has broken the connection. now says that the error points to the request's content, so
+// the search begins at once. found is the partition that has just been identified as the cause, or nil.
+func (x *badPartitionSearch) handleFailure(list []fetchPart, kind fetchKind, now bool) (found *Pipeline) {
 	switch kind {
 	case fetchAlone:
 		l := x.alone[list[0].p]
@@ -82,16 +83,16 @@ func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Pipeli
 		x.groups = x.groups[1:]
 	default:
 		x.errors++
-		if x.errors < sentErrors && !now {
+		if x.errors < errorsBeforeSearch && !now {
 			return nil
 		}
 		x.errors = 0
 	}
 	if len(list) == 1 {
 		if x.alone == nil {
-			x.alone = map[*Pipeline]*loner{}
+			x.alone = map[*Pipeline]*isolatedPartition{}
 		}
-		x.alone[list[0].p] = &loner{fails: 1, next: time.Now().Add(fault.PauseMin)}
+		x.alone[list[0].p] = &isolatedPartition{fails: 1, next: time.Now().Add(fault.PauseMin)}
 		return list[0].p
 	}
 	var ps []*Pipeline
@@ -103,11 +104,12 @@ func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Pipeli
 	return nil
 }
 
-// fetchKind says which partitions a request contains.
+// fetchKind says which partitions a Fetch request contains, with regard to the search for a partition that breaks the connection: all
+// unsuspected partitions, a group of suspects, or a single suspect.
 type fetchKind uint8
 
 const (
-	fetchAll   fetchKind = iota // all that are not under suspicion
-	fetchGroup                  // a part of those under suspicion
+	fetchAll   fetchKind = iota // all partitions that are not under suspicion
+	fetchGroup                  // some of the partitions under suspicion
 	fetchAlone
 )

@@ -7,25 +7,26 @@ import (
 	"time"
 )
 
-// A broker reads all of a session for each request, so a few busy partitions would make it read thousands of quiet ones
-// hundreds of times a second. A fetcher with a crowded session therefore starts a partner, and offers it the partitions that
-// get records. The partner offers back those that have long been quiet.
+// A broker reads every partition of a fetch session for each request. So a few busy partitions would make the broker read thousands of idle
+// partitions hundreds of times a second. A fetcher with many idle partitions therefore starts a second fetcher, its partner, and offers the
+// partner the partitions that get records. The partner offers back the partitions that have long been idle.
 //
-// Each takes an offer only between two of its own requests. Until then the other goes on fetching the partition, so
-// no record waits for the end of a long poll.
+// A fetcher accepts an offer only between two of its own requests. Until then, the offering fetcher keeps fetching the partition, so no
+// record waits for the end of a long poll.
 
 const (
-	// crowded is the number of quiet partitions that cost a broker about as long as tricklePace.
-	crowded = 256
-	// busyFor is how long a partition stays with the partner after its last record, at least.
+	// manyPartitions is the number of idle partitions that take a broker about smallResponsePace to read in each request.
+	manyPartitions = 256
+	// busyFor is the minimum time for which a partition stays with the partner fetcher after the partition's last record.
 	busyFor = 10 * time.Second
 )
 
-// partnership is a fetcher's part in this.
-type partnership struct {
-	partner  atomic.Pointer[fetcher]
-	started  sync.WaitGroup
-	returned time.Time // when the partner last looked for partitions to offer back
+// partnerState connects a fetcher with its partner, a second fetcher for the same source broker. The two pass partitions to each other, so
+// that busy partitions don't share a fetch session with many idle ones.
+type partnerState struct {
+	partner       atomic.Pointer[fetcher]
+	started       sync.WaitGroup
+	offeredBackAt time.Time // when the partner last looked for partitions to offer back
 
 	offerMu sync.Mutex
 	offers  map[*Pipeline]struct{}
@@ -38,24 +39,25 @@ func (f *fetcher) withPartner(yield func(*fetcher) bool) {
 	}
 }
 
-// trade makes the offers that follow from an answer. Its partner ends with ctx.
-func (f *fetcher) trade(ctx context.Context, list []asked, now time.Time) {
+// offerToPartner runs after a response. A fetcher with many idle partitions offers its partner the partitions that got records, and starts
+// the partner if necessary. A partner offers idle partitions back instead. The partner ends with ctx.
+func (f *fetcher) offerToPartner(ctx context.Context, list []fetchPart, now time.Time) {
 	if f.routed != &f.brokerLoop {
 		f.offerBack(now)
 		return
 	}
-	if !f.mayKeep || f.session.Kept() < crowded {
+	if !f.mayAddIdle || f.session.Kept() < manyPartitions {
 		return
 	}
 	for i := range list {
-		if !list[i].fed {
+		if !list[i].gotRecords {
 			continue
 		}
 		b := f.partner.Load()
 		if b == nil {
 			b = newFetcher(f.ws, laneKey{broker: f.broker, level: f.level}, f.addr)
 			b.routed = &f.brokerLoop
-			b.returned = now
+			b.offeredBackAt = now
 			b.partner.Store(f)
 			f.partner.Store(b)
 			f.started.Go(func() { b.run(ctx) })
@@ -66,11 +68,11 @@ func (f *fetcher) trade(ctx context.Context, list []asked, now time.Time) {
 }
 
 func (f *fetcher) offerBack(now time.Time) {
-	if now.Sub(f.returned) < busyFor {
+	if now.Sub(f.offeredBackAt) < busyFor {
 		return
 	}
-	f.returned = now
-	for _, s := range f.sleepers {
+	f.offeredBackAt = now
+	for _, s := range f.idlePartitions {
 		if now.Sub(s.since) >= busyFor {
 			f.partner.Load().offer(s.p)
 		}
@@ -87,7 +89,8 @@ func (f *fetcher) offer(p *Pipeline) {
 	f.wake.Wake()
 }
 
-// takeOffers leaves out the pipelines that a routing has given to others meanwhile.
+// takeOffers takes over the pipelines that the partner has offered. It skips pipelines that have been assigned to another fetcher
+// meanwhile.
 func (f *fetcher) takeOffers() {
 	f.offerMu.Lock()
 	offers := f.offers
@@ -95,18 +98,18 @@ func (f *fetcher) takeOffers() {
 	f.offerMu.Unlock()
 	for p := range offers {
 		p.mu.Lock()
-		if p.seats[fetcherSeat].loop == &f.partner.Load().brokerLoop {
-			p.move(fetcherSeat, &f.brokerLoop)
+		if p.assignments[fetcherSide].loop == &f.partner.Load().brokerLoop {
+			p.moveTo(fetcherSide, &f.brokerLoop)
 		}
 		p.mu.Unlock()
 	}
 }
 
-// seated returns the pipelines that this fetcher serves, and not its partner.
-func (f *fetcher) seated() (ps []*Pipeline) {
+// assignedPipelines returns the pipelines that this fetcher serves itself, without those that its partner serves.
+func (f *fetcher) assignedPipelines() (ps []*Pipeline) {
 	for _, p := range f.partitions() {
 		p.mu.Lock()
-		if p.seats[fetcherSeat].loop == &f.brokerLoop {
+		if p.assignments[fetcherSide].loop == &f.brokerLoop {
 			ps = append(ps, p)
 		}
 		p.mu.Unlock()

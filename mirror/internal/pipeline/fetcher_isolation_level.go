@@ -9,58 +9,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
-// The isolation level belongs to a whole Fetch. A window needs READ_COMMITTED below
-// the last stable offset and READ_UNCOMMITTED from there on (R1).
+// The isolation level applies to a whole Fetch request. A partition with transactions needs READ_COMMITTED below the last stable offset,
+// and READ_UNCOMMITTED from that offset on (R1).
 
-// levelTurns lets the two levels take turns where both are wanted.
+// levelTurns makes a fetcher alternate between READ_COMMITTED and READ_UNCOMMITTED Fetch requests when its partitions need different
+// isolation levels.
 type levelTurns struct {
-	uncommitted bool // the last request was READ_UNCOMMITTED and left others waiting
+	uncommitted bool // the last request was READ_UNCOMMITTED, and omitted the partitions that need READ_COMMITTED
 }
 
-// pick returns the partitions of the next request, and how long a broker may hold it.
-func (t *levelTurns) pick(list []asked, wait time.Duration) ([]asked, time.Duration) {
-	if !slices.ContainsFunc(list, func(a asked) bool { return a.spec.urgent }) {
+// pick returns the partitions of the next request, which all have the same isolation level, and the request's maximum wait.
+func (t *levelTurns) pick(list []fetchPart, wait time.Duration) ([]fetchPart, time.Duration) {
+	if !slices.ContainsFunc(list, func(a fetchPart) bool { return a.spec.urgent }) {
 		for i := range list {
 			list[i].spec.uncommitted = false
 		}
 	}
-	if !slices.ContainsFunc(list, func(a asked) bool { return a.spec.uncommitted != list[0].spec.uncommitted }) {
+	if !slices.ContainsFunc(list, func(a fetchPart) bool { return a.spec.uncommitted != list[0].spec.uncommitted }) {
 		t.uncommitted = false
 		return list, wait
 	}
 	t.uncommitted = !t.uncommitted
-	return slices.DeleteFunc(list, func(a asked) bool { return a.spec.uncommitted != t.uncommitted }), min(wait, busyWait)
+	return slices.DeleteFunc(list, func(a fetchPart) bool { return a.spec.uncommitted != t.uncommitted }), min(wait, busyWait)
 }
 
-// windowWait returns how long a broker may hold the request. If a partition has
-// begun or ended a window, it is given to the other fetcher.
-func (f *fetcher) windowWait(list []asked, wait time.Duration) time.Duration {
-	windows := f.windows.Load()
-	if slices.ContainsFunc(list, func(a asked) bool { return a.spec.windowed != windows }) {
+// txnFetchWait returns the request's maximum wait, which is shorter for partitions with transactions. Partitions with and without a
+// transaction buffer have separate fetchers. So if a listed partition has gained or lost its buffer, txnFetchWait also has the partitions
+// reassigned.
+func (f *fetcher) txnFetchWait(list []fetchPart, wait time.Duration) time.Duration {
+	transactional := f.transactional.Load()
+	if slices.ContainsFunc(list, func(a fetchPart) bool { return a.spec.buffered != transactional }) {
 		f.ws.routeSoon()
 		return min(wait, busyWait)
 	}
-	if windows {
+	if transactional {
 		return min(wait, window.Patience)
 	}
 	return wait
 }
 
-// uncommittedPace is the least time between two READ_UNCOMMITTED requests.
-// Such a Fetch returns for every batch, where READ_COMMITTED returns for every
-// commit, and the wake-ups would cost more than the copy (T7). A commit waits half
-// of it on average, and a source that dies meanwhile takes that commit with it.
+// uncommittedPace is the minimum time between two READ_UNCOMMITTED requests. Such a Fetch returns for every batch, whereas READ_COMMITTED
+// returns for every commit, and the wake-ups would cost more than the copying (T7). On average, a commit is fetched half of this time
+// later. If the source dies in that time, the commit is lost.
 const uncommittedPace = 20 * time.Millisecond
 
-// answerEnd is how a partition's part of an answer ends.
-type answerEnd struct {
-	next     int64 // the offset after its last whole batch
-	atHigh   bool  // at the high watermark
-	marker   bool  // with a marker
-	producer int64 // of that marker
+// responseEnd describes where one partition's records end in a Fetch response: at which offset, whether at the high watermark, and whether
+// with a transaction marker. A fetcher uses it to decide whether to pause before the next request.
+type responseEnd struct {
+	next     int64 // the offset after the last whole batch
+	atHigh   bool  // the records end at the high watermark
+	marker   bool  // the last batch is a transaction marker
+	producer int64 // the producer id of the last batch
 }
 
-func endOf(a *kmsg.FetchResponseTopicPartition, offset int64) (e answerEnd) {
+func endOf(a *kmsg.FetchResponseTopicPartition, offset int64) (e responseEnd) {
 	for b := range window.Batches(a.RecordBatches) {
 		offset = b.NextOffset()
 		e.marker = b.IsControl()
@@ -73,12 +75,11 @@ func endOf(a *kmsg.FetchResponseTopicPartition, offset int64) (e answerEnd) {
 
 // mayPause reports whether the next request can wait for [uncommittedPace].
 //
-// It can't if the answer has a transaction's marker in some partitions and lacks it
-// in others. A broker writes them one after the other, and the first one ends a
-// waiting Fetch. If the source died during the pause, the failover would keep the
-// transaction in only some of its partitions.
-func mayPause(list []asked) bool {
-	if slices.ContainsFunc(list, func(a asked) bool { return !a.end.atHigh }) {
+// The request can't wait if the response has a transaction's marker in some partitions and not in others. A broker writes the markers one
+// after the other, and the first marker ends a waiting Fetch. If the source died during the pause, the failover would keep the transaction
+// in only some of its partitions.
+func mayPause(list []fetchPart) bool {
+	if slices.ContainsFunc(list, func(a fetchPart) bool { return !a.end.atHigh }) {
 		return false
 	}
 	ended := map[int64]bool{}
@@ -87,9 +88,9 @@ func mayPause(list []asked) bool {
 			ended[e.producer] = true
 		}
 	}
-	return len(ended) == 0 || !slices.ContainsFunc(list, func(a asked) bool {
+	return len(ended) == 0 || !slices.ContainsFunc(list, func(a fetchPart) bool {
 		a.p.mu.Lock()
 		defer a.p.mu.Unlock()
-		return a.p.txns.window.AwaitsAny(ended)
+		return a.p.txns.buffer.AwaitsAny(ended)
 	})
 }

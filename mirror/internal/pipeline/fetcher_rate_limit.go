@@ -8,125 +8,128 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ratelimit"
 )
 
-// Under a limit in bytes per second, partitions that are caught up go first. The others are the backlog. It gets
-// requests of its own, outside of the fetch session, so that the two never compete for the room in an answer. Protected
-// partitions never wait for the limit, and the others get what those leave of it.
+// Under a rate limit, partitions that are caught up are fetched first. The other partitions are the backlog. The backlog gets separate
+// requests, outside of the fetch session, so that the two kinds never compete for the room in a response. Partitions that zero_loss
+// protects never wait for the limit. Their bytes count against the limit, and the other partitions get the rest.
 
 const (
-	// liveFor is for how long a partition goes first after it was at the source's end.
-	liveFor = time.Minute
-	// liveLag is the number of offsets by which any partition may lag and go first.
-	liveLag = 100
-	// hurryFor outlasts a stop's longest question to the source.
+	// caughtUpFor is how long a partition counts as caught up after it was last at the source's end.
+	caughtUpFor = time.Minute
+	// caughtUpLag is the number of offsets by which any partition may lag and still count as caught up.
+	caughtUpLag = 100
+	// hurryFor is how long [Pipeline.Hurry] exempts a partition from the limit. It outlasts a failover's longest request to the source.
 	hurryFor = 15 * time.Second
-	// withheldFor is for how long a partition counts as held back by the limit.
+	// withheldFor is how long a partition counts as rate-limited after the limit has kept it out of a request.
 	withheldFor = 5 * time.Second
 )
 
-// rank is a partition's claim under a limit.
-type rank uint8
+// rateClass is a partition's precedence under the mirror's limit in bytes per second: caught up, backlog, or urgent and so exempt.
+type rateClass uint8
 
 const (
-	live    rank = iota
-	backlog      // gets what the live ones leave
-	hurried      // a stop waits for it, or clients wait for its rebuild, so its bytes don't count
+	classCaughtUp rateClass = iota
+	classBacklog            // gets the bytes that the caught-up partitions don't use
+	classUrgent             // classUrgent is exempt from the limit, because a failover waits for the partition, or clients wait for its rebuild.
 )
 
-// ranking is a pipeline's part of the limit.
-type ranking struct {
-	reached  time.Time // when an answer last reached the source's end
-	hurry    time.Time // until when it is hurried
-	withheld time.Time // when the limit last kept it out of a request
+// rateLimitState holds the times that determine one partition's precedence under the mirror's limit in bytes per second, and whether the
+// limit has lately delayed the partition.
+type rateLimitState struct {
+	reachedEndAt time.Time // when a response last reached the source's end
+	urgentUntil  time.Time // until when the partition is exempt from the limit
+	withheldAt   time.Time // when the limit last kept the partition out of a request
 }
 
-// Hurry frees the pipeline from the limit for some seconds.
+// Hurry exempts the pipeline from the rate limit for some seconds.
 func (p *Pipeline) Hurry() {
 	p.mu.Lock()
 	now := time.Now()
 	waited := p.limited(now)
-	p.hurry = now.Add(hurryFor)
-	p.withheld = time.Time{}
+	p.urgentUntil = now.Add(hurryFor)
+	p.withheldAt = time.Time{}
 	p.mu.Unlock()
 	if waited {
-		p.kick()
+		p.wakeWorkers()
 	}
 }
 
-// limited reports whether the limit has lately held the pipeline back. mu is held.
-func (p *Pipeline) limited(now time.Time) bool { return now.Sub(p.withheld) < withheldFor }
+// limited reports whether the rate limit has lately delayed the pipeline. mu is held.
+func (p *Pipeline) limited(now time.Time) bool { return now.Sub(p.withheldAt) < withheldFor }
 
-// rank is for a fetch at an offset. mu is held.
-func (p *Pipeline) rank(offset int64, now time.Time) rank {
+// rateClass returns the partition's class for a fetch at the given offset. mu is held.
+func (p *Pipeline) rateClass(offset int64, now time.Time) rateClass {
 	switch end := p.stats.SourceEnd; {
-	case now.Before(p.hurry), p.standing.demand == Held && p.copiesOld():
-		return hurried
-	case now.Sub(p.reached) < liveFor, end >= 0 && end-offset <= liveLag:
-		return live
+	case now.Before(p.urgentUntil), p.prio.hold == Held && p.copiesOld():
+		return classUrgent
+	case now.Sub(p.reachedEndAt) < caughtUpFor, end >= 0 && end-offset <= caughtUpLag:
+		return classCaughtUp
 	}
-	return backlog
+	return classBacklog
 }
 
-// pacer is a fetcher's part of the limit.
+// pacer applies the mirror's limit in bytes per second to one fetcher. It selects the partitions that may be in the next Fetch request, and
+// counts the response's bytes against the limit.
 type pacer struct {
 	reader ratelimit.Reader
-	permit ratelimit.Permit // of the request under way; Limited and Backlog together mean that it is for the backlog
-	bytes  [hurried + 1]int // of its answer, by rank
-	turn   int              // the backlog begins with the partition at this index
-	quiet  bool             // the session keeps quiet partitions, which are live ones
-	exempt bool             // its partitions are protected
+	// permit belongs to the request in flight. If both Limited and Backlog are set, the request is for the backlog.
+	permit  ratelimit.Permit
+	bytes   [classUrgent + 1]int // the bytes of that request's response, by rateClass
+	turn    int                  // the backlog begins with the partition at this index
+	hasIdle bool                 // the fetch session has idle partitions, which count as caught up
+	exempt  bool                 // zero_loss protects the fetcher's partitions
 }
 
-// admitsQuiet reports whether the next request may be sent for the quiet partitions alone.
-func (c *pacer) admitsQuiet() bool { return c.quiet && c.permit.Live && !c.forBacklog() }
+// admitsIdle reports whether the limit allows a request that is only for the fetch session's idle partitions.
+func (c *pacer) admitsIdle() bool { return c.hasIdle && c.permit.Live && !c.forBacklog() }
 
 func (c *pacer) forBacklog() bool { return c.permit.Limited && c.permit.Backlog }
 
-// admit returns the partitions that the limit lets into the next request, and for how long a broker may hold it. If
-// there is none, it is the time after which to ask again. An answer may have most bytes.
-func (c *pacer) admit(list []asked, wait time.Duration, most int32, now time.Time) ([]asked, time.Duration) {
+// admit returns the partitions that the rate limit allows in the next request, and the request's maximum wait. If no partition is allowed,
+// the duration says when to call admit again. most is the size limit of the response.
+func (c *pacer) admit(list []fetchPart, wait time.Duration, most int32, now time.Time) ([]fetchPart, time.Duration) {
 	if c.exempt {
 		c.permit = ratelimit.Permit{Live: true, MaxBytes: most}
-		c.bytes = [hurried + 1]int{}
+		c.bytes = [classUrgent + 1]int{}
 		return list, wait
 	}
-	has := [hurried + 1]bool{live: c.quiet}
+	has := [classUrgent + 1]bool{classCaughtUp: c.hasIdle}
 	for i := range list {
 		has[list[i].spec.rank] = true
 	}
 	// The permit says whether a limit applies (Limited), and whether it has room for the backlog. If Backlog stays set, this request is
 	// for the backlog alone.
-	p := c.reader.Permit(now, has[backlog] && !has[hurried], most)
+	p := c.reader.Permit(now, has[classBacklog] && !has[classUrgent], most)
 	due := p.Backlog
 	switch {
 	case !p.Limited:
-	case has[hurried]:
-		// A failover or clients wait for a hurried partition, so the backlog doesn't get this request.
+	case has[classUrgent]:
+		// A failover or clients wait for an urgent partition, so the backlog doesn't get this request.
 		p.Backlog = false
-	case has[live] && c.forBacklog():
-		// The last request was for the backlog, so the partitions that are caught up (live) get this one, and don't fall behind.
+	case has[classCaughtUp] && c.forBacklog():
+		// The last request was for the backlog. The caught-up partitions get this request, so that they don't fall behind.
 		p.Backlog = false
 	}
-	if has[hurried] {
+	if has[classUrgent] {
 		p.MaxBytes = most
 	}
 	c.permit = p
-	c.bytes = [hurried + 1]int{}
+	c.bytes = [classUrgent + 1]int{}
 	if !p.Limited {
 		return list, wait
 	}
-	allowed := [...]bool{live: p.Live, backlog: due, hurried: true}
-	list = slices.DeleteFunc(list, func(a asked) bool {
+	allowed := [...]bool{classCaughtUp: p.Live, classBacklog: due, classUrgent: true}
+	list = slices.DeleteFunc(list, func(a fetchPart) bool {
 		if !allowed[a.spec.rank] {
 			a.p.mu.Lock()
 			defer a.p.mu.Unlock()
-			a.p.withheld = now
+			a.p.withheldAt = now
 			return true
 		}
-		return (a.spec.rank == backlog) != p.Backlog
+		return (a.spec.rank == classBacklog) != p.Backlog
 	})
 	switch {
 	case p.Backlog:
-		slices.SortFunc(list, func(a, b asked) int { return cmp.Compare(uint32(a.at-c.turn), uint32(b.at-c.turn)) })
+		slices.SortFunc(list, func(a, b fetchPart) int { return cmp.Compare(uint32(a.index-c.turn), uint32(b.index-c.turn)) })
 		return list, min(wait, busyWait)
 	case due:
 		return list, 0
@@ -136,33 +139,34 @@ func (c *pacer) admit(list []asked, wait time.Duration, most int32, now time.Tim
 	return list, wait
 }
 
-// done counts an answer. last is the highest index in list that got records, or -1.
-func (c *pacer) done(list []asked, last int, now time.Time) {
+// chargeResponse counts a response's bytes against the limit. last is the highest index in list that got records, or -1.
+func (c *pacer) chargeResponse(list []fetchPart, last int, now time.Time) {
 	if c.exempt {
-		c.reader.Limiter.Charge(now, c.bytes[live]+c.bytes[backlog])
+		c.reader.Limiter.Charge(now, c.bytes[classCaughtUp]+c.bytes[classBacklog])
 		return
 	}
-	c.reader.Done(now, c.permit, c.bytes[live], c.bytes[backlog])
+	c.reader.Done(now, c.permit, c.bytes[classCaughtUp], c.bytes[classBacklog])
 	if c.forBacklog() && last >= 0 {
-		c.turn = list[last].at + 1
+		c.turn = list[last].index + 1
 	}
 }
 
-// prepay counts n bytes for one of several requests that are under way at once, unless the limit holds it back.
-func (c *pacer) prepay(a asked, n int) bool {
+// prepay counts n bytes against the limit in advance, for one of several concurrent requests. It returns false, and counts nothing, if the
+// limit doesn't allow the request now.
+func (c *pacer) prepay(a fetchPart, n int) bool {
 	now := time.Now()
-	if admitted, _ := c.admit([]asked{a}, 0, int32(n), now); len(admitted) == 0 {
+	if admitted, _ := c.admit([]fetchPart{a}, 0, int32(n), now); len(admitted) == 0 {
 		return false
 	}
 	c.bytes[a.spec.rank] = n
-	c.done(nil, -1, now)
+	c.chargeResponse(nil, -1, now)
 	return true
 }
 
-// settle counts the bytes by which an answer has exceeded what was prepaid. They may be negative.
-func (c *pacer) settle(r rank, n int) {
+// chargeDifference counts the n bytes by which a response has exceeded the prepaid amount. n may be negative.
+func (c *pacer) chargeDifference(r rateClass, n int) {
 	c.permit = ratelimit.Permit{}
-	c.bytes = [hurried + 1]int{}
+	c.bytes = [classUrgent + 1]int{}
 	c.bytes[r] = n
-	c.done(nil, -1, time.Now())
+	c.chargeResponse(nil, -1, time.Now())
 }

@@ -15,36 +15,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fetchsession"
 )
 
-// requests is what a fetcher's goroutine keeps from one request to the next.
-type requests struct {
+// requestState is the state that a fetcher keeps from one Fetch request to the next: its fetch session, the session's idle partitions, the
+// last response's size, and reusable buffers.
+type requestState struct {
 	session fetchsession.Session
-	// aside sends the requests that have no session: those for suspects and for a limited backlog, and those for windows, which must hear
-	// of every move of the last stable offset.
-	aside     fetchsession.Session
-	confirmed time.Time // when the omitted partitions last heard that nothing has changed
-	trickles  bool      // the last answer was small, and left no records behind
-	brought   int       // its size
+	// sessionless builds the requests that use no fetch session. These are the requests for partitions suspected of breaking the
+	// connection, for a rate-limited backlog, and for partitions with transactions. The last kind must receive every change of the last
+	// stable offset.
+	sessionless   fetchsession.Session
+	confirmedAt   time.Time // when the partitions that a response omitted were last confirmed as unchanged
+	lastWasSmall  bool      // the last response was small, and left no records on the source
+	responseBytes int       // the size of the last response
 
-	sleepers map[partkey.Key]sleeper // those that the session keeps
-	mayKeep  bool                    // the next answer may add to them
+	idlePartitions map[partkey.Key]idlePartition // the idle partitions that the fetch session keeps requesting
+	mayAddIdle     bool                          // partitions may become idle after the next response
 
-	list []asked // this and the following only save allocations
+	list []fetchPart // this field and the following ones only save allocations
 	want []fetchsession.Partition
 	body []byte
 }
 
-// confirmEvery bounds how often partitions without news hear so while their neighbours get records. They then fall quiet.
+// confirmEvery bounds how often the partitions that a response omits are confirmed as unchanged, while other partitions get records. A
+// confirmed partition can then become idle.
 const confirmEvery = 100 * time.Millisecond
 
-// fetch sends one request and hands the answers out. It returns list, with the quiet partitions of which the answer had
-// news. last is the highest index there that got records, or -1.
+// fetch sends one request and passes the response to the pipelines. It returns list, extended by the idle partitions that the response
+// contained. last is the highest index in that list that got records, or -1.
 func (f *fetcher) fetch(
 	ctx context.Context,
 	conn *kconn.Conn,
-	list []asked,
+	list []fetchPart,
 	kind fetchKind,
 	wait time.Duration,
-) (_ []asked, last int, err error) {
+) (_ []fetchPart, last int, err error) {
 	sent := time.Now()
 	session, v, err := f.encode(conn, list, kind, wait)
 	if err != nil {
@@ -64,7 +67,7 @@ func (f *fetcher) fetch(
 	case session.Lost(resp):
 		return list, -1, nil
 	case unknownTopic(resp.ErrorCode): // an error about a topic id fails the whole request
-		f.rouseAll()
+		f.activateAll()
 		for i := range list {
 			list[i].p.fetchFailed(list[i].token, resp.ErrorCode)
 		}
@@ -73,7 +76,7 @@ func (f *fetcher) fetch(
 		return list, -1, fmt.Errorf("fetch: %w", kerr.ErrorForCode(resp.ErrorCode))
 	default:
 		f.ws.SourceQuota.Note(resp.ThrottleMillis)
-		list, last, err = f.handOut(session, list, sent, resp, buf)
+		list, last, err = f.dispatchResponse(session, list, sent, resp, buf)
 	}
 	if err != nil {
 		conn.Close()
@@ -83,7 +86,7 @@ func (f *fetcher) fetch(
 }
 
 // encode writes a request into f.body, and returns its session and its version.
-func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait time.Duration) (*fetchsession.Session, int16, error) {
+func (f *fetcher) encode(conn *kconn.Conn, list []fetchPart, kind fetchKind, wait time.Duration) (*fetchsession.Session, int16, error) {
 	session, n := &f.session, len(list)
 	if !f.pace.forBacklog() {
 		n += session.Kept()
@@ -92,12 +95,12 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 	f.want = f.want[:0]
 	for i := range list {
 		a := &list[i]
-		if a.spec.windowed || kind != fetchAll || f.pace.forBacklog() {
-			session = &f.aside
+		if a.spec.buffered || kind != fetchAll || f.pace.forBacklog() {
+			session = &f.sessionless
 		}
-		f.want = append(f.want, a.p.wanted(a.spec, most))
-		// A new partition's first batch waits for a ledger write, and holds its answer's memory meanwhile. If one
-		// answer has a little of every partition, these writes share their transactions.
+		f.want = append(f.want, a.p.fetchPartition(a.spec, most))
+		// A new partition's first batch waits for a write to the ledger, and keeps its response in memory meanwhile. So each new partition
+		// gets only a small share of the response. One response then covers all partitions, and their ledger writes can share transactions.
 		if a.spec.first {
 			f.want[i].MaxBytes = min(most, f.maxBytes()/int32(max(len(f.partitions()), 1)))
 		}
@@ -121,95 +124,97 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 	return session, v, nil
 }
 
-func (p *Pipeline) wanted(spec fetchSpec, most int32) fetchsession.Partition {
+func (p *Pipeline) fetchPartition(spec fetchSpec, most int32) fetchsession.Partition {
 	return fetchsession.Partition{
 		Topic: p.topic, TopicID: spec.id, Partition: p.partition,
 		Offset: spec.offset, LeaderEpoch: spec.current, LastEpoch: spec.lastEpoch, MaxBytes: most,
 	}
 }
 
-// handOut gives each partition its part of an answer. It wakes the writers afterwards, so that their next requests
-// carry all of it.
-func (f *fetcher) handOut(
+// dispatchResponse gives each pipeline its part of a Fetch response. It wakes the writers only afterwards, so that their next requests
+// carry all of the response's batches.
+func (f *fetcher) dispatchResponse(
 	session *fetchsession.Session,
-	list []asked,
+	list []fetchPart,
 	sent time.Time,
 	resp *kmsg.FetchResponse,
 	buf *kconn.Buffer,
-) (_ []asked, last int, err error) {
+) (_ []fetchPart, last int, err error) {
 	var due wakeUps
 	defer due.send(f.ws)
 	last = -1
 	now := time.Now()
-	f.brought = len(buf.Bytes())
-	f.trickles = f.brought < trickleBytes
-	if f.trickles && f.level == priority.Ordinary && !f.windows.Load() {
-		due.trickle = newTrickle(f.fit == 0)
-		defer due.trickle.release(f.ws)
+	f.responseBytes = len(buf.Bytes())
+	f.lastWasSmall = f.responseBytes < smallResponseBytes
+	if f.lastWasSmall && f.level == priority.Ordinary && !f.transactional.Load() {
+		due.smallResponse = newSmallResponse(f.sizeLimit == 0)
+		defer due.smallResponse.release(f.ws)
 	}
 	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
-		list = f.withNews(session, list, sent)
+		list = f.appendReactivated(session, list, sent)
 		a := &list[i]
-		a.fed = len(rp.RecordBatches) > 0
-		if a.fed {
+		a.gotRecords = len(rp.RecordBatches) > 0
+		if a.gotRecords {
 			last = max(last, i)
 		}
 		f.pace.bytes[a.spec.rank] += len(rp.RecordBatches)
-		a.told = true
+		a.inResponse = true
 		if a.spec.uncommitted {
 			a.end = endOf(rp, a.spec.offset)
 		}
-		f.trickles = f.trickles && endOf(rp, a.spec.offset).atHigh
-		f.weigh(a, rp)
-		a.p.fetched(a, rp, buf, now, &due)
+		f.lastWasSmall = f.lastWasSmall && endOf(rp, a.spec.offset).atHigh
+		f.trackLargestBacklog(a, rp)
+		a.p.handleFetchResponse(a, rp, buf, now, &due)
 	})
-	list = f.withNews(session, list, sent)
+	list = f.appendReactivated(session, list, sent)
 	if err != nil || kconn.Throttled(resp) {
 		return list, last, err
 	}
 	if session == &f.session {
-		f.voucher.renew(sent, now) // only now, when those with news no longer rely on it
+		// Renew only now, because the idle partitions that the response contained have been activated, and no longer rely on the
+		// confirmation.
+		f.confirmation.renew(sent, now)
 	}
-	if last >= 0 && now.Sub(f.confirmed) < confirmEvery {
+	if last >= 0 && now.Sub(f.confirmedAt) < confirmEvery {
 		return list, last, nil
 	}
-	f.confirmed = now
+	f.confirmedAt = now
 	var same fetchsession.Answer
 	for i := range list {
 		a := &list[i]
 		var ok bool
 		same, ok = session.Unchanged(i)
 		if ok {
-			a.p.fetched(a, &same, buf, now, &due)
-		} else if !a.told && last < 0 { // an answer with records may just have been full
-			a.p.leftOut(a.token)
+			a.p.handleFetchResponse(a, &same, buf, now, &due)
+		} else if !a.inResponse && last < 0 { // A response with records may have omitted the partition only for lack of room.
+			a.p.handleOmitted(a.token)
 			due.source = true
 		}
-		// An idle partition at the source's end falls quiet: the fetch session keeps asking for it, and the fetcher is spared looking at
-		// it until a response has news. f.aside leaves no session on the broker, and so can't do that. mayKeep is false for partitions
-		// with transactions, and during the search for a partition that breaks requests.
-		canKeep := session == &f.session && f.mayKeep
-		if canKeep && session.AtEnd(i) && a.p.fallQuiet(f, a, now) {
+		// A partition that is at the source's end and has no work becomes idle. The fetch session keeps requesting the partition, and the
+		// fetcher skips it until a response contains it. That needs a session on the broker, which f.sessionless doesn't create. mayAddIdle
+		// is false for partitions with transactions, and during the search for a partition that breaks the connection.
+		canKeep := session == &f.session && f.mayAddIdle
+		if canKeep && session.AtEnd(i) && a.p.tryBecomeIdle(f, a, now) {
 			session.Keep(i)
-			f.sleepers[partkey.Of(a.p.topic, a.p.partition)] = sleeper{a.p, a.token, now}
+			f.idlePartitions[partkey.Of(a.p.topic, a.p.partition)] = idlePartition{a.p, a.token, now}
 		}
 	}
 	return list, last, nil
 }
 
-// withNews rouses the quiet partitions that the session has ceased to keep while it read an answer, and appends them to list.
-func (f *fetcher) withNews(session *fetchsession.Session, list []asked, sent time.Time) []asked {
+// appendReactivated activates the idle partitions that the response being read has contained so far, and appends them to list.
+func (f *fetcher) appendReactivated(session *fetchsession.Session, list []fetchPart, sent time.Time) []fetchPart {
 	for i := len(list); i < session.Len(); i++ {
 		q := session.Asked(i)
 		k := partkey.Of(q.Topic, q.Partition)
-		s := f.sleepers[k]
-		delete(f.sleepers, k)
-		s.p.Rouse()
-		list = append(list, asked{
+		s := f.idlePartitions[k]
+		delete(f.idlePartitions, k)
+		s.p.Activate()
+		list = append(list, fetchPart{
 			p:     s.p,
-			at:    i,
+			index: i,
 			token: s.token,
-			spec:  fetchSpec{offset: q.Offset, current: q.LeaderEpoch, lastEpoch: q.LastEpoch, id: q.TopicID, asked: sent},
+			spec:  fetchSpec{offset: q.Offset, current: q.LeaderEpoch, lastEpoch: q.LastEpoch, id: q.TopicID, requestedAt: sent},
 		})
 	}
 	return list

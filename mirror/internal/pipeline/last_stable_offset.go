@@ -6,49 +6,51 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// heldAfter is how long a last stable offset must stand still before the status names the transaction that holds it.
-const heldAfter = 3 * time.Second
+// stallReportAfter is how long a last stable offset must stay unchanged before the status reports the transaction that blocks it.
+const stallReportAfter = 3 * time.Second
 
-// heldBack is a last stable offset below the high watermark.
-type heldBack struct {
-	offset, high int64     // offset -1: nothing is held back
+// stableOffsetStall describes a source partition whose last stable offset is stuck below the high watermark because of an open transaction.
+// The status uses it to report since when, and which transactions are the cause.
+type stableOffsetStall struct {
+	offset, high int64     // offset is -1 if the last stable offset is not stuck
 	since        time.Time // when the offset was first seen
 	found        []ledger.SourceTxn
-	err          string // why the look-up failed
+	err          string // why the look-up of the open transactions failed
 }
 
-// hold records the last stable offset and the high watermark of an answer. mu is held.
-func (p *Pipeline) hold(stable, high int64) {
+// trackStall stores the last stable offset and the high watermark of a Fetch response. mu is held.
+func (p *Pipeline) trackStall(stable, high int64) {
 	switch {
 	case stable < 0 || high <= stable:
-		p.held = heldBack{offset: -1}
-	case p.held.offset != stable:
-		p.held = heldBack{offset: stable, high: high, since: time.Now()}
+		p.stall = stableOffsetStall{offset: -1}
+	case p.stall.offset != stable:
+		p.stall = stableOffsetStall{offset: stable, high: high, since: time.Now()}
 	default:
-		p.held.high = high
+		p.stall.high = high
 	}
 }
 
-// heldStatus returns nil unless the partition has been held back for heldAfter. mu is held.
-func (p *Pipeline) heldStatus() *ledger.TxnStall {
-	h := &p.held
-	if h.offset < 0 || time.Since(h.since) < heldAfter {
+// stallStatus returns nil unless the last stable offset has been stuck for stallReportAfter. mu is held.
+func (p *Pipeline) stallStatus() *ledger.TxnStall {
+	h := &p.stall
+	if h.offset < 0 || time.Since(h.since) < stallReportAfter {
 		return nil
 	}
 	return &ledger.TxnStall{Offset: h.offset, HighWatermark: h.high, Since: h.since, Transactions: h.found, Error: h.err}
 }
 
-// HeldBy stores what the source has said about the transactions behind [Snapshot].Held.
-func (p *Pipeline) HeldBy(found []ledger.SourceTxn, err error) {
+// SetBlockingTxns stores the open transactions that block the source's last stable offset, or the error from looking them up. They appear
+// in [Snapshot].Stall.
+func (p *Pipeline) SetBlockingTxns(found []ledger.SourceTxn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.held.offset < 0 {
+	if p.stall.offset < 0 {
 		return
 	}
-	p.held.found = found
-	p.held.err = ""
+	p.stall.found = found
+	p.stall.err = ""
 	if err != nil {
-		p.held.err = err.Error()
+		p.stall.err = err.Error()
 	}
-	p.report()
+	p.publishStatus()
 }

@@ -7,34 +7,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
-// A connection carries one TCP window in each round trip, and a stock broker keeps that window small. Further connections help
-// until the link's bandwidth is used up. From then on they only take that bandwidth from others, such as protected partitions.
-// So a backlog gets as many connections as its answers show the link to have room for.
+// A connection carries one TCP window in each round trip, and a stock broker keeps that window small. Further connections help until the
+// network's bandwidth is used up. Beyond that point, they only take bandwidth from other traffic, such as the partitions that zero_loss
+// protects. So a backlog gets only as many connections as its measured responses show to be useful. A lane is one fetcher with its
+// connection.
 
 const (
-	// fewLanes keeps a link busy while one connection waits for its next answer. Beside protected topics, the others begin with these.
+	// fewLanes is the number of fetchers that keeps the network busy while one of them waits for its next response. If some topics are
+	// protected by zero_loss, the other topics begin with this many fetchers.
 	fewLanes = 2
-	// farLanes are the fetchers of a distant broker. Several small answers are written and freed sooner than one large one.
+	// farLanes is the number of fetchers for a distant broker. Several small responses are written and freed sooner than one large
+	// response.
 	farLanes = 16
-	// wideLanes take their place while widenFrom of them have a backlog behind a small window, and for wideFor afterwards.
+	// wideLanes replaces farLanes while at least widenFrom fetchers have a backlog and a small TCP window limits them. The number stays
+	// raised for wideFor afterwards.
 	wideLanes = 32
 	widenFrom = farLanes * 3 / 4
 	wideFor   = time.Minute
-	// mostBusy bounds the connections that carry a backlog at once, those of fetchers and of ranges together.
+	// mostBusy bounds the connections that carry a backlog at once, counting the connections of both fetchers and rangeReaders.
 	mostBusy = 48
-	// laneBytes is less than any socket's buffers let through in a round trip. Below half of it, the link is surely the limit.
+	// laneBytes is less than any socket's buffers let through in a round trip. If a connection gets less than half of laneBytes, the
+	// bandwidth is surely the limit.
 	laneBytes = 32 << 10
 )
 
-// link is the way to one source broker, as the partitions of one priority use it. Its lock comes after all others.
+// link represents the network path to one source broker, as the partitions of one priority use it. It estimates how many parallel
+// connections the bandwidth can fill, and pools the extra connections. Its lock is taken after all other locks.
 type link struct {
-	mu      sync.Mutex
-	room    int       // for so many busy connections
-	behind  int       // the fetchers with a backlog
-	readers int       // the partitions that are read in ranges
-	needed  time.Time // when farLanes were last too few; zero after wideFor
-	lending
-	evidence
+	mu        sync.Mutex
+	capacity  int       // how many busy connections the bandwidth can fill
+	behind    int       // the number of fetchers with a backlog
+	readers   int       // the number of partitions that are fetched in parallel ranges
+	widenedAt time.Time // when farLanes fetchers were last too few; zero after wideFor
+	rangeConnPool
+	tcpWindowEstimate
 }
 
 func (ws *Workers) linkTo(k laneKey) *link {
@@ -42,21 +48,22 @@ func (ws *Workers) linkTo(k laneKey) *link {
 	defer ws.linksMu.Unlock()
 	k = laneKey{broker: k.broker, level: k.level}
 	if ws.links[k] == nil {
-		ws.links[k] = &link{room: fewLanes}
+		ws.links[k] = &link{capacity: fewLanes}
 	}
 	return ws.links[k]
 }
 
-// Yield says whether any topic is protected, on whichever instance.
-func (ws *Workers) Yield(on bool) {
+// SetAnyProtected sets whether zero_loss protects any topic, on any instance. If so, the other topics get only as many connections as the
+// bandwidth can fill.
+func (ws *Workers) SetAnyProtected(on bool) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	if ws.yields.Swap(on) != on {
+	if ws.anyProtected.Swap(on) != on {
 		ws.route()
 	}
 }
 
-// mostLanes returns among how many fetchers the partitions of one priority and broker are shared out. mu is held.
+// mostLanes returns the number of fetchers among which the partitions of one priority and broker are divided. mu is held.
 func (ws *Workers) mostLanes(k laneKey) int {
 	if !ws.far[k.broker] {
 		return 1
@@ -64,65 +71,66 @@ func (ws *Workers) mostLanes(k laneKey) int {
 	l := ws.linkTo(k)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.lanes(ws.givesWay(k.level))
+	return l.lanes(ws.yieldsBandwidth(k.level))
 }
 
-func (ws *Workers) givesWay(level priority.Level) bool {
-	return level != priority.Protected && ws.yields.Load()
+func (ws *Workers) yieldsBandwidth(level priority.Level) bool {
+	return level != priority.Protected && ws.anyProtected.Load()
 }
 
-// lanes needs mu.
-func (l *link) lanes(givesWay bool) int {
+// lanes returns how many fetchers the link should have. yields says that bandwidth must be left to protected topics. mu is held.
+func (l *link) lanes(yields bool) int {
 	switch {
-	case !l.needed.IsZero() && (l.room >= wideLanes || !givesWay):
+	case !l.widenedAt.IsZero() && (l.capacity >= wideLanes || !yields):
 		return wideLanes
-	case givesWay:
-		return min(l.room, farLanes)
+	case yields:
+		return min(l.capacity, farLanes)
 	}
 	return farLanes
 }
 
-// changeLink calls change with the link's lock held, and has the partitions shared out again if that is due.
+// changeLink calls change with the link's lock held. If the change alters the number of fetchers, changeLink has the partitions reassigned.
 func (f *fetcher) changeLink(change func(*link)) {
 	l := f.link
-	givesWay := f.ws.givesWay(f.level)
+	yields := f.ws.yieldsBandwidth(f.level)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	had := l.lanes(givesWay)
+	had := l.lanes(yields)
 	change(l)
-	if l.lanes(givesWay) != had {
+	if l.lanes(yields) != had {
 		f.ws.routeSoon()
 	}
 }
 
-// resize takes the bytes that one busy connection has got in each round trip. mu is held.
+// resize adjusts the link's capacity to perTrip, the bytes that one busy connection has received in each round trip. mu is held.
 func (l *link) resize(perTrip int) {
 	busy := l.behind + l.lent
 	fit := busy * perTrip / laneBytes
 	if perTrip >= laneBytes {
-		l.room = min(max(l.room, fit, busy+1, leastShare), mostBusy)
+		l.capacity = min(max(l.capacity, fit, busy+1, leastShare), mostBusy)
 	} else if perTrip < laneBytes/2 {
-		l.room = max(min(l.room, fit), fewLanes)
+		l.capacity = max(min(l.capacity, fit), fewLanes)
 	}
 }
 
-// widen is called for an answer that a small window has slowed down. mu is held.
+// widen is called for a response that a small TCP window has slowed down. It raises the number of fetchers to wideLanes if most fetchers
+// have a backlog. mu is held.
 func (l *link) widen(now time.Time) {
-	if l.behind >= widenFrom && l.room >= wideLanes*3/4 && !l.wary(now) {
-		l.needed = now
+	if l.behind >= widenFrom && l.capacity >= wideLanes*3/4 && !l.backingOff(now) {
+		l.widenedAt = now
 	}
 }
 
-// age gives up the lanes and connections that nobody has needed lately. mu is held.
-func (l *link) age(now time.Time) {
-	if now.Sub(l.needed) > wideFor {
-		l.needed = time.Time{}
+// expire gives up the extra fetchers and the pooled connections that have not been needed lately. mu is held.
+func (l *link) expire(now time.Time) {
+	if now.Sub(l.widenedAt) > wideFor {
+		l.widenedAt = time.Time{}
 	}
 	l.closeIdle(now.Add(-idleFor))
 }
 
 // share returns how many connections each backlog may use. mu is held.
-func (l *link) share(now time.Time) int { return l.most(now) / max(l.behind+l.readers, 1) }
+func (l *link) share(now time.Time) int { return l.maxConns(now) / max(l.behind+l.readers, 1) }
 
 func perTrip(bytes int, took, rtt time.Duration) int {
 	return int(float64(bytes) * rtt.Seconds() / max(took, rtt, 1).Seconds())

@@ -8,53 +8,56 @@ import (
 )
 
 const (
-	// idleFor is how long a connection waits for the next range.
+	// idleFor is how long an unused connection stays in the pool.
 	idleFor = 30 * time.Second
-	// waryFor is how long a link keeps to fewer connections after the broker has refused or throttled one.
-	waryFor = time.Minute
+	// backOffFor is how long a link uses fewer connections after the broker has refused or throttled a connection.
+	backOffFor = time.Minute
 )
 
-// lending holds a link's connections for ranges. Its methods need the link's lock.
-type lending struct {
-	idle    []idleConn // the oldest first
-	lent    int
-	bound   int // takes the place of room for waryFor after refused
-	refused time.Time
+// rangeConnPool is a pool of extra connections to one source broker, over which several offset ranges of a partition are fetched in
+// parallel. The link's lock guards the pool.
+type rangeConnPool struct {
+	idle      []idleConn // the oldest first
+	lent      int
+	bound     int // a lower limit on the connections, which applies for backOffFor after refusedAt
+	refusedAt time.Time
 }
 
+// idleConn is an unused connection to a source broker in a connection pool, with the time since which it has been unused.
 type idleConn struct {
 	*kconn.Conn
 	since time.Time
 }
 
-func (l *link) wary(now time.Time) bool { return now.Sub(l.refused) < waryFor }
+func (l *link) backingOff(now time.Time) bool { return now.Sub(l.refusedAt) < backOffFor }
 
-func (l *link) most(now time.Time) int {
-	if l.wary(now) {
-		return min(l.room, l.bound)
+func (l *link) maxConns(now time.Time) int {
+	if l.backingOff(now) {
+		return min(l.capacity, l.bound)
 	}
-	return l.room
+	return l.capacity
 }
 
-// backOff leaves the broker half of the connections that it has allowed. With max.connections.per.ip, Lockstep would otherwise
-// shut its own clients out.
+// backOff limits the link to half of the connections that are borrowed now. On a broker with max.connections.per.ip, Lockstep would
+// otherwise shut its own clients out.
 func (l *link) backOff(now time.Time) {
-	if !l.wary(now) || l.lent/2 < l.bound {
+	if !l.backingOff(now) || l.lent/2 < l.bound {
 		l.bound = l.lent / 2
 	}
-	l.refused = now
-	l.needed = time.Time{}
+	l.refusedAt = now
+	l.widenedAt = time.Time{}
 	l.closeIdle(now)
 }
 
-// makeWay is called when a fetcher can't connect, which the link's further connections may have caused.
-func (l *link) makeWay(now time.Time) {
-	if !l.needed.IsZero() || l.lent+len(l.idle) > 0 {
+// handleDialError is called when a fetcher can't connect. If the link has extra connections, it backs off, because they may have caused the
+// error.
+func (l *link) handleDialError(now time.Time) {
+	if !l.widenedAt.IsZero() || l.lent+len(l.idle) > 0 {
 		l.backOff(now)
 	}
 }
 
-// borrow returns nil if the caller has to dial. Either way, giveBack must follow.
+// borrow returns a pooled connection to addr, or nil if the caller has to dial. Either way, the caller must call giveBack afterwards.
 func (l *link) borrow(addr string) *kconn.Conn {
 	for l.lent++; len(l.idle) > 0; {
 		c := l.idle[len(l.idle)-1].Conn
@@ -71,7 +74,7 @@ func (l *link) giveBack(c *kconn.Conn, now time.Time) {
 	l.lent--
 	switch {
 	case c == nil, c.Closed():
-	case l.lent+len(l.idle) >= l.most(now):
+	case l.lent+len(l.idle) >= l.maxConns(now):
 		c.Close()
 	default:
 		l.idle = append(l.idle, idleConn{c, now})

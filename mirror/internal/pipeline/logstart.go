@@ -2,80 +2,83 @@ package pipeline
 
 import "time"
 
-// logStart holds the source's log start back until the consumer groups no longer need the records below it
-// ([Config].HoldsStart). It is not stored: the ledger holds only starts that have passed, and a new owner hears the
-// source's with its first fetch.
-type logStart struct {
-	passed    int64 // the start may move up to here
-	begun     int64 // see KeepBelow
-	overtaken bool  // the source's start lies above the position
+// logStartState tracks how far the copy's log start offset may follow the source's. The copy's start is delayed until the consumer groups
+// no longer need the records below the source's start ([Config].DelaysStart).
+//
+// This state is not stored. The ledger contains only start offsets that were allowed, and a new owner of the partition gets the source's
+// start with its first fetch.
+type logStartState struct {
+	allowed   int64 // the log start may move up to this offset
+	keepBelow int64 // the offset that was passed to KeepBelow
+	overtaken bool  // the source's log start lies above the next offset to mirror
 }
 
-// KeepBelow says that the source is a copy of this log that has begun at an offset. While its log starts there, it has
-// deleted nothing, and the records below stay. With a negative offset, all stay.
+// KeepBelow is for a source that is itself a copy of this log, and that began copying at the given offset. As long as the source's log
+// starts at that offset, the source has deleted nothing, so this log keeps its records below the offset. With a negative offset, this log
+// keeps all records.
 func (p *Pipeline) KeepBelow(offset int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rouse()
-	p.start.begun = offset
+	p.activate()
+	p.start.keepBelow = offset
 }
 
-// heardStart notes the source's log start. mu is held.
-func (p *Pipeline) heardStart(start int64) {
+// setSourceStart stores the source's log start offset. mu is held.
+func (p *Pipeline) setSourceStart(start int64) {
 	if start != p.stats.SourceStart {
-		p.ws.moves.Add(1)
+		p.ws.changes.Add(1)
 	}
 	p.stats.SourceStart = start
-	p.start.passed = min(p.start.passed, start)
+	p.start.allowed = min(p.start.allowed, start)
 }
 
 // allowedStart is the offset up to which the log start may move. mu is held.
 func (p *Pipeline) allowedStart() int64 {
 	switch {
-	case p.start.begun < 0, p.start.begun > 0 && p.start.begun == p.stats.SourceStart:
+	case p.start.keepBelow < 0, p.start.keepBelow > 0 && p.start.keepBelow == p.stats.SourceStart:
 		return 0
-	case p.ws.HoldsStart:
-		return min(p.stats.SourceStart, p.start.passed)
+	case p.ws.DelaysStart:
+		return min(p.stats.SourceStart, p.start.allowed)
 	}
 	return p.stats.SourceStart
 }
 
-// followStart asks the owner to move the log start as far as it may. mu is held.
+// followStart makes the partition's goroutine move the copy's log start as far as is allowed. mu is held.
 func (p *Pipeline) followStart() {
 	if to := min(p.allowedStart(), p.tail.Position); to > p.log.Start {
 		p.todo.start = to
-		p.advanced = time.Now()
+		p.startFollowedAt = time.Now()
 		p.wake()
 	}
 }
 
-// PassStart lets the log start move up to start. heard says that the source has just named it to somebody else, which
-// matters when the pipeline fetches no more.
-func (p *Pipeline) PassStart(start int64, heard bool) {
+// AllowStart lets the copy's log start move up to start. fromSource says that the caller has just read start from the source, which matters
+// when the pipeline no longer fetches.
+func (p *Pipeline) AllowStart(start int64, fromSource bool) {
 	p.mu.Lock()
-	p.rouse()
-	p.start.passed = max(p.start.passed, start)
+	p.activate()
+	p.start.allowed = max(p.start.allowed, start)
 	overtaken := p.start.overtaken
 	switch {
-	case heard:
+	case fromSource:
 		p.stats.SourceStart = max(p.stats.SourceStart, start)
-	case p.flowing && overtaken:
-		p.sourceWait = time.Time{}
-	case p.flowing:
+	case p.running && overtaken:
+		p.fetchNotBefore = time.Time{}
+	case p.running:
 		p.followStart()
 	}
 	p.mu.Unlock()
 	if overtaken {
-		p.kick()
+		p.wakeWorkers()
 	}
 }
 
-// Overtaken notes that the source's log starts at start, above the position. first reports that a fetch has succeeded
-// since the last call, or that there was none. passed reports that the log start may move there.
-func (p *Pipeline) Overtaken(start int64) (first, passed bool) {
+// ReportOvertaken stores that the source's log starts at start, above the next offset to mirror. first is true for the first call, and for
+// the first call after each successful fetch. passed reports whether the copy's log start may move to start.
+func (p *Pipeline) ReportOvertaken(start int64) (first, passed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.heardStart(start)
+	p.setSourceStart(start)
 	first = !p.start.overtaken
 	p.start.overtaken = true
 	return first, p.allowedStart() >= start

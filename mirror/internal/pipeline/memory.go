@@ -10,53 +10,54 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
-// Memories has one [Memory] for each priority. All mirrors of a process share them.
+// Memories is the set of memory budgets for fetched records, with one [Memory] for each priority of partitions. All mirrors of a process
+// share the set.
 type Memories [priority.Levels]Memory
 
-// SetLimit allows each priority limit bytes, and as many again for its windows. It must precede their use.
+// SetLimit allows each priority limit bytes for responses, and as many again for its transaction buffers. SetLimit must be called before
+// the budgets are used.
 func (all *Memories) SetLimit(limit int64) {
 	for i := range all {
 		all[i].Limit = limit
-		all[i].Windows.Limit = limit
+		all[i].TxnBuffers.Limit = limit
 	}
 }
 
-// Memory bounds the source data that a process holds (limits.mirror_memory). It counts the buffer of an answer until
-// all its batches are written, and the output of the slow path.
+// Memory is a budget that bounds the source's data that a process keeps in memory (limits.mirror_memory). It counts the buffer of a Fetch
+// response until all of the response's batches are written. It also counts re-encoded and merged batches.
 type Memory struct {
-	Limit int64 // a single answer may be larger, and is then let in alone
-	// Windows is a second budget of the same size. Batches wait there for markers,
-	// which could never be fetched if they took the room of answers.
-	Windows window.Budget
+	Limit int64 // Limit is in bytes. A single response may be larger, and is then admitted when nothing else is counted.
+	// TxnBuffers is a second budget of the same size, for batches that wait for their transactions' markers. If those batches used up the
+	// budget for responses, the markers could never be fetched.
+	TxnBuffers window.Budget
 
 	mu      sync.Mutex
 	used    int64
-	waiting []*roomWait // first come, first served
+	waiting []*memoryWaiter // first come, first served
 }
 
-// roomWait is an answer that waits for room.
-type roomWait struct {
+// memoryWaiter is a request for memory that waits in line until enough of the budget is free to read a Fetch response.
+type memoryWaiter struct {
 	n    int64
 	done chan struct{} // closed when the bytes are reserved
 }
 
 func (m *Memory) exhausted() bool { return m.Used() >= m.Limit }
 
-// get waits for room and returns a buffer for an answer of n bytes. The buffer's whole capacity counts against the
-// limit.
+// get waits for free memory and returns a buffer for a response of n bytes. The buffer's whole capacity counts against the limit.
 func (m *Memory) get(ctx context.Context, pool *kconn.Pool, n int) (*kconn.Buffer, error) {
 	room := int64(kconn.Room(n))
 	if err := m.acquire(ctx, room); err != nil {
 		return nil, err
 	}
-	b := m.take(pool, n)
+	b := m.getNoWait(pool, n)
 	m.add(-room)
 	return b, nil
 }
 
-// take is like get, but never waits. It is for copies of data that is already counted: a waiting caller would keep that
-// data in memory, and might wait for ever.
-func (m *Memory) take(pool *kconn.Pool, n int) *kconn.Buffer {
+// getNoWait is like get, but never waits. It is for copies of data that is already counted: a waiting caller would keep that data in
+// memory, and might wait for ever.
+func (m *Memory) getNoWait(pool *kconn.Pool, n int) *kconn.Buffer {
 	b := pool.Get(n)
 	c := int64(b.Cap()) // a reused buffer may be larger than n
 	m.add(c)
@@ -72,7 +73,7 @@ func (m *Memory) acquire(ctx context.Context, n int64) error {
 		m.mu.Unlock()
 		return nil
 	}
-	w := &roomWait{n: n, done: make(chan struct{})}
+	w := &memoryWaiter{n: n, done: make(chan struct{})}
 	m.waiting = append(m.waiting, w)
 	m.mu.Unlock()
 	select {
@@ -91,8 +92,9 @@ func (m *Memory) acquire(ctx context.Context, n int64) error {
 	return context.Cause(ctx)
 }
 
-// reserve counts n bytes for a range, if they are free now. Ranges are consecutive stretches of one partition that are fetched in
-// parallel, and written in order. A range is urgent if it is the next to be written, and later ones hold memory while they wait for it.
+// reserve counts n bytes for a range, if the bytes are free now. Ranges are consecutive parts of one partition that are fetched in
+// parallel, and written in order. A range is urgent if it is the next to be written, because the later ranges occupy memory while they wait
+// for it.
 func (m *Memory) reserve(n int64, urgent bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -100,11 +102,12 @@ func (m *Memory) reserve(n int64, urgent bool) bool {
 	case m.used+n > m.Limit:
 		return false
 	case urgent:
-		// It may take all that is free, because the later ranges free their memory only after it.
+		// An urgent range may take all free memory, because the later ranges can't free their memory until it has arrived.
 	case len(m.waiting) > 0:
 		return false // This range may not be writable yet, so it yields to the responses that wait for memory.
 	case m.used+n > m.Limit-m.Limit/8:
-		return false // The last eighth is left to urgent ranges, or those that wait for them could take all memory.
+		// The last eighth is kept for urgent ranges. Otherwise the later ranges, which wait for the urgent ones, could take all memory.
+		return false
 	}
 	m.used += n
 	return true
@@ -121,7 +124,7 @@ func (m *Memory) add(n int64) {
 // fits reports whether n bytes are free. mu is held.
 func (m *Memory) fits(n int64) bool { return m.used <= 0 || m.used+n <= m.Limit }
 
-// wake admits waiting answers in order, as long as they fit. mu is held.
+// wake admits the waiting responses in order, as long as they fit. mu is held.
 func (m *Memory) wake() {
 	for len(m.waiting) > 0 && m.fits(m.waiting[0].n) {
 		w := m.waiting[0]
@@ -138,7 +141,7 @@ func (m *Memory) Used() int64 {
 	return m.used
 }
 
-// Waiting returns the number of answers that wait for room.
+// Waiting returns the number of responses that wait for memory.
 func (m *Memory) Waiting() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -75,7 +75,7 @@ func TestMemoryCountsWhatIsPinned(t *testing.T) {
 	require.Equal(t, int64(b.Cap()), m.Used())
 	b.Release()
 	require.Zero(t, m.Used())
-	c := m.take(pool, 100<<10)
+	c := m.getNoWait(pool, 100<<10)
 	require.Same(t, b, c)
 	require.Equal(t, int64(c.Cap()), m.Used())
 	c.Release()

@@ -12,39 +12,42 @@ func (p *Pipeline) merges() bool {
 	case p.ws.Tuning.KeepBatches:
 		return false // The operator has turned merging off.
 	case p.ws.Unclean(p.topic):
-		// The source may lose records in an unclean election, and the copy is then cut. A cut inside a merged batch would also hide that
-		// batch's earlier records, until they are mirrored again.
+		// The source may lose records in an unclean election, and the copy is then truncated. A truncation inside a merged batch would also
+		// hide that batch's earlier records, until they are mirrored again.
 		return false
-	case p.shadowing():
-		// A compacted partition is being rebuilt. Another mirror that copies from here may then stand inside a newly merged batch. It
-		// would have to go back to that batch's start, because a batch can only be appended whole (F8). That is worth it only with
-		// a long backlog, or with a destination so slow that even compressed batches are merged.
+	case p.rebuilding():
+		// A compacted partition is being rebuilt. Another mirror that copies from this cluster may then have its position inside a newly
+		// merged batch. That mirror would have to go back to the batch's start, because a batch can only be appended whole (F8). Merging is
+		// worth that cost only with a long backlog, or with a destination so slow that even compressed batches are merged.
 		return p.gathered.Eager >= chunks.Compressed || p.backlogged()
 	}
 	return true
 }
 
-// Merges reports whether batches that the owner appends may be merged.
+// Merges reports whether the partition's goroutine may merge the batches that it appends itself.
 func (p *Pipeline) Merges() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.merges() && !p.unmerged
+	return p.merges() && !p.mergeFailed
 }
 
-// longQueue is the number of batches whose round trips take longer than fetching them again.
+// longQueue is the number of queued batches from which writing them one by one takes longer than fetching them again.
 const longQueue = 64
 
-// mergeFor takes in how slow the destination is. eager rises with that, and from Compressed on even compressed batches are merged.
-// Batches are merged as they are fetched, so the first ones may have been queued singly, before that was known. A long queue of them
-// is dropped and fetched again. That happens only once, because the source's traffic may cost money. mu is held.
-func (p *Pipeline) mergeFor(eager chunks.Eagerness) {
+// setMergeEagerness sets which batches are merged. The slower the destination is, the higher eager is, and from chunks.Compressed on even
+// compressed batches are merged.
+//
+// Batches are merged as they are fetched, so the first batches may have been queued unmerged, before the destination's speed was known. A
+// long queue of such batches is dropped and fetched again. That happens only once, because the source's traffic may cost money. mu is held.
+func (p *Pipeline) setMergeEagerness(eager chunks.Eagerness) {
 	p.gathered.Eager = eager
-	// Fetching again pays only if writing the queue takes several times pressingLag, from which batches are merged across markers.
-	farBehind := len(p.queue) >= longQueue && p.trip()*time.Duration(len(p.queue)) >= 4*pressingLag
+	// Fetching again pays only if writing the queue takes several times acrossHolesLag, the lag from which batches are merged across
+	// markers.
+	farBehind := len(p.queue) >= longQueue && p.writeTime()*time.Duration(len(p.queue)) >= 4*acrossHolesLag
 	mayRegather := farBehind && !p.regathered
-	if mayRegather && p.mayPress() && p.parted() {
-		// Markers or holes have kept these batches apart, before anything was known of the destination. They are fetched
-		// again, once, and can then be merged.
+	if mayRegather && p.mayMergeAcrossHoles() && p.splitByHolesOrTimes() {
+		// Markers or holes have kept these batches apart, because the destination's speed was not known yet. The batches are fetched again,
+		// once, and can then be merged.
 		p.regathered = true
 		p.dropQueue()
 	}
@@ -56,89 +59,92 @@ func (p *Pipeline) mergeFor(eager chunks.Eagerness) {
 		return // The queue has been fetched again once already.
 	case len(p.queue) < longQueue:
 		return // A short queue is written sooner than it is fetched again.
-	case !p.merges() || p.unmerged:
+	case !p.merges() || p.mergeFailed:
 		return // The batches would not be merged the second time either.
-	case p.txns.window != nil:
-		return // The source has transactions, so the queue is filled from the buffer where they await their markers, and not by fetches.
+	case p.txns.buffer != nil:
+		return // The source has transactions, so the queue is filled from the transaction buffer, and not by fetches.
 	}
 	if it := p.queue[0]; it.merged == 0 && !it.logTime && p.gathered.Wants(chunks.Chunk{Batch: it.batch}) {
-		// The first batch was queued singly, and would be merged now.
+		// The first batch was queued unmerged, and would be merged now.
 		p.refetched = true
 		p.dropQueue()
 	}
 }
 
 const (
-	// shortQueue keeps a writer busy while the next answer comes.
+	// shortQueue is the number of queued batches that keeps a writer busy until the next Fetch response arrives.
 	shortQueue = 4
-	// pressingLag is how long the queue may take to write before batches are merged across markers. fewToPress batches never
-	// are, however slow the destination is.
-	pressingLag = 500 * time.Millisecond
-	fewToPress  = 8
+	// acrossHolesLag is how long writing the pending batches separately must take before they are merged across markers and holes. Fewer
+	// than acrossHolesMinBatches batches are never merged that way, however slow the destination is.
+	acrossHolesLag        = 500 * time.Millisecond
+	acrossHolesMinBatches = 8
 )
 
-// trip is how long a write takes, or 0 if that is not known. The shorter of two leaves out a dial or a single pause. mu is held.
-func (p *Pipeline) trip() time.Duration { return min(p.trips[0], p.trips[1]) }
+// writeTime returns how long a write takes, or 0 if that is not known. It uses the shorter of the last two writes, so that a dial or a
+// single pause doesn't count. mu is held.
+func (p *Pipeline) writeTime() time.Duration { return min(p.writeTimes[0], p.writeTimes[1]) }
 
-// small reports whether an item would gain by being merged. mu is held.
-func (p *Pipeline) small(it *item) bool {
-	run := chunks.Run{Eager: p.gathered.Eager, Pressed: p.mayPress(), Times: p.gathered.Times}
+// worthMerging reports whether a queued batch would gain by being merged. mu is held.
+func (p *Pipeline) worthMerging(it *queueItem) bool {
+	run := chunks.Run{Eager: p.gathered.Eager, Pressed: p.mayMergeAcrossHoles(), Times: p.gathered.Times}
 	if it.logTime && (!run.Pressed || !run.Times) {
-		// Batches with LogAppendTime would lose their separate times. They are merged only if their records may get a header
-		// (Pressed), and all instances are new enough to show each record's own time (Times).
+		// Batches with LogAppendTime would lose their separate timestamps in a merge. So they are merged only if their records may get an
+		// extra header (Pressed), and all instances are new enough to restore each record's own timestamp (Times).
 		return false
 	}
 	return it.size <= chunks.MergeMax/2 && run.Wants(chunks.Chunk{Batch: it.batch})
 }
 
-// parted reports whether only markers, holes or their LogAppendTime keep the first two batches of a long queue apart. mu is held.
-func (p *Pipeline) parted() bool {
+// splitByHolesOrTimes reports whether the first two batches of a long queue are unmerged only because of markers, holes or their
+// LogAppendTime. mu is held.
+func (p *Pipeline) splitByHolesOrTimes() bool {
 	a, b := p.queue[0], p.queue[1]
-	mergeable := p.small(a) && p.small(b) && a.epoch == b.epoch // A batch has only one leader epoch.
-	// vEnd is the source offset after a batch, and base is its first one.
+	mergeable := p.worthMerging(a) && p.worthMerging(b) && a.epoch == b.epoch // A batch has only one leader epoch.
+	// vEnd is the source offset after a batch, and base is a batch's first source offset.
 	return mergeable && (a.vEnd < b.base || a.logTime)
 }
 
-// crowded reports whether further batches had better not be queued for now. Only those that come together are merged, so a queue
-// that took each one at once would grow for as long as they come faster than round trips.
-// Each queued batch also delays all later records by a round trip, so one is enough where the source is quick. mu is held.
-func (p *Pipeline) crowded() bool {
+// enoughSmallQueued reports whether so many small batches are queued that further batches should wait. Only batches that are queued
+// together are merged. If each batch were queued on arrival, the queue would grow for as long as batches arrive faster than they are
+// written. Each queued batch also delays all later records by a round trip, so one batch is enough if the source responds quickly. mu is
+// held.
+func (p *Pipeline) enoughSmallQueued() bool {
 	n := len(p.queue)
-	// The source is quick if its last response was small and came from a near broker (handy), and it has no transactions (txns.window).
-	quickSource := p.handy && p.txns.window == nil
+	// The source is quick if its last response was small and came from a near broker, and the partition has no transactions.
+	quickSource := p.sourceIsQuick && p.txns.buffer == nil
 	oneIsEnough := n > 0 && p.inflight != nil && quickSource
 	switch {
 	case n < shortQueue && !oneIsEnough:
 		return false // The writer could run out of batches before the next response comes.
-	case !p.merging || p.unmerged:
+	case !p.merging || p.mergeFailed:
 		return false // Batches that come together would not be merged anyway.
 	case p.queued > n*chunks.MergeMax/2:
 		return false // On average, the queued batches are too large to gain by merging.
 	}
-	// The first and the last batch stand for the whole queue.
-	return p.small(p.queue[0]) && p.small(p.queue[n-1])
+	// The first and the last batch serve as a sample of the whole queue.
+	return p.worthMerging(p.queue[0]) && p.worthMerging(p.queue[n-1])
 }
 
-// mayPress reports whether batches may be pressed, that is, merged across markers and holes. The merged batch then has holes, so each
-// of its records gets a header. mu is held.
-func (p *Pipeline) mayPress() bool {
-	if !p.merging || p.unmerged {
+// mayMergeAcrossHoles reports whether batches may be merged across markers and holes. The merged batch then has holes, so each of its
+// records gets an extra header. mu is held.
+func (p *Pipeline) mayMergeAcrossHoles() bool {
+	if !p.merging || p.mergeFailed {
 		return false // Merging is not allowed now, or has failed for this partition.
 	}
-	// Only the proxy takes the header off again. So a topic that is to be read at the brokers later (NoNewHeaders) gets none, unless it
-	// is compacted, because then its batches are merged across holes in any case.
+	// Only the proxy removes the extra header. So a topic that is to be read directly at the brokers later (NoNewHeaders) gets no header. A
+	// compacted topic is the exception, because its batches are merged across holes in any case.
 	return p.compacted || !p.ws.Tuning.NoNewHeaders
 }
 
-// backlogged reports whether the round trips of separate batches would keep the partition behind. Quick writes add up to that as
-// slow ones do. mu is held.
+// backlogged reports whether writing the pending batches separately would take at least acrossHolesLag. Many quick writes can add up to
+// that time, just as a few slow writes can. mu is held.
 func (p *Pipeline) backlogged() bool {
-	n := len(p.queue) + max(p.coming, p.behind)
-	return n >= fewToPress && p.trip()*time.Duration(n) >= pressingLag
+	n := len(p.queue) + max(p.releasedBatches, p.sourceBatches)
+	return n >= acrossHolesMinBatches && p.writeTime()*time.Duration(n) >= acrossHolesLag
 }
 
-// singly says why a long queue of small batches is written one by one, or returns "". mu is held.
-func (p *Pipeline) singly() string {
+// whyNotMerged says why a long queue of small batches is written one by one, or returns "". mu is held.
+func (p *Pipeline) whyNotMerged() string {
 	const long, tiny = 16, 16 << 10
 	if len(p.queue) < long || p.queued > len(p.queue)*tiny {
 		return ""
@@ -148,37 +154,38 @@ func (p *Pipeline) singly() string {
 		return "merge_small_batches is off"
 	case p.ws.Unclean(p.topic):
 		return "unclean_leader_election is on"
-	case p.unmerged:
+	case p.mergeFailed:
 		return "a merged batch has failed, as the log says"
 	case p.queue[0].logTime && !p.gathered.Times:
 		return "each has its own LogAppendTime, and an instance of an earlier release runs"
 	case p.queue[long-1].epoch-p.queue[0].epoch >= long/2:
 		return "they have different leader epochs"
-	case p.queue[0].logTime && p.merging && !p.mayPress():
+	case p.queue[0].logTime && p.merging && !p.mayMergeAcrossHoles():
 		return "same_offsets keeps batches with LogAppendTime apart"
-	case p.txns.window != nil && p.merging && !p.mayPress():
+	case p.txns.buffer != nil && p.merging && !p.mayMergeAcrossHoles():
 		return "same_offsets keeps transactions apart"
 	}
 	return ""
 }
 
-// distant reports whether batches queue up because each takes a round trip, of which the way is the larger part. mu is held.
-func (p *Pipeline) distant() bool {
-	if len(p.queue) < 2 || p.trip() <= slowTrip || p.ws.DestPool == nil {
+// limitedByDistance reports whether batches queue up because each write is slow, and network latency makes up most of a write's time. mu is
+// held.
+func (p *Pipeline) limitedByDistance() bool {
+	if len(p.queue) < 2 || p.writeTime() <= slowTrip || p.ws.DestPool == nil {
 		return false
 	}
-	return max(p.trips[0], p.trips[1]) < 2*p.ws.DestPool.Way()
+	return max(p.writeTimes[0], p.writeTimes[1]) < 2*p.ws.DestPool.Way()
 }
 
-// keepBatches turns merging off after an error, which one batch or their combined size may have caused. They are then
-// written one by one, so that an error names the right batch. If it was a large merged batch, smaller ones are tried first.
-// No queued batch has been appended. mu is held.
-func (p *Pipeline) keepBatches(it *item, err error) {
+// handleMergeFailure drops the queue and turns merging off after a merged batch has failed. One of the source's batches, or their combined
+// size, may have caused the error. The batches are then written one by one, so that an error names the right batch. If the merged batch was
+// large, smaller merges are tried first. None of the queued batches has been appended. mu is held.
+func (p *Pipeline) handleMergeFailure(it *queueItem, err error) {
 	defer p.dropQueue()
 	if it.size > chunks.MergeMax && !p.gathered.Modest {
 		p.gathered.Modest = true
 		return
 	}
-	p.unmerged = true
+	p.mergeFailed = true
 	p.slog.Warn("small batches of this partition are no longer merged", "err", err)
 }

@@ -25,7 +25,7 @@ func TestMergedBatchesForAFarDestinationShrinkUntilTheyFit(t *testing.T) {
 	refused := func() int {
 		p.gathered.Eager = chunks.Compressed
 		p.hears(t, 30*records, 30*records, list...)
-		for job, ok := p.ws.slow.next(); ok; job, ok = p.ws.slow.next() {
+		for job, ok := p.ws.recoder.next(); ok; job, ok = p.ws.recoder.next() {
 			job.run(protocol.NewRecoder(protocol.DefaultMaxOut))
 		}
 		it := p.sends()

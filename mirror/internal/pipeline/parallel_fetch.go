@@ -10,84 +10,91 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ranges"
 )
 
-// A partition whose backlog a small TCP window limits leaves its fetcher for a while. A reader fetches consecutive ranges of it on several
-// connections, and gives the pipeline their answers in order, as if each had been asked for at the end of the one before.
+// If a small TCP window limits the copying of a partition's backlog, a rangeReader takes the partition from its fetcher for a while. The
+// rangeReader fetches consecutive offset ranges over several connections. It gives the pipeline the responses in order, as if each had been
+// requested at the end of the previous one.
 //
-// A reader handles only what goes well, and only below the last stable offset. At any error, objection of the source or change of the
-// pipeline's token, it discards what lies ahead and ends. The fetcher then asks at the position, and meets the cause itself.
+// A rangeReader handles only successful responses, and only offsets below the last stable offset. After any error, a diverging epoch or a
+// change of the pipeline's token, it discards the ranges that it has fetched ahead, and ends. The fetcher then fetches at the pipeline's
+// position, and handles the problem itself.
 
 const (
-	// aheadFrom is the backlog in bytes from which ranges are worth their connections.
+	// aheadFrom is the size of a backlog, in bytes, from which parallel ranges are worth their extra connections.
 	aheadFrom = 2 << 20
-	// leastShare is the number of connections from which ranges are faster than a fetcher, whose answers are larger.
+	// leastShare is the number of connections from which parallel ranges are faster than a fetcher, whose responses are larger.
 	leastShare = 3
-	// rangesEach connection may lie ahead. With fewer, connections would pause behind a slow range, and TCP would start slowly again.
+	// rangesEach is how many ranges may be fetched ahead for each connection. With fewer ranges, connections would pause behind a slow
+	// range, and TCP would repeat its slow start.
 	rangesEach = 6
-	// After aheadFor, the fetcher measures the window again, and other partitions get their turn.
+	// aheadFor is how long a rangeReader requests new ranges. Afterwards, the fetcher measures the TCP window again, and other partitions
+	// get their turn.
 	aheadFor = time.Minute
-	// aheadQueue is the number of queued bytes at which the destination is the limit.
+	// aheadQueue is the number of queued bytes at which the destination counts as the bottleneck.
 	aheadQueue = 8 << 20
-	// aheadStall is how long a reader keeps memory that others wait for, without getting on.
+	// aheadStall is how long a rangeReader that makes no progress may keep memory that others wait for.
 	aheadStall = 5 * time.Second
 )
 
-// reader belongs to the goroutine of its run. Of the fetcher it uses only the link, and the fields that never change.
-type reader struct {
+// rangeReader fetches one partition's backlog from a distant source broker in parallel, as consecutive offset ranges over several
+// connections, and passes the ranges on in order. Only the goroutine that calls run may use it. Of its fetcher, it uses only the link and
+// the fields that never change.
+type rangeReader struct {
 	f         *fetcher
 	p         *Pipeline
 	plan      *ranges.Plan
 	truncates bool
 	pace      pacer
 
-	token    uint64
-	requests map[*ranges.Range]*rangeRequest // one for each range of the plan
-	flying   int                             // of those, the ones that have yet to come from answers
-	answers  chan *rangeRequest
-	until    time.Time // from then on, only gaps are filled
-	moved    time.Time // when an answer last came or was passed on
-	marks    marks
+	token      uint64
+	requests   map[*ranges.Range]*rangeRequest // one request for each range of the plan
+	inFlight   int                             // the number of requests that have not yet been received from responses
+	responses  chan *rangeRequest
+	until      time.Time // after this time, only the gaps between ranges are requested
+	progressAt time.Time // when a response last arrived or was passed to the pipeline
+	offsets    highestOffsets
 }
 
-// marks are the highest that any answer has named. Answers are passed on in another order than they were read in, and the pipeline
-// would take a mark that falls for a truncation.
-type marks struct {
-	start, stable, high int64
-	asked, arrived      time.Time // of the latest request that was answered, and of the latest answer
+// highestOffsets holds the highest log start offset, last stable offset and high watermark in any of a partition's parallel Fetch
+// responses. They replace each response's own values. Responses are processed in a different order than the broker produced them, and an
+// offset that fell would be mistaken for a truncation.
+type highestOffsets struct {
+	start, stable, high    int64
+	requestedAt, arrivedAt time.Time // the times of the latest request that got a response, and of the latest response
 }
 
-func (m *marks) raise(q *rangeRequest) {
-	a := q.answer
+func (m *highestOffsets) raise(q *rangeRequest) {
+	a := q.response
 	m.start = max(m.start, a.LogStartOffset)
 	m.stable = max(m.stable, a.LastStableOffset)
 	m.high = max(m.high, a.HighWatermark)
-	m.arrived = time.Now()
-	if q.spec.asked.After(m.asked) {
-		m.asked = q.spec.asked
+	m.arrivedAt = time.Now()
+	if q.spec.requestedAt.After(m.requestedAt) {
+		m.requestedAt = q.spec.requestedAt
 	}
 }
 
-// starves reports whether the destination has taken nearly all that was fetched.
-func (p *Pipeline) starves() bool {
+// queueIsLow reports whether nearly all fetched batches have been written to the destination.
+func (p *Pipeline) queueIsLow() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.queued < aheadFrom
 }
 
-// beginRanges takes the pipeline from its fetcher, unless it has a reader or could not use one.
+// beginRanges takes the pipeline from its fetcher. It returns false if the pipeline already has a rangeReader, or could not use one.
 func (p *Pipeline) beginRanges() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.ranged || p.src.Epoch < 0 || p.limited(time.Now()) {
+	if p.fetchesRanges || p.src.Epoch < 0 || p.limited(time.Now()) {
 		return false
 	}
-	p.ranged = true
+	p.fetchesRanges = true
 	return true
 }
 
-func newReader(f *fetcher, p *Pipeline, plan *ranges.Plan, truncates bool) *reader {
-	r := &reader{
-		f: f, p: p, plan: plan, truncates: truncates, requests: map[*ranges.Range]*rangeRequest{}, answers: make(chan *rangeRequest),
-		until: time.Now().Add(aheadFor), moved: time.Now(), marks: marks{start: -1},
+func newRangeReader(f *fetcher, p *Pipeline, plan *ranges.Plan, truncates bool) *rangeReader {
+	r := &rangeReader{
+		f: f, p: p, plan: plan, truncates: truncates, requests: map[*ranges.Range]*rangeRequest{}, responses: make(chan *rangeRequest),
+		until: time.Now().Add(aheadFor), progressAt: time.Now(), offsets: highestOffsets{start: -1},
 	}
 	r.pace.reader.Limiter = f.pace.reader.Limiter
 	r.pace.exempt = f.pace.exempt
@@ -97,66 +104,68 @@ func newReader(f *fetcher, p *Pipeline, plan *ranges.Plan, truncates bool) *read
 	return r
 }
 
-func (r *reader) memory() *Memory { return &r.f.ws.Memory[r.f.level] }
+func (r *rangeReader) memory() *Memory { return &r.f.ws.Memory[r.f.level] }
 
-func (r *reader) run(ctx context.Context) {
+func (r *rangeReader) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer r.end()
 	defer cancel()
-	look := time.NewTicker(busyWait)
-	defer look.Stop()
+	ticker := time.NewTicker(busyWait)
+	defer ticker.Stop()
 	for r.step(ctx) {
 		select {
-		case q := <-r.answers:
-			if !r.received(q) {
+		case q := <-r.responses:
+			if !r.handleResponse(q) {
 				return
 			}
-		case <-look.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (r *reader) end() {
-	for r.flying > 0 {
-		r.landed(<-r.answers)
+func (r *rangeReader) end() {
+	for r.inFlight > 0 {
+		r.finishRequest(<-r.responses)
 	}
 	for _, q := range r.requests {
 		r.forget(q)
 	}
 	r.f.changeLink(func(l *link) { l.readers-- })
 	r.p.mu.Lock()
-	r.p.ranged = false
+	r.p.fetchesRanges = false
 	r.p.mu.Unlock()
-	r.p.kick()
+	r.p.wakeWorkers()
 }
 
-// look returns where the pipeline goes on, and the source's last stable offset. The state fetchNot ends the reader.
-func (r *reader) look() (_ fetchSpec, stable int64, _ fetchState) {
+// nextFetch returns the parameters of the pipeline's next fetch, and the source's last stable offset. The state fetchNot ends the
+// rangeReader.
+func (r *rangeReader) nextFetch() (_ fetchSpec, stable int64, _ fetchState) {
 	p := r.p
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	spec, _, state := p.nextFetch(r.f.broker, r.truncates, aheadQueue, time.Now())
 	switch {
 	case p.token != r.token:
-		return spec, 0, fetchNot // The position was reset or the leader has changed, so the ranges don't count any more.
+		return spec, 0, fetchNot // The position was reset or the leader has changed, so the fetched ranges are outdated.
 	case p.Priority() != r.f.level:
-		return spec, 0, fetchNot // The partition has another priority for zero_loss now, and each has its own connections and memory.
-	case state == fetchWaits || spec.asked.IsZero():
+		// The partition's zero_loss priority has changed, and each priority has its own connections and memory.
+		return spec, 0, fetchNot
+	case state == fetchWaits || spec.requestedAt.IsZero():
 		return spec, 0, fetchNot // The pipeline backs off after an error, or can't fetch now and has returned an empty spec.
 	}
 	spec.uncommitted = false
 	spec.urgent = false
-	spec.rank = p.rank(spec.offset, time.Now())
-	return spec, max(p.stats.SourceEnd, r.marks.stable), state
+	spec.rank = p.rateClass(spec.offset, time.Now())
+	return spec, max(p.stats.SourceEnd, r.offsets.stable), state
 }
 
-// step passes answers on and sends requests. It returns false if the reader is to end.
-func (r *reader) step(ctx context.Context) bool {
+// step passes fetched ranges to the pipeline, and sends further requests. It returns false if the rangeReader must end.
+func (r *rangeReader) step(ctx context.Context) bool {
 	for {
-		spec, stable, state := r.look()
-		if state == fetchNot || r.marks.start > spec.offset {
+		spec, stable, state := r.nextFetch()
+		if state == fetchNot || r.offsets.start > spec.offset {
 			return false
 		}
 		if state == fetchReady {
@@ -165,56 +174,58 @@ func (r *reader) step(ctx context.Context) bool {
 				continue
 			}
 		}
-		// Where a log gets much denser, ranges that were meant to be the next ones would hold their memory for long.
+		// If the log has many more bytes per offset than estimated, the ranges fetched ahead are far from the position, and would occupy
+		// memory for too long.
 		if r.plan.Reach(spec.offset) > 4*float64(r.memory().Limit) {
 			return false
 		}
-		r.askMore(ctx, spec, stable) // also while the queue is full, or TCP would start slowly after each pause
+		// Request even while the queue is full. Otherwise TCP would repeat its slow start after each pause.
+		r.requestMore(ctx, spec, stable)
 		patience := aheadStall
 		if state == fetchFull && r.memory().Waiting() == 0 {
 			patience = aheadFor
 		}
-		if r.flying > 0 {
+		if r.inFlight > 0 {
 			return true // Responses are still to come.
 		}
-		// No request is under way. The reader stays only if it has fetched ranges left (plan), or the pipeline's queue is full. It gives up
-		// after a time without progress, because its ranges hold memory.
+		// No request is in flight. The rangeReader continues only if it has fetched ranges left (plan), or the pipeline's queue is full. It
+		// ends after a time without progress, because its ranges occupy memory.
 		awaitsPipeline := r.plan.Len() > 0 || state == fetchFull
-		return awaitsPipeline && time.Since(r.moved) < patience
+		return awaitsPipeline && time.Since(r.progressAt) < patience
 	}
 }
 
-// passOn gives a fetched range to the pipeline, which goes on at spec. It drops a range that may be of another log, after an election on
-// the source. That range is then asked for again with the pipeline's last leader epoch, which the broker checks.
-func (r *reader) passOn(q *rangeRequest, spec fetchSpec) {
+// passOn gives a fetched range to the pipeline, whose next fetch is described by spec. passOn drops a range that may come from a diverged
+// log, after an election on the source. That range is then requested again with the pipeline's last leader epoch, which the broker checks.
+func (r *rangeReader) passOn(q *rangeRequest, spec fetchSpec) {
 	defer r.forget(q)
 	checked := q.spec.offset == spec.offset && q.spec.lastEpoch == spec.lastEpoch
 	if q.To <= spec.offset {
 		return // The pipeline has all of the range already.
 	}
-	if !checked && !ranges.Continues(q.answer.RecordBatches, spec.offset, spec.lastEpoch) {
+	if !checked && !ranges.Continues(q.response.RecordBatches, spec.offset, spec.lastEpoch) {
 		return // Neither the broker nor the batches' leader epoch proves that the range continues the log (M33).
 	}
 	r.join(q)
-	a, m := q.answer, r.marks
+	a, m := q.response, r.offsets
 	a.LogStartOffset = m.start
 	a.LastStableOffset = m.stable
 	a.HighWatermark = m.high
-	spec.asked = m.asked
+	spec.requestedAt = m.requestedAt
 	var due wakeUps
-	r.p.fetched(&asked{p: r.p, token: r.token, spec: spec}, a, q.buf, m.arrived, &due)
+	r.p.handleFetchResponse(&fetchPart{p: r.p, token: r.token, spec: spec}, a, q.buf, m.arrivedAt, &due)
 	due.send(r.f.ws)
-	r.moved = time.Now()
+	r.progressAt = time.Now()
 }
 
-func (r *reader) askMore(ctx context.Context, spec fetchSpec, stable int64) {
+func (r *rangeReader) requestMore(ctx context.Context, spec fetchSpec, stable int64) {
 	for {
 		now := time.Now()
 		share := 0
 		free := false
 		r.f.changeLink(func(l *link) {
 			share = l.share(now)
-			free = l.behind+l.lent < l.most(now)
+			free = l.behind+l.lent < l.maxConns(now)
 		})
 		if share < leastShare-1 {
 			r.until = now
@@ -226,25 +237,26 @@ func (r *reader) askMore(ctx context.Context, spec fetchSpec, stable int64) {
 		next := r.plan.Next(spec.offset, end)
 		switch {
 		case next == nil:
-			return // There is no further range to ask for now.
-		case r.flying > 0 && (r.flying >= share || !free):
-			// A reader may always have one request under way. More must fit into its share of the connections to this broker, and one of
-			// those must be free. Otherwise it would slow the other partitions' backlogs down.
+			return // There is no further range to request now.
+		case r.inFlight > 0 && (r.inFlight >= share || !free):
+			// A rangeReader may always have one request in flight. Further requests must fit into its share of the connections to this
+			// broker, and a connection must be free. Otherwise the requests would slow down the other partitions' backlogs.
 			return
 		}
-		if !r.ask(ctx, next, spec) {
+		if !r.requestRange(ctx, next, spec) {
 			return
 		}
 	}
 }
 
-// ask returns false if the range has to wait for memory, or for the limit in bytes per second.
-func (r *reader) ask(ctx context.Context, next *ranges.Range, spec fetchSpec) bool {
+// requestRange sends the request for a range in a new goroutine. It returns false if the range has to wait for memory, or for the rate
+// limit.
+func (r *rangeReader) requestRange(ctx context.Context, next *ranges.Range, spec fetchSpec) bool {
 	q := &rangeRequest{Range: next, spec: spec, reserved: int64(kconn.Room(next.Size)), charged: next.Size}
 	if !r.memory().reserve(q.reserved, next.From == spec.offset && r.plan.Len() > 0) {
 		return false
 	}
-	if !r.pace.prepay(asked{p: r.p, spec: spec}, q.charged) {
+	if !r.pace.prepay(fetchPart{p: r.p, spec: spec}, q.charged) {
 		r.memory().add(-q.reserved)
 		return false
 	}
@@ -255,60 +267,63 @@ func (r *reader) ask(ctx context.Context, next *ranges.Range, spec fetchSpec) bo
 	r.f.changeLink(func(l *link) { q.conn = l.borrow(r.f.addr) })
 	r.plan.Add(next)
 	r.requests[next] = q
-	r.flying++
+	r.inFlight++
 	go func() {
 		q.err = r.fetch(ctx, q)
-		r.answers <- q // end waits for it
+		r.responses <- q // This send can't block for ever, because rangeReader.end receives all outstanding requests.
 	}()
 	return true
 }
 
-// landed settles a request's accounts, whatever has come of it.
-func (r *reader) landed(q *rangeRequest) {
-	r.flying--
+// finishRequest frees a request's reserved memory, counts its bytes against the rate limit, and returns its connection to the pool. It is
+// called whether the request has succeeded or not.
+func (r *rangeReader) finishRequest(q *rangeRequest) {
+	r.inFlight--
 	r.memory().add(-q.reserved)
-	r.pace.settle(q.spec.rank, q.brought-q.charged)
+	r.pace.chargeDifference(q.spec.rank, q.responseBytes-q.charged)
 	r.f.changeLink(func(l *link) {
-		if q.brought >= 2*laneBytes && q.warm {
-			l.resize(perTrip(q.brought, q.took, q.conn.RTT()))
-			l.sawAnswer(q.brought, q.took, q.conn.RTT(), time.Now())
+		if q.responseBytes >= 2*laneBytes && q.warm {
+			l.resize(perTrip(q.responseBytes, q.took, q.conn.RTT()))
+			l.observeResponse(q.responseBytes, q.took, q.conn.RTT(), time.Now())
 		}
 		l.giveBack(q.conn, time.Now())
 	})
 }
 
-// received returns false if the reader is to end.
-func (r *reader) received(q *rangeRequest) bool {
-	r.landed(q)
+// handleResponse processes a finished request. It returns false if the rangeReader must end.
+func (r *rangeReader) handleResponse(q *rangeRequest) bool {
+	r.finishRequest(q)
 	switch {
 	case errors.Is(q.err, context.Canceled):
 		return false
-	case q.conn == nil, errors.Is(q.err, errThrottled), errors.Is(q.err, errNoRoom): // nothing is wrong with what lies ahead
+	case q.conn == nil, errors.Is(q.err, errThrottled), errors.Is(q.err, errNoRoom): // these errors don't invalidate the other ranges
 		r.f.changeLink(func(l *link) { l.backOff(time.Now()) })
 		r.forget(q)
-		return r.flying > 0 || errors.Is(q.err, errThrottled)
+		return r.inFlight > 0 || errors.Is(q.err, errThrottled)
 	case q.err != nil:
 		r.p.slog.Warn("source broker: a range could not be fetched, so the partition goes on over one connection",
 			"conn", r.f.addr, "err", q.err)
 		r.f.changeLink(func(l *link) { l.backOff(time.Now()) })
 		return false
-	case !plain(q.answer) || !r.plan.Answer(q.Range, q.answer.RecordBatches):
+	case !isCleanResponse(q.response) || !r.plan.Answer(q.Range, q.response.RecordBatches):
 		return false
 	}
-	r.marks.raise(q)
-	r.moved = time.Now()
-	return q.To <= q.answer.LastStableOffset // old brokers may send more (KAFKA-9807), which higher marks would call committed
+	r.offsets.raise(q)
+	r.progressAt = time.Now()
+	// Old brokers may send records beyond the last stable offset (KAFKA-9807). With the higher offsets of other responses, those records
+	// would count as committed.
+	return q.To <= q.response.LastStableOffset
 }
 
-// plain reports whether a partition's response has neither an error nor a diverging epoch. It accepts nil.
-func plain(a *fetchsession.Answer) bool {
+// isCleanResponse reports whether a partition's response has neither an error nor a diverging epoch. It returns false for nil.
+func isCleanResponse(a *fetchsession.Answer) bool {
 	if a == nil || a.ErrorCode != 0 {
 		return false
 	}
 	return a.DivergingEpoch.Epoch < 0 && a.DivergingEpoch.EndOffset < 0
 }
 
-func (r *reader) forget(q *rangeRequest) {
+func (r *rangeReader) forget(q *rangeRequest) {
 	r.plan.Remove(q.Range)
 	delete(r.requests, q.Range)
 	if q.buf != nil {

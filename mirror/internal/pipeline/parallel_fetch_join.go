@@ -5,22 +5,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ranges"
 )
 
-// join appends to q the small responses that follow it without a gap or an overlap. Each holds one of the ranges of offsets that were
-// fetched in parallel. Only batches of one response are merged, and each would otherwise take a round trip to the destination.
-// Transactions need no joining, because they are merged from the buffer in which they await their markers.
-func (r *reader) join(q *rangeRequest) {
+// join appends to q the small fetched ranges that follow q without a gap or an overlap. Only the batches of one response are merged, so
+// each small range would otherwise take its own round trip to the destination. Transactional batches need no joining, because they are
+// merged when they leave the transaction buffer.
+func (r *rangeReader) join(q *rangeRequest) {
 	run := []*rangeRequest{q}
 	size := q.Size
-	for last := q; len(q.answer.AbortedTransactions) == 0; {
+	for last := q; len(q.response.AbortedTransactions) == 0; {
 		next := r.requests[r.plan.After(last.Range)]
 		if next == nil || size+next.Size > chunks.MergeMax {
-			break // No fetched range follows, or it would not fit into one merged batch.
+			break // No fetched range follows, or the next range would not fit into one merged batch.
 		}
-		if len(next.answer.AbortedTransactions) > 0 {
-			break // Only the records are joined, so its list of aborted transactions would be lost.
+		if len(next.response.AbortedTransactions) > 0 {
+			break // Only the records are joined, so the next range's list of aborted transactions would be lost.
 		}
-		if !ranges.Adjoins(last.whole(), next.whole()) {
-			break // It begins in another leader epoch than the last one ends in, so it may be of a log that has diverged (M33).
+		if !ranges.Adjoins(last.wholeBatches(), next.wholeBatches()) {
+			// The next range begins in a different leader epoch than the last range ends in, so it may come from a diverged log (M33).
+			break
 		}
 		run = append(run, next)
 		size += next.Size
@@ -29,16 +30,16 @@ func (r *reader) join(q *rangeRequest) {
 	if len(run) == 1 {
 		return
 	}
-	buf := r.memory().take(r.f.ws.Source.Pool, size)
-	records := append(buf.Empty(), q.whole()...)
+	buf := r.memory().getNoWait(r.f.ws.Source.Pool, size)
+	records := append(buf.Empty(), q.wholeBatches()...)
 	for _, next := range run[1:] {
-		records = append(records, next.whole()...)
+		records = append(records, next.wholeBatches()...)
 		r.forget(next)
 	}
 	q.buf.Release()
 	q.buf = buf
-	q.answer.RecordBatches = records
+	q.response.RecordBatches = records
 }
 
-// whole leaves out the batch that the broker has cut off.
-func (q *rangeRequest) whole() []byte { return q.answer.RecordBatches[:q.Size] }
+// wholeBatches returns the response's records, without an incomplete last batch.
+func (q *rangeRequest) wholeBatches() []byte { return q.response.RecordBatches[:q.Size] }

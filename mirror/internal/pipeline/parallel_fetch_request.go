@@ -14,32 +14,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ranges"
 )
 
-// fencesFrom is the first version of Fetch that names the leader epoch, so that all ranges come from one leader.
-const fencesFrom = 9
+// minRangeFetchVersion is the first version of Fetch that contains the current leader epoch. The epoch ensures that all ranges come from
+// one leader.
+const minRangeFetchVersion = 9
 
 var (
 	errThrottled = errors.New("the source throttles Lockstep")
 	errNoRoom    = errors.New("the answer is larger than expected, and limits.mirror_memory is used up")
 )
 
-// rangeRequest belongs to the goroutine that sends it, until that hands it back to the reader.
+// rangeRequest is a Fetch request for one of a partition's offset ranges that are fetched in parallel, together with the result. Only the
+// goroutine that sends the request may use it, until that goroutine hands it back to the rangeReader.
 type rangeRequest struct {
 	*ranges.Range
 	spec     fetchSpec
-	conn     *kconn.Conn // nil if none could be opened
-	warm     bool        // it was used before, and is past TCP's slow start
-	reserved int64       // the memory that counts as used, besides buf
-	charged  int         // the bytes that the limit has counted in advance
+	conn     *kconn.Conn // nil if no connection could be opened
+	warm     bool        // conn was used before, and is past TCP's slow start
+	reserved int64       // the bytes that are reserved in Memory, in addition to buf
+	charged  int         // the bytes that were counted against the rate limit in advance
 
-	buf     *kconn.Buffer
-	answer  *fetchsession.Answer // its records lie in buf
-	brought int
-	took    time.Duration
-	err     error
+	buf           *kconn.Buffer
+	response      *fetchsession.Answer // its records lie in buf
+	responseBytes int
+	took          time.Duration
+	err           error
 }
 
-// fetch runs beside the reader's goroutine, and changes only q.
-func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
+// fetch sends the request q and reads the response. It runs concurrently with the rangeReader's goroutine, and changes only q.
+func (r *rangeReader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	q.warm = q.conn != nil
 	if !q.warm {
 		q.conn, err = r.f.connect(ctx)
@@ -50,7 +52,7 @@ func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	if err := q.conn.WaitThrottle(ctx); err != nil {
 		return err
 	}
-	// A range never waits for memory, because the ranges behind it would keep theirs meanwhile.
+	// A range never waits for memory, because the later ranges would keep their memory meanwhile.
 	q.conn.Alloc = func(_ context.Context, n int) (*kconn.Buffer, error) {
 		room := max(int64(kconn.Room(n)), q.reserved)
 		if room > q.reserved && !r.memory().reserve(room-q.reserved, true) {
@@ -58,14 +60,14 @@ func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 		}
 		defer r.memory().add(-room)
 		q.reserved = 0
-		return r.memory().take(r.f.ws.Source.Pool, n), nil
+		return r.memory().getNoWait(r.f.ws.Source.Pool, n), nil
 	}
 	defer func() { q.conn.Alloc = nil }()
 
 	session := fetchsession.Session{Off: true}
 	req := kmsg.NewFetchRequest()
-	want := []fetchsession.Partition{r.p.wanted(q.spec, q.MaxBytes)}
-	req.Version, err = q.conn.Version(int16(kmsg.Fetch), fencesFrom, session.Newest(want))
+	want := []fetchsession.Partition{r.p.fetchPartition(q.spec, q.MaxBytes)}
+	req.Version, err = q.conn.Version(int16(kmsg.Fetch), minRangeFetchVersion, session.Newest(want))
 	if err != nil {
 		return err
 	}
@@ -80,7 +82,7 @@ func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	if err != nil {
 		return err
 	}
-	q.brought = len(q.buf.Bytes())
+	q.responseBytes = len(q.buf.Bytes())
 	q.took = time.Since(sent)
 	resp := &kmsg.FetchResponse{Version: req.Version}
 	if err := errors.Join(resp.ReadFrom(q.buf.Bytes()), kerr.ErrorForCode(resp.ErrorCode)); err != nil {
@@ -91,5 +93,5 @@ func (r *reader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	if kconn.Throttled(resp) {
 		return errThrottled
 	}
-	return session.Read(resp, func(_ int, a *fetchsession.Answer) { q.answer = a })
+	return session.Read(resp, func(_ int, a *fetchsession.Answer) { q.response = a })
 }

@@ -19,28 +19,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
-// Options describe one partition.
+// Options are the settings and callbacks with which the [Pipeline] of one mirrored partition is created.
 type Options struct {
-	Topic     string
-	Partition int32
-	Compacted bool          // the destination's topic is compacted
-	KeepTombs time.Duration // the source's delete.retention.ms
-	Logger    *slog.Logger
-	Counters  *Counters
-	Producers *producers.Table // is shown every batch of the source
-	// Wake tells the owner to ask for the [Needs]. It must not block, and is called under the pipeline's lock.
+	Topic           string
+	Partition       int32
+	Compacted       bool          // the destination's topic is compacted
+	DeleteRetention time.Duration // the source's delete.retention.ms
+	Logger          *slog.Logger
+	Counters        *Counters
+	Producers       *producers.Table // observes the header of every batch of the source
+	// Wake tells the partition's goroutine to read the pipeline's [Needs]. Wake must not block, and is called under the pipeline's lock.
 	Wake func()
-	// Stirred hears of every change that fetchers and writers have not made, and whether they now look at the pipeline.
-	// They don't while it is halted or quiet. It is called like Wake, and may be nil.
-	Stirred func(awake bool)
+	// OnChange is called for every change of the pipeline that doesn't come from a fetcher or a writer. awake says whether fetchers and
+	// writers now serve the pipeline, which they don't while it is halted or idle. OnChange must not block, is called under the pipeline's
+	// lock, and may be nil.
+	OnChange func(awake bool)
 }
 
-// Counters are the metrics of one partition, which may share them with others.
+// Counters are the Prometheus counters for the mirroring of one partition, such as the bytes and records copied. Several partitions may
+// share the same counters.
 type Counters struct {
 	Bytes, Batches, Records, Slow, Merged, Foreign, LateCopies prometheus.Counter
 }
 
-// Pipeline holds what is under way for one partition. Any goroutine may call its methods.
+// Pipeline holds one mirrored partition's batches on their way from the source to the destination, and tracks the fetch position and the
+// acknowledged end of the copy. It has no goroutine of its own: the mirror's [Workers] fetch and write for it. Any goroutine may call its
+// methods.
 type Pipeline struct {
 	ws        *Workers
 	topic     string
@@ -51,30 +55,32 @@ type Pipeline struct {
 	producers *producers.Table
 	wakeOwner func()
 
-	mu sync.Mutex // guards all that follows
-	// flowing is set by Start alone. While it is false, the queue is empty and todo holds at most an error.
-	flowing bool
-	doubted Doubt // why it has halted by itself since the last Start
-	todo    todo  // owner_tasks.go
+	mu sync.Mutex // guards all following fields
+	// running is set only by Start. While it is false, the queue is empty and todo holds at most an error.
+	running    bool
+	haltReason HaltReason   // why the pipeline has halted itself since the last Start
+	todo       pendingNeeds // work for the partition's goroutine
 
-	rec  *ledger.PartitionState // only the owner replaces it, and nobody changes it; not nil while flowing
-	log  *epoch.Log             // the log in rec that is written to: the shadow, if there is one
-	live *ledger.LocalState     // through which this instance's readers learn of the tail
+	// rec is the partition's ledger entry. It is never modified, and only the partition's goroutine replaces it. It is not nil while the
+	// pipeline runs.
+	rec  *ledger.PartitionState
+	log  *epoch.Log         // the log in rec that is written to, which is the second copy during a rebuild
+	live *ledger.LocalState // publishes the end of the log to this instance's proxy
 
-	lastErr  string // for status; an answer of the source clears it
-	pinned   bool   // Note leaves lastErr alone
+	lastErr  string // shown in the status; a Fetch response clears it
+	pinned   bool   // if set, ReportError doesn't replace lastErr
 	stats    Stats
 	exposure exposure.Meter // what a failover would lose
 
-	quieting              // quiet.go
-	reading               // fetch_response.go
-	ranking               // fetcher_rate_limit.go
-	queuing               // queue.go
-	writing               // produce_response.go
-	compaction            // compacted.go
-	txns       txnState   // window.go
-	protection protection // zeroloss.go
-	standing   standing   // zeroloss_priority.go
+	activityState                 // idle.go
+	fetchProgress                 // fetch_response.go
+	rateLimitState                // fetcher_rate_limit.go
+	queueState                    // queue.go
+	writeProgress                 // produce_response.go
+	compactionState               // compacted.go
+	txns            txnState      // txn_buffer.go
+	protection      zeroLossState // zeroloss.go
+	prio            priorityState // zeroloss_priority.go
 }
 
 // New returns a halted pipeline, which ws drives until it is closed.
@@ -82,30 +88,31 @@ func New(ws *Workers, o Options) *Pipeline {
 	p := &Pipeline{
 		ws: ws, topic: o.Topic, partition: o.Partition, compacted: o.Compacted,
 		slog: o.Logger, met: o.Counters, producers: o.Producers, wakeOwner: o.Wake,
-		reading:    reading{src: conns.NoLeader(), asked: -1, held: heldBack{offset: -1}},
-		writing:    writing{dst: conns.NoLeader(), unsure: -1, mayShow: -1},
-		compaction: compaction{keepTombs: o.KeepTombs},
-		stats:      Stats{SourceStart: -1, SourceEnd: -1, SourceHigh: -1, Verified: -1, CaughtUp: time.Now()},
+		fetchProgress:   fetchProgress{src: conns.NoLeader(), checkedEpoch: -1, stall: stableOffsetStall{offset: -1}},
+		writeProgress:   writeProgress{dst: conns.NoLeader(), firstUnsure: -1, maxVisible: -1},
+		compactionState: compactionState{deleteRetention: o.DeleteRetention},
+		stats:           Stats{SourceStart: -1, SourceEnd: -1, SourceHigh: -1, Verified: -1, CaughtUp: time.Now()},
 	}
-	p.stirred = o.Stirred
-	if p.stirred == nil {
-		p.stirred = func(bool) {}
+	p.onChange = o.OnChange
+	if p.onChange == nil {
+		p.onChange = func(bool) {}
 	}
 	ws.add(p)
 	return p
 }
 
-// wake tells the owner to ask for the [Needs]. mu is held.
+// wake tells the partition's goroutine to read the [Needs]. mu is held.
 func (p *Pipeline) wake() {
 	p.wakeOwner()
-	p.rouse()
+	p.activate()
 }
 
-// SetRecord hands over the partition's newest record, and the place where its readers look for the tail.
-func (p *Pipeline) SetRecord(rec *ledger.PartitionState, live *ledger.LocalState) {
+// SetLedgerEntry gives the pipeline the partition's newest ledger entry. The pipeline publishes the end of the log to live, where this
+// instance's proxy reads it.
+func (p *Pipeline) SetLedgerEntry(rec *ledger.PartitionState, live *ledger.LocalState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rouse()
+	p.activate()
 	p.rec = rec
 	p.live = live
 	if rec != nil {
@@ -114,48 +121,50 @@ func (p *Pipeline) SetRecord(rec *ledger.PartitionState, live *ledger.LocalState
 	p.prioritize()
 }
 
-// SetLeaders hands over newer metadata. A new leader on the destination halts the pipeline, because that leader may
-// lack the end of the log.
+// SetLeaders gives the pipeline the partition's leaders from newer metadata. A new leader on the destination halts the pipeline, because
+// that leader may lack the end of the log.
 func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rouse()
+	p.activate()
 	if src.Broker != p.src.Broker || dst.Broker != p.dst.Broker {
 		p.ws.routeSoon()
 	}
 	if src.Broker != p.src.Broker || src.Epoch != p.src.Epoch {
-		p.token++ // an answer of the old leader doesn't count
-		p.sourceWait = time.Time{}
-		p.sourceTry = 0
+		p.token++ // a response from the old leader is ignored
+		p.fetchNotBefore = time.Time{}
+		p.fetchFailures = 0
 	}
 	was := p.dst
 	p.src = src
 	p.dst = dst
 	switch {
-	case !p.flowing || dst == was:
+	case !p.running || dst == was:
 	case dst.Broker < 0: // the queue must not hold memory while there is no leader
-		p.doubt(Doubt{Why: "no_leader"})
+		p.haltForRecovery(HaltReason{Why: "no_leader"})
 	case was.Known && dst.Known && dst.ID != was.ID:
-		p.doubt(Doubt{Why: "leader_epoch"}) // The destination's topic has another id, so its log may be another one.
+		p.haltForRecovery(HaltReason{Why: "leader_epoch"}) // The destination's topic has another id, so its log may be another one.
 	case dst.Epoch != p.log.Open().PEpoch:
-		p.doubt(Doubt{Why: "leader_epoch"}) // Batches under another leader epoch than the open span's would be dead (F4a, F4b).
+		// Clients see new batches only if the broker writes them under the leader epoch that the ledger entry expects (F4a, F4b).
+		p.haltForRecovery(HaltReason{Why: "leader_epoch"})
 	}
 }
 
-// From says where a pipeline goes on.
-type From struct {
+// StartPoint says where the mirroring of a partition resumes: the end of the destination's log as it was just read, and the leader from
+// which it was read. It is the argument of [Pipeline.Start].
+type StartPoint struct {
 	Tail   destlog.Tail
-	Leader conns.Leader // of the destination, when the owner read the tail
-	// Fresh says that the record has a new generation, in which all earlier writes of unknown outcome are dead.
+	Leader conns.Leader // the destination's leader at the time when Tail was read
+	// Fresh says that the ledger entry has a new generation, which hides all earlier writes of unknown outcome from clients.
 	Fresh bool
-	// CaughtUp is when this or a former owner had last caught up with the source, or zero.
+	// CaughtUp is when this or a former owner of the partition had last caught up with the source, or zero.
 	CaughtUp time.Time
 }
 
-// Start makes a halted pipeline flow in the record's open generation. No write may be in flight. If the destination has
-// changed its leader since the tail was read, the pipeline halts again at once, with a [Doubt].
-func (p *Pipeline) Start(from From) {
-	defer p.kick()
+// Start makes a halted pipeline run, and stamp its batches with the ledger entry's newest generation. No write may be in flight. If the
+// destination's leader has changed since the end of the log was read, the pipeline halts again at once, with a [HaltReason].
+func (p *Pipeline) Start(from StartPoint) {
+	defer p.wakeWorkers()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	o := p.log.Open()
@@ -164,22 +173,23 @@ func (p *Pipeline) Start(from From) {
 	p.gen = o.Gen
 	p.tail = t
 	p.expected = max(t.P, o.PStart)
-	p.caughtOnce = from.CaughtUp
+	p.caughtUpBeforeStart = from.CaughtUp
 	p.recent.dropFrom(t.P)
 	p.txns.written = window.Start{}
 	p.txns.safe = window.Start{}
-	if p.reached.IsZero() && !from.CaughtUp.IsZero() { // it keeps its rank over a change of the owner
-		p.reached = time.Now()
+	if p.reachedEndAt.IsZero() && !from.CaughtUp.IsZero() {
+		// The partition keeps its precedence under the rate limit when its owner changes.
+		p.reachedEndAt = time.Now()
 	}
 	if from.Fresh {
-		p.unsure = -1
-		p.disowned = false
+		p.firstUnsure = -1
+		p.unsureInvalid = false
 	}
 	p.lastErr = ""
-	p.doubted = Doubt{}
+	p.haltReason = HaltReason{}
 	p.drain = false
-	p.produceTry = 0
-	p.writeWait = time.Time{}
+	p.produceFailures = 0
+	p.writeNotBefore = time.Time{}
 	p.walk.Open = chunks.OpenTxns{}
 	p.dropQueue()
 	if t.OpenAt {
@@ -187,31 +197,31 @@ func (p *Pipeline) Start(from From) {
 	}
 	p.prioritize()
 	if p.dst.Epoch != from.Leader.Epoch || p.dst.Broker != from.Leader.Broker {
-		p.doubted = Doubt{Why: "leader_epoch"}
+		p.haltReason = HaltReason{Why: "leader_epoch"}
 		return
 	}
-	p.flowing = true
-	p.rouse()
+	p.running = true
+	p.activate()
 	p.publish()
 }
 
-// Halt stops fetching and writing, and drops the queue and all needs but an error. A write in flight goes on, and the
-// owner is woken when it has ended. Halt reports whether the pipeline flowed until now.
-func (p *Pipeline) Halt() (flowed bool) {
+// Halt stops fetching and writing, and drops the queue and all [Needs] except an error. A write in flight continues, and the partition's
+// goroutine is woken when the write has ended. Halt reports whether the pipeline was running.
+func (p *Pipeline) Halt() (wasRunning bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	flowed = p.flowing
+	wasRunning = p.running
 	p.pinned = false
 	p.halt()
-	p.report()
-	return flowed
+	p.publishStatus()
+	return wasRunning
 }
 
-// halt is the only way to stop flowing. mu is held.
+// halt marks the pipeline as halted, and drops the queue and all needs except an error. mu is held.
 func (p *Pipeline) halt() {
-	p.flowing = false
-	p.todo = todo{err: p.todo.err}
-	p.rouse()
+	p.running = false
+	p.todo = pendingNeeds{err: p.todo.err}
+	p.activate()
 	p.dropQueue()
 }
 
@@ -227,17 +237,17 @@ func (p *Pipeline) abandon() {
 	p.inflight = nil
 	p.halt()
 	if busy {
-		p.markUnsure(p.sentAt)
-		p.settled()
+		p.markUnsure(p.inflightBase)
+		p.notifyWriteEnded()
 	}
 }
 
-// doubt halts the pipeline until the owner has read the log again. Both happen under one lock, so nothing is sent and
-// no checkpoint is taken in between. mu is held.
-func (p *Pipeline) doubt(d Doubt) {
-	if p.flowing {
+// haltForRecovery halts the pipeline with a reason, until the partition's goroutine has read the log again. The halt and the reason are set
+// under one lock, so no batch is sent and no checkpoint is taken in between. mu is held.
+func (p *Pipeline) haltForRecovery(d HaltReason) {
+	if p.running {
 		p.abandon()
-		p.doubted = d
+		p.haltReason = d
 	}
 	p.wake()
 }
@@ -249,7 +259,7 @@ func (p *Pipeline) Drain(ctx context.Context) bool {
 	p.mu.Lock()
 	busy := p.inflight != nil
 	if busy {
-		p.idle = idle
+		p.drained = idle
 	}
 	p.mu.Unlock()
 	if busy {
@@ -259,31 +269,32 @@ func (p *Pipeline) Drain(ctx context.Context) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.unsure < 0
+	return p.firstUnsure < 0
 }
 
-// Close frees all that the pipeline holds, and withdraws its tail from the readers. It must not be started again.
+// Close frees all that the pipeline holds, and withdraws the end of the log that it has published to the proxy. The pipeline must not be
+// started again.
 func (p *Pipeline) Close() {
 	defer p.ws.remove(p)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.abandon()
-	p.dropWindows()
+	p.dropTxnBuffers()
 	if p.live != nil {
 		p.live.Retract()
 	}
 }
 
 func (p *Pipeline) markUnsure(at int64) {
-	if p.unsure < 0 || at < p.unsure {
-		p.unsure = at
+	if p.firstUnsure < 0 || at < p.firstUnsure {
+		p.firstUnsure = at
 	}
 }
 
-// disown marks a write that has landed at a physical offset, and must not count.
-func (p *Pipeline) disown(at int64) {
+// markInvalidWrite remembers that a write has landed at the broker's offset at, but must be hidden from clients.
+func (p *Pipeline) markInvalidWrite(at int64) {
 	p.markUnsure(at)
-	p.disowned = true
+	p.unsureInvalid = true
 }
 
 // leaders returns the partition's leaders on the source and on the destination.
@@ -293,28 +304,28 @@ func (p *Pipeline) leaders() (src, dst conns.Leader) {
 	return p.src, p.dst
 }
 
-// kick lets fetchers and writers look at a flowing pipeline again. mu is not held.
-func (p *Pipeline) kick() {
+// wakeWorkers wakes the fetchers and the writer of a running pipeline. mu is not held.
+func (p *Pipeline) wakeWorkers() {
 	p.mu.Lock()
-	p.rouse()
-	flowing := p.flowing
+	p.activate()
+	flowing := p.running
 	src := p.src.Broker
 	dst := p.dst.Broker
 	p.mu.Unlock()
 	if flowing {
-		p.ws.kickFetcher(src)
-		p.ws.kickWriter(p, dst)
+		p.ws.wakeFetchers(src)
+		p.ws.wakeWriter(p, dst)
 	}
 }
 
-// publish makes the confirmed end of the log visible to this instance's readers. mu is held.
+// publish makes the acknowledged end of the log visible to this instance's proxy. mu is held.
 func (p *Pipeline) publish() {
-	p.ws.moves.Add(1)
-	p.tellMoved()
+	p.ws.changes.Add(1)
+	p.notifyProgress()
 	t := p.live.Tail()
-	if p.shadowing() {
-		if p.prepared() {
-			s := p.shown
+	if p.rebuilding() {
+		if p.visibleTailKnown() {
+			s := p.visibleTail
 			s.EverShown = max(s.EverShown, t.EverShown)
 			p.live.Publish(s)
 		}
@@ -326,8 +337,8 @@ func (p *Pipeline) publish() {
 		Position:  max(p.tail.Position, v),
 		PEnd:      p.tail.P,
 		PEpoch:    p.log.Open().PEpoch,
-		EverShown: max(t.EverShown, v, p.tail.Position, p.mayShow),
-		Sure:      p.mayShow >= 0,
+		EverShown: max(t.EverShown, v, p.tail.Position, p.maxVisible),
+		Sure:      p.maxVisible >= 0,
 		Gen:       p.log.Open().Gen,
 		Newest:    p.log.Chain.Newest(),
 	})
@@ -336,22 +347,21 @@ func (p *Pipeline) publish() {
 	}
 }
 
-// settled wakes whoever waits until no write is in flight. That may be the owner, the partition's goroutine, which does all that may
-// block. mu is held.
-func (p *Pipeline) settled() {
+// notifyWriteEnded wakes the goroutines that wait until no write is in flight: a caller of Drain, or the partition's goroutine. mu is held.
+func (p *Pipeline) notifyWriteEnded() {
 	if p.inflight != nil {
 		return
 	}
-	if p.idle != nil {
-		close(p.idle)
-		p.idle = nil
+	if p.drained != nil {
+		close(p.drained)
+		p.drained = nil
 	}
 	switch {
-	case !p.flowing:
-		p.wake() // The owner of a halted pipeline waits for the last write to end.
-	case p.todo.question != nil || p.suspect != nil || p.switchDue():
-		// The owner has work that needs the log to stand still. It asks the source whether the copy has diverged (question), inspects
-		// another writer's batches (suspect), or replaces a compacted log with its rebuilt copy (switchDue).
+	case !p.running:
+		p.wake() // The partition's goroutine waits for the last write of a halted pipeline to end.
+	case p.todo.endCheck != nil || p.uninspected != nil || p.replaceDue():
+		// The partition's goroutine has work during which the log must not grow. It checks whether the copy has diverged from the source
+		// (endCheck), inspects another writer's batches (uninspected), or replaces a compacted log with its rebuilt copy (replaceDue).
 		p.wake()
 	}
 }

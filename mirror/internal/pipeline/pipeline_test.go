@@ -39,24 +39,24 @@ func TestOneBatchIsInFlightAndTheTailFollowsItsAnswer(t *testing.T) {
 func TestEveryDoubtHaltsAtOnce(t *testing.T) {
 	type answer = kmsg.ProduceResponseTopicPartition
 	for name, x := range map[string]struct {
-		cause  func(p rig, it *item)
-		doubt  Doubt
+		cause  func(p rig, it *queueItem)
+		doubt  HaltReason
 		unsure int64
 	}{
 		"an unknown outcome": {
-			func(p rig, it *item) { p.answers(it, answer{ErrorCode: kerr.RequestTimedOut.Code}) }, Doubt{Why: "REQUEST_TIMED_OUT"}, 1,
+			func(p rig, it *queueItem) { p.answers(it, answer{ErrorCode: kerr.RequestTimedOut.Code}) }, HaltReason{Why: "REQUEST_TIMED_OUT"}, 1,
 		},
-		"a lost tail": {func(p rig, it *item) { p.lands(it, 0) }, Doubt{Why: "lost_tail", Force: true}, 0},
+		"a lost tail": {func(p rig, it *queueItem) { p.lands(it, 0) }, HaltReason{Why: "lost_tail", Force: true}, 0},
 		"another timestamp": {
-			func(p rig, it *item) { p.answers(it, answer{BaseOffset: 1, LogAppendTime: 5}) }, Doubt{Why: "log_append_time", Force: true}, 1,
+			func(p rig, it *queueItem) { p.answers(it, answer{BaseOffset: 1, LogAppendTime: 5}) }, HaltReason{Why: "log_append_time", Force: true}, 1,
 		},
-		"a broken request":  {func(p rig, it *item) { p.unsent(it, false, io.EOF) }, Doubt{Why: "connection"}, 1},
-		"an unsent request": {func(p rig, it *item) { p.unsent(it, true, io.EOF) }, Doubt{Why: "connection"}, -1},
-		"no leader":         {func(p rig, _ *item) { p.SetLeaders(broker1, conns.NoLeader()) }, Doubt{Why: "no_leader"}, 1},
+		"a broken request":  {func(p rig, it *queueItem) { p.handleRequestError(it, false, io.EOF) }, HaltReason{Why: "connection"}, 1},
+		"an unsent request": {func(p rig, it *queueItem) { p.handleRequestError(it, true, io.EOF) }, HaltReason{Why: "connection"}, -1},
+		"no leader":         {func(p rig, _ *queueItem) { p.SetLeaders(broker1, conns.NoLeader()) }, HaltReason{Why: "no_leader"}, 1},
 		"a new leader": {
-			func(p rig, _ *item) { p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 1, Epoch: 1}) }, Doubt{Why: "leader_epoch"}, 1,
+			func(p rig, _ *queueItem) { p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 1, Epoch: 1}) }, HaltReason{Why: "leader_epoch"}, 1,
 		},
-		"the owner": {func(p rig, _ *item) { p.Abandon() }, Doubt{}, 1},
+		"the owner": {func(p rig, _ *queueItem) { p.Abandon() }, HaltReason{}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := queued(t)
@@ -64,14 +64,14 @@ func TestEveryDoubtHaltsAtOnce(t *testing.T) {
 			it, late := p.sends(), p.asks(t)
 			x.cause(p, it)
 			require.True(t, p.woken())
-			require.Equal(t, x.doubt, p.Needs().Doubt)
+			require.Equal(t, x.doubt, p.Needs().HaltReason)
 			require.Equal(t, x.unsure, p.Written().Unsure)
 			require.Equal(t, x.unsure >= 0 && !x.doubt.Force, p.Written().Unanswered, "a write that is known to be wrong never counts")
 
 			p.lands(it, 1)
 			p.gets(late, answerOf(4, 4, batchtest.Batch{Base: 3, N: 1}))
 			s := p.Snapshot()
-			require.False(t, s.Flowing || s.Busy)
+			require.False(t, s.Running || s.Busy)
 			require.EqualValues(t, 1, s.Tail.Position, "late answers don't count")
 			require.Nil(t, p.sends())
 			require.Zero(t, p.memory().Used())
@@ -84,7 +84,7 @@ func TestAnAnswerFromBeforeAHaltDoesNotCountAfterAStart(t *testing.T) {
 	late := p.asks(t)
 	require.True(t, p.Halt())
 	require.False(t, p.Halt())
-	p.Start(From{Tail: p.Snapshot().Tail, Leader: broker1})
+	p.Start(StartPoint{Tail: p.Snapshot().Tail, Leader: broker1})
 	p.gets(late, answerOf(1, 1, batchtest.Batch{N: 1}))
 	require.Nil(t, p.sends())
 	p.hears(t, 1, 1, batchtest.Batch{N: 1})
@@ -95,9 +95,9 @@ func TestAStartUnderAFormerLeaderIsADoubt(t *testing.T) {
 	p := flowing(t)
 	p.Halt()
 	p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 2, Epoch: 1})
-	p.Start(From{Leader: broker1})
-	require.False(t, p.Snapshot().Flowing)
-	require.Equal(t, Doubt{Why: "leader_epoch"}, p.Needs().Doubt)
+	p.Start(StartPoint{Leader: broker1})
+	require.False(t, p.Snapshot().Running)
+	require.Equal(t, HaltReason{Why: "leader_epoch"}, p.Needs().HaltReason)
 }
 
 func TestAHaltLetsTheWriteInFlightEnd(t *testing.T) {
@@ -147,7 +147,7 @@ func TestNextEpochIsAskedFor(t *testing.T) {
 	p.changeLog(p.log.WithEpoch(1, 0))
 	one := p.sends() // by a writer that is quicker than the owner
 	require.NotNil(t, one)
-	require.Nil(t, p.todo.told, "it holds memory that is no longer counted")
+	require.Nil(t, p.todo.wokenFor, "it holds memory that is no longer counted")
 	p.woken()
 	require.Zero(t, p.Needs(), "there is nothing to do while a batch is under way")
 	p.lands(one, 0)
@@ -169,13 +169,13 @@ func TestAQuestionWaitsForTheQueueAndEndsWithAHalt(t *testing.T) {
 	it := p.sends()
 	outOfRange := &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.OffsetOutOfRange.Code}
 	p.gets(p.asks(t), outOfRange)
-	require.Nil(t, p.Needs().Question, "a write is in flight")
+	require.Nil(t, p.Needs().EndCheck, "a write is in flight")
 	p.lands(it, 0)
 	p.gets(p.asks(t), outOfRange)
-	require.Equal(t, &Question{Kind: OutOfRange}, p.Needs().Question)
+	require.Equal(t, &EndCheck{Kind: OutOfRange}, p.Needs().EndCheck)
 	require.EqualValues(t, 1, p.Snapshot().Tail.Position, "what was queued might be cut")
 	p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 2, Epoch: 1})
-	require.Nil(t, p.Needs().Question)
+	require.Nil(t, p.Needs().EndCheck)
 }
 
 // The source may change its leader between a question and what is made of the
@@ -185,13 +185,13 @@ func TestAnswerOvertakenByALeader(t *testing.T) {
 	p.walk.Epoch = 0
 	state := func() fetchState { _, _, st := p.fetchSpec(1, false, 1<<20, time.Now()); return st }
 	require.Equal(t, fetchNot, state())
-	q := p.Needs().Question
+	q := p.Needs().EndCheck
 	require.Equal(t, NewLeader, q.Kind)
 	p.SetLeaders(conns.Leader{Known: true, Broker: 1, Epoch: 1}, broker1)
-	p.Advance(Done{Answered: q, Under: 0})
+	p.Advance(Done{Checked: q, CheckedEpoch: 0})
 	require.Equal(t, fetchNot, state(), "the new leader is read without having been asked")
-	require.NotNil(t, p.Needs().Question)
-	p.Advance(Done{Answered: p.Needs().Question, Under: 1})
+	require.NotNil(t, p.Needs().EndCheck)
+	p.Advance(Done{Checked: p.Needs().EndCheck, CheckedEpoch: 1})
 	require.Equal(t, fetchReady, state())
 }
 
@@ -202,7 +202,7 @@ func TestInspectWakesTheWriter(t *testing.T) {
 	w := newWriter(p.ws, laneKey{broker: 1}, "") // doesn't run
 	p.ws.writers[laneKey{broker: 1}] = w
 	p.lands(p.sends(), 1)
-	require.Equal(t, &Stretch{From: 0, To: 1}, p.Needs().Inspect)
+	require.Equal(t, &ForeignRange{From: 0, To: 1}, p.Needs().Inspect)
 	require.Nil(t, p.sends())
 	p.Advance(Done{Inspected: p.Needs().Inspect})
 	require.Len(t, w.wake, 1)
@@ -214,14 +214,14 @@ func TestStopCountsAnUnexaminedStretch(t *testing.T) {
 	p.lands(p.sends(), 1)
 	require.Zero(t, testutil.ToFloat64(p.met.Foreign))
 	p.Halt()
-	p.Advance(Done{Stopped: true})
-	p.Advance(Done{Stopped: true})
+	p.Advance(Done{FailedOver: true})
+	p.Advance(Done{FailedOver: true})
 	require.EqualValues(t, 1, testutil.ToFloat64(p.met.Foreign))
 }
 
 func TestALogStartIsNeededUntilTheRecordHasIt(t *testing.T) {
 	p := queued(t)
-	p.ws.HoldsStart = true
+	p.ws.DelaysStart = true
 	for i := range int64(3) {
 		p.lands(p.sends(), i)
 	}
@@ -229,7 +229,7 @@ func TestALogStartIsNeededUntilTheRecordHasIt(t *testing.T) {
 	a.LogStartOffset = 2
 	p.gets(p.asks(t), a)
 	require.Zero(t, p.Needs().LogStart)
-	p.PassStart(2, false)
+	p.AllowStart(2, false)
 	for range 2 { // the first write of the ledger may fail
 		require.EqualValues(t, 2, p.Needs().LogStart)
 	}
@@ -239,21 +239,21 @@ func TestALogStartIsNeededUntilTheRecordHasIt(t *testing.T) {
 
 func TestHoldWrites(t *testing.T) {
 	p := queued(t)
-	release := p.HoldWrites()
+	release := p.SuspendWrites()
 	require.Nil(t, p.sends())
 	release()
 	require.NotNil(t, p.sends())
-	require.Nil(t, p.HoldWrites(), "a write is in flight")
+	require.Nil(t, p.SuspendWrites(), "a write is in flight")
 }
 
 func TestAPinnedErrorStaysUntilTheNextHalt(t *testing.T) {
 	p := flowing(t)
 	shown := func() string { s, _ := p.live.Status(); return s.Error }
 	p.SetError("why it failed", true)
-	p.Note(io.EOF)
+	p.ReportError(io.EOF)
 	require.Equal(t, "why it failed", shown())
 	p.Halt()
-	p.Note(io.EOF)
+	p.ReportError(io.EOF)
 	require.Equal(t, "EOF", shown())
 }
 
@@ -262,31 +262,31 @@ func TestAPinnedErrorStaysUntilTheNextHalt(t *testing.T) {
 func TestH12ALaggingSourceMakesNothingSure(t *testing.T) {
 	p := flowing(t)
 	p.Halt()
-	p.Start(From{Tail: destlog.Tail{VEnd: 5, Position: 5}, Leader: broker1})
+	p.Start(StartPoint{Tail: destlog.Tail{VEnd: 5, Position: 5}, Leader: broker1})
 	p.hears(t, 3, 3)
 	require.False(t, p.live.Tail().Sure)
-	require.EqualValues(t, -1, p.Snapshot().MayShow)
+	require.EqualValues(t, -1, p.Snapshot().MaxVisible)
 	p.hears(t, 8, 8)
 	require.True(t, p.live.Tail().Sure)
-	require.Equal(t, []int64{8, 8}, []int64{p.live.Tail().EverShown, p.Snapshot().MayShow})
+	require.Equal(t, []int64{8, 8}, []int64{p.live.Tail().EverShown, p.Snapshot().MaxVisible})
 }
 
 // A destination that answers for one partition twice and for another not at all:
 // the latter would count as in flight for ever.
 func TestEachProduceIsAnsweredOnce(t *testing.T) {
-	var list []sent
+	var list []producePart
 	var resp kmsg.ProduceResponse
 	rt := kmsg.ProduceResponseTopic{Topic: "t"}
 	for i := range int32(2) {
 		p := flowing(t)
 		p.partition = i
-		it := &item{batch: batchtest.Batch{N: 1}.Bytes(), ready: true, vEnd: 1, next: 1, count: 1}
+		it := &queueItem{batch: batchtest.Batch{N: 1}.Bytes(), ready: true, vEnd: 1, next: 1, count: 1}
 		p.inflight = it
-		list = append(list, sent{p: p.Pipeline, it: it, at: p.dst})
+		list = append(list, producePart{p: p.Pipeline, it: it, leader: p.dst})
 		rt.Partitions = append(rt.Partitions, kmsg.ProduceResponseTopicPartition{Partition: 0})
 	}
 	resp.Topics = append(resp.Topics, rt)
-	_, left := answers(list, 9, &resp, chunks.OnlySmall)
+	_, left := dispatchProduceResponse(list, 9, &resp, chunks.OnlySmall)
 	require.Equal(t, 1, left)
 	require.Nil(t, list[0].p.inflight)
 	require.Equal(t, int64(1), list[0].p.tail.Position)
@@ -298,7 +298,7 @@ func TestEachProduceIsAnsweredOnce(t *testing.T) {
 // give it to the epoch before, and readers that stood above the cut would go on behind it.
 func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
 	p := flowing(t)
-	p.mayShow, p.unmerged = 0, true // cut to 0
+	p.maxVisible, p.mergeFailed = 0, true // cut to 0
 	a := kmsg.NewFetchResponseTopicPartition()
 	a.HighWatermark = 5
 	a.LastStableOffset = 5
@@ -307,10 +307,10 @@ func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
 		a.RecordBatches = append(a.RecordBatches, b.Bytes()...)
 	}
 	buf := (&kconn.Pool{}).Get(len(a.RecordBatches))
-	require.False(t, p.took(p.token, fetchSpec{offset: 0, current: 4}, &a, buf, time.Now()))
+	require.False(t, p.applyFetchResponse(p.token, fetchSpec{offset: 0, current: 4}, &a, buf, time.Now()))
 	shown := func() int64 { return p.live.Tail().EverShown }
-	take := func() *item {
-		it, _, _ := p.take(1, roomForOne, time.Now())
+	take := func() *queueItem {
+		it, _, _ := p.takeBatch(1, roomForOne, time.Now())
 		return it
 	}
 	require.Nil(t, take())
@@ -332,19 +332,19 @@ func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
 
 func TestFullQueueWakesItsFetcherWhenHalfEmpty(t *testing.T) {
 	p := flowing(t)
-	p.unmerged = true
+	p.mergeFailed = true
 	a := kmsg.NewFetchResponseTopicPartition()
 	a.HighWatermark, a.LastStableOffset = 4, 4
 	for i := range int64(4) {
 		a.RecordBatches = append(a.RecordBatches, batchtest.Batch{Base: i, N: 1}.Bytes()...)
 	}
-	p.took(p.token, fetchSpec{}, &a, p.ws.Source.Pool.Get(1), time.Now())
+	p.applyFetchResponse(p.token, fetchSpec{}, &a, p.ws.Source.Pool.Get(1), time.Now())
 	_, _, state := p.fetchSpec(1, true, len(a.RecordBatches), time.Now())
 	require.Equal(t, fetchFull, state)
 	for i, want := range [][]int32{nil, {1}, {1}, {1}} {
 		var due wakeUps
-		it, _, _ := p.take(1, roomForOne, time.Now())
-		p.settle(it, &kmsg.ProduceResponseTopicPartition{BaseOffset: int64(i)}, chunks.OnlySmall, &due)
+		it, _, _ := p.takeBatch(1, roomForOne, time.Now())
+		p.handleProduceResponse(it, &kmsg.ProduceResponseTopicPartition{BaseOffset: int64(i)}, chunks.OnlySmall, &due)
 		require.Equal(t, want, due.fetchers)
 	}
 }
@@ -363,7 +363,7 @@ func TestFirstBacklogIsMergedForASlowDestination(t *testing.T) {
 		p.hears(t, end, end, list...)
 		require.Len(t, p.queue, batches)
 		it := p.sends()
-		p.settle(it, &kmsg.ProduceResponseTopicPartition{BaseOffset: from}, chunks.Compressed, &wakeUps{})
+		p.handleProduceResponse(it, &kmsg.ProduceResponseTopicPartition{BaseOffset: from}, chunks.Compressed, &wakeUps{})
 		it.free()
 	}
 	merging := func() rig {

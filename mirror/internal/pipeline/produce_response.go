@@ -18,50 +18,53 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 )
 
-// writing is the pipeline's side towards the destination.
-type writing struct {
-	dst      conns.Leader
-	gen      int16        // of the open span
-	tail     destlog.Tail // the end of the log as the destination has confirmed it
-	recent   recents
-	inflight *item // the one batch that is sent and unanswered; its writer frees it
-	expected int64 // the physical base offset that the next batch should get
-	sentAt   int64 // what expected was when inflight was sent
-	unsure   int64 // sentAt of the first write with an unknown outcome, or -1
-	disowned bool  // that write must not count even if it is in the log
-	// mayShow is an offset above which nothing was ever shown. It is -1 until a new
-	// owner has asked the source.
-	mayShow    int64
-	unexamined *Stretch      // may hold only markers (repair_direct_writes.go)
-	foreign    *Stretch      // the newest one that this owner has not written
-	produceTry int           // refused writes in a row
-	cutOff     cutOff        // a large batch with which connections broke
-	writeWait  time.Time     // no write is sent before
-	idle       chan struct{} // Drain waits for it to be closed when nothing is in flight
+// writeProgress is the part of a partition's mirroring state that concerns writing to the destination: the leader, the acknowledged end of
+// the log, the batch in flight, and writes whose outcome is unknown.
+type writeProgress struct {
+	dst           conns.Leader
+	gen           int16        // the generation with which new batches are stamped
+	tail          destlog.Tail // the end of the log as the destination has acknowledged it
+	recent        recentTails
+	inflight      *queueItem // the one batch that is sent and awaits its response; its writer frees it
+	expected      int64      // the base offset that the broker should give the next batch
+	inflightBase  int64      // the value of expected when inflight was sent
+	firstUnsure   int64      // the inflightBase of the first write with an unknown outcome, or -1
+	unsureInvalid bool       // the write at firstUnsure must be hidden even if it is in the log
+	// maxVisible is an offset above which no record was ever shown to clients. It is -1 until the partition's new owner has fetched from
+	// the source.
+	maxVisible      int64
+	unexamined      *ForeignRange  // another writer's range that may contain only markers (repair_direct_writes.go)
+	foreign         *ForeignRange  // the newest range that this pipeline has not written
+	produceFailures int            // refused writes in a row
+	oversized       oversizedBatch // a large batch that was in flight when connections broke
+	writeNotBefore  time.Time      // no write is sent before this time
+	drained         chan struct{}  // closed when no write is in flight any more; Drain waits for it
 }
 
-// settle handles the answer for the batch in flight, and notes in due who has work after it.
-func (p *Pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition, eager chunks.Eagerness, due *wakeUps) {
+// handleProduceResponse handles the partition's Produce response for the batch in flight. It adds to due the goroutines that must be woken
+// afterwards.
+func (p *Pipeline) handleProduceResponse(it *queueItem, a *kmsg.ProduceResponseTopicPartition, eager chunks.Eagerness, due *wakeUps) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.gathered.Size() > 0 {
-		p.trickle = due.lingered.add(p)
+		p.smallResponse = due.lingered.add(p)
 	}
-	due.dest = p.answer(it, a) || due.dest
-	p.trickle = nil
-	p.mergeFor(eager)
+	due.dest = p.applyProduceResponse(it, a) || due.dest
+	p.smallResponse = nil
+	p.setMergeEagerness(eager)
 	if p.refillAt == 0 || p.queued <= p.refillAt {
 		due.fetchers = including(due.fetchers, p.src.Broker)
 	}
 }
 
-// answer reports whether the destination's metadata may be out of date. mu is held.
-func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
+// applyProduceResponse acts on the error code and the base offset of a Produce response. It reports whether the destination's metadata may
+// be out of date. mu is held.
+func (p *Pipeline) applyProduceResponse(it *queueItem, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
 	if p.inflight != it {
 		return false // The write was given up meanwhile, and its outcome counts as unknown.
 	}
 	p.inflight = nil
-	defer p.settled()
+	defer p.notifyWriteEnded()
 
 	outcome := produce.OutcomeOf(a.ErrorCode)
 	if outcome != produce.OK {
@@ -72,51 +75,51 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 	}
 	switch outcome {
 	case produce.Refused:
-		// The batch was not appended, but may be accepted later. No other write was in flight, so the same generation
-		// can continue at the same offset.
+		// The batch was not appended, but may be accepted later. No other write was in flight, so mirroring can continue at the same offset
+		// without a recovery.
 		p.dropQueue()
-		p.writeWait = time.Now().Add(fault.Pause(p.produceTry, fault.PauseMin, fault.PauseMax))
-		p.sourceWait = p.writeWait
-		p.produceTry++
+		p.writeNotBefore = time.Now().Add(fault.Pause(p.produceFailures, fault.PauseMin, fault.PauseMax))
+		p.fetchNotBefore = p.writeNotBefore
+		p.produceFailures++
 		return true
-	case produce.Rejected: // not appended, and it won't be until a setting changes
-		// The verdict gives the same advice while the partition is tried again as when it is FAILED.
+	case produce.Rejected: // The batch was not appended, and won't be until a setting changes.
+		// The error is stored for the verdict, so that the verdict gives the same advice during retries as when the partition is FAILED.
 		rejection := produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size)
 		p.exposure.Wrote(rejection)
-		if it.merged > 0 { // separately they may be accepted, or the error names the right batch
-			p.keepBatches(it, kerr.ErrorForCode(a.ErrorCode))
+		if it.merged > 0 { // Sent separately, the batches may be accepted, or the error will name the right batch.
+			p.handleMergeFailure(it, kerr.ErrorForCode(a.ErrorCode))
 			return false
 		}
-		// The queued batches would chain to a batch that is not in the log.
+		// The queued batches would follow a batch that is not in the log.
 		p.dropQueue()
 		p.fail(rejection)
 		return false
 	case produce.Unknown:
-		// The batch may have been appended, or may yet be. Sending it again at once could double it, so the owner first reads
-		// the log again (I5).
-		p.markUnsure(p.sentAt)
-		p.doubt(Doubt{Why: fault.Code(kerr.ErrorForCode(a.ErrorCode))})
+		// The batch may have been appended, or may yet be. Sending it again at once could duplicate it, so the partition's goroutine first
+		// reads the log again (I5).
+		p.markUnsure(p.inflightBase)
+		p.haltForRecovery(HaltReason{Why: fault.Code(kerr.ErrorForCode(a.ErrorCode))})
 		return true
 	}
 
 	base := a.BaseOffset
 	switch {
 	case a.LogAppendTime > 0:
-		p.restamped(base)
+		p.handleLogAppendTime(base)
 		return false
 	case base < p.expected:
 		// The leader has lost acknowledged batches, so this batch lacks its predecessors (H2, F3).
 		p.slog.Warn("the destination lost the end of its log", "base", base, "expected", p.expected)
-		p.disown(base)
-		p.doubt(Doubt{Why: "lost_tail", Force: true})
+		p.markInvalidWrite(base)
+		p.haltForRecovery(HaltReason{Why: "lost_tail", Force: true})
 		return true
 	case base > p.expected:
-		// Something else was appended in between. On a compacted topic the cleaner could keep that in place of mirrored records,
-		// so nothing more is sent until the owner has inspected it (H1).
-		between := &Stretch{p.expected, base, it.base}
-		p.intruded(between)
+		// Another writer has appended records in between. On a compacted topic, the log cleaner could keep those records in place of
+		// mirrored ones. So no further batch is sent until the partition's goroutine has inspected them (H1).
+		between := &ForeignRange{p.expected, base, it.base}
+		p.handleForeignRange(between)
 		if p.compacted {
-			p.suspect = between
+			p.uninspected = between
 			p.wake()
 		}
 	}
@@ -124,8 +127,8 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 	return false
 }
 
-// confirm advances the tail over a batch that was appended at physical offset base. mu is held.
-func (p *Pipeline) confirm(it *item, base int64) {
+// confirm advances the acknowledged end of the log over a batch that was appended at the broker's offset base. mu is held.
+func (p *Pipeline) confirm(it *queueItem, base int64) {
 	now := time.Now()
 	p.tail = destlog.Tail{
 		VEnd:     it.vEnd,
@@ -141,11 +144,11 @@ func (p *Pipeline) confirm(it *item, base int64) {
 	}
 	p.recent.add(p.tail)
 	p.expected = p.tail.P
-	p.produceTry = 0
-	p.cutOff = cutOff{}
+	p.produceFailures = 0
+	p.oversized = oversizedBatch{}
 
 	p.stats.LastAppend = now
-	p.trips = [2]time.Duration{p.trips[1], now.Sub(p.takenAt)}
+	p.writeTimes = [2]time.Duration{p.writeTimes[1], now.Sub(p.takenAt)}
 	p.exposure.Wrote(nil)
 	p.stats.Bytes += int64(it.size)
 	p.stats.Records += it.vEnd - it.base
@@ -153,20 +156,20 @@ func (p *Pipeline) confirm(it *item, base int64) {
 	p.met.Batches.Inc()
 	p.met.Records.Add(float64(it.vEnd - it.base))
 
-	p.sample(it.base, base, it.maxTS)
+	p.indexBatch(it.base, base, it.maxTS)
 	p.publish()
 	p.endLinger()
 	p.advance()
 	switch {
 	case len(p.queue) == 0:
-		p.report()
+		p.publishStatus()
 	case p.queue[0].batch != nil:
-		p.knownEpoch(p.queue[0]) // This wakes the owner if the next batch begins a new leader epoch.
+		p.ensureEpochStored(p.queue[0]) // This wakes the partition's goroutine if the next batch begins a new leader epoch.
 	}
 }
 
-// unsent handles a batch whose request failed as a whole. sure means that no byte of it was sent.
-func (p *Pipeline) unsent(it *item, sure bool, err error) {
+// handleRequestError handles a batch whose Produce request failed as a whole. sure means that no byte of the request was sent.
+func (p *Pipeline) handleRequestError(it *queueItem, sure bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.inflight != it {
@@ -176,73 +179,76 @@ func (p *Pipeline) unsent(it *item, sure bool, err error) {
 	p.lastErr = err.Error()
 	p.exposure.Wrote(err)
 	if !sure {
-		p.markUnsure(p.sentAt)
-		p.brokeOff(it, err)
+		p.markUnsure(p.inflightBase)
+		p.countBrokenConn(it, err)
 	}
-	if p.flowing {
-		p.doubt(Doubt{Why: "connection"})
+	if p.running {
+		p.haltForRecovery(HaltReason{Why: "connection"})
 	}
-	p.settled()
+	p.notifyWriteEnded()
 }
 
-// cutOff counts connections in a row that broke with one batch under way.
-type cutOff struct {
+// oversizedBatch counts how often in a row the connection to the destination broke while one large batch was being sent. It detects a batch
+// that exceeds the broker's socket.request.max.bytes.
+type oversizedBatch struct {
 	base  int64
 	times int
 }
 
-// A broker closes the connection, without an error code, when a request exceeds its socket.request.max.bytes. Each
-// retry would open another generation. A batch above cutOffSize is therefore retried in a request of its own, and the
-// partition fails when the batch has broken cutOffTimes connections in a row.
+// A broker closes the connection, without an error code, when a request exceeds its socket.request.max.bytes. Each retry would need a
+// recovery with a new generation. A batch above oversizedBytes is therefore retried in a request of its own, and the partition fails when
+// the batch has broken oversizedMaxTries connections in a row.
 const (
-	cutOffSize  = 1 << 20
-	cutOffTimes = 3
+	oversizedBytes    = 1 << 20
+	oversizedMaxTries = 3
 )
 
-// brokeOff counts a connection that broke while the item was in flight. mu is held.
-func (p *Pipeline) brokeOff(it *item, err error) {
-	if it.size <= cutOffSize {
-		return // So small a batch is not taken for the cause.
+// countBrokenConn counts a connection that broke while the given batch was in flight. mu is held.
+func (p *Pipeline) countBrokenConn(it *queueItem, err error) {
+	if it.size <= oversizedBytes {
+		return // So small a batch is assumed not to be the cause.
 	}
 	if errors.Is(err, kconn.ErrTimeout) || errors.Is(err, context.Canceled) {
 		return // Lockstep has given the request up, and the broker has not closed the connection.
 	}
-	if p.cutOff.base != it.base || p.cutOff.times == 0 {
-		p.cutOff = cutOff{base: it.base}
+	if p.oversized.base != it.base || p.oversized.times == 0 {
+		p.oversized = oversizedBatch{base: it.base}
 	}
-	p.cutOff.times++
-	if p.cutOff.times >= cutOffTimes {
+	p.oversized.times++
+	if p.oversized.times >= oversizedMaxTries {
 		p.fail(fault.New(fault.Rejected,
 			"the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: "+
 				"raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: "+
 				"\"InvalidReceiveException\"): %w",
-			p.cutOff.times, it.size, it.base, err))
+			p.oversized.times, it.size, it.base, err))
 	}
 }
 
-// disconnected halts the pipeline after the connection to its leader broke, because the log may no
-// longer end at the known tail.
-func (p *Pipeline) disconnected(broker int32) {
+// handleDisconnect halts the pipeline after the connection to the destination's leader broke, because the log may no longer end at the
+// known offset.
+func (p *Pipeline) handleDisconnect(broker int32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.flowing && p.dst.Broker == broker && p.inflight == nil {
-		p.doubt(Doubt{Why: "connection"})
+	if p.running && p.dst.Broker == broker && p.inflight == nil {
+		p.haltForRecovery(HaltReason{Why: "connection"})
 	}
 }
 
-// sample tells this instance's readers where a confirmed batch lies, which saves them round trips. mu is held.
-func (p *Pipeline) sample(v, at, maxTS int64) {
-	if p.shadowing() {
-		return // readers see another log
+// indexBatch adds an acknowledged batch to the proxy's indexes of offsets and timestamps, which saves the proxy requests to the broker. v
+// is the batch's source offset, and at is the broker's offset. mu is held.
+func (p *Pipeline) indexBatch(v, at, maxTS int64) {
+	if p.rebuilding() {
+		return // during a rebuild, clients see the old log
 	}
 	p.live.Sample(v, at)
 	p.live.Times(func(t *epoch.TimeIndex) { t.Add(at, maxTS) })
 }
 
-// restamped handles a batch to which the destination has given its own time. The batch must not count. mu is held.
-func (p *Pipeline) restamped(base int64) {
-	p.disown(min(base, p.sentAt))
-	p.doubt(Doubt{Why: "log_append_time", Force: true})
+// handleLogAppendTime handles a batch whose timestamps the destination has replaced with its own time. The batch must be hidden from
+// clients. mu is held.
+func (p *Pipeline) handleLogAppendTime(base int64) {
+	p.markInvalidWrite(min(base, p.inflightBase))
+	p.haltForRecovery(HaltReason{Why: "log_append_time", Force: true})
 	p.fail(fault.New(fault.Rejected,
 		"the destination replaces the records' timestamps, because somebody has set message.timestamp.type=LogAppendTime on its topic: "+
 			"Lockstep sets CreateTime again and repeats the batch. "+

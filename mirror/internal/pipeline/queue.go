@@ -12,64 +12,67 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// queuing holds the batches between the fetch and the write.
-type queuing struct {
-	gathering
-	// queue covers the source offsets from the end of the batch in flight, or else from the tail, up to the gathered batches.
-	queue      []*item
-	queued     int              // bytes
-	refillAt   int              // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
-	walk       chunks.Cursor    // where the queue and the gathered batches end
-	setOpen    bool             // walk.Open.Until waits for a first high watermark
-	merging    bool             // merging is allowed for the newest answer
-	unmerged   bool             // merging has failed here, and stays off
-	refetched  bool             // see mergeFor
-	regathered bool             // the same
-	coming     int              // how many batches a window has released into the answer that is taken in
-	behind     int              // about how many the source has from that answer on
-	trips      [2]time.Duration // what the last two writes took
-	takenAt    time.Time        // when the batch in flight was handed to its writer
+// queueState is one partition's write queue: the batches that are fetched from the source and not yet sent to the destination. It also has
+// the state that decides whether small batches are merged.
+type queueState struct {
+	mergeState
+	// queue covers consecutive source offsets. It begins after the batch in flight, or else at the acknowledged end of the log, and ends
+	// where the gathered batches begin.
+	queue  []*queueItem
+	queued int // bytes
+	// refillAt is above 0 if the queue was full. A finished write then wakes the fetcher only once the queue is down to this size.
+	refillAt        int
+	walk            chunks.Cursor    // where the queue and the gathered batches end
+	awaitsOpenUntil bool             // walk.Open.Until must be set from the next high watermark
+	merging         bool             // merging is allowed for the newest response
+	mergeFailed     bool             // merging has failed for this partition, and stays off
+	refetched       bool             // the queue was fetched again once, to merge its batches for a slow destination
+	regathered      bool             // the queue was fetched again once, to merge its batches across holes
+	releasedBatches int              // about how many batches the transaction buffer is passing to the queue right now
+	sourceBatches   int              // about how many batches the source has, counted from the start of the newest response
+	writeTimes      [2]time.Duration // how long the last two writes took
+	takenAt         time.Time        // when the batch in flight was handed to its writer
 }
 
-// item is an entry of a partition's queue. It is a batch to write or, if batch is nil, a range of source offsets that
-// only moves the position.
-type item struct {
-	batch   protocol.Batch // stamped when ready
+// queueItem is an entry in a partition's queue of writes to the destination. It is a batch to write or, if batch is nil, a range of source
+// offsets without records that mirroring only has to skip.
+type queueItem struct {
+	batch   protocol.Batch // has its stamp once ready is set
 	buf     *kconn.Buffer  // holds batch
-	ready   bool           // stamped, or nothing to stamp
+	ready   bool           // the batch has its stamp and can be sent, or there is no batch
 	base    int64          // the first source offset
 	vEnd    int64          // the source offset after the batch
 	next    int64          // vEnd, or the end of the skipped offsets that follow
 	count   int64
 	epoch   int32
 	open    bool // a source transaction is open at vEnd
-	openAt  bool // the same at next, after any skipped markers
+	openAt  bool // a source transaction is open at next, after any skipped markers
 	maxTS   int64
 	size    int
-	dropped bool  // no longer in the queue: the slow path's result isn't wanted
-	err     error // from the slow path; fails the partition when the item reaches the head
+	dropped bool  // the item has left the queue, so the recodePool's result is discarded
+	err     error // the recodePool's error; fails the partition when the item reaches the head
 	alone   bool  // must be the only batch of its request
-	logTime bool  // it has LogAppendTime
-	merged  int   // how many source batches were merged into it, or 0
+	logTime bool  // the batch has LogAppendTime
+	merged  int   // how many source batches were merged into the batch, or 0
 }
 
-func (it *item) free() {
+func (it *queueItem) free() {
 	if it.buf != nil {
 		it.buf.Release()
 		it.buf = nil
 	}
 }
 
-// recents is a sample of the most recently confirmed tails. If the destination loses the newest batches, recovery reads
-// forward from one of them.
-type recents struct{ l []destlog.Tail }
+// recentTails is a sample of the end offsets that the destination has recently acknowledged for a partition. If the destination loses the
+// newest batches, recovery reads the log forward from one of these offsets.
+type recentTails struct{ l []destlog.Tail }
 
 const (
 	recentMax   = 64
 	recentEvery = 250 // ms
 )
 
-func (r *recents) add(t destlog.Tail) {
+func (r *recentTails) add(t destlog.Tail) {
 	if n := len(r.l); n > 0 && t.At-r.l[n-1].At < recentEvery && t.At >= r.l[n-1].At {
 		return
 	}
@@ -80,17 +83,16 @@ func (r *recents) add(t destlog.Tail) {
 	r.l = append(r.l, t)
 }
 
-// dropFrom forgets the tails above physical offset p.
-func (r *recents) dropFrom(p int64) {
+// dropFrom forgets the log ends above the broker's offset p.
+func (r *recentTails) dropFrom(p int64) {
 	for len(r.l) > 0 && r.l[len(r.l)-1].P > p {
 		r.l = r.l[:len(r.l)-1]
 	}
 }
 
-func (r *recents) list() []destlog.Tail { return append([]destlog.Tail(nil), r.l...) }
+func (r *recentTails) list() []destlog.Tail { return append([]destlog.Tail(nil), r.l...) }
 
-// dropQueue empties the queue. The next fetch begins at the confirmed position, or after the batch in flight. mu is
-// held.
+// dropQueue empties the queue. The next fetch begins at the acknowledged position, or after the batch in flight. mu is held.
 func (p *Pipeline) dropQueue() {
 	for _, it := range p.queue {
 		it.dropped = true
@@ -100,13 +102,13 @@ func (p *Pipeline) dropQueue() {
 	p.dropGathered()
 	p.queue = p.queue[:0]
 	p.queued = 0
-	p.todo.told = nil
+	p.todo.wokenFor = nil
 	p.token++
 	if it := p.inflight; it == nil {
 		p.walk.Position = p.tail.Position
 		p.walk.Epoch = p.tail.Epoch
 		p.walk.ChainEnd = p.tail.ChainEnd
-		if p.tail.Gen != p.gen { // this generation has no live batch yet
+		if p.tail.Gen != p.gen { // this generation has no visible batch yet
 			p.walk.ChainEnd = p.vStart()
 		}
 		p.walk.Floor = max(p.tail.VEnd, p.vStart())
@@ -122,12 +124,12 @@ func (p *Pipeline) dropQueue() {
 	}
 }
 
-// forgetOpen treats the transactions before the walk's position as unknown. Every batch then counts as inside a
-// transaction, up to the source's end in the next answer. That is enough, because took accepts no answer whose last
-// stable offset is below the position. All earlier transactions thus have their markers below that end.
+// forgetOpen treats the transactions before walk.Position as unknown. Every batch then counts as inside a transaction, up to the source's
+// end offset in the next response. That is enough, because applyFetchResponse accepts no response whose last stable offset is below the
+// position. So all earlier transactions have their markers below that end offset.
 func (p *Pipeline) forgetOpen() {
 	p.walk.Open.Until = math.MaxInt64
-	p.setOpen = true
+	p.awaitsOpenUntil = true
 }
 
 func (p *Pipeline) vStart() int64 {
@@ -139,9 +141,9 @@ func (p *Pipeline) vStart() int64 {
 
 // enqueue stamps and queues a fetched chunk, and retains buf for its batch. mu is held.
 func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
-	it := &item{base: c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS, ready: true}
+	it := &queueItem{base: c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS, ready: true}
 	if c.Batch == nil {
-		// The chunk only moves the position, so it extends the previous item of the same epoch.
+		// The chunk has no records to write, so it extends the previous item if that item has the same leader epoch.
 		if n := len(p.queue); n > 0 && p.queue[n-1].epoch == c.Epoch {
 			p.queue[n-1].next = c.Next
 			p.queue[n-1].openAt = c.Open
@@ -171,7 +173,7 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	p.queued += it.size
 	if c.Slow {
 		p.met.Slow.Inc()
-		p.ws.slow.submit(slowJob{p: p, it: it, batch: c.Batch, stamp: c.Stamp, bufs: []*kconn.Buffer{buf}})
+		p.ws.recoder.submit(recodeJob{p: p, it: it, batch: c.Batch, stamp: c.Stamp, bufs: []*kconn.Buffer{buf}})
 	}
 	return nil
 }
@@ -185,8 +187,8 @@ func (p *Pipeline) advance() {
 		if it.batch != nil {
 			break // Only the destination's response moves the position over a batch.
 		}
-		if !p.knownEpoch(it) {
-			break // The ledger must name a leader epoch before the position moves into it.
+		if !p.ensureEpochStored(it) {
+			break // A leader epoch must be stored in the ledger before the position moves into that epoch.
 		}
 		p.tail.Position = it.next
 		p.tail.Epoch = it.epoch
@@ -196,7 +198,7 @@ func (p *Pipeline) advance() {
 	}
 	if moved {
 		p.publish()
-		if p.switchDue() {
+		if p.replaceDue() {
 			p.wake()
 		}
 	}
@@ -211,23 +213,24 @@ func (p *Pipeline) pop() {
 	p.queue = p.queue[1:]
 }
 
-// knownEpoch reports whether head's epoch is the newest in the ledger's chain. If not, it wakes the owner to add
-// it. It does so only once for each head, so that the owner can pause after a failed ledger write.
-func (p *Pipeline) knownEpoch(head *item) bool {
+// ensureEpochStored reports whether head's leader epoch is the newest epoch in the partition's ledger entry. If not, it wakes the
+// partition's goroutine to store the epoch. It wakes the goroutine only once for each head, so that the goroutine can pause after a failed
+// write to the ledger.
+func (p *Pipeline) ensureEpochStored(head *queueItem) bool {
 	if p.log.Chain.Newest() == head.epoch {
-		p.todo.told = nil // the pointer would keep the batch's memory alive
+		p.todo.wokenFor = nil // the pointer would keep the batch's memory alive
 		return true
 	}
-	if p.todo.told != head {
-		p.todo.told = head
+	if p.todo.wokenFor != head {
+		p.todo.wokenFor = head
 		p.wake()
 	}
 	return false
 }
 
-// take hands the next batch to the writer for broker, whose request has room for so many bytes. It returns false if none may be sent
-// now. It locks mu.
-func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Leader, bool) {
+// takeBatch hands the next batch to a writer for the given broker. room is the number of bytes that are free in the writer's request.
+// takeBatch returns false if no batch may be sent now. It locks mu.
+func (p *Pipeline) takeBatch(broker int32, room int, now time.Time) (*queueItem, conns.Leader, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.maySend(broker, now) {
@@ -235,10 +238,10 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	}
 
 	p.advance()
-	if p.txns.window != nil {
+	if p.txns.buffer != nil {
 		p.queueReleased()
-		if !p.flowing || p.todo.err != nil {
-			return nil, conns.Leader{}, false // A batch from the window has halted the pipeline, or has made it fail.
+		if !p.running || p.todo.err != nil {
+			return nil, conns.Leader{}, false // A batch from the transaction buffer has halted the pipeline, or has made it fail.
 		}
 		p.advance()
 	}
@@ -251,19 +254,19 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 		p.fail(it.err)
 		return nil, conns.Leader{}, false
 	}
-	it.alone = p.cutOff.times > 0 && p.cutOff.base == it.base
+	it.alone = p.oversized.times > 0 && p.oversized.base == it.base
 	if it.alone && room < roomForOne {
-		// A connection has broken while this large batch was sent (cutOff), as happens when a request exceeds socket.request.max.bytes.
-		// So it waits for a request of its own. Only an empty request offers roomForOne.
+		// A connection broke while this large batch was being sent, as happens when a request exceeds socket.request.max.bytes. So the
+		// batch waits for a request of its own. Only an empty request offers roomForOne.
 		return nil, conns.Leader{}, false
 	}
 	switch {
 	case !it.ready:
 		return nil, conns.Leader{}, false // The batch is still being re-encoded or merged.
 	case it.size > room:
-		return nil, conns.Leader{}, false // It doesn't fit into this request.
-	case !p.knownEpoch(it):
-		return nil, conns.Leader{}, false // The ledger must name a leader epoch before its first batch is written.
+		return nil, conns.Leader{}, false // The batch doesn't fit into this request.
+	case !p.ensureEpochStored(it):
+		return nil, conns.Leader{}, false // A leader epoch must be stored in the ledger before its first batch is written.
 	case p.producers.Holds(it.vEnd):
 		// With zero_loss, the batch's producer id and sequence are stored on the destination first. Otherwise a crash could lose them,
 		// and the producer's retry after a failover would be written twice (W3).
@@ -271,12 +274,12 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	}
 
 	p.pop()
-	if p.mayShow >= 0 && it.vEnd > p.mayShow {
-		// Readers may see the batch as soon as the destination has it, even if its response is lost (H12).
-		p.mayHaveShown(p.epochsEnd(it))
+	if p.maxVisible >= 0 && it.vEnd > p.maxVisible {
+		// Clients may read the batch as soon as the destination has it, even if the Produce response is lost (H12).
+		p.raiseMaxVisible(p.epochsEnd(it))
 	}
 	p.inflight = it
-	p.sentAt = p.expected
+	p.inflightBase = p.expected
 	p.takenAt = now
 	return it, p.dst, true
 }
@@ -284,29 +287,30 @@ func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 // maySend reports whether the pipeline may send any batch to a broker now. mu is held.
 func (p *Pipeline) maySend(broker int32, now time.Time) bool {
 	switch {
-	case !p.flowing:
+	case !p.running:
 		return false // The pipeline is halted.
 	case p.todo.err != nil:
 		return false // The partition is about to fail, and an earlier batch may be missing.
 	case p.inflight != nil:
 		return false // A second batch could land although the one in flight has failed, and so leave a gap (M21).
-	case p.switches:
-		return false // The log of a compacted partition is being replaced with its rebuilt copy, whose end must stand still.
-	case p.suspect != nil:
+	case p.replacingLog:
+		return false // The log of a compacted partition is being replaced with its rebuilt copy, whose end must not move meanwhile.
+	case p.uninspected != nil:
 		return false // Another writer's records must be inspected first, because compaction may keep them in place of mirrored ones (H1).
 	case p.dst.Broker != broker:
 		return false // Another broker leads the partition.
-	case now.Before(p.writeWait):
+	case now.Before(p.writeNotBefore):
 		return false // The partition backs off after a refused write.
-	case p.switchDue():
-		return false // The rebuilt copy is ready to replace the log, which it can only while no write is in flight.
+	case p.replaceDue():
+		// The rebuilt copy of a compacted partition is ready to replace the old log. That can happen only while no write is in flight.
+		return false
 	}
 	return true
 }
 
-// epochsEnd returns the end of the queued batches that follow the item in the same epoch, so that take publishes once
-// for all of them. mu is held.
-func (p *Pipeline) epochsEnd(it *item) int64 {
+// epochsEnd returns the end offset of the queued batches that follow the given item in the same leader epoch. takeBatch uses it to publish
+// one offset for all of those batches. mu is held.
+func (p *Pipeline) epochsEnd(it *queueItem) int64 {
 	end := it.vEnd
 	for _, next := range p.queue {
 		if next.epoch != it.epoch {

@@ -10,144 +10,149 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
-// A flowing pipeline that has all of the source's log falls quiet. Its fetcher's session keeps it, and neither fetchers nor
-// writers look at it. Each answer that leaves it out proves that it is still up to date, and the fetcher notes that once for
-// all, in its voucher. Any change rouses the pipeline, which first takes over what the voucher has proved until then.
+// A running pipeline that has copied all of the source's log becomes idle. Its partition stays in the fetch session, but fetchers and
+// writers skip the pipeline. Each Fetch response that omits the partition confirms that the copy is still up to date. The fetcher stores
+// the time of that response once for all its idle pipelines, in its idleConfirmation. Any change activates the pipeline again, and the
+// pipeline then first copies that time into its own statistics.
 
-// voucher holds a fetcher's newest proof. Its lock comes after that of a pipeline.
-type voucher struct {
-	mu     sync.Mutex
-	asked  time.Time   // the request was not sent before
-	heard  time.Time   // when the answer came
-	quiet  int         // how many pipelines rely on it
-	roused []*Pipeline // those that have ceased to, until the fetcher has taken note
+// idleConfirmation holds the times of a fetcher's latest Fetch request and response. All idle partitions of the fetcher share it, because a
+// response that omits a partition confirms that the partition's copy is still up to date. Its lock is taken after the lock of a pipeline.
+type idleConfirmation struct {
+	mu          sync.Mutex
+	requestedAt time.Time   // the request was sent at this time or later
+	respondedAt time.Time   // when the response arrived
+	idle        int         // how many idle pipelines rely on this confirmation
+	activated   []*Pipeline // pipelines that are no longer idle, and that the fetcher has yet to release from its session
 }
 
-func (v *voucher) renew(asked, heard time.Time) {
+func (v *idleConfirmation) renew(requestedAt, respondedAt time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.asked = asked
-	v.heard = heard
+	v.requestedAt = requestedAt
+	v.respondedAt = respondedAt
 }
 
-// seat is a pipeline's place with a fetcher or a writer.
-type seat struct {
+// assignment links a partition's pipeline to the fetcher or the writer that currently serves it, and lets the pipeline mark itself as
+// active or idle there.
+type assignment struct {
 	loop   *brokerLoop
 	member *active.Member[*Pipeline]
 }
 
-// These index a pipeline's seats.
+// These constants index a pipeline's assignments.
 const (
-	writerSeat = iota
-	fetcherSeat
+	writerSide = iota
+	fetcherSide
 )
 
-// awake is the one reason for which fetchers and writers look at a pipeline.
+// awake is the only [active.Reason] of a pipeline. Fetchers and writers serve the pipelines that are marked with it.
 const awake active.Reason = 1
 
-// quieting is a pipeline's part in this.
-type quieting struct {
-	voucher *voucher // nil unless it is quiet
-	seats   [2]seat
-	stirred func(awake bool)
+// activityState is the part of a partition's mirroring state that says which fetcher and which writer serve the partition, and whether they
+// can skip the partition because it is idle.
+type activityState struct {
+	confirmation *idleConfirmation // nil unless the pipeline is idle
+	assignments  [2]assignment
+	onChange     func(awake bool)
 }
 
-// sit gives the pipeline to a fetcher or a writer, or takes it away if l is nil.
-func (p *Pipeline) sit(side int, l *brokerLoop) {
+// assignTo assigns the pipeline to a fetcher or a writer, or removes the assignment if l is nil.
+func (p *Pipeline) assignTo(side int, l *brokerLoop) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if now := p.seats[side].loop; now != l && (now == nil || now.routed != l) {
-		p.move(side, l)
+	if now := p.assignments[side].loop; now != l && (now == nil || now.routed != l) {
+		p.moveTo(side, l)
 	}
 }
 
-// move changes one of the pipeline's seats. mu is held.
-func (p *Pipeline) move(side int, l *brokerLoop) {
-	s := &p.seats[side]
+// moveTo changes the pipeline's fetcher or writer to l. mu is held.
+func (p *Pipeline) moveTo(side int, l *brokerLoop) {
+	s := &p.assignments[side]
 	if s.loop != nil {
 		s.member.Remove()
 	}
-	*s = (seat{loop: l})
+	*s = (assignment{loop: l})
 	if l != nil {
 		s.member = l.awake.Add(p)
 	}
-	p.rouse()
+	p.activate()
 }
 
-// rouse ends a quiet, and tells everybody who follows changes. It belongs to every change that doesn't come from an
-// answer. mu is held.
-func (p *Pipeline) rouse() {
-	if v := p.voucher; v != nil {
-		p.takeProof()
+// activate ends the pipeline's idle state, and calls [Options].OnChange. It must be called for every change that doesn't come from a
+// broker's response. mu is held.
+func (p *Pipeline) activate() {
+	if v := p.confirmation; v != nil {
+		p.applyConfirmation()
 		p.exposure.Rested(exposure.Sighting{At: p.stats.LastFetch, Position: p.tail.Position, Bytes: p.stats.Bytes})
-		p.voucher = nil
+		p.confirmation = nil
 		v.mu.Lock()
-		v.quiet--
-		v.roused = append(v.roused, p)
+		v.idle--
+		v.activated = append(v.activated, p)
 		v.mu.Unlock()
 	}
-	p.mark(p.flowing)
+	p.setActive(p.running)
 }
 
-func (p *Pipeline) mark(is bool) {
-	for _, s := range p.seats {
+func (p *Pipeline) setActive(is bool) {
+	for _, s := range p.assignments {
 		if s.loop != nil {
 			s.member.Mark(awake, is)
 		}
 	}
-	p.stirred(is)
+	p.onChange(is)
 }
 
-// Rouse makes fetchers and writers look at the pipeline again.
-func (p *Pipeline) Rouse() {
+// Activate ends the pipeline's idle state, so that fetchers and writers serve the pipeline again.
+func (p *Pipeline) Activate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rouse()
+	p.activate()
 }
 
-// HaltQuietly is [Pipeline.Halt], but leaves a quiet pipeline in its fetcher's keeping, so that nobody has to look at it. It takes
-// no answer any more.
-func (p *Pipeline) HaltQuietly() {
+// HaltKeepingIdle is like [Pipeline.Halt], but an idle pipeline stays idle in its fetch session, so that no goroutine has to process it.
+// The halted pipeline ignores all Fetch responses.
+func (p *Pipeline) HaltKeepingIdle() {
 	p.mu.Lock()
-	quiet := p.voucher != nil
-	p.flowing = p.flowing && !quiet
+	idle := p.confirmation != nil
+	p.running = p.running && !idle
 	p.mu.Unlock()
-	if !quiet {
+	if !idle {
 		p.Halt()
 	}
 }
 
-// takeProof notes what [Pipeline.took] would have noted of the answers that have left a quiet pipeline out. mu is held.
-func (p *Pipeline) takeProof() {
-	v := p.voucher
+// applyConfirmation updates an idle pipeline's statistics from the latest Fetch response that omitted the partition, as
+// [Pipeline.applyFetchResponse] would have done. mu is held.
+func (p *Pipeline) applyConfirmation() {
+	v := p.confirmation
 	if v == nil {
 		return
 	}
 	v.mu.Lock()
-	asked, heard := v.asked, v.heard
+	requestedAt, respondedAt := v.requestedAt, v.respondedAt
 	v.mu.Unlock()
-	if heard.After(p.stats.LastFetch) {
-		p.stats.LastFetch = heard
-		p.stats.CaughtUp = heard
-		p.reached = heard
-		p.caught = asked
-		p.exposure.Told(p.stats.SourceHigh, asked, p.tail.Position)
+	if respondedAt.After(p.stats.LastFetch) {
+		p.stats.LastFetch = respondedAt
+		p.stats.CaughtUp = respondedAt
+		p.reachedEndAt = respondedAt
+		p.caughtUpAt = requestedAt
+		p.exposure.Told(p.stats.SourceHigh, requestedAt, p.tail.Position)
 	}
 }
 
-// unfinished names what keeps a flowing pipeline from being quiet, or returns "". mu is held.
-func (p *Pipeline) unfinished() string {
+// whyNotIdle returns the reason why the pipeline can't be idle, or "" if it can. mu is held.
+func (p *Pipeline) whyNotIdle() string {
 	switch end := p.stats.SourceHigh; {
-	case !p.flowing:
+	case !p.running:
 		return "it is halted"
-	case len(p.queue) > 0, p.inflight != nil, p.drain, p.txns.window != nil,
+	case len(p.queue) > 0, p.inflight != nil, p.drain, p.txns.buffer != nil,
 		p.tail.Position != end, p.walk.Position != end, p.stats.SourceEnd != end:
 		return "it has records to copy"
-	case p.todo.err != nil, p.todo.question != nil, p.suspect != nil, p.unexamined != nil, p.shadowing(), p.spooling():
+	case p.todo.err != nil, p.todo.endCheck != nil, p.uninspected != nil, p.unexamined != nil, p.rebuilding(), p.spooling():
 		return "it needs its owner"
 	case max(p.todo.start, min(p.allowedStart(), end)) > p.log.Start, p.start.overtaken:
 		return "its log start has to move"
-	case p.lastErr != "", p.stats.Verified != p.src.Epoch, p.mayShow < 0, p.setOpen, p.sourceTry > 0:
+	case p.lastErr != "", p.stats.Verified != p.src.Epoch, p.maxVisible < 0, p.awaitsOpenUntil, p.fetchFailures > 0:
 		return "it needs an answer of the source"
 	}
 	return ""
@@ -155,136 +160,141 @@ func (p *Pipeline) unfinished() string {
 
 // spooling reports whether the spool has entries, which are trimmed after a while. mu is held.
 func (p *Pipeline) spooling() bool {
-	return p.ws.Spools != nil && (p.txns.window != nil || p.txns.spool.start < p.txns.spool.end)
+	return p.ws.Spools != nil && (p.txns.buffer != nil || p.txns.spool.start < p.txns.spool.end)
 }
 
-// Spooling reports whether a [Needs].Chore may come up by the mere passing of time.
+// Spooling reports whether the spool is in use, so that a [Needs].Chore may become due just because time passes.
 func (p *Pipeline) Spooling() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.spooling()
 }
 
-// fallQuiet makes the pipeline quiet if it has nothing left to do, and reports whether it did. q is its part of f's last request, whose
-// response came at now.
-func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
+// tryBecomeIdle makes the pipeline idle if it has nothing left to do, and reports whether it did. q is the pipeline's part of f's last
+// request, whose response arrived at now.
+func (p *Pipeline) tryBecomeIdle(f *fetcher, q *fetchPart, now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case p.seats[fetcherSeat].loop != &f.brokerLoop:
+	case p.assignments[fetcherSide].loop != &f.brokerLoop:
 		return false // Another fetcher has the pipeline now.
-	case p.voucher != nil:
-		return false // It is quiet already.
+	case p.confirmation != nil:
+		return false // The pipeline is idle already.
 	case p.token != q.token || !p.stats.LastFetch.Equal(now):
-		return false // Its position was reset since the request (token), or it has ignored the response, which so proves nothing.
+		// The position was reset since the request (token), or the pipeline has ignored the response. So the response confirms nothing.
+		return false
 	case p.walk.Position != q.spec.offset:
-		return false // The fetch session would keep asking at another offset than the pipeline's.
-	case p.unfinished() != "":
-		return false // It has work left.
+		return false // The fetch session would keep requesting a different offset than the pipeline's position.
+	case p.whyNotIdle() != "":
+		return false // The pipeline has work left.
 	}
-	p.voucher = &f.voucher
-	// all are empty, but hold memory
+	p.confirmation = &f.confirmation
+	// These three are empty, but their capacity occupies memory.
 	p.queue = nil
-	p.answers = nil
+	p.responseBufs = nil
 	p.gathered = chunks.Run{Eager: p.gathered.Eager, ChainEnd: p.gathered.ChainEnd}
-	f.voucher.mu.Lock()
-	f.voucher.quiet++
-	f.voucher.mu.Unlock()
-	p.mark(false)
+	f.confirmation.mu.Lock()
+	f.confirmation.idle++
+	f.confirmation.mu.Unlock()
+	p.setActive(false)
 	return true
 }
 
-// Audit names the work that a quiet pipeline has, or returns "". Anything else means that a change has not roused it.
+// Audit returns "", unless an idle pipeline has work, in which case it describes the work. Such a result means that some change has failed
+// to activate the pipeline.
 func (p *Pipeline) Audit() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.voucher == nil || !p.flowing {
+	if p.confirmation == nil || !p.running {
 		return ""
 	}
-	return p.unfinished()
+	return p.whyNotIdle()
 }
 
-// A broker reads every partition of a session for each request, so only a longer wait saves it work. A record still ends the
-// wait at once. The loss that the verdict names grows by twice the addition, and stays far below what counts as unheard.
+// A broker reads every partition of a fetch session for each request, so only a longer wait reduces its work for idle partitions. From
+// manyIdle partitions on, the wait is therefore extended by up to maxExtraIdleWait. A new record still ends the wait at once. The possible
+// loss that the verdict reports grows by twice the extension. That is far below the time after which the source counts as not responding.
 const (
-	manyQuiet = 1000
-	quietMore = 250 * time.Millisecond
+	manyIdle         = 1000
+	maxExtraIdleWait = 250 * time.Millisecond
 )
 
-// quietWait returns how long a broker may hold a request for nothing but n quiet partitions.
-func quietWait(n int, usual time.Duration) time.Duration {
-	if n < manyQuiet {
+// idleWait returns the maximum wait of a Fetch request that is only for n idle partitions.
+func idleWait(n int, usual time.Duration) time.Duration {
+	if n < manyIdle {
 		return usual
 	}
-	return usual + min(usual/2, quietMore)
+	return usual + min(usual/2, maxExtraIdleWait)
 }
 
-// sleeper is what a fetcher keeps of a quiet pipeline. Its session has the rest of the request.
-type sleeper struct {
+// idlePartition is a fetcher's entry for a partition that is caught up and gets no records. It lets the fetcher find the partition's
+// pipeline when a Fetch response contains the partition again. The fetch session stores the partition's offset and epochs.
+type idlePartition struct {
 	p     *Pipeline
 	token uint64
 	since time.Time
 }
 
-// releaseRoused takes the pipelines that others have roused out of the session's keeping.
-func (f *fetcher) releaseRoused() {
-	f.voucher.mu.Lock()
-	roused := f.voucher.roused
-	f.voucher.roused = nil
-	f.voucher.mu.Unlock()
-	for _, p := range roused {
+// releaseActivated makes the fetch session stop treating as idle the pipelines that other goroutines have activated.
+func (f *fetcher) releaseActivated() {
+	f.confirmation.mu.Lock()
+	activated := f.confirmation.activated
+	f.confirmation.activated = nil
+	f.confirmation.mu.Unlock()
+	for _, p := range activated {
 		p.mu.Lock()
-		again := p.voucher == &f.voucher // it has fallen quiet again since
+		again := p.confirmation == &f.confirmation // the pipeline has become idle again since
 		p.mu.Unlock()
-		if k := partkey.Of(p.topic, p.partition); !again && f.sleepers[k].p == p {
-			delete(f.sleepers, k)
+		if k := partkey.Of(p.topic, p.partition); !again && f.idlePartitions[k].p == p {
+			delete(f.idlePartitions, k)
 			f.session.Release(k)
 		}
 	}
 }
 
-// rouseAll ends the quiet of all that f vouches for. Any goroutine may call it.
-func (f *fetcher) rouseAll() {
+// activateAll activates all idle pipelines of f. Any goroutine may call it.
+func (f *fetcher) activateAll() {
 	for _, p := range f.partitions() {
 		p.mu.Lock()
-		if p.voucher == &f.voucher {
-			p.rouse()
+		if p.confirmation == &f.confirmation {
+			p.activate()
 		}
 		p.mu.Unlock()
 	}
 }
 
-// RouseUnheard rouses the quiet pipelines for which no answer has vouched since a time.
-func (ws *Workers) RouseUnheard(since time.Time) {
+// ActivateUnconfirmed activates the idle pipelines whose fetcher has had no Fetch response after the given time.
+func (ws *Workers) ActivateUnconfirmed(since time.Time) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	for f := range ws.allFetchers {
-		f.voucher.mu.Lock()
-		lapsed := f.voucher.quiet > 0 && !f.voucher.heard.After(since)
-		f.voucher.mu.Unlock()
+		f.confirmation.mu.Lock()
+		lapsed := f.confirmation.idle > 0 && !f.confirmation.respondedAt.After(since)
+		f.confirmation.mu.Unlock()
 		if lapsed {
-			f.rouseAll()
+			f.activateAll()
 		}
 	}
 }
 
-// Vouched returns when the oldest of the requests was sent that quiet pipelines rely on, and when the newest was answered.
-func (ws *Workers) Vouched() (asked, heard time.Time) {
+// IdleConfirmedAt looks at the latest Fetch of each fetcher that has idle pipelines. It returns when the oldest of those requests was sent,
+// and when the newest response arrived.
+func (ws *Workers) IdleConfirmedAt() (requestedAt, respondedAt time.Time) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	for f := range ws.allFetchers {
-		if f.ws != ws.lanes() {
+		if f.ws != ws.servingWorkers() {
 			continue
 		}
-		v := &f.voucher
+		v := &f.confirmation
 		v.mu.Lock()
-		if v.quiet > 0 && (asked.IsZero() || v.asked.Before(asked)) {
-			asked = v.asked
+		if v.idle > 0 && (requestedAt.IsZero() || v.requestedAt.Before(requestedAt)) {
+			requestedAt = v.requestedAt
 		}
-		if v.quiet > 0 && v.heard.After(heard) {
-			heard = v.heard
+		if v.idle > 0 && v.respondedAt.After(respondedAt) {
+			respondedAt = v.respondedAt
 		}
 		v.mu.Unlock()
 	}
-	return asked, heard
+	return requestedAt, respondedAt
 }

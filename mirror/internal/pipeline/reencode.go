@@ -15,30 +15,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// slowPool runs the slow path on a few goroutines. It re-encodes batches that a broker won't accept as they are, and
-// merges small ones. Memory bounds the waiting jobs, because each holds a fetch buffer. Those of a higher priority go first.
-type slowPool struct {
+// recodePool is a pool of a few goroutines that re-encode batches that a broker won't accept as they are, and merge small batches. Jobs of
+// a higher priority run first. [Memory] bounds the waiting jobs, because each job retains a fetch buffer.
+type recodePool struct {
 	mu      sync.Mutex
-	jobs    [priority.Levels][]slowJob
-	waiting int // in jobs
+	jobs    [priority.Levels][]recodeJob
+	waiting int // the number of entries in jobs
 	wake    jobs.Wake
-	busy    atomic.Int32 // the jobs that wait or run
+	busy    atomic.Int32 // the number of jobs that wait or run
 }
 
-type slowJob struct {
+// recodeJob is a job for the [recodePool]: re-encode one fetched batch, or merge several batches into one, before the result is written to
+// the destination.
+type recodeJob struct {
 	p     *Pipeline
-	it    *item
+	it    *queueItem
 	batch protocol.Batch
 	merge []protocol.Batch // the batches to merge, if batch is nil
 	stamp protocol.Stamp
 	bufs  []*kconn.Buffer // hold the batches, and are retained while the job lives
 
-	trickle *trickle // if set, it wakes the writer
+	smallResponse *smallResponse // if set, releasing it wakes the writer
 }
 
-func newSlowPool() *slowPool { return &slowPool{wake: make(jobs.Wake, 1)} }
+func newRecodePool() *recodePool { return &recodePool{wake: make(jobs.Wake, 1)} }
 
-func (s *slowPool) submit(j slowJob) {
+func (s *recodePool) submit(j recodeJob) {
 	for _, buf := range j.bufs {
 		buf.Retain()
 	}
@@ -51,11 +53,11 @@ func (s *slowPool) submit(j slowJob) {
 	s.wake.Wake()
 }
 
-func (s *slowPool) next() (slowJob, bool) {
+func (s *recodePool) next() (recodeJob, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.waiting == 0 {
-		return slowJob{}, false
+		return recodeJob{}, false
 	}
 	level := priority.Levels - 1
 	for len(s.jobs[level]) == 0 {
@@ -63,7 +65,7 @@ func (s *slowPool) next() (slowJob, bool) {
 	}
 	line := s.jobs[level]
 	j := line[0]
-	line[0] = slowJob{}
+	line[0] = recodeJob{}
 	s.jobs[level] = line[1:]
 	s.waiting--
 	if s.waiting > 0 {
@@ -73,15 +75,15 @@ func (s *slowPool) next() (slowJob, bool) {
 }
 
 // work runs jobs until ctx ends, then drops what is left.
-func (s *slowPool) work(ctx context.Context) {
+func (s *recodePool) work(ctx context.Context) {
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
 	for {
 		j, ok := s.next()
 		switch {
 		case ok && ctx.Err() != nil:
 			j.release()
-			if j.trickle != nil { // other waves may go on
-				j.trickle.release(j.p.ws)
+			if j.smallResponse != nil { // Other waves may still run, and their batches from the same response wait for this release.
+				j.smallResponse.release(j.p.ws)
 			}
 			s.busy.Add(-1)
 		case ok:
@@ -95,36 +97,36 @@ func (s *slowPool) work(ctx context.Context) {
 	}
 }
 
-func (j slowJob) release() {
+func (j recodeJob) release() {
 	for _, buf := range j.bufs {
 		buf.Release()
 	}
 }
 
-func (j slowJob) run(rec *protocol.Recoder) {
+func (j recodeJob) run(rec *protocol.Recoder) {
 	defer j.release()
 	p := j.p
 	out, buf, err := j.encode(rec)
 	p.mu.Lock()
-	p.reencoded(j.it, out, buf, err)
+	p.storeRecoded(j.it, out, buf, err)
 	src, dst := p.src.Broker, p.dst.Broker
 	p.mu.Unlock()
 	if err != nil {
-		p.ws.kickFetcher(src)
+		p.ws.wakeFetchers(src)
 	}
-	if j.trickle != nil {
-		j.trickle.release(p.ws)
+	if j.smallResponse != nil {
+		j.smallResponse.release(p.ws)
 	} else {
-		p.ws.kickWriter(p, dst)
+		p.ws.wakeWriter(p, dst)
 	}
 }
 
 // encode builds the batch to write, in a buffer that counts against Memory.
-func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.Buffer, err error) {
+func (j recodeJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.Buffer, err error) {
 	memory := j.p.memory()
 	pool := j.p.ws.Source.Pool
 	rec.Alloc = func(n int) []byte {
-		buf = memory.take(pool, n)
+		buf = memory.getNoWait(pool, n)
 		return buf.Empty()
 	}
 	defer func() {
@@ -137,14 +139,14 @@ func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.B
 		if buf != nil {
 			buf.Release()
 		}
-		buf = memory.take(pool, len(out))
+		buf = memory.getNoWait(pool, len(out))
 		out = append(buf.Empty(), out...)
 	}
 	return out, buf, err
 }
 
-// reencoded stores the slow path's result in its item. mu is held.
-func (p *Pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, err error) {
+// storeRecoded stores the result of a recodeJob in the job's queue item. mu is held.
+func (p *Pipeline) storeRecoded(it *queueItem, out protocol.Batch, buf *kconn.Buffer, err error) {
 	if it.dropped {
 		if err == nil {
 			buf.Release()
@@ -152,7 +154,7 @@ func (p *Pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, er
 		return
 	}
 	if err != nil && it.merged > 0 {
-		p.keepBatches(it, err)
+		p.handleMergeFailure(it, err)
 		return
 	}
 	if err != nil {

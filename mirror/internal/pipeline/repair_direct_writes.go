@@ -10,43 +10,45 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Stretch is the physical range [From, To) that another writer has filled. The mirrored batch after it begins at
-// virtual offset V.
-type Stretch struct{ From, To, V int64 }
+// ForeignRange is a range [From, To) of the destination broker's offsets in a mirrored partition that a writer other than the mirror has
+// filled. The mirrored batch after the range begins at source offset V.
+type ForeignRange struct{ From, To, V int64 }
 
-// Offsets between two mirrored batches raise the alarm that somebody writes past the proxy. But the coordinator also
-// aborts the transactions that clients have left behind when they moved to the other cluster, and writes its markers
-// into a log that is mirrored again by then. Those are harmless, so a short stretch is read before it counts.
+// Unexpected offsets between two mirrored batches raise the alarm that somebody writes directly to the brokers. But they can be harmless
+// markers. Clients may leave open transactions behind when they move to the other cluster. The coordinator aborts those later, and writes
+// the markers into a log that is mirrored again by then. So a range of at most fewMarkers offsets is read before it raises the alarm.
 const (
 	fewMarkers  = 8
-	examineWait = time.Second // the owner's other jobs wait meanwhile
+	examineWait = time.Second // limits that read, because the other work of the partition's goroutine waits meanwhile
 )
 
-// intruded takes a stretch that this owner has not written. mu is held.
-func (p *Pipeline) intruded(s *Stretch) {
+// handleForeignRange handles a range that this pipeline has not written. A short range is examined first, and a long range is counted as a
+// foreign write at once. mu is held.
+func (p *Pipeline) handleForeignRange(s *ForeignRange) {
 	p.foreign = s
 	if p.unexamined != nil || s.To-s.From > fewMarkers {
-		p.countIntruder(s)
+		p.countForeignWrite(s)
 		return
 	}
 	p.unexamined = s
 	p.wake()
 }
 
-func (p *Pipeline) countIntruder(s *Stretch) {
+func (p *Pipeline) countForeignWrite(s *ForeignRange) {
 	p.met.Foreign.Inc()
 	p.slog.Warn("something else was written into the mirrored partition", "from", s.From, "to", s.To)
 }
 
-// countUnexamined counts a stretch that a stop has overtaken. A needless alarm is better than a missed one. mu is held.
+// countUnexamined counts a range as a foreign write if a failover came before the range was examined. A needless alarm is better than a
+// missed one. mu is held.
 func (p *Pipeline) countUnexamined() {
 	if p.unexamined != nil {
-		p.countIntruder(p.unexamined)
+		p.countForeignWrite(p.unexamined)
 		p.unexamined = nil
 	}
 }
 
-// examine counts the stretch unless it is known to hold only markers.
+// examine reads the unexamined range, and counts it as a foreign write unless it is known to contain only markers.
 func (p *Pipeline) examine(ctx context.Context) error {
 	p.mu.Lock()
 	s, dst := p.unexamined, p.dst
@@ -68,7 +70,7 @@ func (p *Pipeline) examine(ctx context.Context) error {
 		})
 	})
 	if err != nil || markers < s.To-s.From {
-		p.countIntruder(s)
+		p.countForeignWrite(s)
 	}
 	return nil
 }

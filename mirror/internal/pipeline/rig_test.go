@@ -62,12 +62,12 @@ func flowing(t testing.TB) rig {
 		Topic: "t", Logger: ws.Logger, Producers: &producers.Table{}, Wake: wakes.Wake,
 		Counters: &Counters{c(), c(), c(), c(), c(), c(), c()},
 	})}
-	p.SetRecord(&ledger.PartitionState{Log: epoch.Log{
+	p.SetLedgerEntry(&ledger.PartitionState{Log: epoch.Log{
 		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}}, Chain: epoch.Chain{{}}, Bump: 10, LastGen: 1,
 	}}, &ledger.LocalState{})
 	p.SetLeaders(broker1, broker1)
-	p.Start(From{Tail: destlog.Tail{Gen: -1, Epoch: -1}, Leader: broker1, Fresh: true})
-	require.True(t, p.Snapshot().Flowing)
+	p.Start(StartPoint{Tail: destlog.Tail{Gen: -1, Epoch: -1}, Leader: broker1, Fresh: true})
+	require.True(t, p.Snapshot().Running)
 	return p
 }
 
@@ -85,16 +85,16 @@ func (p rig) woken() bool {
 func (p rig) changeLog(l *epoch.Log) {
 	rec := *p.rec
 	rec.Log = *l
-	p.SetRecord(&rec, p.live)
+	p.SetLedgerEntry(&rec, p.live)
 }
 
 // asks returns the next request to the source.
-func (p rig) asks(t testing.TB) *asked {
+func (p rig) asks(t testing.TB) *fetchPart {
 	t.Helper()
 	spec, token, state := p.fetchSpec(1, true, 1<<20, time.Now().Add(time.Hour))
 	require.Equal(t, fetchReady, state)
 	spec.current = -1 // batches of any epoch may come
-	return &asked{spec: spec, token: token}
+	return &fetchPart{spec: spec, token: token}
 }
 
 // answerOf is an answer of the source with this high watermark and last stable offset.
@@ -110,10 +110,10 @@ func answerOf(high, stable int64, batches ...batchtest.Batch) *kmsg.FetchRespons
 }
 
 // gets hands over the answer to q, in a buffer that counts against the memory.
-func (p rig) gets(q *asked, a *kmsg.FetchResponseTopicPartition) {
-	buf := p.memory().take(p.ws.Source.Pool, len(a.RecordBatches))
+func (p rig) gets(q *fetchPart, a *kmsg.FetchResponseTopicPartition) {
+	buf := p.memory().getNoWait(p.ws.Source.Pool, len(a.RecordBatches))
 	defer buf.Release()
-	p.fetched(q, a, buf, time.Now(), &wakeUps{})
+	p.handleFetchResponse(q, a, buf, time.Now(), &wakeUps{})
 }
 
 // hears is a whole round trip to the source.
@@ -123,18 +123,18 @@ func (p rig) hears(t testing.TB, high, stable int64, batches ...batchtest.Batch)
 }
 
 // sends returns the batch that a writer gets now, or nil.
-func (p rig) sends() *item {
-	it, _, _ := p.take(1, roomForOne, time.Now().Add(time.Hour))
+func (p rig) sends() *queueItem {
+	it, _, _ := p.takeBatch(1, roomForOne, time.Now().Add(time.Hour))
 	return it
 }
 
 // lands confirms a batch at a physical offset.
-func (p rig) lands(it *item, base int64) {
+func (p rig) lands(it *queueItem, base int64) {
 	p.answers(it, kmsg.ProduceResponseTopicPartition{BaseOffset: base})
 }
 
-func (p rig) answers(it *item, a kmsg.ProduceResponseTopicPartition) {
-	p.settle(it, &a, chunks.OnlySmall, &wakeUps{})
+func (p rig) answers(it *queueItem, a kmsg.ProduceResponseTopicPartition) {
+	p.handleProduceResponse(it, &a, chunks.OnlySmall, &wakeUps{})
 	it.free()
 }
 

@@ -9,64 +9,70 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
-// Snapshot is a pipeline at one moment.
+// Snapshot is a copy of one partition's mirroring state at one moment, such as its offsets, queued bytes and last error. Other goroutines
+// use it for the status and for decisions about the partition.
 type Snapshot struct {
 	Stats
-	Flowing  bool
-	Queued   int  // the bytes that wait to be written
-	Busy     bool // something is queued or in flight
-	InFlight bool
-	Limited  bool   // the limit in bytes per second has lately held it back
-	Distant  bool   // the way to the destination limits it
-	Singly   string // why a long queue of small batches is not merged, or ""
-	Asking   bool   // the source has objected to the end of the log
-	Error    string // the last one; empty after a success
+	Running      bool
+	Queued       int  // the bytes that wait to be written
+	Busy         bool // a batch is queued or in flight
+	InFlight     bool
+	Limited      bool   // the rate limit has lately delayed the partition
+	Distant      bool   // the network latency to the destination limits the throughput
+	WhyNotMerged string // why a long queue of small batches is not merged, or ""
+	CheckingEnd  bool   // the end of the copy has yet to be checked against the source
+	Error        string // the last error; empty after a success
 
-	TCPWindow tcpwindow.Window // of the source's broker, if that limits it
+	TCPWindow tcpwindow.Window // the TCP window of the source's broker, if that window limits the throughput
 
-	Expected int64        // the physical offset that the next batch should get
-	Tail     destlog.Tail // as the destination has confirmed it; zero before the first Start
-	// InHand is the source offset below which a stop would keep everything that has committed, without asking the source.
-	InHand int64
-	// Kept is the source offset below which all that has committed is written or spooled, and so outlives the process.
-	Kept int64
-	// MayShow is an offset above which no reader has seen a record. It is -1 until the source was asked.
-	MayShow int64
-	// Shown is the end of the log that readers see while a shadow is built. It is not Known before [Done].Prepared.
-	Shown  ledger.Tail
-	Caught time.Time // when the source last had nothing more for this log, or zero
-	// Vouched is Caught, or an earlier time if records that the source had then lie above Kept. The source has nothing more to give
-	// while a transaction is open, although the committed records behind it are only in memory.
-	Vouched time.Time
-	Suspect *Stretch // see [Needs].Inspect
-	Foreign *Stretch // the newest stretch that another writer has filled, or nil
+	Expected int64        // the base offset that the broker should give the next batch
+	Tail     destlog.Tail // the end of the log as the destination has acknowledged it; zero before the first Start
+	// FetchedEnd is the source offset below which a failover would keep all committed records, without contacting the source.
+	FetchedEnd int64
+	// DurableEnd is the source offset below which all committed records are in the destination's log or in the spool, and so outlive the
+	// process.
+	DurableEnd int64
+	// MaxVisible is an offset above which no client has read a record. It is -1 until the source has responded.
+	MaxVisible int64
+	// VisibleTail is the end of the log that clients see while a compacted partition is rebuilt. Its field Known is false until
+	// [Done].VisibleTail has been passed.
+	VisibleTail     ledger.Tail
+	SourceDrainedAt time.Time // when the source last had no further records for this log, or zero
+	// DurableAsOf is SourceDrainedAt, or an earlier time if some records that the source had at that time lie above DurableEnd. The two
+	// differ while a transaction is open: the source then has no further records, but the committed records behind the transaction are only
+	// in memory.
+	DurableAsOf time.Time
+	Uninspected *ForeignRange // another writer's range that has yet to be inspected ([Needs].Inspect)
+	Foreign     *ForeignRange // the newest range that another writer has filled, or nil
 
-	// PassedStart is the highest log start that [Pipeline.PassStart] has let through, and AllowedStart the offset up to
-	// which the log start may move now.
+	// PassedStart is the highest log start offset that was passed to [Pipeline.AllowStart]. AllowedStart is the offset up to which the log
+	// start may move now.
 	PassedStart, AllowedStart int64
 
-	Held   *ledger.TxnStall // nil unless a transaction on the source has been open for long
-	Window WindowState
+	Stall     *ledger.TxnStall // nil unless a transaction on the source has been open for long
+	TxnBuffer TxnBufferState
 }
 
-// WindowState describes the batches that wait for their transactions' markers.
-type WindowState struct {
-	Open     bool  // there is a window
-	Whole    bool  // it knows every open transaction from its first record on
-	Drained  bool  // it is whole, the log has all of it, and no transaction is open at its end
-	Full     bool  // it has no more memory
-	Spooled  int64 // bytes
-	SpoolErr error // why the spool takes nothing now
+// TxnBufferState describes, at one moment, a partition's transaction buffer, in which fetched batches wait for their transactions' markers.
+// It says whether the buffer exists, is complete or is full, and how much of it is in the spool.
+type TxnBufferState struct {
+	Open     bool  // the partition has a transaction buffer
+	Whole    bool  // the buffer has tracked every open transaction from its first record on
+	Drained  bool  // the buffer is Whole, all of it is in the log, and no transaction is open at its end
+	Full     bool  // the buffer has no more memory
+	Spooled  int64 // the buffer's bytes that are in the spool
+	SpoolErr error // why the spool can't be written now
 }
 
-// Stats are what a pipeline has heard and done.
+// Stats are the statistics of one partition's mirroring: the source's latest known offsets, the times of the last fetch and append, and the
+// amounts copied.
 type Stats struct {
 	SourceStart, SourceEnd int64     // the source's log start and last stable offset; -1 if unknown
-	SourceHigh             int64     // the high watermark that was heard last; -1 if unknown
-	HighMoved              time.Time // when an answer first named that one
-	CaughtUp               time.Time // when the lag was last 0; it begins with the pipeline's creation
+	SourceHigh             int64     // the source's high watermark in the last response; -1 if unknown
+	HighMoved              time.Time // when a response first contained the value of SourceHigh
+	CaughtUp               time.Time // when the lag was last 0; initially the time of the pipeline's creation
 	LastFetch, LastAppend  time.Time
-	Bytes, Records         int64 // appended
+	Bytes, Records         int64 // the totals appended to the destination
 	Verified               int32 // the leader epoch under which the source last accepted the fetch offset, or -1
 }
 
@@ -78,52 +84,53 @@ func (p *Pipeline) Snapshot() Snapshot {
 }
 
 func (p *Pipeline) snapshot() Snapshot {
-	p.takeProof()
-	w := p.txns.window
+	p.applyConfirmation()
+	w := p.txns.buffer
 	s := Snapshot{
-		Stats:        p.stats,
-		Flowing:      p.flowing,
-		Queued:       p.queued + p.gathered.Size(),
-		Busy:         len(p.queue) > 0 || p.inflight != nil,
-		InFlight:     p.inflight != nil,
-		Asking:       p.todo.question != nil,
-		Error:        p.lastErr,
-		Expected:     p.expected,
-		Tail:         p.tail,
-		InHand:       p.inHand(),
-		Kept:         max(p.tail.Position, min(w.SpooledEnd(), p.inHand())),
-		MayShow:      p.mayShow,
-		Caught:       p.caught,
-		Suspect:      p.suspect,
-		Foreign:      p.foreign,
-		PassedStart:  p.start.passed,
-		AllowedStart: p.allowedStart(),
-		Held:         p.heldStatus(),
-		Limited:      p.limited(time.Now()),
-		Singly:       p.singly(),
-		Distant:      p.distant(),
-		Window:       WindowState{SpoolErr: p.spoolErr()},
+		Stats:           p.stats,
+		Running:         p.running,
+		Queued:          p.queued + p.gathered.Size(),
+		Busy:            len(p.queue) > 0 || p.inflight != nil,
+		InFlight:        p.inflight != nil,
+		CheckingEnd:     p.todo.endCheck != nil,
+		Error:           p.lastErr,
+		Expected:        p.expected,
+		Tail:            p.tail,
+		FetchedEnd:      p.fetchedEnd(),
+		DurableEnd:      max(p.tail.Position, min(w.SpooledEnd(), p.fetchedEnd())),
+		MaxVisible:      p.maxVisible,
+		SourceDrainedAt: p.caughtUpAt,
+		Uninspected:     p.uninspected,
+		Foreign:         p.foreign,
+		PassedStart:     p.start.allowed,
+		AllowedStart:    p.allowedStart(),
+		Stall:           p.stallStatus(),
+		Limited:         p.limited(time.Now()),
+		WhyNotMerged:    p.whyNotMerged(),
+		Distant:         p.limitedByDistance(),
+		TxnBuffer:       TxnBufferState{SpoolErr: p.spoolErr()},
 	}
-	s.Vouched = p.exposure.Safe(s.Kept)
-	if s.Caught.Before(s.Vouched) {
-		s.Vouched = s.Caught
+	s.DurableAsOf = p.exposure.Safe(s.DurableEnd)
+	if s.SourceDrainedAt.Before(s.DurableAsOf) {
+		s.DurableAsOf = s.SourceDrainedAt
 	}
-	// Status blames the TCP window towards the source only if the fetches lag although the destination keeps up. It keeps up if nothing
-	// waits to be written. While the partition is fetched over several connections (ranged), a queue below half its limit counts too.
-	behind := p.flowing && p.walk.Position < p.stats.SourceEnd
-	destKeepsUp := !s.Busy || (p.ranged && p.queued < aheadQueue/2)
+	// The status blames the source's TCP window only if the fetches lag although the destination keeps up. The destination keeps up if no
+	// batch waits to be written. While the partition is fetched over several connections, a queue below half its limit also counts as
+	// keeping up.
+	behind := p.running && p.walk.Position < p.stats.SourceEnd
+	destKeepsUp := !s.Busy || (p.fetchesRanges && p.queued < aheadQueue/2)
 	if behind && destKeepsUp {
-		s.TCPWindow = p.ws.linkTo(laneKey{broker: p.src.Broker, level: p.Priority()}).limit(time.Now())
+		s.TCPWindow = p.ws.linkTo(laneKey{broker: p.src.Broker, level: p.Priority()}).limitingTCPWindow(time.Now())
 	}
-	if p.shadowing() && p.prepared() {
-		s.Shown = p.shown
+	if p.rebuilding() && p.visibleTailKnown() {
+		s.VisibleTail = p.visibleTail
 	}
 	if w != nil {
-		s.Window.Open = true
-		s.Window.Whole = w.Whole()
-		s.Window.Full = w.Full()
-		s.Window.Drained = p.txns.parked == nil && w.Drained(p.tail.Position)
-		_, s.Window.Spooled = w.Spooled()
+		s.TxnBuffer.Open = true
+		s.TxnBuffer.Whole = w.Whole()
+		s.TxnBuffer.Full = w.Full()
+		s.TxnBuffer.Drained = p.txns.parked == nil && w.Drained(p.tail.Position)
+		_, s.TxnBuffer.Spooled = w.Spooled()
 	}
 	return s
 }
@@ -135,47 +142,47 @@ func (p *Pipeline) Measure(f func(Snapshot, *exposure.Meter)) {
 	f(p.snapshot(), &p.exposure)
 }
 
-// Written returns what the pipeline knows of its writes, for reading the log again. It leaves Known to the owner, who
-// may have written the log itself since the last Start.
+// Written returns the pipeline's information about its past writes, which a recovery needs to read the log again. The caller must set the
+// field Known, because the caller may have written to the log itself since the last Start.
 func (p *Pipeline) Written() destlog.Written {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	m := destlog.Written{Tail: p.tail, Recent: p.recent.list(), Unsure: p.unsure, Unanswered: p.unsure >= 0 && !p.disowned}
-	if p.suspect != nil {
-		m.Below = p.suspect.From
+	m := destlog.Written{Tail: p.tail, Recent: p.recent.list(), Unsure: p.firstUnsure, Unanswered: p.firstUnsure >= 0 && !p.unsureInvalid}
+	if p.uninspected != nil {
+		m.Below = p.uninspected.From
 	}
 	return m
 }
 
-// SetError replaces the error that status shows. A pinned one outlasts every [Pipeline.Note] until the next Halt.
+// SetError replaces the error that the status shows. [Pipeline.ReportError] doesn't replace a pinned error until the next Halt.
 func (p *Pipeline) SetError(text string, pinned bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lastErr = text
 	p.pinned = pinned
-	p.report()
+	p.publishStatus()
 }
 
-// Note shows a passing error in the status.
-func (p *Pipeline) Note(err error) {
+// ReportError shows a transient error in the status.
+func (p *Pipeline) ReportError(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.pinned {
 		p.lastErr = err.Error()
 	}
-	p.report()
+	p.publishStatus()
 }
 
-// report publishes the numbers that describe shows. mu is held.
-func (p *Pipeline) report() {
-	if p.voucher != nil {
-		p.rouse()
+// publishStatus publishes the offsets and the error that describe shows for the partition. mu is held.
+func (p *Pipeline) publishStatus() {
+	if p.confirmation != nil {
+		p.activate()
 	}
 	if p.live == nil {
 		return
 	}
 	p.live.SetStatus(ledger.PartitionStatus{
 		SourceStart: p.stats.SourceStart, SourceEnd: p.stats.SourceEnd, SourceEpoch: p.src.Epoch, Position: p.tail.Position,
-		Error: p.lastErr, Held: p.heldStatus(),
+		Error: p.lastErr, Held: p.stallStatus(),
 	})
 }

@@ -23,36 +23,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A window holds a partition's batches in memory while they wait for the markers of the source's transactions. The spool is a topic on
-// the destination that takes what a window has no room for, or has kept for long (R4). Each record is one [window.Entry]: its
-// key is a spoolKey in JSON, and its value is the source's batches as they came.
+// The transaction buffer keeps a partition's batches in memory while they wait for the markers of the source's transactions. The spool is a
+// topic on the destination for the batches that don't fit into the buffer, or have waited for long (R4). Each record of the spool is one
+// [window.Entry]. Its key is a spoolKey in JSON, and its value is the source's batches, unchanged.
 
 const (
 	spoolFormat = 1
-	// spoolWait bounds one request, because commands wait behind it.
+	// spoolWait is the timeout of one request to the spool, because operators' commands for the partition wait meanwhile.
 	spoolWait = 10 * time.Second
-	// spoolRest is the pause after a failure.
-	spoolRest = 5 * time.Second
-	// spoolTrimEvery is well above the time after which the owner stores its position in the ledger again, so that
-	// the spool still has the entry in which a new owner's position lies.
+	// spoolRetryPause is how long the spool is left alone after a failure.
+	spoolRetryPause = 5 * time.Second
+	// spoolTrimEvery is the interval at which unused entries are deleted from the spool. It is well above the interval at which the
+	// mirror's position is stored in the ledger. So the spool still has the entry at which a new owner of the partition resumes.
 	spoolTrimEvery = 30 * time.Second
-	// handOverWait is how long the spool may hold up a hand-over.
+	// handOverWait is how long writing the spool may delay the hand-over of a partition to another instance.
 	handOverWait = 2 * time.Second
 )
 
+// spoolKey is the JSON key of a record in the spool. It says which source offsets the record's batches cover. It also identifies the log's
+// history and the version of the ledger entry at the time of the write, so that outdated records can be ignored.
 type spoolKey struct {
 	V int `json:"v"`
-	// Lineage and Owner come from the writer's ledger record. The first names one unbroken history of the log. The
-	// second counts the writes of that record, so a later owner has a higher one.
+	// Lineage and Owner are copied from the partition's ledger entry when the record is written. Lineage is the id of one unbroken history
+	// of the log. Owner counts the writes of the ledger entry, so a later owner of the partition has a higher number.
 	Lineage string `json:"lineage"`
 	Owner   int64  `json:"owner"`
 	window.Entry
 }
 
-// spoolState is what an owner knows of its partition of the spool.
+// spoolState tracks one partition of the spool: its start and end offsets, which entries can be deleted, and the back-off after a failed
+// write or deletion.
 type spoolState struct {
 	start, end int64
-	unused     int64 // no window has needed an entry below it since trimAt was set
+	unused     int64 // no entry below this offset has been needed since trimAt was set
 	trimAt     time.Time
 	err        error // why the last write or trim failed
 	retryAt    time.Time
@@ -63,9 +66,9 @@ var ErrSpoolGone = errors.New("the spool no longer has the batches")
 
 var errNoSpool = errors.New("this engine has no spool")
 
-// spoolErr says why the spool takes nothing now, or is nil. mu is held.
+// spoolErr returns the reason why the spool can't be written now, or nil. mu is held.
 func (p *Pipeline) spoolErr() error {
-	switch _, size := p.txns.window.Spooled(); {
+	switch _, size := p.txns.buffer.Spooled(); {
 	case p.ws.Spools == nil:
 		return errNoSpool
 	case size >= p.ws.Tuning.SpoolMaxBytes:
@@ -75,59 +78,59 @@ func (p *Pipeline) spoolErr() error {
 	return p.txns.spool.err
 }
 
-// spoolJob is what has to be done about the spool now, or nil. mu is held.
+// spoolJob returns the spool I/O that is due now, or nil. mu is held.
 func (p *Pipeline) spoolJob() func(context.Context) error {
 	t := &p.txns
 	if p.ws.Spools == nil {
 		return nil
 	}
-	if t.window == nil && t.spool.start >= t.spool.end {
+	if t.buffer == nil && t.spool.start >= t.spool.end {
 		return nil // The source has no transactions, and the spool is empty, so there is nothing to write or to delete.
 	}
-	_, size := t.window.Spooled()
+	_, size := t.buffer.Spooled()
 	switch now := time.Now(); {
 	case now.Before(t.spool.retryAt):
-		// The spool rests after a failure.
-	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.shadowing():
-		// The oldest entries are no longer needed. They stay while a compacted partition is rebuilt (shadowing), because a failover would
-		// go on in the old log, and may need them. Trimming comes before writing, so that a spool which can't be trimmed doesn't grow.
+		// The spool is not retried yet after a failure.
+	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.rebuilding():
+		// The oldest entries are no longer needed. They stay while a compacted partition is rebuilt, because a failover would continue in
+		// the old log, and may need them. Trimming comes before writing, so that a spool which can't be trimmed doesn't grow.
 		return p.trimSpool
-	case t.window == nil || size >= p.ws.Tuning.SpoolMaxBytes:
+	case t.buffer == nil || size >= p.ws.Tuning.SpoolMaxBytes:
 		// There is nothing to write, or the spool has reached its limit.
-	case t.window.Full() || p.spoolDue(now):
-		// The window is out of memory, or has batches that are due to be stored, because a crash and a lost source would lose them (R4).
+	case t.buffer.Full() || p.spoolDue(now):
+		// The transaction buffer is out of memory, or has batches that are due to be stored. Those batches would be lost if this instance
+		// crashed and the source were lost too (R4).
 		return func(ctx context.Context) error {
 			p.spill(ctx)
 			return nil
 		}
 	}
-	if t.wanted != nil && p.flowing {
+	if t.wanted != nil && p.running {
 		return p.loadWanted
 	}
 	return nil
 }
 
-// spoolUnused is the offset in the spool below which the window needs nothing. mu
-// is held.
+// spoolUnused returns the offset in the spool below which no entry is needed any more. mu is held.
 func (p *Pipeline) spoolUnused() int64 {
-	if p.protection.promised > max(p.tail.Position, p.txns.window.SpooledEnd()) {
+	if p.protection.reportedSafe > max(p.tail.Position, p.txns.buffer.SpooledEnd()) {
 		return p.txns.spool.start
 	}
-	if oldest, size := p.txns.window.Spooled(); size > 0 {
+	if oldest, size := p.txns.buffer.Spooled(); size > 0 {
 		return oldest
 	}
 	return p.txns.spool.end
 }
 
-// spoolDone notes the outcome of a write or a trim. A failure doesn't stop the
-// mirror, which goes on as far as its memory reaches. mu is held.
+// spoolDone stores the outcome of a write or a trim. A failure doesn't stop the mirror, which continues for as long as it has memory. mu is
+// held.
 func (p *Pipeline) spoolDone(err error) {
 	s := &p.txns.spool
 	if err != nil {
 		if s.err == nil && !errors.Is(err, context.Canceled) {
 			p.slog.Warn("the spool can't be used: records behind an open transaction are kept in memory only", "err", err)
 		}
-		s.retryAt = time.Now().Add(spoolRest)
+		s.retryAt = time.Now().Add(spoolRetryPause)
 	}
 	s.err = err
 }
@@ -150,7 +153,7 @@ func (p *Pipeline) withSpool(
 		case err == nil:
 			return nil
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
-			// Not wrapped: a missing right on the spool must not fail the partition.
+			// The error is not wrapped, because a missing right on the spool must not fail the partition.
 			return fmt.Errorf("the destination refuses Lockstep the topic %s: "+
 				"grant its user Create, Alter, Describe, Read, Write and Delete on topics with the prefix %s", topic, spoolTopicPrefix)
 		case !kerr.IsRetriable(err) || ctx.Err() != nil:
@@ -160,10 +163,10 @@ func (p *Pipeline) withSpool(
 	}
 }
 
-// spill moves the window's oldest batches to the spool, and reports whether it did.
+// spill moves the transaction buffer's oldest batches to the spool, and reports whether it did.
 func (p *Pipeline) spill(ctx context.Context) bool {
 	p.mu.Lock()
-	w, ok := p.txns.window, false
+	w, ok := p.txns.buffer, false
 	var key spoolKey
 	if w != nil {
 		key = spoolKey{V: spoolFormat, Lineage: p.rec.Lineage, Owner: p.rec.StateEpoch}
@@ -184,7 +187,7 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 		}
 		return err
 	})
-	defer p.kick()
+	defer p.wakeWorkers()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.spoolDone(err)
@@ -196,33 +199,33 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	}
 	p.txns.spool.end = at + 1
 	switch {
-	case p.txns.window != w:
+	case p.txns.buffer != w:
 	case p.writesThrough() && !w.Full():
 		w.Duplicated(key.Entry, at)
 	default:
 		w.Spilled(key.Entry, at)
 	}
-	p.tellMoved()
+	p.notifyProgress()
 	return true
 }
 
-// HandOver leaves the window of a halted pipeline in the spool, because the next owner may find the source gone. No
-// chore may be running.
+// HandOver writes the transaction buffer of a halted pipeline to the spool, because the source may be gone when the partition's next owner
+// takes over. No [Needs].Chore may be running.
 func (p *Pipeline) HandOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
 	p.mu.Lock()
-	if p.shadowing() {
+	if p.rebuilding() {
 		p.unpark()
 	}
-	more := p.inHand() > p.tail.Position && p.spoolErr() == nil
+	more := p.fetchedEnd() > p.tail.Position && p.spoolErr() == nil
 	p.mu.Unlock()
 	for more {
 		more = p.spill(ctx)
 	}
 }
 
-// trimSpool deletes the entries that were unused already when it was called last.
+// trimSpool deletes the spool's entries that were already unused at the previous call of trimSpool.
 func (p *Pipeline) trimSpool(ctx context.Context) error {
 	p.mu.Lock()
 	s := &p.txns.spool
@@ -249,7 +252,7 @@ func (p *Pipeline) trimSpool(ctx context.Context) error {
 	return nil
 }
 
-// SpoolGone reports whether err says that the spool has lost what was asked for.
+// SpoolGone reports whether err says that the spool, or the requested entry, no longer exists.
 func SpoolGone(err error) bool {
 	return errors.Is(err, ErrSpoolGone) || errors.Is(err, kerr.OffsetOutOfRange)
 }
@@ -259,7 +262,7 @@ func SpoolGone(err error) bool {
 func (p *Pipeline) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
 	return p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error {
 		return conns.ReadBatches(ctx, c, l.Of(topic, p.partition), from, to, func(b protocol.Batch) error {
-			from = b.NextOffset() // a second try goes on here
+			from = b.NextOffset() // a retry continues at this offset
 			return protocol.Records(b, func(r protocol.RecordView) bool {
 				var key spoolKey
 				if json.Unmarshal(r.Key, &key) == nil && key.V == spoolFormat {
@@ -272,7 +275,7 @@ func (p *Pipeline) readSpool(ctx context.Context, from, to int64, f func(key spo
 	})
 }
 
-// load reads a stretch of a window back from the spool.
+// load reads a range of batches from the spool back into the transaction buffer.
 func (p *Pipeline) load(ctx context.Context, w *window.Window, s window.Stretch) error {
 	var batches []byte
 	err := p.readSpool(ctx, s.At, s.At+1, func(key spoolKey, _ int64) {
@@ -292,11 +295,11 @@ func (p *Pipeline) load(ctx context.Context, w *window.Window, s window.Stretch)
 	return nil
 }
 
-// loadWanted reads the stretch that the queue waits for. If that fails and the
-// source answers, the records are fetched from there again.
+// loadWanted reads from the spool the range that the queue waits for. If the read fails and the source is reachable, the records are
+// fetched from the source again.
 func (p *Pipeline) loadWanted(ctx context.Context) error {
 	p.mu.Lock()
-	w := p.txns.window
+	w := p.txns.buffer
 	s := p.txns.wanted
 	src := p.src
 	p.mu.Unlock()
@@ -305,31 +308,31 @@ func (p *Pipeline) loadWanted(ctx context.Context) error {
 	}
 	err := p.load(ctx, w, *s)
 	if err != nil && !SpoolGone(err) {
-		asking, cancel := context.WithTimeout(ctx, time.Second)
+		sourceCtx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		if _, away := p.ws.SourceEnds.Look(asking, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); away != nil {
+		if _, away := p.ws.SourceEnds.Look(sourceCtx, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); away != nil {
 			return err
 		}
 	}
-	defer p.kick()
+	defer p.wakeWorkers()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.txns.wanted = nil
 	if err != nil {
 		p.spoolDone(err)
-		p.setWindow(nil)
+		p.setTxnBuffer(nil)
 	}
 	return nil
 }
 
-// RestoreWindow takes up what earlier owners left in the spool behind the end of
-// the destination's log.
-func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
+// RestoreTxnBuffer rebuilds the transaction buffer from the entries that earlier owners of the partition wrote to the spool. It uses the
+// entries beyond at, the end of the destination's log.
+func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at window.Start) error {
 	if p.ws.Spools == nil {
 		return nil
 	}
 	p.mu.Lock()
-	rec, promised := p.rec, p.protection.promised > 0
+	rec, promised := p.rec, p.protection.reportedSafe > 0
 	p.mu.Unlock()
 	var start, end int64
 	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) (err error) {
@@ -339,7 +342,7 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 		}
 		return err
 	})
-	replay := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().Windows, Start: at, Longest: promised, Gated: p.decides()}
+	replay := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().TxnBuffers, Start: at, Longest: promised, Gated: p.txnsNeedRelease()}
 	for again := err == nil; again; again = err == nil && replay.Again() {
 		err = p.replaySpool(ctx, &replay, rec, start, end)
 	}
@@ -354,19 +357,20 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 	p.txns.spool = spoolState{start: start, end: end}
 	if w := replay.Window(); w != nil {
 		p.slog.Info("took up the spool", "from", at.Offset, "to", w.End())
-		w.MoveTo(&p.memory().Windows) // the priority may have changed meanwhile
-		p.setWindow(w)
+		w.MoveTo(&p.memory().TxnBuffers) // the priority may have changed meanwhile
+		p.setTxnBuffer(w)
 	}
 	return nil
 }
 
-// replaySpool offers the entries at the offsets [start, end) to a replay.
+// replaySpool passes the spool's entries at the offsets [start, end) to replay.
 func (p *Pipeline) replaySpool(ctx context.Context, replay *window.Replay, rec *ledger.PartitionState, start, end int64) (err error) {
 	const step = 32 // entries that are read within one spoolWait
 	owner := rec.CutAt
 	for from := start; from < end && err == nil; from += step {
 		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
-			// An entry from before a cut doesn't count, nor a former owner's late one.
+			// An entry from before the log's last truncation is ignored. So is a former owner's entry that landed after an entry of a later
+			// owner.
 			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Take(key.Entry, at) {
 				owner = key.Owner
 				for b := range window.Batches(key.Batches) {
@@ -391,7 +395,8 @@ func SpoolTopic(topic string) string {
 	return name
 }
 
-// Spools finds the spools on the destination.
+// Spools is the interface through which a pipeline finds the leader of its spool partition on the destination, and creates the spool topic
+// if necessary.
 type Spools interface {
 	// Leader returns the leader of a mirrored partition's spool. If there is no
 	// spool, it creates one or returns ErrSpoolGone.

@@ -8,43 +8,43 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// The waves of a mirror share their fetchers and writers, so that a wave costs no connection. A wave gets lanes of its own
-// while it has a limit in bytes per second, which a fetcher keeps for all that it reads. It also gets them while its switch
-// is under way, because that must not wait behind another wave's backlog or slow write.
+// The waves of a mirror share their fetchers and writers, so that a wave costs no connection. A wave gets dedicated fetchers and writers in
+// two cases. The first is a wave with a rate limit, because a fetcher applies one limit to all that it reads. The second is a wave whose
+// switch is under way, because the switch must not wait behind another wave's backlog or slow write.
 
-// Join makes ws share the fetchers and writers of others, which have the same clusters and settings. It must precede the first
-// pipeline and the Run of both, and the two must end together.
+// Join makes ws share the fetchers and writers of others, which must have the same clusters and settings. Join must be called before the
+// first pipeline is created, and before Run is called on either. Both Run calls must end together.
 func (ws *Workers) Join(others *Workers) {
-	ws.routes = others.routes
+	ws.routingTable = others.routingTable
 	if ws.common == ws.first {
-		ws.common = &Workers{Config: ws.first.Config, routes: ws.routes}
+		ws.common = &Workers{Config: ws.first.Config, routingTable: ws.routingTable}
 	}
 }
 
-// ownLanes returns ws if its pipelines have fetchers and writers to themselves beside the common ones, and otherwise nil.
-func (ws *Workers) ownLanes() *Workers {
-	if ws.apart.Load() {
+// selfIfDedicated returns ws if ws has dedicated fetchers and writers in addition to the shared ones. Otherwise it returns nil.
+func (ws *Workers) selfIfDedicated() *Workers {
+	if ws.dedicated.Load() {
 		return ws
 	}
 	return nil
 }
 
-// lanes returns the workers to which the fetchers and writers of ws's pipelines belong.
-func (ws *Workers) lanes() *Workers { return cmp.Or(ws.ownLanes(), ws.common) }
+// servingWorkers returns the Workers whose fetchers and writers serve the pipelines of ws.
+func (ws *Workers) servingWorkers() *Workers { return cmp.Or(ws.selfIfDedicated(), ws.common) }
 
-// SetApart says whether ws needs lanes of its own.
-func (ws *Workers) SetApart(on bool) {
-	if ws.common == ws || ws.apart.Load() == on {
+// SetDedicated sets whether ws needs fetchers and writers that it doesn't share with other waves.
+func (ws *Workers) SetDedicated(on bool) {
+	if ws.common == ws || ws.dedicated.Load() == on {
 		return
 	}
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	ws.apart.Store(on)
+	ws.dedicated.Store(on)
 	ws.route()
 }
 
-// AwaitLanes returns when the fetchers that ws has for itself have dialled, or ctx has ended.
-func (ws *Workers) AwaitLanes(ctx context.Context) {
+// AwaitDialled returns when all dedicated fetchers of ws have tried to connect, or when ctx has ended.
+func (ws *Workers) AwaitDialled(ctx context.Context) {
 	for ws.dialling() && backoff.Sleep(ctx, time.Millisecond) {
 	}
 }
@@ -53,7 +53,7 @@ func (ws *Workers) dialling() bool {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	for k, f := range ws.fetchers {
-		if k.of == ws && !f.dialled.Load() {
+		if k.wave == ws && !f.dialled.Load() {
 			return true
 		}
 	}

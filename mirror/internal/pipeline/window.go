@@ -14,117 +14,117 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A partition without transactions queues an answer's batches without copying them. From the first transaction on,
-// answers go into a [window.Window] instead. That holds batches until their transactions have ended, and then releases the committed
-// ones to the queue of batches that are to be written.
+// A partition without transactions queues the batches of a Fetch response without copying them. From the first transaction on, the batches
+// go into a transaction buffer (package window) instead. The buffer keeps batches until their transactions have ended, and then releases
+// the committed batches to the write queue.
 
-// txnState is what a partition keeps for the source's transactions.
+// txnState is the part of a partition's mirroring state that deals with the source's transactions: the buffer in which fetched batches wait
+// for their commit or abort markers, and the spool that takes the buffer's overflow.
 type txnState struct {
-	window *window.Window // nil while the source has no transactions
-	// parked is the window at the end of the log that is shown while a shadow is
-	// built. A stop gives the shadow up and goes on there.
+	buffer *window.Window // nil while the source has no transactions
+	// parked is the transaction buffer of the old log, set aside while a compacted partition is rebuilt. A failover abandons the rebuild,
+	// and continues with this buffer.
 	parked *window.Window
-	wanted *window.Stretch // the queue waits for it to be read from the spool
+	wanted *window.Stretch // a range that must be read from the spool before the queue can continue
 	spool  spoolState
-	// written is where the log ended at the last [Pipeline.LeaderStays], and safe where it ended at the one before. The
-	// window keeps what lies above safe. Both are zero in a new window and after a Start.
+	// written is where the log ended at the last call of [Pipeline.ConfirmSameLeader], and safe is where the log ended at the call before
+	// that. The buffer keeps the batches above safe. Both fields are zero for a new buffer and after a Start.
 	written, safe window.Start
 }
 
-// windowIdle is how long after the last transaction a partition does without its
-// window again.
-const windowIdle = 30 * time.Second
+// txnBufferIdle is how long after the last transaction a partition drops its transaction buffer.
+const txnBufferIdle = 30 * time.Second
 
-// inHand is the source offset below which a stop would keep everything that has
-// committed, without asking the source. mu is held.
-func (p *Pipeline) inHand() int64 {
-	if w := p.txns.window; w.Covers(p.tail.Position) {
+// fetchedEnd returns the source offset below which a failover would keep all committed records, without contacting the source. mu is held.
+func (p *Pipeline) fetchedEnd() int64 {
+	if w := p.txns.buffer; w.Covers(p.tail.Position) {
 		return w.End()
 	}
 	return p.tail.Position
 }
 
-// setWindow replaces the window. mu is held.
-func (p *Pipeline) setWindow(w *window.Window) {
-	p.txns.window.Close()
-	p.txns.window = w
+// setTxnBuffer closes the transaction buffer, and replaces it with w. mu is held.
+func (p *Pipeline) setTxnBuffer(w *window.Window) {
+	p.txns.buffer.Close()
+	p.txns.buffer = w
 	p.txns.wanted = nil
 	p.txns.written = window.Start{}
 	p.txns.safe = window.Start{}
-	p.token++ // a fetch that is under way asked at the old one's end
-	p.tellEnded()
+	p.token++ // A fetch in flight began at the old buffer's end, so its response must be ignored.
+	p.notifyTxnsEnded()
 }
 
-// dropWindows forgets all that was fetched beyond the queue. mu is held.
-func (p *Pipeline) dropWindows() {
+// dropTxnBuffers drops both the current and the parked transaction buffer. mu is held.
+func (p *Pipeline) dropTxnBuffers() {
 	p.unpark()
 	p.txns.spool.trimAt = time.Time{}
-	p.setWindow(nil)
+	p.setTxnBuffer(nil)
 }
 
-// park sets the window aside when a shadow begins. mu is held.
+// park sets the transaction buffer aside when the rebuild of a compacted partition begins. mu is held.
 func (p *Pipeline) park() {
-	p.txns.window, p.txns.parked = p.txns.parked, p.txns.window
-	p.setWindow(nil)
+	p.txns.buffer, p.txns.parked = p.txns.parked, p.txns.buffer
+	p.setTxnBuffer(nil)
 }
 
-// unpark drops a shadow's window and takes up the parked one. mu is held.
+// unpark drops the rebuild's transaction buffer, and makes the parked buffer the current one. mu is held.
 func (p *Pipeline) unpark() {
-	p.setWindow(p.txns.parked)
+	p.setTxnBuffer(p.txns.parked)
 	p.txns.parked = nil
 }
 
-// runningWindow is the window that the queue goes on with, or nil. mu is held, and
-// the pipeline flows.
-func (p *Pipeline) runningWindow() *window.Window {
-	if p.txns.parked != nil && !p.shadowing() {
+// currentTxnBuffer returns the transaction buffer from which the queue is filled, or nil. It first trims the buffer, or drops a buffer that
+// has become unusable. mu is held, and the pipeline is running.
+func (p *Pipeline) currentTxnBuffer() *window.Window {
+	if p.txns.parked != nil && !p.rebuilding() {
 		p.txns.parked.Close()
 		p.txns.parked = nil
 	}
-	switch w := p.txns.window; {
+	switch w := p.txns.buffer; {
 	case w == nil:
-	case !w.Covers(p.walk.Position), w.Settled(): // the destination lost records before it, or a stop has used it up
-		p.setWindow(nil)
-	case p.memory().Windows.Used() > p.memory().Windows.Limit/unsafeShare:
+	case !w.Covers(p.walk.Position), w.Settled():
+		// The destination has lost records before the buffer's start, or a failover has used the buffer up.
+		p.setTxnBuffer(nil)
+	case p.memory().TxnBuffers.Used() > p.memory().TxnBuffers.Limit/unsafeShare:
 		p.trim(w, p.logEnd())
 	default:
 		p.trim(w, p.txns.safe)
 	}
-	return p.txns.window
+	return p.txns.buffer
 }
 
-// Windows keep confirmed batches only while they use less than one in unsafeShare of their memory.
+// Transaction buffers keep acknowledged batches only while they use at most 1/unsafeShare of their memory budget.
 const unsafeShare = 8
 
-// logEnd is the confirmed end of the log. mu is held.
+// logEnd returns the acknowledged end of the log. mu is held.
 func (p *Pipeline) logEnd() window.Start {
 	return window.Start{Offset: p.tail.Position, Floor: p.tail.VEnd, Epoch: p.tail.Epoch}
 }
 
-// LeaderStays says that the destination's newest metadata has the same leader epoch as the one before.
+// ConfirmSameLeader tells the pipeline that the destination's newest metadata has the same leader epoch as the previous metadata.
 //
-// A Produce names no leader epoch, so a broker that was elected again confirms batches which turn out to be dead. They
-// are written again only if they provably continue the log (H31). Otherwise, if the source is lost just then, only the
-// window can complete their transactions. So it keeps a confirmed batch until metadata that was requested afterwards
-// shows no election (R3).
-func (p *Pipeline) LeaderStays() {
+// A Produce request contains no leader epoch. So a broker that was elected again still acknowledges batches, although its new epoch makes
+// them hidden from clients. Those batches are written again only if they provably continue the log (H31). Otherwise, if the source is lost
+// just then, only the transaction buffer can complete their transactions. So the buffer keeps an acknowledged batch until metadata that was
+// requested afterwards shows no election (R3).
+func (p *Pipeline) ConfirmSameLeader() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.flowing && p.txns.window != nil {
+	if p.running && p.txns.buffer != nil {
 		p.txns.safe = p.txns.written
 		p.txns.written = p.logEnd()
 	}
 }
 
-// windowed reports whether the partition has a window.
-func (p *Pipeline) windowed() bool {
+// hasTxnBuffer reports whether the partition has a transaction buffer.
+func (p *Pipeline) hasTxnBuffer() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.txns.window != nil
+	return p.txns.buffer != nil
 }
 
-// hasTxns reports whether a READ_COMMITTED answer shows a transaction: among its
-// batches, or open right behind them.
+// hasTxns reports whether a READ_COMMITTED response contains a transactional batch, or shows that a transaction is open right after its
+// last batch.
 func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
 	for b := range window.Batches(a.RecordBatches) {
 		if b.IsTransactional() {
@@ -135,21 +135,21 @@ func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
 	return a.LastStableOffset >= 0 && a.LastStableOffset <= offset && a.LastStableOffset < a.HighWatermark
 }
 
-// intoWindow takes an answer into the window, which it begins if there is none. It
-// returns why the answer's batches ended early. mu is held.
-func (p *Pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) chunks.Stop {
-	if p.txns.window == nil {
+// addToTxnBuffer adds a Fetch response to the transaction buffer, and creates the buffer if there is none. If not all of the response's
+// batches could be used, the result says why. mu is held.
+func (p *Pipeline) addToTxnBuffer(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) chunks.Stop {
+	if p.txns.buffer == nil {
 		start := window.Start{Offset: p.walk.Position, Floor: p.walk.Floor, Epoch: p.walk.Epoch}
-		p.setWindow(window.New(p.ws.Source.Pool, &p.memory().Windows, start, !p.walk.Open.Any(start.Offset)))
+		p.setTxnBuffer(window.New(p.ws.Source.Pool, &p.memory().TxnBuffers, start, !p.walk.Open.Any(start.Offset)))
 	}
-	w, now := p.txns.window, p.stats.LastFetch
+	w, now := p.txns.buffer, p.stats.LastFetch
 	checked := chunks.Cursor{Position: w.End(), Epoch: w.Epoch(), Producers: p.producers}
 	stop := chunks.Walk(&checked, spec.current, a.RecordBatches, nil, func(chunks.Chunk) {})
 	ok := w.Add(window.Answer{
 		Records: a.RecordBatches, End: checked.Position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
-		Stable: p.stats.SourceEnd, High: a.HighWatermark, Gated: p.decides(), Asked: spec.asked,
+		Stable: p.stats.SourceEnd, High: a.HighWatermark, Gated: p.txnsNeedRelease(), Asked: spec.requestedAt,
 	}, now)
-	p.tellEnded()
+	p.notifyTxnsEnded()
 	if err := p.spoolErr(); ok && err != nil && w.Full() {
 		ok = w.Force()
 		p.lastErr = "a failover now would lose what was committed behind an open transaction: " + err.Error()
@@ -157,21 +157,22 @@ func (p *Pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartitio
 	if !ok {
 		p.slog.Info("a transaction has ended and its marker was not fetched: its records are fetched again",
 			"from", p.walk.Position, "to", w.End())
-		p.setWindow(nil)
+		p.setTxnBuffer(nil)
 		return chunks.Stop{}
 	}
 	p.queueReleased()
-	if p.walk.Position == w.End() && w.Idle(now.Add(-windowIdle)) {
-		p.setWindow(nil)
+	if p.walk.Position == w.End() && w.Idle(now.Add(-txnBufferIdle)) {
+		p.setTxnBuffer(nil)
 	}
 	return stop
 }
 
-// queueReleased queues what the window has released, as far as the queue has room. mu is
-// held, and the pipeline flows.
+// queueReleased queues the batches that the transaction buffer has released, as far as the queue has room. mu is held, and the pipeline is
+// running.
 func (p *Pipeline) queueReleased() {
-	room := min(int(p.ws.Tuning.FetchPartitionMaxBytes), chunks.MergeMaxFar) // more would leave a small batch over each time
-	w := p.runningWindow()
+	// With a larger limit, each round would leave a small batch that doesn't fit into the merged batch.
+	room := min(int(p.ws.Tuning.FetchPartitionMaxBytes), chunks.MergeMaxFar)
+	w := p.currentTxnBuffer()
 	if w == nil {
 		return
 	}
@@ -184,36 +185,38 @@ func (p *Pipeline) queueReleased() {
 		if size == 0 {
 			return
 		}
-		// The queue stamps batches in place, and the window needs them as they were
-		// until their copies are confirmed.
-		buf := p.memory().take(p.ws.Source.Pool, size)
-		p.coming = len(batches) / 2 // the rest may be markers
+		// The batches are copied, because the queue stamps batches in place. The transaction buffer needs the originals until the
+		// destination has acknowledged the copies.
+		buf := p.memory().getNoWait(p.ws.Source.Pool, size)
+		p.releasedBatches = len(batches) / 2 // the other half may be markers
 		stop := p.queueRecords(joinBatches(buf.Empty(), batches), nil, -1, nil, buf)
-		p.coming = 0
+		p.releasedBatches = 0
 		buf.Release()
 		if stop.Kind != chunks.StopNone {
-			p.setWindow(nil)
-			p.walkEnded(stop)
+			p.setTxnBuffer(nil)
+			p.handleWalkStop(stop)
 			return
 		}
 	}
 }
 
-// takesReleased reports whether the queue, which has room for so many bytes, takes more from the window now. mu is held.
+// takesReleased reports whether the queue accepts more batches from the transaction buffer now. room is the queue's size limit in bytes. mu
+// is held.
 func (p *Pipeline) takesReleased(room int) bool {
 	switch {
 	case p.queued >= room || len(p.queue) >= maxQueue:
 		return false // The queue is full.
-	case p.crowded():
+	case p.enoughSmallQueued():
 		return false // Enough small batches are queued. Further ones wait, so that they are queued together and can be merged.
-	case p.drain || p.todo.question != nil:
-		return false // The source may lack the end of the copy, so these records may have to be cut.
+	case p.drain || p.todo.endCheck != nil:
+		return false // The source may lack the end of the copy, so these records may have to be truncated.
 	case p.todo.err != nil:
 		return false // The partition is about to fail.
-	case p.shadowing() && !p.prepared():
-		return false // A compacted partition is to be rebuilt, but the end of the old log, which readers see meanwhile, is not known yet.
+	case p.rebuilding() && !p.visibleTailKnown():
+		// A compacted partition is to be rebuilt, but the end of the old log, which clients see meanwhile, is not known yet.
+		return false
 	case p.queued > 0 && p.memory().exhausted():
-		return false // Queued batches are copies, so without free memory only an empty queue gets any.
+		return false // Queueing a batch copies it. So when no memory is free, only an empty queue accepts batches.
 	}
 	return true
 }
@@ -225,11 +228,11 @@ func joinBatches(to []byte, batches []protocol.Batch) []byte {
 	return to
 }
 
-// CheckWindow drops the window if the source no longer has its end. Fetch tells
-// that by itself from version 12 on.
-func (p *Pipeline) CheckWindow(ctx context.Context, c *kconn.Conn, src conns.Leader) error {
+// CheckTxnBuffer drops the transaction buffer if the source no longer has the buffer's last records. From version 12 on, a Fetch response
+// reports such a loss by itself.
+func (p *Pipeline) CheckTxnBuffer(ctx context.Context, c *kconn.Conn, src conns.Leader) error {
 	p.mu.Lock()
-	w := p.txns.window
+	w := p.txns.buffer
 	if w == nil || w.Epoch() < 0 {
 		p.mu.Unlock()
 		return nil
@@ -240,56 +243,58 @@ func (p *Pipeline) CheckWindow(ctx context.Context, c *kconn.Conn, src conns.Lea
 	known, reaches, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, src.Epoch, last)
 	if err == nil && (known != last || reaches < end) {
 		p.mu.Lock()
-		p.setWindow(nil)
+		p.setTxnBuffer(nil)
 		p.mu.Unlock()
 	}
 	return err
 }
 
-// Leftover is the window of a halted pipeline. A failover appends what has committed in it.
+// Leftover describes the fetched records that remain in a partition's transaction buffer, unwritten, when mirroring has halted. A failover
+// appends the committed records among them to the destination's log.
 type Leftover struct {
-	End    int64       // the source offset after it
+	End    int64       // the source offset after the buffer's last batch
 	Open   []epoch.Txn // the transactions that have not ended
-	Whole  bool        // Open names every such transaction, from its first record on
+	Whole  bool        // Open lists every open transaction, from its first record on
 	Merges bool        // small batches may be merged
 }
 
-// Leftover returns the window that goes on at the end of the log, or nil. If memory has none and restore is set, it
-// looks in the spool. The pipeline must stay halted for as long as the window is used.
+// Leftover describes the transaction buffer that continues the log at its end, at. It returns nil if there is no such buffer. If no such
+// buffer is in memory and restore is set, Leftover tries to restore one from the spool. The pipeline must stay halted for as long as the
+// result is used.
 func (p *Pipeline) Leftover(ctx context.Context, at window.Start, restore bool) (*Leftover, error) {
 	p.mu.Lock()
 	if p.txns.parked != nil {
 		p.unpark()
 	}
 	switch {
-	case !p.txns.window.Covers(at.Offset):
-		p.setWindow(nil) // There is no window, or it doesn't continue the log, which ends at at.Offset.
-	case restore && p.owes(at.Offset):
-		// With zero_loss, producers may have got acknowledgements for records beyond this window's end. The spool may have the only copy,
-		// so the window is read from there instead (Z3).
-		p.setWindow(nil)
+	case !p.txns.buffer.Covers(at.Offset):
+		p.setTxnBuffer(nil) // There is no buffer, or the buffer doesn't continue the log, which ends at at.Offset.
+	case restore && p.lacksSafeRecords(at.Offset):
+		// With zero_loss, producers may have got acknowledgements for records beyond this buffer's end. The spool may have the only copy of
+		// those records, so the buffer is restored from the spool instead (Z3).
+		p.setTxnBuffer(nil)
 	}
-	restore = restore && p.txns.window == nil
+	restore = restore && p.txns.buffer == nil
 	p.mu.Unlock()
 	if restore {
-		if err := p.RestoreWindow(ctx, at); err != nil {
+		if err := p.RestoreTxnBuffer(ctx, at); err != nil {
 			return nil, err
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.txns.window
+	w := p.txns.buffer
 	if w == nil {
 		return nil, nil
 	}
-	return &Leftover{End: w.End(), Open: w.Open(), Whole: w.Whole(), Merges: p.merges() && !p.unmerged}, nil
+	return &Leftover{End: w.End(), Open: w.Open(), Whole: w.Whole(), Merges: p.merges() && !p.mergeFailed}, nil
 }
 
 // ReadLeftover appends to buf the first batches of the [Leftover] that lie in [from, to). Its errors come from the spool.
 func (p *Pipeline) ReadLeftover(ctx context.Context, buf []byte, from, to int64) ([]byte, error) {
 	for {
 		p.mu.Lock()
-		w := p.txns.window
+		w := p.txns.buffer
 		batches, _, missing := w.Read(from, to, 2*chunks.MergeMax)
 		out := joinBatches(buf, batches)
 		p.mu.Unlock()

@@ -31,18 +31,18 @@ func BenchmarkWindow(b *testing.B) {
 				end++
 			}
 			p := flowing(b)
-			p.unmerged = true
+			p.mergeFailed = true
 			buf, a := p.ws.Source.Pool.Get(len(source)), kmsg.NewFetchResponseTopicPartition()
 			a.HighWatermark, a.LastStableOffset = end, end
 			b.SetBytes(int64(len(source)))
 			for b.Loop() {
 				a.RecordBatches = append(buf.Empty(), source...)
-				p.took(p.token, fetchSpec{}, &a, buf, time.Now())
+				p.applyFetchResponse(p.token, fetchSpec{}, &a, buf, time.Now())
 				if p.walk.Position != end {
 					b.Fatalf("the queue ends at %d, not at %d", p.walk.Position, end)
 				}
 				p.dropQueue()
-				p.setWindow(nil)
+				p.setTxnBuffer(nil)
 			}
 		})
 	}
@@ -51,20 +51,20 @@ func BenchmarkWindow(b *testing.B) {
 // TX-03: what is shown of a last stable offset that stands still.
 func TestHeldBack(t *testing.T) {
 	p := flowing(t)
-	p.hold(10, 10)
-	require.Nil(t, p.heldStatus())
-	p.hold(10, 12)
-	require.Nil(t, p.heldStatus(), "every transaction does this for a moment")
-	p.held.since = p.held.since.Add(-heldAfter)
-	p.hold(10, 15)
-	require.Equal(t, [2]int64{10, 15}, [2]int64{p.heldStatus().Offset, p.heldStatus().HighWatermark})
-	p.HeldBy(nil, errors.New("no right"))
-	require.Equal(t, "no right", p.Snapshot().Held.Error)
-	p.hold(11, 15)
-	require.Nil(t, p.heldStatus(), "it went on")
-	p.held.since = p.held.since.Add(-heldAfter)
-	p.hold(-1, 15)
-	require.Nil(t, p.heldStatus(), "a source without last stable offsets")
+	p.trackStall(10, 10)
+	require.Nil(t, p.stallStatus())
+	p.trackStall(10, 12)
+	require.Nil(t, p.stallStatus(), "every transaction does this for a moment")
+	p.stall.since = p.stall.since.Add(-stallReportAfter)
+	p.trackStall(10, 15)
+	require.Equal(t, [2]int64{10, 15}, [2]int64{p.stallStatus().Offset, p.stallStatus().HighWatermark})
+	p.SetBlockingTxns(nil, errors.New("no right"))
+	require.Equal(t, "no right", p.Snapshot().Stall.Error)
+	p.trackStall(11, 15)
+	require.Nil(t, p.stallStatus(), "it went on")
+	p.stall.since = p.stall.since.Add(-stallReportAfter)
+	p.trackStall(-1, 15)
+	require.Nil(t, p.stallStatus(), "a source without last stable offsets")
 }
 
 func TestAnOpenTransactionWaitsInTheWindow(t *testing.T) {
@@ -74,13 +74,13 @@ func TestAnOpenTransactionWaitsInTheWindow(t *testing.T) {
 	p.lands(p.sends(), 0)
 	require.Nil(t, p.sends(), "nothing is sent from the transaction's first record on")
 	s := p.Snapshot()
-	require.Equal(t, []int64{1, 1, 3}, []int64{s.Tail.Position, s.Kept, s.InHand})
+	require.Equal(t, []int64{1, 1, 3}, []int64{s.Tail.Position, s.DurableEnd, s.FetchedEnd})
 
 	p.Halt()
 	left, err := p.Leftover(t.Context(), window.Start{Offset: 1, Floor: 1}, true)
 	require.NoError(t, err)
 	require.Equal(t, &Leftover{End: 3, Open: []epoch.Txn{{Producer: 7, First: 1}}, Whole: true}, left)
-	p.Advance(Done{Stopped: true})
-	require.False(t, p.Snapshot().Window.Open)
-	require.Zero(t, p.memory().Windows.Used())
+	p.Advance(Done{FailedOver: true})
+	require.False(t, p.Snapshot().TxnBuffer.Open)
+	require.Zero(t, p.memory().TxnBuffers.Used())
 }

@@ -19,35 +19,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
-// Config is what the pipelines of one mirror share. All fields but Spools, Decides and Ended are required.
+// Config holds the connections, memory budgets, settings and callbacks that all partitions of one mirror share for fetching and writing.
+// All fields except Spools, TxnsNeedRelease and OnTxnsEnded are required.
 type Config struct {
 	Mirror       string
 	Source, Dest *kconn.Dialer
-	// These serve occasional requests. Fetchers and writers have connections of their own.
+	// These pools serve occasional requests. Fetchers and writers have connections of their own.
 	SourcePool, DestPool *conns.Pool
 	SourceEnds           *conns.Ends
-	Spools               Spools // nil: windows stay in memory
+	Spools               Spools // if nil, transaction buffers stay in memory
 	Memory               *Memories
 	Metrics              Metrics
 	Logger               *slog.Logger
 	Tuning               Tuning
-	// HoldsStart says that a log start of the source takes effect only after [Pipeline.PassStart].
-	HoldsStart bool
+	// DelaysStart says that the copy follows the source's log start offset only after [Pipeline.AllowStart] has allowed it.
+	DelaysStart bool
 
-	// RefreshSource and RefreshDest ask for newer metadata soon, and SyncConfigs for a sync of the topics' configs.
-	// They must not block.
+	// RefreshSource and RefreshDest request newer metadata soon, and SyncConfigs requests a sync of the topics' configs. They must not
+	// block.
 	RefreshSource, RefreshDest, SyncConfigs func()
 	// Unclean reports whether a topic follows unclean leader elections on the source.
 	Unclean func(topic string) bool
-	// SplitsTimes reports whether all instances serve merged batches with LogAppendTime. It may be nil.
+	// SplitsTimes reports whether all instances can serve merged batches with LogAppendTime, by restoring each record's own timestamp. It
+	// may be nil.
 	SplitsTimes func() bool
-	// Decides reports whether transactions wait for [Pipeline.Release], and Ended says that some of a partition do. Neither
-	// may block or call the pipeline.
-	Decides func() bool
-	Ended   func(partkey.Key)
+	// TxnsNeedRelease reports whether ended transactions must wait for [Pipeline.Release] before they are written. OnTxnsEnded is called
+	// when a partition has such waiting transactions. Neither function may block or call the pipeline.
+	TxnsNeedRelease func() bool
+	OnTxnsEnded     func(partkey.Key)
 }
 
-// Tuning holds the settings that mirror.Tuning explains. There are no defaults here.
+// Tuning holds the performance settings of a mirror's fetching and writing, such as request sizes, timeouts and the number of connections.
+// mirror.Tuning explains the fields. This package applies no defaults.
 type Tuning struct {
 	Acks                                  int16
 	FetchMaxBytes, FetchPartitionMaxBytes int32
@@ -56,44 +59,49 @@ type Tuning struct {
 	FarAway, SpoolAfter                   time.Duration
 	SpoolMaxBytes                         int64
 	KeepBatches                           bool
-	// NoNewHeaders is for topics that are to be read at the brokers later. Merging then renumbers only compacted ones.
+	// NoNewHeaders is for topics that are to be read directly at the brokers later. Merging then renumbers records, which adds a header to
+	// them, only in compacted topics.
 	NoNewHeaders bool
 }
 
-// Metrics are the metrics of one mirror's workers.
+// Metrics are the Prometheus metrics for one mirror's requests to the brokers: errors of Fetch, Produce and dials, and the duration of
+// Produce requests.
 type Metrics struct {
 	FetchErrors, ProduceErrors *prometheus.CounterVec // by code
-	Dials                      *prometheus.CounterVec // the failed ones, by side and cause
+	Dials                      *prometheus.CounterVec // failed dials, by side and cause
 	Produced                   prometheus.ObserverVec // seconds, by broker
 }
 
-// Workers are the goroutines that drive the pipelines of one mirror. Their methods may be called before Run too.
+// Workers manages the goroutines that copy one mirror's records: fetchers for the source's brokers, writers for the destination's brokers,
+// and a pool that re-encodes batches. It assigns each partition's [Pipeline] to a fetcher and a writer. Its methods may be called before
+// Run too.
 type Workers struct {
 	Config
-	*routes
-	Limit ratelimit.Limiter // on the fetched bytes
+	*routingTable
+	Limit ratelimit.Limiter // the rate limit on the fetched bytes
 
-	slow  *slowPool
-	apart atomic.Bool // waves_shared_workers.go; it changes under mu
+	recoder   *recodePool
+	dedicated atomic.Bool // this wave has its own fetchers and writers; changes only under mu
 }
 
-// routes are the fetchers and writers of a mirror and all its waves.
-type routes struct {
+// routingTable holds the fetchers and writers of a mirror, the partitions to assign to them, and the brokers' addresses. All waves of the
+// mirror share one table, and so share their connections.
+type routingTable struct {
 	SourceQuota, DestQuota exposure.Quota // whether that cluster throttles the mirror
 
-	first   *Workers // whose Run routes
-	common  *Workers // to which the fetchers and writers belong that no wave has for itself
-	ended   chan struct{}
-	moves   atomic.Uint64
-	yields  atomic.Bool // link.go
-	reroute jobs.Wake
-	loops   sync.WaitGroup // fetchers and writers
+	first        *Workers // the Workers whose Run assigns the partitions
+	common       *Workers // the Workers that has the shared fetchers and writers, which no wave has to itself
+	ended        chan struct{}
+	changes      atomic.Uint64
+	anyProtected atomic.Bool // zero_loss protects some topic (link.go)
+	reroute      jobs.Wake
+	loops        sync.WaitGroup // fetchers and writers
 
 	linksMu sync.Mutex
 	links   map[laneKey]*link // by broker and level
 
 	mu           sync.Mutex
-	ctx          context.Context // of Run; nil before and after, when no goroutine may be started
+	ctx          context.Context // ctx is the context of Run. It is nil before and after Run, when no goroutine may be started.
 	parts        map[*Pipeline]struct{}
 	source, dest map[int32]string // the brokers' addresses
 	far          map[int32]bool   // source brokers a long way off
@@ -103,8 +111,8 @@ type routes struct {
 
 // NewWorkers returns workers without pipelines.
 func NewWorkers(c Config) *Workers {
-	ws := &Workers{Config: c, slow: newSlowPool()}
-	ws.routes = &routes{
+	ws := &Workers{Config: c, recoder: newRecodePool()}
+	ws.routingTable = &routingTable{
 		first: ws, common: ws, ended: make(chan struct{}), reroute: make(jobs.Wake, 1),
 		parts: map[*Pipeline]struct{}{}, far: map[int32]bool{}, links: map[laneKey]*link{},
 		fetchers: map[laneKey]*fetcher{}, writers: map[laneKey]*writer{},
@@ -112,20 +120,20 @@ func NewWorkers(c Config) *Workers {
 	return ws
 }
 
-// routePause lets one routing serve the thousands of partitions that are added or removed together.
-// A routing goes over all of them, so the next one waits for routeEach for every one.
+// routePause delays a run of route, so that one run covers the thousands of partitions that are added or removed together. A run goes over
+// all partitions, so the interval between runs is also at least routeEach for each partition.
 const (
 	routePause = 2 * time.Millisecond
 	routeEach  = 4 * time.Microsecond
 )
 
-// Run drives the pipelines until ctx ends, and returns when every goroutine has.
+// Run drives the pipelines until ctx ends. It returns when all of its goroutines have ended.
 func (ws *Workers) Run(ctx context.Context) {
-	// The slow pool ends last, because it must free what the fetchers and writers have left to it.
+	// The recodePool ends last, because it must free the buffers of the jobs that the fetchers and writers have submitted.
 	slowCtx, endSlow := context.WithCancel(context.WithoutCancel(ctx))
 	var slow sync.WaitGroup
 	for range ws.Tuning.SlowWorkers {
-		slow.Go(func() { ws.slow.work(slowCtx) })
+		slow.Go(func() { ws.recoder.work(slowCtx) })
 	}
 	if ws == ws.first {
 		ws.keepRouting(ctx)
@@ -135,7 +143,8 @@ func (ws *Workers) Run(ctx context.Context) {
 	slow.Wait()
 }
 
-// keepRouting returns when ctx has ended, and the fetchers and writers too.
+// keepRouting reassigns the partitions to fetchers and writers whenever that is requested. It returns when ctx has ended and all fetchers
+// and writers have stopped.
 func (ws *Workers) keepRouting(ctx context.Context) {
 	defer close(ws.ended)
 	ws.mu.Lock()
@@ -152,7 +161,7 @@ func (ws *Workers) keepRouting(ctx context.Context) {
 		case <-ctx.Done():
 		}
 		select {
-		case <-ws.reroute: // the next routing covers it
+		case <-ws.reroute: // the next run of route also serves this request
 		default:
 		}
 	}
@@ -162,7 +171,7 @@ func (ws *Workers) keepRouting(ctx context.Context) {
 	ws.loops.Wait()
 }
 
-// routeSoon takes no lock.
+// routeSoon requests a reassignment of the partitions to fetchers and writers. It takes no lock.
 func (ws *Workers) routeSoon() { ws.reroute.Wake() }
 
 func (ws *Workers) add(p *Pipeline) {
@@ -175,12 +184,12 @@ func (ws *Workers) remove(p *Pipeline) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	delete(ws.parts, p)
-	p.sit(writerSeat, nil)
-	p.sit(fetcherSeat, nil)
+	p.assignTo(writerSide, nil)
+	p.assignTo(fetcherSide, nil)
 	ws.routeSoon()
 }
 
-// SetBrokers hands over the addresses of both clusters' brokers, by node id. Nobody may change the maps afterwards.
+// SetBrokers sets the addresses of both clusters' brokers, by node id. The maps must not be changed afterwards.
 func (ws *Workers) SetBrokers(source, dest map[int32]string) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -193,7 +202,7 @@ func (ws *Workers) SetBrokers(source, dest map[int32]string) {
 	}
 	if moved || ws.common == ws {
 		ws.route()
-	} else { // all waves come with the same metadata
+	} else { // Every wave passes the same metadata, so one delayed run of route serves them all.
 		ws.routeSoon()
 	}
 }
@@ -208,12 +217,13 @@ func (ws *Workers) SetFar(broker int32, far bool) {
 	}
 }
 
-// Moves counts the changes of all pipelines' ends, also those of the other waves, so that a watcher can tell whether to look again.
-func (ws *Workers) Moves() uint64 { return ws.moves.Load() }
+// Changes returns a counter that rises whenever the log end of any pipeline changes, including the pipelines of other waves. A caller can
+// skip re-reading the pipelines while the counter is unchanged.
+func (ws *Workers) Changes() uint64 { return ws.changes.Load() }
 
-// Load returns the number of fetchers, and that of the batches that wait to be re-encoded.
+// Load returns the number of fetchers, and the number of batches that wait to be re-encoded.
 func (ws *Workers) Load() (fetchers, recoding int) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	return len(ws.fetchers), int(ws.slow.busy.Load())
+	return len(ws.fetchers), int(ws.recoder.busy.Load())
 }

@@ -16,17 +16,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 )
 
+// laneKey identifies one fetcher or writer, and so one of the mirror's connections to a broker. It consists of the broker, the partitions'
+// priority, and a lane, which numbers the parallel connections to that broker.
 type laneKey struct {
 	broker int32
 	level  priority.Level
 	lane   int
-	// windows marks the fetchers of partitions with transactions. Their requests need
-	// another isolation level and another pace than those of the rest.
-	windows bool
-	of      *Workers // the wave that has the lane for itself, or nil
+	// transactional marks the fetchers of partitions with transactions. Their requests need a different isolation level and pace than the
+	// requests for other partitions.
+	transactional bool
+	wave          *Workers // the wave to which the fetcher or writer is dedicated, or nil
 }
 
-// route tells fetchers and writers which partitions are theirs. mu is held.
+// route assigns each partition to a fetcher and a writer, and starts and stops fetchers and writers as needed. mu is held.
 func (ws *Workers) route() {
 	if ws.ctx == nil {
 		return
@@ -36,12 +38,12 @@ func (ws *Workers) route() {
 	// broker addresses, from the newest metadata if it has them
 	from := map[int32]string{}
 	to := map[int32]string{}
-	led := map[laneKey][]*Pipeline{} // under the key of lane 0
+	led := map[laneKey][]*Pipeline{} // each source broker's partitions, under the key of lane 0
 	for _, p := range sortParts(slices.Collect(maps.Keys(ws.parts))) {
 		s, d := p.leaders()
 		level := p.Priority()
 		if s.Broker >= 0 {
-			first := laneKey{broker: s.Broker, level: level, windows: p.windowed(), of: p.ws.ownLanes()}
+			first := laneKey{broker: s.Broker, level: level, transactional: p.hasTxnBuffer(), wave: p.ws.selfIfDedicated()}
 			led[first] = append(led[first], p)
 			from[s.Broker] = cmp.Or(ws.source[s.Broker], s.Addr)
 		}
@@ -53,7 +55,7 @@ func (ws *Workers) route() {
 		}
 	}
 	for k, ps := range led {
-		for lane, some := range deal(ps, ws.mostLanes(k)) {
+		for lane, some := range splitIntoLanes(ps, ws.mostLanes(k)) {
 			k.lane = lane
 			if len(some) > 0 {
 				fetch[k] = some
@@ -61,21 +63,22 @@ func (ws *Workers) route() {
 		}
 	}
 	assign(ws, ws.fetchers, fetch, from, newFetcher)
-	ws.share(led)
-	ws.relieve(write, to)
+	ws.setLaneCounts(led)
+	ws.finishReplacedWriters(write, to)
 	assign(ws, ws.writers, write, to, newWriter)
 }
 
-// deal shares sorted partitions out among lanes. A few go round, which is the most even. Of many, each has a lane that doesn't
-// depend on the others, because one that joins would otherwise move all later ones to another fetch session.
-func deal(ps []*Pipeline, lanes int) [][]*Pipeline {
+// splitIntoLanes divides sorted partitions among a broker's fetchers. A small number of partitions is assigned round-robin, which is the
+// most even. With many partitions, each partition's fetcher is chosen independently of the other partitions. Otherwise a new partition
+// would move all later partitions to another fetch session.
+func splitIntoLanes(ps []*Pipeline, lanes int) [][]*Pipeline {
 	if lanes == 1 {
 		return [][]*Pipeline{ps}
 	}
 	dealt := make([][]*Pipeline, lanes)
 	for i, p := range ps {
-		if len(ps) >= crowded {
-			// Brokers lead every nth partition, so the numbers alone could leave lanes out.
+		if len(ps) >= manyPartitions {
+			// A broker leads every nth partition, so the partition numbers alone could leave some fetchers without partitions.
 			i = int(crc32.ChecksumIEEE([]byte(p.topic))>>2) + int(p.partition) + int(p.partition)/lanes
 		}
 		dealt[i%lanes] = append(dealt[i%lanes], p)
@@ -83,9 +86,9 @@ func deal(ps []*Pipeline, lanes int) [][]*Pipeline {
 	return dealt
 }
 
-// relieve lets a writer finish its request if its partitions may only have changed their priority or their wave's lanes. To retire
-// it would leave the outcome of their batches unknown. mu is held.
-func (ws *Workers) relieve(want map[laneKey][]*Pipeline, addrs map[int32]string) {
+// finishReplacedWriters lets a writer that is no longer needed complete its request, if its partitions may only have moved to another
+// priority or to their wave's own writers. Cancelling the request would leave the outcome of its batches unknown. mu is held.
+func (ws *Workers) finishReplacedWriters(want map[laneKey][]*Pipeline, addrs map[int32]string) {
 	goesOn := map[laneKey]bool{}
 	for k := range want {
 		goesOn[laneKey{broker: k.broker, lane: k.lane}] = true
@@ -98,7 +101,8 @@ func (ws *Workers) relieve(want map[laneKey][]*Pipeline, addrs map[int32]string)
 	}
 }
 
-// worker is a fetcher or a writer.
+// worker is the common interface of fetchers and writers, the goroutines that each serve some partitions at one broker. The code that
+// starts, updates and stops them uses it.
 type worker interface {
 	comparable
 	run(ctx context.Context)
@@ -124,10 +128,10 @@ func assign[W worker](
 			}
 			old.retire()
 		}
-		w := start(cmp.Or(k.of, ws.common), k, addrs[k.broker])
+		w := start(cmp.Or(k.wave, ws.common), k, addrs[k.broker])
 		ctx := ws.ctx
 		have[k] = w
-		w.setParts(ps) // before it runs, or no partition would hear of its first error
+		w.setParts(ps) // Set the partitions before the worker runs. Otherwise no partition would report the worker's first error.
 		ws.loops.Go(func() { w.run(ctx) })
 	}
 	for k, w := range have {
@@ -148,21 +152,22 @@ func sortParts(ps []*Pipeline) []*Pipeline {
 	return ps
 }
 
-// wakeUps collects who has work after an answer, so that each is woken once, when all of the answer has been handled.
+// wakeUps collects the fetchers and writers that must be woken because of a broker's response, and the metadata that must be refreshed.
+// Each is then woken only once, after the whole response has been handled.
 type wakeUps struct {
-	fetchers     []int32 // by broker
-	writers      []laneKey
-	trickle      *trickle // if set, it wakes the writers instead
-	lingered     lingered // the writer sees to these itself
-	source, dest bool     // that cluster's metadata is out of date
+	fetchers      []int32 // by broker
+	writers       []laneKey
+	smallResponse *smallResponse // if set, releasing it wakes the writers instead
+	lingered      lingeringSet   // pipelines that the current writer keeps for its next request
+	source, dest  bool           // that cluster's metadata is out of date
 }
 
 func (w *wakeUps) send(ws *Workers) {
 	for _, broker := range w.fetchers {
-		ws.kickFetcher(broker)
+		ws.wakeFetchers(broker)
 	}
 	for _, k := range w.writers {
-		ws.kickLane(k)
+		ws.wakeLane(k)
 	}
 	if w.source {
 		ws.RefreshSource()
@@ -180,13 +185,13 @@ func including[T comparable](set []T, x T) []T {
 }
 
 func (ws *Workers) writerKey(p *Pipeline, broker int32) laneKey {
-	return laneKey{broker: broker, level: p.Priority(), lane: int(p.partition) % ws.Tuning.Lanes, of: p.ws.ownLanes()}
+	return laneKey{broker: broker, level: p.Priority(), lane: int(p.partition) % ws.Tuning.Lanes, wave: p.ws.selfIfDedicated()}
 }
 
-// kickWriter wakes the writer of a partition.
-func (ws *Workers) kickWriter(p *Pipeline, broker int32) { ws.kickLane(ws.writerKey(p, broker)) }
+// wakeWriter wakes the writer of a partition.
+func (ws *Workers) wakeWriter(p *Pipeline, broker int32) { ws.wakeLane(ws.writerKey(p, broker)) }
 
-func (ws *Workers) kickLane(k laneKey) {
+func (ws *Workers) wakeLane(k laneKey) {
 	ws.mu.Lock()
 	w := ws.writers[k]
 	ws.mu.Unlock()
@@ -195,14 +200,14 @@ func (ws *Workers) kickLane(k laneKey) {
 	}
 }
 
-// kickFetcher wakes the fetchers of a source broker that may serve the same pipelines as ws.
-func (ws *Workers) kickFetcher(broker int32) {
+// wakeFetchers wakes all fetchers of a source broker that may serve pipelines of ws.
+func (ws *Workers) wakeFetchers(broker int32) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	of := ws.ownLanes()
+	of := ws.selfIfDedicated()
 	for level := range priority.Levels {
-		for _, windows := range [...]bool{false, true} {
-			k := laneKey{broker: broker, level: level, windows: windows, of: of}
+		for _, transactional := range [...]bool{false, true} {
+			k := laneKey{broker: broker, level: level, transactional: transactional, wave: of}
 			for k.lane = range ws.mostLanes(k) {
 				if routed := ws.fetchers[k]; routed != nil {
 					for f := range routed.withPartner {
@@ -214,7 +219,7 @@ func (ws *Workers) kickFetcher(broker int32) {
 	}
 }
 
-// allFetchers yields the routed fetchers and their partners. mu is held.
+// allFetchers yields the fetchers in the routing table, and the partner fetchers that they have started. mu is held.
 func (ws *Workers) allFetchers(yield func(*fetcher) bool) {
 	for _, routed := range ws.fetchers {
 		for f := range routed.withPartner {
@@ -225,31 +230,33 @@ func (ws *Workers) allFetchers(yield func(*fetcher) bool) {
 	}
 }
 
-// share tells each fetcher how many connections read from its broker. led has the broker's partitions. mu is held.
-func (ws *Workers) share(led map[laneKey][]*Pipeline) {
+// setLaneCounts stores in each fetcher how many connections read from its broker. led contains each broker's partitions. mu is held.
+func (ws *Workers) setLaneCounts(led map[laneKey][]*Pipeline) {
 	for k, f := range ws.fetchers {
-		lanes := min(len(led[laneKey{broker: k.broker, level: k.level, windows: k.windows, of: k.of}]), ws.mostLanes(k))
-		f.windows.Store(k.windows)
+		lanes := min(len(led[laneKey{broker: k.broker, level: k.level, transactional: k.transactional, wave: k.wave}]), ws.mostLanes(k))
+		f.transactional.Store(k.transactional)
 		f.lanes.Store(int32(lanes))
 	}
 }
 
-// brokerLoop is the common part of fetchers and writers. It holds the partitions that one broker's goroutine serves,
-// and can end that goroutine.
+// brokerLoop is the common part of fetchers and writers, the goroutines that each send Fetch or Produce requests to one broker. It holds
+// the partitions that the goroutine serves, and can wake or end the goroutine.
 type brokerLoop struct {
 	ws     *Workers
 	broker int32
-	level  priority.Level // of its partitions
+	level  priority.Level // the priority of the loop's partitions
 	addr   string
 	wake   jobs.Wake
-	side   int // which of a pipeline's seats is with this loop
-	// routed is the loop that has the list of partitions: this one, or the fetcher that has started it (fetcher_busy.go).
+	side   int // writerSide or fetcherSide: the loop's index in a pipeline's assignments
+	// routed is the loop that has the list of partitions. That is this loop itself, or, for a partner fetcher, the fetcher that started it
+	// (fetcher_busy.go).
 	routed *brokerLoop
-	// carrying sums up the nanoseconds in which its requests and answers were in transfer.
-	carrying atomic.Int64
+	// transferNanos is the total time, in nanoseconds, during which the loop's requests and responses were being transferred.
+	transferNanos atomic.Int64
 
-	awake  active.Set[*Pipeline]
-	listed active.Cursor // when sorted was taken; these two belong to the loop's goroutine
+	awake active.Set[*Pipeline]
+	// listed is the version of awake from which sorted was built. Only the loop's goroutine uses listed and sorted.
+	listed active.Cursor
 	sorted []*Pipeline
 
 	mu      sync.Mutex
@@ -269,7 +276,7 @@ func (l *brokerLoop) init(ws *Workers, k laneKey, addr string) {
 
 func (l *brokerLoop) setParts(ps []*Pipeline) {
 	for _, p := range ps {
-		p.sit(l.side, l)
+		p.assignTo(l.side, l)
 	}
 	l.mu.Lock()
 	l.parts = ps
@@ -285,19 +292,19 @@ func (l *brokerLoop) partitions() []*Pipeline {
 	return l.routed.parts
 }
 
-// awakeParts returns the partitions that flow and are not quiet, sorted. The result holds until the next call.
+// awakeParts returns the pipelines that are running and not idle, sorted. The result is valid until the next call.
 func (l *brokerLoop) awakeParts() []*Pipeline {
 	if now := l.awake.Now(); now != l.listed {
-		clear(l.sorted) // it must not keep removed partitions alive
+		clear(l.sorted) // the reused slice must not keep removed partitions in memory
 		l.sorted = sortParts(l.awake.Active(l.sorted[:0]))
 		l.listed = now
 	}
 	return l.sorted
 }
 
-// begin gives the goroutine its context, which retire ends too.
+// begin returns the context for the loop's goroutine. The context ends with ctx, or when retire is called.
 func (l *brokerLoop) begin(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx = transit.Observe(ctx, func(from, to time.Time) { l.carrying.Add(int64(to.Sub(from))) })
+	ctx = transit.Observe(ctx, func(from, to time.Time) { l.transferNanos.Add(int64(to.Sub(from))) })
 	ctx, cancel := context.WithCancel(priority.With(ctx, l.level))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -308,19 +315,20 @@ func (l *brokerLoop) begin(ctx context.Context) (context.Context, context.Cancel
 	return ctx, cancel
 }
 
-// Carrying grows while the pipeline's fetcher or writer is in the middle of a transfer. It jumps when the pipeline gets others.
-func (p *Pipeline) Carrying() (d time.Duration) {
+// TransferTime returns the total time that the pipeline's fetcher and writer have spent transferring bytes. The value grows during a
+// transfer, and jumps when the pipeline gets another fetcher or writer.
+func (p *Pipeline) TransferTime() (d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.seats {
-		if s.loop != nil && p.flowing {
-			d += time.Duration(s.loop.carrying.Load())
+	for _, s := range p.assignments {
+		if s.loop != nil && p.running {
+			d += time.Duration(s.loop.transferNanos.Load())
 		}
 	}
 	return d
 }
 
-// retire ends the loop; its goroutine is waited for by Workers.Run.
+// retire ends the loop without waiting. Workers.Run waits for the loop's goroutine.
 func (l *brokerLoop) retire() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

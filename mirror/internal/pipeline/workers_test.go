@@ -35,16 +35,16 @@ func TestFetchesGrowWithTheRoundTrip(t *testing.T) {
 		{16, 100 * time.Millisecond, own},
 		{1000, 100 * time.Millisecond, own}, // the answer is cut at its own limit
 	} {
-		require.Equal(t, c.want, stretched(own, all, c.n, c.rtt), "%d partitions, %v", c.n, c.rtt)
+		require.Equal(t, c.want, scalePartitionBytes(own, all, c.n, c.rtt), "%d partitions, %v", c.n, c.rtt)
 	}
-	require.EqualValues(t, 100, stretched(own, 100, 1, time.Second), "never more than an answer has")
+	require.EqualValues(t, 100, scalePartitionBytes(own, 100, 1, time.Second), "never more than an answer has")
 }
 
 // While partitions join, a fetch without data is not held for long: it would keep out those that come meanwhile. Each
 // arrival makes the waits short anew, and nothing else does.
 func TestFetchesWaitLittleForNewcomers(t *testing.T) {
 	const most = 500 * time.Millisecond
-	var c newcomers
+	var c joinWait
 	got := func(n int) time.Duration { return c.wait(n, 0, most) }
 	require.Equal(t, busyWait, got(1))
 	require.Equal(t, 2*busyWait, got(1))
@@ -68,18 +68,18 @@ func TestAPartitionThatJoinsACrowdMovesNoOther(t *testing.T) {
 		all = append(all, &Pipeline{topic: fmt.Sprint("t", n/100), partition: n % 100 * 4}) // of one broker in four
 	}
 	sortParts(all)
-	before, after := deal(all[1:], farLanes), deal(all, farLanes)
+	before, after := splitIntoLanes(all[1:], farLanes), splitIntoLanes(all, farLanes)
 	for lane := range farLanes {
 		require.Subset(t, after[lane], before[lane])
 		require.InDelta(t, len(all)/farLanes, len(after[lane]), 25)
 	}
-	for _, some := range deal(all[:farLanes], farLanes) {
+	for _, some := range splitIntoLanes(all[:farLanes], farLanes) {
 		require.Len(t, some, 1, "a few have a connection each")
 	}
 }
 
 func TestWhatMakesADestinationSlow(t *testing.T) {
-	var r roundTrips
+	var r produceLatency
 	after := func(n int, took time.Duration, size int) bool {
 		for range n {
 			r.add(took, 0, size, 1)
@@ -100,7 +100,7 @@ func TestSharedRoundTripsCountForLess(t *testing.T) {
 		9:   chunks.OnlySmall,
 		100: chunks.OnlySmall,
 	} {
-		var r roundTrips
+		var r produceLatency
 		size := batches * 128 << 10
 		for range 100 {
 			r.add(time.Duration(size)*perByte+3*slowTrip, 0, size, batches)
@@ -111,7 +111,7 @@ func TestSharedRoundTripsCountForLess(t *testing.T) {
 
 func TestDistanceCountsFromTheFirstRequest(t *testing.T) {
 	for batches, want := range map[int]chunks.Eagerness{1: chunks.Compressed, 12: chunks.Compressed, 100: chunks.OnlySmall} {
-		var r roundTrips
+		var r produceLatency
 		r.add(5*time.Millisecond, 4*time.Millisecond, batches*20<<10, batches)
 		require.Equal(t, want, r.eagerness(), "%d batches in a request", batches)
 	}
@@ -125,8 +125,8 @@ func TestAnswersOverSeveralConnections(t *testing.T) {
 	most := func(lanes int32) int32 { f.lanes.Store(lanes); return f.maxBytes() }
 	require.EqualValues(t, 16<<20, most(0))
 	require.EqualValues(t, 16<<20, most(1))
-	require.EqualValues(t, 2*farAnswer, most(farLanes/2))
-	require.EqualValues(t, farAnswer, most(farLanes))
+	require.EqualValues(t, 2*farResponseBytes, most(farLanes/2))
+	require.EqualValues(t, farResponseBytes, most(farLanes))
 	ws.Tuning.FetchMaxBytes = 1000
 	require.EqualValues(t, 1000, most(farLanes))
 	ws.Source.MaxFrame = 800
@@ -180,18 +180,18 @@ func TestAFetcherTakesTheConnectionThatWasMadeAhead(t *testing.T) {
 }
 
 func TestASlowBrokerIsFarOnlyIfMoreConnectionsAreNeeded(t *testing.T) {
-	var d distance
+	var d brokerDistance
 	for range 100 {
-		require.False(t, d.learn(50*time.Millisecond, FarAway, false))
+		require.False(t, d.update(50*time.Millisecond, FarAway, false))
 	}
-	require.True(t, d.learn(50*time.Millisecond, FarAway, true))
+	require.True(t, d.update(50*time.Millisecond, FarAway, true))
 	require.True(t, d.far)
-	require.False(t, d.learn(50*time.Millisecond, FarAway, false), "it stays far after the backlog")
-	require.True(t, d.learn(time.Millisecond, FarAway, true), "it was only busy")
+	require.False(t, d.update(50*time.Millisecond, FarAway, false), "it stays far after the backlog")
+	require.True(t, d.update(time.Millisecond, FarAway, true), "it was only busy")
 	require.False(t, d.far)
 
-	d = distance{}
-	for n := 1; n <= 2*settled; n++ {
-		require.Equal(t, n == settled, d.learn(2*FarAway, FarAway, true))
+	d = brokerDistance{}
+	for n := 1; n <= 2*rttSamples; n++ {
+		require.Equal(t, n == rttSamples, d.update(2*FarAway, FarAway, true))
 	}
 }

@@ -24,14 +24,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// writer produces to one destination broker, over one connection. It sends one request at a time, with at most one
-// batch for each partition. A broker has [Tuning].Lanes writers, by default two, because it reads one connection's next
-// request only when it has answered the last.
+// writer is a goroutine that sends mirrored batches to one destination broker in Produce requests, over one connection. It sends one
+// request at a time, with at most one batch for each partition. Each broker gets [Tuning].Lanes writers, by default two, because a broker
+// reads a connection's next request only after it has responded to the previous one.
 type writer struct {
 	brokerLoop
-	hosting
+	guestState
 	took     prometheus.Observer // how long the broker takes for a request
-	trips    roundTrips
+	trips    produceLatency
 	finished atomic.Bool
 
 	enc     produce.Encoder
@@ -44,7 +44,7 @@ func newWriter(ws *Workers, k laneKey, addr string) *writer {
 	return w
 }
 
-// finish ends the writer after the request that is under way.
+// finish makes the writer end after the request that is in flight.
 func (w *writer) finish() {
 	w.finished.Store(true)
 	w.setParts(nil)
@@ -55,12 +55,13 @@ func (w *writer) finish() {
 // minutes), and a batch sent into a closed one would have an unknown outcome.
 const idleLimit = 4 * time.Minute
 
-// sent is one partition's part of a request.
-type sent struct {
-	p    *Pipeline
-	it   *item
-	at   conns.Leader
-	done bool // its part of the answer has been handled
+// producePart is one partition's batch in a Produce request to the destination. It is used to match the partition's part of the response
+// with the batch.
+type producePart struct {
+	p      *Pipeline
+	it     *queueItem
+	leader conns.Leader
+	done   bool // the partition's part of the response has been handled
 }
 
 func (w *writer) run(ctx context.Context) {
@@ -69,30 +70,32 @@ func (w *writer) run(ctx context.Context) {
 	var (
 		conn *kconn.Conn
 		used time.Time
-		list []sent
+		list []producePart
 	)
 	defer func() {
 		if conn != nil {
 			conn.Close()
 		}
-		w.sendHome(w.takeGuests())
+		w.returnGuests(w.takeGuests())
 	}()
 	for try, turn := 0, 0; ctx.Err() == nil && !w.finished.Load(); turn++ {
-		if conn != nil && conn.WaitThrottle(ctx) != nil { // first, so that no batch counts as in flight meanwhile
+		if conn != nil && conn.WaitThrottle(ctx) != nil {
+			// Wait before collecting batches, so that no batch counts as in flight during the throttling.
 			return
 		}
 
 		guests := w.takeGuests()
 		list = w.collect(list[:0], turn, guests)
-		if len(list) == 0 && turn == 0 && conn == nil { // a login may take as long as the first batch needs to get here
+		if len(list) == 0 && turn == 0 && conn == nil {
+			// Connect in advance, because a login may take as long as fetching the first batch.
 			conn, _ = w.dial(ctx) // the first write reports any error
 			used = time.Now()
 			continue
 		}
 		if len(list) == 0 {
-			w.sendHome(guests)
+			w.returnGuests(guests)
 			w.idle.Store(conn != nil && !conn.Closed())
-			backoff.SleepOrWake(ctx, time.Second, w.wake) // refused produces are tried again
+			backoff.SleepOrWake(ctx, time.Second, w.wake) // the timeout makes the loop retry refused writes
 			w.idle.Store(false)
 			continue
 		}
@@ -109,37 +112,38 @@ func (w *writer) run(ctx context.Context) {
 			used = time.Now()
 		}
 		if err != nil {
-			w.broken(ctx, err, list, try)
+			w.handleConnError(ctx, err, list, try)
 			try++
 		} else {
 			try = 0
 		}
 
 		for i := range list {
-			if s := &list[i]; w.hasLost(s.p) { // its new writer has found this batch in flight
-				w.ws.kickWriter(s.p, s.at.Broker)
+			if s := &list[i]; w.hasLost(s.p) {
+				// The partition's new writer may have skipped it while this batch was in flight, so wake that writer.
+				w.ws.wakeWriter(s.p, s.leader.Broker)
 			}
 			list[i].it.free()
-			list[i] = sent{}
+			list[i] = producePart{}
 		}
-		w.sendHome(guests)
+		w.returnGuests(guests)
 		if err != nil && ctx.Err() == nil {
 			backoff.Sleep(ctx, fault.Pause(try-1, fault.PauseMin, fault.PauseMax))
 		}
 	}
 }
 
-// hasLost reports whether a partition of the last request has gone to other writers since.
+// hasLost reports whether a partition of the last request has since moved to another writer.
 func (w *writer) hasLost(p *Pipeline) bool {
-	return p.Priority() != w.level || p.ws.lanes() != w.ws || w.finished.Load()
+	return p.Priority() != w.level || p.ws.servingWorkers() != w.ws || w.finished.Load()
 }
 
 // roomForOne is the room for the first batch of a request, which must always fit.
 const roomForOne = 1 << 30
 
-// collect takes the next batch of each partition until the request is full. turn rotates the first partition, for
-// fairness.
-func (w *writer) collect(list []sent, turn int, guests []*Pipeline) []sent {
+// collect takes the next batch of each partition until the request is full. turn rotates the first partition, for fairness. guests are
+// other writers' partitions that may join the request.
+func (w *writer) collect(list []producePart, turn int, guests []*Pipeline) []producePart {
 	ps := w.awakeParts()
 	room := w.ws.Tuning.ProduceMaxBytes
 	now := time.Now()
@@ -154,11 +158,11 @@ func (w *writer) collect(list []sent, turn int, guests []*Pipeline) []sent {
 		if len(list) == 0 {
 			limit = roomForOne
 		}
-		it, at, ok := p.take(w.broker, limit, now)
+		it, at, ok := p.takeBatch(w.broker, limit, now)
 		if !ok {
 			continue
 		}
-		list = append(list, sent{p: p, it: it, at: at})
+		list = append(list, producePart{p: p, it: it, leader: at})
 		room -= it.size
 		if room <= 0 || it.alone {
 			break
@@ -170,7 +174,7 @@ func (w *writer) collect(list []sent, turn int, guests []*Pipeline) []sent {
 func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 	c, err := w.ws.Dest.Dial(ctx, w.addr)
 	if err == nil {
-		err = sound(ctx, c, slowTrip, settled)
+		err = probeRTT(ctx, c, slowTrip, rttSamples)
 	}
 	if err != nil {
 		if ctx.Err() == nil {
@@ -181,10 +185,9 @@ func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 	return c, nil
 }
 
-// broken handles a connection error. The request's outcome is unknown unless no byte of it was sent. Each partition
-// that the writer may carry reads its tail again before the next write, because the broker may have lost the end of the log
-// (F4b).
-func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
+// handleConnError handles a connection error. The request's outcome is unknown unless no byte of it was sent. The broker may have lost the
+// end of a log. So for each partition that this writer may write, the end of the log is read again before the next write (F4b).
+func (w *writer) handleConnError(ctx context.Context, err error, list []producePart, try int) {
 	sure := errors.Is(err, kconn.ErrNotSent)
 	if ctx.Err() == nil {
 		w.ws.Logger.Warn("destination broker: will try again",
@@ -192,22 +195,22 @@ func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 		w.ws.Metrics.ProduceErrors.WithLabelValues(fault.Code(err)).Inc()
 	}
 	for i := range list {
-		list[i].p.unsent(list[i].it, sure, err)
+		list[i].p.handleRequestError(list[i].it, sure, err)
 	}
-	for _, p := range w.mayCarry() {
-		p.disconnected(w.broker)
+	for _, p := range w.partitionsAndGuests() {
+		p.handleDisconnect(w.broker)
 	}
 	w.ws.RefreshDest()
 }
 
-// produce sends one request and hands the answers out.
-func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) error {
+// produce sends one Produce request, and passes the response to the pipelines.
+func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []producePart) error {
 	hi := protocol.MaxVersion(protocol.KeyProduce)
 	size := 0
 	for i := range list {
 		size += list[i].it.size
-		if list[i].at.ID.IsZero() {
-			hi = 12 // Later versions name topics by their ids, and this topic's is not known.
+		if list[i].leader.ID.IsZero() {
+			hi = 12 // Later versions name topics by their ids, and this topic's id is not known.
 		}
 	}
 	v, err := conn.Version(int16(kmsg.Produce), 3, hi)
@@ -219,7 +222,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 	t := &w.ws.Tuning
 	began := time.Now()
 	buf, err := conn.RoundTripRaw(ctx, int16(kmsg.Produce), v, w.encode(v, list), t.ProduceTimeout)
-	clear(w.appends) // it must not keep batches alive
+	clear(w.appends) // the reused slice must not keep batches in memory
 	took := time.Since(began)
 	w.took.Observe(took.Seconds())
 	w.trips.add(took, conn.RTT(), size, len(list))
@@ -233,9 +236,9 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 		return err
 	}
 	w.ws.DestQuota.Note(resp.ThrottleMillis)
-	due, left := answers(list, v, resp, w.trips.eagerness())
+	due, left := dispatchProduceResponse(list, v, resp, w.trips.eagerness())
 	due.send(w.ws)
-	w.keep(ctx, due.lingered)
+	w.awaitLingering(ctx, due.lingered)
 	if left != 0 {
 		// The batches that got no response would stay in flight for ever. The error makes their outcome unknown.
 		conn.Close()
@@ -244,35 +247,36 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 	return nil
 }
 
-// encode sorts the list by topic, and lays its request out.
-func (w *writer) encode(version int16, list []sent) net.Buffers {
-	slices.SortStableFunc(list, func(a, b sent) int { return strings.Compare(a.p.topic, b.p.topic) })
+// encode sorts the list by topic, and encodes the Produce request for it.
+func (w *writer) encode(version int16, list []producePart) net.Buffers {
+	slices.SortStableFunc(list, func(a, b producePart) int { return strings.Compare(a.p.topic, b.p.topic) })
 	w.appends = w.appends[:0]
 	for i := range list {
 		s := &list[i]
-		w.appends = append(w.appends, produce.Append{Key: partkey.Of(s.p.topic, s.p.partition), At: s.at, Batch: s.it.batch})
+		w.appends = append(w.appends, produce.Append{Key: partkey.Of(s.p.topic, s.p.partition), At: s.leader, Batch: s.it.batch})
 	}
 	t := &w.ws.Tuning
 	return w.enc.Encode(version, t.Acks, int32(t.ProduceTimeout.Milliseconds()), w.appends)
 }
 
-// answers hands each sent batch its part of the answer. left counts the batches that got none. A partition that is
-// named twice counts once, or the batch that is missing instead would wait for ever.
-func answers(list []sent, v int16, resp *kmsg.ProduceResponse, eager chunks.Eagerness) (due wakeUps, left int) {
+// dispatchProduceResponse passes each sent batch's part of the response to the batch's pipeline. left is the number of batches that the
+// response doesn't mention. A partition that appears twice in the response counts once. Otherwise a missing batch would go unnoticed, and
+// would wait for ever.
+func dispatchProduceResponse(list []producePart, v int16, resp *kmsg.ProduceResponse, eager chunks.Eagerness) (due wakeUps, left int) {
 	left = len(list)
 	at := 0
 	for i := range resp.Topics {
 		rt := &resp.Topics[i]
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
-			for range list { // brokers mostly answer in the order of the request
+			for range list { // The search continues after the last match, because brokers mostly respond in the order of the request.
 				s := &list[at]
 				at = (at + 1) % len(list)
 				if s.done || s.p.partition != rp.Partition || !s.isOf(rt, v) {
 					continue // This batch has had its response, or was sent to another partition.
 				}
 				s.done = true
-				s.p.settle(s.it, rp, eager, &due)
+				s.p.handleProduceResponse(s.it, rp, eager, &due)
 				left--
 				break
 			}
@@ -281,46 +285,49 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse, eager chunks.Eage
 	return due, left
 }
 
-// isOf reports whether the batch was sent to a topic of a Produce response. From version 13 on, that names topics by their ids.
-func (s *sent) isOf(rt *kmsg.ProduceResponseTopic, version int16) bool {
+// isOf reports whether the batch was sent to rt, a topic of a Produce response. From version 13 on, the response names topics by their ids.
+func (s *producePart) isOf(rt *kmsg.ProduceResponseTopic, version int16) bool {
 	if version >= 13 {
-		return rt.TopicID == s.at.ID
+		return rt.TopicID == s.leader.ID
 	}
 	return rt.Topic == s.p.topic
 }
 
-// roundTrips is the mean time that a writer's requests take beyond moving their bytes.
-type roundTrips struct {
-	mean     time.Duration
-	perBatch time.Duration // compressing again costs as much for each batch of a request
-	few      bool          // the last request had so few batches that its size depends on theirs
-	far      bool          // the way alone takes longer than compressing the last request's batches
+// produceLatency is a moving average of the time that one writer's Produce requests take, excluding the time to transfer their bytes. The
+// slower the destination is, the more kinds of batches are worth merging.
+type produceLatency struct {
+	mean time.Duration
+	// perBatch is the mean time divided by the number of batches in a request. It is kept because the cost of recompressing arises for each
+	// batch.
+	perBatch time.Duration
+	few      bool // the last request had so few batches that merging would notably enlarge it
+	far      bool // the network's round trip alone takes longer than recompressing the last request's batches
 }
 
 const (
-	// slowTrip is the mean above which a destination counts as slow, because its brokers are busy or wait for replicas.
-	// Round trips then limit a partition's throughput, and copying a batch takes a small part of one.
+	// slowTrip is the mean request time above which a destination counts as slow, because its brokers are busy or wait for replicas. Round
+	// trips then limit a partition's throughput, and copying a batch for a merge takes only a small part of a round trip.
 	slowTrip = 2 * time.Millisecond
-	// perByte stands for 500 MB/s. Merging saves none of that time.
+	// perByte is the assumed transfer time of one byte, which corresponds to 500 MB/s. Merging saves none of that time.
 	perByte = 2 * time.Nanosecond
-	// fewBatches in a request still gain by merging, about a fifth on a busy machine. Each further one makes the round
-	// trip count for less: with 100 partitions, merging takes 1.7 times the CPU and gains nothing.
+	// fewBatches is the number of batches in a request up to which merging still pays, by about a fifth on a busy machine. With each
+	// further batch, the round trip matters less: with 100 partitions, merging takes 1.7 times the CPU and gains nothing.
 	fewBatches = 4
 	// recompress is about how long a batch of 64 KiB takes to be decompressed and compressed again.
 	recompress = 250 * time.Microsecond
 )
 
-// add takes in a request of size bytes. A single pause, such as for a broker's garbage collection, counts for little.
-// way is the shortest round trip to the broker.
-func (r *roundTrips) add(took, way time.Duration, size, batches int) {
-	r.far = way > max(slowTrip, recompress*time.Duration(batches))
+// add adds a request of size bytes to the averages. A single pause, such as for a broker's garbage collection, has little weight. rtt is
+// the shortest round trip to the broker.
+func (r *produceLatency) add(took, rtt time.Duration, size, batches int) {
+	r.far = rtt > max(slowTrip, recompress*time.Duration(batches))
 	r.few = batches <= 2*fewBatches
 	trip := max(took-time.Duration(size)*perByte, 0)
 	r.mean += (min(trip/time.Duration(1+max(batches-fewBatches, 0)), 5*slowTrip) - r.mean) / 16
 	r.perBatch += (min(trip/time.Duration(batches), 5*slowTrip) - r.perBatch) / 16
 }
 
-func (r *roundTrips) eagerness() chunks.Eagerness {
+func (r *produceLatency) eagerness() chunks.Eagerness {
 	switch {
 	case r.far, r.perBatch > slowTrip:
 		return chunks.Compressed

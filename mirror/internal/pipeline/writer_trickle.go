@@ -11,86 +11,95 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
-// Each request leaves garbage in a broker's heap, and so does each reader that it wakes. The collector's pauses are the tail of
-// the latency. So the records of a small answer go to a broker in one request, and not in one for each of its writers.
+// Each request leaves garbage in a broker's heap, and so does each consumer that the request wakes. The garbage collector's pauses cause
+// the tail latency. So the records of a small Fetch response go to a destination broker in one Produce request, and not in one request for
+// each of the broker's writers.
 
-// hosting lets a writer take a batch of other writers' partitions along.
-type hosting struct {
-	idle   atomic.Bool // it has a connection, and nothing to write
+// guestState lets a writer include in its Produce request the partitions of other writers for the same destination broker. Those partitions
+// are called guests. Combining them saves requests when there are few records to write.
+type guestState struct {
+	idle   atomic.Bool // the writer has a connection, and nothing to write
 	guests atomic.Pointer[[]*Pipeline]
-	stay   map[*Pipeline]bool // have lingered behind the last request, and go with the next; only the writer's goroutine uses it
+	// stay has the pipelines whose batches lingered during the last request, and go into the next request. Only the writer's goroutine uses
+	// it.
+	stay map[*Pipeline]bool
 }
 
-// trickle is a small answer. Its writers are woken when all its batches are merged, or those would take a second request.
-type trickle struct {
-	near    bool          // it comes from a near broker
-	holders atomic.Int32  // the fetcher, and each merge
-	merges  int32         // submitted so far, by the fetcher
-	fed     []fed         // it belongs to the fetcher, and then to the last holder
-	merged  chan struct{} // if set, the last holder closes it
+// smallResponse is a reference-counted tracker for a small Fetch response whose batches are being merged in the background. It wakes the
+// destination's writers only when all merges are done, so that the batches don't need a second Produce request.
+type smallResponse struct {
+	near    bool           // the response comes from a near broker
+	refs    atomic.Int32   // one reference for the fetcher, and one for each unfinished merge
+	merges  int32          // the number of merges that the fetcher has submitted so far
+	pending []pendingWrite // used only by the fetcher, and then by the goroutine that releases the last reference
+	merged  chan struct{}  // if set, it is closed when the last reference is released
 }
 
-func newTrickle(near bool) *trickle {
-	t := &trickle{near: near}
-	t.holders.Store(1)
+func newSmallResponse(near bool) *smallResponse {
+	t := &smallResponse{near: near}
+	t.refs.Store(1)
 	return t
 }
 
-// holdFor is called before a merge is submitted. It returns nil if t is nil, or would have to wait behind the pool's other jobs.
-func (t *trickle) holdFor(pool *slowPool) *trickle {
+// retainForMerge adds a reference for a merge that is about to be submitted, and returns t. It returns nil instead if t is nil, or if the
+// merge would have to wait behind the pool's other jobs.
+func (t *smallResponse) retainForMerge(pool *recodePool) *smallResponse {
 	if t == nil || pool.busy.Load() > t.merges {
 		return nil
 	}
 	t.merges++
-	t.holders.Add(1)
+	t.refs.Add(1)
 	return t
 }
 
-func (t *trickle) release(ws *Workers) {
-	if t.holders.Add(-1) > 0 {
+func (t *smallResponse) release(ws *Workers) {
+	if t.refs.Add(-1) > 0 {
 		return
 	}
 	if t.merged != nil {
 		close(t.merged)
 	}
 	var due wakeUps
-	for i, f := range t.fed {
-		t.fed[i].k = f.p.ws.writerKey(f.p, f.k.broker) // its priority or its lanes may have changed meanwhile
-		due.writers = including(due.writers, t.fed[i].k)
+	for i, f := range t.pending {
+		// The pipeline may have moved to another priority, or to its wave's own writers, meanwhile.
+		t.pending[i].k = f.p.ws.writerKey(f.p, f.k.broker)
+		due.writers = including(due.writers, t.pending[i].k)
 	}
-	due.combine(ws, t.fed)
+	due.combine(ws, t.pending)
 	due.send(ws)
 }
 
-// lingered are the pipelines of a request that have gathered further batches while it was under way.
-type lingered struct {
-	parts   map[*Pipeline]bool
-	trickle *trickle // of their merges; the writer holds it in a fetcher's place
+// lingeringSet is the set of partitions that accumulated further small batches while a Produce request with their previous batches was in
+// flight. The writer waits until those batches are merged, and sends them together in its next request.
+type lingeringSet struct {
+	parts  map[*Pipeline]bool
+	merges *smallResponse // tracks the merges of the lingering batches; the writer has the reference that a fetcher otherwise has
 }
 
-func (l *lingered) add(p *Pipeline) *trickle {
-	if l.trickle == nil {
+func (l *lingeringSet) add(p *Pipeline) *smallResponse {
+	if l.merges == nil {
 		l.parts = map[*Pipeline]bool{}
-		l.trickle = newTrickle(false)
-		l.trickle.merged = make(chan struct{})
+		l.merges = newSmallResponse(false)
+		l.merges.merged = make(chan struct{})
 	}
 	l.parts[p] = true
-	return l.trickle
+	return l.merges
 }
 
-// keep waits until the batches that have lingered are merged, so that the writer's next request takes all of them.
-func (w *writer) keep(ctx context.Context, l lingered) {
-	if l.trickle == nil {
+// awaitLingering waits until the batches that have lingered are merged, so that the writer's next request takes all of them.
+func (w *writer) awaitLingering(ctx context.Context, l lingeringSet) {
+	if l.merges == nil {
 		return
 	}
-	l.trickle.release(w.ws)
-	backoff.SleepOrWake(ctx, time.Second, l.trickle.merged) // the pool of another wave may have ended
+	l.merges.release(w.ws)
+	// The wait has a timeout, because the merge may be in another wave's pool, which may have ended.
+	backoff.SleepOrWake(ctx, time.Second, l.merges.merged)
 	w.stay = l.parts
 	maps.DeleteFunc(w.stay, func(p *Pipeline, _ bool) bool { return w.hasLost(p) })
 }
 
-// fed is a pipeline that has something to write.
-type fed struct {
+// pendingWrite pairs a partition that has batches to write with the key of its writer, which must be woken to send them.
+type pendingWrite struct {
 	p *Pipeline
 	k laneKey
 }
@@ -100,9 +109,10 @@ func (k laneKey) firstLane() laneKey {
 	return k
 }
 
-// combine saves requests. A broker has several writers, each with a connection and a number, its lane. Where the writer of lane 0 is idle
-// and is about to be woken anyway, it becomes the host: it takes the others' partitions along as guests, and they are not woken.
-func (w *wakeUps) combine(ws *Workers, all []fed) {
+// combine saves Produce requests. A broker has several writers, each with a connection and a number, its lane. If the writer of lane 0 is
+// idle and is about to be woken anyway, that writer becomes the host. The host takes the other writers' partitions into its request as
+// guests, and the other writers are not woken.
+func (w *wakeUps) combine(ws *Workers, all []pendingWrite) {
 	if len(w.writers) < 2 {
 		return
 	}
@@ -111,12 +121,13 @@ func (w *wakeUps) combine(ws *Workers, all []fed) {
 	for _, first := range slices.Clone(w.writers) {
 		host := ws.writers[first]
 		if first.lane != 0 || first.level != priority.Ordinary {
-			// Only lane 0 hosts. The other priorities are for topics that zero_loss protects, whose batches keep to their own writers.
-			// mayCarry relies on that: after a broken connection, only ordinary guests check whether the broker has lost their records.
+			// Only lane 0 of the ordinary priority hosts. The other priorities are for topics that zero_loss protects, whose batches stay
+			// with their own writers. partitionsAndGuests relies on this rule: after a broken connection, only guests of the ordinary
+			// priority check whether the broker has lost their records.
 			continue
 		}
 		if host == nil || !host.idle.Load() {
-			continue // It is gone, busy or not connected, so the other writers' batches would have to wait for it.
+			continue // The host is gone, busy or not connected, so the other writers' batches would have to wait for it.
 		}
 		beside := func(k laneKey) bool { return k != first && k.firstLane() == first }
 		var guests []*Pipeline
@@ -125,7 +136,7 @@ func (w *wakeUps) combine(ws *Workers, all []fed) {
 				guests = append(guests, f.p)
 			}
 		}
-		// If the host gets busy just now, the guests go with its next request. If it is retired, it sends them home.
+		// If the host gets busy just now, the guests go into its next request. If the host is retired, it wakes the guests' own writers.
 		if len(guests) > 0 && host.guests.CompareAndSwap(nil, &guests) {
 			w.writers = slices.DeleteFunc(w.writers, beside)
 		}
@@ -141,22 +152,22 @@ func (w *writer) takeGuests() (all []*Pipeline) {
 	return all
 }
 
-// sendHome wakes the own writers of the guests that have more to write, unless they stay.
-func (w *writer) sendHome(guests []*Pipeline) {
+// returnGuests wakes the own writer of each guest that has more to write. It skips the guests that stay for this writer's next request.
+func (w *writer) returnGuests(guests []*Pipeline) {
 	var due wakeUps
 	for _, p := range guests {
 		if w.stay[p] {
 			continue
 		}
 		p.mu.Lock()
-		p.noteWork(&due)
+		p.addWriterWakeUp(&due)
 		p.mu.Unlock()
 	}
 	due.send(w.ws)
 }
 
-// mayCarry returns the writer's partitions, and all that may be its guests.
-func (w *writer) mayCarry() []*Pipeline {
+// partitionsAndGuests returns the writer's own partitions, and all partitions of other writers that this writer may include in a request.
+func (w *writer) partitionsAndGuests() []*Pipeline {
 	ps := slices.Clone(w.partitions())
 	w.ws.mu.Lock()
 	defer w.ws.mu.Unlock()

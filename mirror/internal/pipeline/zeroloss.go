@@ -8,50 +8,53 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
-// Clients of a protected partition wait until their records would survive the source and this process. So it keeps no pace,
-// and its window is written through to the spool: a plain record would otherwise wait for a stranger's transaction.
+// Clients of a partition that zero_loss protects wait until their records would survive the loss of the source and of this process. So the
+// partition's fetches are not paced, and its transaction buffer is written to the spool at once. Otherwise a non-transactional record would
+// have to wait for another producer's open transaction.
 
-// protection is what a protected partition keeps.
-type protection struct {
-	moved func() // nil unless it is protected
-	// promised is the highest offset that this or a former owner has called safe. Until the log has reached it, the spool
-	// may have the only copy.
-	promised int64
+// zeroLossState is the part of a partition's mirroring state that zero_loss needs: a callback that reports progress, and the highest offset
+// that was reported as safely stored on the destination.
+type zeroLossState struct {
+	onProgress func() // nil unless the partition is protected
+	// reportedSafe is the highest offset that this or a former owner of the partition has reported as safe. Until the destination's log has
+	// reached this offset, the spool may have the only copy of some records.
+	reportedSafe int64
 }
 
-// Protect makes the pipeline call moved whenever [Pipeline.Reach] may have grown. moved must not block or call the pipeline, and
-// nil ends the protection.
+// Protect makes the pipeline call moved whenever the result of [Pipeline.SafeOffsets] may have grown. moved must not block or call the
+// pipeline. A nil function ends the protection. promised is the highest offset that has already been reported as safe.
 func (p *Pipeline) Protect(moved func(), promised int64) {
-	defer p.kick()
+	defer p.wakeWorkers()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.protection = protection{moved, promised}
-	p.tellMoved()
+	p.protection = zeroLossState{moved, promised}
+	p.notifyProgress()
 }
 
-// tellMoved may be called too often. mu is held.
-func (p *Pipeline) tellMoved() {
-	if p.protection.moved != nil {
-		p.protection.moved()
+// notifyProgress calls the callback of a protected partition. Needless calls are harmless. mu is held.
+func (p *Pipeline) notifyProgress() {
+	if p.protection.onProgress != nil {
+		p.protection.onProgress()
 	}
 }
 
-// writesThrough reports whether all of the window goes to the spool at once. No client waits for a first copy, which would be
-// written twice. mu is held.
+// writesThrough reports whether all batches in the transaction buffer are written to the spool at once. That is not done during a first
+// copy or a rebuild, because no client waits for those batches, and they would be written twice. mu is held.
 func (p *Pipeline) writesThrough() bool {
-	return p.protection.moved != nil && !p.reached.IsZero() && !p.shadowing()
+	return p.protection.onProgress != nil && !p.reachedEndAt.IsZero() && !p.rebuilding()
 }
 
-// spoolDue reports whether the window has something for the spool. mu is held.
+// spoolDue reports whether the transaction buffer has batches that must be written to the spool now. mu is held.
 func (p *Pipeline) spoolDue(now time.Time) bool {
 	if p.writesThrough() {
-		return p.txns.window.Unspooled() > 0
+		return p.txns.buffer.Unspooled() > 0
 	}
-	return p.txns.window.Overdue(now.Add(-p.ws.Tuning.SpoolAfter))
+	return p.txns.buffer.Overdue(now.Add(-p.ws.Tuning.SpoolAfter))
 }
 
-// trim lets the window forget what the log has, unless the spool is about to get it. A marker leaves no trace in the log, so
-// only the spool tells a new owner how far readers have got. A spool that falls behind is not waited for. mu is held.
+// trim removes from the transaction buffer the batches that are in the destination's log, unless they are about to be written to the spool.
+// Markers are not copied to the log, so only the spool shows a new owner of the partition how far consumers may have read. trim doesn't
+// wait for a spool that has fallen behind. mu is held.
 func (p *Pipeline) trim(w *window.Window, to window.Start) {
 	const most = 1 << 20
 	if p.writesThrough() && to.Offset > w.SpooledEnd() && p.spoolErr() == nil {
@@ -62,52 +65,59 @@ func (p *Pipeline) trim(w *window.Window, to window.Start) {
 	w.Trim(to)
 }
 
-// owes reports whether the spool has promised records that neither the log nor the window knows of. mu is held.
-func (p *Pipeline) owes(at int64) bool {
-	if w := p.txns.window; w.Covers(at) {
+// lacksSafeRecords reports whether records were reported as safe that are neither in the log, which ends at at, nor in the transaction
+// buffer. Only the spool can have those records. mu is held.
+func (p *Pipeline) lacksSafeRecords(at int64) bool {
+	if w := p.txns.buffer; w.Covers(at) {
 		at = w.End()
 	}
-	return at < p.protection.promised
+	return at < p.protection.reportedSafe
 }
 
-// Reach is how far a partition would survive the loss of the source and of this instance. It holds only while the destination's leader
-// still has the epoch and the offset P. A broker that was elected again goes on acknowledging batches, but those are hidden records,
-// because Lockstep shows only the batches of the leader epoch that it expects (H31).
-type Reach struct {
-	Safe, Stable int64 // All below Safe is in the log or the spool. Below Stable, each transaction has its marker too.
+// SafeOffsets says up to which offset a partition's records would survive the loss of both the source and this instance. With zero_loss, it
+// determines which acknowledgements producers may get.
+//
+// The offsets are valid only while the destination's leader still has the epoch in Leader and the offset P. A broker that was elected again
+// goes on acknowledging batches, but those are hidden records, because Lockstep shows only the batches of the leader epoch that it expects
+// (H31).
+type SafeOffsets struct {
+	// All records below Safe are in the log or in the spool. Below Stable, each transaction's marker is stored too.
+	Safe, Stable int64
 	Leader       conns.Leader
 	P            int64 // the end of the last acknowledged batch, as the destination's brokers count offsets
 }
 
-// Reach returns false while no record may be called safe. Fronts release their clients' responses by its result. cp is the ledger's entry
-// about where the log ended a few seconds ago, and may be nil.
-func (p *Pipeline) Reach(cp *ledger.Checkpoint) (r Reach, ok bool) {
+// SafeOffsets returns the partition's safe offsets, or false while no record may be reported as safe. Fronts use the result to release
+// their clients' responses. cp is the checkpoint in the ledger, which says where the log ended a few seconds ago. cp may be nil.
+func (p *Pipeline) SafeOffsets(cp *ledger.Checkpoint) (r SafeOffsets, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case !p.flowing || p.shadowing():
-		return r, false // The pipeline is halted, or writes a compacted partition anew, and readers don't see that copy yet.
-	case p.suspect != nil:
+	case !p.running || p.rebuilding():
+		return r, false // The pipeline is halted, or is rebuilding a compacted partition, whose new copy clients don't see yet.
+	case p.uninspected != nil:
 		return r, false // Somebody else has written to the log, and compaction might keep those records in place of mirrored ones (H1).
 	case p.dst.Epoch != p.log.Open().PEpoch:
 		return r, false // The destination has had an election, so the batches that it acknowledges now are hidden records (H31).
 	}
-	// Holes at the end count only if an instance that takes the partition over would know of them. It would otherwise give their offsets to
-	// other records. V marks offsets as the source counts them, and P as the destination's brokers do.
+	// Holes at the end of the log count as safe only if an instance that takes the partition over would know of them. That instance would
+	// otherwise give their offsets to other records. Fields with V are offsets as the source counts them, and fields with P are offsets as
+	// the destination's brokers count them.
 	t := p.tail
 	stored := max(t.VEnd, p.log.Open().VStart, p.log.Start)
-	// That instance learns of the holes from the checkpoint, if that is from after the last cut and names the same last batch.
-	sinceCut := cp != nil && cp.StateEpoch >= p.rec.CutAt
-	if sinceCut && cp.V == t.VEnd && cp.P == t.P {
+	// An instance that takes over learns of the holes from the checkpoint. The checkpoint must be from after the last truncation, and must
+	// name the same last batch.
+	sinceTruncation := cp != nil && cp.StateEpoch >= p.rec.CutAt
+	if sinceTruncation && cp.V == t.VEnd && cp.P == t.P {
 		stored = max(stored, cp.Position)
 	}
 	stored = min(stored, t.Position)
-	r = Reach{Safe: stored, Stable: stored, Leader: p.dst, P: t.P}
-	if w := p.txns.window; w.Covers(t.Position) {
+	r = SafeOffsets{Safe: stored, Stable: stored, Leader: p.dst, P: t.P}
+	if w := p.txns.buffer; w.Covers(t.Position) {
 		end, stable := w.Copied()
 		r.Safe = max(r.Safe, end)
 		r.Stable = max(r.Stable, stable)
 	}
-	p.protection.promised = max(p.protection.promised, r.Safe)
+	p.protection.reportedSafe = max(p.protection.reportedSafe, r.Safe)
 	return r, true
 }

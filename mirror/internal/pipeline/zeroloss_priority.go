@@ -6,33 +6,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
-// Each priority has fetchers, writers and memory of its own, so that a protected record never shares a connection with a
-// backlog, nor waits for the room that one has taken.
+// Each priority has its own fetchers, writers and memory. So a record that zero_loss protects never shares a connection with a backlog, and
+// never waits for memory that a backlog has taken.
 
-// Demand says who waits for a partition's copy.
-type Demand uint8
+// HoldState says whether the hold of zero_loss applies to a partition, that is, whether clients wait until their records are copied. It
+// determines the priority with which the partition is mirrored.
+type HoldState uint8
 
 const (
-	// Unprotected means that nobody does.
-	Unprotected Demand = iota
-	// NotYetHeld means that clients will, once the copy has caught up.
+	// Unprotected means that no client waits for the copy.
+	Unprotected HoldState = iota
+	// NotYetHeld means that clients will wait for the copy once it has caught up.
 	NotYetHeld
-	// Held means that clients do. The limit in bytes per second then doesn't hold the partition back.
+	// Held means that clients wait for the copy. The rate limit then doesn't delay the partition.
 	Held
 )
 
-// standing is what decides a pipeline's priority.
-type standing struct {
-	demand   Demand
-	recopies bool          // the log is copied again, and has not reached the source's end since
-	level    atomic.Uint32 // the result, which may be read without mu
+// priorityState holds the priority with which a partition is mirrored, and the inputs that determine it: whether clients wait for the copy
+// under zero_loss, and whether the partition is being copied again.
+type priorityState struct {
+	hold     HoldState
+	recopies bool          // the partition is being copied again, and has not reached the source's end since
+	level    atomic.Uint32 // the resulting priority, which may be read without mu
 }
 
-// SetDemand says who waits for the partition now.
-func (p *Pipeline) SetDemand(d Demand) {
+// SetHoldState sets whether clients wait for the partition's copy, and updates the priority.
+func (p *Pipeline) SetHoldState(d HoldState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.standing.demand = d
+	p.prio.hold = d
 	p.prioritize()
 }
 
@@ -40,29 +42,29 @@ func (p *Pipeline) SetDemand(d Demand) {
 func (p *Pipeline) Held() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.standing.demand == Held
+	return p.prio.hold == Held
 }
 
 // Priority returns the priority of all work for the partition. It takes no lock.
-func (p *Pipeline) Priority() priority.Level { return priority.Level(p.standing.level.Load()) }
+func (p *Pipeline) Priority() priority.Level { return priority.Level(p.prio.level.Load()) }
 
-// copiesOld reports whether the pipeline copies a log from far back. One that has merely fallen behind doesn't, because the
-// clients that wait for it bound its lag. mu is held.
+// copiesOld reports whether the pipeline copies old records, as in a first copy, a repeated copy or a rebuild. It is false for a pipeline
+// that has merely fallen behind, because the clients that wait for that pipeline bound its lag. mu is held.
 func (p *Pipeline) copiesOld() bool {
-	if p.shadowing() {
-		return true // A compacted partition is being written anew, which is a backlog like a first copy.
+	if p.rebuilding() {
+		return true // A compacted partition is being rebuilt, which is a backlog like a first copy.
 	}
-	// A first copy, or a repeated one, counts until it has reached the source's end once, or is within liveLag offsets of it. With the
-	// priority of protected partitions, its backlog would delay the records that clients wait for.
-	neverCaughtUp := p.reached.IsZero() || p.standing.recopies
-	return neverCaughtUp && p.stats.SourceEnd-p.fetchOffset() > liveLag
+	// A first or a repeated copy counts as old records until it has reached the source's end once, or is within caughtUpLag offsets of that
+	// end. If the copy had the priority of protected partitions, its backlog would delay the records that clients wait for.
+	neverCaughtUp := p.reachedEndAt.IsZero() || p.prio.recopies
+	return neverCaughtUp && p.stats.SourceEnd-p.fetchOffset() > caughtUpLag
 }
 
-// prioritize belongs to every change of what decides the priority. Batches that are queued stay in the memory that they have.
-// mu is held.
+// prioritize recomputes the pipeline's priority. It must be called after every change that can affect the priority. Queued batches still
+// count against the memory budget of the old priority. mu is held.
 func (p *Pipeline) prioritize() {
 	level := priority.CatchingUp
-	switch d := p.standing.demand; {
+	switch d := p.prio.hold; {
 	case d == Unprotected:
 		level = priority.Ordinary
 	case d == Held && !p.copiesOld():
@@ -71,11 +73,11 @@ func (p *Pipeline) prioritize() {
 	if level == p.Priority() {
 		return
 	}
-	p.standing.level.Store(uint32(level))
-	p.txns.window.MoveTo(&p.memory().Windows)
-	p.txns.parked.MoveTo(&p.memory().Windows)
+	p.prio.level.Store(uint32(level))
+	p.txns.buffer.MoveTo(&p.memory().TxnBuffers)
+	p.txns.parked.MoveTo(&p.memory().TxnBuffers)
 	p.ws.routeSoon()
 }
 
-// memory returns that of the pipeline's priority.
+// memory returns the memory budget of the pipeline's priority.
 func (p *Pipeline) memory() *Memory { return &p.ws.Memory[p.Priority()] }

@@ -20,13 +20,13 @@ func TestWhatDecidesThePriority(t *testing.T) {
 		require.Equal(t, want, p.Priority(), why)
 	}
 	is(priority.Ordinary, "without zero_loss")
-	p.SetDemand(NotYetHeld)
+	p.SetHoldState(NotYetHeld)
 	is(priority.CatchingUp, "no client waits yet")
-	p.SetDemand(Held)
+	p.SetHoldState(Held)
 	is(priority.Protected, "a new topic")
 	p.hears(t, 500, 500, batchtest.Batch{N: 1})
 	is(priority.CatchingUp, "it turns out to have old records")
-	require.Equal(t, hurried, p.asks(t).spec.rank, "clients wait for them, so no limit applies")
+	require.Equal(t, classUrgent, p.asks(t).spec.rank, "clients wait for them, so no limit applies")
 	p.hears(t, 500, 500, batchtest.Batch{Base: 1, N: 499})
 	is(priority.Protected, "it has reached the end")
 	p.hears(t, 5000, 5000, batchtest.Batch{Base: 500, N: 1})
@@ -34,24 +34,24 @@ func TestWhatDecidesThePriority(t *testing.T) {
 	p.Advance(Done{Recopy: true})
 	p.hears(t, 5000, 5000, batchtest.Batch{Base: 501, N: 1})
 	is(priority.CatchingUp, "it is copied again")
-	p.SetDemand(Unprotected)
+	p.SetHoldState(Unprotected)
 	is(priority.Ordinary, "the key is gone")
 }
 
 // A full window goes to the spool and must be read back, for which a protected write would wait.
 func TestWindowsOfOthersDoNotFillAProtectedOne(t *testing.T) {
 	p := flowing(t)
-	ordinary := &p.ws.Memory[priority.Ordinary].Windows
-	protected := &p.ws.Memory[priority.Protected].Windows
+	ordinary := &p.ws.Memory[priority.Ordinary].TxnBuffers
+	protected := &p.ws.Memory[priority.Protected].TxnBuffers
 	ordinary.Limit = 1 // as if a hanging transaction had used it up
 	p.hears(t, 2, 0)
 	q := p.asks(t)
 	q.spec.uncommitted = true
 	p.gets(q, answerOf(2, 0, batchtest.Batch{N: 2, PID: 7, Txn: true}))
 	held := ordinary.Used()
-	require.True(t, p.Snapshot().Window.Full)
-	p.SetDemand(Held)
-	require.False(t, p.Snapshot().Window.Full)
+	require.True(t, p.Snapshot().TxnBuffer.Full)
+	p.SetHoldState(Held)
+	require.False(t, p.Snapshot().TxnBuffer.Full)
 	require.Equal(t, []int64{0, held}, []int64{ordinary.Used(), protected.Used()})
 	p.Close()
 	require.Zero(t, protected.Used())
@@ -60,10 +60,10 @@ func TestWindowsOfOthersDoNotFillAProtectedOne(t *testing.T) {
 func TestProtectedBatchesAreRecodedFirst(t *testing.T) {
 	bulk := flowing(t)
 	protected := flowing(t)
-	pool := newSlowPool()
-	protected.SetDemand(Held)
+	pool := newRecodePool()
+	protected.SetHoldState(Held)
 	for _, p := range []rig{bulk, bulk, protected} {
-		pool.submit(slowJob{p: p.Pipeline})
+		pool.submit(recodeJob{p: p.Pipeline})
 	}
 	for _, want := range []rig{protected, bulk, bulk} {
 		j, ok := pool.next()
@@ -90,7 +90,7 @@ func TestAWriterThatLosesItsPartitionsToAnotherPriorityIsNotCancelled(t *testing
 		p.ws.ctx = ctx
 		route()
 		old := p.ws.writers[laneKey{broker: 1}]
-		p.SetDemand(Held)
+		p.SetHoldState(Held)
 		route()
 		require.Contains(t, p.ws.writers, laneKey{broker: 1, level: priority.Protected})
 		require.True(t, old.finished.Load())
@@ -112,12 +112,12 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 			clear(ws.fetchers)
 			for lane := range lanes {
 				f := newFetcher(ws, bulk, "")
-				f.sizeFor(rtt)
-				f.brought, ws.fetchers[laneKey{broker: 1, lane: lane}] = 4<<20, f
+				f.resetSizing(rtt)
+				f.responseBytes, ws.fetchers[laneKey{broker: 1, lane: lane}] = 4<<20, f
 			}
 			for range 2 {
 				for _, f := range ws.fetchers {
-					f.measure(nil, time.Duration(f.brought)*time.Second/time.Duration(rate(lanes)), rtt)
+					f.measure(nil, time.Duration(f.responseBytes)*time.Second/time.Duration(rate(lanes)), rtt)
 				}
 			}
 		}
@@ -126,7 +126,7 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 	narrowLink := func(lanes int) int { return 3e6 / lanes }
 	smallBuffers := func(int) int { return 100 << 10 * int(time.Second/rtt) }
 	require.Equal(t, farLanes, after(narrowLink), "without zero_loss")
-	ws.Yield(true)
+	ws.SetAnyProtected(true)
 	require.Equal(t, fewLanes, ws.mostLanes(bulk), "before anything is known")
 	require.Equal(t, farLanes, ws.mostLanes(laneKey{broker: 1, level: priority.Protected}))
 	require.Equal(t, fewLanes, after(narrowLink))

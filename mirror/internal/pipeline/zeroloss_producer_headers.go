@@ -1,14 +1,15 @@
 package pipeline
 
-// Proceed says that the table of producers may no longer hold the next batch back.
+// Proceed wakes the pipeline's writer. It is called when the next batch may no longer have to wait for its producer id and sequence to be
+// stored.
 func (p *Pipeline) Proceed() {
 	p.mu.Lock()
-	flowing, dst := p.flowing, p.dst.Broker
+	flowing, dst := p.running, p.dst.Broker
 	if flowing {
-		p.rouse()
+		p.activate()
 	}
 	p.mu.Unlock()
 	if flowing {
-		p.ws.kickWriter(p, dst)
+		p.ws.wakeWriter(p, dst)
 	}
 }

@@ -5,40 +5,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// decides reports whether transactions wait in the window until the journal has their outcome.
-func (p *Pipeline) decides() bool { return p.ws.Decides != nil && p.ws.Decides() }
+// txnsNeedRelease reports whether ended transactions wait in the transaction buffer until the zero-loss journal has their outcome.
+func (p *Pipeline) txnsNeedRelease() bool {
+	return p.ws.TxnsNeedRelease != nil && p.ws.TxnsNeedRelease()
+}
 
-// tellEnded may be called too often. mu is held.
-func (p *Pipeline) tellEnded() {
-	if p.txns.window.Waits() {
-		p.ws.Ended(partkey.Of(p.topic, p.partition))
+// notifyTxnsEnded calls [Config].OnTxnsEnded if transactions wait for [Pipeline.Release]. Needless calls are harmless. mu is held.
+func (p *Pipeline) notifyTxnsEnded() {
+	if p.txns.buffer.Waits() {
+		p.ws.OnTxnsEnded(partkey.Of(p.topic, p.partition))
 	}
 }
 
-// Ended returns the transactions that wait for [Pipeline.Release].
-func (p *Pipeline) Ended() []zeroloss.Run {
+// EndedTxns returns the transactions that have ended on the source and wait for [Pipeline.Release].
+func (p *Pipeline) EndedTxns() []zeroloss.Run {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.txns.window.Ended()
+	return p.txns.buffer.Ended()
 }
 
-// Release lets transactions go on into the log.
+// Release allows the given transactions to leave the transaction buffer, and to be written to the destination's log.
 func (p *Pipeline) Release(runs []zeroloss.Run) {
-	defer p.kick()
+	defer p.wakeWorkers()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.txns.window; w != nil {
+	if w := p.txns.buffer; w != nil {
 		w.Release(runs)
-		p.tellMoved()
+		p.notifyProgress()
 	}
 }
 
-// SettleLeftover decides about the transactions in the [Leftover] that are not released, and brings that up to date. keeps must
-// not call the pipeline.
+// SettleLeftover decides which of the unreleased transactions in the [Leftover] are kept, by calling keeps for them. It then updates l.
+// keeps must not call the pipeline.
 func (p *Pipeline) SettleLeftover(l *Leftover, keeps func(r zeroloss.Run, end int64) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.txns.window
+	w := p.txns.buffer
 	w.Settle(keeps)
 	l.Open = w.Open()
 	l.Whole = w.Whole()

@@ -161,7 +161,7 @@ func (r *Reporter) follow(ctx context.Context) {
 		looked = r.lookForNew(looked)
 		protecting := false
 		r.o.Journal.Read(func(s *zeroloss.State) { protecting = !s.Terms.None() })
-		r.engine.Workers().Yield(protecting)
+		r.engine.Workers().SetAnyProtected(protecting)
 		if stirred != swept { // no other partition becomes protected without an entry, such as its own claim
 			parts = r.engine.All()
 			swept = stirred
