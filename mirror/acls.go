@@ -21,18 +21,19 @@ import (
 // ACLOptions are a mirror's settings for copying the source's ACLs and quotas.
 type ACLOptions struct {
 	Enabled bool
-	DryRun  bool // only say what would be done
-	// Include and Exclude match "type:name" of a rule's resource (topic, group,
-	// transactional_id, cluster, …); Users matches principals that are left out.
+	DryRun  bool // report the changes without making them
+	// Include and Exclude match "type:name" of a rule's resource (topic, group, transactional_id, cluster, …). Users matches the principals
+	// whose rules are not copied.
 	Include, Exclude, Users []*regexp.Regexp
-	// AtOnce copies rules that allow changes to a mirror topic without waiting for it
-	// to be STOPPED.
+	// AtOnce makes the mirror copy all rules immediately. Otherwise a rule that allows changes to a mirrored topic is copied only when the
+	// topic is STOPPED.
 	AtOnce bool
-	// Quotas are the other limits on what clients may do. They don't depend on the fields above.
+	// Quotas are the settings for copying client quotas. They don't depend on the fields above.
 	Quotas QuotaOptions
-	// Renaming applies to ACLs and quotas.
+	// Renaming translates users' names in both ACLs and quotas.
 	Renaming Renaming
-	// Tool is kafka-acls.sh with the flags that reach the destination, for the commands that messages suggest. It may be nil.
+	// Tool is the command kafka-acls.sh with the flags that connect it to the destination. Messages use Tool to suggest commands. It may be
+	// nil.
 	Tool problem.Command
 }
 
@@ -40,24 +41,28 @@ func (o *ACLOptions) rules() *acls.ACLOptions {
 	return &acls.ACLOptions{Enabled: o.Enabled, DryRun: o.DryRun, Include: o.Include, Exclude: o.Exclude, Users: o.Users, AtOnce: o.AtOnce}
 }
 
-// NewACLOptions compiles the expressions.
+// NewACLOptions compiles the regular expressions into the fields Include, Exclude and Users.
 func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 	compiled, err := acls.NewACLOptions(include, exclude, users)
 	return ACLOptions{Include: compiled.Include, Exclude: compiled.Exclude, Users: compiled.Users}, err
 }
 
-// ACLDiff is what a sync of a mirror's ACLs would change now.
+// ACLDiff is the result of comparing a mirror's ACLs on the source and the destination. It lists the changes that a sync of the ACLs would
+// make now.
 type ACLDiff struct {
-	Mirror                string
-	Enabled, DryRun       bool
-	Create, Remove, Held  []ledger.ACL
-	SourceError           string // why the source can't be asked; its last known rules are used then
-	InStep, NotUnderstood int    // rules that need nothing; rules of kinds this release doesn't know
+	Mirror               string
+	Enabled, DryRun      bool
+	Create, Remove, Held []ledger.ACL
+	// SourceError says why the source's ACLs could not be listed. The comparison then uses the source's last known rules.
+	SourceError string
+	// InStep counts the rules that need no change. NotUnderstood counts the rules of kinds that this release doesn't know.
+	InStep, NotUnderstood int
 	// Unnamed are the source's rules whose principal has no name at the destination.
 	Unnamed []ledger.ACL
-	// Gains are the rules by which users would gain a right at the destination: its ALLOW rules, and the source's DENY rules.
+	// Gains are the rules through which users would have more rights on the destination than on the source. Each is an ALLOW rule of the
+	// destination or a DENY rule of the source.
 	Gains    []ledger.ACL
-	Problems []problem.Problem // what follows from both
+	Problems []problem.Problem // the problems that follow from Unnamed and Gains
 }
 
 // ErrNoMirror means that this instance's configuration has no such mirror.
@@ -65,11 +70,11 @@ var ErrNoMirror = errors.New("no such mirror in this instance's configuration")
 
 // ACLDiff compares a mirror's ACLs on both clusters now, and changes nothing.
 func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) {
-	s := m.source(mirror)
+	s := m.mirrorByName(mirror)
 	if s == nil {
 		return nil, fmt.Errorf("mirror %q: %w", mirror, ErrNoMirror)
 	}
-	s = s.whole()
+	s = s.wholeMirror()
 	p, err := s.planACLs(ctx)
 	if err != nil {
 		return nil, err
@@ -79,89 +84,89 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 	d.Remove = p.Remove
 	d.Held = p.Held
 	if d.SourceError == "" {
-		s.addGains(p, s.rereadACLBrokers(ctx))
+		s.addGains(p, s.refreshAuthorizers(ctx))
 	}
 	return d, nil
 }
 
-// followACLs syncs the ACLs at every refresh, and soon after a topic was stopped
-// or started or the users have changed. Only the instance that owns the mirror's ACL entries does so.
-func (s *source) followACLs(ctx context.Context) error {
+// runACLSync syncs the ACLs at every refresh. It also syncs them soon after a topic has failed over or failed back, or the users have
+// changed. Only the instance that owns the mirror's ACL entries in the ledger syncs.
+func (s *runningMirror) runACLSync(ctx context.Context) error {
 	tick := time.NewTicker(s.o.Refresh)
 	defer tick.Stop()
 	owner := ledger.ACLsPartition(s.o.Name)
 	var was map[string]bool
-	var told string
-	var watch aclWatch
-	var asked *ledger.Note
+	var loggedErr string
+	var history aclHistory
+	var request *ledger.Note
 	due := true
-	names := s.o.ACLs.Renaming.now()
+	names := s.o.ACLs.Renaming.names()
 	for ctx.Err() == nil {
 		changed := s.m.opts.View.Changed()
-		now := s.mirrored()
-		if n := s.aclsAsked(); n != asked {
-			asked, due = n, true
+		now := s.readOnlyTopics()
+		if n := s.aclSyncRequest(); n != request {
+			request, due = n, true
 		}
-		if n := s.o.ACLs.Renaming.now(); n != names {
+		if n := s.o.ACLs.Renaming.names(); n != names {
 			names, due = n, true
 		}
 		due = due || !maps.Equal(was, now)
 		if due && s.m.owned.Has(owner) && !s.topics.Deleted() {
-			err := s.syncACLs(ctx, &watch)
+			err := s.syncACLs(ctx, &history)
 			was, due = now, false // after an error, the next tick tries again
 			switch {
 			case err == nil:
-				told = ""
+				loggedErr = ""
 			case ctx.Err() == nil:
 				s.m.metrics.aclsFailed(s.o.Name)
-				if text := err.Error(); text != told {
-					told = text
+				if text := err.Error(); text != loggedErr {
+					loggedErr = text
 					s.log.Error("ACLs are not in step with the source; mirroring goes on, and they are tried again every metadata_refresh",
 						"err", err)
 				}
 			}
 		}
-		list := watch.warnings()
+		list := history.warnings()
 		keeps := s.m.owned.Has(owner) && !s.topics.Deleted()
-		if told != "" && keeps {
+		if loggedErr != "" && keeps {
 			text := problem.Say("ACLs are not in step with the source, so clients may be refused after a failover: %s. %s shows the difference",
-				told, problem.Run("acls --mirror", s.o.Name))
+				loggedErr, problem.Run("acls --mirror", s.o.Name))
 			list = append(list, Warning{Text: text.Words})
 		}
-		if watch.forbids != nil && keeps {
-			list = append(list, Warning{Text: watch.forbids.Error()})
+		if history.switchErr != nil && keeps {
+			list = append(list, Warning{Text: history.switchErr.Error()})
 		}
 		s.warn("acls", list...)
 		var soon <-chan time.Time
-		if watch.contested() {
+		if history.contested() {
 			soon = time.After(aclContestedEvery)
 		}
-		// The rules are contested while somebody deletes those that Lockstep has added. They are then synced more often, because clients
-		// are refused until the rules are back.
-		due = due || (watch.contested() && time.Since(watch.seen) >= aclContestedEvery)
+		// The rules are contested while somebody deletes rules that Lockstep has added. The sync then runs more often, because clients are
+		// refused until the rules are back.
+		due = due || (history.contested() && time.Since(history.syncedAt) >= aclContestedEvery)
 		select {
 		case <-tick.C:
 			due = true
 		case <-soon:
 			due = true
 		case <-changed:
-			s.pauseACLs(ctx, asked)
+			s.pauseACLs(ctx, request)
 		case <-ctx.Done():
 		}
 	}
 	return nil
 }
 
-// aclPause bounds how often a busy ledger is scanned for topics that were stopped or started.
+// aclPause limits how often a busy ledger is scanned for topics that have failed over or failed back.
 const aclPause = time.Second
 
-// mirrored maps each topic in the ledger to whether any of its partitions is closed for writes. Rules that allow writes to such a topic are
-// held back.
-func (s *source) mirrored() map[string]bool {
+// readOnlyTopics maps each topic in the ledger to whether any of its partitions is closed for writes. A rule that allows writes to such a
+// topic is not copied yet.
+func (s *runningMirror) readOnlyTopics() map[string]bool {
 	out := map[string]bool{}
 	s.m.opts.View.Each(func(e *ledger.Partition) {
 		if ledger.IsDrillTopic(e.Topic) {
-			return // a drill must not take a rule for * away from the writers of STOPPED topics
+			return // Otherwise a drill would take a rule for * away from the writers of STOPPED topics.
 		}
 		out[e.Topic] = out[e.Topic] || s.closedForWrites(e)
 	})
@@ -169,43 +174,44 @@ func (s *source) mirrored() map[string]bool {
 }
 
 // closedForWrites reports whether a partition has not failed over, and is not about to.
-func (s *source) closedForWrites(e *ledger.Partition) bool {
+func (s *runningMirror) closedForWrites(e *ledger.Partition) bool {
 	switch {
 	case e.Record == nil:
-		return true // Its ledger entry can't be read, so it may still be mirrored.
+		return true // The partition's ledger entry can't be read, so it may still be mirrored.
 	case e.Record.State == epoch.StateStopped:
-		return false // It has failed over.
+		return false // The partition has failed over.
 	}
-	// A due partition counts as open: a switch has moved the clients here for good, and the partition is about to fail over.
+	// The partition also counts as open if a switch has moved the clients to the destination for good, and only its failover is left to do.
 	return !s.m.opts.View.FailoverDue(e)
 }
 
-// aclsRest reports whether the sync of ACLs must pause, because the clients are on this cluster and no rule is still held back. A sync
-// would then undo what their administrators revoke.
-func (s *source) aclsRest() bool {
-	// A cluster that has never taken a rule, such as the one that has always had the clients, holds none back.
+// aclSyncPaused reports whether the sync of ACLs must pause. The sync pauses when the clients use this cluster and no rule is still waiting
+// to be copied. A sync would then restore the rights that the clients' administrators revoke.
+func (s *runningMirror) aclSyncPaused() bool {
+	// A cluster that has never copied a rule has no rule waiting to be copied. An example is the cluster that has always had the clients.
 	if taken, err := s.m.opts.View.ACLs(s.o.Name); !s.o.ACLs.AtOnce && (err != nil || len(taken) > 0) {
 		return false
 	}
-	theirs, _ := topicsHost{s}.Followed()
-	// theirs is the ledger of the source's own Lockstep, or nil. A mirror leads while it still copies a topic, and its waves may have all
-	// the topics. The waves count only at two sites (SourceLedger is set), where one direction always pauses because the clients are there.
-	leads := s.leads() || (s.o.SourceLedger != nil && s.anyLeads())
+	theirs, _ := topicSyncHooks{s}.Followed()
+	// theirs is the ledger of the source's own Lockstep, or nil. leads is true while the mirror still copies a topic. The mirror's waves
+	// may have all the topics, but the waves count only in an installation with two sites (SourceLedger is set). With two sites, the sync
+	// into the cluster that has the clients always pauses.
+	leads := s.sourceOwnsConfigs() || (s.o.SourceLedger != nil && s.anySourceOwnsConfigs())
 	if s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster {
-		return true // This cluster's ledger says that the clients are here.
+		return true // This cluster's ledger says that the clients use this cluster.
 	}
-	// They are also here if this mirror carries no records, while the source's own Lockstep mirrors from this cluster.
+	// The clients also use this cluster if this mirror copies no records, while the source's own Lockstep mirrors from this cluster.
 	return theirs != nil && !leads && s.mirrorsBack(theirs)
 }
 
-// syncACLs records the plan in the ledger, then adds rules, then removes rules. In
-// that order a crash leaves no added rule that the ledger does not know.
-func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
+// syncACLs stores the plan in the ledger, then adds rules, and then removes rules. This order ensures that the ledger lists every added
+// rule, even after a crash.
+func (s *runningMirror) syncACLs(ctx context.Context, history *aclHistory) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	if s.aclsRest() {
-		*watch = aclWatch{}
-		return s.noteKeptACLs(ctx, nil)
+	if s.aclSyncPaused() {
+		*history = aclHistory{}
+		return s.storeKeptACLs(ctx, nil)
 	}
 	p, err := s.planACLs(ctx)
 	if err != nil {
@@ -227,13 +233,13 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 		}
 		return nil
 	}
-	watch.see(p.Plan)
-	watch.forbids = d.forbids()
-	if err := s.rememberACLs(ctx, p.Memory); err != nil {
+	history.update(p.Plan)
+	history.switchErr = d.blockingError()
+	if err := s.storeCopiedACLs(ctx, p.Memory); err != nil {
 		return err
 	}
 	if d.SourceError == "" {
-		if err := s.noteKeptACLs(ctx, p.Kept); err != nil {
+		if err := s.storeKeptACLs(ctx, p.Kept); err != nil {
 			return err
 		}
 	}
@@ -249,11 +255,11 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 	return nil
 }
 
-// sourceACLWait bounds how long a dead source keeps writers waiting after a
-// failover.
+// sourceACLWait is the timeout for listing the source's ACLs. It limits how long a dead source keeps writers waiting after a failover.
 const sourceACLWait = 10 * time.Second
 
-// aclPlan is a plan together with what it was made from.
+// aclPlan holds the ACLs that one sync must create and remove on the destination. It also holds the plan's inputs, which are the ACLs of
+// both clusters and the table of users' names.
 type aclPlan struct {
 	acls.Plan
 	diff                    *ACLDiff
@@ -261,14 +267,15 @@ type aclPlan struct {
 	atSource, atDestination []ledger.ACL
 }
 
-func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
+func (s *runningMirror) planACLs(ctx context.Context) (*aclPlan, error) {
 	d := &ACLDiff{Mirror: s.o.Name, Enabled: s.o.ACLs.Enabled, DryRun: s.o.ACLs.DryRun}
 	memory, err := s.m.opts.View.ACLs(s.o.Name)
 	if err != nil {
 		return nil, err
 	}
-	names := s.o.ACLs.Renaming.now()
-	// The opposite mirror may make or forget a copy while the source answers, so its memory is read before and after that.
+	names := s.o.ACLs.Renaming.names()
+	// The mirror in the opposite direction stores in its ledger which rules it has copied. That list can change while the source's ACLs are
+	// being listed, so it is read both before and after the request.
 	before, err := s.oppositeACLs(nil)
 	if err != nil {
 		return nil, err
@@ -284,18 +291,17 @@ func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 	d.NotUnderstood = n
 	all, n, theirs, err := s.sourceACLs(ctx)
 	d.NotUnderstood += n
-	remembered := s.o.ACLs.copied(acls.Remembered(memory), names, s.filter)
+	remembered := s.o.ACLs.selectRules(acls.Remembered(memory), names, s.filter)
 	var want, kept []ledger.ACL
 	switch {
 	case err == nil:
 		kept = s.keptACLs(ctx, acls.Without(remembered, all), len(remembered))
-		want = s.o.ACLs.copied(slices.Concat(all, kept), names, s.filter)
+		want = s.o.ACLs.selectRules(slices.Concat(all, kept), names, s.filter)
 	case errors.Is(err, kerr.SecurityDisabled):
 		return nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)",
 			errors.Unwrap(err))
 	default:
-		// The source may be gone at a failover, so the ledger supplies the rules that were
-		// held back.
+		// The source may be gone at a failover, so the ledger supplies the rules that are still waiting to be copied.
 		d.SourceError = err.Error()
 		want = acls.Remembered(memory)
 		if names.Differ() {
@@ -307,7 +313,7 @@ func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 		return nil, err
 	}
 	want = acls.WithoutStale(names, acls.WithoutStale(names, want, before), after)
-	mirrored := s.mirrored()
+	mirrored := s.readOnlyTopics()
 	p := acls.NewRenamedPlan(names, want, have, memory, func(r ledger.ACL) bool {
 		return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored)
 	})
@@ -318,8 +324,8 @@ func (s *source) planACLs(ctx context.Context) (*aclPlan, error) {
 	return &aclPlan{Plan: p, diff: d, names: names, atSource: all, atDestination: have}, nil
 }
 
-// rememberACLs writes the shards of the memory that differ.
-func (s *source) rememberACLs(ctx context.Context, memory []ledger.ACL) error {
+// storeCopiedACLs stores in the ledger the rules that the mirror remembers. It writes only the shards that have changed.
+func (s *runningMirror) storeCopiedACLs(ctx context.Context, memory []ledger.ACL) error {
 	was, err := s.m.opts.View.ACLs(s.o.Name)
 	if err != nil {
 		return err

@@ -14,26 +14,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// aclContestedEvery is how often the ACLs are synced while somebody deletes them.
+// aclContestedEvery is how often the ACLs are synced while somebody keeps deleting the copied ACLs.
 const aclContestedEvery = 5 * time.Second
 
-// aclWatch notices that somebody deletes rules that Lockstep has added.
-type aclWatch struct {
-	there  map[ledger.ACL]bool // Lockstep's rules that the last sync found
-	seen   time.Time           // when that was
-	undone time.Time
-	text   string
+// aclHistory remembers which of the copied ACLs the last sync found on the destination. The next sync uses it to detect that somebody has
+// deleted ACLs that Lockstep added.
+type aclHistory struct {
+	present  map[ledger.ACL]bool // the copied rules that the last sync found
+	syncedAt time.Time           // the time of the last sync
+	// deletedAt is when a sync last found that copied rules had been deleted.
+	deletedAt time.Time
+	warning   string
 
-	forbids error // why the clients must not move, by the last sync
+	switchErr error // why the clients must not move, as found by the last sync
 }
 
-func (w *aclWatch) see(p acls.Plan) {
-	gone := slices.DeleteFunc(slices.Clone(p.Create), func(r ledger.ACL) bool { return !w.there[r] })
-	w.there = p.Standing()
-	w.seen = time.Now()
+func (w *aclHistory) update(p acls.Plan) {
+	gone := slices.DeleteFunc(slices.Clone(p.Create), func(r ledger.ACL) bool { return !w.present[r] })
+	w.present = p.Standing()
+	w.syncedAt = time.Now()
 	if len(gone) > 0 {
-		w.undone = time.Now()
-		w.text = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %s. "+
+		w.deletedAt = time.Now()
+		w.warning = fmt.Sprintf("somebody has deleted %s that Lockstep had copied to the destination, such as %s. "+
 			"Lockstep adds them again, and until then clients are refused. "+
 			"To revoke a right, delete the ACL on the source. Strimzi's User Operator deletes the ACLs of users without a KafkaUser: "+
 			"give each user one with these ACLs, "+
@@ -42,23 +44,23 @@ func (w *aclWatch) see(p acls.Plan) {
 	}
 }
 
-func (w *aclWatch) contested() bool { return time.Since(w.undone) < topics.UndoneLife }
+func (w *aclHistory) contested() bool { return time.Since(w.deletedAt) < topics.UndoneLife }
 
-func (w *aclWatch) warnings() []Warning {
+func (w *aclHistory) warnings() []Warning {
 	if !w.contested() {
 		return nil
 	}
-	return []Warning{{Text: w.text}}
+	return []Warning{{Text: w.warning}}
 }
 
-// aclsAsked returns the note by which a stop has last asked for a sync of the ACLs.
-func (s *source) aclsAsked() *ledger.Note {
+// aclSyncRequest returns the ledger note with which a failover has last requested a sync of the ACLs.
+func (s *runningMirror) aclSyncRequest() *ledger.Note {
 	return confignote.ACLsNote.Find(s.m.opts.View, s.o.Name)
 }
 
-// pauseACLs waits for aclPause, or until there is a newer request than asked.
-func (s *source) pauseACLs(ctx context.Context, asked *ledger.Note) {
+// pauseACLs waits for aclPause, or until the ledger has a newer request for a sync than last.
+func (s *runningMirror) pauseACLs(ctx context.Context, last *ledger.Note) {
 	ctx, cancel := context.WithTimeout(ctx, aclPause)
 	defer cancel()
-	s.m.opts.View.Until(ctx, func() bool { return s.aclsAsked() != asked })
+	s.m.opts.View.Until(ctx, func() bool { return s.aclSyncRequest() != last })
 }

@@ -18,16 +18,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Nobody may gain a right by a switch. The check before it and the stop behind its fence both ask whether anybody would.
+// No user may gain a right through a switch. This file finds such gains. It is used by the check before a switch, and again by the failover
+// while the fronts make requests wait.
 
-// aclBrokers are the configs that both clusters add to their ACLs.
-type aclBrokers struct {
+// authorizerConfigs holds the broker configs of both clusters that grant rights in addition to the ACLs. They are needed to compare what a
+// user may do on the source and on the destination.
+type authorizerConfigs struct {
 	source, destination acls.Brokers
-	err                 error // a cluster has not shown them
+	err                 error // set if a cluster's configs could not be read
 }
 
-func readACLBrokers(ctx context.Context, source, destination *kgo.Client) *aclBrokers {
-	var b aclBrokers
+func readAuthorizerConfigs(ctx context.Context, source, destination *kgo.Client) *authorizerConfigs {
+	var b authorizerConfigs
 	var errSource, errDestination error
 	var reading sync.WaitGroup
 	reading.Go(func() { b.source, errSource = acls.ReadBrokers(ctx, source) })
@@ -37,28 +39,30 @@ func readACLBrokers(ctx context.Context, source, destination *kgo.Client) *aclBr
 	return &b
 }
 
-// rereadACLBrokers keeps the last reading if this one fails, so that a slow answer changes no verdict.
-func (s *source) rereadACLBrokers(ctx context.Context) *aclBrokers {
-	now := readACLBrokers(ctx, s.forChores(), s.m.client)
-	last := s.aclBrokers.Load()
+// refreshAuthorizers reads both clusters' authorizer configs again. If the read fails, it returns the last good result, so that a slow
+// response changes no verdict.
+func (s *runningMirror) refreshAuthorizers(ctx context.Context) *authorizerConfigs {
+	now := readAuthorizerConfigs(ctx, s.clientForSlowRequests(), s.m.client)
+	last := s.authorizers.Load()
 	if now.err != nil && last != nil && last.err == nil {
 		return last
 	}
-	s.aclBrokers.Store(now)
+	s.authorizers.Store(now)
 	return now
 }
 
-// knownACLBrokers asks only if nothing has yet, because clients wait during a stop. Those configs change only with a restart.
-func (s *source) knownACLBrokers(ctx context.Context) *aclBrokers {
-	last := s.aclBrokers.Load()
+// cachedAuthorizers returns the authorizer configs that were last read, and queries the brokers only if no read has succeeded yet. This
+// saves time while clients wait for a failover. The configs change only when a broker restarts.
+func (s *runningMirror) cachedAuthorizers(ctx context.Context) *authorizerConfigs {
+	last := s.authorizers.Load()
 	if last != nil && last.err == nil {
 		return last
 	}
-	return s.rereadACLBrokers(ctx)
+	return s.refreshAuthorizers(ctx)
 }
 
-// clusters returns what a comparison takes from the options.
-func (o *ACLOptions) clusters(names principals.Names, topics *TopicFilter, brokers *aclBrokers) acls.Clusters {
+// clusters converts the options into the input for comparing users' rights on both clusters.
+func (o *ACLOptions) clusters(names principals.Names, topics *TopicFilter, brokers *authorizerConfigs) acls.Clusters {
 	byResource := o.rules()
 	byResource.Users = nil
 	filter := topics.rules()
@@ -72,27 +76,28 @@ func (o *ACLOptions) clusters(names principals.Names, topics *TopicFilter, broke
 	}
 }
 
-// addGains adds to a plan's diff what users would gain at the destination, once the mirror has done all that it is going to.
-func (s *source) addGains(plan *aclPlan, brokers *aclBrokers) {
+// addGains adds to a plan's diff the rights that users would gain on the destination. It assumes that the mirror has made all the changes
+// that it is going to make.
+func (s *runningMirror) addGains(plan *aclPlan, brokers *authorizerConfigs) {
 	o := &s.o.ACLs
 	c := o.clusters(plan.names, s.filter, brokers)
 	c.Source = plan.atSource
 	c.Destination = plan.atDestination
 	c.Copies = plan.Copies()
-	if o.Enabled && !o.DryRun && !s.aclsRest() {
+	if o.Enabled && !o.DryRun && !s.aclSyncPaused() {
 		c.Destination = plan.Outcome(plan.atDestination)
 	}
-	c.Topics = slices.DeleteFunc(slices.Sorted(maps.Keys(s.mirrored())), func(topic string) bool { return !s.filter.Match(topic) })
+	c.Topics = slices.DeleteFunc(slices.Sorted(maps.Keys(s.readOnlyTopics())), func(topic string) bool { return !s.filter.Match(topic) })
 
 	gains := c.Gains()
 	d := plan.diff
-	if d.forbids() != nil { // a problem tells of the DENY rules that are not copied already
-		told := acls.Set(plan.Unnamed)
-		gains = slices.DeleteFunc(gains, func(g acls.Gain) bool { return told[g.Rule] })
+	if d.blockingError() != nil { // Another problem already reports the DENY rules that are not copied.
+		reported := acls.Set(plan.Unnamed)
+		gains = slices.DeleteFunc(gains, func(g acls.Gain) bool { return reported[g.Rule] })
 	}
 	kept, _ := acls.Rename(plan.names, plan.Kept)
 	words := acls.Wording{Mirror: s.o.Name, Kept: acls.Set(kept), Tool: o.Tool}
-	d.Problems = slices.Concat(d.Problems, words.Problems(gains), brokers.unknown())
+	d.Problems = slices.Concat(d.Problems, words.Problems(gains), brokers.problems())
 	for _, g := range gains {
 		if g.Guess == nil && g.Rule != (ledger.ACL{}) {
 			d.Gains = append(d.Gains, g.Rule)
@@ -100,8 +105,8 @@ func (s *source) addGains(plan *aclPlan, brokers *aclBrokers) {
 	}
 }
 
-// unknown returns a warning if a cluster has not shown its configs.
-func (b *aclBrokers) unknown() []problem.Problem {
+// problems returns a warning if a cluster's configs could not be read.
+func (b *authorizerConfigs) problems() []problem.Problem {
 	if b.err == nil {
 		return nil
 	}
@@ -113,8 +118,9 @@ func (b *aclBrokers) unknown() []problem.Problem {
 	}}
 }
 
-// Gains reports what the source refuses its users and the destination allows them now. It is for a way on which no mirror copies ACLs.
-// topics are the mirrored ones. returns says that c's clusters are those of the mirror in exchanged roles.
+// Gains reports the rights that users have on the destination now, but not on the source. It is meant for a direction in which no mirror
+// copies ACLs. topics are the mirrored topics. returns is true if c's source is the mirror's destination, and c's destination is the
+// mirror's source.
 func (c Comparison) Gains(
 	ctx context.Context,
 	o ACLOptions,
@@ -134,14 +140,14 @@ func (c Comparison) Gains(
 	if err != nil && !unchecked {
 		return nil, err
 	}
-	brokers := readACLBrokers(ctx, c.Source, c.Destination)
+	brokers := readAuthorizerConfigs(ctx, c.Source, c.Destination)
 	if unchecked {
 		brokers.destination.Open = true
 	}
-	both := o.clusters(c.Renaming.now(), filter, brokers)
+	both := o.clusters(c.Renaming.names(), filter, brokers)
 	both.Source = atSource
 	both.Destination = atDestination
 	both.Topics = slices.Sorted(slices.Values(topics))
 	words := acls.Wording{Mirror: c.Mirror, Tool: o.Tool, NoAuthorizer: unchecked, Returns: returns}
-	return append(words.Problems(both.Gains()), brokers.unknown()...), nil
+	return append(words.Problems(both.Gains()), brokers.problems()...), nil
 }

@@ -141,7 +141,7 @@ func drawMove(t *rapid.T, files []drawnUsers) move {
 	filter, err := NewTopicFilter(topics, nil)
 	require.NoError(t, err)
 
-	brokers := &aclBrokers{
+	brokers := &authorizerConfigs{
 		source:      acls.Brokers{Open: rapid.IntRange(0, 3).Draw(t, "source is open") == 3, Naming: m.users.fromNaming},
 		destination: acls.Brokers{Open: rapid.IntRange(0, 5).Draw(t, "destination is open") == 5, Naming: m.users.toNaming},
 	}
@@ -151,7 +151,7 @@ func drawMove(t *rapid.T, files []drawnUsers) move {
 	own := drawACLs(t, "destination's own", m.users.to, rapid.IntRange(0, 2).Draw(t, "most of them"))
 	kept := drawACLs(t, "revoked and kept", m.users.from, rapid.IntRange(0, 3).Draw(t, "most kept")/3)
 
-	want := m.options.copied(slices.Concat(m.Source, kept), m.Names, filter)
+	want := m.options.selectRules(slices.Concat(m.Source, kept), m.Names, filter)
 	plan := acls.NewRenamedPlan(m.Names, want, own, nil, func(ledger.ACL) bool { return false })
 	m.Destination, m.Copies = plan.Outcome(own), plan.Copies()
 	m.complete = len(want) == len(m.Source) && len(own)+len(kept) == 0 && m.users.certain && brokers.source.Open == brokers.destination.Open

@@ -13,19 +13,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 )
 
-// A source that has lost its metadata has no ACLs. Without their copies, every client would be refused after the
-// failover that this calls for. So they stay until an operator decides.
+// A source that has lost its metadata has no ACLs, and such a loss calls for a failover. If the mirror deleted the copied ACLs too, every
+// client would be refused after that failover. So the copies stay until an operator decides.
 
-// keptACLs returns those of the source's vanished rules that stay. all is how many it had. A rule that a client has deleted through a
-// front is no loss, however many go at once.
-func (s *source) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []ledger.ACL {
+// keptACLs returns the rules that have vanished from the source, but whose copies must stay. all is the number of rules that the source
+// had. Rules that a client has deleted through a front never count as lost, however many they are.
+func (s *runningMirror) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []ledger.ACL {
 	view := s.m.opts.View
-	lost := s.unwitnessedACLs(gone)
+	lost := s.withoutRevokedACLs(gone)
 	if lossnote.Of(view, s.o.Name, lossnote.ACLs) == nil && lossnote.Several(len(lost), all) {
-		// The source deletes the rules before its answer passes the front, so the front's notes may still be on their way.
+		// The source deletes the rules before its response passes through the front. So the front may not have stored the deletions in the
+		// ledger yet.
 		backoff.Sleep(ctx, deletenote.WitnessLag)
 		s.topics.AwaitWitnesses(ctx)
-		lost = s.unwitnessedACLs(lost)
+		lost = s.withoutRevokedACLs(lost)
 	}
 	if !lossnote.Holds(view, s.o.Name, lossnote.ACLs, len(lost), all) {
 		return nil
@@ -33,26 +34,26 @@ func (s *source) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []led
 	return lost
 }
 
-// unwitnessedACLs leaves out the rules that a client has deleted through a front, of this Lockstep or of the source's. Fronts note each
-// such deletion in their ledger. theirs is the source's ledger, or nil if this instance doesn't read one.
-func (s *source) unwitnessedACLs(gone []ledger.ACL) []ledger.ACL {
-	theirs, _ := topicsHost{s}.Followed()
+// withoutRevokedACLs removes from gone the rules that a client has deleted through a front, which stores each such deletion in its ledger.
+// It checks this cluster's ledger, and also the source's ledger if this instance reads one.
+func (s *runningMirror) withoutRevokedACLs(gone []ledger.ACL) []ledger.ACL {
+	theirs, _ := topicSyncHooks{s}.Followed()
 	return slices.DeleteFunc(gone, func(r ledger.ACL) bool {
 		return deletenote.Revoked(s.m.opts.View, r) || (theirs != nil && deletenote.Revoked(theirs, r))
 	})
 }
 
-// noteKeptACLs makes the ledger say whether rules are kept.
-func (s *source) noteKeptACLs(ctx context.Context, kept []ledger.ACL) error {
+// storeKeptACLs stores in the ledger whether the destination keeps rules that the source has lost.
+func (s *runningMirror) storeKeptACLs(ctx context.Context, kept []ledger.ACL) error {
 	var example string
 	if len(kept) > 0 {
 		example = problem.Name(new(slices.MinFunc(kept, acls.Compare)).String(), 200)
 	}
-	return s.noteKept(ctx, lossnote.ACLs, len(kept), example)
+	return s.storeKept(ctx, lossnote.ACLs, len(kept), example)
 }
 
-// noteKept makes the ledger say whether copies of a kind are kept that the source has lost.
-func (s *source) noteKept(ctx context.Context, kind lossnote.Kind, kept int, example string) error {
+// storeKept stores in the ledger whether the destination keeps ACLs, group configs or quotas that the source has lost.
+func (s *runningMirror) storeKept(ctx context.Context, kind lossnote.Kind, kept int, example string) error {
 	switch known := lossnote.Of(s.m.opts.View, s.o.Name, kind); {
 	case kept > 0 && known == nil:
 		s.log.Error("the source has lost many ACLs, group configs or quotas at once, so they are kept here",

@@ -9,17 +9,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// checkpointEvery keeps checkpoints younger than 10 s. Only they tell the position once retention has emptied a log (M22).
+// checkpointEvery is how often the partitions' positions are stored in the ledger as checkpoints, which must stay younger than 10 s. Once
+// retention has emptied a log, only its checkpoint shows the position (M22).
 const checkpointEvery = 5 * time.Second
 
-// checkpointGap lies between the checkpoints of two ledger partitions. Each takes a transaction of its own, and all at once would
-// keep the destination's brokers busy for long enough to delay the records behind them.
+// checkpointGap is the pause between writing the checkpoints of one ledger partition and of the next. Each write is a separate transaction.
+// All of them at once would keep the destination's brokers busy for long enough to delay mirrored records.
 const checkpointGap = time.Second / ledger.Partitions
 
-func (m *Manager) checkpoints(ctx context.Context) error {
+func (m *Manager) runCheckpoints(ctx context.Context) error {
 	tick := time.NewTicker(checkpointEvery)
 	defer tick.Stop()
-	defer m.saves.wg.Wait()
+	defer m.checkpointWrites.wg.Wait()
 	var due []int32 // the ledger partitions that are left in this round
 	var gap <-chan time.Time
 	var changed <-chan struct{}
@@ -47,8 +48,8 @@ func (m *Manager) checkpoints(ctx context.Context) error {
 			return nil
 		}
 		if len(due) > 0 {
-			for _, s := range m.sources {
-				m.save(ctx, s, s.engine.CheckpointsIn(due[0]))
+			for _, s := range m.mirrors {
+				m.saveCheckpoints(ctx, s, s.engine.CheckpointsIn(due[0]))
 			}
 			due = due[1:]
 			gap = time.After(checkpointGap)
@@ -57,25 +58,27 @@ func (m *Manager) checkpoints(ctx context.Context) error {
 }
 
 func (m *Manager) checkpointsDue() (due []int32) {
-	for _, s := range m.sources {
+	for _, s := range m.mirrors {
 		due = append(due, s.engine.CheckpointsDue()...)
 	}
 	slices.Sort(due)
 	return slices.Compact(due)
 }
 
-// checkpoint starts to write all of a mirror's changed checkpoints at once.
-func (m *Manager) checkpoint(ctx context.Context, s *source) { m.save(ctx, s, s.engine.Checkpoints()) }
+// saveAllCheckpoints begins to write all of a mirror's changed checkpoints to the ledger at once.
+func (m *Manager) saveAllCheckpoints(ctx context.Context, s *runningMirror) {
+	m.saveCheckpoints(ctx, s, s.engine.Checkpoints())
+}
 
-// save starts to write a mirror's changed checkpoints, and doesn't wait for the writes.
-func (m *Manager) save(ctx context.Context, s *source, changed []ledger.Checkpoint) {
+// saveCheckpoints begins to write the given checkpoints of a mirror to the ledger, and doesn't wait for the writes.
+func (m *Manager) saveCheckpoints(ctx context.Context, s *runningMirror, changed []ledger.Checkpoint) {
 	by := map[int32][]ledger.Checkpoint{}
 	for _, cp := range changed {
 		n := ledger.PartitionOf(cp.Topic, cp.Partition)
 		by[n] = append(by[n], cp)
 	}
 	for n, cps := range by {
-		begun := m.saves.begin(saveKey{s.o.Name, n}, func() {
+		begun := m.checkpointWrites.begin(checkpointKey{s.o.Name, n}, func() {
 			if err := m.owned.Checkpoint(ctx, cps); err != nil && ctx.Err() == nil {
 				s.engine.MarkUnsaved(cps)
 				m.log.Warn("checkpoints not written", "mirror", s.o.Name, "err", err)
@@ -87,35 +90,37 @@ func (m *Manager) save(ctx context.Context, s *source, changed []ledger.Checkpoi
 	}
 }
 
-// saves tracks the checkpoint writes under way. Each ledger partition has its own, so that a hanging broker delays no
-// other.
-type saves struct {
-	wg  sync.WaitGroup
-	mu  sync.Mutex
-	now map[saveKey]bool
+// checkpointWrites tracks the running goroutines that store partitions' mirroring positions (checkpoints) in the ledger. It allows one
+// write at a time for each mirror and ledger partition. So a broker that hangs doesn't delay the writes to other ledger partitions.
+type checkpointWrites struct {
+	wg      sync.WaitGroup
+	mu      sync.Mutex
+	running map[checkpointKey]bool
 }
 
-type saveKey struct {
-	mirror string
-	n      int32 // ledger partition
+// checkpointKey is a mirror's name together with a partition of the ledger. It identifies a running write of that mirror's positions to
+// that ledger partition.
+type checkpointKey struct {
+	mirror          string
+	ledgerPartition int32
 }
 
 // begin runs f on a new goroutine. It returns false instead if the previous write for k is still running.
-func (x *saves) begin(k saveKey, f func()) bool {
+func (x *checkpointWrites) begin(k checkpointKey, f func()) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.now[k] {
+	if x.running[k] {
 		return false
 	}
-	if x.now == nil {
-		x.now = map[saveKey]bool{}
+	if x.running == nil {
+		x.running = map[checkpointKey]bool{}
 	}
-	x.now[k] = true
+	x.running[k] = true
 	x.wg.Go(func() {
 		f()
 		x.mu.Lock()
 		defer x.mu.Unlock()
-		delete(x.now, k)
+		delete(x.running, k)
 	})
 	return true
 }

@@ -40,7 +40,7 @@ func TestLedgerPartitionsTakeTurnsAtCheckpoints(t *testing.T) {
 			})
 			if len(written) > 0 {
 				require.Len(t, written, 1)
-				require.Empty(t, x.m.sources[0].engine.Audit(), "a checkpoint that waits for its turn is not forgotten")
+				require.Empty(t, x.m.mirrors[0].engine.Audit(), "a checkpoint that waits for its turn is not forgotten")
 			}
 		}
 		require.Len(t, saved, parts)

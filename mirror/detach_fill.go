@@ -14,18 +14,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 )
 
-// SameOffsets prepares new topics for a detach that keeps their offsets.
+// SameOffsets holds the settings of the option same_offsets. With that option, a mirror fills each new partition up to the source's
+// offsets, so that the topic can later be detached with its offsets unchanged.
 type SameOffsets struct {
-	// Room is how many holes a partition may get while it is mirrored, if its topic has some already or matches RoomFor.
+	// Room is how many holes a partition may get while it is mirrored. It applies to topics that have holes already or that match RoomFor.
 	Room    int64
 	RoomFor *TopicFilter // may be nil
-	// Anew lets a small partition without room be copied again when it gets its first holes. Its copy is incomplete
+	// Anew allows a small partition that has no room for holes to be copied again when it gets its first holes. The copy is incomplete
 	// meanwhile, so nobody may read it or rely on it as a standby.
 	Anew bool
 }
 
-// fillOptions returns what the engine of a mirror needs for its fills. The keeper, whose s is nil, only deletes filler.
-func (m *Manager) fillOptions(s *source) *engine.FillOptions {
+// fillOptions returns the options that a mirror's engine needs for its fills. s is nil for the engine of removed mirrors, which only
+// deletes the empty records of earlier fills.
+func (m *Manager) fillOptions(s *runningMirror) *engine.FillOptions {
 	o := &engine.FillOptions{View: m.opts.View, Writer: m.opts.Writer, Dest: m.clients}
 	if s != nil && s.o.SameOffsets != nil {
 		o.Source = s.client
@@ -36,15 +38,16 @@ func (m *Manager) fillOptions(s *source) *engine.FillOptions {
 	return o
 }
 
-// sweeper deletes filler again that a broker's crash has brought back. Clients of the proxy never see it, but those of the
-// brokers would after a detach.
-type sweeper struct {
-	s     *source
-	swept map[partkey.Key]int64 // the log starts at which no filler lies, although they are below the first span
+// fillerSweeper deletes the empty records of a fill again when a broker's crash has brought them back. Lockstep hides these records, but
+// clients that use the brokers directly after a detach would see them.
+type fillerSweeper struct {
+	s *runningMirror
+	// swept holds the log starts that were found free of a fill's records, although they lie below the mirrored part of the log.
+	swept map[partkey.Key]int64
 }
 
-// round looks at this instance's partitions, given the destination's log starts.
-func (x *sweeper) round(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.Listed) (failed error) {
+// sweep deletes the records of fills that have reappeared in this instance's partitions. starts are the destination's log starts.
+func (x *fillerSweeper) sweep(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.Listed) (failed error) {
 	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	m := x.s.m

@@ -127,10 +127,10 @@ func TestDeletedFillerIsNoLoss(t *testing.T) {
 		eventually(t, "the record", func() bool {
 			return x.state("t", 0) == epoch.StateMirroring && topics.MirroredEnd(x.view.Partition("t", 0)) > first.Offset
 		})
-		w := x.m.sources[0].retention.Load()
+		w := x.m.mirrors[0].retention.Load()
 		require.NoError(t, w.rounds.Another(t.Context(), w.wake))
 		require.Empty(t, x.m.Warnings())
-		require.False(t, x.m.contested("t"), "the fill's own changes of configs are nobody else's")
+		require.False(t, x.m.configsContested("t"), "the fill's own changes of configs are nobody else's")
 	})
 }
 
@@ -178,8 +178,8 @@ func TestATopicThatCannotBeFilledIsMirrored(t *testing.T) {
 		x := startFilling(t, src, dst, 1000)
 		eventually(t, "mirrored", func() bool { return x.state("t", 0) == epoch.StateMirroring && x.state("t", 1) == epoch.StateMirroring })
 		require.False(t, x.view.FilledForDetach("t"))
-		require.NoError(t, x.m.sources[0].topics.Now(t.Context()))
-		require.NoError(t, x.m.sources[0].topics.Err("t"))
+		require.NoError(t, x.m.mirrors[0].topics.Now(t.Context()))
+		require.NoError(t, x.m.mirrors[0].topics.Err("t"))
 	})
 }
 
@@ -214,7 +214,7 @@ func TestAStopWaitsForAFill(t *testing.T) {
 		x := startFilling(t, src, dst, fill.Long)
 		for n := range int32(fill.AtOnce + 1) {
 			eventually(t, "the partition is excused, whether it has a seat or not", func() bool {
-				p := x.m.sources[0].engine.Partition("t", n)
+				p := x.m.mirrors[0].engine.Partition("t", n)
 				return p != nil && x.view.Fill("t", n) != nil && p.CatchUpProgress("").Excused
 			})
 		}

@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// withDrills returns a filter that also selects the stand-ins and the group of a mirror's running drills.
+// withDrills returns a filter that also selects the stand-in topics and the consumer groups of a mirror's running drills.
 func (m *Manager) withDrills(mirror string, f *TopicFilter) *TopicFilter {
 	return (*TopicFilter)(topicrules.WithDrills(f.rules(), func(name string) bool {
 		d := m.opts.View.RunningDrill(name)
@@ -21,7 +21,7 @@ func (m *Manager) withDrills(mirror string, f *TopicFilter) *TopicFilter {
 	}))
 }
 
-// followDrills mirrors the stand-ins of running drills, and removes those of all others.
+// followDrills mirrors the stand-in topics of running drills, and removes the stand-in topics of all other drills.
 func (m *Manager) followDrills(ctx context.Context) {
 	s := drillcleanup.Sweeper{
 		View: m.opts.View, Writer: m.opts.Writer, Destination: m.admin, Logger: m.log,
@@ -30,7 +30,7 @@ func (m *Manager) followDrills(ctx context.Context) {
 	s.Run(ctx)
 }
 
-// drillHooks implements [drillcleanup.Mirrors].
+// drillHooks gives the code that cleans up after drills access to this instance's mirrors. It implements [drillcleanup.Mirrors].
 type drillHooks struct{ m *Manager }
 
 func (h *drillHooks) Owns(n int32) bool { return h.m.owned.Has(n) }
@@ -40,7 +40,7 @@ func (h *drillHooks) Delete(ctx context.Context, topic string, partition int32) 
 }
 
 func (h *drillHooks) Follow(d *ledger.Drill) {
-	s := h.m.source(d.Mirror)
+	s := h.m.mirrorByName(d.Mirror)
 	if s == nil {
 		return
 	}
@@ -52,7 +52,8 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 		if ended {
 			return t != nil // The drill is over, but the mirror still has its stand-in.
 		}
-		return t == nil || t.Dest == nil // The drill runs, but the mirror has not found its stand-in, or has no copy of it yet.
+		// The drill is running, but the mirror has not found the stand-in topic, or has no copy of it yet.
+		return t == nil || t.Dest == nil
 	})
 	// A sync that has failed is tried again anyway, and a sync of many topics is costly.
 	if differs && st.Err == nil && time.Since(st.At) > time.Second {
@@ -61,24 +62,24 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 }
 
 func (h *drillHooks) Runs(topic string, partition int32) bool {
-	for _, s := range h.m.sources {
+	for _, s := range h.m.mirrors {
 		if s.engine.Partition(topic, partition) != nil {
 			s.wake.Wake()
 			return true
 		}
 	}
-	return h.m.keeper.Partition(topic, partition) != nil
+	return h.m.removedEngine.Partition(topic, partition) != nil
 }
 
 func (h *drillHooks) Source(mirror string) *kadm.Client {
-	if s := h.m.source(mirror); s != nil && !s.topics.Deleted() {
+	if s := h.m.mirrorByName(mirror); s != nil && !s.topics.Deleted() {
 		return kadm.NewClient(s.client)
 	}
 	return nil
 }
 
 func (h *drillHooks) Warn(texts map[string][]string) {
-	for _, s := range h.m.sources {
+	for _, s := range h.m.mirrors {
 		var list []Warning
 		for _, text := range texts[s.o.Name] {
 			list = append(list, Warning{Text: text})

@@ -18,28 +18,28 @@ import (
 // This file offers an engine to programs that run one without a [Manager]. Its types are declared here, not aliased,
 // because programs know them by this package's name. The Manager itself uses internal/engine directly.
 
-// Store is what an engine needs of the ledger ([ledger.View] and
-// [ledger.Writer] together).
+// Store is the interface through which an [Engine] reads and writes the partitions' states in the ledger. It combines methods of
+// [ledger.View] and [ledger.Writer].
 type Store interface {
-	// Partition returns the newest entry as read back from the ledger, or nil.
+	// Partition returns a partition's newest entry as read back from the ledger, or nil.
 	Partition(topic string, p int32) *ledger.Partition
-	// Put writes r and returns when it has been read back. Its StateEpoch must be one above that of the record it
+	// Put writes r, and returns when r has been read back from the ledger. The StateEpoch of r must be one above that of the state that r
 	// replaces ([ledger.PartitionState.Next]). [ledger.ErrFenced] means that another instance owns the partition now.
 	Put(ctx context.Context, r *ledger.PartitionState) error
-	// Waiting returns the ids of the instances that have not read the newest record of p ([ledger.MissingAcks]).
+	// Waiting returns the ids of the instances that have not yet read the newest state of p from the ledger ([ledger.MissingAcks]).
 	Waiting(p *ledger.Partition, all bool) []string
 }
 
-// Cleaner lets a partition suspend compaction of its destination topic.
+// Cleaner suspends and resumes log compaction for a topic on the destination, by changing the topic's configs. A mirrored partition uses it
+// while compaction could remove records that clients must see.
 type Cleaner interface {
-	// Was returns the topic's own values of the configs that Hold changes, as they
-	// were before any partition's Hold; "" means not set. A nil map means that
-	// compaction can't be suspended.
+	// Was returns the values that the topic had set for the configs that Hold changes, before any partition called Hold. The value "" means
+	// that the config was not set. A nil map means that compaction can't be suspended.
 	Was(ctx context.Context, topic string) (map[string]string, error)
 	// Hold suspends compaction. It succeeds only if every broker has the new configs.
 	Hold(ctx context.Context, topic string) error
-	// Release restores the configs. It does nothing and returns false while another
-	// partition of the topic still needs the hold.
+	// Release restores the configs. It does nothing and returns false while another partition of the topic still needs compaction to be
+	// suspended.
 	Release(ctx context.Context, topic string, partition int32, was map[string]string) (bool, error)
 }
 
@@ -48,46 +48,48 @@ type EngineOptions struct {
 	Mirror       string
 	Source, Dest *kconn.Dialer
 	Store        Store
-	Memory       *Memory // one for the process
+	Memory       *Memory // shared by all engines of the process
 	Metrics      *Metrics
 	Logger       *slog.Logger
 	Tuning       Tuning
-	// RefreshSource and RefreshDest ask for newer metadata soon; they must not
-	// block, and are called often while something is wrong.
+	// RefreshSource and RefreshDest request newer metadata soon. They must not block, and are called often while something is wrong.
 	RefreshSource, RefreshDest func()
 	// Clusters returns the cluster ids of the destination and the source.
 	Clusters func() (self, source string)
-	// Unclean reports whether a topic follows unclean leader elections on the source (epoch.SettingULE). The answer may
-	// change at any time.
+	// Unclean reports whether a topic's copy is truncated when the source loses records in an unclean leader election (epoch.SettingULE).
+	// The result may change at any time.
 	Unclean func(topic string) bool
-	// SourceLedger returns a partition's record in the source's own ledger. It must read that ledger up to an end that
-	// is no older than the call.
+	// SourceLedger returns a partition's state in the source's own ledger. The result must reflect everything that was written to that
+	// ledger before the call.
 	SourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
-	// Unready returns why an idle partition ([Spec]) of a topic can't be started. sure means that waiting won't help.
-	// It must not rely on answers of the source from before since. It is nil if the mirror is not configured here.
+	// Unready returns why an idle partition ([Spec]) of a topic can't fail back. sure means that waiting won't help. Unready must not rely
+	// on responses of the source that are older than since. The field is nil if this instance's configuration lacks the mirror.
 	Unready func(topic string, since time.Time) (why string, sure bool)
-	// EndTxns ends the transactions open in a destination partition. One that stayed open across a cut would hold back
-	// read_committed readers (H9).
+	// EndTxns ends the open transactions in a partition of the destination. A transaction that stayed open across a truncation would block
+	// read_committed consumers (H9).
 	EndTxns func(ctx context.Context, topic string, partition int32) error
-	// LastGroups syncs a partition's group offsets within these bounds before it becomes STOPPED. It must return in a
-	// bounded time, and may be nil.
+	// LastGroups syncs the groups' offsets of a partition one last time before the partition becomes STOPPED, and keeps the offsets within
+	// the bounds b. It must return in a bounded time, and may be nil.
 	LastGroups func(ctx context.Context, k partKey, b groupBounds) error
 	// Cleaner suspends compaction on the destination. It may be nil.
 	Cleaner Cleaner
-	// Fenced is called after a partition has ended because another instance owns it. It must not block, so call Remove
-	// from another goroutine.
+	// Fenced is called after the engine has ended a partition because another instance owns it. Fenced must not block, so it must call
+	// Remove on another goroutine.
 	Fenced func(topic string, partition int32)
 }
 
-// groupBounds and partKey keep internal types out of [EngineOptions].
+// groupBounds and partKey wrap internal types, so that the public [EngineOptions] doesn't expose them.
 type (
+	// groupBounds holds the limits within which the committed offsets of consumer groups must lie in one partition of the copy.
 	groupBounds struct{ final groups.Bounds }
-	partKey     struct{ partkey.Key }
+	// partKey identifies a partition by its topic and its number.
+	partKey struct{ partkey.Key }
 )
 
-// Engine mirrors partitions of one mirror. Its methods may be called from any goroutine, before Run too.
+// Engine copies the partitions of one mirror from the source to the destination, and carries out their failovers and failbacks. Its methods
+// may be called from any goroutine, even before Run.
 type Engine struct {
-	EngineOptions // as NewEngine has applied them, with their defaults; for reading only
+	EngineOptions // the options with their defaults filled in by NewEngine; read-only
 	engine        *engine.Engine
 }
 
@@ -117,29 +119,30 @@ func NewEngine(o EngineOptions) *Engine {
 	return &Engine{EngineOptions: o, engine: e}
 }
 
-// Run runs everything until ctx ends, and returns when every goroutine has.
-// Partitions are not released by it: Remove them first for a clean hand-over.
+// Run runs the engine until ctx ends, and returns when all of the engine's goroutines have ended. Run doesn't release the partitions. To
+// hand them over cleanly to another instance, call Remove first.
 func (e *Engine) Run(ctx context.Context) error { return e.engine.Run(ctx) }
 
-// Spec names a partition to mirror. Its ledger record must exist.
+// Spec describes a partition that an [Engine] is to mirror. The partition's state must already exist in the ledger.
 type Spec struct {
 	Topic     string
 	Partition int32
-	Compacted bool // the destination topic's cleanup.policy contains compact, so its cleaner could prefer dead records (H1)
+	// Compacted is true if the destination topic's cleanup.policy contains compact. The log cleaner could then keep a hidden record in
+	// place of a visible one (H1).
+	Compacted bool
 	// KeepsTombs is the source topic's delete.retention.ms, or 0 if that is not known. A mirror that lags for longer
 	// may miss tombstones (M26).
 	KeepsTombs time.Duration
-	// Idle means that the mirror doesn't select the topic now. The partition can be stopped and is then watched, but it
-	// copies nothing and can't leave STOPPED.
+	// Idle means that the mirror doesn't select the topic now. An idle partition can fail over, and its log is then monitored. But it
+	// copies nothing, and can't leave the state STOPPED.
 	Idle bool
 }
 
-// Add starts a partition from what the ledger says of it. The ledger partition
-// must have been acquired.
+// Add begins to run a partition from its state in the ledger. The instance must have acquired the ledger partition that holds that state.
 func (e *Engine) Add(s Spec) *Partition { return (*Partition)(e.engine.Add(engine.Spec(s))) }
 
-// Remove ends a partition. It waits for the write in flight until ctx ends, and returns the last checkpoint for the
-// caller to write. The checkpoint says Released only if nothing was left in flight (M20). ok is false if there is no
+// Remove ends a partition. It waits for the write in flight until ctx ends. It returns the partition's last checkpoint, which the caller
+// must write to the ledger. The checkpoint is marked Released only if no write was left in flight (M20). ok is false if there is no
 // checkpoint to write.
 func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
 	return e.engine.Remove(ctx, topic, partition)
@@ -153,20 +156,20 @@ func (e *Engine) Partition(topic string, partition int32) *Partition {
 // Poke makes all partitions check the ledger for new commands.
 func (e *Engine) Poke() { e.engine.CheckLedger() }
 
-// Checkpoints returns the checkpoints that have changed since the last call. The caller must write them at least every
-// 10 s, because only a checkpoint tells the position once retention has emptied the log (M22).
+// Checkpoints returns the checkpoints that have changed since the last call. The caller must write them to the ledger at least every 10 s.
+// Once retention has emptied a log, only its checkpoint shows the position (M22).
 func (e *Engine) Checkpoints() []ledger.Checkpoint { return e.engine.Checkpoints() }
 
-// SetSource hands over newer metadata of the source.
+// SetSource gives the engine newer metadata of the source.
 func (e *Engine) SetSource(c *Cluster) { e.engine.SetSource(c.forEngine()) }
 
-// SetDest hands over newer metadata of the destination. A new leader epoch
-// makes the partition re-read its tail and open a new generation (F4b), so it
-// should be polled every few seconds.
+// SetDest gives the engine newer metadata of the destination. The caller should poll that metadata every few seconds. When a partition has
+// a new leader epoch, the engine reads the end of its log again, and begins a new generation, which is a new mirrored range of the log
+// (F4b).
 func (e *Engine) SetDest(c *Cluster) { e.engine.SetDest(c.forEngine()) }
 
-// Cluster is a snapshot of a cluster's metadata. It is not changed after it
-// was handed over.
+// Cluster is a snapshot of a Kafka cluster's metadata, in which an [Engine] finds brokers and partition leaders. It must not be changed
+// after it has been passed to the Engine.
 type Cluster struct {
 	Brokers map[int32]string // node id -> host:port
 	Topics  map[string]*TopicMeta
@@ -175,14 +178,14 @@ type Cluster struct {
 	Unsure map[string]error
 }
 
-// TopicMeta is one topic of a Cluster. ID is zero when the cluster has no
-// topic ids.
+// TopicMeta is the metadata of one topic in a [Cluster]: the topic's id and its partitions' leaders. ID is zero if the cluster has no topic
+// ids.
 type TopicMeta struct {
 	ID         ledger.ID
-	Partitions []PartitionMeta // by partition
+	Partitions []PartitionMeta // indexed by partition number
 }
 
-// PartitionMeta is a partition's leader and its epoch. Each is -1 if unknown.
+// PartitionMeta is the metadata of one partition: its leader's broker id and its leader epoch. Each is -1 if unknown.
 type PartitionMeta struct {
 	Leader int32
 	Epoch  int32
@@ -206,31 +209,30 @@ func (c *Cluster) forEngine() *engine.Cluster {
 	return out
 }
 
-// Partition is one mirrored partition.
+// Partition is a handle to one partition that an [Engine] mirrors. It reports the partition's status and lag.
 type Partition engine.Partition
 
-// Status is a snapshot for describe.
+// Status returns a snapshot of the partition's state for `lockstep describe`.
 func (p *Partition) Status() Status { return Status((*engine.Partition)(p).Status()) }
 
-// Lag is how far a partition is behind its source.
+// Lag is how far the copy of a partition is behind its source, in offsets, bytes and time.
 type Lag struct {
-	Offsets int64         // source offsets up to its last stable offset
-	Bytes   int64         // estimated by the mean size so far
-	Time    time.Duration // since it had caught up last
-	// Unknown reports that the source has not told its end lately. Offsets and
-	// Bytes are then only what was known before.
+	Offsets int64         // the offsets that are left to copy, up to the source's last stable offset
+	Bytes   int64         // estimated from the mean size of the records so far
+	Time    time.Duration // the time since the copy had last caught up
+	// Unknown is true if the source has not reported its end offset lately. Offsets and Bytes are then the last known values.
 	Unknown bool
 }
 
-// Lag is zero when the partition has caught up, or isn't to be mirrored now
-// (STOPPED). While nothing can be fetched its time grows.
+// Lag returns the partition's lag. The lag is zero when the partition has caught up or is STOPPED. While nothing can be fetched, the lag's
+// Time grows.
 func (p *Partition) Lag() Lag { return Lag((*engine.Partition)(p).Lag()) }
 
-// Memory bounds the source data that a process holds (limits.mirror_memory). All engines share one.
+// Memory is a budget that limits how many bytes of fetched source data a process holds (limits.mirror_memory). All engines share one
+// Memory.
 type Memory engine.Memory
 
-// NewMemory allows limit bytes; a single answer may be larger, and is then
-// let in alone.
+// NewMemory returns a budget of limit bytes. A single Fetch response may be larger than the limit, and is then admitted only by itself.
 func NewMemory(limit int64) *Memory { return (*Memory)(engine.NewMemory(limit)) }
 
 // Used returns the number of bytes held now.

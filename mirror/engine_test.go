@@ -155,8 +155,8 @@ func TestCheckpointComesAgain(t *testing.T) {
 		require.NoError(t, x.clients[0].ProduceSync(t.Context(), &kgo.Record{}).FirstErr())
 		x.reaches(0, 1)
 		m := &Manager{log: slog.New(slog.DiscardHandler), owned: ownership.NewStore(nil, nil)} // owns nothing: no write is possible
-		m.checkpoint(t.Context(), &source{engine: x.engine})
-		m.saves.wg.Wait()
+		m.saveAllCheckpoints(t.Context(), &runningMirror{engine: x.engine})
+		m.checkpointWrites.wg.Wait()
 		require.Len(t, x.Checkpoints(), 1)
 		require.Empty(t, x.Checkpoints())
 	})
@@ -165,9 +165,9 @@ func TestCheckpointComesAgain(t *testing.T) {
 // cluster is metadata with an error for a topic that the cluster can't answer for
 // now.
 func cluster(ctx context.Context, cl *kgo.Client, topics []string) (*engine.Cluster, error) {
-	c, err := metadata(ctx, cl, topics)
+	c, err := fetchCluster(ctx, cl, topics)
 	if err == nil {
-		err = firstUnsure(c)
+		err = firstTopicError(c)
 	}
 	return c, err
 }

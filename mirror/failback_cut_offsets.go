@@ -13,8 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// Shared returns for each STOPPED record the offset up to which its source has the same log, so that a start would cut
-// what lies above. It is -1 where the source would make a start fail. Any instance that runs the mirror can answer.
+// Shared returns, for each STOPPED partition in recs, the offset up to which the source has the same log. A failback would truncate the
+// partition at that offset. The offset is -1 if the source's state would make a failback fail. Shared works on any instance that runs the
+// mirror.
 func (m *Manager) Shared(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error) {
 	out := make([]int64, len(recs))
 	since := time.Now()
@@ -25,26 +26,26 @@ func (m *Manager) Shared(ctx context.Context, recs []*ledger.PartitionState) ([]
 	}
 
 	for i, r := range recs {
-		s := m.source(r.Mirror)
+		s := m.mirrorByName(r.Mirror)
 		if s == nil {
 			return nil, fmt.Errorf("this instance does not run mirror %s", r.Mirror)
 		}
 		if ids[r.Mirror] == nil {
-			c, err := metadata(ctx, s.client, slices.Compact(slices.Clone(topics)))
+			c, err := fetchCluster(ctx, s.client, slices.Compact(slices.Clone(topics)))
 			if err != nil {
 				return nil, errors.New("it does not answer")
 			}
 			ids[r.Mirror] = c
 		}
 
-		theirs := s.sourceRecordSince(ctx, r.Topic, r.Partition, since)
+		theirs := s.sourceStateSince(ctx, r.Topic, r.Partition, since)
 		if theirs.Reading == epoch.Unreadable && !theirs.Bare {
-			// An unreadable ledger must not count as an absent one (M5). A source whose proxy is bypassed is no error here: it
-			// makes the rehearsal below fail.
+			// An unreadable ledger must not count as an absent one (M5). A source whose Lockstep is bypassed (Bare) causes no error at this
+			// point, but makes Rehearse fail below.
 			return nil, errors.New("its ledger can't be read")
 		}
 
-		self, source := s.clusters()
+		self, source := s.clusterIDs()
 		al := epoch.Alignment{Book: epochstate.Of(r, self), Cluster: source, Record: &theirs, Discard: true}
 		if t := ids[r.Mirror].Topics[r.Topic]; t != nil {
 			al.TopicID = epochstate.IDText(t.ID)
@@ -54,7 +55,7 @@ func (m *Manager) Shared(ctx context.Context, recs []*ledger.PartitionState) ([]
 		case al.Rehearse().Do == epoch.AlignFail:
 			out[i] = -1
 		case pair.None():
-			out[i] = r.Log.Start // Nothing proves that the two logs share a record, so a start would cut all of this one.
+			out[i] = r.Log.Start // Nothing shows that the two logs share a record, so a failback would truncate the whole local log.
 		default:
 			out[i] = pair.LMO
 		}

@@ -22,45 +22,48 @@ import (
 
 // This file connects package failover to the manager and its mirrors.
 
-func (m *Manager) addToStops(s *source) {
-	m.stops.Add(failover.Mirror{
+func (m *Manager) addToFailovers(s *runningMirror) {
+	m.failovers.Add(failover.Mirror{
 		Name: s.o.Name, Refresh: s.o.Refresh, WatchAfterStop: s.o.WatchAfterStop, Client: s.client,
-		Source: stopsHost{s}, Topics: s.topics, Host: stopsHost{s}, Entities: s.newEntitySyncs(),
+		Source: failoverHooks{s}, Topics: s.topics, Host: failoverHooks{s}, Entities: s.newClientConfigSyncs(),
 	})
 }
 
-// stopsHost implements [failover.Source] and [failover.Host].
-type stopsHost struct{ s *source }
+// failoverHooks gives the code that coordinates failovers access to one running mirror and to its source cluster. It implements
+// [failover.Source] and [failover.Host].
+type failoverHooks struct{ s *runningMirror }
 
-func (h stopsHost) Ends(ctx context.Context, recs []*ledger.PartitionState, wait failover.Patience) *failover.Ends {
-	return h.s.askHigh(ctx, recs, wait)
+func (h failoverHooks) Ends(ctx context.Context, recs []*ledger.PartitionState, wait failover.Patience) *failover.Ends {
+	return h.s.fetchHighWatermarks(ctx, recs, wait)
 }
 
-func (h stopsHost) AllTopics(ctx context.Context, knock time.Duration) (*ask.Picture, error) {
-	return h.s.metadataNow(ctx, nil, knock)
+func (h failoverHooks) AllTopics(ctx context.Context, knock time.Duration) (*ask.Picture, error) {
+	return h.s.metadataOrFailFast(ctx, nil, knock)
 }
 
-func (h stopsHost) Ledger(ctx context.Context, since time.Time) (*ledger.View, map[string]bool, error) {
+func (h failoverHooks) Ledger(ctx context.Context, since time.Time) (*ledger.View, map[string]bool, error) {
 	view, bare, err := h.s.sourceView(ctx, since)
 	if err == nil && view != nil {
-		_, err = h.s.readSince(ctx, view, since)
+		_, err = h.s.syncSourceLedger(ctx, view, since)
 	}
 	return view, bare, err
 }
 
-func (h stopsHost) Away() bool {
-	since, _ := h.s.reach.away()
+func (h failoverHooks) Away() bool {
+	since, _ := h.s.reachability.unreachableSince()
 	return !since.IsZero()
 }
 
-func (h stopsHost) Failed(err error)                     { h.s.reached(err) }
-func (h stopsHost) Pool() *conns.Pool                    { return h.s.engine.SourcePool() }
-func (h stopsHost) CarryACLs(ctx context.Context) error  { return h.s.whole().carryACLs(ctx) }
-func (h stopsHost) CompareRetention(ctx context.Context) { h.s.refreshRetention(ctx) }
+func (h failoverHooks) Failed(err error)  { h.s.updateReachability(err) }
+func (h failoverHooks) Pool() *conns.Pool { return h.s.engine.SourcePool() }
+func (h failoverHooks) CarryACLs(ctx context.Context) error {
+	return h.s.wholeMirror().awaitACLSync(ctx)
+}
+func (h failoverHooks) CompareRetention(ctx context.Context) { h.s.refreshRetention(ctx) }
 
-func (h stopsHost) Checkpoint(ctx context.Context) { h.s.m.checkpoint(ctx, h.s) }
+func (h failoverHooks) Checkpoint(ctx context.Context) { h.s.m.saveAllCheckpoints(ctx, h.s) }
 
-func (h stopsHost) CompleteGroups(ctx context.Context, parts []failover.Partition, quiet map[string]bool) (*groups.Completion, error) {
+func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Partition, quiet map[string]bool) (*groups.Completion, error) {
 	if h.s.groups == nil {
 		return nil, nil
 	}
@@ -73,34 +76,36 @@ func (h stopsHost) CompleteGroups(ctx context.Context, parts []failover.Partitio
 	return h.s.groups.Complete(ctx, bounds, quiet)
 }
 
-func (h stopsHost) ExpectStops(n int) {
+func (h failoverHooks) ExpectStops(n int) {
 	if h.s.groups != nil {
 		h.s.groups.Expect(n)
 	}
 }
 
-func (h stopsHost) Unsynced() map[string]bool {
+func (h failoverHooks) Unsynced() map[string]bool {
 	if h.s.groups == nil {
 		return nil
 	}
 	return h.s.groups.Unsynced()
 }
 
-func (h stopsHost) Partition(topic string, partition int32) failover.Partition {
+func (h failoverHooks) Partition(topic string, partition int32) failover.Partition {
 	if p := h.s.engine.Partition(topic, partition); p != nil {
 		return p
 	}
 	return nil
 }
 
-func (h stopsHost) Partitions() []failover.Partition { return forStops(h.s.engine.Active()) }
-
-func (h stopsHost) Changed(since *active.Cursor) ([]failover.Partition, bool) {
-	parts, lost := h.s.engine.Changed(since)
-	return forStops(parts), lost
+func (h failoverHooks) Partitions() []failover.Partition {
+	return asFailoverPartitions(h.s.engine.Active())
 }
 
-func forStops(all []*engine.Partition) []failover.Partition {
+func (h failoverHooks) Changed(since *active.Cursor) ([]failover.Partition, bool) {
+	parts, lost := h.s.engine.Changed(since)
+	return asFailoverPartitions(parts), lost
+}
+
+func asFailoverPartitions(all []*engine.Partition) []failover.Partition {
 	out := make([]failover.Partition, len(all))
 	for i, p := range all {
 		out[i] = p
@@ -108,9 +113,9 @@ func forStops(all []*engine.Partition) []failover.Partition {
 	return out
 }
 
-func (h stopsHost) Recompacts() bool {
-	for k, w := range h.s.wanted() {
-		if p := h.s.engine.Partition(k.Topic, k.Partition); p != nil && !w.fits(p) {
+func (h failoverHooks) Recompacts() bool {
+	for k, w := range h.s.plans() {
+		if p := h.s.engine.Partition(k.Topic, k.Partition); p != nil && !w.matches(p) {
 			h.s.wake.Wake()
 			return true
 		}
@@ -118,7 +123,7 @@ func (h stopsHost) Recompacts() bool {
 	return false
 }
 
-func (h stopsHost) Trimmed() map[string]bool {
+func (h failoverHooks) Trimmed() map[string]bool {
 	trimmed := map[string]bool{}
 	for _, w := range h.s.m.Warnings() {
 		trimmed[w.Topic] = trimmed[w.Topic] || w.Kind == "retention"
@@ -126,52 +131,53 @@ func (h stopsHost) Trimmed() map[string]bool {
 	return trimmed
 }
 
-// aclWait is how long a stop waits for the instance that keeps the ACLs.
+// aclWait is how long a failover waits for the instance that syncs the ACLs.
 const aclWait = 10 * time.Second
 
-// aclPoll is the first pause between two comparisons meanwhile.
+// aclPoll is the first pause between two comparisons of the ACLs while a failover waits for their sync.
 const aclPoll = 25 * time.Millisecond
 
-// carryACLs has the ACLs synced before a failover, if they differ. Only one instance may change them, so that is asked through the ledger.
-func (s *source) carryACLs(ctx context.Context) error {
+// awaitACLSync makes sure that the ACLs are in sync before a failover. Only one instance may change the ACLs. So if they differ,
+// awaitACLSync requests a sync through the ledger and waits for it.
+func (s *runningMirror) awaitACLSync(ctx context.Context) error {
 	switch {
 	case !s.o.ACLs.Enabled || s.o.ACLs.DryRun:
 		return nil // This mirror copies no ACLs.
 	case s.topics.Deleted():
 		return nil // An operator has deleted the mirror.
-	case s.aclsRest():
-		return nil // The clients use the destination already, and a sync would undo what their administrators revoke.
+	case s.aclSyncPaused():
+		return nil // The clients use the destination already, and a sync would restore the rights that their administrators revoke.
 	}
 
-	var asked time.Time
+	var requested time.Time
 	for pauses := backoff.New(aclPoll, time.Second); ; {
 		p, err := s.planACLs(ctx)
 		switch {
 		case errors.Is(err, kerr.SecurityDisabled):
-			return nil // The destination has no authorizer. No attempt could do better, and the log says so at each sync.
+			return nil // The destination has no authorizer, so a retry would not help. Each sync logs this error.
 		case err != nil:
 			return err
 		case p.diff.SourceError != "":
 			return errors.New(p.diff.SourceError)
 		}
 
-		// Rules that are held back count as carried once the ledger has them.
+		// Rules that are copied only after the failover count as synced once they are stored in the ledger.
 		memory, err := s.m.opts.View.ACLs(s.o.Name)
 		if err != nil {
 			return err
 		}
 		if p.Settled(memory) {
-			s.addGains(p, s.knownACLBrokers(ctx))
-			return p.diff.forbids()
+			s.addGains(p, s.cachedAuthorizers(ctx))
+			return p.diff.blockingError()
 		}
 
-		if asked.IsZero() {
-			asked = time.Now()
-			if err := s.m.opts.Writer.PutNotes(ctx, confignote.ACLsNote.New(s.o.Name, asked)); err != nil {
+		if requested.IsZero() {
+			requested = time.Now()
+			if err := s.m.opts.Writer.PutNotes(ctx, confignote.ACLsNote.New(s.o.Name, requested)); err != nil {
 				return err
 			}
 		}
-		if time.Since(asked) > aclWait || !pauses.Sleep(ctx) {
+		if time.Since(requested) > aclWait || !pauses.Sleep(ctx) {
 			var hint string
 			if s.o.ACLs.Renaming.Users != nil {
 				hint = ", perhaps because the instances have different users files"

@@ -13,24 +13,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// groupSyncOf sets up the sync of a source's groups, unless it is off.
-func (m *Manager) groupSyncOf(s *source) {
+// setUpGroupSync creates the sync of a mirror's group offsets, unless that sync is turned off.
+func (m *Manager) setUpGroupSync(s *runningMirror) {
 	if s.o.Groups == nil {
 		return
 	}
 	o := groups.Options{
 		Mirror: s.o.Name, Interval: s.o.Groups.Interval, Common: s.groupIO,
 		Match:  func(name string) bool { return name != Group && s.o.Groups.Filter.Match(name) },
-		Logger: s.log, Metrics: m.groups, SourceID: s.cluster, Places: s.engine,
-		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
+		Logger: s.log, Metrics: m.groups, SourceID: s.sourceID, Places: s.engine,
+		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.copyProgress, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
-	o.Fenced = s.behindFence
-	o.Gone = s.gone
+	o.Fenced = s.switchFenced
+	o.Gone = s.sourceLost
 	o.SourceNotes = s.sourceNotes
 	o.MirroredBack = s.mirroredBack
 	o.FailedBack = s.failedBack
-	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.reachOf(true) }
-	o.Left = s.goneGroups
+	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.collectProgress(true) }
+	o.Left = s.departedGroups
 	o.Seats = seatnote.Book{View: m.opts.View}
 	o.Warn = func(found []groups.Warning) {
 		list := make([]problem.Problem, len(found))
@@ -50,12 +50,12 @@ func (m *Manager) groupSyncOf(s *source) {
 			p.PassStart(start)
 		}
 	}
-	looks := &groupLooks{s: s}
-	o.Look = looks.all
-	o.Changed = looks.changed
-	o.Versions = looks.versions
+	lister := &partitionLister{s: s}
+	o.Look = lister.all
+	o.Changed = lister.changed
+	o.Versions = lister.versions
 	o.Tenure = func(k partkey.Key) int64 { return m.owned.Tenure(ledger.PartitionOf(k.Topic, k.Partition)) }
-	// A commit may come late. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
+	// An offset commit may be delayed. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
 	o.Mine = func(k partkey.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
 		if p == nil || !m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
@@ -71,61 +71,66 @@ func (m *Manager) groupSyncOf(s *source) {
 	s.groups = groups.New(o)
 }
 
-// sourceNotes returns the notes in the source's ledger, or nil if the source is no Lockstep.
-func (s *source) sourceNotes(ctx context.Context) (ledger.Notes, error) {
+// sourceNotes returns the notes in the source's ledger, or nil if the source is not reached through a Lockstep.
+func (s *runningMirror) sourceNotes(ctx context.Context) (ledger.Notes, error) {
 	since := time.Now()
-	v, _, err := s.sourceView(ctx, time.Time{}) // an alignment has mostly just looked
+	// Any earlier probe of the source will do, because LOG_ALIGNMENT has usually just made one.
+	v, _, err := s.sourceView(ctx, time.Time{})
 	if err != nil {
 		v, _, err = s.sourceView(ctx, since)
 	}
 	if err != nil || v == nil {
 		return nil, err
 	}
-	return s.readSince(ctx, v, since)
+	return s.syncSourceLedger(ctx, v, since)
 }
 
-// mirroredBack tells the partitions that the source mirrors from here, or is about to.
-func (s *source) mirroredBack(ctx context.Context) (func(partkey.Key) bool, error) {
-	return s.wayBack(ctx, func(ledger.ClientLocation) bool { return true })
+// mirroredBack returns a function that reports whether the source mirrors a partition from this cluster, or is about to.
+func (s *runningMirror) mirroredBack(ctx context.Context) (func(partkey.Key) bool, error) {
+	return s.mirroredBackIf(ctx, func(ledger.ClientLocation) bool { return true })
 }
 
-// failedBack tells those of them whose clients have left the source without a fence.
-func (s *source) failedBack(ctx context.Context) (func(partkey.Key) bool, error) {
-	return s.wayBack(ctx, func(there ledger.ClientLocation) bool { return !there.Known || there.OnThisCluster || there.Unfenced })
+// failedBack is like mirroredBack, but selects only the partitions whose clients have left the source without a switch's fence, in which
+// fronts make requests wait.
+func (s *runningMirror) failedBack(ctx context.Context) (func(partkey.Key) bool, error) {
+	return s.mirroredBackIf(ctx, func(there ledger.ClientLocation) bool { return !there.Known || there.OnThisCluster || there.Unfenced })
 }
 
-// wayBack picks among them by what the source's ledger says about their clients.
-func (s *source) wayBack(ctx context.Context, pick func(there ledger.ClientLocation) bool) (func(partkey.Key) bool, error) {
+// mirroredBackIf returns a function that reports whether the source mirrors a partition from this cluster, and pick accepts the partition.
+// pick gets what the source's ledger says about the location of the partition's clients.
+func (s *runningMirror) mirroredBackIf(ctx context.Context, pick func(there ledger.ClientLocation) bool) (func(partkey.Key) bool, error) {
 	since := time.Now()
 	v, bare, err := s.sourceView(ctx, since)
 	if err == nil && v != nil {
-		_, err = s.readSince(ctx, v, since)
+		_, err = s.syncSourceLedger(ctx, v, since)
 	}
 	return func(k partkey.Key) bool {
-		if v == nil { // no topic could have been mirrored from there while it had a record in that ledger
+		if v == nil {
+			// The source is reached without its Lockstep. A topic that the source's ledger lists can't have been mirrored from the source.
 			return bare[k.Topic]
 		}
 		p := v.Partition(k.Topic, k.Partition)
-		if p == nil || p.Record == nil || p.Record.SourceCluster != s.m.self() {
+		if p == nil || p.Record == nil || p.Record.SourceCluster != s.m.clusterID() {
 			return false
 		}
 		return v.Role(p).Follows() && pick(v.ClientLocation(p.Record.Mirror))
 	}, err
 }
 
-func (s *source) gone() bool {
-	why, _ := s.reach.cause()
+// sourceLost reports whether the source doesn't respond and an operator has declared it lost.
+func (s *runningMirror) sourceLost() bool {
+	why, _ := s.reachability.cause()
 	return why != "" && s.m.opts.View.ClientLocation(s.o.Name).Lost
 }
 
-// behindFence reports whether a switch keeps clients from a source that lives.
-func (s *source) behindFence() bool {
+// switchFenced reports whether a planned switch is FENCED, so that the fronts keep clients away from a source that is still running.
+func (s *runningMirror) switchFenced() bool {
 	st := s.m.opts.View.Switch(s.o.Name)
 	return st.Step == epoch.SwitchFenced && !st.Lost
 }
 
-// detached reports whether a STOPPED partition's groups must be left alone. After a detach they have the brokers'
-// offsets, and after a rewrite the log no longer shows where the source's records end.
+// detached reports whether the group offsets of a STOPPED partition must be left unchanged. After a detach, the groups have committed the
+// brokers' own offsets. After a rewrite, the log no longer shows where the source's records end.
 func (m *Manager) detached(topic string, partition int32) bool {
 	return m.opts.View.Detachment(topic).Step != "" || m.opts.View.Rewritten(topic, partition)
 }

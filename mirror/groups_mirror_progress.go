@@ -12,24 +12,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// groupReach returns how far each partition of the mirror is. Group offsets wait for that, so that no group runs ahead
-// of its own output (R9).
-func (s *source) groupReach() map[partkey.Key]groups.Reach { return s.reachOf(false) }
+// copyProgress returns how far each partition of the mirror has been copied. The sync of group offsets waits for this progress, so that a
+// group's offsets never run ahead of the records that its application has written (R9).
+func (s *runningMirror) copyProgress() map[partkey.Key]groups.Reach { return s.collectProgress(false) }
 
-// reachOf is groupReach. With onlyBusy, it leaves out the quiet topics, which a switch has found fully copied and no longer written to.
-func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
+// collectProgress returns how far each partition of the mirror has been copied. With onlyBusy, it leaves out the idle topics, which a
+// switch has found to be fully copied and no longer written to.
+func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Reach {
 	out := map[partkey.Key]groups.Reach{}
 	mine := s.m.owned.Mine()
 	if !onlyBusy {
-		out = make(map[partkey.Key]groups.Reach, s.reachSize.Load())
-		defer func() { s.reachSize.Store(int64(len(out))) }()
+		out = make(map[partkey.Key]groups.Reach, s.progressSize.Load())
+		defer func() { s.progressSize.Store(int64(len(out))) }()
 	}
 	selected := map[string]bool{}
-	fenced := s.behindFence()
+	fenced := s.switchFenced()
 	alongside := s.alongside(fenced)
-	drained, _ := completenote.DrainedNote.Shared(s.m.opts.View, s.o.Name) // without it, the source is asked for all ends
+	// Without this ledger note, the end offsets of all partitions are requested from the source.
+	drained, _ := completenote.DrainedNote.Shared(s.m.opts.View, s.o.Name)
 	if drained != nil && (!fenced || drained.Seq != s.m.opts.View.Switch(s.o.Name).Seq) {
-		drained = nil // The note holds only behind the fence for which it was written, because clients may have written since.
+		// The ledger note is valid only during the FENCED state for which it was written, because clients may have written since.
+		drained = nil
 	}
 
 	add := func(e *ledger.Partition) {
@@ -44,28 +47,29 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 			}
 		}
 		if _, ok := selected[e.Topic]; !ok {
-			// The copy of a topic that the source has deleted gets nothing more, also if the name is in use again.
+			// If the source has deleted a topic, its copy gets no more records, even if a new topic has the same name.
 			selected[e.Topic] = of.o.Filter.Match(e.Topic) && deletenote.Orphan(s.m.opts.View, e.Topic) == nil
 		}
 		if !selected[e.Topic] {
 			return
 		}
 
-		r := storedReach(e)
+		r := storedProgress(e)
 		// InHand is the source offset up to which the destination has the records. It begins as the position that the ledger has stored.
 		r.InHand = r.Stored
 		r.Mine = mine[e.LedgerPartition] // Each partition is copied by the instance that owns its ledger partition.
 		r.Switched = e.Mark() > 0        // The partition's newest command comes from a switch.
 
-		// When a switch is FENCED, it lists in the drained note the partitions whose copies are not yet at the source's end. The others are
-		// quiet: offsets need not wait for them. The note holds only for this mirror, and for the failover command that the switch has
-		// prepared, which is known by its time.
+		// A FENCED switch lists in a ledger note (drained) the partitions whose copies have not yet reached the source's end. All other
+		// partitions are idle, so group offsets need not wait for them. The note is valid only for this mirror, and only for the failover
+		// command that the switch has prepared. That command is identified by its time.
 		noted := drained != nil && of == s
 		if noted && e.Prepared() && e.Command.At.Equal(drained.At) {
 			_, listed := drained.End(e.Topic, e.Partition)
 			r.Quiet = !listed
 		}
-		if r.Motion == groups.Ended && s.m.opts.View.Role(e).Restarts() { // the clients write to it on the source already
+		if r.Motion == groups.Ended && s.m.opts.View.Role(e).Restarts() {
+			// The clients already write to this partition on the source.
 			r.Motion = groups.Stalled
 			r.Stop = 0
 		}
@@ -73,7 +77,7 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		p := of.engine.Partition(e.Topic, e.Partition)
 		runsHere := p != nil && r.Mine
 		if runsHere && r.Motion != groups.Ended && !r.Quiet {
-			// This instance copies the partition, which is neither STOPPED nor quiet. So its copy can be further than the ledger says.
+			// This instance copies the partition, which is neither STOPPED nor idle. So the copy may be further ahead than the ledger says.
 			if kept, ok := p.DurableOffset(fenced); ok {
 				r.InHand = kept
 			}
@@ -90,37 +94,38 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 		}
 	}
 	if !fenced {
-		s.addWayBack(out)
+		s.addFailbackProgress(out)
 		for _, other := range alongside {
-			other.addWayBack(out)
+			other.addFailbackProgress(out)
 		}
 	}
 	return out
 }
 
-// addWayBack completes a reach with the partitions that a planned switch has just handed to the source. After a first switch,
-// only the source's ledger tells of them, and they get their records here one topic at a time. Offsets wait for them no longer
-// than for any other partition that is stuck.
-func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
+// addFailbackProgress adds to progress the partitions whose clients a planned switch has just moved to the source. After the first switch,
+// only the source's ledger lists these partitions, because this cluster's ledger gets their entries one topic at a time. Group offsets wait
+// for these partitions no longer than for any other partition that is stuck.
+func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Reach) {
 	view := s.m.opts.View
-	theirs := cmp.Or(s.o.SourceLedger, s.followed())
+	theirs := cmp.Or(s.o.SourceLedger, s.followedLedger())
 	c := view.ClientLocation(s.o.Name)
 	switch {
 	case c.OnThisCluster:
 		return // The clients are not on the source.
 	case c.Unfenced:
-		return // They have left this cluster by a failover, after which nothing is mirrored back before an operator asks.
+		return // The clients have left this cluster by a failover. Nothing is then mirrored back until an operator requests it.
 	case time.Since(c.Since) > groups.StuckLimit:
-		return // Offsets have waited for as long as they do for any partition that is stuck.
+		return // Group offsets have already waited as long as they wait for any partition that is stuck.
 	}
 
 	unread := theirs == nil || !theirs.Ready()
 	if unread && c.Attempt > 0 {
-		// An instance that has just started would take these partitions for first copies, and the gate would excuse them for good.
-		for k, r := range reach {
+		// The source's ledger has not been read yet, as in an instance that has just started. Without Switched, these partitions would
+		// count as being copied for the first time, and group offsets would never wait for them.
+		for k, r := range progress {
 			if r.Stored < 0 && r.Stop == 0 {
 				r.Switched = true
-				reach[k] = r
+				progress[k] = r
 			}
 		}
 	}
@@ -128,32 +133,34 @@ func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 		return
 	}
 
-	self := s.m.self()
+	self := s.m.clusterID()
 	add := func(e *ledger.Partition) {
 		if e.Record == nil || e.Record.SourceCluster != self {
-			return // The source's partition is not known as a copy of this cluster's.
+			return // The source's partition is not known to be a copy of this cluster's partition.
 		}
 		if !theirs.Role(e).Awaited() {
-			return // No switch has brought clients to it who could write output there.
+			return // No switch has moved clients to the source who could write to this partition.
 		}
 
 		k := partkey.Of(e.Topic, e.Partition)
-		r, listed := reach[k]
-		// e is the source's entry for the partition, and ours is this cluster's. listed says that offsets wait for it already.
+		r, listed := progress[k]
+		// e is the partition's entry in the source's ledger, and ours is its entry in this cluster's ledger. listed is true if group
+		// offsets already wait for the partition.
 		ours := view.Partition(k.Topic, k.Partition)
 		aligning := ours != nil && ours.Record != nil && ours.Record.State == epoch.StateLogAlignment
 		switch {
 		case ours == nil || (aligning && !listed):
-			// Mirroring back has not begun here. It is added as stalled, or offsets would run ahead of the output on the source.
+			// This cluster has not begun to mirror the partition back. The partition is added as stalled, because otherwise group offsets
+			// would run ahead of the output on the source.
 			r = groups.Reach{Stored: -1, Motion: groups.Stalled}
 		case !listed || r.Stop != 0:
-			return // This mirror doesn't copy the partition, or it has been told to fail over.
+			return // This mirror doesn't copy the partition, or the partition has a command to fail over.
 		}
 		r.Switched = true
-		if r.Stored < 0 { // this cluster has all that the source has copied from it
+		if r.Stored < 0 { // This cluster has all the records that the source has copied from it.
 			r.InHand = max(r.InHand, e.Position())
 		}
-		reach[k] = r
+		progress[k] = r
 	}
 	for topic := range theirs.Topics() {
 		if s.o.Filter.Match(topic) {
@@ -162,8 +169,8 @@ func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 	}
 }
 
-// storedReach is what the ledger says about a partition's progress.
-func storedReach(e *ledger.Partition) groups.Reach {
+// storedProgress returns how far a partition has been copied according to the ledger.
+func storedProgress(e *ledger.Partition) groups.Reach {
 	rec := e.Record
 	r := groups.Reach{Stored: -1, StateEpoch: rec.StateEpoch}
 	if cp := e.Checkpoint; cp != nil && cp.Lineage == rec.Lineage && cp.StateEpoch >= rec.CutAt {

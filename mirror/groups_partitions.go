@@ -8,27 +8,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// groupLooks shows the sync of groups its partitions. Only the goroutine of the cycles calls all and changed.
-type groupLooks struct {
-	s    *source
-	seen active.Cursor
-	mine [ledger.Partitions]bool // at the last look at all
+// partitionLister lists the mirrored partitions that this instance owns, so that the sync of consumer group offsets knows which offsets to
+// copy. Only the goroutine that runs the sync's cycles calls the methods all and changed.
+type partitionLister struct {
+	s      *runningMirror
+	cursor active.Cursor
+	mine   [ledger.Partitions]bool // the ledger partitions that the instance owned at the last call of all
 }
 
-func (x *groupLooks) all() map[partkey.Key]groups.Scope {
+func (x *partitionLister) all() map[partkey.Key]groups.Scope {
 	x.mine = x.s.m.owned.Mine()
-	return x.of(x.s.engine.All())
+	return x.scopes(x.s.engine.All())
 }
 
-func (x *groupLooks) changed() map[partkey.Key]groups.Scope {
-	parts, lost := x.s.engine.Changed(&x.seen)
+func (x *partitionLister) changed() map[partkey.Key]groups.Scope {
+	parts, lost := x.s.engine.Changed(&x.cursor)
 	if lost || x.s.m.owned.Mine() != x.mine {
 		return nil
 	}
-	return x.of(parts)
+	return x.scopes(parts)
 }
 
-func (x *groupLooks) of(parts []*engine.Partition) map[partkey.Key]groups.Scope {
+func (x *partitionLister) scopes(parts []*engine.Partition) map[partkey.Key]groups.Scope {
 	out := make(map[partkey.Key]groups.Scope, len(parts))
 	for _, p := range parts {
 		if k := p.Key(); x.mine[ledger.PartitionOf(k.Topic, k.Partition)] {
@@ -39,10 +40,10 @@ func (x *groupLooks) of(parts []*engine.Partition) map[partkey.Key]groups.Scope 
 	return out
 }
 
-func (x *groupLooks) versions() (_ groups.Entries, moves uint64) {
+func (x *partitionLister) versions() (_ groups.Entries, moves uint64) {
 	s := x.s
-	entries := groups.Entries{Changes: s.entries.Load(), Mine: s.m.owned.Mine()}
-	for _, part := range s.parts { // the reach has the other waves' partitions too
+	entries := groups.Entries{Changes: s.ledgerChanges.Load(), Mine: s.m.owned.Mine()}
+	for _, part := range s.parts { // The copy progress includes the other waves' partitions, so their switches count too.
 		entries.Switch += s.m.opts.View.Switch(part.o.Name).Seq
 	}
 	return entries, s.engine.Workers().Changes()

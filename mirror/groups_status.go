@@ -8,41 +8,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// GroupOptions are a mirror's settings for consumer groups.
+// GroupOptions are a mirror's settings for copying the committed offsets of consumer groups.
 type GroupOptions struct {
-	Filter   *TopicFilter  // of group names
-	Interval time.Duration // between two comparisons of all groups
+	Filter   *TopicFilter  // selects groups by name
+	Interval time.Duration // the time between two comparisons of all groups
 }
 
-// GroupReason says what became of a group's offset of a partition, or of a whole
-// group. Its String is the word in the log, in metrics and in describe.
+// GroupReason says whether a consumer group's offset was copied to the destination, and if not, why. It applies to one partition or to a
+// whole group. String returns the word that the log, the metrics and `lockstep describe` show.
 type GroupReason uint8
 
-// The reasons. All but GroupSynced mean that the source's offset is not committed.
+// The values of [GroupReason]. All but GroupSynced mean that the source's offset is not committed on the destination.
 const (
 	GroupSynced       = GroupReason(groups.Synced)
-	GroupActive       = GroupReason(groups.Active)       // it has members on the destination
-	GroupMoved        = GroupReason(groups.Moved)        // a client's commit here is ahead of the source's
-	GroupStopped      = GroupReason(groups.Stopped)      // the partition is STOPPED or on the way there: clients write here
-	GroupNotReady     = GroupReason(groups.NotReady)     // the partition's end is not known now: being aligned, or recovering
+	GroupActive       = GroupReason(groups.Active)       // the group has members on the destination
+	GroupMoved        = GroupReason(groups.Moved)        // a client has committed a higher offset on the destination
+	GroupStopped      = GroupReason(groups.Stopped)      // the partition has failed over or is failing over, so clients write to it
+	GroupNotReady     = GroupReason(groups.NotReady)     // the copy's end is unknown during LOG_ALIGNMENT or a recovery
 	GroupEpochUnknown = GroupReason(groups.EpochUnknown) // the commit's leader epoch has not been mirrored yet
-	GroupEndBehind    = GroupReason(groups.EndBehind)    // the end known here lies below what was committed, and nothing was cut
-	GroupNull         = GroupReason(groups.Null)         // the source has an offset of -1, or none any more
+	GroupEndBehind    = GroupReason(groups.EndBehind)    // the copy's known end is below the committed offset, without a truncation
+	GroupNull         = GroupReason(groups.Null)         // the source's offset is -1, or no longer exists
 	GroupGarbled      = GroupReason(groups.Garbled)      // the source's offset or epoch is invalid
 	GroupDenied       = GroupReason(groups.Denied)       // no right to describe the group or topic on the source
 	GroupDeniedHere   = GroupReason(groups.DeniedHere)   // no right to read or commit the group on the destination
-	GroupNoAnswer     = GroupReason(groups.NoAnswer)     // the source's coordinator can't be asked
-	GroupNoAnswerHere = GroupReason(groups.NoAnswerHere) // the destination's coordinator can't be asked
+	GroupNoAnswer     = GroupReason(groups.NoAnswer)     // the source's coordinator can't be queried
+	GroupNoAnswerHere = GroupReason(groups.NoAnswerHere) // the destination's coordinator can't be queried
 	GroupRefused      = GroupReason(groups.Refused)      // the destination refuses the commit; the error says why
 	GroupShare        = GroupReason(groups.Share)        // a cluster can't list or set this share group's offsets
-	GroupOutputBehind = GroupReason(groups.OutputBehind) // the offset waits for records that the source had when it was read
-	GroupBeforeBegin  = GroupReason(groups.BeforeBegin)  // the offset lies before the copy's start, which is committed instead
+	GroupOutputBehind = GroupReason(groups.OutputBehind) // the copy still lacks records that the source had when the offset was read
+	GroupBeforeBegin  = GroupReason(groups.BeforeBegin)  // the offset is below the copy's start, so that start is committed instead
 )
 
 func (r GroupReason) String() string { return groups.Reason(r).String() }
 
-// GroupStatus is a group's offset of one partition as this instance knows it.
-// Partition is -1, and Topic empty, when it stands for a whole group.
+// GroupStatus reports a consumer group's committed offset for one partition on both clusters, and whether this instance has copied it. If
+// the status applies to a whole group, Partition is -1 and Topic is empty.
 type GroupStatus struct {
 	Mirror    string
 	Group     string
@@ -53,18 +53,18 @@ type GroupStatus struct {
 	SourceEpoch       int32
 	DestinationOffset int64 // -1: none, or not known
 	DestinationEpoch  int32
-	Lag               int64 // how far the destination's offset trails the end here; -1 if unknown
+	Lag               int64 // how far DestinationOffset is behind the copy's end; -1 if unknown
 	Reason            GroupReason
 	Error             string
 	Since             time.Time // when Reason last changed
-	Synced            time.Time // last time in step; zero: never
+	Synced            time.Time // when the offset was last in sync; zero if never
 }
 
 // Groups returns the group offsets for which keep returns true, sorted. It covers only the partitions that this
 // instance mirrors.
 func (m *Manager) Groups(keep func(mirror, group, topic string) bool) []GroupStatus {
 	var out []GroupStatus
-	for _, s := range m.sources {
+	for _, s := range m.mirrors {
 		if s.groups == nil {
 			continue
 		}
@@ -95,6 +95,6 @@ func (m *Manager) Groups(keep func(mirror, group, topic string) bool) []GroupSta
 
 // LeavesGroups reports whether a mirror is configured not to sync group offsets.
 func (m *Manager) LeavesGroups(mirror string) bool {
-	s := m.source(mirror)
+	s := m.mirrorByName(mirror)
 	return s != nil && s.groups == nil
 }

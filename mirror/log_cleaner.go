@@ -22,11 +22,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// topicCleaner implements Cleaner by altering the destination's topic configs.
+// topicCleaner suspends and resumes log compaction for a topic on the destination, by altering the topic's configs. It implements
+// [Cleaner].
 type topicCleaner struct{ m *Manager }
 
-// holdConfigs returns the configs that a hold may change, as one broker knows them. With -1 any broker answers.
-func (t topicCleaner) holdConfigs(ctx context.Context, broker int32, topic string) (topicConfigs, error) {
+// cleanerConfigs returns one broker's values of the topic configs that are changed to suspend compaction. If broker is -1, any broker is
+// queried.
+func (t topicCleaner) cleanerConfigs(ctx context.Context, broker int32, topic string) (topicConfigs, error) {
 	from := kmsg.Requestor(t.m.client)
 	if broker >= 0 {
 		from = t.m.client.Broker(int(broker))
@@ -40,11 +42,12 @@ func (t topicCleaner) holdConfigs(ctx context.Context, broker int32, topic strin
 }
 
 func (t topicCleaner) Was(ctx context.Context, topic string) (map[string]string, error) {
-	have, err := t.holdConfigs(ctx, -1, topic)
+	have, err := t.cleanerConfigs(ctx, -1, topic)
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range t.m.held(topic) { // its hold may have changed some of them, even if it failed
+	for _, r := range t.m.suspendingPartitions(topic) {
+		// Another partition's call of Hold may have changed some of the configs, even if that call failed.
 		return r.Cleaner, nil
 	}
 	own, _ := have.Split()
@@ -56,57 +59,59 @@ func (t topicCleaner) Was(ctx context.Context, topic string) (map[string]string,
 }
 
 func (t topicCleaner) Hold(ctx context.Context, topic string) error {
-	return t.hold(ctx, topic, topics.SpreadTime)
+	return t.suspend(ctx, topic, topics.SpreadTime)
 }
 
-// hold tries each way to switch the cleaner off. One that no broker shows within patience counts as ignored.
-func (t topicCleaner) hold(ctx context.Context, topic string, patience time.Duration) error {
-	brokers, err := t.brokers(ctx, topic)
+// suspend tries each set of configs that can switch the log cleaner off. If no broker reports a set as applied within timeout, the
+// destination is assumed to ignore that set.
+func (t topicCleaner) suspend(ctx context.Context, topic string, timeout time.Duration) error {
+	brokers, err := t.replicaBrokers(ctx, topic)
 	if err != nil {
 		return err
 	}
 	// lacking are the brokers whose log cleaner may still run on the topic.
-	lacking, err := t.unheld(ctx, brokers, topic)
+	lacking, err := t.stillCompacting(ctx, brokers, topic)
 	var refusals []error
-	for _, hold := range topicrules.Holds() {
+	for _, configs := range topicrules.Holds() {
 		if err != nil || len(lacking) == 0 {
 			break
 		}
-		err = t.alter(ctx, topic, hold)
+		err = t.alter(ctx, topic, configs)
 		if topicadmin.RefusedConfig(err) {
 			refusals = append(refusals, err)
 			err = nil
 			continue
 		}
 		pauses := backoff.New(10*time.Millisecond, time.Second)
-		for end := time.Now().Add(patience); err == nil && len(lacking) > 0; {
+		for end := time.Now().Add(timeout); err == nil && len(lacking) > 0; {
 			if !time.Now().Before(end) || !pauses.Sleep(ctx) {
 				break // The brokers have had their time to apply the configs, or ctx has ended.
 			}
-			lacking, err = t.unheld(ctx, lacking, topic)
+			lacking, err = t.stillCompacting(ctx, lacking, topic)
 		}
 		if len(lacking) < len(brokers) {
 			break
 		}
-		refusals = append(refusals, fmt.Errorf("it accepts %v and ignores that", hold))
+		refusals = append(refusals, fmt.Errorf("it accepts %v and ignores that", configs))
 	}
 	switch {
 	case err != nil || ctx.Err() != nil:
 		return errors.Join(err, ctx.Err())
 	case len(lacking) == len(brokers):
-		// The refusals stay text, because a missing right must not make a stop fail.
+		// The refusals are included as text instead of being wrapped, because a missing right must not make a failover fail.
 		return fmt.Errorf("%w for topic %s: %s", engine.ErrCannotSuspendCleaner, topic, strings.ReplaceAll(errors.Join(refusals...).Error(), "\n", "; "))
 	case len(lacking) > 0:
 		return fmt.Errorf("broker %d has not yet applied the configs that switch off the cleaner for topic %s", lacking[0], topic)
-	case t.m.contested(topic):
+	case t.m.configsContested(topic):
 		return engine.ErrCleanerContested
 	}
 	return nil
 }
 
-// brokers returns those with a replica of the topic. One that is offline reads its configs before its log.
-func (t topicCleaner) brokers(ctx context.Context, topic string) (ids []int32, _ error) {
-	ts, err := askMetadata(ctx, t.m.client, []string{topic})
+// replicaBrokers returns the brokers that have an online replica of the topic. An offline broker can be left out, because it reads its
+// configs before it reads its log.
+func (t topicCleaner) replicaBrokers(ctx context.Context, topic string) (ids []int32, _ error) {
+	ts, err := requestMetadata(ctx, t.m.client, []string{topic})
 	if err != nil {
 		return nil, fmt.Errorf("look up topic %s on the destination: %w", topic, err)
 	}
@@ -123,10 +128,10 @@ func (t topicCleaner) brokers(ctx context.Context, topic string) (ids []int32, _
 	return ids, nil
 }
 
-// unheld returns those of the brokers whose cleaner may run on the topic.
-func (t topicCleaner) unheld(ctx context.Context, brokers []int32, topic string) (ids []int32, _ error) {
+// stillCompacting returns the brokers, among those given, whose log cleaner may still run on the topic.
+func (t topicCleaner) stillCompacting(ctx context.Context, brokers []int32, topic string) (ids []int32, _ error) {
 	for _, b := range brokers {
-		have, err := t.holdConfigs(ctx, b, topic)
+		have, err := t.cleanerConfigs(ctx, b, topic)
 		if err != nil {
 			return brokers, err
 		}
@@ -138,7 +143,7 @@ func (t topicCleaner) unheld(ctx context.Context, brokers []int32, topic string)
 }
 
 func (t topicCleaner) Release(ctx context.Context, topic string, partition int32, was map[string]string) (bool, error) {
-	for _, r := range t.m.held(topic) {
+	for _, r := range t.m.suspendingPartitions(topic) {
 		if r.Partition != partition && r.Shadow != nil {
 			return false, nil
 		}
@@ -147,8 +152,8 @@ func (t topicCleaner) Release(ctx context.Context, topic string, partition int32
 	if !topicadmin.RefusedConfig(err) {
 		return true, err
 	}
-	// A config that the destination refuses now was refused by the hold too, and needs no change.
-	have, err := t.holdConfigs(ctx, -1, topic)
+	// If the destination refuses a config now, it also refused that config when compaction was suspended. So that config needs no change.
+	have, err := t.cleanerConfigs(ctx, -1, topic)
 	if err != nil {
 		return true, err
 	}
@@ -158,8 +163,8 @@ func (t topicCleaner) Release(ctx context.Context, topic string, partition int32
 	return true, t.alter(ctx, topic, changed)
 }
 
-// held returns the records of those partitions of a topic that have suspended compaction.
-func (m *Manager) held(topic string) (rs []*ledger.PartitionState) {
+// suspendingPartitions returns the ledger's states of the topic's partitions that have suspended compaction.
+func (m *Manager) suspendingPartitions(topic string) (rs []*ledger.PartitionState) {
 	m.opts.View.EachOf(topic, func(e *ledger.Partition) {
 		if e.Record != nil && e.Record.Cleaner != nil {
 			rs = append(rs, e.Record)

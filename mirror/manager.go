@@ -29,67 +29,73 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// Access says how to reach a cluster. Client serves occasional requests, and Dialer carries the records.
+// Access holds the connection settings for one Kafka cluster. Client configures the client for occasional requests, and Dialer opens the
+// connections that carry the records.
 type Access struct {
 	Client []kgo.Opt
 	Dialer *kconn.Dialer
 }
 
-// MirrorOptions are one mirror's settings.
+// MirrorOptions are the settings of one mirror: its source cluster, and what it copies from there.
 type MirrorOptions struct {
-	Name              string
-	Source            Access
-	Filter            *TopicFilter
-	ReplicationFactor int           // 0: the source's, or the destination's default if that is higher
-	Configs           ConfigFilter  // which topic configs follow the source
-	MinCompactionLag  time.Duration // gives a rebuild time before the cleaner can prefer a dead record (H1)
-	Refresh           time.Duration // of topics and configs
-	ACLs              ACLOptions
-	Groups            *GroupOptions // nil: group offsets are not synced
-	// UncleanElections is the configured value of epoch.SettingULE. A verb ([ledger.MirrorSettings]) or
-	// [Manager.SetUnclean] can override it.
+	Name   string
+	Source Access
+	Filter *TopicFilter
+	// ReplicationFactor is the replication factor of the copies. 0 means the source's, or the destination's default if that is higher.
+	ReplicationFactor int
+	Configs           ConfigFilter // which topic configs are copied from the source
+	// MinCompactionLag delays compaction on the destination. It gives the mirror time to write visible records again, before the log
+	// cleaner can keep a hidden record in their place (H1).
+	MinCompactionLag time.Duration
+	Refresh          time.Duration // the time between two syncs of the topics and their configs
+	ACLs             ACLOptions
+	Groups           *GroupOptions // nil: group offsets are not synced
+	// UncleanElections makes the mirror truncate its copy when the source loses records in an unclean leader election (epoch.SettingULE).
+	// An operator's command ([ledger.MirrorSettings]) or [Manager.SetUnclean] can override it.
 	UncleanElections bool
 	// WatchAfterStop is how long the source of a STOPPED partition is watched for
 	// further writes. 0 turns that off.
 	WatchAfterStop time.Duration
-	// DeleteAfter is how long the copy of a topic that the source has deleted is kept. A switch deletes it sooner if a
-	// client has deleted the topic through a front. With 0, or after the source has lost much at once, the copy stays.
+	// DeleteAfter is how long the copy of a topic is kept after the source has deleted the topic. A switch deletes the copy sooner if a
+	// client has deleted the topic through a front. The copy stays if DeleteAfter is 0, or if the source has lost many topics at once.
 	DeleteAfter time.Duration
-	// Waves cuts the mirror that it names into waves. That mirror and each wave must be among [Options.Mirrors], with the same
-	// settings. It may be nil.
+	// Waves divides the mirror that it names into waves. That mirror and each wave must be among [Options.Mirrors], with the same settings.
+	// Waves may be nil.
 	Waves *waves.Selection
-	// SourceLedger is the ledger of the Lockstep in front of the source, if the process follows that anyway. It may be nil.
+	// SourceLedger is the ledger of the Lockstep in front of the source, if this process reads that ledger anyway. It may be nil.
 	SourceLedger *ledger.View
 	// Begin makes copies begin above the source's log start. It may be nil.
 	Begin       *BeginOptions
-	SameOffsets *SameOffsets // nil: logs are not filled
+	SameOffsets *SameOffsets // nil: new partitions get no fill
 	Tuning
 }
 
-// Tuning are a mirror's settings; zero values are replaced by the defaults
-// named here.
+// Tuning holds a mirror's settings for performance, retries and leader epochs. Each zero value is replaced by the default that the field's
+// comment gives.
 type Tuning struct {
 	Acks                   int16         // -1 (all, also for 0) or 1 (leader)
-	FetchMaxBytes          int32         // 16 MiB
-	FetchPartitionMaxBytes int32         // 1 MiB
-	FetchWaitMax           time.Duration // 500 ms
-	ProduceMaxBytes        int           // of one request; 8 MiB
-	ProduceTimeout         time.Duration // 30 s
-	Lanes                  int           // connections to each destination broker; 2
-	SlowWorkers            int           // 2
-	RetryMin, RetryMax     time.Duration // the pause before a FAILED partition tries again; 100 ms, 300 s
-	RetryAttempts          int           // 20
-	GoneAfter              time.Duration // how long metadata must lack a source topic to call it deleted; 30 s
-	FencingStep            int32         // how far a bump goes above the source's leader epoch; 10
-	// BumpStep is how far a stop raises the leader epoch shown; 1000. 1 is for
-	// tests with exact numbers: then there is no headroom while mirroring either.
+	FetchMaxBytes          int32         // default 16 MiB
+	FetchPartitionMaxBytes int32         // default 1 MiB
+	FetchWaitMax           time.Duration // default 500 ms
+	ProduceMaxBytes        int           // the size of one Produce request; default 8 MiB
+	ProduceTimeout         time.Duration // default 30 s
+	Lanes                  int           // connections to each destination broker; default 2
+	SlowWorkers            int           // default 2
+	RetryMin, RetryMax     time.Duration // the pause before a FAILED partition retries; default 100 ms to 300 s
+	RetryAttempts          int           // default 20
+	// GoneAfter is how long a topic must be missing from the source's metadata before it counts as deleted. The default is 30 s.
+	GoneAfter time.Duration
+	// FencingStep is how far EPOCH_FENCING raises the leader epoch that clients see above the source's. The default is 10.
+	FencingStep int32
+	// BumpStep is how far a failover raises the leader epoch that clients see. The default is 1000. The value 1 is for tests that expect
+	// exact numbers, and also removes the margin above the source's epoch during mirroring.
 	BumpStep int32
 	// KeepBatches turns off the merging of small adjacent batches.
 	KeepBatches bool
-	// SpoolMaxBytes is how much of one partition may wait in the spool; 64 GiB.
+	// SpoolMaxBytes is how many bytes of one partition may wait in the spool. The default is 64 GiB.
 	SpoolMaxBytes int64
-	// Fronted says that a switch may bring clients to the mirror. The epoch shown then stays BumpStep above the source's
-	// while it is mirrored, so that readers who come before the stop don't notice that.
+	// Fronted is true if a switch may move clients to the destination. During mirroring, the leader epoch that clients see then stays
+	// BumpStep above the source's. So consumers that arrive before the failover don't notice the failover.
 	Fronted bool
 }
 
@@ -101,67 +107,67 @@ type Options struct {
 	Writer      *ledger.Writer // Run doesn't close it
 	MemoryLimit int64          // bytes fetched and not yet written
 	InstanceID  string         // static group membership when set
-	// Guest makes the instance own no partition. It only answers questions about those that others mirror.
+	// Guest makes the instance own no partition. The instance then only reports on the partitions that other instances mirror.
 	Guest bool
-	// Urgent says that clients wait for the copies. The instances then take over from one that has died within two seconds,
-	// unless a mirror has SameOffsets.
+	// Urgent is true if clients wait until their records are copied. When an instance dies, the other instances then take its partitions
+	// over within two seconds, unless a mirror has SameOffsets.
 	Urgent         bool
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
 	Registerer     prometheus.Registerer
-	// Unclean reports whether a topic of a mirror follows unclean leader elections on its source. If it is nil,
-	// MirrorOptions and the ledger's settings decide.
+	// Unclean reports whether a mirror truncates its copy of a topic when the source loses records in an unclean leader election. If
+	// Unclean is nil, MirrorOptions and the settings in the ledger decide.
 	Unclean func(mirror, topic string) bool
-	// MaxBytesPerSecond returns the configured limit on what all instances together fetch for a mirror, or 0 for none. The
-	// answer may change at any time, and a verb can override it. It may be nil.
+	// MaxBytesPerSecond returns the configured limit on what all instances together fetch for a mirror, or 0 for no limit. The result may
+	// change at any time, and an operator's command can override it. The field may be nil.
 	MaxBytesPerSecond func(mirror string) int64
 	// Unsaved is shared by the Managers that a process runs for one destination, one after the other. It may be nil.
 	Unsaved *Unsaved
 }
 
-// Unsaved keeps what a [Manager] knew of the source's producers and could not store in the ledger, so that the next Manager still
-// recognises their retries. The zero value is ready.
+// Unsaved holds the state of the source's producers that a [Manager] could not store in the ledger. It passes that state on to the next
+// Manager of the process, which can then still recognise the producers' retries. The zero value is ready for use.
 type Unsaved failover.Unsaved
 
-// Manager runs the mirrors of one instance. It shares the ledger's partitions with other instances, follows the
-// sources' topics, and runs the partitions that this instance owns.
+// Manager runs the mirrors of one instance. It divides the work with the other instances by ledger partition, keeps track of the sources'
+// topics, and copies the partitions that this instance owns.
 type Manager struct {
-	opts    Options
-	log     *slog.Logger
-	owned   *ownership.Store
-	owner   *Owner
-	takes   *ownership.Takes
-	saves   saves
-	metrics *managerMetrics
-	groups  *groups.Metrics
-	client  *kgo.Client    // destination
-	clients *conns.Clients // that one, and one for protected partitions
-	admin   *kadm.Client
-	dest    *poller
-	local   *topics.Local
-	stops   *failover.Coordinator
-	sources []*source
-	commons []*common              // one for each mirror with its waves
-	keeper  *engine.Engine         // partitions of mirrors that are not configured any more
-	cluster atomic.Pointer[string] // the destination's cluster id
-	learned chan struct{}          // closed when cluster is known
-	life    context.Context        // bounds the engines and the background requests to sources
-	end     context.CancelFunc
-	ahead   sync.Once // LookAhead
-	wg      sync.WaitGroup
+	opts             Options
+	log              *slog.Logger
+	owned            *ownership.Store
+	owner            *Owner
+	takes            *ownership.Takes
+	checkpointWrites checkpointWrites
+	metrics          *managerMetrics
+	groups           *groups.Metrics
+	client           *kgo.Client    // for the destination
+	clients          *conns.Clients // client, and a second client for partitions that zero_loss protects
+	admin            *kadm.Client
+	destPoller       *metadataPoller
+	local            *topics.Local
+	failovers        *failover.Coordinator
+	mirrors          []*runningMirror
+	sharedSources    []*sharedSource        // one for each mirror together with its waves
+	removedEngine    *engine.Engine         // runs the partitions of mirrors that are no longer configured
+	cluster          atomic.Pointer[string] // the destination's cluster id
+	clusterKnown     chan struct{}          // closed when cluster is known
+	life             context.Context        // the context of the engines and of background requests to the sources
+	end              context.CancelFunc
+	lookAheadOnce    sync.Once
+	wg               sync.WaitGroup
 
-	warnings warnings
+	warnings warningStore
 }
 
-// New returns a Manager. It connects nothing yet.
+// New returns a Manager. It opens no connection yet.
 func New(o Options) (*Manager, error) {
 	m := &Manager{
-		opts:    o,
-		log:     o.Logger,
-		learned: make(chan struct{}),
-		owned:   ownership.NewStore(o.View, o.Writer),
-		metrics: newManagerMetrics(o.Registerer),
-		groups:  groups.NewMetrics(o.Registerer),
+		opts:         o,
+		log:          o.Logger,
+		clusterKnown: make(chan struct{}),
+		owned:        ownership.NewStore(o.View, o.Writer),
+		metrics:      newManagerMetrics(o.Registerer),
+		groups:       groups.NewMetrics(o.Registerer),
 	}
 	m.life, m.end = context.WithCancel(context.Background())
 	var err error
@@ -176,24 +182,24 @@ func New(o Options) (*Manager, error) {
 		View:     o.View,
 		Writer:   o.Writer,
 		Owned:    m.owned,
-		Instance: topicsInstance{m},
+		Instance: instanceHooks{m},
 		Logger:   m.log,
 	})
-	m.stops = failover.New(failover.Options{
+	m.failovers = failover.New(failover.Options{
 		View:      o.View,
 		Writer:    o.Writer,
 		Owned:     m.owned,
-		ClusterID: m.self,
+		ClusterID: m.clusterID,
 		Logger:    m.log,
 		Unsaved:   (*failover.Unsaved)(o.Unsaved),
 	})
-	m.dest = newPoller(m.client, func(err error) { m.log.Warn("destination metadata not refreshed", "err", err) },
-		&reader{topics: m.topics, urgent: m.unwatched, set: m.setDest})
-	m.dest.hurried = m.awaitsLeader
+	m.destPoller = newMetadataPoller(m.client, func(err error) { m.log.Warn("destination metadata not refreshed", "err", err) },
+		&metadataSubscriber{topics: m.destTopics, urgent: m.urgentTopics, update: m.setDest})
+	m.destPoller.hurried = m.awaitsLeader
 	m.owner, err = newOwner(OwnerOptions{
 		Client: o.Destination.Client, Logger: o.Logger, SessionTimeout: o.SessionTimeout, InstanceID: o.InstanceID, Guest: o.Guest,
 		Release: m.release,
-	}, o.View.Name, o.urgent())
+	}, o.View.Name, o.urgentFunc())
 	if err != nil {
 		m.Close()
 		return nil, err
@@ -206,25 +212,26 @@ func New(o Options) (*Manager, error) {
 	}
 	memory := engine.NewMemory(o.MemoryLimit)
 	metrics := engine.NewMetrics(o.Registerer)
-	m.keeper = m.newEngine(nil, MirrorOptions{Source: o.Destination}, memory, metrics)
+	m.removedEngine = m.newEngine(nil, MirrorOptions{Source: o.Destination}, memory, metrics)
 	for _, mo := range o.Mirrors {
-		s, err := m.newSource(mo, memory, metrics)
+		s, err := m.newRunningMirror(mo, memory, metrics)
 		if err != nil {
 			m.Close()
 			return nil, err
 		}
-		m.sources = append(m.sources, s)
+		m.mirrors = append(m.mirrors, s)
 	}
-	metrics.SetAbsentLister(m.absent)
+	metrics.SetAbsentLister(m.absentPartitions)
 	if o.Registerer != nil {
-		o.Registerer.MustRegister(m.stops.Collector())
+		o.Registerer.MustRegister(m.failovers.Collector())
 	}
 	return m, nil
 }
 
-// absent lists the partitions that should run here and don't, for the metrics. Either the source has been unreachable since the start, or
-// the instance has dropped out of the consumer group in which the instances share the partitions, and can't tell who owns them.
-func (m *Manager) absent() []engine.MirrorPartition {
+// absentPartitions lists, for the metrics, the partitions that should run on this instance but don't. This has two possible causes. The
+// source may have been unreachable since the instance started. Or the instance has dropped out of the consumer group that assigns
+// partitions to instances, and doesn't know which partitions it owns.
+func (m *Manager) absentPartitions() []engine.MirrorPartition {
 	var out []engine.MirrorPartition
 	lost := !m.owner.Healthy()
 	mine := m.owned.Mine()
@@ -232,13 +239,13 @@ func (m *Manager) absent() []engine.MirrorPartition {
 		r := e.Record
 		switch {
 		case r == nil || r.State == epoch.StateStopped:
-			return // The partition's ledger entry can't be read, or it has failed over.
+			return // The partition's ledger entry can't be read, or the partition has failed over.
 		case ledger.IsDrillTopic(e.Topic):
 			return // A drill's topic has no records of clients.
 		case !lost && !mine[e.LedgerPartition]:
-			return // Another instance copies the partition, because it owns the partition's ledger partition (Home).
+			return // Another instance copies the partition, because that instance owns the ledger partition that holds its state.
 		}
-		for _, s := range m.sources {
+		for _, s := range m.mirrors {
 			if s.o.Name == r.Mirror && s.engine.Partition(e.Topic, e.Partition) == nil {
 				out = append(out, engine.MirrorPartition{Mirror: r.Mirror, Key: partkey.Of(e.Topic, e.Partition)})
 			}
@@ -247,81 +254,81 @@ func (m *Manager) absent() []engine.MirrorPartition {
 	return out
 }
 
-func (m *Manager) newSource(o MirrorOptions, memory *engine.Memory, metrics *engine.Metrics) (*source, error) {
+func (m *Manager) newRunningMirror(o MirrorOptions, memory *engine.Memory, metrics *engine.Metrics) (*runningMirror, error) {
 	if o.Groups != nil {
 		o.Groups = new(*o.Groups)
 		o.Groups.Filter = m.withDrills(o.Name, o.Groups.Filter)
 	}
-	c, err := m.commonOf(o)
+	c, err := m.sharedSourceFor(o)
 	if err != nil {
 		return nil, fmt.Errorf("mirror %s: %w", o.Name, err)
 	}
-	s := &source{
-		common: c, o: o, m: m, log: m.log.With("mirror", o.Name), wake: make(jobs.Wake, 1), limits: make(jobs.Wake, 1),
+	s := &runningMirror{
+		sharedSource: c, o: o, m: m, log: m.log.With("mirror", o.Name), wake: make(jobs.Wake, 1), limitWake: make(jobs.Wake, 1),
 		filter: m.withDrills(o.Name, o.Filter),
 	}
 	s.o.Filter = o.Filter.Within(m.opts.View, o.Waves, o.Name)
 	s.topics = m.newSyncer(s)
-	m.addToStops(s)
+	m.addToFailovers(s)
 	s.rules = []uncleanRule{{on: o.UncleanElections}}
 	s.engine = m.newEngine(s, o, memory, metrics)
 	c.add(s)
-	m.groupSyncOf(s)
+	m.setUpGroupSync(s)
 	return s, nil
 }
 
-// source is a mirror's source, nil when this instance's configuration has no such
-// mirror.
-func (m *Manager) source(mirror string) *source {
-	if i := slices.IndexFunc(m.sources, func(s *source) bool { return s.o.Name == mirror }); i >= 0 {
-		return m.sources[i]
+// mirrorByName returns the running mirror with the given name, or nil if this instance's configuration has no such mirror.
+func (m *Manager) mirrorByName(mirror string) *runningMirror {
+	if i := slices.IndexFunc(m.mirrors, func(s *runningMirror) bool { return s.o.Name == mirror }); i >= 0 {
+		return m.mirrors[i]
 	}
 	return nil
 }
 
-// newEngine makes the engine of a mirror. If s is nil it makes the keeper, which mirrors nothing.
-func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, metrics *engine.Metrics) *engine.Engine {
+// newEngine makes the engine of a mirror. If s is nil, it makes the engine for the partitions of removed mirrors, which copies nothing.
+func (m *Manager) newEngine(s *runningMirror, o MirrorOptions, memory *engine.Memory, metrics *engine.Metrics) *engine.Engine {
 	eo := engine.Options{
 		Mirror: o.Name, Source: o.Source.Dialer, Dest: m.opts.Destination.Dialer, Store: m.owned,
 		Memory: memory, Metrics: metrics, Logger: m.log, Tuning: engine.Tuning(o.Tuning),
-		RefreshDest: m.dest.refresh, OnFenced: m.fenced, EndTxns: m.endTxns,
-		Spools: newSpools(m.clients), AbortTxns: m.abortTxns,
+		RefreshDest: m.destPoller.refresh, OnFenced: m.onFenced, EndTxns: m.endTxns,
+		Spools: newSpoolFinder(m.clients), AbortTxns: m.abortTxns,
 		Cleaner: topicCleaner{m}, SplitsTimes: func() bool { return ledger.AllSupportPrepared(m.opts.View.Instances(), time.Now()) },
-		Clusters: func() (string, string) { return m.self(), "" },
+		Clusters: func() (string, string) { return m.clusterID(), "" },
 	}
 	if s != nil {
-		if o.Groups != nil { // their sync is made after the engine, whose logs it reads
+		if o.Groups != nil {
+			// s.groups is still nil at this point. It is created after the engine, because it reads the engine's logs.
 			eo.FinalGroupSync = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
 				notes, err := s.groups.Last(ctx, k, b)
-				// An entry that can't be read is never overwritten, and must not hold up the stop.
+				// A ledger entry that can't be read is never overwritten, and must not delay the failover.
 				return slices.DeleteFunc(notes, func(n *ledger.Note) bool { return m.opts.View.UnreadableEntries()[n.Key()] != nil }), err
 			}
 		}
-		eo.SourceContext = s.unlessLost
-		eo.RefreshSource = s.poll.refresh
-		eo.Clusters = s.clusters
-		eo.SourceLedger = s.sourceRecord
-		eo.FollowsUnclean = s.unclean
-		eo.WhyNotReady = s.unready
-		eo.Configs = topicsHost{s}
-		eo.MassDeleted = newSweeps(s).swept
+		eo.SourceContext = s.cancelWhenLost
+		eo.RefreshSource = s.poller.refresh
+		eo.Clusters = s.clusterIDs
+		eo.SourceLedger = s.sourceState
+		eo.FollowsUnclean = s.followsUnclean
+		eo.WhyNotReady = s.whyUnready
+		eo.Configs = topicSyncHooks{s}
+		eo.MassDeleted = newEmptiedDetector(s).wasEmptied
 		if len(s.parts) > 0 {
 			eo.ShareWith = s.parts[0].engine
 		}
 	}
-	eo.NoteProducers = m.stops.ProducerNotes(o.Name)
+	eo.NoteProducers = m.failovers.ProducerNotes(o.Name)
 	eo.Fill = m.fillOptions(s)
 	return engine.New(eo)
 }
 
-// Stay makes Run end without leaving the group, so that another Manager of this instance can take over.
+// Stay makes Run end without leaving the instances' consumer group, so that another Manager of this instance can take over.
 func (m *Manager) Stay() { m.owner.Stay() }
 
 // LookAhead begins to list the sources' topics while the ledger is still being read, which saves time with a distant
 // source. It writes nothing. Run or Close must follow.
 func (m *Manager) LookAhead() {
-	m.ahead.Do(func() {
-		for _, s := range m.sources {
+	m.lookAheadOnce.Do(func() {
+		for _, s := range m.mirrors {
 			m.wg.Go(func() { s.topics.LookAhead(m.life) })
 		}
 	})
@@ -333,12 +340,13 @@ func (m *Manager) Close() {
 	m.wg.Wait()
 	m.client.Close()
 	m.clients.Close()
-	for _, c := range m.commons {
+	for _, c := range m.sharedSources {
 		c.close()
 	}
 }
 
-// Run mirrors until ctx ends. Then it waits for the writes in flight, writes the last checkpoints and leaves the group.
+// Run mirrors until ctx ends. Then it waits for the writes in flight, stores the last checkpoints in the ledger, and leaves the instances'
+// consumer group.
 func (m *Manager) Run(ctx context.Context) error {
 	defer m.Close()
 	m.LookAhead()
@@ -360,17 +368,17 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 	})
 	g.Go(func() error { return m.owner.Run(ctx) })
-	if !m.opts.Guest { // while the instance joins the group
+	if !m.opts.Guest { // Prepare the ledger's writer while the instance joins the consumer group.
 		g.Go(func() error {
 			m.opts.Writer.WarmUp(ctx)
 			return nil
 		})
 	}
-	g.Go(func() error { return m.learnCluster(ctx) })
-	g.Go(func() error { return m.follow(ctx) })
-	g.Go(func() error { return m.notice(ctx) })
+	g.Go(func() error { return m.fetchClusterID(ctx) })
+	g.Go(func() error { return m.followAssignment(ctx) })
+	g.Go(func() error { return m.watchLedger(ctx) })
 	g.Go(func() error {
-		m.stops.Run(ctx)
+		m.failovers.Run(ctx)
 		return nil
 	})
 	g.Go(func() error {
@@ -381,18 +389,18 @@ func (m *Manager) Run(ctx context.Context) error {
 		m.followDrills(ctx)
 		return nil
 	})
-	g.Go(func() error { return m.checkpoints(ctx) })
+	g.Go(func() error { return m.runCheckpoints(ctx) })
 	g.Go(func() error {
-		m.dest.run(ctx)
+		m.destPoller.run(ctx)
 		return nil
 	})
-	for _, c := range m.commons {
+	for _, c := range m.sharedSources {
 		g.Go(func() error {
 			c.run(ctx)
 			return nil
 		})
 	}
-	for _, s := range m.sources {
+	for _, s := range m.mirrors {
 		g.Go(func() error { return s.run(ctx) })
 		g.Go(func() error {
 			s.shareLimit(ctx)
@@ -402,26 +410,26 @@ func (m *Manager) Run(ctx context.Context) error {
 			s.probeLags(ctx)
 			return nil
 		})
-		g.Go(func() error { return s.followTxns(ctx) })
-		if s.o.ACLs.Enabled && s.whole() == s {
-			g.Go(func() error { return s.followACLs(ctx) })
+		g.Go(func() error { return s.watchOpenTxns(ctx) })
+		if s.o.ACLs.Enabled && s.wholeMirror() == s {
+			g.Go(func() error { return s.runACLSync(ctx) })
 		}
 		if s.groups != nil {
 			g.Go(func() error { return s.groups.Run(ctx) })
 		}
 	}
 	err := g.Wait()
-	// The owner has released its partitions. Any that still run end without a checkpoint.
+	// m.owner has released its partitions. Any partitions that still run are ended without a checkpoint.
 	all := map[int32]bool{}
 	for n := range int32(ledger.Partitions) {
 		all[n] = true
 	}
 	var wg sync.WaitGroup
 	for _, e := range m.engines() {
-		wg.Go(func() { m.stopAll(context.WithoutCancel(ctx), e, all) })
+		wg.Go(func() { m.endPartitions(context.WithoutCancel(ctx), e, all) })
 	}
 	wg.Wait()
-	m.stops.Finish(ctx)
+	m.failovers.Finish(ctx)
 	m.end()
 	m.wg.Wait()
 	if e := engines.Wait(); err == nil && e != nil {
@@ -430,9 +438,9 @@ func (m *Manager) Run(ctx context.Context) error {
 	return err
 }
 
-// topics returns the topics whose metadata on the destination is needed. Any of them may get a partition that this
-// instance owns.
-func (m *Manager) topics() []string {
+// destTopics returns the topics whose metadata on the destination is needed. These are all topics in the ledger and in the engines, because
+// this instance may become the owner of any partition.
+func (m *Manager) destTopics() []string {
 	set := m.opts.View.Topics()
 	for _, e := range m.engines() {
 		for _, topic := range e.Topics() {
@@ -442,8 +450,8 @@ func (m *Manager) topics() []string {
 	return sortedKeys(set)
 }
 
-// unwatched returns the topics whose new leaders on the destination only its metadata would tell of.
-func (m *Manager) unwatched() (topics []string) {
+// urgentTopics returns the topics for which only a Metadata response would reveal a new leader on the destination.
+func (m *Manager) urgentTopics() (topics []string) {
 	for _, e := range m.engines() {
 		topics = append(topics, e.Unwatched()...)
 	}
@@ -454,5 +462,5 @@ func (m *Manager) setDest(c *engine.Cluster) {
 	for _, e := range m.engines() {
 		e.SetDest(c)
 	}
-	m.local.Polled(listing(c))
+	m.local.Polled(asListing(c))
 }

@@ -126,17 +126,17 @@ func TestStopWithoutSource(t *testing.T) {
 // The newest rule that matches counts; one for all topics replaces the rest.
 func TestSetUnclean(t *testing.T) {
 	m := &Manager{opts: Options{View: ledger.NewView(ledger.ViewOptions{})}}
-	s := &source{o: MirrorOptions{Name: "m"}, m: m}
-	m.sources = []*source{s}
-	require.False(t, s.unclean("a"))
+	s := &runningMirror{o: MirrorOptions{Name: "m"}, m: m}
+	m.mirrors = []*runningMirror{s}
+	require.False(t, s.followsUnclean("a"))
 	require.NoError(t, m.SetUnclean("m", "a.*", true))
-	require.True(t, s.unclean("a1"))
-	require.False(t, s.unclean("b"))
+	require.True(t, s.followsUnclean("a1"))
+	require.False(t, s.followsUnclean("b"))
 	require.NoError(t, m.SetUnclean("m", "a1", false))
-	require.False(t, s.unclean("a1"))
-	require.True(t, s.unclean("a2"))
+	require.False(t, s.followsUnclean("a1"))
+	require.True(t, s.followsUnclean("a2"))
 	require.NoError(t, m.SetUnclean("m", "", true))
-	require.True(t, s.unclean("a1"))
+	require.True(t, s.followsUnclean("a1"))
 	require.ErrorContains(t, m.SetUnclean("x", "", true), `no mirror "x"`)
 	require.ErrorContains(t, m.SetUnclean("m", "(", true), "topic expression")
 }

@@ -24,57 +24,60 @@ import (
 )
 
 const (
-	metadataEvery = 3 * time.Second        // the regular interval; a new leader may have lost the end of an idle log (F4b)
-	metadataLimit = 15 * time.Second       // for an answer
-	metadataHurry = 150 * time.Millisecond // the interval while clients wait for a leader
-	metadataPause = 100 * time.Millisecond // the shortest time between two requests
+	// metadataEvery is the regular interval between polls. A new leader must be noticed soon, because it may have lost the end of an idle
+	// log (F4b).
+	metadataEvery        = 3 * time.Second
+	metadataTimeout      = 15 * time.Second       // how long to wait for a response
+	metadataHurriedEvery = 150 * time.Millisecond // the interval while clients wait for a leader
+	metadataPause        = 100 * time.Millisecond // the shortest time between two requests
 )
 
-// poller keeps one cluster's metadata of some topics up to date.
+// metadataPoller sends Metadata requests to one cluster regularly, and passes the brokers and the partition leaders on to its subscribers.
 //
-// Kafka's metadata has no way to name only what has changed. So a poll asks for the brokers, and for the topics about
-// which nothing else would tell in time. The fetch sessions of the others report new leaders, and a leader that is cut off
-// leaves the list of brokers. All topics are asked for after any such news, and otherwise at [active.Pace]. Up to 250
-// partitions, that is at every poll.
-type poller struct {
-	cl      *kgo.Client
-	readers []*reader // they share each request; none is added once it runs
-	wake    jobs.Wake
-	log     func(error)
-	hurried func() bool // it may be nil
+// Kafka can't report only what has changed. So most polls request only the brokers, and the urgent topics, whose new leaders nothing else
+// would reveal in time. For the other topics, the Fetch responses report new leaders, and a leader that becomes unreachable disappears from
+// the list of brokers. After either event the poller requests all topics. Otherwise it requests all topics at the interval of
+// [active.Pace], which for up to 250 partitions means at every poll.
+type metadataPoller struct {
+	cl          *kgo.Client
+	subscribers []*metadataSubscriber // They share each request. None may be added once the poller runs.
+	wake        jobs.Wake
+	log         func(error)
+	hurried     func() bool // reports whether to poll at metadataHurriedEvery; may be nil
 
-	// These belong to run.
-	brokers  map[int32]string // as the last answer had them
-	wholeDue time.Time
+	// Only run uses the following fields.
+	brokers     map[int32]string // from the last response about all topics
+	fullPollDue time.Time
 }
 
-// reader hears from a poller about its own topics alone.
-type reader struct {
+// metadataSubscriber is a set of callbacks through which one user of a [metadataPoller] says which topics it needs, and receives the Kafka
+// metadata of only these topics.
+type metadataSubscriber struct {
 	topics func() []string
-	urgent func() []string // those of the topics that every poll asks for
-	set    func(*engine.Cluster)
+	urgent func() []string // the topics that every poll must request
+	update func(*engine.Cluster)
 	failed func(error) // may be nil
-	// others takes the brokers instead, while only other readers have topics. It may be nil.
-	others func(*engine.Cluster)
+	// updateBrokers is called instead of update while only other subscribers have topics, and receives just the brokers. It may be nil.
+	updateBrokers func(*engine.Cluster)
 
-	// These belong to the poller's run.
-	polled bool   // it had topics at the last poll of all
-	told   string // the last error about a topic that was reported
+	// Only the poller's method run uses the following fields.
+	polled    bool   // the subscriber had topics at the last full poll
+	loggedErr string // the last error about a topic that was logged
 }
 
-func newPoller(cl *kgo.Client, log func(error), readers ...*reader) *poller {
-	return &poller{cl: cl, readers: readers, wake: make(jobs.Wake, 1), log: log}
+func newMetadataPoller(cl *kgo.Client, log func(error), subscribers ...*metadataSubscriber) *metadataPoller {
+	return &metadataPoller{cl: cl, subscribers: subscribers, wake: make(jobs.Wake, 1), log: log}
 }
 
-// refresh asks for newer metadata soon; it doesn't block.
-func (p *poller) refresh() { p.wake.Wake() }
+// refresh makes the poller request all metadata soon. It doesn't block.
+func (p *metadataPoller) refresh() { p.wake.Wake() }
 
-func (p *poller) run(ctx context.Context) {
+func (p *metadataPoller) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := p.poll(ctx); err != nil && ctx.Err() == nil {
-			p.wholeDue = time.Time{}
+			p.fullPollDue = time.Time{}
 			p.log(err)
-			for _, r := range p.readers {
+			for _, r := range p.subscribers {
 				if r.polled && r.failed != nil {
 					r.failed(err)
 				}
@@ -83,37 +86,37 @@ func (p *poller) run(ctx context.Context) {
 		backoff.Sleep(ctx, metadataPause)
 		every := metadataEvery
 		if p.hurried != nil && p.hurried() {
-			every = metadataHurry
+			every = metadataHurriedEvery
 		}
 		select {
 		case <-p.wake:
-			p.wholeDue = time.Time{}
+			p.fullPollDue = time.Time{}
 		case <-time.After(every):
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (p *poller) poll(ctx context.Context) error {
-	if time.Now().Before(p.wholeDue) {
-		c, each, err := p.ask(ctx, func(r *reader) []string { return r.urgent() })
+func (p *metadataPoller) poll(ctx context.Context) error {
+	if time.Now().Before(p.fullPollDue) {
+		c, each, err := p.request(ctx, func(r *metadataSubscriber) []string { return r.urgent() })
 		if err != nil {
 			return err
 		}
 		if maps.Equal(c.Brokers, p.brokers) {
-			for i, r := range p.readers {
+			for i, r := range p.subscribers {
 				if r.polled {
-					own := about(c, each[i])
+					own := filterTopics(c, each[i])
 					own.Only = each[i]
-					r.set(own)
+					r.update(own)
 				}
 			}
 			return nil
 		}
 	}
-	topics := map[*reader][]string{}
+	topics := map[*metadataSubscriber][]string{}
 	anyPolled := false
-	for _, r := range p.readers {
+	for _, r := range p.subscribers {
 		topics[r] = r.topics()
 		r.polled = len(topics[r]) > 0
 		anyPolled = anyPolled || r.polled
@@ -121,7 +124,7 @@ func (p *poller) poll(ctx context.Context) error {
 	if !anyPolled {
 		return nil
 	}
-	c, each, err := p.ask(ctx, func(r *reader) []string { return topics[r] })
+	c, each, err := p.request(ctx, func(r *metadataSubscriber) []string { return topics[r] })
 	if err != nil {
 		return err
 	}
@@ -130,31 +133,32 @@ func (p *poller) poll(ctx context.Context) error {
 		partitions += len(t.Partitions)
 	}
 	p.brokers = c.Brokers
-	p.wholeDue = time.Now().Add(active.Pace(partitions))
-	for i, r := range p.readers {
-		own := about(c, each[i])
+	p.fullPollDue = time.Now().Add(active.Pace(partitions))
+	for i, r := range p.subscribers {
+		own := filterTopics(c, each[i])
 		text := ""
-		if err := firstUnsure(own); err != nil {
+		if err := firstTopicError(own); err != nil {
 			text = err.Error()
-			if text != r.told { // reported once, because a right may be missing for a long time
+			if text != r.loggedErr { // The error is logged only once, because a right may be missing for a long time.
 				p.log(err)
 			}
 		}
-		r.told = text
+		r.loggedErr = text
 		if r.polled {
-			r.set(own)
-		} else if r.others != nil {
+			r.update(own)
+		} else if r.updateBrokers != nil {
 			own.Only = each[i]
-			r.others(own)
+			r.updateBrokers(own)
 		}
 	}
 	return nil
 }
 
-// ask asks for some topics of each reader in one request, and returns whose they were.
-func (p *poller) ask(ctx context.Context, of func(*reader) []string) (_ *engine.Cluster, each []map[string]bool, _ error) {
+// request fetches, in one request, the metadata of the topics that the function of returns for each subscriber. each[i] holds the topics of
+// subscriber i.
+func (p *metadataPoller) request(ctx context.Context, of func(*metadataSubscriber) []string) (_ *engine.Cluster, each []map[string]bool, _ error) {
 	all := map[string]bool{}
-	for _, r := range p.readers {
+	for _, r := range p.subscribers {
 		own := map[string]bool{}
 		for _, topic := range of(r) {
 			own[topic] = true
@@ -162,12 +166,12 @@ func (p *poller) ask(ctx context.Context, of func(*reader) []string) (_ *engine.
 		}
 		each = append(each, own)
 	}
-	c, err := metadata(ctx, p.cl, sortedKeys(all))
+	c, err := fetchCluster(ctx, p.cl, sortedKeys(all))
 	return c, each, err
 }
 
-// about returns the answer that a request for only some topics would have got.
-func about(c *engine.Cluster, topics map[string]bool) *engine.Cluster {
+// filterTopics returns the part of c that a Metadata request for only the given topics would have returned.
+func filterTopics(c *engine.Cluster, topics map[string]bool) *engine.Cluster {
 	own := &engine.Cluster{Brokers: c.Brokers, Topics: make(map[string]*engine.TopicMeta, len(topics)), TopicErrors: map[string]error{}}
 	for topic := range topics {
 		if t := c.Topics[topic]; t != nil {
@@ -179,45 +183,44 @@ func about(c *engine.Cluster, topics map[string]bool) *engine.Cluster {
 	return own
 }
 
-// answerWait is how long a cluster may take to answer a first, small question.
-const answerWait = 10 * time.Second
+// firstResponseTimeout is how long a cluster may take to respond to a first, small request.
+const firstResponseTimeout = 10 * time.Second
 
-// brokers asks a cluster for its brokers and its id.
-func brokers(ctx context.Context, cl *kgo.Client) (p *ask.Picture, err error) {
-	err = answered(ctx, cl, func(ctx context.Context) (err error) {
+// fetchBrokers requests a cluster's brokers and its id.
+func fetchBrokers(ctx context.Context, cl *kgo.Client) (p *ask.Picture, err error) {
+	err = withShortTimeout(ctx, cl, func(ctx context.Context) (err error) {
 		p, err = ask.Topics(ctx, cl)
 		return err
 	})
 	return p, err
 }
 
-// answered runs a small request with a short timeout. If the cluster accepts
-// connections and never answers, the error names its addresses.
-func answered(ctx context.Context, cl *kgo.Client, do func(context.Context) error) error {
-	tctx, cancel := transit.WithTimeout(ctx, answerWait, cl)
+// withShortTimeout runs a small request with a short timeout. If the cluster accepts connections but never responds, the error contains the
+// cluster's addresses.
+func withShortTimeout(ctx context.Context, cl *kgo.Client, do func(context.Context) error) error {
+	tctx, cancel := transit.WithTimeout(ctx, firstResponseTimeout, cl)
 	defer cancel()
 	err := do(tctx)
 	if err != nil && ctx.Err() == nil && tctx.Err() != nil {
 		seeds, _ := cl.OptValue(kgo.SeedBrokers).([]string)
-		err = fmt.Errorf("%w: no answer from %s within %v: %w", kconn.ErrTimeout, strings.Join(seeds, ", "), answerWait, err)
+		err = fmt.Errorf("%w: no answer from %s within %v: %w", kconn.ErrTimeout, strings.Join(seeds, ", "), firstResponseTimeout, err)
 	}
 	return err
 }
 
-func firstUnsure(c *engine.Cluster) error {
+func firstTopicError(c *engine.Cluster) error {
 	for _, name := range sortedKeys(c.TopicErrors) {
 		return fmt.Errorf("metadata of topic %s: %w", name, c.TopicErrors[name])
 	}
 	return nil
 }
 
-// metadata asks for the metadata of topics. A topic that the cluster doesn't
-// know is missing in the answer; one that it can't answer for now is Unsure, so
-// that it isn't taken for deleted.
-func metadata(ctx context.Context, cl *kgo.Client, topics []string) (*engine.Cluster, error) {
-	ctx, cancel := transit.WithTimeout(ctx, metadataLimit, cl)
+// fetchCluster requests the metadata of topics. A topic that doesn't exist is missing from the result. A topic with any other error is
+// listed in Unsure, so that it isn't mistaken for a deleted topic.
+func fetchCluster(ctx context.Context, cl *kgo.Client, topics []string) (*engine.Cluster, error) {
+	ctx, cancel := transit.WithTimeout(ctx, metadataTimeout, cl)
 	defer cancel()
-	m, err := askMetadata(ctx, cl, topics)
+	m, err := requestMetadata(ctx, cl, topics)
 	if err != nil {
 		return nil, fmt.Errorf("metadata: %w", err)
 	}
@@ -240,8 +243,8 @@ func clusterOf(m *ask.Picture) *engine.Cluster {
 	return c
 }
 
-// maxMetaPartitions bounds what a garbled answer can make us allocate; Kafka's
-// own limit for a whole cluster is of this size.
+// maxMetaPartitions limits how much memory a garbled Metadata response can cause to be allocated. Kafka's own limit on the partitions of a
+// whole cluster is of this size.
 const maxMetaPartitions = 1 << 20
 
 func topicMeta(t kadm.TopicDetail) *engine.TopicMeta {
@@ -250,7 +253,7 @@ func topicMeta(t kadm.TopicDetail) *engine.TopicMeta {
 		if n < 0 || n >= maxMetaPartitions {
 			continue
 		}
-		for int(n) >= len(tm.Partitions) { // a partition that the answer skips has no known leader
+		for int(n) >= len(tm.Partitions) { // A partition that is missing from the response has no known leader.
 			tm.Partitions = append(tm.Partitions, engine.PartitionMeta{Leader: -1, Epoch: -1})
 		}
 		tm.Partitions[n] = engine.PartitionMeta{Leader: p.Leader, Epoch: p.LeaderEpoch}
@@ -258,12 +261,14 @@ func topicMeta(t kadm.TopicDetail) *engine.TopicMeta {
 	return tm
 }
 
-// sortedKeys keeps requests and logs in one order. The result is never nil, which would ask for all topics.
+// sortedKeys returns a map's keys in order, so that requests and logs are repeatable. The result is never nil, because a Metadata request
+// with a nil list means all topics.
 func sortedKeys[V any](m map[string]V) []string {
 	return append([]string{}, slices.Sorted(maps.Keys(m))...)
 }
 
-// askMetadata asks for topics, or for all if topics is nil. The mirror's loops outlast a restart of the brokers.
-func askMetadata(ctx context.Context, cl *kgo.Client, topics []string) (*ask.Picture, error) {
+// requestMetadata requests the metadata of topics, or of all topics if topics is nil. It keeps retrying while all brokers are unreachable,
+// because the mirror's loops must outlast a restart of the brokers.
+func requestMetadata(ctx context.Context, cl *kgo.Client, topics []string) (*ask.Picture, error) {
 	return ask.Question{Topics: topics, All: topics == nil, Patient: true}.Ask(ctx, cl)
 }

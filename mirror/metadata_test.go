@@ -24,10 +24,10 @@ func TestNoAnswer(t *testing.T) {
 		defer ln.Close()
 		cl := fakekafka.ClientAt(t, []string{ln.Addr().String()})
 		begun := time.Now()
-		_, err = brokers(context.Background(), cl)
+		_, err = fetchBrokers(context.Background(), cl)
 		require.ErrorContains(t, err, "no answer from "+ln.Addr().String())
 		require.Equal(t, "timeout", kconn.Name(err))
-		require.Less(t, time.Since(begun), 2*answerWait)
+		require.Less(t, time.Since(begun), 2*firstResponseTimeout)
 	})
 }
 

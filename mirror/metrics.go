@@ -2,7 +2,8 @@ package mirror
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// managerMetrics covers ownership, sources, topics and ACLs.
+// managerMetrics holds the Prometheus metrics of a [Manager]. They show the ledger partitions that the instance owns, whether the sources
+// respond, and the results of syncing topics and ACLs.
 type managerMetrics struct {
 	ledgerPartitions prometheus.Gauge
 	syncFailures     *prometheus.CounterVec
@@ -40,10 +41,10 @@ func newManagerMetrics(r prometheus.Registerer) *managerMetrics {
 	return m
 }
 
-func (m *managerMetrics) owned(n int) { m.ledgerPartitions.Set(float64(n)) }
+func (m *managerMetrics) setOwned(n int) { m.ledgerPartitions.Set(float64(n)) }
 
-// sourceUp records whether the source has just answered.
-func (m *managerMetrics) sourceUp(mirror string, up bool) {
+// setSourceUp sets the gauge that shows whether a mirror's source has just responded.
+func (m *managerMetrics) setSourceUp(mirror string, up bool) {
 	value := 0.0
 	if up {
 		value = 1

@@ -13,8 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
-// Group is the consumer group that assigns the ledger's partitions to instances.
-// An instance mirrors the partitions whose records are in its ledger partitions.
+// Group is the consumer group that assigns the ledger's partitions to instances. An instance mirrors the partitions whose states are stored
+// in its ledger partitions.
 const Group = ownership.Group
 
 // DefaultSessionTimeout is the default of [OwnerOptions].SessionTimeout.
@@ -24,25 +24,25 @@ const DefaultSessionTimeout = ownership.DefaultSessionTimeout
 type OwnerOptions struct {
 	Client []kgo.Opt // how the destination is reached
 	Logger *slog.Logger
-	// SessionTimeout is how long the group keeps a silent member. After 0.8
-	// of it without a confirmed heartbeat an owner stops by itself (M20).
+	// SessionTimeout is how long the group keeps a member that sends no heartbeats. An Owner gives up its partitions by itself after 0.8 of
+	// this time without a confirmed heartbeat (M20).
 	SessionTimeout time.Duration
-	// InstanceID makes the membership static (KIP-345): a restart within the
-	// session timeout gets its partitions back without a rebalance.
+	// InstanceID makes the membership static (KIP-345). An instance that restarts within the session timeout then gets its partitions back
+	// without a rebalance.
 	InstanceID string
 	// Guest keeps the instance out of the group, so that it owns nothing.
 	Guest bool
-	// Release is called before ledger partitions go to another instance, and at the end of Run. It must end their
-	// mirrored partitions and write the last checkpoints. The group waits for it, and its ctx lasts one session
-	// timeout. It is not called for ledger partitions that are already lost.
+	// Release is called before ledger partitions go to another instance, and at the end of Run. It must end the mirrored partitions that
+	// belong to these ledger partitions, and write their last checkpoints. The rebalance waits for Release, whose ctx lasts one session
+	// timeout. Release is not called for ledger partitions that are already lost.
 	Release func(ctx context.Context, partitions []int32)
 }
 
-// Owner is an instance's member of [Group]. The result of its method Owned holds
-// until Changes fires, and is empty whenever ownership is uncertain.
+// Owner is an instance's member of the consumer group [Group], which divides the ledger's partitions among the instances, and with them the
+// work of mirroring. The result of the method Owned is valid until Changes fires, and is empty whenever ownership is uncertain.
 type Owner struct{ member *ownership.Owner }
 
-// NewOwner returns an Owner. It connects nothing before Run.
+// NewOwner returns an Owner. It opens no connection before Run is called.
 func NewOwner(o OwnerOptions) (*Owner, error) { return newOwner(o, nil, nil) }
 
 func newOwner(o OwnerOptions, topic func() string, urgent func() bool) (*Owner, error) {
@@ -71,42 +71,43 @@ func (w *Owner) Healthy() bool { return w.member.Healthy() }
 // confirmation.
 func (w *Owner) Deadline() time.Time { return w.member.Deadline() }
 
-// Fenced records that a write to ledger partition n was fenced. The partition counts as owned again only when a later
-// heartbeat confirms it. In that case the cause was a former owner's last attempt, or a transaction that had timed out.
+// Fenced tells the Owner that Kafka has fenced a write to ledger partition n. The partition counts as owned again only when a later
+// heartbeat confirms the assignment. If a heartbeat does so, the fencing was caused by a former owner's last attempt, or by a transaction
+// that had timed out.
 func (w *Owner) Fenced(n int32) { w.member.Fenced(n) }
 
 // Stay makes Run end without leaving the group, if membership is static. The next Owner with the same InstanceID then
 // continues at once.
 func (w *Owner) Stay() { w.member.Stay() }
 
-// Run takes part in the group until ctx ends. Then it releases its partitions and leaves. It returns only errors that a
-// retry can't mend.
+// Run takes part in the group until ctx ends. Then it releases its partitions and leaves the group. It returns only errors that a retry
+// can't resolve.
 func (w *Owner) Run(ctx context.Context) error { return w.member.Run(ctx) }
 
 // HandsOver reports whether ledger partition n is about to go to another instance.
 func (w *Owner) HandsOver(n int32) bool { return w.member.HandsOver(n) }
 
-// takenTogether is how long acquired ledger partitions wait for the remaining ones, so that one topic sync serves them
-// all.
-const takenTogether = time.Second
+// acquireBatchWait is how long the sync of topics is delayed while more ledger partitions are still being acquired. One sync then serves
+// all of them.
+const acquireBatchWait = time.Second
 
-// follow takes ledger partitions that the group gives to this instance.
-func (m *Manager) follow(ctx context.Context) error {
+// followAssignment acquires the ledger partitions that the consumer group assigns to this instance, and drops the lost ones.
+func (m *Manager) followAssignment(ctx context.Context) error {
 	defer m.takes.Close()
-	news, due := true, false
+	ownedChanged, due := true, false
 	var soon <-chan time.Time
 	for {
 		changed := m.owner.Changes()
-		// Lost ledger partitions are dropped together, before any new one is taken. A fenced one can be taken again
-		// only after its mirrored partitions have ended.
+		// Lost ledger partitions are dropped together, before any new one is acquired. A fenced ledger partition can be acquired again only
+		// after its mirrored partitions have ended.
 		owns := m.owner.Owned()
 		m.takes.End(func(n int32) bool { return !slices.Contains(owns, n) })
 		if lost := m.owned.Left(owns); len(lost) > 0 {
-			m.lose(ctx, lost)
-			news = true
+			m.dropLost(ctx, lost)
+			ownedChanged = true
 			continue // the assignment may have changed meanwhile
 		}
-		empty := m.takeFilled(ctx, owns)
+		empty := m.acquireNonEmpty(ctx, owns)
 		ready := due || m.takes.Running() == 0
 		if ready {
 			for _, n := range empty {
@@ -114,22 +115,22 @@ func (m *Manager) follow(ctx context.Context) error {
 			}
 		}
 		switch {
-		case news && ready:
-			news, soon = false, nil
-			m.metrics.owned(len(m.owned.List()))
-			for _, s := range m.sources {
+		case ownedChanged && ready:
+			ownedChanged, soon = false, nil
+			m.metrics.setOwned(len(m.owned.List()))
+			for _, s := range m.mirrors {
 				s.wake.Wake()
 				s.topics.Gained()
 			}
-		case news && soon == nil:
-			soon = time.After(takenTogether)
+		case ownedChanged && soon == nil:
+			soon = time.After(acquireBatchWait)
 		}
 		due = false
 		select {
 		case <-changed:
-			news = true
+			ownedChanged = true
 		case <-m.takes.Acquired:
-			news = true
+			ownedChanged = true
 		case <-soon:
 			soon, due = nil, true
 		case <-ctx.Done():
@@ -138,22 +139,23 @@ func (m *Manager) follow(ctx context.Context) error {
 	}
 }
 
-// takeFilled begins to acquire those of owns that have records or are about to, and returns the others, which can wait.
-func (m *Manager) takeFilled(ctx context.Context, owns []int32) (empty []int32) {
-	var filled [ledger.Partitions]bool
+// acquireNonEmpty begins to acquire the ledger partitions in owns that hold the state of a mirrored partition, or are about to. It returns
+// the empty ledger partitions, which can be acquired later.
+func (m *Manager) acquireNonEmpty(ctx context.Context, owns []int32) (empty []int32) {
+	var used [ledger.Partitions]bool
 	missing := slices.DeleteFunc(slices.Clone(owns), m.owned.Has)
 	if len(missing) > 0 {
-		m.opts.View.Each(func(e *ledger.Partition) { filled[e.LedgerPartition] = true })
-		for _, s := range m.sources {
+		m.opts.View.Each(func(e *ledger.Partition) { used[e.LedgerPartition] = true })
+		for _, s := range m.mirrors {
 			for name, t := range s.topics.State().Topics {
 				for p := range t.Source.Partitions {
-					filled[home(name, p, m.opts.View.Partition(name, p))] = true
+					used[ledgerPartitionOf(name, p, m.opts.View.Partition(name, p))] = true
 				}
 			}
 		}
 	}
 	for _, n := range missing {
-		if filled[n] {
+		if used[n] {
 			m.takes.Begin(ctx, n)
 		} else {
 			empty = append(empty, n)
@@ -162,19 +164,19 @@ func (m *Manager) takeFilled(ctx context.Context, owns []int32) (empty []int32) 
 	return empty
 }
 
-// lose ends the partitions of lost ledger partitions, and writes nothing to the ledger.
-func (m *Manager) lose(ctx context.Context, lps map[int32]bool) {
+// dropLost ends the mirrored partitions that belong to lost ledger partitions. It writes nothing to the ledger.
+func (m *Manager) dropLost(ctx context.Context, lps map[int32]bool) {
 	m.owned.Forget(lps)
 	var wg sync.WaitGroup
 	for _, e := range m.engines() {
-		wg.Go(func() { m.stopAll(ctx, e, lps) })
+		wg.Go(func() { m.endPartitions(ctx, e, lps) })
 	}
 	wg.Wait()
 	m.owned.Stopped(lps)
 }
 
-// release is called before ledger partitions go to another instance: it stops
-// their partitions and writes their last checkpoints.
+// release is called before ledger partitions go to another instance. It ends the mirrored partitions that belong to them, and writes their
+// last checkpoints.
 func (m *Manager) release(ctx context.Context, lps []int32) {
 	set := map[int32]bool{}
 	for _, n := range lps {
@@ -183,7 +185,7 @@ func (m *Manager) release(ctx context.Context, lps []int32) {
 	m.takes.End(func(n int32) bool { return set[n] })
 	var wg sync.WaitGroup
 	for _, e := range m.engines() {
-		wg.Go(func() { m.stopAll(ctx, e, set) })
+		wg.Go(func() { m.endPartitions(ctx, e, set) })
 	}
 	wg.Wait()
 	m.owned.Forget(set)
@@ -193,8 +195,8 @@ func (m *Manager) release(ctx context.Context, lps []int32) {
 	}
 }
 
-// fenced drops the ledger partition of a partition that another instance has written. The group then decides who owns
-// it.
-func (m *Manager) fenced(topic string, partition int32) {
+// onFenced is called when another instance has written a mirrored partition's state. It drops the ledger partition that holds that state.
+// The consumer group then decides which instance owns that ledger partition.
+func (m *Manager) onFenced(topic string, partition int32) {
 	m.owned.Fence(ledger.PartitionOf(topic, partition))
 }

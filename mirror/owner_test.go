@@ -128,7 +128,7 @@ func TestHangingCheckpoints(t *testing.T) {
 			write()
 			done := make(chan struct{})
 			go func() {
-				a.m.checkpoint(t.Context(), a.m.sources[0])
+				a.m.saveAllCheckpoints(t.Context(), a.m.mirrors[0])
 				close(done)
 			}()
 			select {

@@ -288,7 +288,7 @@ func testSourceWithLedger(t testing.TB, made bool) {
 		})
 	}
 	x := startManaged(t, src, dst, "t", "own")
-	s := x.m.sources[0]
+	s := x.m.mirrors[0]
 	eventually(t, "refused", func() bool { return s.topics.Err("t") != nil })
 	eventually(t, "the other one mirrored", func() bool {
 		e := x.view.Partition("own", 0)
@@ -351,7 +351,7 @@ func TestTopicErrorWords(t *testing.T) {
 				require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 				tc.prepare(t, src, dst)
 				x := startManaged(t, src, dst, "t", "u", "v", "w")
-				s := x.m.sources[0]
+				s := x.m.mirrors[0]
 				var te error
 				eventually(t, "refused", func() bool { te = s.topics.Err("t"); return te != nil })
 				require.Equal(t, word, topics.Reason(te))

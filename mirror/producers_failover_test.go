@@ -52,11 +52,11 @@ func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 			At:      time.Now(),
 		}))
 		rec := b.reaches(t, "t", epoch.StateStopped)
-		require.NoError(t, b.m.stops.Expire(t.Context(), time.Now()))
+		require.NoError(t, b.m.failovers.Expire(t.Context(), time.Now()))
 		require.Contains(t, b.view.FailoverProducers(rec).Producers, r.ProducerID&(1<<53-1)) // kfake uses all bits
 
 		id, later := b.view.FailoverProducers(rec).IDFor(r.ProducerID), time.Now().Add(producers.Retention)
-		require.NoError(t, b.m.stops.Expire(t.Context(), later))
+		require.NoError(t, b.m.failovers.Expire(t.Context(), later))
 		require.Empty(t, failover.SavedNote.All(b.view))
 		require.Empty(t, b.view.FailoverProducers(rec).Producers)
 		require.Equal(t, id, b.view.FailoverProducers(rec).IDFor(r.ProducerID))

@@ -22,39 +22,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 )
 
-// This file connects package entities, which mirrors groups' configs and quotas.
+// This file connects the manager to package entities, which mirrors group configs and client quotas.
 
 // QuotaOptions are a mirror's settings for client quotas.
 type QuotaOptions struct {
-	Copy    bool             // otherwise they are only compared
+	Copy    bool             // if false, quotas are only compared
 	Exclude []*regexp.Regexp // matches the principals whose quotas are left out
-	// SourceUser and User are the names of Lockstep's users on the source and the destination. Sure says that the
-	// destination's brokers can't map the latter to another. Only then are default quotas copied.
+	// SourceUser and User are the names of Lockstep's users on the source and on the destination. Sure is true if the destination's brokers
+	// can't map User to another name. Default quotas are copied only if Sure is true.
 	SourceUser, User string
 	Sure             bool
 }
 
-// Gap is something that clients have on the source, and would or might lack on the destination.
+// Gap describes a group config or quota that clients have on the source, but would or might lack on the destination. It holds the cause and
+// the remedy as text for the operator.
 type Gap struct {
 	Cause, Remedy string
-	// Denied is "source" or "destination" if Lockstep's user lacks a right there. The gap has no remedy then.
+	// Denied is "source" or "destination" if Lockstep's user lacks a right on that cluster. Remedy is empty in that case.
 	Denied string
-	// Fault says that the configuration asks for a copy.
+	// Fault is true if the configuration says that the missing value is to be copied.
 	Fault bool
 }
 
-// Comparison compares what the brokers of a mirror's clusters keep for clients. It changes nothing.
+// Comparison holds Kafka clients for a mirror's source and destination, and compares the two clusters' ACLs, group configs and client
+// quotas. It changes nothing on either cluster.
 type Comparison struct {
 	Mirror              string
 	Source, Destination *kgo.Client
-	Notes               ledger.Notes // of the destination's ledger; nil if there is none
-	MostGroups          int          // 0 compares all
+	Notes               ledger.Notes // the notes in the destination's ledger; nil if there is no ledger
+	MostGroups          int          // the maximum number of groups to compare; 0 means all
 	Renaming            Renaming
 }
 
-// Compared is the result of a [Comparison].
+// Compared is the result of a [Comparison] of group configs or client quotas between the source and the destination.
 type Compared struct {
-	InStep, Due int // count the values that the destination has, and the changes that a sync would make
+	InStep, Due int // InStep counts the values that the destination already has. Due counts the changes that a sync would make.
 	Gaps        []Gap
 }
 
@@ -65,7 +67,7 @@ func (c Comparison) GroupConfigs(ctx context.Context, selects func(group string)
 
 // Quotas compares the client quotas.
 func (c Comparison) Quotas(ctx context.Context, o QuotaOptions) (Compared, error) {
-	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o), c.Renaming.now()))
+	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o), c.Renaming.names()))
 }
 
 func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, error) {
@@ -90,46 +92,50 @@ func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
 	return entities.Groups(func(name string) bool { return name != Group && !ledger.IsDrillTopic(name) && selects(name) }, keys.rules())
 }
 
-// entitySync keeps one kind in step. It implements [failover.Entities].
+// clientConfigSync copies either group configs or client quotas from the source to the destination, and keeps them in sync. It implements
+// [failover.Entities].
 //
-// A mirror and its waves select the same entities. So each sync is the whole mirror's, as with ACLs, or else each part would take
-// the others' copies for the destination's own.
-type entitySync struct {
+// A mirror and its waves select the same groups and quotas. So each sync is done for the whole mirror, as with ACLs. Otherwise each wave
+// would mistake the other waves' copies for values that were set on the destination.
+type clientConfigSync struct {
 	name lossnote.Kind
-	kind func() *entities.Kind // for one sync
-	s    *source
-	turn *turn.Turn // of the whole mirror
+	kind func() *entities.Kind // called once for each sync
+	s    *runningMirror
+	turn *turn.Turn // a lock that the mirror shares with its waves
 }
 
-func (s *source) newEntitySyncs() (all []failover.Entities) {
+func (s *runningMirror) newClientConfigSyncs() (all []failover.Entities) {
 	if s.o.Groups != nil {
 		kind := groupConfigs(s.o.Groups.Filter.Match, s.o.Configs)
-		all = append(all, &entitySync{name: kind.Name, s: s, turn: &s.groupConfigsTurn, kind: func() *entities.Kind { return kind }})
+		all = append(all, &clientConfigSync{name: kind.Name, s: s, turn: &s.groupConfigsTurn, kind: func() *entities.Kind { return kind }})
 	}
 	if s.o.ACLs.Quotas.Copy {
-		all = append(all, &entitySync{name: lossnote.Quotas, s: s, turn: &s.quotasTurn, kind: func() *entities.Kind {
-			return entities.Quotas(entities.QuotaOptions(s.o.ACLs.Quotas), s.o.ACLs.Renaming.now())
+		all = append(all, &clientConfigSync{name: lossnote.Quotas, s: s, turn: &s.quotasTurn, kind: func() *entities.Kind {
+			return entities.Quotas(entities.QuotaOptions(s.o.ACLs.Quotas), s.o.ACLs.Renaming.names())
 		}})
 	}
 	return all
 }
 
-// leads reports whether the source has the last word about its clients' configs. It has while any of its topics is
-// mirrored. After that they belong to the clients here, as a failed-over topic's do. So of two mirrors in opposite
-// directions, only the one that carries records carries these.
-func (s *source) leads() bool {
+// sourceOwnsConfigs reports whether the source's values of the clients' configs take precedence. They do while any of the mirror's topics
+// is still mirrored. Afterwards the configs belong to the clients on the destination, like the configs of a topic that has failed over. So
+// of two mirrors in opposite directions, only the mirror that copies records also copies these configs.
+func (s *runningMirror) sourceOwnsConfigs() bool {
 	view := s.m.opts.View
-	from := s.cluster()
+	from := s.sourceID()
 	return !view.ClientLocation(s.o.Name).OnThisCluster && !s.topics.Deleted() && anyMirrored(view, func(r *ledger.PartitionState) bool {
 		return r.Mirror == s.o.Name && cmp.Or(r.SourceCluster, from) == from && s.o.Filter.Match(r.Topic)
 	})
 }
 
-// anyLeads reports whether the mirror or any of its waves leads.
-func (c *common) anyLeads() bool { return slices.ContainsFunc(c.parts, (*source).leads) }
+// anySourceOwnsConfigs reports whether sourceOwnsConfigs is true for the mirror or for any of its waves.
+func (c *sharedSource) anySourceOwnsConfigs() bool {
+	return slices.ContainsFunc(c.parts, (*runningMirror).sourceOwnsConfigs)
+}
 
-// armed returns a number that grows whenever a planned switch of the mirror or of a wave is armed, and whether one is now.
-func (c *common) armed(view *ledger.View) (attempts int64, now bool) {
+// switchAttempts returns a number that grows whenever a planned switch of the mirror or of one of its waves becomes ARMED. now reports
+// whether such a switch is ARMED at the moment.
+func (c *sharedSource) switchAttempts(view *ledger.View) (attempts int64, now bool) {
 	for _, s := range c.parts {
 		st := view.Switch(s.o.Name)
 		attempts += st.Attempt
@@ -139,14 +145,14 @@ func (c *common) armed(view *ledger.View) (attempts int64, now bool) {
 	return attempts, now
 }
 
-// anyMirrored reports whether a ledger has a partition that counts and is not STOPPED.
+// anyMirrored reports whether a ledger has a partition that is still being mirrored and for which counts returns true.
 func anyMirrored(view *ledger.View, counts func(*ledger.PartitionState) bool) (found bool) {
 	view.Each(func(p *ledger.Partition) {
 		switch r := p.Record; {
 		case found:
 			// One such partition is enough.
 		case r == nil || r.State == epoch.StateStopped:
-			// The partition's ledger entry can't be read, or it has failed over.
+			// The partition's ledger entry can't be read, or the partition has failed over.
 		case view.FailoverDue(p):
 			// A switch has moved the clients for good, and the partition is about to fail over.
 		case ledger.IsDrillTopic(p.Topic):
@@ -158,43 +164,46 @@ func anyMirrored(view *ledger.View, counts func(*ledger.PartitionState) bool) (f
 	return found
 }
 
-// entityLimit bounds one sync.
-const entityLimit = time.Minute
+// configSyncTimeout is the timeout of one sync of group configs or quotas.
+const configSyncTimeout = time.Minute
 
-func (e *entitySync) Kind() string { return string(e.name) }
+func (e *clientConfigSync) Kind() string { return string(e.name) }
 
-// Follow syncs after the topics were synced, and when a switch is armed, so that nothing is left to do behind its fence.
-// Only the instance that keeps the whole mirror's ACLs does so. A wave merely ends a loss that an earlier release has noted for it.
-func (e *entitySync) Follow(ctx context.Context) {
+// Follow syncs after the topics have been synced. It also syncs when a switch becomes ARMED, so that nothing is left to do while the fronts
+// make requests wait. Only the instance that syncs the whole mirror's ACLs does this work. For a wave, Follow only clears the ledger note
+// about lost configs that an earlier release may have stored for the wave.
+func (e *clientConfigSync) Follow(ctx context.Context) {
 	s, view := e.s, e.s.m.opts.View
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	var looked, synced time.Time // the newest sync of the topics that was seen, and when the newest one here began
+	// topicsSynced is the time of the newest sync of the topics that this loop has handled. synced is when this loop's newest sync began.
+	var topicsSynced, synced time.Time
 	var served int64
-	var told string
+	var logged string
 	for ctx.Err() == nil {
 		changed := view.SwitchChanged()
 		at := s.topics.State().At
-		attempts, armed := s.armed(view)
+		attempts, armed := s.switchAttempts(view)
 		armed = armed && attempts != served
 		switch {
 		case !s.m.owned.Has(ledger.ACLsPartition(s.o.Name)):
-			if !looked.IsZero() {
-				looked = time.Time{}
+			if !topicsSynced.IsZero() {
+				topicsSynced = time.Time{}
 				synced = time.Time{}
 				s.warn(e.warningKind())
 			}
 		case at.IsZero():
-		case armed, !at.Equal(looked) && time.Since(synced) >= s.o.Refresh/2: // topics may be synced far more often
-			looked = at
+		case armed, !at.Equal(topicsSynced) && time.Since(synced) >= s.o.Refresh/2:
+			// The topics may be synced far more often than the configs need to be.
+			topicsSynced = at
 			if armed {
 				served = attempts
 			}
 			synced = time.Now()
-			if s != s.whole() || !s.anyLeads() {
+			if s != s.wholeMirror() || !s.anySourceOwnsConfigs() {
 				synced = time.Time{}
 			}
-			told = e.round(ctx, !synced.IsZero(), told)
+			logged = e.syncAndWarn(ctx, !synced.IsZero(), logged)
 		}
 		select {
 		case <-changed:
@@ -204,26 +213,27 @@ func (e *entitySync) Follow(ctx context.Context) {
 	}
 }
 
-func (e *entitySync) warningKind() string {
+func (e *clientConfigSync) warningKind() string {
 	if e.name == lossnote.Quotas {
 		return "quotas"
 	}
 	return "group_configs"
 }
 
-// round syncs once, and publishes the warnings. It logs them unless it has told them already, and returns them.
-func (e *entitySync) round(ctx context.Context, leads bool, told string) (text string) {
-	ctx, cancel := context.WithTimeout(ctx, entityLimit)
+// syncAndWarn syncs once, publishes the warnings, and returns their text. It also logs the text, unless the text equals logged.
+func (e *clientConfigSync) syncAndWarn(ctx context.Context, leads bool, logged string) (text string) {
+	ctx, cancel := context.WithTimeout(ctx, configSyncTimeout)
 	defer cancel()
 	var gaps []entities.Gap
 	var err error
 	if leads {
 		gaps, err = e.sync(ctx, true)
-	} else { // what was kept is in use now
-		err = e.s.noteKept(ctx, e.name, 0, "")
+	} else {
+		// The clients now use the copies that were kept after a loss on the source, so the ledger's note about that loss is cleared.
+		err = e.s.storeKept(ctx, e.name, 0, "")
 	}
 	if errors.Is(ctx.Err(), context.Canceled) {
-		return told
+		return logged
 	}
 	if err != nil {
 		gaps = []entities.Gap{
@@ -245,28 +255,29 @@ func (e *entitySync) round(ctx context.Context, leads bool, told string) (text s
 		}
 	}
 	e.s.warn(e.warningKind(), list...)
-	if text != "" && text != told {
+	if text != "" && text != logged {
 		e.s.log.Warn("clients would lack some of their configs after a failover", "detail", text)
 	}
 	return text
 }
 
-// sync brings the destination in step. keeper is true for the regular sync, which only one instance runs. Any other caller writes only if
-// something has to change.
-func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, error) {
+// sync makes the destination's values match the source's. regular is true for the regular sync, which only one instance runs. Any other
+// call writes only if a value has to change.
+func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.Gap, error) {
 	if err := e.turn.Take(ctx); err != nil {
 		return nil, err
 	}
 	defer e.turn.End()
-	s := e.s.whole()
+	s := e.s.wholeMirror()
 	kind := e.kind()
 	m := entities.Mirror{Name: s.o.Name, Waves: s.o.Waves.Waves(), Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
-	if e.name == lossnote.GroupConfigs { // a quota has no home, because its user may have clients in several waves
+	if e.name == lossnote.GroupConfigs {
+		// Only group configs belong to a wave. A quota belongs to none, because its user may have clients in several waves.
 		m.Moved = s.hasMoved()
 	}
-	if theirs, _ := (topicsHost{s}).Followed(); theirs != nil {
+	if theirs, _ := (topicSyncHooks{s}).Followed(); theirs != nil {
 		m.Back = func() entities.Back {
-			copied := confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
+			copied := confignote.CopiedFrom(theirs, e.Kind(), s.m.clusterID())
 			return entities.Back{Copied: copied.Set, Outdated: copied.Was, Runs: len(copied.Set) > 0 && s.mirrorsBack(theirs)}
 		}
 	}
@@ -277,36 +288,38 @@ func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, err
 	switch {
 	case d.Blind:
 		return d.Gaps, nil // Nothing could be compared, and the gaps say why.
-	case d.Due == 0 && !keeper:
+	case d.Due == 0 && !regular:
 		return d.Gaps, nil // No value has to change, so updating the ledger is left to the regular sync.
-	case d.Due > 0 && !s.anyLeads():
-		return d.Gaps, nil // The last topic has failed over meanwhile. Changes would overwrite configs that now belong to the clients here.
+	case d.Due > 0 && !s.anySourceOwnsConfigs():
+		// The last topic has failed over meanwhile. Changes would overwrite configs that now belong to the clients on the destination.
+		return d.Gaps, nil
 	}
 
 	var example string
 	if len(d.Kept) > 0 {
 		example = d.Kept[0]
 	}
-	if err := s.noteKept(ctx, e.name, len(d.Kept), example); err != nil {
+	if err := s.storeKept(ctx, e.name, len(d.Kept), example); err != nil {
 		return nil, err
 	}
-	err = kind.Apply(ctx, m, d, s.cluster(), s.m.opts.Writer)
+	err = kind.Apply(ctx, m, d, s.sourceID(), s.m.opts.Writer)
 	if err == nil && d.Due > 0 {
 		s.log.Info("clients' configs brought in step", "kind", e.name, "changes", d.Due)
 	}
 	return d.Gaps, err
 }
 
-// mirrorsBack is leads for the source's own Lockstep, whose ledger is theirs.
-func (s *source) mirrorsBack(theirs *ledger.View) bool {
-	self := s.m.self()
+// mirrorsBack reports whether the source's own Lockstep, whose ledger is theirs, still mirrors a topic from this cluster. It is the
+// counterpart of sourceOwnsConfigs for the opposite direction.
+func (s *runningMirror) mirrorsBack(theirs *ledger.View) bool {
+	self := s.m.clusterID()
 	return anyMirrored(theirs, func(r *ledger.PartitionState) bool {
 		return r.SourceCluster == self && !theirs.ClientLocation(r.Mirror).OnThisCluster
 	})
 }
 
-func (e *entitySync) Carry(ctx context.Context) error {
-	if !e.s.anyLeads() {
+func (e *clientConfigSync) Carry(ctx context.Context) error {
+	if !e.s.anySourceOwnsConfigs() {
 		return nil
 	}
 	_, err := e.sync(ctx, false)

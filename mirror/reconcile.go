@@ -19,32 +19,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// plan is how a partition should run here.
-type plan struct {
-	topic *topics.Topic // nil: only the ledger knows it
+// partitionPlan says how this instance should run a partition that it owns: either copying it from a topic of the source, or idle.
+// Partitions that run differently from their plans are restarted.
+type partitionPlan struct {
+	topic *topics.Topic // nil if the partition is known only from the ledger
 	idle  bool          // the partition obeys commands but copies nothing
 }
 
-// fits reports whether p runs as planned. A partition restarts when its cleanup
-// policy changes, because it must then examine its log (rebuildIfNewlyCompacted).
-func (w plan) fits(p *engine.Partition) bool {
+// matches reports whether p runs as planned. A partition is restarted when its cleanup policy changes, because it must then examine its log
+// (rebuildIfNewlyCompacted).
+func (w partitionPlan) matches(p *engine.Partition) bool {
 	return w.idle == p.Idle() && (w.topic == nil || w.topic.Dest.Compacted == p.Compacted())
 }
 
-// wanted returns a plan for each partition of this mirror that this instance owns.
-// It includes partitions that only the ledger knows, because a stop must work
-// while the source is down.
-func (s *source) wanted() map[partkey.Key]plan {
-	out := map[partkey.Key]plan{}
-	s.each(func(k partkey.Key, w plan) bool {
+// plans returns a plan for each partition of this mirror that this instance owns. It includes partitions that are known only from the
+// ledger, because a failover must work while the source is down.
+func (s *runningMirror) plans() map[partkey.Key]partitionPlan {
+	out := map[partkey.Key]partitionPlan{}
+	s.eachPlan(func(k partkey.Key, w partitionPlan) bool {
 		out[k] = w
 		return true
 	})
 	return out
 }
 
-// each calls f for every wanted partition, in no order, until f returns false.
-func (s *source) each(f func(partkey.Key, plan) bool) {
+// eachPlan calls f for every partition of this mirror that should run on this instance, in no particular order, until f returns false.
+func (s *runningMirror) eachPlan(f func(partkey.Key, partitionPlan) bool) {
 	st := s.topics.State()
 	mine := s.m.owned.Mine()
 	for name, t := range st.Topics {
@@ -53,7 +53,7 @@ func (s *source) each(f func(partkey.Key, plan) bool) {
 		}
 		for p := range int32(len(t.Source.Partitions)) {
 			e := s.m.opts.View.Partition(name, p)
-			if !mine[home(name, p, e)] {
+			if !mine[ledgerPartitionOf(name, p, e)] {
 				continue
 			}
 			if w, ok := s.plan(st, name, p, e); ok && !f(partkey.Of(name, p), w) {
@@ -72,9 +72,8 @@ func (s *source) each(f func(partkey.Key, plan) bool) {
 	})
 }
 
-// home returns the ledger partition that holds a partition's entries. e may be
-// nil.
-func home(topic string, p int32, e *ledger.Partition) int32 {
+// ledgerPartitionOf returns the ledger partition that holds a partition's entries. e may be nil.
+func ledgerPartitionOf(topic string, p int32, e *ledger.Partition) int32 {
 	if e != nil {
 		return e.LedgerPartition
 	}
@@ -83,48 +82,49 @@ func home(topic string, p int32, e *ledger.Partition) int32 {
 
 // plan decides how an owned partition should run. ok is false if it should not run
 // at all.
-func (s *source) plan(st *topics.State, topic string, p int32, e *ledger.Partition) (w plan, ok bool) {
+func (s *runningMirror) plan(st *topics.State, topic string, p int32, e *ledger.Partition) (w partitionPlan, ok bool) {
 	if e == nil || s.m.local.Leaving(topic) {
-		return plan{}, false
+		return partitionPlan{}, false
 	}
 	if t := st.Topics[topic]; s.canCopy(st, t, topic, p, e) {
-		return plan{topic: t}, true
+		return partitionPlan{topic: t}, true
 	}
 	if !topics.Begun(e) || e.Record.Mirror != s.o.Name {
-		return plan{}, false
+		return partitionPlan{}, false
 	}
 	// The partition runs without copying, because a failover must work while the source is down.
-	return plan{idle: true}, true
+	return partitionPlan{idle: true}, true
 }
 
 // canCopy reports whether this mirror can copy partition p of a topic. st and t are what the last sync of the source's topics has found,
 // and t may be nil. e is the partition's ledger entry.
-func (s *source) canCopy(st *topics.State, t *topics.Topic, topic string, p int32, e *ledger.Partition) bool {
+func (s *runningMirror) canCopy(st *topics.State, t *topics.Topic, topic string, p int32, e *ledger.Partition) bool {
 	switch {
 	case t == nil || t.Dest == nil:
 		return false // The sync has not selected the topic, or its copy is not ready.
 	case st.Bare[topic]:
-		// The source's topic is itself a copy, and is read without its Lockstep. Its brokers show other offsets than its clients see (H18).
+		// The source's topic is itself a copy, and is read without its Lockstep. Its brokers report different offsets from those that its
+		// clients see (H18).
 		return false
 	case int(p) >= len(t.Source.Partitions):
 		return false // The source's topic lacks the partition.
 	case e.Record != nil && e.Record.Mirror != s.o.Name:
-		return false // The ledger gives the partition to another mirror.
+		return false // The ledger assigns the partition to another mirror.
 	}
-	return !s.m.local.Outlived(t, e.Record) // What the sync has found must not be about a deleted topic of the same name.
+	return !s.m.local.Outlived(t, e.Record) // The sync's result must not describe an earlier, deleted topic of the same name.
 }
 
 // reconcile starts and stops partitions until they match the plans.
-func (s *source) reconcile(ctx context.Context) error {
-	want := s.wanted()
+func (s *runningMirror) reconcile(ctx context.Context) error {
+	want := s.plans()
 	var g errgroup.Group
-	g.SetLimit(reconcilers)
+	g.SetLimit(endAtOnce)
 	var mu sync.Mutex
 	var errs []error
 	for _, p := range s.engine.All() {
-		if w, ok := want[p.Key()]; !ok || !w.fits(p) {
+		if w, ok := want[p.Key()]; !ok || !w.matches(p) {
 			g.Go(func() error {
-				s.m.stop(ctx, s.engine, p.Key())
+				s.m.endPartition(ctx, s.engine, p.Key())
 				return nil
 			})
 		}
@@ -136,8 +136,9 @@ func (s *source) reconcile(ctx context.Context) error {
 		defer mu.Unlock()
 		errs = append(errs, fmt.Errorf("%s: %w", k, err))
 	}
-	look := s.m.compactions(ctx)
-	groups := map[int32]map[partkey.Key]*topics.Topic{} // by ledger partition, so that a slow one delays no other
+	isCompacted := s.m.newCompactedLookup(ctx)
+	// The partitions are grouped by ledger partition, so that a slow ledger partition doesn't delay the others.
+	groups := map[int32]map[partkey.Key]*topics.Topic{}
 	idle := map[partkey.Key]bool{}
 	for k, w := range want {
 		switch n := ledger.PartitionOf(k.Topic, k.Partition); {
@@ -150,16 +151,16 @@ func (s *source) reconcile(ctx context.Context) error {
 			groups[n][k] = w.topic
 		}
 	}
-	room := &startRoom{working: s.engine.Working, most: startAtOnce}
+	limiter := &startLimiter{working: s.engine.Working, limit: startAtOnce}
 	for _, group := range groups {
 		starting.Go(func() error {
-			s.add(ctx, group, room, failed)
+			s.startPartitions(ctx, group, limiter, failed)
 			return nil
 		})
 	}
 	starting.Go(func() error {
 		for k := range idle {
-			if err := s.m.addIdle(s.engine, k, look); err != nil {
+			if err := s.m.addIdle(s.engine, k, isCompacted); err != nil {
 				failed(k, err)
 			}
 		}
@@ -167,35 +168,36 @@ func (s *source) reconcile(ctx context.Context) error {
 	})
 	_ = starting.Wait()
 	if len(groups)+len(idle) > 0 {
-		s.poll.refresh()
+		s.poller.refresh()
 	}
-	s.m.dest.refresh()
+	s.m.destPoller.refresh()
 	return errors.Join(errs...)
 }
 
-// A partition that starts holds a goroutine and some requests, which is several times what it holds later. So only
-// startAtOnce of them start at a time. Partitions that are stuck must not keep the others out, so that number doubles
-// whenever none has got in for startPatience. A first copy waits for firstPatience, because nobody depends on it yet, and
+// A starting partition needs a goroutine and some requests, which is several times what it needs later. So only startAtOnce partitions
+// start at a time. Stuck partitions must not block the others, so that limit doubles whenever no partition has been admitted for
+// startPatience. A partition that is copied for the first time waits for firstCopyPatience instead. Nobody depends on such a copy yet, and
 // a destination needs seconds to create thousands of logs.
 const (
-	startAtOnce   = 500
-	startPatience = time.Second
-	firstPatience = 5 * time.Second
-	startPause    = 10 * time.Millisecond
+	startAtOnce       = 500
+	startPatience     = time.Second
+	firstCopyPatience = 5 * time.Second
+	startPause        = 10 * time.Millisecond
 )
 
-// startRoom lets the partitions of one reconcile in.
-type startRoom struct {
+// startLimiter limits how many partitions start mirroring at the same time, because a starting partition needs far more resources than a
+// running one. The limit doubles when the starting partitions are stuck.
+type startLimiter struct {
 	working func() int
 
-	mu   sync.Mutex
-	most int
-	last time.Time // when one last got in, or first had to wait
+	mu    sync.Mutex
+	limit int
+	last  time.Time // when a partition was last admitted, or first had to wait
 }
 
-// await reports whether a partition may start. It may not once ctx has ended.
-func (r *startRoom) await(ctx context.Context, patience time.Duration) bool {
-	for !r.admits(time.Now(), patience) {
+// await waits until a partition may start. It returns false if ctx ends first.
+func (r *startLimiter) await(ctx context.Context, patience time.Duration) bool {
+	for !r.tryAdmit(time.Now(), patience) {
 		if !backoff.Sleep(ctx, startPause) {
 			return false
 		}
@@ -203,30 +205,30 @@ func (r *startRoom) await(ctx context.Context, patience time.Duration) bool {
 	return true
 }
 
-func (r *startRoom) admits(now time.Time, patience time.Duration) bool {
+func (r *startLimiter) tryAdmit(now time.Time, patience time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case r.working() < r.most:
+	case r.working() < r.limit:
 		r.last = now
 		return true
 	case r.last.IsZero():
 		r.last = now
 	case now.Sub(r.last) >= patience:
-		r.most = 2 * r.most
+		r.limit = 2 * r.limit
 		r.last = now
 	}
 	return false
 }
 
-// add starts partitions whose records are in one ledger partition.
-func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, room *startRoom, failed func(partkey.Key, error)) {
+// startPartitions starts a group of partitions whose states are stored in the same ledger partition.
+func (s *runningMirror) startPartitions(ctx context.Context, group map[partkey.Key]*topics.Topic, limiter *startLimiter, failed func(partkey.Key, error)) {
 	start := func(k partkey.Key) {
 		patience := startPatience
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && e.Record != nil && e.Log.Open() == nil {
-			patience = firstPatience
+			patience = firstCopyPatience
 		}
-		if !room.await(ctx, patience) || !s.m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
+		if !limiter.await(ctx, patience) || !s.m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
 			return
 		}
 		d := group[k].Dest
@@ -236,19 +238,19 @@ func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, r
 		s.engine.Add(engine.Spec{Topic: k.Topic, Partition: k.Partition, Compacted: d.Compacted, KeepsTombs: d.KeepsTombs})
 	}
 	var adopted []partkey.Key
-	var records []*ledger.PartitionState
+	var states []*ledger.PartitionState
 	for k, t := range group {
-		switch r, err := s.adopt(k, t); {
+		switch r, err := s.stateWithTopicID(k, t); {
 		case err != nil:
 			failed(k, err)
 		case r == nil:
 			start(k)
 		default:
 			adopted = append(adopted, k)
-			records = append(records, r)
+			states = append(states, r)
 		}
 	}
-	for i, err := range s.m.owned.PutAll(ctx, records) {
+	for i, err := range s.m.owned.PutAll(ctx, states) {
 		if err != nil {
 			failed(adopted[i], err)
 			continue
@@ -257,9 +259,9 @@ func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, r
 	}
 }
 
-// addIdle runs a partition that only the ledger knows.
-func (m *Manager) addIdle(e *engine.Engine, k partkey.Key, look compactions) error {
-	c, err := look(k.Topic)
+// addIdle runs a partition that is known only from the ledger. The partition copies nothing.
+func (m *Manager) addIdle(e *engine.Engine, k partkey.Key, isCompacted compactedLookup) error {
+	c, err := isCompacted(k.Topic)
 	if err != nil {
 		return err
 	}
@@ -267,75 +269,74 @@ func (m *Manager) addIdle(e *engine.Engine, k partkey.Key, look compactions) err
 	return nil
 }
 
-// compactions reports whether a topic of the destination is compacted.
-type compactions func(topic string) (bool, error)
+// compactedLookup is a function that reports whether a topic on the destination is compacted.
+type compactedLookup func(topic string) (bool, error)
 
-// compactions asks once for each topic.
-func (m *Manager) compactions(ctx context.Context) compactions {
+// newCompactedLookup returns a lookup that requests each topic's configs only once.
+func (m *Manager) newCompactedLookup(ctx context.Context) compactedLookup {
 	var mu sync.Mutex
-	looks := map[string]*turn.Once[bool]{}
+	lookups := map[string]*turn.Once[bool]{}
 	return func(topic string) (bool, error) {
 		mu.Lock()
-		look := looks[topic]
-		if look == nil {
-			look = new(turn.Once[bool])
-			looks[topic] = look
+		lookup := lookups[topic]
+		if lookup == nil {
+			lookup = new(turn.Once[bool])
+			lookups[topic] = lookup
 		}
 		mu.Unlock()
-		return look.Get(ctx, func() (bool, error) {
+		return lookup.Get(ctx, func() (bool, error) {
 			cs, err := topicadmin.Configs(ctx, m.admin, topic)
 			return cs[topic].Compacted(), err
 		})
 	}
 }
 
-// names returns the names of the configured mirrors.
-func (m *Manager) names() map[string]bool {
+// mirrorNames returns the names of the configured mirrors.
+func (m *Manager) mirrorNames() map[string]bool {
 	names := map[string]bool{}
-	for _, s := range m.sources {
+	for _, s := range m.mirrors {
 		names[s.o.Name] = true
 	}
 	return names
 }
 
-// kept reports whether a partition must still run although its mirror is no longer configured, so that it can be failed over. names holds
-// the configured mirrors.
-func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
+// outlivesMirror reports whether a partition must still run although its mirror is no longer configured, so that it can be failed over.
+// names holds the configured mirrors.
+func (m *Manager) outlivesMirror(e *ledger.Partition, names map[string]bool) bool {
 	switch {
 	case !topics.Begun(e):
 		return false // The partition's entry can't be read, or its topic was never created on the destination.
 	case names[e.Record.Mirror]:
-		return false // Its mirror is still configured.
+		return false // The partition's mirror is still configured.
 	case ledger.IsDrillTopic(e.Topic):
 		return false // A drill's stand-in topic is deleted when the drill ends.
 	}
 	return !m.local.Leaving(e.Topic) // A partition whose ledger entries are being removed must not run.
 }
 
-// keep runs the partitions of mirrors that are no longer configured, so that they
-// can be stopped and their STOPPED logs are still checked for lost records after an election (H4).
-// It reports whether all of them run.
-func (m *Manager) keep(ctx context.Context) (all bool) {
-	names := m.names()
+// reconcileRemoved runs the partitions of mirrors that are no longer configured. These partitions can then still fail over, and their
+// STOPPED logs are still checked for lost records after a leader election (H4). It reports whether all of these partitions run.
+func (m *Manager) reconcileRemoved(ctx context.Context) (all bool) {
+	names := m.mirrorNames()
 	want := map[partkey.Key]bool{}
 	mine := m.owned.Mine()
 	m.opts.View.Each(func(e *ledger.Partition) {
-		if mine[e.LedgerPartition] && m.kept(e, names) {
+		if mine[e.LedgerPartition] && m.outlivesMirror(e, names) {
 			want[partkey.Of(e.Topic, e.Partition)] = true
 		}
 	})
-	for _, p := range m.keeper.All() {
+	for _, p := range m.removedEngine.All() {
 		if !want[p.Key()] {
-			m.stop(ctx, m.keeper, p.Key())
+			m.endPartition(ctx, m.removedEngine, p.Key())
 		}
 	}
 	added, all := false, true
-	look := m.compactions(ctx)
+	isCompacted := m.newCompactedLookup(ctx)
 	for k := range want {
-		if m.keeper.Partition(k.Topic, k.Partition) != nil {
+		if m.removedEngine.Partition(k.Topic, k.Partition) != nil {
 			continue
 		}
-		if err := m.addIdle(m.keeper, k, look); err != nil {
+		if err := m.addIdle(m.removedEngine, k, isCompacted); err != nil {
 			m.log.Warn("a partition of a removed mirror can't be watched yet", "topic", k.Topic, "partition", k.Partition, "err", err)
 			all = false
 			continue
@@ -343,31 +344,31 @@ func (m *Manager) keep(ctx context.Context) (all bool) {
 		added = true
 	}
 	if added {
-		m.dest.refresh()
+		m.destPoller.refresh()
 	}
 	return all
 }
 
-// engines returns the engines of all mirrors, and the keeper.
+// engines returns the engines of all configured mirrors, and the engine for the partitions of removed mirrors.
 func (m *Manager) engines() []*engine.Engine {
-	out := []*engine.Engine{m.keeper}
-	for _, s := range m.sources {
+	out := []*engine.Engine{m.removedEngine}
+	for _, s := range m.mirrors {
 		out = append(out, s.engine)
 	}
 	return out
 }
 
-// stopAll ends the partitions that belong to the given ledger partitions, and
+// endPartitions ends the partitions that belong to the given ledger partitions, and
 // writes their last checkpoints together.
-func (m *Manager) stopAll(ctx context.Context, e *engine.Engine, lps map[int32]bool) {
+func (m *Manager) endPartitions(ctx context.Context, e *engine.Engine, lps map[int32]bool) {
 	var g errgroup.Group
-	g.SetLimit(reconcilers)
+	g.SetLimit(endAtOnce)
 	var mu sync.Mutex
 	var last []ledger.Checkpoint
 	for _, p := range e.All() {
 		if k := p.Key(); lps[ledger.PartitionOf(k.Topic, k.Partition)] {
 			g.Go(func() error {
-				if cp, ok := m.remove(ctx, e, k.Topic, k.Partition); ok {
+				if cp, ok := m.removePartition(ctx, e, k.Topic, k.Partition); ok {
 					mu.Lock()
 					defer mu.Unlock()
 					last = append(last, cp)
@@ -377,21 +378,21 @@ func (m *Manager) stopAll(ctx context.Context, e *engine.Engine, lps map[int32]b
 		}
 	}
 	_ = g.Wait()
-	m.last(ctx, last)
+	m.saveLastCheckpoints(ctx, last)
 }
 
-// reconcilers is how many partitions are stopped at once.
-const reconcilers = 16
+// endAtOnce is how many partitions are ended at the same time.
+const endAtOnce = 16
 
-// adopt returns the partition's record with the destination topic's id filled in,
-// or nil if nothing has to be written.
-func (s *source) adopt(k partkey.Key, t *topics.Topic) (*ledger.PartitionState, error) {
+// stateWithTopicID returns the partition's next state for the ledger, with the destination topic's id filled in. It returns nil if nothing
+// has to be written.
+func (s *runningMirror) stateWithTopicID(k partkey.Key, t *topics.Topic) (*ledger.PartitionState, error) {
 	e := s.m.opts.View.Partition(k.Topic, k.Partition)
 	if e == nil {
 		return nil, topics.ErrPending
 	}
 	switch {
-	case e.Record == nil: // can't be read: the engine reports it
+	case e.Record == nil: // The entry can't be read, and the engine will report that.
 		return nil, nil
 	case !e.Record.TopicID.IsZero() || t.Dest.ID == (kadm.TopicID{}):
 		return nil, nil
@@ -401,27 +402,27 @@ func (s *source) adopt(k partkey.Key, t *topics.Topic) (*ledger.PartitionState, 
 	return r, nil
 }
 
-// releaseTime is how long a partition may take to finish what is in flight.
+// releaseTime is how long an ending partition may take to finish its writes in flight.
 const releaseTime = 3 * time.Second
 
-// stop ends a partition and writes its last checkpoint.
-func (m *Manager) stop(ctx context.Context, e *engine.Engine, k partkey.Key) {
-	if cp, ok := m.remove(ctx, e, k.Topic, k.Partition); ok {
-		m.last(ctx, []ledger.Checkpoint{cp})
+// endPartition ends a partition and writes its last checkpoint.
+func (m *Manager) endPartition(ctx context.Context, e *engine.Engine, k partkey.Key) {
+	if cp, ok := m.removePartition(ctx, e, k.Topic, k.Partition); ok {
+		m.saveLastCheckpoints(ctx, []ledger.Checkpoint{cp})
 	}
 }
 
-// remove ends a partition. ok reports that the caller must write its last
+// removePartition ends a partition. ok reports that the caller must write its last
 // checkpoint.
-func (m *Manager) remove(ctx context.Context, e *engine.Engine, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
+func (m *Manager) removePartition(ctx context.Context, e *engine.Engine, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
 	cp, ok = e.Remove(ctx, topic, partition)
 	return cp, ok && !m.local.Leaving(topic) && m.owned.Has(ledger.PartitionOf(topic, partition))
 }
 
-// last writes checkpoints of partitions that have ended.
-func (m *Manager) last(ctx context.Context, cps []ledger.Checkpoint) {
+// saveLastCheckpoints writes to the ledger the checkpoints of partitions that have ended.
+func (m *Manager) saveLastCheckpoints(ctx context.Context, cps []ledger.Checkpoint) {
 	if len(cps) == 0 {
 		return
 	}

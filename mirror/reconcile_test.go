@@ -27,7 +27,7 @@ import (
 
 // looked is a source whose n partitions (100 in a topic) are in a ledger, all
 // ours, and in an engine that doesn't run; nothing is connected.
-func looked(tb testing.TB, n int) *source {
+func looked(tb testing.TB, n int) *runningMirror {
 	tb.Helper()
 	quiet := slog.New(slog.DiscardHandler)
 	c := fakekafka.Start(tb, kfake.NumBrokers(1), kfake.SeedTopics(ledger.Partitions, ledger.Topic),
@@ -35,7 +35,7 @@ func looked(tb testing.TB, n int) *source {
 	cl, err := kgo.NewClient(fakekafka.Options(tb, c.ListenAddrs(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(n+1))...)
 	require.NoError(tb, err)
 	defer cl.Close()
-	s := &source{common: &common{}, o: MirrorOptions{Name: "m"}, log: quiet, wake: make(jobs.Wake, 1)}
+	s := &runningMirror{sharedSource: &sharedSource{}, o: MirrorOptions{Name: "m"}, log: quiet, wake: make(jobs.Wake, 1)}
 	synced := map[string]*topics.Topic{}
 	for i := range n {
 		r := &ledger.PartitionState{
@@ -84,7 +84,7 @@ func looked(tb testing.TB, n int) *source {
 		Metrics: engine.NewMetrics(nil),
 		Logger:  quiet,
 	})
-	s.m.keeper = engine.New(engine.Options{
+	s.m.removedEngine = engine.New(engine.Options{
 		Source:  d,
 		Dest:    d,
 		Store:   o,
@@ -92,7 +92,7 @@ func looked(tb testing.TB, n int) *source {
 		Metrics: engine.NewMetrics(nil),
 		Logger:  quiet,
 	})
-	s.m.sources = []*source{s}
+	s.m.mirrors = []*runningMirror{s}
 	for _, e := range v.All() {
 		s.engine.Add(engine.Spec{Topic: e.Topic, Partition: e.Partition})
 	}
@@ -108,8 +108,8 @@ func BenchmarkLook(b *testing.B) {
 			began := cpuTime()
 			for b.Loop() {
 				s.engine.CheckLedger()
-				s.m.keep(context.Background())
-				require.False(b, s.stale())
+				s.m.reconcileRemoved(context.Background())
+				require.False(b, s.needsReconcile())
 			}
 			b.ReportMetric(float64(cpuTime()-began)/float64(b.N)/float64(n), "cpu-ns/partition")
 		})
@@ -125,11 +125,11 @@ func TestLooksFindWhatDoesNotFit(t *testing.T) {
 		mine := s.m.owned.Mine()
 		check := func(fits bool) {
 			t.Helper()
-			require.Equal(t, !fits, s.stale())
-			require.Equal(t, !fits, s.misfit(k, e, s.engine.Partition(k.Topic, k.Partition), mine))
-			want, ok := s.wanted()[k]
+			require.Equal(t, !fits, s.needsReconcile())
+			require.Equal(t, !fits, s.differsFromPlan(k, e, s.engine.Partition(k.Topic, k.Partition), mine))
+			want, ok := s.plans()[k]
 			p := s.engine.Partition(k.Topic, k.Partition)
-			require.Equal(t, fits, ok == (p != nil) && (p == nil || want.fits(p)))
+			require.Equal(t, fits, ok == (p != nil) && (p == nil || want.matches(p)))
 		}
 		check(true)
 		s.engine.Remove(t.Context(), k.Topic, k.Partition) // not started
@@ -139,7 +139,7 @@ func TestLooksFindWhatDoesNotFit(t *testing.T) {
 		st := s.topics.State()
 		gone := st.Topics[k.Topic] // the source doesn't have it any more: it rests
 		delete(st.Topics, k.Topic)
-		require.Len(t, s.wanted(), 250)
+		require.Len(t, s.plans(), 250)
 		check(false)
 		st.Topics[k.Topic] = gone
 		st.Bare = map[string]bool{k.Topic: true}
@@ -149,7 +149,7 @@ func TestLooksFindWhatDoesNotFit(t *testing.T) {
 		mine = s.m.owned.Mine()
 		check(false)
 		s.engine.Remove(t.Context(), k.Topic, k.Partition)
-		require.False(t, s.misfit(k, e, nil, mine))
+		require.False(t, s.differsFromPlan(k, e, nil, mine))
 	})
 }
 

@@ -16,18 +16,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// auditLeast is the shortest pause between two audits.
-const auditLeast = time.Second
+// auditMinPause is the shortest pause between two audits.
+const auditMinPause = time.Second
 
-// notice follows the ledger for commands, and for partitions that move between mirrors.
-func (m *Manager) notice(ctx context.Context) error {
+// watchLedger reacts to changes in the ledger, such as new commands, and partitions that move between mirrors.
+func (m *Manager) watchLedger(ctx context.Context) error {
 	feed := m.opts.View.NewChangeFeed()
 	defer feed.Close()
 	tick := time.NewTicker(metadataEvery)
-	audit := time.NewTimer(auditLeast)
+	audit := time.NewTimer(auditMinPause)
 	defer tick.Stop()
 	defer audit.Stop()
-	for fitted := m.fit(ctx, nil); backoff.Sleep(ctx, noticePause); {
+	for checked := m.checkPlans(ctx, nil); backoff.Sleep(ctx, ledgerScanPause); {
 		select {
 		case <-tick.C:
 			for _, e := range m.engines() {
@@ -35,36 +35,37 @@ func (m *Manager) notice(ctx context.Context) error {
 					p.CheckLedger()
 				}
 			}
-			fitted = m.fit(ctx, fitted)
+			checked = m.checkPlans(ctx, checked)
 		case <-feed.Wake():
-			if !m.noticed(ctx, feed) {
-				fitted = nil
+			if !m.handleLedgerChanges(ctx, feed) {
+				checked = nil
 			}
 		case <-audit.C:
 			var partitions int
-			fitted, partitions = m.audit(ctx, feed, fitted)
-			audit.Reset(max(active.Pace(partitions), auditLeast))
+			checked, partitions = m.audit(ctx, feed, checked)
+			audit.Reset(max(active.Pace(partitions), auditMinPause))
 		case <-ctx.Done():
 		}
 	}
 	return nil
 }
 
-// premises are all that decides whether the partitions run as planned, apart from their entries in the ledger.
-type premises struct {
-	mine    [ledger.Partitions]bool
-	rosters []active.Cursor
-	synced  []*topics.State
-	fates   []*deletenote.Fate
-	leaving map[string]bool // the stand-ins of drills
+// planInputs is a snapshot of everything, apart from the partitions' ledger entries, that determines whether this instance runs the right
+// partitions. While the snapshot stays the same, the partitions need not be checked again.
+type planInputs struct {
+	mine            [ledger.Partitions]bool
+	runningVersions []active.Cursor
+	synced          []*topics.State
+	deletions       []*deletenote.Fate
+	leaving         map[string]bool // for each stand-in topic of a drill, whether it is being removed
 }
 
-func (m *Manager) premises() *premises {
-	x := &premises{mine: m.owned.Mine(), fates: deletenote.All(m.opts.View), leaving: map[string]bool{}}
+func (m *Manager) planInputs() *planInputs {
+	x := &planInputs{mine: m.owned.Mine(), deletions: deletenote.All(m.opts.View), leaving: map[string]bool{}}
 	for _, e := range m.engines() {
-		x.rosters = append(x.rosters, e.RosterVersion())
+		x.runningVersions = append(x.runningVersions, e.RosterVersion())
 	}
-	for _, s := range m.sources {
+	for _, s := range m.mirrors {
 		x.synced = append(x.synced, s.topics.State())
 	}
 	for topic := range m.opts.View.Topics() {
@@ -75,24 +76,24 @@ func (m *Manager) premises() *premises {
 	return x
 }
 
-// hold reports whether nothing has changed since x, which may be nil.
-func (x *premises) hold(now *premises) bool {
-	return x != nil && x.mine == now.mine && slices.Equal(x.rosters, now.rosters) && slices.Equal(x.synced, now.synced) &&
-		maps.Equal(x.leaving, now.leaving) && reflect.DeepEqual(x.fates, now.fates)
+// equal reports whether nothing has changed between x and now. It returns false if x is nil.
+func (x *planInputs) equal(now *planInputs) bool {
+	return x != nil && x.mine == now.mine && slices.Equal(x.runningVersions, now.runningVersions) && slices.Equal(x.synced, now.synced) &&
+		maps.Equal(x.leaving, now.leaving) && reflect.DeepEqual(x.deletions, now.deletions)
 }
 
-// fit compares all partitions with their plans, unless they have fitted under the present premises. It returns those if
-// they fit, and otherwise nil.
-func (m *Manager) fit(ctx context.Context, fitted *premises) *premises {
-	now := m.premises()
-	if fitted.hold(now) {
-		return fitted
+// checkPlans compares all partitions with their plans. It skips the comparison if the inputs still equal checked, which are the inputs of
+// the last successful comparison. It returns the current inputs if all partitions run as planned, and otherwise nil.
+func (m *Manager) checkPlans(ctx context.Context, checked *planInputs) *planInputs {
+	now := m.planInputs()
+	if checked.equal(now) {
+		return checked
 	}
-	if !m.keep(ctx) {
+	if !m.reconcileRemoved(ctx) {
 		now = nil
 	}
-	for _, s := range m.sources {
-		if s.stale() {
+	for _, s := range m.mirrors {
+		if s.needsReconcile() {
 			now = nil
 			s.wake.Wake()
 		}
@@ -100,77 +101,79 @@ func (m *Manager) fit(ctx context.Context, fitted *premises) *premises {
 	return now
 }
 
-// audit looks for work that no wake-up has announced. It returns fitted if that still counts, and the number of partitions.
-func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, fitted *premises) (_ *premises, partitions int) {
+// audit looks for pending work for which a wake-up was missed. It returns checked if those inputs are still valid, and otherwise nil. It
+// also returns the number of partitions in the ledger.
+func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, checked *planInputs) (_ *planInputs, partitions int) {
 	var missed []engine.MissedWakeUp
 	for _, e := range m.engines() {
 		missed = append(missed, e.Audit()...)
 	}
 	m.opts.View.Each(func(*ledger.Partition) { partitions++ })
-	stale := fitted != nil && slices.ContainsFunc(m.sources, (*source).stale)
-	if !m.noticed(ctx, feed) { // what the audit has seen of the ledger is in the feed by now
-		fitted = nil
+	stale := checked != nil && slices.ContainsFunc(m.mirrors, (*runningMirror).needsReconcile)
+	if !m.handleLedgerChanges(ctx, feed) { // By now, the feed contains every change of the ledger that the audit has seen.
+		checked = nil
 	}
-	if stale && fitted.hold(m.premises()) {
+	if stale && checked.equal(m.planInputs()) {
 		active.Missed(m.log, "a partition has to be started or ended")
-		fitted = nil
+		checked = nil
 	}
 	for _, x := range missed {
 		if x.WakeIfStillInactive() {
 			active.Missed(m.log, x.What, "topic", x.Key().Topic, "partition", x.Key().Partition)
 		}
 	}
-	return fitted, partitions
+	return checked, partitions
 }
 
-// noticed looks at the partitions that have changed in the ledger. It reports whether all run as planned.
-func (m *Manager) noticed(ctx context.Context, feed *ledger.ChangeFeed) (fit bool) {
+// handleLedgerChanges handles the partitions whose ledger entries have changed. It reports whether all of them run as planned.
+func (m *Manager) handleLedgerChanges(ctx context.Context, feed *ledger.ChangeFeed) (fit bool) {
 	mine := m.owned.Mine()
-	names := m.names()
-	keep, fit := false, true
+	names := m.mirrorNames()
+	reconcileRemoved, fit := false, true
 	feed.Take(func(topic string, partition int32, e *ledger.Partition) {
 		k := partkey.Of(topic, partition)
-		for _, s := range m.sources {
-			s.entries.Add(1)
+		for _, s := range m.mirrors {
+			s.ledgerChanges.Add(1)
 			p := s.engine.Partition(topic, partition)
 			if p != nil {
 				p.CheckLedger()
 			}
-			if s.misfit(k, e, p, mine) {
+			if s.differsFromPlan(k, e, p, mine) {
 				fit = false
 				s.wake.Wake()
 			}
 			switch {
-			case e == nil && s.commanded(k):
+			case e == nil && s.hasCommand(k):
 				s.topics.Soon()
 			case e == nil || mine[e.LedgerPartition]:
-			case s.newElsewhere(e):
+			case s.foundByOtherInstance(e):
 				s.topics.Soon()
 			case e.Record != nil && e.Record.Mirror == s.o.Name && e.Log.Open() == nil:
 				s.topics.Recorded(topic)
 			}
 		}
-		p := m.keeper.Partition(topic, partition)
+		p := m.removedEngine.Partition(topic, partition)
 		if p != nil {
 			p.CheckLedger()
 		}
-		keep = keep || (p != nil) != (e != nil && mine[e.LedgerPartition] && m.kept(e, names))
+		reconcileRemoved = reconcileRemoved || (p != nil) != (e != nil && mine[e.LedgerPartition] && m.outlivesMirror(e, names))
 	})
-	if keep {
-		m.keep(ctx)
+	if reconcileRemoved {
+		m.reconcileRemoved(ctx)
 	}
-	return fit && !keep
+	return fit && !reconcileRemoved
 }
 
-// commanded reports whether a partition has a command for this mirror. Without a record, only a sync of the topics obeys that.
-func (s *source) commanded(k partkey.Key) bool {
+// hasCommand reports whether the ledger has a command for a partition of this mirror. If the partition has no state in the ledger, only a
+// sync of the topics carries out the command.
+func (s *runningMirror) hasCommand(k partkey.Key) bool {
 	c := s.m.opts.View.Command(k.Topic, k.Partition)
 	return c != nil && c.Mirror == s.o.Name
 }
 
-// newElsewhere reports whether another instance has found a partition on the source that this one has not seen yet. Its
-// topic waits until every instance has written its records.
-func (s *source) newElsewhere(e *ledger.Partition) bool {
+// foundByOtherInstance reports whether another instance has found a partition on the source that this instance has not found yet. The
+// partition's topic is not mirrored until every instance has stored the states of its own partitions in the ledger.
+func (s *runningMirror) foundByOtherInstance(e *ledger.Partition) bool {
 	if e.Record == nil || e.Record.Mirror != s.o.Name || topics.Begun(e) {
 		return false
 	}
@@ -178,25 +181,24 @@ func (s *source) newElsewhere(e *ledger.Partition) bool {
 	return t == nil || int(e.Partition) >= len(t.Source.Partitions)
 }
 
-// misfit reports whether a partition differs from its plan. p is nil if it is not
-// running.
-func (s *source) misfit(k partkey.Key, e *ledger.Partition, p *engine.Partition, mine [ledger.Partitions]bool) bool {
+// differsFromPlan reports whether a partition runs differently from its plan. p is nil if the partition is not running.
+func (s *runningMirror) differsFromPlan(k partkey.Key, e *ledger.Partition, p *engine.Partition, mine [ledger.Partitions]bool) bool {
 	w, ok := s.plan(s.topics.State(), k.Topic, k.Partition, e)
-	if !ok || !mine[home(k.Topic, k.Partition, e)] {
+	if !ok || !mine[ledgerPartitionOf(k.Topic, k.Partition, e)] {
 		return p != nil
 	}
-	return p == nil || !w.fits(p)
+	return p == nil || !w.matches(p)
 }
 
-// noticePause bounds how often a busy ledger is looked over.
-const noticePause = 50 * time.Millisecond
+// ledgerScanPause limits how often the changes of a busy ledger are handled.
+const ledgerScanPause = 50 * time.Millisecond
 
-// stale reports whether any partition differs from its plan.
-func (s *source) stale() (stale bool) {
+// needsReconcile reports whether any partition differs from its plan.
+func (s *runningMirror) needsReconcile() (stale bool) {
 	n := 0
-	s.each(func(k partkey.Key, w plan) bool {
+	s.eachPlan(func(k partkey.Key, w partitionPlan) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
-		stale = p == nil || !w.fits(p)
+		stale = p == nil || !w.matches(p)
 		n++
 		return !stale
 	})

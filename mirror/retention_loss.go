@@ -33,54 +33,58 @@ import (
 // retentionEvery is the longest pause between two comparisons of the log starts.
 const retentionEvery = 30 * time.Second
 
-// retentionWatch counts the offsets that the destination has deleted while the
-// source still has them. It works from the ledger and the brokers alone, so every
-// instance knows the result for all partitions, also after a restart.
-type retentionWatch struct {
-	s      *source
-	wake   jobs.Wake
-	rounds jobs.Rounds
-	gauge  *prometheus.GaugeVec
-	fronts map[partkey.Key]logFront
-	losses map[partkey.Key]retentionLoss // an entry stays while a cluster can't be asked
-	shown  map[string]topicLoss
-	starts map[partkey.Key]sourceStart
-	oldest atomic.Pointer[oldestRecords]
+// retentionMonitor regularly compares the log starts of a mirror's source and destination, and warns of records that the destination has
+// deleted while the source still has them. It needs only the ledger and the brokers, so every instance has the result for all partitions,
+// even after a restart.
+type retentionMonitor struct {
+	s            *runningMirror
+	wake         jobs.Wake
+	rounds       jobs.Rounds
+	gauge        *prometheus.GaugeVec
+	copyStarts   map[partkey.Key]copyStart
+	losses       map[partkey.Key]retentionLoss // An entry stays while a cluster can't be queried.
+	published    map[string]topicLoss
+	sourceStarts map[partkey.Key]sourceStart
+	oldest       atomic.Pointer[retentionResult]
 
-	sweeper sweeper // needs the same log starts
+	sweeper fillerSweeper // runs in the same loop, because it needs the same log starts
 }
 
-// logFront says how much the destination has deleted from the front of a log.
-type logFront struct {
-	of      frontKey // zero if the result must not be reused
-	deleted int64    // the source offset at which the deleted records end
-	exact   bool     // false: a hole may begin below deleted
+// copyStart is the source offset below which the destination has deleted the records of a partition's copy. It is compared with the
+// source's log start to find records that were deleted too early.
+type copyStart struct {
+	key     logStartKey // zero if the result must not be reused
+	deleted int64       // the source offset at which the deleted records end
+	exact   bool        // if false, a hole may begin below deleted
 }
 
-// frontKey holds everything on which a logFront depends.
-type frontKey struct {
-	start   int64 // physical
+// logStartKey identifies one version of a partition's log on the destination, by its log start, the id of its history (lineage) and its
+// newest mirrored range (generation). It is a cache key: a result about the log's start stays valid while the key is unchanged.
+type logStartKey struct {
+	start   int64 // as the broker counts offsets
 	lineage string
 	gen     int16
 }
 
-// sourceStart is a log start that the source has told for the log of a lineage.
+// sourceStart is a cached log start offset of a source partition. It is valid only while the copy has the same lineage, which is the id of
+// the log's history.
 type sourceStart struct {
 	lineage string
 	offset  int64
 }
 
-// topicLoss sums up a topic's partitions.
+// topicLoss counts, over all partitions of a topic, the offsets that the destination has deleted while the source still has them. It feeds
+// the metric and the warning about retention.
 type topicLoss struct {
 	kept, expired int64
-	partitions    int   // how many lack offsets that the source keeps
-	first         int32 // the lowest of those
+	partitions    int   // how many partitions lack offsets that the source keeps
+	first         int32 // the lowest number among these partitions
 }
 
-func (s *source) watchRetention(ctx context.Context) error {
-	w := &retentionWatch{s: s, wake: make(jobs.Wake, 1), fronts: map[partkey.Key]logFront{}, losses: map[partkey.Key]retentionLoss{}}
+func (s *runningMirror) monitorRetention(ctx context.Context) error {
+	w := &retentionMonitor{s: s, wake: make(jobs.Wake, 1), copyStarts: map[partkey.Key]copyStart{}, losses: map[partkey.Key]retentionLoss{}}
 	w.sweeper.s = s
-	w.starts = map[partkey.Key]sourceStart{}
+	w.sourceStarts = map[partkey.Key]sourceStart{}
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name: "lockstep_mirror_retention_deleted_offsets",
 		Help: "Offsets that the destination has deleted while the source still has them. " +
@@ -96,7 +100,7 @@ func (s *source) watchRetention(ctx context.Context) error {
 	s.retention.Store(w)
 	every := min(s.o.Refresh, retentionEvery)
 	for ctx.Err() == nil {
-		// The first sync after a start ends the first pause early.
+		// The first sync of the topics after the instance has started ends the first pause early.
 		synced := s.topics.First()
 		began := time.Now()
 		err := w.compare(ctx)
@@ -115,21 +119,21 @@ func (s *source) watchRetention(ctx context.Context) error {
 	return nil
 }
 
-// retentionWait bounds how long a stop waits for a fresh comparison.
+// retentionWait is how long a failover waits for a fresh comparison of the log starts.
 const retentionWait = 2 * time.Second
 
-// refreshRetention brings the warnings about retention up to date for a stop's
-// report. If that fails or takes too long, the previous comparison stands.
-func (s *source) refreshRetention(ctx context.Context) {
+// refreshRetention brings the warnings about retention up to date for a failover's report. If that fails or takes too long, the previous
+// comparison stays in use.
+func (s *runningMirror) refreshRetention(ctx context.Context) {
 	if w := s.retention.Load(); w != nil {
 		ctx, cancel := context.WithTimeout(ctx, retentionWait)
 		defer cancel()
-		_ = w.rounds.Another(ctx, w.wake) // the watch logs its errors
+		_ = w.rounds.Another(ctx, w.wake) // The monitor logs its own errors.
 	}
 }
 
-// watched returns the partitions that are being mirrored, and forgets all others.
-func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, synced map[string]*topics.Topic) {
+// mirroredPartitions returns the partitions that are being mirrored, and drops the cached results of all other partitions.
+func (w *retentionMonitor) mirroredPartitions() (parts map[partkey.Key]*ledger.Partition, synced map[string]*topics.Topic) {
 	all := w.s.topics.State().Topics
 	parts = map[partkey.Key]*ledger.Partition{}
 	synced = map[string]*topics.Topic{}
@@ -137,7 +141,7 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, syn
 		t := all[e.Topic]
 		switch {
 		case t == nil || t.Dest == nil || t.Configs == nil:
-			// The last sync of the topics has not found this one on the source, its copy, or the source's configs.
+			// The last sync of the topics has not found the source's topic, its copy, or the source's configs.
 		case topics.Reason(t.Err) == fault.Recreated:
 			// The topic was deleted and created again, so the two logs can't be compared.
 		case !topics.Bound(e) || e.Record.Mirror != w.s.o.Name:
@@ -149,82 +153,82 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, syn
 			synced[e.Topic] = t
 		}
 	})
-	maps.DeleteFunc(w.fronts, func(k partkey.Key, _ logFront) bool { return parts[k] == nil })
+	maps.DeleteFunc(w.copyStarts, func(k partkey.Key, _ copyStart) bool { return parts[k] == nil })
 	maps.DeleteFunc(w.losses, func(k partkey.Key, _ retentionLoss) bool { return parts[k] == nil })
-	maps.DeleteFunc(w.starts, func(k partkey.Key, _ sourceStart) bool { return parts[k] == nil })
+	maps.DeleteFunc(w.sourceStarts, func(k partkey.Key, _ sourceStart) bool { return parts[k] == nil })
 	return parts, synced
 }
 
-// compare looks at the destination first, so that records which both sides
-// delete in the meantime are not counted.
-func (w *retentionWatch) compare(ctx context.Context) error {
-	result := &oldestRecords{at: time.Now(), of: map[partkey.Key]completeness.Oldest{}}
+// compare compares the log starts of both clusters. It queries the destination first, so that records that both clusters delete in the
+// meantime are not counted as lost.
+func (w *retentionMonitor) compare(ctx context.Context) error {
+	result := &retentionResult{at: time.Now(), partitions: map[partkey.Key]completeness.Oldest{}}
 	defer w.oldest.Store(result)
-	parts, synced := w.watched()
+	parts, synced := w.mirroredPartitions()
 	if len(parts) == 0 {
 		return nil
 	}
-	read, here, err := w.readFronts(ctx, parts, sortedKeys(synced))
-	err = errors.Join(err, w.pinEmptied(ctx, parts, here), w.sweeper.round(ctx, parts, here))
-	var late []lateStart
+	read, destStarts, err := w.readCopyStarts(ctx, parts, sortedKeys(synced))
+	err = errors.Join(err, w.pinEmptied(ctx, parts, destStarts), w.sweeper.sweep(ctx, parts, destStarts))
+	var gaps []startGap
 	for _, k := range read {
 		e, t := parts[k], synced[k.Topic]
-		x := lateStart{
-			Key: k, front: w.fronts[k], from: beginnote.Of(w.s.m.opts.View, e.Record), end: topics.MirroredEnd(e),
+		x := startGap{
+			Key: k, start: w.copyStarts[k], from: beginnote.Of(w.s.m.opts.View, e.Record), end: topics.MirroredEnd(e),
 			src: t.Configs.Retention(), dst: t.Dest.Configs.Retention(), tiered: t.Configs.Tiered() || t.Dest.Configs.Tiered(),
 		}
-		if x.front.deleted < e.Log.Start { // a failback may have taken over a log that began later than the source's
-			x.front = logFront{deleted: e.Log.Start}
+		if x.start.deleted < e.Log.Start { // A failback may have taken over a log that began at a higher offset than the source's.
+			x.start = copyStart{deleted: e.Log.Start}
 		}
-		told := w.starts[k]
-		if told.lineage == e.Record.Lineage {
-			x.from = max(x.from, told.offset)
+		known := w.sourceStarts[k]
+		if known.lineage == e.Record.Lineage {
+			x.from = max(x.from, known.offset)
 		}
-		if x.front.deleted > x.from {
-			late = append(late, x)
+		if x.start.deleted > x.from {
+			gaps = append(gaps, x)
 			continue
 		}
 		delete(w.losses, k)
-		result.of[k] = completeness.OldestKept
+		result.partitions[k] = completeness.OldestKept
 	}
-	losses, unanswered := w.compareWithSource(ctx, parts, late)
+	losses, sourceErr := w.compareWithSource(ctx, parts, gaps)
 	for k, l := range losses {
 		w.losses[k] = l
-		result.of[k] = l.oldest()
+		result.partitions[k] = l.oldest()
 		if l.from == l.to {
 			delete(w.losses, k)
 		}
 	}
-	return errors.Join(err, unanswered)
+	return errors.Join(err, sourceErr)
 }
 
-// compareWithSource returns a loss, which may be empty, for each partition about which the source has answered.
-func (w *retentionWatch) compareWithSource(
+// compareWithSource returns a loss, which may be empty, for each partition for which the source has responded.
+func (w *retentionMonitor) compareWithSource(
 	ctx context.Context,
 	parts map[partkey.Key]*ledger.Partition,
-	late []lateStart,
+	gaps []startGap,
 ) (map[partkey.Key]retentionLoss, error) {
-	if len(late) == 0 {
+	if len(gaps) == 0 {
 		return nil, nil
 	}
 	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	var names []string
-	for _, x := range late {
+	for _, x := range gaps {
 		names = append(names, x.Topic)
 	}
-	starts, _ := ask.Offsets(ctx, w.s.forChores(), logread.Start, names...) // each partition has its own error
+	starts, _ := ask.Offsets(ctx, w.s.clientForSlowRequests(), logread.Start, names...) // each partition has its own error
 	losses := map[partkey.Key]retentionLoss{}
-	var still []lateStart
+	var still []startGap
 	names = nil
-	for _, x := range late {
+	for _, x := range gaps {
 		start := starts.Of(x.Topic, x.Partition)
 		if start.Err != nil {
 			continue
 		}
-		w.starts[x.Key] = sourceStart{parts[x.Key].Record.Lineage, start.Offset}
+		w.sourceStarts[x.Key] = sourceStart{parts[x.Key].Record.Lineage, start.Offset}
 		x.from = max(x.from, start.Offset)
-		if x.front.deleted > x.from {
+		if x.start.deleted > x.from {
 			still = append(still, x)
 			names = append(names, x.Topic)
 		} else {
@@ -234,18 +238,17 @@ func (w *retentionWatch) compareWithSource(
 	if len(still) == 0 {
 		return losses, starts.Unanswered()
 	}
-	source, err := ask.Topics(ctx, w.s.forChores(), names...)
+	source, err := ask.Topics(ctx, w.s.clientForSlowRequests(), names...)
 	if err != nil {
 		return losses, err
 	}
-	judged, err := w.judgeStarts(ctx, source, still)
+	judged, err := w.classifyGaps(ctx, source, still)
 	maps.Copy(losses, judged)
 	return losses, cmp.Or(starts.Unanswered(), err)
 }
 
-// readFronts updates w.fronts. It returns the partitions for which that has
-// worked, and the destination's log starts.
-func (w *retentionWatch) readFronts(
+// readCopyStarts updates w.copyStarts. It returns the partitions for which the update has succeeded, and the destination's log starts.
+func (w *retentionMonitor) readCopyStarts(
 	ctx context.Context,
 	parts map[partkey.Key]*ledger.Partition,
 	names []string,
@@ -257,50 +260,51 @@ func (w *retentionWatch) readFronts(
 	var meta *engine.Cluster
 	var read []partkey.Key
 	for k, e := range parts {
-		key := frontKey{starts.Of(k.Topic, k.Partition).Offset, e.Record.Lineage, e.Log.LastGen}
+		key := logStartKey{starts.Of(k.Topic, k.Partition).Offset, e.Record.Lineage, e.Log.LastGen}
 		switch {
 		case key.start < 0:
 			continue
 		case key.start == 0:
-			delete(w.fronts, k)
+			delete(w.copyStarts, k)
 		case topics.MirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil: // the source is empty too
-			delete(w.fronts, k)
-		case key.start <= e.Log.Spans[0].PStart: // what was deleted lay in front of the log, as filler does
-			w.fronts[k] = logFront{deleted: w.trimmed(e, key.start, e.Log.Spans[0].VStart), exact: true}
-		case w.fronts[k].of != key:
+			delete(w.copyStarts, k)
+		case key.start <= e.Log.Spans[0].PStart:
+			// The deleted records lay before the mirrored part of the log, as the empty records of a fill do.
+			w.copyStarts[k] = copyStart{deleted: w.deletedUpTo(e, key.start, e.Log.Spans[0].VStart), exact: true}
+		case w.copyStarts[k].key != key:
 			var err error
 			if meta == nil {
-				meta, err = metadata(ctx, w.s.m.client, names)
+				meta, err = fetchCluster(ctx, w.s.m.client, names)
 				if err != nil {
 					return read, starts, err
 				}
 			}
-			f, err := w.readFront(ctx, e, meta.Leader(k.Topic, k.Partition), key)
+			f, err := w.readCopyStart(ctx, e, meta.Leader(k.Topic, k.Partition), key)
 			if err != nil {
 				failed = fmt.Errorf("%s: %w", k, err)
 				continue
 			}
-			f.deleted = w.trimmed(e, key.start, f.deleted)
-			w.fronts[k] = f
+			f.deleted = w.deletedUpTo(e, key.start, f.deleted)
+			w.copyStarts[k] = f
 		}
 		read = append(read, k)
 	}
 	return read, starts, failed
 }
 
-// trimmed returns the offset below which a log was deleted, from the one at which its records begin. A deletion that ended in a hole
-// has not taken the offsets behind it.
-func (w *retentionWatch) trimmed(e *ledger.Partition, physicalStart, first int64) int64 {
-	trim, _ := trimnote.Subject.Get(w.s.m.opts.View, e.Record.Key()) // without it, the loss only looks larger
+// deletedUpTo returns the offset below which a copy's records were deleted. first is the offset of the first remaining record. The result
+// is lower than first if the deletion ended inside a hole, because the rest of the hole was not deleted.
+func (w *retentionMonitor) deletedUpTo(e *ledger.Partition, physicalStart, first int64) int64 {
+	trim, _ := trimnote.Subject.Get(w.s.m.opts.View, e.Record.Key()) // Without this ledger note, the loss only looks larger.
 	return min(first, trim.Start(e.Record, physicalStart, first))
 }
 
-// readFront finds the first live batch of a destination log.
-func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l conns.Leader, key frontKey) (logFront, error) {
+// readCopyStart reads a log on the destination to find the first batch that is visible to clients.
+func (w *retentionMonitor) readCopyStart(ctx context.Context, e *ledger.Partition, l conns.Leader, key logStartKey) (copyStart, error) {
 	if l.Broker < 0 {
-		return logFront{}, errors.New("the partition has no leader")
+		return copyStart{}, errors.New("the partition has no leader")
 	}
-	f := logFront{deleted: topics.MirroredEnd(e), exact: true} // holds if no live batch is left
+	f := copyStart{deleted: topics.MirroredEnd(e), exact: true} // the result if no visible batch is left
 	err := w.s.engine.DestPool().With(ctx, l.Addr, func(c *kconn.Conn) error {
 		end, err := conns.ListOffset(ctx, c, e.Topic, e.Partition, l.Epoch, conns.Latest)
 		for at := e.Log.SkipTo(key.start); err == nil && at < end; {
@@ -309,9 +313,9 @@ func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l c
 			if err != nil {
 				break
 			}
-			if place, verdict := e.Log.Classify(b); verdict == epoch.Live {
-				f = logFront{of: key, deleted: place.V - int64(b.Hole), exact: b.P <= at && b.Hole != epoch.HoleMore}
-				if b.P < at { // DeleteRecords can cut into a batch
+			if place, class := e.Log.Classify(b); class == epoch.Live {
+				f = copyStart{key: key, deleted: place.V - int64(b.Hole), exact: b.P <= at && b.Hole != epoch.HoleMore}
+				if b.P < at { // DeleteRecords can move the log start into the middle of a batch.
 					f.deleted = place.V + at - b.P
 				}
 				break
@@ -337,11 +341,11 @@ func batchFrom(ctx context.Context, c *kconn.Conn, l conns.Leader, e *ledger.Par
 }
 
 // publish shows the losses in the metric, the warnings and the log.
-func (w *retentionWatch) publish() {
+func (w *retentionMonitor) publish() {
 	sums := map[string]topicLoss{}
 	for k, l := range w.losses {
 		sum := sums[k.Topic]
-		if l.unproven { // it is probably normal, so only a switch's report speaks of it
+		if l.uncertain { // The loss is probably normal, so only a switch's report mentions it.
 			l.kept = l.to
 		}
 		sum.expired += l.kept - l.from
@@ -354,7 +358,7 @@ func (w *retentionWatch) publish() {
 		}
 		sums[k.Topic] = sum
 	}
-	for topic := range w.shown {
+	for topic := range w.published {
 		if _, still := sums[topic]; !still {
 			w.gauge.DeletePartialMatch(prometheus.Labels{"topic": topic})
 		}
@@ -372,18 +376,18 @@ func (w *retentionWatch) publish() {
 			"then see \"Start a topic anew\" in docs/troubleshooting.md",
 			plural.Of(sum.kept, "offset"), plural.Of(sum.partitions, "partition"), sum.first, l.kept, l.to-1)
 		all = append(all, Warning{Topic: topic, Text: text})
-		if w.shown[topic].kept == 0 {
+		if w.published[topic].kept == 0 {
 			w.s.log.Warn("the destination has deleted records that the source still keeps", "topic", topic, "detail", text)
 		}
 	}
-	w.shown = sums
+	w.published = sums
 	w.s.warn("retention", all...)
 }
 
-// pinEmptied pins the starts of this instance's mirrored logs that retention has emptied: it stores them in the ledger. The proxy derives a
-// log's start from its first record, so the start would otherwise jump over a hole before the next record. Physical offsets (P) are the
-// broker's, and virtual ones (V) are those that clients see.
-func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.Listed) error {
+// pinEmptied stores in the ledger the log starts of this instance's mirrored partitions that retention has emptied. The proxy derives a
+// log's start from its first record. So without the stored start, the start would jump over a hole before the next record. Physical offsets
+// (P) are the broker's, and virtual offsets (V) are those that clients see.
+func (w *retentionMonitor) pinEmptied(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.Listed) error {
 	m := w.s.m
 	var notes []*ledger.Note
 	for k, e := range parts {
@@ -394,13 +398,14 @@ func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*
 		case !m.owned.Has(e.LedgerPartition):
 			continue // Another instance owns the partition.
 		case e.Log.Open().Kind != epoch.Mirrored || e.Record.Shadow != nil:
-			continue // The log ends in what clients have written here, or it is compacted and is being copied again.
+			// The log ends in records that clients have written to the destination, or it is compacted and is being copied again.
+			continue
 		case physical <= e.Log.Spans[0].PStart:
 			continue // Retention has deleted nothing that clients could see.
 		case cp == nil || cp.Lineage != e.Record.Lineage || cp.StateEpoch < e.Record.CutAt:
-			continue // No checkpoint was stored since the log was last cut or replaced, so its end is not known.
+			continue // No checkpoint was stored since the log was last truncated or replaced, so its end is not known.
 		case cp.P != physical:
-			continue // The broker's log doesn't start at that end, so it is not known to be empty.
+			continue // The broker's log doesn't start at the checkpoint's end offset, so the log is not known to be empty.
 		}
 		if n := engine.PinLogStart(m.opts.View, e.Record, cp.V, physical); n != nil {
 			notes = append(notes, n)

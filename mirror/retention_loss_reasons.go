@@ -15,42 +15,44 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A copy may begin later than its original without a loss. Each reason for that needs evidence about the very partition, because
-// equal settings don't show what the brokers have done under earlier ones, or on an administrator's command.
+// A copy may begin at a higher offset than its original although nothing is lost. Each harmless cause must be shown for the individual
+// partition. Equal retention settings are not enough, because the brokers may have deleted records under earlier settings, or on an
+// administrator's command.
 
-// retentionLoss is the range [from, to) of offsets that only the source still
-// has. Those below kept are past the source's own retention too. That part is
-// normal, because brokers delete whole segments and the two logs roll at
-// different offsets.
+// retentionLoss is the range [from, to) of a partition's offsets that the destination has deleted, and that only the source still has. The
+// offsets below kept are past the source's own retention too. Their loss is normal, because brokers delete whole segments and the two logs
+// roll at different offsets.
 type retentionLoss struct {
 	from, kept, to int64
-	// unproven says that the range from kept on may be normal too, but that the evidence could not be had.
-	unproven bool
+	// uncertain is true if the loss of the offsets from kept on may be normal too, but the data to confirm that could not be obtained.
+	uncertain bool
 }
 
 func (l retentionLoss) oldest() completeness.Oldest {
 	switch {
 	case l.kept == l.to:
 		return completeness.OldestKept
-	case l.unproven:
+	case l.uncertain:
 		return completeness.OldestUnknown
 	}
 	return completeness.OldestLost
 }
 
-// lateStart is a copy that begins above the offset from which it should have the source's records.
-type lateStart struct {
+// startGap describes a partition whose copy lacks its oldest offsets, because the copy's log start is higher than it should be. It holds
+// the offsets and both topics' retention settings, which are needed to decide whether records were really lost.
+type startGap struct {
 	partkey.Key
-	front     logFront
+	start     copyStart
 	from, end int64
-	tiered    bool // on either side, so the brokers' disks have only a part
+	tiered    bool // Either topic uses tiered storage, so the brokers' disks hold only a part of the log.
 	src, dst  topicrules.Retention
 }
 
-// judgeStarts returns the losses. A partition has none if the source has not told its timestamps.
-func (w *retentionWatch) judgeStarts(ctx context.Context, source *ask.Picture, late []lateStart) (map[partkey.Key]retentionLoss, error) {
+// classifyGaps works out the loss for each gap. A partition is missing from the result if the source has not responded to the lookup of its
+// offset by timestamp.
+func (w *retentionMonitor) classifyGaps(ctx context.Context, source *ask.Picture, gaps []startGap) (map[partkey.Key]retentionLoss, error) {
 	byAge := map[int64][]partkey.Key{}
-	for _, x := range late {
+	for _, x := range gaps {
 		byAge[x.src.Millis] = append(byAge[x.src.Millis], x.Key)
 	}
 	var failed error
@@ -67,11 +69,11 @@ func (w *retentionWatch) judgeStarts(ctx context.Context, source *ask.Picture, l
 		maps.Insert(young, told.Known())
 		failed = errors.Join(failed, told.Unanswered())
 	}
-	sizes := w.copySizes(ctx, source, slices.DeleteFunc(slices.Clone(late), func(x lateStart) bool {
-		return x.src.Bytes == topicrules.Unlimited || x.tiered || young[x.Key] >= x.front.deleted
+	sizes := w.copySizes(ctx, source, slices.DeleteFunc(slices.Clone(gaps), func(x startGap) bool {
+		return x.src.Bytes == topicrules.Unlimited || x.tiered || young[x.Key] >= x.start.deleted
 	}))
 	losses := map[partkey.Key]retentionLoss{}
-	for _, x := range late {
+	for _, x := range gaps {
 		first, told := young[x.Key]
 		if !told {
 			continue
@@ -82,72 +84,73 @@ func (w *retentionWatch) judgeStarts(ctx context.Context, source *ask.Picture, l
 	return losses, failed
 }
 
-// loss weighs the evidence. young is the source's first offset that is within its retention.ms. size is that of the copy if sized is true,
-// and hasRecords reads the source.
-func (x lateStart) loss(young, size int64, sized bool, hasRecords func(from, to int64) (bool, error)) retentionLoss {
-	to := x.front.deleted
+// loss works out which part of the gap is a real loss. young is the source's first offset that is within its retention.ms. size is the
+// copy's size in bytes, and is valid if sized is true. hasRecords reports whether the source has records in a range.
+func (x startGap) loss(young, size int64, sized bool, hasRecords func(from, to int64) (bool, error)) retentionLoss {
+	to := x.start.deleted
 	l := retentionLoss{from: x.from, kept: min(max(young, x.from), to), to: to}
 	limited := x.src.Bytes != topicrules.Unlimited
 	expired := l.kept == to
 	atSizeLimit := limited && sized && size >= x.src.Bytes
 	if expired || atSizeLimit {
-		// The missing offsets are past the source's own retention.ms, or the copy has as much as its retention.bytes allows. Both are
-		// normal, so no warning is due.
+		// The missing offsets are past the source's own retention.ms, or the copy is as large as the source's retention.bytes allows. Both
+		// cases are normal, and need no warning.
 		l.kept = to
 		return l
 	}
-	l.unproven = limited && !sized
-	if !x.front.exact {
+	l.uncertain = limited && !sized
+	if !x.start.exact {
 		found, err := hasRecords(l.kept, to)
 		if err != nil {
-			l.unproven = true
+			l.uncertain = true
 		} else if !found {
 			l.kept = to
 		}
 	}
-	l.unproven = l.unproven && !x.dst.Below(x.src) // an operator must hear of a copy that is told to keep less
+	// If the copy is configured to keep less than the source, the operator must be warned in any case.
+	l.uncertain = l.uncertain && !x.dst.Below(x.src)
 	return l
 }
 
-// copySizes returns how many bytes of records the copies hold, as far as both clusters tell that.
-func (w *retentionWatch) copySizes(ctx context.Context, source *ask.Picture, late []lateStart) map[partkey.Key]int64 {
-	if len(late) == 0 {
+// copySizes returns how many bytes of records each copy holds. It leaves out a partition unless both clusters report its size.
+func (w *retentionMonitor) copySizes(ctx context.Context, source *ask.Picture, gaps []startGap) map[partkey.Key]int64 {
+	if len(gaps) == 0 {
 		return nil
 	}
 	var names []string
 	var keys []partkey.Key
-	for _, x := range late {
+	for _, x := range gaps {
 		names = append(names, x.Topic)
 		keys = append(keys, x.Key)
 	}
-	here, err := ask.Topics(ctx, w.s.m.client, names...)
+	dest, err := ask.Topics(ctx, w.s.m.client, names...)
 	if err != nil {
 		return nil
 	}
-	copies := here.Sizes(ctx, keys)
+	copies := dest.Sizes(ctx, keys)
 	originals := source.Sizes(ctx, keys)
 	sizes := map[partkey.Key]int64{}
-	for _, x := range late {
-		onDisk, toldHere := copies[x.Key]
-		original, toldThere := originals[x.Key]
-		if toldHere && toldThere && x.end > x.from {
-			sizes[x.Key] = x.holds(onDisk, original)
+	for _, x := range gaps {
+		onDisk, haveCopy := copies[x.Key]
+		original, haveOriginal := originals[x.Key]
+		if haveCopy && haveOriginal && x.end > x.from {
+			sizes[x.Key] = x.effectiveSize(onDisk, original)
 		}
 	}
 	return sizes
 }
 
-// unevenRecords is by how much the records of a copy may be larger than the average of its original.
-const unevenRecords = 2
+// recordSizeFactor is how many times larger a copy's records are assumed to be, at most, than the average record of the original.
+const recordSizeFactor = 2
 
-// holds corrects the size of a copy's files. After DeleteRecords, its first segment still has the deleted records. So the copy counts
-// for no more than the share of the original that its offsets can have.
-func (x lateStart) holds(onDisk, original int64) int64 {
-	share := float64(x.end-x.front.deleted) / float64(x.end-x.from)
-	return min(onDisk, int64(unevenRecords*share*float64(original)))
+// effectiveSize estimates the size of a copy's remaining records from the size of its files. After DeleteRecords, the copy's first segment
+// still contains the deleted records. So the result is capped at the share of the original's size that the copy's offsets can account for.
+func (x startGap) effectiveSize(onDisk, original int64) int64 {
+	share := float64(x.end-x.start.deleted) / float64(x.end-x.from)
+	return min(onDisk, int64(recordSizeFactor*share*float64(original)))
 }
 
-// These bound the search for a record among markers and aborted transactions.
+// These constants limit the search for a record among transaction markers and aborted batches.
 const (
 	holeChunks     = 8
 	holeChunkBytes = 256 << 10
@@ -184,33 +187,34 @@ func hasRecords(ctx context.Context, cluster *ask.Picture, k partkey.Key, from, 
 	return false, err
 }
 
-// oldestRecords is the result of one round of the watch. It lacks the partitions whose comparison has failed.
-type oldestRecords struct {
-	at time.Time
-	of map[partkey.Key]completeness.Oldest
+// retentionResult is the result of one comparison of both clusters' log starts. For each partition, it says whether the copy has the oldest
+// records that the source keeps. Partitions whose comparison has failed are missing.
+type retentionResult struct {
+	at         time.Time
+	partitions map[partkey.Key]completeness.Oldest
 }
 
-// oldestLife is how long such a result is evidence.
-const oldestLife = 4 * retentionEvery
+// retentionResultTTL is how long a [retentionResult] stays valid.
+const retentionResultTTL = 4 * retentionEvery
 
 // CompareRetention brings the result of [Manager.Oldest] up to date, unless that takes more than a few seconds.
 func (m *Manager) CompareRetention(ctx context.Context, mirror string) {
-	s := m.source(mirror)
+	s := m.mirrorByName(mirror)
 	if s != nil {
 		s.refreshRetention(ctx)
 	}
 }
 
-// Oldest says whether the copies of a mirror's partitions have the oldest records that the source keeps. It asks no cluster, and the
-// caller must not change the result.
+// Oldest reports whether the copies of a mirror's partitions have the oldest records that the source keeps. It sends no request. The caller
+// must not change the result.
 func (m *Manager) Oldest(mirror string) map[partkey.Key]completeness.Oldest {
-	s := m.source(mirror)
+	s := m.mirrorByName(mirror)
 	if s == nil || s.retention.Load() == nil {
 		return nil
 	}
 	found := s.retention.Load().oldest.Load()
-	if found == nil || time.Since(found.at) > oldestLife {
+	if found == nil || time.Since(found.at) > retentionResultTTL {
 		return nil
 	}
-	return found.of
+	return found.partitions
 }

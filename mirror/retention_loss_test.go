@@ -45,8 +45,8 @@ func TestRetentionLoss(t *testing.T) {
 		"nothing but an equal limit": {keeps(none, 9), keeps(none, 9), 10, 0, nil, 10, unknown},
 		"lower size limit":           {keeps(none, 9), keeps(none, 5), 10, 0, nil, 10, lost},
 	} {
-		l := lateStart{
-			front: logFront{deleted: 100, exact: x.source == nil},
+		l := startGap{
+			start: copyStart{deleted: 100, exact: x.source == nil},
 			from:  10,
 			src:   x.src,
 			dst:   x.dst,
@@ -56,9 +56,9 @@ func TestRetentionLoss(t *testing.T) {
 }
 
 func TestDeletedRecordsInASegmentAreNoPartOfACopy(t *testing.T) {
-	copyFrom := func(offset int64) lateStart { return lateStart{front: logFront{deleted: offset}, end: 100} }
-	require.EqualValues(t, 750, copyFrom(25).holds(750, 1000))
-	require.EqualValues(t, 500, copyFrom(75).holds(1000, 1000))
+	copyFrom := func(offset int64) startGap { return startGap{start: copyStart{deleted: offset}, end: 100} }
+	require.EqualValues(t, 750, copyFrom(25).effectiveSize(750, 1000))
+	require.EqualValues(t, 500, copyFrom(75).effectiveSize(1000, 1000))
 }
 
 func TestHasRecordsSkipsAbortedTransactions(t *testing.T) {
@@ -110,7 +110,7 @@ func TestOnlyItsNoteExcusesACopyThatBeginsLate(t *testing.T) {
 		require.NoError(t, err)
 		x := r.start(hour(1), "late")
 		r.begins("late", 0, 2)
-		name := x.m.sources[0].o.Name
+		name := x.m.mirrors[0].o.Name
 		oldest := func() completeness.Oldest {
 			x.m.CompareRetention(t.Context(), name)
 			return x.m.Oldest(name)[partkey.Of("late", 0)]

@@ -19,33 +19,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// A topic without retention shrinks only by DeleteRecords, as the repartition topics of Kafka Streams do. So its owner
-// deletes on the destination what lies below the log start in the ledger. No client can read that any more. The
-// source's own start may be ahead of it, and doesn't count.
+// A topic without retention shrinks only by DeleteRecords, as the repartition topics of Kafka Streams do. So the instance that mirrors a
+// partition of such a topic deletes the destination's records below the log start that is stored in the ledger. No client can read these
+// records any more. The source's own log start may be higher, and is not used.
 
-// purger deletes those records for one mirror.
+// purger frees disk space on the destination for one mirror's topics that have no retention. It sends DeleteRecords for the records that
+// the source has deleted and that clients can no longer read.
 type purger struct {
-	s    *source
-	done map[partkey.Key]frontKey // start is the virtual one here
+	s *runningMirror
+	// done holds each log's state at its last purge. The keys' field start is the log start that clients see.
+	done map[partkey.Key]logStartKey
 }
 
-func (s *source) purgeRecords(ctx context.Context) {
+func (s *runningMirror) purgeRecords(ctx context.Context) {
 	x := &purger{s: s}
 	for backoff.Sleep(ctx, min(s.o.Refresh, retentionEvery)) {
-		if err := x.round(ctx); err != nil && ctx.Err() == nil {
+		if err := x.purge(ctx); err != nil && ctx.Err() == nil {
 			s.log.Debug("not all records that the source has deleted could be deleted here", "err", err)
 		}
 	}
 }
 
-func purgeKey(r *ledger.PartitionState) frontKey {
-	return frontKey{r.Log.Start, r.Lineage, r.Log.LastGen}
+func purgeKey(r *ledger.PartitionState) logStartKey {
+	return logStartKey{r.Log.Start, r.Lineage, r.Log.LastGen}
 }
 
-// due returns the records of this instance's partitions whose start has moved since their last purge.
-func (x *purger) due() (recs []*ledger.PartitionState, names map[string]bool) {
+// duePartitions returns the ledger's states of this instance's partitions whose log start has moved since their last purge.
+func (x *purger) duePartitions() (recs []*ledger.PartitionState, names map[string]bool) {
 	synced := x.s.topics.State().Topics
-	done := map[partkey.Key]frontKey{}
+	done := map[partkey.Key]logStartKey{}
 	mine := x.s.m.owned.Mine()
 	names = map[string]bool{}
 	x.s.m.opts.View.Each(func(e *ledger.Partition) {
@@ -56,7 +58,7 @@ func (x *purger) due() (recs []*ledger.PartitionState, names map[string]bool) {
 		case !mine[e.LedgerPartition]:
 			// Another instance copies the partition, and purges it too.
 		case t == nil || t.Err != nil || t.Dest == nil:
-			// The last sync of the topics has failed for this one, or has not found it on both clusters.
+			// The last sync of the topics has failed for this topic, or has not found it on both clusters.
 		case !t.Dest.Configs.Purgeable():
 			// The topic has a retention of its own, or the brokers accept no DeleteRecords for it.
 		case !topics.Bound(e) || r.Mirror != x.s.o.Name:
@@ -77,15 +79,15 @@ func (x *purger) due() (recs []*ledger.PartitionState, names map[string]bool) {
 	return recs, names
 }
 
-func (x *purger) round(ctx context.Context) error {
-	recs, names := x.due()
+func (x *purger) purge(ctx context.Context) error {
+	recs, names := x.duePartitions()
 	if len(recs) == 0 {
 		x.s.warn("disk")
 		return nil
 	}
 	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
-	meta, err := metadata(ctx, x.s.m.client, sortedKeys(names))
+	meta, err := fetchCluster(ctx, x.s.m.client, sortedKeys(names))
 	if err != nil {
 		return err
 	}
@@ -105,7 +107,7 @@ func (x *purger) round(ctx context.Context) error {
 			to, final, err := log.PurgeEnd(ctx, c, r, dst, ph)
 			switch {
 			case err != nil:
-			case to > ph.Start: // the next round confirms it
+			case to > ph.Start: // The next purge confirms the deletion.
 				upTo.AddOffset(r.Topic, r.Partition, to, -1)
 			case final:
 				x.done[partkey.Of(r.Topic, r.Partition)] = purgeKey(r)

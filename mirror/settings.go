@@ -11,23 +11,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// uncleanRule turns the following of unclean elections on or off for some topics. The last matching rule wins.
+// uncleanRule sets, for the topics that match an expression, whether a mirror truncates its copy when the source loses records in an
+// unclean leader election. The last matching rule wins.
 type uncleanRule struct {
-	topics *regexp.Regexp // nil: all
+	topics *regexp.Regexp // nil matches all topics
 	on     bool
 }
 
-// SetUnclean sets whether a mirror follows unclean leader elections on its source, for the topics that match an
-// expression, or for all if it is empty. A setting made by a verb takes precedence.
+// SetUnclean sets whether a mirror truncates its copy when the source loses records in an unclean leader election. The setting applies to
+// the topics that match the expression topics, or to all topics if the expression is empty. A setting made by an operator's command takes
+// precedence.
 func (m *Manager) SetUnclean(mirror, topics string, on bool) error {
-	s := m.source(mirror)
+	s := m.mirrorByName(mirror)
 	if s == nil {
 		return fmt.Errorf("no mirror %q", mirror)
 	}
 	return s.setUnclean(topics, on)
 }
 
-func (s *source) setUnclean(topics string, on bool) error {
+func (s *runningMirror) setUnclean(topics string, on bool) error {
 	r := uncleanRule{on: on}
 	if topics != "" {
 		re, err := regexp.Compile(`\A(?:` + topics + `)\z`)
@@ -45,9 +47,8 @@ func (s *source) setUnclean(topics string, on bool) error {
 	return nil
 }
 
-// unclean reports whether unclean leader elections of the source are followed for
-// a topic.
-func (s *source) unclean(topic string) bool {
+// followsUnclean reports whether a topic's copy is truncated when the source loses records in an unclean leader election.
+func (s *runningMirror) followsUnclean(topic string) bool {
 	if f := s.m.opts.Unclean; f != nil {
 		return f(s.o.Name, topic)
 	}
@@ -62,23 +63,24 @@ func (s *source) unclean(topic string) bool {
 	return s.m.opts.View.MirrorSettings(s.o.Name).SupportsUnclean(topic, on)
 }
 
-// clusters returns the ids of destination and source, "" while not known.
-func (s *source) clusters() (self, source string) { return s.m.self(), s.cluster() }
+// clusterIDs returns the cluster ids of the destination and the source. Each is "" while it is not known.
+func (s *runningMirror) clusterIDs() (self, source string) { return s.m.clusterID(), s.sourceID() }
 
-func (m *Manager) self() string {
+// clusterID returns the destination's cluster id, or "" while it is not known.
+func (m *Manager) clusterID() string {
 	if id := m.cluster.Load(); id != nil {
 		return *id
 	}
 	return ""
 }
 
-// learnCluster asks for the destination's cluster id until it is known.
-func (m *Manager) learnCluster(ctx context.Context) error {
+// fetchClusterID requests the destination's cluster id, and retries until it succeeds.
+func (m *Manager) fetchClusterID(ctx context.Context) error {
 	for ctx.Err() == nil {
-		meta, err := brokers(ctx, m.client)
+		meta, err := fetchBrokers(ctx, m.client)
 		if err == nil && meta.Cluster != "" {
 			m.cluster.Store(&meta.Cluster)
-			close(m.learned)
+			close(m.clusterKnown)
 			return nil
 		}
 		if err != nil && ctx.Err() == nil {
@@ -89,7 +91,7 @@ func (m *Manager) learnCluster(ctx context.Context) error {
 	return nil
 }
 
-// Status is what describe says about a partition.
+// Status is a snapshot of a mirrored partition's state, offsets and last error, as `lockstep describe` shows them.
 type Status struct {
 	State       ledger.State
 	Failed      bool
@@ -104,10 +106,11 @@ type Status struct {
 	LastAppend  time.Time
 	// Waiting lists the instances or conditions that LOG_ALIGNMENT, ULE_RECOVERY or STOPPING waits for.
 	Waiting []string
-	Left    *ledger.Left // what the newest stop left behind
+	Left    *ledger.Left // how far the partition had been mirrored at its last failover
 }
 
-// PartitionStatus is what one instance knows of a partition that runs there.
+// PartitionStatus is the [Status] of a mirrored partition that runs on this instance, together with the partition's mirror, topic and
+// number.
 type PartitionStatus struct {
 	Mirror    string
 	Topic     string

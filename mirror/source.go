@@ -17,53 +17,54 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/zeroloss/reporter"
 )
 
-// source is one running mirror: its engine and the topics that it selects.
-type source struct {
-	*common
-	o      MirrorOptions
-	m      *Manager
-	log    *slog.Logger
-	filter *TopicFilter // of the whole mirror, with the running drills
-	topics *topics.Syncer
-	engine *engine.Engine
-	groups *groups.Sync       // nil: off
-	safe   *reporter.Reporter // nil: off
-	wake   jobs.Wake          // reconcile soon
-	limits jobs.Wake          // share the limit out
-	reach  reach
+// runningMirror is one configured mirror or wave while it runs on this instance. It ties together the engine that copies the records, and
+// the syncs of the topics, group offsets and ACLs.
+type runningMirror struct {
+	*sharedSource
+	o            MirrorOptions
+	m            *Manager
+	log          *slog.Logger
+	filter       *TopicFilter // selects the topics of the mirror with all its waves and running drills
+	topics       *topics.Syncer
+	engine       *engine.Engine
+	groups       *groups.Sync       // nil if group offsets are not synced
+	safeReporter *reporter.Reporter // nil without zero_loss
+	wake         jobs.Wake          // triggers reconcile
+	limitWake    jobs.Wake          // triggers a new division of the rate limit
+	reachability reachability
 
-	due       atomic.Bool                    // partitions are to change hands
-	limiting  atomic.Bool                    // the engine keeps to a limit
-	retention atomic.Pointer[retentionWatch] // nil before run
-	reachSize atomic.Int64                   // the partitions in the last reach, which sizes the next
-	entries   atomic.Uint64                  // counts the changes of records and commands in the ledger
-	measured  measured
+	handOverDue   atomic.Bool                      // partitions must be handed over to another wave or mirror
+	limiting      atomic.Bool                      // the engine has a rate limit
+	retention     atomic.Pointer[retentionMonitor] // nil until run is called
+	progressSize  atomic.Int64                     // the size of the last result of copyProgress, to preallocate the next
+	ledgerChanges atomic.Uint64                    // counts the changes of partition states and commands in the ledger
+	lastSample    sampleCache
 
-	aclBrokers atomic.Pointer[aclBrokers] // the last reading, or nil
+	authorizers atomic.Pointer[authorizerConfigs] // the configs that were last read, or nil
 
 	mu    sync.Mutex
 	rules []uncleanRule
 }
 
-// run syncs the topics, and starts and stops partitions. The two loops are
-// independent, because a stop must work while the source is down.
-func (s *source) run(ctx context.Context) error {
+// run syncs the topics in one loop, and starts and ends partitions in another. The two loops are independent, because a failover must work
+// while the source is down.
+func (s *runningMirror) run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		select {
-		case <-s.m.learned:
+		case <-s.m.clusterKnown:
 			s.topics.Run(ctx)
 		case <-ctx.Done():
 		}
 		return nil
 	})
-	if s.safe != nil {
+	if s.safeReporter != nil {
 		g.Go(func() error {
-			s.safe.Run(ctx, s.engine)
+			s.safeReporter.Run(ctx, s.engine)
 			return nil
 		})
 	}
-	g.Go(func() error { return s.watchRetention(ctx) })
+	g.Go(func() error { return s.monitorRetention(ctx) })
 	g.Go(func() error {
 		s.purgeRecords(ctx)
 		return nil
@@ -86,8 +87,8 @@ func (s *source) run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// activeTopics returns the selected topics of which a partition has something to do here. One may come several times.
-func (s *source) activeTopics() (topics []string) {
+// activeTopics returns the selected topics of which a partition has work to do on this instance. A topic may be listed several times.
+func (s *runningMirror) activeTopics() (topics []string) {
 	selected := s.topics.State().Topics
 	for _, p := range s.engine.Active() {
 		if topic := p.Key().Topic; selected[topic] != nil {
@@ -97,5 +98,5 @@ func (s *source) activeTopics() (topics []string) {
 	return topics
 }
 
-// cluster returns the source's id, or "" while that is unknown.
-func (s *source) cluster() string { return s.topics.Cluster() }
+// sourceID returns the source's cluster id, or "" while it is not known.
+func (s *runningMirror) sourceID() string { return s.topics.Cluster() }

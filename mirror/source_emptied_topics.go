@@ -21,35 +21,39 @@ import (
 )
 
 const (
-	// sweepWait bounds the questions about all log starts, and sweepGood is how long any answer but "no" is reused.
-	sweepWait = 5 * time.Second
-	sweepGood = 5 * time.Second
-	// clockSlack allows for the source's clock, by which its retention goes.
+	// emptiedTimeout is the timeout for requesting all log starts. emptiedResultTTL is how long an error, or the result that a topic was
+	// emptied, is reused.
+	emptiedTimeout   = 5 * time.Second
+	emptiedResultTTL = 5 * time.Second
+	// clockSlack allows for a difference between this instance's clock and the source's clock, which the source's retention uses.
 	clockSlack = time.Minute
 )
 
-// sweeps finds out whether somebody has emptied most topics of the source.
-type sweeps struct {
-	s    *source
-	turn chan *sweepAnswer // holds the newest answer while nobody asks
+// emptiedDetector detects that somebody has deleted the records of many source topics at once. The mirror uses it to avoid deleting these
+// records from the copies too.
+type emptiedDetector struct {
+	s *runningMirror
+	// turn holds the newest result. A caller takes the result out while it runs a check, so only one check runs at a time.
+	turn chan *emptiedResult
 }
 
-type sweepAnswer struct {
-	asked  time.Time
-	topics map[string]bool // the emptied ones; nil unless they are much
-	err    error
+// emptiedResult is the cached result of one check for source topics whose records were deleted all at once.
+type emptiedResult struct {
+	checkedAt time.Time
+	topics    map[string]bool // the emptied topics; nil unless there are many of them
+	err       error
 }
 
-func newSweeps(s *source) *sweeps {
-	w := &sweeps{s: s, turn: make(chan *sweepAnswer, 1)}
-	w.turn <- &sweepAnswer{}
+func newEmptiedDetector(s *runningMirror) *emptiedDetector {
+	w := &emptiedDetector{s: s, turn: make(chan *emptiedResult, 1)}
+	w.turn <- &emptiedResult{}
 	return w
 }
 
-// swept reports whether a topic is one of many that were emptied. Partitions that ask together share an answer.
-func (w *sweeps) swept(ctx context.Context, topic string) (bool, error) {
+// wasEmptied reports whether a topic is one of many that were emptied. Concurrent callers share one result.
+func (w *emptiedDetector) wasEmptied(ctx context.Context, topic string) (bool, error) {
 	called := time.Now()
-	var last *sweepAnswer
+	var last *emptiedResult
 	select {
 	case last = <-w.turn:
 	case <-ctx.Done():
@@ -59,64 +63,67 @@ func (w *sweeps) swept(ctx context.Context, topic string) (bool, error) {
 	// An older "no" is never reused, because the topic may have been emptied since, and its copy would then lose its records too. An older
 	// "yes" or error deletes nothing, so it is reused for a while.
 	lasting := last.topics[topic] || last.err != nil
-	if last.asked.Before(called) && (!lasting || time.Since(last.asked) > sweepWait+sweepGood) {
-		last = &sweepAnswer{asked: time.Now()}
-		last.topics, last.err = w.look(ctx)
-		if last.topics != nil { // a front may just be noting that a client has done it
+	if last.checkedAt.Before(called) && (!lasting || time.Since(last.checkedAt) > emptiedTimeout+emptiedResultTTL) {
+		last = &emptiedResult{checkedAt: time.Now()}
+		last.topics, last.err = w.findEmptied(ctx)
+		if last.topics != nil {
+			// A client may have deleted the records through a front, which may not have stored that in the ledger yet.
 			backoff.Sleep(ctx, deletenote.WitnessLag)
-			last.topics, last.err = w.look(ctx)
+			last.topics, last.err = w.findEmptied(ctx)
 		}
 	}
 	if ctx.Err() != nil {
-		w.turn <- &sweepAnswer{}
+		w.turn <- &emptiedResult{}
 		return false, ctx.Err()
 	}
 	w.turn <- last
 	return last.topics[topic], last.err
 }
 
-// shownRange is the offsets that a partition shows.
-type shownRange struct {
+// visibleRange is the range of offsets that clients can read in one partition of a copy. It is compared with the source's log start to find
+// out how much the source has deleted.
+type visibleRange struct {
 	partition  int32
 	start, end int64
 }
 
-// shown returns the partitions with records, whoever owns them, by topic. It leaves out the topics whose records go all
-// the time, and those from which a client has deleted some through a front.
-func (w *sweeps) shown() map[string][]shownRange {
+// visibleRanges returns, by topic, the mirror's partitions that have records, whichever instance owns them. It leaves out topics whose
+// records are deleted routinely, and topics from which a client has lately deleted records through a front.
+func (w *emptiedDetector) visibleRanges() map[string][]visibleRange {
 	s := w.s
-	out := map[string][]shownRange{}
+	out := map[string][]visibleRange{}
 	view := s.m.opts.View
 	view.Each(func(e *ledger.Partition) {
-		// The partitions of one failback don't start at the same moment, and the first few must not stand for all. So those that are about
-		// to be mirrored are returned too. They have been told to mirror, or they are STOPPED while a switch keeps clients from writing to
-		// them (Held), as it does when the clients have moved to the other cluster.
-		starts := e.Record != nil && (view.WritesBlocked(e) || toldToMirror(e))
+		// The partitions of one failback don't begin mirroring at the same moment, and the first few must not be mistaken for all of them.
+		// So partitions that are about to be mirrored are returned too. Such a partition either has a command to mirror, or is STOPPED
+		// while a switch keeps clients from writing to it (Held). A switch does that when the clients have moved to the other cluster.
+		failsBack := e.Record != nil && (view.WritesBlocked(e) || hasMirrorCommand(e))
 		switch {
-		case !topics.Bound(e) && !starts:
-			// No ledger entry ties the partition to a source: it has none, has failed over, or has yet to cut its log for a failback.
+		case !topics.Bound(e) && !failsBack:
+			// The ledger doesn't tie the partition to a source. The partition has no entry, has failed over, or has yet to be truncated for
+			// a failback.
 			return
 		case e.Record.Mirror != s.o.Name:
-			return // It belongs to another mirror.
+			return // The partition belongs to another mirror.
 		case ledger.IsDrillTopic(e.Topic) || lossnote.Transient(e.Topic):
 			return // The records of a drill and of a repartition topic of Kafka Streams are deleted on purpose.
 		}
 
-		r := shownRange{partition: e.Partition, start: epochstate.ShownStart(&e.Record.Log)}
+		r := visibleRange{partition: e.Partition, start: epochstate.ShownStart(&e.Record.Log)}
 		if t := e.Tail(); t.Known {
 			r.end = t.VEnd
 		} else if cp := e.Checkpoint; cp != nil && cp.Lineage == e.Record.Lineage {
 			r.end = cp.V
 		}
-		if o := e.Record.Log.Open(); o != nil { // a stop or an alignment may be newer than both
+		if o := e.Record.Log.Open(); o != nil { // A failover or a LOG_ALIGNMENT may have set a newer end than the two values above.
 			r.end = max(r.end, o.VStart)
 		}
 		if r.end > r.start {
 			out[e.Topic] = append(out[e.Topic], r)
 		}
 	})
-	theirs, _ := topicsHost{s}.Followed()
-	maps.DeleteFunc(out, func(topic string, _ []shownRange) bool {
+	theirs, _ := topicSyncHooks{s}.Followed()
+	maps.DeleteFunc(out, func(topic string, _ []visibleRange) bool {
 		if time.Since(deletenote.Trimmed(view, topic)) < lossnote.Window {
 			return true // Leave the topic out: a client has lately sent DeleteRecords for it through a front of this Lockstep.
 		}
@@ -126,58 +133,59 @@ func (w *sweeps) shown() map[string][]shownRange {
 	return out
 }
 
-// toldToMirror reports whether a partition's newest command asks for MIRRORING.
-func toldToMirror(e *ledger.Partition) bool {
+// hasMirrorCommand reports whether a partition's newest command asks for MIRRORING.
+func hasMirrorCommand(e *ledger.Partition) bool {
 	return e.Command != nil && e.Command.Desired == epoch.StateMirroring
 }
 
-// look returns the topics of which the source has less than half of the records that its retention would keep, if they
-// are much. One topic alone never is, because applications empty their own.
-func (w *sweeps) look(ctx context.Context) (map[string]bool, error) {
-	shown := w.shown()
-	if len(shown) < 2 {
+// findEmptied returns the topics of which the source has less than half of the records that its retention would keep. It returns nil unless
+// there are many such topics. A single topic is never enough, because applications empty their own topics.
+func (w *emptiedDetector) findEmptied(ctx context.Context) (map[string]bool, error) {
+	visible := w.visibleRanges()
+	if len(visible) < 2 {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, sweepWait)
+	ctx, cancel := context.WithTimeout(ctx, emptiedTimeout)
 	defer cancel()
-	starts, _ := ask.Offsets(ctx, w.s.client, logread.Start, sortedKeys(shown)...)
-	if err := starts.Unanswered(); err != nil && len(starts.Topics()) == 0 { // a partition that doesn't answer counts as whole
+	starts, _ := ask.Offsets(ctx, w.s.client, logread.Start, sortedKeys(visible)...)
+	if err := starts.Unanswered(); err != nil && len(starts.Topics()) == 0 {
+		// A partition for which the source doesn't respond counts as not emptied.
 		return nil, fmt.Errorf("ask the source for its log starts: %w", err)
 	}
-	left := map[string]int64{}
-	for topic, parts := range shown {
-		var here, there int64
+	remaining := map[string]int64{}
+	for topic, parts := range visible {
+		var inCopy, onSource int64
 		for _, r := range parts {
 			o := starts.Of(topic, r.partition)
-			here = here + r.end - r.start
-			there = there + max(r.end-max(r.start, o.Offset), 0)
+			inCopy = inCopy + r.end - r.start
+			onSource = onSource + max(r.end-max(r.start, o.Offset), 0)
 		}
-		if 2*there < here {
-			left[topic] = there
+		if 2*onSource < inCopy {
+			remaining[topic] = onSource
 		}
 	}
-	much := func(n int) bool { return n > 1 && lossnote.Much(n, len(shown)) }
-	if !much(len(left)) {
+	much := func(n int) bool { return n > 1 && lossnote.Much(n, len(visible)) }
+	if !much(len(remaining)) {
 		return nil, nil
 	}
-	unexpired, err := w.unexpired(ctx, sortedKeys(left))
-	swept := map[string]bool{}
+	unexpired, err := w.countUnexpired(ctx, sortedKeys(remaining))
+	emptied := map[string]bool{}
 	for topic, n := range unexpired {
-		if 2*left[topic] < n {
-			swept[topic] = true
+		if 2*remaining[topic] < n {
+			emptied[topic] = true
 		}
 	}
-	if err != nil || !much(len(swept)) {
+	if err != nil || !much(len(emptied)) {
 		return nil, err
 	}
-	return swept, nil
+	return emptied, nil
 }
 
-// unexpired returns about how many records of each topic are here that the source's retention would keep. It leaves out
-// topics with a limit in bytes, which may remove records of any age.
-func (w *sweeps) unexpired(ctx context.Context, names []string) (map[string]int64, error) {
+// countUnexpired estimates, for each topic, how many of the copy's records the source's retention would keep. It leaves out topics with
+// retention.bytes, because that limit may remove records of any age.
+func (w *emptiedDetector) countUnexpired(ctx context.Context, names []string) (map[string]int64, error) {
 	synced := w.s.topics.State().Topics
-	here := w.s.m.client
+	dest := w.s.m.client
 	out := map[string]int64{}
 	byAge := map[int64][]string{}
 	for _, name := range names {
@@ -187,8 +195,8 @@ func (w *sweeps) unexpired(ctx context.Context, names []string) (map[string]int6
 		}
 	}
 	for _, age := range slices.Sorted(maps.Keys(byAge)) {
-		from, _ := ask.Offsets(ctx, here, logread.After(max(time.Now().Add(clockSlack).UnixMilli()-age, 1)), byAge[age]...)
-		ends, _ := ask.Offsets(ctx, here, logread.HighWatermark, from.Topics()...)
+		from, _ := ask.Offsets(ctx, dest, logread.After(max(time.Now().Add(clockSlack).UnixMilli()-age, 1)), byAge[age]...)
+		ends, _ := ask.Offsets(ctx, dest, logread.HighWatermark, from.Topics()...)
 		if err := cmp.Or(from.Unanswered(), ends.Unanswered()); err != nil {
 			return nil, fmt.Errorf("ask the destination which records have expired: %w", err)
 		}

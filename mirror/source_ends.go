@@ -23,8 +23,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// askHigh asks the source for the high watermarks of some partitions.
-func (s *source) askHigh(ctx context.Context, recs []*ledger.PartitionState, wait failover.Patience) *failover.Ends {
+// fetchHighWatermarks requests the high watermarks of some partitions from the source.
+func (s *runningMirror) fetchHighWatermarks(ctx context.Context, recs []*ledger.PartitionState, wait failover.Patience) *failover.Ends {
 	ctx, cancel := transit.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence), s.client)
 	defer cancel()
 	topics := map[string]bool{}
@@ -36,7 +36,7 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.PartitionState, wai
 		Leaders: map[partkey.Key]conns.Leader{}, Partitions: map[string]int32{},
 	}
 	for {
-		resp, err := s.metadataNow(ctx, sortedKeys(topics), wait.Knock)
+		resp, err := s.metadataOrFailFast(ctx, sortedKeys(topics), wait.Knock)
 		if err != nil {
 			e.Err = err
 			for _, r := range recs {
@@ -45,7 +45,7 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.PartitionState, wai
 			return e
 		}
 		clear(e.Silent)
-		askLeaders(ctx, e, s.engine.SourcePool(), routeEnds(e, resp, recs))
+		queryLeaders(ctx, e, s.engine.SourcePool(), groupByLeader(e, resp, recs))
 		if len(e.Silent) == 0 || time.Since(e.At) >= wait.Errors || ctx.Err() != nil {
 			return e
 		}
@@ -56,8 +56,8 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.PartitionState, wai
 	}
 }
 
-// routeEnds sorts the partitions by their leader's address, and notes those without one.
-func routeEnds(e *failover.Ends, resp *ask.Picture, recs []*ledger.PartitionState) map[string][]conns.Target {
+// groupByLeader groups the partitions by their leader's address. For a partition whose leader can't be queried, it stores the reason in e.
+func groupByLeader(e *failover.Ends, resp *ask.Picture, recs []*ledger.PartitionState) map[string][]conns.Target {
 	meta := clusterOf(resp)
 	for name, t := range meta.Topics {
 		e.Partitions[name] = int32(len(t.Partitions))
@@ -89,7 +89,7 @@ func routeEnds(e *failover.Ends, resp *ask.Picture, recs []*ledger.PartitionStat
 	return by
 }
 
-func askLeaders(ctx context.Context, e *failover.Ends, pool *conns.Pool, by map[string][]conns.Target) {
+func queryLeaders(ctx context.Context, e *failover.Ends, pool *conns.Pool, by map[string][]conns.Target) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for addr, parts := range by {
@@ -113,24 +113,24 @@ func askLeaders(ctx context.Context, e *failover.Ends, pool *conns.Pool, by map[
 	wg.Wait()
 }
 
-// metadataNow asks for topics, nil for all. The client library retries a dead
-// cluster until ctx ends, so the brokers are dialled if the answer takes longer
-// than Knock: if none takes a connection, there is nothing to wait for.
-func (s *source) metadataNow(ctx context.Context, topics []string, knock time.Duration) (*ask.Picture, error) {
+// metadataOrFailFast requests the source's metadata of topics, or of all topics if topics is nil. The client library would retry a dead
+// cluster until ctx ends. So if the response takes longer than dialAfter, metadataOrFailFast dials the brokers itself, and fails at once if
+// no broker accepts a connection.
+func (s *runningMirror) metadataOrFailFast(ctx context.Context, topics []string, dialAfter time.Duration) (*ask.Picture, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel(nil)
 	wg.Go(func() {
-		backoff.Sleep(ctx, knock)
+		backoff.Sleep(ctx, dialAfter)
 		if ctx.Err() == nil {
-			if err := s.allRefuse(ctx); err != nil {
+			if err := s.dialAnyBroker(ctx); err != nil {
 				cancel(err)
 			}
 		}
 	})
 	for {
-		resp, err := askMetadata(ctx, s.client, topics)
+		resp, err := requestMetadata(ctx, s.client, topics)
 		var broken *net.OpError
 		switch {
 		case err != nil && ctx.Err() != nil:
@@ -142,8 +142,8 @@ func (s *source) metadataNow(ctx context.Context, topics []string, knock time.Du
 	}
 }
 
-// allRefuse returns an error if no known address of the source can be connected to.
-func (s *source) allRefuse(ctx context.Context) error {
+// dialAnyBroker returns an error if no known address of the source can be connected to.
+func (s *runningMirror) dialAnyBroker(ctx context.Context) error {
 	addrs, _ := s.client.OptValue(kgo.SeedBrokers).([]string)
 	if c := s.engine.SourceMetadata(); c != nil {
 		addrs = slices.AppendSeq(slices.Clone(addrs), maps.Values(c.Brokers))

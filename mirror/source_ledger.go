@@ -24,36 +24,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// sourceLedger knows whether the source is a Lockstep. That one's ledger is followed from the first use on.
-type sourceLedger struct {
-	// turn holds a token while one caller examines the endpoint, for at most lookWait. The callers that wait meanwhile
-	// can share one result.
+// endpointCache caches the result of probing the source's addresses: whether they belong to another Lockstep or to plain brokers, and
+// whether the source has a ledger. If they belong to a Lockstep, the mirror reads that Lockstep's ledger from the first use on.
+type endpointCache struct {
+	// turn holds a token while one caller probes the source, for at most endpointProbeTimeout. The callers that wait meanwhile can share
+	// one result.
 	turn chan struct{}
 
-	mu      sync.Mutex // never held during a request
-	looked  time.Time  // when the newest look began
-	proxied bool       // the source's endpoint is a Lockstep
-	there   bool       // the source has a ledger, but its proxy is bypassed
-	addrs   []string   // brokers that the source lists
-	bare    map[string]bool
-	err     error
+	mu       sync.Mutex // never held during a request
+	probedAt time.Time  // when the newest probe began
+	proxied  bool       // the source's endpoint is a Lockstep
+	bypassed bool       // the source has a ledger, but is reached without its Lockstep
+	addrs    []string   // brokers that the source lists
+	bare     map[string]bool
+	err      error
 }
 
-// ledgerWait is how long a read of the source's ledger may take.
-const ledgerWait = 15 * time.Second
+// ledgerReadTimeout is how long a read of the source's ledger may take.
+const ledgerReadTimeout = 15 * time.Second
 
-// lookWait is how long a look at the source's endpoint may take, with a read of
-// a ledger that is not followed.
-const lookWait = time.Minute
+// endpointProbeTimeout is how long a probe of the source's addresses may take. It includes the time to read the ledger of a source whose
+// Lockstep is bypassed.
+const endpointProbeTimeout = time.Minute
 
-// sourceRecord returns a partition's record in the source's ledger, as of this call or later. An unreadable ledger is
-// reported as such, never as absent (M5).
-func (s *source) sourceRecord(ctx context.Context, topic string, partition int32) epoch.SourceRecord {
-	return s.sourceRecordSince(ctx, topic, partition, time.Now())
+// sourceState returns a partition's state in the source's ledger, as of this call or later. An unreadable ledger is reported as unreadable,
+// never as absent (M5).
+func (s *runningMirror) sourceState(ctx context.Context, topic string, partition int32) epoch.SourceRecord {
+	return s.sourceStateSince(ctx, topic, partition, time.Now())
 }
 
-func (s *source) sourceRecordSince(ctx context.Context, topic string, partition int32, since time.Time) epoch.SourceRecord {
-	ctx, done := s.unlessLost(ctx)
+func (s *runningMirror) sourceStateSince(ctx context.Context, topic string, partition int32, since time.Time) epoch.SourceRecord {
+	ctx, done := s.cancelWhenLost(ctx)
 	defer done()
 	v, bare, err := s.sourceView(ctx, since)
 	if err == nil && bare[topic] {
@@ -61,7 +62,7 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	}
 	var now ledger.SyncedView
 	if err == nil && v != nil {
-		now, err = s.readSince(ctx, v, since)
+		now, err = s.syncSourceLedger(ctx, v, since)
 	}
 	switch {
 	case err != nil:
@@ -69,42 +70,44 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	case v == nil:
 		return epoch.SourceRecord{Reading: epoch.Absent}
 	}
-	return s.recordIn(now, topic, partition)
+	return s.lookUpSourceState(now, topic, partition)
 }
 
-// recordIn looks a partition up in the source's ledger. Whether a log here is cut or taken over depends on what that lacks.
-func (s *source) recordIn(v ledger.SyncedView, topic string, partition int32) epoch.SourceRecord {
+// lookUpSourceState looks a partition up in the source's ledger. The ledger must have been read to its end, because a missing entry decides
+// whether the destination's log is truncated or taken over.
+func (s *runningMirror) lookUpSourceState(v ledger.SyncedView, topic string, partition int32) epoch.SourceRecord {
 	p := v.Partition(topic, partition)
 	r := epochstate.Source(p)
 	if r.Reading == epoch.Absent && s.ledgerIsNew(v) {
 		return epoch.SourceRecord{Reading: epoch.Unreadable, Err: "no instance has begun to use that ledger yet"}
 	}
 
-	if v.WritesBlocked(p) && r.From == s.m.self() && !handsOver(v.Switch(p.Record.Mirror)) {
-		// The source has stopped its copy of this cluster's partition, but the stop must not count yet. The source's switch may
-		// still be given up, and clients would then write here (W15).
+	if v.WritesBlocked(p) && r.From == s.m.clusterID() && !movesClientsToPeer(v.Switch(p.Record.Mirror)) {
+		// The source has failed over its copy of this cluster's partition, but that failover must not count yet. The source's switch may
+		// still be given up, and clients would then write to this cluster (W15).
 		r.State = epoch.StateStopping
 	}
 	r.Opening = v.FailoverDue(p)
 	if r.Opening {
-		// The source's switch has been decided, and only the partition's stop is left to do.
+		// The source's switch has been decided, and only the partition's failover is left to do.
 		r.State = epoch.StateStopping
 	}
-	return withShownIDs(r, v.TopicIDs(topic), s.m.self(), s.m.opts.View.TopicIDs(topic))
+	return withShownIDs(r, v.TopicIDs(topic), s.m.clusterID(), s.m.opts.View.TopicIDs(topic))
 }
 
-// ledgerIsNew reports whether a source that is behind a proxy has no instance in its ledger. One that was deleted and created again
-// lacks records until an import or the first instance has filled it, and this cluster's originals would look like strangers meanwhile.
-func (s *source) ledgerIsNew(v ledger.SyncedView) bool {
-	s.led.mu.Lock()
-	proxied := s.led.proxied
-	s.led.mu.Unlock()
+// ledgerIsNew reports whether the source is reached through a Lockstep whose ledger lists no instance. A ledger that was deleted and
+// created again has no partition states until an import or the first instance has restored them. Meanwhile this cluster's original
+// partitions would seem unrelated to the source's copies.
+func (s *runningMirror) ledgerIsNew(v ledger.SyncedView) bool {
+	s.endpoint.mu.Lock()
+	proxied := s.endpoint.proxied
+	s.endpoint.mu.Unlock()
 	return proxied && len(v.Instances()) == 0
 }
 
-// unlessLost returns a context that ends a second after an operator has declared the source lost. A partition obeys that
-// failover only when its question to the source has ended, and the clients wait for it.
-func (s *source) unlessLost(ctx context.Context) (_ context.Context, done func()) {
+// cancelWhenLost returns a context that is cancelled one second after an operator has declared the source lost. The clients then wait for
+// the failover, and a partition can't fail over until its pending request to the source has ended.
+func (s *runningMirror) cancelWhenLost(ctx context.Context) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
@@ -120,22 +123,23 @@ func (s *source) unlessLost(ctx context.Context) (_ context.Context, done func()
 	}
 }
 
-// handsOver reports whether a source's switch is moving its clients here, and waits for this Lockstep to catch up. If
-// that is given up, they stay where they are.
-func handsOver(st ledger.Switch) bool {
-	// st is from the source's ledger, which calls its own cluster the destination. So the clients are on the source, and a switch that is
-	// under way (not settled) leads them here.
+// movesClientsToPeer reports whether a switch at the source is moving the source's clients to this cluster, and waits for this Lockstep to
+// catch up. If that switch is given up, the clients stay on the source.
+func movesClientsToPeer(st ledger.Switch) bool {
+	// st is from the source's ledger, which calls its own cluster the destination. So SideDestination means that the clients are on the
+	// source. A switch that is under way (not settled) then moves them to this cluster.
 	clientsLeave := st.Side == epoch.SideDestination && !st.Settled()
-	// Peer says that the source's Lockstep runs the switch together with another, and Leader names the cluster of another that runs it.
+	// Peer is true if the source's Lockstep runs the switch together with another Lockstep. Leader is set if another Lockstep runs the
+	// switch, and names that Lockstep's cluster.
 	otherLockstepTakesPart := st.Peer || st.Leader != ""
 	return clientsLeave && otherLockstepTakesPart
 }
 
-// readSince waits until v has read everything that was written before since.
-func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time) (ledger.SyncedView, error) {
-	ctx, cancel := transit.WithTimeout(ctx, ledgerWait)
+// syncSourceLedger waits until v has read everything that was written to the source's ledger before since.
+func (s *runningMirror) syncSourceLedger(ctx context.Context, v *ledger.View, since time.Time) (ledger.SyncedView, error) {
+	ctx, cancel := transit.WithTimeout(ctx, ledgerReadTimeout)
 	defer cancel()
-	f := s.theirs.Load()
+	f := s.ledgerReader.Load()
 	defer context.AfterFunc(f.running, cancel)()
 	switch read, err := v.Sync(ctx, since); {
 	case err == nil:
@@ -147,37 +151,38 @@ func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time)
 	}
 	return ledger.SyncedView{},
 		fmt.Errorf("the source's ledger (topic %s there) could not be read to its end within %v: grant Read and Describe on it",
-			v.Name(), ledgerWait)
+			v.Name(), ledgerReadTimeout)
 }
 
-// follower is a view of the source's ledger. A mirror and its waves share one.
-type follower struct {
+// sourceLedgerReader is an in-memory copy of the ledger on the source cluster, which a background goroutine keeps up to date. A mirror and
+// its waves share one.
+type sourceLedgerReader struct {
 	*ledger.View
-	running context.Context // its cause says why the view has ended
+	running context.Context // ends when the reading ends, and its cause says why
 }
 
-// followed returns the view of the source's ledger, or nil if nothing follows that.
-func (s *source) followed() *ledger.View {
-	if f := s.theirs.Load(); f != nil && f.running.Err() == nil {
+// followedLedger returns the instance's copy of the source's ledger, or nil if that ledger is not being read.
+func (s *runningMirror) followedLedger() *ledger.View {
+	if f := s.ledgerReader.Load(); f != nil && f.running.Err() == nil {
 		return f.View
 	}
 	return nil
 }
 
-// follow returns that view, and starts it if need be.
-func (s *source) follow() *ledger.View {
-	theirs := &s.theirs
+// followLedger returns the instance's copy of the source's ledger, and begins to read that ledger if necessary.
+func (s *runningMirror) followLedger() *ledger.View {
+	theirs := &s.ledgerReader
 	was := theirs.Load()
 	if was != nil && was.running.Err() == nil {
 		return was.View
 	}
 	if given := s.o.SourceLedger; given != nil {
-		theirs.Store(&follower{given, s.m.life})
+		theirs.Store(&sourceLedgerReader{given, s.m.life})
 		return given
 	}
 	running, end := context.WithCancelCause(s.m.life)
 	v := ledger.NewView(ledger.ViewOptions{Client: s.o.Source.Client, Logger: s.log.With("ledger", "source")})
-	if theirs.CompareAndSwap(was, &follower{v, running}) {
+	if theirs.CompareAndSwap(was, &sourceLedgerReader{v, running}) {
 		s.m.wg.Go(func() { end(v.Run(running)) })
 	} else {
 		end(nil)
@@ -185,10 +190,11 @@ func (s *source) follow() *ledger.View {
 	return theirs.Load().View
 }
 
-// sourceView examines the source's endpoint, unless that was done after since. view is nil if the endpoint is not a
-// Lockstep. bare then holds the source's mirror topics, whose proxy is bypassed.
-func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error) {
-	l := &s.led
+// sourceView returns the instance's copy of the source's ledger. It first probes the source's addresses, unless they were probed after
+// since. view is nil if the addresses don't belong to a Lockstep. bare then holds the source's topics that are themselves copies, and whose
+// Lockstep is bypassed.
+func (s *runningMirror) sourceView(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error) {
+	l := &s.endpoint
 	select {
 	case l.turn <- struct{}{}:
 	case <-ctx.Done():
@@ -196,23 +202,24 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 	}
 	defer func() { <-l.turn }()
 	l.mu.Lock()
-	fresh := l.looked.After(since)
+	fresh := l.probedAt.After(since)
 	l.mu.Unlock()
 	if !fresh {
 		began := time.Now()
-		lctx, cancel := transit.WithTimeout(ctx, lookWait, s.client)
-		e, err := s.endpoint(lctx, l.addresses())
+		lctx, cancel := transit.WithTimeout(ctx, endpointProbeTimeout, s.client)
+		e, err := s.probeEndpoint(lctx, l.addresses())
 		cancel()
-		if ctx.Err() != nil { // the result of a cancelled look is not stored for other callers
+		if ctx.Err() != nil { // The result of a cancelled probe is not stored for other callers.
 			return nil, nil, context.Cause(ctx)
 		}
 		l.mu.Lock()
-		l.looked = began
+		l.probedAt = began
 		l.proxied = e.proxied
 		l.bare = e.bare
 		l.err = err
-		// there says that the source has a ledger, but is reached without its Lockstep. An error doesn't show that the ledger is gone.
-		l.there = e.there || (err != nil && l.there)
+		// bypassed is true if the source has a ledger, but is reached without its Lockstep. It stays true after an error, because an error
+		// doesn't show that the ledger is gone.
+		l.bypassed = e.bypassed || (err != nil && l.bypassed)
 		if e.addrs != nil {
 			l.addrs = e.addrs
 		}
@@ -226,21 +233,21 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 	if !l.proxied {
 		return nil, l.bare, nil
 	}
-	return s.follow(), nil, nil
+	return s.followLedger(), nil, nil
 }
 
-// findLoops fails the partitions whose records the source mirrors from this cluster, directly or through others. The source's ledger lists
-// the clusters that each partition has come through, and that path can grow during mirroring (M18).
-func (s *source) findLoops() {
-	v := s.followed()
-	self, source := s.clusters()
+// failLoops makes the partitions FAILED whose records the source mirrors from this cluster, directly or through other clusters. The
+// source's ledger lists the clusters that each partition has come through, and that list can grow during mirroring (M18).
+func (s *runningMirror) failLoops() {
+	v := s.followedLedger()
+	self, source := s.clusterIDs()
 	switch {
 	case v == nil:
 		return // This instance doesn't read the source's ledger.
 	case self == "" || source == "":
 		return // The id of a cluster is not known yet.
 	case !v.Fresh():
-		return // What was read of that ledger may be outdated, and could fail a partition for a loop that has ended.
+		return // The instance's copy of the source's ledger may be outdated, and could show a loop that has ended.
 	}
 
 	for _, p := range s.engine.All() {
@@ -250,31 +257,35 @@ func (s *source) findLoops() {
 	}
 }
 
-// known reports whether the source was last found to have a ledger whose proxy is bypassed.
-func (l *sourceLedger) known() bool {
+// hasBypassedLedger reports whether the last probe found that the source has a ledger, but is reached without its Lockstep.
+func (l *endpointCache) hasBypassedLedger() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.there
+	return l.bypassed
 }
 
-func (l *sourceLedger) addresses() []string {
+func (l *endpointCache) addresses() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.addrs
 }
 
-// endpoint describes the addresses through which a source is reached.
-type endpoint struct {
-	addrs   []string // its brokers
-	proxied bool     // the addresses belong to a Lockstep
-	there   bool     // they don't, but the cluster has a ledger
-	bare    map[string]bool
+// endpointInfo is the result of one probe of the source's addresses. It says whether they belong to another Lockstep or to plain brokers,
+// and which of the brokers' topics are themselves copies.
+type endpointInfo struct {
+	addrs    []string // the addresses of the source's brokers
+	proxied  bool     // the addresses belong to a Lockstep
+	bypassed bool     // the addresses belong to plain brokers, but the cluster has a ledger
+	// bare holds the source's topics that are themselves copies, and are reached without their Lockstep.
+	bare map[string]bool
 }
 
-// endpoint finds out whether the source is reached through a Lockstep. If not, it lists the source's mirror topics,
-// whose brokers show physical offsets instead of the true ones (H18). To save a round trip it dials one of the
-// addresses in before while it asks for metadata, and drops that connection if the address is no longer listed.
-func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err error) {
+// probeEndpoint finds out whether the source is reached through a Lockstep. If not, it lists the source's topics that are themselves
+// copies. For these topics, the brokers report different offsets from those that clients see (H18).
+//
+// before holds the addresses that the last probe found. To save a round trip, probeEndpoint dials one of them while it requests metadata.
+// It drops that connection if the metadata no longer lists the address.
+func (s *runningMirror) probeEndpoint(ctx context.Context, before []string) (e endpointInfo, err error) {
 	var addr string
 	var conn *kconn.Conn
 	var dialling sync.WaitGroup
@@ -286,8 +297,8 @@ func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err
 	}
 	var c *engine.Cluster
 	var md *ask.Picture
-	err = answered(ctx, s.client, func(ctx context.Context) (err error) {
-		md, err = askMetadata(ctx, s.client, ledger.Names())
+	err = withShortTimeout(ctx, s.client, func(ctx context.Context) (err error) {
+		md, err = requestMetadata(ctx, s.client, ledger.Names())
 		if err != nil {
 			return fmt.Errorf("metadata: %w", err)
 		}
@@ -316,24 +327,24 @@ func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err
 		_ = conn.Close()
 	}
 	if err != nil {
-		return endpoint{addrs: e.addrs}, fmt.Errorf("reach the source: %w", err)
+		return endpointInfo{addrs: e.addrs}, fmt.Errorf("reach the source: %w", err)
 	}
 	e.bare = map[string]bool{}
 	name, err := ledger.NameIn(ctx, s.client, md)
 	switch {
-	case err != nil: // unreadable is not absent (hazard M5)
+	case err != nil: // An unreadable ledger must not count as an absent one (M5).
 		return e, fmt.Errorf("look for a ledger on the source (needs Describe and Read on the topics %s and %s there, "+
 			"to tell mirrors from topics): %w",
 			ledger.Topic, ledger.FormerTopic, err)
 	case e.proxied || name == "":
 		return e, nil
 	}
-	e.there = true
+	e.bypassed = true
 	e.bare, err = ledgerTopics(ctx, s.o.Source.Client, s.log)
 	return e, err
 }
 
-// ledgerTopics reads a ledger once, to its end.
+// ledgerTopics reads the source's ledger once, up to its end, and returns the topics that the ledger lists.
 func ledgerTopics(ctx context.Context, client []kgo.Opt, log *slog.Logger) (map[string]bool, error) {
 	v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: client, Logger: log})
 	if err != nil {
@@ -342,9 +353,9 @@ func ledgerTopics(ctx context.Context, client []kgo.Opt, log *slog.Logger) (map[
 	return v.Topics(), nil
 }
 
-// withShownIDs makes a record of the source's ledger comparable with what this
-// side knows (W1). Each side stores its brokers' topic id for itself, and for the
-// other side the id that the other side's Lockstep showed.
+// withShownIDs translates the topic ids in a partition's state from the source's ledger, so that they can be compared with the ids in this
+// cluster's ledger (W1). For its own cluster, each ledger stores the id that the brokers use. For the other cluster, it stores the id that
+// the other cluster's Lockstep showed to clients.
 func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
 	if r.TopicID != "" && !theirs.Shown.IsZero() {
 		r.OwnTopicID = r.TopicID
@@ -358,6 +369,6 @@ func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, our
 	return r
 }
 
-// ErrBareMirror means that the source's batches carry Lockstep's stamps: the
-// source is a mirror itself, and its proxy was bypassed (hazard H18).
+// ErrBareMirror means that the source's batches have the header fields that Lockstep writes into mirrored batches. So the source's topic is
+// itself a copy, and is being read without its Lockstep (H18).
 var ErrBareMirror = chunks.ErrBareMirror

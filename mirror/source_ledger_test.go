@@ -86,20 +86,20 @@ func TestSourceLedgerHoldsNobodyUp(t *testing.T) {
 			return nil, errors.New("closed"), true
 		})
 		cl := fakeClient(t, c)
-		s := &source{
-			o:      MirrorOptions{Source: Access{Client: fakekafka.Options(t, c.ListenAddrs()), Dialer: dialer(t)}},
-			log:    slog.New(slog.DiscardHandler),
-			common: &common{client: cl, led: sourceLedger{turn: make(chan struct{}, 1)}},
-			m:      &Manager{opts: Options{View: ledger.NewView(ledger.ViewOptions{Logger: slog.New(slog.DiscardHandler)})}},
+		s := &runningMirror{
+			o:            MirrorOptions{Source: Access{Client: fakekafka.Options(t, c.ListenAddrs()), Dialer: dialer(t)}},
+			log:          slog.New(slog.DiscardHandler),
+			sharedSource: &sharedSource{client: cl, endpoint: endpointCache{turn: make(chan struct{}, 1)}},
+			m:            &Manager{opts: Options{View: ledger.NewView(ledger.ViewOptions{Logger: slog.New(slog.DiscardHandler)})}},
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan epoch.SourceRecord)
-		go func() { ended <- s.sourceRecord(ctx, "t", 0) }()
+		go func() { ended <- s.sourceState(ctx, "t", 0) }()
 		<-asked
 		other, stop := context.WithCancel(t.Context())
 		stop()
-		require.Equal(t, epoch.Unreadable, s.sourceRecord(other, "t", 1).Reading)
-		s.led.known() // whoever needs its fields does not wait either
+		require.Equal(t, epoch.Unreadable, s.sourceState(other, "t", 1).Reading)
+		s.endpoint.hasBypassedLedger() // whoever needs its fields does not wait either
 		cancel()
 		require.Equal(t, epoch.Unreadable, (<-ended).Reading)
 	})

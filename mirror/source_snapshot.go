@@ -13,22 +13,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// A source may be far away, so every request that waits for another one delays the
-// first record by a round trip. Independent requests therefore run in parallel,
-// before the destination's ledger has been read. Their result is kept until this
-// instance owns the ledger partitions that it needs in order to use it.
+// A source may be far away, so every request that waits for another request delays the first record by a round trip. Independent requests
+// therefore run in parallel, even before the destination's ledger has been read. Their results are kept until this instance owns the ledger
+// partitions that it needs to use them.
 
-// look asks the source for its topics and their configs, and finds out whether the
-// source has a ledger of its own. It writes nothing and does not need the
-// destination's ledger.
-func (s *source) look(ctx context.Context) (*topics.Snapshot, error) {
+// fetchSnapshot requests the source's topics and their configs, and finds out whether the source has a ledger of its own. It writes
+// nothing, and does not need the destination's ledger.
+func (s *runningMirror) fetchSnapshot(ctx context.Context) (*topics.Snapshot, error) {
 	l := &topics.Snapshot{Began: time.Now()}
 	g, gctx := errgroup.WithContext(ctx)
-	parallel := !s.led.known() // a known ledger is read after the topics are listed
+	parallel := !s.endpoint.hasBypassedLedger() // If the source is known to have a ledger, that ledger is read after the topics are listed.
 	g.Go(func() (err error) {
 		if !parallel {
 			if len(s.client.DiscoveredBrokers()) == 0 {
-				_, err = brokers(gctx, s.client) // fails early, with the address, if the source never answers
+				// If the source never responds, this request fails early, and its error contains the address.
+				_, err = fetchBrokers(gctx, s.client)
 			}
 			return err
 		}
@@ -43,7 +42,7 @@ func (s *source) look(ctx context.Context) (*topics.Snapshot, error) {
 		}
 		l.Listed = listedAt
 		listed := all.Topics
-		s.noteIdleIncludes(listed)
+		s.storeIdleIncludes(listed)
 		_, listsLedger = listed[ledger.Topic]
 		if former, ok := listed[ledger.FormerTopic]; ok && !former.IsInternal {
 			listsLedger = true
@@ -60,23 +59,23 @@ func (s *source) look(ctx context.Context) (*topics.Snapshot, error) {
 			s.m.wg.Go(func() { s.engine.SourcePool().Warm(s.m.life, addr) })
 		}
 		var configErr error
-		l.Configs, configErr = topicadmin.Configs(gctx, kadm.NewClient(s.forChores()), sortedKeys(l.Found)...)
+		l.Configs, configErr = topicadmin.Configs(gctx, kadm.NewClient(s.clientForSlowRequests()), sortedKeys(l.Found)...)
 		if l.Configs == nil {
-			return configErr // after a partial answer, the sync reports each topic without configs
+			return configErr // If only some configs are missing, the sync reports each topic that lacks them.
 		}
 		return nil
 	})
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	// A Lockstep records a mirror topic in its ledger before it creates the topic. The
-	// source's ledger therefore covers all listed topics only if it is read after the
-	// list. That read is needless if the source has no ledger.
-	if !parallel || listsLedger || s.led.known() {
+	// A Lockstep stores a mirrored topic in its ledger before it creates the topic. So the source's ledger covers all listed topics only if
+	// it is read after the topics were listed. That read is unnecessary if the source has no ledger.
+	if !parallel || listsLedger || s.endpoint.hasBypassedLedger() {
 		var err error
 		since := l.Listed
-		if parallel && listsLedger && !s.led.known() {
-			since = time.Now() // a lagging broker may have denied the ledger even after the list
+		if parallel && listsLedger && !s.endpoint.hasBypassedLedger() {
+			// Probe again, because a lagging broker may have reported the ledger as missing even after the topics were listed.
+			since = time.Now()
 		}
 		_, l.Bare, err = s.sourceView(ctx, since)
 		if err != nil {

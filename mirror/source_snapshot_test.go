@@ -94,7 +94,7 @@ func TestLookAheadAsksTogether(t *testing.T) {
 		m := unready(t, src, dst, kgo.WithHooks(both))
 		defer m.Close()
 		both.end = m.life.Done()
-		r, err := m.sources[0].look(t.Context())
+		r, err := m.mirrors[0].fetchSnapshot(t.Context())
 		require.NoError(t, err)
 		require.Contains(t, r.Found, "t")
 		require.NotNil(t, r.Configs["t"])
@@ -103,12 +103,12 @@ func TestLookAheadAsksTogether(t *testing.T) {
 		require.GreaterOrEqual(t, clusterOf(r.Metadata).Leader("t", 0).Broker, int32(0), "who leads is known")
 		require.Zero(t, asked.Load())
 		// Connections to who leads lie ready, for a look-up and for the first fetch.
-		pool, addr := m.sources[0].engine.SourcePool(), clusterOf(r.Metadata).Leader("t", 0).Addr
+		pool, addr := m.mirrors[0].engine.SourcePool(), clusterOf(r.Metadata).Leader("t", 0).Addr
 		eventually(t, "connections made ahead", func() bool {
 			idle, spare := pool.Unused(addr)
 			return idle == 1 && spare != nil
 		})
-		require.Same(t, pool, m.sources[0].engine.Workers().SourcePool, "from which a fetcher takes the spare one")
+		require.Same(t, pool, m.mirrors[0].engine.Workers().SourcePool, "from which a fetcher takes the spare one")
 	})
 }
 
@@ -152,7 +152,7 @@ func TestLookServesUntilOwned(t *testing.T) {
 			return nil, nil, false
 		})
 		x := startManagedWith(t, src, dst, func(o *MirrorOptions) { o.Refresh = time.Hour }, "t")
-		eventually(t, "the topic waits for its ledger partition", x.m.sources[0].topics.Pending)
+		eventually(t, "the topic waits for its ledger partition", x.m.mirrors[0].topics.Pending)
 		joined.Store(true)
 		select {
 		case <-created:
@@ -178,10 +178,10 @@ func TestLookGivesUpBrokerThatIsGone(t *testing.T) {
 			}
 			return fakekafka.Dial(t)(ctx, network, addr)
 		}}
-		s := &source{o: MirrorOptions{Source: Access{Dialer: d.Init()}}, common: &common{client: fakeClient(t, c)}}
+		s := &runningMirror{o: MirrorOptions{Source: Access{Dialer: d.Init()}}, sharedSource: &sharedSource{client: fakeClient(t, c)}}
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
-		e, err := s.endpoint(ctx, []string{"gone:1"})
+		e, err := s.probeEndpoint(ctx, []string{"gone:1"})
 		require.NoError(t, err)
 		<-dialled
 		require.ElementsMatch(t, c.ListenAddrs(), e.addrs)
@@ -197,14 +197,14 @@ func TestOldLookIsNoMetadata(t *testing.T) {
 		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 		m := unready(t, src, dst)
 		defer m.Close()
-		s := m.sources[0]
-		l, err := s.look(t.Context())
+		s := m.mirrors[0]
+		l, err := s.fetchSnapshot(t.Context())
 		require.NoError(t, err)
 		l.Began = time.Now().Add(-metadataEvery)
-		topicsHost{s}.Accepted(l)
+		topicSyncHooks{s}.Accepted(l)
 		require.Nil(t, s.engine.SourceMetadata())
 		l.Began = time.Now().Add(time.Hour) // however long this takes
-		topicsHost{s}.Accepted(l)
+		topicSyncHooks{s}.Accepted(l)
 		require.Equal(t, clusterOf(l.Metadata), s.engine.SourceMetadata())
 	})
 }

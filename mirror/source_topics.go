@@ -13,47 +13,54 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
-// No bound on the loss can be younger than the last list of the source's topics, because a topic that was created since may have
-// records. So the list is asked for far more often than metadata_refresh, which also covers the configs.
+// The verdict states an upper bound on what a failover would lose. That bound is only as recent as the last list of the source's topics,
+// because a topic that was created since then may have records. So the list is requested far more often than metadata_refresh, which also
+// covers the configs.
 
-// The pause between two lists grows with the source's partitions. The longest keeps the bound below the ten seconds of the alert.
+// The pause between two requests for the list of topics grows with the number of the source's partitions. Even the longest pause keeps the
+// bound on the loss below ten seconds, at which the alert fires.
 const (
-	listPauseLeast, listPauseMost = 500 * time.Millisecond, 5 * time.Second
-	listPauseEach                 = 2 * time.Millisecond
+	listPauseMin, listPauseMax = 500 * time.Millisecond, 5 * time.Second
+	listPausePerPartition      = 2 * time.Millisecond
 )
 
-// sourceTopics remembers the newest list of all topics of a source. It is safe for concurrent use.
-type sourceTopics struct {
+// topicListCache holds the newest list of all topics on a source cluster. The verdict uses it to find topics that are not being copied. It
+// is safe for concurrent use.
+type topicListCache struct {
 	mu     sync.Mutex
 	newest *listedTopics
-	hidden []string // the selected topics that brokers leave out of it, because the user may not describe them
+	// hidden holds the selected topics that the brokers leave out of the list, because Lockstep's user may not describe them.
+	hidden []string
 }
 
-// listedTopics is one list. Nothing in it changes.
+// listedTopics is an immutable list of all topics on the source cluster, made from one Metadata response.
 type listedTopics struct {
-	asked      time.Time
-	cluster    string
-	topics     map[string]listedTopic
-	partitions int
+	requestedAt time.Time
+	cluster     string
+	topics      map[string]listedTopic
+	partitions  int
 }
 
-// listedTopic is a topic in a list.
+// listedTopic is one entry in the list of the source cluster's topics. It holds the topic's id, its partition count and its earlier
+// partition counts.
 type listedTopic struct {
-	id         ledger.ID
-	partitions int32
-	internal   bool
-	growth     []growth // oldest first
+	id           ledger.ID
+	partitions   int32
+	internal     bool
+	earlierSizes []earlierSize // oldest first
 }
 
-// growth says that a topic had only so many partitions at a time. It had none before it was created.
-type growth struct {
+// earlierSize is the number of partitions that a source topic had at an earlier time, or 0 if the topic didn't exist yet. It shows that the
+// topic's further partitions were created after that time.
+type earlierSize struct {
 	partitions int32
 	at         time.Time
 }
 
-// createdAfter returns a time at which a partition did not exist yet, or zero if all lists have had it.
+// createdAfter returns a time at which a partition did not exist yet. It returns zero if every list of topics so far has contained the
+// partition.
 func (t listedTopic) createdAfter(partition int32) time.Time {
-	for _, g := range slices.Backward(t.growth) {
+	for _, g := range slices.Backward(t.earlierSizes) {
 		if g.partitions <= partition {
 			return g.at
 		}
@@ -61,15 +68,16 @@ func (t listedTopic) createdAfter(partition int32) time.Time {
 	return time.Time{}
 }
 
-// get returns nil before the first list.
-func (s *sourceTopics) get() *listedTopics {
+// get returns the newest list, or nil if there is none yet.
+func (s *topicListCache) get() *listedTopics {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.newest
 }
 
-// unlisted returns the hidden topics that a list lacks. The user may have got the right to describe the others since.
-func (s *sourceTopics) unlisted(list *listedTopics) []string {
+// stillHidden returns the hidden topics that are missing from list. The other hidden topics are listed now, so Lockstep's user may have got
+// the right to describe them.
+func (s *topicListCache) stillHidden(list *listedTopics) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.DeleteFunc(slices.Clone(s.hidden), func(topic string) bool {
@@ -78,8 +86,9 @@ func (s *sourceTopics) unlisted(list *listedTopics) []string {
 	})
 }
 
-// createdAfter is [listedTopic.createdAfter] in the newest list.
-func (s *sourceTopics) createdAfter(topic string, partition int32) time.Time {
+// createdAfter returns a time at which a partition did not exist yet, according to the newest list. It returns zero if no such time is
+// known.
+func (s *topicListCache) createdAfter(topic string, partition int32) time.Time {
 	list := s.get()
 	if list == nil {
 		return time.Time{}
@@ -87,19 +96,19 @@ func (s *sourceTopics) createdAfter(topic string, partition int32) time.Time {
 	return list.topics[topic].createdAfter(partition)
 }
 
-// note takes an answer about all topics, unless a later question has been answered already.
-func (s *sourceTopics) note(all *ask.Picture) {
+// update stores a Metadata response about all topics, unless the response to a later request is already stored.
+func (s *topicListCache) update(all *ask.Picture) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before := s.newest
-	if before != nil && all.Asked.Before(before.asked) {
+	if before != nil && all.Asked.Before(before.requestedAt) {
 		return
 	}
-	next := &listedTopics{asked: all.Asked, cluster: all.Cluster, topics: make(map[string]listedTopic, len(all.Topics))}
+	next := &listedTopics{requestedAt: all.Asked, cluster: all.Cluster, topics: make(map[string]listedTopic, len(all.Topics))}
 	for name, t := range all.Topics {
 		now := listedTopic{id: ledger.ID(t.ID), partitions: int32(len(t.Partitions)), internal: t.IsInternal}
 		if before != nil && before.cluster == next.cluster {
-			now = before.follow(name, now)
+			now = before.withEarlierSizes(name, now)
 		}
 		next.topics[name] = now
 		next.partitions += int(now.partitions)
@@ -107,48 +116,49 @@ func (s *sourceTopics) note(all *ask.Picture) {
 	s.newest = next
 }
 
-// follow gives a topic of the next list its growth.
-func (l *listedTopics) follow(name string, now listedTopic) listedTopic {
+// withEarlierSizes returns now, a topic from the list that follows l, with its earlier partition counts filled in from l.
+func (l *listedTopics) withEarlierSizes(name string, now listedTopic) listedTopic {
 	was, listed := l.topics[name]
 	switch {
-	case listed && now.partitions == 0: // the broker has answered with an error, which tells nothing new
+	case listed && now.partitions == 0: // The broker has returned an error for the topic, so the previous entry stays.
 		return was
 	case !listed, was.id != now.id:
-		now.growth = []growth{{0, l.asked}}
+		now.earlierSizes = []earlierSize{{0, l.requestedAt}}
 	case now.partitions > was.partitions:
-		now.growth = append(slices.Clip(was.growth), growth{was.partitions, l.asked})
+		now.earlierSizes = append(slices.Clip(was.earlierSizes), earlierSize{was.partitions, l.requestedAt})
 	default:
-		now.growth = was.growth
+		now.earlierSizes = was.earlierSizes
 	}
 	return now
 }
 
-// watchTopics lists the source's topics until ctx ends, and has new ones mirrored at once.
-func (c *common) watchTopics(ctx context.Context) {
-	for pause := listPauseLeast; backoff.Sleep(ctx, pause); {
-		limited, cancel := transit.WithTimeout(ctx, metadataLimit, c.chores)
-		all, err := askMetadata(limited, c.chores, nil)
+// watchTopics lists the source's topics repeatedly until ctx ends, and makes sure that new topics are mirrored at once.
+func (c *sharedSource) watchTopics(ctx context.Context) {
+	for pause := listPauseMin; backoff.Sleep(ctx, pause); {
+		limited, cancel := transit.WithTimeout(ctx, metadataTimeout, c.slowClient)
+		all, err := requestMetadata(limited, c.slowClient, nil)
 		cancel()
 		if err != nil {
-			continue // the poller reports a source that doesn't answer, and the bound grows meanwhile
+			continue // The metadata poller reports a source that doesn't respond. Meanwhile the verdict's bound on the loss grows.
 		}
-		c.sourceTopics.note(all)
+		c.sourceTopics.update(all)
 		for _, s := range c.parts {
 			s.topics.NoticeNew(all.Topics)
 		}
-		pause = min(max(time.Duration(c.sourceTopics.get().partitions)*listPauseEach, listPauseLeast), listPauseMost)
+		pause = min(max(time.Duration(c.sourceTopics.get().partitions)*listPausePerPartition, listPauseMin), listPauseMax)
 	}
 }
 
-// watchHidden looks for selected topics that the lists leave out, until ctx ends.
-func (c *common) watchHidden(ctx context.Context, every time.Duration) {
-	for pause := listPauseLeast; backoff.Sleep(ctx, pause); pause = every {
-		if !slices.ContainsFunc(c.parts, (*source).hasClients) {
+// watchHidden looks for selected topics that are missing from the Metadata responses because Lockstep's user may not describe them. It runs
+// until ctx ends.
+func (c *sharedSource) watchHidden(ctx context.Context, every time.Duration) {
+	for pause := listPauseMin; backoff.Sleep(ctx, pause); pause = every {
+		if !slices.ContainsFunc(c.parts, (*runningMirror).clientsOnSource) {
 			continue
 		}
 		hidden, err := c.findHidden(ctx)
 		if err != nil && len(hidden) == 0 {
-			continue // the brokers may be away, or the user may not read their log directories
+			continue // The brokers may be unreachable, or Lockstep's user may not describe their log directories.
 		}
 		c.sourceTopics.mu.Lock()
 		c.sourceTopics.hidden = hidden
@@ -156,22 +166,24 @@ func (c *common) watchHidden(ctx context.Context, every time.Duration) {
 	}
 }
 
-func (c *common) findHidden(ctx context.Context) ([]string, error) {
-	ctx, cancel := transit.WithTimeout(ctx, metadataLimit, c.chores)
+func (c *sharedSource) findHidden(ctx context.Context) ([]string, error) {
+	ctx, cancel := transit.WithTimeout(ctx, metadataTimeout, c.slowClient)
 	defer cancel()
-	all, err := askMetadata(ctx, c.chores, nil)
+	all, err := requestMetadata(ctx, c.slowClient, nil)
 	if err != nil {
 		return nil, err
 	}
-	return ask.Hidden(ctx, c.chores, all.Topics, func(topic string) bool {
-		return slices.ContainsFunc(c.parts, func(s *source) bool { return s.selects(topic, systopic.Is(topic, false)) })
+	return ask.Hidden(ctx, c.slowClient, all.Topics, func(topic string) bool {
+		return slices.ContainsFunc(c.parts, func(s *runningMirror) bool { return s.selects(topic, systopic.Is(topic, false)) })
 	})
 }
 
-// hasClients reports whether the mirror's clients have not left the source.
-func (s *source) hasClients() bool { return !s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster }
+// clientsOnSource reports whether the mirror's clients still use the source.
+func (s *runningMirror) clientsOnSource() bool {
+	return !s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster
+}
 
-// selects reports whether a bound on the loss has to cover a topic of the source.
-func (s *source) selects(topic string, internal bool) bool {
+// selects reports whether the verdict's bound on what a failover would lose must include a topic of the source.
+func (s *runningMirror) selects(topic string, internal bool) bool {
 	return !ledger.IsDrillTopic(topic) && s.topics.Selects(topic, internal)
 }

@@ -17,52 +17,53 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// reach tracks whether a mirror's source answers.
-type reach struct {
-	mu    sync.Mutex
-	heard time.Time // the last answer, or the first failure if there never was one
-	why   string    // empty while the source answers
-	alive bool      // the error shows that something answers at the source's address
+// reachability tracks whether a mirror's source cluster responds to requests. While it doesn't, reachability holds the error and the time
+// of the last response, for status reports and failovers.
+type reachability struct {
+	mu           sync.Mutex
+	lastResponse time.Time // if the source has never responded, the time of the first failure
+	why          string    // the last error; empty while the source responds
+	alive        bool      // the error shows that a server responds at the source's address
 }
 
-// tell records the result of a request. fetched is the time of the last answer to a fetch.
-func (r *reach) tell(err error, fetched time.Time) {
+// update stores the result of a request to the source. fetched is the time of the last Fetch response.
+func (r *reachability) update(err error, fetched time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
 	case err == nil:
-		r.heard = time.Now()
+		r.lastResponse = time.Now()
 		r.why = ""
 		return
-	case fetched.After(r.heard):
-		r.heard = fetched
-	case r.heard.IsZero():
-		r.heard = time.Now()
+	case fetched.After(r.lastResponse):
+		r.lastResponse = fetched
+	case r.lastResponse.IsZero():
+		r.lastResponse = time.Now()
 	}
 	r.why = err.Error()
-	_, answered := errors.AsType[*kerr.Error](err)
-	refused := answered && !kerr.IsRetriable(err)
-	// A broker's lasting refusal shows that something is at the address, and so does a failure of TLS or of the login.
+	_, fromBroker := errors.AsType[*kerr.Error](err)
+	refused := fromBroker && !kerr.IsRetriable(err)
+	// A broker's non-retriable error shows that a server responds at the address. So does a failure of TLS or of the login.
 	r.alive = refused || slices.Contains([]string{"tls_mismatch", "certificate", "credentials", "sasl_mechanism"}, kconn.Name(err))
 }
 
-func (r *reach) cause() (why string, alive bool) {
+func (r *reachability) cause() (why string, alive bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.why, r.why != "" && r.alive
 }
 
-func (r *reach) away() (since time.Time, why string) {
+func (r *reachability) unreachableSince() (since time.Time, why string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.why == "" {
 		return time.Time{}, ""
 	}
-	return r.heard.UTC(), r.why
+	return r.lastResponse.UTC(), r.why
 }
 
-// reached notes whether the source has answered.
-func (s *source) reached(err error) {
+// updateReachability stores whether the source has responded to a request, and updates the metric.
+func (s *runningMirror) updateReachability(err error) {
 	var fetched time.Time
 	if err != nil {
 		for _, p := range s.engine.All() {
@@ -71,24 +72,23 @@ func (s *source) reached(err error) {
 			}
 		}
 	}
-	s.reach.tell(err, fetched)
-	s.m.metrics.sourceUp(s.o.Name, err == nil)
+	s.reachability.update(err, fetched)
+	s.m.metrics.setSourceUp(s.o.Name, err == nil)
 }
 
-// SourceAway returns when this instance last heard a source that doesn't answer
-// now, and the error. The time is zero if the source answers, or if this
-// instance has no such mirror.
+// SourceAway reports on a source that doesn't respond now. It returns when this instance got the source's last response, and the error. The
+// time is zero if the source responds, or if this instance has no such mirror.
 func (m *Manager) SourceAway(mirror string) (since time.Time, why string) {
-	if s := m.source(mirror); s != nil {
-		since, why = s.reach.away()
+	if s := m.mirrorByName(mirror); s != nil {
+		since, why = s.reachability.unreachableSince()
 	}
 	return since, why
 }
 
-// SourceEnd returns the last known end of a partition's source, or -1. current reports whether the source has just
-// confirmed it, and here whether this instance is responsible for measuring it.
+// SourceEnd returns the last known end offset of a partition on the source, or -1. current reports whether the source has just confirmed
+// the offset. here reports whether this instance is responsible for measuring the offset.
 func (m *Manager) SourceEnd(r *ledger.PartitionState) (end int64, current, here bool) {
-	s := m.source(r.Mirror)
+	s := m.mirrorByName(r.Mirror)
 	if s == nil {
 		return -1, false, false
 	}
@@ -100,12 +100,11 @@ func (m *Manager) SourceEnd(r *ledger.PartitionState) (end int64, current, here 
 	return end, current, true
 }
 
-const probeSilence = 3 * time.Second
+const probeTimeout = 3 * time.Second
 
-// probeLags asks the source for the ends of partitions that don't fetch: paused
-// and failed ones, and those that wait for the destination. It also notices a
-// dead source well before the metadata poller's retries run out.
-func (s *source) probeLags(ctx context.Context) {
+// probeLags requests the source's end offsets for the partitions that send no Fetch requests. These are paused and failed partitions, and
+// partitions that wait for the destination. probeLags also detects a dead source well before the metadata poller has used up its retries.
+func (s *runningMirror) probeLags(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
 		backoff.Sleep(ctx, fault.Pause(failures, engine.ProbeEvery, fault.PauseMax))
 		parts, recs := s.engine.NeedingProbe()
@@ -113,7 +112,7 @@ func (s *source) probeLags(ctx context.Context) {
 			failures = 0
 			continue
 		}
-		ends := s.askHigh(ctx, recs, failover.Patience{Silence: probeSilence, Knock: engine.ProbeEvery / 2})
+		ends := s.fetchHighWatermarks(ctx, recs, failover.Patience{Silence: probeTimeout, Knock: engine.ProbeEvery / 2})
 		for _, p := range parts {
 			p.SetSourceEnd(ends)
 		}
@@ -122,9 +121,9 @@ func (s *source) probeLags(ctx context.Context) {
 			continue
 		}
 		failures++
-		// An earlier error has had more time, and names the cause better.
-		if since, _ := s.reach.away(); since.IsZero() && ctx.Err() == nil {
-			s.reached(ends.Err)
+		// An earlier error is kept, because its request had more time and so describes the cause better.
+		if since, _ := s.reachability.unreachableSince(); since.IsZero() && ctx.Err() == nil {
+			s.updateReachability(ends.Err)
 		}
 	}
 }

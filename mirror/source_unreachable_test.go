@@ -28,7 +28,7 @@ func TestSourceAwaySince(t *testing.T) {
 		require.NotEmpty(t, why)
 		errs := []error{destlog.ErrNoLeader, destlog.ErrNoTopic, nil}
 		for i, err := range errs {
-			x.m.sources[0].reached(err)
+			x.m.mirrors[0].updateReachability(err)
 			at, why := x.m.SourceAway("m")
 			if err == nil {
 				require.True(t, at.IsZero() || at.After(since), "told again at most by a newer look")

@@ -17,21 +17,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// measured is what a glance needs of a mirror's last whole sample.
-type measured struct {
-	mu        sync.Mutex
-	entries   []*ledger.Partition // sorted
-	mine      [ledger.Partitions]bool
-	homes     [ledger.Partitions]int // how many it had in each ledger partition
-	elsewhere bool                   // other instances had partitions
-	roster    active.Cursor
-	seen      active.Cursor
-	covered   covered              // zero if the last comparison has found an uncopied topic
-	single    map[partkey.Key]bool // those that a glance measures even if they have not changed
+// sampleCache remembers the last full measurement of a mirror's partitions for the verdict. With it, [Manager.Glance] needs to measure only
+// the partitions that have changed or have a problem.
+type sampleCache struct {
+	mu                 sync.Mutex
+	entries            []*ledger.Partition // sorted
+	mine               [ledger.Partitions]bool
+	perLedgerPartition [ledger.Partitions]int // how many measured partitions belong to each ledger partition
+	othersMirror       bool                   // other instances owned some of the mirror's partitions
+	runningVersion     active.Cursor
+	cursor             active.Cursor
+	covered            cleanComparison      // zero if the last comparison has found an uncopied topic
+	remeasure          map[partkey.Key]bool // the partitions that Glance measures even if they have not changed
 }
 
-// entry looks a partition up among the entries. The view may have newer ones, for which a verdict on these has no readings.
-func (m *measured) entry(topic string, partition int32) *ledger.Partition {
+// entry looks a partition up among the cached entries. It doesn't use the instance's copy of the ledger, which may have newer entries for
+// which the verdict has no measurements.
+func (m *sampleCache) entry(topic string, partition int32) *ledger.Partition {
 	i, found := slices.BinarySearchFunc(m.entries, partkey.Of(topic, partition), compareEntry)
 	if !found {
 		return nil
@@ -39,32 +41,32 @@ func (m *measured) entry(topic string, partition int32) *ledger.Partition {
 	return m.entries[i]
 }
 
-// Measure returns, for each mirror, what a failover would cost those of the entries that this instance owns. It asks no
-// broker. entries are all of the ledger's, sorted.
+// Measure returns, for each mirror, what a failover would lose in the partitions that this instance owns. It sends no request to any
+// broker. entries must be all of the ledger's partitions, sorted.
 func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 	mine := m.owned.Mine()
 	now := time.Now()
-	out := make([]judged.Sample, 0, len(m.sources))
-	for _, s := range m.sources {
-		last := &s.measured
+	out := make([]judged.Sample, 0, len(m.mirrors))
+	for _, s := range m.mirrors {
+		last := &s.lastSample
 		last.mu.Lock()
 		last.entries = entries
 		last.mine = mine
-		last.homes = [ledger.Partitions]int{}
-		last.single = map[partkey.Key]bool{}
-		last.covered = covered{}
-		last.roster = s.engine.RosterVersion()
-		last.seen = s.engine.ChangeCursor()
-		own := make([]*ledger.Partition, 0, len(entries)/len(m.sources))
-		last.elsewhere = false
+		last.perLedgerPartition = [ledger.Partitions]int{}
+		last.remeasure = map[partkey.Key]bool{}
+		last.covered = cleanComparison{}
+		last.runningVersion = s.engine.RosterVersion()
+		last.cursor = s.engine.ChangeCursor()
+		own := make([]*ledger.Partition, 0, len(entries)/len(m.mirrors))
+		last.othersMirror = false
 		for _, e := range entries {
 			switch {
 			case !s.measures(e):
 			case mine[e.LedgerPartition]:
 				own = append(own, e)
-				last.homes[e.LedgerPartition]++
+				last.perLedgerPartition[e.LedgerPartition]++
 			default:
-				last.elsewhere = true
+				last.othersMirror = true
 			}
 		}
 		out = append(out, s.sample(own, judged.Vouched{}, last.entry, now))
@@ -73,14 +75,14 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 	return out
 }
 
-// Glance is [Manager.Measure] at the cost of what has changed since that was last called. The samples have no readings of
-// the other partitions. It returns nil if partitions have come or gone.
+// Glance is a cheaper form of [Manager.Measure], whose cost depends on how many partitions have changed since Measure was last called. The
+// samples have no readings for the other partitions. Glance returns nil if partitions have been added or removed.
 func (m *Manager) Glance() []judged.Sample {
 	mine := m.owned.Mine()
 	now := time.Now()
-	out := make([]judged.Sample, 0, len(m.sources))
-	for _, s := range m.sources {
-		x, ok := s.glance(mine, now)
+	out := make([]judged.Sample, 0, len(m.mirrors))
+	for _, s := range m.mirrors {
+		x, ok := s.sampleChanges(mine, now)
 		if !ok {
 			return nil
 		}
@@ -89,21 +91,21 @@ func (m *Manager) Glance() []judged.Sample {
 	return out
 }
 
-func (s *source) glance(mine [ledger.Partitions]bool, now time.Time) (_ judged.Sample, ok bool) {
-	last := &s.measured
+func (s *runningMirror) sampleChanges(mine [ledger.Partitions]bool, now time.Time) (_ judged.Sample, ok bool) {
+	last := &s.lastSample
 	last.mu.Lock()
 	defer last.mu.Unlock()
-	rest := judged.Vouched{Homes: last.homes}
+	rest := judged.Vouched{Homes: last.perLedgerPartition}
 	rest.Safe, rest.Heard = s.engine.InactiveFetchTimes()
-	changed, _ := s.engine.Changed(&last.seen)
-	if last.single == nil || last.mine != mine || last.roster != s.engine.RosterVersion() {
+	changed, _ := s.engine.Changed(&last.cursor)
+	if last.remeasure == nil || last.mine != mine || last.runningVersion != s.engine.RosterVersion() {
 		return judged.Sample{}, false
 	}
 	for _, p := range changed {
-		last.single[p.Key()] = true
+		last.remeasure[p.Key()] = true
 	}
 	var own []*ledger.Partition
-	for k := range last.single {
+	for k := range last.remeasure {
 		i, counted := slices.BinarySearchFunc(last.entries, k, compareEntry)
 		counted = counted && s.measures(last.entries[i]) && mine[last.entries[i].LedgerPartition]
 		if counted {
@@ -112,7 +114,7 @@ func (s *source) glance(mine [ledger.Partitions]bool, now time.Time) (_ judged.S
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && s.measures(e) && mine[e.LedgerPartition] {
 			own = append(own, e)
 			if counted {
-				delete(last.single, k) // sample puts it back unless it is plain
+				delete(last.remeasure, k) // sample adds the partition again unless it has neither lag nor a problem.
 			}
 		}
 	}
@@ -127,19 +129,20 @@ func compareEntry(e *ledger.Partition, k partkey.Key) int {
 	return cmp.Or(cmp.Compare(e.Topic, k.Topic), cmp.Compare(e.Partition, k.Partition))
 }
 
-func (s *source) measures(e *ledger.Partition) bool {
+func (s *runningMirror) measures(e *ledger.Partition) bool {
 	return judged.Measured(e) && e.Record.Mirror == s.o.Name
 }
 
-// sample measures some sorted entries, and notes which of them a glance has to measure again. The lock of measured is held.
-func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, entry entryLookup, now time.Time) judged.Sample {
+// sample measures the sorted partitions in own, and remembers which of them Glance must measure again. The caller must hold
+// s.lastSample.mu.
+func (s *runningMirror) sample(own []*ledger.Partition, rest judged.Vouched, entry entryLookup, now time.Time) judged.Sample {
 	x := judged.Sample{
-		Mirror: s.o.Name, Quiet: probeSilence + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.Groups{Off: true},
+		Mirror: s.o.Name, Quiet: probeTimeout + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.Groups{Off: true},
 		SourceQuota: s.engine.Workers().SourceQuota.Throttles(now), DestinationQuota: s.engine.Workers().DestQuota.Throttles(now),
 		Partitions: make([]judged.Reading, len(own)), Vouched: rest, Findings: s.findings(),
 	}
-	x.Away, x.Alive = s.reach.cause()
-	x.Empty = s.hasNothing()
+	x.Away, x.Alive = s.reachability.cause()
+	x.Empty = s.hasNoTopics()
 	if s.groups != nil {
 		x.Groups = s.groups.Carried()
 		for _, t := range s.groups.Troubles() {
@@ -166,15 +169,15 @@ func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, entry entr
 			r.Created = s.sourceTopics.createdAfter(e.Topic, e.Partition)
 		}
 		if omits || !r.Plain(now) || r.AwaitsGroups(x.Groups) {
-			s.measured.single[partkey.Of(e.Topic, e.Partition)] = true
+			s.lastSample.remeasure[partkey.Of(e.Topic, e.Partition)] = true
 		}
 	}
-	s.addUncovered(&x, s.cover(&x, entry, now), s.measured.elsewhere, now)
+	s.addCoverageFindings(&x, s.findUncopied(&x, entry, now), s.lastSample.othersMirror, now)
 	return x
 }
 
-// hasNothing reports whether a look at the source has found no topic that can be mirrored.
-func (s *source) hasNothing() bool {
+// hasNoTopics reports whether the last sync of the source's topics has found no topic that can be mirrored.
+func (s *runningMirror) hasNoTopics() bool {
 	st := s.topics.State()
 	for _, t := range st.Topics {
 		if t.Err == nil || errors.Is(t.Err, topics.ErrPending) {
@@ -184,9 +187,9 @@ func (s *source) hasNothing() bool {
 	return !st.At.IsZero()
 }
 
-// whyIdle says why a partition doesn't run although the ledger may call it MIRRORING. If it has never run, its topic
-// may just be newer than this instance's last look at the source.
-func (s *source) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
+// whyIdle says why a partition doesn't run although its state in the ledger may be MIRRORING. A partition that has never run is not
+// reported as unlisted, because its topic may just be newer than this instance's last sync of the topics.
+func (s *runningMirror) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
 	st := s.topics.State()
 	t := st.Topics[e.Topic]
 	if t != nil && t.Err != nil && !errors.Is(t.Err, topics.ErrPending) {
@@ -197,22 +200,22 @@ func (s *source) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
 
 // GroupSums sums up each group's offsets in the partitions of a mirror that this instance owns.
 func (m *Manager) GroupSums(mirror string) []judged.Group {
-	if s := m.source(mirror); s != nil && s.groups != nil {
+	if s := m.mirrorByName(mirror); s != nil && s.groups != nil {
 		return s.groups.Sums()
 	}
 	return nil
 }
 
 // findings returns the mirror's failed topics and its warnings.
-func (s *source) findings() (out judged.Findings) {
+func (s *runningMirror) findings() (out judged.Findings) {
 	for _, t := range s.topics.Failed() {
 		if t.State == TopicFailed && !ledger.IsDrillTopic(t.Topic) && deletenote.Orphan(s.m.opts.View, t.Topic) == nil {
-			out.Add("topic", t.Topic, t.Trouble(s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster != s.m.opts.View.ClientLocation(s.whole().o.Name).OnThisCluster))
+			out.Add("topic", t.Topic, t.Trouble(s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster != s.m.opts.View.ClientLocation(s.wholeMirror().o.Name).OnThisCluster))
 		}
 	}
 	for _, t := range s.m.warnings.sorted() {
 		mine := t.Mirror == s.o.Name
-		t.Mirror = "" // the report that holds it names the mirror
+		t.Mirror = "" // The report that contains this warning names the mirror already.
 		switch {
 		case !mine:
 		case t.Where == nil:
@@ -228,8 +231,8 @@ func (s *source) findings() (out judged.Findings) {
 	return out
 }
 
-// addOmitted warns of a partition that lacks records of the source on purpose, and reports whether it has.
-func (s *source) addOmitted(x *judged.Sample, p *engine.Partition, e *ledger.Partition) bool {
+// addOmitted adds a warning if a partition lacks older records of the source on purpose. It reports whether it has added the warning.
+func (s *runningMirror) addOmitted(x *judged.Sample, p *engine.Partition, e *ledger.Partition) bool {
 	if s.o.Begin == nil || !p.Omits(e.Log) || beginnote.Of(s.m.opts.View, e.Record) == 0 {
 		return false
 	}

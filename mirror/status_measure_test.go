@@ -45,7 +45,7 @@ func TestAGlanceSumsUpLikeAWholeSample(t *testing.T) {
 func TestStuckPartitionsKeepNoOthersFromStarting(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		working, began := 0, time.Now()
-		room := startRoom{working: func() int { return working }, most: 10}
+		room := startLimiter{working: func() int { return working }, limit: 10}
 		for ; working < 40; working++ {
 			require.True(t, room.await(t.Context(), startPatience))
 			require.Equal(t, working >= 10, time.Since(began) > 0)

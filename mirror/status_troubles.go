@@ -15,17 +15,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// noteIdleIncludes remembers the expressions that match nothing. A topic that was mirrored and then deleted shows that
-// an expression is spelt right.
-func (s *source) noteIdleIncludes(listed kadm.TopicDetails) {
+// storeIdleIncludes remembers the expressions of topics.include that match no topic. A topic that was mirrored and then deleted counts as a
+// match, because it shows that the expression is spelt correctly.
+func (s *runningMirror) storeIdleIncludes(listed kadm.TopicDetails) {
 	names := slices.AppendSeq(listed.Names(), maps.Keys(s.m.opts.View.Topics()))
-	s.m.warnings.idle.Store(s.o.Name, topicrules.IdleIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.IsDrillTopic)))
+	s.m.warnings.idleIncludes.Store(s.o.Name, topicrules.IdleIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.IsDrillTopic)))
 }
 
-// addUncovered names the reasons why topics may be missing from a sample whose partitions are well. elsewhere says that
-// other instances mirror partitions.
-func (s *source) addUncovered(x *judged.Sample, lacking []uncopied, elsewhere bool, now time.Time) {
-	for _, topic := range s.grownSinceStop(now) {
+// addCoverageFindings adds to a sample the reasons why some of the source's topics may be missing from it, even if all its partitions are
+// healthy. othersMirror is true if other instances mirror some of the partitions.
+func (s *runningMirror) addCoverageFindings(x *judged.Sample, lacking []uncopiedTopic, othersMirror bool, now time.Time) {
+	for _, topic := range s.grownSinceFailover(now) {
 		x.Findings.Add("topic", topic, judged.Trouble{
 			Kind:    judged.KindLate,
 			Title:   "with new partitions on the source",
@@ -34,13 +34,14 @@ func (s *source) addUncovered(x *judged.Sample, lacking []uncopied, elsewhere bo
 			Command: problem.Run("late list --topic", topic),
 		})
 	}
-	spare := elsewhere && len(x.Partitions) == 0 // it may get partitions at any time, so its own look at the source counts
+	// An instance without partitions may be assigned some at any time, so its own findings about the source matter too.
+	spare := othersMirror && len(x.Partitions) == 0
 	heardLately := func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }
 	if !spare && x.Vouched.Partitions == 0 && !slices.ContainsFunc(x.Partitions, heardLately) {
-		return // the mirror has failed over, or has a greater trouble
+		return // The mirror has failed over, or has a more serious problem.
 	}
-	s.addUnfollowed(x, lacking)
-	if idle, ok := s.m.warnings.idle.Load(s.o.Name); ok {
+	s.addUncopiedFindings(x, lacking)
+	if idle, ok := s.m.warnings.idleIncludes.Load(s.o.Name); ok {
 		for _, i := range idle.([]topicrules.Idle) {
 			t := judged.Trouble{
 				Kind: judged.KindSelection, Title: "of topics.include without a topic", Command: problem.Run("check"),
@@ -64,8 +65,8 @@ func (s *source) addUncovered(x *judged.Sample, lacking []uncopied, elsewhere bo
 	}
 }
 
-// addUnfollowed names the selected topics of the source that no partition stands for, although nothing has failed.
-func (s *source) addUnfollowed(x *judged.Sample, lacking []uncopied) {
+// addUncopiedFindings adds a finding for each selected topic of the source that is not being copied although nothing has failed.
+func (s *runningMirror) addUncopiedFindings(x *judged.Sample, lacking []uncopiedTopic) {
 	for _, u := range lacking {
 		switch {
 		case s.topics.Bars(u.topic):
@@ -78,14 +79,14 @@ func (s *source) addUnfollowed(x *judged.Sample, lacking []uncopied) {
 	}
 }
 
-// grownSinceStop returns the failed-over topics that have more partitions on the source than here, sorted.
-func (s *source) grownSinceStop(now time.Time) (grown []string) {
+// grownSinceFailover returns, sorted, the topics that have failed over and now have more partitions on the source than on the destination.
+func (s *runningMirror) grownSinceFailover(now time.Time) (grown []string) {
 	view := s.m.opts.View
 	for name, t := range s.topics.State().Topics {
 		if n := int32(len(t.Source.Partitions)); n == 0 || view.Partition(name, n-1) != nil || !s.topics.Rested(name) {
 			continue
 		}
-		// Partition 0 stands for the topic. Left.At is the time of its failover.
+		// Partition 0 represents the whole topic. Left.At is the time of its failover.
 		p := view.Partition(name, 0)
 		failedOver := p != nil && latenote.Stopped(p.Record) && p.Record.Mirror == s.o.Name
 		// New partitions on the source hint at a client that has stayed there. They are reported only for a while after the failover.

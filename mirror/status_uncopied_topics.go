@@ -12,105 +12,110 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// entryLookup returns a partition's entry in the ledger, or nil.
+// entryLookup is a function that returns a partition's entry in the ledger, or nil.
 type entryLookup func(topic string, partition int32) *ledger.Partition
 
-// uncopied is a selected topic of the source with a partition that nothing copies.
-type uncopied struct {
-	topic string
-	since time.Time // a time at which that partition did not exist yet, or zero
-	// trouble is empty if the topic is new, or if another finding names it.
+// uncopiedTopic is a source topic that a mirror selects, but of which at least one partition is not being copied. The verdict reports such
+// topics, because a failover would lose their records.
+type uncopiedTopic struct {
+	topic        string
+	createdAfter time.Time // a time at which the uncopied partition did not exist yet, or zero
+	// trouble is empty if the topic is new, or if another finding already reports the topic.
 	trouble judged.Trouble
 }
 
-// covered is a list in which a comparison has found no uncopied topic, and the time up to which that holds.
-type covered struct {
+// cleanComparison caches the result that every selected topic in one list of the source's topics is being copied, and the time up to which
+// that is known. It saves comparing the same list with the ledger again.
+type cleanComparison struct {
 	list  *listedTopics
 	until time.Time
 }
 
-// cover compares the newest list of the source's topics with the ledger. It puts the result into a sample, and returns the
-// uncopied topics, sorted. The lock of measured is held.
-func (s *source) cover(x *judged.Sample, entry entryLookup, now time.Time) []uncopied {
+// findUncopied compares the newest list of the source's topics with the ledger. It stores the result in the sample x, and returns the
+// uncopied topics, sorted. The caller must hold s.lastSample.mu.
+func (s *runningMirror) findUncopied(x *judged.Sample, entry entryLookup, now time.Time) []uncopiedTopic {
 	list := s.sourceTopics.get()
 	if list == nil {
 		return nil
 	}
-	x.Coverage.Listed = list.asked
+	x.Coverage.Listed = list.requestedAt
 	if s.topics.Deleted() {
 		return nil
 	}
-	if s.measured.covered.list == list {
-		x.Coverage.Listed = s.measured.covered.until
+	if s.lastSample.covered.list == list {
+		x.Coverage.Listed = s.lastSample.covered.until
 		return nil
 	}
 	view := s.m.opts.View
-	left := !s.hasClients()
-	theirs := cmp.Or(s.o.SourceLedger, s.followed())
-	// A failover to the source needs no word from this ledger. So the clients are known to be here only up to the last reading of
-	// the source's. The time is taken first, because the view goes on reading during the loop.
-	mayReturn := left && theirs != nil
+	clientsMoved := !s.clientsOnSource()
+	theirs := cmp.Or(s.o.SourceLedger, s.followedLedger())
+	// The clients can fail over to the source without any change in this cluster's ledger. So they are known to use this cluster only up to
+	// the time when the source's ledger was last read. That time is taken before the loop, because the source's ledger goes on being read
+	// during the loop.
+	mayReturn := clientsMoved && theirs != nil
 	if mayReturn {
-		x.Coverage.Listed = slices.MinFunc([]time.Time{list.asked, theirs.FreshAt()}, time.Time.Compare)
+		x.Coverage.Listed = slices.MinFunc([]time.Time{list.requestedAt, theirs.FreshAt()}, time.Time.Compare)
 	}
-	fronted := view.HasFront(s.o.Name, now) && !left
-	var all []uncopied
+	fronted := view.HasFront(s.o.Name, now) && !clientsMoved
+	var all []uncopiedTopic
 	for name, t := range list.topics {
 		if !s.selects(name, t.internal) {
 			continue
 		}
-		u := uncopied{topic: name}
-		if mayReturn && s.returned(theirs, name) {
+		u := uncopiedTopic{topic: name}
+		if mayReturn && s.clientsReturned(theirs, name) {
 			all = append(all, u)
 			continue
 		}
 		switch first := entry(name, 0); {
-		case first == nil && s.topics.KnownEcho(name): // this cluster has the original
+		case first == nil && s.topics.KnownEcho(name): // The source's topic is a copy of this cluster's topic.
 			continue
 		case first == nil:
-			u = s.notBegun(name, t.createdAfter(0))
-		case first.Record == nil: // its entry is unreadable, or was lost with a ledger
-		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster: // another wave's figures cover it
+			u = s.describeUncopied(name, t.createdAfter(0))
+		case first.Record == nil: // The topic's entry is unreadable, or was lost together with a ledger.
+		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster: // Another wave's sample covers the topic.
 			continue
-		case s.m.local.Leaving(name), deletenote.Recopied(view, first.Record, now): // its copy is gone
+		case s.m.local.Leaving(name), deletenote.Recopied(view, first.Record, now): // The topic's copy is gone.
 		case first.Record.Mirror != s.o.Name, deletenote.Orphan(view, name) != nil, s.topics.Displaces(name):
-		case fronted && first.Stopped() && first.Mark() == 0: // an operator has failed it over, and no switch
+		case fronted && first.Stopped() && first.Mark() == 0: // An operator has failed the topic over without a switch.
 			u.trouble = judged.LeftOnSource(name)
-		case first.Record.State == epoch.StateStopped: // its clients have left the source, or its partitions make the bound unknown
+		case first.Record.State == epoch.StateStopped:
+			// Either the topic's clients have left the source, or its partitions already make the bound on the loss unknown.
 			continue
-		case otherTopic(first.Record.SourceTopicID, t.id):
-			u = s.notBegun(name, t.createdAfter(0))
+		case idsDiffer(first.Record.SourceTopicID, t.id):
+			u = s.describeUncopied(name, t.createdAfter(0))
 		case t.partitions > 0 && entry(name, t.partitions-1) == nil:
-			u = s.notBegun(name, t.createdAfter(firstLacking(entry, name)))
+			u = s.describeUncopied(name, t.createdAfter(firstMissingPartition(entry, name)))
 		default:
 			continue
 		}
-		if left && u.since.IsZero() { // the clients have left the source, so what stays there counts as late
+		if clientsMoved && u.createdAfter.IsZero() { // The clients have left the source, so whatever remains there counts as diverged records.
 			continue
 		}
 		all = append(all, u)
 	}
-	for _, name := range s.sourceTopics.unlisted(list) {
-		if !left && s.selects(name, false) && entry(name, 0) == nil {
-			all = append(all, uncopied{topic: name, trouble: judged.HiddenTopic()})
+	for _, name := range s.sourceTopics.stillHidden(list) {
+		if !clientsMoved && s.selects(name, false) && entry(name, 0) == nil {
+			all = append(all, uncopiedTopic{topic: name, trouble: judged.HiddenTopic()})
 		}
 	}
 	if len(all) == 0 {
-		s.measured.covered = covered{list: list, until: x.Coverage.Listed}
+		s.lastSample.covered = cleanComparison{list: list, until: x.Coverage.Listed}
 	}
-	slices.SortFunc(all, func(a, b uncopied) int { return cmp.Compare(a.topic, b.topic) })
+	slices.SortFunc(all, func(a, b uncopiedTopic) int { return cmp.Compare(a.topic, b.topic) })
 	x.Uncopied = make(map[string]int32, len(all))
 	for _, u := range all {
-		x.Coverage.Add(u.topic, u.since)
+		x.Coverage.Add(u.topic, u.createdAfter)
 		x.Uncopied[u.topic] = list.topics[u.topic].partitions
 	}
 	return all
 }
 
-// returned reports whether the source's ledger has taken a topic's clients back, by a state that this ledger has yet to follow.
-func (s *source) returned(theirs *ledger.View, topic string) bool {
+// clientsReturned reports whether a topic's clients have moved back to the source, according to a switch state that the source's ledger has
+// and this cluster's ledger doesn't have yet.
+func (s *runningMirror) clientsReturned(theirs *ledger.View, topic string) bool {
 	p := theirs.Partition(topic, 0)
-	if p == nil || p.Record == nil || p.Record.SourceCluster != s.m.self() {
+	if p == nil || p.Record == nil || p.Record.SourceCluster != s.m.clusterID() {
 		return false
 	}
 	states := sites.States{
@@ -120,22 +125,24 @@ func (s *source) returned(theirs *ledger.View, topic string) bool {
 	return states.MayHave(sites.First)
 }
 
-// notBegun describes a topic for which the ledger lacks partitions, which were created after a time.
-func (s *source) notBegun(topic string, created time.Time) uncopied {
+// describeUncopied describes a topic of which some partitions are missing from the ledger. created is a time at which these partitions did
+// not exist yet, or zero.
+func (s *runningMirror) describeUncopied(topic string, created time.Time) uncopiedTopic {
 	switch {
-	case s.topics.Refuses(topic): // it may be older than it seems, if Lockstep's user has only just got the right to describe it
-		return uncopied{topic: topic}
+	case s.topics.Refuses(topic):
+		// The topic may be older than it seems, if Lockstep's user has only just got the right to describe it.
+		return uncopiedTopic{topic: topic}
 	case created.IsZero():
-		return uncopied{topic: topic, trouble: judged.NotCopiedYet()}
+		return uncopiedTopic{topic: topic, trouble: judged.NotCopiedYet()}
 	}
-	return uncopied{topic: topic, since: created}
+	return uncopiedTopic{topic: topic, createdAfter: created}
 }
 
-// otherTopic reports whether two ids are known to differ.
-func otherTopic(a, b ledger.ID) bool { return !a.IsZero() && !b.IsZero() && a != b }
+// idsDiffer reports whether two topic ids are both known and differ.
+func idsDiffer(a, b ledger.ID) bool { return !a.IsZero() && !b.IsZero() && a != b }
 
-// firstLacking returns the lowest partition of a topic that has no entry.
-func firstLacking(entry entryLookup, topic string) (partition int32) {
+// firstMissingPartition returns the lowest partition of a topic that has no entry in the ledger.
+func firstMissingPartition(entry entryLookup, topic string) (partition int32) {
 	for entry(topic, partition) != nil {
 		partition++
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Warning describes something that would cost data at a failover, although
-// mirroring goes on.
+// Warning is a message for the operator about a problem of a mirror or of one of its topics. Mirroring goes on, but the problem would cost
+// data at a failover.
 type Warning struct {
 	Mirror string
 	Topic  string // empty when it concerns the whole mirror
@@ -19,17 +19,16 @@ type Warning struct {
 	Text   string // what is wrong and what to do about it
 }
 
-// warnings holds the current warnings by mirror and kind. Its lock is a leaf.
-type warnings struct {
+// warningStore holds an instance's current warnings for operators, by mirror and kind. No other lock is taken while its lock is held.
+type warningStore struct {
 	mu  sync.Mutex
 	all map[[2]string][]problem.Problem
 
-	idle sync.Map // by mirror, the []topicrules.Idle of its newest look
+	idleIncludes sync.Map // idleIncludes maps each mirror to the expressions of topics.include that match no topic, as a []topicrules.Idle.
 }
 
-// warn replaces the mirror's warnings of one kind; an empty list clears them.
-// It reads only their Topic and Text.
-func (s *source) warn(kind string, list ...Warning) {
+// warn replaces the mirror's warnings of one kind, and an empty list clears them. It uses only the fields Topic and Text of each warning.
+func (s *runningMirror) warn(kind string, list ...Warning) {
 	found := make([]problem.Problem, len(list))
 	for i, w := range list {
 		found[i] = problem.Problem{
@@ -49,7 +48,7 @@ func (s *source) warn(kind string, list ...Warning) {
 	s.setWarnings(kind, found)
 }
 
-func (s *source) setWarnings(kind string, found []problem.Problem) {
+func (s *runningMirror) setWarnings(kind string, found []problem.Problem) {
 	w := &s.m.warnings
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -67,7 +66,7 @@ func (m *Manager) Warnings() (out []Warning) {
 	return out
 }
 
-func (w *warnings) sorted() []problem.Problem {
+func (w *warningStore) sorted() []problem.Problem {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	out := slices.Concat(slices.Collect(maps.Values(w.all))...)
@@ -78,8 +77,8 @@ func (w *warnings) sorted() []problem.Problem {
 	return out
 }
 
-// warnOfTopics is warn for texts by topic.
-func (s *source) warnOfTopics(kind string, byTopic map[string][]string) {
+// warnOfTopics replaces the mirror's warnings of one kind with the given texts, which are listed by topic.
+func (s *runningMirror) warnOfTopics(kind string, byTopic map[string][]string) {
 	var list []Warning
 	for topic, texts := range byTopic {
 		for _, text := range texts {

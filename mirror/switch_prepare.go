@@ -10,14 +10,14 @@ import (
 // dialAhead is how long a wave's switch waits for the connections that it doesn't share with the other waves.
 const dialAhead = time.Second
 
-// ReadAhead opens the connections that a mirror's switch will need behind its fence, and finds its quiet topics. It returns when
-// it is done or ctx has ended.
+// ReadAhead prepares a mirror's switch. It opens the connections that the switch will need while the fronts make requests wait, and finds
+// the mirror's idle topics. It returns when it is done or ctx has ended.
 func (m *Manager) ReadAhead(ctx context.Context, mirror string) {
-	s := m.source(mirror)
+	s := m.mirrorByName(mirror)
 	if s == nil {
 		return
 	}
-	s.placeLanes(s.limited())
+	s.separateWorkers(s.limited())
 	var wg sync.WaitGroup
 	dialling, cancel := context.WithTimeout(ctx, dialAhead)
 	defer cancel()
@@ -25,17 +25,17 @@ func (m *Manager) ReadAhead(ctx context.Context, mirror string) {
 		wg.Go(func() { s.groupIO.DialAhead(dialling) })
 	}
 	s.engine.Workers().AwaitDialled(dialling)
-	m.stops.Survey(mirror)
+	m.failovers.Survey(mirror)
 	wg.Wait()
 }
 
-// AwaitsSource reports whether a Lockstep in front of a mirror's source has yet to stop a partition for a switch. A start
-// could only wait for that. It asks no cluster.
+// AwaitsSource reports whether a Lockstep in front of a mirror's source has yet to fail a partition over as part of a switch. A failback of
+// the partition could only wait for that failover. AwaitsSource sends no request.
 func (m *Manager) AwaitsSource(mirror, topic string, partition int32) bool {
-	s := m.source(mirror)
+	s := m.mirrorByName(mirror)
 	if s == nil {
 		return false
 	}
-	theirs := cmp.Or(s.o.SourceLedger, s.followed())
+	theirs := cmp.Or(s.o.SourceLedger, s.followedLedger())
 	return theirs != nil && theirs.Partition(topic, partition).Prepared() && theirs.Fresh()
 }

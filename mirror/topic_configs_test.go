@@ -170,7 +170,7 @@ func TestAPlannedStopCarriesConfigsAndACLs(t *testing.T) {
 		require.Equal(t, []ledger.ACL{fresh}, rules())
 		require.Equal(t, r.own(r.from, "t"), r.own(r.to, "t"))
 		require.EqualValues(t, 3, r.view.Partition("t", 0).Record.Left.Offset)
-		require.True(t, r.m.sources[0].engine.Partition("t", 0).Compacted(), "it was stopped as a compacted partition")
+		require.True(t, r.m.mirrors[0].engine.Partition("t", 0).Compacted(), "it was stopped as a compacted partition")
 	})
 }
 
@@ -228,7 +228,7 @@ func TestAStartSetsMirroringsConfigsBeforeItWrites(t *testing.T) {
 		})
 		r.tell(ledger.Command{Desired: epoch.StateMirroring})
 		eventually(t, "the start waits, and says why", func() bool {
-			p := r.m.sources[0].engine.Partition("t", 0)
+			p := r.m.mirrors[0].engine.Partition("t", 0)
 			return p != nil && strings.Contains(strings.Join(p.Status().Waiting, ""), "configs that mirroring needs: ")
 		})
 		refuse.Store(false)
@@ -257,7 +257,7 @@ func TestConfigsAndACLsThatAreTakenBack(t *testing.T) {
 		r.start(syncOften, copyACLs)
 		eventually(t, "both were seen in force", func() bool { return lists.Load() > 2 })
 		for range 2 {
-			require.NoError(t, r.m.sources[0].topics.Now(t.Context()))
+			require.NoError(t, r.m.mirrors[0].topics.Now(t.Context()))
 		}
 		require.Empty(t, r.m.Warnings())
 		r.set(r.to, "retention.ms")
@@ -437,13 +437,13 @@ func TestTheCleanerIsHeldAnotherWay(t *testing.T) {
 				}
 				was, err := cleaner.Was(t.Context(), "t")
 				require.NoError(t, err)
-				require.ErrorIs(t, cleaner.hold(t.Context(), "t", 100*time.Millisecond), x.want)
-				now, err := cleaner.holdConfigs(t.Context(), -1, "t")
+				require.ErrorIs(t, cleaner.suspend(t.Context(), "t", 100*time.Millisecond), x.want)
+				now, err := cleaner.cleanerConfigs(t.Context(), -1, "t")
 				require.NoError(t, err)
 				require.Equal(t, x.want == nil, now.CleanerOff())
 				_, err = cleaner.Release(t.Context(), "t", 0, was)
 				require.NoError(t, err)
-				now, err = cleaner.holdConfigs(t.Context(), -1, "t")
+				now, err = cleaner.cleanerConfigs(t.Context(), -1, "t")
 				require.NoError(t, err)
 				require.Equal(t, topicConfigs{lag: {Value: "3600000", Dynamic: true}}, now)
 			})
@@ -467,7 +467,7 @@ func TestASpoolDoesWithoutWhatAPolicyForbids(t *testing.T) {
 			})
 		})
 		cl := fakeClient(t, c)
-		spools := newSpoolTopics(cl)
+		spools := newSpoolAdmin(cl)
 		eventually(t, "the spool", func() bool {
 			_, err := spools.Leader(t.Context(), "t", 0, true)
 			require.False(t, errors.Is(err, kerr.PolicyViolation))

@@ -14,11 +14,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// The functions in this file have the destination validate what a mirror would ask of it. They change nothing, and take
-// their configs from the rules that the mirror goes by.
+// The functions in this file send the requests that a mirror would send to the destination, but only for validation. They change nothing,
+// and derive the configs by the same rules as the mirror.
 
-// TryTopics returns, by topic, why the destination would refuse to create the copy of a source topic. rf is the
-// mirror's replication factor, or 0 if it has none. The error says so if the mirror would do without the refused config.
+// TryTopics returns, by topic, why the destination would refuse to create the copy of a source topic. rf is the mirror's replication
+// factor, or 0 if none is configured. If the mirror could do without the refused config, the error wraps trial.ErrDispensable.
 func TryTopics(
 	ctx context.Context,
 	dst *kadm.Client,
@@ -32,7 +32,7 @@ func TryTopics(
 		return refused
 	}
 	defaults := topicadmin.Inherits(ctx, dst, sources[0].Name)
-	tried := map[string]error{} // by configs, which most topics share
+	tried := map[string]error{} // The results are cached by configs, because most topics have the same configs.
 	try := func(topic string, p topicrules.Plan) error {
 		key := fmt.Sprint(p.Alter)
 		if _, ok := tried[key]; !ok {
@@ -73,19 +73,20 @@ func tryCreation(ctx context.Context, dst *kadm.Client, topic string, rf int16, 
 	for k, v := range configs {
 		values[k] = &v
 	}
-	answers, err := dst.ValidateCreateTopics(ctx, 1, rf, values, topic)
-	return cmp.Or(err, trial.Explained(answers[topic].Err, answers[topic].ErrMessage))
+	responses, err := dst.ValidateCreateTopics(ctx, 1, rf, values, topic)
+	return cmp.Or(err, trial.Explained(responses[topic].Err, responses[topic].ErrMessage))
 }
 
-// TryHold returns why the destination would refuse every way to keep its cleaner off an existing topic, or nil.
+// TryHold checks whether the destination accepts any of the sets of configs that suspend compaction of an existing topic. It returns nil if
+// so, and otherwise the refusal.
 func TryHold(ctx context.Context, dst *kadm.Client, topic string) (refusal error) {
-	for _, hold := range topicrules.Holds() {
+	for _, configs := range topicrules.Holds() {
 		var changes []kadm.AlterConfig
-		for k, v := range hold {
+		for k, v := range configs {
 			changes = append(changes, kadm.AlterConfig{Name: k, Value: &v})
 		}
-		answers, err := dst.ValidateAlterTopicConfigs(ctx, changes, topic)
-		for _, a := range answers {
+		responses, err := dst.ValidateAlterTopicConfigs(ctx, changes, topic)
+		for _, a := range responses {
 			err = cmp.Or(err, trial.Explained(a.Err, a.ErrMessage))
 		}
 		if !trial.Refused(err) {

@@ -161,7 +161,7 @@ func (r *lifeRig) grow(at *kadm.Client, partitions int) {
 func (r *lifeRig) sync() {
 	r.t.Helper()
 	for _, x := range r.all {
-		require.NoError(r.t, x.m.sources[0].topics.Now(r.t.Context()))
+		require.NoError(r.t, x.m.mirrors[0].topics.Now(r.t.Context()))
 	}
 }
 
@@ -210,7 +210,7 @@ func TestGrownTopicStartsWhenTheSourceHasGrown(t *testing.T) {
 		r.grow(r.here, 4)
 		r.are(4, epoch.StateStopped)
 		r.sync()
-		r.until("the sync's result is in effect", func() bool { return !r.m.sources[0].stale() })
+		r.until("the sync's result is in effect", func() bool { return !r.m.mirrors[0].needsReconcile() })
 		r.command(4, epoch.StateMirroring)
 		for p := range int32(4) {
 			r.until("the refusal", func() bool { return r.view.Partition("t", p).Record.Error != "" })

@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// TopicFilter selects topics by RE2 expressions that match a whole name.
-// Exclude wins over include, as in KIP-1279.
+// TopicFilter selects the topics that a mirror copies, by RE2 expressions that match a whole name. Exclude wins over include, as in
+// KIP-1279.
 type TopicFilter topicrules.TopicFilter
 
 // NewTopicFilter compiles the expressions.
@@ -25,8 +25,8 @@ func (f *TopicFilter) Match(topic string) bool { return f.rules().Match(topic) }
 // Excluded reports whether an expression of topics.exclude matches.
 func (f *TopicFilter) Excluded(topic string) bool { return f.rules().Excluded(topic) }
 
-// Holding returns a filter under which a mirrored topic that becomes excluded
-// stays read-only and is not stopped (topics.on_exclude: hold).
+// Holding returns a filter under which a mirrored topic that becomes excluded stays read-only and doesn't fail over (topics.on_exclude:
+// hold).
 func (f *TopicFilter) Holding() *TopicFilter { return (*TopicFilter)(f.rules().Holding()) }
 
 // WithAllSourceIDs returns a filter under which clients see every mirrored topic
@@ -49,9 +49,8 @@ func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) 
 	return f.rules().Select(topic, internal)
 }
 
-// ConfigFilter selects the topic configs that follow the source, by RE2
-// expressions that match a whole key. It has no effect on the configs that a
-// mirror needs in order to work. The zero value selects all.
+// ConfigFilter selects the topic configs that a mirror copies from the source, by RE2 expressions that match a whole key. It has no effect
+// on the configs that a mirror needs in order to work. The zero value selects all configs.
 type ConfigFilter topicrules.ConfigFilter
 
 // NewConfigFilter compiles the expressions.
@@ -62,11 +61,11 @@ func NewConfigFilter(include, exclude []string) (f ConfigFilter, err error) {
 
 func (f ConfigFilter) rules() topicrules.ConfigFilter { return topicrules.ConfigFilter(f) }
 
+// topicConfigs holds the configs of one Kafka topic by key, as DescribeConfigs reports them.
 type topicConfigs = topicrules.Configs
 
-// ReviewConfigs describes how the copy of a topic would differ from the source
-// in what it keeps or accepts. destination holds the configs that the copy has or
-// would inherit, and is nil if they are unknown.
+// ReviewConfigs describes the differences in configs that would make a topic's copy keep or accept other records than the source.
+// destination holds the configs that the copy has or would inherit, and is nil if they are unknown.
 func ReviewConfigs(f ConfigFilter, source, destination []kadm.Config) []string {
 	src := topicadmin.ConfigsOf(source)
 	var dst topicConfigs

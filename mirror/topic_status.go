@@ -10,34 +10,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// The states of a topic as a whole, when it isn't mirrored as its mirror wants.
+// The values of [TopicStatus].State. Each says why a topic is not being mirrored.
 const (
-	TopicFailed     = topics.StateFailed     // refused, with the reason; tried again at each sync
+	TopicFailed     = topics.StateFailed     // refused for the given reason, and retried at each sync
 	TopicExcluded   = topics.StateExcluded   // left out although topics.include matches it
 	TopicUnselected = topics.StateUnselected // mirrored before and no longer selected; read-only
 	// TopicSourceDeleted is a copy whose original the source has deleted. It is read-only.
 	TopicSourceDeleted = topics.StateSourceDeleted
 )
 
-// TopicStatus is a topic that isn't mirrored, and why.
+// TopicStatus is an entry in the report on topics that are not being mirrored. It names the topic and gives the reason.
 type TopicStatus struct {
 	Mirror, Topic string
 	State         string
-	Reason        string // the short word of a TopicFailed
+	Reason        string // a short code for the cause, if State is TopicFailed
 	Text          string
-	// Replaced says that the source surely has another topic under this name. The ledger notes that once all its brokers agree.
+	// Replaced is true if the source definitely has a different topic under this name. That fact is stored in the ledger once all of the
+	// source's brokers agree.
 	Replaced bool
-	// Passing says that the cause ends by itself, as a broker's restart does. The mirror soon tries again.
+	// Passing is true if the cause is temporary, such as a broker's restart. The mirror retries soon.
 	Passing bool
 }
 
-// maxTopicRows bounds how many of them are listed.
+// maxTopicRows is the maximum number of topics that [Manager.Topics] lists.
 const maxTopicRows = 1000
 
-// Topics lists the topics that this instance's newest syncs did not mirror, failed
-// ones first. left counts those that did not fit into the list.
+// Topics lists the topics that this instance's newest syncs did not mirror, with the failed topics first. left counts the topics that did
+// not fit into the list.
 func (m *Manager) Topics() (rows []TopicStatus, left int) {
-	for _, s := range m.sources {
+	for _, s := range m.mirrors {
 		for _, row := range s.topics.Unmirrored() {
 			rows = append(rows, TopicStatus(row))
 		}
@@ -53,16 +54,16 @@ func (m *Manager) Topics() (rows []TopicStatus, left int) {
 	return rows, 0
 }
 
-// Unselected reports whether a partition's topic is [TopicUnselected]. No instance
-// mirrors it then, whatever its state says.
+// Unselected reports whether a partition's topic is [TopicUnselected]. No instance mirrors such a partition, whatever its state in the
+// ledger is.
 func (m *Manager) Unselected(r *ledger.PartitionState) bool {
-	s := m.source(r.Mirror)
+	s := m.mirrorByName(r.Mirror)
 	return s != nil && s.topics.Unselected(r)
 }
 
-// Echoes reports whether a mirror's source copies a topic from this destination. It goes by the source's ledger as read after
-// since, and is false if that can't be read.
+// Echoes reports whether a mirror's source copies a topic from this mirror's destination. It uses the source's ledger as read after since,
+// and returns false if that ledger can't be read.
 func (m *Manager) Echoes(ctx context.Context, mirror, topic string, since time.Time) bool {
-	s := m.source(mirror)
+	s := m.mirrorByName(mirror)
 	return s != nil && s.topics.Echoes(ctx, topic, since)
 }

@@ -18,12 +18,12 @@ import (
 )
 
 // syncedByHand mirrors topic t and syncs only when syncNow is called.
-func syncedByHand(t testing.TB, src, dst *kfake.Cluster) (*managed, *source) {
+func syncedByHand(t testing.TB, src, dst *kfake.Cluster) (*managed, *runningMirror) {
 	t.Helper()
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	x := startManagedWith(t, src, dst, func(o *MirrorOptions) { o.Refresh = time.Hour }, "t")
 	eventually(t, "mirrored", func() bool { return x.state("t", 0) == epoch.StateMirroring })
-	return x, x.m.sources[0]
+	return x, x.m.mirrors[0]
 }
 
 // A source without topic ids may add partitions, but not to a topic that it has created again.

@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// TryTiering returns, by topic, why the copy of a tiered topic is not tiered and won't be. It changes nothing. rf is as
-// in CreateTopics.
+// TryTiering checks whether the copies of topics that use tiered storage can use tiered storage too. For each copy that doesn't and won't,
+// it returns the reason. It changes nothing. rf is the replication factor, as in CreateTopics.
 func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16, topics []string) (map[string]error, error) {
 	const key = topicrules.RemoteStorage
 	described, err := dst.DescribeTopicConfigs(ctx, topics...)
@@ -41,20 +41,20 @@ func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16,
 			plain = append(plain, d.Name)
 		}
 	}
-	note := func(answer error, topics ...string) {
-		if !topicadmin.RefusedConfig(answer) {
-			err = cmp.Or(err, answer)
+	addResult := func(result error, topics ...string) {
+		if !topicadmin.RefusedConfig(result) {
+			err = cmp.Or(err, result)
 			return
 		}
 		for _, topic := range topics {
-			refused[topic] = fmt.Errorf("it refuses %s: %w", key, answer)
+			refused[topic] = fmt.Errorf("it refuses %s: %w", key, result)
 		}
 	}
-	if len(absent) > 0 { // one stands for all
+	if len(absent) > 0 { // The result for the first missing topic applies to all of them.
 		// Kafka 3.0 to 3.5 accept the key without listing it, and do nothing with it.
 		inherits := topicadmin.Inherits(ctx, dst, absent[0])
 		if _, known := inherits[key]; known || len(inherits) == 0 {
-			note(tryCreation(ctx, dst, absent[0], rf, map[string]string{key: "true"}), absent...)
+			addResult(tryCreation(ctx, dst, absent[0], rf, map[string]string{key: "true"}), absent...)
 		} else {
 			for _, topic := range absent {
 				refused[topic] = unknownKey
@@ -62,10 +62,10 @@ func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16,
 		}
 	}
 	if len(plain) > 0 {
-		answers, failed := dst.ValidateAlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: key, Value: new("true")}}, plain...)
-		note(failed, plain...)
-		for _, a := range answers {
-			note(trial.Explained(a.Err, a.ErrMessage), a.Name)
+		responses, failed := dst.ValidateAlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: key, Value: new("true")}}, plain...)
+		addResult(failed, plain...)
+		for _, a := range responses {
+			addResult(trial.Explained(a.Err, a.ErrMessage), a.Name)
 		}
 	}
 	return refused, err

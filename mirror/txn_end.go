@@ -16,17 +16,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// endTxns ends the open transactions of a destination partition, which would hold back read_committed readers after a
-// cut (H9). If a coordinator knows the transaction, InitProducerId on its transactional id fences the producer, as a
-// restart would. A hanging transaction gets an abort marker. It is one that no coordinator counts as open in this
-// partition, even if the producer id is known.
+// endTxns ends the open transactions of a partition on the destination, because they would block read_committed consumers after a
+// truncation (H9).
+//
+// If a coordinator tracks the transaction, endTxns sends InitProducerId for its transactional id, which fences the producer as a restart
+// would. A hanging transaction gets an abort marker instead. A transaction is hanging if no coordinator counts it as open in this
+// partition, even if a coordinator knows the producer id.
 func (m *Manager) endTxns(ctx context.Context, topic string, partition int32) error {
 	k := partkey.Of(topic, partition)
 	open, err := m.openTxns(ctx, k)
 	if err != nil || len(open) == 0 {
 		return err
 	}
-	return m.endOpen(ctx, k, open)
+	return m.endOpenTxns(ctx, k, open)
 }
 
 // abortTxns is like endTxns, but ends only the listed transactions. It reports whether any of them was open.
@@ -38,23 +40,25 @@ func (m *Manager) abortTxns(ctx context.Context, k partkey.Key, txns []epoch.Txn
 	if err != nil || len(open) == 0 {
 		return false, err
 	}
-	return true, m.endOpen(ctx, k, open)
+	return true, m.endOpenTxns(ctx, k, open)
 }
 
-func (m *Manager) endOpen(ctx context.Context, k partkey.Key, open []openProducer) error {
+func (m *Manager) endOpenTxns(ctx context.Context, k partkey.Key, open []openProducer) error {
 	topic, partition := k.Topic, k.Partition
 	ids := map[int64]bool{}
 	for _, x := range open {
 		ids[x.ProducerID] = true
 	}
-	known, err := coordinated(ctx, m.admin, ids)
-	// Kafka 2.8 can't name a transaction's id, so each one gets an abort marker. That
-	// takes nothing from readers: the records are dead here, or about to be cut.
-	if err != nil && m.listsTxns(ctx) {
+	known, err := describeTxns(ctx, m.admin, ids)
+	// Kafka 2.8 can't report a transaction's transactional id, so each transaction gets an abort marker. Consumers lose nothing by that,
+	// because the records are already hidden, or are about to be truncated.
+	if err != nil && m.supportsListTxns(ctx) {
 		return fmt.Errorf("%s on the destination: %w (needs Describe on transactional ids)", partkey.Of(topic, partition), err)
 	}
 
-	var still []openProducer // a second look, because a transaction that has just ended seems to hang
+	// still holds the result of a second request for the open transactions, because a transaction that has just ended looks like a hanging
+	// one.
+	var still []openProducer
 	var errs []error
 	for _, x := range open {
 		d, ok := known[x.ProducerID]
@@ -67,11 +71,11 @@ func (m *Manager) endOpen(ctx context.Context, k partkey.Key, open []openProduce
 				}
 			}
 			if !slices.ContainsFunc(still, x.same) {
-				continue // It has ended meanwhile, and an abort marker could hit the producer's next transaction.
+				continue // The transaction has ended meanwhile, and an abort marker could hit the producer's next transaction.
 			}
-			err = m.abortMarker(ctx, x)
+			err = m.writeAbortMarker(ctx, x)
 		} else {
-			err = m.fence(ctx, d.TxnID)
+			err = m.fenceProducer(ctx, d.TxnID)
 		}
 		m.log.Info("ended an open transaction", "topic", topic, "partition", partition, "producer_id", x.ProducerID,
 			"transactional_id", d.TxnID, "hanging", hanging, "offset", x.CurrentTxnStartOffset, "err", err)
@@ -82,10 +86,10 @@ func (m *Manager) endOpen(ctx context.Context, k partkey.Key, open []openProduce
 	return errors.Join(errs...)
 }
 
-// listsTxns reports whether the destination's brokers know ListTransactions
-// (KIP-664, Kafka 3.0). A broker that doesn't answer counts as one that does.
-func (m *Manager) listsTxns(ctx context.Context) bool {
-	brokers, _ := m.admin.ApiVersions(ctx) // without an answer the list is empty
+// supportsListTxns reports whether the destination's brokers support ListTransactions (KIP-664, Kafka 3.0). A broker that doesn't respond
+// is assumed to support it.
+func (m *Manager) supportsListTxns(ctx context.Context) bool {
+	brokers, _ := m.admin.ApiVersions(ctx) // Without a response, the list is empty.
 	for _, b := range brokers {
 		if b.Err == nil {
 			if _, known := b.KeyMaxVersion(int16(kmsg.ListTransactions)); !known {
@@ -99,7 +103,7 @@ func (m *Manager) listsTxns(ctx context.Context) bool {
 // openTxns returns the producers whose transactions are open in a partition of the
 // destination.
 func (m *Manager) openTxns(ctx context.Context, k partkey.Key) ([]openProducer, error) {
-	open, failed := describeOpen(ctx, m.client, []partkey.Key{k})
+	open, failed := describeOpenProducers(ctx, m.client, []partkey.Key{k})
 	if err := failed[k]; err != nil {
 		return nil, fmt.Errorf("%s on the destination: %w", k, err)
 	}
@@ -110,8 +114,8 @@ func (x openProducer) same(o openProducer) bool {
 	return x.ProducerID == o.ProducerID && x.ProducerEpoch == o.ProducerEpoch && x.CurrentTxnStartOffset == o.CurrentTxnStartOffset
 }
 
-// fence takes a transactional id over, which ends its transaction.
-func (m *Manager) fence(ctx context.Context, id string) error {
+// fenceProducer sends InitProducerId for a transactional id, which fences its producer and ends its open transaction.
+func (m *Manager) fenceProducer(ctx context.Context, id string) error {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.TransactionalID = &id
 	req.TransactionTimeoutMillis = producers.FenceTimeoutMillis
@@ -122,7 +126,7 @@ func (m *Manager) fence(ctx context.Context, id string) error {
 		err = kerr.ErrorForCode(resp.ErrorCode)
 	}
 	if errors.Is(err, kerr.ConcurrentTransactions) {
-		return nil // it is being ended; the caller looks again
+		return nil // The transaction is being ended, and the caller will check again.
 	}
 	if err != nil {
 		return fmt.Errorf("end the transaction of transactional id %s (needs Write on it): %w", problem.Quoted(id), err)
@@ -130,7 +134,7 @@ func (m *Manager) fence(ctx context.Context, id string) error {
 	return nil
 }
 
-func (m *Manager) abortMarker(ctx context.Context, x openProducer) error {
+func (m *Manager) writeAbortMarker(ctx context.Context, x openProducer) error {
 	set := kadm.TopicsSet{}
 	set.Add(x.Topic, x.Partition)
 	rs, err := m.admin.WriteTxnMarkers(ctx, kadm.TxnMarkers{

@@ -22,57 +22,57 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// An open transaction on the source holds back its own partition: readers here see nothing beyond the last stable
-// offset. If it stays open, the mirror asks the source about it, for describe and status.
+// An open transaction on the source blocks the mirroring of its partition, so consumers of the copy see nothing beyond the last stable
+// offset. If the transaction stays open, the mirror requests its details from the source, for `lockstep describe` and `lockstep status`.
 const (
-	heldEvery = 3 * time.Second  // between two looks
-	heldRest  = time.Minute      // the pause after a look that failed
-	heldWait  = 10 * time.Second // for an answer
-	heldMost  = 200              // partitions in one look
+	txnLookupEvery   = 3 * time.Second  // the pause between two lookups
+	txnLookupBackoff = time.Minute      // the pause after a lookup that failed
+	txnLookupTimeout = 10 * time.Second // how long to wait for a response
+	txnLookupMax     = 200              // the maximum number of partitions in one lookup
 )
 
-// followTxns looks up the transactions that hold partitions back. It asks less often if the source can't answer, as
-// before Kafka 2.8 or without the right.
-func (s *source) followTxns(ctx context.Context) error {
-	told := ""
-	rest := heldEvery
+// watchOpenTxns regularly looks up the source's open transactions that block mirrored partitions. It does so less often after a failed
+// lookup, for example if the source is older than Kafka 2.8 or Lockstep's user lacks the right.
+func (s *runningMirror) watchOpenTxns(ctx context.Context) error {
+	loggedErr := ""
+	pause := txnLookupEvery
 	for ctx.Err() == nil {
-		backoff.Sleep(ctx, rest)
-		rest = heldEvery
-		held := s.engine.BlockedByTxns(heldMost)
-		if len(held) == 0 {
+		backoff.Sleep(ctx, pause)
+		pause = txnLookupEvery
+		blocked := s.engine.BlockedByTxns(txnLookupMax)
+		if len(blocked) == 0 {
 			continue
 		}
-		err := lookUpTxns(ctx, s.client, held)
+		err := lookUpTxns(ctx, s.client, blocked)
 		text := ""
 		if err != nil && ctx.Err() == nil {
-			rest = heldRest
+			pause = txnLookupBackoff
 			text = err.Error()
-			if text != told {
+			if text != loggedErr {
 				s.log.Warn("the source doesn't say which transactions are open", "err", err, "cause", fault.Code(err))
 			}
 		}
-		told = text
+		loggedErr = text
 	}
 	return nil
 }
 
-// lookUpTxns asks the source for the partitions' open transactions, and hands each partition its result. It returns
-// the first error.
-func lookUpTxns(ctx context.Context, cl *kgo.Client, held map[partkey.Key]engine.OpenTxnsCallback) error {
-	ctx, cancel := context.WithTimeout(ctx, heldWait)
+// lookUpTxns requests the partitions' open transactions from the source, and passes each partition's result to its callback. It returns the
+// first error.
+func lookUpTxns(ctx context.Context, cl *kgo.Client, blocked map[partkey.Key]engine.OpenTxnsCallback) error {
+	ctx, cancel := context.WithTimeout(ctx, txnLookupTimeout)
 	defer cancel()
-	keys := slices.SortedFunc(maps.Keys(held), func(a, b partkey.Key) int {
+	keys := slices.SortedFunc(maps.Keys(blocked), func(a, b partkey.Key) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
-	open, failed := describeOpen(ctx, cl, keys)
+	open, failed := describeOpenProducers(ctx, cl, keys)
 	ids := map[int64]bool{}
 	for _, xs := range open {
 		for _, x := range xs {
 			ids[x.ProducerID] = true
 		}
 	}
-	txns, listErr := coordinated(ctx, kadm.NewClient(cl), ids)
+	txns, listErr := describeTxns(ctx, kadm.NewClient(cl), ids)
 	var first error
 	for _, k := range keys {
 		err := failed[k]
@@ -82,20 +82,21 @@ func lookUpTxns(ctx context.Context, cl *kgo.Client, held map[partkey.Key]engine
 		if first == nil {
 			first = err
 		}
-		held[k](openTxnsOf(open[k], txns, listErr == nil), err)
+		blocked[k](openTxnsOf(open[k], txns, listErr == nil), err)
 	}
 	return first
 }
 
-// openProducer is a producer whose transaction is open in a partition.
+// openProducer is a producer that has an open transaction in a partition, as DescribeProducers reports it. It is used to report the
+// transaction or to abort it.
 type openProducer struct {
 	partkey.Key
 	kmsg.DescribeProducersResponseTopicPartitionActiveProducer
 }
 
-// describeOpen asks the partitions' leaders for their open transactions. It avoids kadm, which fails the whole call if
-// one topic may not be read.
-func describeOpen(
+// describeOpenProducers requests the open transactions from the partitions' leaders. It avoids kadm, which fails the whole call if the user
+// may not read one of the topics.
+func describeOpenProducers(
 	ctx context.Context,
 	cl *kgo.Client,
 	keys []partkey.Key,
@@ -116,11 +117,11 @@ func describeOpen(
 	}
 	for _, shard := range cl.RequestSharded(ctx, req) {
 		if shard.Err != nil {
-			asked, _ := shard.Req.(*kmsg.DescribeProducersRequest)
-			if asked == nil {
-				asked = req
+			sent, _ := shard.Req.(*kmsg.DescribeProducersRequest)
+			if sent == nil {
+				sent = req
 			}
-			for _, t := range asked.Topics {
+			for _, t := range sent.Topics {
 				for _, p := range t.Partitions {
 					failed[partkey.Of(t.Topic, p)] = fmt.Errorf("describe its producers (needs Kafka 2.8 or later): %w", shard.Err)
 				}
@@ -145,9 +146,8 @@ func describeOpen(
 	return open, failed
 }
 
-// coordinated returns the transactions that a cluster's coordinators know of these
-// producer ids.
-func coordinated(ctx context.Context, adm *kadm.Client, ids map[int64]bool) (map[int64]kadm.DescribedTransaction, error) {
+// describeTxns returns the transactions that a cluster's coordinators have for the given producer ids.
+func describeTxns(ctx context.Context, adm *kadm.Client, ids map[int64]bool) (map[int64]kadm.DescribedTransaction, error) {
 	out := map[int64]kadm.DescribedTransaction{}
 	if len(ids) == 0 {
 		return out, nil
@@ -178,7 +178,8 @@ func coordinated(ctx context.Context, adm *kadm.Client, ids map[int64]bool) (map
 	return out, nil
 }
 
-// openTxnsOf combines the answers of the leader and the coordinators. sure means that the coordinators have answered.
+// openTxnsOf combines the responses of the partition's leader and of the transaction coordinators. sure is true if the coordinators have
+// responded.
 func openTxnsOf(open []openProducer, known map[int64]kadm.DescribedTransaction, sure bool) []ledger.SourceTxn {
 	var out []ledger.SourceTxn
 	for _, x := range open {
@@ -210,7 +211,8 @@ func inTxn(d kadm.DescribedTransaction, x openProducer) bool {
 	case "Empty", "CompleteCommit", "CompleteAbort", "Dead":
 		return false
 	}
-	if d.Topics == nil { // listed, not described
+	if d.Topics == nil {
+		// ListTransactions has returned the transaction, but DescribeTransactions has not, so its partitions are unknown.
 		return true
 	}
 	_, in := d.Topics[x.Topic][x.Partition]

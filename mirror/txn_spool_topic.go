@@ -20,45 +20,48 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
-// spools is the [pipeline.Spools] of a real cluster.
-type spools struct {
-	clients *conns.Clients
-	through sync.Map // *kgo.Client → *spoolTopics
+// spoolFinder finds the leaders of the spools' partitions on the destination, and creates missing spools. It implements [pipeline.Spools]
+// by passing each call to the [spoolAdmin] of the Kafka client that fits the call's priority.
+type spoolFinder struct {
+	clients  *conns.Clients
+	byClient sync.Map // *kgo.Client → *spoolAdmin
 }
 
-func newSpools(clients *conns.Clients) *spools { return &spools{clients: clients} }
+func newSpoolFinder(clients *conns.Clients) *spoolFinder { return &spoolFinder{clients: clients} }
 
-func (s *spools) Leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error) {
+func (s *spoolFinder) Leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error) {
 	cl := s.clients.For(ctx)
-	topics, ok := s.through.Load(cl)
+	topics, ok := s.byClient.Load(cl)
 	if !ok {
-		topics, _ = s.through.LoadOrStore(cl, newSpoolTopics(cl))
+		topics, _ = s.byClient.LoadOrStore(cl, newSpoolAdmin(cl))
 	}
-	return topics.(*spoolTopics).Leader(ctx, topic, partition, create)
+	return topics.(*spoolAdmin).Leader(ctx, topic, partition, create)
 }
 
-// spoolTopics finds spools through one client. Partitions of a topic that ask together share one request.
-type spoolTopics struct {
+// spoolAdmin looks up and creates spool topics on the destination through one Kafka client. Concurrent calls for partitions of the same
+// topic share one request.
+type spoolAdmin struct {
 	client   *kgo.Client
-	known    *ask.Shared
+	metadata *ask.Shared
 	creating singleflight.Group
 }
 
-func newSpoolTopics(cl *kgo.Client) *spoolTopics {
-	return &spoolTopics{client: cl, known: ask.Share(cl)}
+func newSpoolAdmin(cl *kgo.Client) *spoolAdmin {
+	return &spoolAdmin{client: cl, metadata: ask.Share(cl)}
 }
 
-// spoolLookGood is how long a spool's metadata is used.
-const spoolLookGood = 500 * time.Millisecond
+// spoolMetadataTTL is how long a spool's metadata is reused.
+const spoolMetadataTTL = 500 * time.Millisecond
 
-func (s *spoolTopics) Leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error) {
+func (s *spoolAdmin) Leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error) {
 	name := pipeline.SpoolTopic(topic)
-	asking, cancel := context.WithTimeout(ctx, metadataLimit)
+	asking, cancel := context.WithTimeout(ctx, metadataTimeout)
 	defer cancel()
 	began := time.Now()
-	p, err := s.known.Topics(asking, began.Add(-spoolLookGood), name)
-	if _, _, unled := p.Leader(name, partition); unled != nil && p.Asked.Before(began) { // only a leader is taken from an earlier answer
-		p, err = s.known.Topics(asking, began, name)
+	p, err := s.metadata.Topics(asking, began.Add(-spoolMetadataTTL), name)
+	if _, _, unled := p.Leader(name, partition); unled != nil && p.Asked.Before(began) {
+		// A cached response is used only if it names a leader.
+		p, err = s.metadata.Topics(asking, began, name)
 	}
 	if err != nil {
 		return conns.Leader{}, fmt.Errorf("metadata: %w", err)
@@ -70,20 +73,20 @@ func (s *spoolTopics) Leader(ctx context.Context, topic string, partition int32,
 	case l.Known:
 		return l, kerr.LeaderNotAvailable
 	case !create && (unsure == nil || errors.Is(unsure, kerr.TopicAuthorizationFailed)):
-		return l, pipeline.ErrSpoolGone // a user that may not describe it has never written one
+		return l, pipeline.ErrSpoolGone // If Lockstep's user may not describe the spool, it has never written to the spool.
 	case unsure != nil:
 		return l, unsure
 	}
 	_, err, _ = s.creating.Do(topic, func() (any, error) { return nil, s.create(ctx, topic, c.Topics[name] != nil) })
 	if err == nil {
-		err = kerr.LeaderNotAvailable // the caller asks again
+		err = kerr.LeaderNotAvailable // the caller retries
 	}
 	return conns.Leader{}, err
 }
 
 // create gives a topic's spool as many partitions and replicas as the topic has.
-func (s *spoolTopics) create(ctx context.Context, topic string, exists bool) error {
-	m, err := askMetadata(ctx, s.client, []string{topic})
+func (s *spoolAdmin) create(ctx context.Context, topic string, exists bool) error {
+	m, err := requestMetadata(ctx, s.client, []string{topic})
 	if err != nil {
 		return err
 	}
@@ -95,7 +98,7 @@ func (s *spoolTopics) create(ctx context.Context, topic string, exists bool) err
 	parts := m.Topic(topic).Partitions
 	if exists {
 		grown, err := admin.UpdatePartitions(ctx, len(parts), name)
-		if err != nil || errors.Is(grown.Error(), kerr.InvalidPartitions) { // another instance was first
+		if err != nil || errors.Is(grown.Error(), kerr.InvalidPartitions) { // Another instance has added the partitions first.
 			return err
 		}
 		return grown.Error()
@@ -108,18 +111,18 @@ func (s *spoolTopics) create(ctx context.Context, topic string, exists bool) err
 	return err
 }
 
-// spoolConfigs returns what a spool needs, and what it should have. Its entries must be neither compacted nor deleted
-// while their transaction is open, which brokers allow for 15 minutes by default.
+// spoolConfigs returns the required and the preferred configs of a spool. The spool's records must be neither compacted nor deleted while
+// their transaction is open. By default, brokers let a transaction stay open for 15 minutes.
 func spoolConfigs(replicas int) []topicadmin.Choice {
 	return []topicadmin.Choice{
-		// It comes first, because a policy may demand it.
+		// min.insync.replicas comes first, because the destination's policy for new topics may demand it.
 		{Key: "min.insync.replicas", Values: []string{strconv.Itoa(replicas/3 + 1)}},
 		{Key: "cleanup.policy", Values: []string{"delete"}, Needed: true},
 		{Key: "retention.bytes", Values: []string{"-1"}, Needed: true},
 		{Key: "retention.ms", Values: []string{"-1", "604800000", "86400000"}, Needed: true},
-		// An entry is as large as the source's largest batch.
+		// A record in the spool can be as large as the source's largest batch.
 		{Key: "max.message.bytes", Values: []string{strconv.Itoa(100 << 20), strconv.Itoa(8 << 20), strconv.Itoa(2 << 20)}},
-		// With zero_loss, clients were told of records that only the spool has.
+		// With zero_loss, producers have received acknowledgements for records that only the spool has on the destination.
 		{Key: "unclean.leader.election.enable", Values: []string{"false"}},
 		{Key: "segment.bytes", Values: []string{strconv.Itoa(128 << 20)}},
 		{Key: "compression.type", Values: []string{"producer"}},

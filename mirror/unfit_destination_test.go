@@ -42,7 +42,7 @@ func TestDU07ExactPrefix(t *testing.T) {
 		write(dst, "a", "b", "c")
 		write(src, "d", "e")
 		x := startManaged(t, src, dst, "t", "u")
-		s := x.m.sources[0]
+		s := x.m.mirrors[0]
 		eventually(t, "left alone", func() bool { return topics.Reason(s.topics.Err("t")) == "foreign_topic" })
 		require.ErrorContains(t, s.topics.Err("t"), "--discard-local")
 		eventually(t, "the other topic is mirrored", func() bool {
@@ -81,7 +81,7 @@ func TestSourceIsDestination(t *testing.T) {
 		c := fakeCluster(t, kfake.SeedTopics(1, "t"))
 		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, c)), 0))
 		x := startManaged(t, c, c, "t")
-		s := x.m.sources[0]
+		s := x.m.mirrors[0]
 		eventually(t, "refused", func() bool {
 			err := s.topics.State().Err
 			return err != nil && strings.Contains(err.Error(), "correct source.bootstrap")

@@ -17,16 +17,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// A wave runs as a mirror of its own, with the settings of the mirror that it is cut out of. A partition changes hands between
-// them without a copy: its owner ends it, and writes the other name into its record.
+// A wave runs as a mirror of its own, with the settings of the mirror that it is part of. A partition can be handed over between a mirror
+// and its waves without being copied again. The instance that mirrors the partition ends it, and writes the new mirror's name into the
+// partition's state in the ledger.
 
-// handsPace is the time between two looks for partitions that are to change hands.
-const handsPace = 500 * time.Millisecond
+// handOverEvery is the time between two searches for partitions that must be handed over to another wave or mirror.
+const handOverEvery = 500 * time.Millisecond
 
-// maxHomes bounds the memory of topics that have come and gone.
-const maxHomes = 100_000
+// maxCachedTopics limits the cache of each topic's wave, which would otherwise grow as topics are created and deleted.
+const maxCachedTopics = 100_000
 
-// Within returns a filter that selects only the topics that a mirror or one of its waves has. name says which.
+// Within returns a filter that selects only the topics that belong to name, which is a mirror or one of its waves.
 func (f *TopicFilter) Within(view *ledger.View, s *waves.Selection, name string) *TopicFilter {
 	if s == nil {
 		return f
@@ -34,23 +35,24 @@ func (f *TopicFilter) Within(view *ledger.View, s *waves.Selection, name string)
 	return (*TopicFilter)(topicrules.Within(f.rules(), func(topic string) bool { return wavenote.Has(view, s, name, topic) }))
 }
 
-// whole returns the mirror that a wave is cut out of, and any other mirror itself.
-func (s *source) whole() *source {
+// wholeMirror returns the mirror that s is a wave of. If s is not a wave, it returns s.
+func (s *runningMirror) wholeMirror() *runningMirror {
 	if s.o.Waves == nil {
 		return s
 	}
-	return s.m.source(s.o.Waves.Mirror())
+	return s.m.mirrorByName(s.o.Waves.Mirror())
 }
 
-// kin reports whether a name in the ledger is that of the same whole, or of one of its waves. That may be a former one.
-func (s *source) kin(name string) bool {
-	whole := s.whole().o.Name
+// sameWholeMirror reports whether a mirror's name in the ledger refers to the whole mirror that s belongs to, or to one of that mirror's
+// current or former waves.
+func (s *runningMirror) sameWholeMirror(name string) bool {
+	whole := s.wholeMirror().o.Name
 	return slices.Contains(s.o.Waves.Waves(), name) || wavenote.Whole(s.m.opts.View, name) == whole
 }
 
-// misplaced returns the partitions that this instance must hand over now, with their new mirrors. The whole mirror does that for
-// its former waves too.
-func (s *source) misplaced() map[*ledger.Partition]string {
+// partitionsToHandOver returns the partitions that this instance must hand over now, each with the name of its new mirror or wave. The
+// whole mirror also hands over the partitions of its former waves.
+func (s *runningMirror) partitionsToHandOver() map[*ledger.Partition]string {
 	view, sel := s.m.opts.View, s.o.Waves
 	if sel == nil || len(wavenote.Dissenters(view, sel, time.Now())) > 0 {
 		return nil
@@ -62,27 +64,31 @@ func (s *source) misplaced() map[*ledger.Partition]string {
 		r := e.Record
 		switch {
 		case !mine[e.LedgerPartition] || r == nil:
-			return // Only the instance that copies a partition may rewrite its ledger record, and only if it can read that.
+			// Only the instance that copies a partition may rewrite its state in the ledger, and only if it can read that state.
+			return
 		case ledger.IsDrillTopic(e.Topic):
 			return // A drill's topic stays with the mirror that it was made for.
 		case r.Mirror == s.o.Name:
 			// Each mirror and each wave hands over its own partitions.
-		case s.whole() != s || s.m.source(r.Mirror) != nil:
-			return // A wave leaves others' partitions alone. The whole mirror does so too, unless their mirror is no longer configured.
+		case s.wholeMirror() != s || s.m.mirrorByName(r.Mirror) != nil:
+			// A wave never hands over the partitions of another mirror or wave. The whole mirror does so only if their mirror or wave is no
+			// longer configured.
+			return
 		}
 
 		if wanted[e.Topic] == "" {
 			wanted[e.Topic] = sel.OfTopic(e.Topic)
 		}
-		if to := wanted[e.Topic]; to != r.Mirror && (portable(view, e, to) || s.stranded(e, to)) {
+		if to := wanted[e.Topic]; to != r.Mirror && (canHandOver(view, e, to) || s.leftByRemovedWave(e, to)) {
 			out[e] = to
 		}
 	})
 	return out
 }
 
-// portable reports whether a partition would be as writable under another mirror's switch as it is now, and go on as it does.
-func portable(view *ledger.View, e *ledger.Partition, to string) bool {
+// canHandOver reports whether a partition can be handed over to the mirror or wave named by to. The handover must not change whether
+// clients can write to the partition, or what the partition does next.
+func canHandOver(view *ledger.View, e *ledger.Partition, to string) bool {
 	r := e.Record
 	if !wavenote.Together(view, r.Mirror, to) || r.State == epoch.StateStopping || e.Pending() {
 		return false
@@ -97,31 +103,32 @@ func portable(view *ledger.View, e *ledger.Partition, to string) bool {
 	return was.Held() == now.Held() && !was.Restarts() && !now.Restarts()
 }
 
-// stranded reports whether a switch has failed a partition over for a wave that was removed from the configuration before the partition
-// could fail back. Nobody would mirror it again, unless the mirror named by to takes it.
-func (s *source) stranded(e *ledger.Partition, to string) bool {
+// leftByRemovedWave reports whether a switch has failed a partition over for a wave that was removed from the configuration before the
+// partition could fail back. Such a partition would never be mirrored again, unless the mirror named by to takes it over.
+func (s *runningMirror) leftByRemovedWave(e *ledger.Partition, to string) bool {
 	view, r := s.m.opts.View, e.Record
-	stoppedForFormerWave := s.m.source(r.Mirror) == nil && r.State == epoch.StateStopped
+	stoppedForFormerWave := s.m.mirrorByName(r.Mirror) == nil && r.State == epoch.StateStopped
 	// The clients of both mirrors must be on the same cluster with no switch under way, and the partition must be due to fail back.
 	return stoppedForFormerWave && wavenote.Together(view, r.Mirror, to) && view.Role(e).Restarts()
 }
 
-// handOver must run on the goroutine that starts the mirror's partitions.
-func (s *source) handOver(ctx context.Context) error {
-	if !s.due.Swap(false) {
+// handOver moves partitions to the wave or mirror that the configuration now assigns them to. It must run on the goroutine that starts the
+// mirror's partitions.
+func (s *runningMirror) handOver(ctx context.Context) error {
+	if !s.handOverDue.Swap(false) {
 		return nil
 	}
-	leaving := s.misplaced()
+	leaving := s.partitionsToHandOver()
 	var ending errgroup.Group
-	ending.SetLimit(reconcilers)
+	ending.SetLimit(endAtOnce)
 	for e := range leaving {
 		ending.Go(func() error {
-			s.m.stop(ctx, s.engine, partkey.Of(e.Topic, e.Partition))
+			s.m.endPartition(ctx, s.engine, partkey.Of(e.Topic, e.Partition))
 			return nil
 		})
 	}
 	_ = ending.Wait()
-	var records []*ledger.PartitionState
+	var states []*ledger.PartitionState
 	for was, to := range leaving {
 		e := s.m.opts.View.Partition(was.Topic, was.Partition)
 		if e == nil || e.Record == nil {
@@ -129,34 +136,35 @@ func (s *source) handOver(ctx context.Context) error {
 		}
 		r := e.Record.Next()
 		r.Mirror = to
-		if s.stranded(e, to) {
+		if s.leftByRemovedWave(e, to) {
 			r.Desired = epoch.StateMirroring
 			r.CommandSeq = max(r.CommandSeq, e.Command.Seq)
-		} else if !portable(s.m.opts.View, e, to) {
+		} else if !canHandOver(s.m.opts.View, e, to) {
 			continue
 		}
-		records = append(records, r)
+		states = append(states, r)
 	}
-	if len(records) == 0 {
+	if len(states) == 0 {
 		return nil
 	}
-	s.log.Info("partitions change hands between a mirror and its waves", "partitions", len(records))
-	return errors.Join(s.m.owned.PutAll(ctx, records)...)
+	s.log.Info("partitions change hands between a mirror and its waves", "partitions", len(states))
+	return errors.Join(s.m.owned.PutAll(ctx, states)...)
 }
 
-// followWaves has partitions handed over when they can be, and the topics synced when any have come or gone.
-func (c *common) followWaves(ctx context.Context) {
-	whole := c.parts[0].whole()
+// followWaves triggers the handover of partitions between a mirror and its waves as soon as it is possible. It also triggers a sync of the
+// topics when a mirror or wave has gained or lost partitions.
+func (c *sharedSource) followWaves(ctx context.Context) {
+	whole := c.parts[0].wholeMirror()
 	view := whole.m.opts.View
 	ours := func(n *ledger.Note) bool { return wavenote.Whole(view, n.ID) == whole.o.Name }
 	if len(whole.o.Waves.Waves()) == 0 && !slices.ContainsFunc(wavenote.WaveNote.All(view), ours) {
 		return
 	}
-	homes := map[string]string{} // the waves of the topics, by the file
-	for had := map[string]int(nil); backoff.Sleep(ctx, handsPace); {
+	homes := map[string]string{} // each topic's wave, according to the configuration file
+	for had := map[string]int(nil); backoff.Sleep(ctx, handOverEvery); {
 		has := map[string]int{}
-		strays := map[string]bool{}
-		if len(homes) > maxHomes {
+		misassigned := map[string]bool{}
+		if len(homes) > maxCachedTopics {
 			clear(homes)
 		}
 		view.Each(func(e *ledger.Partition) {
@@ -171,15 +179,15 @@ func (c *common) followWaves(ctx context.Context) {
 				homes[e.Topic] = whole.o.Waves.OfTopic(e.Topic)
 			}
 			if homes[e.Topic] != e.Record.Mirror {
-				strays[e.Record.Mirror] = true
+				misassigned[e.Record.Mirror] = true
 			}
 		})
 		for _, s := range c.parts {
-			// Strays are partitions that the configuration now gives to another wave or mirror than the ledger does. The whole mirror looks
-			// at all of them, because it also hands over those of waves that were removed.
-			mayHaveStrays := strays[s.o.Name] || (s == whole && len(strays) > 0)
-			if mayHaveStrays && len(s.misplaced()) > 0 {
-				s.due.Store(true)
+			// A partition is misassigned if the configuration now assigns it to another wave or mirror than the ledger does. The whole
+			// mirror checks all misassigned partitions, because it also hands over the partitions of removed waves.
+			mayHandOver := misassigned[s.o.Name] || (s == whole && len(misassigned) > 0)
+			if mayHandOver && len(s.partitionsToHandOver()) > 0 {
+				s.handOverDue.Store(true)
 				s.wake.Wake()
 			}
 			if had == nil || has[s.o.Name] != had[s.o.Name] {
@@ -190,13 +198,14 @@ func (c *common) followWaves(ctx context.Context) {
 	}
 }
 
-// alongside returns the other parts of the whole mirror that are on the source, by name. A group may read one part and write to
-// another, so its offsets wait for them all (R9). Behind a fence they need not, because the clients that move write only to their own.
-func (s *source) alongside(fenced bool) map[string]*source {
+// alongside returns, by name, the other parts of the whole mirror (the mirror itself and its waves) whose clients are on the source. A
+// consumer group may read from one part and write to another, so its offsets wait for the copies of all parts (R9). While a switch is
+// FENCED, alongside returns nil, because the clients that move write only to their own part.
+func (s *runningMirror) alongside(fenced bool) map[string]*runningMirror {
 	if fenced || len(s.o.Waves.Waves()) == 0 {
 		return nil
 	}
-	out := map[string]*source{}
+	out := map[string]*runningMirror{}
 	for _, o := range s.parts {
 		if o != s && !s.m.opts.View.ClientLocation(o.o.Name).OnThisCluster {
 			out[o.o.Name] = o

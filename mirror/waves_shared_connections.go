@@ -20,50 +20,51 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// common is what a mirror shares with its waves, so that a wave costs neither connections nor many requests. Their engines share
-// further connections ([engine.Options].Beside).
-type common struct {
-	parts   []*source      // the mirror and its waves
-	client  *kgo.Client    // of the source
-	clients *conns.Clients // that one, and one for protected partitions
-	chores  *kgo.Client    // see [source.forChores]; it is client if there are no waves
-	poll    *poller
-	listing coalesce.Recent[topicList]
-	// sourceTopics has the newest answer of listing, or of watchTopics.
-	sourceTopics sourceTopics
-	led          sourceLedger
-	theirs       atomic.Pointer[follower]
+// sharedSource holds the Kafka clients and the cached metadata of a source cluster that a mirror shares with its waves. So a wave needs no
+// connections of its own, and few requests. The engines of the mirror and its waves share further connections ([engine.Options].Beside).
+type sharedSource struct {
+	parts      []*runningMirror // the mirror and its waves
+	client     *kgo.Client      // for the source
+	clients    *conns.Clients   // client, and a second client for partitions that zero_loss protects
+	slowClient *kgo.Client      // for requests that may take long; the same as client if there are no waves
+	poller     *metadataPoller
+	listing    coalesce.Recent[fullMetadata]
+	// sourceTopics holds the newest list of topics that listTopics or watchTopics has received.
+	sourceTopics topicListCache
+	endpoint     endpointCache
+	ledgerReader atomic.Pointer[sourceLedgerReader]
 	groupIO      *groups.Common // nil if groups are not synced
 
-	groupConfigsTurn, quotasTurn turn.Turn // see [entitySync]
+	groupConfigsTurn, quotasTurn turn.Turn // Each lock lets only one [clientConfigSync] of its kind run at a time.
 }
 
-// commonOf returns that of a mirror or a wave. It makes it for the first of them.
-func (m *Manager) commonOf(o MirrorOptions) (*common, error) {
-	for _, s := range m.sources {
+// sharedSourceFor returns the sharedSource of a mirror or a wave. It creates the sharedSource at the first call for that mirror or any of
+// its waves.
+func (m *Manager) sharedSourceFor(o MirrorOptions) (*sharedSource, error) {
+	for _, s := range m.mirrors {
 		if o.Waves != nil && s.o.Waves != nil && s.o.Waves.Mirror() == o.Waves.Mirror() {
-			return s.common, nil
+			return s.sharedSource, nil
 		}
 	}
 	client, err := transit.NewClient(o.Source.Client...)
 	if err != nil {
 		return nil, fmt.Errorf("client for the source: %w", err)
 	}
-	c := &common{
-		client: client, clients: conns.NewClients(client, o.Source.Client), chores: client, led: sourceLedger{turn: make(chan struct{}, 1)},
-		poll: newPoller(client, func(err error) { m.log.Warn("source metadata not refreshed", "mirror", o.Name, "err", err) }),
+	c := &sharedSource{
+		client: client, clients: conns.NewClients(client, o.Source.Client), slowClient: client, endpoint: endpointCache{turn: make(chan struct{}, 1)},
+		poller: newMetadataPoller(client, func(err error) { m.log.Warn("source metadata not refreshed", "mirror", o.Name, "err", err) }),
 	}
-	m.commons = append(m.commons, c)
-	cut := len(o.Waves.Waves()) > 0
-	if cut {
-		chores, err := transit.NewClient(o.Source.Client...)
+	m.sharedSources = append(m.sharedSources, c)
+	hasWaves := len(o.Waves.Waves()) > 0
+	if hasWaves {
+		slowClient, err := transit.NewClient(o.Source.Client...)
 		if err != nil {
 			return nil, fmt.Errorf("second client for the source: %w", err)
 		}
-		c.chores = chores
+		c.slowClient = slowClient
 	}
 	if o.Groups != nil {
-		c.groupIO, err = groups.NewCommon(o.Source.Client, m.opts.Destination.Client, cut)
+		c.groupIO, err = groups.NewCommon(o.Source.Client, m.opts.Destination.Client, hasWaves)
 		if err != nil {
 			return nil, fmt.Errorf("clients for groups: %w", err)
 		}
@@ -71,29 +72,30 @@ func (m *Manager) commonOf(o MirrorOptions) (*common, error) {
 	return c, nil
 }
 
-// add takes in a mirror or a wave that has its engine.
-func (c *common) add(s *source) {
+// add registers a mirror or a wave, whose engine must already exist.
+func (c *sharedSource) add(s *runningMirror) {
 	c.parts = append(c.parts, s)
-	c.poll.readers = append(c.poll.readers, &reader{
-		topics: s.topics.Names, urgent: s.activeTopics, failed: s.reached,
-		set: func(now *engine.Cluster) {
-			s.reached(nil)
+	c.poller.subscribers = append(c.poller.subscribers, &metadataSubscriber{
+		topics: s.topics.Names, urgent: s.activeTopics, failed: s.updateReachability,
+		update: func(now *engine.Cluster) {
+			s.updateReachability(nil)
 			s.engine.SetSource(now)
-			s.topics.Notice(listing(now))
+			s.topics.Notice(asListing(now))
 		},
-		others: func(now *engine.Cluster) {
-			if s.engine.SourceMetadata() != nil { // the common fetchers must not get outdated addresses from it
+		updateBrokers: func(now *engine.Cluster) {
+			if s.engine.SourceMetadata() != nil {
+				// Otherwise the shared fetchers could get outdated broker addresses from this engine.
 				s.engine.SetSource(now)
 			}
 		},
 	})
 }
 
-// trimEvery is how long the pools of waves keep a connection that nobody needs, at least.
+// trimEvery is the minimum time for which the waves' connection pools keep an unused connection.
 const trimEvery = 20 * time.Second
 
-// run does until ctx ends what is done once for the mirror and all its waves.
-func (c *common) run(ctx context.Context) {
+// run does the background work that is needed only once for the mirror and all its waves, until ctx ends.
+func (c *sharedSource) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	first := c.parts[0]
@@ -102,11 +104,11 @@ func (c *common) run(ctx context.Context) {
 		beside = append(beside, s.engine)
 	}
 	wg.Go(func() { first.engine.WatchDirect(ctx, first.o.Refresh, beside...) })
-	wg.Go(func() { c.poll.run(ctx) })
+	wg.Go(func() { c.poller.run(ctx) })
 	wg.Go(func() { c.watchTopics(ctx) })
 	wg.Go(func() { c.watchHidden(ctx, first.o.Refresh) })
 	wg.Go(func() { c.followLimits(ctx) })
-	if len(beside) > 0 { // the waves' look-ups don't take turns, so their start leaves many connections in the pools
+	if len(beside) > 0 { // The waves send their lookups concurrently, so starting them leaves many unused connections in the pools.
 		wg.Go(func() {
 			for backoff.Sleep(ctx, trimEvery) {
 				first.engine.SourcePool().Trim()
@@ -120,10 +122,10 @@ func (c *common) run(ctx context.Context) {
 	c.followWaves(ctx)
 }
 
-func (c *common) close() {
+func (c *sharedSource) close() {
 	c.client.Close()
-	if c.chores != c.client {
-		c.chores.Close()
+	if c.slowClient != c.client {
+		c.slowClient.Close()
 	}
 	c.clients.Close()
 	for _, s := range c.parts {
@@ -135,34 +137,37 @@ func (c *common) close() {
 }
 
 // switching reports whether a switch waits for the mirror's copies, or is about to.
-func (s *source) switching() bool {
+func (s *runningMirror) switching() bool {
 	st := s.m.opts.View.Switch(s.o.Name)
 	return st.Side == epoch.SideSource && !st.Settled() && !st.Lost
 }
 
-// forChores returns the client for questions about all of a mirror's topics that may take long. A client has one connection to a
-// broker for each kind of request, and the switch of one wave must not wait for the chores of the others.
-func (s *source) forChores() *kgo.Client {
+// clientForSlowRequests returns the client for requests about all of a mirror's topics, which may take long. A client has one connection to
+// a broker for each kind of request. So a wave that is being switched uses the main client, where its requests don't queue behind the slow
+// requests of the other waves.
+func (s *runningMirror) clientForSlowRequests() *kgo.Client {
 	if s.switching() {
 		return s.client
 	}
-	return s.chores
+	return s.slowClient
 }
 
-// topicList is the source's metadata of all topics.
-type topicList struct {
+// fullMetadata is the source's Metadata response for all topics, with the time at which it arrived. It is cached so that a mirror and its
+// waves can share one request.
+type fullMetadata struct {
 	all     *ask.Picture
 	arrived time.Time
 }
 
-// listTopics returns all topics of the source, as asked for after since. The caller may change the picture, but not what it refers to.
-func (c *common) listTopics(ctx context.Context, since time.Time) (_ *ask.Picture, arrived time.Time, _ error) {
-	l, _, err := c.listing.Get(ctx, time.Now, since, func() (topicList, error) {
-		all, err := askMetadata(ctx, c.client, nil)
+// listTopics returns the metadata of all topics of the source, from a request that was sent after since. The result is a shallow copy, so
+// the caller may set its fields, but must not change the data that they refer to.
+func (c *sharedSource) listTopics(ctx context.Context, since time.Time) (_ *ask.Picture, arrived time.Time, _ error) {
+	l, _, err := c.listing.Get(ctx, time.Now, since, func() (fullMetadata, error) {
+		all, err := requestMetadata(ctx, c.client, nil)
 		if err == nil {
-			c.sourceTopics.note(all)
+			c.sourceTopics.update(all)
 		}
-		return topicList{all, time.Now()}, err
+		return fullMetadata{all, time.Now()}, err
 	})
 	if err != nil {
 		return nil, l.arrived, err

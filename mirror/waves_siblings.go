@@ -9,26 +9,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// The clients of another mirror of the same source may read this mirror's topics, and move before them. Their groups then
-// belong to the destination, and the copies must be ready for them (W31).
+// Siblings are mirrors or waves that have the same source. A sibling's clients may read this mirror's topics, and may be switched before
+// these topics are. Their consumer groups then belong to the destination, and this mirror's copies must be ready for them (W31).
 
-// siblingPace is the time between two checkpoints that a sibling's switch waits for.
-const siblingPace = 10 * time.Millisecond
+// siblingCheckpointEvery is how often checkpoints are written to the ledger while the switch of another mirror of the same source waits for
+// them.
+const siblingCheckpointEvery = 10 * time.Millisecond
 
-func (s *source) siblings() []wavenote.Sibling {
-	if s.cluster() == "" {
+func (s *runningMirror) siblings() []wavenote.Sibling {
+	if s.sourceID() == "" {
 		return nil
 	}
-	return wavenote.Siblings(s.m.opts.View, s.o.Name, s.cluster())
+	return wavenote.Siblings(s.m.opts.View, s.o.Name, s.sourceID())
 }
 
-func (s *source) goneGroups() []string { return wavenote.Gone(s.siblings()) }
+func (s *runningMirror) departedGroups() []string { return wavenote.Gone(s.siblings()) }
 
-// hasMoved returns the test for the groups that have come to the destination with any wave or mirror of this source. Those behind a
-// fence have not, because their switch still carries their configs.
-func (s *source) hasMoved() func(group string) bool {
+// hasMoved returns a function that reports whether a consumer group has moved to the destination with any wave or mirror of this source. A
+// group whose switch is still FENCED doesn't count as moved, because that switch still copies the group's configs.
+func (s *runningMirror) hasMoved() func(group string) bool {
 	view := s.m.opts.View
-	switched := wavenote.Siblings(view, "", s.cluster())
+	switched := wavenote.Siblings(view, "", s.sourceID())
 	return func(group string) bool {
 		for _, o := range switched {
 			if _, along := slices.BinarySearch(o.Groups, group); along && view.ClientLocation(o.Name).OnThisCluster {
@@ -39,30 +40,30 @@ func (s *source) hasMoved() func(group string) bool {
 	}
 }
 
-// serveSiblings does the mirrors' part in the switches of their siblings. Its result fires when that is due again, and is nil if
-// only a change of a switch makes it so.
+// serveSiblings does what each mirror must do for the switches of other mirrors and waves of the same source. The returned channel fires
+// when serveSiblings must be called again. It is nil if another call is needed only after a switch has changed.
 func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
-	for _, s := range m.sources {
+	for _, s := range m.mirrors {
 		raise := m.opts.View.ClientLocation(s.o.Name).EpochRaise
 		var inputs []string
 		for _, x := range s.siblings() {
 			raise = max(raise, x.Switch.Raise)
 			if st := x.Switch; st.Side == epoch.SideSource && st.Step == epoch.SwitchFenced && !st.Lost {
 				inputs = append(inputs, x.Inputs...)
-				again = time.After(siblingPace)
+				again = time.After(siblingCheckpointEvery)
 			}
 		}
 		s.engine.SetFrontEpochRaise(raise)
-		m.save(ctx, s, s.engine.CheckpointsOf(inputs))
+		m.saveCheckpoints(ctx, s, s.engine.CheckpointsOf(inputs))
 	}
 	return again
 }
 
-// SettleGroups returns when the commits have ended that the mirrors had begun before the call. Later ones leave out the groups
-// that the view shows behind the fence of another mirror.
+// SettleGroups waits for the offset commits that the mirrors had begun before the call. Later commits leave out the groups that another
+// mirror's FENCED switch is moving, according to the instance's copy of the ledger.
 func (m *Manager) SettleGroups(ctx context.Context) error {
-	for _, s := range m.sources {
-		if s.groups != nil && len(s.goneGroups()) > 0 {
+	for _, s := range m.mirrors {
+		if s.groups != nil && len(s.departedGroups()) > 0 {
 			if err := s.groups.Settle(ctx); err != nil {
 				return err
 			}

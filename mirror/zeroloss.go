@@ -9,28 +9,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/zeroloss/reporter"
 )
 
-// Transactions tells the mirrors whether the journal decides about transactions, and seals it for a failover.
+// Transactions is the interface through which the mirrors take part in protecting transactions with zero_loss. It reports whether fronts
+// store the outcomes of transactions in the zero-loss journal, a topic on the destination. It also closes that journal to new outcomes
+// before a failover.
 type Transactions = reporter.Transactions
 
-// Protect lets the mirrors tell the fronts how far some topics would survive the loss of their source. It must be called before Run.
+// Protect turns on zero loss. The mirrors then report to the fronts up to which offsets the protected topics would survive the loss of
+// their source. Protect must be called before Run.
 //
-// j is the destination's journal, which somebody else runs. protects reports whether fronts may be waiting for a topic. Its
-// answer may change at any time, and it must not block.
+// j is the destination's zero-loss journal, which the Manager doesn't run itself. protects reports whether fronts may be waiting for a
+// topic to be copied. Its result may change at any time, and it must not block.
 func (m *Manager) Protect(j *journal.Journal, protects func(topic string) bool, txns Transactions) {
-	for _, s := range m.sources {
-		s.safe = reporter.New(reporter.Options{
+	for _, s := range m.mirrors {
+		s.safeReporter = reporter.New(reporter.Options{
 			Journal: j, Protects: protects, Transactions: txns, Source: s.clients, Look: s.topics.Soon, Logger: s.log,
 			Known: func(k partkey.Key) bool { return m.opts.View.Partition(k.Topic, k.Partition) != nil },
 		})
-		s.engine.Journal = s.safe
+		s.engine.Journal = s.safeReporter
 		if s.groups != nil {
-			s.groups.UseOutcomes(s.safe)
+			s.groups.UseOutcomes(s.safeReporter)
 		}
 	}
 }
 
-// urgent returns [ownership.OwnerOptions].Urgent. A fill counts on a take-over that lasts longer than an eviction (H28).
-func (o Options) urgent() func() bool {
+// urgentFunc returns the value for [ownership.OwnerOptions].Urgent, which makes instances evict a dead instance quickly. It returns nil if
+// a mirror has SameOffsets, because a fill is safe only if a takeover lasts longer than such an eviction (H28).
+func (o Options) urgentFunc() func() bool {
 	if !o.Urgent || slices.ContainsFunc(o.Mirrors, func(m MirrorOptions) bool { return m.SameOffsets != nil }) {
 		return nil
 	}
@@ -39,7 +43,7 @@ func (o Options) urgent() func() bool {
 
 // awaitsLeader reports whether clients wait for a partition that may need a new leader on the destination.
 func (m *Manager) awaitsLeader() bool {
-	return m.opts.Urgent && slices.ContainsFunc(m.sources, func(s *source) bool {
+	return m.opts.Urgent && slices.ContainsFunc(m.mirrors, func(s *runningMirror) bool {
 		return slices.ContainsFunc(s.engine.Active(), (*engine.Partition).Stalled)
 	})
 }

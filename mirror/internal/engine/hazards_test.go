@@ -575,7 +575,7 @@ func TestM20ForeignRecordStopsOwner(t *testing.T) {
 		n.Log = *l
 		require.NoError(t, r.store.Put(t.Context(), n))
 		r.src.with("t", 0, func(l *fakeLog) { l.append(rawBatch{base: 1, n: 1, epoch: 3}.bytes()); l.epoch = 3 })
-		r.eng.CheckLedger() // as Manager.notice does at every change
+		r.eng.CheckLedger() // as Manager.watchLedger does at every change
 		eventually(t, "fenced", func() bool { return len(r.fenced) == 1 })
 		require.EqualValues(t, 2, r.store.Partition("t", 0).Log.LastGen)
 		require.EqualValues(t, 500, r.store.Partition("t", 0).Log.Bump)

@@ -29,7 +29,7 @@ type writeProgress struct {
 	expected      int64      // the base offset that the broker should give the next batch
 	inflightBase  int64      // the value of expected when inflight was sent
 	firstUnsure   int64      // the inflightBase of the first write with an unknown outcome, or -1
-	unsureInvalid bool       // the write at firstUnsure must be hidden even if it is in the log
+	unsureInvalid bool       // the write at firstTopicError must be hidden even if it is in the log
 	// maxVisible is an offset above which no record was ever shown to clients. It is -1 until the partition's new owner has fetched from
 	// the source.
 	maxVisible      int64
