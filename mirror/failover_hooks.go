@@ -63,7 +63,7 @@ func (h failoverHooks) CompareRetention(ctx context.Context) { h.s.refreshRetent
 
 func (h failoverHooks) Checkpoint(ctx context.Context) { h.s.m.saveAllCheckpoints(ctx, h.s) }
 
-func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Partition, quiet map[string]bool) (*groups.Completion, error) {
+func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Partition, quiet map[string]bool) (*groups.SwitchSyncResult, error) {
 	if h.s.groups == nil {
 		return nil, nil
 	}
@@ -73,12 +73,12 @@ func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Part
 			bounds[p.Key()] = b
 		}
 	}
-	return h.s.groups.Complete(ctx, bounds, quiet)
+	return h.s.groups.SyncForSwitch(ctx, bounds, quiet)
 }
 
 func (h failoverHooks) ExpectStops(n int) {
 	if h.s.groups != nil {
-		h.s.groups.Expect(n)
+		h.s.groups.ExpectFailovers(n)
 	}
 }
 
@@ -86,7 +86,7 @@ func (h failoverHooks) Unsynced() map[string]bool {
 	if h.s.groups == nil {
 		return nil
 	}
-	return h.s.groups.Unsynced()
+	return h.s.groups.UnsyncedTopics()
 }
 
 func (h failoverHooks) Partition(topic string, partition int32) failover.Partition {

@@ -21,16 +21,16 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 	o := groups.Options{
 		Mirror: s.o.Name, Interval: s.o.Groups.Interval, Common: s.groupIO,
 		Match:  func(name string) bool { return name != Group && s.o.Groups.Filter.Match(name) },
-		Logger: s.log, Metrics: m.groups, SourceID: s.sourceID, Places: s.engine,
-		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.copyProgress, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
+		Logger: s.log, Metrics: m.groups, SourceID: s.sourceID, Translator: s.engine,
+		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Progress: s.copyProgress, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
 	o.Fenced = s.switchFenced
-	o.Gone = s.sourceLost
+	o.SourceLost = s.sourceLost
 	o.SourceNotes = s.sourceNotes
 	o.MirroredBack = s.mirroredBack
 	o.FailedBack = s.failedBack
-	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.collectProgress(true) }
-	o.Left = s.departedGroups
+	o.FencedProgress = func() map[partkey.Key]groups.CopyProgress { return s.collectProgress(true) }
+	o.MovedGroups = s.departedGroups
 	o.Seats = seatnote.Book{View: m.opts.View}
 	o.Warn = func(found []groups.Warning) {
 		list := make([]problem.Problem, len(found))
@@ -45,18 +45,18 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 		}
 		s.setWarnings("groups", list)
 	}
-	o.PassStart = func(k partkey.Key, start int64) {
+	o.AdvanceStart = func(k partkey.Key, start int64) {
 		if p := s.engine.Partition(k.Topic, k.Partition); p != nil {
 			p.PassStart(start)
 		}
 	}
 	lister := &partitionLister{s: s}
-	o.Look = lister.all
+	o.Partitions = lister.all
 	o.Changed = lister.changed
 	o.Versions = lister.versions
-	o.Tenure = func(k partkey.Key) int64 { return m.owned.Tenure(ledger.PartitionOf(k.Topic, k.Partition)) }
+	o.OwnershipSeq = func(k partkey.Key) int64 { return m.owned.Tenure(ledger.PartitionOf(k.Topic, k.Partition)) }
 	// An offset commit may be delayed. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
-	o.Mine = func(k partkey.Key, stopped bool) bool {
+	o.Owns = func(k partkey.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
 		if p == nil || !m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
 			return false
@@ -67,7 +67,7 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 		}
 		return why == 0
 	}
-	o.Due = func(k partkey.Key) bool { return m.opts.View.FailoverDue(m.opts.View.Partition(k.Topic, k.Partition)) }
+	o.SwitchDecided = func(k partkey.Key) bool { return m.opts.View.FailoverDue(m.opts.View.Partition(k.Topic, k.Partition)) }
 	s.groups = groups.New(o)
 }
 

@@ -14,15 +14,17 @@ import (
 
 // copyProgress returns how far each partition of the mirror has been copied. The sync of group offsets waits for this progress, so that a
 // group's offsets never run ahead of the records that its application has written (R9).
-func (s *runningMirror) copyProgress() map[partkey.Key]groups.Reach { return s.collectProgress(false) }
+func (s *runningMirror) copyProgress() map[partkey.Key]groups.CopyProgress {
+	return s.collectProgress(false)
+}
 
 // collectProgress returns how far each partition of the mirror has been copied. With onlyBusy, it leaves out the idle topics, which a
 // switch has found to be fully copied and no longer written to.
-func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Reach {
-	out := map[partkey.Key]groups.Reach{}
+func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.CopyProgress {
+	out := map[partkey.Key]groups.CopyProgress{}
 	mine := s.m.owned.Mine()
 	if !onlyBusy {
-		out = make(map[partkey.Key]groups.Reach, s.progressSize.Load())
+		out = make(map[partkey.Key]groups.CopyProgress, s.progressSize.Load())
 		defer func() { s.progressSize.Store(int64(len(out))) }()
 	}
 	selected := map[string]bool{}
@@ -56,9 +58,9 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Re
 
 		r := storedProgress(e)
 		// InHand is the source offset up to which the destination has the records. It begins as the position that the ledger has stored.
-		r.InHand = r.Stored
-		r.Mine = mine[e.LedgerPartition] // Each partition is copied by the instance that owns its ledger partition.
-		r.Switched = e.Mark() > 0        // The partition's newest command comes from a switch.
+		r.Copied = r.Stored
+		r.Owned = mine[e.LedgerPartition] // Each partition is copied by the instance that owns its ledger partition.
+		r.Switched = e.Mark() > 0         // The partition's newest command comes from a switch.
 
 		// A FENCED switch lists in a ledger note (drained) the partitions whose copies have not yet reached the source's end. All other
 		// partitions are idle, so group offsets need not wait for them. The note is valid only for this mirror, and only for the failover
@@ -66,23 +68,23 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Re
 		noted := drained != nil && of == s
 		if noted && e.Prepared() && e.Command.At.Equal(drained.At) {
 			_, listed := drained.End(e.Topic, e.Partition)
-			r.Quiet = !listed
+			r.Idle = !listed
 		}
-		if r.Motion == groups.Ended && s.m.opts.View.Role(e).Restarts() {
+		if r.State == groups.FailedOver && s.m.opts.View.Role(e).Restarts() {
 			// The clients already write to this partition on the source.
-			r.Motion = groups.Stalled
-			r.Stop = 0
+			r.State = groups.Stalled
+			r.FailoverID = 0
 		}
 
 		p := of.engine.Partition(e.Topic, e.Partition)
-		runsHere := p != nil && r.Mine
-		if runsHere && r.Motion != groups.Ended && !r.Quiet {
+		runsHere := p != nil && r.Owned
+		if runsHere && r.State != groups.FailedOver && !r.Idle {
 			// This instance copies the partition, which is neither STOPPED nor idle. So the copy may be further ahead than the ledger says.
 			if kept, ok := p.DurableOffset(fenced); ok {
-				r.InHand = kept
+				r.Copied = kept
 			}
-			if r.Stop != 0 && p.Stopping() {
-				r.Motion = groups.Ending
+			if r.FailoverID != 0 && p.Stopping() {
+				r.State = groups.FailingOver
 			}
 		}
 		out[partkey.Key{Topic: e.Topic, Partition: e.Partition}] = r
@@ -105,7 +107,7 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Re
 // addFailbackProgress adds to progress the partitions whose clients a planned switch has just moved to the source. After the first switch,
 // only the source's ledger lists these partitions, because this cluster's ledger gets their entries one topic at a time. Group offsets wait
 // for these partitions no longer than for any other partition that is stuck.
-func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Reach) {
+func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.CopyProgress) {
 	view := s.m.opts.View
 	theirs := cmp.Or(s.o.SourceLedger, s.followedLedger())
 	c := view.ClientLocation(s.o.Name)
@@ -123,7 +125,7 @@ func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Reac
 		// The source's ledger has not been read yet, as in an instance that has just started. Without Switched, these partitions would
 		// count as being copied for the first time, and group offsets would never wait for them.
 		for k, r := range progress {
-			if r.Stored < 0 && r.Stop == 0 {
+			if r.Stored < 0 && r.FailoverID == 0 {
 				r.Switched = true
 				progress[k] = r
 			}
@@ -152,13 +154,13 @@ func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Reac
 		case ours == nil || (aligning && !listed):
 			// This cluster has not begun to mirror the partition back. The partition is added as stalled, because otherwise group offsets
 			// would run ahead of the output on the source.
-			r = groups.Reach{Stored: -1, Motion: groups.Stalled}
-		case !listed || r.Stop != 0:
+			r = groups.CopyProgress{Stored: -1, State: groups.Stalled}
+		case !listed || r.FailoverID != 0:
 			return // This mirror doesn't copy the partition, or the partition has a command to fail over.
 		}
 		r.Switched = true
 		if r.Stored < 0 { // This cluster has all the records that the source has copied from it.
-			r.InHand = max(r.InHand, e.Position())
+			r.Copied = max(r.Copied, e.Position())
 		}
 		progress[k] = r
 	}
@@ -170,29 +172,29 @@ func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Reac
 }
 
 // storedProgress returns how far a partition has been copied according to the ledger.
-func storedProgress(e *ledger.Partition) groups.Reach {
+func storedProgress(e *ledger.Partition) groups.CopyProgress {
 	rec := e.Record
-	r := groups.Reach{Stored: -1, StateEpoch: rec.StateEpoch}
+	r := groups.CopyProgress{Stored: -1, StateEpoch: rec.StateEpoch}
 	if cp := e.Checkpoint; cp != nil && cp.Lineage == rec.Lineage && cp.StateEpoch >= rec.CutAt {
 		r.Stored = cp.Position
 	}
 	if c := e.Command; c != nil && c.Desired == epoch.StateStopped {
-		r.Stop = c.At.UnixNano()
+		r.FailoverID = c.At.UnixNano()
 	}
 	switch {
 	case rec.State == epoch.StateStopped:
-		r.Motion = groups.Ended
+		r.State = groups.FailedOver
 		if rec.Left != nil {
 			r.Stored = rec.Left.Offset
 		}
 	case rec.State == epoch.StateStopping:
-		r.Motion = groups.Ending
+		r.State = groups.FailingOver
 	case rec.State == epoch.StatePaused, rec.State == epoch.StatePausing:
-		r.Motion = groups.Paused
+		r.State = groups.Paused
 	case rec.Shadow != nil:
-		r.Motion = groups.Resting
+		r.State = groups.Rebuilding
 	case rec.State != epoch.StateMirroring:
-		r.Motion = groups.Stalled
+		r.State = groups.Stalled
 	}
 	return r
 }

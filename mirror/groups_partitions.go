@@ -16,12 +16,12 @@ type partitionLister struct {
 	mine   [ledger.Partitions]bool // the ledger partitions that the instance owned at the last call of all
 }
 
-func (x *partitionLister) all() map[partkey.Key]groups.Scope {
+func (x *partitionLister) all() map[partkey.Key]groups.PartitionView {
 	x.mine = x.s.m.owned.Mine()
 	return x.scopes(x.s.engine.All())
 }
 
-func (x *partitionLister) changed() map[partkey.Key]groups.Scope {
+func (x *partitionLister) changed() map[partkey.Key]groups.PartitionView {
 	parts, lost := x.s.engine.Changed(&x.cursor)
 	if lost || x.s.m.owned.Mine() != x.mine {
 		return nil
@@ -29,20 +29,20 @@ func (x *partitionLister) changed() map[partkey.Key]groups.Scope {
 	return x.scopes(parts)
 }
 
-func (x *partitionLister) scopes(parts []*engine.Partition) map[partkey.Key]groups.Scope {
-	out := make(map[partkey.Key]groups.Scope, len(parts))
+func (x *partitionLister) scopes(parts []*engine.Partition) map[partkey.Key]groups.PartitionView {
+	out := make(map[partkey.Key]groups.PartitionView, len(parts))
 	for _, p := range parts {
 		if k := p.Key(); x.mine[ledger.PartitionOf(k.Topic, k.Partition)] {
 			b, why := p.GroupBounds()
-			out[k] = groups.Scope{Bounds: b, Why: why}
+			out[k] = groups.PartitionView{Bounds: b, Why: why}
 		}
 	}
 	return out
 }
 
-func (x *partitionLister) versions() (_ groups.Entries, moves uint64) {
+func (x *partitionLister) versions() (_ groups.LedgerVersion, moves uint64) {
 	s := x.s
-	entries := groups.Entries{Changes: s.ledgerChanges.Load(), Mine: s.m.owned.Mine()}
+	entries := groups.LedgerVersion{Changes: s.ledgerChanges.Load(), Owned: s.m.owned.Mine()}
 	for _, part := range s.parts { // The copy progress includes the other waves' partitions, so their switches count too.
 		entries.Switch += s.m.opts.View.Switch(part.o.Name).Seq
 	}

@@ -21,22 +21,22 @@ type GroupReason uint8
 // The values of [GroupReason]. All but GroupSynced mean that the source's offset is not committed on the destination.
 const (
 	GroupSynced       = GroupReason(groups.Synced)
-	GroupActive       = GroupReason(groups.Active)       // the group has members on the destination
-	GroupMoved        = GroupReason(groups.Moved)        // a client has committed a higher offset on the destination
-	GroupStopped      = GroupReason(groups.Stopped)      // the partition has failed over or is failing over, so clients write to it
-	GroupNotReady     = GroupReason(groups.NotReady)     // the copy's end is unknown during LOG_ALIGNMENT or a recovery
-	GroupEpochUnknown = GroupReason(groups.EpochUnknown) // the commit's leader epoch has not been mirrored yet
-	GroupEndBehind    = GroupReason(groups.EndBehind)    // the copy's known end is below the committed offset, without a truncation
-	GroupNull         = GroupReason(groups.Null)         // the source's offset is -1, or no longer exists
-	GroupGarbled      = GroupReason(groups.Garbled)      // the source's offset or epoch is invalid
-	GroupDenied       = GroupReason(groups.Denied)       // no right to describe the group or topic on the source
-	GroupDeniedHere   = GroupReason(groups.DeniedHere)   // no right to read or commit the group on the destination
-	GroupNoAnswer     = GroupReason(groups.NoAnswer)     // the source's coordinator can't be queried
-	GroupNoAnswerHere = GroupReason(groups.NoAnswerHere) // the destination's coordinator can't be queried
-	GroupRefused      = GroupReason(groups.Refused)      // the destination refuses the commit; the error says why
-	GroupShare        = GroupReason(groups.Share)        // a cluster can't list or set this share group's offsets
-	GroupOutputBehind = GroupReason(groups.OutputBehind) // the copy still lacks records that the source had when the offset was read
-	GroupBeforeBegin  = GroupReason(groups.BeforeBegin)  // the offset is below the copy's start, so that start is committed instead
+	GroupActive       = GroupReason(groups.HasMembers)             // the group has members on the destination
+	GroupMoved        = GroupReason(groups.ClientCommitted)        // a client has committed a higher offset on the destination
+	GroupStopped      = GroupReason(groups.Stopped)                // the partition has failed over or is failing over, so clients write to it
+	GroupNotReady     = GroupReason(groups.NotReady)               // the copy's end is unknown during LOG_ALIGNMENT or a recovery
+	GroupEpochUnknown = GroupReason(groups.EpochUnknown)           // the commit's leader epoch has not been mirrored yet
+	GroupEndBehind    = GroupReason(groups.EndBehind)              // the copy's known end is below the committed offset, without a truncation
+	GroupNull         = GroupReason(groups.NoSourceOffset)         // the source's offset is -1, or no longer exists
+	GroupGarbled      = GroupReason(groups.InvalidOffset)          // the source's offset or epoch is invalid
+	GroupDenied       = GroupReason(groups.SourceDenied)           // no right to describe the group or topic on the source
+	GroupDeniedHere   = GroupReason(groups.DestinationDenied)      // no right to read or commit the group on the destination
+	GroupNoAnswer     = GroupReason(groups.SourceUnavailable)      // the source's coordinator can't be queried
+	GroupNoAnswerHere = GroupReason(groups.DestinationUnavailable) // the destination's coordinator can't be queried
+	GroupRefused      = GroupReason(groups.Refused)                // the destination refuses the commit; the error says why
+	GroupShare        = GroupReason(groups.ShareUnsupported)       // a cluster can't list or set this share group's offsets
+	GroupOutputBehind = GroupReason(groups.OutputBehind)           // the copy still lacks records that the source had when the offset was read
+	GroupBeforeBegin  = GroupReason(groups.BeforeBegin)            // the offset is below the copy's start, so that start is committed instead
 )
 
 func (r GroupReason) String() string { return groups.Reason(r).String() }

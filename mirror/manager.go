@@ -299,7 +299,7 @@ func (m *Manager) newEngine(s *runningMirror, o MirrorOptions, memory *engine.Me
 		if o.Groups != nil {
 			// s.groups is still nil at this point. It is created after the engine, because it reads the engine's logs.
 			eo.FinalGroupSync = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
-				notes, err := s.groups.Last(ctx, k, b)
+				notes, err := s.groups.LastSync(ctx, k, b)
 				// A ledger entry that can't be read is never overwritten, and must not delay the failover.
 				return slices.DeleteFunc(notes, func(n *ledger.Note) bool { return m.opts.View.UnreadableEntries()[n.Key()] != nil }), err
 			}

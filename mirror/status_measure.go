@@ -144,7 +144,7 @@ func (s *runningMirror) sample(own []*ledger.Partition, rest judged.Vouched, ent
 	x.Away, x.Alive = s.reachability.cause()
 	x.Empty = s.hasNoTopics()
 	if s.groups != nil {
-		x.Groups = s.groups.Carried()
+		x.Groups = s.groups.SyncedUntil()
 		for _, t := range s.groups.Troubles() {
 			x.Findings.Add("", "", t)
 		}
@@ -201,7 +201,7 @@ func (s *runningMirror) whyIdle(e *ledger.Partition) (unlisted bool, why string)
 // GroupSums sums up each group's offsets in the partitions of a mirror that this instance owns.
 func (m *Manager) GroupSums(mirror string) []judged.Group {
 	if s := m.mirrorByName(mirror); s != nil && s.groups != nil {
-		return s.groups.Sums()
+		return s.groups.Summaries()
 	}
 	return nil
 }

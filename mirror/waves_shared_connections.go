@@ -33,7 +33,7 @@ type sharedSource struct {
 	sourceTopics topicListCache
 	endpoint     endpointCache
 	ledgerReader atomic.Pointer[sourceLedgerReader]
-	groupIO      *groups.Common // nil if groups are not synced
+	groupIO      *groups.SharedClients // nil if groups are not synced
 
 	groupConfigsTurn, quotasTurn turn.Turn // Each lock lets only one [clientConfigSync] of its kind run at a time.
 }
@@ -64,7 +64,7 @@ func (m *Manager) sharedSourceFor(o MirrorOptions) (*sharedSource, error) {
 		c.slowClient = slowClient
 	}
 	if o.Groups != nil {
-		c.groupIO, err = groups.NewCommon(o.Source.Client, m.opts.Destination.Client, hasWaves)
+		c.groupIO, err = groups.NewSharedClients(o.Source.Client, m.opts.Destination.Client, hasWaves)
 		if err != nil {
 			return nil, fmt.Errorf("clients for groups: %w", err)
 		}

@@ -64,7 +64,7 @@ func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
 func (m *Manager) SettleGroups(ctx context.Context) error {
 	for _, s := range m.mirrors {
 		if s.groups != nil && len(s.departedGroups()) > 0 {
-			if err := s.groups.Settle(ctx); err != nil {
+			if err := s.groups.AwaitWrites(ctx); err != nil {
 				return err
 			}
 		}

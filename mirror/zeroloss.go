@@ -27,7 +27,7 @@ func (m *Manager) Protect(j *journal.Journal, protects func(topic string) bool, 
 		})
 		s.engine.Journal = s.safeReporter
 		if s.groups != nil {
-			s.groups.UseOutcomes(s.safeReporter)
+			s.groups.UseJournal(s.safeReporter)
 		}
 	}
 }

@@ -36,7 +36,7 @@ func (m *moving) byRebalance(ctx context.Context) ([]report.Sample, error) {
 	}
 	for i := range m.times {
 		m.crowd.Mark()
-		members, err := groupmove.Dismiss(ctx, cl, func(group string) bool {
+		members, err := groupmove.RemoveReaders(ctx, cl, func(group string) bool {
 			return slices.Contains(groups, group)
 		}, func(string) bool { return true })
 		if err == nil && members < len(groups) {

@@ -185,12 +185,12 @@ func (s *Service) groupReport(
 	known := groupreport.Set{}
 	behind := map[string]bool{}
 	add := func(r *groupreport.Report) {
-		if r.Heard.IsZero() {
+		if r.ReadUntil.IsZero() {
 			out.Unknown++
-		} else if out.Heard.IsZero() || r.Heard.Before(out.Heard) {
-			out.Heard = r.Heard
+		} else if out.Heard.IsZero() || r.ReadUntil.Before(out.Heard) {
+			out.Heard = r.ReadUntil
 		}
-		out.Asked = out.Asked && r.Asked
+		out.Asked = out.Asked && r.AllRead
 		out.Waiting = out.Waiting || r.Waiting
 		out.Unlisted += r.Unlisted
 		out.Warnings = append(out.Warnings, r.Warnings...)
@@ -220,8 +220,8 @@ func (s *Service) groupReport(
 				o.Source.Offset = -1
 			}
 			out.Offsets = append(out.Offsets, GroupOffset{
-				Group: o.Group, Topic: p.Topic, Partition: p.Partition, State: o.State, Error: o.Error, Owed: o.Owed, Skips: o.Skips,
-				SourceOffset: max(cmp.Or(o.Held, &o.Source).Offset, -1), DestinationOffset: max(o.Here, -1),
+				Group: o.Group, Topic: p.Topic, Partition: p.Partition, State: o.State, Error: o.Error, Owed: o.Pending, Skips: o.Skips,
+				SourceOffset: max(cmp.Or(o.Blocked, &o.Source).Offset, -1), DestinationOffset: max(o.Destination, -1),
 			})
 		}
 	}

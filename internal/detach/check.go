@@ -340,7 +340,7 @@ func (s *Session) checkOffsets(r *Report) {
 			continue
 		}
 		for _, o := range report.Behind {
-			if o.Owed && !slices.Contains(s.o.SkipGroups, o.Group) {
+			if o.Pending && !slices.Contains(s.o.SkipGroups, o.Group) {
 				r.object("group %s still lacks its offset from the source in partition %d: run %s",
 					problem.Quoted(o.Group), l.Partition, problem.Run("groups sync --topic", l.Topic))
 			}

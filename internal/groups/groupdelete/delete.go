@@ -1,4 +1,4 @@
-// Package groupdelete removes committed offsets of a group that no client is a member of.
+// Package groupdelete deletes the committed offsets of groups in which no client is a member.
 package groupdelete
 
 import (
@@ -13,10 +13,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Offsets removes a group's offsets of some partitions. If whole is set and none remain, it removes the group too.
+// Offsets deletes a group's offsets of some partitions. If whole is set and the group has no offsets left, Offsets deletes the group too.
 //
-// Deleting takes the right Delete on the group, and no member may subscribe to the topic. Otherwise Offsets commits -1, which
-// consumers take for no offset. The group then stays listed until that commit expires.
+// Deleting offsets needs the right Delete on the group, and fails if a member subscribes to the topic. If the deletion fails, Offsets
+// commits -1 instead, which consumers treat as no offset. The brokers then list the group until that commit expires.
 func Offsets(
 	ctx context.Context,
 	cl *kgo.Client,
@@ -40,12 +40,14 @@ func Offsets(
 		return nil
 	}
 	if whole {
-		dropIfEmpty(ctx, adm, group)
+		deleteIfEmpty(ctx, adm, group)
 	}
 	return nil
 }
 
-// ShareOffsets is Offsets for a share group. Brokers delete its offsets only for whole topics, on the source too.
+// ShareOffsets deletes a share group's offsets of some topics. If whole is set and the group has no offsets left, ShareOffsets deletes the
+// group too. It takes topics instead of partitions, because brokers delete a share group's offsets only for whole topics, on the source
+// too.
 func ShareOffsets(ctx context.Context, cl *kgo.Client, group string, topics []string, whole bool) error {
 	del := &kmsg.DeleteShareGroupOffsetsRequest{GroupID: group}
 	for _, t := range topics {
@@ -70,13 +72,14 @@ func ShareOffsets(ctx context.Context, cl *kgo.Client, group string, topics []st
 	left, err := describe.RequestWith(ctx, cl)
 	described := err == nil && len(left.Groups) == 1 && left.Groups[0].ErrorCode == 0
 	if described && len(left.Groups[0].Topics) == 0 {
-		_, _ = kadm.NewClient(cl).DeleteGroups(ctx, group) // an empty group that stays does no harm
+		_, _ = kadm.NewClient(cl).DeleteGroups(ctx, group) // An error is ignored, because an empty group does no harm.
 	}
 	return nil
 }
 
-// dropIfEmpty deletes a group without offsets. It may fail, because brokers do the same within minutes.
-func dropIfEmpty(ctx context.Context, adm *kadm.Client, group string) {
+// deleteIfEmpty deletes a group if the group has no offsets. It ignores errors, because the brokers delete such a group by themselves
+// within minutes.
+func deleteIfEmpty(ctx context.Context, adm *kadm.Client, group string) {
 	left, err := adm.FetchOffsets(ctx, group)
 	left.KeepFunc(func(o kadm.OffsetResponse) bool { return o.At >= 0 || o.Err != nil })
 	if err == nil && len(left) == 0 {

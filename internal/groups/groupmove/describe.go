@@ -17,34 +17,35 @@ import (
 func describe(ctx context.Context, cl *kgo.Client, kind Kind, names []string) (out []Group, _ error) {
 	switch kind {
 	case Consumer:
-		return sharded(ctx, cl, &kmsg.ConsumerGroupDescribeRequest{Groups: names}, func(a *kmsg.ConsumerGroupDescribeResponse) []Group {
-			return each(a.Groups, consumers)
+		return describeSharded(ctx, cl, &kmsg.ConsumerGroupDescribeRequest{Groups: names}, func(a *kmsg.ConsumerGroupDescribeResponse) []Group {
+			return mapSlice(a.Groups, consumerGroup)
 		})
 	case Share:
 		described, err := kadm.NewClient(cl).DescribeShareGroups(ctx, names...)
 		for name, d := range described {
-			members := each(d.Members, func(m kadm.ShareGroupMember) string { return m.MemberID })
+			members := mapSlice(d.Members, func(m kadm.ShareGroupMember) string { return m.MemberID })
 			out = append(out, Group{Name: name, Members: members, topics: d.SubscribedTopics(), err: d.Err})
 		}
 		return out, err
 	case Streams:
-		return each(names, func(name string) Group { return describeStreams(ctx, cl, name) }), nil
+		return mapSlice(names, func(name string) Group { return describeStreams(ctx, cl, name) }), nil
 	}
 	return describeClassic(ctx, cl, names)
 }
 
-// describeClassic does without kadm, which drops the bytes of subscriptions and assignments.
+// describeClassic describes classic groups. It doesn't use kadm, because kadm drops the raw bytes of subscriptions and assignments.
 func describeClassic(ctx context.Context, cl *kgo.Client, names []string) ([]Group, error) {
 	if len(names) == 0 {
 		return nil, nil
 	}
-	return sharded(ctx, cl, &kmsg.DescribeGroupsRequest{Groups: names}, func(a *kmsg.DescribeGroupsResponse) []Group {
-		return each(a.Groups, classic)
+	return describeSharded(ctx, cl, &kmsg.DescribeGroupsRequest{Groups: names}, func(a *kmsg.DescribeGroupsResponse) []Group {
+		return mapSlice(a.Groups, classicGroup)
 	})
 }
 
-// sharded asks the groups' coordinators, and returns the groups of those that have answered.
-func sharded[A kmsg.Response](ctx context.Context, cl *kgo.Client, q kmsg.Request, groups func(A) []Group) (out []Group, err error) {
+// describeSharded sends a describe request to the groups' coordinators. It returns the groups of all coordinators that have responded, and
+// the first error.
+func describeSharded[A kmsg.Response](ctx context.Context, cl *kgo.Client, q kmsg.Request, groups func(A) []Group) (out []Group, err error) {
 	for _, shard := range cl.RequestSharded(ctx, q) {
 		err = cmp.Or(err, shard.Err)
 		if shard.Err == nil {
@@ -54,15 +55,16 @@ func sharded[A kmsg.Response](ctx context.Context, cl *kgo.Client, q kmsg.Reques
 	return out, err
 }
 
-func classic(d kmsg.DescribeGroupsResponseGroup) Group {
+func classicGroup(d kmsg.DescribeGroupsResponseGroup) Group {
 	g := Group{Name: d.Group, Kind: Classic, Classic: d, err: kerr.ErrorForCode(d.ErrorCode)}
-	g.hidden = g.Consumes() && !seats.Stable(d)
+	g.topicsHidden = g.Consumes() && !seats.Stable(d)
 	for _, m := range d.Members {
 		g.Members = append(g.Members, m.MemberID)
 		if !g.Consumes() {
 			continue
 		}
-		// Some clients name a version whose later fields they don't write. The topics come first.
+		// Some clients declare a version of the metadata, but don't write that version's later fields. Decoding errors are ignored, because
+		// the topics come first and are decoded all the same.
 		var subscription kmsg.ConsumerMemberMetadata
 		var assignment kmsg.ConsumerMemberAssignment
 		_ = subscription.ReadFrom(m.ProtocolMetadata)
@@ -76,7 +78,7 @@ func classic(d kmsg.DescribeGroupsResponseGroup) Group {
 	return g
 }
 
-func consumers(d seats.ConsumerGroup) Group {
+func consumerGroup(d seats.ConsumerGroup) Group {
 	g := Group{Name: d.Group, Kind: Consumer, Consumer: d, err: kerr.ErrorForCode(d.ErrorCode)}
 	for _, m := range d.Members {
 		g.Members = append(g.Members, m.MemberID)
@@ -89,13 +91,15 @@ func consumers(d seats.ConsumerGroup) Group {
 	return g
 }
 
-// MembersOf returns the member ids of groups that have been classic ones. It leaves out those whose coordinators don't tell.
+// MembersOf returns the member ids of groups that are classic groups, or were until recently. A group is missing from the result if its
+// coordinator could not describe it.
 func MembersOf(ctx context.Context, cl *kgo.Client, names []string) (map[string][]string, error) {
 	members := map[string][]string{}
 	groups, err := describeClassic(ctx, cl, names)
 	var absent []string
 	for _, g := range groups {
-		if errors.Is(g.err, kerr.GroupIDNotFound) { // Kafka 4 converts a group, with its members, when one of KIP-848 joins
+		if errors.Is(g.err, kerr.GroupIDNotFound) {
+			// Kafka 4 converts a classic group, with its members, to the consumer protocol when a KIP-848 member joins.
 			absent = append(absent, g.Name)
 		} else if g.err == nil {
 			members[g.Name] = g.Members
@@ -104,7 +108,7 @@ func MembersOf(ctx context.Context, cl *kgo.Client, names []string) (map[string]
 	if len(absent) > 0 {
 		converted, failed := describe(ctx, cl, Consumer, absent)
 		for _, g := range converted {
-			if ofGroup(g.Name, g.err) == nil || errors.Is(g.err, kerr.UnsupportedVersion) {
+			if groupError(g.Name, g.err) == nil || errors.Is(g.err, kerr.UnsupportedVersion) {
 				members[g.Name] = g.Members
 			}
 		}
@@ -116,7 +120,7 @@ func MembersOf(ctx context.Context, cl *kgo.Client, names []string) (map[string]
 func describeStreams(ctx context.Context, cl *kgo.Client, name string) Group {
 	req := kmsg.NewPtrStreamsGroupDescribeRequest()
 	req.Groups = []string{name}
-	resp, err := req.RequestWith(ctx, coordinator{cl, name})
+	resp, err := req.RequestWith(ctx, coordinatorRequestor{cl, name})
 	g := Group{Name: name, err: err}
 	if err != nil {
 		return g
@@ -142,20 +146,21 @@ func describeStreams(ctx context.Context, cl *kgo.Client, name string) Group {
 	return g
 }
 
-func each[A, B any](all []A, f func(A) B) (out []B) {
+func mapSlice[A, B any](all []A, f func(A) B) (out []B) {
 	for _, a := range all {
 		out = append(out, f(a))
 	}
 	return out
 }
 
-// coordinator routes the requests of streams groups, which kgo can't route.
-type coordinator struct {
+// coordinatorRequestor is a kmsg.Requestor that sends each request to one group's coordinator. It is needed for the requests of streams
+// groups, which kgo can't route.
+type coordinatorRequestor struct {
 	cl    *kgo.Client
 	group string
 }
 
-func (c coordinator) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+func (c coordinatorRequestor) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	found := kadm.NewClient(c.cl).FindGroupCoordinators(ctx, c.group)[c.group]
 	if found.Err != nil {
 		return nil, found.Err

@@ -14,17 +14,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Exist says for some groups of any type whether a cluster has them. Its error is about those that it leaves out. Only a group's
-// coordinator must answer, unless Lockstep may not ask which broker that is.
+// Exist reports for each of some groups, of any type, whether a cluster has the group. A group that could not be checked is missing from
+// the result, and the error says why. Only the group's coordinator has to respond. But if Lockstep lacks the right to look up the
+// coordinator, all brokers have to respond.
 func Exist(ctx context.Context, cl *kgo.Client, groups []string) (_ map[string]bool, failed error) {
-	const untold = -1
+	const unknownBroker = -1
 	at := map[int32][]string{}
 	for _, c := range kadm.NewClient(cl).FindGroupCoordinators(ctx, groups...).Sorted() {
 		switch {
 		case c.Err == nil:
 			at[c.NodeID] = append(at[c.NodeID], c.Name)
 		case errors.Is(c.Err, kerr.GroupAuthorizationFailed):
-			at[untold] = append(at[untold], c.Name)
+			at[unknownBroker] = append(at[unknownBroker], c.Name)
 		default:
 			failed = c.Err
 		}
@@ -36,8 +37,8 @@ func Exist(ctx context.Context, cl *kgo.Client, groups []string) (_ map[string]b
 		all.Go(func() {
 			var listed map[string]bool
 			var err error
-			if broker == untold {
-				listed, err = listAt(ctx, cl)
+			if broker == unknownBroker {
+				listed, err = listGroups(ctx, cl)
 			} else {
 				listed, err = listAtCoordinator(ctx, cl.Broker(int(broker)), at[broker])
 			}
@@ -55,17 +56,18 @@ func Exist(ctx context.Context, cl *kgo.Client, groups []string) (_ map[string]b
 	return exist, failed
 }
 
-// listAtCoordinator asks before and after the list whether the broker has the groups' partitions. While one changes hands, a
-// list lacks its groups without any error.
+// listAtCoordinator lists a broker's groups. Before and after the listing, it checks that the broker is the coordinator of the given
+// groups. The reason is that while a partition of the offsets topic moves to another broker, ListGroups omits that partition's groups
+// without an error.
 func listAtCoordinator(ctx context.Context, broker kmsg.Requestor, groups []string) (map[string]bool, error) {
-	if err := coordinates(ctx, broker, groups); err != nil {
+	if err := checkCoordinator(ctx, broker, groups); err != nil {
 		return nil, err
 	}
-	listed, err := listAt(ctx, broker)
-	return listed, cmp.Or(err, coordinates(ctx, broker, groups))
+	listed, err := listGroups(ctx, broker)
+	return listed, cmp.Or(err, checkCoordinator(ctx, broker, groups))
 }
 
-func listAt(ctx context.Context, to kmsg.Requestor) (map[string]bool, error) {
+func listGroups(ctx context.Context, to kmsg.Requestor) (map[string]bool, error) {
 	r, err := kmsg.NewPtrListGroupsRequest().RequestWith(ctx, to)
 	if err != nil {
 		return nil, err
@@ -77,10 +79,11 @@ func listAt(ctx context.Context, to kmsg.Requestor) (map[string]bool, error) {
 	return listed, kerr.ErrorForCode(r.ErrorCode)
 }
 
-func coordinates(ctx context.Context, broker kmsg.Requestor, groups []string) error {
+func checkCoordinator(ctx context.Context, broker kmsg.Requestor, groups []string) error {
 	r, err := (&kmsg.DescribeGroupsRequest{Groups: groups}).RequestWith(ctx, broker)
 	for i := 0; err == nil && i < len(r.Groups); i++ {
-		if code := r.Groups[i].ErrorCode; code != kerr.GroupIDNotFound.Code { // it says that of a group of a newer type too
+		if code := r.Groups[i].ErrorCode; code != kerr.GroupIDNotFound.Code {
+			// Brokers also return GROUP_ID_NOT_FOUND for an existing group of a newer type.
 			err = kerr.ErrorForCode(code)
 		}
 	}

@@ -17,7 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Kind is a group's protocol, as ListGroups names it.
+// Kind is a Kafka group's type as ListGroups reports it, such as classic or share. It decides which requests describe the group and remove
+// its members.
 type Kind string
 
 // These are the kinds of groups.
@@ -28,63 +29,67 @@ const (
 	Streams  Kind = "streams"
 )
 
-// kindOf allows for brokers before Kafka 3.8, which name no kind.
+// kindOf returns a listed group's type. Brokers before Kafka 3.8 report no type, and their groups count as classic.
 func kindOf(g kadm.ListedGroup) Kind { return cmp.Or(Kind(strings.ToLower(g.GroupType)), Classic) }
 
-// Group is a group that has members.
+// Group is the description of a Kafka group that has members: its type, its member ids and the topics that they read. Lockstep uses it to
+// find the groups that are active on a cluster, and to remove their members.
 type Group struct {
 	Name    string
 	Kind    Kind
-	Members []string // their ids
-	// These are zero for any other kind.
+	Members []string // member ids
+	// Classic and Consumer hold the coordinator's description of the group. Each is set only for a group of that kind.
 	Classic  kmsg.DescribeGroupsResponseGroup
 	Consumer kmsg.ConsumerGroupDescribeResponseGroup
 
 	topics []string
 	owned  kadm.TopicsSet
-	hidden bool // its members are consumers, and it doesn't tell their topics because it rebalances or is denied
-	err    error
+	// topicsHidden is set if the members are consumers, but the coordinator doesn't report their topics. That happens during a rebalance,
+	// and when the user may not describe one of the topics.
+	topicsHidden bool
+	err          error
 }
 
 // Consumes reports whether the members read partitions. Connect's workers, for example, don't.
 func (g Group) Consumes() bool { return g.Kind != Classic || g.Classic.ProtocolType == "consumer" }
 
-// Denied reports whether the members read a topic that the user may not describe. Brokers then tell nothing about the group, unless it is
-// a classic one.
+// Denied reports whether the members read a topic that Lockstep's user may not describe. Brokers then return no details of the group,
+// unless it is a classic group.
 func (g Group) Denied() bool { return errors.Is(g.err, kerr.TopicAuthorizationFailed) }
 
-// MayRead reports whether the group reads a selected topic, or doesn't tell.
+// MayRead reports whether the group reads a selected topic. It also returns true if the group's topics are unknown.
 func (g Group) MayRead(topic func(string) bool) bool {
-	if g.hidden && len(g.topics) == 0 {
+	if g.topicsHidden && len(g.topics) == 0 {
 		// The group is rebalancing, or reads a topic that the user may not describe. Its topics are unknown, so it may read any.
 		return true
 	}
 	return slices.ContainsFunc(g.topics, topic)
 }
 
-// Among reports whether sorted groups have one of some name.
-func Among(groups []Group, name string) bool {
+// ContainsGroup reports whether groups, which must be sorted by name, contains a group with the given name.
+func ContainsGroup(groups []Group, name string) bool {
 	_, found := slices.BinarySearchFunc(groups, name, func(g Group, name string) int { return cmp.Compare(g.Name, name) })
 	return found
 }
 
-// Occupied returns the selected groups that have members and read a selected
-// topic, by name. Along with an error it returns those that it could find.
-func Occupied(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) ([]Group, error) {
-	return occupied(ctx, cl, group, func(g Group) bool { return slices.ContainsFunc(g.topics, topic) })
+// ActiveReaders returns the selected groups that have members and read a selected topic, sorted by name. If it returns an error, it also
+// returns the groups that it could find.
+func ActiveReaders(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) ([]Group, error) {
+	return activeGroupsWhere(ctx, cl, group, func(g Group) bool { return slices.ContainsFunc(g.topics, topic) })
 }
 
-func occupied(ctx context.Context, cl *kgo.Client, group func(string) bool, counts func(Group) bool) ([]Group, error) {
-	found, err := Running(ctx, cl, group)
+func activeGroupsWhere(ctx context.Context, cl *kgo.Client, group func(string) bool, counts func(Group) bool) ([]Group, error) {
+	found, err := ActiveGroups(ctx, cl, group)
 	if i := slices.IndexFunc(found, Group.Denied); i >= 0 {
-		err = cmp.Or(err, ofGroup(found[i].Name, found[i].err))
+		err = cmp.Or(err, groupError(found[i].Name, found[i].err))
 	}
 	err = cmp.Or(err, topicsFromOffsets(ctx, kadm.NewClient(cl), found))
 	return slices.DeleteFunc(found, func(g Group) bool { return g.Denied() || !counts(g) }), err
 }
 
-// Running is like [Occupied], whatever the groups read. It includes those that are denied.
-func Running(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Group, error) {
+// ActiveGroups returns the selected groups that have members, sorted by name, whatever topics they read. The result includes the groups
+// that can't be described because they read a topic which the user may not describe.
+func ActiveGroups(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Group, error) {
 	listed, failed := kadm.NewClient(cl).ListGroups(ctx)
 	names := map[Kind][]string{}
 	for name, g := range listed {
@@ -98,9 +103,9 @@ func Running(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Gr
 		failed = cmp.Or(failed, err)
 		for _, g := range groups {
 			if g.Denied() {
-				g.hidden = true
+				g.topicsHidden = true
 			} else {
-				failed = cmp.Or(failed, ofGroup(g.Name, g.err))
+				failed = cmp.Or(failed, groupError(g.Name, g.err))
 			}
 			g.Kind = kind
 			if len(g.Members) > 0 || g.Denied() {
@@ -115,16 +120,16 @@ func Running(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Gr
 	return found, nil
 }
 
-// ofGroup names the group in an error. It is no error that a group has gone.
-func ofGroup(name string, err error) error {
+// groupError adds a group's name to an error. It returns nil for GROUP_ID_NOT_FOUND, because a group may vanish at any time.
+func groupError(name string, err error) error {
 	if err == nil || errors.Is(err, kerr.GroupIDNotFound) {
 		return nil
 	}
 	return fmt.Errorf("group %s: %w", problem.Name(name, 255), err)
 }
 
-// topicsFromOffsets fills in the topics of groups that name none. A classic group
-// hides its subscriptions while it rebalances.
+// topicsFromOffsets fills in the topics of the groups whose description lists no topic, by using the topics of their committed offsets.
+// This is needed because a coordinator doesn't report a classic group's subscriptions during a rebalance.
 func topicsFromOffsets(ctx context.Context, adm *kadm.Client, groups []Group) (err error) {
 	var names []string
 	for _, g := range groups {
@@ -136,24 +141,26 @@ func topicsFromOffsets(ctx context.Context, adm *kadm.Client, groups []Group) (e
 	for i := range groups {
 		if o, asked := offsets[groups[i].Name]; asked {
 			groups[i].topics = o.CommittedPartitions().Topics()
-			err = cmp.Or(err, ofGroup(o.Group, o.Err))
+			err = cmp.Or(err, groupError(o.Group, o.Err))
 		}
 	}
 	return err
 }
 
-// LackOffsets reports which groups own a partition of a selected topic without an offset. After an error, it includes those that may.
+// LackOffsets reports which groups are assigned a partition of a selected topic for which they have no committed offset. If it returns an
+// error, the result also includes the groups that may lack an offset.
 func LackOffsets(ctx context.Context, cl *kgo.Client, groups []Group, topic func(string) bool) (lacking map[string]bool, err error) {
 	lacking = map[string]bool{}
-	groups = slices.DeleteFunc(slices.Clone(groups), func(g Group) bool { return len(g.owned) == 0 && !g.hidden })
-	for some := range slices.Chunk(groups, groupsAFetch) {
-		fetched := kadm.NewClient(cl).FetchManyOffsets(ctx, each(some, func(g Group) string { return g.Name })...)
+	groups = slices.DeleteFunc(slices.Clone(groups), func(g Group) bool { return len(g.owned) == 0 && !g.topicsHidden })
+	for some := range slices.Chunk(groups, groupsPerFetch) {
+		fetched := kadm.NewClient(cl).FetchManyOffsets(ctx, mapSlice(some, func(g Group) string { return g.Name })...)
 		for _, g := range some {
 			r := fetched[g.Name]
 			r.Fetched.KeepFunc(func(o kadm.OffsetResponse) bool { return o.Err == nil && o.At >= 0 })
 			owned := g.owned
-			failed := ofGroup(g.Name, r.Err)
-			if g.hidden && failed == nil { // it is taken to own all of the topics for which it has committed
+			failed := groupError(g.Name, r.Err)
+			if g.topicsHidden && failed == nil {
+				// The assignment is unknown, so the group is assumed to have all partitions of the topics for which it has committed.
 				owned, failed = allPartitions(ctx, cl, r.CommittedPartitions().Topics())
 			}
 			err = cmp.Or(err, failed)

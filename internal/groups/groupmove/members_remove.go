@@ -15,30 +15,31 @@ import (
 
 const (
 	groupsAtOnce = 16
-	// leaveEpoch in a heartbeat removes the member.
+	// leaveEpoch is the member epoch with which a heartbeat removes the member from its group.
 	leaveEpoch = -1
 )
 
-// Dismiss removes the members of the groups that [Occupied] finds, and returns how
-// many it removed. It needs Describe and Read on the groups. A group that fails
-// holds up no other. A member that is still alive joins again.
-func Dismiss(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (members int, err error) {
-	// A group that rebalances and has never committed may read any topic. To join once more costs it little.
-	groups, err := occupied(ctx, cl, group, func(g Group) bool { return g.MayRead(topic) })
-	members, failed := Remove(ctx, cl, groups)
+// RemoveReaders removes the members of the groups that [ActiveReaders] finds, and returns how many members it removed. It needs the rights
+// Describe and Read on the groups. An error in one group doesn't affect the other groups. A removed member that is still running joins
+// again.
+func RemoveReaders(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (members int, err error) {
+	// A group that is rebalancing and has never committed may read any topic, so its members are removed too. Joining once more costs them
+	// little.
+	groups, err := activeGroupsWhere(ctx, cl, group, func(g Group) bool { return g.MayRead(topic) })
+	members, failed := RemoveMembers(ctx, cl, groups)
 	return members, cmp.Or(failed, err)
 }
 
-// Remove is like [Dismiss], for members that were found before.
-func Remove(ctx context.Context, cl *kgo.Client, groups []Group) (members int, _ error) {
+// RemoveMembers is like [RemoveReaders], but removes the members of groups that the caller has already described.
+func RemoveMembers(ctx context.Context, cl *kgo.Client, groups []Group) (members int, _ error) {
 	var removed atomic.Int64
 	var all errgroup.Group
 	all.SetLimit(groupsAtOnce)
 	for _, g := range groups {
 		all.Go(func() error {
-			n, err := g.dismiss(ctx, cl)
+			n, err := g.removeMembers(ctx, cl)
 			removed.Add(int64(n))
-			err = ofGroup(g.Name, err)
+			err = groupError(g.Name, err)
 			if err != nil {
 				return fmt.Errorf("remove the members of %w", err)
 			}
@@ -49,9 +50,9 @@ func Remove(ctx context.Context, cl *kgo.Client, groups []Group) (members int, _
 	return int(removed.Load()), err
 }
 
-func (g Group) dismiss(ctx context.Context, cl *kgo.Client) (removed int, _ error) {
+func (g Group) removeMembers(ctx context.Context, cl *kgo.Client) (removed int, _ error) {
 	for rest := g.Members; len(rest) > 0; {
-		codes, err := g.leave(ctx, cl, rest)
+		codes, err := g.sendLeave(ctx, cl, rest)
 		for _, code := range codes {
 			if e := kerr.ErrorForCode(code); e == nil {
 				removed++
@@ -67,9 +68,9 @@ func (g Group) dismiss(ctx context.Context, cl *kgo.Client) (removed int, _ erro
 	return removed, nil
 }
 
-// leave removes the first member, or more if the protocol allows that. It returns
-// an error code for each.
-func (g Group) leave(ctx context.Context, cl *kgo.Client, members []string) (codes []int16, _ error) {
+// sendLeave sends one request that removes the first of the members, or all of them if the protocol allows that. It returns an error code
+// for each member that the request covered.
+func (g Group) sendLeave(ctx context.Context, cl *kgo.Client, members []string) (codes []int16, _ error) {
 	switch g.Kind {
 	case Share:
 		req := kmsg.NewPtrShareGroupHeartbeatRequest()
@@ -86,14 +87,14 @@ func (g Group) leave(ctx context.Context, cl *kgo.Client, members []string) (cod
 		req.Group = g.Name
 		req.MemberID = members[0]
 		req.MemberEpoch = leaveEpoch
-		resp, err := req.RequestWith(ctx, coordinator{cl, g.Name})
+		resp, err := req.RequestWith(ctx, coordinatorRequestor{cl, g.Name})
 		if err != nil {
 			return nil, err
 		}
 		return []int16{resp.ErrorCode}, nil
 	}
-	// LeaveGroup also removes members of the consumer protocol (KAFKA-18188). Static
-	// members are named by their member id, so that a successor is not hit.
+	// LeaveGroup also removes members of the consumer protocol (KAFKA-18188). A static member is identified by its member id instead of its
+	// instance id, so that the request can't remove a newer member with the same instance id.
 	req := kmsg.NewPtrLeaveGroupRequest()
 	req.Group = g.Name
 	req.MemberID = members[0]

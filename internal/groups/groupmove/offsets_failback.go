@@ -19,24 +19,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// groupsAFetch bounds the size of one answer.
-const groupsAFetch = 500
+// groupsPerFetch is the most groups whose offsets one request fetches. It limits the size of the response.
+const groupsPerFetch = 500
 
-// Offsets holds committed offsets by group.
+// Offsets maps the names of Kafka groups to their committed offsets on one cluster. It is the form in which offsets are read, compared and
+// copied to another cluster.
 type Offsets map[string]kadm.Offsets
 
-// Committed returns what the selected groups have committed for the selected
-// topics. It leaves out share groups, which commit nothing. Along with an error it
-// returns the groups that it could read.
+// Committed returns the offsets that the selected groups have committed for the selected topics. It skips share groups, which commit
+// nothing. If it returns an error, it also returns the groups that it could read.
 func Committed(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (Offsets, error) {
 	adm := kadm.NewClient(cl)
 	listed, err := adm.ListGroups(ctx)
 	maps.DeleteFunc(listed, func(name string, g kadm.ListedGroup) bool { return kindOf(g) == Share || !group(name) })
 	out := Offsets{}
-	for names := range slices.Chunk(listed.Groups(), groupsAFetch) {
+	for names := range slices.Chunk(listed.Groups(), groupsPerFetch) {
 		for name, r := range adm.FetchManyOffsets(ctx, names...) {
 			maps.DeleteFunc(r.Fetched, func(t string, _ map[int32]kadm.OffsetResponse) bool { return !topic(t) })
-			err = cmp.Or(err, ofGroup(name, cmp.Or(r.Err, r.Fetched.Error())))
+			err = cmp.Or(err, groupError(name, cmp.Or(r.Err, r.Fetched.Error())))
 			r.Fetched.KeepFunc(func(o kadm.OffsetResponse) bool { return o.Err == nil && o.At >= 0 })
 			if len(r.Fetched) > 0 {
 				out[name] = r.Fetched.Offsets()
@@ -49,38 +49,39 @@ func Committed(ctx context.Context, cl *kgo.Client, group, topic func(string) bo
 	return out, nil
 }
 
-// Way describes the way of the selected groups from one cluster back to another. Both must hold the same records at the
-// offsets that both have, and the groups must have no members in To.
-type Way struct {
+// Failback holds the parameters for copying consumer groups' offsets back to the cluster that the groups used before a failover: the two
+// clusters, and the selection of groups and topics. Both clusters must have the same records at the offsets that they share. The groups
+// must have no members on the cluster to which they return.
+type Failback struct {
 	From, To     *kgo.Client
 	Group, Topic func(string) bool
-	// Logs are those of From, whose brokers keep share groups' starts in their own offsets.
-	Logs Logs
-	// AtStop returns the offset at which both clusters had a group when clients left To, or -1.
-	AtStop func(group, topic string, partition int32) int64
+	// Logs returns the offset mappings of From's mirrored partitions. They are needed because From's brokers store share groups' start
+	// offsets in their own numbering, which differs from the offsets that clients see.
+	Logs LogLookup
+	// AtFailover returns the offset that a group had on both clusters when the clients left To, or -1.
+	AtFailover func(group, topic string, partition int32) int64
 }
 
-// CarryBack commits in To how far the groups have read in From. A group that is refused holds up no other.
+// CopyBack copies the groups' offsets from the cluster From to the cluster To, and returns the offsets that it has committed. If one
+// group's commit is refused, the other groups are still copied.
 //
-// If To still has a group's offset of the stop, the group follows whatever has happened in From: it may have been set
-// back or deleted. Other groups move only forward. One that stands further in To has gone on reading there, and its offset
-// in From is merely an old copy.
-//
-// It returns the offsets that it has committed.
-func CarryBack(ctx context.Context, w Way) (Offsets, error) {
-	ours, theirs, err := w.read(ctx, Committed)
+// If a group's offset in To is unchanged since the failover, CopyBack applies any change that has happened in From, even a rewind or a
+// deletion. All other offsets only move forward. The reason is that a group with a changed, higher offset in To has gone on reading in To,
+// so its offset in From is only an old copy.
+func CopyBack(ctx context.Context, w Failback) (Offsets, error) {
+	ours, theirs, err := w.readBoth(ctx, Committed)
 	if err != nil {
 		return nil, err
 	}
 	gone := w.plan(ours, theirs)
-	err = commitAll(ctx, w.To, ours, commitOffsets)
+	err = clampAndCommit(ctx, w.To, ours, commitOffsets)
 	err = errors.Join(err, deleteAll(ctx, w.From, w.To, gone, commitOffsets))
-	starts, failed := carrySharesBack(ctx, w)
+	starts, failed := copySharesBack(ctx, w)
 	maps.Copy(ours, starts)
 	return ours, errors.Join(err, failed)
 }
 
-func (w Way) read(
+func (w Failback) readBoth(
 	ctx context.Context,
 	of func(context.Context, *kgo.Client, func(string) bool, func(string) bool) (Offsets, error),
 ) (ours, theirs Offsets, _ error) {
@@ -97,11 +98,11 @@ func (w Way) read(
 	return ours, theirs, err
 }
 
-// plan leaves in ours the offsets to commit, and returns those to delete. ours are the offsets in From, which the groups leave, and
-// theirs are those in To, to which they return. An offset in To is untouched if it is still the one that the group had at the
-// failover.
-func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
-	untouched := func(name string, o kadm.Offset) bool { return o.At == w.AtStop(name, o.Topic, o.Partition) }
+// plan reduces ours to the offsets that must be committed, and returns the offsets that must be deleted. ours holds the offsets in From,
+// the cluster that the groups leave. theirs holds the offsets in To, the cluster to which they return. An offset in To is untouched if it
+// has not changed since the failover.
+func (w Failback) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
+	untouched := func(name string, o kadm.Offset) bool { return o.At == w.AtFailover(name, o.Topic, o.Partition) }
 	gone := theirs.notIn(ours, func(name string, o kadm.Offset) bool { return o.At >= 0 && untouched(name, o) })
 	for name, offsets := range ours {
 		offsets.KeepFunc(func(o kadm.Offset) bool {
@@ -120,7 +121,8 @@ func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
 	return gone
 }
 
-// notIn returns by group the partitions of some offsets that the others lack.
+// notIn returns, by group, the partitions that have an offset in o but not in others. It considers only the offsets for which counts
+// returns true.
 func (o Offsets) notIn(others Offsets, counts func(group string, o kadm.Offset) bool) map[string]kadm.TopicsSet {
 	lacking := map[string]kadm.TopicsSet{}
 	for name, offsets := range o {
@@ -135,8 +137,8 @@ func (o Offsets) notIn(others Offsets, counts func(group string, o kadm.Offset) 
 	return lacking
 }
 
-// commitAll fits offsets to a cluster's logs, and commits them.
-func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets, commit committer) error {
+// clampAndCommit lowers offsets that lie beyond the ends of a cluster's logs, and then commits all the offsets on that cluster.
+func clampAndCommit(ctx context.Context, cl *kgo.Client, groups Offsets, commit commitFunc) error {
 	topics := kadm.TopicsSet{}
 	for _, offsets := range groups {
 		topics.Merge(offsets.TopicsSet())
@@ -147,16 +149,16 @@ func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets, commit commi
 	ends, unknown := ask.Offsets(ctx, cl, logread.HighWatermark, topics.Topics()...)
 	fitted := Offsets{}
 	for name, offsets := range groups {
-		fitted[name] = fit(offsets, ends)
+		fitted[name] = clampToEnds(offsets, ends)
 	}
-	if err := eachGroup(ctx, cl, fitted, commit); err != nil || unknown == nil {
+	if err := commitGroups(ctx, cl, fitted, commit); err != nil || unknown == nil {
 		return err
 	}
 	return fmt.Errorf("read the ends of the groups' topics: %w", unknown)
 }
 
-// eachGroup commits offsets as they are. A group that is refused holds up no other.
-func eachGroup(ctx context.Context, cl *kgo.Client, groups Offsets, commit committer) error {
+// commitGroups commits the groups' offsets without adjusting them. If one group's commit is refused, the other groups are still committed.
+func commitGroups(ctx context.Context, cl *kgo.Client, groups Offsets, commit commitFunc) error {
 	var all errgroup.Group
 	all.SetLimit(groupsAtOnce)
 	for name, offsets := range groups {
@@ -177,27 +179,29 @@ func eachGroup(ctx context.Context, cl *kgo.Client, groups Offsets, commit commi
 	return all.Wait()
 }
 
-// deleteAll deletes offsets in to that from does not list. It makes sure that from has their topics, because a cluster
-// also lists no offsets of a topic that was deleted or that the user may not describe.
-func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.TopicsSet, commit committer) error {
+// deleteAll deletes the offsets in gone from the cluster to, because the cluster from no longer lists them. It first checks that from still
+// has each topic. A cluster also lists no offsets for a topic that was deleted or that the user may not describe, and such offsets must
+// stay.
+func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.TopicsSet, commit commitFunc) error {
 	adm := kadm.NewClient(from)
 	var all errgroup.Group
 	all.SetLimit(groupsAtOnce)
 	for name, partitions := range gone {
 		all.Go(func() error {
-			topics, err := existing(ctx, from, partitions.Topics())
+			topics, err := existingTopics(ctx, from, partitions.Topics())
 			if err != nil {
-				return ofGroup(name, err)
+				return groupError(name, err)
 			}
-			left, err := adm.FetchOffsets(ctx, name) // a listing silently leaves out what the user may not describe
+			// The group is fetched by name, because ListGroups silently omits groups that the user may not describe.
+			left, err := adm.FetchOffsets(ctx, name)
 			if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
-				return ofGroup(name, err)
+				return groupError(name, err)
 			}
 			maps.DeleteFunc(partitions, func(t string, _ map[int32]struct{}) bool { return !slices.Contains(topics, t) })
 			if len(partitions) == 0 {
 				return nil
 			}
-			return ofGroup(name, groupdelete.Offsets(ctx, to, name, partitions, len(left) == 0, func(none kadm.Offsets) error {
+			return groupError(name, groupdelete.Offsets(ctx, to, name, partitions, len(left) == 0, func(none kadm.Offsets) error {
 				return commit(ctx, kadm.NewClient(to), name, none)
 			}))
 		})
@@ -205,8 +209,8 @@ func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.T
 	return all.Wait()
 }
 
-// existing returns those of some topics that a cluster has and shows.
-func existing(ctx context.Context, cl *kgo.Client, topics []string) ([]string, error) {
+// existingTopics reduces a list of topics to those that exist on a cluster and that the user may describe.
+func existingTopics(ctx context.Context, cl *kgo.Client, topics []string) ([]string, error) {
 	p, err := ask.Topics(ctx, cl, topics...)
 	if err != nil {
 		return nil, err
@@ -214,9 +218,10 @@ func existing(ctx context.Context, cl *kgo.Client, topics []string) ([]string, e
 	return slices.DeleteFunc(topics, func(t string) bool { return p.Topic(t).Err != nil }), nil
 }
 
-// fit makes offsets valid in a cluster with these ends. A consumer whose committed
-// leader epoch is above the cluster's would wait for ever.
-func fit(offsets kadm.Offsets, ends ask.Listed) (out kadm.Offsets) {
+// clampToEnds lowers each offset to at most the end of its partition, and drops the offsets of partitions whose end is unknown. It removes
+// the leader epoch from an offset if the offset or the epoch lies beyond the end. A consumer whose committed leader epoch is above the
+// partition's would otherwise wait for ever.
+func clampToEnds(offsets kadm.Offsets, ends ask.Listed) (out kadm.Offsets) {
 	offsets.Each(func(o kadm.Offset) {
 		end := ends.Of(o.Topic, o.Partition)
 		if end.Err != nil {

@@ -45,12 +45,12 @@ func TestCarryBack(t *testing.T) {
 	commit(from, "reset", "orders", 2, 0)
 	selected := func(name string) bool { return name != "other" }
 	all := func(string) bool { return true }
-	_, err := CarryBack(t.Context(), Way{
-		From:   from,
-		To:     to,
-		Group:  selected,
-		Topic:  selected,
-		AtStop: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) },
+	_, err := CopyBack(t.Context(), Failback{
+		From:       from,
+		To:         to,
+		Group:      selected,
+		Topic:      selected,
+		AtFailover: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) },
 	})
 	require.NoError(t, err)
 
@@ -94,14 +94,14 @@ func TestCarryShareGroupsBack(t *testing.T) {
 	}
 	atStop := map[string]int64{"moved": 3, "stayed": 3, "reset": 6, "deleted": 6, "no start here": 4}
 	all := func(string) bool { return true }
-	_, err := CarryBack(t.Context(), Way{
-		From: from, To: to, Group: all, Topic: all, AtStop: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) },
+	_, err := CopyBack(t.Context(), Failback{
+		From: from, To: to, Group: all, Topic: all, AtFailover: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) },
 		Logs: func(string, int32) *epoch.Log {
 			return &epoch.Log{Spans: []epoch.Span{{Kind: epoch.Native, PStart: 3, PEnd: -1}}}
 		},
 	})
 	require.NoError(t, err)
-	starts, err := startsOf(t.Context(), to, all, all)
+	starts, err := listShareStarts(t.Context(), to, all, all)
 	require.NoError(t, err)
 	got := map[string]int64{}
 	for group, o := range starts {
@@ -128,7 +128,7 @@ func TestFindPutsShareGroupsThatWouldBeginAtTheEndThere(t *testing.T) {
 		set(from, group, at)
 	}
 	all := func(string) bool { return true }
-	places, err := Find(t.Context(), from, to, all, all)
+	places, err := ReadSnapshot(t.Context(), from, to, all, all)
 	require.NoError(t, err)
 	got := map[string]int64{}
 	for group, of := range places.All() {

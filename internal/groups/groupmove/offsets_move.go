@@ -16,47 +16,49 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 )
 
-// Places says where groups of all kinds stand in topics that go on growing.
-type Places struct {
+// Snapshot holds the offsets of consumer groups and share groups that were read from one cluster, while clients may still be writing to the
+// topics. It is used to commit the same offsets on the cluster to which the groups move.
+type Snapshot struct {
 	committed, starts Offsets
-	gone              map[string]kadm.TopicsSet // by group, the offsets that only the other cluster has
-	// Seats may be set if some of the groups have seats on that cluster.
-	Seats Seats
+	stale             map[string]kadm.TopicsSet // by group, the offsets that exist only on the cluster to which the groups move
+	// Seats may be set if some of the groups have seats on the cluster to which they move.
+	Seats SeatCommitter
 }
 
-// Seats commits the offsets of groups whose members are seats.
-type Seats interface {
+// SeatCommitter commits offsets for groups that have seats, the members that Lockstep creates before a switch. It is needed because a
+// coordinator accepts a commit for a non-empty group only from a member.
+type SeatCommitter interface {
 	Has(group string) bool
 	Commit(ctx context.Context, group string, offsets kadm.Offsets) error
 }
 
-func (p Places) commit(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error {
+func (p Snapshot) commit(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error {
 	if p.Seats != nil && p.Seats.Has(group) {
 		return p.Seats.Commit(ctx, group, offsets)
 	}
 	return commitOffsets(ctx, adm, group, offsets)
 }
 
-// Find returns the places of the selected groups in the selected topics of from, for a move to another cluster. Along with an
-// error it returns those that it could read.
-func Find(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Places, error) {
-	ours, theirs, err := Way{From: from, To: to, Group: group, Topic: topic}.read(ctx, Committed)
-	p := Places{committed: ours, gone: theirs.notIn(ours, func(string, kadm.Offset) bool { return err == nil })}
-	starts, failed := growingStarts(ctx, from, to, group, topic)
+// ReadSnapshot reads the selected groups' offsets of the selected topics on the cluster from, for a move to the cluster to. If it returns
+// an error, it also returns the offsets that it could read.
+func ReadSnapshot(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Snapshot, error) {
+	ours, theirs, err := Failback{From: from, To: to, Group: group, Topic: topic}.readBoth(ctx, Committed)
+	p := Snapshot{committed: ours, stale: theirs.notIn(ours, func(string, kadm.Offset) bool { return err == nil })}
+	starts, failed := readStartsToMove(ctx, from, to, group, topic)
 	p.starts = starts
 	return p, errors.Join(err, failed)
 }
 
-// Clear deletes the offsets in to that the selected groups no longer have in from.
-func (p Places) Clear(ctx context.Context, from, to *kgo.Client, group func(string) bool) error {
-	maps.DeleteFunc(p.gone, func(name string, _ kadm.TopicsSet) bool { return !group(name) })
-	return deleteAll(ctx, from, to, p.gone, p.commit)
+// DeleteStale deletes the selected groups' offsets on the cluster to, if the cluster from no longer has those offsets.
+func (p Snapshot) DeleteStale(ctx context.Context, from, to *kgo.Client, group func(string) bool) error {
+	maps.DeleteFunc(p.stale, func(name string, _ kadm.TopicsSet) bool { return !group(name) })
+	return deleteAll(ctx, from, to, p.stale, p.commit)
 }
 
-// AnyTopic returns for each of some groups of any kind one of the selected topics in which it has an offset.
+// AnyTopic returns, for each of the given groups, one selected topic in which the group has an offset. The groups may be of any type.
 func AnyTopic(ctx context.Context, cl *kgo.Client, groups []string, topic func(string) bool) (map[string]string, error) {
 	found := map[string]string{}
-	for _, read := range []func(context.Context, *kgo.Client, func(string) bool, func(string) bool) (Offsets, error){Committed, startsOf} {
+	for _, read := range []func(context.Context, *kgo.Client, func(string) bool, func(string) bool) (Offsets, error){Committed, listShareStarts} {
 		all, err := read(ctx, cl, func(name string) bool { return slices.Contains(groups, name) }, topic)
 		if err != nil {
 			return nil, err
@@ -68,10 +70,11 @@ func AnyTopic(ctx context.Context, cl *kgo.Client, groups []string, topic func(s
 	return found, nil
 }
 
-// growingStarts puts a share group that is done with a partition, or would begin at its end, at an end that was read before the
-// group's state. A later end would skip the records in between.
-func growingStarts(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Offsets, error) {
-	starts, err := startsOf(ctx, from, group, topic)
+// readStartsToMove returns the start offsets that share groups should get on the cluster to. A group gets a partition's end offset if it
+// has consumed the whole partition, or if it has no start offset and would begin at the end. The end offsets are read before the groups'
+// state, because a later end would make a group skip the records that were written in between.
+func readStartsToMove(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Offsets, error) {
+	starts, err := listShareStarts(ctx, from, group, topic)
 	if len(starts) == 0 {
 		return nil, err
 	}
@@ -80,7 +83,7 @@ func growingStarts(ctx context.Context, from, to *kgo.Client, group, topic func(
 		topics = slices.AppendSeq(topics, maps.Keys(of))
 	}
 	ends, err := ask.Offsets(ctx, from, logread.Stable, slices.Compact(slices.Sorted(slices.Values(topics)))...)
-	ours, theirs, failed := Way{From: from, To: to, Group: group, Topic: topic}.read(ctx, startsOf)
+	ours, theirs, failed := Failback{From: from, To: to, Group: group, Topic: topic}.readBoth(ctx, listShareStarts)
 	err = cmp.Or(err, failed)
 	if err != nil {
 		return nil, err
@@ -98,7 +101,7 @@ func growingStarts(ctx context.Context, from, to *kgo.Client, group, topic func(
 			case end.Err == nil && (beginsAtEnd || doneBeforeEnd):
 				o.At = end.Offset
 				of[o.Topic][o.Partition] = o
-			case beginsAtEnd: // The partition's end is unknown, because it is newer than the reading of the ends.
+			case beginsAtEnd: // The partition's end is unknown, because the partition appeared after the ends were read.
 				of.Delete(o.Topic, o.Partition)
 			}
 		})
@@ -106,35 +109,37 @@ func growingStarts(ctx context.Context, from, to *kgo.Client, group, topic func(
 	return ours, nil
 }
 
-// All returns them by group. A change of a group's offsets changes p.
-func (p Places) All() Offsets {
+// All returns the snapshot's offsets by group. The result shares each group's offsets with p, so changing them changes p.
+func (p Snapshot) All() Offsets {
 	all := Offsets{}
 	maps.Copy(all, p.committed)
 	maps.Copy(all, p.starts)
 	return all
 }
 
-// Commit puts the groups at their places in the copies that a cluster's brokers hold. The groups must have no members there but seats.
-func (p Places) Commit(ctx context.Context, cl *kgo.Client, logs Logs) error {
+// Commit commits the snapshot's offsets directly at the brokers of the cluster that holds the mirrored copies. The groups must have no
+// members on that cluster other than seats.
+func (p Snapshot) Commit(ctx context.Context, cl *kgo.Client, logs LogLookup) error {
 	starts, err := p.starts.translated(ctx, cl, logs, translate.Partition.ToBrokers)
-	return errors.Join(eachGroup(ctx, cl, p.committed, p.commit), err, eachGroup(ctx, cl, starts, commitStarts))
+	return errors.Join(commitGroups(ctx, cl, p.committed, p.commit), err, commitGroups(ctx, cl, starts, commitStarts))
 }
 
-// CommitBack is Commit in the other direction, for places that were read at the brokers of from. It lowers those that lie beyond
-// the logs of to.
-func (p Places) CommitBack(ctx context.Context, from, to *kgo.Client, logs Logs) error {
+// CommitBack commits a snapshot in the opposite direction to Commit. The snapshot must have been read directly at the brokers of from, the
+// cluster that holds the mirrored copies. CommitBack lowers offsets that lie beyond the log ends of the cluster to.
+func (p Snapshot) CommitBack(ctx context.Context, from, to *kgo.Client, logs LogLookup) error {
 	starts, err := p.starts.translated(ctx, from, logs, translate.Partition.FromBrokers)
-	return errors.Join(commitAll(ctx, to, p.committed, p.commit), err, commitAll(ctx, to, starts, commitStarts))
+	return errors.Join(clampAndCommit(ctx, to, p.committed, p.commit), err, clampAndCommit(ctx, to, starts, commitStarts))
 }
 
-// committer commits the offsets of one group.
-type committer func(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error
+// commitFunc is a function that commits the offsets of one Kafka group. It lets the same code write consumer groups' offsets and share
+// groups' start offsets, which need different requests.
+type commitFunc func(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error
 
 func commitOffsets(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error {
 	return adm.CommitAllOffsets(ctx, group, offsets)
 }
 
 func commitStarts(ctx context.Context, adm *kadm.Client, group string, starts kadm.Offsets) error {
-	answers, err := adm.AlterShareGroupOffsets(ctx, group, starts)
-	return cmp.Or(err, answers.Error())
+	resp, err := adm.AlterShareGroupOffsets(ctx, group, starts)
+	return cmp.Or(err, resp.Error())
 }

@@ -21,20 +21,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 )
 
-// ShareGroups returns the names of the selected share groups of a listing, in order.
+// ShareGroups returns the sorted names of the selected share groups in a ListGroups result.
 func ShareGroups(listed kadm.ListedGroups, group func(string) bool) []string {
 	return slices.DeleteFunc(listed.Groups(), func(name string) bool { return kindOf(listed[name]) != Share || !group(name) })
 }
 
-// noLag marks the start of a group that is done with a partition. Its stored start may still lie before its last records.
+// noLag is the metadata of a share group's start offset if the group has consumed the whole partition. The start offset that the broker has
+// stored may still lie before the last consumed records.
 const noLag = "no lag"
 
-// Starts returns where share groups start in the selected topics, and the error of each group that can't be read. A
-// start is -1 while the group has acknowledged nothing in its partition. Its metadata is set if the group has no lag.
-func Starts(ctx context.Context, cl *kgo.Client, groups []string, topic func(string) bool) (Offsets, map[string]error) {
+// ShareStarts returns share groups' start offsets in the selected topics, and an error for each group that can't be read. A start offset is
+// -1 until the group has acknowledged a record in the partition. The offset's metadata is set if the group has no lag.
+func ShareStarts(ctx context.Context, cl *kgo.Client, groups []string, topic func(string) bool) (Offsets, map[string]error) {
 	out := Offsets{}
 	failed := map[string]error{}
-	for names := range slices.Chunk(groups, groupsAFetch) {
+	for names := range slices.Chunk(groups, groupsPerFetch) {
 		req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 		for _, name := range names {
 			req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: name})
@@ -71,21 +72,23 @@ func Starts(ctx context.Context, cl *kgo.Client, groups []string, topic func(str
 	return out, failed
 }
 
-// Logs returns the virtual log of a partition, or nil if it is no mirror partition.
-type Logs func(topic string, partition int32) *epoch.Log
+// LogLookup is a function that returns a mirrored partition's mapping between the broker's offsets and the offsets that clients see. It
+// returns nil for a partition that is not mirrored. The mapping is needed to translate share groups' start offsets.
+type LogLookup func(topic string, partition int32) *epoch.Log
 
-// Translate turns share groups' starts at the brokers that cl reaches into those that clients see.
-func (o Offsets) Translate(ctx context.Context, cl *kgo.Client, logs Logs) error {
+// Translate converts share groups' start offsets from the numbering of the brokers that cl reaches into the offsets that clients see.
+func (o Offsets) Translate(ctx context.Context, cl *kgo.Client, logs LogLookup) error {
 	seen, err := o.translated(ctx, cl, logs, translate.Partition.FromBrokers)
 	maps.Copy(o, seen)
 	return err
 }
 
-// translated returns a copy with other starts in mirror partitions. It leaves out those that it can't translate.
+// translated returns a copy of o in which the function by has converted the start offsets of mirrored partitions. A start offset that can't
+// be converted is missing from the copy.
 func (o Offsets) translated(
 	ctx context.Context,
 	cl *kgo.Client,
-	logs Logs,
+	logs LogLookup,
 	by func(translate.Partition, context.Context, int64) (int64, error),
 ) (Offsets, error) {
 	var all errgroup.Group
@@ -98,7 +101,7 @@ func (o Offsets) translated(
 				if l := logs(s.Topic, s.Partition); s.At >= 0 && l != nil && len(l.Spans) > 0 {
 					s.At, err = by(translate.Partition{Client: cl, Topic: s.Topic, Partition: s.Partition, Log: l}, ctx, s.At)
 					if err != nil {
-						return ofGroup(name, err)
+						return groupError(name, err)
 					}
 				}
 				mu.Lock()
@@ -114,11 +117,11 @@ func (o Offsets) translated(
 	return out, err
 }
 
-func startsOf(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (Offsets, error) {
+func listShareStarts(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (Offsets, error) {
 	listed, err := kadm.NewClient(cl).ListGroups(ctx)
-	starts, failed := Starts(ctx, cl, ShareGroups(listed, group), topic)
+	starts, failed := ShareStarts(ctx, cl, ShareGroups(listed, group), topic)
 	for name, failure := range failed {
-		err = cmp.Or(err, ofGroup(name, failure))
+		err = cmp.Or(err, groupError(name, failure))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the share groups' offsets: %w", err)
@@ -126,9 +129,9 @@ func startsOf(ctx context.Context, cl *kgo.Client, group, topic func(string) boo
 	return starts, nil
 }
 
-// carrySharesBack is [CarryBack] for share groups.
-func carrySharesBack(ctx context.Context, w Way) (Offsets, error) {
-	ours, theirs, err := w.read(ctx, startsOf)
+// copySharesBack does the part of [CopyBack] that concerns share groups.
+func copySharesBack(ctx context.Context, w Failback) (Offsets, error) {
+	ours, theirs, err := w.readBoth(ctx, listShareStarts)
 	if err == nil {
 		err = ours.Translate(ctx, w.From, w.Logs)
 	}
@@ -138,7 +141,8 @@ func carrySharesBack(ctx context.Context, w Way) (Offsets, error) {
 	for _, starts := range ours {
 		starts.Each(func(o kadm.Offset) {
 			if o.Metadata == noLag {
-				starts.AddOffset(o.Topic, o.Partition, epoch.MaxVirtualOffset, -1) // fit lowers it to the end
+				// clampToEnds lowers this placeholder to the log's end.
+				starts.AddOffset(o.Topic, o.Partition, epoch.MaxVirtualOffset, -1)
 			}
 		})
 	}
@@ -146,39 +150,45 @@ func carrySharesBack(ctx context.Context, w Way) (Offsets, error) {
 	for name, starts := range ours {
 		beginAtEnd(ctx, w.From, name, starts, theirs[name])
 	}
-	err = commitAll(ctx, w.To, ours, commitStarts)
+	err = clampAndCommit(ctx, w.To, ours, commitStarts)
 	for name, partitions := range gone {
-		err = cmp.Or(err, ofGroup(name, deleteShares(ctx, w, name, partitions.Topics())))
+		err = cmp.Or(err, groupError(name, deleteShares(ctx, w, name, partitions.Topics())))
 	}
 	return ours, err
 }
 
-// beginAtEnd gives a share group the log's end where neither cluster has a start offset for it, if that is where it would begin.
-// Otherwise it would skip what is written before its first fetch. starts are its start offsets in the cluster that it leaves, and
-// there are those in the other one. A negative offset means that it has none.
-func beginAtEnd(ctx context.Context, cl *kgo.Client, group string, starts, there kadm.Offsets) {
-	var asked, atEnd bool
+// beginAtEnd sets a share group's start offset to the log's end in each partition where neither cluster has a start offset, provided that
+// the group is configured to begin at the end. Without a start offset, the group would skip the records that are written before its first
+// fetch.
+//
+// starts holds the start offsets on the cluster that the group leaves, and other holds those on the cluster that it moves to. A negative
+// offset means that the group has no start offset.
+func beginAtEnd(ctx context.Context, cl *kgo.Client, group string, starts, other kadm.Offsets) {
+	var configRead, atEnd bool
 	starts.Each(func(o kadm.Offset) {
-		had, ok := there.Lookup(o.Topic, o.Partition)
-		startsThere := ok && had.At >= 0
-		if o.At >= 0 || startsThere {
+		had, ok := other.Lookup(o.Topic, o.Partition)
+		otherHasStart := ok && had.At >= 0
+		if o.At >= 0 || otherHasStart {
 			return // The group has a start offset on one of the clusters, and the log's end would skip its unread records.
 		}
-		if !asked {
-			atEnd, _ = sharereset.AtEnd(ctx, cl, group) // the other cluster's config decides then
+		if !configRead {
+			// After an error, no start offset is set, so the other cluster's config decides.
+			atEnd, _ = sharereset.AtEnd(ctx, cl, group)
 		}
-		asked = true
+		configRead = true
 		if atEnd {
-			starts.AddOffset(o.Topic, o.Partition, epoch.MaxVirtualOffset, -1) // fit lowers it
+			// clampToEnds lowers this placeholder to the log's end.
+			starts.AddOffset(o.Topic, o.Partition, epoch.MaxVirtualOffset, -1)
 		}
 	})
 	starts.KeepFunc(func(o kadm.Offset) bool { return o.At >= 0 })
 }
 
-// deleteShares deletes a group's starts in To, if From confirms that it has the topics and no start in them.
-func deleteShares(ctx context.Context, w Way, group string, topics []string) error {
-	topics, err := existing(ctx, w.From, topics)
-	left, failed := Starts(ctx, w.From, []string{group}, func(string) bool { return true })
+// deleteShares deletes a share group's start offsets of some topics in To. It deletes them only if From confirms that the topic exists and
+// that the group has no start offset in the topic.
+func deleteShares(ctx context.Context, w Failback, group string, topics []string) error {
+	topics, err := existingTopics(ctx, w.From, topics)
+	left, failed := ShareStarts(ctx, w.From, []string{group}, func(string) bool { return true })
 	topics = slices.DeleteFunc(topics, func(t string) bool { return len(left[group][t]) > 0 })
 	err = cmp.Or(err, failed[group])
 	if err != nil || len(topics) == 0 {

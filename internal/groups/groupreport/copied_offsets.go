@@ -14,32 +14,36 @@ import (
 // CopiesNote holds which groups' offsets are copies.
 var CopiesNote = ledger.Declare[Copies]("groups-copies", ledger.PerPartition, "e4328f6")
 
-// Copies names the groups whose offset of one partition is a copy of the source's. Brokers don't record who has committed,
-// so only this tells a later owner which offsets it may set back or delete.
+// Copies is the ledger note that lists the groups whose committed offset of one partition was copied from the source by Lockstep. Brokers
+// don't store who committed an offset. So an instance that takes the partition over needs this note to know which offsets it may lower or
+// delete.
 type Copies struct {
 	Names Names `json:"names,omitempty"` // sorted
-	// A stop adds itself, and for each name the offset at which both clusters had the group then, or -1.
-	Stop *Stop   `json:"stop,omitempty"`
-	At   []int64 `json:"at,omitempty"`
+	// Failover and At are set when the partition fails over. Failover identifies that failover. At holds, for each name, the offset that
+	// the group had on both clusters at that time, or -1.
+	Failover *FailoverID `json:"stop,omitempty"`
+	At       []int64     `json:"at,omitempty"`
 }
 
-// maxCopies keeps names and offsets within a note. Further groups count as clients' own.
+// maxCopies is the most groups that a Copies note lists, so that the names and offsets fit into one ledger note. The offsets of further
+// groups are treated as if clients had committed them.
 const maxCopies = 30_000
 
-// NewCopies returns the note for groups and their offsets. It keeps the offsets only with a stop.
-func NewCopies(groups map[Hash]int64, stop *Stop) *Copies {
-	c := &Copies{Stop: stop}
+// NewCopies returns a note that lists the given groups. The note includes the groups' offsets only if failover is not nil.
+func NewCopies(groups map[Hash]int64, failover *FailoverID) *Copies {
+	c := &Copies{Failover: failover}
 	sorted := slices.SortedFunc(maps.Keys(groups), func(a, b Hash) int { return bytes.Compare(a[:], b[:]) })
 	for _, h := range sorted[:min(len(sorted), maxCopies)] {
 		c.Names = append(c.Names, h[:]...)
-		if stop != nil {
+		if failover != nil {
 			c.At = append(c.At, groups[h])
 		}
 	}
 	return c
 }
 
-// With returns the note with further groups, of which the stop knew nothing. It accepts nil.
+// With returns a copy of the note that also lists the given groups. A newly added group gets -1 as its offset at the failover. c may be
+// nil.
 func (c *Copies) With(groups []string) *Copies {
 	all := map[Hash]int64{}
 	for _, name := range groups {
@@ -54,17 +58,17 @@ func (c *Copies) With(groups []string) *Copies {
 			all[h] = c.At[i]
 		}
 	}
-	return NewCopies(all, c.Stop)
+	return NewCopies(all, c.Failover)
 }
 
-// ReadCopies returns a partition's note, or nil if it has no readable one. All offsets then count as clients' own, which
-// Lockstep neither sets back nor deletes.
+// ReadCopies returns a partition's Copies note, or nil if the ledger has no readable note. Without the note, all offsets are treated as if
+// clients had committed them, so Lockstep neither lowers nor deletes them.
 func ReadCopies(v ledger.Notes, topic string, partition int32) *Copies {
 	c, _ := CopiesNote.Get(v, ledger.PartitionKey(topic, partition))
 	return c
 }
 
-// All yields the groups. It accepts nil.
+// All yields the hashes of the listed groups' names. c may be nil.
 func (c *Copies) All() iter.Seq[Hash] {
 	return func(yield func(Hash) bool) {
 		for i := 0; c != nil && i+hashSize <= len(c.Names) && yield(Hash(c.Names[i:])); i += hashSize {
@@ -80,29 +84,30 @@ func (c *Copies) find(group string) (int, bool) {
 	return sort.Find(len(c.Names)/hashSize, func(i int) int { return bytes.Compare(h[:], c.Names[i*hashSize:][:hashSize]) })
 }
 
-// Has reports whether a group's offset is a copy. It accepts nil.
+// Has reports whether the note lists a group's offset as a copy. c may be nil.
 func (c *Copies) Has(group string) bool {
 	_, ok := c.find(group)
 	return ok
 }
 
-// AtStop returns the offset at which both clusters had a group when l was stopped, or -1. It accepts nil.
-func (c *Copies) AtStop(group string, l *epoch.Log) int64 {
-	if i, ok := c.find(group); ok && i < len(c.At) && c.Stop.opened(l) {
+// AtFailover returns the offset that a group had on both clusters when the log l was failed over, or -1. c may be nil.
+func (c *Copies) AtFailover(group string, l *epoch.Log) int64 {
+	if i, ok := c.find(group); ok && i < len(c.At) && c.Failover.opened(l) {
 		return c.At[i]
 	}
 	return -1
 }
 
-// AllAtStop returns [Copies.AtStop] for each group, and reports whether the note is that of l's stop. It accepts nil.
-func (c *Copies) AllAtStop(l *epoch.Log) (all map[Hash]int64, stopped bool) {
+// AllAtFailover returns the result of [Copies.AtFailover] for each listed group. It also reports whether the note was written for the
+// failover of the log l. c may be nil.
+func (c *Copies) AllAtFailover(l *epoch.Log) (all map[Hash]int64, matches bool) {
 	all = map[Hash]int64{}
-	stopped = c != nil && c.Stop.opened(l)
+	matches = c != nil && c.Failover.opened(l)
 	for i, h := range slices.Collect(c.All()) {
 		all[h] = -1
-		if stopped && i < len(c.At) {
+		if matches && i < len(c.At) {
 			all[h] = c.At[i]
 		}
 	}
-	return all, stopped
+	return all, matches
 }

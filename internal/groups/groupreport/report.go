@@ -1,6 +1,6 @@
-// Package groupreport defines the ledger notes about consumer groups. A
-// partition's owner writes a [Report] at a stop and in answer to a [Request], so
-// that any instance can show the outcome and the next owner can finish the work.
+// Package groupreport defines the ledger notes about consumer groups. The instance that mirrors a partition writes a [Report] at a
+// failover, and when an operator makes a [Request]. So any instance can show the outcome, and an instance that takes the partition over can
+// finish the work.
 package groupreport
 
 import (
@@ -14,115 +14,124 @@ import (
 )
 
 var (
-	// ReportNote holds where a partition's groups stand.
+	// ReportNote holds which group offsets of a partition are not in sync.
 	ReportNote = ledger.Declare[Report]("groups", ledger.PerPartition, "9fd705b")
 	// RequestNote holds a request to sync groups now.
 	RequestNote = ledger.Declare[Request]("groups-sync", ledger.PerTopic, "9fd705b")
 )
 
-// Request asks the owners of a topic's partitions to sync groups now.
+// Request is the ledger note in which an operator requests an immediate sync of a topic's group offsets, with `lockstep groups sync`. The
+// instances that mirror the topic's partitions carry it out.
 type Request struct {
 	Seq    int64     `json:"seq"`
-	Until  time.Time `json:"until"`            // an owner that sees it later ignores it
+	Until  time.Time `json:"until"`            // an instance that reads the request after this time ignores it
 	Groups []string  `json:"groups,omitempty"` // empty means all
 	Force  bool      `json:"force,omitempty"`
-	Rewind bool      `json:"rewind,omitempty"` // an owner that is too old for it doesn't answer
+	Rewind bool      `json:"rewind,omitempty"` // an instance whose release doesn't know this field writes no report
 }
 
-// Report says where the groups of one partition stand.
+// Report is the ledger note with the outcome of syncing one partition's group offsets, at a failover or at an operator's request. It lists
+// the offsets that differ from the source's, so that any instance can show them or finish writing them.
 type Report struct {
-	Stop    *Stop `json:"stop,omitempty"`    // nil while the partition is mirrored
-	Request int64 `json:"request,omitempty"` // Seq of the newest request that was answered
-	// Asked reports whether the source answered for all groups. If it did not,
-	// Heard is when it last had, or zero if it never answered this owner.
-	Asked bool      `json:"asked,omitempty"`
-	Heard time.Time `json:"heard,omitzero"`
-	// Waiting reports whether held offsets may still be released, because the
-	// partitions that hold them are catching up.
+	Failover *FailoverID `json:"stop,omitempty"`    // nil while the partition is mirrored
+	Request  int64       `json:"request,omitempty"` // Seq of the newest Request that was handled
+	// AllRead reports whether the source responded for all groups. If AllRead is false, ReadUntil is the last time at which the source did
+	// respond for all groups. ReadUntil is zero if the instance that wrote the report has never read all groups.
+	AllRead   bool      `json:"asked,omitempty"`
+	ReadUntil time.Time `json:"heard,omitzero"`
+	// Waiting reports whether blocked offsets may still be written, because the partitions that they wait for are still catching up.
 	Waiting bool `json:"waiting,omitempty"`
-	// Names and Warnings cover all partitions of the topic that were synced
-	// together. Only one of their reports carries them.
-	Names    Names    `json:"names,omitempty"`
-	Warnings []string `json:"warnings,omitempty"`
-	Behind   []Offset `json:"behind,omitempty"`   // the offsets that are not in step
-	Unlisted int      `json:"unlisted,omitempty"` // how many more did not fit
+	// Names and Warnings cover all of the topic's partitions that were synced together. They are set in the report of only one of those
+	// partitions.
+	Names    Names            `json:"names,omitempty"`
+	Warnings []string         `json:"warnings,omitempty"`
+	Behind   []UnsyncedOffset `json:"behind,omitempty"`   // the offsets that are not in sync with the source
+	Unlisted int              `json:"unlisted,omitempty"` // how many more such offsets did not fit into the note
 }
 
-// Offset is a group's offset that is not in step.
-type Offset struct {
-	Group  string `json:"group"`
-	Share  bool   `json:"share,omitempty"`
-	State  string `json:"state"`
-	Error  string `json:"error,omitempty"`
-	Here   int64  `json:"here"` // the destination's offset, -1 for none, or Unknown
-	Source Commit `json:"source"`
-	// Owed reports whether Source is still to be written, provided that the
-	// destination's offset has not changed.
-	Owed bool `json:"owed,omitempty"`
-	// Stale reports whether the source did not tell its current commit.
+// UnsyncedOffset describes a group's committed offset of one partition that is not in sync between the source and the destination. It is
+// one row of a partition's report in the ledger, with both clusters' offsets and the reason for the difference.
+type UnsyncedOffset struct {
+	Group       string `json:"group"`
+	Share       bool   `json:"share,omitempty"`
+	State       string `json:"state"`
+	Error       string `json:"error,omitempty"`
+	Destination int64  `json:"here"` // the destination's offset, -1 for none, or Unknown
+	Source      Commit `json:"source"`
+	// Pending reports whether the offset in Source still has to be written to the destination. It is written only if the destination's
+	// offset has not changed in the meantime.
+	Pending bool `json:"owed,omitempty"`
+	// Stale reports whether the group's current offset could not be read from the source.
 	Stale bool `json:"stale,omitempty"`
-	// Held is a newer commit of the source that waits for the group's output (R9).
-	Held *Commit `json:"held,omitempty"`
-	// Skips is the number of records that the group would skip, or 0. It is stored as an Error of [WouldSkip].
+	// Blocked is a newer commit from the source. It is not copied until the records that the group may have produced before the commit are
+	// mirrored (R9).
+	Blocked *Commit `json:"held,omitempty"`
+	// Skips is the number of records that the group would skip, or 0. The ledger stores the number only as text in Error, as [WouldSkip]
+	// formats it.
 	Skips int64 `json:"-"`
 }
 
-// Unknown is an offset that could not be read.
+// Unknown is the placeholder for an offset that could not be read.
 const Unknown = -2
 
-// Commit is a committed offset, or none if Offset is -1.
+// Commit is a group's committed offset with its leader epoch and metadata, in the form in which a report in the ledger stores it. An Offset
+// of -1 means that the group has no commit.
 type Commit struct {
 	Offset   int64   `json:"o"`
 	Epoch    int32   `json:"e"`
 	Metadata *string `json:"m,omitempty"`
 }
 
-// Stop identifies a stop by the start of the native span that it opened.
-type Stop struct {
+// FailoverID identifies one failover of a partition by the position at which clients' writes begin after that failover. It holds the
+// position both as clients see it and as the broker counts it. Ledger notes use it to say which failover they describe.
+type FailoverID struct {
 	V int64 `json:"v"`
 	P int64 `json:"p"`
 }
 
-// StopOf identifies the stop that ended in l.
-func StopOf(l *epoch.Log) *Stop { return &Stop{V: l.Open().VStart, P: l.Open().PStart} }
+// FailoverOf returns the id of the failover that resulted in the log l.
+func FailoverOf(l *epoch.Log) *FailoverID { return &FailoverID{V: l.Open().VStart, P: l.Open().PStart} }
 
-// Describes reports whether r is about a stop of l after which nothing was mirrored.
-func (r *Report) Describes(l *epoch.Log) bool { return r != nil && r.Stop.opened(l) }
+// Describes reports whether r is about a failover of the log l, and nothing has been mirrored into l since that failover.
+func (r *Report) Describes(l *epoch.Log) bool { return r != nil && r.Failover.opened(l) }
 
-// OfLastStop reports whether r is about the very stop that has opened l's newest span. It accepts nil.
-func (r *Report) OfLastStop(l *epoch.Log) bool { return r.Describes(l) && *r.Stop == *StopOf(l) }
+// OfLastFailover reports whether r is about the very failover that began the newest range (span) of the log l. r may be nil.
+func (r *Report) OfLastFailover(l *epoch.Log) bool {
+	return r.Describes(l) && *r.Failover == *FailoverOf(l)
+}
 
-func (stop *Stop) opened(l *epoch.Log) bool {
-	if stop == nil {
+func (id *FailoverID) opened(l *epoch.Log) bool {
+	if id == nil {
 		return false
 	}
 	for _, s := range slices.Backward(l.Spans) {
 		if s.Kind != epoch.Native {
 			break
 		}
-		if s.VStart == stop.V && s.PStart == stop.P {
+		if s.VStart == id.V && s.PStart == id.P {
 			return true
 		}
 	}
 	return false
 }
 
-// Read returns a partition's report, or nil if it has no readable one. Where its groups stand is then unknown.
+// Read returns a partition's report, or nil if the ledger has no readable report. Without a report, the state of the partition's group
+// offsets is unknown.
 func Read(v ledger.Notes, topic string, partition int32) *Report {
 	r, _ := ReportNote.Get(v, ledger.PartitionKey(topic, partition))
 	return r
 }
 
-// Names holds a hash of six bytes for each of a set of groups, which is enough
-// to count the groups of several reports.
+// Names is a set of consumer groups' names, packed as a hash of six bytes for each name so that it fits into a ledger note. The hashes are
+// enough to count the distinct groups of several reports.
 type Names []byte
 
 const hashSize = 6
 
-// Set is a set of hashed group names.
+// Set is a set of hashed consumer group names in memory. It is used to merge and count the groups of several reports.
 type Set map[Hash]bool
 
-// Hash stands for a group's name.
+// Hash is a six-byte hash of a consumer group's name. Ledger notes store it instead of the name, to save space.
 type Hash [hashSize]byte
 
 // HashOf returns the hash of a group's name.
@@ -145,10 +154,10 @@ func (s Set) Merge(n Names) {
 	}
 }
 
-// maxNames keeps Names within half of a note.
+// maxNames is the most groups that Names holds, so that Names takes at most half of a ledger note's size limit.
 const maxNames = 50_000
 
-// Names packs the set, or maxNames of its groups.
+// Names returns the set in packed form, with at most maxNames groups.
 func (s Set) Names() (n Names) {
 	for h := range s {
 		n = append(n, h[:]...)

@@ -11,28 +11,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// WouldSkip words by how much an offset is ahead of the source's. It is the Error of such an [Offset], which every
-// release shows.
+// WouldSkip returns the message for an offset that is n records ahead of the source's. The message is stored as the Error of an
+// [UnsyncedOffset], because every release displays that field.
 func WouldSkip(n int64) string { return "would skip " + plural.Of(n, "record") }
 
-// UnmarshalJSON fills in Skips. It refuses an unknown field, as the notes that hold an offset do.
-func (o *Offset) UnmarshalJSON(value []byte) error {
-	type fields Offset
+// UnmarshalJSON decodes the offset, and parses Skips out of Error. It refuses unknown fields, as the decoding of the enclosing ledger note
+// does.
+// +Offset.UnmarshalJSON/fields fields is UnsyncedOffset without its methods. Decoding into this type avoids a recursive call of
+// UnmarshalJSON.
+func (o *UnsyncedOffset) UnmarshalJSON(value []byte) error {
+	type fields UnsyncedOffset
 	d := json.NewDecoder(bytes.NewReader(value))
 	d.DisallowUnknownFields()
 	if err := d.Decode((*fields)(o)); err != nil {
 		return err
 	}
 	if o.Error != "" {
-		_, _ = fmt.Sscanf(o.Error, "would skip %d", &o.Skips) // any other error skips nothing
+		_, _ = fmt.Sscanf(o.Error, "would skip %d", &o.Skips) // Any other error text leaves Skips at 0.
 	}
 	return nil
 }
 
 var plainName = regexp.MustCompile(`\A[\w.:@/+=,-]{1,100}\z`)
 
-// RewindCommand returns the command that sets groups back which would skip records. It names them if they are few and
-// safe to type, because any client chooses its group's name. Without names it sets back all such groups.
+// RewindCommand returns the command that rewinds groups which would skip records. The command lists the groups only if they are few and
+// their names are safe to type into a shell, because any client can choose its group's name. Without a list, the command rewinds all such
+// groups.
 func RewindCommand(mirror string, groups []string) problem.Command {
 	command := problem.Run("groups sync --all --rewind")
 	if mirror != "" {

@@ -16,7 +16,7 @@ func TestSkipsComeFromTheStoredError(t *testing.T) {
 		"would miss 5 records":   0,
 		"would skip many":        0,
 	} {
-		stored := ReportNote.New("t/0", Report{Behind: []Offset{{Group: "g", Error: text}}})
+		stored := ReportNote.New("t/0", Report{Behind: []UnsyncedOffset{{Group: "g", Error: text}}})
 		read, err := ReportNote.Read(stored)
 		require.NoError(t, err)
 		require.Equal(t, want, read.Behind[0].Skips, text)

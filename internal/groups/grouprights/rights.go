@@ -1,6 +1,5 @@
-// Package grouprights finds out what a user may see of a cluster's consumer
-// groups. A listing does not tell: brokers silently leave out the groups that the
-// user may not describe (KafkaApis.handleListGroupsRequest).
+// Package grouprights finds out which of a cluster's consumer groups a user may see. ListGroups doesn't show this, because brokers silently
+// omit the groups that the user may not describe (KafkaApis.handleListGroupsRequest).
 package grouprights
 
 import (
@@ -21,14 +20,14 @@ import (
 // OffsetsTopic is the topic in which brokers store commits.
 const OffsetsTopic = "__consumer_offsets"
 
-// Hidden are expressions of groups.include that cover names which the user may
-// not describe.
-type Hidden []string
+// DeniedPatterns lists the regular expressions of the setting groups.include that match group names which Lockstep's user may not describe.
+// It is used to warn that the offsets of such groups are not copied.
+type DeniedPatterns []string
 
-// Probe asks for the coordinator of one name under each expression. That needs
-// Describe on the group, whether or not the group exists.
-func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (Hidden, error) {
-	var hidden Hidden
+// Probe returns the expressions for which the user lacks the right Describe. For each expression, it sends FindCoordinator for one made-up
+// group name that begins with the expression's literal prefix. That request needs Describe on the group, whether or not the group exists.
+func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (DeniedPatterns, error) {
+	var hidden DeniedPatterns
 	for _, expr := range include {
 		re, err := regexp.Compile(expr)
 		if err != nil {
@@ -44,15 +43,16 @@ func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (Hidden, er
 		deniedInResponse := err == nil && resp.ErrorCode == kerr.GroupAuthorizationFailed.Code
 		if deniedInResponse || errors.Is(err, kerr.GroupAuthorizationFailed) {
 			hidden = append(hidden, expr)
-		} else if _, answered := errors.AsType[*kerr.Error](err); err != nil && !answered {
+		} else if _, responded := errors.AsType[*kerr.Error](err); err != nil && !responded {
 			return nil, fmt.Errorf("find the coordinator of group %s: %w", problem.Quoted(name), err)
 		}
 	}
 	return hidden, nil
 }
 
-// Explain says what follows for a mirror that sees this many matching groups.
-func (h Hidden) Explain(visible int) string {
+// Explain returns a warning that describes the effect of the missing rights. visible is the number of matching groups that the mirror does
+// see.
+func (h DeniedPatterns) Explain(visible int) string {
 	const remedy = "Grant it Describe on the groups, or narrow groups.include to the names and prefixes that its ACLs cover"
 	if visible == 0 {
 		return fmt.Sprintf("the source's user may not describe groups that match %q, and sees none: no offsets are carried over, "+
@@ -62,8 +62,8 @@ func (h Hidden) Explain(visible int) string {
 		"the offsets of any others are not carried over. %s", []string(h), remedy)
 }
 
-// MayFollow returns nil if the user may read OffsetsTopic, as far as the broker
-// tells. Brokers before Kafka 2.3 tell only about Describe.
+// MayFollow returns nil if the broker's Metadata response shows that the user may read OffsetsTopic. With brokers before Kafka 2.3, only
+// the right Describe can be checked.
 func MayFollow(ctx context.Context, cl kmsg.Requestor) error {
 	p, err := ask.Question{Topics: []string{OffsetsTopic}, Rights: true}.Ask(ctx, cl)
 	if trial.Lacking(p.Topic(OffsetsTopic), kmsg.ACLOperationRead) != "" && p.Topic(OffsetsTopic).Err == nil {

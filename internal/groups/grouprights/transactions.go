@@ -10,20 +10,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// HidesTransactions reports whether the user may lack the right to describe some
-// transactional ids. ListTransactions silently leaves those out.
+// HidesTransactions reports whether the user might lack the right to describe some transactional ids. ListTransactions silently omits such
+// ids.
 func HidesTransactions(ctx context.Context, cl *kgo.Client) bool {
 	hidden, err := ProbeTransactions(ctx, cl)
 	return hidden || err != nil
 }
 
-// ProbeTransactions is [HidesTransactions] with an error if no broker tells.
+// ProbeTransactions is like [HidesTransactions], but returns an error if no broker gives a usable response.
 func ProbeTransactions(ctx context.Context, cl *kgo.Client) (hidden bool, err error) {
 	brokers := cl.DiscoveredBrokers()
 	if len(brokers) == 0 {
 		brokers = cl.SeedBrokers()
 	}
-	// Any broker checks the right first. Looking for the coordinator would create its topic.
+	// The request can go to any broker, because every broker checks the right first. FindCoordinator is avoided, because it would create
+	// the transaction state topic.
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{"lockstep-probe"}
 	for _, b := range brokers {

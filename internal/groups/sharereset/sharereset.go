@@ -1,8 +1,8 @@
-// Package sharereset tells where a share group begins in a partition for which it has no start offset.
+// Package sharereset finds out where a share group begins in a partition for which it has no start offset.
 //
-// A broker chooses the start at a member's first fetch, but stores it only with the first acknowledgement. Until then the
-// group is listed with the offset -1. A group that begins at the log's end would choose again on another cluster, and
-// skip what was written in between.
+// A broker chooses the start offset at a member's first fetch, but stores it only with the first acknowledgement. Until then, the broker
+// reports the offset -1. If a group that begins at the log's end moved in that time, the other cluster would choose the end anew. The group
+// would then skip the records that were written in between.
 package sharereset
 
 import (

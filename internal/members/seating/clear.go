@@ -46,7 +46,7 @@ func (c Cluster) clear(ctx context.Context, a seatnote.Attempt) error {
 			g := c.Book.Group(name)
 			return g != nil && g.Attempt == a
 		}
-		groups, unlisted := groupmove.Running(ctx, c.Client, own)
+		groups, unlisted := groupmove.ActiveGroups(ctx, c.Client, own)
 		// The members were described first. If the ledger still calls them vacant afterwards, none of them is a client, or the seat of a
 		// later attempt.
 		now, err := c.Book.View.Sync(ctx, time.Now())
@@ -55,7 +55,7 @@ func (c Cluster) clear(ctx context.Context, a seatnote.Attempt) error {
 		}
 		c.Book.View = now.View() // all that follows reads through it, own too
 		groups = slices.DeleteFunc(groups, func(g groupmove.Group) bool { return !own(g.Name) || !c.Book.Untaken(a) })
-		if _, err := groupmove.Remove(ctx, c.Client, groups); err != nil || unlisted != nil {
+		if _, err := groupmove.RemoveMembers(ctx, c.Client, groups); err != nil || unlisted != nil {
 			return cmp.Or(err, unlisted)
 		}
 		over = seatnote.GroupNote.Expired(c.Book.View, func(_ string, g *seatnote.Group) bool { return g.Attempt == a })

@@ -108,7 +108,7 @@ type Forecast struct {
 
 // Forecast changes nothing on either cluster.
 func (s Source) Forecast(ctx context.Context, to Cluster, moves func(group string) bool) (f Forecast, _ error) {
-	groups, err := groupmove.Running(ctx, s.Client, func(name string) bool { return ofClients(name) && s.Group(name) && moves(name) })
+	groups, err := groupmove.ActiveGroups(ctx, s.Client, func(name string) bool { return ofClients(name) && s.Group(name) && moves(name) })
 	if err != nil {
 		return f, err
 	}

@@ -92,11 +92,11 @@ func (l *Look) Any(moves func(group string) bool) bool {
 func (m *Move) Look(ctx context.Context) (*Look, error) {
 	l := &Look{to: map[string]groupmove.Group{}}
 	return l, persist(ctx, func(ctx context.Context) (err error) {
-		l.from, err = groupmove.Running(ctx, m.From.Client, ofClients)
+		l.from, err = groupmove.ActiveGroups(ctx, m.From.Client, ofClients)
 		if err != nil || len(l.from) == 0 {
 			return err
 		}
-		there, err := groupmove.Running(ctx, m.To.Client, func(name string) bool { return groupmove.Among(l.from, name) })
+		there, err := groupmove.ActiveGroups(ctx, m.To.Client, func(name string) bool { return groupmove.ContainsGroup(l.from, name) })
 		clear(l.to)
 		for _, g := range there {
 			l.to[g.Name] = g

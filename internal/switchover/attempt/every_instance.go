@@ -134,7 +134,7 @@ func (s *leader) dismiss(ctx context.Context, mirror string) {
 	}
 	// A group that no front has seen yet may be a sibling's, and its members are then at work here.
 	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.Where(name).Side == s.Cluster.Side() }) {
-		_, err = groupmove.Dismiss(ctx, m.Destination, s.Apart(m).Group, m.Topic)
+		_, err = groupmove.RemoveReaders(ctx, m.Destination, s.Apart(m).Group, m.Topic)
 	}
 	err = cmp.Or(err, s.DismissAlong(ctx, mirror, epoch.SideDestination))
 	if err != nil && ctx.Err() == nil {

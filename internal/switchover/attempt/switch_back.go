@@ -133,10 +133,10 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 		}
 		mirrored := func(topic string) bool { return a.m.Topic(topic) && a.s.View.HasTopic(topic) }
 		// Members that can't be dismissed only matter if they keep an offset from being committed.
-		_, stay := groupmove.Dismiss(ctx, a.m.Source, a.m.Group, mirrored)
+		_, stay := groupmove.RemoveReaders(ctx, a.m.Source, a.m.Group, mirrored)
 		shared := func(topic string) bool { return mirrored(topic) && !slices.Contains(l.written, topic) }
-		carried, err := groupmove.CarryBack(ctx, groupmove.Way{
-			From: a.m.Destination, To: a.m.Source, Group: a.m.Group, Topic: shared, Logs: a.s.LogOf, AtStop: a.s.offsetsAtStop(),
+		carried, err := groupmove.CopyBack(ctx, groupmove.Failback{
+			From: a.m.Destination, To: a.m.Source, Group: a.m.Group, Topic: shared, Logs: a.s.LogOf, AtFailover: a.s.offsetsAtStop(),
 		})
 		if err == nil {
 			err = a.s.noteCopies(ctx, carried)
@@ -184,7 +184,7 @@ func (s *leader) offsetsAtStop() func(group, topic string, partition int32) int6
 		if _, read := notes[k]; !read {
 			notes[k] = groupreport.ReadCopies(s.View, topic, partition)
 		}
-		return notes[k].AtStop(group, &p.Record.Log)
+		return notes[k].AtFailover(group, &p.Record.Log)
 	}
 }
 

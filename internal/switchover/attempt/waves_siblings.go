@@ -86,7 +86,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	}
 	var noting errgroup.Group
 	defer func() { err = cmp.Or(err, noting.Wait()) }()
-	var places groupmove.Places
+	var places groupmove.Snapshot
 	from := a.m.Source
 	to := a.m.Destination
 	meet := a.awaitInputs
@@ -104,11 +104,11 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 		}
 	}
 	if len(c.Groups) > 0 {
-		places, err = groupmove.Find(ctx, from, to, c.Has, func(topic string) bool { return a.stayingWith(c, topic) != "" })
+		places, err = groupmove.ReadSnapshot(ctx, from, to, c.Has, func(topic string) bool { return a.stayingWith(c, topic) != "" })
 	}
 	places.Seats = a.seats
 	if err == nil && a.m.Group != nil { // the offsets of a group that is not mirrored may never have been on both clusters
-		err = places.Clear(ctx, from, to, a.m.Group)
+		err = places.DeleteStale(ctx, from, to, a.m.Group)
 	}
 	for _, of := range places.All() {
 		for topic := range of {
@@ -304,9 +304,9 @@ func (a *escort) outrankInputs(ctx context.Context, c *routing.Company, offsets 
 }
 
 // carryBack replaces the source's offsets. The groups were closed there, so those are out of date even if they are higher.
-func (a *escort) carryBack(ctx context.Context, c *routing.Company, places groupmove.Places) error {
+func (a *escort) carryBack(ctx context.Context, c *routing.Company, places groupmove.Snapshot) error {
 	// Members that can't be dismissed only matter if they keep an offset from being committed.
-	_, stay := groupmove.Dismiss(ctx, a.m.Source, func(group string) bool {
+	_, stay := groupmove.RemoveReaders(ctx, a.m.Source, func(group string) bool {
 		return c.Has(group) && !a.seats.Has(group)
 	}, func(string) bool { return true })
 	if err := places.CommitBack(ctx, a.m.Destination, a.m.Source, a.s.LogOf); err != nil {

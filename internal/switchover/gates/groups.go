@@ -25,7 +25,7 @@ const GroupsCompared = 1000
 // occupied returns the groups whose members read the mirror's topics in a cluster, whether selected or not.
 func (s *survey) occupied(ctx context.Context, c *cluster) ([]groupmove.Group, error) {
 	return c.occupied.Get(ctx, func() ([]groupmove.Group, error) {
-		return groupmove.Occupied(ctx, c.cl, func(name string) bool {
+		return groupmove.ActiveReaders(ctx, c.cl, func(name string) bool {
 			return name != ledger.Group && (c == s.src || !s.Seats.Vacant(name))
 		}, s.Topic)
 	})
@@ -136,7 +136,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 		if _, read := copies[k]; !read {
 			copies[k] = groupreport.ReadCopies(s.Ledger, o.Topic, o.Partition)
 		}
-		return copies[k].Has(name) && !groupmove.Among(moved, name)
+		return copies[k].Has(name) && !groupmove.ContainsGroup(moved, name)
 	}
 	sharesHere, sharesThere := s.shareStarts(ctx, f, shares, copied)
 	maps.Copy(here, sharesHere)
@@ -179,11 +179,11 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			early.add(name, missed)
 		}
 		switch {
-		case skipped > 0 && groupmove.Among(moved, name) && !groupmove.Among(reading, name):
+		case skipped > 0 && groupmove.ContainsGroup(moved, name) && !groupmove.ContainsGroup(reading, name):
 			ahead.add(name, skipped)
 		case skipped > 0:
 			skipping.add(name, skipped)
-		case behind && groupmove.Among(moved, name) && !groupmove.Among(reading, name): // the gate about members names those on both clusters
+		case behind && groupmove.ContainsGroup(moved, name) && !groupmove.ContainsGroup(reading, name): // the gate about members names those on both clusters
 			blocked = append(blocked, quoted(name))
 		case lacks:
 			absent = append(absent, quoted(name))
@@ -192,7 +192,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	f.well = "the offsets of " + plural.Of(len(there), "group") + " are on the destination"
 	if skipping.records > 0 {
 		first := ""
-		if slices.ContainsFunc(skipping.groups, func(name string) bool { return groupmove.Among(moved, name) }) { // the brokers refuse a rewind until then
+		if slices.ContainsFunc(skipping.groups, func(name string) bool { return groupmove.ContainsGroup(moved, name) }) { // the brokers refuse a rewind until then
 			first = "end its members on the destination, and then "
 		}
 		f.no(skipping.String()+", since a client has committed further on the destination",
@@ -240,11 +240,11 @@ func (s *survey) members(ctx context.Context, f *findings) {
 		f.unknown("which groups have members", err, f.askCheck())
 	}
 	f.well = "no group has members on both clusters"
-	if both := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && groupmove.Among(there, g.Name) }); len(both) > 0 {
+	if both := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && groupmove.ContainsGroup(there, g.Name) }); len(both) > 0 {
 		f.no("both clusters have members of "+some("group", both)+", so the last offsets can't be written",
 			"end the destination's members; killed ones stay until their session timeout")
 	}
-	if only := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && !groupmove.Among(there, g.Name) }); len(only) > 0 {
+	if only := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && !groupmove.ContainsGroup(there, g.Name) }); len(only) > 0 {
 		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source",
 			"list groups that have moved for good in groups.exclude")
 	}

@@ -29,9 +29,9 @@ func (s *survey) shareStarts(
 	}
 	var failedHere map[string]error
 	if s.dst.offer.Has(kmsg.AlterShareGroupOffsets) {
-		here, failedHere = groupmove.Starts(ctx, s.Destination, names, s.Topic)
+		here, failedHere = groupmove.ShareStarts(ctx, s.Destination, names, s.Topic)
 	}
-	there, failed := groupmove.Starts(ctx, s.Source, names, s.Topic)
+	there, failed := groupmove.ShareStarts(ctx, s.Source, names, s.Topic)
 	s.unread(f, s.src, failed, "where the source has %s", "Describe")
 	s.unread(f, s.dst, failedHere, "where the destination has %s", "Describe", "Read")
 	maps.DeleteFunc(there, func(name string, _ kadm.Offsets) bool { return failedHere[name] != nil })

@@ -99,7 +99,7 @@ func (s *Service) DismissAlong(ctx context.Context, mirror string, left epoch.Si
 	c := Company{Along: *s.Along(mirror)}
 	m, err := s.Mirror(mirror)
 	if err == nil && len(c.Groups) > 0 {
-		_, err = groupmove.Dismiss(ctx, m.Client(left), c.Has, func(string) bool { return true })
+		_, err = groupmove.RemoveReaders(ctx, m.Client(left), c.Has, func(string) bool { return true })
 	}
 	return err
 }

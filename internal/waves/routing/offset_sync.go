@@ -20,7 +20,7 @@ const inputsPace = 5 * time.Second
 // groups would go back to where they stood at their switch if the second cluster were lost. s is the first half.
 func (s *Service) KeepInputs(ctx context.Context, mirror string) {
 	second := s.Forward()
-	var carried groupmove.Places
+	var carried groupmove.Snapshot
 	for failing := false; backoff.Sleep(ctx, inputsPace); {
 		c := Company{Along: *second.Along(mirror)}
 		if len(c.Groups) == 0 || !s.comesFirst() || !slices.ContainsFunc(second.Siblings(mirror), second.Stays) {
@@ -32,7 +32,7 @@ func (s *Service) KeepInputs(ctx context.Context, mirror string) {
 		}
 		try, cancel := context.WithTimeout(ctx, time.Minute)
 		e := second.estate(second.families(), mirror, nil)
-		places, err := groupmove.Find(try, m.Destination, m.Source, c.Has, func(topic string) bool { return e.Staying(mirror, topic) })
+		places, err := groupmove.ReadSnapshot(try, m.Destination, m.Source, c.Has, func(topic string) bool { return e.Staying(mirror, topic) })
 		if err == nil && len(places.All()) > 0 && !reflect.DeepEqual(places, carried) {
 			err = s.awaitOutput(try, mirror)
 			if err == nil {

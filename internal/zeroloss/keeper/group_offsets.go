@@ -31,7 +31,7 @@ func (k *Keeper) stopped(key partkey.Key, claim int64) *ledger.PartitionState {
 // syncedAtStop reports whether the failover with a claim has run the groups' last sync for a partition.
 func (k *Keeper) syncedAtStop(key partkey.Key, claim int64) bool {
 	r := k.stopped(key, claim)
-	return r != nil && groupreport.Read(k.o.Destination, key.Topic, key.Partition).OfLastStop(r.Work())
+	return r != nil && groupreport.Read(k.o.Destination, key.Topic, key.Partition).OfLastFailover(r.Work())
 }
 
 // raiseOffsets gives groups the offsets of their last transactions wherever no last sync has. That is so for a topic that was written

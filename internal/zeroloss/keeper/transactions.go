@@ -212,7 +212,7 @@ func (u *txnUpkeep) membersLinger(ctx context.Context) (bool, error) {
 		g, ok := listed[name]
 		return ok && (!apart || g.State != "Empty")
 	}
-	found, err := groupmove.Occupied(ctx, u.o.DestinationClient, own, u.Protects)
+	found, err := groupmove.ActiveReaders(ctx, u.o.DestinationClient, own, u.Protects)
 	return slices.ContainsFunc(found, func(g groupmove.Group) bool { return g.Kind != groupmove.Share }), err
 }
 

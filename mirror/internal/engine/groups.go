@@ -20,7 +20,7 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	switch p.rec.State {
 	case epoch.StateStopped:
 		if left := p.rec.Left; left != nil && left.Offset >= 0 {
-			b := groups.Local(&p.rec.Log, left.Offset)
+			b := groups.FailedOverBounds(&p.rec.Log, left.Offset)
 			b.Replaced = p.sourceRecreated()
 			b.Omitted = omitted(s, &p.rec.Log)
 			return b, groups.Stopped
@@ -104,8 +104,8 @@ func (p *stopping) syncGroupsOnce(ctx context.Context, st *epoch.Stop, l *epoch.
 	}
 	p.groupsDone = new(*st) // a copy, so that a later change of st.Opened causes another sync
 	p.mu.Lock()
-	final := p.finalBounds(groups.Final(l), p.since)
-	final.Due = p.failoverDue()
+	final := p.finalBounds(groups.FinalBounds(l), p.since)
+	final.SwitchDecided = p.failoverDue()
 	p.mu.Unlock()
 	var err error
 	p.groupsNotes, err = p.eng.FinalGroupSync(ctx, p.Key(), final)
@@ -127,7 +127,7 @@ func (p *Partition) finalBounds(final groups.Bounds, since time.Time) groups.Bou
 	final.Refill = p.remirroredRange()
 	final.TopicID = p.rec.SourceTopicID
 	final.Replaced = p.sourceRecreated()
-	final.Following = since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+responseGrace
+	final.WasFetching = since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+responseGrace
 	final.NextStart = pendingLogStart(s, l)
 	final.Omitted = omitted(s, l)
 	// The failover will advance the log start to this offset. A group whose offset stayed below the start would be reset, and might skip

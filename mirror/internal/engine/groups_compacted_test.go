@@ -26,7 +26,7 @@ func TestH15GroupsWhileMirroredAnew(t *testing.T) {
 					}
 					return 0, false
 				})
-				var part groups.Part
+				var part groups.Partition
 				var at groups.Bounds
 				var cycle int32
 				look := func(end int64) { // what was appended is shown before its answer has come
@@ -37,10 +37,10 @@ func TestH15GroupsWhileMirroredAnew(t *testing.T) {
 						return why == 0 && at.End == end
 					})
 					cycle++
-					part.Look(at, 0, cycle)
+					part.Update(at, 0, cycle)
 				}
 				decide := func(src, dst groups.Offset) groups.Offset {
-					d := groups.Decide(src, dst, nil, &at, part.Cut(cycle-1, dst))
+					d := groups.Decide(src, dst, nil, &at, part.LowestTruncation(cycle-1, dst))
 					if !d.Commit {
 						return dst
 					}

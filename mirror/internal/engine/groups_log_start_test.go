@@ -74,7 +74,7 @@ func TestLogStartThatPassesAtTheStop(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b, _ := txnSites(t)
 		b.lastGroups = func(_ context.Context, _ partkey.Key, final groups.Bounds) error {
-			if final.Following {
+			if final.WasFetching {
 				b.eng.Partition("t", 0).PassStart(2)
 			}
 			return nil

@@ -13,7 +13,7 @@ import (
 )
 
 // Physical translates v, an offset as clients see it, to the broker's offset, by reading the destination's log. It implements
-// [groups.Places].
+// [groups.OffsetTranslator].
 func (e *Engine) Physical(ctx context.Context, k partkey.Key, l *epoch.Log, v int64) (at int64, err error) {
 	err = e.withDestLog(ctx, k, func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) (err error) {
 		at, err = p.dest.PhysicalAt(ctx, c, l, dst, ph, v)
@@ -23,11 +23,11 @@ func (e *Engine) Physical(ctx context.Context, k partkey.Key, l *epoch.Log, v in
 }
 
 // Virtual translates the broker's offset at to the offset that clients see, by reading the destination's log. It implements
-// [groups.Places].
+// [groups.OffsetTranslator].
 func (e *Engine) Virtual(ctx context.Context, k partkey.Key, l *epoch.Log, at int64) (v int64, err error) {
 	err = e.withDestLog(ctx, k, func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) (err error) {
 		if at > ph.End {
-			v = groups.Beyond
+			v = groups.BeyondEnd
 			return nil
 		}
 		v, err = p.dest.VirtualAt(ctx, c, l, dst, ph, max(at, ph.Start))

@@ -150,7 +150,7 @@ func (p *Partition) audit(since active.Cursor) string {
 	dst := p.eng.dest.Leader(p.topic, p.partition)
 	cp, ok := p.buildCheckpoint(p.syncState(), false, false)
 	was := p.lastAudit
-	p.lastAudit = auditSnapshot{since, maphash.Comparable(p.eng.seed, groups.Scope{Bounds: bounds, Why: why})}
+	p.lastAudit = auditSnapshot{since, maphash.Comparable(p.eng.seed, groups.PartitionView{Bounds: bounds, Why: why})}
 	cp.CaughtUp = p.saved.CaughtUp
 	switch {
 	case was.since == since && was != p.lastAudit:

@@ -193,7 +193,7 @@ func (p *Partition) CaughtUpBounds() (_ groups.Bounds, ok bool) {
 	s := p.pipe.Snapshot()
 	l := &p.rec.Log
 	end := max(s.Tail.Position, l.Start)
-	return p.finalBounds(groups.Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: s.Verified, Exact: true}, c.since), true
+	return p.finalBounds(groups.Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: s.Verified, Final: true}, c.since), true
 }
 
 // preparedMustWait reports whether a failover that a switch has stored in advance must still wait. After the switch has moved the clients,

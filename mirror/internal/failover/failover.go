@@ -125,7 +125,7 @@ type Host interface {
 	// Checkpoint begins to write the checkpoints that have changed.
 	Checkpoint(ctx context.Context)
 	// CompleteGroups is the last sync of the groups of complete partitions and quiet topics. It returns nil if the mirror syncs none.
-	CompleteGroups(ctx context.Context, parts []Partition, quiet map[string]bool) (*groups.Completion, error)
+	CompleteGroups(ctx context.Context, parts []Partition, quiet map[string]bool) (*groups.SwitchSyncResult, error)
 	// ExpectStops says that so many stops that are due begin now, so that they can be stored together.
 	ExpectStops(n int)
 	// Unsynced returns the topics in which a group stands elsewhere than on the source.

@@ -149,7 +149,7 @@ func (*rig) Checkpoint(context.Context) {}
 
 func (*rig) ExpectStops(int) {}
 
-func (*rig) CompleteGroups(context.Context, []Partition, map[string]bool) (*groups.Completion, error) {
+func (*rig) CompleteGroups(context.Context, []Partition, map[string]bool) (*groups.SwitchSyncResult, error) {
 	return nil, nil
 }
 

@@ -130,7 +130,7 @@ func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 	}
 	// For the last two reasons a topic also ceases to count as quiet, so that its partitions stop before the decision too.
 	c.rouse(func(topic string) bool {
-		groupsInDoubt := err != nil || (synced != nil && !synced.Quiet[topic])
+		groupsInDoubt := err != nil || (synced != nil && !synced.IdleTopics[topic])
 		return groupsInDoubt || shapes(topic)
 	})
 
@@ -176,10 +176,10 @@ func (c *catchUp) store(ctx context.Context, parts []Partition) {
 }
 
 // answer makes the note about all partitions that this instance owns, or returns nil if it can't.
-func (c *catchUp) answer(synced *groups.Completion) *ledger.Note {
+func (c *catchUp) answer(synced *groups.SwitchSyncResult) *ledger.Note {
 	out := completenote.Complete{At: c.at, Except: map[string][]int32{}}
 	mine := c.s.co.Owned.Mine()
-	if synced != nil && !synced.Report.Heard.IsZero() {
+	if synced != nil && !synced.Report.ReadUntil.IsZero() {
 		out.Groups = &synced.Report
 	}
 	surveyed := mine

@@ -9,75 +9,76 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// job is what has to be committed for one group.
-type job struct {
-	g      *group
-	places []int // in g.entries
-	list   []groupCommit
-	gone   []int // the places of the offsets to delete
+// commitJob lists the offsets of one group that must be committed or deleted on the destination. It is the result of comparing the group's
+// offsets on the two clusters.
+type commitJob struct {
+	g             *groupState
+	commitIndexes []int // for each of commits, its index in g.entries
+	commits       []partitionCommit
+	deleteIndexes []int // the indexes in g.entries of the offsets to delete
 }
 
-// apply compares groups with the destination and commits what is not in step,
-// with one request for each group.
-func (s *Sync) apply(ctx context.Context, names []string, x pass) {
+// apply compares the named groups' offsets with the destination's, and commits the offsets that are not in sync. It sends one commit
+// request for each group.
+func (s *Sync) apply(ctx context.Context, names []string, x syncPass) {
 	for ; len(names) > 0 && ctx.Err() == nil; names = names[min(groupsAtOnce, len(names)):] {
-		s.applyTo(ctx, names[:min(groupsAtOnce, len(names))], x)
+		s.applyBatch(ctx, names[:min(groupsAtOnce, len(names))], x)
 	}
 }
 
-// groupsAtOnce bounds the commits that wait to be sent.
+// groupsAtOnce is the most groups that are handled in one batch. It limits how many commits wait to be sent.
 const groupsAtOnce = 1000
 
-func (s *Sync) applyTo(ctx context.Context, names []string, x pass) {
-	var jobs []job
-	defer s.settle(names, x)
-	names, shares := s.byKind(names)
-	// A coordinator that hangs must leave time for the other coordinators' groups.
-	reading, cancel := context.WithTimeout(ctx, askLimit)
+func (s *Sync) applyBatch(ctx context.Context, names []string, x syncPass) {
+	var jobs []commitJob
+	defer s.classifyGroups(names, x)
+	names, shares := s.splitByKind(names)
+	// The timeout ensures that one coordinator that hangs leaves time to commit the groups of the other coordinators.
+	reading, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	s.dst.offsets(reading, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+	s.dst.fetchOffsets(reading, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		g := s.groups[name]
 		if g == nil {
-			g = &group{name: name} // of the destination alone
+			g = &groupState{name: name} // The group exists only on the destination.
 		}
 		if err != nil {
-			g.each(x.scope, func(e *entry) {
-				e.mark(commitReason(err), s.now())
-				e.unsure = e.unsure || ctx.Err() == nil
+			g.each(x.scope, func(e *offsetEntry) {
+				e.setReason(commitReason(err), s.now())
+				e.dstReadFailed = e.dstReadFailed || ctx.Err() == nil
 			})
 			g.err = err.Error()
 			return
 		}
-		if j := s.decide(g, ts, x); len(j.list)+len(j.gone) > 0 {
+		if j := s.decide(g, ts, x); len(j.commits)+len(j.deleteIndexes) > 0 {
 			jobs = append(jobs, j)
 		}
 	})
 	jobs = append(jobs, s.applyShares(ctx, shares, x)...)
 
-	s.spare(ctx, jobs)
-	s.announce(ctx, jobs)
+	s.preventMassDeletion(ctx, jobs)
+	s.saveNewCopies(ctx, jobs)
 
 	if s.writing.Take(ctx) != nil {
 		return
 	}
 	defer s.writing.End()
 	var g errgroup.Group
-	g.SetLimit(groupCommits)
-	for _, j := range s.staying(jobs) {
+	g.SetLimit(parallelCommits)
+	for _, j := range s.withoutMovedGroups(jobs) {
 		g.Go(func() error {
 			s.commit(ctx, j, x)
-			s.remove(ctx, j, x)
+			s.deleteOffsets(ctx, j, x)
 			return nil
 		})
 	}
 	_ = g.Wait()
 }
 
-// settle sorts groups after a comparison with the destination. Those that need another one go into s.open, and those that would skip
-// records after a failover go into s.ahead.
-func (s *Sync) settle(names []string, x pass) {
+// classifyGroups updates two sets after groups were compared with the destination. Groups that need another comparison are added to
+// s.toCompare. Groups that would skip records after a failover are added to s.ahead.
+func (s *Sync) classifyGroups(names []string, x syncPass) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, name := range names {
@@ -85,17 +86,17 @@ func (s *Sync) settle(names []string, x pass) {
 		if g == nil {
 			continue
 		}
-		g.each(x.scope, func(e *entry) {
+		g.each(x.scope, func(e *offsetEntry) {
 			if e.skips > 0 {
 				s.ahead[name] = true
 			}
 			switch e.reason {
-			case Synced, Moved, Null, Garbled:
-				// The offset is copied, or a client's commit here stays (Moved), or the source has none (Null) or an invalid one (Garbled).
-				// So nothing is left to write until the offset changes on either cluster.
+			case Synced, ClientCommitted, NoSourceOffset, InvalidOffset:
+				// The offset is copied, or a client's commit on the destination takes precedence, or the source has no valid offset. So
+				// nothing is left to write until the offset changes on either cluster.
 			default:
-				if !e.part.stopped {
-					s.open[name] = true
+				if !e.part.lastSyncDone {
+					s.toCompare[name] = true
 				}
 			}
 		})
@@ -103,7 +104,7 @@ func (s *Sync) settle(names []string, x pass) {
 	}
 }
 
-func (g *group) each(scope func(*Part) bool, f func(*entry)) {
+func (g *groupState) each(scope func(*Partition) bool, f func(*offsetEntry)) {
 	for i := range g.entries {
 		if e := &g.entries[i]; scope(e.part) {
 			f(e)
@@ -111,23 +112,25 @@ func (g *group) each(scope func(*Part) bool, f func(*entry)) {
 	}
 }
 
-// decide compares a group with its offsets on the destination, ts, and returns what to commit and to delete. mu is held.
+// decide compares a group's offsets from the source with its offsets on the destination, which are in ts. It returns what must be committed
+// and deleted. The caller must hold mu.
 //
-// An entry is the group's offset of one partition: src on the source and dst here, with At -1 for none. It follows the source while
-// dst counts as Lockstep's copy, which may be set back or deleted. claim sets whether it does.
-func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass) job {
+// Only an offset that counts as Lockstep's copy (isCopy) may be lowered or deleted on the destination.
+// +Sync.decide/standing fetchedOffset is one partition's result in the destination's OffsetFetch response: the committed offset, its
+// metadata and the error code.
+func (s *Sync) decide(g *groupState, ts []kmsg.OffsetFetchResponseGroupTopic, x syncPass) commitJob {
 	now := s.now()
-	type standing struct {
+	type fetchedOffset struct {
 		Offset
 		meta *string
 		code int16
 	}
-	found := make(map[*Part]standing, len(g.entries))
+	found := make(map[*Partition]fetchedOffset, len(g.entries))
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
 			if p := s.find(ts[i].Topic, a.Partition); p != nil && x.scope(p) {
-				found[p] = standing{Offset{a.Offset, a.LeaderEpoch}, a.Metadata, a.ErrorCode}
+				found[p] = fetchedOffset{Offset{a.Offset, a.LeaderEpoch}, a.Metadata, a.ErrorCode}
 			}
 		}
 	}
@@ -138,22 +141,23 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 		}
 	}
 
-	g.members = s.here.groups[g.name].active
-	own := false // clients use the group here
-	g.each(x.scope, func(e *entry) {
+	g.members = s.dstGroups.groups[g.name].active
+	clientCommitted := false // whether a client has committed one of the group's offsets on the destination
+	g.each(x.scope, func(e *offsetEntry) {
 		at, ok := found[e.part]
 		if !ok {
 			at.Offset = noOffset
 		}
-		e.unsure = at.code != 0
-		if !e.unsure {
-			e.see(at.Offset, g.members)
-			committedHere := !e.follows && e.dst.At >= 0 && e.dst.At != e.src.At // A client has committed it here, so it is no copy.
-			own = own || committedHere
+		e.dstReadFailed = at.code != 0
+		if !e.dstReadFailed {
+			e.updateDestination(at.Offset, g.members)
+			// A client has committed this offset on the destination, so it is not Lockstep's copy.
+			committedByClient := !e.isCopy && e.dst.At >= 0 && e.dst.At != e.src.At
+			clientCommitted = clientCommitted || committedByClient
 		}
 	})
 
-	j := job{g: g}
+	j := commitJob{g: g}
 	for i := range g.entries {
 		e := &g.entries[i]
 		p, at := e.part, found[e.part]
@@ -161,26 +165,27 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			continue
 		}
 		if at.code != 0 {
-			e.mark(DeniedHere, now)
+			e.setReason(DestinationDenied, now)
 			continue
 		}
 
-		goneOnSource := e.src.At == -1 && !e.untold() // untold means that the source's offset is just not known yet.
-		usedHere := own || g.members
-		if goneOnSource && (usedHere || e.dst.At < 0) {
-			// The source has deleted the offset, but nothing is deleted here. Either clients use the group here, and then it keeps
-			// all its offsets, or the destination has no such offset.
-			e.claim(false)
+		goneOnSource := e.src.At == -1 && !e.sourceUnknown() // An offset that is merely not known yet doesn't count as deleted.
+		usedByClients := clientCommitted || g.members
+		if goneOnSource && (usedByClients || e.dst.At < 0) {
+			// The source has deleted the offset, but nothing is deleted on the destination. Either clients use the group on the
+			// destination, and then the group keeps all its offsets, or the destination has no such offset.
+			e.setCopy(false)
 		}
 
 		d := s.decideEntry(g, e, x)
-		// Local says that the partition is failed over, so that its clients commit here.
-		if !p.bounds.Local {
+		// Skipped records are counted only until the failover. Afterwards, clients are meant to commit on the destination.
+		if !p.bounds.FailedOver {
 			e.skips = 0
-			blockedByMembers := d.Reason == Active && e.src.At >= 0
-			if d.Reason == Moved || blockedByMembers {
-				// The offset here stays, because a client has committed it (Moved), or because members here prevent a commit (Active).
-				// If it is above the source's, the group would skip records after a failover, and status must warn of that.
+			blockedByMembers := d.Reason == HasMembers && e.src.At >= 0
+			if d.Reason == ClientCommitted || blockedByMembers {
+				// The destination's offset stays, because a client has committed it, or because the group's members on the destination
+				// prevent a commit. If that offset is above the source's, the group would skip records after a failover, and status must
+				// warn of that.
 				e.skips = p.bounds.skips(e.src, e.dst)
 			}
 		}
@@ -190,71 +195,72 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			text = at.meta
 		}
 
-		// An offset that matches the source's is committed again if its metadata differs, or before the brokers let it expire. A share
-		// group's offsets don't expire. After a failover, or while the group has members here, the clients commit themselves.
-		inStep := d.Reason == Synced && !d.Commit
-		rewritable := !g.share && !p.bounds.Local && !g.members
-		if inStep && rewritable {
-			// ours says that Lockstep has written the offset or has found it matching, and written says when.
-			mayExpire := e.ours && now.Unix()-e.written >= int64(groupRewrite/time.Second)
+		// An offset that matches the source's is committed again in two cases: its metadata differs, or the brokers might soon let it
+		// expire. This is skipped for share groups, whose offsets don't expire. It is also skipped after a failover and while the group has
+		// members on the destination, because the clients then commit by themselves.
+		inSync := d.Reason == Synced && !d.Commit
+		rewritable := !g.share && !p.bounds.FailedOver && !g.members
+		if inSync && rewritable {
+			// wasSynced is set if Lockstep has written the offset or has found it equal to the source's. written is the time of that.
+			mayExpire := e.wasSynced && now.Unix()-e.written >= int64(rewriteAfter/time.Second)
 			metadataDiffers := metaHash(at.meta) != e.meta && e.text != nil
 			d.Commit = metadataDiffers || mayExpire
 		}
 
 		switch {
 		case !d.Commit:
-			e.looked = s.cycles
+			e.comparedCycle = s.cycles
 			if d.Reason == Synced {
-				e.inStep(now, d.To)
+				e.markSynced(now, d.To)
 			}
-			if g.members && !p.stopped {
-				d.Reason = Active
+			if g.members && !p.lastSyncDone {
+				d.Reason = HasMembers
 			}
-			e.mark(d.Reason, now)
-		case d.Reason == Active:
-			// The coordinator would refuse the commit while the group has members here.
+			e.setReason(d.Reason, now)
+		case d.Reason == HasMembers:
+			// The destination's coordinator would refuse the commit while the group has members.
 			e.text = text
-			e.mark(Active, now)
+			e.setReason(HasMembers, now)
 		case d.To.At < 0:
-			j.gone = append(j.gone, i) // To commit no offset is to delete it.
+			j.deleteIndexes = append(j.deleteIndexes, i) // A negative target offset means that the offset is to be deleted.
 		default:
 			e.text = text
-			j.places = append(j.places, i)
-			j.list = append(j.list, groupCommit{p.Key, d.To, text})
+			j.commitIndexes = append(j.commitIndexes, i)
+			j.commits = append(j.commits, partitionCommit{p.Key, d.To, text})
 		}
 	}
 	return j
 }
 
-// decideEntry decides about an offset by what was last seen on both sides.
-func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
-	if g.assumes(e) {
+// decideEntry decides what to do with one offset, based on the values that were last read from the two clusters.
+func (s *Sync) decideEntry(g *groupState, e *offsetEntry, x syncPass) Decision {
+	if g.isAssumed(e) {
 		if d, ok := decideAssumed(e); ok {
 			return d
 		}
 	}
 
 	p := e.part
-	k := e.known(g.members, x.Order)
-	copyable := e.src.At >= 0 && !g.members // The source has an offset, and no member here is in the way of a commit.
+	k := e.facts(g.members, x.Overrides)
+	copyable := e.src.At >= 0 && !g.members // The source has an offset, and no member on the destination prevents a commit.
 	lastSyncOfSwitch := x.fenced
 	if lastSyncOfSwitch && copyable && p.copies.Has(g.name) {
-		// The ledger lists this offset as a copy, so the checks before the switch have relied on its being overwritten. With the claim
-		// Sources it is, even if it is above the source's. Otherwise the group would skip records.
-		k.Claim = Sources
+		// The ledger lists this offset as Lockstep's copy, so the checks before the switch have assumed that it will be overwritten.
+		// OriginSource makes sure that it is overwritten, even if it is above the source's offset. Otherwise the group would skip records.
+		k.Origin = OriginSource
 	}
-	cut := p.Cut(e.looked, e.dst)
+	truncation := p.LowestTruncation(e.comparedCycle, e.dst)
 	if g.share {
-		cut = -1 // its offset was looked up in the log as it is now
+		truncation = -1 // A share group's offset was translated with the current log, so it already reflects any truncation.
 	}
-	d := Decide(e.src, e.dst, k, &p.bounds, cut)
+	d := Decide(e.src, e.dst, k, &p.bounds, truncation)
 
-	end, told := s.gate.ends[p.Key] // the source's high watermark and its leader epoch, if the source has told them
+	end, endKnown := s.barrier.ends[p.Key] // the source's high watermark and its leader epoch, if the source has returned them
 	beyondSourceEnd := end.epoch >= 0 && e.src.Epoch > end.epoch && e.src.At > end.offset
-	if told && d.Reason == EpochUnknown && beyondSourceEnd {
+	if endKnown && d.Reason == EpochUnknown && beyondSourceEnd {
 		// A commit normally waits until its leader epoch is mirrored (EpochUnknown). But the source's log has neither this offset nor
 		// this epoch, so the wait might never end. The commit is treated as one without an epoch.
-		d = Decide(Offset{e.src.At, -1}, e.dst, k, &p.bounds, cut)
+		d = Decide(Offset{e.src.At, -1}, e.dst, k, &p.bounds, truncation)
 	}
 
 	if g.share && d.Commit {
@@ -267,63 +273,66 @@ func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
 	return d
 }
 
-// inStep notes that the destination's commit matches the source's.
-func (e *entry) inStep(now time.Time, dst Offset) {
+// markSynced remembers that the destination's offset, dst, now matches the source's commit.
+func (e *offsetEntry) markSynced(now time.Time, dst Offset) {
 	e.dst = dst
-	e.ours = true
+	e.wasSynced = true
 	e.text = nil
 	e.skips = 0
-	e.last = syncedOffset{e.src, dst}
+	e.last = syncedPair{e.src, dst}
 	e.synced = now.Unix()
 	if e.src.At >= 0 {
-		e.claim(true)
+		e.setCopy(true)
 	}
 	if e.written == 0 {
 		e.written = now.Unix()
 	}
 }
 
-// mine reports whether this instance has owned a partition without a break since p was made.
-func (s *Sync) mine(p *Part) bool { return s.o.Mine(p.Key, p.stopped) && s.tenure(p.Key) == p.tenure }
+// stillOwns reports whether this instance has been the one that mirrors a partition, without interruption, since p was created.
+func (s *Sync) stillOwns(p *Partition) bool {
+	return s.o.Owns(p.Key, p.lastSyncDone) && s.ownershipSeq(p.Key) == p.ownershipSeq
+}
 
-func (s *Sync) mayWrite(p *Part) bool {
-	return s.mine(p) && (s.o.Due == nil || !s.o.Due(p.Key))
+func (s *Sync) mayWrite(p *Partition) bool {
+	return s.stillOwns(p) && (s.o.SwitchDecided == nil || !s.o.SwitchDecided(p.Key))
 }
 
 // commit writes a job's offsets of the partitions that this instance still owns.
-func (s *Sync) commit(ctx context.Context, j job, x pass) {
-	var list []groupCommit
-	var places []int
-	for i, c := range j.list {
-		if s.mayWrite(j.g.entries[j.places[i]].part) {
+func (s *Sync) commit(ctx context.Context, j commitJob, x syncPass) {
+	var list []partitionCommit
+	var indexes []int
+	for i, c := range j.commits {
+		if s.mayWrite(j.g.entries[j.commitIndexes[i]].part) {
 			list = append(list, c)
-			places = append(places, j.places[i])
+			indexes = append(indexes, j.commitIndexes[i])
 		}
 	}
 	if len(list) == 0 || ctx.Err() != nil {
 		return
 	}
-	// A commit that was given up could land after the next one, so a stop waits for it.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askLimit)
+	// The commit is not cancelled with ctx, so a failover waits for it. An abandoned commit could reach the broker after a later commit,
+	// and overwrite it.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
 
-	errs := s.send(ctx, j.g, list, x)
+	errs := s.sendCommit(ctx, j.g, list, x)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()
 	var failed error
 	for i, err := range errs {
-		e := &j.g.entries[places[i]]
+		e := &j.g.entries[indexes[i]]
 		if err == nil {
-			e.looked = s.cycles
+			e.comparedCycle = s.cycles
 			e.written = now.Unix()
-			e.inStep(now, list[i].Offset)
-			e.mark(Synced, now)
+			e.markSynced(now, list[i].Offset)
+			e.setReason(Synced, now)
 			continue
 		}
 		r := commitReason(err)
-		e.mark(r, now)
-		if r != Active && !errors.Is(err, errSeating) {
+		e.setReason(r, now)
+		if r != HasMembers && !errors.Is(err, errSeating) {
 			failed = err
 		}
 	}

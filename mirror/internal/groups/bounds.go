@@ -7,147 +7,155 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// groupCut is a cut of a partition's log, and the cycle that found it. One that
-// is known from the ledger alone says up to where the log had reached.
-type groupCut struct {
-	at    int64
-	upTo  int64 // -1: not known
+// truncation describes one truncation of a partition's copy: the offset from which records were hidden, and the sync cycle that noticed it.
+// It is kept to find the groups whose committed offsets lie above that offset and would skip records.
+type truncation struct {
+	at int64
+	// upTo is where the log had ended before the truncation. It is known only for a truncation that was found from the ledger alone, and is
+	// -1 otherwise.
+	upTo  int64
 	cycle int32
 }
 
-// cutsKept bounds what is remembered of a partition's cuts; older ones become
-// one, at the lowest offset of them.
-const cutsKept = 16
+// maxTruncations is how many truncations are remembered for each partition. Older truncations are merged into one, which has the lowest of
+// their offsets.
+const maxTruncations = 16
 
-// Part is a partition over the cycles: its newest bounds, and where its log was
-// cut between them.
-type Part struct {
+// Partition is the state that the sync of group offsets keeps for one partition that this instance mirrors. It holds the newest start and
+// end of the partition's copy and its recent truncations, against which committed offsets are checked.
+type Partition struct {
 	partkey.Key
-	member *active.Member[*Part]
-	id     int32 // orders a group's entries
-	gone   bool  // another instance owns it now, or has in between
-	// All that is known of the partition was read in this tenure. A cycle that waits for a lost source can outlast the loss and
-	// the return of a partition, and must not set its groups back behind what the other owner has carried over meanwhile.
-	tenure int64
-	bounds Bounds
-	reason Reason // why it is not synced now, or 0
-	since  int64  // when reason was set, in Unix seconds
+	activeSlot *active.Member[*Partition]
+	id         int32 // the sort key of a group's entries
+	dropped    bool  // another instance mirrors the partition now, or has mirrored it in the meantime
+	// ownershipSeq identifies the period of ownership in which all of this state was read. While a sync cycle waits for a lost source, this
+	// instance can lose the partition and get it back. That cycle must not overwrite the newer offsets that another instance has copied in
+	// the meantime.
+	ownershipSeq int64
+	bounds       Bounds
+	reason       Reason // why the partition's groups are not synced now, or 0
+	since        int64  // when reason was set, in Unix seconds
 
-	cycle int32 // of the newest look
-	began int32 // the cycle from which the source's commits have been followed
-	moved int32 // the cycle in which the bounds last changed
+	cycle        int32 // the sync cycle of the newest Update
+	beganCycle   int32 // the sync cycle since which the source's commits have been read
+	changedCycle int32 // the sync cycle in which bounds last changed
 
-	seen   *epoch.Log // of the newest look while it was mirrored
-	end    int64      // the position then
-	cuts   []groupCut
-	refill Refill // the newest one that was applied to a cut
+	lastLog      *epoch.Log // the log at the newest Update during which the partition was mirrored
+	lastPosition int64      // the next offset to mirror, at the time of lastLog
+	truncations  []truncation
+	refill       Refill // the newest Refill, which is not applied to later truncations
 
-	heldStart int64 // the newest log start that waits at the gate, or 0
+	blockedStart int64 // the source's newest log start offset that waits at the commit barrier, or 0
 
-	copies   *groupreport.Copies // as the ledger has it, or nil
-	recalled bool                // the entries have taken that up
-	inherits bool                // a note named groups then, so even an empty one has to replace it
-	unsaved  bool                // they may differ from it
+	copies       *groupreport.Copies // the ledger's list of the groups whose offsets Lockstep has copied, or nil
+	copiesLoaded bool                // the groups' entries have been marked as copies according to the ledger
+	// hadCopies is set if either cluster's ledger had a list of copied offsets when the lists were loaded. A new list must then be written
+	// even if it is empty.
+	hadCopies     bool
+	copiesUnsaved bool // the ledger's list of copied offsets may be out of date
 
-	stopped  bool // the last sync is done, so the source's commits no longer count
-	echoes   bool // the source mirrored it from here when that was last asked: see [entry.echo]
-	report   *report
-	answered int64 // Seq of the newest request that was answered
+	lastSyncDone bool // the failover's last sync is done, so the source's commits are ignored
+	mirroredBack bool // At the last check, the source was mirroring this partition from the destination. See [offsetEntry.isEcho].
+	report       *report
+	handledSeq   int64 // Seq of the newest operator's request that was handled
 }
 
-// local reports whether the partition is STOPPED and takes local writes.
-func (p *Part) local() bool { return p.stopped && p.reason == Stopped && p.bounds.Local }
+// failedOver reports whether the partition is STOPPED, so that clients can write to it.
+func (p *Partition) failedOver() bool {
+	return p.lastSyncDone && p.reason == Stopped && p.bounds.FailedOver
+}
 
-// Look takes in a partition's bounds, which say where its log starts and ends, and notes any cut since the last call. why is 0 if
-// its groups can be synced now. A cycle is one turn of the loop that syncs the groups.
-func (p *Part) Look(b Bounds, why Reason, cycle int32) {
-	p.unsettle()
+// Update stores a partition's bounds, which say where its log starts and ends, and remembers any truncation since the last call. why is 0
+// if the partition's groups can be synced now. cycle is the number of the sync loop's current iteration.
+func (p *Partition) Update(b Bounds, why Reason, cycle int32) {
+	p.markActive()
 	p.reason = why
 	p.cycle = cycle
-	if b.Local {
+	if b.FailedOver {
 		p.bounds = b
-		p.stopped = true
+		p.lastSyncDone = true
 	}
 	if why != 0 {
-		p.heldStart = 0
+		p.blockedStart = 0
 		return
 	}
 	if b != p.bounds {
 		p.bounds = b
-		p.moved = cycle
+		p.changedCycle = cycle
 	}
 
-	at := cutSince(p.seen, b.Log, p.end, b.Rebuild)
+	at := truncatedSince(p.lastLog, b.Log, p.lastPosition, b.Rebuild)
 	upTo := int64(-1)
-	// Exact bounds are the final ones of a failover. Any others show that a partition which was failed over is mirrored again.
-	resumed := p.stopped && !b.Exact
-	if p.seen == nil || (at < 0 && resumed) {
-		// This is the first call, or the log shows no cut (at < 0) since before the failover. A failback may have cut what clients
-		// wrote here all the same, and groups above that cut would skip records. nativeCutOf finds it in the ledger.
-		at, upTo = nativeCutOf(b.Log)
+	// Only a failover passes bounds with Final set. So any other bounds show that a failed-over partition is being mirrored again.
+	resumed := p.lastSyncDone && !b.Final
+	if p.lastLog == nil || (at < 0 && resumed) {
+		// This is the first call, or the log shows no truncation (at < 0) since before the failover. A failback may nevertheless have
+		// truncated records that clients wrote to this cluster, and groups above that point would skip records. failbackTruncation finds
+		// such a truncation in the ledger.
+		at, upTo = failbackTruncation(b.Log)
 	}
 	if resumed {
-		p.stopped = false
-		p.began = cycle
-		p.recalled = false
-		// The report may have responded to a `lockstep groups sync` without being stored, so that request counts as open again.
+		p.lastSyncDone = false
+		p.beganCycle = cycle
+		p.copiesLoaded = false
+		// The report may contain the outcome of a `lockstep groups sync` that was never stored. So that request counts as unhandled again.
 		p.report = nil
-		p.answered = 0
+		p.handledSeq = 0
 	}
 
 	inRefill := b.Refill.From <= at && at < b.Refill.To
 	if at >= 0 && b.Refill != p.refill && inRefill {
-		// Refill holds the records that a failback has cut although both clusters have them. They are mirrored again at the same
-		// offsets, so only the groups beyond them are set back (R7). A Refill that was seen before (p.refill) belongs to an earlier cut.
+		// Refill is the range of records that a failback has truncated although both clusters have them. They are mirrored again at the
+		// same offsets, so only the groups beyond that range are rewound (R7). A Refill that was seen before (p.refill) belongs to an
+		// earlier truncation.
 		at = b.Refill.To
 	}
 	p.refill = b.Refill
 
 	if at >= 0 {
-		p.cuts = append(p.cuts, groupCut{at, upTo, cycle})
-		if len(p.cuts) > cutsKept {
-			p.cuts[1].at = min(p.cuts[0].at, p.cuts[1].at)
-			p.cuts[1].upTo = -1
-			p.cuts = p.cuts[1:]
+		p.truncations = append(p.truncations, truncation{at, upTo, cycle})
+		if len(p.truncations) > maxTruncations {
+			p.truncations[1].at = min(p.truncations[0].at, p.truncations[1].at)
+			p.truncations[1].upTo = -1
+			p.truncations = p.truncations[1:]
 		}
 	}
-	p.seen = b.Log
-	p.end = b.Position
+	p.lastLog = b.Log
+	p.lastPosition = b.Position
 }
 
-// Cut returns the lowest cut that can affect dst, a group's offset on the destination, or -1. looked is the cycle in which dst was last
-// compared with the log.
-func (p *Part) Cut(looked int32, dst Offset) int64 {
-	cut := int64(-1)
-	for _, c := range p.cuts {
+// LowestTruncation returns the lowest offset at which the log was truncated in a way that can affect dst, or -1. dst is a group's offset on
+// the destination, and comparedCycle is the sync cycle in which dst was last compared with the log.
+func (p *Partition) LowestTruncation(comparedCycle int32, dst Offset) int64 {
+	lowest := int64(-1)
+	for _, c := range p.truncations {
 		switch {
-		case c.cycle <= looked:
-			// The offset has been compared with the log since this cut.
-		case cut >= 0 && c.at >= cut:
-			// A cut that is at least as low has been found already.
+		case c.cycle <= comparedCycle:
+			// The offset has been compared with the log since this truncation.
+		case lowest >= 0 && c.at >= lowest:
+			// A truncation that is at least as low has been found already.
 		case c.upTo >= 0 && dst.At > c.upTo:
-			// The log had not reached the offset before this cut, so the commit is not about the records that were cut.
+			// The log had not reached the offset before this truncation, so the commit is not about the truncated records.
 		default:
-			cut = c.at
+			lowest = c.at
 		}
 	}
-	return cut
+	return lowest
 }
 
-// Final returns the bounds of a partition that is about to be STOPPED with this
-// log.
-func Final(l *epoch.Log) Bounds {
+// FinalBounds returns the bounds of a partition whose failover is about to complete with the log l.
+func FinalBounds(l *epoch.Log) Bounds {
 	end := max(l.Open().VStart, l.Start)
-	return Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: -1, Exact: true}
+	return Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: -1, Final: true}
 }
 
-// Local returns the bounds of a partition that was STOPPED at the source offset end.
-func Local(l *epoch.Log, end int64) Bounds {
+// FailedOverBounds returns the bounds of a STOPPED partition. end is the source offset at which mirroring ended.
+func FailedOverBounds(l *epoch.Log, end int64) Bounds {
 	end = max(end, l.Start)
-	return Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: -1, Local: true}
+	return Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: -1, FailedOver: true}
 }
 
-// cutNow reports whether this cycle found a cut.
-func (p *Part) cutNow() bool {
-	return len(p.cuts) > 0 && p.cuts[len(p.cuts)-1].cycle == p.cycle
+// justTruncated reports whether the current sync cycle has found a truncation of the partition.
+func (p *Partition) justTruncated() bool {
+	return len(p.truncations) > 0 && p.truncations[len(p.truncations)-1].cycle == p.cycle
 }

@@ -17,7 +17,7 @@ var input, output = partkey.Of("in", 0), partkey.Of("out", 0)
 // newPipeline is a group "g" that reads "in" and writes "out". It is in step at 10.
 func newPipeline(t testing.TB) *groupRig {
 	r := newGroupRig(t, 1, "in", "out")
-	r.reach = map[partkey.Key]Reach{input: {Mine: true}, output: {Mine: true}}
+	r.reach = map[partkey.Key]CopyProgress{input: {Owned: true}, output: {Owned: true}}
 	r.commit(r.a, "g", "in", 0, 10, 0)
 	r.after(0, 10)
 	return r
@@ -35,9 +35,9 @@ func (r *groupRig) after(d time.Duration, want int64) {
 	r.t.Helper()
 	r.clock = r.clock.Add(d)
 	r.cycle()
-	r.s.answerRequests(r.t.Context())
-	r.s.repay(r.t.Context())
-	r.s.review()
+	r.s.handleSyncRequests(r.t.Context())
+	r.s.writePending(r.t.Context())
+	r.s.updateHealth()
 	at, _ := r.here("g", "in", 0)
 	require.Equal(r.t, want, at)
 }
@@ -49,11 +49,11 @@ func TestR9OffsetsWaitForOutput(t *testing.T) {
 			r.process(20 + i)
 		}
 		r.after(time.Minute, 10)
-		require.Len(t, r.s.gate.rounds, maxRounds)
+		require.Len(t, r.s.barrier.rounds, maxRounds)
 		require.Equal(t, OutputBehind, r.state("g", "in", 0).Reason)
 		require.Contains(t, r.warnings, `waited 1m0s for partitions "out-0"`)
 		for _, step := range [][2]int64{{1, 20}, {2, 21}, {5, 22}, {6, 25}} {
-			r.reach[output] = Reach{InHand: step[0], Mine: true}
+			r.reach[output] = CopyProgress{Copied: step[0], Owned: true}
 			r.after(time.Second, step[1])
 		}
 		require.Empty(t, r.warnings)
@@ -63,9 +63,9 @@ func TestR9OffsetsWaitForOutput(t *testing.T) {
 func TestR9OffsetsWaitForAPausedOutput(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
-		r.reach[output] = Reach{Motion: Resting} // it is excused when the pause begins
+		r.reach[output] = CopyProgress{State: Rebuilding} // it is excused when the pause begins
 		r.after(time.Second, 10)
-		r.reach[output] = Reach{Motion: Paused}
+		r.reach[output] = CopyProgress{State: Paused}
 		r.commit(r.a, "g", "in", 0, 15, 0)
 		r.after(time.Second, 15) // a paused partition that lacks nothing holds nobody
 		r.process(20)
@@ -74,10 +74,10 @@ func TestR9OffsetsWaitForAPausedOutput(t *testing.T) {
 		}
 		require.Contains(t, r.warnings, "until it is resumed: `lockstep resume --topic out`")
 
-		r.reach[output] = Reach{} // resumed, and still behind
+		r.reach[output] = CopyProgress{} // resumed, and still behind
 		r.after(time.Minute, 15)
 		require.NotContains(t, r.warnings, "resume")
-		r.reach[output] = Reach{InHand: 1}
+		r.reach[output] = CopyProgress{Copied: 1}
 		r.after(time.Second, 20)
 		require.Empty(t, r.warnings)
 	})
@@ -86,7 +86,7 @@ func TestR9OffsetsWaitForAPausedOutput(t *testing.T) {
 func TestAPausedTopicThatTheSourceHasDeletedHoldsNoGroup(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
-		r.reach[output] = Reach{Motion: Paused}
+		r.reach[output] = CopyProgress{State: Paused}
 		r.process(20)
 		_, err := r.a.DeleteTopic(t.Context(), "out")
 		require.NoError(t, err)
@@ -101,24 +101,24 @@ func TestR9RebuiltAndFailedPartitions(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.process(20)
-		r.reach[output] = Reach{Motion: Resting}
+		r.reach[output] = CopyProgress{State: Rebuilding}
 		r.after(time.Second, 20)
 		require.Contains(t, r.warnings, `partitions "out-0" have failed or are still catching up`)
 
-		r.reach[output] = Reach{} // rebuilt, and still behind
+		r.reach[output] = CopyProgress{} // rebuilt, and still behind
 		r.process(30)
 		r.after(time.Second, 30)
-		r.reach[output] = Reach{InHand: 2}
+		r.reach[output] = CopyProgress{Copied: 2}
 		r.after(time.Second, 30)
 		require.Empty(t, r.warnings)
 
-		r.reach[output] = Reach{InHand: 2, Motion: Stalled}
+		r.reach[output] = CopyProgress{Copied: 2, State: Stalled}
 		r.process(40)
 		r.after(stallLimit-time.Second, 30)
-		r.reach[output] = Reach{InHand: 2} // a retry without progress
+		r.reach[output] = CopyProgress{Copied: 2} // a retry without progress
 		r.after(time.Second, 40)
 
-		r.reach[output] = Reach{InHand: 3}
+		r.reach[output] = CopyProgress{Copied: 3}
 		r.after(time.Second, 40)
 		r.process(50)
 		r.after(StuckLimit-time.Second, 40)
@@ -131,28 +131,28 @@ func TestR9DeadSourceExcusesNothing(t *testing.T) {
 		r := newPipeline(t)
 		r.process(20)
 		r.src.Close()
-		r.reach[output] = Reach{Motion: Stalled}
+		r.reach[output] = CopyProgress{State: Stalled}
 		for range 3 {
 			r.clock = r.clock.Add(stallLimit)
 			require.Error(t, r.s.cycle(t.Context(), false))
 		}
 		rep := r.stop()
-		require.False(t, rep.Asked)
-		require.False(t, rep.Heard.IsZero())
+		require.False(t, rep.AllRead)
+		require.False(t, rep.ReadUntil.IsZero())
 		require.Len(t, rep.Behind, 1)
-		require.EqualValues(t, 10, rep.Behind[0].Here)
-		require.EqualValues(t, 20, rep.Behind[0].Held.Offset)
+		require.EqualValues(t, 10, rep.Behind[0].Destination)
+		require.EqualValues(t, 20, rep.Behind[0].Blocked.Offset)
 	})
 }
 
 func TestR9PartitionOfAnotherInstance(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
-		r.reach[output] = Reach{StateEpoch: 7}
+		r.reach[output] = CopyProgress{StateEpoch: 7}
 		r.process(20)
-		r.put(reachNote.New("m/3", toldReach{"out": {0: {1, 6}}})) // from before a take-over
+		r.put(progressNote.New("m/3", publishedProgress{"out": {0: {1, 6}}})) // from before a take-over
 		r.after(time.Second, 10)
-		r.put(reachNote.New("m/3", toldReach{"out": {0: {1, 7}}}))
+		r.put(progressNote.New("m/3", publishedProgress{"out": {0: {1, 7}}}))
 		r.after(0, 20)
 	})
 }

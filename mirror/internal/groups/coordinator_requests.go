@@ -21,44 +21,46 @@ import (
 )
 
 const (
-	groupsAFetch      = 100  // groups in one OffsetFetch
-	groupsALookup     = 1000 // groups in one FindCoordinator
-	groupRequests     = 4    // reads at once
-	groupCommits      = 16   // commits at once
+	groupsPerFetch    = 100  // groups in one OffsetFetch
+	groupsPerLookup   = 1000 // groups in one FindCoordinator
+	parallelFetches   = 4    // concurrent OffsetFetch requests to one broker
+	parallelCommits   = 16   // concurrent OffsetCommit requests
 	groupRetryTimeout = 10 * time.Second
 )
 
-// cluster is one side's groups: it asks coordinators itself, as kgo's own
-// sharding would try a whole batch again for the sake of one group.
-type cluster struct {
+// groupClient is a Kafka client that lists the groups of one cluster, and reads and commits their offsets. It routes requests to the
+// coordinators itself, because kgo's sharding would retry a whole batch of groups when only one group fails.
+type groupClient struct {
 	cl      *kgo.Client
 	leaders *ask.Shared
-	*coordinators
+	*coordinatorCache
 
-	// The waves of a mirror share these answers.
-	greeting coalesce.Recent[greeting]
-	groups   coalesce.Recent[listed]
-	feedEnds coalesce.Recent[map[int32]int64]
-	fetches  *coalesce.Lines[int32, *smallFetch] // by broker; nil without waves
+	// These fields cache recent responses, which the waves of a mirror share.
+	clusterID coalesce.Recent[clusterIDResult]
+	groups    coalesce.Recent[listResult]
+	feedEnds  coalesce.Recent[map[int32]int64]
+	fetches   *coalesce.Lines[int32, *smallFetch] // merges the waves' small OffsetFetch requests for each broker; nil without waves
 }
 
-// coordinators is what all clients of a cluster have learned about it.
-type coordinators struct {
+// coordinatorCache remembers which broker coordinates each group of a cluster, and which group APIs each broker supports. All clients for
+// that cluster share it, to avoid repeated lookups.
+type coordinatorCache struct {
 	mu     sync.Mutex
-	coords map[string]int32     // where a group's coordinator is
-	apis   map[int32]brokerAPIs // what brokers offer
+	coords map[string]int32     // the id of the coordinating broker, by group name
+	apis   map[int32]brokerAPIs // by broker id
 }
 
-// brokerAPIs are what a broker can do for groups.
+// brokerAPIs says which optional group APIs one broker supports, according to its ApiVersions response. It decides how group offsets are
+// read from and written to that broker.
 type brokerAPIs struct {
-	batches bool // takes several groups in one OffsetFetch
-	share   bool // tells and sets where share groups are
+	batches bool // the broker accepts several groups in one OffsetFetch
+	share   bool // the broker can describe and alter share groups' offsets
 }
 
-func newCluster(opts []kgo.Opt) (*cluster, error) {
+func newGroupClient(opts []kgo.Opt) (*groupClient, error) {
 	v := kconn.ClientVersions()
-	// From v10 on topics have ids only, which all had to be looked up, also
-	// those of topics that are not mirrored.
+	// From v10 on, these requests identify topics only by id. All ids would have to be looked up, even those of topics that are not
+	// mirrored.
 	v.SetMaxKeyVersion(int16(kmsg.OffsetFetch), 9)
 	v.SetMaxKeyVersion(int16(kmsg.OffsetCommit), 9)
 	opts = append(append([]kgo.Opt{}, opts...), kgo.MaxVersions(v), kgo.RequestRetries(3), kgo.RetryTimeout(groupRetryTimeout))
@@ -66,24 +68,24 @@ func newCluster(opts []kgo.Opt) (*cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &cluster{
-		cl:           cl,
-		leaders:      ask.Share(cl),
-		coordinators: &coordinators{coords: map[string]int32{}, apis: map[int32]brokerAPIs{}},
+	return &groupClient{
+		cl:               cl,
+		leaders:          ask.Share(cl),
+		coordinatorCache: &coordinatorCache{coords: map[string]int32{}, apis: map[int32]brokerAPIs{}},
 	}, nil
 }
 
-func (c *cluster) close() { c.cl.Close() }
+func (c *groupClient) close() { c.cl.Close() }
 
-// listedGroup is a group as a cluster lists it.
+// listedGroup is what a ListGroups response says about one group: whether the group has members, and whether it is a share group.
 type listedGroup struct {
-	active bool // it has members
+	active bool // the group has members
 	share  bool
 }
 
-// list returns the groups of the brokers that answer. It sets missing if some broker
-// did not answer, and err if none did.
-func (c *cluster) list(ctx context.Context, limit time.Duration) (groups map[string]listedGroup, missing, err error) {
+// list returns the groups of all brokers that respond to ListGroups. It sets missing if some broker did not respond, and err if no broker
+// responded.
+func (c *groupClient) list(ctx context.Context, limit time.Duration) (groups map[string]listedGroup, missing, err error) {
 	groups = map[string]listedGroup{}
 	ctx, cancel := transit.WithTimeout(ctx, limit, c.cl)
 	defer cancel()
@@ -114,8 +116,9 @@ func (c *cluster) list(ctx context.Context, limit time.Duration) (groups map[str
 	return groups, missing, nil
 }
 
-// locate finds the coordinators of groups, or why not.
-func (c *cluster) locate(ctx context.Context, groups []string) (at map[int32][]string, failed map[string]error) {
+// findCoordinators returns the groups sorted by their coordinator's broker id, and an error for each group whose coordinator could not be
+// found.
+func (c *groupClient) findCoordinators(ctx context.Context, groups []string) (at map[int32][]string, failed map[string]error) {
 	at = map[int32][]string{}
 	failed = map[string]error{}
 	var unknown []string
@@ -129,7 +132,7 @@ func (c *cluster) locate(ctx context.Context, groups []string) (at map[int32][]s
 	}
 	c.mu.Unlock()
 	for len(unknown) > 0 {
-		n := min(groupsALookup, len(unknown))
+		n := min(groupsPerLookup, len(unknown))
 		req := kmsg.NewPtrFindCoordinatorRequest()
 		req.CoordinatorKeys = unknown[:n]
 		r, err := c.cl.Request(ctx, req)
@@ -156,30 +159,29 @@ func (c *cluster) locate(ctx context.Context, groups []string) (at map[int32][]s
 	return at, failed
 }
 
-// forget drops a group's coordinator if an error says that it is another's, or
-// can't be reached.
-func (c *cluster) forget(group string, err error) {
+// forgetCoordinator removes a group's coordinator from the cache if err shows that the coordinator has moved or can't be reached.
+func (c *groupClient) forgetCoordinator(group string, err error) {
 	var ke *kerr.Error
 	switch {
 	case errors.Is(err, context.Canceled):
-		return // The request was given up here, which says nothing about the coordinator.
+		return // Lockstep has cancelled the request, which says nothing about the coordinator.
 	case errors.As(err, &ke) && !errors.Is(err, kerr.NotCoordinator) && !errors.Is(err, kerr.CoordinatorNotAvailable):
-		return // The broker has responded with an error that leaves it the coordinator.
+		return // The broker has responded with an error that doesn't mean that the coordinator has moved.
 	}
 	c.mu.Lock()
 	delete(c.coords, group)
 	c.mu.Unlock()
 }
 
-// forgetVersions has offers ask again, because brokers may have been replaced.
-func (c *cluster) forgetVersions() {
+// forgetVersions clears the cache of the brokers' supported APIs, because brokers may have been replaced.
+func (c *groupClient) forgetVersions() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	clear(c.apis)
 }
 
-// offers tells what a broker can do.
-func (c *cluster) offers(ctx context.Context, broker int32) (brokerAPIs, error) {
+// supportedAPIs returns which group APIs a broker supports. It caches the result.
+func (c *groupClient) supportedAPIs(ctx context.Context, broker int32) (brokerAPIs, error) {
 	c.mu.Lock()
 	b, ok := c.apis[broker]
 	c.mu.Unlock()
@@ -194,7 +196,7 @@ func (c *cluster) offers(ctx context.Context, broker int32) (brokerAPIs, error) 
 		switch kmsg.Key(k.ApiKey) {
 		case kmsg.OffsetFetch:
 			b.batches = k.MaxVersion >= 8
-		case kmsg.AlterShareGroupOffsets: // came together with DescribeShareGroupOffsets
+		case kmsg.AlterShareGroupOffsets: // Kafka added this API together with DescribeShareGroupOffsets.
 			b.share = true
 		}
 	}
@@ -204,59 +206,59 @@ func (c *cluster) offers(ctx context.Context, broker int32) (brokerAPIs, error) 
 	return b, nil
 }
 
-// offsets fetches the committed offsets of groups, many in a request, and hands
-// each group's to take, one at a time, or why there are none.
-func (c *cluster) offsets(ctx context.Context, groups []string, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+// fetchOffsets fetches the committed offsets of groups, with many groups in each request. It calls take for each group with the offsets or
+// an error. The calls of take are never concurrent.
+func (c *groupClient) fetchOffsets(ctx context.Context, groups []string, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
 	var mu sync.Mutex
-	tell := func(group string, topics []kmsg.OffsetFetchResponseGroupTopic, err error) {
+	deliver := func(group string, topics []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		switch {
-		case errors.Is(err, kerr.GroupIDNotFound): // it has no offsets
+		case errors.Is(err, kerr.GroupIDNotFound): // the group has no offsets
 			topics, err = nil, nil
 		case err != nil:
-			c.forget(group, err)
+			c.forgetCoordinator(group, err)
 		}
 		mu.Lock()
 		defer mu.Unlock()
 		take(group, topics, err)
 	}
-	at, failed := c.locate(ctx, groups)
+	at, failed := c.findCoordinators(ctx, groups)
 	for g, err := range failed {
-		tell(g, nil, err)
+		deliver(g, nil, err)
 	}
 	var all errgroup.Group
 	for broker, list := range at {
 		all.Go(func() error {
-			c.fetchFrom(ctx, broker, list, tell)
+			c.fetchFrom(ctx, broker, list, deliver)
 			return nil
 		})
 	}
 	_ = all.Wait()
 }
 
-func (c *cluster) fetchFrom(
+func (c *groupClient) fetchFrom(
 	ctx context.Context,
 	broker int32,
 	groups []string,
-	tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
+	deliver func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
 ) {
-	can, err := c.offers(ctx, broker)
+	can, err := c.supportedAPIs(ctx, broker)
 	if err != nil {
 		for _, g := range groups {
-			tell(g, nil, err)
+			deliver(g, nil, err)
 		}
 		return
 	}
 	size, many := 1, can.batches
 	if many {
-		size = groupsAFetch
+		size = groupsPerFetch
 	}
 	var chunks errgroup.Group
-	chunks.SetLimit(groupRequests)
+	chunks.SetLimit(parallelFetches)
 	for ; len(groups) > 0; groups = groups[min(size, len(groups)):] {
 		chunk := groups[:min(size, len(groups))]
 		chunks.Go(func() error {
-			if c.fetches == nil || len(chunk) == size || !c.fetchTogether(ctx, broker, chunk, tell) {
-				c.fetchChunk(ctx, broker, chunk, many, tell)
+			if c.fetches == nil || len(chunk) == size || !c.fetchTogether(ctx, broker, chunk, deliver) {
+				c.fetchChunk(ctx, broker, chunk, many, deliver)
 			}
 			return nil
 		})
@@ -264,12 +266,12 @@ func (c *cluster) fetchFrom(
 	_ = chunks.Wait()
 }
 
-func (c *cluster) fetchChunk(
+func (c *groupClient) fetchChunk(
 	ctx context.Context,
 	broker int32,
 	groups []string,
 	many bool,
-	tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
+	deliver func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
 ) {
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.Group = groups[0]
@@ -283,7 +285,7 @@ func (c *cluster) fetchChunk(
 	r, err := c.cl.Broker(int(broker)).RetriableRequest(ctx, req)
 	if err != nil {
 		for _, g := range groups {
-			tell(g, nil, err)
+			deliver(g, nil, err)
 		}
 		return
 	}
@@ -299,31 +301,32 @@ func (c *cluster) fetchChunk(
 			}
 			ts = append(ts, t)
 		}
-		tell(groups[0], ts, kerr.ErrorForCode(resp.ErrorCode))
+		deliver(groups[0], ts, kerr.ErrorForCode(resp.ErrorCode))
 		return
 	}
-	answered := map[string]bool{}
+	responded := map[string]bool{}
 	for i := range resp.Groups {
 		g := &resp.Groups[i]
-		answered[g.Group] = true
-		tell(g.Group, g.Topics, kerr.ErrorForCode(g.ErrorCode))
+		responded[g.Group] = true
+		deliver(g.Group, g.Topics, kerr.ErrorForCode(g.ErrorCode))
 	}
 	for _, g := range groups {
-		if !answered[g] {
-			tell(g, nil, fmt.Errorf("OffsetFetch answer of broker %d is without the group: %w", broker, kerr.CoordinatorNotAvailable))
+		if !responded[g] {
+			deliver(g, nil, fmt.Errorf("OffsetFetch answer of broker %d is without the group: %w", broker, kerr.CoordinatorNotAvailable))
 		}
 	}
 }
 
-// groupCommit is one partition of a commit.
-type groupCommit struct {
+// partitionCommit is the offset and metadata to commit for one partition. A list of them makes up one group's commit request to the
+// destination.
+type partitionCommit struct {
 	partkey.Key
 	Offset
 	meta *string
 }
 
 // commit commits offsets in a member's name. It returns one error or nil for each offset.
-func (c *cluster) commit(ctx context.Context, group string, as seats.Name, list []groupCommit) []error {
+func (c *groupClient) commit(ctx context.Context, group string, as seats.Name, list []partitionCommit) []error {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = group
 	req.MemberID = as.ID
@@ -344,7 +347,7 @@ func (c *cluster) commit(ctx context.Context, group string, as seats.Name, list 
 		p.Metadata = x.meta
 		req.Topics[ti].Partitions = append(req.Topics[ti].Partitions, p)
 	}
-	return c.change(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {
+	return c.changeOffsets(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {
 		r, err := c.cl.Broker(int(broker)).Request(ctx, req)
 		if err != nil {
 			return err
@@ -352,7 +355,7 @@ func (c *cluster) commit(ctx context.Context, group string, as seats.Name, list 
 		for _, t := range r.(*kmsg.OffsetCommitResponse).Topics {
 			for _, p := range t.Partitions {
 				if err := kerr.ErrorForCode(p.ErrorCode); tell(t.Topic, p.Partition, err) && err != nil {
-					c.forget(group, err)
+					c.forgetCoordinator(group, err)
 				}
 			}
 		}
@@ -360,31 +363,31 @@ func (c *cluster) commit(ctx context.Context, group string, as seats.Name, list 
 	})
 }
 
-// change has a group's coordinator change offsets, and returns one error or nil for
-// each. send makes the request and passes each partition's outcome to tell, which
-// reports whether it was asked for. A later cycle sees whether a failed one landed.
-func (c *cluster) change(
+// changeOffsets sends a request that changes offsets to a group's coordinator, and returns one error or nil for each offset. send makes the
+// request, and passes each partition's result to a callback. The callback reports whether the partition was part of the request. If a
+// change fails, a later sync cycle finds out whether it was applied nevertheless.
+func (c *groupClient) changeOffsets(
 	ctx context.Context,
 	group string,
-	list []groupCommit,
+	list []partitionCommit,
 	send func(broker int32, tell func(topic string, partition int32, err error) bool) error,
 ) []error {
 	errs := make([]error, len(list))
 	fail := func(err error) []error {
-		c.forget(group, err)
+		c.forgetCoordinator(group, err)
 		for i := range errs {
 			errs[i] = err
 		}
 		return errs
 	}
-	at, failed := c.locate(ctx, []string{group})
+	at, failed := c.findCoordinators(ctx, []string{group})
 	if err := failed[group]; err != nil {
 		return fail(err)
 	}
 	place := map[partkey.Key]int{}
 	for i := range list {
 		place[list[i].Key] = i
-		errs[i] = kerr.CoordinatorNotAvailable // until it is answered
+		errs[i] = kerr.CoordinatorNotAvailable // This error stays if the response omits the partition.
 	}
 	for broker := range at {
 		err := send(broker, func(topic string, partition int32, err error) bool {
@@ -401,7 +404,7 @@ func (c *cluster) change(
 	return errs
 }
 
-// errorCode is an error's name in metrics and in the log.
+// errorCode returns the name under which an error appears in metrics and in the log.
 func errorCode(err error) string {
 	if ke, ok := errors.AsType[*kerr.Error](err); ok {
 		return ke.Message

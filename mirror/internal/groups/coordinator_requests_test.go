@@ -20,8 +20,8 @@ func TestACoordinatorIsKeptUnlessItMayHaveChanged(t *testing.T) {
 		kerr.NotCoordinator:           false,
 		kerr.CoordinatorNotAvailable:  false,
 	} {
-		c := &cluster{coordinators: &coordinators{coords: map[string]int32{"readers": 1}}}
-		c.forget("readers", fmt.Errorf("fetching offsets: %w", err))
+		c := &groupClient{coordinatorCache: &coordinatorCache{coords: map[string]int32{"readers": 1}}}
+		c.forgetCoordinator("readers", fmt.Errorf("fetching offsets: %w", err))
 		assert.Equal(t, kept, len(c.coords) == 1, err)
 	}
 }

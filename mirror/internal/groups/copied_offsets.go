@@ -12,58 +12,61 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// For each partition a note, which is an entry of the ledger, names the groups whose offsets here are copies of the source's. So a
-// process that was away still follows a group that was set back or deleted meanwhile, and leaves clients' own offsets alone.
+// For each partition, a ledger note lists the groups whose offsets on the destination Lockstep has copied from the source. With this note,
+// an instance that was down can still apply a rewind or a deletion that happened on the source in the meantime. The note also keeps the
+// instance from changing offsets that clients have committed.
 
-// copiesRate bounds the bytes a second that these notes add to the ledger.
+// copiesRate limits the bytes per second that the notes about copied offsets add to the ledger.
 const copiesRate = 100 << 10
 
-// inheritTries bounds the tries to read the source's ledger. Without it, the offsets here count as clients' own.
-const inheritTries = 3
+// sourceLedgerTries is how often Lockstep tries to read the list of copied offsets from the source's ledger. If all tries fail, the
+// destination's offsets are treated as if clients had committed them.
+const sourceLedgerTries = 3
 
-// recallPause is the time between two tries of a recall.
-const recallPause = 5 * time.Second
+// loadCopiesPause is the time before a failed loadCopies is tried again.
+const loadCopiesPause = 5 * time.Second
 
-// claim notes whether the source has the last word on an offset.
-func (e *entry) claim(sources bool) {
-	if e.follows != sources {
-		e.part.unsaved = true
-		e.part.unsettle()
+// setCopy sets whether the destination's offset counts as Lockstep's copy, which follows every change on the source.
+func (e *offsetEntry) setCopy(isCopy bool) {
+	if e.isCopy != isCopy {
+		e.part.copiesUnsaved = true
+		e.part.markActive()
 	}
-	e.follows = sources
-	e.usedHere = e.usedHere && !sources
+	e.isCopy = isCopy
+	e.clientCommitted = e.clientCommitted && !isCopy
 }
 
-// recall takes up what the ledger says about the partitions that are new to this process. It watches the groups that it
-// names, because the source may no longer list them.
-func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
-	s.recallDue = time.Time{}
+// loadCopies reads from the ledger which offsets Lockstep has copied, for the partitions that are new to this process. It adds the groups
+// of those offsets to the read schedule, because the source may no longer list the groups.
+func (s *Sync) loadCopies(ctx context.Context, x syncPass, limit time.Duration) {
+	s.loadCopiesDue = time.Time{}
 	var theirs ledger.Notes
 	var theirErr error
-	asked := false
-	noted := map[*Part][]*groupreport.Copies{}
+	sourceRead := false
+	noted := map[*Partition][]*groupreport.Copies{}
 	for p := range s.parts {
-		if p.recalled || p.bounds.Local || !x.scope(p) {
+		if p.copiesLoaded || p.bounds.FailedOver || !x.scope(p) {
 			continue
 		}
 
 		own := groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
 		all := []*groupreport.Copies{own}
-		// After a failback, the offsets here are the originals of the copies that the other side has made.
-		if (own == nil || own.Stop != nil) && s.o.SourceNotes != nil {
-			if !asked {
+		// After a failback, the source's ledger lists the offsets that were copied from this cluster. The originals of those offsets now
+		// count as copies.
+		if (own == nil || own.Failover != nil) && s.o.SourceNotes != nil {
+			if !sourceRead {
 				asking, cancel := context.WithTimeout(ctx, limit)
 				theirs, theirErr = s.o.SourceNotes(asking)
 				cancel()
 				if theirErr == nil {
-					s.inheritFailed = 0
+					s.sourceLedgerFailures = 0
 				} else if ctx.Err() == nil {
-					s.inheritFailed++
+					s.sourceLedgerFailures++
 				}
 			}
-			asked = true
-			if theirErr != nil && s.inheritFailed < inheritTries {
-				s.recallDue = s.now().Add(recallPause)
+			sourceRead = true
+			if theirErr != nil && s.sourceLedgerFailures < sourceLedgerTries {
+				s.loadCopiesDue = s.now().Add(loadCopiesPause)
 				continue
 			}
 			if theirErr == nil && theirs != nil {
@@ -76,25 +79,25 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 		if len(all) > 0 {
 			noted[p] = all
 		} else {
-			p.recalled = true
+			p.copiesLoaded = true
 		}
 	}
 
 	switch {
 	case len(noted) == 0:
-	case s.listHere(ctx) == nil && s.here.whole:
-		// The notes hold only hashes of the groups' names, so it takes a whole listing to find all those groups.
-		s.adopt(noted)
+	case s.listDestination(ctx) == nil && s.dstGroups.whole:
+		// The notes hold only hashes of the groups' names. So finding all listed groups needs a ListGroups response from every broker.
+		s.markCopies(noted)
 	default:
-		s.recallDue = s.now().Add(recallPause)
+		s.loadCopiesDue = s.now().Add(loadCopiesPause)
 	}
 }
 
-// adopt marks the offsets that the notes name as copies. It finds the groups by their hashes among those of the destination, s.here.
-// s.plan.watched has the groups that are known on the source.
-func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
+// markCopies marks the offsets that the given ledger notes list as Lockstep's copies. The notes hold only hashes, so markCopies finds the
+// groups' names in the destination's list of groups. s.plan.watched holds the groups that are known on the source.
+func (s *Sync) markCopies(noted map[*Partition][]*groupreport.Copies) {
 	names := map[groupreport.Hash]string{}
-	for name, l := range s.here.groups {
+	for name, l := range s.dstGroups.groups {
 		switch w := s.plan.watched[name]; {
 		case w == nil && s.o.Match(name):
 			// The mirror selects the group, although the source may no longer list it.
@@ -107,19 +110,19 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	adopted := map[string]bool{}
-	for _, p := range slices.SortedFunc(maps.Keys(noted), func(a, b *Part) int { return cmp.Compare(a.id, b.id) }) {
-		p.recalled = true
-		p.inherits = true
-		p.unsaved = true
-		p.unsettle()
+	for _, p := range slices.SortedFunc(maps.Keys(noted), func(a, b *Partition) int { return cmp.Compare(a.id, b.id) }) {
+		p.copiesLoaded = true
+		p.hadCopies = true
+		p.copiesUnsaved = true
+		p.markActive()
 		for _, c := range noted[p] {
 			for h := range c.All() {
 				if name, ok := names[h]; ok {
 					g := s.group(name)
-					g.share = s.here.groups[name].share
-					s.plan.watch(name).share = g.share
+					g.share = s.dstGroups.groups[name].share
+					s.plan.getOrAdd(name).share = g.share
 					e := g.add(p, s.cycles, s.now())
-					e.follows = true
+					e.isCopy = true
 					e.compared = false
 					adopted[name] = true
 				}
@@ -130,16 +133,17 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 	s.plan.sweep = slices.Concat(slices.Sorted(maps.Keys(adopted)), s.plan.sweep)
 }
 
-// announce names new copies in the ledger before they are committed. After a crash in between, the next owner would
-// take them for clients' own, and keep them when the source's group is deleted. A stop has no time for that.
-func (s *Sync) announce(ctx context.Context, jobs []job) {
+// saveNewCopies lists offsets as copies in the ledger before they are committed for the first time. In the opposite order, a crash could
+// leave a committed offset unlisted. The partition's next owner would treat that offset as a client's, and keep it when the group is
+// deleted on the source. A failover skips this step to save time.
+func (s *Sync) saveNewCopies(ctx context.Context, jobs []commitJob) {
 	fresh := false
 	s.mu.Lock()
 	for _, j := range jobs {
-		for _, i := range j.places {
-			if e := &j.g.entries[i]; e.dst.At < 0 && mirrored(e.part) && !e.part.stopped {
-				e.claim(true)
-				fresh = fresh || e.part.unsaved
+		for _, i := range j.commitIndexes {
+			if e := &j.g.entries[i]; e.dst.At < 0 && isMirrored(e.part) && !e.part.lastSyncDone {
+				e.setCopy(true)
+				fresh = fresh || e.part.copiesUnsaved
 			}
 		}
 	}
@@ -149,27 +153,29 @@ func (s *Sync) announce(ctx context.Context, jobs []job) {
 	}
 }
 
-// keptCopies returns what a partition's next note takes over from the last one, or nil if it can't be written yet. After
-// a stop the note only grows, by the offsets that arrive late, because the way back asks what the stop has brought.
-func (s *Sync) keptCopies(p *Part) map[groupreport.Hash]int64 {
-	if p.local() {
+// keptCopies returns the entries that a partition's next note about copied offsets keeps from the previous note. It returns nil if the next
+// note can't be written yet. After a failover, the note keeps all entries and only gains the offsets that are written later, because a
+// failback needs to know which offsets the failover copied.
+func (s *Sync) keptCopies(p *Partition) map[groupreport.Hash]int64 {
+	if p.failedOver() {
 		p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
-		if kept, stopped := p.copies.AllAtStop(p.bounds.Log); stopped || !p.recalled {
+		if kept, stopped := p.copies.AllAtFailover(p.bounds.Log); stopped || !p.copiesLoaded {
 			return kept
 		}
 	}
-	if !p.recalled {
+	if !p.copiesLoaded {
 		return nil
 	}
 	return map[groupreport.Hash]int64{}
 }
 
-// changedCopies returns what the notes that are to be written will say. stopping is as for copiesNoteDue.
-func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
-	groups := map[*Part]map[groupreport.Hash]int64{}
-	for _, p := range s.unsettled() {
-		// unsaved says that the note may be out of date. A drill's stand-in topic needs none.
-		if s.copiesNoteDue(p, stopping) && p.unsaved && !ledger.IsDrillTopic(p.Topic) {
+// changedCopies returns the new content of each note about copied offsets that must be written now. failingOver holds the partitions that
+// are being failed over, and is nil at other times.
+func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Copies {
+	groups := map[*Partition]map[groupreport.Hash]int64{}
+	for _, p := range s.activeParts() {
+		// A drill's stand-in topic needs no note.
+		if s.copiesNoteDue(p, failingOver) && p.copiesUnsaved && !ledger.IsDrillTopic(p.Topic) {
 			if kept := s.keptCopies(p); kept != nil {
 				groups[p] = kept
 			}
@@ -183,8 +189,9 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 		h := groupreport.HashOf(name)
 		for i := range g.entries {
 			e := &g.entries[i]
-			if _, kept := groups[e.part][h]; e.follows && groups[e.part] != nil && !kept {
-				raised := e.read.At < e.dst.At && e.dst.At <= e.part.bounds.Start // both read from the log start
+			if _, kept := groups[e.part][h]; e.isCopy && groups[e.part] != nil && !kept {
+				// With either offset, the group would continue at the log start.
+				raised := e.read.At < e.dst.At && e.dst.At <= e.part.bounds.Start
 				groups[e.part][h] = -1
 				if e.dst.At == e.read.At || raised {
 					groups[e.part][h] = e.read.At
@@ -193,49 +200,49 @@ func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 		}
 	}
 
-	changed := map[*Part]*groupreport.Copies{}
+	changed := map[*Partition]*groupreport.Copies{}
 	for p, of := range groups {
-		var stop *groupreport.Stop
-		if p.local() || (stopping[p] && p.report.Stop != nil) {
-			// The partition is STOPPED (local) or about to be, so the note names that failover, for the failback. In a switch,
-			// report.Stop is still nil for a fully copied partition that stops only after the clients have moved.
-			stop = groupreport.StopOf(p.bounds.Log)
+		var failover *groupreport.FailoverID
+		if p.failedOver() || (failingOver[p] && p.report.Failover != nil) {
+			// The partition is STOPPED or about to be, so the note identifies that failover, for a later failback. In a switch,
+			// report.Failover is still nil for a fully copied partition that fails over only after the clients have moved.
+			failover = groupreport.FailoverOf(p.bounds.Log)
 		}
-		c := groupreport.NewCopies(of, stop)
-		// p.copies is the note that the ledger has. An empty note is needed only to replace that, or one that was taken up from either
-		// cluster's ledger (inherits).
-		needless := p.copies == nil && len(of) == 0 && !p.inherits
+		c := groupreport.NewCopies(of, failover)
+		// p.copies is the note that the ledger has now. An empty note is needed only to replace that note, or a note that was loaded from
+		// either cluster's ledger (hadCopies).
+		needless := p.copies == nil && len(of) == 0 && !p.hadCopies
 		if reflect.DeepEqual(c, p.copies) || needless {
-			p.unsaved = false
+			p.copiesUnsaved = false
 			continue
 		}
-		if s.mine(p) {
+		if s.stillOwns(p) {
 			changed[p] = c
 		}
 	}
 	return changed
 }
 
-// copiesNoteDue reports whether a change of a partition's note is to be written now. stopping holds the partitions that are being
-// failed over, and is nil at other times.
-func (s *Sync) copiesNoteDue(p *Part, stopping partSet) bool {
+// copiesNoteDue reports whether a changed note about a partition's copied offsets should be written now. failingOver holds the partitions
+// that are being failed over, and is nil at other times.
+func (s *Sync) copiesNoteDue(p *Partition, failingOver partSet) bool {
 	switch {
-	case stopping[p]:
+	case failingOver[p]:
 		return true // A failback may read the note right after the failover.
-	case stopping != nil:
+	case failingOver != nil:
 		return false // The failover must not wait for other partitions' notes.
-	case p.local():
+	case p.failedOver():
 		return true // The partition is STOPPED, so a failback may read the note at any time.
 	}
-	// While a partition is mirrored, its note keeps to copiesRate.
-	return mirrored(p) && !s.now().Before(s.copiesDue)
+	// While a partition is mirrored, the writes of its note are limited by copiesRate.
+	return isMirrored(p) && !s.now().Before(s.copiesDue)
 }
 
-// saveCopies writes the notes that have changed. Those of the stopping partitions can't wait, because a failback may
-// read them right after the stop.
-func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
+// saveCopies writes the notes about copied offsets that have changed. The notes of the partitions in failingOver are written without delay,
+// because a failback may read them right after the failover.
+func (s *Sync) saveCopies(ctx context.Context, failingOver partSet) {
 	var notes []*ledger.Note
-	saved := s.changedCopies(stopping)
+	saved := s.changedCopies(failingOver)
 	size := 0
 	for p, c := range saved {
 		note := groupreport.CopiesNote.New(ledger.PartitionKey(p.Topic, p.Partition), *c)
@@ -249,12 +256,12 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 	if err := s.putNotes(ctx, notes...); err != nil {
 		if ctx.Err() == nil {
 			s.log.Warn("the ledger does not say yet which groups' offsets are copies", "err", err)
-			s.copiesDue = s.now().Add(askLimit)
+			s.copiesDue = s.now().Add(requestTimeout)
 		}
 		return
 	}
 	for p, c := range saved {
 		p.copies = c
-		p.unsaved = false
+		p.copiesUnsaved = false
 	}
 }

@@ -6,42 +6,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Reason says what became of a group's offset of a partition, or of a
-// whole group: word in the log, metric label, and in describe.
+// Reason is the sync state of a group's offset of one partition, or of a whole group: either copied to the destination, or the reason why
+// not. It appears in the log, as a metric label, and in the output of `lockstep describe`.
 type Reason uint8
 
-// The reasons; all but Synced and BeforeBegin mean that nothing is committed.
+// These are the values of Reason. All except Synced and BeforeBegin mean that the source's offset is not committed.
 const (
-	Synced       Reason = iota + 1
-	Active              // it has members on the destination
-	Moved               // a client's commit here differs from the source's, and stays
-	Stopped             // the partition is STOPPED or on the way there: clients write here
-	NotReady            // the partition's end is not known now: being aligned, or recovering
-	EpochUnknown        // the commit's leader epoch has not been mirrored yet
-	EndBehind           // the end known here lies below what was committed, and nothing was cut
-	Null                // the source has an offset of -1, or none any more
-	Garbled             // the source's offset or epoch can't be one
-	Denied              // no right to describe the group or topic on the source
-	DeniedHere          // no right to read or commit the group on the destination
-	NoAnswer            // the source's coordinator can't be asked
-	NoAnswerHere        // the destination's
-	Refused             // the destination refuses the commit; the error says why
-	Share               // a share group whose offsets one side doesn't tell, or doesn't let be set
-	OutputBehind        // the offset waits for records that the source had when it was read (R9)
-	BeforeBegin         // the source's offset lies before the copy's start, which is committed in its place
+	Synced                 Reason = iota + 1
+	HasMembers                    // the group has members on the destination
+	ClientCommitted               // a client has committed a different offset on the destination, which is kept
+	Stopped                       // the partition is STOPPED or being failed over, so clients write to the destination
+	NotReady                      // the copy's end is not known now, because the partition is in LOG_ALIGNMENT or is recovering
+	EpochUnknown                  // the commit's leader epoch has not been mirrored yet
+	EndBehind                     // the known end of the copy lies below the committed offset, and the log was not truncated
+	NoSourceOffset                // the source has the offset -1, or has no offset any more
+	InvalidOffset                 // the source's offset or leader epoch is outside the valid range
+	SourceDenied                  // no right to describe the group or topic on the source
+	DestinationDenied             // no right to read or commit the group on the destination
+	SourceUnavailable             // the source's coordinator doesn't respond
+	DestinationUnavailable        // the destination's coordinator doesn't respond
+	Refused                       // the destination refuses the commit; the error says why
+	ShareUnsupported              // one of the clusters can't describe or alter share groups' offsets
+	OutputBehind                  // the offset waits until the records are mirrored that the source had when the offset was read (R9)
+	BeforeBegin                   // the source's offset lies before the copy's start, so the copy's start is committed instead
 	reasonEnd
 )
 
-var reasonWords = [reasonEnd]string{
+var reasonNames = [reasonEnd]string{
 	"", "synced", "active_here", "moved_here", "stopped", "not_mirroring", "epoch_unknown", "end_behind", "no_offset", "garbled_offset",
 	"denied_source", "denied_destination", "no_coordinator_source", "no_coordinator_destination", "refused", "share_group", "output_behind",
 	"before_begin",
 }
 
-func (r Reason) String() string { return reasonWords[r] }
+func (r Reason) String() string { return reasonNames[r] }
 
-// Offset is a committed offset. At is -1 if there is none, and Epoch is -1 if the
-// commit carries none.
+// Offset is a consumer group's committed offset of one partition, with the commit's leader epoch. At is -1 if the group has no commit, and
+// Epoch is -1 if the commit has no leader epoch.
 type Offset struct {
 	At    int64
 	Epoch int32
@@ -49,53 +49,55 @@ type Offset struct {
 
 var noOffset = Offset{-1, -1}
 
-// like drops the epoch if the client's own commit has none. sarama repeats the epoch
-// that it has fetched in all its commits (sarama/offset_manager.go). With one of ours, the
-// next move would take its group back to that epoch's end.
-func (o Offset) like(own Offset) Offset {
+// withEpochOnlyIf returns o, but without its leader epoch if the client's commit, own, has no epoch. The reason is that sarama repeats the
+// epoch that it has fetched in all its later commits (sarama/offset_manager.go). If Lockstep added an epoch, the next move to another
+// cluster would rewind the group to the end of that epoch.
+func (o Offset) withEpochOnlyIf(own Offset) Offset {
 	if own.Epoch < 0 {
 		o.Epoch = -1
 	}
 	return o
 }
 
-// Bounds are what a cycle knows of a partition: looked up once, used for
-// all groups.
+// Bounds is a snapshot of a partition's copy: its start and end offsets, its leader epochs and whether it is failed over. It is taken once
+// per sync cycle, and all groups' committed offsets of the partition are checked against it.
 type Bounds struct {
-	Log      *epoch.Log
-	Start    int64 // virtual log start
-	End      int64 // virtual end: of the last live batch
-	Position int64 // first source offset not mirrored, >= end
-	Verified int32 // a leader epoch of the source under which position was found on its branch; -1: none
-	Exact    bool  // end is final, re-read for STOPPED
-	Local    bool  // the partition is STOPPED, and offsets above End are local records
-	Rebuild  Rebuild
-	Refill   Refill
+	Log        *epoch.Log
+	Start      int64 // the log start offset that clients see
+	End        int64 // the offset after the last record that clients see
+	Position   int64 // the first source offset that is not mirrored; at least End
+	Verified   int32 // a leader epoch in which the source has confirmed that its log matches the copy up to Position, or -1
+	Final      bool  // End was read again for the failover, and won't change
+	FailedOver bool  // the partition is STOPPED, and clients have written any records above End
+	Rebuild    Rebuild
+	Refill     Refill
 
 	Omitted   int64    // how many offsets below Start the source still has
-	NextStart int64    // the source's log start, if it has yet to pass the gate; else 0
-	TopicID   [16]byte // of the source's topic that was mirrored; zero if it has none
-	Replaced  bool     // the source has another topic of that name now, whose offsets mean nothing here
-	Due       bool     // the stop follows the decision of a switch, so the groups here lead their own life already
-	Following bool     // the partition was fetching until its stop began
+	NextStart int64    // the source's log start offset while it waits at the commit barrier, otherwise 0
+	TopicID   [16]byte // the id of the source's topic that was mirrored; zero if the topic has no id
+	Replaced  bool     // the source now has another topic of the same name, whose offsets don't apply to this copy
+	// The partition fails over after a switch has decided to move the clients, so its groups may already be committing on the destination.
+	SwitchDecided bool
+	WasFetching   bool // the mirror was fetching the partition until the failover began
 }
 
-// Refill is a stretch that a failback cut although both clusters had it. It is
-// mirrored again at the same offsets, so groups inside it keep theirs (R7).
+// Refill is a range of offsets that a failback has truncated although both clusters had the records. The records are mirrored again at the
+// same offsets, so groups whose offsets lie inside the range are not rewound (R7).
 type Refill struct{ From, To int64 }
 
-// Rebuild is the newest switch to a compacted log that was written once more (H15). Offsets below At kept their
-// records, and Gen was the open generation then.
+// Rebuild describes the last time that the copy of a compacted partition was replaced by a newly written copy of its records (H15). It lets
+// the sync of group offsets tell that replacement from a truncation. The offsets below At kept their records, and Gen is the generation
+// number that the log's newest range had then.
 type Rebuild struct {
 	Done bool
 	Gen  int16
 	At   int64
 }
 
-// nativeCutOf returns where the newest closed native span was cut and where it had
-// ended, or -1 if it was not cut. The ledger is enough to tell, because virtual and
-// physical offsets differ by a constant in such a span.
-func nativeCutOf(l *epoch.Log) (cut, upTo int64) {
+// failbackTruncation examines the newest closed range of the log that clients wrote (a native span). It returns the offset at which that
+// range was truncated and the offset at which it had ended, or -1 for both if it was not truncated. The ledger alone shows this, because in
+// such a range the broker's offsets and the clients' offsets differ by a constant.
+func failbackTruncation(l *epoch.Log) (at, upTo int64) {
 	for i := len(l.Spans) - 2; i >= 0; i-- {
 		s, next := &l.Spans[i], &l.Spans[i+1]
 		if s.Kind == epoch.Native {
@@ -108,12 +110,12 @@ func nativeCutOf(l *epoch.Log) (cut, upTo int64) {
 	return -1, -1
 }
 
-// cutSince returns the lowest cut of a log since it was old and ended at end, or -1.
-// The spans of a rebuilt log do not count as cuts.
-func cutSince(old, now *epoch.Log, end int64, anew Rebuild) int64 {
-	cut := int64(-1)
+// truncatedSince compares two versions of a log, and returns the lowest offset at which the log was truncated in between, or -1. The older
+// version, old, ended at the offset end. The new ranges (spans) of a rebuilt log don't count as truncations.
+func truncatedSince(old, now *epoch.Log, end int64, anew Rebuild) int64 {
+	lowest := int64(-1)
 	if old == nil || old == now {
-		return cut
+		return lowest
 	}
 	for i := len(now.Spans) - 1; i >= 0; i-- {
 		s := &now.Spans[i]
@@ -121,21 +123,21 @@ func cutSince(old, now *epoch.Log, end int64, anew Rebuild) int64 {
 			break
 		}
 		if anew.Done && s.Kind == epoch.Mirrored && s.Gen == anew.Gen {
-			if anew.At < end && (cut < 0 || anew.At < cut) {
-				cut = anew.At
+			if anew.At < end && (lowest < 0 || anew.At < lowest) {
+				lowest = anew.At
 			}
 			break
 		}
 		if s.VStart < end {
-			cut = s.VStart
+			lowest = s.VStart
 		}
 	}
-	return cut
+	return lowest
 }
 
-// valid holds a commit to the virtual log by its own epoch, as a consumer that
-// starts from it would (H13). ok is false while the epoch is not known here.
-func (b *Bounds) valid(c Offset) (_ Offset, ok bool) {
+// validateEpoch lowers a commit to the end of its leader epoch in the copy, as a consumer that starts from the commit would do (H13). ok is
+// false if the copy doesn't know that epoch yet.
+func (b *Bounds) validateEpoch(c Offset) (_ Offset, ok bool) {
 	if c.Epoch < 0 {
 		return c, true
 	}
@@ -144,159 +146,160 @@ func (b *Bounds) valid(c Offset) (_ Offset, ok bool) {
 		return Offset{min(c.At, end), e}, true
 	}
 	if c.Epoch <= b.Verified {
-		// An epoch in which the source has no record below our position, and the
-		// position was found on the branch of a later one: the commit's end of
-		// epoch lies at or above the position.
+		// The source has no record of the commit's epoch below Position, and has confirmed Position in that epoch or a later one. So the
+		// commit's epoch ends at or above Position.
 		at := min(c.At, b.Position)
 		return Offset{at, b.Log.Chain.At(at - 1)}, true
 	}
 	return c, false
 }
 
-// clamp brings a valid commit into the range that is here.
+// clamp moves a validated commit into the range between the copy's start and end.
 func (b *Bounds) clamp(c Offset) Offset {
 	off := max(b.Start, min(b.End, c.At))
 	e := c.Epoch
 	if off != c.At || e < 0 {
-		e = b.Log.Chain.At(max(off-1, b.Start)) // of what was read last, as consumers commit it
+		e = b.Log.Chain.At(max(off-1, b.Start)) // Consumers commit the epoch of the last record that they have read.
 	}
 	return Offset{off, e}
 }
 
-// above reports whether a commit on the destination stands on records that were cut, so that its group would skip those that replace
-// them. cut is the lowest cut since the group was looked at, or -1.
-func (b *Bounds) above(c Offset, cut int64) bool {
-	if b.Exact && c.At > b.End {
+// aboveTruncation reports whether a commit on the destination refers to truncated records. Its group would then skip the records that
+// replace them. truncatedAt is the lowest truncation since the group was last compared, or -1.
+func (b *Bounds) aboveTruncation(c Offset, truncatedAt int64) bool {
+	if b.Final && c.At > b.End {
 		return true
 	}
 	if c.Epoch < 0 {
-		return cut >= 0 && c.At > cut
+		return truncatedAt >= 0 && c.At > truncatedAt
 	}
-	if cut >= 0 && c.At > cut && c.Epoch <= b.Log.Chain.At(cut-1) {
-		return true // what comes at the cut is of a later epoch, also if none has come yet
+	if truncatedAt >= 0 && c.At > truncatedAt && c.Epoch <= b.Log.Chain.At(truncatedAt-1) {
+		return true // The records after the truncation have a later epoch than the commit, even if none has been mirrored yet.
 	}
 	e, end := b.Log.EndOffsetFrom(c.Epoch, b.Start, b.Position)
 	if e < 0 {
-		// The log has no end for the commit's leader epoch. MaxEpoch is the highest that it has ever had. So an epoch up to that one was
-		// cut, and a higher one has yet to be mirrored.
+		// The log has no end for the commit's leader epoch. MaxEpoch is the highest epoch that the log has ever had. So an epoch up to
+		// MaxEpoch was truncated, and a higher epoch has yet to be mirrored.
 		return c.Epoch <= b.Log.MaxEpoch
 	}
-	// A commit beyond the end of its leader epoch stands on records that were cut. In the newest epoch it may be valid all the
-	// same: either the known end lags, or the next epoch to come will tell.
+	// A commit beyond the end of its leader epoch refers to truncated records. But in the newest epoch, such a commit may still be valid:
+	// either the known end is out of date, or only the next epoch will show where this epoch ends.
 	return c.At > end && c.Epoch != b.Log.Chain.Newest()
 }
 
-// Decision is what to do about one group's offset of one partition. To commit no offset is to delete it.
+// Decision says what to do with one group's offset of one partition on the destination: whether to commit, which offset, and the resulting
+// sync state. Committing the offset -1 means deleting the offset.
 type Decision struct {
 	Commit bool
 	To     Offset
 	Reason Reason
 }
 
-// Known is what the rule needs beside the two offsets and the log.
-type Known struct {
-	Untold  bool // the source's offset is not known, which differs from having none
-	Claim   Origin
-	Members bool    // the group has members on the destination
-	Left    *Offset // what the stop has left on the destination, if that is known
-	Order
+// OffsetFacts holds the extra inputs for deciding whether a group's offset is copied to the destination, besides the two clusters' offsets
+// and the log. Examples are who wrote the destination's offset, and whether the group has members there.
+type OffsetFacts struct {
+	SourceUnknown bool // the source's offset is not known, which is not the same as the source having no offset
+	Origin        Origin
+	Members       bool    // the group has members on the destination
+	AtFailover    *Offset // the offset that the destination had at the failover, or nil if that is unknown
+	Overrides
 }
 
-// Decide applies [rule] to the source's commit and the destination's. k may be nil, and cut is the lowest cut since the
-// group was compared, or -1.
-func Decide(src, dst Offset, k *Known, b *Bounds, cut int64) Decision {
+// Decide applies [rule] to the source's commit and the destination's commit. k may be nil. truncatedAt is the lowest truncation since the
+// group was last compared, or -1.
+func Decide(src, dst Offset, k *OffsetFacts, b *Bounds, truncatedAt int64) Decision {
 	if k == nil {
-		k = &Known{}
+		k = &OffsetFacts{}
 	}
-	s := situation{claim: k.Claim, members: k.Members, stopped: b.Local, Order: k.Order}
+	s := ruleInput{origin: k.Origin, members: k.Members, failedOver: b.FailedOver, Overrides: k.Overrides}
 	var to Offset
-	s.there, to = b.there(src, k)
-	s.here = b.here(src, to, dst, cut)
+	s.src, to = b.classifySource(src, k)
+	s.dst = b.classifyDestination(src, to, dst, truncatedAt)
 	do, why := rule(s)
 	switch do {
-	case follow:
+	case copyOffset:
 		return Decision{true, to, why}
-	case cutDown:
-		return Decision{true, b.cutDown(dst, cut), why}
-	case remove:
+	case lowerOffset:
+		return Decision{true, b.lowerToTruncation(dst, truncatedAt), why}
+	case deleteOffset:
 		return Decision{true, noOffset, why}
 	}
-	movedAfterStop := why == Moved && b.Local
-	if why == Synced || movedAfterStop {
-		// Nothing is committed: the offsets match (Synced), or a client's commit here stays after the failover. To still says where the
-		// source's offset lies in this log, so that the caller can remember a matching offset as its copy.
+	committedAfterFailover := why == ClientCommitted && b.FailedOver
+	if why == Synced || committedAfterFailover {
+		// Nothing is committed, because the offsets match, or because a client has committed on the destination after the failover. To is
+		// still set to the source's offset as adjusted to the copy, so that the caller can remember a matching offset as Lockstep's copy.
 		return Decision{To: to, Reason: why}
 	}
 	return Decision{Reason: why}
 }
 
-// there sorts the source's commit, and returns where it lies in this log.
-func (b *Bounds) there(src Offset, k *Known) (there, Offset) {
+// classifySource classifies the source's commit for [rule], and returns the commit as adjusted to the copy.
+func (b *Bounds) classifySource(src Offset, k *OffsetFacts) (sourceCase, Offset) {
 	switch {
-	case src.At == -1 && k.Untold:
-		return untold, noOffset
+	case src.At == -1 && k.SourceUnknown:
+		return srcUnknown, noOffset
 	case src.At == -1:
-		return gone, noOffset
+		return srcNone, noOffset
 	case src.At < 0 || src.At > epoch.MaxVirtualOffset || src.Epoch < -1:
-		return garbled, noOffset
+		return srcInvalid, noOffset
 	}
-	v, ok := b.valid(src)
+	v, ok := b.validateEpoch(src)
 	if !ok {
-		return early, noOffset
+		return srcEpochUnknown, noOffset
 	}
-	to := b.clamp(v).like(src)
-	if k.Left != nil && k.Left.At == to.At {
-		return unchanged, to
+	to := b.clamp(v).withEpochOnlyIf(src)
+	if k.AtFailover != nil && k.AtFailover.At == to.At {
+		return srcUnchanged, to
 	}
-	return committed, to
+	return srcCommitted, to
 }
 
-// here sorts the destination's commit.
-func (b *Bounds) here(src, to, dst Offset, cut int64) here {
+// classifyDestination classifies the destination's commit, dst, for [rule]. to is the source's commit as adjusted to the copy.
+func (b *Bounds) classifyDestination(src, to, dst Offset, truncatedAt int64) destinationCase {
 	switch {
 	case dst.At < 0:
-		return missing
-	case dst == to, b.Local && dst.At == to.At:
-		return level
+		return dstNone
+	case dst == to, b.FailedOver && dst.At == to.At:
+		return dstEqual
 	case dst.At <= to.At:
-		return behind
-	case b.Local:
-		return ahead
-	case b.above(dst, cut):
-		return onCut
-	case dst.At <= b.place(src, to):
-		return aboveEnd
+		return dstBehind
+	case b.FailedOver:
+		return dstAhead
+	case b.aboveTruncation(dst, truncatedAt):
+		return dstTruncated
+	case dst.At <= b.resumeOffset(src, to):
+		return dstAboveEnd
 	}
-	return ahead
+	return dstAhead
 }
 
-// place is where the source's group continues: at to, unless only the end that is known here has lowered that. Such an
-// end may be out of date (M23).
-func (b *Bounds) place(src, to Offset) int64 {
-	if to.At >= b.End && !b.Exact {
+// resumeOffset returns the offset at which the source's group would continue. That is normally to, the source's commit as adjusted to the
+// copy. But if the commit was only lowered to the copy's known end, the original offset counts, because that end may be out of date (M23).
+func (b *Bounds) resumeOffset(src, to Offset) int64 {
+	if to.At >= b.End && !b.Final {
 		return max(src.At, to.At)
 	}
 	return to.At
 }
 
-// skips is the number of offsets that a group would leave out if it went on at dst.
+// skips returns how many offsets a group would skip if it continued at dst instead of the source's offset.
 func (b *Bounds) skips(src, dst Offset) int64 {
-	kind, to := b.there(src, &Known{})
-	if kind != committed {
+	kind, to := b.classifySource(src, &OffsetFacts{})
+	if kind != srcCommitted {
 		to = src
 	}
-	return max(dst.At-b.place(src, to), 0)
+	return max(dst.At-b.resumeOffset(src, to), 0)
 }
 
-// cutDown is where a commit above a cut goes when the source has none: to the cut, so that the group skips none of the
-// records that replace the lost ones (H13).
-func (b *Bounds) cutDown(c Offset, cut int64) Offset {
-	v, ok := b.valid(c)
+// lowerToTruncation returns the replacement for a commit that lies above a truncation, for a group that has no offset on the source. The
+// commit is lowered to the truncation, so that the group skips none of the records that replace the truncated records (H13).
+func (b *Bounds) lowerToTruncation(c Offset, truncatedAt int64) Offset {
+	v, ok := b.validateEpoch(c)
 	if !ok || c.Epoch < 0 {
 		v.Epoch = -1
 	}
-	if cut >= 0 {
-		v.At = min(v.At, cut)
+	if truncatedAt >= 0 {
+		v.At = min(v.At, truncatedAt)
 	}
-	return b.clamp(v).like(c)
+	return b.clamp(v).withEpochOnlyIf(c)
 }

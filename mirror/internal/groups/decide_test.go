@@ -37,12 +37,12 @@ func TestGroupDecisions(t *testing.T) {
 	verified := at(l, 1040)
 	verified.Verified = 9
 	exact := at(l, 1040)
-	exact.Exact = true
-	ours := &Known{Claim: Sources}
+	exact.Final = true
+	ours := &OffsetFacts{Origin: OriginSource}
 	for _, x := range []struct {
 		name     string
 		src, dst Offset
-		known    *Known
+		known    *OffsetFacts
 		b        *Bounds
 		cut      int64
 		want     Decision
@@ -87,15 +87,15 @@ func TestGroupDecisions(t *testing.T) {
 			noOffset, nil, verified, -1,
 			Decision{true, Offset{1040, 6}, Synced},
 		},
-		{"OT-11: null", noOffset, noOffset, nil, at(l, 1040), -1, Decision{Reason: Null}},
-		{"garbled", Offset{-7, 4}, noOffset, nil, at(l, 1040), -1, Decision{Reason: Garbled}},
+		{"OT-11: null", noOffset, noOffset, nil, at(l, 1040), -1, Decision{Reason: NoSourceOffset}},
+		{"garbled", Offset{-7, 4}, noOffset, nil, at(l, 1040), -1, Decision{Reason: InvalidOffset}},
 		{
 			"PX-077: the epoch that a group with a broken coordinator had",
 			Offset{7, math.MinInt32},
 			noOffset, nil, at(l, 1040), -1,
-			Decision{Reason: Garbled},
+			Decision{Reason: InvalidOffset},
 		},
-		{"garbled epoch", Offset{7, -4}, noOffset, nil, at(l, 1040), -1, Decision{Reason: Garbled}},
+		{"garbled epoch", Offset{7, -4}, noOffset, nil, at(l, 1040), -1, Decision{Reason: InvalidOffset}},
 		{"in step", Offset{200, 4}, Offset{200, 4}, nil, at(l, 1040), -1, Decision{false, Offset{200, 4}, Synced}},
 		{
 			"only here, on what was cut, and nothing of the new branch has come yet (H13 ii)", noOffset,
@@ -104,8 +104,8 @@ func TestGroupDecisions(t *testing.T) {
 			at(groupLog(t, epoch.Entry{Epoch: 4, Start: 0}), 105), 105,
 			Decision{Commit: true, To: Offset{105, 4}, Reason: Synced},
 		},
-		{"moved here", Offset{200, 4}, Offset{201, 4}, nil, at(l, 1040), -1, Decision{Reason: Moved}},
-		{"moved here since we synced", Offset{200, 4}, Offset{201, 4}, &Known{Claim: Clients}, at(l, 1040), -1, Decision{Reason: Moved}},
+		{"moved here", Offset{200, 4}, Offset{201, 4}, nil, at(l, 1040), -1, Decision{Reason: ClientCommitted}},
+		{"moved here since we synced", Offset{200, 4}, Offset{201, 4}, &OffsetFacts{Origin: OriginClient}, at(l, 1040), -1, Decision{Reason: ClientCommitted}},
 		{"the source passed it", Offset{202, 4}, Offset{201, 4}, nil, at(l, 1040), -1, Decision{true, Offset{202, 4}, Synced}},
 		{
 			"M23: an end that lags",
@@ -129,14 +129,14 @@ func TestGroupDecisions(t *testing.T) {
 			ours, at(groupLog(t, chain[:2]...), 900), -1,
 			Decision{true, Offset{900, 4}, Synced},
 		},
-		{"ahead of the source and of the end", Offset{1041, 6}, Offset{5000, -1}, nil, at(l, 1040), -1, Decision{Reason: Moved}},
-		{"deleted on the source", noOffset, Offset{200, 4}, ours, at(l, 1040), -1, Decision{true, noOffset, Null}},
+		{"ahead of the source and of the end", Offset{1041, 6}, Offset{5000, -1}, nil, at(l, 1040), -1, Decision{Reason: ClientCommitted}},
+		{"deleted on the source", noOffset, Offset{200, 4}, ours, at(l, 1040), -1, Decision{true, noOffset, NoSourceOffset}},
 		{
 			"not read from the source yet",
 			noOffset,
 			Offset{200, 4},
-			&Known{Untold: true, Claim: Sources}, at(l, 1040), -1,
-			Decision{Reason: Null},
+			&OffsetFacts{SourceUnknown: true, Origin: OriginSource}, at(l, 1040), -1,
+			Decision{Reason: NoSourceOffset},
 		},
 		{
 			"the end is final: nothing may stand above it",
@@ -158,24 +158,24 @@ func TestH13CutOfNativeSpan(t *testing.T) {
 	require.NoError(t, err)
 	back, err := native.CutLive(105, 131, 1, 1) // it had held 100…120
 	require.NoError(t, err)
-	var p Part
-	p.Look(*at(back, 200), 0, 1)
-	require.EqualValues(t, 105, p.Cut(0, Offset{120, -1}))
-	require.EqualValues(t, -1, p.Cut(0, Offset{121, -1}), "it had never reached that")
-	require.EqualValues(t, -1, p.Cut(1, Offset{120, -1}), "looked at since")
+	var p Partition
+	p.Update(*at(back, 200), 0, 1)
+	require.EqualValues(t, 105, p.LowestTruncation(0, Offset{120, -1}))
+	require.EqualValues(t, -1, p.LowestTruncation(0, Offset{121, -1}), "it had never reached that")
+	require.EqualValues(t, -1, p.LowestTruncation(1, Offset{120, -1}), "looked at since")
 	whole, err := native.Cut(120, 131, 1, 1)
 	require.NoError(t, err)
-	var q Part
-	q.Look(*at(whole, 200), 0, 1)
-	require.EqualValues(t, -1, q.Cut(0, Offset{115, -1}), "nothing was cut")
+	var q Partition
+	q.Update(*at(whole, 200), 0, 1)
+	require.EqualValues(t, -1, q.LowestTruncation(0, Offset{115, -1}), "nothing was cut")
 	// And a cut between two looks.
-	var r Part
-	r.Look(*at(native, 120), 0, 1)
-	r.Look(*at(back, 105), 0, 2)
-	require.EqualValues(t, 105, r.Cut(1, Offset{120, -1}))
-	r.Look(*at(back, 140), 0, 3)
-	require.EqualValues(t, 105, r.Cut(1, Offset{120, -1}), "until the group was looked at")
-	require.EqualValues(t, -1, r.Cut(2, Offset{120, -1}))
+	var r Partition
+	r.Update(*at(native, 120), 0, 1)
+	r.Update(*at(back, 105), 0, 2)
+	require.EqualValues(t, 105, r.LowestTruncation(1, Offset{120, -1}))
+	r.Update(*at(back, 140), 0, 3)
+	require.EqualValues(t, 105, r.LowestTruncation(1, Offset{120, -1}), "until the group was looked at")
+	require.EqualValues(t, -1, r.LowestTruncation(2, Offset{120, -1}))
 }
 
 // A failback cuts to 80 for a transaction's sake, although both clusters agree up to 100.
@@ -185,14 +185,14 @@ func TestR7GroupsInsideTheRefillStay(t *testing.T) {
 	require.NoError(t, err)
 	b := at(back.WithEpoch(1004, 100), 140)
 	b.Refill = Refill{From: 80, To: 100}
-	var p Part
-	p.Look(*at(l, 120), 0, 1)
-	p.Look(*b, 0, 2)
+	var p Partition
+	p.Update(*at(l, 120), 0, 1)
+	p.Update(*b, 0, 2)
 	for _, e := range []int32{-1, 4} {
 		inside, above := Offset{95, e}, Offset{110, e}
-		require.False(t, Decide(noOffset, inside, nil, b, p.Cut(1, inside)).Commit)
-		require.False(t, Decide(Offset{90, 4}, inside, nil, b, p.Cut(1, inside)).Commit)
-		require.Equal(t, Decision{true, Offset{100, e}, Synced}, Decide(noOffset, above, nil, b, p.Cut(1, above)))
+		require.False(t, Decide(noOffset, inside, nil, b, p.LowestTruncation(1, inside)).Commit)
+		require.False(t, Decide(Offset{90, 4}, inside, nil, b, p.LowestTruncation(1, inside)).Commit)
+		require.Equal(t, Decision{true, Offset{100, e}, Synced}, Decide(noOffset, above, nil, b, p.LowestTruncation(1, above)))
 	}
 }
 
@@ -213,8 +213,8 @@ type groupWorld struct {
 	dstRead   []groupRec
 	own       bool // dst is of a client here
 	ownIsLast bool // and a look has found that, and no move of the source's since
-	entry     entry
-	part      Part
+	entry     offsetEntry
+	part      Partition
 	cycle     int32
 	verified  int32
 }
@@ -305,20 +305,20 @@ func (w *groupWorld) moveHere() {
 }
 
 // compare reads both sides.
-func (w *groupWorld) compare() *entry {
+func (w *groupWorld) compare() *offsetEntry {
 	e := &w.entry
 	if e.part == nil {
 		*e = newEntry(&w.part, 1, timeZero)
 	}
 	switch {
-	case e.told && e.read.At != w.commit.At:
+	case e.sourceRead && e.read.At != w.commit.At:
 		w.ownIsLast = false
 	case !e.compared || e.dst.At != w.dst.At:
 		w.ownIsLast = true
 	}
-	e.take(&kmsg.OffsetFetchResponseGroupTopicPartition{Offset: w.commit.At, LeaderEpoch: w.commit.Epoch}, false)
+	e.updateSource(&kmsg.OffsetFetchResponseGroupTopicPartition{Offset: w.commit.At, LeaderEpoch: w.commit.Epoch}, false)
 	e.release(e.read)
-	e.see(w.dst, false)
+	e.updateDestination(w.dst, false)
 	return e
 }
 
@@ -331,12 +331,12 @@ func (w *groupWorld) sync() {
 		b.End = rapid.Int64Range(0, end).Draw(w.t, "end")
 		b.Position = b.End
 	}
-	w.part.Look(b, 0, w.cycle)
+	w.part.Update(b, 0, w.cycle)
 	e := w.compare()
 	b = w.part.bounds
-	cut := w.part.Cut(e.looked, w.dst)
-	d := Decide(w.commit, w.dst, e.known(false, Order{}), &b, cut)
-	e.looked = w.cycle
+	cut := w.part.LowestTruncation(e.comparedCycle, w.dst)
+	d := Decide(w.commit, w.dst, e.facts(false, Overrides{}), &b, cut)
+	e.comparedCycle = w.cycle
 	was := w.dst
 	if d.Commit || d.Reason == Synced {
 		if d.To.At > b.End || d.To.At < b.Start {
@@ -364,7 +364,7 @@ func (w *groupWorld) sync() {
 	}
 	if d.Commit || d.Reason == Synced {
 		w.own, w.ownIsLast = false, false
-		e.inStep(timeZero, d.To)
+		e.markSynced(timeZero, d.To)
 		// H13 (i): nothing of the log here is skipped that the group had not read
 		// there, if its commit has an epoch.
 		read := common(w.read, w.mine)
@@ -388,13 +388,13 @@ func (w *groupWorld) settle() {
 	}
 	w.cycle++
 	end := int64(len(w.mine))
-	w.part.Look(Bounds{Log: w.log, End: end, Position: end, Verified: w.verified}, 0, w.cycle)
-	d := Decide(w.commit, w.dst, w.compare().known(false, Order{}), &w.part.bounds, w.part.Cut(w.entry.looked, w.dst))
+	w.part.Update(Bounds{Log: w.log, End: end, Position: end, Verified: w.verified}, 0, w.cycle)
+	d := Decide(w.commit, w.dst, w.compare().facts(false, Overrides{}), &w.part.bounds, w.part.LowestTruncation(w.entry.comparedCycle, w.dst))
 	valid := common(w.read, w.src) == w.commit.At
 	switch {
 	case !valid:
 		return // The source has lost records that the group had read.
-	case d.Reason == Moved && w.own && w.ownIsLast:
+	case d.Reason == ClientCommitted && w.own && w.ownIsLast:
 		return // A client has committed here after the source's last commit.
 	}
 	if d.Reason != Synced || d.To.At != w.commit.At {

@@ -15,43 +15,45 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// lastSync is a request to copy the groups' offsets of some partitions a last time, before their failover, or stop. The outcome is each
-// partition's report, which lists the offsets that are not in step with the source.
-type lastSync struct {
-	bounds map[partkey.Key]Bounds
-	quiet  map[string]bool // topics that a switch has found idle and fully copied; they are synced without being halted
-	due    bool            // see [Bounds].Due
-	result *Completion     // nil unless the stops are to follow a switch's decision
-	notes  []*ledger.Note  // for a stop that is due
-	done   chan error
+// lastSyncRequest is a request to copy the group offsets of some partitions one last time, before those partitions fail over. The result is
+// a report for each partition, which lists the offsets that are not in sync with the source.
+type lastSyncRequest struct {
+	bounds        map[partkey.Key]Bounds
+	idleTopics    map[string]bool   // topics that a switch has found idle and fully copied; they are synced while their mirroring still runs
+	switchDecided bool              // the partitions fail over after a switch has decided to move the clients
+	result        *SwitchSyncResult // nil unless the partitions will fail over later, after a switch's decision
+	notes         []*ledger.Note    // the ledger notes that the caller must store, if switchDecided is set
+	done          chan error
 }
 
 const (
-	// lastLimit bounds how long a stop waits for its last sync.
-	lastLimit = 30 * time.Second
-	// lastSource is how long a stop waits for a silent source, and lastDown for one
-	// that was silent before.
-	lastSource = 2 * time.Second
-	lastDown   = 300 * time.Millisecond
-	// lastRecheck is how long a stop looks for changes to offsets that were in step.
-	lastRecheck = 2 * time.Second
-	// lastGather lets the partitions of one stop come together.
-	lastGather = 100 * time.Millisecond
+	// lastSyncTimeout limits how long a failover waits for its last sync of group offsets.
+	lastSyncTimeout = 30 * time.Second
+	// sourceTimeout is how long a failover waits for a source that doesn't respond. downSourceTimeout applies instead if the source was
+	// already down before.
+	sourceTimeout     = 2 * time.Second
+	downSourceTimeout = 300 * time.Millisecond
+	// recheckTimeout limits how long a failover checks whether offsets that were in sync have changed on the destination.
+	recheckTimeout = 2 * time.Second
+	// gatherWait is how long a last sync waits for further partitions of the same failover, so that one sync serves them all.
+	gatherWait = 100 * time.Millisecond
 )
 
-// Last syncs the groups of a partition that is about to be STOPPED with these
-// bounds. It returns when the report is stored or the time is over.
-// If the stop is due, clients wait for it. So the notes are returned instead, and the caller must store them with the stop.
-func (s *Sync) Last(ctx context.Context, k partkey.Key, b Bounds) ([]*ledger.Note, error) {
-	x := &lastSync{bounds: map[partkey.Key]Bounds{k: b}, due: b.Due}
-	if err := s.await(ctx, x); err != nil {
+// LastSync syncs the group offsets of a partition that is about to become STOPPED with the given bounds. It returns when the partition's
+// report is stored in the ledger, or after a timeout.
+//
+// If b.SwitchDecided is set, clients are waiting for the failover. LastSync then returns the ledger notes instead of storing them, and the
+// caller must store them together with the failover.
+func (s *Sync) LastSync(ctx context.Context, k partkey.Key, b Bounds) ([]*ledger.Note, error) {
+	x := &lastSyncRequest{bounds: map[partkey.Key]Bounds{k: b}, switchDecided: b.SwitchDecided}
+	if err := s.awaitLastSync(ctx, x); err != nil {
 		return nil, err
 	}
 	return x.notes, nil
 }
 
-func (s *Sync) await(ctx context.Context, x *lastSync) error {
-	ctx, cancel := context.WithTimeout(ctx, lastLimit)
+func (s *Sync) awaitLastSync(ctx context.Context, x *lastSyncRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, lastSyncTimeout)
 	defer cancel()
 	x.done = make(chan error, 1)
 	s.mu.Lock()
@@ -68,29 +70,29 @@ func (s *Sync) await(ctx context.Context, x *lastSync) error {
 		return err
 	case <-ctx.Done():
 		s.mu.Lock()
-		s.waiting = slices.DeleteFunc(s.waiting, func(y *lastSync) bool { return y == x })
+		s.waiting = slices.DeleteFunc(s.waiting, func(y *lastSyncRequest) bool { return y == x })
 		s.mu.Unlock()
-		return fmt.Errorf("not done within %v: %w", lastLimit, ctx.Err())
+		return fmt.Errorf("not done within %v: %w", lastSyncTimeout, ctx.Err())
 	}
 }
 
-// takeWaiting removes and returns the requests that are due, or the others. mu is held.
-func (s *Sync) takeWaiting(due bool) (taken []*lastSync) {
-	s.waiting = slices.DeleteFunc(s.waiting, func(x *lastSync) bool {
-		if x.due == due {
+// takeWaiting removes and returns the waiting requests whose field switchDecided has the given value. The caller must hold mu.
+func (s *Sync) takeWaiting(switchDecided bool) (taken []*lastSyncRequest) {
+	s.waiting = slices.DeleteFunc(s.waiting, func(x *lastSyncRequest) bool {
+		if x.switchDecided == switchDecided {
 			taken = append(taken, x)
 		}
-		return x.due == due
+		return x.switchDecided == switchDecided
 	})
 	return taken
 }
 
-// finish does the last syncs that are waited for.
-func (s *Sync) finish(ctx context.Context) {
-	if s.finishDue(ctx) {
+// runLastSyncs carries out the waiting requests for a last sync before a failover.
+func (s *Sync) runLastSyncs(ctx context.Context) {
+	if s.finishDecided(ctx) {
 		return
 	}
-	last := pass{fenced: s.fenced()}
+	last := syncPass{fenced: s.fenced()}
 	if c := s.o.Common; last.fenced && c.urgentSrc != nil {
 		s.src = c.urgentSrc
 		s.dst = c.urgentDst
@@ -100,7 +102,7 @@ func (s *Sync) finish(ctx context.Context) {
 		}()
 	}
 
-	s.gather(ctx, last)
+	s.gatherRequests(ctx, last)
 	s.cycles++
 	parts := partSet{}
 	resumed := partSet{}
@@ -108,9 +110,9 @@ func (s *Sync) finish(ctx context.Context) {
 	all := s.takeWaiting(false)
 	s.mu.Unlock()
 	for _, x := range all {
-		if len(x.quiet) > 0 {
-			last.quiet = x.quiet
-			s.look()
+		if len(x.idleTopics) > 0 {
+			last.idleTopics = x.idleTopics
+			s.updatePartitions()
 		}
 	}
 
@@ -118,118 +120,126 @@ func (s *Sync) finish(ctx context.Context) {
 	for _, x := range all {
 		for k, b := range x.bounds {
 			p := s.part(k)
-			if p.stopped { // no cycle has seen it mirrored since its previous stop, and the way back may have noted copies
-				p.recalled = false
+			if p.lastSyncDone {
+				// No sync cycle has seen the partition mirrored since its previous failover. A failback may have listed copied offsets in
+				// the meantime, so the list must be loaded again.
+				p.copiesLoaded = false
 			}
-			if p.bounds.Local {
+			if p.bounds.FailedOver {
 				resumed[p] = true
 			}
-			p.Look(b, 0, s.cycles)
-			p.heldStart = 0 // an earlier round may not pass in time
+			p.Update(b, 0, s.cycles)
+			p.blockedStart = 0 // The log start is queued again, because the earlier round that holds it may not be released in time.
 			p.reason = Stopped
-			p.stopped = true
+			p.lastSyncDone = true
 			p.since = s.now().Unix()
 			p.report = &report{complete: true}
 			parts[p] = true
 		}
 	}
-	s.outdate(resumed)
+	s.invalidateSource(resumed)
 	s.prune(false)
 	s.mu.Unlock()
 
-	asked := s.syncNow(ctx, parts, last, true)
-	// While a switch is FENCED, the sync is tried again. Its clients join their groups here right afterwards, so an offset that comes
-	// later is of no use to them.
+	allRead := s.syncNow(ctx, parts, last, true)
+	// While a switch is FENCED, an incomplete sync is tried again. The clients join their groups on the destination right afterwards, so an
+	// offset that is written later is of no use to them.
 	for try := 1; last.fenced && try < fencedTries; try++ {
-		if asked && !parts.unfinished() {
+		if allRead && !parts.unfinished() {
 			break // The source has responded for all groups, and no offset is left that another try could write.
 		}
 		if !s.fenced() {
-			break // The switch is FENCED no more, so no client waits for this sync.
+			break // The switch is no longer FENCED, so no client waits for this sync.
 		}
-		backoff.Sleep(ctx, time.Duration(try)*fencedPace)
-		asked = s.syncNow(ctx, parts, last, true)
+		backoff.Sleep(ctx, time.Duration(try)*fencedRetryPause)
+		allRead = s.syncNow(ctx, parts, last, true)
 	}
-	for s.fenced() && ctx.Err() == nil && s.tellDoubts(ctx) != nil {
-		backoff.Sleep(ctx, fencedPace)
+	for s.fenced() && ctx.Err() == nil && s.saveDoubts(ctx) != nil {
+		backoff.Sleep(ctx, fencedRetryPause)
 	}
 
 	for _, x := range all {
-		if !asked || !last.fenced {
-			x.quiet = nil // A quiet topic can be in step only if the source has responded for all groups behind the fence.
+		if !allRead || !last.fenced {
+			// An idle topic counts as in sync only if the source has responded for all groups while the switch was FENCED.
+			x.idleTopics = nil
 		}
 		if x.result != nil {
-			// Another owner may make the stops. It would take a new copy for a client's own, which outlives its deletion.
-			s.saveCopies(ctx, s.sumUp(x, parts, last))
+			// The copied offsets are listed in the ledger now, because another instance may carry out the failovers. That instance would
+			// treat an unlisted copy as a client's commit, and keep it after the source has deleted the offset.
+			s.saveCopies(ctx, s.fillSwitchResult(x, parts, last))
 			x.done <- nil
 		}
 	}
-	s.storeStops(ctx, parts, slices.DeleteFunc(all, func(x *lastSync) bool { return x.result != nil }))
+	s.storeFailoverNotes(ctx, parts, slices.DeleteFunc(all, func(x *lastSyncRequest) bool { return x.result != nil }))
 }
 
-// storeStops writes the notes of the partitions that are about to be STOPPED, and lets those go on.
-func (s *Sync) storeStops(ctx context.Context, parts partSet, all []*lastSync) {
-	parts.markStopped()
+// storeFailoverNotes writes the ledger notes of the partitions that are about to become STOPPED, and then lets their waiting failovers
+// continue.
+func (s *Sync) storeFailoverNotes(ctx context.Context, parts partSet, all []*lastSyncRequest) {
+	parts.markFailedOver()
 	s.saveCopies(ctx, parts)
-	err := s.save(ctx)
+	err := s.saveReports(ctx)
 	for _, x := range all {
 		x.done <- err
 	}
 }
 
-type partSet map[*Part]bool
+// partSet is a set of partitions that this instance mirrors. It selects the partitions whose group offsets an operation handles, such as
+// those of one failover.
+type partSet map[*Partition]bool
 
-func (ps partSet) markStopped() {
+func (ps partSet) markFailedOver() {
 	for p := range ps {
-		p.report.Stop = groupreport.StopOf(p.bounds.Log)
+		p.report.Failover = groupreport.FailoverOf(p.bounds.Log)
 		p.report.unsaved = true
-		p.unsaved = true
-		p.unsettle()
+		p.copiesUnsaved = true
+		p.markActive()
 	}
 }
 
-func (ps partSet) has(p *Part) bool { return ps[p] }
+func (ps partSet) has(p *Partition) bool { return ps[p] }
 
-// syncNow reads all groups if the source responds, commits the newest offsets that s.gate allows, and brings the partitions' reports up
-// to date. It reports whether the source has responded for all groups.
+// syncNow reads all groups from the source, commits the newest offsets that the commit barrier releases, and updates the partitions'
+// reports. If the source doesn't respond, it uses the offsets that were read earlier. It reports whether the source has responded for all
+// groups.
 //
-// s.gate holds offsets back until the records that their groups may have written are mirrored. Each of its rounds holds some offsets,
-// and needs the partitions to reach the high watermarks that the source had when it was asked.
-func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool) bool {
-	x.scope = func(p *Part) bool {
+// The commit barrier holds offsets back until the records that their groups may have produced are mirrored.
+func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOver bool) bool {
+	x.scope = func(p *Partition) bool {
 		// The partitions of a switch's idle topics are not among parts, because they are still mirrored. Their groups move too.
-		return parts[p] || (x.quiet[p.Topic] && mirrored(p))
+		return parts[p] || (x.idleTopics[p.Topic] && isMirrored(p))
 	}
 
-	var starts map[*Part]int64
+	var starts map[*Partition]int64
 	var beside sync.WaitGroup
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if stopping {
-		beside.Go(func() { starts = s.askStarts(asking, parts) })
+	if failingOver {
+		beside.Go(func() { starts = s.readAdvancedStarts(asking, parts) })
 	}
-	var here listed
-	if x.fenced { // nobody joins a group here before the decision
-		beside.Go(func() { here, _ = s.listOn(asking, s.dst, askLimit, time.Time{}) }) // without it, applyAll asks again
+	var dstGroups listResult
+	if x.fenced { // The list stays valid, because no client joins a group on the destination before the switch's decision.
+		// If this fails, applyAll lists the groups again.
+		beside.Go(func() { dstGroups, _ = s.listGroups(asking, s.dst, requestTimeout, time.Time{}) })
 	}
 
-	asked, err := s.readAll(ctx, x)
+	allRead, err := s.readAll(ctx, x)
 	if err != nil {
 		s.log.Warn("the source can't be asked for group offsets, so the newest known ones count", "err", err, "cause", errorCode(err))
 		cancel()
 	}
 	beside.Wait()
-	if here.whole {
-		s.here = here.listing
+	if dstGroups.whole {
+		s.dstGroups = dstGroups.groupListing
 		x.listed = true
 	}
 
-	if stopping {
+	if failingOver {
 		if err == nil {
-			s.takeStarts(starts)
+			s.setNextStarts(starts)
 		}
-		s.holdStarts(x)
-		s.passUnread()
+		s.blockStarts(x)
+		s.releaseUnreadStarts()
 	}
 
 	if x.fenced && err == nil {
@@ -240,65 +250,65 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	if x.Force {
 		s.releaseAll(x)
 	}
-	if stopping {
-		s.raise(parts)
+	if failingOver {
+		s.applyJournalOffsets(parts)
 	}
-	s.applyAll(ctx, x, stopping)
+	s.applyAll(ctx, x, failingOver)
 
-	for _, l := range s.late {
-		maps.DeleteFunc(l.parts, func(p *Part, _ bool) bool { return parts[p] })
+	for _, l := range s.pendingRounds {
+		maps.DeleteFunc(l.parts, func(p *Partition, _ bool) bool { return parts[p] })
 	}
 	waiting := false
-	rounds := len(s.gate.rounds)
-	// The source responds, no operator has forced the offsets past s.gate, and the sync is not limited to some groups.
+	rounds := len(s.barrier.rounds)
+	// The source responds, no operator has forced the offsets past the commit barrier, and the sync is not limited to some groups.
 	wholeSync := err == nil && !x.Force && len(x.only) == 0
-	if rounds > 0 && wholeSync && !s.gate.rounds[rounds-1].asked.IsZero() {
-		// Some offsets are still held back. s.late has them written after the failover, if the partitions reach the high watermarks of
-		// the newest round. A round whose asked is zero has none yet.
+	if rounds > 0 && wholeSync && !s.barrier.rounds[rounds-1].endsReadAt.IsZero() {
+		// Some offsets are still held back. They are queued in s.pendingRounds, and are written after the failover if the partitions reach
+		// the newest round's high watermarks. A round whose endsReadAt is zero has no high watermarks yet.
 		waiting = true
-		s.late = append(s.late, lateRound{maps.Clone(parts), maps.Clone(s.gate.rounds[rounds-1].needs)})
+		s.pendingRounds = append(s.pendingRounds, pendingRound{maps.Clone(parts), maps.Clone(s.barrier.rounds[rounds-1].required)})
 	}
 
 	for p := range parts {
 		r := p.report
-		r.Asked = asked
-		r.Waiting = waiting && p.stopped
+		r.AllRead = allRead
+		r.Waiting = waiting && p.lastSyncDone
 		r.unsaved = true
-		followed := stopping || !p.stopped // The regular syncs have read the source's commits for the partition until now.
-		if asked {
-			r.Heard = s.now().UTC()
-		} else if followed && p.began <= s.plan.done {
-			// The source has not responded for all groups, so the report says up to when the regular syncs had read its commits. That
-			// holds for the partition only if a read of all groups has begun (plan.done) and ended since its mirroring began.
-			r.Heard = s.contact.heard.UTC()
+		followed := failingOver || !p.lastSyncDone // The regular syncs have read the source's commits for the partition until now.
+		if allRead {
+			r.ReadUntil = s.now().UTC()
+		} else if followed && p.beganCycle <= s.plan.done {
+			// The source has not responded for all groups, so the report gets the time up to which the regular syncs had read the commits.
+			// That time applies to the partition only if a complete read of all groups began after the partition's mirroring did.
+			r.ReadUntil = s.contact.readUntil.UTC()
 		}
 	}
 
 	s.summarize(parts, parts.has)
 	s.listBehind(parts)
-	return asked
+	return allRead
 }
 
-// applyAll compares all groups of a pass with the destination. Those that were in
-// step come last and get little of a stop's time, because producers are waiting.
-func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
-	ctx, cancel := context.WithTimeout(ctx, readLimit)
+// applyAll compares all groups that x covers with the destination, and commits the differences. During a failover, the groups that were in
+// sync come last and get little time, because producers are waiting.
+func (s *Sync) applyAll(ctx context.Context, x syncPass, failingOver bool) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	var urgent, settled []string
-	if (x.listed || s.listHere(ctx) == nil) && stopping {
-		urgent = s.onlyHere() // Their commits may stand above the end at which the log stops (H13).
+	if (x.listed || s.listDestination(ctx) == nil) && failingOver {
+		urgent = s.destinationOnlyGroups() // These groups' commits may lie above the offset at which the copy ends (H13).
 	}
 	for name, g := range s.groups {
 		concerned := false
-		inStep := stopping && !s.here.groups[name].active && !s.vanished(g)
-		g.each(x.scope, func(e *entry) {
+		inSync := failingOver && !s.dstGroups.groups[name].active && !s.vanished(g)
+		g.each(x.scope, func(e *offsetEntry) {
 			concerned = true
-			inStep = inStep && e.settled() && e.dst.At <= e.part.bounds.End
+			inSync = inSync && e.settled() && e.dst.At <= e.part.bounds.End
 		})
 		switch {
 		case !concerned || !x.covers(name):
 			// The pass covers none of the group's offsets.
-		case inStep:
+		case inSync:
 			settled = append(settled, name)
 		default:
 			urgent = append(urgent, name)
@@ -306,39 +316,39 @@ func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
 	}
 
 	s.apply(ctx, urgent, x)
-	ctx, cancel = context.WithTimeout(ctx, lastRecheck)
+	ctx, cancel = context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()
 	s.apply(ctx, settled, x)
 }
 
-// readAll reads every group of a pass, and reports whether the source answered
-// for all of them. An error means that it answers nothing.
-func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
-	limit := lastSource
-	if s.contact.down || (s.o.Gone != nil && s.o.Gone()) {
+// readAll reads from the source every group that x covers, and reports whether the source responded for all of them. An error means that
+// the source doesn't respond at all.
+func (s *Sync) readAll(ctx context.Context, x syncPass) (bool, error) {
+	limit := sourceTimeout
+	if s.contact.down || (s.o.SourceLost != nil && s.o.SourceLost()) {
 		// The source was silent before, or an operator has declared it lost. A longer wait would only delay the failover.
-		limit = lastDown
+		limit = downSourceTimeout
 	}
-	var there listed
+	var srcGroups listResult
 	var unlisted error
 	var listing sync.WaitGroup
 	defer listing.Wait()
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
-	listing.Go(func() { there, unlisted = s.listOn(asking, s.src, lastSource, time.Time{}) })
-	if err := s.greet(ctx, limit, time.Time{}); err != nil {
+	listing.Go(func() { srcGroups, unlisted = s.listGroups(asking, s.src, sourceTimeout, time.Time{}) })
+	if err := s.checkSource(ctx, limit, time.Time{}); err != nil {
 		return false, err
 	}
-	if err := s.findEchoes(ctx, x); err != nil {
+	if err := s.findMirroredBack(ctx, x); err != nil {
 		return false, err
 	}
 	listing.Wait()
-	limit = readLimit
-	if _, err := s.watchListed(there, unlisted); err != nil || !s.plan.whole {
-		limit = lastSource
+	limit = readTimeout
+	if _, err := s.watchListed(srcGroups, unlisted); err != nil || !s.plan.whole {
+		limit = sourceTimeout
 	}
 	s.checkRights(ctx)
-	s.recall(ctx, x, lastSource)
+	s.loadCopies(ctx, x, sourceTimeout)
 
 	picked := map[string]bool{}
 	for name := range s.plan.watched {
@@ -346,17 +356,17 @@ func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 			picked[name] = false
 		}
 	}
-	return s.read(ctx, picked, x, limit) && s.plan.whole, nil
+	return s.readGroups(ctx, picked, x, limit) && s.plan.whole, nil
 }
 
-// releaseAll releases the newest offsets of a pass without asking the gate.
-func (s *Sync) releaseAll(x pass) {
+// releaseAll releases the newest offsets that x covers, without waiting for the commit barrier.
+func (s *Sync) releaseAll(x syncPass) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for name, g := range s.groups {
 		if x.covers(name) {
-			g.each(x.scope, func(e *entry) {
-				if e.held {
+			g.each(x.scope, func(e *offsetEntry) {
+				if e.blocked {
 					e.release(e.read)
 				}
 			})

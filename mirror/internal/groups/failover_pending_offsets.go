@@ -12,113 +12,116 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// lateRound is what the held offsets of stopped partitions wait for. Unlike the
-// gate's rounds it is never asked for again, so output that the stop left out
-// holds them for good.
-type lateRound struct {
-	parts partSet
-	needs needs
+// pendingRound is a set of failed-over partitions whose newest group offsets are not copied yet, together with the source's high watermarks
+// that the mirror must reach first. The high watermarks are never read again. So if the failover has left records uncopied, the offsets are
+// never written.
+type pendingRound struct {
+	parts    partSet
+	required requiredEnds
 }
 
-// load reads a STOPPED partition's report if this process has none.
-func (s *Sync) load(p *Part) {
-	if p.report != nil && p.report.Stop != nil {
+// loadReport reads a STOPPED partition's report from the ledger, unless this process has the report already.
+func (s *Sync) loadReport(p *Partition) {
+	if p.report != nil && p.report.Failover != nil {
 		return
 	}
 	p.report = &report{}
 	if r := groupreport.Read(s.o.Notes, p.Topic, p.Partition); r.Describes(p.bounds.Log) {
 		p.report.Report = *r
 		p.report.unsaved = r.Waiting
-		p.report.Waiting = false // the ends that it waited for went with the old owner
-		s.restore(p)
+		p.report.Waiting = false // Only the previous owner knew the high watermarks that the offsets waited for.
+		s.restoreFromReport(p)
 	} else {
-		p.report.Stop = groupreport.StopOf(p.bounds.Log)
+		p.report.Failover = groupreport.FailoverOf(p.bounds.Log)
 	}
 }
 
-// repay writes the offsets that a stop could not write, mostly because members
-// of the group lingered on the destination.
-func (s *Sync) repay(ctx context.Context) {
-	s.releaseLate()
+// writePending writes the offsets that a failover could not write. The usual cause is that the group still had members on the destination.
+func (s *Sync) writePending(ctx context.Context) {
+	s.releasePendingRounds()
 	parts := partSet{}
 	names := map[string]bool{}
-	for _, p := range s.unsettled() {
-		if !p.local() {
+	for _, p := range s.activeParts() {
+		if !p.failedOver() {
 			continue
 		}
-		s.load(p)
+		s.loadReport(p)
 		for i := range p.report.Behind {
-			if row := &p.report.Behind[i]; row.Owed {
+			if row := &p.report.Behind[i]; row.Pending {
 				parts[p] = true
 				names[row.Group] = true
 			}
 		}
 	}
 
-	if len(parts) > 0 && s.listHere(ctx) == nil {
+	if len(parts) > 0 && s.listDestination(ctx) == nil {
 		for p := range parts {
-			s.restore(p)
+			s.restoreFromReport(p)
 		}
-		s.apply(ctx, slices.Collect(maps.Keys(names)), pass{scope: parts.has})
+		s.apply(ctx, slices.Collect(maps.Keys(names)), syncPass{scope: parts.has})
 		s.listBehind(parts)
 	}
 
-	s.saveCopies(ctx, nil) // first, because the report lets a switch go on, and the other cluster then reads this note once
-	if err := s.save(ctx); err != nil && ctx.Err() == nil {
+	// The list of copied offsets is saved before the report. The report lets a switch continue, and the other cluster then reads that list
+	// only once.
+	s.saveCopies(ctx, nil)
+	if err := s.saveReports(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("the report on groups is not stored yet", "err", err)
 	}
 }
 
-// releaseLate makes held offsets owed once their output has arrived.
-func (s *Sync) releaseLate() {
-	if len(s.late) == 0 {
+// releasePendingRounds releases the offsets of failed-over partitions once the records that they waited for are mirrored. writePending then
+// writes those offsets.
+func (s *Sync) releasePendingRounds() {
+	if len(s.pendingRounds) == 0 {
 		return
 	}
-	reach := s.reach()
-	s.late = slices.DeleteFunc(s.late, func(l lateRound) bool {
-		maps.DeleteFunc(l.parts, func(p *Part, _ bool) bool { return p.gone || p.report == nil || !p.report.Waiting })
-		// The output never arrives if a partition is STOPPED short of its end, and an end that is unknown is never reached.
-		hopeless := l.needs.check(reach) == Ended || slices.Contains(slices.Collect(maps.Values(l.needs)), unknownEnd)
-		if len(l.needs) > 0 && !hopeless {
+	reach := s.copyProgress()
+	s.pendingRounds = slices.DeleteFunc(s.pendingRounds, func(l pendingRound) bool {
+		maps.DeleteFunc(l.parts, func(p *Partition, _ bool) bool { return p.dropped || p.report == nil || !p.report.Waiting })
+		// The wait can never end if a partition is STOPPED before its required end, or if a required end is unknown.
+		hopeless := l.required.dropReached(reach) == FailedOver || slices.Contains(slices.Collect(maps.Values(l.required)), unknownEnd)
+		if len(l.required) > 0 && !hopeless {
 			return len(l.parts) == 0 // The round goes on waiting, unless no partition is left in it.
 		}
 
 		for p := range l.parts {
-			s.restore(p)
+			s.restoreFromReport(p)
 			p.report.Waiting = false
 			p.report.unsaved = true
-			p.unsettle()
+			p.markActive()
 		}
 		if !hopeless {
-			s.releaseAll(pass{scope: l.parts.has})
+			s.releaseAll(syncPass{scope: l.parts.has})
 			s.listBehind(l.parts)
 		}
 		return true
 	})
 }
 
-// answerRequests does what `lockstep groups sync` has asked for.
-func (s *Sync) answerRequests(ctx context.Context) {
+// handleSyncRequests carries out the requests that `lockstep groups sync` has stored in the ledger.
+func (s *Sync) handleSyncRequests(ctx context.Context) {
 	requests := map[int64]groupreport.Request{}
 	parts := map[int64]partSet{}
-	declined := map[*Part]int64{}
+	declined := map[*Partition]int64{}
 	defer s.decline(ctx, declined)
 	for topic, ps := range s.topics {
-		req, _ := groupreport.RequestNote.Shared(s.o.Notes, topic) // the verb reports a request that nobody answers
+		// An unreadable request is ignored, because the command itself reports when no instance handles its request.
+		req, _ := groupreport.RequestNote.Shared(s.o.Notes, topic)
 		if req == nil || s.now().After(req.Until) {
 			continue
 		}
 		for _, p := range ps {
-			if p == nil || p.answered >= req.Seq {
+			if p == nil || p.handledSeq >= req.Seq {
 				continue
 			}
 			if r := groupreport.Read(s.o.Notes, p.Topic, p.Partition); r != nil && r.Request >= req.Seq {
-				p.answered = r.Request
+				p.handledSeq = r.Request
 				continue
 			}
-			if !p.local() && !mirrored(p) {
-				// The partition can't be synced now. After a while the request is declined, unless that would replace a stop's report.
-				if s.now().Unix()-p.since >= declineAfter && (!p.stopped || p.report == nil) {
+			if !p.failedOver() && !isMirrored(p) {
+				// The partition can't be synced now. After a while the request is declined, unless that would replace a failover's report.
+				if s.now().Unix()-p.since >= declineAfter && (!p.lastSyncDone || p.report == nil) {
 					declined[p] = req.Seq
 				}
 				continue
@@ -133,31 +136,32 @@ func (s *Sync) answerRequests(ctx context.Context) {
 
 	for seq, req := range requests {
 		for p := range parts[seq] {
-			if p.stopped {
-				s.load(p)
-				s.restore(p)
+			if p.lastSyncDone {
+				s.loadReport(p)
+				s.restoreFromReport(p)
 			} else {
 				p.report = &report{complete: true}
 			}
 		}
 		s.contact.down = false // the operator may know that the source is back
-		s.syncNow(ctx, parts[seq], pass{only: req.Groups, Order: Order{req.Force, req.Rewind}}, false)
+		s.syncNow(ctx, parts[seq], syncPass{only: req.Groups, Overrides: Overrides{req.Force, req.Rewind}}, false)
 		if ctx.Err() != nil {
 			return
 		}
 		for p := range parts[seq] {
-			p.answered = seq
+			p.handledSeq = seq
 			p.report.Request = seq
 		}
 	}
 }
 
-// findEchoes notes which STOPPED partitions of a pass the source mirrors from here.
-func (s *Sync) findEchoes(ctx context.Context, x pass) error {
-	if s.o.MirroredBack == nil || !s.anyPart(func(p *Part) bool { return p.local() && x.scope(p) }) {
+// findMirroredBack finds out which partitions the source now mirrors from the destination, as it does after a failback. It queries the
+// source only if x covers a STOPPED partition.
+func (s *Sync) findMirroredBack(ctx context.Context, x syncPass) error {
+	if s.o.MirroredBack == nil || !s.anyPart(func(p *Partition) bool { return p.failedOver() && x.scope(p) }) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, readLimit)
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	back, err := s.o.MirroredBack(ctx)
 	if err != nil {
@@ -166,32 +170,34 @@ func (s *Sync) findEchoes(ctx context.Context, x pass) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for p := range s.parts {
-		p.echoes = back(p.Key)
+		p.mirroredBack = back(p.Key)
 	}
 	return nil
 }
 
-// dropCutEnds makes those of the source's ends unknown that a failback may have lowered. It cuts the output that a failover has lost,
-// and the source's commits would then seem to have all their output here. It must follow the reading of the ends, or a cut could come
-// in between.
-func (s *Sync) dropCutEnds(ctx context.Context, ends map[partkey.Key]sourceEnd, x pass) {
+// dropTruncatedEnds removes from ends the source's high watermarks that a failback may have lowered. A failback truncates the records on
+// the source that the failover did not copy. With the lowered high watermarks, the source's commits would wrongly seem to have all their
+// output mirrored. Call dropTruncatedEnds after reading the ends, or a truncation could happen unnoticed in between.
+func (s *Sync) dropTruncatedEnds(ctx context.Context, ends map[partkey.Key]sourceEnd, x syncPass) {
 	if s.o.FailedBack == nil || x.fenced {
 		return
 	}
-	if !s.anyPart(func(p *Part) bool { return p.local() && x.scope(p) }) { // a failback comes only after the stop
+	if !s.anyPart(func(p *Partition) bool { return p.failedOver() && x.scope(p) }) { // A failback can happen only after a failover.
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, readLimit)
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	cut, err := s.o.FailedBack(ctx)
-	maps.DeleteFunc(ends, func(k partkey.Key, _ sourceEnd) bool { return err != nil || cut(k) })
+	failedBack, err := s.o.FailedBack(ctx)
+	maps.DeleteFunc(ends, func(k partkey.Key, _ sourceEnd) bool { return err != nil || failedBack(k) })
 }
 
-// declineAfter is for how many seconds a partition may be unready before a request goes on without it.
+// declineAfter is the number of seconds for which a partition may be unready before an operator's sync request is declined for that
+// partition.
 const declineAfter = 5
 
-// decline answers requests for partitions that can't be synced now, so that nobody waits for them.
-func (s *Sync) decline(ctx context.Context, requests map[*Part]int64) {
+// decline stores a report with a warning for each partition that can't be synced now, so that the operator's command doesn't wait for that
+// partition.
+func (s *Sync) decline(ctx context.Context, requests map[*Partition]int64) {
 	var notes []*ledger.Note
 	for p, seq := range requests {
 		warning := problem.Say("the groups of topic %s were not synced in all partitions, because some are not mirrored now: %s says why",

@@ -27,13 +27,13 @@ func stoppedLog(t testing.TB) *epoch.Log {
 // stop stops the input at offset 1000 and returns its report.
 func (r *groupRig) stop() *groupreport.Report {
 	l := stoppedLog(r.t)
-	x := &lastSync{bounds: map[partkey.Key]Bounds{input: Final(l)}, done: make(chan error, 1)}
+	x := &lastSyncRequest{bounds: map[partkey.Key]Bounds{input: FinalBounds(l)}, done: make(chan error, 1)}
 	r.s.waiting = append(r.s.waiting, x)
-	r.reach[input] = Reach{Motion: Ending, Stop: 1}
-	r.s.finish(r.t.Context())
+	r.reach[input] = CopyProgress{State: FailingOver, FailoverID: 1}
+	r.s.runLastSyncs(r.t.Context())
 	require.NoError(r.t, <-x.done)
-	r.reach[input] = Reach{Motion: Ended, Stop: 1}
-	r.looks[input] = Scope{Local(l, 1000), Stopped}
+	r.reach[input] = CopyProgress{State: FailedOver, FailoverID: 1}
+	r.looks[input] = PartitionView{FailedOverBounds(l, 1000), Stopped}
 	return groupreport.Read(r, "in", 0)
 }
 
@@ -46,7 +46,7 @@ func TestR9OutputThatAFailbackHasCutIsStillMissing(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.stop()
-		r.reach[output] = Reach{Motion: Ended, Stop: 1}
+		r.reach[output] = CopyProgress{State: FailedOver, FailoverID: 1}
 		r.restart()
 		r.s.o.FailedBack = func(context.Context) (func(partkey.Key) bool, error) {
 			return func(k partkey.Key) bool { return k == output }, nil
@@ -65,7 +65,7 @@ func TestR9OutputArrivesAfterTheStop(t *testing.T) {
 		r.process(20)
 		require.True(t, r.stop().Waiting)
 		r.after(time.Second, 10)
-		r.reach[output] = Reach{InHand: 1}
+		r.reach[output] = CopyProgress{Copied: 1}
 		r.after(time.Second, 20)
 		require.Empty(t, groupreport.Read(r, "in", 0).Behind)
 	})
@@ -89,8 +89,8 @@ func TestAnOffsetThatArrivesAfterTheStopIsACopy(t *testing.T) {
 				clear(refused)
 				r.after(time.Second, 10)
 				copies := groupreport.ReadCopies(r, "in", 0)
-				require.EqualValues(t, 3, copies.AtStop("new", stoppedLog(t)))
-				require.EqualValues(t, 10, copies.AtStop("g", stoppedLog(t)))
+				require.EqualValues(t, 3, copies.AtFailover("new", stoppedLog(t)))
+				require.EqualValues(t, 10, copies.AtFailover("g", stoppedLog(t)))
 			})
 		})
 	}
@@ -100,7 +100,7 @@ func TestR9OutputLeftOutByTheStop(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.process(20)
-		r.reach[output] = Reach{Motion: Ended, Stop: 1}
+		r.reach[output] = CopyProgress{State: FailedOver, FailoverID: 1}
 		r.stop()
 		r.after(time.Hour, 10)
 		require.False(t, groupreport.Read(r, "in", 0).Waiting)
@@ -145,7 +145,7 @@ func TestOwedBeyondOneNote(t *testing.T) {
 
 func TestReportOfAnEarlierStop(t *testing.T) {
 	first := stoppedLog(t)
-	rep := &groupreport.Report{Stop: groupreport.StopOf(first)}
+	rep := &groupreport.Report{Failover: groupreport.FailoverOf(first)}
 	require.True(t, rep.Describes(first))
 	started, err := first.CutLive(1000, 1001, 0, 1)
 	require.NoError(t, err)

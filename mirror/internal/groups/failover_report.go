@@ -12,28 +12,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// report is a partition's report as its owner keeps it.
+// report is the in-memory form of a partition's report on group offsets, which lists the offsets that a failover or an operator's sync
+// could not copy. The instance that mirrors the partition updates it, and stores it in the ledger.
 type report struct {
 	groupreport.Report
 	unsaved bool
-	// complete reports whether this process made the stop, and so knows the offsets
-	// that did not fit into the note.
+	// complete reports whether this process carried out the failover. Only then does the process know the offsets that did not fit into the
+	// ledger note.
 	complete bool
 }
 
-// The listed offsets of one sync take reportsBytes in the ledger, but each
-// partition gets between minListBytes and maxListBytes.
+// The offsets that the reports of one sync list take up to reportsBytes in the ledger. But each partition's share is at least minListBytes
+// and at most maxListBytes.
 const (
 	reportsBytes = 16 << 20
 	minListBytes = 16 << 10
 	maxListBytes = ledger.MaxNoteBytes / 2
 )
 
-// summarize stores the groups' names and the warnings in one report of each topic. The names are those with an offset in scope,
-// which has no other topics than parts.
-func (s *Sync) summarize(parts partSet, scope func(*Part) bool) {
+// summarize stores the groups' names and the warnings in the report of one partition of each topic. It includes the groups that have an
+// offset in a partition which scope selects. scope must select only topics that occur in parts.
+func (s *Sync) summarize(parts partSet, scope func(*Partition) bool) {
 	names := map[string]groupreport.Set{}
-	first := map[string]*Part{}
+	first := map[string]*Partition{}
 	for p := range parts {
 		if first[p.Topic] == nil {
 			first[p.Topic] = p
@@ -45,14 +46,14 @@ func (s *Sync) summarize(parts partSet, scope func(*Part) bool) {
 	}
 	for name, g := range s.groups {
 		topic := ""
-		g.each(scope, func(e *entry) {
+		g.each(scope, func(e *offsetEntry) {
 			if e.read.At != -1 && e.part.Topic != topic {
 				topic = e.part.Topic
 				names[topic].Add(name)
 			}
 		})
 	}
-	spots, _ := s.blindSpots()
+	spots, _ := s.coverageWarnings()
 	warnings := textsOf(spots)
 	for topic, p := range first {
 		p.report.Names = names[topic].Names()
@@ -60,31 +61,31 @@ func (s *Sync) summarize(parts partSet, scope func(*Part) bool) {
 	}
 }
 
-// listBehind lists the offsets that are not in step in the partitions' reports.
+// listBehind fills each partition's report with the offsets that are not in sync with the source.
 func (s *Sync) listBehind(parts partSet) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	lists := map[*Part][]groupreport.Offset{}
+	lists := map[*Partition][]groupreport.UnsyncedOffset{}
 	for _, g := range s.groups {
-		g.each(parts.has, func(e *entry) {
-			row, behind := s.row(g, e)
-			e.owed = row.Owed
+		g.each(parts.has, func(e *offsetEntry) {
+			row, behind := s.reportRow(g, e)
+			e.pending = row.Pending
 			if behind {
 				lists[e.part] = append(lists[e.part], row)
 			}
 		})
 	}
 	for p := range parts {
-		p.unsettle()
+		p.markActive()
 		list, r := lists[p], p.report
-		slices.SortFunc(list, func(a, b groupreport.Offset) int {
-			return cmp.Or(cmp.Compare(count(b.Owed), count(a.Owed)),
-				cmp.Compare(count(b.Error != ""), count(a.Error != "")), cmp.Compare(a.Group, b.Group))
+		slices.SortFunc(list, func(a, b groupreport.UnsyncedOffset) int {
+			return cmp.Or(cmp.Compare(boolToInt(b.Pending), boolToInt(a.Pending)),
+				cmp.Compare(boolToInt(b.Error != ""), boolToInt(a.Error != "")), cmp.Compare(a.Group, b.Group))
 		})
 		n := 0
 		room := min(max(reportsBytes/len(parts), minListBytes), maxListBytes)
 		for ; n < len(list); n++ {
-			encoded, _ := json.Marshal(&list[n]) // it holds only strings and numbers
+			encoded, _ := json.Marshal(&list[n]) // Encoding can't fail, because a row holds only strings and numbers.
 			room -= len(encoded) + 1
 			if room < 0 {
 				break
@@ -97,55 +98,55 @@ func (s *Sync) listBehind(parts partSet) {
 		r.unsaved = r.unsaved || unlisted != r.Unlisted || !reflect.DeepEqual(r.Behind, list[:n])
 		r.Behind = slices.Clone(list[:n])
 		r.Unlisted = unlisted
-		r.Waiting = r.Waiting && slices.ContainsFunc(list, func(o groupreport.Offset) bool { return o.Held != nil })
+		r.Waiting = r.Waiting && slices.ContainsFunc(list, func(o groupreport.UnsyncedOffset) bool { return o.Blocked != nil })
 	}
 }
 
-// row describes an offset, and reports whether it is not in step.
-func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
-	row := groupreport.Offset{
-		Group: g.name, Share: g.share, Here: e.dst.At, Source: groupreport.Commit{Offset: e.src.At, Epoch: e.src.Epoch},
+// reportRow returns the row that describes an offset in a report, and reports whether the offset is out of sync.
+func (s *Sync) reportRow(g *groupState, e *offsetEntry) (groupreport.UnsyncedOffset, bool) {
+	row := groupreport.UnsyncedOffset{
+		Group: g.name, Share: g.share, Destination: e.dst.At, Source: groupreport.Commit{Offset: e.src.At, Epoch: e.src.Epoch},
 	}
-	if !e.compared || e.unsure {
-		row.Here = groupreport.Unknown
+	if !e.compared || e.dstReadFailed {
+		row.Destination = groupreport.Unknown
 	}
 
-	d := s.decideEntry(g, e, pass{})
+	d := s.decideEntry(g, e, syncPass{})
 	reason := d.Reason
 	switch {
-	case d.Commit && d.To.At != e.dst.At, e.unsure && (d.Commit || reason == Synced):
-		// The destination lacks the offset, or could not be read and may lack it. A deletion is not owed, because after the stop
-		// nothing is deleted.
-		row.Owed = d.To.At >= 0
+	case d.Commit && d.To.At != e.dst.At, e.dstReadFailed && (d.Commit || reason == Synced):
+		// The destination lacks the offset, or could not be read and may lack it. A deletion is never left pending, because nothing is
+		// deleted after a failover.
+		row.Pending = d.To.At >= 0
 		row.Error = g.err
 		row.Source = groupreport.Commit{Offset: d.To.At, Epoch: d.To.Epoch, Metadata: e.text}
 		reason = e.reason
-		if reason == Synced || reason == Null || reason == 0 {
-			reason = NoAnswerHere
+		if reason == Synced || reason == NoSourceOffset || reason == 0 {
+			reason = DestinationUnavailable
 		}
 	case d.Commit: // only the leader epoch differs
 		reason = Synced
-	case reason == Moved && e.skips > 0:
+	case reason == ClientCommitted && e.skips > 0:
 		row.Skips = e.skips
 		row.Error = groupreport.WouldSkip(e.skips)
 	}
 
-	if e.held && e.read.At >= 0 {
-		if v, _ := e.part.bounds.valid(e.read.Offset); e.part.bounds.clamp(v).At != e.dst.At {
-			row.Held = &groupreport.Commit{Offset: e.read.At, Epoch: e.read.Epoch, Metadata: e.read.text}
+	if e.blocked && e.read.At >= 0 {
+		if v, _ := e.part.bounds.validateEpoch(e.read.Offset); e.part.bounds.clamp(v).At != e.dst.At {
+			row.Blocked = &groupreport.Commit{Offset: e.read.At, Epoch: e.read.Epoch, Metadata: e.read.text}
 		}
 	}
 
-	// What the gate has released is in step, but the offset may be behind for another reason.
-	if reason == Synced || reason == Null {
+	// The offset that the commit barrier has released is in sync. But the group may still be behind the source for another reason.
+	if reason == Synced || reason == NoSourceOffset {
 		switch {
-		case row.Held != nil:
+		case row.Blocked != nil:
 			reason = OutputBehind
-		case g.reason == Denied || g.reason == Share:
+		case g.reason == SourceDenied || g.reason == ShareUnsupported:
 			reason = g.reason
 			row.Stale = true
-		case e.unread != 0:
-			reason = e.unread
+		case e.unreadReason != 0:
+			reason = e.unreadReason
 			row.Stale = true
 		case e.missed() > 0:
 			reason = BeforeBegin
@@ -158,14 +159,13 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 	return row, true
 }
 
-// restore sets the offsets of a STOPPED partition to those that the report of its failover lists as not copied. The report may come
-// from an earlier owner. In an entry, dst is the offset here, and read is the source's newest. src is the source's newest that need
-// not wait for records to be mirrored. At is -1 for none.
-func (s *Sync) restore(p *Part) {
+// restoreFromReport sets a STOPPED partition's offset entries from the rows of its failover report, which lists the offsets that were not
+// copied. The report may come from another instance that mirrored the partition earlier.
+func (s *Sync) restoreFromReport(p *Partition) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	from := func(c *groupreport.Commit) commit {
-		return commit{Offset{c.Offset, c.Epoch}, metaHash(c.Metadata), c.Metadata}
+	from := func(c *groupreport.Commit) sourceCommit {
+		return sourceCommit{Offset{c.Offset, c.Epoch}, metaHash(c.Metadata), c.Metadata}
 	}
 	for i := range p.report.Behind {
 		row := &p.report.Behind[i]
@@ -174,37 +174,37 @@ func (s *Sync) restore(p *Part) {
 		e := g.add(p, s.cycles, s.now())
 		e.read = from(&row.Source)
 		e.release(e.read)
-		if row.Held != nil {
-			e.read = from(row.Held)
-			e.held = true
+		if row.Blocked != nil {
+			e.read = from(row.Blocked)
+			e.blocked = true
 		}
-		e.mark(Reason(max(slices.Index(reasonWords[:], row.State), 0)), s.now())
-		e.dst = Offset{max(row.Here, -1), -1}
-		e.compared = row.Here != groupreport.Unknown
+		e.setReason(Reason(max(slices.Index(reasonNames[:], row.State), 0)), s.now())
+		e.dst = Offset{max(row.Destination, -1), -1}
+		e.compared = row.Destination != groupreport.Unknown
 		e.skips = row.Skips
 
-		// ours lets the source's offset replace the one here, for as long as no client changes that. So the one here must be known, and
-		// may be Lockstep's copy. It is a client's if no offset of the source is due to be written (Owed, src), and it lies above the
-		// source's newest.
-		mayBeCopy := row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At
-		e.ours = e.compared && mayBeCopy
+		// With wasSynced set, the source's offset may replace the destination's, as long as no client changes the destination's offset. So
+		// wasSynced is set only if the destination's offset is known and may be Lockstep's copy. The offset can't be a copy if it lies
+		// above the source's newest offset and no offset from the source is ready to be written.
+		mayBeCopy := row.Pending || e.src.At >= 0 || e.dst.At <= e.read.At
+		e.wasSynced = e.compared && mayBeCopy
 		e.last.dst = e.dst
-		e.owed = row.Owed
+		e.pending = row.Pending
 		switch e.reason {
-		case Moved:
-			e.last.dst.At = groupreport.Unknown // no offset here counts as untouched
-		case Denied, Share, NoAnswer:
-			e.unread = e.reason
+		case ClientCommitted:
+			e.last.dst.At = groupreport.Unknown // No offset equals Unknown, so the destination's offset never counts as unchanged.
+		case SourceDenied, ShareUnsupported, SourceUnavailable:
+			e.unreadReason = e.reason
 		}
 	}
 }
 
-// save writes the reports that have changed.
-func (s *Sync) save(ctx context.Context) error {
+// saveReports writes the reports that have changed to the ledger.
+func (s *Sync) saveReports(ctx context.Context) error {
 	var notes []*ledger.Note
 	var saved []*report
-	for _, p := range s.unsettled() {
-		if p.report == nil || !p.report.unsaved || !s.mine(p) {
+	for _, p := range s.activeParts() {
+		if p.report == nil || !p.report.unsaved || !s.stillOwns(p) {
 			continue
 		}
 		note := groupreport.ReportNote.New(ledger.PartitionKey(p.Topic, p.Partition), p.report.Report)
@@ -223,7 +223,7 @@ func (s *Sync) save(ctx context.Context) error {
 	return nil
 }
 
-func count(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}

@@ -10,47 +10,48 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// A cycle looks only at the partitions that have changed, and its steps go over those that are unsettled. But the reach of
-// all partitions is one map, and two loops need it now and then. Each does without it while nothing has changed that it
-// cares about, for at most [active.Pace].
+// This file keeps idle partitions cheap. A sync cycle updates only the partitions that have changed, and its steps go only over the active
+// partitions, which have work to do. But two loops sometimes need the copy progress of all partitions, which is one large map. Each loop
+// skips building that map while nothing relevant has changed, for at most [active.Pace].
 
-// unsettled is the one reason for which a partition is active here.
-const unsettled active.Reason = 1
+// hasWork is the only reason for which this package marks a partition as active.
+const hasWork active.Reason = 1
 
-// unsettle must follow every change that may make [Sync.needsWork] true.
-func (p *Part) unsettle() {
-	if p.member != nil {
-		p.member.Mark(unsettled, true)
+// markActive adds the partition to the active partitions. It must be called after every change that may make [Sync.needsWork] true.
+func (p *Partition) markActive() {
+	if p.activeSlot != nil {
+		p.activeSlot.Mark(hasWork, true)
 	}
 }
 
-// needsWork reports whether the loop that syncs the groups must keep looking at a partition, in each of its turns, or cycles.
-// r is the partition's report, the ledger entry that lists the offsets which a failover or an operator's sync has not copied.
-func (s *Sync) needsWork(p *Part) bool {
+// needsWork reports whether every sync cycle must still process a partition. The partition's report is the ledger note that lists the
+// offsets which a failover or an operator's sync has not copied.
+func (s *Sync) needsWork(p *Partition) bool {
 	r := p.report
 	switch {
-	case p.unsaved:
-		return true // The ledger's list of the groups whose offsets here are copies may have to be written.
-	case mirrored(p) && (p.began > s.plan.done || p.bounds.NextStart+p.heldStart > 0):
-		// Not all groups have been read since its mirroring began. Or the source has a new log start, which the copy follows only
-		// when the records that were written before it are mirrored.
+	case p.copiesUnsaved:
+		return true // The ledger's list of the groups whose offsets Lockstep has copied may have to be written.
+	case isMirrored(p) && (p.beganCycle > s.plan.done || p.bounds.NextStart+p.blockedStart > 0):
+		// Not all groups have been read since the partition's mirroring began. Or the source has a new log start, which is applied to the
+		// copy only when the records that were written before it are mirrored.
 		return true
-	case p.bounds.Omitted > 0 && !p.stopped:
-		return true // The copy begins above the source's log start. Status must warn of groups that stand in between.
-	case p.local() && (r == nil || r.Stop == nil):
-		return true // It is STOPPED, and the report of that failover has yet to be loaded.
+	case p.bounds.Omitted > 0 && !p.lastSyncDone:
+		return true // The copy begins above the source's log start. Status must warn of groups whose offsets lie in between.
+	case p.failedOver() && (r == nil || r.Failover == nil):
+		return true // The partition is STOPPED, and the report of that failover has yet to be loaded.
 	}
-	// Its report has yet to be stored, or lists offsets that have yet to be written.
-	return r != nil && (r.unsaved || slices.ContainsFunc(r.Behind, func(o groupreport.Offset) bool { return o.Owed }))
+	// The partition's report has yet to be stored, or lists offsets that have yet to be written.
+	return r != nil && (r.unsaved || slices.ContainsFunc(r.Behind, func(o groupreport.UnsyncedOffset) bool { return o.Pending }))
 }
 
-// unsettled returns the partitions for which [Sync.needsWork] may be true.
-func (s *Sync) unsettled() []*Part { return s.active.Active(nil) }
+// activeParts returns the partitions for which [Sync.needsWork] may be true.
+func (s *Sync) activeParts() []*Partition { return s.active.Active(nil) }
 
-// calm lets the partitions fall quiet that need no more work, and audits the others now and then.
-func (s *Sync) calm() {
-	for _, p := range s.unsettled() {
-		p.member.Mark(unsettled, s.needsWork(p))
+// deactivateIdle removes the partitions that need no more work from the active partitions. Now and then it also checks all inactive
+// partitions, to find any whose work was missed.
+func (s *Sync) deactivateIdle() {
+	for _, p := range s.activeParts() {
+		p.activeSlot.Mark(hasWork, s.needsWork(p))
 	}
 	if s.now().Before(s.auditDue) {
 		return
@@ -58,68 +59,72 @@ func (s *Sync) calm() {
 	n := 0
 	for p := range s.parts {
 		n++
-		if _, quiet := p.member.Quiet(); quiet && s.needsWork(p) {
+		if _, idle := p.activeSlot.Quiet(); idle && s.needsWork(p) {
 			active.Missed(s.log, "its groups", "topic", p.Topic, "partition", p.Partition)
-			p.unsettle()
+			p.markActive()
 		}
 	}
 	s.auditDue = s.now().Add(active.Pace(n))
 }
 
-// Entries changes with all that decides the partitions' motions and owners.
-type Entries struct {
-	Changes uint64 // of records and commands
-	Switch  int64  // the sum of the numbers of the switches' states, of the mirror and its waves
-	Mine    [ledger.Partitions]bool
+// LedgerVersion is a comparable summary of the ledger's state. It changes whenever a partition's mirroring state may have changed, or which
+// instance mirrors the partition. While it stays the same, the sync of group offsets can skip examining all partitions.
+type LedgerVersion struct {
+	Changes uint64 // counts the changes to partitions' states and to commands
+	Switch  int64  // the sum of the switch sequence numbers of the mirror and its waves
+	Owned   [ledger.Partitions]bool
 }
 
-// rest is a time without the reach. The zero value is over.
-type rest struct {
-	entries Entries
-	moves   uint64
-	anyMove bool // it doesn't end when a partition here moves
-	until   time.Time
+// skipPeriod is a period in which a loop may skip recomputing how far all partitions are mirrored. The period ends at a deadline, or
+// earlier if the ledger changes or, optionally, a partition's copy advances. The zero value has already ended.
+type skipPeriod struct {
+	version     LedgerVersion
+	moves       uint64
+	ignoreMoves bool // the period doesn't end when the copy of one of this instance's partitions advances
+	until       time.Time
 }
 
-// newRest must be called before the reach is taken after which the rest begins.
-func (s *Sync) newRest(partitions int) rest {
+// newSkipPeriod starts a period in which the partitions' progress need not be read again. Call it before reading the progress, so that no
+// change in between is missed.
+func (s *Sync) newSkipPeriod(partitions int) skipPeriod {
 	if s.o.Versions == nil {
-		return rest{}
+		return skipPeriod{}
 	}
 	entries, moves := s.o.Versions()
-	partitions *= len(s.o.Common.syncs) // each wave looks at the partitions of all
-	return rest{entries: entries, moves: moves, until: s.now().Add(active.Pace(partitions))}
+	partitions *= len(s.o.Common.syncs) // Each wave examines the partitions of all waves.
+	return skipPeriod{version: entries, moves: moves, until: s.now().Add(active.Pace(partitions))}
 }
 
-func (s *Sync) lasts(r rest) bool {
+// canSkip reports whether the period r still lasts, so that the partitions' progress need not be read again.
+func (s *Sync) canSkip(r skipPeriod) bool {
 	if s.o.Versions == nil || !s.now().Before(r.until) || s.fenced() {
 		return false
 	}
 	entries, moves := s.o.Versions()
-	return entries == r.entries && (r.anyMove || moves == r.moves)
+	return entries == r.version && (r.ignoreMoves || moves == r.moves)
 }
 
-// observe shows the partitions' states to s.gate while no offset waits there, at most once in retryPause. s.gate holds offsets back
-// until all partitions have caught up, but excuses some, such as stuck ones. observe returns the reach, which says how far each partition
-// is mirrored, if the source's high watermarks could change which are excused (recovering). Otherwise it returns nil.
-func (s *Sync) observe() map[partkey.Key]Reach {
-	t := &s.gate
+// observe updates the commit barrier with the partitions' states while no offset waits at the barrier, at most once per retryPause. The
+// states decide which partitions are exempt, so that offsets don't wait for them. If the source's high watermarks could change which
+// partitions are exempt, observe returns how far each partition is mirrored. Otherwise it returns nil.
+func (s *Sync) observe() map[partkey.Key]CopyProgress {
+	t := &s.barrier
 	now := s.now()
 	if now.Sub(t.observed) < retryPause {
 		return nil
 	}
-	if s.lasts(t.rest) && (!t.recovering || !s.busy.Load()) {
-		// No partition's state has changed since the last look (lasts), so a look at all of them is spared. The high watermarks are not
-		// needed either: they could change no excuse, or the source has no selected group (busy).
+	if s.canSkip(t.skip) && (!t.needsEnds || !s.hasGroups.Load()) {
+		// No partition's state has changed since the last call, so the partitions need not be examined. The high watermarks are not needed
+		// either: they could change no exemption, or the source has no selected group.
 		return nil
 	}
 
-	next := s.newRest(len(t.standings))
-	reach := s.reach()
+	next := s.newSkipPeriod(len(t.lagStates))
+	reach := s.copyProgress()
 	t.observe(reach, now)
-	next.anyMove = true
-	t.rest = next
-	if !t.recovering {
+	next.ignoreMoves = true
+	t.skip = next
+	if !t.needsEnds {
 		return nil
 	}
 	return reach

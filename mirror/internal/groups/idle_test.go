@@ -15,13 +15,13 @@ func TestIdleCyclesDoNotLookAtPartitions(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
 		var entries, moves uint64
-		reach, reached := r.s.o.Reach, 0
-		r.s.o.Versions = func() (Entries, uint64) { return Entries{Changes: entries}, moves }
-		r.s.o.Reach = func() map[partkey.Key]Reach { reached++; return reach() }
-		r.reach = map[partkey.Key]Reach{partkey.Of("t", 0): {InHand: 1000, Mine: true}}
+		reach, reached := r.s.o.Progress, 0
+		r.s.o.Versions = func() (LedgerVersion, uint64) { return LedgerVersion{Changes: entries}, moves }
+		r.s.o.Progress = func() map[partkey.Key]CopyProgress { reached++; return reach() }
+		r.reach = map[partkey.Key]CopyProgress{partkey.Of("t", 0): {Copied: 1000, Owned: true}}
 		r.commit(r.a, "g", "t", 0, 5, 0)
 		r.cycle()
-		r.s.o.Changed = func() map[partkey.Key]Scope { return map[partkey.Key]Scope{} }
+		r.s.o.Changed = func() map[partkey.Key]PartitionView { return map[partkey.Key]PartitionView{} }
 		looked := r.looked
 
 		r.commit(r.a, "g", "t", 0, 6, 0)
@@ -30,7 +30,7 @@ func TestIdleCyclesDoNotLookAtPartitions(t *testing.T) {
 		require.EqualValues(t, 6, at, "a commit is carried over although its partition has not changed")
 
 		for i := range 5000 {
-			r.reach[partkey.Of(fmt.Sprint("stopped-", i), 0)] = Reach{Motion: Ended}
+			r.reach[partkey.Of(fmt.Sprint("stopped-", i), 0)] = CopyProgress{State: FailedOver}
 		}
 		reaches := func() bool {
 			before := reached

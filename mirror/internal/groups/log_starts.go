@@ -9,56 +9,56 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// An application that deletes its input, as Kafka Streams does, has written the output first. So a new log start says
-// the same as a commit, and an offset that is held would be raised to it. It therefore waits in s.gate, which holds commits back until
-// that output is mirrored. A round holds the commits and log starts that wait together.
+// An application that deletes its input, as Kafka Streams does, has produced its output first. So a new log start offset on the source
+// means the same as a commit. If the copy applied it at once, a group's waiting offset would be raised to the new log start. A new log
+// start therefore waits at the commit barrier together with the commits, until that output is mirrored.
 
-// holdStarts adds the log starts that the partitions have newly heard to the newest round.
-func (s *Sync) holdStarts(x pass) {
-	for _, p := range s.unsettled() {
-		if !x.scope(p) || p.bounds.NextStart == p.heldStart {
+// blockStarts adds the source's new log start offsets to the commit barrier's newest round.
+func (s *Sync) blockStarts(x syncPass) {
+	for _, p := range s.activeParts() {
+		if !x.scope(p) || p.bounds.NextStart == p.blockedStart {
 			continue
 		}
-		p.heldStart = p.bounds.NextStart
-		if p.heldStart > 0 {
-			r := s.gate.newest(s.now())
-			r.starts[p] = p.heldStart
-			r.unscreened = s.now()
+		p.blockedStart = p.bounds.NextStart
+		if p.blockedStart > 0 {
+			r := s.barrier.openRound(s.now())
+			r.starts[p] = p.blockedStart
+			r.uncheckedAt = s.now()
 		}
 	}
 }
 
-// passStarts lets through those log starts of a round that keep selects. mu is not held.
-func (s *Sync) passStarts(r *round, keep func(p *Part, start int64) bool) {
+// releaseStarts applies to the copies those of a round's log start offsets that keep selects. The caller must not hold mu.
+func (s *Sync) releaseStarts(r *barrierRound, keep func(p *Partition, start int64) bool) {
 	for p, start := range r.starts {
 		if !keep(p, start) {
 			continue
 		}
 		delete(r.starts, p)
-		start = min(start, p.heldStart)
-		if start == 0 || p.gone { // the source's start has fallen, or no longer counts
+		start = min(start, p.blockedStart)
+		if start == 0 || p.dropped { // The source's log start has fallen, or no longer applies to this partition.
 			continue
 		}
-		s.o.PassStart(p.Key, start)
-		if start == p.heldStart {
-			p.heldStart = 0
+		s.o.AdvanceStart(p.Key, start)
+		if start == p.blockedStart {
+			p.blockedStart = 0
 		}
 	}
 }
 
-// passUnread lets a log start through at once if no group has an offset in its partition. That is known when all commits
-// from before the start was heard have been read. A round's unscreened is when it got its newest start that has yet to be checked here.
-func (s *Sync) passUnread() {
+// releaseUnreadStarts releases a log start offset at once if no group has an offset in its partition. That is known only after Lockstep has
+// read all commits that were made before it learned of the log start.
+func (s *Sync) releaseUnreadStarts() {
 	var read partSet
-	for _, r := range s.gate.rounds {
+	for _, r := range s.barrier.rounds {
 		switch {
-		case r.unscreened.IsZero():
+		case r.uncheckedAt.IsZero():
 			continue // All log starts of this round have been checked.
-		case s.contact.heard.Before(r.unscreened):
-			continue // The source's commits have been read only up to a time before that start.
+		case s.contact.readUntil.Before(r.uncheckedAt):
+			continue // The source's commits have been read only up to a time before the round's newest log start was added.
 		case s.plan.done != s.plan.cycle:
 			continue // A read of all the source's groups is under way, and may find an offset.
-		case s.plan.misses(), s.feed.gap.Load():
+		case s.plan.mayMissCommits(), s.feed.gap.Load():
 			continue // Commits may have been missed, which only the next read of all groups will find.
 		}
 
@@ -70,59 +70,62 @@ func (s *Sync) passUnread() {
 				}
 			}
 		}
-		r.unscreened = time.Time{}
-		s.passStarts(r, func(p *Part, _ int64) bool { return p.began <= s.plan.done && !read[p] })
+		r.uncheckedAt = time.Time{}
+		s.releaseStarts(r, func(p *Partition, _ int64) bool { return p.beganCycle <= s.plan.done && !read[p] })
 	}
-	if !slices.ContainsFunc(s.gate.rounds, (*round).holds) {
-		s.gate.rounds = nil
+	if !slices.ContainsFunc(s.barrier.rounds, (*barrierRound).nonEmpty) {
+		s.barrier.rounds = nil
 	}
 }
 
-// overtakes reports whether a log start lies above what is mirrored, so that the partition stands still until it passes.
-func overtakes(p *Part, start int64) bool { return start > p.bounds.Position }
+// overtakes reports whether a log start offset lies above all that is mirrored. The partition's mirroring then halts until the commit
+// barrier releases that log start.
+func overtakes(p *Partition, start int64) bool { return start > p.bounds.Position }
 
-// findOvertaken asks the source where the needed partitions start, if a partition here stands still for the gate.
-func (s *Sync) findOvertaken(ctx context.Context, need needs) {
-	s.gate.sourceStarts = nil
-	for _, r := range s.gate.rounds {
+// readSourceStarts reads the source's log start offsets of the partitions in need. It does so only if one of this instance's partitions is
+// halted by a log start that waits at the commit barrier.
+func (s *Sync) readSourceStarts(ctx context.Context, need requiredEnds) {
+	s.barrier.sourceStarts = nil
+	for _, r := range s.barrier.rounds {
 		for p, start := range r.starts {
 			if overtakes(p, start) && len(need) > 0 {
-				s.gate.sourceStarts = s.src.listOffsets(ctx, slices.Collect(maps.Keys(need)), earliest)
+				s.barrier.sourceStarts = s.src.listOffsets(ctx, slices.Collect(maps.Keys(need)), earliest)
 				return
 			}
 		}
 	}
 }
 
-// onlyOvertaken reports whether all partitions that a round needs stand still for the gate themselves, in whichever
-// instance. They would wait for each other. A paused partition doesn't count, because it must not stop the copy of others.
-func (t *offsetGate) onlyOvertaken(n needs, reach map[partkey.Key]Reach) bool {
+// onlyOvertaken reports whether every partition that a round waits for is itself halted by a log start that waits at a commit barrier, in
+// any instance. Such partitions would wait for each other for ever. Paused partitions are ignored, because they must not halt the mirroring
+// of other partitions.
+func (t *commitBarrier) onlyOvertaken(n requiredEnds, reach map[partkey.Key]CopyProgress) bool {
 	for k := range n {
-		if start, told := t.sourceStarts[k]; reach[k].Motion != Paused && (!told || reach[k].InHand >= start.offset) {
+		if start, known := t.sourceStarts[k]; reach[k].State != Paused && (!known || reach[k].Copied >= start.offset) {
 			return false
 		}
 	}
 	return true
 }
 
-// askStarts returns the log starts of stopping partitions that have moved. The last fetch may not have told of records that
-// were deleted just before the stop.
-func (s *Sync) askStarts(ctx context.Context, parts partSet) map[*Part]int64 {
+// readAdvancedStarts returns the source's log start offsets that have advanced, for partitions that are being failed over. The mirror's
+// last fetch may have missed that records were deleted just before the failover.
+func (s *Sync) readAdvancedStarts(ctx context.Context, parts partSet) map[*Partition]int64 {
 	var keys []partkey.Key
 	for p := range parts {
-		if p.bounds.Following {
+		if p.bounds.WasFetching {
 			keys = append(keys, p.Key)
 		}
 	}
 	starts := s.src.listOffsets(ctx, keys, earliest)
-	var moved []*Part
+	var moved []*Partition
 	for p := range parts {
 		if starts[p.Key].offset > max(p.bounds.Start, p.bounds.NextStart) {
 			moved = append(moved, p)
 		}
 	}
-	same, _ := sameTopics(ctx, s.src.cl, moved) // without an answer the starts stay
-	out := map[*Part]int64{}
+	same, _ := sameTopics(ctx, s.src.cl, moved) // After an error, the log starts stay as they are.
+	out := map[*Partition]int64{}
 	for _, p := range moved {
 		if same[p.Topic] {
 			out[p] = starts[p.Key].offset
@@ -131,7 +134,7 @@ func (s *Sync) askStarts(ctx context.Context, parts partSet) map[*Part]int64 {
 	return out
 }
 
-func (s *Sync) takeStarts(starts map[*Part]int64) {
+func (s *Sync) setNextStarts(starts map[*Partition]int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for p, start := range starts {

@@ -46,10 +46,10 @@ func TestR9LogStartWaitsForOutput(t *testing.T) {
 		r.process(30)
 		r.heard(input, 30)
 		r.after(time.Second, 10)
-		r.reach[output] = Reach{InHand: 1, Mine: true}
+		r.reach[output] = CopyProgress{Copied: 1, Owned: true}
 		r.after(time.Second, 20)
 		require.Equal(t, map[partkey.Key]int64{input: 20}, r.starts, "under a steady lag it follows in steps")
-		r.reach[output] = Reach{InHand: 2, Mine: true}
+		r.reach[output] = CopyProgress{Copied: 2, Owned: true}
 		r.after(time.Second, 30)
 		require.Equal(t, map[partkey.Key]int64{input: 30}, r.starts)
 	})
@@ -72,7 +72,7 @@ func TestR9OvertakenPartitions(t *testing.T) {
 		other := partkey.Of("in", 1) // another instance's
 		delete(r.looks, other)
 		r.bounds("in", 0, func(b *Bounds) { b.End, b.Position = 10, 10 })
-		r.reach = map[partkey.Key]Reach{input: {InHand: 10, Mine: true}, other: {InHand: 10}, output: {Mine: true}}
+		r.reach = map[partkey.Key]CopyProgress{input: {Copied: 10, Owned: true}, other: {Copied: 10}, output: {Owned: true}}
 		r.commit(r.a, "g", "in", 0, 10, 0)
 		r.after(0, 10)
 		r.purge(input, 30, 20)
@@ -81,7 +81,7 @@ func TestR9OvertakenPartitions(t *testing.T) {
 		r.heard(input, 20)
 		r.after(time.Second, 10)
 		require.Empty(t, r.starts)
-		r.reach[output] = Reach{InHand: 1, Mine: true}
+		r.reach[output] = CopyProgress{Copied: 1, Owned: true}
 		r.after(time.Second, 10)
 		require.Equal(t, map[partkey.Key]int64{input: 20}, r.starts)
 	})
@@ -92,7 +92,7 @@ func TestAPausedPartitionHoldsNoOvertakenOne(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.bounds("in", 0, func(b *Bounds) { b.End, b.Position = 10, 10 })
-		r.reach[input], r.reach[output] = Reach{InHand: 10, Mine: true}, Reach{Motion: Paused}
+		r.reach[input], r.reach[output] = CopyProgress{Copied: 10, Owned: true}, CopyProgress{State: Paused}
 		r.purge(input, 30, 20)
 		r.process(20)
 		r.heard(input, 20)
@@ -107,14 +107,14 @@ func TestR9LogStartAtTheStop(t *testing.T) {
 		want   int64
 	}{
 		"the output is here":    {func(*groupRig, *Bounds) {}, 20},
-		"the output is missing": {func(r *groupRig, _ *Bounds) { r.reach[output] = Reach{Motion: Ended, Stop: 1} }, 0},
+		"the output is missing": {func(r *groupRig, _ *Bounds) { r.reach[output] = CopyProgress{State: FailedOver, FailoverID: 1} }, 0},
 		"it is overtaken": {func(r *groupRig, b *Bounds) {
 			b.End = 10
 			b.Position = 10
-			r.reach[input] = Reach{InHand: 10, Motion: Ending, Stop: 1}
+			r.reach[input] = CopyProgress{Copied: 10, State: FailingOver, FailoverID: 1}
 		}, 0},
 		"the source is dead":  {func(r *groupRig, b *Bounds) { b.NextStart = 20; r.src.Close() }, 0},
-		"it was paused":       {func(_ *groupRig, b *Bounds) { b.Following = false }, 0},
+		"it was paused":       {func(_ *groupRig, b *Bounds) { b.WasFetching = false }, 0},
 		"it is another topic": {func(_ *groupRig, b *Bounds) { b.TopicID = [16]byte{1} }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -122,13 +122,13 @@ func TestR9LogStartAtTheStop(t *testing.T) {
 				r := newPipeline(t)
 				r.process(20)
 				r.purge(input, 30, 20)
-				r.reach[input] = Reach{InHand: 30, Motion: Ending, Stop: 1}
-				r.reach[output] = Reach{InHand: 1}
-				final := Final(stoppedLog(t))
-				final.Following = true
+				r.reach[input] = CopyProgress{Copied: 30, State: FailingOver, FailoverID: 1}
+				r.reach[output] = CopyProgress{Copied: 1}
+				final := FinalBounds(stoppedLog(t))
+				final.WasFetching = true
 				x.change(r, &final)
-				r.s.waiting = []*lastSync{{bounds: map[partkey.Key]Bounds{input: final}, done: make(chan error, 1)}}
-				r.s.finish(t.Context())
+				r.s.waiting = []*lastSyncRequest{{bounds: map[partkey.Key]Bounds{input: final}, done: make(chan error, 1)}}
+				r.s.runLastSyncs(t.Context())
 				require.Equal(t, x.want, r.starts[input])
 			})
 		})
@@ -141,7 +141,7 @@ func TestDeletedTopicHoldsNoGroup(t *testing.T) {
 		_, err := r.a.DeleteTopic(t.Context(), "out")
 		require.NoError(t, err)
 		r.commit(r.a, "g", "in", 0, 20, 0)
-		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
+		r.reach[output] = CopyProgress{State: FailingOver, FailoverID: 1, Owned: true}
 		require.Empty(t, r.switchOver(20).Behind)
 	})
 }
@@ -151,11 +151,11 @@ func TestFailedPartitionHoldsNoGroupAtTheStop(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.purge(output, 1, 0)
-		r.reach[output] = Reach{Motion: Stalled, Mine: true}
+		r.reach[output] = CopyProgress{State: Stalled, Owned: true}
 		r.after(time.Second, 10)
 		r.after(stallLimit, 10)
 		r.commit(r.a, "g", "in", 0, 20, 0)
-		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
+		r.reach[output] = CopyProgress{State: FailingOver, FailoverID: 1, Owned: true}
 		report := r.switchOver(20)
 		require.Empty(t, report.Behind)
 		require.Contains(t, report.Warnings[0], `partitions "out-0" have failed or are still catching up`)

@@ -11,13 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// Before a planned switch, a running group has seats here. They are no clients, so its offsets go on following the source, and
-// are committed as one of the seats.
+// Before a planned switch, Lockstep creates seats on the destination for each running group. Seats are not clients, so the group's offsets
+// are still copied from the source. They are committed in the name of one of the seats.
 
 var errSeating = errors.New("a switch is building the group here")
 
-// withoutSeats takes the groups that have only vacant seats for empty.
-func (s *Sync) withoutSeats(groups map[string]listedGroup) {
+// ignoreVacantSeats marks a group as empty if its only members are seats that no consumer has taken over.
+func (s *Sync) ignoreVacantSeats(groups map[string]listedGroup) {
 	for name, g := range groups {
 		if g.active && s.o.Seats.Vacant(name) {
 			g.active = false
@@ -26,14 +26,14 @@ func (s *Sync) withoutSeats(groups map[string]listedGroup) {
 	}
 }
 
-// commitAsAnybody commits as a seat if the group has one, and otherwise without a member.
-func (s *Sync) commitAsAnybody(ctx context.Context, group string, list []groupCommit, x pass) []error {
+// commitMaybeAsSeat commits offsets in the name of a seat if the group has a seat, and otherwise without a member id.
+func (s *Sync) commitMaybeAsSeat(ctx context.Context, group string, list []partitionCommit, x syncPass) []error {
 	seat, attempt, seated := s.o.Seats.Committer(group, x.fenced)
 	if !seated {
 		seat = seats.Name{Generation: -1}
 	}
 	errs := s.dst.commit(ctx, group, seat, list)
-	if _, answered := errors.AsType[*kerr.Error](errs[0]); seated && errs[0] != nil && !answered {
+	if _, responded := errors.AsType[*kerr.Error](errs[0]); seated && errs[0] != nil && !responded {
 		s.mu.Lock()
 		if !slices.Contains(s.doubts, attempt) {
 			s.doubts = append(s.doubts, attempt)
@@ -42,22 +42,23 @@ func (s *Sync) commitAsAnybody(ctx context.Context, group string, list []groupCo
 	}
 	vacant := s.o.Seats.Vacant(group)
 	for i, err := range errs {
-		if vacant && err != nil && commitReason(err) == Active {
+		if vacant && err != nil && commitReason(err) == HasMembers {
 			errs[i] = errSeating
 		}
 	}
 	return errs
 }
 
-// tellDoubts lets a switch know that a seat's commit may still land (W43). It must precede whatever that switch waits for.
-func (s *Sync) tellDoubts(ctx context.Context) error {
+// saveDoubts stores in the ledger that a commit in a seat's name got no response, and so may still be applied (W43). The switch must learn
+// of this in time, so call saveDoubts before completing any step that the switch waits for.
+func (s *Sync) saveDoubts(ctx context.Context) error {
 	s.mu.Lock()
 	s.doubts = slices.DeleteFunc(s.doubts, func(a seatnote.Attempt) bool {
 		return !s.o.Seats.Untaken(a) || seatnote.DoubtNote.Find(s.o.Notes, a.ID()) != nil
 	})
-	untold := slices.Clone(s.doubts)
+	unsaved := slices.Clone(s.doubts)
 	s.mu.Unlock()
-	for _, a := range untold {
+	for _, a := range unsaved {
 		if err := s.putNotes(ctx, seatnote.DoubtNote.New(a.ID(), a)); err != nil {
 			return err
 		}

@@ -262,14 +262,14 @@ func TestMembersHereDoNotShowThatAGroupHasMoved(t *testing.T) {
 		for range 3 {
 			require.False(t, r.turn(time.Second).After(committed))
 		}
-		require.Equal(t, Active, r.state("g", "in", 0).Reason)
-		require.Contains(t, r.s.Carried().Why, "active_here")
+		require.Equal(t, HasMembers, r.state("g", "in", 0).Reason)
+		require.Contains(t, r.s.SyncedUntil().Why, "active_here")
 
 		require.NoError(t, member.CommitRecords(t.Context(), &kgo.Record{Topic: "in", Offset: 14}))
 		for range 3 {
 			r.turn(time.Second)
 		}
-		require.True(t, r.s.Carried().Safe.After(committed), "a group that commits here has moved")
+		require.True(t, r.s.SyncedUntil().Safe.After(committed), "a group that commits here has moved")
 	})
 }
 
@@ -278,28 +278,28 @@ func TestGroupDeletedHereIsWrittenAgain(t *testing.T) {
 		r := newPipeline(t)
 		step := func() {
 			r.clock = r.clock.Add(time.Second)
-			before := r.s.contact.heard
-			r.s.vouch(before, r.s.cycle(t.Context(), false))
+			before := r.s.contact.readUntil
+			r.s.updateSafeTime(before, r.s.cycle(t.Context(), false))
 		}
 		step()
-		require.False(t, r.s.Carried().Safe.IsZero())
+		require.False(t, r.s.SyncedUntil().Safe.IsZero())
 		refused := map[string]int16{"g": kerr.GroupAuthorizationFailed.Code}
 		r.refuse(refused)
 		r.deleteGroup(r.b)
 		step()
-		require.Equal(t, DeniedHere, r.state("g", "in", 0).Reason)
+		require.Equal(t, DestinationDenied, r.state("g", "in", 0).Reason)
 		require.EqualValues(t, -1, r.state("g", "in", 0).DestinationOffset)
-		require.Zero(t, r.s.Carried().Safe, "no time bounds how far it goes back")
+		require.Zero(t, r.s.SyncedUntil().Safe, "no time bounds how far it goes back")
 		clear(refused)
 		step()
 		at, _ := r.here("g", "in", 0)
 		require.EqualValues(t, 10, at)
 		require.Equal(t, Synced, r.state("g", "in", 0).Reason)
-		require.False(t, r.s.Carried().Safe.IsZero())
+		require.False(t, r.s.SyncedUntil().Safe.IsZero())
 
 		r.dst.Close()
 		step()
-		require.Equal(t, NoAnswerHere, r.state("g", "in", 0).Reason)
+		require.Equal(t, DestinationUnavailable, r.state("g", "in", 0).Reason)
 	})
 }
 
@@ -319,7 +319,7 @@ func TestStopCarriesADeletion(t *testing.T) {
 			require.Empty(t, r.switchOver(-1).Behind)
 			r.after(time.Second, -1)
 			copies := groupreport.ReadCopies(r, "in", 0)
-			require.EqualValues(t, 7, copies.AtStop("other", stoppedLog(t)))
+			require.EqualValues(t, 7, copies.AtFailover("other", stoppedLog(t)))
 			require.False(t, copies.Has("g"))
 		}
 	})
@@ -329,7 +329,7 @@ func TestStopCarriesADeletion(t *testing.T) {
 func TestFailbackCarriesADeletion(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, other := newGroupRig(t, 1, "in"), newGroupRig(t, 1, "in")
-		other.reach = map[partkey.Key]Reach{}
+		other.reach = map[partkey.Key]CopyProgress{}
 		other.commit(other.a, "g", "in", 0, 10, 0)
 		other.switchOver(10) // only the last sync has seen the group
 		r.commit(r.b, "g", "in", 0, 10, 0)
@@ -352,7 +352,7 @@ func TestFailbackCarriesADeletion(t *testing.T) {
 func TestSecondStopCarriesADeletionOfWhatWasCarriedBack(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "in")
-		r.reach = map[partkey.Key]Reach{}
+		r.reach = map[partkey.Key]CopyProgress{}
 		r.switchOver(-1)
 		r.commit(r.b, "g", "in", 0, 5, 0)
 		r.put(groupreport.CopiesNote.New(ledger.PartitionKey("in", 0), *groupreport.ReadCopies(r, "in", 0).With([]string{"g"})))
@@ -373,9 +373,9 @@ func TestOffsetsFromBeforeAStopDoNotComeBack(t *testing.T) {
 				r.src.Close()
 				r.looks[input] = mirrored
 				if seen {
-					r.s.look()
+					r.s.updatePartitions()
 				}
-				require.False(t, r.stop().Asked)
+				require.False(t, r.stop().AllRead)
 				at, _ := r.here("g", "in", 0)
 				require.EqualValues(t, -1, at)
 			})
@@ -387,7 +387,7 @@ func TestOffsetsFromBeforeAStopDoNotComeBack(t *testing.T) {
 func TestLatePartitionCarriesADeletion(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, other := newGroupRig(t, 2, "in"), newGroupRig(t, 1, "in")
-		other.reach = map[partkey.Key]Reach{}
+		other.reach = map[partkey.Key]CopyProgress{}
 		other.commit(other.a, "g", "in", 0, 10, 0)
 		other.switchOver(10)
 		r.commit(r.b, "g", "in", 0, 10, 0)
@@ -395,29 +395,29 @@ func TestLatePartitionCarriesADeletion(t *testing.T) {
 		r.s.o.SourceNotes = func(context.Context) (ledger.Notes, error) { return other, away }
 		late := partkey.Of("in", 0)
 		aligned := r.looks[late]
-		r.looks[late] = Scope{Why: NotReady}
+		r.looks[late] = PartitionView{Why: NotReady}
 		r.after(time.Second, 10)
 		r.looks[late], away = aligned, context.DeadlineExceeded
 		r.after(time.Second, 10)
 		away = nil
-		r.after(recallPause, -1)
+		r.after(loadCopiesPause, -1)
 	})
 }
 
 func TestRequestGoesOnWithoutAnUnreadyPartition(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
-		r.looks[output] = Scope{Why: NotReady}
+		r.looks[output] = PartitionView{Why: NotReady}
 		r.after(time.Second, 10)
 		for _, topic := range []string{"in", "out"} {
 			r.put(groupreport.RequestNote.New(topic, groupreport.Request{Seq: 1, Until: r.clock.Add(time.Minute)}))
 		}
 		r.commit(r.a, "g", "in", 0, 20, 0)
 		r.after(declineAfter*time.Second, 20)
-		require.True(t, groupreport.Read(r, "in", 0).Asked)
+		require.True(t, groupreport.Read(r, "in", 0).AllRead)
 		declined := groupreport.Read(r, "out", 0)
 		require.EqualValues(t, 1, declined.Request)
-		require.False(t, declined.Asked)
+		require.False(t, declined.AllRead)
 		require.Contains(t, declined.Warnings[0], "topic out")
 	})
 }
@@ -438,7 +438,7 @@ func TestHangingCoordinatorHoldsNoOtherGroup(t *testing.T) {
 		behind := r.stop().Behind
 		require.Len(t, behind, 1)
 		require.Equal(t, other, behind[0].Group)
-		require.True(t, behind[0].Owed)
+		require.True(t, behind[0].Pending)
 		at, _ := r.here("g", "in", 0)
 		require.EqualValues(t, 20, at)
 	})

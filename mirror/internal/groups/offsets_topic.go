@@ -20,50 +20,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// feed is the state of following the source's offsets topic. Its records serve
-// only as hints, and the offsets themselves always come from the coordinator. So
-// an aborted transaction or a new record format costs a read at worst.
-type feed struct {
-	wanted atomic.Bool // this instance mirrors something
-	live   atomic.Bool
-	gap    atomic.Bool // commits may have been missed, so a sweep is due
+// offsetsFeed is the state of the consumer that reads the source's __consumer_offsets topic, to learn quickly which groups have committed.
+// The topic's records serve only as hints, and the offsets themselves are always fetched from the coordinator. So an aborted transaction or
+// a new record format costs at worst an extra fetch.
+type offsetsFeed struct {
+	wanted  atomic.Bool // this instance mirrors at least one partition
+	running atomic.Bool
+	gap     atomic.Bool // commits may have been missed, so all groups must be read again
 
-	progress progress
+	progress feedProgress
 }
 
-// hint says that a group has probably committed an offset.
-type hint struct {
+// commitHint is a commit that was seen in the source's __consumer_offsets topic. It makes Lockstep fetch the group's offsets from the
+// coordinator soon, and is kept until a fetch confirms the commit or a few fetches have failed to.
+type commitHint struct {
 	key   partkey.Key
 	at    int64
 	meta  uint64
-	reads int       // that did not find it
-	after time.Time // the group's unread commits are no older
+	reads int       // how many fetches of the group's offsets did not show this commit
+	after time.Time // all of the group's unread commits were made after this time
 }
 
 const (
-	// hintReads bounds the reads for one hint. A coordinator can show a commit a
-	// moment later than its log does.
+	// hintReads is how often a group's offsets are fetched at most for one hint. One fetch may not be enough, because a commit can appear
+	// in the offsets topic a moment before OffsetFetch returns it.
 	hintReads = 3
-	// maxHints bounds the hinted groups, and separately those in open transactions.
+	// maxHints limits the number of groups with a hint. The same limit applies separately to the hints of open transactions.
 	maxHints = 100_000
-	// feedPause lets commits gather, so that not each costs a fetch.
+	// feedPause is the pause between two polls of the offsets topic, so that one Fetch returns many commits.
 	feedPause = 50 * time.Millisecond
-	// feedWait is how long a broker may hold a Fetch. A partition that has missed it waits that long behind idle
-	// ones, which can happen whenever the client begins to read the partition from that broker.
+	// feedWait is the maximum wait time of a Fetch for the offsets topic. A partition that is missing from the current Fetch is delayed by
+	// that long if the other partitions are idle. That can happen whenever the client begins to read the partition from a broker.
 	feedWait = 500 * time.Millisecond
-	// maxFeedLag is the backlog of records from which a sweep is quicker than the feed.
+	// maxFeedLag is the backlog in the offsets topic, in records, above which reading all groups is quicker than catching up.
 	maxFeedLag = 1_000_000
-	// shareTopicsKey is the type of Kafka's ShareGroupStatePartitionMetadataKey. Such a record is all that the offsets topic
-	// tells of a share group's first offsets in a topic.
+	// shareTopicsKey is the record type of Kafka's ShareGroupStatePartitionMetadataKey. Such a record is the only sign in the offsets topic
+	// that a share group has got its first offsets in a topic.
 	shareTopicsKey = 15
 )
 
 var errFeedLags = errors.New("the source's groups commit faster than their commits arrive here")
 
-// Run follows the offsets topic for all syncs, whenever any wants that and it is possible. It returns when ctx has ended.
-func (c *Common) Run(ctx context.Context) {
-	told, first := "", c.syncs[0]
-	for ; ctx.Err() == nil; backoff.Sleep(ctx, pace) {
+// Run consumes the source's offsets topic on behalf of all syncs, whenever at least one sync needs that and the topic can be read. It
+// returns when ctx has ended.
+func (c *SharedClients) Run(ctx context.Context) {
+	loggedCode, first := "", c.syncs[0]
+	for ; ctx.Err() == nil; backoff.Sleep(ctx, cycleInterval) {
 		if !c.feedWanted() {
 			continue
 		}
@@ -71,40 +73,41 @@ func (c *Common) Run(ctx context.Context) {
 		if err == nil || ctx.Err() != nil {
 			continue
 		}
-		if code := errorCode(err); code != told {
-			told = code
+		if code := errorCode(err); code != loggedCode {
+			loggedCode = code
 			first.log.Info("the source's offsets topic can't be followed, so its groups are polled",
 				"topic", grouprights.OffsetsTopic, "err", err)
 		}
 		if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, errFeedLags) {
 			backoff.Sleep(ctx, first.o.Interval)
 		} else {
-			backoff.Sleep(ctx, askLimit)
+			backoff.Sleep(ctx, requestTimeout)
 		}
 	}
 }
 
-func (c *Common) feedWanted() bool {
+func (c *SharedClients) feedWanted() bool {
 	return slices.ContainsFunc(c.syncs, func(s *Sync) bool { return s.feed.wanted.Load() })
 }
 
-// joinFeed lets the sync hear of the commits from next on.
+// joinFeed makes the sync receive the commits in the source's offsets topic, beginning at the offsets in next.
 func (s *Sync) joinFeed(next map[int32]int64) {
 	s.mu.Lock()
 	s.feed.progress.next = maps.Clone(next)
 	s.feed.progress.ends = nil
 	s.mu.Unlock()
 	s.feed.gap.Store(true)
-	s.feed.live.Store(true)
+	s.feed.running.Store(true)
 }
 
 func (s *Sync) leaveFeed() {
-	s.feed.gap.Store(true) // polling takes long to get to all the commits that a late feed has left
-	s.feed.live.Store(false)
+	// All groups must be read, because polling would take long to find the commits that the lagging consumer has not read.
+	s.feed.gap.Store(true)
+	s.feed.running.Store(false)
 }
 
-func (c *Common) consume(ctx context.Context) error {
-	// Reading only committed records would stall behind any group's open transaction.
+func (c *SharedClients) consume(ctx context.Context) error {
+	// The consumer reads uncommitted records, because read_committed would stall behind any group's open transaction.
 	cl, err := kgo.NewClient(append(slices.Clone(c.source), kgo.KeepControlRecords(), kgo.FetchIsolationLevel(kgo.ReadUncommitted()),
 		kgo.FetchMaxBytes(2<<20), kgo.FetchMaxWait(feedWait), kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.MetadataMinAge(time.Second),
 		kgo.RetryBackoffFn(func(int) time.Duration { return retryPause }))...)
@@ -145,15 +148,15 @@ func (c *Common) consume(ctx context.Context) error {
 				s.leaveFeed()
 			}
 		}
-		wait := askLimit
-		if len(joined) < len(c.syncs) { // another may want to join
+		wait := requestTimeout
+		if len(joined) < len(c.syncs) { // Another sync may want to join soon.
 			wait = retryPause
 		}
 		pctx, cancel := context.WithTimeout(ctx, wait)
 		fetches := cl.PollFetches(pctx)
 		cancel()
 		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
-			if p.Err != nil && p.Topic != "" { // the poll's own deadline has no topic
+			if p.Err != nil && p.Topic != "" { // An error without a topic only means that the poll has timed out.
 				err = p.Err
 			}
 			if len(p.Records) > 0 && p.HighWatermark-p.Records[0].Offset > maxFeedLag {
@@ -164,7 +167,7 @@ func (c *Common) consume(ctx context.Context) error {
 			}
 			next[p.Partition] = p.Records[len(p.Records)-1].Offset + 1
 			for s, open := range joined {
-				s.heed(p.Records, open)
+				s.addHints(p.Records, open)
 				s.mu.Lock()
 				s.feed.progress.next[p.Partition] = next[p.Partition]
 				s.mu.Unlock()
@@ -177,12 +180,13 @@ func (c *Common) consume(ctx context.Context) error {
 	return err
 }
 
-// openCommits are hints that wait for a transaction's marker, by partition of the
-// offsets topic and producer id, and by group.
-type openCommits map[[2]int64]map[string]hint
+// openCommits holds the commits from the source's __consumer_offsets topic whose transaction is still open. They are kept until the
+// transaction's marker arrives, and then cause the groups' offsets to be fetched. The keys are the partition of the offsets topic with the
+// producer id, and then the group.
+type openCommits map[[2]int64]map[string]commitHint
 
-// heed turns records of the offsets topic into hints.
-func (s *Sync) heed(records []*kgo.Record, open openCommits) {
+// addHints turns records of the source's offsets topic into hints, which say which groups' offsets to fetch.
+func (s *Sync) addHints(records []*kgo.Record, open openCommits) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range records {
@@ -194,7 +198,9 @@ func (s *Sync) heed(records []*kgo.Record, open openCommits) {
 		}
 		waiting, seen := open[txn]
 		if r.Attrs.IsControl() {
-			if !seen { // the transaction's commits lie before the feed's start, and no read has shown them yet
+			if !seen {
+				// The transaction's commits were written before this consumer began, and no fetch has returned them yet. So all groups must
+				// be read.
 				s.feed.gap.Store(true)
 			}
 			for name, h := range waiting {
@@ -213,33 +219,33 @@ func (s *Sync) heed(records []*kgo.Record, open openCommits) {
 		if !ok {
 			continue
 		}
-		if p := s.find(h.key.Topic, h.key.Partition); p == nil || p.stopped {
+		if p := s.find(h.key.Topic, h.key.Partition); p == nil || p.lastSyncDone {
 			continue
 		}
-		// Idle consumers repeat their commit every few seconds.
+		// A commit that is already known is skipped, because idle consumers repeat their commit every few seconds.
 		old, hinted := s.hints[name]
-		if s.knows(name, h) && (!hinted || old.key != h.key) {
+		if s.hasReadCommit(name, h) && (!hinted || old.key != h.key) {
 			continue
 		}
 		switch g := s.groups[name]; {
 		case g == nil && !hinted && !s.o.Match(name):
 			continue // Nothing is known of the group so far, and the mirror's configuration doesn't select it.
-		case g != nil && g.reason == Denied:
+		case g != nil && g.reason == SourceDenied:
 			continue // Lockstep's user may not describe the group on the source, so the OffsetFetch that follows a hint would fail.
 		}
 		switch {
 		case !r.Attrs.IsTransactional():
 			s.addHint(name, h)
 		case open[txn] == nil:
-			open[txn] = map[string]hint{name: h}
+			open[txn] = map[string]commitHint{name: h}
 		default:
 			open[txn][name] = h
 		}
 	}
 }
 
-// addHint replaces a group's hint. mu is held.
-func (s *Sync) addHint(name string, h hint) {
+// addHint replaces a group's hint. The caller must hold mu.
+func (s *Sync) addHint(name string, h commitHint) {
 	h.after = s.feed.progress.through
 	if old, hinted := s.hints[name]; hinted {
 		h.after = old.after
@@ -247,9 +253,9 @@ func (s *Sync) addHint(name string, h hint) {
 	s.hints[name] = h
 }
 
-// parseCommit reads a record of the offsets topic. Keys of versions 0 and 1 are
-// commits, and the others hold the groups' membership.
-func parseCommit(key, value []byte) (group string, h hint, ok bool) {
+// parseCommit decodes a record of the offsets topic if the record is a commit. Keys of versions 0 and 1 are commits, and other versions
+// describe the groups' membership.
+func parseCommit(key, value []byte) (group string, h commitHint, ok bool) {
 	if len(key) < 2 || key[0] != 0 || key[1] > 1 {
 		return "", h, false // The key doesn't begin with the version 0 or 1.
 	}
@@ -258,7 +264,7 @@ func parseCommit(key, value []byte) (group string, h hint, ok bool) {
 		return "", h, false
 	}
 
-	h = hint{key: partkey.Of(k.Topic, k.Partition), at: -1}
+	h = commitHint{key: partkey.Of(k.Topic, k.Partition), at: -1}
 	var v kmsg.OffsetCommitValue
 	if v.ReadFrom(value) == nil {
 		h.at = v.Offset
@@ -267,8 +273,8 @@ func parseCommit(key, value []byte) (group string, h hint, ok bool) {
 	return k.Group, h, true
 }
 
-// knows reports whether the hinted commit has been read. mu is held.
-func (s *Sync) knows(name string, h hint) bool {
+// hasReadCommit reports whether the commit in a hint has already been fetched from the coordinator. The caller must hold mu.
+func (s *Sync) hasReadCommit(name string, h commitHint) bool {
 	g := s.groups[name]
 	p := s.find(h.key.Topic, h.key.Partition)
 	if g == nil || p == nil {
@@ -278,11 +284,12 @@ func (s *Sync) knows(name string, h hint) bool {
 	return e != nil && e.read.At == h.at && e.read.meta == h.meta
 }
 
-// checkHint drops a group's hint once a read has found it. mu is held.
+// checkHint is called after a group's offsets were fetched. It drops the group's hint if the fetch has returned the hinted commit, or after
+// hintReads fetches. The caller must hold mu.
 func (s *Sync) checkHint(name string) {
 	h, ok := s.hints[name]
 	h.reads++
-	if ok && h.reads < hintReads && !s.knows(name, h) {
+	if ok && h.reads < hintReads && !s.hasReadCommit(name, h) {
 		s.hints[name] = h
 	} else {
 		delete(s.hints, name)

@@ -9,17 +9,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 )
 
-// progress proves how far the feed has come. A feed that is silent may merely be late, and the verdict must not vouch
-// for the commits that are still on their way. Sync.mu guards it.
-type progress struct {
-	next    map[int32]int64 // what the feed reads next, by partition of the offsets topic
-	ends    map[int32]int64 // that it has yet to reach, or nil
-	asked   time.Time       // the ends are no older than this
-	through time.Time       // all earlier commits have become hints
+// feedProgress tracks up to which time Lockstep has read the source's __consumer_offsets topic, by comparing the consumer's position with
+// the topic's high watermarks. A consumer that receives nothing may merely lag, and the verdict must not count commits as copied that are
+// still unread. Sync.mu guards the fields.
+type feedProgress struct {
+	next       map[int32]int64 // the next offset to read, by partition of the offsets topic
+	ends       map[int32]int64 // the high watermarks that the consumer has yet to reach, or nil
+	endsReadAt time.Time       // ends was read at this time or later
+	through    time.Time       // all commits before this time have been turned into hints
 }
 
-// advance returns through, after a look at whether the feed has reached the ends.
-func (p *progress) advance() time.Time {
+// advance returns the time up to which the offsets topic has been read. It first moves that time forward if the consumer has reached the
+// high watermarks in ends.
+func (p *feedProgress) advance() time.Time {
 	for n, end := range p.ends {
 		if p.next[n] < end {
 			return p.through
@@ -27,31 +29,33 @@ func (p *progress) advance() time.Time {
 	}
 	if p.ends != nil {
 		p.ends = nil
-		p.through = p.asked
+		p.through = p.endsReadAt
 	}
 	return p.through
 }
 
-// askFeedEnds gives the feed its next ends to reach, once for each greeting of the source.
-func (s *Sync) askFeedEnds(ctx context.Context) {
+// readFeedEnds reads the offsets topic's high watermarks as the consumer's next target. It does so at most once after each check of the
+// source's cluster id, and only if the previous target has been reached.
+func (s *Sync) readFeedEnds(ctx context.Context) {
 	p := &s.feed.progress
 	s.mu.Lock()
 	p.advance()
-	due := p.ends == nil && p.asked.Before(s.contact.greeted)
+	due := p.ends == nil && p.endsReadAt.Before(s.contact.checkedAt)
 	s.mu.Unlock()
 	if !due {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, lastSource)
+	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
 	defer cancel()
-	// Another wave's ends will do if they were asked for at the greeting or later.
-	ends, _, err := s.src.feedEnds.Get(ctx, s.now, s.contact.greeted.Add(-time.Nanosecond), func() (map[int32]int64, error) {
+	// High watermarks that another wave has read are reused, if they were requested no earlier than the last check of the source's cluster
+	// id.
+	ends, _, err := s.src.feedEnds.Get(ctx, s.now, s.contact.checkedAt.Add(-time.Nanosecond), func() (map[int32]int64, error) {
 		listed, err := ask.Offsets(ctx, s.src.cl, logread.HighWatermark, grouprights.OffsetsTopic)
 		return byPartition(listed), err
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p.asked = s.contact.greeted
+	p.endsReadAt = s.contact.checkedAt
 	if err == nil {
 		p.ends = ends
 	}

@@ -9,10 +9,10 @@ import (
 
 func TestALateFeedVouchesForNothing(t *testing.T) {
 	asked := time.Now()
-	p := progress{next: map[int32]int64{0: 9, 1: 4}, ends: map[int32]int64{0: 7, 1: 5}, asked: asked}
+	p := feedProgress{next: map[int32]int64{0: 9, 1: 4}, ends: map[int32]int64{0: 7, 1: 5}, endsReadAt: asked}
 	require.Zero(t, p.advance())
 	p.next[1]++
 	require.Equal(t, asked, p.advance())
-	p.asked = asked.Add(time.Second)
+	p.endsReadAt = asked.Add(time.Second)
 	require.Equal(t, asked, p.advance(), "the source has not told the next ends")
 }

@@ -24,10 +24,10 @@ func commitRecord(group, topic string, at int64) *kgo.Record {
 func TestHintsCauseReads(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
-		r.s.feed.live.Store(true)
+		r.s.feed.running.Store(true)
 		reads := func(records ...*kgo.Record) int64 {
 			before := r.requests[0][kmsg.OffsetFetch].Load()
-			r.s.heed(records, openCommits{})
+			r.s.addHints(records, openCommits{})
 			require.NoError(t, r.s.cycle(t.Context(), false))
 			return r.requests[0][kmsg.OffsetFetch].Load() - before
 		}
@@ -58,7 +58,7 @@ func TestIdlePartitionsDoNotHoldUpTheFeed(t *testing.T) {
 		wg.Go(func() { r.s.o.Common.Run(ctx) })
 		select {
 		case ms := <-waits:
-			require.Less(t, time.Duration(ms)*time.Millisecond+feedPause+pace+gateWait, time.Second)
+			require.Less(t, time.Duration(ms)*time.Millisecond+feedPause+cycleInterval+barrierWait, time.Second)
 		case <-ctx.Done():
 			t.Fatal("the feed has sent no Fetch")
 		}
@@ -66,15 +66,15 @@ func TestIdlePartitionsDoNotHoldUpTheFeed(t *testing.T) {
 }
 
 func TestPollingKeepsItsBudget(t *testing.T) {
-	var p schedule
+	var p readSchedule
 	now := time.Now()
 	for i := range 10_000 {
-		p.watch(fmt.Sprint(i)).offsets = 100
+		p.getOrAdd(fmt.Sprint(i)).offsets = 100
 	}
-	p.watch("77").changed = now
+	p.getOrAdd("77").changed = now
 	p.sort()
 	seen := map[string]bool{}
-	for range time.Minute / pace {
+	for range time.Minute / cycleInterval {
 		names := p.poll(now, false)
 		require.LessOrEqual(t, 100*len(names), pollBudget+100)
 		require.Contains(t, names, "77")

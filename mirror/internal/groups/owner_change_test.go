@@ -18,7 +18,7 @@ func TestAnOwnerThatComesBackSetsNoGroupBack(t *testing.T) {
 		bubble.Sub(t, "between "+between, func(t *bubble.T) {
 			r := newGroupRig(t, 1, "t")
 			var tenure atomic.Int64
-			r.s.o.Tenure = func(partkey.Key) int64 { return tenure.Load() }
+			r.s.o.OwnershipSeq = func(partkey.Key) int64 { return tenure.Load() }
 			r.bounds("t", 0, func(b *Bounds) { b.End, b.Position = 400, 400 })
 			r.commit(r.a, "g", "t", 0, 500, 0)
 			r.cycle()
@@ -33,14 +33,14 @@ func TestAnOwnerThatComesBackSetsNoGroupBack(t *testing.T) {
 			if between == "two cycles" {
 				tenure.Add(1)
 			}
-			r.s.look()
+			r.s.updatePartitions()
 			if between != "two cycles" {
 				tenure.Add(1)
 			}
 			r.commit(r.b, "g", "t", 0, 700, 0) // by the other owner
 			if g := r.s.groups["g"]; g != nil {
-				g.entries[0].news = true // it had read 500 as a move
-				r.s.apply(t.Context(), []string{"g"}, pass{scope: mirrored})
+				g.entries[0].sourceMoved = true // it had read 500 as a move
+				r.s.apply(t.Context(), []string{"g"}, syncPass{scope: isMirrored})
 			}
 			at, _ = r.here("g", "t", 0)
 			require.EqualValues(t, 700, at)

@@ -12,37 +12,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A group's output may be another instance's to mirror. Checkpoints tell its
-// position only every five seconds, and nothing about what waits behind an open
-// transaction. So instances that share a mirror publish what they have in hand
-// beyond their checkpoints. A single instance publishes nothing.
+// Another instance may mirror the partition to which a group produces. That instance's checkpoints in the ledger show its position only
+// every five seconds, and omit the records that wait behind an open transaction. So instances that share a mirror publish in the ledger how
+// far they have copied beyond their checkpoints. An instance that mirrors all partitions publishes nothing.
 
-// reachNote holds how far an instance has got beyond its checkpoints.
-var reachNote = ledger.Declare[toldReach]("groups-reach", ledger.PerMirror, "9fd705b")
+// progressNote holds how far an instance has copied beyond its checkpoints.
+var progressNote = ledger.Declare[publishedProgress]("groups-reach", ledger.PerMirror, "9fd705b")
 
-// toldReach holds [Reach.InHand] and [Reach.StateEpoch] by topic and partition.
-// A cut or a take-over raises the state epoch and so voids the entry.
-type toldReach map[string]map[int32][2]int64
+// publishedProgress is the ledger note in which an instance publishes how far it has mirrored its partitions, so that other instances know
+// when they may copy group offsets. It holds [CopyProgress.Copied] and [CopyProgress.StateEpoch] by topic and partition. A truncation or a
+// change of owner raises the state epoch, which invalidates the partition's entry.
+type publishedProgress map[string]map[int32][2]int64
 
-// reachID names a note after the lowest ledger partition of its writer, because
-// instance ids may change with every start and would leave notes behind.
-func (s *Sync) reachID(n int32) string { return s.o.Mirror + "/" + strconv.Itoa(int(n)) }
+// progressNoteID returns the id of an instance's progress note. n is the lowest ledger partition that the instance owns. The instance id is
+// not used, because it may change with every restart, which would leave old notes behind.
+func (s *Sync) progressNoteID(n int32) string { return s.o.Mirror + "/" + strconv.Itoa(int(n)) }
 
-// reach returns how far all partitions are, by the best that is known.
-func (s *Sync) reach() map[partkey.Key]Reach { return s.withPeers(s.o.Reach()) }
+// copyProgress returns how far each partition of the mirror is copied, including the progress that other instances have published.
+func (s *Sync) copyProgress() map[partkey.Key]CopyProgress { return s.withPeers(s.o.Progress()) }
 
-// withPeers adds what the other instances have published.
-func (s *Sync) withPeers(reach map[partkey.Key]Reach) map[partkey.Key]Reach {
+// withPeers raises the entries of a progress map to the values that other instances have published, and returns the map.
+func (s *Sync) withPeers(reach map[partkey.Key]CopyProgress) map[partkey.Key]CopyProgress {
 	for n := range int32(ledger.Partitions) {
-		peer, _ := reachNote.Shared(s.o.Notes, s.reachID(n)) // the checkpoints still count
+		peer, _ := progressNote.Shared(s.o.Notes, s.progressNoteID(n)) // An unreadable note is ignored, so the checkpoints in the ledger apply.
 		if peer == nil {
 			continue
 		}
 		for topic, ps := range *peer {
-			for p, told := range ps {
+			for p, published := range ps {
 				k := partkey.Of(topic, p)
-				if r, ok := reach[k]; ok && !r.Mine && r.StateEpoch == told[1] {
-					r.InHand = max(r.InHand, told[0])
+				if r, ok := reach[k]; ok && !r.Owned && r.StateEpoch == published[1] {
+					r.Copied = max(r.Copied, published[0])
 					reach[k] = r
 				}
 			}
@@ -51,51 +51,52 @@ func (s *Sync) withPeers(reach map[partkey.Key]Reach) map[partkey.Key]Reach {
 	return reach
 }
 
-// publishReach keeps writing this instance's reach into the ledger, which says how far it has mirrored each partition. The other
-// instances hold their groups' offsets back until that shows the groups' output here.
-func (s *Sync) publishReach(ctx context.Context) {
-	var idle rest
-	var reach map[partkey.Key]Reach
-	for next := pace; ctx.Err() == nil; s.restPublisher(ctx, next) {
+// publishProgress keeps writing to the ledger how far this instance has mirrored each partition. The other instances hold their groups'
+// offsets back until this progress shows that the groups' output is mirrored.
+func (s *Sync) publishProgress(ctx context.Context) {
+	var idle skipPeriod
+	var reach map[partkey.Key]CopyProgress
+	for next := cycleInterval; ctx.Err() == nil; s.waitToPublish(ctx, next) {
 		switch {
-		case !s.busy.Load() && !s.fenced():
-			continue // The source has no selected group (busy) and no switch is FENCED, so nobody needs the reach.
-		case s.lasts(idle):
+		case !s.hasGroups.Load() && !s.fenced():
+			continue // The source has no selected group and no switch is FENCED, so no instance needs the progress.
+		case s.canSkip(idle):
 			continue // Nothing that the others need to know has changed since the last turn.
 		case s.ownsAll():
 			continue // No other instance has a partition.
 		}
 
-		own := toldReach{}
+		own := publishedProgress{}
 		lowest := int32(ledger.Partitions)
-		shared := s.fenced() // Behind a fence the other instances may have only quiet topics, which the reach leaves out.
-		idle = s.newRest(len(reach))
-		reach = s.fencedReach()
+		// While a switch is FENCED, the progress map omits idle topics. So other instances may have partitions even if the map shows none.
+		shared := s.fenced()
+		idle = s.newSkipPeriod(len(reach))
+		reach = s.fencedProgress()
 		for k, r := range reach {
-			if !r.Mine {
+			if !r.Owned {
 				shared = true
 				continue
 			}
 			lowest = min(lowest, ledger.PartitionOf(k.Topic, k.Partition))
-			if r.InHand > r.Stored {
+			if r.Copied > r.Stored {
 				if own[k.Topic] == nil {
 					own[k.Topic] = map[int32][2]int64{}
 				}
-				own[k.Topic][k.Partition] = [2]int64{r.InHand, r.StateEpoch}
+				own[k.Topic][k.Partition] = [2]int64{r.Copied, r.StateEpoch}
 			}
 		}
-		next = max(pace, 2*perItem*time.Duration(len(reach)))
-		idle.anyMove = !shared
+		next = max(cycleInterval, 2*perItem*time.Duration(len(reach)))
+		idle.ignoreMoves = !shared
 		if !shared || len(own) == 0 {
 			continue
 		}
-		note := reachNote.New(s.reachID(lowest), own)
-		if old := reachNote.Find(s.o.Notes, note.ID); old != nil && bytes.Equal(old.Value, note.Value) {
+		note := progressNote.New(s.progressNoteID(lowest), own)
+		if old := progressNote.Find(s.o.Notes, note.ID); old != nil && bytes.Equal(old.Value, note.Value) {
 			continue
 		}
 		if err := s.putNotes(ctx, note); err != nil && ctx.Err() == nil {
 			s.log.Warn("other instances can't be told how far this one is, so their groups follow later", "err", err)
-			next = askLimit
+			next = requestTimeout
 		}
 	}
 }
@@ -105,11 +106,12 @@ func (s *Sync) ownsAll() bool {
 		return false
 	}
 	entries, _ := s.o.Versions()
-	return !slices.Contains(entries.Mine[:], false)
+	return !slices.Contains(entries.Owned[:], false)
 }
 
-// restPublisher waits for d, or a tenth of it while a switch waits for the reach.
-func (s *Sync) restPublisher(ctx context.Context, d time.Duration) {
+// waitToPublish sleeps for d, and returns early if a switch becomes FENCED. While a switch is FENCED, it sleeps for only a tenth of d,
+// because the switch waits for the progress.
+func (s *Sync) waitToPublish(ctx context.Context, d time.Duration) {
 	if s.fenced() {
 		backoff.Sleep(ctx, d/10)
 		return
@@ -126,7 +128,7 @@ func (s *Sync) restPublisher(ctx context.Context, d time.Duration) {
 }
 
 func (s *Sync) putNotes(ctx context.Context, notes ...*ledger.Note) error {
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return s.o.PutNotes(ctx, notes...)
 }

@@ -15,27 +15,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
-// contact is what is known about the source's answering.
-type contact struct {
-	greeted time.Time // when it last told its cluster id
-	down    bool      // it failed to do so since
-	heard   time.Time // commits before this time have been read
-	probed  time.Time // when the user's rights were last looked at
+// sourceContact holds the state of the connection to the source for the sync of group offsets: when the source last responded, and up to
+// when its commits have been read. It decides the timeouts of a failover, and how current the verdict says that the offsets are.
+type sourceContact struct {
+	checkedAt       time.Time // when the source last returned its cluster id
+	down            bool      // the newest request for the cluster id failed, or returned the wrong id
+	readUntil       time.Time // commits before this time have been read
+	rightsCheckedAt time.Time // when the user's rights were last checked
 }
 
-// greeting is the source's answer to the question for its id.
-type greeting struct {
+// clusterIDResult is the cluster id from the source's Metadata response, with the time of the response. It shows that the source is
+// reachable and is the cluster that is mirrored.
+type clusterIDResult struct {
 	cluster string
 	at      time.Time
 }
 
-// listed is the result of [cluster.list].
-type listed struct {
-	listing
+// listResult is the outcome of sending ListGroups to all brokers of a cluster: the groups that were found, and the error of a broker that
+// did not respond. The waves of a mirror cache and share it.
+type listResult struct {
+	groupListing
 	missing error
 }
 
-// acceptedSince returns from when on the answer to another wave's question will do, or the zero time if none will.
+// acceptedSince returns the earliest time from which a response to another wave's request may be reused. It returns the zero time if no
+// response may be reused.
 func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
 	if fresh || len(s.o.Common.syncs) == 1 {
 		return time.Time{}
@@ -43,8 +47,9 @@ func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
 	return s.now().Add(-life)
 }
 
-// recent is [coalesce.Recent.Get], but with the zero time it asks at once and keeps the answer to itself.
-func recent[T any](ctx context.Context, s *Sync, r *coalesce.Recent[T], since time.Time, ask func() (T, error)) (T, error) {
+// sharedResult is like [coalesce.Recent.Get]. But if since is zero, it makes the request at once and doesn't share the result with other
+// waves.
+func sharedResult[T any](ctx context.Context, s *Sync, r *coalesce.Recent[T], since time.Time, ask func() (T, error)) (T, error) {
 	if since.IsZero() {
 		return ask()
 	}
@@ -52,13 +57,13 @@ func recent[T any](ctx context.Context, s *Sync, r *coalesce.Recent[T], since ti
 	return value, err
 }
 
-// greet makes sure that the source answers and is the mirrored cluster. since is as from [Sync.acceptedSince].
-func (s *Sync) greet(ctx context.Context, limit time.Duration, since time.Time) error {
+// checkSource makes sure that the source responds and has the id of the mirrored cluster. since is a result of [Sync.acceptedSince].
+func (s *Sync) checkSource(ctx context.Context, limit time.Duration, since time.Time) error {
 	asking, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	g, err := recent(asking, s, &s.src.greeting, since, func() (greeting, error) {
+	g, err := sharedResult(asking, s, &s.src.clusterID, since, func() (clusterIDResult, error) {
 		p, err := ask.Any(asking, s.src.cl)
-		return greeting{p.Cluster, s.now()}, err
+		return clusterIDResult{p.Cluster, s.now()}, err
 	})
 	if id, want := g.cluster, s.o.SourceID(); err == nil && want != "" && want != id {
 		err = fmt.Errorf("source.bootstrap leads to cluster %s, but the mirrored one is %s: no group offsets are taken from it", id, want)
@@ -69,33 +74,36 @@ func (s *Sync) greet(ctx context.Context, limit time.Duration, since time.Time) 
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
-	s.contact.greeted = g.at
+	s.contact.checkedAt = g.at
 	return nil
 }
 
-func (s *Sync) listOn(ctx context.Context, c *cluster, limit time.Duration, since time.Time) (listed, error) {
+func (s *Sync) listGroups(ctx context.Context, c *groupClient, limit time.Duration, since time.Time) (listResult, error) {
 	ctx, cancel := transit.WithTimeout(ctx, limit, c.cl)
 	defer cancel()
-	return recent(ctx, s, &c.groups, since, func() (listed, error) {
+	return sharedResult(ctx, s, &c.groups, since, func() (listResult, error) {
 		groups, missing, err := c.list(ctx, limit)
 		if c == s.dst {
-			s.withoutSeats(groups)
+			s.ignoreVacantSeats(groups)
 		}
-		return listed{listing{groups, s.now(), missing == nil}, missing}, err
+		return listResult{groupListing{groups, s.now(), missing == nil}, missing}, err
 	})
 }
 
-func (s *Sync) listHere(ctx context.Context) error { return s.listHereSince(ctx, time.Time{}) }
+func (s *Sync) listDestination(ctx context.Context) error {
+	return s.listDestinationSince(ctx, time.Time{})
+}
 
-// listHereSince never goes back to a listing that was asked for before the present one arrived.
-func (s *Sync) listHereSince(ctx context.Context, since time.Time) error {
-	if !since.IsZero() && since.Before(s.here.at) {
-		since = s.here.at
+// listDestinationSince refreshes the list of the destination's groups. It may reuse a list that another wave requested after since, but
+// never one that was requested before the current list arrived.
+func (s *Sync) listDestinationSince(ctx context.Context, since time.Time) error {
+	if !since.IsZero() && since.Before(s.dstGroups.at) {
+		since = s.dstGroups.at
 	}
-	l, err := s.listOn(ctx, s.dst, askLimit, since)
+	l, err := s.listGroups(ctx, s.dst, requestTimeout, since)
 	if ctx.Err() == nil {
 		s.mu.Lock()
-		s.health.blind = err != nil
+		s.health.dstListFailed = err != nil
 		s.mu.Unlock()
 	}
 	if err != nil {
@@ -104,14 +112,13 @@ func (s *Sync) listHereSince(ctx context.Context, since time.Time) error {
 	if l.missing != nil && ctx.Err() == nil {
 		s.log.Warn("not every broker of the destination lists its groups", "err", l.missing)
 	}
-	s.here = l.listing
+	s.dstGroups = l.groupListing
 	return nil
 }
 
-// watchListed adds the source's groups to the schedule and returns the new ones.
-// A group that is missing stays until a read tells whether it was deleted or is
-// hidden from the user.
-func (s *Sync) watchListed(l listed, err error) (added []string, _ error) {
+// watchListed adds the source's listed groups to the read schedule, and returns the groups that are new. A group that is no longer listed
+// stays in the schedule until fetching its offsets shows whether it was deleted or the user may not describe it.
+func (s *Sync) watchListed(l listResult, err error) (added []string, _ error) {
 	groups, missing := l.groups, l.missing
 	s.plan.whole = missing == nil && err == nil
 	if err != nil {
@@ -120,7 +127,7 @@ func (s *Sync) watchListed(l listed, err error) (added []string, _ error) {
 	if missing != nil {
 		s.log.Warn("not every broker of the source lists its groups", "err", missing)
 	}
-	s.plan.listing = l.listing
+	s.plan.groupListing = l.groupListing
 	for name, l := range groups {
 		if s.plan.watched[name] == nil {
 			if !s.o.Match(name) {
@@ -128,34 +135,35 @@ func (s *Sync) watchListed(l listed, err error) (added []string, _ error) {
 			}
 			added = append(added, name)
 		}
-		s.plan.watch(name).share = l.share
+		s.plan.getOrAdd(name).share = l.share
 	}
 	s.plan.sort()
 	return added, nil
 }
 
-// readDue reads the offsets of the source's groups that are due, or of all if whole is set. A group is due for one of three reasons.
-// It is hinted if the feed, which follows the source's offsets topic, has shown a commit. It is polled in turn where the feed can't
-// tell. And the sweep reads all groups once in each interval, some in each call.
-func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
+// readDue reads the offsets of the source's groups that are due, or of all groups if whole is set. A group is due in three cases:
+//   - The source's offsets topic has shown a commit of the group (a hint).
+//   - The offsets topic can't show the group's commits, and it is the group's turn to be polled.
+//   - The sweep has reached the group. A sweep reads all groups once in each interval, some in each call.
+func (s *Sync) readDue(ctx context.Context, x syncPass, whole bool) error {
 	now := s.now()
 	p := &s.plan
-	if whole || s.contact.down || now.Sub(s.contact.greeted) >= time.Second {
-		if err := s.greet(ctx, askLimit, s.acceptedSince(whole || s.contact.down, time.Second)); err != nil {
+	if whole || s.contact.down || now.Sub(s.contact.checkedAt) >= time.Second {
+		if err := s.checkSource(ctx, requestTimeout, s.acceptedSince(whole || s.contact.down, time.Second)); err != nil {
 			return err
 		}
 	}
-	fed := s.feed.live.Load()
+	fed := s.feed.running.Load()
 	p.again = s.feed.gap.Swap(false) || p.again
-	// The next sweep begins only when the last one has no group left. It doesn't wait for the interval if commits may have been
-	// missed (again).
+	// The next sweep over all groups begins only when the previous sweep has finished. It doesn't wait for the interval if commits may have
+	// been missed (again).
 	sweepDue := p.again || now.Sub(p.began) >= s.o.Interval
 	begin := whole || (len(p.sweep) == 0 && sweepDue)
 	picked := map[string]bool{} // true for the sweep's groups
 	if begin || (!fed && p.stale(now)) {
-		// A sweep needs a fresh list of the groups. Without the feed, only such a list shows new groups between two sweeps, so it is
-		// renewed whenever it is stale.
-		added, err := s.watchListed(s.listOn(ctx, s.src, askLimit, s.acceptedSince(whole, time.Nanosecond)))
+		// A sweep needs a fresh list of the groups. If the offsets topic is not being read, only such a list shows new groups between two
+		// sweeps. So the list is then renewed whenever it is stale.
+		added, err := s.watchListed(s.listGroups(ctx, s.src, requestTimeout, s.acceptedSince(whole, time.Nanosecond)))
 		if err != nil {
 			return err
 		}
@@ -164,53 +172,55 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 			p.sweep = p.names
 			p.began = now
 			p.cycle = s.cycles
-			p.seeks = p.again
+			p.findsMissed = p.again
 			p.again = false
 			s.src.forgetVersions()
 			s.dst.forgetVersions()
 		} else {
 			p.sweep = append(added, p.sweep...)
-			p.seeks = p.seeks || len(added) > 0
+			p.findsMissed = p.findsMissed || len(added) > 0
 		}
 	}
-	if !s.recallDue.IsZero() && !now.Before(s.recallDue) { // after the listing, which says what kind each group is
-		s.recall(ctx, x, askLimit)
+	if !s.loadCopiesDue.IsZero() && !now.Before(s.loadCopiesDue) {
+		// This comes after the listing, which shows whether each group is a share group.
+		s.loadCopies(ctx, x, requestTimeout)
 	}
 	s.checkRights(ctx)
 	for _, name := range p.poll(now, fed) {
 		picked[name] = false
 	}
 	if fed {
-		s.askFeedEnds(ctx)
+		s.readFeedEnds(ctx)
 	}
 	known := s.pickHinted(picked)
 	if !fed || whole {
-		known = earlier(s.contact.greeted, p.listed)
+		known = earlier(s.contact.checkedAt, p.listed)
 	}
 	rest, budget := p.sweep, sweepBudget
 	if whole {
 		budget = math.MaxInt
 	}
-	p.slice(picked, budget)
-	answered := s.read(ctx, picked, x, readLimit)
+	p.pickFromSweep(picked, budget)
+	responded := s.readGroups(ctx, picked, x, readTimeout)
 	if ctx.Err() != nil {
 		p.sweep = rest
 		return ctx.Err()
 	}
-	p.seeks = p.seeks && len(p.sweep) > 0
+	p.findsMissed = p.findsMissed && len(p.sweep) > 0
 	if len(p.sweep) == 0 && p.done != p.cycle {
 		p.done = p.cycle
-		s.swept(p.began)
+		s.markSwept(p.began)
 	}
-	// contact.heard tells the verdict that all earlier commits have been read. So it advances to known only if none can be missing.
+	// The verdict relies on all commits before contact.readUntil having been read. So readUntil advances only if no commit can have been
+	// missed.
 	known = earlier(known, p.lastLap)
 	switch {
-	case !answered || !p.whole:
+	case !responded || !p.whole:
 		// A coordinator has not responded, or a broker has not listed its groups.
-	case p.misses() || s.feed.gap.Load():
-		// There may be commits that only a sweep will find.
-	case known.After(s.contact.heard):
-		s.contact.heard = known
+	case p.mayMissCommits() || s.feed.gap.Load():
+		// There may be commits that only a sweep over all groups will find.
+	case known.After(s.contact.readUntil):
+		s.contact.readUntil = known
 	}
 	return nil
 }
@@ -222,8 +232,8 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// pickHinted adds as many hinted groups to picked as one cycle reads, and begins with those that have waited longest. It
-// returns the time before which the feed has no unread commit of any other group.
+// pickHinted adds groups to picked for which the offsets topic has shown a commit. It adds as many as one sync cycle reads, beginning with
+// those that have waited longest. It returns a time before which the offsets topic has no unread commit of a group that was not picked.
 func (s *Sync) pickHinted(picked map[string]bool) time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -238,20 +248,19 @@ func (s *Sync) pickHinted(picked map[string]bool) time.Time {
 	return through
 }
 
-func (s *Sync) swept(began time.Time) {
+func (s *Sync) markSwept(began time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.health.swept = s.now()
 	s.met.cycle.Set(s.now().Sub(began).Seconds())
 }
 
-// read reads groups from the source and hands their new offsets to the gate. It
-// touches those that picked maps to true, and reports whether every coordinator
-// answered.
-func (s *Sync) read(ctx context.Context, picked map[string]bool, x pass, limit time.Duration) (answered bool) {
+// readGroups fetches the picked groups' offsets from the source, and adds new offsets to the commit barrier. The groups that picked maps to
+// true are also queued for a comparison with the destination. readGroups reports whether every coordinator responded.
+func (s *Sync) readGroups(ctx context.Context, picked map[string]bool, x syncPass, limit time.Duration) (responded bool) {
 	var names, shares []string
 	for _, name := range slices.Sorted(maps.Keys(picked)) {
-		if s.plan.watch(name).share {
+		if s.plan.getOrAdd(name).share {
 			shares = append(shares, name)
 		} else {
 			names = append(names, name)
@@ -260,28 +269,28 @@ func (s *Sync) read(ctx context.Context, picked map[string]bool, x pass, limit t
 	if len(s.plan.names) != len(s.plan.watched) {
 		s.plan.sort()
 	}
-	s.busy.Store(len(s.plan.names) > 0)
-	answered = true
+	s.hasGroups.Store(len(s.plan.names) > 0)
+	responded = true
 	take := func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
-		touch, asked := picked[name]
-		failed := err != nil && sourceReason(err) == NoAnswer
-		answered = answered && !failed
-		if !asked || ctx.Err() != nil {
+		touch, requested := picked[name]
+		failed := err != nil && sourceReason(err) == SourceUnavailable
+		responded = responded && !failed
+		if !requested || ctx.Err() != nil {
 			return
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.plan.watch(name).failed = failed
-		s.take(name, ts, err, x)
+		s.plan.getOrAdd(name).failed = failed
+		s.storeFetched(name, ts, err, x)
 		s.checkHint(name)
 		if g := s.groups[name]; g != nil && touch {
-			s.touch(g)
+			s.queueCompare(g)
 		}
 	}
 	rctx, cancel := transit.WithTimeout(ctx, limit, s.src.cl)
 	defer cancel()
 	s.readDecided(ctx, rctx, names, x, take)
-	s.src.shareOffsets(rctx, shares, s.mirroredEnd, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+	s.src.fetchShareOffsets(rctx, shares, s.mirroredEnd, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		assumed := s.fillStarts(rctx, name, ts, x)
 		take(name, ts, err)
 		s.mu.Lock()
@@ -290,26 +299,27 @@ func (s *Sync) read(ctx context.Context, picked map[string]bool, x pass, limit t
 			maps.Copy(g.shares().assumed, assumed)
 		}
 	})
-	return answered
+	return responded
 }
 
-// take takes in the source's answer about one group. mu is held.
-func (s *Sync) take(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error, x pass) {
+// storeFetched stores the source's response for one group, and adds the group's new offsets to the commit barrier. The caller must hold mu.
+func (s *Sync) storeFetched(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error, x syncPass) {
 	now := s.now()
-	w := s.plan.watch(name)
+	w := s.plan.getOrAdd(name)
 	g := s.group(name)
-	if g.share != w.share { // another kind of group has taken the name
-		*g = group{name: name, share: w.share}
+	if g.share != w.share { // The name now belongs to another type of group.
+		*g = groupState{name: name, share: w.share}
 	}
 	if err != nil {
-		g.mark(sourceReason(err), err, now)
+		g.setReason(sourceReason(err), err, now)
 		return
 	}
 	if g.reason != 0 {
-		g.mark(0, nil, now)
+		g.setReason(0, nil, now)
 	}
 	if _, listed := s.plan.groups[name]; !listed && len(ts) == 0 && len(g.entries) == 0 {
-		delete(s.plan.watched, name) // it was deleted or has expired, and the destination has followed
+		// The group was deleted or has expired, and no offset of it is left to delete on the destination.
+		delete(s.plan.watched, name)
 		delete(s.groups, name)
 		return
 	}
@@ -317,12 +327,12 @@ func (s *Sync) take(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err er
 	for i := range ts {
 		w.offsets += len(ts[i].Partitions)
 	}
-	if g.merge(ts, s.find, x.follows, s.cycles, s.plan.done, now) {
+	if g.merge(ts, s.find, x.acceptsCommits, s.cycles, s.plan.done, now) {
 		w.changed = now
 	}
 	if len(g.entries) == 0 {
-		delete(s.groups, name) // it reads none of this instance's partitions
+		delete(s.groups, name) // The group reads none of this instance's partitions.
 		return
 	}
-	s.gate.hold(g, x, now)
+	s.barrier.add(g, x, now)
 }

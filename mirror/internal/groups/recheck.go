@@ -6,19 +6,19 @@ import (
 	"time"
 )
 
-// perRecheck spaces out the comparisons of offsets that are in step, to 2,000 a second. Each group is still compared
-// once in an interval.
+// perRecheck is the time allotted to each offset that is in sync, so that at most 2,000 are compared with the destination per second. Each
+// group is nevertheless compared once per interval.
 const perRecheck = 10 * perItem
 
-// recheck returns the groups to compare with the destination although the source has no news of them: anybody may
-// delete or commit offsets there. A listing shows at once which groups were deleted or have got members, and the
-// others take turns.
+// recheck returns the groups to compare with the destination although their offsets on the source have not changed. This is needed because
+// anybody may commit or delete offsets on the destination. A group is returned at once if ListGroups shows that it was deleted or has got
+// members. The other groups take turns.
 func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 	now := s.now()
-	if len(s.groups) == 0 || now.Sub(s.rechecked) < s.here.life() {
+	if len(s.groups) == 0 || now.Sub(s.rechecked) < s.dstGroups.maxAge() {
 		return nil, nil
 	}
-	if err := s.listHereSince(ctx, s.acceptedSince(false, s.here.life())); err != nil {
+	if err := s.listDestinationSince(ctx, s.acceptedSince(false, s.dstGroups.maxAge())); err != nil {
 		return nil, err
 	}
 	s.rechecked = now
@@ -29,16 +29,16 @@ func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 	turn := min(time.Duration(offsets)*perRecheck, s.o.Interval)
 	budget := sweepBudget
 	for name, g := range s.groups {
-		if !slices.ContainsFunc(g.entries, func(e entry) bool { return mirrored(e.part) }) {
+		if !slices.ContainsFunc(g.entries, func(e offsetEntry) bool { return isMirrored(e.part) }) {
 			continue
 		}
 		age := now.Sub(g.rechecked)
-		// A share group's offsets are the broker's own, and translating them takes reads of the log. So it gets a turn only once in an
-		// interval. budget bounds the offsets that one call takes in turn. A group that was deleted here, or has got or lost its members,
-		// doesn't wait for either.
+		// Translating a share group's offsets needs reads of the log, so a share group gets a turn only once per interval. budget limits
+		// the offsets that get a turn in one call. Neither limit applies to a group that was deleted on the destination, or has gained or
+		// lost its members.
 		itsTurn := age >= turn && (!g.share || age >= s.o.Interval)
 		due := budget > 0 && itsTurn
-		if due || s.here.groups[name].active != g.members || s.vanished(g) {
+		if due || s.dstGroups.groups[name].active != g.members || s.vanished(g) {
 			names = append(names, name)
 			budget -= len(g.entries)
 			g.rechecked = now
@@ -48,7 +48,7 @@ func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 }
 
 // vanished reports whether the destination no longer lists a group that had an offset there.
-func (s *Sync) vanished(g *group) bool {
-	_, listed := s.here.groups[g.name]
-	return !listed && slices.ContainsFunc(g.entries, func(e entry) bool { return e.dst.At >= 0 })
+func (s *Sync) vanished(g *groupState) bool {
+	_, listed := s.dstGroups.groups[g.name]
+	return !listed && slices.ContainsFunc(g.entries, func(e offsetEntry) bool { return e.dst.At >= 0 })
 }

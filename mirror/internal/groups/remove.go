@@ -12,12 +12,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-var errSourceAway = errors.New("the source does not confirm that the offset is gone")
+var errDeletionUnconfirmed = errors.New("the source does not confirm that the offset is gone")
 
-// remove deletes the offsets of a job that the source no longer has.
-func (s *Sync) remove(ctx context.Context, j job, x pass) {
-	var parts []*Part
-	for _, i := range j.gone {
+// deleteOffsets deletes those of a job's offsets from the destination that the source no longer has.
+func (s *Sync) deleteOffsets(ctx context.Context, j commitJob, x syncPass) {
+	var parts []*Partition
+	for _, i := range j.deleteIndexes {
 		if p := j.g.entries[i].part; s.mayWrite(p) {
 			parts = append(parts, p)
 		}
@@ -27,28 +27,28 @@ func (s *Sync) remove(ctx context.Context, j job, x pass) {
 	}
 
 	same, err := s.stillMirrored(ctx, j.g.name, parts)
-	why := NoAnswer
-	doomed := kadm.TopicsSet{}
+	why := SourceUnavailable
+	toDelete := kadm.TopicsSet{}
 	for _, p := range parts {
 		if err == nil && same[p.Topic] {
-			doomed.Add(p.Topic, p.Partition)
+			toDelete.Add(p.Topic, p.Partition)
 		}
 	}
-	if len(doomed) > 0 {
-		// As with a commit, a stop waits for the answer.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askLimit)
+	if len(toDelete) > 0 {
+		// As with a commit, the request is not cancelled with ctx, so a failover waits for the response.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
 		w := s.plan.watched[j.g.name]
 		whole := w == nil || w.offsets == 0
 		if j.g.share {
-			err = groupdelete.ShareOffsets(ctx, s.dst.cl, j.g.name, doomed.Topics(), whole)
+			err = groupdelete.ShareOffsets(ctx, s.dst.cl, j.g.name, toDelete.Topics(), whole)
 		} else {
-			err = groupdelete.Offsets(ctx, s.dst.cl, j.g.name, doomed, whole, func(none kadm.Offsets) error {
-				var list []groupCommit
+			err = groupdelete.Offsets(ctx, s.dst.cl, j.g.name, toDelete, whole, func(none kadm.Offsets) error {
+				var list []partitionCommit
 				none.Each(func(o kadm.Offset) {
-					list = append(list, groupCommit{Key: partkey.Of(o.Topic, o.Partition), Offset: noOffset})
+					list = append(list, partitionCommit{Key: partkey.Of(o.Topic, o.Partition), Offset: noOffset})
 				})
-				return cmp.Or(s.commitAsAnybody(ctx, j.g.name, list, x)...)
+				return cmp.Or(s.commitMaybeAsSeat(ctx, j.g.name, list, x)...)
 			})
 		}
 		why = commitReason(err)
@@ -59,53 +59,53 @@ func (s *Sync) remove(ctx context.Context, j job, x pass) {
 	for _, p := range parts {
 		e := j.g.entry(p)
 		if err != nil {
-			e.mark(why, s.now())
+			e.setReason(why, s.now())
 			j.g.err = err.Error()
 			continue
 		}
 		if same[p.Topic] {
 			e.dst = noOffset
 		}
-		s.letGo(e)
+		s.unmarkCopy(e)
 	}
-	if err == nil && len(doomed) > 0 {
+	if err == nil && len(toDelete) > 0 {
 		s.log.Info("the source no longer has offsets of a group, so they are deleted here too",
-			"group", j.g.name, "topics", doomed.Topics())
+			"group", j.g.name, "topics", toDelete.Topics())
 	}
 }
 
-// letGo notes that whatever stands here for an offset is no copy of the source's any more. mu is held.
-func (s *Sync) letGo(e *entry) {
-	e.claim(false)
-	e.mark(Null, s.now())
-	e.ours = false
-	e.looked = s.cycles
+// unmarkCopy remembers that the destination's offset, if there is one, no longer counts as Lockstep's copy. The caller must hold mu.
+func (s *Sync) unmarkCopy(e *offsetEntry) {
+	e.setCopy(false)
+	e.setReason(NoSourceOffset, s.now())
+	e.wasSynced = false
+	e.comparedCycle = s.cycles
 }
 
-// stillMirrored reports which topics the source still has and shows. A coordinator also tells no offsets of a topic that
-// was deleted, or that the user may not describe. The records of such a topic stay here, and so must its offsets. The
-// coordinator itself is asked, because another broker may not know of the deletion yet.
-func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Part) (map[string]bool, error) {
+// stillMirrored reports which of the partitions' topics still exist on the source and may be described by the user. A coordinator returns
+// no offsets for any other topic, which looks like a deletion of the offsets. But the copy keeps such a topic's records, and so must keep
+// its offsets too. The request goes to the group's coordinator, because another broker may not know of the topic's deletion yet.
+func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Partition) (map[string]bool, error) {
 	if s.contact.down {
-		return nil, errSourceAway
+		return nil, errDeletionUnconfirmed
 	}
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	at, failed := s.src.locate(ctx, []string{group})
+	at, failed := s.src.findCoordinators(ctx, []string{group})
 	for broker := range at {
 		return sameTopics(ctx, s.src.cl.Broker(int(broker)), parts)
 	}
-	return nil, errors.Join(errSourceAway, failed[group])
+	return nil, errors.Join(errDeletionUnconfirmed, failed[group])
 }
 
-// forgetGone frees the memory of a group's offsets that the source no longer has, once nothing is left to do for them. mu is held.
-func (s *Sync) forgetGone(g *group) {
-	g.entries = slices.DeleteFunc(g.entries, func(e entry) (forget bool) {
-		// The source's last response left the offset out (absent), a comparison has taken that in (Null), and no copy is left here to
-		// be deleted (follows).
-		gone := e.absent && e.reason == Null && !e.follows
-		// A change still waits for records to be mirrored (held), or a failover has left the offset to be written later (owed).
-		waits := e.held || e.owed
+// forgetGone frees the memory of a group's offsets that the source no longer has, once nothing is left to do for them. The caller must hold
+// mu.
+func (s *Sync) forgetGone(g *groupState) {
+	g.entries = slices.DeleteFunc(g.entries, func(e offsetEntry) (forget bool) {
+		// The source's last response omitted the offset, a comparison has processed that, and the destination has no copy left to delete.
+		gone := e.absent && e.reason == NoSourceOffset && !e.isCopy
+		// A change still waits for records to be mirrored (blocked), or a failover has left the offset to be written later (pending).
+		waits := e.blocked || e.pending
 		return gone && !waits
 	})
 	if len(g.entries) == 0 && g.reason == 0 {

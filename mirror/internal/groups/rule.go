@@ -1,137 +1,150 @@
 package groups
 
-// This file holds the one rule for the life of a group's offset in one partition. It is pure and total: decide.go turns
-// numbers into a situation, and apply.go does what the rule says.
+// This file holds the single rule that decides what happens to a group's offset of one partition. The rule has no side effects and covers
+// every input. decide.go turns the offsets into the rule's input, and apply.go carries out the rule's result.
 
-// there is what the source has.
-type there uint8
-
-const (
-	untold    there = iota // it has not answered yet, or its first commit waits at the gate
-	gone                   // no offset: the group or the offset was deleted, or has expired
-	garbled                // a commit that can't be one
-	early                  // a commit in a leader epoch that is not mirrored yet
-	committed              // an offset
-	unchanged              // the offset that the stop has carried over
-	thereEnd
-)
-
-// here is what the destination has, measured against the source's offset.
-type here uint8
+// sourceCase classifies a group's committed offset on the source, for example as unknown, deleted or valid. It is one input of the rule
+// that decides whether the offset is copied to the destination.
+type sourceCase uint8
 
 const (
-	missing  here = iota // no offset
-	behind               // a lower one, or the same with another leader epoch
-	level                // the same
-	aboveEnd             // not above the source's, but above the end that is known here
-	ahead                // a higher one, or any where the source has none
-	onCut                // one on records that were cut
-	hereEnd
+	srcUnknown      sourceCase = iota // the source has not responded yet, or the group's first commit waits at the commit barrier
+	srcNone                           // no offset: the group or the offset was deleted, or has expired
+	srcInvalid                        // the offset or the leader epoch is outside the valid range
+	srcEpochUnknown                   // a commit in a leader epoch that is not mirrored yet
+	srcCommitted                      // a valid offset
+	srcUnchanged                      // the same offset that the failover has copied
+	sourceCaseEnd
 )
 
-// Origin says whose the offset on the destination is. The ledger keeps it for the next owner.
+// destinationCase classifies a group's committed offset on the destination relative to its offset on the source, for example as behind,
+// equal or ahead. It is one input of the rule that decides whether the source's offset is copied.
+type destinationCase uint8
+
+const (
+	dstNone      destinationCase = iota // no offset
+	dstBehind                           // a lower offset, or the same offset with another leader epoch
+	dstEqual                            // the same offset
+	dstAboveEnd                         // an offset above the known end of the copy, but not above the source's offset
+	dstAhead                            // a higher offset, or any offset if the source has none
+	dstTruncated                        // an offset that refers to truncated records
+	destinationCaseEnd
+)
+
+// Origin says who wrote a group's committed offset on the destination: Lockstep, as a copy of the source's offset, or a client. It decides
+// whether Lockstep may lower or delete the offset. The ledger stores it for the next instance that mirrors the partition.
 type Origin uint8
 
-// The claims.
+// These are the values of Origin.
 const (
-	Unclaimed Origin = iota // nothing is known
-	Sources                 // it is Lockstep's copy, or the source's group has moved after it
-	Clients                 // a client has committed it here
-	Skipping                // a client's, which the stop found ahead, and which has not changed since
-	claimEnd
+	OriginUnknown     Origin = iota // nothing is known
+	OriginSource                    // the offset is Lockstep's copy, or the group has committed on the source more recently
+	OriginClient                    // a client has committed the offset on the destination
+	OriginClientAhead               // a client's offset that was ahead of the source's at the failover, and has not changed since
+	originEnd
 )
 
-// Order is what an operator has asked for with `lockstep groups sync`.
-type Order struct {
-	Force  bool // move a group forward that has committed here since the stop
-	Rewind bool // set a group back that would skip records
+// Overrides holds the operator's options of `lockstep groups sync`. They let Lockstep overwrite group offsets on the destination that it
+// would normally leave alone.
+type Overrides struct {
+	Force  bool // move a group forward even if it has committed on the destination since the failover
+	Rewind bool // lower the offset of a group that would skip records
 }
 
-type situation struct {
-	there   there
-	here    here
-	claim   Origin
-	members bool // the group has members on the destination
-	stopped bool // the partition is STOPPED, so the groups here lead their own life
-	Order
+// ruleInput holds all inputs of the rule that decides whether a group's offset of one partition is copied, lowered, deleted or kept on the
+// destination. It describes both clusters' offsets as categories instead of numbers.
+type ruleInput struct {
+	src        sourceCase
+	dst        destinationCase
+	origin     Origin
+	members    bool // the group has members on the destination
+	failedOver bool // the partition is STOPPED, so clients commit on the destination
+	Overrides
 }
 
-type action uint8
+// offsetAction is what the sync does to a group's committed offset on the destination: keep it, overwrite it with the source's offset,
+// lower it after a truncation, or delete it.
+type offsetAction uint8
 
 const (
-	leave   action = iota
-	follow         // commit the source's offset
-	cutDown        // commit the place of the cut
-	remove         // delete the offset
+	keepOffset   offsetAction = iota
+	copyOffset                // commit the source's offset
+	lowerOffset               // commit the offset at which the log was truncated
+	deleteOffset              // delete the offset
 )
 
-// rule returns what to do with an offset, and its state afterwards. An action with the state Active has to wait until
-// the members have left.
-func rule(s situation) (action, Reason) {
-	do, why := leave, Null
-	switch s.there {
-	case garbled:
-		why = Garbled
-	case early:
+// rule returns what to do with an offset, and the offset's sync state afterwards. If the state is HasMembers, the action has to wait until
+// the group's members have left.
+func rule(s ruleInput) (offsetAction, Reason) {
+	do, why := keepOffset, NoSourceOffset
+	switch s.src {
+	case srcInvalid:
+		why = InvalidOffset
+	case srcEpochUnknown:
 		why = EpochUnknown
-	case untold, gone:
+	case srcUnknown, srcNone:
 		do, why = withoutOffset(s)
-	case committed, unchanged:
-		if s.stopped {
-			do, why = afterStop(s)
+	case srcCommitted, srcUnchanged:
+		if s.failedOver {
+			do, why = afterFailover(s)
 		} else {
 			do, why = whileMirrored(s)
 		}
 	}
-	if do != leave && s.members {
-		why = Active
+	if do != keepOffset && s.members {
+		why = HasMembers
 	}
 	return do, why
 }
 
-// withoutOffset deletes only Lockstep's own copy. Members here may be using it, and after a stop it is the only one.
-func withoutOffset(s situation) (action, Reason) {
+// withoutOffset is the rule for a group that has no known offset on the source. It deletes the destination's offset only if that is
+// Lockstep's copy. Even a copy is kept while the group has members on the destination, which may be using it, and after a failover, when it
+// is the group's only offset.
+func withoutOffset(s ruleInput) (offsetAction, Reason) {
 	switch {
-	case s.stopped || s.here == missing:
-		// After a stop nothing is changed, and without an offset here there is nothing to change.
-	case s.there == gone && s.claim == Sources && !s.members:
-		return remove, Null
-	case s.here == onCut:
-		return cutDown, Synced // The group would otherwise skip the records that replace those that were cut (H13).
+	case s.failedOver || s.dst == dstNone:
+		// After a failover nothing is changed. And if the destination has no offset, there is nothing to change.
+	case s.src == srcNone && s.origin == OriginSource && !s.members:
+		return deleteOffset, NoSourceOffset
+	case s.dst == dstTruncated:
+		return lowerOffset, Synced // The group would otherwise skip the records that replace the truncated records (H13).
 	}
-	return leave, Null
+	return keepOffset, NoSourceOffset
 }
 
-func whileMirrored(s situation) (action, Reason) {
+func whileMirrored(s ruleInput) (offsetAction, Reason) {
 	switch {
-	case s.here == level:
-		return leave, Synced
-	case s.here == aboveEnd:
-		return leave, EndBehind // The known end may be out of date, and lowering the offset to it would set the group back (M23).
-	case s.here == ahead && s.claim != Sources && !s.Rewind:
-		return leave, Moved // The offset here may be a client's own, so only an operator sets it back.
+	case s.dst == dstEqual:
+		return keepOffset, Synced
+	case s.dst == dstAboveEnd:
+		// The copy's known end may be out of date, and lowering the offset to that end would rewind the group (M23).
+		return keepOffset, EndBehind
+	case s.dst == dstAhead && s.origin != OriginSource && !s.Rewind:
+		return keepOffset, ClientCommitted // A client may have committed the destination's offset, so it is lowered only at an operator's request.
 	}
-	return follow, Synced
+	return copyOffset, Synced
 }
 
-// afterStop is the rule after the partition's failover, or stop. A commit that a client has made here wins, and has the state Moved.
-// If it is not known what the stop left here, a group only moves forward, because its offset may be a client's.
-func afterStop(s situation) (action, Reason) {
-	forward := s.here == missing || s.here == behind
+// afterFailover is the rule for a partition that has been failed over. A client's commit on the destination is kept, and has the state
+// ClientCommitted. If the destination's offset at the failover is unknown, the current offset may be a client's, so it is only ever raised.
+func afterFailover(s ruleInput) (offsetAction, Reason) {
+	forward := s.dst == dstNone || s.dst == dstBehind
 	switch {
-	case s.here == level:
-		return leave, Synced
-	case s.claim == Skipping && !forward:
-		// The stop found a client's offset ahead of the source's, and only an operator sets it back.
+	case s.dst == dstEqual:
+		return keepOffset, Synced
+	case s.origin == OriginClientAhead && !forward:
+		// At the failover, a client's offset was ahead of the source's. It is lowered only at an operator's request.
 		if s.Rewind {
-			return follow, Synced
+			return copyOffset, Synced
 		}
-	case s.there == unchanged:
-		return leave, Synced // The source has no news since the stop, so its offset would only undo the clients' commits here.
-	case s.claim == Sources:
-		return follow, Synced // No client has changed what the stop has left here.
-	case forward && (s.claim != Clients || s.Force):
-		return follow, Synced // The group moves forward. If it is known to have committed here, that takes an operator's order.
+	case s.src == srcUnchanged:
+		// The source's offset has not changed since the failover, so copying it would only undo the clients' commits on the destination.
+		return keepOffset, Synced
+	case s.origin == OriginSource:
+		return copyOffset, Synced // No client has changed the destination's offset since the failover.
+	case forward && (s.origin != OriginClient || s.Force):
+		// The group moves forward. If a client is known to have committed on the destination, this needs the operator's Force option.
+		return copyOffset, Synced
 	}
-	return leave, Moved
+	return keepOffset, ClientCommitted
 }

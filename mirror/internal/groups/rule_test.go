@@ -45,7 +45,7 @@ func TestRuleInEveryCell(t *testing.T) {
 		{"no", "yes"},
 		{"none", "force", "rewind", "both"},
 	}
-	require.Equal(t, []int{int(thereEnd), int(hereEnd), int(claimEnd)}, []int{len(axes[1]), len(axes[2]), len(axes[3])})
+	require.Equal(t, []int{int(sourceCaseEnd), int(destinationCaseEnd), int(originEnd)}, []int{len(axes[1]), len(axes[2]), len(axes[3])})
 	var rows [][]string
 	for line := range strings.Lines(ruleTable) {
 		if row := strings.Fields(line); len(row) > 0 && row[0] != "partition" {
@@ -74,13 +74,13 @@ func TestRuleInEveryCell(t *testing.T) {
 		})
 		require.GreaterOrEqual(t, row, 0, "no row for %v", words)
 		used[row] = true
-		s := situation{there(at[1]), here(at[2]), Origin(at[3]), at[4] == 1, at[0] == 1, Order{at[5]&1 != 0, at[5]&2 != 0}}
+		s := ruleInput{sourceCase(at[1]), destinationCase(at[2]), Origin(at[3]), at[4] == 1, at[0] == 1, Overrides{at[5]&1 != 0, at[5]&2 != 0}}
 		do, why := rule(s)
 		require.Equal(t, strings.Join(rows[row][7:], " "),
 			fmt.Sprint([]string{"leave", "follow", "cutDown", "remove"}[do], " ", why), words)
 
-		if !s.stopped && s.there == committed && s.here == ahead && do == leave {
-			require.Equal(t, Moved, why, "%v: a skip is never silent", words)
+		if !s.failedOver && s.src == srcCommitted && s.dst == dstAhead && do == keepOffset {
+			require.Equal(t, ClientCommitted, why, "%v: a skip is never silent", words)
 		}
 	}
 	require.Len(t, used, len(rows))

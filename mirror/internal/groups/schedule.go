@@ -7,82 +7,85 @@ import (
 )
 
 const (
-	// perItem spaces out requests whose size grows with the cluster, to 20,000
-	// partitions or offsets a second.
+	// perItem is the time allotted to each partition or offset in requests whose size grows with the cluster. It limits those requests to
+	// 20,000 items per second.
 	perItem = 50 * time.Microsecond
-	// pollBudget and sweepBudget are the offsets that one cycle reads for each purpose.
-	pollBudget  = int(pace / perItem)
+	// pollBudget is how many offsets one sync cycle reads by polling groups in turn. sweepBudget is how many it reads for the periodic
+	// sweep over all groups.
+	pollBudget  = int(cycleInterval / perItem)
 	sweepBudget = 10 * pollBudget
-	// groupCost is the least that reading one group counts for.
+	// groupCost is the minimum number of offsets that reading one group counts as in a budget.
 	groupCost = 25
-	// livelyFor is how long a group is polled first after its offsets changed.
-	livelyFor = 2 * time.Minute
+	// recentFor is how long a group is polled with priority after its offsets have changed.
+	recentFor = 2 * time.Minute
 )
 
-// listing is a cluster's groups at some time.
-type listing struct {
+// groupListing is the list of a cluster's groups from ListGroups, with the time at which it was taken. The sync uses it to find new and
+// deleted groups, and groups that have members.
+type groupListing struct {
 	groups map[string]listedGroup
 	at     time.Time
-	whole  bool // every broker answered
+	whole  bool // every broker responded
 }
 
-// life is the time until the next listing: a second, or five for 10,000 groups.
-func (l *listing) life() time.Duration {
+// maxAge returns how long the list is used before it is renewed. That is at least a second, and grows to five seconds for 10,000 groups.
+func (l *groupListing) maxAge() time.Duration {
 	return max(time.Second, 10*perItem*time.Duration(len(l.groups)))
 }
 
-func (l *listing) stale(now time.Time) bool { return now.Sub(l.at) >= l.life() }
+func (l *groupListing) stale(now time.Time) bool { return now.Sub(l.at) >= l.maxAge() }
 
-// watched is a group of the source, whether or not it reads mirrored topics.
-type watched struct {
+// watchedGroup holds the polling state of one selected group on the source, such as when its offsets last changed. It decides how soon the
+// group's offsets are read again. A group is watched whether or not it reads mirrored topics.
+type watchedGroup struct {
 	share   bool
-	failed  bool // its coordinator did not answer
-	offsets int  // in its newest answer
+	failed  bool // the group's coordinator did not respond
+	offsets int  // the number of offsets in the newest response for the group
 	changed time.Time
 
-	notAtEnd time.Time // see resetLife
+	notAtEndUntil time.Time // until this time, the share group is assumed not to begin at the log's end
 }
 
-// schedule decides which groups are read when no hint names them. A sweep reads
-// all of them once in each interval, in slices, so that it never holds up the
-// hinted ones for long.
-type schedule struct {
-	listing
-	watched map[string]*watched
-	names   []string // of watched, sorted
+// readSchedule decides which groups' offsets are read from the source next, apart from the groups that are known to have just committed. It
+// polls groups in turn, and runs a sweep that reads all groups once per interval. The sweep reads a few groups at a time, so that it never
+// delays fresh commits for long.
+type readSchedule struct {
+	groupListing
+	watched map[string]*watchedGroup
+	names   []string // the sorted keys of watched
 
-	sweep []string  // what the running sweep has yet to read
-	began time.Time // of the newest sweep
-	cycle int32     // in which it began
-	done  int32     // in which the newest finished sweep began
-	again bool      // the next sweep does not wait for the interval
-	seeks bool      // the running sweep looks for commits that no hint and no poll is sure to find
+	sweep       []string  // the groups that the running sweep has yet to read
+	began       time.Time // when the newest sweep began
+	cycle       int32     // the sync cycle in which the newest sweep began
+	done        int32     // the sync cycle in which the newest finished sweep began
+	again       bool      // the next sweep does not wait for the interval
+	findsMissed bool      // the running sweep looks for commits that the offsets topic and polling may have missed
 
-	listed time.Time // the groups that existed before this time are watched
+	listed time.Time // all selected groups that existed before this time are in watched
 
-	lively, rest int       // where in names the two kinds of polling go on
-	lap, lastLap time.Time // when polling began its current and its previous turn through all groups
+	nextRecent, nextOther int       // the indexes in names at which polling continues, for recently changed groups and for the other groups
+	lap, lastLap          time.Time // when polling began its current and its previous pass through all groups
 }
 
-func (p *schedule) watch(name string) *watched {
+func (p *readSchedule) getOrAdd(name string) *watchedGroup {
 	w := p.watched[name]
 	if w == nil {
 		if p.watched == nil {
-			p.watched = map[string]*watched{}
+			p.watched = map[string]*watchedGroup{}
 		}
-		w = &watched{offsets: 4 * groupCost}
+		w = &watchedGroup{offsets: 4 * groupCost}
 		p.watched[name] = w
 	}
 	return w
 }
 
-func (p *schedule) sort() { p.names = slices.Sorted(maps.Keys(p.watched)) }
+func (p *readSchedule) sort() { p.names = slices.Sorted(maps.Keys(p.watched)) }
 
-// misses reports whether there may be commits that only a sweep will find.
-func (p *schedule) misses() bool { return p.again || p.seeks }
+// mayMissCommits reports whether there may be commits that only a sweep over all groups will find.
+func (p *readSchedule) mayMissCommits() bool { return p.again || p.findsMissed }
 
-// slice moves the sweep's next groups into picked.
-func (p *schedule) slice(picked map[string]bool, budget int) {
+// pickFromSweep moves the running sweep's next groups into picked, until their offsets use up the budget.
+func (p *readSchedule) pickFromSweep(picked map[string]bool, budget int) {
 	for ; len(p.sweep) > 0 && budget > 0; p.sweep = p.sweep[1:] {
 		if w := p.watched[p.sweep[0]]; w != nil {
 			picked[p.sweep[0]] = true
@@ -91,11 +94,11 @@ func (p *schedule) slice(picked map[string]bool, budget int) {
 	}
 }
 
-// poll returns the groups whose turn it is to be read. fed says that the source's offsets topic is followed. That leaves only share
-// groups, whose state is in another topic, and groups that could not be read.
-func (p *schedule) poll(now time.Time, fed bool) (names []string) {
+// poll returns the groups whose turn it is to be read. fed is set if the source's offsets topic is being consumed. In that case, poll
+// returns only share groups, whose state is in another topic, and groups whose last read failed.
+func (p *readSchedule) poll(now time.Time, fed bool) (names []string) {
 	budget := pollBudget * 3 / 4
-	take := func(next *int, want func(*watched) bool) (wrapped bool) {
+	take := func(next *int, want func(*watchedGroup) bool) (wrapped bool) {
 		for n := len(p.names); n > 0 && budget > 0; n-- {
 			*next++
 			if *next >= len(p.names) {
@@ -107,7 +110,7 @@ func (p *schedule) poll(now time.Time, fed bool) (names []string) {
 			case w == nil:
 				// The group has been forgotten since the names were sorted.
 			case fed && !w.share && !w.failed:
-				// The offsets topic tells when this group commits, so polling it would find nothing more.
+				// The offsets topic shows when this group commits, so polling the group would find nothing more.
 			case want(w):
 				names = append(names, p.names[*next])
 				budget -= max(w.offsets, groupCost)
@@ -115,10 +118,10 @@ func (p *schedule) poll(now time.Time, fed bool) (names []string) {
 		}
 		return wrapped
 	}
-	take(&p.lively, func(w *watched) bool { return now.Sub(w.changed) < livelyFor })
-	allLively := budget > 0
+	take(&p.nextRecent, func(w *watchedGroup) bool { return now.Sub(w.changed) < recentFor })
+	allRecentPolled := budget > 0
 	budget = max(budget, 0) + pollBudget/4
-	wrapped := take(&p.rest, func(w *watched) bool { return !allLively || now.Sub(w.changed) >= livelyFor })
+	wrapped := take(&p.nextOther, func(w *watchedGroup) bool { return !allRecentPolled || now.Sub(w.changed) >= recentFor })
 	if budget > 0 {
 		p.lastLap = now
 		p.lap = now

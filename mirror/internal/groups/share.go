@@ -12,32 +12,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// A share group (KIP-932) has, for each partition, a start offset, below which
-// all is done with, and above it the state of single records, which no API
-// tells. The start offset is carried over, so that records above it that were
-// acknowledged on the source are delivered again on the destination. The
-// destination's broker reads its own log for the group: there it is physical.
+// For each partition, a share group (KIP-932) has a start offset, below which all records are consumed. Above the start offset, the broker
+// keeps the state of single records, which no API returns. So Lockstep copies only the start offset, and records above it that were
+// acknowledged on the source are delivered again on the destination.
+//
+// The destination's broker reads its own log for a share group. So the start offset on the destination is in the broker's numbering
+// (physical), not in the numbering that clients see (virtual).
 
-// Places tells where virtual offsets are in the destination's log.
-type Places interface {
-	// Physical is where the first live record at or behind virtual offset v of l
-	// is, or the next one will be.
+// OffsetTranslator converts between the offsets that clients see in a mirrored partition (virtual) and the offsets of the destination's
+// broker (physical). It is needed for share groups, whose start offsets the broker stores in its own numbering.
+type OffsetTranslator interface {
+	// Physical returns the broker's offset of the first visible record at or after v, an offset of the log l as clients see it. If there is
+	// no such record yet, Physical returns the offset that the next record will get.
 	Physical(ctx context.Context, k partkey.Key, l *epoch.Log, v int64) (int64, error)
-	// Virtual is the virtual offset of the first live record at or behind
-	// physical offset p. It is [Beyond] if the log doesn't reach p.
+	// Virtual returns the offset that clients see for the first visible record at or after the broker's offset p. It returns [BeyondEnd] if
+	// the broker's log ends before p.
 	Virtual(ctx context.Context, k partkey.Key, l *epoch.Log, p int64) (int64, error)
 }
 
-// Beyond stands for a start above the end of the destination's log, which has then lost records. The group would skip
-// those that come to lie there.
-const Beyond = math.MaxInt64
+// BeyondEnd is the translation of a share group's start offset that lies above the end of the destination's log. That happens when the
+// destination has lost records. The group would skip the records that are written below its start offset later.
+const BeyondEnd = math.MaxInt64
 
-var errNotPlaced = errors.New("the offset can't be looked up in the destination's log")
+var errNotTranslated = errors.New("the offset can't be looked up in the destination's log")
 
-// mirroredEnd returns an offset that the source's log had reached before this cycle asked it anything, or -1.
+// mirroredEnd returns an offset that the source's log had reached before the current sync cycle sent its first request, or -1.
 //
-// A broker stores a start only with the acknowledgement after the one that has moved it. But its lag counts each record,
-// so a group without lag is done with everything below that offset, and need not get its last records again.
+// A broker stores a share group's new start offset only with the next acknowledgement, so the stored offset can be too low. But the lag
+// that the broker reports is exact. So a group without lag has consumed everything below the returned offset, and need not get its last
+// records again.
 func (s *Sync) mirroredEnd(topic string, partition int32) int64 {
 	if p := s.find(topic, partition); p != nil {
 		return p.bounds.End
@@ -45,8 +48,8 @@ func (s *Sync) mirroredEnd(topic string, partition int32) int64 {
 	return -1
 }
 
-// byKind parts share groups from the others.
-func (s *Sync) byKind(names []string) (others, shares []string) {
+// splitByKind splits a list of groups into the share groups and all others.
+func (s *Sync) splitByKind(names []string) (others, shares []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, name := range names {
@@ -60,31 +63,31 @@ func (s *Sync) byKind(names []string) (others, shares []string) {
 }
 
 // applyShares compares share groups with the destination.
-func (s *Sync) applyShares(ctx context.Context, names []string, x pass) (jobs []job) {
-	type answer struct {
+func (s *Sync) applyShares(ctx context.Context, names []string, x syncPass) (jobs []commitJob) {
+	type shareResponse struct {
 		name   string
 		topics []kmsg.OffsetFetchResponseGroupTopic
 	}
-	var answers []answer
-	s.dst.shareOffsets(ctx, names, nil, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+	var responses []shareResponse
+	s.dst.fetchShareOffsets(ctx, names, nil, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		if err == nil {
-			answers = append(answers, answer{name, ts})
+			responses = append(responses, shareResponse{name, ts})
 			return
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		g := s.groups[name]
-		g.each(x.scope, func(e *entry) { e.mark(commitReason(err), s.now()) })
+		g.each(x.scope, func(e *offsetEntry) { e.setReason(commitReason(err), s.now()) })
 		g.err = err.Error()
 	})
-	for _, a := range answers {
+	for _, a := range responses {
 		err := s.translate(ctx, a.name, a.topics, x.scope)
 		s.mu.Lock()
 		g := s.groups[a.name]
 		if err != nil {
-			g.each(x.scope, func(e *entry) { e.mark(NotReady, s.now()) })
+			g.each(x.scope, func(e *offsetEntry) { e.setReason(NotReady, s.now()) })
 			g.err = err.Error()
-		} else if j := s.decide(g, a.topics, x); len(j.list)+len(j.gone) > 0 {
+		} else if j := s.decide(g, a.topics, x); len(j.commits)+len(j.deleteIndexes) > 0 {
 			jobs = append(jobs, j)
 		}
 		s.mu.Unlock()
@@ -92,9 +95,9 @@ func (s *Sync) applyShares(ctx context.Context, names []string, x pass) (jobs []
 	return jobs
 }
 
-// translate turns a share group's start offsets in ts from physical ones, which the destination's broker counts, into virtual ones,
-// which are the source's. Only then can they be compared. scope selects the partitions.
-func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, scope func(*Part) bool) error {
+// translate converts a share group's start offsets in ts from the numbering of the destination's broker (physical) into the source's
+// numbering (virtual). Only then can they be compared with the source's start offsets. scope selects the partitions.
+func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, scope func(*Partition) bool) error {
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
@@ -103,14 +106,14 @@ func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetch
 				continue // This instance doesn't own the partition, or doesn't sync it now.
 			}
 			if a.ErrorCode != 0 || a.Offset < 0 {
-				continue // The destination has told no start offset.
+				continue // The destination has returned no start offset.
 			}
 
-			v, err := s.virtual(ctx, name, p, a.Offset)
+			v, err := s.toVirtual(ctx, name, p, a.Offset)
 			if err != nil {
 				return err
 			}
-			s.notePlace(s.groups[name], p, a.Offset, v)
+			s.rememberStart(s.groups[name], p, a.Offset, v)
 			a.Offset = v
 			a.LeaderEpoch = -1
 		}
@@ -118,23 +121,25 @@ func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetch
 	return nil
 }
 
-func (s *Sync) virtual(ctx context.Context, name string, p *Part, physical int64) (int64, error) {
-	if to := s.placed(name, p); to >= 0 {
-		at, err := s.o.Places.Physical(ctx, p.Key, p.bounds.Log, to)
-		if err != nil || at == physical { // also where it is inside a renumbered batch
+func (s *Sync) toVirtual(ctx context.Context, name string, p *Partition, physical int64) (int64, error) {
+	if to := s.targetStart(name, p); to >= 0 {
+		at, err := s.o.Translator.Physical(ctx, p.Key, p.bounds.Log, to)
+		if err != nil || at == physical {
+			// The broker's offset matches the target. This also holds if the target lies inside a batch that the mirror has renumbered.
 			return to, err
 		}
 	}
-	v, err := s.o.Places.Virtual(ctx, p.Key, p.bounds.Log, physical)
-	if v == Beyond && !p.bounds.Local {
+	v, err := s.o.Translator.Virtual(ctx, p.Key, p.bounds.Log, physical)
+	if v == BeyondEnd && !p.bounds.FailedOver {
 		return p.bounds.End + 1, err
 	}
 	return min(v, p.bounds.End), err
 }
 
-// notePlace notes a group's start on the destination. If that has stayed, no client has moved the group, although a cut
-// or a loss may have given the start another virtual offset.
-func (s *Sync) notePlace(g *group, p *Part, physical, virtual int64) {
+// rememberStart stores a share group's start offset on the destination. If the broker's offset (physical) is unchanged, no client has moved
+// the group. A truncation or a loss of records may still have changed the offset that clients see (virtual), so the entry is updated
+// without counting that as a client's move.
+func (s *Sync) rememberStart(g *groupState, p *Partition, physical, virtual int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	places := g.shares().physical
@@ -146,9 +151,9 @@ func (s *Sync) notePlace(g *group, p *Part, physical, virtual int64) {
 	places[p] = physical
 }
 
-// placed is the virtual offset at which a share group should be here; -1: it
-// has none on the source.
-func (s *Sync) placed(name string, p *Part) int64 {
+// targetStart returns the start offset that a share group should have on the destination, as clients see it. It returns -1 if the group has
+// no start offset on the source.
+func (s *Sync) targetStart(name string, p *Partition) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range s.groups[name].entries {
@@ -159,19 +164,19 @@ func (s *Sync) placed(name string, p *Part) int64 {
 	return -1
 }
 
-// send commits a group's offsets on the destination.
-func (s *Sync) send(ctx context.Context, g *group, list []groupCommit, x pass) []error {
+// sendCommit commits a group's offsets on the destination.
+func (s *Sync) sendCommit(ctx context.Context, g *groupState, list []partitionCommit, x syncPass) []error {
 	if !g.share {
-		return s.commitAsAnybody(ctx, g.name, list, x)
+		return s.commitMaybeAsSeat(ctx, g.name, list, x)
 	}
-	moved := make([]groupCommit, len(list))
+	moved := make([]partitionCommit, len(list))
 	for i, c := range list {
 		p := s.find(c.Topic, c.Partition)
-		at, err := s.o.Places.Physical(ctx, c.Key, p.bounds.Log, c.At)
+		at, err := s.o.Translator.Physical(ctx, c.Key, p.bounds.Log, c.At)
 		if err != nil {
 			errs := make([]error, len(list))
 			for j := range errs {
-				errs[j] = fmt.Errorf("%w: %w", errNotPlaced, err)
+				errs[j] = fmt.Errorf("%w: %w", errNotTranslated, err)
 			}
 			return errs
 		}
@@ -181,7 +186,7 @@ func (s *Sync) send(ctx context.Context, g *group, list []groupCommit, x pass) [
 	errs := s.dst.alterShare(ctx, g.name, moved)
 	for i, c := range moved {
 		if errs[i] == nil {
-			s.notePlace(g, s.find(c.Topic, c.Partition), c.At, list[i].At)
+			s.rememberStart(g, s.find(c.Topic, c.Partition), c.At, list[i].At)
 		}
 	}
 	return errs

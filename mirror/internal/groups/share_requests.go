@@ -13,54 +13,54 @@ import (
 
 var errNoShareAPI = errors.New("the coordinator doesn't offer share groups' offsets (AlterShareGroupOffsets, Kafka 4.1 and later)")
 
-// shareOffsets is as offsets, for the start offsets of share groups. Their
-// leader epochs say nothing about records: none is given. For a group
-// without lag, the start is raised to what done returns, unless that is nil.
-func (c *cluster) shareOffsets(
+// fetchShareOffsets is like fetchOffsets, but fetches the start offsets of share groups. It returns no leader epochs, because a share
+// group's epoch says nothing about records. If done is not nil, the start offset of a group without lag is raised to the offset that done
+// returns.
+func (c *groupClient) fetchShareOffsets(
 	ctx context.Context,
 	groups []string,
 	done func(topic string, p int32) int64,
 	take func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
 ) {
-	tell := func(group string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+	deliver := func(group string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		switch {
-		case errors.Is(err, kerr.GroupIDNotFound): // it has no offsets
+		case errors.Is(err, kerr.GroupIDNotFound): // the group has no offsets
 			ts, err = nil, nil
 		case err != nil:
-			c.forget(group, err)
+			c.forgetCoordinator(group, err)
 		}
 		take(group, ts, err)
 	}
-	at, failed := c.locate(ctx, groups)
+	at, failed := c.findCoordinators(ctx, groups)
 	for g, err := range failed {
-		tell(g, nil, err)
+		deliver(g, nil, err)
 	}
 	for broker, list := range at {
-		for ; len(list) > 0; list = list[min(groupsAFetch, len(list)):] {
-			chunk := list[:min(groupsAFetch, len(list))]
+		for ; len(list) > 0; list = list[min(groupsPerFetch, len(list)):] {
+			chunk := list[:min(groupsPerFetch, len(list))]
 			got, err := c.describeShares(ctx, broker, chunk)
 			for _, name := range chunk {
 				g, ok := got[name]
 				switch {
 				case err != nil:
-					tell(name, nil, err)
+					deliver(name, nil, err)
 				case !ok:
-					tell(name, nil, fmt.Errorf("DescribeShareGroupOffsets answer of broker %d is without the group: %w",
+					deliver(name, nil, fmt.Errorf("DescribeShareGroupOffsets answer of broker %d is without the group: %w",
 						broker, kerr.CoordinatorNotAvailable))
 				default:
-					tell(name, shareTopics(g, done), withMessage(g.ErrorCode, g.ErrorMessage))
+					deliver(name, shareTopics(g, done), withMessage(g.ErrorCode, g.ErrorMessage))
 				}
 			}
 		}
 	}
 }
 
-func (c *cluster) describeShares(
+func (c *groupClient) describeShares(
 	ctx context.Context,
 	broker int32,
 	groups []string,
 ) (map[string]*kmsg.DescribeShareGroupOffsetsResponseGroup, error) {
-	if can, err := c.offers(ctx, broker); err != nil {
+	if can, err := c.supportedAPIs(ctx, broker); err != nil {
 		return nil, err
 	} else if !can.share {
 		return nil, errNoShareAPI
@@ -68,7 +68,7 @@ func (c *cluster) describeShares(
 	req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 	for _, g := range groups {
 		rg := kmsg.NewDescribeShareGroupOffsetsRequestGroup()
-		rg.GroupID = g // of all topics
+		rg.GroupID = g // Without a list of topics, the request covers all topics.
 		req.Groups = append(req.Groups, rg)
 	}
 	r, err := c.cl.Broker(int(broker)).RetriableRequest(ctx, req)
@@ -99,7 +99,7 @@ func shareTopics(g *kmsg.DescribeShareGroupOffsetsResponseGroup, done func(strin
 	return ts
 }
 
-// withMessage is an error of an answer, with the broker's words if it has some.
+// withMessage returns the error for a response's error code, with the broker's error message if there is one.
 func withMessage(code int16, message *string) error {
 	err := kerr.ErrorForCode(code)
 	if err != nil && message != nil && *message != "" {
@@ -108,9 +108,9 @@ func withMessage(code int16, message *string) error {
 	return err
 }
 
-// alterShare sets where a share group starts, which brokers allow without
-// members only, and make the group for. It gives one error for each, nil: set.
-func (c *cluster) alterShare(ctx context.Context, group string, list []groupCommit) []error {
+// alterShare sets a share group's start offsets, and returns one error or nil for each offset. Brokers allow this only while the group has
+// no members. They create the group if it doesn't exist.
+func (c *groupClient) alterShare(ctx context.Context, group string, list []partitionCommit) []error {
 	req := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 	req.GroupID = group
 	topics := map[string]int{}
@@ -127,8 +127,8 @@ func (c *cluster) alterShare(ctx context.Context, group string, list []groupComm
 		p.StartOffset = x.At
 		req.Topics[ti].Partitions = append(req.Topics[ti].Partitions, p)
 	}
-	return c.change(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {
-		if can, err := c.offers(ctx, broker); err != nil {
+	return c.changeOffsets(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {
+		if can, err := c.supportedAPIs(ctx, broker); err != nil {
 			return err
 		} else if !can.share {
 			return errNoShareAPI

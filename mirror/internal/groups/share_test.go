@@ -31,7 +31,7 @@ func (s *shifted) Physical(_ context.Context, _ partkey.Key, _ *epoch.Log, v int
 
 func (s *shifted) Virtual(_ context.Context, _ partkey.Key, _ *epoch.Log, p int64) (int64, error) {
 	if s.end > 0 && p > s.end {
-		return Beyond, s.err
+		return BeyondEnd, s.err
 	}
 	return p - 100 + s.lost, s.err
 }
@@ -60,7 +60,7 @@ func TestGroupShareSync(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
 		log := &shifted{}
-		r.s.o.Places = log
+		r.s.o.Translator = log
 		r.bounds("t", 0, func(b *Bounds) { b.Start = 10 })
 		src, dst := fakeClient(t, r.src), fakeClient(t, r.dst)
 		for range 100 { // so that the groups have a lag
@@ -101,7 +101,7 @@ func TestGroupShareSync(t *testing.T) {
 		alterShareAt(t, dst, "s", "t", 180) // it went on here
 		r.clock = r.clock.Add(r.s.o.Interval)
 		r.cycle()
-		require.Equal(t, Moved, r.state("s", "t", 0).Reason)
+		require.Equal(t, ClientCommitted, r.state("s", "t", 0).Reason)
 		require.EqualValues(t, 180, here("s"))
 		alterShareAt(t, src, "s", "t", 90) // the source passes it
 		r.cycle()
@@ -154,7 +154,7 @@ type shareRig struct {
 
 func newShareRig(t *bubble.T, records int) *shareRig {
 	r := &shareRig{groupRig: newGroupRig(t, 1, "t"), log: &shifted{}}
-	r.s.o.Places = r.log
+	r.s.o.Translator = r.log
 	src := fakeClient(t, r.src)
 	for range records {
 		require.NoError(t, src.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
@@ -240,17 +240,17 @@ func TestAShareGroupWithoutLag(t *testing.T) {
 func TestNoTimeIsVouchedForBeforeAPartitionsFirstOffsets(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t", "u")
-		r.s.o.Places = &shifted{}
+		r.s.o.Translator = &shifted{}
 		alterShareAt(t, fakeClient(t, r.src), "s", "u", 0)
 		k := partkey.Of("u", 0)
 		ready := r.looks[k]
-		r.looks[k] = Scope{Why: NotReady}
+		r.looks[k] = PartitionView{Why: NotReady}
 		r.cycle()
-		require.Zero(t, r.s.Carried().Safe)
+		require.Zero(t, r.s.SyncedUntil().Safe)
 		r.looks[k] = ready
 		r.cycle()
 		require.Equal(t, Synced, r.state("s", "u", 0).Reason)
-		require.NotZero(t, r.s.Carried().Safe)
+		require.NotZero(t, r.s.SyncedUntil().Safe)
 	})
 }
 

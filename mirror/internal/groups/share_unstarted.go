@@ -14,26 +14,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 )
 
-// A source lists a share group's partition with the start -1 until the group has acknowledged a record there, and also
-// when its share coordinator fails to answer. Neither is a deletion. So a known start stays, and a group that begins at
-// the log's end gets the end that the source has when the partition is first listed. That comes before the members are
-// assigned the partition, so it is not above the start that their first fetch chooses (M12).
+// The source reports the start offset -1 for a share group's partition until the group has acknowledged a record in that partition. It also
+// reports -1 when its share coordinator fails to respond. Neither case is a deletion, so a start offset that is already known is kept.
+//
+// If no start offset is known and the group begins at the log's end, Lockstep assumes the end that the source has when it first lists the
+// partition for the group. The partition is listed before it is assigned to members. So the assumed offset is not above the offset at which
+// their first fetch begins (M12).
 
-// shareState is what only a share group needs.
+// shareState holds the extra state for copying one share group's start offsets: the start offsets that Lockstep has assumed because the
+// source had none yet, and the start offsets as the destination's broker counts them.
 type shareState struct {
-	assumed  map[*Part]int64 // the source's ends that stand for a start
-	physical map[*Part]int64 // the start that was last seen or set on the destination
+	assumed  map[*Partition]int64 // the source's end offsets that are used in place of a missing start offset
+	physical map[*Partition]int64 // the start offset that was last read from or written to the destination, in the broker's numbering
 }
 
-func (g *group) shares() *shareState {
+func (g *groupState) shares() *shareState {
 	if g.starts == nil {
-		g.starts = &shareState{assumed: map[*Part]int64{}, physical: map[*Part]int64{}}
+		g.starts = &shareState{assumed: map[*Partition]int64{}, physical: map[*Partition]int64{}}
 	}
 	return g.starts
 }
 
-// assumes reports whether the source's offset of an entry is only assumed.
-func (g *group) assumes(e *entry) bool {
+// isAssumed reports whether an entry's source offset is only the assumed log end, instead of a start offset that the source has reported.
+func (g *groupState) isAssumed(e *offsetEntry) bool {
 	if g.starts == nil {
 		return false
 	}
@@ -41,29 +44,30 @@ func (g *group) assumes(e *entry) bool {
 	return ok && at == e.src.At
 }
 
-// resetLife is how long a group is taken not to begin at the end, before the source is asked again.
-const resetLife = 10 * time.Second
+// resetConfigTTL is how long Lockstep remembers that a share group doesn't begin at the log's end, before it reads the group's config
+// again.
+const resetConfigTTL = 10 * time.Second
 
 // fillStarts replaces the start offsets of -1 in the source's response, and returns those for which it has assumed the log's end.
-func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, x pass) map[*Part]int64 {
+func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, x syncPass) map[*Partition]int64 {
 	blank := s.keepStarts(name, ts, x)
 	topics := []string{}
-	w := s.plan.watch(name)
+	w := s.plan.getOrAdd(name)
 	switch {
 	case len(blank) == 0:
-		return nil // Every partition has a start.
-	case s.now().Before(w.notAtEnd) && !x.fenced:
-		// The group's config has lately said that it doesn't begin at the end. The last sync of a switch (fenced) asks again all the
-		// same, because no later one can correct it.
+		return nil // Every partition has a start offset.
+	case s.now().Before(w.notAtEndUntil) && !x.fenced:
+		// A recent read of the group's config showed that the group doesn't begin at the end. The last sync of a switch (fenced) reads the
+		// config again anyway, because no later sync could correct a mistake.
 		return nil
 	}
 
 	atEnd, err := sharereset.AtEnd(ctx, s.src.cl, name)
 	beginsElsewhere := err == nil && !atEnd
 	if beginsElsewhere || errors.Is(err, kerr.GroupAuthorizationFailed) {
-		// The log's end is the right start only if share.auto.offset.reset is known to say so, and would otherwise skip records.
-		// If the user may not read that config, the checks before a switch name the missing right.
-		w.notAtEnd = s.now().Add(resetLife)
+		// The log's end is the right start offset only if share.auto.offset.reset is known to say so. Otherwise the group would skip
+		// records. If the user may not read that config, the checks before a switch report the missing right.
+		w.notAtEndUntil = s.now().Add(resetConfigTTL)
 		return nil
 	}
 	var ends ask.Listed
@@ -72,9 +76,10 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 			topics = append(topics, p.Topic)
 		}
 		slices.Sort(topics)
-		ends, _ = ask.Offsets(ctx, s.src.cl, logread.HighWatermark, slices.Compact(topics)...) // each partition has its own error
+		// The error is checked for each partition below.
+		ends, _ = ask.Offsets(ctx, s.src.cl, logread.HighWatermark, slices.Compact(topics)...)
 	}
-	assumed := map[*Part]int64{}
+	assumed := map[*Partition]int64{}
 	for p, a := range blank {
 		if end := ends.Of(p.Topic, p.Partition); err != nil || end.Err != nil {
 			a.ErrorCode = kerr.CoordinatorNotAvailable.Code
@@ -86,25 +91,25 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 	return assumed
 }
 
-// keepStarts puts the known starts in the place of -1, and returns the partitions that have none. In an entry, read is the newest start
-// from the source, and is outdated if a failover came after it. It becomes src, which is copied, when the group's output is mirrored.
+// keepStarts replaces each start offset of -1 in ts with the start offset that was last read from the source. A start offset that was read
+// before the partition's last failover is not used. keepStarts returns the partitions that are left without a start offset.
 func (s *Sync) keepStarts(
 	name string,
 	ts []kmsg.OffsetFetchResponseGroupTopic,
-	x pass,
-) map[*Part]*kmsg.OffsetFetchResponseGroupTopicPartition {
+	x syncPass,
+) map[*Partition]*kmsg.OffsetFetchResponseGroupTopicPartition {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g := s.groups[name]
-	blank := map[*Part]*kmsg.OffsetFetchResponseGroupTopicPartition{}
+	blank := map[*Partition]*kmsg.OffsetFetchResponseGroupTopicPartition{}
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
 			p := s.find(ts[i].Topic, a.Partition)
-			if p == nil || !x.follows(p) || a.ErrorCode != 0 {
+			if p == nil || !x.acceptsCommits(p) || a.ErrorCode != 0 {
 				continue
 			}
-			var e *entry
+			var e *offsetEntry
 			if g != nil && g.share {
 				e = g.entry(p)
 			}
@@ -112,13 +117,14 @@ func (s *Sync) keepStarts(
 			startKnown := e != nil && e.read.At >= 0 && !e.outdated
 			switch {
 			case a.Offset == -1 && startKnown:
-				a.Offset = e.read.At // A start of -1 is no deletion, so the one that was read before stays.
+				a.Offset = e.read.At // A start offset of -1 is not a deletion, so the previously read offset stays.
 			case a.Offset == -1:
 				blank[p] = a
 			case e == nil || g.starts == nil:
-				// The source tells a start, and no assumed one has to be forgotten.
-			case g.assumes(e) && a.Offset != e.src.At:
-				// The source tells a real start now. But src still is the assumed one, and must not pass for real until it is replaced.
+				// The source reports a start offset, and there is no assumed offset to forget.
+			case g.isAssumed(e) && a.Offset != e.src.At:
+				// The source reports a real start offset now. But src is still the assumed offset, and must stay marked as assumed until it
+				// is replaced.
 			default:
 				delete(g.starts.assumed, p)
 			}
@@ -127,13 +133,14 @@ func (s *Sync) keepStarts(
 	return blank
 }
 
-// decideAssumed decides about an assumed start, unless the usual rule applies. Any start that the destination has is
-// better, and a start that the end here would lower is worse than none.
-func decideAssumed(e *entry) (_ Decision, ok bool) {
+// decideAssumed decides what to do with a start offset that is only assumed. It returns false if the usual rule applies. An assumed offset
+// never replaces a start offset that the destination has. It is also not written while the copy ends below it, because a lowered start
+// offset is worse than none.
+func decideAssumed(e *offsetEntry) (_ Decision, ok bool) {
 	switch b := &e.part.bounds; {
 	case e.dst.At >= 0:
 		return Decision{To: e.dst, Reason: Synced}, true
-	case !b.Exact && !b.Local && b.Position < e.src.At:
+	case !b.Final && !b.FailedOver && b.Position < e.src.At:
 		return Decision{Reason: EndBehind}, true
 	}
 	return Decision{}, false

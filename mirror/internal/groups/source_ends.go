@@ -14,25 +14,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// sourceEnd is a partition's high watermark or log start, and the leader epoch there (or -1).
+// sourceEnd is one partition's result of a ListOffsets request to the source: the high watermark or the log start offset, with its leader
+// epoch (or -1). It shows how far the copy must get before group offsets may be copied.
 type sourceEnd struct {
 	offset int64
 	epoch  int32
 }
 
-// endsLimit bounds the question for the ends, which the next cycle repeats.
-const endsLimit = 2 * time.Second
+// endsTimeout limits a ListOffsets or Metadata request to the source. After a timeout, the next sync cycle repeats the request.
+const endsTimeout = 2 * time.Second
 
-// The ends that listOffsets can ask for.
+// These are the offsets that listOffsets can request.
 const (
 	latest   = logread.HighWatermark
 	earliest = logread.Start
 )
 
-// listOffsets returns an end of each partition whose leader answers. That of a partition
-// which the cluster has deleted is 0, because nothing more will come of it.
-func (c *cluster) listOffsets(ctx context.Context, keys []partkey.Key, which logread.Which) map[partkey.Key]sourceEnd {
-	ctx, cancel := context.WithTimeout(ctx, endsLimit)
+// listOffsets returns the high watermark or the log start offset of each partition whose leader responds. For a partition that the cluster
+// has deleted, it returns 0, because no more records will come from that partition.
+func (c *groupClient) listOffsets(ctx context.Context, keys []partkey.Key, which logread.Which) map[partkey.Key]sourceEnd {
+	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
 	defer cancel()
 	listed := c.leaders.Offsets(ctx, which, keys)
 	ends := make(map[partkey.Key]sourceEnd, len(keys))
@@ -47,12 +48,13 @@ func (c *cluster) listOffsets(ctx context.Context, keys []partkey.Key, which log
 	return ends
 }
 
-// sameTopics reports which of the partitions' topics a broker still shows as the ones that were mirrored.
-func sameTopics(ctx context.Context, broker kmsg.Requestor, parts []*Part) (map[string]bool, error) {
+// sameTopics reports, for each topic of the partitions, whether a broker's Metadata response still contains the topic with the id that was
+// mirrored. If either id is unknown, the name alone counts.
+func sameTopics(ctx context.Context, broker kmsg.Requestor, parts []*Partition) (map[string]bool, error) {
 	if len(parts) == 0 {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, endsLimit)
+	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
 	defer cancel()
 	ids := map[string]kadm.TopicID{}
 	for _, p := range slices.Backward(parts) {

@@ -8,13 +8,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// A source that has lost its offsets topic answers as if each group had been deleted. The copies here are then the last
-// ones. So when many groups are gone at once, Lockstep gives up its claim on their offsets. Like clients' own, they are
-// then never deleted, by this owner or a later one, and they follow the source again when that has a new commit.
+// A source that has lost its offsets topic responds as if every group had been deleted. The destination's offsets are then the only ones
+// left. So when many groups vanish at once, Lockstep stops treating their offsets as its copies. Like offsets that clients have committed,
+// they are then never deleted by any instance. They are copied again when the source has a new commit.
 
-// spare takes the deletions out of the jobs if the source has lost many groups, or if that can't be told now.
-func (s *Sync) spare(ctx context.Context, jobs []job) {
-	if !slices.ContainsFunc(jobs, func(j job) bool { return len(j.gone) > 0 }) {
+// preventMassDeletion removes the deletions from the jobs if the source has lost many groups at once, or if that can't be checked now.
+func (s *Sync) preventMassDeletion(ctx context.Context, jobs []commitJob) {
+	if !slices.ContainsFunc(jobs, func(j commitJob) bool { return len(j.deleteIndexes) > 0 }) {
 		return
 	}
 	lost, err := s.lostGroups(ctx)
@@ -22,7 +22,7 @@ func (s *Sync) spare(ctx context.Context, jobs []job) {
 		return
 	}
 	if err == nil {
-		err = s.noteLoss(ctx, lost)
+		err = s.saveLoss(ctx, lost)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -31,40 +31,42 @@ func (s *Sync) spare(ctx context.Context, jobs []job) {
 		if err == nil && !lost[j.g.name] {
 			continue
 		}
-		for _, at := range j.gone {
+		for _, at := range j.deleteIndexes {
 			e := &j.g.entries[at]
 			if err != nil {
-				e.mark(NoAnswer, s.now())
+				e.setReason(SourceUnavailable, s.now())
 				j.g.err = err.Error()
 			} else {
-				s.letGo(e)
+				s.unmarkCopy(e)
 			}
 		}
-		j.gone = nil
+		j.deleteIndexes = nil
 	}
 }
 
-// lostGroups returns the groups that have copies here and no offset on the source, if they are many. It asks for the
-// source's list, because reading all groups' offsets takes too long. A loss is stored in the ledger, where an operator can accept it.
+// lostGroups returns the groups that have copied offsets on the destination and no offset on the source, but only if there are many such
+// groups. It uses ListGroups on the source, because reading all groups' offsets would take too long. The caller stores a loss in the
+// ledger, where an operator can accept it.
 func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
-	copies := map[string][]*entry{}
+	copies := map[string][]*offsetEntry{}
 	for name, g := range s.groups {
 		for i := range g.entries {
-			if e := &g.entries[i]; e.follows && g.reason == 0 {
+			if e := &g.entries[i]; e.isCopy && g.reason == 0 {
 				copies[name] = append(copies[name], e)
 			}
 		}
 	}
-	// The groups of a recent loss count as copies no more, so the rest of that loss may look small. While it goes on, any number counts.
+	// The groups of a recent loss no longer count as copied, so the remaining groups of that loss may seem few. So during a recent loss,
+	// any number of vanished groups counts as part of the loss.
 	known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups)
 	goesOn := known != nil && !known.Accepted && s.now().Sub(known.At) < lossnote.Window
 	if !goesOn && !lossnote.Several(len(copies), len(copies)) {
 		return nil, nil
 	}
 	if s.contact.down {
-		return nil, errSourceAway
+		return nil, errDeletionUnconfirmed
 	}
-	listed, missing, err := s.src.list(ctx, askLimit)
+	listed, missing, err := s.src.list(ctx, requestTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -73,8 +75,9 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	for name, entries := range copies {
 		_, exists := listed[name]
 		deleted := !exists && missing == nil // Every broker has listed its groups, and none has this one.
-		// A group that is still listed is gone too, if the source has responded (told) for each of its offsets, and has none.
-		mayHaveOffset := func(e *entry) bool { return !e.told || e.read.At >= 0 }
+		// A group that is still listed also counts as lost if the source has responded for each of the group's copied partitions, and has
+		// no offset for any of them.
+		mayHaveOffset := func(e *offsetEntry) bool { return !e.sourceRead || e.read.At >= 0 }
 		if deleted || !slices.ContainsFunc(entries, mayHaveOffset) {
 			gone[name] = true
 			for _, e := range entries {
@@ -85,12 +88,12 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	if !goesOn && !lossnote.Several(len(gone), len(copies)) {
 		return nil, nil
 	}
-	// Deleting a topic deletes its groups' offsets too. So only the groups count that read a topic which the source still has.
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	// Deleting a topic deletes its groups' offsets too. So a group counts as lost only if it reads a topic that the source still has.
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	same, err := sameTopics(ctx, s.src.cl, slices.Collect(maps.Keys(parts)))
 	maps.DeleteFunc(gone, func(name string, _ bool) bool {
-		return !slices.ContainsFunc(copies[name], func(e *entry) bool { return same[e.part.Topic] })
+		return !slices.ContainsFunc(copies[name], func(e *offsetEntry) bool { return same[e.part.Topic] })
 	})
 	if err != nil {
 		return nil, err
@@ -101,8 +104,8 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	return gone, nil
 }
 
-// noteLoss tells the verdict, unless that knows of this loss already.
-func (s *Sync) noteLoss(ctx context.Context, lost map[string]bool) error {
+// saveLoss stores the loss of groups in the ledger, so that the verdict shows it. It does nothing if the ledger already has this loss.
+func (s *Sync) saveLoss(ctx context.Context, lost map[string]bool) error {
 	l := lossnote.Loss{
 		Mirror:  s.o.Mirror,
 		Kind:    lossnote.Groups,
@@ -112,7 +115,7 @@ func (s *Sync) noteLoss(ctx context.Context, lost map[string]bool) error {
 	}
 	known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups)
 	if known != nil && !known.Accepted && l.At.Sub(known.At) < lossnote.Window {
-		return nil // These groups belong to a recent loss that is noted, and about which no operator has decided.
+		return nil // These groups belong to a recent loss that is in the ledger already, and that no operator has accepted yet.
 	}
 	s.log.Error("the source has lost many groups at once, so their offsets are kept here", "groups", l.Count, "example", l.Example)
 	return s.putNotes(ctx, l.Note())

@@ -12,85 +12,88 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// commit is an offset of the source with its metadata.
-type commit struct {
+// sourceCommit is a group's committed offset of one partition as read from the source, with its metadata. To save memory, the metadata is
+// kept as a hash, and as text only while it may have to be written to the destination.
+type sourceCommit struct {
 	Offset
 	meta uint64  // hash of the metadata
 	text *string // the metadata, while it may have to be written
 }
 
-func (c commit) same(o commit) bool { return c.Offset == o.Offset && c.meta == o.meta }
+func (c sourceCommit) same(o sourceCommit) bool { return c.Offset == o.Offset && c.meta == o.meta }
 
-// syncedOffset is the source's commit and the destination's when this process last
-// had them in step.
-type syncedOffset struct{ src, dst Offset }
+// syncedPair holds a group's offsets of one partition on the source and on the destination, from the last time that this process had them
+// in sync. Comparing the current offsets with the pair shows which cluster's offset has changed since.
+type syncedPair struct{ src, dst Offset }
 
-// entry is a group's offset of one partition. There may be a million of them.
+// offsetEntry is the sync state of one group's committed offset of one partition: the offset on the source, the offset on the destination,
+// and why they differ. There may be a million entries.
 //
-// A commit of the source first waits at the gate, which releases it when the records that its group may have written are mirrored.
-type entry struct {
-	part *Part
-	read commit // the newest one that was read from the source
-	src  Offset // the newest one that the gate has released
-	meta uint64 // as in commit, for src
+// A new commit from the source first waits at the commit barrier, until the records that its group may have produced are mirrored.
+type offsetEntry struct {
+	part *Partition
+	read sourceCommit // the newest commit that was read from the source
+	src  Offset       // the newest commit from the source that the commit barrier has released
+	meta uint64       // the hash of src's metadata
 	text *string
-	dst  Offset       // the newest one seen on the destination
-	last syncedOffset // what was last in step, if ours is set
+	dst  Offset     // the newest offset that was seen on the destination
+	last syncedPair // the two offsets when they were last in sync; valid if wasSynced is set
 
-	skips int64 // by how much dst is ahead of src
+	skips int64 // how many records the group would skip because dst is ahead of src
 
-	told     bool // the source has answered for it
-	outdated bool // that was before the partition's last stop
-	absent   bool // its newest answer left the partition out
-	news     bool // the source's offset has moved, and no comparison has taken that in
-	follows  bool // dst is the source's to change: see [Sources]
-	usedHere bool // a client has been seen to commit here since the source last had the last word
-	unsure   bool // the newest try to read dst has failed
-	held     bool // read waits at the gate
-	compared bool // dst has been read
-	ours     bool // dst has been in step with the source, or a failover has left it here and it may be a copy
-	owed     bool // the partition's report lists src as still to be written
-	reason   Reason
-	unread   Reason // why the source left it out of its newest answer
-	looked   int32  // the cycle that last settled dst, or the one before the entry was made
+	sourceRead      bool // the source has responded for this offset
+	outdated        bool // the source's last response came before the partition's last failover
+	absent          bool // the source's newest response omitted the partition
+	sourceMoved     bool // the source's offset has changed, and no comparison with the destination has processed that yet
+	isCopy          bool // dst counts as Lockstep's copy, and may be lowered or deleted; see [OriginSource]
+	clientCommitted bool // a client has committed on the destination since dst last counted as Lockstep's copy
+	dstReadFailed   bool // the newest try to read dst has failed
+	blocked         bool // the commit in read waits at the commit barrier
+	compared        bool // dst has been read
+	wasSynced       bool // dst has been in sync with the source, or was found at a failover and may be Lockstep's copy
+	pending         bool // the partition's report lists src as still to be written
+	reason          Reason
+	unreadReason    Reason // why the offset could not be read in the source's newest response, or 0
+	comparedCycle   int32  // the sync cycle that last checked or wrote dst; at first, the cycle before the entry was created
 
 	// These are Unix times in seconds, or 0 for never.
-	since   int64 // reason was set
-	synced  int64 // it was last in step
-	written int64 // dst was last written, or first found in step
+	since   int64 // when reason was set
+	synced  int64 // when the offset was last in sync
+	written int64 // when dst was last written, or was first found to be in sync
 }
 
 // release makes c the offset that the destination should get.
-func (e *entry) release(c commit) {
+func (e *offsetEntry) release(c sourceCommit) {
 	if c.meta != e.meta || c.text != nil {
 		e.text = c.text
 	}
 	e.src = c.Offset
 	e.meta = c.meta
 	if c.same(e.read) {
-		e.held = false
+		e.blocked = false
 		e.read.text = nil
 	}
 }
 
-// group is what is remembered of a group.
-type group struct {
-	name    string
-	share   bool   // a share group: its offsets are where its share partitions start
-	reason  Reason // of all of it; 0: each entry has its own
-	err     string // the words behind a reason that needs some
-	since   int64
-	entries []entry   // sorted by Part.id
-	touched bool      // see Sync.touch
-	tried   time.Time // when it was last due
+// groupState is the state that the sync of offsets keeps for one consumer group or share group. It holds the group's offsets on both
+// clusters for each partition that this instance mirrors, and any error that affects the whole group.
+type groupState struct {
+	name         string
+	share        bool   // the group is a share group, so its offsets are start offsets
+	reason       Reason // why the whole group is not synced; if 0, each entry has its own reason
+	err          string // the error message, if the reason was caused by an error
+	since        int64
+	entries      []offsetEntry // sorted by Partition.id
+	forceCompare bool          // the next sync cycle compares all of the group's offsets that are not settled
+	tried        time.Time     // when the group was last picked for a comparison with the destination
 
-	members   bool      // it had some on the destination when it was last compared
-	rechecked time.Time // see Sync.recheck
+	members   bool      // the group had members on the destination when it was last compared
+	rechecked time.Time // when Sync.recheck last picked the group
 
-	starts *shareState // see group.shares
+	starts *shareState // nil until groupState.shares is called
 }
 
-func (e *entry) mark(r Reason, now time.Time) {
+func (e *offsetEntry) setReason(r Reason, now time.Time) {
 	if e.reason != r {
 		e.reason = r
 		e.since = now.Unix()
@@ -100,7 +103,7 @@ func (e *entry) mark(r Reason, now time.Time) {
 	}
 }
 
-func (g *group) mark(r Reason, err error, now time.Time) {
+func (g *groupState) setReason(r Reason, err error, now time.Time) {
 	if g.reason != r {
 		g.reason = r
 		g.since = now.Unix()
@@ -111,79 +114,80 @@ func (g *group) mark(r Reason, err error, now time.Time) {
 	}
 }
 
-// groupRewrite is how old a commit may get: brokers drop those of groups
-// without members after offsets.retention.minutes, 7 days by default, also
-// when the source's group lives and has nothing to read.
-const groupRewrite = 12 * time.Hour
+// rewriteAfter is the age at which an unchanged offset is committed again on the destination. Brokers delete the offsets of a group without
+// members after offsets.retention.minutes, 7 days by default. That would also hit a group that is running on the source but has nothing new
+// to read.
+const rewriteAfter = 12 * time.Hour
 
-// see takes in what stands on the destination. The side that has moved last has the last word, and the source has it
-// if both have. While the group has members here, the source's moves don't count, or it would be set back long
-// afterwards.
-func (e *entry) see(dst Offset, members bool) {
+// updateDestination stores the offset that was read from the destination, and decides whether it counts as Lockstep's copy. The cluster on
+// which the offset changed last takes precedence, and the source does if both offsets have changed. While the group has members on the
+// destination, changes on the source are ignored. Otherwise the group would be rewound long afterwards.
+func (e *offsetEntry) updateDestination(dst Offset, members bool) {
 	moved := e.compared && dst.At != e.dst.At
 	e.dst = dst
 	e.compared = true
-	e.unsure = false
+	e.dstReadFailed = false
 	switch {
-	case e.part.bounds.Local:
-		// The partition is STOPPED, so [entry.known] goes by what the stop has left here.
-	case e.news && !members:
-		e.claim(true)
+	case e.part.bounds.FailedOver:
+		// The partition is STOPPED, so [offsetEntry.facts] derives the offset's origin from the offset at the failover.
+	case e.sourceMoved && !members:
+		e.setCopy(true)
 	case moved:
-		e.claim(false)
-		e.usedHere = true
+		e.setCopy(false)
+		e.clientCommitted = true
 	}
-	e.news = e.news && e.held && !members
+	e.sourceMoved = e.sourceMoved && e.blocked && !members
 	if moved {
 		e.skips = 0
 	}
 }
 
-// untold reports whether nothing is known of the source's offset that may be acted on.
-func (e *entry) untold() bool {
+// sourceUnknown reports whether Lockstep has no usable information about the source's offset.
+func (e *offsetEntry) sourceUnknown() bool {
 	switch {
-	case !e.told:
-		return true // The source has not responded for it yet.
+	case !e.sourceRead:
+		return true // The source has not responded for this offset yet.
 	case e.outdated:
-		return true // Its response dates from before the partition's last failover, and the group may have moved since.
+		return true // The source's response dates from before the partition's last failover, and the group may have moved since.
 	}
-	return e.held && e.src.At == -1 // Its first commit still waits at the gate, so the -1 in src is no deletion.
+	// The group's first commit still waits at the commit barrier, so the -1 in src doesn't mean a deletion.
+	return e.blocked && e.src.At == -1
 }
 
-// known is what the rule needs to know of an offset.
-func (e *entry) known(members bool, order Order) *Known {
-	k := &Known{Untold: e.untold(), Members: members, Order: order}
+// facts returns the inputs that [Decide] needs about this offset, besides the two clusters' offsets and the log.
+func (e *offsetEntry) facts(members bool, order Overrides) *OffsetFacts {
+	k := &OffsetFacts{SourceUnknown: e.sourceUnknown(), Members: members, Overrides: order}
 	switch {
-	case !e.part.bounds.Local && e.follows:
-		k.Claim = Sources
-	case !e.part.bounds.Local:
-		k.Claim = Clients
+	case !e.part.bounds.FailedOver && e.isCopy:
+		k.Origin = OriginSource
+	case !e.part.bounds.FailedOver:
+		k.Origin = OriginClient
 	case e.skips > 0:
-		k.Claim = Skipping
-	case e.ours && e.dst.At == e.last.dst.At:
-		k.Claim = Sources
-		k.Left = &e.last.dst
-	case e.ours:
-		k.Claim = Clients
-		k.Left = &e.last.dst
+		k.Origin = OriginClientAhead
+	case e.wasSynced && e.dst.At == e.last.dst.At:
+		k.Origin = OriginSource
+		k.AtFailover = &e.last.dst
+	case e.wasSynced:
+		k.Origin = OriginClient
+		k.AtFailover = &e.last.dst
 	}
 	return k
 }
 
 // settled reports whether the destination has exactly the source's offset, so that only the periodic [Sync.recheck] has to compare it.
-func (e *entry) settled() bool {
+func (e *offsetEntry) settled() bool {
 	switch {
-	case e.reason != Synced || !e.ours:
+	case e.reason != Synced || !e.wasSynced:
 		return false // The last comparison has not left the two offsets matching.
 	case e.last.src != e.src:
-		return false // The gate has released a newer offset since.
+		return false // The commit barrier has released a newer offset since.
 	case e.dst.At != e.src.At || e.text != nil:
 		return false // The destination has another offset, such as the log's end, or may still lack the metadata.
-	case e.looked < e.part.began:
-		return false // It has not been compared since the partition began to be mirrored, or began again.
+	case e.comparedCycle < e.part.beganCycle:
+		return false // The offset has not been compared since the partition's mirroring began or resumed.
 	}
-	// After a cut of the log since the last comparison, the offset may stand on records that are gone.
-	return e.part.Cut(e.looked, e.dst) < 0
+	// If the log was truncated since the last comparison, the offset may refer to records that are gone.
+	return e.part.LowestTruncation(e.comparedCycle, e.dst) < 0
 }
 
 var metaSeed = maphash.MakeSeed()
@@ -195,24 +199,24 @@ func metaHash(s *string) uint64 {
 	return maphash.String(metaSeed, *s)
 }
 
-func (g *group) search(p *Part) (int, bool) {
+func (g *groupState) search(p *Partition) (int, bool) {
 	i := sort.Search(len(g.entries), func(i int) bool { return g.entries[i].part.id >= p.id })
 	return i, i < len(g.entries) && g.entries[i].part == p
 }
 
-func (g *group) entry(p *Part) *entry {
+func (g *groupState) entry(p *Partition) *offsetEntry {
 	if i, ok := g.search(p); ok {
 		return &g.entries[i]
 	}
 	return nil
 }
 
-func newEntry(p *Part, cycle int32, now time.Time) entry {
-	return entry{part: p, read: commit{Offset: noOffset}, src: noOffset, dst: noOffset, looked: cycle - 1, since: now.Unix()}
+func newEntry(p *Partition, cycle int32, now time.Time) offsetEntry {
+	return offsetEntry{part: p, read: sourceCommit{Offset: noOffset}, src: noOffset, dst: noOffset, comparedCycle: cycle - 1, since: now.Unix()}
 }
 
-// add returns a partition's entry, which it makes if there is none.
-func (g *group) add(p *Part, cycle int32, now time.Time) *entry {
+// add returns the group's entry for a partition, and creates the entry if there is none.
+func (g *groupState) add(p *Partition, cycle int32, now time.Time) *offsetEntry {
 	i, ok := g.search(p)
 	if !ok {
 		g.entries = slices.Insert(g.entries, i, newEntry(p, cycle, now))
@@ -220,32 +224,34 @@ func (g *group) add(p *Part, cycle int32, now time.Time) *entry {
 	return &g.entries[i]
 }
 
-// echo reports whether the source's offset only repeats the one here, because a failback copies it there. It would make a
-// group that skips records look as if it were in step, so the offset that the failover has found counts instead.
-func (e *entry) echo() bool {
-	mirroredBack := e.part.local() && e.part.echoes // The partition is STOPPED here, and the source mirrors it from here.
-	// A failback can only copy an offset that exists here. One that could not be read on the source (unread) is read again, because
-	// nothing is known that could count instead.
-	return mirroredBack && e.dst.At >= 0 && e.unread == 0
+// isEcho reports whether the source's offset only repeats the destination's, because a failback now copies offsets to the source. Such an
+// offset would make a group that skips records look as if it were in sync. So the source's offset from the time of the failover is kept
+// instead.
+func (e *offsetEntry) isEcho() bool {
+	// The partition is STOPPED on the destination, and the source mirrors it from the destination.
+	mirroredBack := e.part.failedOver() && e.part.mirroredBack
+	// A failback can only copy an offset that exists on the destination. If the source's offset could not be read earlier (unreadReason),
+	// it is read again, because there is no earlier value to keep.
+	return mirroredBack && e.dst.At >= 0 && e.unreadReason == 0
 }
 
-// take notes what the source answered, and reports whether that is news. swept says
-// that all groups have been read for the partition before, so that a first offset is a move.
-func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool) bool {
-	if e.echo() {
+// updateSource stores the source's response for this offset, and reports whether the commit has changed. swept is set if all groups have
+// been read for the partition before. In that case, a group's first offset counts as a new commit.
+func (e *offsetEntry) updateSource(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool) bool {
+	if e.isEcho() {
 		return false
 	}
-	e.unread = 0
+	e.unreadReason = 0
 	if a.ErrorCode != 0 {
-		e.unread = sourceReason(kerr.ErrorForCode(a.ErrorCode))
+		e.unreadReason = sourceReason(kerr.ErrorForCode(a.ErrorCode))
 		return false
 	}
-	c := commit{Offset: Offset{a.Offset, a.LeaderEpoch}, meta: metaHash(a.Metadata)}
+	c := sourceCommit{Offset: Offset{a.Offset, a.LeaderEpoch}, meta: metaHash(a.Metadata)}
 	if c.At != e.read.At {
-		e.news = c.At >= 0 && (e.told || swept)
+		e.sourceMoved = c.At >= 0 && (e.sourceRead || swept)
 	}
 	known := c.same(e.read) && !e.outdated
-	e.told = true
+	e.sourceRead = true
 	e.outdated = false
 	e.absent = false
 	if known {
@@ -255,23 +261,22 @@ func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool)
 		c.text = a.Metadata
 	}
 	e.read = c
-	e.held = true
+	e.blocked = true
 	return true
 }
 
-// merge takes in the source's offsets of the partitions in scope, and reports
-// whether a known one has changed. An offset that the source no longer has
-// becomes -1, and is dropped after the destination has followed. swept is the
-// cycle in which the newest finished sweep began.
-func (g *group) merge(
+// merge stores the source's offsets of the partitions in scope, and reports whether an offset that was already known has changed. An offset
+// that the source no longer has becomes -1, and its entry is dropped after the deletion has reached the destination. swept is the sync
+// cycle in which the newest finished read of all groups began.
+func (g *groupState) merge(
 	ts []kmsg.OffsetFetchResponseGroupTopic,
-	find func(topic string, p int32) *Part,
-	scope func(*Part) bool,
+	find func(topic string, p int32) *Partition,
+	scope func(*Partition) bool,
 	cycle, swept int32,
 	now time.Time,
 ) (changed bool) {
-	var added []entry
-	answered := make([]bool, len(g.entries))
+	var added []offsetEntry
+	returned := make([]bool, len(g.entries))
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
@@ -280,53 +285,52 @@ func (g *group) merge(
 				continue
 			}
 			if at, ok := g.search(p); ok {
-				answered[at] = true
-				changed = g.entries[at].take(a, p.began <= swept) || changed
+				returned[at] = true
+				changed = g.entries[at].updateSource(a, p.beganCycle <= swept) || changed
 			} else {
 				added = append(added, newEntry(p, cycle, now))
-				added[len(added)-1].take(a, p.began <= swept)
+				added[len(added)-1].updateSource(a, p.beganCycle <= swept)
 			}
 		}
 	}
-	for i, ok := range answered {
-		if e := &g.entries[i]; !ok && scope(e.part) && !e.owed {
-			e.take(&kmsg.OffsetFetchResponseGroupTopicPartition{Offset: -1, LeaderEpoch: -1}, false)
+	for i, ok := range returned {
+		if e := &g.entries[i]; !ok && scope(e.part) && !e.pending {
+			e.updateSource(&kmsg.OffsetFetchResponseGroupTopicPartition{Offset: -1, LeaderEpoch: -1}, false)
 			e.absent = true
 		}
 	}
 	if len(added) > 0 {
 		all := slices.Concat(g.entries, added)
-		slices.SortFunc(all, func(a, b entry) int { return cmp.Compare(a.part.id, b.part.id) })
-		g.entries = slices.CompactFunc(all, func(a, b entry) bool { return a.part == b.part })
+		slices.SortFunc(all, func(a, b offsetEntry) int { return cmp.Compare(a.part.id, b.part.id) })
+		g.entries = slices.CompactFunc(all, func(a, b offsetEntry) bool { return a.part == b.part })
 	}
 	return changed
 }
 
-// due reports whether the group has to be compared with the destination now, and
-// whether it may have to be later without another commit on the source. A group
-// with members on the destination is left alone.
-func (g *group) due(now time.Time, active bool) (due, waits bool) {
+// needsCompare reports whether the group has to be compared with the destination now (due). It also reports whether a comparison may become
+// necessary later even without a new commit on the source (waits). A group with members on the destination is never due.
+func (g *groupState) needsCompare(now time.Time, active bool) (due, waits bool) {
 	for i := range g.entries {
 		e := &g.entries[i]
 		switch p := e.part; {
-		case p.stopped:
-			// The source's commits no longer count.
+		case p.lastSyncDone:
+			// The partition is failed over, so the source's commits are ignored.
 		case p.reason != 0:
 			waits = true // The partition is not mirrored now.
 		case active:
 			waits = true
-			e.mark(Active, now)
+			e.setReason(HasMembers, now)
 		case e.settled():
-			// The offset is in step, and nothing has changed since.
-		case g.touched, e.reason == Synced && e.last.src != e.src:
+			// The offset is in sync, and nothing has changed since.
+		case g.forceCompare, e.reason == Synced && e.last.src != e.src:
 			due = true
-		case e.reason == Moved, e.reason == Null && e.src.At == -1, e.reason == Garbled, e.reason == Synced && e.dst.At >= e.src.At:
+		case e.reason == ClientCommitted, e.reason == NoSourceOffset && e.src.At == -1, e.reason == InvalidOffset, e.reason == Synced && e.dst.At >= e.src.At:
 			// Nothing is left to write until one of the two offsets changes.
 		case e.reason == Synced, e.reason == EpochUnknown, e.reason == EndBehind:
-			// The offset waits for the log here to reach it, so a comparison is of use only after the log has changed.
-			due = due || p.moved > e.looked
+			// The offset waits for the copy to reach it, so a comparison is useful only after the copy has changed.
+			due = due || p.changedCycle > e.comparedCycle
 			waits = true
-		case e.reason == Refused, e.reason == DeniedHere, e.reason == Share:
+		case e.reason == Refused, e.reason == DestinationDenied, e.reason == ShareUnsupported:
 			// These errors seldom end by themselves, so the tries are rarer.
 			due = due || now.Sub(g.tried) >= 10*retryPause
 			waits = true
@@ -335,44 +339,45 @@ func (g *group) due(now time.Time, active bool) (due, waits bool) {
 			waits = true
 		}
 	}
-	g.touched = false
+	g.forceCompare = false
 	if due {
 		g.tried = now
 	}
 	return due, waits
 }
 
-// sourceReason sorts an error of the source.
+// sourceReason returns the Reason for an error from the source.
 func sourceReason(err error) Reason {
 	if errors.Is(err, kerr.GroupAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed) {
-		return Denied
+		return SourceDenied
 	}
-	if errors.Is(err, errNoShareAPI) || errors.Is(err, kerr.InvalidRequest) { // the latter from an earlier release in front of the source
-		return Share
+	if errors.Is(err, errNoShareAPI) || errors.Is(err, kerr.InvalidRequest) {
+		// INVALID_REQUEST comes from an earlier Lockstep release that is a proxy for the source.
+		return ShareUnsupported
 	}
-	return NoAnswer
+	return SourceUnavailable
 }
 
-// commitReason sorts an error of the destination.
+// commitReason returns the Reason for an error from the destination.
 func commitReason(err error) Reason {
 	switch {
 	case errors.Is(err, errNoShareAPI):
-		return Share
-	case errors.Is(err, errNotPlaced):
+		return ShareUnsupported
+	case errors.Is(err, errNotTranslated):
 		return NotReady
 	}
 	var ke *kerr.Error
 	if !errors.As(err, &ke) {
-		return NoAnswerHere
+		return DestinationUnavailable
 	}
 	switch {
 	case errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.IllegalGeneration), errors.Is(err, kerr.RebalanceInProgress),
 		errors.Is(err, kerr.FencedMemberEpoch), errors.Is(err, kerr.StaleMemberEpoch), errors.Is(err, kerr.NonEmptyGroup):
-		return Active
+		return HasMembers
 	case errors.Is(err, kerr.GroupAuthorizationFailed), errors.Is(err, kerr.TopicAuthorizationFailed):
-		return DeniedHere
+		return DestinationDenied
 	case ke.Retriable, errors.Is(err, kerr.CoordinatorNotAvailable), errors.Is(err, kerr.NotCoordinator):
-		return NoAnswerHere
+		return DestinationUnavailable
 	}
 	return Refused
 }

@@ -10,23 +10,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 )
 
-// Status is a group's offset of one partition as this instance knows it.
-// Partition is -1, and Topic empty, when it stands for a whole group.
+// Status describes one group's offset of one partition for operators: the offsets on both clusters, the lag, and whether the offset is
+// synced. If it describes a whole group, Partition is -1 and Topic is empty.
 type Status struct {
 	Mirror    string
 	Group     string
 	Topic     string
 	Partition int32
 
-	SourceOffset      int64 // -1: none, or not known
+	SourceOffset      int64 // -1 if the group has no offset, or the offset is not known
 	SourceEpoch       int32
-	DestinationOffset int64 // -1: none, or not known
+	DestinationOffset int64 // -1 if the group has no offset, or the offset is not known
 	DestinationEpoch  int32
-	Lag               int64 // records here behind the destination's offset; -1: not known
+	Lag               int64 // how many offsets the copy has after DestinationOffset, or -1 if that is not known
 	Reason            Reason
 	Error             string
-	Since             time.Time // since when Reason
-	Synced            time.Time // last time in step; zero: never
+	Since             time.Time // when Reason last changed
+	Synced            time.Time // when the offset was last in sync, or zero if it never was
 }
 
 // Status returns the offsets that keep selects.
@@ -58,7 +58,7 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 			r := Status{
 				Mirror: mirror, Group: name, Topic: e.part.Topic, Partition: e.part.Partition,
 				SourceOffset: e.read.At, SourceEpoch: e.read.Epoch, DestinationOffset: e.dst.At, DestinationEpoch: e.dst.Epoch,
-				Lag: e.lag(), Reason: s.shown(e), Since: time.Unix(e.since, 0),
+				Lag: e.lag(), Reason: s.displayedReason(e), Since: time.Unix(e.since, 0),
 			}
 			if r.Reason == e.part.reason {
 				r.Since = time.Unix(e.part.since, 0)
@@ -69,13 +69,13 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 			if e.reason != Synced || g.reason != 0 {
 				r.Error = g.err
 			}
-			if e.skips > 0 && r.Error == "" && !e.part.stopped {
+			if e.skips > 0 && r.Error == "" && !e.part.lastSyncDone {
 				r.Error = groupreport.WouldSkip(e.skips)
 			}
 			if r.Reason == BeforeBegin {
 				r.Error = wouldMiss(e.missed())
 			}
-			if g.reason != 0 && !e.part.stopped {
+			if g.reason != 0 && !e.part.lastSyncDone {
 				r.Reason = g.reason
 				r.Since = time.Unix(g.since, 0)
 			}
@@ -85,42 +85,43 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 	return out
 }
 
-// shown is the state that operators see of an offset. mu is held.
+// displayedReason returns the sync state that operators see for an offset. The caller must hold mu.
 //
-// A new commit of the source is held until the records that its group may have written are mirrored, and then becomes e.src.
-// Operators see that wait as OutputBehind.
-func (s *Sync) shown(e *entry) Reason {
+// A new commit from the source waits until the records that its group may have produced are mirrored. Operators see that wait as
+// OutputBehind.
+func (s *Sync) displayedReason(e *offsetEntry) Reason {
 	switch {
-	case e.owed && e.part.stopped:
-		return cmp.Or(e.reason, NoAnswerHere)
+	case e.pending && e.part.lastSyncDone:
+		return cmp.Or(e.reason, DestinationUnavailable)
 	case e.part.reason != 0:
 		return e.part.reason
-	case e.unread != 0:
-		return e.unread
-	case e.reason == Synced && s.health.blind:
-		return NoAnswerHere
-	case e.held && e.src.At == -1:
-		return OutputBehind // The group's first offset is held, so none has been copied yet.
-	case e.held && e.reason == Synced && s.health.held >= heldShown:
-		return OutputBehind // An older offset is copied. A short wait of the newer one is normal, so only a long one is shown.
+	case e.unreadReason != 0:
+		return e.unreadReason
+	case e.reason == Synced && s.health.dstListFailed:
+		return DestinationUnavailable
+	case e.blocked && e.src.At == -1:
+		return OutputBehind // The group's first offset is still waiting, so no offset has been copied yet.
+	case e.blocked && e.reason == Synced && s.health.blockedFor >= blockedShowAfter:
+		// An older offset is copied. It is normal that the newer offset waits briefly, so only a long wait is shown.
+		return OutputBehind
 	case e.reason == Synced && e.missed() > 0:
 		return BeforeBegin
 	}
 	return cmp.Or(e.reason, NotReady)
 }
 
-// lag is how many offsets the group has before it here, counted from the log's
-// start if its commit lies below that.
-func (e *entry) lag() int64 {
-	if e.dst.At < 0 || e.part.seen == nil {
+// lag returns how many offsets the group has yet to read in the copy, or -1 if that is not known. If the group's commit lies below the log
+// start, the lag is counted from the log start.
+func (e *offsetEntry) lag() int64 {
+	if e.dst.At < 0 || e.part.lastLog == nil {
 		return -1
 	}
 	b := &e.part.bounds
 	return max(b.End-max(e.dst.At, b.Start), 0)
 }
 
-// reasons counts the offsets by reason, for the metrics. mu is not held.
-func (s *Sync) reasons() (by map[Reason]int, synced int, h health) {
+// countReasons counts the offsets by sync state, for the metrics. The caller must not hold mu.
+func (s *Sync) countReasons() (by map[Reason]int, synced int, h syncHealth) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	by = map[Reason]int{}
@@ -131,7 +132,7 @@ func (s *Sync) reasons() (by map[Reason]int, synced int, h health) {
 		}
 		all := true
 		for i := range g.entries {
-			r := s.shown(&g.entries[i])
+			r := s.displayedReason(&g.entries[i])
 			by[r]++
 			all = all && r == Synced
 		}
@@ -142,7 +143,7 @@ func (s *Sync) reasons() (by map[Reason]int, synced int, h health) {
 	return by, synced, s.health
 }
 
-// Metrics are those of all mirrors; mirrorMetrics one mirror's.
+// Metrics holds the Prometheus metrics about the copying of group offsets, for all mirrors of an instance.
 type Metrics struct {
 	commits, failed *prometheus.CounterVec
 	errors          *prometheus.CounterVec
@@ -153,6 +154,7 @@ type Metrics struct {
 	start time.Time
 }
 
+// mirrorMetrics holds the Prometheus metrics that one mirror updates while it copies group offsets.
 type mirrorMetrics struct {
 	mirror          string
 	commits, failed prometheus.Counter
@@ -185,7 +187,7 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 	return m
 }
 
-func (m *Metrics) of(mirror string) *mirrorMetrics {
+func (m *Metrics) forMirror(mirror string) *mirrorMetrics {
 	return &mirrorMetrics{
 		mirror: mirror, commits: m.commits.WithLabelValues(mirror), failed: m.failed.WithLabelValues(mirror), errors: m.errors,
 		cycle: m.cycle.WithLabelValues(mirror),
@@ -216,6 +218,7 @@ var (
 		"1 while the source's offsets topic is followed, 0 while groups are polled.", []string{"mirror"}, nil)
 )
 
+// groupsCollector is a Prometheus collector that computes the gauges about group offsets from each mirror's current state, at every scrape.
 type groupsCollector struct{ m *Metrics }
 
 func (c groupsCollector) Describe(ch chan<- *prometheus.Desc) {
@@ -232,17 +235,17 @@ func (c groupsCollector) Collect(ch chan<- prometheus.Metric) {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
 	for name, s := range c.m.syncs {
-		by, synced, h := s.reasons()
+		by, synced, h := s.countReasons()
 		done := h.swept
 		if done.IsZero() {
 			done = c.m.start
 		}
 		ch <- prometheus.MustNewConstMetric(descGroups, prometheus.GaugeValue, float64(synced), name)
 		ch <- prometheus.MustNewConstMetric(descAge, prometheus.GaugeValue, time.Since(done).Seconds(), name)
-		ch <- prometheus.MustNewConstMetric(descDenied, prometheus.GaugeValue, float64(count(h.denied)), name)
-		ch <- prometheus.MustNewConstMetric(descHeld, prometheus.GaugeValue, h.held.Seconds(), name)
-		ch <- prometheus.MustNewConstMetric(descOwed, prometheus.GaugeValue, float64(h.owed), name)
-		ch <- prometheus.MustNewConstMetric(descFeed, prometheus.GaugeValue, float64(count(s.feed.live.Load())), name)
+		ch <- prometheus.MustNewConstMetric(descDenied, prometheus.GaugeValue, float64(boolToInt(h.denied)), name)
+		ch <- prometheus.MustNewConstMetric(descHeld, prometheus.GaugeValue, h.blockedFor.Seconds(), name)
+		ch <- prometheus.MustNewConstMetric(descOwed, prometheus.GaugeValue, float64(h.pendingGroups), name)
+		ch <- prometheus.MustNewConstMetric(descFeed, prometheus.GaugeValue, float64(boolToInt(s.feed.running.Load())), name)
 		for r := Synced; r < reasonEnd; r++ {
 			ch <- prometheus.MustNewConstMetric(descSkips, prometheus.GaugeValue, float64(by[r]), name, r.String())
 		}

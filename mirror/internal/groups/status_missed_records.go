@@ -7,11 +7,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// A copy may begin above the source's log start (topics.begin_at). A group that stands in between gets the copy's start
-// as its offset, and would never read the records up to there. That must not happen unseen.
+// With topics.begin_at, a copy may begin above the source's log start. A group whose offset lies in between gets the copy's start as its
+// offset, and would never read the records before that start. Status must warn of this.
 
-// missed returns how many offsets the group has yet to read on the source that are not here.
-func (e *entry) missed() int64 {
+// missed returns how many offsets the group has yet to read on the source that lie before the copy's start.
+func (e *offsetEntry) missed() int64 {
 	b := &e.part.bounds
 	if e.src.At >= 0 {
 		return max(min(b.Start-e.src.At, b.Omitted), 0)
@@ -19,21 +19,22 @@ func (e *entry) missed() int64 {
 	return 0
 }
 
-// findMisses returns a trouble if groups stand below the start of partitions that are mirrored. mu is held.
+// findMisses returns a problem for the verdict if groups' offsets lie below the start of a mirrored partition's copy. The caller must hold
+// mu.
 func (s *Sync) findMisses() []verdict.Trouble {
 	omits := false
-	for _, p := range s.unsettled() {
-		// Omitted counts the offsets that the source still has below the copy's start. Only then can a group miss records, and all
-		// groups must be searched. After a partition's failover (stopped), the source's groups no longer count.
-		omits = omits || (p.bounds.Omitted > 0 && !p.stopped)
+	for _, p := range s.activeParts() {
+		// Omitted counts the offsets that the source still has below the copy's start. A group can miss records only if Omitted is
+		// positive, so only then are all groups searched. After a partition's failover, the source's offsets no longer matter.
+		omits = omits || (p.bounds.Omitted > 0 && !p.lastSyncDone)
 	}
 	if !omits {
 		return nil
 	}
-	sum := skipped{groups: map[string]bool{}, parts: map[partkey.Key]bool{}}
+	sum := skipSummary{groups: map[string]bool{}, parts: map[partkey.Key]bool{}}
 	for name, g := range s.groups {
 		for i := range g.entries {
-			if e := &g.entries[i]; !e.part.stopped && !e.part.gone && e.missed() > 0 {
+			if e := &g.entries[i]; !e.part.lastSyncDone && !e.part.dropped && e.missed() > 0 {
 				sum.groups[name] = true
 				sum.parts[e.part.Key] = true
 				sum.records += e.missed()
@@ -52,7 +53,8 @@ func (s *Sync) findMisses() []verdict.Trouble {
 	}}
 }
 
-// wouldMiss differs from [groupreport.WouldSkip], which stands for an offset that can be set back.
+// wouldMiss returns the message for a group that has not read n records which the copy lacks. The text differs from
+// [groupreport.WouldSkip], because that text marks an offset which a rewind can correct.
 func wouldMiss(n int64) string {
 	return "has not read " + plural.Of(n, "record") + " that the copy lacks"
 }

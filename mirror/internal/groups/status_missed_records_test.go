@@ -15,7 +15,7 @@ func TestAGroupBeforeTheCopysStartIsNamed(t *testing.T) {
 		r, k := newGroupRig(t, 1, "t"), partkey.Of("t", 0)
 		b := r.looks[k].Bounds
 		b.Start, b.Omitted = 500, 400
-		r.looks[k] = Scope{Bounds: b}
+		r.looks[k] = PartitionView{Bounds: b}
 		r.commit(r.a, "slow", "t", 0, 300, -1)
 		r.commit(r.a, "stale", "t", 0, 20, -1)
 		r.commit(r.a, "quick", "t", 0, 500, -1)
@@ -29,7 +29,7 @@ func TestAGroupBeforeTheCopysStartIsNamed(t *testing.T) {
 		require.Len(t, troubles, 1)
 		require.True(t, troubles[0].Blocks)
 		require.Equal(t, "2 groups would skip 600 records of t-0", troubles[0].Title)
-		row, listed := r.s.row(r.s.groups["slow"], &r.s.groups["slow"].entries[0])
+		row, listed := r.s.reportRow(r.s.groups["slow"], &r.s.groups["slow"].entries[0])
 		require.True(t, listed, "a stop reports it")
 		require.Equal(t, "before_begin", row.State)
 		require.Zero(t, row.Skips, "it can't be set back")

@@ -11,31 +11,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// Troubles names the groups that stand ahead of the source here, in partitions that are mirrored.
+// Troubles returns the verdict's problems about groups that would skip records of mirrored partitions after a failover, for example because
+// their offsets on the destination are ahead of the source's.
 func (s *Sync) Troubles() []verdict.Trouble {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.health.skips
 }
 
-// skipped sums up offsets that are ahead.
-type skipped struct {
-	groups  map[string]bool
-	parts   map[partkey.Key]bool
-	records int64
-	read    bool // one of the groups has members on the source
+// skipSummary sums up the groups, partitions and number of records that consumers would skip after a failover. It is used to word one
+// problem in the verdict.
+type skipSummary struct {
+	groups         map[string]bool
+	parts          map[partkey.Key]bool
+	records        int64
+	activeOnSource bool // one of the groups has members on the source
 }
 
-// findSkips returns one trouble for the groups without members here, and one for those with. mu is held.
+// findSkips returns up to two problems about groups whose offsets on the destination are ahead of the source's. One covers the groups
+// without members on the destination, and the other the groups with members. The caller must hold mu.
 func (s *Sync) findSkips() (out []verdict.Trouble) {
-	var sums [2]skipped
+	var sums [2]skipSummary
 	for name := range s.ahead {
 		g, found := s.groups[name], false
 		for i := 0; g != nil && i < len(g.entries); i++ {
 			e := &g.entries[i]
-			sum := &sums[count(g.members)]
+			sum := &sums[boolToInt(g.members)]
 			found = found || e.skips > 0
-			if e.skips == 0 || e.part.stopped {
+			if e.skips == 0 || e.part.lastSyncDone {
 				continue
 			}
 			if sum.groups == nil {
@@ -45,7 +48,7 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 			sum.groups[name] = true
 			sum.parts[e.part.Key] = true
 			sum.records += e.skips
-			sum.read = sum.read || s.plan.groups[name].active
+			sum.activeOnSource = sum.activeOnSource || s.plan.groups[name].active
 		}
 		if !found {
 			delete(s.ahead, name)
@@ -62,7 +65,7 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 	}
 	if busy := &sums[1]; busy.records > 0 {
 		out = append(out, verdict.Trouble{
-			Kind: verdict.KindGroups, Blocks: busy.read, Title: busy.title(),
+			Kind: verdict.KindGroups, Blocks: busy.activeOnSource, Title: busy.title(),
 			Cause: "consumers here have read beyond where the source has " +
 				busy.names() + ", and the source's consumers would continue there",
 			Remedy: "If the consumers have moved here for good, list the group in groups.exclude. " +
@@ -73,8 +76,8 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 	return out
 }
 
-// title names a partition, so that the troubles of two instances are never taken for one.
-func (k *skipped) title() string {
+// title returns the problem's title. The title includes a partition, so that the problems of two instances are never merged as duplicates.
+func (k *skipSummary) title() string {
 	who := plural.Of(len(k.groups), "group")
 	if len(k.groups) == 1 {
 		who = k.names()
@@ -87,10 +90,10 @@ func (k *skipped) title() string {
 	return title
 }
 
-func (k *skipped) names() string {
+func (k *skipSummary) names() string {
 	noun := "groups "
 	if len(k.groups) == 1 {
 		noun = "group "
 	}
-	return noun + some(slices.Collect(maps.Keys(k.groups)))
+	return noun + quoteSome(slices.Collect(maps.Keys(k.groups)))
 }

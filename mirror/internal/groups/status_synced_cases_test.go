@@ -17,11 +17,11 @@ func (r *groupRig) turn(after time.Duration) time.Time {
 	r.t.Helper()
 	r.clock = r.clock.Add(after)
 	// kfake has no offsets topic, so the feed is always at its end.
-	r.s.feed.progress = progress{asked: r.clock, through: r.clock}
-	before := r.s.contact.heard
+	r.s.feed.progress = feedProgress{endsReadAt: r.clock, through: r.clock}
+	before := r.s.contact.readUntil
 	require.NoError(r.t, r.s.cycle(r.t.Context(), false))
-	r.s.vouch(before, nil)
-	return r.s.Carried().Safe
+	r.s.updateSafeTime(before, nil)
+	return r.s.SyncedUntil().Safe
 }
 
 // vouchesOnlyOnceHere commits for groups, and checks that the sync vouches for that time soon, but not before their
@@ -33,8 +33,8 @@ func (r *groupRig) vouchesOnlyOnceHere(tell func(), groups ...string) {
 		r.commit(r.a, g, "t", 0, 7, 0)
 	}
 	tell()
-	for range 2 * time.Second / pace {
-		if r.turn(pace).After(committed) {
+	for range 2 * time.Second / cycleInterval {
+		if r.turn(cycleInterval).After(committed) {
 			for _, g := range groups {
 				require.EqualValues(r.t, 7, r.state(g, "t", 0).DestinationOffset, g)
 			}
@@ -50,7 +50,7 @@ func TestANewGroupIsNotVouchedForUnlisted(t *testing.T) {
 		r := newGroupRig(t, 1, "t")
 		r.turn(0)
 		r.s.plan.again = true // a new partition moves the listings out of step with the greetings
-		r.turn(3 * pace)
+		r.turn(3 * cycleInterval)
 		r.vouchesOnlyOnceHere(func() {}, "new")
 	})
 }
@@ -93,7 +93,7 @@ func TestAnOffsetOfARecoveringPartitionIsNotVouchedFor(t *testing.T) {
 
 		k := partkey.Of("t", 0)
 		ready := r.looks[k]
-		r.looks[k] = Scope{Why: NotReady}
+		r.looks[k] = PartitionView{Why: NotReady}
 		idle := r.clock
 		require.True(t, r.turn(time.Second).After(idle), "nothing waits for the partition")
 
@@ -119,13 +119,13 @@ func TestAnOffsetOfAPartitionThatIsMirroredAgainIsNotVouchedFor(t *testing.T) {
 
 		k := partkey.Of("t", 0)
 		ready := r.looks[k]
-		r.looks[k] = Scope{Bounds: Local(ready.Bounds.Log, ready.Bounds.End), Why: Stopped}
+		r.looks[k] = PartitionView{Bounds: FailedOverBounds(ready.Bounds.Log, ready.Bounds.End), Why: Stopped}
 		r.turn(time.Second)
 		committed := r.clock
 		r.commit(r.a, "g", "t", 0, 7, 0)
 		require.True(t, r.turn(time.Second).After(committed), "the source's commits don't count for a stopped partition")
 
-		r.looks[k] = Scope{Why: NotReady}
+		r.looks[k] = PartitionView{Why: NotReady}
 		for range 3 {
 			require.False(t, r.turn(time.Second).After(committed))
 		}
@@ -140,7 +140,7 @@ func TestAnOffsetOfAPartitionThatIsMirroredAgainIsNotVouchedFor(t *testing.T) {
 func TestAGapIsNotVouchedForUntilItsSweepEnds(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
-		r.s.feed.live.Store(true)
+		r.s.feed.running.Store(true)
 		groups := []string{"a", "b", "c"}
 		for _, g := range groups {
 			r.commit(r.a, g, "t", 0, 1, 0)
@@ -148,7 +148,7 @@ func TestAGapIsNotVouchedForUntilItsSweepEnds(t *testing.T) {
 		r.turn(0)
 		r.vouchesOnlyOnceHere(func() {
 			for _, g := range groups {
-				r.s.plan.watch(g).offsets = sweepBudget
+				r.s.plan.getOrAdd(g).offsets = sweepBudget
 			}
 			r.s.feed.gap.Store(true)
 		}, groups...)
@@ -158,7 +158,7 @@ func TestAGapIsNotVouchedForUntilItsSweepEnds(t *testing.T) {
 func TestHintsThatWaitAreNotVouchedFor(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
-		r.s.feed.live.Store(true)
+		r.s.feed.running.Store(true)
 		r.turn(0)
 		var groups []string
 		var records []*kgo.Record
@@ -166,21 +166,21 @@ func TestHintsThatWaitAreNotVouchedFor(t *testing.T) {
 			groups = append(groups, fmt.Sprint("g", i))
 			records = append(records, commitRecord(groups[i], "t", 7))
 		}
-		r.vouchesOnlyOnceHere(func() { r.s.heed(records, openCommits{}) }, groups...)
+		r.vouchesOnlyOnceHere(func() { r.s.addHints(records, openCommits{}) }, groups...)
 	})
 }
 
 func TestATransactionFromBeforeTheFeedIsFound(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
-		r.s.feed.live.Store(true)
+		r.s.feed.running.Store(true)
 		r.turn(0)
 		marker := &kgo.Record{Attrs: kgo.NewRecordAttrs(kgo.RecordAttrsOpts{Transactional: true, Control: true})}
-		r.vouchesOnlyOnceHere(func() { r.s.heed([]*kgo.Record{marker}, openCommits{}) }, "g")
+		r.vouchesOnlyOnceHere(func() { r.s.addHints([]*kgo.Record{marker}, openCommits{}) }, "g")
 
 		same := commitRecord("g", "t", 7)
 		same.Attrs = kgo.NewRecordAttrs(kgo.RecordAttrsOpts{Transactional: true})
-		r.s.heed([]*kgo.Record{same, marker}, openCommits{})
+		r.s.addHints([]*kgo.Record{same, marker}, openCommits{})
 		require.False(t, r.s.feed.gap.Load(), "a transaction that the feed has seen whole needs no sweep")
 	})
 }
@@ -189,8 +189,8 @@ func TestATransactionFromBeforeTheFeedIsFound(t *testing.T) {
 func TestANewShareGroupCausesAListing(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
-		r.s.feed.live.Store(true)
+		r.s.feed.running.Store(true)
 		r.turn(0)
-		r.vouchesOnlyOnceHere(func() { r.s.heed([]*kgo.Record{{Key: []byte{0, 15, 0, 1, 's'}}}, openCommits{}) }, "s")
+		r.vouchesOnlyOnceHere(func() { r.s.addHints([]*kgo.Record{{Key: []byte{0, 15, 0, 1, 's'}}}, openCommits{}) }, "s")
 	})
 }

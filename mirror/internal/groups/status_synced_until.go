@@ -11,35 +11,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// Carried says up to which time the source's commits are on the destination.
-func (s *Sync) Carried() verdict.Groups {
+// SyncedUntil returns, for the verdict, the time up to which the source's commits have been copied to the destination.
+func (s *Sync) SyncedUntil() verdict.Groups {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.health.denied {
 		return verdict.Groups{Why: s.health.deniedWhy}
 	}
-	return s.health.carried
+	return s.health.syncedUntil
 }
 
-// vouch advances that time, Safe, after a cycle, which is one turn of reading and copying offsets. A zero Safe promises nothing.
-// before is up to when commits had been read when the cycle began.
-func (s *Sync) vouch(before time.Time, cycleErr error) {
-	unwritten := s.gate.rounds
-	if s.gate.early != nil {
-		unwritten = append([]*round{s.gate.early}, unwritten...)
-		s.gate.early = nil
+// updateSafeTime runs after each sync cycle, and updates Safe: the time up to which the source's commits have been copied. A zero Safe
+// means that no such time is known. before is the time up to which commits had been read when the cycle began.
+func (s *Sync) updateSafeTime(before time.Time, cycleErr error) {
+	unwritten := s.barrier.rounds
+	if s.barrier.clampedRound != nil {
+		unwritten = append([]*barrierRound{s.barrier.clampedRound}, unwritten...)
+		s.barrier.clampedRound = nil
 	}
 	for _, r := range unwritten {
-		if r.after == nil {
-			r.after = new(s.committedAfter(r, before))
+		if r.committedAfter == nil {
+			r.committedAfter = new(s.committedAfter(r, before))
 		}
 	}
-	s.vouched = s.plan.done
+	s.safeTimeSweep = s.plan.done
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := &s.health.carried
+	c := &s.health.syncedUntil
 	s.health.skips = append(s.findSkips(), s.findMisses()...)
-	why, lost := s.stuck()
+	why, lost := s.findUnwritten()
 	if lost {
 		c.Safe = time.Time{}
 	}
@@ -47,15 +47,15 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	if cycleErr != nil && !s.contact.down {
 		c.Why = cycleErr.Error()
 	}
-	// No time is promised while a new partition may have commits that are not copied. Only a sweep, which reads all groups, finds them.
-	// The same holds if the source has groups (watched) and this instance has no partition. That happens while topics are copied anew,
-	// and the verdict would apply the time to the new copies.
-	unread := s.uncopied() || (len(s.topics) == 0 && len(s.plan.watched) > 0)
+	// Safe is cleared while a new partition may have commits that are not copied, because only a read of all groups finds them. Safe is
+	// also cleared if the source has groups and this instance has no partition. That happens while topics are copied anew, and the verdict
+	// would wrongly apply the old time to the new copies.
+	unread := s.mayHaveUncopied() || (len(s.topics) == 0 && len(s.plan.watched) > 0)
 	if unread {
 		c.Safe = time.Time{}
 	}
-	for _, p := range s.unsettled() {
-		if p.reason == 0 && p.began > s.plan.done && !ledger.IsDrillTopic(p.Topic) {
+	for _, p := range s.activeParts() {
+		if p.reason == 0 && p.beganCycle > s.plan.done && !ledger.IsDrillTopic(p.Topic) {
 			unread = true
 			c.Safe = time.Time{}
 		}
@@ -63,17 +63,21 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	switch {
 	case cycleErr != nil || c.Why != "" || unread:
 	case len(unwritten) > 0:
-		c.Safe = *unwritten[0].after
+		c.Safe = *unwritten[0].committedAfter
 		c.Why = "offsets wait until the records that their groups may have written are here"
 	default:
-		c.Safe = s.contact.heard
+		c.Safe = s.contact.readUntil
 	}
 }
 
-// committedAfter returns a time before the commits of a round that the last cycle has begun, or zero if there is none.
-func (s *Sync) committedAfter(r *round, before time.Time) time.Time {
-	// A partition's first sweep finds commits of any age, and after a recopy none of them is here.
-	firstSweep := func(h heldOffset) bool { return h.part.began > s.vouched && !ledger.IsDrillTopic(h.part.Topic) }
+// committedAfter returns a time that precedes all commits in r, or zero if no such time is known. r is a round of the commit barrier that
+// the last sync cycle has begun.
+func (s *Sync) committedAfter(r *barrierRound, before time.Time) time.Time {
+	// The first read of all groups for a partition finds commits of any age. If the topic was copied anew, the destination has none of
+	// those commits.
+	firstSweep := func(h blockedOffset) bool {
+		return h.part.beganCycle > s.safeTimeSweep && !ledger.IsDrillTopic(h.part.Topic)
+	}
 	for _, held := range r.offsets {
 		if slices.ContainsFunc(held, firstSweep) {
 			return time.Time{}
@@ -82,20 +86,22 @@ func (s *Sync) committedAfter(r *round, before time.Time) time.Time {
 	return before
 }
 
-// uncopied reports whether a group may have an offset in a partition that no cycle has found ready yet, or since its stop. The
-// verdict names such a partition only until it is mirrored, which is up to a cycle before the offset is here. mu is held.
-func (s *Sync) uncopied() bool {
-	for _, p := range s.unsettled() {
+// mayHaveUncopied reports whether a group may have an offset in a partition that has not been ready for syncing yet, either ever or since
+// its failover. The verdict warns of such a partition only until the partition is mirrored. But the offset can reach the destination up to
+// one sync cycle later. The caller must hold mu.
+func (s *Sync) mayHaveUncopied() bool {
+	for _, p := range s.activeParts() {
 		if p.reason != NotReady || ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
-		if p.stopped && len(s.plan.watched) > 0 { // it is about to be mirrored again, and no commit was followed since its stop
+		if p.lastSyncDone && len(s.plan.watched) > 0 {
+			// The partition is about to be mirrored again, and no commit has been read since its failover.
 			return true
 		}
-		if p.seen != nil || p.stopped {
+		if p.lastLog != nil || p.lastSyncDone {
 			continue
 		}
-		if p.began > s.plan.done && len(s.plan.watched) > 0 { // nobody has asked the groups about it
+		if p.beganCycle > s.plan.done && len(s.plan.watched) > 0 { // The groups' offsets have not been read for this partition yet.
 			return true
 		}
 		for _, g := range s.groups {
@@ -107,25 +113,26 @@ func (s *Sync) uncopied() bool {
 	return false
 }
 
-// stuck names a group with an offset or a deletion that is due on the destination, and is not there. lost reports that an offset
-// has vanished there, so that no time bounds how far its group goes back. mu is held.
-func (s *Sync) stuck() (why string, lost bool) {
+// findUnwritten returns a message about one group with an offset or a deletion that should be on the destination but is not. lost reports
+// that a copied offset has vanished from the destination. In that case, there is no limit to how far a failover would rewind the group. The
+// caller must hold mu.
+func (s *Sync) findUnwritten() (why string, lost bool) {
 	first := ""
-	for name := range s.open {
+	for name := range s.toCompare {
 		g := s.groups[name]
 		for i := 0; g != nil && i < len(g.entries); i++ {
 			e := &g.entries[i]
 			if !e.unwritten() {
 				continue
 			}
-			if e.dst.At < 0 && e.ours {
-				lost = true // The destination has had a copy of this offset (ours), and has none now.
+			if e.dst.At < 0 && e.wasSynced {
+				lost = true // The destination has had a copy of this offset, and has no offset now.
 			}
 			if why != "" && name >= first {
 				continue
 			}
 			reason := cmp.Or(e.part.reason, e.reason)
-			if reason == 0 || reason == Synced { // it has not been compared yet
+			if reason == 0 || reason == Synced { // The offset has not been compared yet.
 				reason = NotReady
 			}
 			first = name
@@ -135,34 +142,37 @@ func (s *Sync) stuck() (why string, lost bool) {
 	return why, lost
 }
 
-// unwritten reports whether the destination lacks what the gate has released, so that a failover would set the group back.
-func (e *entry) unwritten() bool {
+// unwritten reports whether the destination lacks the offset that the commit barrier has released, so that a failover would rewind the
+// group.
+func (e *offsetEntry) unwritten() bool {
 	p := e.part
 	switch {
 	case ledger.IsDrillTopic(p.Topic):
 		return false
-	case p.reason == Stopped, p.reason != 0 && p.stopped: // the source's commits no longer count
+	case p.reason == Stopped, p.reason != 0 && p.lastSyncDone: // The partition is failed over, so the source's commits are ignored.
 		return false
-	case p.reason != 0 && p.seen == nil: // see [Sync.uncopied]
+	case p.reason != 0 && p.lastLog == nil: // The partition has never been ready, which [Sync.mayHaveUncopied] covers.
 		return false
 	case e.reason == Synced && e.last.src == e.src:
-		// An offset that was cut down to the log's end is written only while that end is known to be the same.
-		return e.dst.At < e.src.At && (p.reason != 0 || p.moved > e.looked)
-	case e.reason == Moved: // a failover takes the group nowhere
+		// An offset that was lowered to the copy's end counts as written only while that end is known to be unchanged.
+		return e.dst.At < e.src.At && (p.reason != 0 || p.changedCycle > e.comparedCycle)
+	case e.reason == ClientCommitted: // A client has committed on the destination, so a failover doesn't change the group's position.
 		return false
-	case e.reason == Active && (e.usedHere || e.dst.At > e.src.At):
-		// The group has moved. Members alone don't show that, because a switch or a failover may have left them behind.
+	case e.reason == HasMembers && (e.clientCommitted || e.dst.At > e.src.At):
+		// The group has moved to the destination. Members alone don't show that, because a switch or a failover may have left stale members
+		// behind.
 		return false
-	case e.src.At < 0 && (!e.follows || e.untold()): // there is nothing to write or to delete
+	case e.src.At < 0 && (!e.isCopy || e.sourceUnknown()): // there is nothing to write or to delete
 		return false
-	case e.reason == EndBehind && e.src.At <= p.bounds.Position: // only markers lie between the two
+	case e.reason == EndBehind && e.src.At <= p.bounds.Position:
+		// Only transaction markers lie between the copy's end and the source's offset.
 		return false
 	}
-	return e.dst.At != e.src.At || e.unsure
+	return e.dst.At != e.src.At || e.dstReadFailed
 }
 
-// Sums sums up each group's offsets.
-func (s *Sync) Sums() []verdict.Group {
+// Summaries returns one summary of each group's offsets, for the verdict.
+func (s *Sync) Summaries() []verdict.Group {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := make([]verdict.Group, 0, len(s.groups))
@@ -177,13 +187,13 @@ func (s *Sync) Sums() []verdict.Group {
 			e := &g.entries[i]
 			again := max(e.read.At-e.dst.At, 0)
 			lag := e.lag()
-			if e.dst.At < 0 || e.part.stopped {
+			if e.dst.At < 0 || e.part.lastSyncDone {
 				again, lag = -1, -1
 			}
 			sum.Again = verdict.Add(sum.Again, again)
 			sum.Lag = verdict.Add(sum.Lag, lag)
 			if reason == Synced {
-				reason = s.shown(e)
+				reason = s.displayedReason(e)
 			}
 		}
 		sum.State = reason.String()

@@ -14,39 +14,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// health is what status and the metrics say about the sync as a whole.
-type health struct {
-	swept  time.Time // when the newest sweep ended
-	hidden grouprights.Hidden
-	denied bool          // missing rights keep groups from being carried over
-	held   time.Duration // how long the oldest offsets have waited at the gate
-	owed   int           // groups with offsets that are still to be written after a failover
+// syncHealth is the overall condition of one mirror's copying of group offsets, such as missing rights and how long offsets have waited.
+// `lockstep status` and the metrics report it.
+type syncHealth struct {
+	swept         time.Time // when the newest read of all groups ended
+	hidden        grouprights.DeniedPatterns
+	denied        bool          // missing rights prevent groups' offsets from being copied
+	blockedFor    time.Duration // how long the oldest offsets have waited at the commit barrier
+	pendingGroups int           // the number of groups with offsets that are still to be written after a failover
 
-	blind bool // the destination doesn't list its groups
+	dstListFailed bool // ListGroups fails on the destination
 
-	skips     []verdict.Trouble
-	deniedWhy string
-	carried   verdict.Groups
+	skips       []verdict.Trouble
+	deniedWhy   string
+	syncedUntil verdict.Groups
 }
 
-// Offsets count as held after heldShown at the gate, and status warns after heldWarned.
+// An offset is shown as waiting after blockedShowAfter at the commit barrier. Status warns of the wait after blockedWarnAfter.
 const (
-	heldShown  = 2 * time.Second
-	heldWarned = 10 * time.Second
+	blockedShowAfter = 2 * time.Second
+	blockedWarnAfter = 10 * time.Second
 )
 
-// checkRights looks at the source user's rights once in each interval. An
-// instance without partitions does so too, because status may ask any instance.
+// checkRights checks once per interval whether Lockstep's user may describe the source's groups. An instance without partitions checks too,
+// because `lockstep status` may query any instance.
 func (s *Sync) checkRights(ctx context.Context) {
-	if s.now().Sub(s.contact.probed) < s.o.Interval {
+	if s.now().Sub(s.contact.rightsCheckedAt) < s.o.Interval {
 		return
 	}
-	s.contact.probed = s.now()
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	s.contact.rightsCheckedAt = s.now()
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	hidden, err := grouprights.Probe(ctx, s.src.cl, s.o.Include)
 	if err == nil && len(s.topics) == 0 && len(hidden) > 0 {
-		_, err = s.watchListed(s.listOn(ctx, s.src, askLimit, time.Time{}))
+		_, err = s.watchListed(s.listGroups(ctx, s.src, requestTimeout, time.Time{}))
 	}
 	if err == nil {
 		s.mu.Lock()
@@ -55,7 +56,8 @@ func (s *Sync) checkRights(ctx context.Context) {
 	}
 }
 
-// Warning has a title of its own, because a status can show several.
+// Warning is a message about the copying of group offsets that `lockstep status` shows to operators. It has a title besides its text,
+// because status can show several warnings.
 type Warning struct{ Title, Text string }
 
 func textsOf(warnings []Warning) (texts []string) {
@@ -65,15 +67,15 @@ func textsOf(warnings []Warning) (texts []string) {
 	return texts
 }
 
-// blindSpots returns warnings about what the sync can't vouch for, and whether
-// missing rights are sure to be among the causes.
-func (s *Sync) blindSpots() (warnings []Warning, denied bool) {
+// coverageWarnings returns warnings about groups whose offsets are not copied, or are copied without waiting for all partitions. It also
+// reports whether missing rights are certainly among the causes.
+func (s *Sync) coverageWarnings() (warnings []Warning, denied bool) {
 	var refused, shares []string
 	for name, g := range s.groups {
 		switch g.reason {
-		case Denied:
+		case SourceDenied:
 			refused = append(refused, name)
-		case Share:
+		case ShareUnsupported:
 			shares = append(shares, name)
 		}
 	}
@@ -82,7 +84,7 @@ func (s *Sync) blindSpots() (warnings []Warning, denied bool) {
 		warnings = append(warnings, Warning{
 			"groups that Lockstep may not read",
 			fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. "+
-				"Grant it Describe on them, or list them in groups.exclude", some(refused)),
+				"Grant it Describe on them, or list them in groups.exclude", quoteSome(refused)),
 		})
 	} else if hidden := s.health.hidden; len(hidden) > 0 {
 		denied = len(s.plan.watched) == 0
@@ -91,71 +93,71 @@ func (s *Sync) blindSpots() (warnings []Warning, denied bool) {
 	if len(shares) > 0 {
 		warnings = append(warnings, Warning{
 			"share groups without offsets",
-			fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", some(shares)),
+			fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", quoteSome(shares)),
 		})
 	}
-	if keys := s.passedOver(); len(keys) > 0 {
+	if keys := s.exemptBehind(); len(keys) > 0 {
 		warnings = append(warnings, Warning{
 			"group offsets ahead of other partitions",
 			fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. "+
-				"After a failover now, an application may not write again what is missing there", someKeys(keys)),
+				"After a failover now, an application may not write again what is missing there", quoteSomeKeys(keys)),
 		})
 	}
 	return warnings, denied
 }
 
-// passedOver returns the excused partitions that are still short of the end that
-// the source told last.
-func (s *Sync) passedOver() []partkey.Key {
-	if t := &s.gate; len(t.passedOver) > 0 {
-		reach := s.reach()
-		t.passedOver = slices.DeleteFunc(t.passedOver, func(k partkey.Key) bool {
-			end, told := t.ends[k]
-			return told && reach[k].InHand >= end.offset
+// exemptBehind returns the partitions that group offsets don't wait for, and whose copies have not reached the source's last known high
+// watermark.
+func (s *Sync) exemptBehind() []partkey.Key {
+	if t := &s.barrier; len(t.exemptBehind) > 0 {
+		reach := s.copyProgress()
+		t.exemptBehind = slices.DeleteFunc(t.exemptBehind, func(k partkey.Key) bool {
+			end, known := t.ends[k]
+			return known && reach[k].Copied >= end.offset
 		})
 	}
-	return s.gate.passedOver
+	return s.barrier.exemptBehind
 }
 
-// review refreshes the health and the warnings.
-func (s *Sync) review() {
+// updateHealth recomputes s.health and the warnings that status shows.
+func (s *Sync) updateHealth() {
 	var warnings []Warning
 	var denied bool
 	var held time.Duration
-	if s.gate.running {
-		warnings, denied = s.blindSpots()
+	if s.barrier.running {
+		warnings, denied = s.coverageWarnings()
 	}
 	if denied && !s.health.denied {
 		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0].Text)
 	}
-	if rounds := s.gate.rounds; len(rounds) > 0 && s.feed.wanted.Load() {
+	if rounds := s.barrier.rounds; len(rounds) > 0 && s.feed.wanted.Load() {
 		held = s.now().Sub(rounds[0].since)
-		if held >= heldWarned && len(rounds[0].needs) > 0 {
-			warnings = append(warnings, Warning{"group offsets held back", s.waitsFor(rounds[0].needs, held)})
+		if held >= blockedWarnAfter && len(rounds[0].required) > 0 {
+			warnings = append(warnings, Warning{"group offsets held back", s.blockedWarning(rounds[0].required, held)})
 		}
 	}
-	owed := map[string]bool{}
-	for _, p := range s.unsettled() {
-		if !p.stopped || p.report == nil {
+	pending := map[string]bool{}
+	for _, p := range s.activeParts() {
+		if !p.lastSyncDone || p.report == nil {
 			continue
 		}
 		for i := range p.report.Behind {
-			if row := &p.report.Behind[i]; row.Owed {
-				owed[row.Group] = true
+			if row := &p.report.Behind[i]; row.Pending {
+				pending[row.Group] = true
 			}
 		}
 	}
-	if len(owed) > 0 {
+	if len(pending) > 0 {
 		warnings = append(warnings, Warning{
 			"groups without their last offsets",
 			problem.Say("groups %s have not got their last offsets from the source yet: %s says why",
-				some(slices.Collect(maps.Keys(owed))), problem.Run("describe --groups")).Words,
+				quoteSome(slices.Collect(maps.Keys(pending))), problem.Run("describe --groups")).Words,
 		})
 	}
 	s.mu.Lock()
 	s.health.denied = denied
-	s.health.held = held
-	s.health.owed = len(owed)
+	s.health.blockedFor = held
+	s.health.pendingGroups = len(pending)
 	if denied {
 		s.health.deniedWhy = warnings[0].Text
 	}
@@ -163,12 +165,12 @@ func (s *Sync) review() {
 	s.o.Warn(warnings)
 }
 
-// waitsFor is the warning about offsets that have been held for long.
-func (s *Sync) waitsFor(n needs, held time.Duration) string {
+// blockedWarning returns the warning about offsets that have waited at the commit barrier for a long time.
+func (s *Sync) blockedWarning(n requiredEnds, held time.Duration) string {
 	keys := slices.Collect(maps.Keys(n))
 	text := fmt.Sprintf("group offsets have waited %v for partitions %s to catch up: after a failover now, consumers would read that much again",
-		held.Round(time.Second), someKeys(keys))
-	keys = slices.DeleteFunc(keys, func(k partkey.Key) bool { return s.gate.standings[k] == nil || !s.gate.standings[k].paused })
+		held.Round(time.Second), quoteSomeKeys(keys))
+	keys = slices.DeleteFunc(keys, func(k partkey.Key) bool { return s.barrier.lagStates[k] == nil || !s.barrier.lagStates[k].paused })
 	if len(keys) == 0 {
 		return text
 	}
@@ -176,8 +178,8 @@ func (s *Sync) waitsFor(n needs, held time.Duration) string {
 	return problem.Say("%s. They wait for a paused topic until it is resumed: %s", text, problem.Run("resume --topic", topic)).Words
 }
 
-// some quotes the first few of a list.
-func some(names []string) string {
+// quoteSome sorts the names, and returns the first few of them in quotes.
+func quoteSome(names []string) string {
 	slices.Sort(names)
 	quoted := make([]string, len(names))
 	for i, name := range names {
@@ -189,10 +191,10 @@ func some(names []string) string {
 // quote makes a name that a client has chosen safe to show.
 func quote(name string) string { return problem.Name(name, 255) }
 
-func someKeys(keys []partkey.Key) string {
+func quoteSomeKeys(keys []partkey.Key) string {
 	names := make([]string, len(keys))
 	for i, k := range keys {
 		names[i] = k.String()
 	}
-	return some(names)
+	return quoteSome(names)
 }

@@ -10,32 +10,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A switch fails over, or stops, most partitions only after its decision to move the clients. Their groups' offsets are synced a last
-// time before the decision. But that sync stores only which offsets have become copies. The stop stores the rest, and asks no cluster.
+// A switch fails most partitions over only after its decision to move the clients. Their groups' offsets are synced a last time before the
+// decision. That sync stores in the ledger only which offsets Lockstep has copied. The later failover stores the reports, and sends no
+// request about groups to either cluster.
 
-// Completion is the outcome of such a sync.
-type Completion struct {
-	// Behind has the partitions with an offset that is not in step. Only the report of a stop can name it.
-	Behind map[partkey.Key]bool
-	Quiet  map[string]bool    // the quiet topics that are in step
-	Report groupreport.Report // of all that are in step
+// SwitchSyncResult is the outcome of the last sync of group offsets that a switch makes before it decides to move the clients. It says
+// which partitions are in sync, and so can fail over after the decision, and which must fail over before.
+type SwitchSyncResult struct {
+	// Behind holds the partitions with an offset that is not in sync. Such an offset can be listed only in the report that the partition's
+	// failover stores.
+	Behind     map[partkey.Key]bool
+	IdleTopics map[string]bool    // the idle topics whose offsets are in sync
+	Report     groupreport.Report // the combined report of all partitions that are in sync
 }
 
-// Complete is [Sync.Last] for partitions whose stops are to follow the decision, and for quiet topics.
-func (s *Sync) Complete(ctx context.Context, bounds map[partkey.Key]Bounds, quiet map[string]bool) (*Completion, error) {
-	x := &lastSync{bounds: bounds, quiet: quiet, result: &Completion{Behind: map[partkey.Key]bool{}}}
-	if err := s.await(ctx, x); err != nil {
+// SyncForSwitch is like [Sync.LastSync], but for the partitions that will fail over after a switch's decision, and for the topics that the
+// switch has found idle.
+func (s *Sync) SyncForSwitch(ctx context.Context, bounds map[partkey.Key]Bounds, idleTopics map[string]bool) (*SwitchSyncResult, error) {
+	x := &lastSyncRequest{bounds: bounds, idleTopics: idleTopics, result: &SwitchSyncResult{Behind: map[partkey.Key]bool{}}}
+	if err := s.awaitLastSync(ctx, x); err != nil {
 		return nil, err
 	}
 	return x.result, nil
 }
 
-// sumUp fills in a request's result, and returns its partitions, which it takes out of parts.
-func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
-	taken := s.endQuiet(x)
+// fillSwitchResult fills in the result of the request x. It removes the request's partitions from parts, and returns them.
+func (s *Sync) fillSwitchResult(x *lastSyncRequest, parts partSet, last syncPass) partSet {
+	taken := s.finishIdleTopics(x)
 	sum := &x.result.Report
 	names := groupreport.Set{}
-	sum.Asked = true
+	sum.AllRead = true
 	for k := range x.bounds {
 		taken[s.find(k.Topic, k.Partition)] = true
 	}
@@ -47,18 +51,18 @@ func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
 
 		// The partition's report lists the offsets that differ from the source's, and counts those that did not fit as Unlisted.
 		behind := len(r.Behind)+r.Unlisted > 0
-		unconfirmed := last.fenced && !r.Asked // The switch is FENCED, so the source is alive, but it has not responded for all groups.
-		if behind || r.Heard.IsZero() || unconfirmed {
-			// An offset differs, or may differ. So the partition must stop before the decision, which stores its own report. Heard is zero
-			// if it is not known up to when the source's commits were read.
+		unconfirmed := last.fenced && !r.AllRead // The switch is FENCED, so the source is alive, but it has not responded for all groups.
+		if behind || r.ReadUntil.IsZero() || unconfirmed {
+			// An offset differs, or may differ. So the partition must fail over before the switch's decision, because only a failover
+			// stores the partition's own report. ReadUntil is zero if it is not known up to when the source's commits were read.
 			x.result.Behind[p.Key] = true
 			continue
 		}
-		sum.Asked = sum.Asked && r.Asked
-		if sum.Heard.IsZero() || r.Heard.Before(sum.Heard) {
-			sum.Heard = r.Heard
+		sum.AllRead = sum.AllRead && r.AllRead
+		if sum.ReadUntil.IsZero() || r.ReadUntil.Before(sum.ReadUntil) {
+			sum.ReadUntil = r.ReadUntil
 		}
-		if r.Warnings != nil { // all have the same
+		if r.Warnings != nil { // All reports that have warnings have the same warnings.
 			sum.Warnings = r.Warnings
 		}
 	}
@@ -66,49 +70,53 @@ func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
 	return taken
 }
 
-// expected are the stops that wait for each other.
-type expected struct {
-	stops int
+// expectedFailovers holds how many partitions are about to fail over after a switch's decision, and how long to wait for all of them. The
+// failovers are handled together, so that they need few ledger transactions.
+type expectedFailovers struct {
+	count int
 	until time.Time
 }
 
-// dueGather is how much longer each partition lets them wait. That runs out if one has no leader.
-const dueGather = 500 * time.Microsecond
+// gatherPerFailover is how much each expected failover extends the wait for all of them. The wait times out if one of the partitions has no
+// leader.
+const gatherPerFailover = 500 * time.Microsecond
 
-// Expect lets so many stops that are due go on together. Each ledger partition then stores its share in one transaction.
-func (s *Sync) Expect(stops int) {
+// ExpectFailovers announces that count partitions will fail over after a switch's decision. Their calls of LastSync then return together,
+// so that each ledger partition can store its failovers in one transaction.
+func (s *Sync) ExpectFailovers(count int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.expected = expected{stops, time.Now().Add(lastGather + time.Duration(stops)*dueGather)}
+	s.expected = expectedFailovers{count, time.Now().Add(gatherWait + time.Duration(count)*gatherPerFailover)}
 }
 
-// finishDue serves the stops that follow a decision, and reports whether there were any. An owner that has not made the
-// last sync knows nothing of the groups, and its report says so.
-func (s *Sync) finishDue(ctx context.Context) bool {
+// finishDecided handles the waiting failovers that follow a switch's decision, and reports whether there were any. If another instance made
+// the partition's last sync, this instance knows nothing about the groups, and the report says so.
+func (s *Sync) finishDecided(ctx context.Context) bool {
 	s.mu.Lock()
 	x := s.expected
-	s.expected = expected{}
+	s.expected = expectedFailovers{}
 	s.mu.Unlock()
-	s.awaitWaiting(ctx, time.Until(x.until), func(waiting int) bool { return waiting >= x.stops })
+	s.awaitWaiting(ctx, time.Until(x.until), func(waiting int) bool { return waiting >= x.count })
 
 	parts := partSet{}
-	asker := map[*Part]*lastSync{}
+	requestOf := map[*Partition]*lastSyncRequest{}
 	s.mu.Lock()
 	all := s.takeWaiting(true)
 	for _, x := range all {
 		for k, b := range x.bounds {
 			p := s.part(k)
-			if !p.stopped || p.report == nil {
+			if !p.lastSyncDone || p.report == nil {
 				p.report = &report{}
 			}
-			p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition) // an earlier try of the stop may not have stored its note
+			// The note is read again, because an earlier try of the failover may not have stored it.
+			p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
 			now := s.now().Unix()
 			p.bounds = b
 			p.reason = Stopped
-			p.stopped = true
+			p.lastSyncDone = true
 			p.since = now
 			parts[p] = true
-			asker[p] = x
+			requestOf[p] = x
 		}
 	}
 	s.prune(false)
@@ -117,25 +125,25 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 		return false
 	}
 
-	parts.markStopped()
-	var byHome [ledger.Partitions][]*lastSync
+	parts.markFailedOver()
+	var byLedgerPartition [ledger.Partitions][]*lastSyncRequest
 	copies := s.changedCopies(parts)
-	for p, x := range asker {
+	for p, x := range requestOf {
 		key := ledger.PartitionKey(p.Topic, p.Partition)
 		x.notes = append(x.notes, groupreport.ReportNote.New(key, p.report.Report))
 		p.report.unsaved = false
 		if c := copies[p]; c != nil {
 			x.notes = append(x.notes, groupreport.CopiesNote.New(key, *c))
 			p.copies = c
-			p.unsaved = false
+			p.copiesUnsaved = false
 		}
-		home := ledger.PartitionOf(p.Topic, p.Partition)
-		byHome[home] = append(byHome[home], x)
+		ledgerPartition := ledger.PartitionOf(p.Topic, p.Partition)
+		byLedgerPartition[ledgerPartition] = append(byLedgerPartition[ledgerPartition], x)
 	}
 
-	// A thousand stops take longer to make their records than a transaction takes to begin. In any other order, most ledger
-	// partitions would need a second one.
-	for _, x := range slices.Concat(byHome[:]...) {
+	// The failovers are released in the order of their ledger partitions. Building the ledger entries of a thousand failovers takes longer
+	// than beginning a transaction. So in any other order, most ledger partitions would need a second transaction.
+	for _, x := range slices.Concat(byLedgerPartition[:]...) {
 		x.done <- nil
 	}
 	return true

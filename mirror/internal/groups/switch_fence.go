@@ -16,65 +16,69 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// While a switch is FENCED, clients wait for the last sync of their offsets, and join their groups right after it. An offset that comes
-// later is of no use to them. So that sync waits for conditions instead of fixed times, and leaves as little as it can for later.
+// While a switch is FENCED, clients wait for the last sync of their offsets, and join their groups right after that sync. An offset that is
+// written later is of no use to them. So the last sync waits for conditions instead of fixed times, and postpones as little as it can.
 //
-// s.gate still holds offsets back until their groups' output is mirrored, because the source may die during the switch (R9). Each of
-// its rounds holds some offsets, and needs the partitions to reach the source's high watermarks, or ends. A reach says how far one is.
+// The commit barrier still holds offsets back until the records that their groups have produced are mirrored, because the source may die
+// during the switch (R9).
 
 const (
-	// fencedPoll is the time between two looks at a condition.
+	// fencedPoll is the time between two checks of a condition while a switch is FENCED.
 	fencedPoll = 4 * time.Millisecond
-	// fencedPace is the pause before the second try.
-	fencedPace = 25 * time.Millisecond
-	// fencedWait bounds the waits for commit markers and for other partitions. The
-	// switch has its own limit, and giving up here would only make it fail.
+	// fencedRetryPause is the pause before the second try of a switch's last sync. Later pauses are multiples of it.
+	fencedRetryPause = 25 * time.Millisecond
+	// fencedWait limits the waits for commit markers and for other partitions during a switch. It is long, because the switch has its own
+	// time limit, and giving up earlier would only make the switch fail.
 	fencedWait = 10 * time.Second
-	// fencedGather is how much longer each partition lets gather wait. A sync for only some of them delays the others.
+	// fencedGather is how much each expected partition extends the wait in gatherRequests. The wait pays off, because a sync for only some
+	// partitions delays the remaining partitions.
 	fencedGather = 2 * time.Millisecond
-	// fencedYield is how long the cycles pause at a fence, for each partition.
-	fencedYield = 300 * time.Microsecond
-	// fencedTries allows for a coordinator that has moved, or whose members are just leaving.
+	// fencedCyclePause is how long, per partition, the regular sync cycles pause when a switch becomes FENCED.
+	fencedCyclePause = 300 * time.Microsecond
+	// fencedTries is how often a switch's last sync is tried. A try can fail because a coordinator has moved, or because a group's members
+	// are just leaving.
 	fencedTries = 4
 )
 
 func (s *Sync) fenced() bool { return s.o.Fenced != nil && s.o.Fenced() }
 
-// fencedReach has at least the partitions that a sync behind the fence may wait for.
-func (s *Sync) fencedReach() map[partkey.Key]Reach {
-	if s.o.FencedReach == nil {
-		return s.o.Reach()
+// fencedProgress returns the copy progress of at least those partitions that a switch's last sync may have to wait for.
+func (s *Sync) fencedProgress() map[partkey.Key]CopyProgress {
+	if s.o.FencedProgress == nil {
+		return s.o.Progress()
 	}
-	return s.o.FencedReach()
+	return s.o.FencedProgress()
 }
 
-// gather waits until the partitions of one failover have asked for their last sync, so that one sync serves them all. A switch
-// fails all partitions over, so it counts those that have yet to ask.
-func (s *Sync) gather(ctx context.Context, x pass) {
+// gatherRequests waits until the partitions of one failover have requested their last sync, so that one sync serves them all. Normally it
+// waits for a fixed time. A switch fails all partitions over, so during a switch it counts the partitions that have yet to make their
+// request.
+func (s *Sync) gatherRequests(ctx context.Context, x syncPass) {
 	if !x.fenced {
-		backoff.Sleep(ctx, lastGather)
+		backoff.Sleep(ctx, gatherWait)
 		return
 	}
 	expected := 0
-	for k, r := range s.fencedReach() {
+	for k, r := range s.fencedProgress() {
 		p := s.find(k.Topic, k.Partition)
 		switch {
-		case !r.Mine:
-			// Another instance syncs its groups.
-		case r.Motion == Ended:
-			// It is STOPPED already.
-		case p != nil && p.stopped:
-			// It has had its last sync, and won't ask again.
+		case !r.Owned:
+			// Another instance syncs this partition's groups.
+		case r.State == FailedOver:
+			// The partition is STOPPED already.
+		case p != nil && p.lastSyncDone:
+			// The partition has had its last sync, and won't request another.
 		default:
 			expected++
 		}
 	}
-	s.awaitWaiting(ctx, lastGather+time.Duration(expected)*fencedGather, func(waiting int) bool {
+	s.awaitWaiting(ctx, gatherWait+time.Duration(expected)*fencedGather, func(waiting int) bool {
 		return waiting >= expected || !s.fenced()
 	})
 }
 
-// awaitWaiting returns when enough partitions wait for their last sync, or after some time.
+// awaitWaiting returns when the function enough accepts the number of partitions that wait for their last sync, or when the time limit is
+// over.
 func (s *Sync) awaitWaiting(ctx context.Context, patience time.Duration, enough func(waiting int) bool) {
 	for limit := time.After(patience); ; {
 		s.mu.Lock()
@@ -98,22 +102,24 @@ func (s *Sync) awaitWaiting(ctx context.Context, patience time.Duration, enough 
 
 // unfinished reports whether another try could improve a partition's report.
 func (ps partSet) unfinished() bool {
-	unwritten := func(o groupreport.Offset) bool { return o.Owed || o.State == NoAnswerHere.String() }
+	unwritten := func(o groupreport.UnsyncedOffset) bool {
+		return o.Pending || o.State == DestinationUnavailable.String()
+	}
 	for p := range ps {
-		if !p.report.Asked || slices.ContainsFunc(p.report.Behind, unwritten) {
+		if !p.report.AllRead || slices.ContainsFunc(p.report.Behind, unwritten) {
 			return true
 		}
 	}
 	return false
 }
 
-// awaitMarkers waits until the transactions that have committed by now have their
-// markers everywhere. It returns false if some are known to lack them.
+// awaitMarkers waits until the source has written all markers of the transactions that have committed by now. It returns false if it gives
+// up while markers are still missing.
 //
-// It takes the place of markerWait, and mostly costs one round trip. The switch has
-// already waited out the commits of the fronts' clients, but others may go on.
+// During a switch, awaitMarkers replaces the fixed pause markerWait, and usually costs one round trip. The switch has already waited for
+// the commits of the fronts' clients, but clients that bypass the fronts may still commit.
 func (s *Sync) awaitMarkers(ctx context.Context) bool {
-	first, complete := s.src.committing(ctx)
+	first, complete := s.src.committingTxns(ctx)
 	if !complete {
 		backoff.Sleep(ctx, markerWait)
 	}
@@ -122,17 +128,17 @@ func (s *Sync) awaitMarkers(ctx context.Context) bool {
 		if ctx.Err() != nil || !s.fenced() || time.Now().After(until) {
 			return false
 		}
-		if still, _ := s.src.committing(ctx); still != nil {
+		if still, _ := s.src.committingTxns(ctx); still != nil {
 			maps.DeleteFunc(first, func(id string, _ bool) bool { return !still[id] })
 		}
 	}
 	return true
 }
 
-// committing returns the transactional ids in PrepareCommit, or nil if the source
-// does not tell. complete reports that the user may see all ids.
-func (c *cluster) committing(ctx context.Context) (ids map[string]bool, complete bool) {
-	ctx, cancel := context.WithTimeout(ctx, lastSource)
+// committingTxns returns the transactional ids that are in the state PrepareCommit, or nil if ListTransactions fails. complete reports
+// whether the user may see all ids.
+func (c *groupClient) committingTxns(ctx context.Context) (ids map[string]bool, complete bool) {
+	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
 	defer cancel()
 	hidden := make(chan bool)
 	go func() { hidden <- grouprights.HidesTransactions(ctx, c.cl) }()
@@ -150,46 +156,45 @@ func (c *cluster) committing(ctx context.Context) (ids map[string]bool, complete
 	return ids, complete
 }
 
-// releaseFenced lets all held offsets through as soon as their output is here. It
-// also waits for other instances' STOPPING partitions, which are about to tell how
-// far they are.
-func (s *Sync) releaseFenced(ctx context.Context, x pass) {
-	if len(s.gate.rounds) == 0 {
+// releaseFenced releases all offsets at the commit barrier as soon as the records that they wait for are mirrored. Unlike release, it also
+// waits for other instances' STOPPING partitions, because those instances are about to publish their progress.
+func (s *Sync) releaseFenced(ctx context.Context, x syncPass) {
+	if len(s.barrier.rounds) == 0 {
 		return
 	}
-	last := s.gate.newest(s.now())
-	var reach map[partkey.Key]Reach
+	last := s.barrier.openRound(s.now())
+	var reach map[partkey.Key]CopyProgress
 	for until := time.Now().Add(fencedWait); ; backoff.Sleep(ctx, fencedPoll+perItem/10*time.Duration(len(reach))) {
-		if last.asked.IsZero() || slices.Contains(slices.Collect(maps.Values(last.needs)), unknownEnd) {
-			last.asked = time.Time{}
+		if last.endsReadAt.IsZero() || slices.Contains(slices.Collect(maps.Values(last.required)), unknownEnd) {
+			last.endsReadAt = time.Time{}
 			if s.awaitMarkers(ctx) {
-				s.askEnds(ctx, s.withPeers(s.fencedReach()), x)
+				s.readEnds(ctx, s.withPeers(s.fencedProgress()), x)
 			}
 		}
-		reach = s.withPeers(s.fencedReach())
+		reach = s.withPeers(s.fencedProgress())
 		s.passRounds(reach, x)
 		switch {
-		case len(s.gate.rounds) == 0:
-			return // All offsets have passed.
-		case last.needs.hopeless(reach):
-			return // The output that they wait for will never arrive.
+		case len(s.barrier.rounds) == 0:
+			return // All offsets have been released.
+		case last.required.unreachable(reach):
+			return // The records that the offsets wait for will never be mirrored.
 		case ctx.Err() != nil, !s.fenced(), time.Now().After(until):
-			return // The switch is FENCED no more, or the time is over. The offsets stay held.
+			return // The switch is no longer FENCED, or the time is over. The offsets stay at the commit barrier.
 		}
 	}
 }
 
-// hopeless reports whether a partition has stopped short of the end that is needed.
-func (n needs) hopeless(reach map[partkey.Key]Reach) bool {
+// unreachable reports whether a partition's mirroring has ended before the partition reached its required end.
+func (n requiredEnds) unreachable(reach map[partkey.Key]CopyProgress) bool {
 	for k, end := range n {
 		switch r := reach[k]; {
 		case end == unknownEnd:
-			// The source has not told its end, so the partition may have all that is needed.
-		case r.Motion == Ended:
-			return true // It is STOPPED, and mirrors nothing more.
-		case r.Motion == Ending && r.Mine:
-			// It is STOPPING in this instance, and mirrors nothing more. Another instance's partition might have reached the end, and not
-			// have told so yet.
+			// The source has not returned its high watermark, so the copy may already have all required records.
+		case r.State == FailedOver:
+			return true // The partition is STOPPED, and mirrors nothing more.
+		case r.State == FailingOver && r.Owned:
+			// The partition is STOPPING in this instance, and mirrors nothing more. Another instance's STOPPING partition doesn't count,
+			// because it might have reached the end without having published that yet.
 			return true
 		}
 	}

@@ -29,7 +29,7 @@ func (r *groupRig) switchOver(want int64) *groupreport.Report {
 	rep := r.stop()
 	at, _ := r.here("g", "in", 0)
 	require.Equal(r.t, want, at)
-	require.True(r.t, rep.Asked)
+	require.True(r.t, rep.AllRead)
 	return rep
 }
 
@@ -37,12 +37,12 @@ func TestFencedSyncWaitsForAnotherInstance(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.process(20)
-		r.reach[output] = Reach{Motion: Ending, Stop: 1, StateEpoch: 7}
+		r.reach[output] = CopyProgress{State: FailingOver, FailoverID: 1, StateEpoch: 7}
 		looks := 0
-		r.s.o.Reach = func() map[partkey.Key]Reach {
+		r.s.o.Progress = func() map[partkey.Key]CopyProgress {
 			looks++
 			if looks == 10 {
-				r.put(reachNote.New("m/3", toldReach{"out": {0: {1, 7}}}))
+				r.put(progressNote.New("m/3", publishedProgress{"out": {0: {1, 7}}}))
 			}
 			return maps.Clone(r.reach)
 		}
@@ -54,16 +54,16 @@ func TestFencedSyncWaitsForAnotherInstance(t *testing.T) {
 func TestFencedInstancePublishesItsReach(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "in", "out")
-		r.reach = map[partkey.Key]Reach{input: {}, output: {Mine: true, InHand: 5, Motion: Ending, StateEpoch: 7}}
+		r.reach = map[partkey.Key]CopyProgress{input: {}, output: {Owned: true, Copied: 5, State: FailingOver, StateEpoch: 7}}
 		r.s.o.Fenced = func() bool { return true }
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		wg.Go(func() { r.s.publishReach(ctx) })
-		id := r.s.reachID(ledger.PartitionOf("out", 0))
-		eventually(t, "a note", func() bool { return reachNote.Find(r, id) != nil })
-		require.JSONEq(t, `{"out":{"0":[5,7]}}`, string(reachNote.Find(r, id).Value))
+		wg.Go(func() { r.s.publishProgress(ctx) })
+		id := r.s.progressNoteID(ledger.PartitionOf("out", 0))
+		eventually(t, "a note", func() bool { return progressNote.Find(r, id) != nil })
+		require.JSONEq(t, `{"out":{"0":[5,7]}}`, string(progressNote.Find(r, id).Value))
 	})
 }
 
@@ -71,7 +71,7 @@ func TestR9HoldsBehindAFence(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.process(20)
-		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
+		r.reach[output] = CopyProgress{State: FailingOver, FailoverID: 1, Owned: true}
 		require.Equal(t, OutputBehind.String(), r.switchOver(10).Behind[0].State)
 	})
 }
@@ -81,7 +81,7 @@ func TestFencedSyncWaitsOutACommit(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.commit(r.a, "g", "in", 0, 20, 0)
-		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
+		r.reach[output] = CopyProgress{State: FailingOver, FailoverID: 1, Owned: true}
 		coordinator := fakeClient(t, r.src)
 		var asked atomic.Int64
 		var marked atomic.Bool
@@ -128,20 +128,20 @@ func TestFencedSyncOfManyPartitions(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		const partitions = 1000
 		r := newGroupRig(t, partitions, "in")
-		r.s.o.Fenced, r.reach = func() bool { return true }, map[partkey.Key]Reach{}
+		r.s.o.Fenced, r.reach = func() bool { return true }, map[partkey.Key]CopyProgress{}
 		r.cycle()
 		var offsets kadm.Offsets
-		final := Final(stoppedLog(t))
+		final := FinalBounds(stoppedLog(t))
 		for k := range r.looks {
 			offsets.AddOffset(k.Topic, k.Partition, int64(k.Partition), 0)
-			r.reach[k] = Reach{Mine: true, Motion: Ending, Stop: 1}
-			r.s.waiting = append(r.s.waiting, &lastSync{bounds: map[partkey.Key]Bounds{k: final}, done: make(chan error, 1)})
+			r.reach[k] = CopyProgress{Owned: true, State: FailingOver, FailoverID: 1}
+			r.s.waiting = append(r.s.waiting, &lastSyncRequest{bounds: map[partkey.Key]Bounds{k: final}, done: make(chan error, 1)})
 		}
 		for g := range 10 {
 			require.NoError(t, r.a.CommitAllOffsets(t.Context(), fmt.Sprint("g", g), offsets))
 		}
 		began := time.Now()
-		r.s.finish(t.Context())
+		r.s.runLastSyncs(t.Context())
 		t.Log("the last sync took", time.Since(began))
 		require.EqualValues(t, 10, r.requests[1][kmsg.OffsetCommit].Load(), "one commit for each group")
 		at, _ := r.here("g9", "in", 999)

@@ -6,12 +6,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 )
 
-// A topic is quiet if a switch has found it idle and fully copied. Its partitions still run during the switch's last sync of the groups,
-// which treats their offsets as any regular sync does. That is enough if both clusters have the same offsets afterwards. Any other
-// outcome needs the final log end and the report of a failover.
+// This file handles the topics that a switch has found idle and fully copied. Their partitions are still mirrored during the switch's last
+// sync of the groups, which treats their offsets as a regular sync does. That is enough if both clusters have the same offsets afterwards.
+// Otherwise the topic needs a failover's own last sync, which uses the final log end and stores a report.
 
-// Unsynced returns the topics for which it would not be enough.
-func (s *Sync) Unsynced() map[string]bool {
+// UnsyncedTopics returns the topics in which a group's offset differs between the clusters. A switch can't treat these topics as idle.
+func (s *Sync) UnsyncedTopics() map[string]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	topics := map[string]bool{}
@@ -25,47 +25,48 @@ func (s *Sync) Unsynced() map[string]bool {
 	return topics
 }
 
-// endQuiet ends the sync of the quiet topics that are in step, and names them in the result. It returns those of their partitions
-// that have something to report or to store.
-func (s *Sync) endQuiet(x *lastSync) partSet {
-	quiet := s.inStep(x.quiet)
-	telling := partSet{}
-	if len(quiet) == 0 {
-		return telling
+// finishIdleTopics ends the syncing of the request's idle topics whose offsets are in sync, and lists those topics in the request's result.
+// It returns the topics' partitions that have something to report or to store.
+func (s *Sync) finishIdleTopics(x *lastSyncRequest) partSet {
+	synced := s.syncedTopics(x.idleTopics)
+	reporting := partSet{}
+	if len(synced) == 0 {
+		return reporting
 	}
 	now := s.now()
 	s.mu.Lock()
-	for topic := range quiet {
+	for topic := range synced {
 		reports := make([]report, len(s.topics[topic]))
 		first := true
 		for i, p := range s.topics[topic] {
 			if p == nil {
 				continue
 			}
-			reports[i] = report{Report: groupreport.Report{Asked: true, Heard: now.UTC()}, complete: true}
+			reports[i] = report{Report: groupreport.Report{AllRead: true, ReadUntil: now.UTC()}, complete: true}
 			p.reason = Stopped
-			p.stopped = true
+			p.lastSyncDone = true
 			p.since = now.Unix()
 			p.report = &reports[i]
-			if first || p.unsaved {
-				telling[p] = true
+			if first || p.copiesUnsaved {
+				reporting[p] = true
 				first = false
 			}
 		}
 	}
 	s.mu.Unlock()
-	s.summarize(telling, func(p *Part) bool { return quiet[p.Topic] })
-	x.result.Quiet = quiet
-	return telling
+	s.summarize(reporting, func(p *Partition) bool { return synced[p.Topic] })
+	x.result.IdleTopics = synced
+	return reporting
 }
 
-// inStep returns those of some topics whose offsets are the same on both clusters.
-func (s *Sync) inStep(topics map[string]bool) map[string]bool {
+// syncedTopics returns those of the given topics in which all groups have the same offsets on both clusters.
+func (s *Sync) syncedTopics(topics map[string]bool) map[string]bool {
 	topics = maps.Clone(topics)
 	if len(topics) == 0 {
 		return nil
 	}
-	// Where zero_loss protects transactions, outcomes has their committed offsets, which the groups must have after the switch.
+	// If zero_loss protects transactions, the zero-loss journal has the offsets that they have committed. The groups must have these
+	// offsets after the switch.
 	if s.outcomes != nil {
 		for _, o := range s.outcomes.Committed() {
 			g := s.groups[o.Group]
@@ -82,13 +83,13 @@ func (s *Sync) inStep(topics map[string]bool) map[string]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for p := range s.parts {
-		if !mirrored(p) || p.stopped {
+		if !isMirrored(p) || p.lastSyncDone {
 			delete(topics, p.Topic)
 		}
 	}
 	for _, g := range s.groups {
-		g.each(func(p *Part) bool { return topics[p.Topic] }, func(e *entry) {
-			if _, behind := s.row(g, e); behind || e.read.At != e.dst.At {
+		g.each(func(p *Partition) bool { return topics[p.Topic] }, func(e *offsetEntry) {
+			if _, behind := s.reportRow(g, e); behind || e.read.At != e.dst.At {
 				delete(topics, e.part.Topic)
 			}
 		})

@@ -17,131 +17,138 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Options connect a Sync to its mirror. All but Changed, Due, Fenced, FencedReach, Gone, Left, Seats, Versions, SourceNotes,
-// MirroredBack and FailedBack are required. The Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
+// Options holds the settings and callbacks through which a [Sync], which copies group offsets, uses its mirror and the ledger.
+//
+// Changed, SwitchDecided, Fenced, FencedProgress, SourceLost, MovedGroups, Seats, Versions, SourceNotes, MirroredBack and FailedBack are
+// optional, and the other fields are required. The Sync holds no lock while it calls Partitions, Changed, Progress, Owns, AdvanceStart,
+// SourceID and Warn.
 type Options struct {
 	Mirror   string
 	Match    func(group string) bool
-	Include  []string      // the expressions behind Match
-	Interval time.Duration // between two sweeps over all groups
-	Common   *Common
+	Include  []string      // the regular expressions from which Match was built
+	Interval time.Duration // the time between two reads of all groups
+	Common   *SharedClients
 	Logger   *slog.Logger
 	Metrics  *Metrics
 
-	// Look returns the partitions that this instance owns.
-	Look func() map[partkey.Key]Scope
-	// Changed returns those of them that may have changed since the last call. It returns nil if Look has to be called,
-	// as when one has gone.
-	Changed func() map[partkey.Key]Scope
-	// Reach returns how far each partition of the mirror is, whoever owns it.
-	Reach func() map[partkey.Key]Reach
-	// FencedReach is Reach without the topics that a switch has found quiet.
-	FencedReach func() map[partkey.Key]Reach
-	// Mine reports whether a partition is still owned, and stopped or mirrored as expected.
-	Mine func(k partkey.Key, stopped bool) bool
-	// Tenure returns a number that changes whenever this instance takes a partition over. It is called under the Sync's lock.
-	Tenure func(partkey.Key) int64
-	// Due reports whether a switch has been decided without a partition's stop. Nothing is committed for it then.
-	Due    func(partkey.Key) bool
-	Places Places
-	// PassStart lets a partition's log start move up to an offset.
-	PassStart func(k partkey.Key, start int64)
+	// Partitions returns the partitions that this instance mirrors.
+	Partitions func() map[partkey.Key]PartitionView
+	// Changed returns those of this instance's partitions that may have changed since the last call. It returns nil if Partitions has to be
+	// called instead, for example when the instance has lost a partition.
+	Changed func() map[partkey.Key]PartitionView
+	// Progress returns how far each partition of the mirror is copied, including the partitions of other instances.
+	Progress func() map[partkey.Key]CopyProgress
+	// FencedProgress is like Progress, but omits the topics that a switch has found idle.
+	FencedProgress func() map[partkey.Key]CopyProgress
+	// Owns reports whether this instance still owns a partition, and whether the partition is still in the state that the caller expects:
+	// failed over if stopped is set, and mirrored otherwise.
+	Owns func(k partkey.Key, stopped bool) bool
+	// OwnershipSeq returns a number that changes whenever this instance takes a partition over. It is called under the Sync's lock.
+	OwnershipSeq func(partkey.Key) int64
+	// SwitchDecided reports whether a switch has decided to move the clients while the partition has not failed over yet. In that state, no
+	// offsets are committed for the partition.
+	SwitchDecided func(partkey.Key) bool
+	Translator    OffsetTranslator
+	// AdvanceStart allows the log start offset of a partition's copy to advance up to start.
+	AdvanceStart func(k partkey.Key, start int64)
 	// SourceID returns the mirrored cluster's id, or "" while it is unknown.
 	SourceID func() string
 	Notes    ledger.Notes
 	Seats    seatnote.Book
 	PutNotes func(context.Context, ...*ledger.Note) error
-	// SourceNotes returns the notes in the source's own ledger, or nil if it is no Lockstep.
+	// SourceNotes returns the notes in the source's own ledger, or nil if the source has no Lockstep ledger.
 	SourceNotes func(context.Context) (ledger.Notes, error)
-	// MirroredBack asks the source which partitions it mirrors from here.
+	// MirroredBack queries the source for the partitions that the source mirrors from the destination.
 	MirroredBack func(context.Context) (func(partkey.Key) bool, error)
-	// FailedBack is MirroredBack without the partitions that a planned switch has handed over whole.
+	// FailedBack is like MirroredBack, but omits the partitions that a planned switch has moved with all their records.
 	FailedBack func(context.Context) (func(partkey.Key) bool, error)
 	// Warn replaces the warnings that status shows.
 	Warn func([]Warning)
-	// Fenced reports whether a switch keeps clients from committing on a live source.
+	// Fenced reports whether a switch currently keeps clients from committing on a source that is still running.
 	Fenced func() bool
-	// Left returns the sorted groups that have left the source with another mirror, or are behind its fence.
-	Left func() []string
-	// Gone reports whether an operator has declared the source lost, and it has not answered the failover either.
-	Gone func() bool
-	// Versions returns the version of the ledger, and a number that changes with the end of any partition here.
-	Versions func() (_ Entries, moves uint64)
+	// MovedGroups returns the sorted names of the groups that another mirror's switch has moved away from the source, or whose requests
+	// that switch currently makes wait.
+	MovedGroups func() []string
+	// SourceLost reports whether an operator has declared the source lost, and the source has not responded during the failover either.
+	SourceLost func() bool
+	// Versions returns the version of the ledger, and a number that changes whenever the end of any of this instance's partitions moves.
+	Versions func() (_ LedgerVersion, moves uint64)
 }
 
-// Scope is a partition's bounds, or the reason why it is not synced now. A
-// STOPPED partition has both.
-type Scope struct {
+// PartitionView is the mirror's current description of one partition, as input for the sync of group offsets. It holds the start and end of
+// the partition's copy, or the reason why the partition's groups can't be synced now. For a STOPPED partition it holds both.
+type PartitionView struct {
 	Bounds Bounds
 	Why    Reason
 }
 
-// Sync syncs the groups of one mirror.
+// Sync is the loop that copies consumer groups' and share groups' offsets from one mirror's source to its destination, for the partitions
+// that this instance mirrors. It also makes the last sync of those offsets before a failover.
 type Sync struct {
-	o        Options
-	outcomes Outcomes // may be nil
-	log      *slog.Logger
-	met      *mirrorMetrics
-	src, dst *cluster // only the goroutine that runs the cycles uses them
-	now      func() time.Time
-	wake     chan struct{}
-	publish  chan struct{} // wakes publishReach, which then looks for a fence
-	feed     feed
-	departed atomic.Pointer[[]string] // what Options.Left said before this cycle
-	writing  turn.Turn                // is held while offsets are committed or deleted
-	active   active.Set[*Part]        // idle.go
-	busy     atomic.Bool              // the source has groups that match, so other instances need our reach
+	o           Options
+	outcomes    TxnJournal // may be nil
+	log         *slog.Logger
+	met         *mirrorMetrics
+	src, dst    *groupClient // used only by the goroutine that runs the sync cycles
+	now         func() time.Time
+	wake        chan struct{}
+	publish     chan struct{} // wakes publishProgress, which then checks whether a switch is FENCED
+	feed        offsetsFeed
+	movedGroups atomic.Pointer[[]string] // the result of Options.MovedGroups before the current sync cycle
+	writing     turn.Turn                // a lock that is held while offsets are committed or deleted
+	active      active.Set[*Partition]   // the partitions that have work to do; see idle.go
+	hasGroups   atomic.Bool              // the source has selected groups, so other instances need this instance's copy progress
 
-	// These belong to the goroutine that runs the cycles.
-	cycles  int32 // counts from 1
-	vouched int32 // plan.done at the last call of vouch
-	plan    schedule
-	gate    offsetGate
-	ready   bool // a partition was mirrored at the last look
-	contact contact
-	here    listing         // the destination's groups
-	open    map[string]bool // groups that may have something to commit
-	ahead   map[string]bool // groups that may stand ahead of the source
-	late    []lateRound
+	// These fields belong to the goroutine that runs the sync cycles.
+	cycles        int32 // the number of the current sync cycle, counted from 1
+	safeTimeSweep int32 // the value of plan.done at the last call of updateSafeTime
+	plan          readSchedule
+	barrier       commitBarrier
+	ready         bool // at least one partition was mirrored at the last call of updatePartitions
+	contact       sourceContact
+	dstGroups     groupListing    // the destination's groups
+	toCompare     map[string]bool // groups that may have something to commit
+	ahead         map[string]bool // groups whose offsets on the destination may be ahead of the source's
+	pendingRounds []pendingRound
 
-	auditDue      time.Time // see calm
-	rechecked     time.Time // see recheck
-	copiesDue     time.Time // see saveCopies
-	recallDue     time.Time // zero unless a mirrored partition waits for its recall
-	inheritFailed int       // see inheritTries
+	auditDue             time.Time // when deactivateIdle next checks the inactive partitions
+	rechecked            time.Time // when recheck last picked groups to compare
+	copiesDue            time.Time // the earliest time for the next regular write of the notes about copied offsets
+	loadCopiesDue        time.Time // when loadCopies runs next; zero unless a mirrored partition waits for that
+	sourceLedgerFailures int       // consecutive failures to read the source's ledger; see sourceLedgerTries
 
-	// That goroutine changes these under mu, and others read them under mu.
+	// Only the goroutine that runs the sync cycles changes these fields, under mu. Other goroutines read them under mu.
 	mu      sync.Mutex
-	topics  map[string][]*Part // by partition number, with nil for gaps
+	topics  map[string][]*Partition // by partition number, with nil for gaps
 	ids     int32
-	dropped bool // some entries belong to partitions that are gone
-	groups  map[string]*group
-	health  health
+	dropped bool // some groups still have entries for partitions that were dropped
+	groups  map[string]*groupState
+	health  syncHealth
 
-	// Others change these too, under mu.
-	hints    map[string]hint
-	waiting  []*lastSync
-	expected expected
-	doubts   []seatnote.Attempt // see tellDoubts
-	cancel   context.CancelFunc // of the running cycle
+	// Any goroutine may change these fields, under mu.
+	hints    map[string]commitHint
+	waiting  []*lastSyncRequest
+	expected expectedFailovers
+	doubts   []seatnote.Attempt // the switch attempts in which a seat's commit got no response; see saveDoubts
+	cancel   context.CancelFunc // cancels the running sync cycle
 }
 
-// New returns a Sync that has not connected yet. It must precede the Run of its Common.
+// New returns a Sync that has not connected yet. It must be called before the Run method of o.Common.
 func New(o Options) *Sync {
 	s := &Sync{
-		o:       o,
-		log:     o.Logger,
-		met:     o.Metrics.of(o.Mirror),
-		now:     time.Now,
-		wake:    make(chan struct{}, 1),
-		publish: make(chan struct{}, 1),
-		topics:  map[string][]*Part{},
-		groups:  map[string]*group{},
-		open:    map[string]bool{},
-		ahead:   map[string]bool{},
-		hints:   map[string]hint{},
+		o:         o,
+		log:       o.Logger,
+		met:       o.Metrics.forMirror(o.Mirror),
+		now:       time.Now,
+		wake:      make(chan struct{}, 1),
+		publish:   make(chan struct{}, 1),
+		topics:    map[string][]*Partition{},
+		groups:    map[string]*groupState{},
+		toCompare: map[string]bool{},
+		ahead:     map[string]bool{},
+		hints:     map[string]commitHint{},
 	}
-	s.o.Match = func(group string) bool { return o.Match(group) && !s.hasLeft(group) }
+	s.o.Match = func(group string) bool { return o.Match(group) && !s.hasMoved(group) }
 	s.src = o.Common.src
 	s.dst = o.Common.dst
 	o.Common.syncs = append(o.Common.syncs, s)
@@ -150,44 +157,47 @@ func New(o Options) *Sync {
 }
 
 const (
-	// pace is the time between two cycles. It bounds how often a group that commits
-	// after every record is committed here.
-	pace = 250 * time.Millisecond
+	// cycleInterval is the time between two sync cycles. It limits how often Lockstep commits on the destination for a group that commits
+	// after every record.
+	cycleInterval = 250 * time.Millisecond
 	// retryPause is the time between two tries of anything that failed.
 	retryPause = time.Second
-	// askLimit bounds a small request, and readLimit the reading of many groups.
-	askLimit  = 5 * time.Second
-	readLimit = 10 * time.Second
+	// requestTimeout limits a small request, and readTimeout limits the reading of many groups.
+	requestTimeout = 5 * time.Second
+	readTimeout    = 10 * time.Second
 )
 
 // Run syncs until ctx ends.
 func (s *Sync) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { s.publishReach(ctx) })
+	wg.Go(func() { s.publishProgress(ctx) })
 	var chores, yield time.Time
 	wasFenced := false
 	for ctx.Err() == nil {
 		began := time.Now()
-		s.letLeave()
+		s.forgetMovedGroups()
 		cctx, cancel := context.WithCancel(ctx)
 		s.mu.Lock()
 		s.cancel = cancel
-		stopping := len(s.waiting) > 0
+		failingOver := len(s.waiting) > 0
 		s.mu.Unlock()
-		// A switch's last sync, and then the stops that clients wait for, must not queue behind a look at very many partitions.
+		// The regular sync cycles pause during a switch. Clients wait for the switch's last sync and for the failovers after it, so these
+		// must not queue behind a cycle that examines very many partitions.
 		fenced := s.fenced()
-		if fenced && (stopping || !wasFenced) {
-			pause := min(fencedYield*time.Duration(len(s.gate.standings)), askLimit)
-			if !stopping { // the last sync would cancel a cycle's request, which closes the connection that it needs itself
-				pause = max(pause, pace)
+		if fenced && (failingOver || !wasFenced) {
+			pause := min(fencedCyclePause*time.Duration(len(s.barrier.lagStates)), requestTimeout)
+			if !failingOver {
+				// No cycle should start now. The last sync would cancel the cycle's request, and that would close the connection which the
+				// last sync needs.
+				pause = max(pause, cycleInterval)
 			}
 			yield = began.Add(pause)
 		}
 		wasFenced = fenced
-		if stopping {
+		if failingOver {
 			cancel()
-			s.finish(ctx)
+			s.runLastSyncs(ctx)
 			continue
 		}
 		if began.Before(yield) {
@@ -195,18 +205,18 @@ func (s *Sync) Run(ctx context.Context) error {
 			cancel()
 			continue
 		}
-		before := s.contact.heard
+		before := s.contact.readUntil
 		err := s.cycle(cctx, false)
 		if now := time.Now(); now.After(chores) && cctx.Err() == nil {
-			s.answerRequests(cctx)
+			s.handleSyncRequests(cctx)
 			now = time.Now()
-			s.repay(cctx)
-			s.review()
-			chores = now.Add(max(retryPause, min(5*time.Since(now), readLimit)))
+			s.writePending(cctx)
+			s.updateHealth()
+			chores = now.Add(max(retryPause, min(5*time.Since(now), readTimeout)))
 		}
-		s.vouch(before, errors.Join(err, cctx.Err()))
-		s.calm()
-		next := max(pace, perItem*time.Duration(len(s.gate.standings)))
+		s.updateSafeTime(before, errors.Join(err, cctx.Err()))
+		s.deactivateIdle()
+		next := max(cycleInterval, perItem*time.Duration(len(s.barrier.lagStates)))
 		if err != nil && cctx.Err() == nil {
 			s.met.failed.Inc()
 			s.log.Warn("sync of group offsets failed", "err", err, "cause", errorCode(err))
@@ -214,7 +224,7 @@ func (s *Sync) Run(ctx context.Context) error {
 		}
 		cancel()
 		select {
-		case <-time.After(next - time.Since(began) - s.o.Common.outOfStep(began)):
+		case <-time.After(next - time.Since(began) - s.o.Common.cycleSkew(began)):
 		case <-s.wake:
 		case <-ctx.Done():
 		}
@@ -222,218 +232,229 @@ func (s *Sync) Run(ctx context.Context) error {
 	return nil
 }
 
-// pass says what one round of reading and committing covers.
-type pass struct {
-	scope func(*Part) bool // the partitions that may be written
-	only  []string         // the groups, or empty for all
-	Order                  // Force also releases held offsets
+// syncPass holds the parameters of one run of reading group offsets from the source and committing them on the destination. It selects the
+// partitions and groups, and says whether an operator or a switch has requested the run.
+type syncPass struct {
+	scope     func(*Partition) bool // selects the partitions whose offsets may be written
+	only      []string              // the groups, or empty for all
+	Overrides                       // Force also releases the offsets that wait at the commit barrier
 	// fenced marks the last sync of a switch.
-	fenced bool
-	quiet  map[string]bool // the topics that it covers although they run
-	listed bool            // it has listed the destination's groups
+	fenced     bool
+	idleTopics map[string]bool // a switch's idle topics, which the pass covers although they are still mirrored
+	listed     bool            // the pass has already listed the destination's groups
 }
 
-func (x pass) covers(group string) bool { return len(x.only) == 0 || slices.Contains(x.only, group) }
+func (x syncPass) covers(group string) bool {
+	return len(x.only) == 0 || slices.Contains(x.only, group)
+}
 
-// follows reports whether the source's commits count for a partition.
-func (x pass) follows(p *Part) bool { return !p.bounds.Replaced && (!p.stopped || x.scope(p)) }
+// acceptsCommits reports whether the pass uses the source's commits for a partition.
+func (x syncPass) acceptsCommits(p *Partition) bool {
+	return !p.bounds.Replaced && (!p.lastSyncDone || x.scope(p))
+}
 
-func mirrored(p *Part) bool { return p.reason == 0 }
+func isMirrored(p *Partition) bool { return p.reason == 0 }
 
-// cycle reads the source's groups that are due, or all if whole is set. It commits the offsets that s.gate lets through, which holds
-// each back until the records that its group may have written are mirrored.
+// cycle runs one iteration of the sync loop. It reads the source's groups that are due, or all groups if whole is set. Then it commits the
+// offsets that the commit barrier has released, because the records that their groups may have produced are mirrored.
 func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	s.cycles++
-	x := pass{scope: mirrored}
+	x := syncPass{scope: isMirrored}
 	defer s.saveCopies(ctx, nil)
-	ready, cut := s.look()
+	ready, truncated := s.updatePartitions()
 	s.feed.wanted.Store(ready)
 	if !ready {
-		s.idle(ctx)
+		s.idleCycle(ctx)
 		return nil
 	}
 
 	srcErr := s.readDue(ctx, x, whole)
-	s.holdStarts(x)
-	s.passUnread()
-	s.release(ctx, x, !s.contact.down, gateWait)
+	s.blockStarts(x)
+	s.releaseUnreadStarts()
+	s.release(ctx, x, !s.contact.down, barrierWait)
 
 	todo, err := s.recheck(ctx)
-	if err == nil && s.needsListing(cut, whole) {
-		err = s.listHereSince(ctx, s.acceptedSince(cut || whole, s.here.life()))
+	if err == nil && s.needsListing(truncated, whole) {
+		err = s.listDestinationSince(ctx, s.acceptedSince(truncated || whole, s.dstGroups.maxAge()))
 	}
 	if err != nil {
 		return errors.Join(srcErr, err)
 	}
 
-	todo = append(todo, s.due()...)
-	if cut {
-		todo = append(todo, s.onlyHere()...)
+	todo = append(todo, s.groupsToCompare()...)
+	if truncated {
+		todo = append(todo, s.destinationOnlyGroups()...)
 	}
 	slices.Sort(todo)
 	s.apply(ctx, slices.Compact(todo), x)
 	return srcErr
 }
 
-// needsListing reports whether a cycle must list the destination's groups before it commits. cut says that a log has just been cut.
-func (s *Sync) needsListing(cut, whole bool) bool {
+// needsListing reports whether a sync cycle must list the destination's groups before it commits. truncated is set if a log has just been
+// truncated.
+func (s *Sync) needsListing(truncated, whole bool) bool {
 	switch {
-	case cut:
-		return true // Groups that only the destination has may stand above the cut, and would skip the new records there (H13).
-	case len(s.open) == 0:
+	case truncated:
+		// Groups that exist only on the destination may have offsets above the truncation, and would skip the new records at those offsets
+		// (H13).
+		return true
+	case len(s.toCompare) == 0:
 		return false // No group has anything to commit.
 	}
-	// The listing, s.here, tells which groups have members here, and those are left alone. A cycle for all groups takes a fresh one.
-	return whole || s.here.stale(s.now())
+	// The list shows which groups have members on the destination, and those groups are left alone. A cycle that reads all groups always
+	// takes a fresh list.
+	return whole || s.dstGroups.stale(s.now())
 }
 
-// idle is the cycle of an instance that mirrors nothing now.
-func (s *Sync) idle(ctx context.Context) {
-	s.swept(s.now())
+// idleCycle replaces the sync cycle while this instance mirrors no partition.
+func (s *Sync) idleCycle(ctx context.Context) {
+	s.markSwept(s.now())
 	s.observe()
-	if !s.gate.running {
-		s.gate.rounds = nil
+	if !s.barrier.running {
+		s.barrier.rounds = nil
 	} else if len(s.topics) == 0 {
 		s.checkRights(ctx)
 	}
 }
 
-// look refreshes the partitions. It reports whether any is mirrored, and whether
-// any was cut since the last look.
-func (s *Sync) look() (ready, cut bool) {
-	var looks map[partkey.Key]Scope
+// updatePartitions refreshes the state of this instance's partitions from the mirror. It reports whether any partition is being mirrored,
+// and whether any was truncated since the last call.
+func (s *Sync) updatePartitions() (ready, truncated bool) {
+	var views map[partkey.Key]PartitionView
 	if s.o.Changed != nil {
-		looks = s.o.Changed()
+		views = s.o.Changed()
 	}
-	whole := looks == nil
+	whole := views == nil
 	if whole {
-		looks = s.o.Look()
+		views = s.o.Partitions()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if whole {
-		s.dropOthers(looks)
+		s.dropOthers(views)
 	}
 	resumed := partSet{}
-	for k, l := range looks {
+	for k, l := range views {
 		p := s.part(k)
-		stopped := p.stopped
+		stopped := p.lastSyncDone
 		if p.reason != l.Why {
 			p.since = s.now().Unix()
 		}
-		p.Look(l.Bounds, l.Why, s.cycles)
-		if stopped && !p.stopped {
+		p.Update(l.Bounds, l.Why, s.cycles)
+		if stopped && !p.lastSyncDone {
 			resumed[p] = true
 		}
 		if l.Why == 0 {
-			cut = cut || p.cutNow()
-			s.plan.again = s.plan.again || p.began > s.plan.cycle
-			if !p.recalled && s.recallDue.IsZero() {
-				s.recallDue = s.now()
+			truncated = truncated || p.justTruncated()
+			s.plan.again = s.plan.again || p.beganCycle > s.plan.cycle
+			if !p.copiesLoaded && s.loadCopiesDue.IsZero() {
+				s.loadCopiesDue = s.now()
 			}
 		}
 	}
-	s.outdate(resumed)
-	if len(looks) > 0 || whole {
-		s.ready = s.anyPart(mirrored)
+	s.invalidateSource(resumed)
+	if len(views) > 0 || whole {
+		s.ready = s.anyPart(isMirrored)
 	}
-	s.prune(cut)
-	return s.ready, cut
+	s.prune(truncated)
+	return s.ready, truncated
 }
 
-// prune removes the entries of the partitions that were dropped. After a cut it has all groups compared. mu is held.
-func (s *Sync) prune(cut bool) {
-	if !s.dropped && !cut {
+// prune removes the groups' entries for partitions that were dropped. If truncated is set, it also queues all groups for a comparison with
+// the destination. The caller must hold mu.
+func (s *Sync) prune(truncated bool) {
+	if !s.dropped && !truncated {
 		return
 	}
 	s.dropped = false
 	for name, g := range s.groups {
-		g.entries = slices.DeleteFunc(g.entries, func(e entry) bool { return e.part.gone })
+		g.entries = slices.DeleteFunc(g.entries, func(e offsetEntry) bool { return e.part.dropped })
 		if len(g.entries) == 0 && g.reason == 0 {
 			delete(s.groups, name)
-		} else if cut {
-			s.touch(g)
+		} else if truncated {
+			s.queueCompare(g)
 		}
 	}
 }
 
-func (s *Sync) tenure(k partkey.Key) int64 {
-	if s.o.Tenure == nil {
+func (s *Sync) ownershipSeq(k partkey.Key) int64 {
+	if s.o.OwnershipSeq == nil {
 		return 0
 	}
-	return s.o.Tenure(k)
+	return s.o.OwnershipSeq(k)
 }
 
-// drop forgets a partition. Its entries stay until the next prune. mu is held.
-func (s *Sync) drop(p *Part) {
-	p.gone = true
+// drop forgets a partition. The groups' entries for the partition stay until the next call of prune. The caller must hold mu.
+func (s *Sync) drop(p *Partition) {
+	p.dropped = true
 	s.topics[p.Topic][p.Partition] = nil
 	s.dropped = true
-	p.member.Remove()
+	p.activeSlot.Remove()
 }
 
-// dropOthers forgets the partitions that a whole look lacks. mu is held.
-func (s *Sync) dropOthers(looks map[partkey.Key]Scope) {
+// dropOthers forgets the partitions that are missing from views, which must list all of this instance's partitions. The caller must hold
+// mu.
+func (s *Sync) dropOthers(views map[partkey.Key]PartitionView) {
 	for t, ps := range s.topics {
 		for i, p := range ps {
-			if _, ok := looks[partkey.Of(t, int32(i))]; p != nil && !ok {
+			if _, ok := views[partkey.Of(t, int32(i))]; p != nil && !ok {
 				s.drop(p)
 			}
 		}
-		if !slices.ContainsFunc(ps, func(p *Part) bool { return p != nil }) {
+		if !slices.ContainsFunc(ps, func(p *Partition) bool { return p != nil }) {
 			delete(s.topics, t)
 		}
 	}
 }
 
-// outdate lets nothing count that the source said about partitions before their stop. Clients may have moved or deleted
-// their groups since, and a source that is lost before it is read again must not bring the old offsets back. mu is held.
-func (s *Sync) outdate(parts partSet) {
+// invalidateSource discards the offsets that were read from the source before the partitions' failover. Clients may have moved or deleted
+// their groups since. If the source is lost before it is read again, the old offsets must not be written back. The caller must hold mu.
+func (s *Sync) invalidateSource(parts partSet) {
 	if len(parts) == 0 {
 		return
 	}
 	for _, g := range s.groups {
-		g.each(parts.has, func(e *entry) {
+		g.each(parts.has, func(e *offsetEntry) {
 			e.src = noOffset
-			e.held = false
-			e.owed = false
+			e.blocked = false
+			e.pending = false
 			e.outdated = true
 		})
 	}
-	for _, r := range s.gate.rounds {
+	for _, r := range s.barrier.rounds {
 		for g, held := range r.offsets {
-			r.offsets[g] = slices.DeleteFunc(held, func(h heldOffset) bool { return parts[h.part] })
+			r.offsets[g] = slices.DeleteFunc(held, func(h blockedOffset) bool { return parts[h.part] })
 		}
 	}
 }
 
-// part returns a partition, which it adds if it is new. mu is held.
-func (s *Sync) part(k partkey.Key) *Part {
-	tenure := s.tenure(k)
-	if p := s.find(k.Topic, k.Partition); p != nil && p.tenure == tenure {
+// part returns the state of a partition, and creates the state if the partition is new. The caller must hold mu.
+func (s *Sync) part(k partkey.Key) *Partition {
+	seq := s.ownershipSeq(k)
+	if p := s.find(k.Topic, k.Partition); p != nil && p.ownershipSeq == seq {
 		return p
 	} else if p != nil {
 		s.drop(p)
 	}
 	ps := s.topics[k.Topic]
 	if n := int(k.Partition) + 1; n > len(ps) {
-		ps = append(ps, make([]*Part, n-len(ps))...)
+		ps = append(ps, make([]*Partition, n-len(ps))...)
 	}
 	s.ids++
-	ps[k.Partition] = &Part{Key: k, id: s.ids, tenure: tenure, began: s.cycles}
-	ps[k.Partition].member = s.active.Add(ps[k.Partition])
+	ps[k.Partition] = &Partition{Key: k, id: s.ids, ownershipSeq: seq, beganCycle: s.cycles}
+	ps[k.Partition].activeSlot = s.active.Add(ps[k.Partition])
 	s.topics[k.Topic] = ps
 	return ps[k.Partition]
 }
 
-func (s *Sync) find(topic string, p int32) *Part {
+func (s *Sync) find(topic string, p int32) *Partition {
 	if ps := s.topics[topic]; p >= 0 && int(p) < len(ps) {
 		return ps[p]
 	}
 	return nil
 }
 
-func (s *Sync) parts(yield func(*Part) bool) {
+func (s *Sync) parts(yield func(*Partition) bool) {
 	for _, ps := range s.topics {
 		for _, p := range ps {
 			if p != nil && !yield(p) {
@@ -443,7 +464,7 @@ func (s *Sync) parts(yield func(*Part) bool) {
 	}
 }
 
-func (s *Sync) anyPart(f func(*Part) bool) bool {
+func (s *Sync) anyPart(f func(*Partition) bool) bool {
 	for p := range s.parts {
 		if f(p) {
 			return true
@@ -452,48 +473,48 @@ func (s *Sync) anyPart(f func(*Part) bool) bool {
 	return false
 }
 
-// group returns a group, which it adds if it is new. mu is held.
-func (s *Sync) group(name string) *group {
+// group returns the state of a group, and creates the state if the group is new. The caller must hold mu.
+func (s *Sync) group(name string) *groupState {
 	g := s.groups[name]
 	if g == nil {
-		g = &group{name: name}
+		g = &groupState{name: name}
 		s.groups[name] = g
 	}
 	return g
 }
 
-// touch has this cycle or the next look at all of a group's unsettled offsets.
-func (s *Sync) touch(g *group) {
-	g.touched = true
-	s.open[g.name] = true
+// queueCompare makes the current or the next sync cycle compare all of a group's unsettled offsets with the destination.
+func (s *Sync) queueCompare(g *groupState) {
+	g.forceCompare = true
+	s.toCompare[g.name] = true
 }
 
-// due returns the groups to compare with the destination now, and closes those
-// that wait for nothing.
-func (s *Sync) due() (todo []string) {
+// groupsToCompare returns the groups to compare with the destination now. It removes the groups that have nothing left to wait for from
+// s.toCompare.
+func (s *Sync) groupsToCompare() (todo []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()
-	for name := range s.open {
+	for name := range s.toCompare {
 		g := s.groups[name]
 		if g == nil {
-			delete(s.open, name)
+			delete(s.toCompare, name)
 			continue
 		}
-		due, waits := g.due(now, s.here.groups[name].active)
+		due, waits := g.needsCompare(now, s.dstGroups.groups[name].active)
 		if due {
 			todo = append(todo, name)
 		} else if !waits {
-			delete(s.open, name)
+			delete(s.toCompare, name)
 		}
 	}
 	return todo
 }
 
-// onlyHere returns the groups without members that only the destination has.
-// After a cut their commits may stand above it, and are lowered so that they skip none of the new records there (H13).
-func (s *Sync) onlyHere() (out []string) {
-	for name, l := range s.here.groups {
+// destinationOnlyGroups returns the consumer groups that exist only on the destination and have no members. After a truncation, their
+// commits may lie above the log's end. Such commits are lowered, so that the groups skip none of the new records (H13).
+func (s *Sync) destinationOnlyGroups() (out []string) {
+	for name, l := range s.dstGroups.groups {
 		// A coordinator refuses commits for a group with members (active). s.groups has the groups that are synced from the source.
 		emptyConsumerGroup := !l.share && !l.active
 		if s.groups[name] == nil && emptyConsumerGroup && s.o.Match(name) {

@@ -34,12 +34,12 @@ type groupRig struct {
 	src, dst *kfake.Cluster
 	s        *Sync
 	a, b     *kadm.Client // of the source, of the destination
-	looks    map[partkey.Key]Scope
+	looks    map[partkey.Key]PartitionView
 	looked   int
 	requests [2][128]atomic.Int64 // by side and key
 	clock    time.Time
 	opts     [2][]kgo.Opt
-	reach    map[partkey.Key]Reach
+	reach    map[partkey.Key]CopyProgress
 	notes    sync.Map
 	warnings string
 	starts   map[partkey.Key]int64 // that have passed the gate
@@ -47,7 +47,7 @@ type groupRig struct {
 
 func newGroupRig(t testing.TB, partitions int32, topics ...string) *groupRig {
 	t.Helper()
-	r := &groupRig{t: t, looks: map[partkey.Key]Scope{}, clock: time.Unix(1_800_000_000, 0)}
+	r := &groupRig{t: t, looks: map[partkey.Key]PartitionView{}, clock: time.Unix(1_800_000_000, 0)}
 	var opts [2][]kgo.Opt
 	for i := range 2 {
 		c := fakekafka.Start(t, kfake.NumBrokers(2), kfake.SeedTopics(partitions, topics...))
@@ -68,7 +68,7 @@ func newGroupRig(t testing.TB, partitions int32, topics ...string) *groupRig {
 	for _, topic := range topics {
 		for p := range partitions {
 			b := at(l, 1000)
-			r.looks[partkey.Of(topic, p)] = Scope{Bounds: *b}
+			r.looks[partkey.Of(topic, p)] = PartitionView{Bounds: *b}
 		}
 	}
 	r.opts = opts
@@ -78,18 +78,18 @@ func newGroupRig(t testing.TB, partitions int32, topics ...string) *groupRig {
 
 // restart replaces the sync by that of another process, with the same ledger.
 func (r *groupRig) restart() {
-	common, err := NewCommon(r.opts[0], r.opts[1], false)
+	common, err := NewSharedClients(r.opts[0], r.opts[1], false)
 	require.NoError(r.t, err)
 	r.starts = map[partkey.Key]int64{}
 	r.s = New(Options{
-		PassStart: func(k partkey.Key, start int64) { r.starts[k] = start },
-		Mirror:    "m", Match: func(g string) bool { return !strings.HasPrefix(g, "not-") }, Interval: time.Hour,
+		AdvanceStart: func(k partkey.Key, start int64) { r.starts[k] = start },
+		Mirror:       "m", Match: func(g string) bool { return !strings.HasPrefix(g, "not-") }, Interval: time.Hour,
 		Common: common, Logger: slog.New(slog.DiscardHandler), Metrics: NewMetrics(nil),
 		SourceID: func() string { return "" },
-		Mine:     func(partkey.Key, bool) bool { return true },
-		Reach:    func() map[partkey.Key]Reach { return maps.Clone(r.reach) },
+		Owns:     func(partkey.Key, bool) bool { return true },
+		Progress: func() map[partkey.Key]CopyProgress { return maps.Clone(r.reach) },
 		Warn:     func(w []Warning) { r.warnings = strings.Join(textsOf(w), "\n") },
-		Look: func() map[partkey.Key]Scope {
+		Partitions: func() map[partkey.Key]PartitionView {
 			r.s.mu.Lock() // a leaf: the real one takes locks of partitions and owners
 			defer r.s.mu.Unlock()
 			r.looked += len(r.looks)
@@ -125,7 +125,7 @@ func (r *groupRig) commit(adm *kadm.Client, group, topic string, p int32, offset
 func (r *groupRig) cycle() {
 	r.t.Helper()
 	require.NoError(r.t, r.s.cycle(r.t.Context(), true))
-	r.s.vouch(r.clock, nil)
+	r.s.updateSafeTime(r.clock, nil)
 }
 
 // state is a group's offset as describe has it.
@@ -180,7 +180,7 @@ func TestGroupSync(t *testing.T) {
 		require.EqualValues(t, -1, at)
 		at, _ = r.here("ahead", "t", 0)
 		require.EqualValues(t, 7, at)
-		require.Equal(t, Moved, r.state("ahead", "t", 0).Reason)
+		require.Equal(t, ClientCommitted, r.state("ahead", "t", 0).Reason)
 		st := r.state("g", "t", 0)
 		require.Equal(t, Synced, st.Reason)
 		require.EqualValues(t, 500, st.Lag)
@@ -220,7 +220,7 @@ func TestGroupSync(t *testing.T) {
 		require.EqualValues(t, 600, at)
 		require.EqualValues(t, 400, r.state("g", "t", 0).Lag)
 		// STOPPED partitions are left alone, the others go on.
-		r.looks[partkey.Of("t", 0)] = Scope{Why: Stopped}
+		r.looks[partkey.Of("t", 0)] = PartitionView{Why: Stopped}
 		r.commit(r.a, "g", "t", 0, 700, 0)
 		r.commit(r.a, "g", "t", 1, 1501, 0)
 		r.bounds("t", 1, func(b *Bounds) { b.End, b.Position = 1600, 1600 })
@@ -234,13 +234,13 @@ func TestGroupSync(t *testing.T) {
 		_, err := r.b.DeleteGroup(t.Context(), "zero")
 		require.NoError(t, err)
 		r.clock = r.clock.Add(time.Second)
-		r.looks[partkey.Of("t", 0)] = Scope{Bounds: *atStart(t)}
+		r.looks[partkey.Of("t", 0)] = PartitionView{Bounds: *atStart(t)}
 		r.cycle()
 		at, _ = r.here("zero", "t", 0)
 		require.Zero(t, at)
 		// And a commit that gets old is renewed, before the destination drops it.
 		commits = r.requests[1][kmsg.OffsetCommit].Load()
-		r.clock = r.clock.Add(groupRewrite + time.Second)
+		r.clock = r.clock.Add(rewriteAfter + time.Second)
 		r.cycle()
 		require.Greater(t, r.requests[1][kmsg.OffsetCommit].Load(), commits)
 		// Deleted on the source: it is deleted here, and nothing is said of it any more.
@@ -271,7 +271,7 @@ func TestGroupActiveHere(t *testing.T) {
 		r.cycle()
 		at, _ := r.here("g", "t", 0)
 		require.EqualValues(t, -1, at)
-		require.Equal(t, Active, r.state("g", "t", 0).Reason)
+		require.Equal(t, HasMembers, r.state("g", "t", 0).Reason)
 		member.Close()
 		eventually(t, "no member", func() bool {
 			gs, err := r.b.DescribeGroups(t.Context(), "g")
@@ -322,8 +322,8 @@ func TestGroupBadOnes(t *testing.T) {
 		r.refuse(refused)
 		r.cycle()
 		for g, want := range map[string]Reason{
-			"g1": Null, "g2": Garbled, "g3": Garbled, "g4": Garbled, "g5": Denied, "g6": NoAnswer, "g9": EpochUnknown,
-			"g11": DeniedHere, "g12": Active, "g13": NoAnswerHere, "g14": Refused,
+			"g1": NoSourceOffset, "g2": InvalidOffset, "g3": InvalidOffset, "g4": InvalidOffset, "g5": SourceDenied, "g6": SourceUnavailable, "g9": EpochUnknown,
+			"g11": DestinationDenied, "g12": HasMembers, "g13": DestinationUnavailable, "g14": Refused,
 		} {
 			st := r.state(g, "t", 0)
 			require.Equal(t, want.String(), st.Reason.String(), g)
@@ -351,7 +351,7 @@ func TestGroupBadOnes(t *testing.T) {
 		at, _ := r.here("g5", "t", 0)
 		require.EqualValues(t, 105, at)
 		st := r.state("g5", "t", 0)
-		require.Equal(t, Denied, st.Reason)
+		require.Equal(t, SourceDenied, st.Reason)
 		require.Equal(t, r.clock, st.Synced)
 	})
 }
@@ -424,7 +424,7 @@ func TestGroupLastSync(t *testing.T) {
 		final := func(end int64) Bounds {
 			l, err := groupLog(t, epoch.Entry{Epoch: 0, Start: 0}).OpenNative(end, end+1, 0, 1000)
 			require.NoError(t, err)
-			return Final(l)
+			return FinalBounds(l)
 		}
 		r.commit(r.a, "g", "t", 1, 400, 0)
 		r.commit(r.a, "late", "t", 1, 7, 0)
@@ -449,7 +449,7 @@ func testManyGroups(t testing.TB, groups int) {
 		partitions = int32(100)
 		slice      = sweepBudget / int(partitions) // the groups that one cycle sweeps
 		// A cycle also polls some groups, and its last request to each of the two brokers may not be full.
-		readsACycle = (slice+pollBudget/int(partitions))/groupsAFetch + 2
+		readsACycle = (slice+pollBudget/int(partitions))/groupsPerFetch + 2
 	)
 	r := newGroupRig(t, partitions, "t")
 	var os kadm.Offsets
@@ -462,7 +462,7 @@ func testManyGroups(t testing.TB, groups int) {
 		require.NoError(t, err)
 	}
 	// The sweep goes slice by slice, as in Run. One cycle for all groups would pass or fail with the machine's speed,
-	// because readLimit cuts it short.
+	// because readTimeout cuts it short.
 	sweep := func(what string) (readsHere, commits int64) {
 		here := &r.requests[1]
 		readsHere, commits = here[kmsg.OffsetFetch].Load(), here[kmsg.OffsetCommit].Load()
@@ -493,7 +493,7 @@ func testManyGroups(t testing.TB, groups int) {
 	}
 	_, commits = sweep("some changed")
 	require.EqualValues(t, changed, commits)
-	by, synced, _ := r.s.reasons()
+	by, synced, _ := r.s.countReasons()
 	require.Equal(t, groups, synced)
 	require.Equal(t, groups*int(partitions), by[Synced])
 	at, _ := r.here(name(13), "t", 1)
@@ -551,7 +551,7 @@ func TestGroupShareNamed(t *testing.T) {
 		})
 		r.cycle()
 		require.Contains(t, r.state("shared", "", -1).Error, "AlterShareGroupOffsets")
-		require.Equal(t, Share, r.state("shared", "", -1).Reason)
+		require.Equal(t, ShareUnsupported, r.state("shared", "", -1).Reason)
 		require.Equal(t, "share_group", r.state("shared", "", -1).Reason.String())
 		require.Equal(t, Synced, r.state("g", "t", 0).Reason)
 	})
@@ -567,7 +567,7 @@ func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
 		go func() { ended <- r.s.Run(ctx) }()
 		defer func() { cancel(); require.NoError(t, <-ended) }()
 		for i := range int64(3) {
-			requireLast(ctx, t, r.s, partkey.Of("t", 0), Final(stoppedLog(t)))
+			requireLast(ctx, t, r.s, partkey.Of("t", 0), FinalBounds(stoppedLog(t)))
 			r.commit(r.a, "g", "t", 1, i, 0)
 			eventually(t, "the commit follows", func() bool {
 				return r.state("g", "t", 1).Group != "" && r.state("g", "t", 1).DestinationOffset == i
@@ -588,7 +588,7 @@ var eventually = await.Poll{Every: 10 * time.Millisecond, Limit: time.Minute}.Ev
 // requireLast is for a stop that is not due, whose notes the sync stores itself.
 func requireLast(ctx context.Context, t testing.TB, s *Sync, k partkey.Key, b Bounds) {
 	t.Helper()
-	notes, err := s.Last(ctx, k, b)
+	notes, err := s.LastSync(ctx, k, b)
 	require.NoError(t, err)
 	require.Empty(t, notes)
 }

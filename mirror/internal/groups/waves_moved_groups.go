@@ -5,48 +5,49 @@ import (
 	"slices"
 )
 
-// A group that has moved with another mirror of the same source belongs to the destination, although it may read this mirror's
-// topics. The source's offsets are out of date from then on, and will expire. So nothing of it is copied, compared or deleted.
+// A group that has moved with another mirror of the same source belongs to the destination, even if it reads this mirror's topics. Its
+// offsets on the source are out of date from then on, and will expire. So the group's offsets are not copied, compared or deleted.
 
-func (s *Sync) left() []string {
-	if s.o.Left == nil {
+func (s *Sync) currentMovedGroups() []string {
+	if s.o.MovedGroups == nil {
 		return nil
 	}
-	return s.o.Left()
+	return s.o.MovedGroups()
 }
 
-func (s *Sync) hasLeft(group string) bool {
-	left := s.departed.Load()
-	return left != nil && among(*left, group)
+func (s *Sync) hasMoved(group string) bool {
+	left := s.movedGroups.Load()
+	return left != nil && sortedContains(*left, group)
 }
 
-func among(sorted []string, name string) bool {
+func sortedContains(sorted []string, name string) bool {
 	_, found := slices.BinarySearch(sorted, name)
 	return found
 }
 
-// letLeave forgets the groups that have left, that is, moved with another mirror, and looks for those that are back. departed has those
-// of the last call, and is nil until any has left. Only a change is acted on, because it has all the source's groups read again.
-func (s *Sync) letLeave() {
-	now := s.left()
-	was := s.departed.Load()
+// forgetMovedGroups forgets the groups that have moved to the destination with another mirror. It also has all the source's groups read
+// again, to find groups that have moved back. That read is costly, so forgetMovedGroups acts only if the set of moved groups has changed
+// since the last call.
+func (s *Sync) forgetMovedGroups() {
+	now := s.currentMovedGroups()
+	was := s.movedGroups.Load()
 	switch {
 	case was == nil && len(now) == 0:
-		return // No group has left so far.
+		return // No group has moved so far.
 	case was != nil && slices.Equal(*was, now):
-		return // The same groups have left as at the last call.
+		return // The set of moved groups is the same as at the last call.
 	}
 
-	s.departed.Store(&now)
+	s.movedGroups.Store(&now)
 	s.plan.again = true
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, name := range now {
 		if g := s.groups[name]; g != nil {
 			for i := range g.entries {
-				s.letGo(&g.entries[i])
+				s.unmarkCopy(&g.entries[i])
 			}
-			g.entries = nil // a round of the gate may still have it
+			g.entries = nil // A round of the commit barrier may still refer to the group.
 		}
 		delete(s.groups, name)
 		delete(s.plan.watched, name)
@@ -56,17 +57,17 @@ func (s *Sync) letLeave() {
 	s.plan.sort()
 }
 
-// staying returns the jobs of the groups that have not left. The caller must have the turn to write.
-func (s *Sync) staying(jobs []job) []job {
-	left := s.left()
-	return slices.DeleteFunc(jobs, func(j job) bool { return among(left, j.g.name) })
+// withoutMovedGroups removes the jobs of the groups that have moved with another mirror. The caller must hold s.writing.
+func (s *Sync) withoutMovedGroups(jobs []commitJob) []commitJob {
+	left := s.currentMovedGroups()
+	return slices.DeleteFunc(jobs, func(j commitJob) bool { return sortedContains(left, j.g.name) })
 }
 
-// Settle returns when no commit or deletion is under way for a group that [Options.Left] named before the call.
-func (s *Sync) Settle(ctx context.Context) error {
+// AwaitWrites returns when no commit or deletion is under way for any group that [Options.MovedGroups] listed before the call.
+func (s *Sync) AwaitWrites(ctx context.Context) error {
 	if err := s.writing.Take(ctx); err != nil {
 		return err
 	}
 	s.writing.End()
-	return s.tellDoubts(ctx)
+	return s.saveDoubts(ctx)
 }

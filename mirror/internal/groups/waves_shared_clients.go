@@ -12,114 +12,123 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
-// Common is what the syncs of a mirror and its waves share: the clients of both clusters, and the feed.
-type Common struct {
+// SharedClients holds the Kafka clients for the source and the destination that a mirror and its waves share to copy group offsets. It also
+// runs their one consumer of the source's __consumer_offsets topic.
+type SharedClients struct {
 	source   []kgo.Opt
-	src, dst *cluster
-	// A client has one connection to a broker, on which the sync behind a fence would wait for the sweeps of the other waves.
-	// So it has clients of its own, which are nil without waves. They close their connections while nothing uses them.
-	urgentSrc, urgentDst *cluster
+	src, dst *groupClient
+	// urgentSrc and urgentDst are separate clients for a switch's last sync, and are nil without waves. A client has only one connection to
+	// each broker, on which the last sync would queue behind the other waves' reads of all groups. These clients close their connections
+	// while they are unused.
+	urgentSrc, urgentDst *groupClient
 	syncs                []*Sync
 }
 
-// NewCommon connects nothing yet. waves says that several syncs will use it.
-func NewCommon(source, destination []kgo.Opt, waves bool) (_ *Common, err error) {
-	c := &Common{source: source}
-	clusters := []**cluster{&c.src, &c.dst}
+// NewSharedClients creates the clients without connecting them. waves must be set if several syncs will use the clients.
+func NewSharedClients(source, destination []kgo.Opt, waves bool) (_ *SharedClients, err error) {
+	c := &SharedClients{source: source}
+	clusters := []**groupClient{&c.src, &c.dst}
 	if waves {
 		clusters = append(clusters, &c.urgentSrc, &c.urgentDst)
 	}
 	for i, to := range clusters {
-		*to, err = newCluster([][]kgo.Opt{source, destination}[i%2])
+		*to, err = newGroupClient([][]kgo.Opt{source, destination}[i%2])
 		if err != nil {
 			c.Close()
 			return nil, err
 		}
 	}
 	if waves {
-		for _, side := range []*cluster{c.src, c.dst} {
+		for _, side := range []*groupClient{c.src, c.dst} {
 			side.fetches = &coalesce.Lines[int32, *smallFetch]{Linger: fetchLinger}
 		}
-		c.urgentSrc.coordinators = c.src.coordinators
-		c.urgentDst.coordinators = c.dst.coordinators
+		c.urgentSrc.coordinatorCache = c.src.coordinatorCache
+		c.urgentDst.coordinatorCache = c.dst.coordinatorCache
 	}
 	return c, nil
 }
 
-// DialAhead opens the connections that the sync behind a fence will use, so that no client waits for that.
-func (c *Common) DialAhead(ctx context.Context) {
+// DialAhead opens the connections that a switch's last sync will use, so that applications don't have to wait for those connections during
+// the switch.
+func (c *SharedClients) DialAhead(ctx context.Context) {
 	if c.urgentSrc == nil {
 		return
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for _, side := range []*cluster{c.urgentSrc, c.urgentDst} {
-		wg.Go(func() { _, _, _ = side.list(ctx, askLimit) }) // it asks every broker, and the sync reports any error
+	for _, side := range []*groupClient{c.urgentSrc, c.urgentDst} {
+		// ListGroups connects to every broker. An error is ignored, because the sync will report it.
+		wg.Go(func() { _, _, _ = side.list(ctx, requestTimeout) })
 	}
 }
 
-// Close closes the clients, after its own Run and those of the syncs have returned.
-func (c *Common) Close() {
-	for _, side := range slices.DeleteFunc([]*cluster{c.src, c.dst, c.urgentSrc, c.urgentDst}, func(x *cluster) bool { return x == nil }) {
+// Close closes the clients. Call it after c.Run and the Run methods of all syncs have returned.
+func (c *SharedClients) Close() {
+	for _, side := range slices.DeleteFunc([]*groupClient{c.src, c.dst, c.urgentSrc, c.urgentDst}, func(x *groupClient) bool { return x == nil }) {
 		side.close()
 	}
 }
 
-// fetchLinger lets the cycles that have begun together come to their requests.
+// fetchLinger is how long a small OffsetFetch waits for the requests of other waves, whose sync cycles have begun at the same time.
 const fetchLinger = 2 * time.Millisecond
 
-// smallFetch is a wave's question for fewer groups than a request takes.
+// smallFetch is one wave's request for the offsets of a few groups, too few to fill an OffsetFetch request. Such requests of several waves
+// are merged into one OffsetFetch.
 type smallFetch struct {
 	groups  []string
-	answers map[string]fetched // it has other waves' groups too, and nobody may change it
+	results map[string]fetchResult // shared with the other waves and includes their groups, so it must not be changed
 }
 
-type fetched struct {
+// fetchResult is one group's part of an OffsetFetch response: its offsets or its error. It passes the outcome of a merged request back to
+// the wave that needs the group.
+type fetchResult struct {
 	topics []kmsg.OffsetFetchResponseGroupTopic
 	err    error
 }
 
-// fetchTogether is [cluster.fetchChunk] in the same requests as other waves. It returns false if the caller must ask alone.
-func (c *cluster) fetchTogether(
+// fetchTogether is like [groupClient.fetchChunk], but merges the request with those of other waves. It returns false if the caller must
+// send its own request instead.
+func (c *groupClient) fetchTogether(
 	ctx context.Context,
 	broker int32,
 	groups []string,
-	tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
+	deliver func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
 ) bool {
 	own := &smallFetch{groups: groups}
 	err := c.fetches.Do(ctx, broker, own, func(ctx context.Context, all ...*smallFetch) error {
 		var names []string
-		answers := map[string]fetched{}
+		results := map[string]fetchResult{}
 		for _, x := range all {
 			names = append(names, x.groups...)
-			x.answers = answers
+			x.results = results
 		}
 		slices.Sort(names)
-		for chunk := range slices.Chunk(slices.Compact(names), groupsAFetch) {
+		for chunk := range slices.Chunk(slices.Compact(names), groupsPerFetch) {
 			c.fetchChunk(ctx, broker, chunk, true, func(group string, topics []kmsg.OffsetFetchResponseGroupTopic, err error) {
-				answers[group] = fetched{topics, err}
+				results[group] = fetchResult{topics, err}
 			})
 		}
-		return ctx.Err() // the others have their own deadlines
+		return ctx.Err() // After a timeout, the other waves send their own requests, because they have their own deadlines.
 	})
 	if err != nil {
 		return false
 	}
 	for _, group := range groups {
-		a := own.answers[group]
+		a := own.results[group]
 		topics := slices.Clone(a.topics)
 		for i := range topics {
 			topics[i].Partitions = slices.Clone(topics[i].Partitions)
 		}
-		tell(group, topics, a.err)
+		deliver(group, topics, a.err)
 	}
 	return true
 }
 
-// outOfStep returns how far a cycle has begun from the moment at which those of all waves do, so that they can share requests.
-func (c *Common) outOfStep(began time.Time) time.Duration {
+// cycleSkew returns how far the start of a sync cycle lies from the nearest multiple of cycleInterval. All waves align their cycles to
+// those multiples, so that they can share requests.
+func (c *SharedClients) cycleSkew(began time.Time) time.Duration {
 	if len(c.syncs) == 1 {
 		return 0
 	}
-	return began.Sub(began.Round(pace))
+	return began.Sub(began.Round(cycleInterval))
 }

@@ -9,13 +9,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Outcomes is the journal of zero_loss, where that protects transactions. A failover then keeps a transaction only if the
-// journal has its commit, so its offsets must neither come earlier nor be missing.
-type Outcomes interface {
-	// Decides reports whether the journal has a say now.
+// TxnJournal gives the sync of group offsets access to the zero-loss journal, the topic that stores the outcomes of transactions which
+// zero_loss protects. A failover keeps such a transaction only if the journal has its commit. So a transaction's offsets must not be copied
+// before the journal has the commit, and must not be missing afterwards.
+type TxnJournal interface {
+	// Decides reports whether the journal currently decides which transactions a failover keeps.
 	Decides() bool
-	// PendingGroups returns those of some groups whose offsets, as they were read before the call, may come from a
-	// transaction that a failover would leave out.
+	// PendingGroups returns those of the given groups whose offsets may come from a transaction that a failover would drop. The result
+	// applies to offsets that were read before the call.
 	PendingGroups(ctx context.Context, read []string) (map[string]bool, error)
 	// Committed returns the offsets that a failover must give the groups.
 	Committed() []zeroloss.Offset
@@ -23,26 +24,27 @@ type Outcomes interface {
 
 var errPending = errors.New("a transaction that moves its offsets has no outcome on the destination yet")
 
-// readDecided is cluster.offsets for the source, but passes no offset on that is ahead of the journal (Z14). Behind the fence
-// of a planned switch the source lives, and every marker arrives. reading bounds only the requests to the source.
+// readDecided fetches groups' offsets from the source, but withholds offsets whose transaction has no outcome in the zero-loss journal yet
+// (Z14). The check is skipped while a planned switch is FENCED, because the source is then running and every marker will arrive. The
+// context reading limits only the requests to the source.
 func (s *Sync) readDecided(
 	ctx, reading context.Context,
 	names []string,
-	x pass,
+	x syncPass,
 	take func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
 ) {
 	if s.outcomes == nil || x.fenced {
-		s.src.offsets(reading, names, take)
+		s.src.fetchOffsets(reading, names, take)
 		return
 	}
 	var read []string
-	answers := map[string][]kmsg.OffsetFetchResponseGroupTopic{}
-	s.src.offsets(reading, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+	responses := map[string][]kmsg.OffsetFetchResponseGroupTopic{}
+	s.src.fetchOffsets(reading, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		if err != nil || !s.outcomes.Decides() {
 			take(name, ts, err)
 		} else {
 			read = append(read, name)
-			answers[name] = ts
+			responses[name] = ts
 		}
 	})
 	if len(read) == 0 {
@@ -53,17 +55,17 @@ func (s *Sync) readDecided(
 		if pending[name] {
 			take(name, nil, errPending)
 		} else {
-			take(name, answers[name], err)
+			take(name, responses[name], err)
 		}
 	}
 }
 
-// UseOutcomes must be called before Run.
-func (s *Sync) UseOutcomes(o Outcomes) { s.outcomes = o }
+// UseJournal makes the Sync consult the zero-loss journal. It must be called before Run.
+func (s *Sync) UseJournal(o TxnJournal) { s.outcomes = o }
 
-// raise gives the groups of some partitions that stop the offsets of their last transactions. Those need not wait at the gate,
-// because the stops append the output.
-func (s *Sync) raise(parts partSet) {
+// applyJournalOffsets raises the groups' offsets of partitions that are being failed over to the offsets of the last transactions in the
+// zero-loss journal. These offsets need not wait at the commit barrier, because the failover itself appends the transactions' records.
+func (s *Sync) applyJournalOffsets(parts partSet) {
 	if s.outcomes == nil {
 		return
 	}
@@ -71,23 +73,23 @@ func (s *Sync) raise(parts partSet) {
 		p := s.find(o.Topic, o.Partition)
 		switch {
 		case !parts[p]:
-			continue // The partition is not among those that stop.
+			continue // The partition is not among those that are being failed over.
 		case p.bounds.Replaced:
-			continue // The source has another topic of that name now, whose offsets mean nothing here.
+			continue // The source now has another topic of the same name, whose offsets don't apply to this copy.
 		case !s.o.Match(o.Group):
 			continue // The mirror doesn't select the group.
 		}
 
 		s.mu.Lock()
 		if e := s.group(o.Group).add(p, s.cycles, s.now()); e.src.At < o.Offset {
-			c := commit{Offset: Offset{o.Offset, -1}, meta: metaHash(&o.Metadata), text: &o.Metadata}
-			if e.read.At <= o.Offset || !e.held {
-				e.read = c // Only a higher offset that waits at the gate is kept.
+			c := sourceCommit{Offset: Offset{o.Offset, -1}, meta: metaHash(&o.Metadata), text: &o.Metadata}
+			if e.read.At <= o.Offset || !e.blocked {
+				e.read = c // The commit that was last read is kept only if it is higher and still waits at the commit barrier.
 			}
-			e.told = true
+			e.sourceRead = true
 			e.outdated = false
 			e.absent = false
-			e.unread = 0
+			e.unreadReason = 0
 			e.release(c)
 		}
 		s.mu.Unlock()

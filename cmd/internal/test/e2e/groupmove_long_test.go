@@ -89,7 +89,7 @@ func TestW16DismissMembersOfEveryKind(t *testing.T) {
 	})
 
 	selected := func(name string) bool { return strings.HasPrefix(name, topic) }
-	removed, err := groupmove.Dismiss(ctx, cl, selected, selected)
+	removed, err := groupmove.RemoveReaders(ctx, cl, selected, selected)
 	require.NoError(t, err)
 	require.Equal(t, 8, removed)
 	listed, err := kadm.NewClient(cl).ListGroups(ctx)
@@ -106,7 +106,7 @@ func TestW16DismissMembersOfEveryKind(t *testing.T) {
 	// Before Kafka 2.4, LeaveGroup takes one member, and ListGroups tells no state.
 	g.classic("dismiss-classic", topic, nil, true)
 	old := groupClient(t, src.Bootstrap(), kgo.MaxVersions(kversion.V2_1_0()))
-	removed, err = groupmove.Dismiss(ctx, old, func(name string) bool { return name == "dismiss-classic" }, selected)
+	removed, err = groupmove.RemoveReaders(ctx, old, func(name string) bool { return name == "dismiss-classic" }, selected)
 	require.NoError(t, err)
 	require.Equal(t, 1, removed)
 }

@@ -114,7 +114,7 @@ func (r *run) outlast(ctx context.Context, s plot.Step) error {
 		if err := r.heldFor(ctx, d); err != nil {
 			return err
 		}
-		groups, err := groupmove.Running(ctx, cl, func(name string) bool { return name == readerGroup })
+		groups, err := groupmove.ActiveGroups(ctx, cl, func(name string) bool { return name == readerGroup })
 		if err != nil {
 			return err
 		}
