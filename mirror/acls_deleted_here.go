@@ -44,7 +44,7 @@ func (w *aclHistory) update(p acls.Plan) {
 	}
 }
 
-func (w *aclHistory) contested() bool { return time.Since(w.deletedAt) < topics.UndoneLife }
+func (w *aclHistory) contested() bool { return time.Since(w.deletedAt) < topics.RevertTTL }
 
 func (w *aclHistory) warnings() []Warning {
 	if !w.contested() {

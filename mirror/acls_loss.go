@@ -21,14 +21,14 @@ import (
 func (s *runningMirror) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []ledger.ACL {
 	view := s.m.opts.View
 	lost := s.withoutRevokedACLs(gone)
-	if lossnote.Of(view, s.o.Name, lossnote.ACLs) == nil && lossnote.Several(len(lost), all) {
+	if lossnote.Of(view, s.o.Name, lossnote.ACLs) == nil && lossnote.IsMassLoss(len(lost), all) {
 		// The source deletes the rules before its response passes through the front. So the front may not have stored the deletions in the
 		// ledger yet.
-		backoff.Sleep(ctx, deletenote.WitnessLag)
-		s.topics.AwaitWitnesses(ctx)
+		backoff.Sleep(ctx, deletenote.ClientNoteLag)
+		s.topics.AwaitClientNotes(ctx)
 		lost = s.withoutRevokedACLs(lost)
 	}
-	if !lossnote.Holds(view, s.o.Name, lossnote.ACLs, len(lost), all) {
+	if !lossnote.MustKeep(view, s.o.Name, lossnote.ACLs, len(lost), all) {
 		return nil
 	}
 	return lost
@@ -39,7 +39,7 @@ func (s *runningMirror) keptACLs(ctx context.Context, gone []ledger.ACL, all int
 func (s *runningMirror) withoutRevokedACLs(gone []ledger.ACL) []ledger.ACL {
 	theirs, _ := topicSyncHooks{s}.Followed()
 	return slices.DeleteFunc(gone, func(r ledger.ACL) bool {
-		return deletenote.Revoked(s.m.opts.View, r) || (theirs != nil && deletenote.Revoked(theirs, r))
+		return deletenote.ACLDeleted(s.m.opts.View, r) || (theirs != nil && deletenote.ACLDeleted(theirs, r))
 	})
 }
 

@@ -77,7 +77,7 @@ func (x *fillerSweeper) sweep(ctx context.Context, parts map[partkey.Key]*ledger
 		}
 		if next != *note {
 			err = m.opts.Writer.PutNotes(ctx, ledger.FillNote.New(e.Record.Key(), next))
-			x.s.topics.Soon()
+			x.s.topics.RequestSync()
 		}
 		if err != nil {
 			failed = fmt.Errorf("%s: %w", k, err)

@@ -178,7 +178,7 @@ func TestATopicThatCannotBeFilledIsMirrored(t *testing.T) {
 		x := startFilling(t, src, dst, 1000)
 		eventually(t, "mirrored", func() bool { return x.state("t", 0) == epoch.StateMirroring && x.state("t", 1) == epoch.StateMirroring })
 		require.False(t, x.view.FilledForDetach("t"))
-		require.NoError(t, x.m.mirrors[0].topics.Now(t.Context()))
+		require.NoError(t, x.m.mirrors[0].topics.SyncNow(t.Context()))
 		require.NoError(t, x.m.mirrors[0].topics.Err("t"))
 	})
 }

@@ -25,7 +25,7 @@ func (m *Manager) withDrills(mirror string, f *TopicFilter) *TopicFilter {
 func (m *Manager) followDrills(ctx context.Context) {
 	s := drillcleanup.Sweeper{
 		View: m.opts.View, Writer: m.opts.Writer, Destination: m.admin, Logger: m.log,
-		Mirrors: &drillHooks{m: m}, Grace: topics.SyncLimit + time.Minute,
+		Mirrors: &drillHooks{m: m}, Grace: topics.SyncTimeout + time.Minute,
 	}
 	s.Run(ctx)
 }
@@ -44,7 +44,7 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 	if s == nil {
 		return
 	}
-	ended := topics.Discarded(h.m.opts.View, d.Group())
+	ended := topics.DrillEnded(h.m.opts.View, d.Group())
 	st := s.topics.State()
 	// The mirror's list of topics needs a sync if it disagrees with the drill about any stand-in topic.
 	differs := slices.ContainsFunc(d.StandIns(), func(topic string) bool {
@@ -57,7 +57,7 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 	})
 	// A sync that has failed is tried again anyway, and a sync of many topics is costly.
 	if differs && st.Err == nil && time.Since(st.At) > time.Second {
-		s.topics.Soon()
+		s.topics.RequestSync()
 	}
 }
 

@@ -33,7 +33,7 @@ func (t topicCleaner) cleanerConfigs(ctx context.Context, broker int32, topic st
 	if broker >= 0 {
 		from = t.m.client.Broker(int(broker))
 	}
-	found, err := topicadmin.Describe(ctx, from, []string{topic}, topicrules.HoldKeys()...)
+	found, err := topicadmin.Describe(ctx, from, []string{topic}, topicrules.CleanerPauseKeys()...)
 	err = errors.Join(err, found[topic].Err)
 	if err != nil {
 		return nil, fmt.Errorf("describe configs of topic %s on the destination (needs DescribeConfigs on it): %w", topic, err)
@@ -52,14 +52,14 @@ func (t topicCleaner) Was(ctx context.Context, topic string) (map[string]string,
 	}
 	own, _ := have.Split()
 	was := map[string]string{}
-	for _, k := range topicrules.HoldKeys() {
+	for _, k := range topicrules.CleanerPauseKeys() {
 		was[k] = own[k]
 	}
 	return was, nil
 }
 
 func (t topicCleaner) Hold(ctx context.Context, topic string) error {
-	return t.suspend(ctx, topic, topics.SpreadTime)
+	return t.suspend(ctx, topic, topics.PropagationTime)
 }
 
 // suspend tries each set of configs that can switch the log cleaner off. If no broker reports a set as applied within timeout, the
@@ -72,7 +72,7 @@ func (t topicCleaner) suspend(ctx context.Context, topic string, timeout time.Du
 	// lacking are the brokers whose log cleaner may still run on the topic.
 	lacking, err := t.stillCompacting(ctx, brokers, topic)
 	var refusals []error
-	for _, configs := range topicrules.Holds() {
+	for _, configs := range topicrules.CleanerPauseConfigs() {
 		if err != nil || len(lacking) == 0 {
 			break
 		}

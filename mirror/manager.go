@@ -329,7 +329,7 @@ func (m *Manager) Stay() { m.owner.Stay() }
 func (m *Manager) LookAhead() {
 	m.lookAheadOnce.Do(func() {
 		for _, s := range m.mirrors {
-			m.wg.Go(func() { s.topics.LookAhead(m.life) })
+			m.wg.Go(func() { s.topics.PrefetchSnapshot(m.life) })
 		}
 	})
 }
@@ -462,5 +462,5 @@ func (m *Manager) setDest(c *engine.Cluster) {
 	for _, e := range m.engines() {
 		e.SetDest(c)
 	}
-	m.local.Polled(asListing(c))
+	m.local.UpdateMetadata(asListing(c))
 }

@@ -120,7 +120,7 @@ func (m *Manager) followAssignment(ctx context.Context) error {
 			m.metrics.setOwned(len(m.owned.List()))
 			for _, s := range m.mirrors {
 				s.wake.Wake()
-				s.topics.Gained()
+				s.topics.OwnershipGained()
 			}
 		case ownedChanged && soon == nil:
 			soon = time.After(acquireBatchWait)

@@ -48,7 +48,7 @@ func (s *runningMirror) eachPlan(f func(partkey.Key, partitionPlan) bool) {
 	st := s.topics.State()
 	mine := s.m.owned.Mine()
 	for name, t := range st.Topics {
-		if t.Dest == nil || st.Bare[name] {
+		if t.Dest == nil || st.Unproxied[name] {
 			continue
 		}
 		for p := range int32(len(t.Source.Partitions)) {
@@ -83,7 +83,7 @@ func ledgerPartitionOf(topic string, p int32, e *ledger.Partition) int32 {
 // plan decides how an owned partition should run. ok is false if it should not run
 // at all.
 func (s *runningMirror) plan(st *topics.State, topic string, p int32, e *ledger.Partition) (w partitionPlan, ok bool) {
-	if e == nil || s.m.local.Leaving(topic) {
+	if e == nil || s.m.local.BeingRemoved(topic) {
 		return partitionPlan{}, false
 	}
 	if t := st.Topics[topic]; s.canCopy(st, t, topic, p, e) {
@@ -102,7 +102,7 @@ func (s *runningMirror) canCopy(st *topics.State, t *topics.Topic, topic string,
 	switch {
 	case t == nil || t.Dest == nil:
 		return false // The sync has not selected the topic, or its copy is not ready.
-	case st.Bare[topic]:
+	case st.Unproxied[topic]:
 		// The source's topic is itself a copy, and is read without its Lockstep. Its brokers report different offsets from those that its
 		// clients see (H18).
 		return false
@@ -111,7 +111,7 @@ func (s *runningMirror) canCopy(st *topics.State, t *topics.Topic, topic string,
 	case e.Record != nil && e.Record.Mirror != s.o.Name:
 		return false // The ledger assigns the partition to another mirror.
 	}
-	return !s.m.local.Outlived(t, e.Record) // The sync's result must not describe an earlier, deleted topic of the same name.
+	return !s.m.local.IsEarlierTopic(t, e.Record) // The sync's result must not describe an earlier, deleted topic of the same name.
 }
 
 // reconcile starts and stops partitions until they match the plans.
@@ -311,7 +311,7 @@ func (m *Manager) outlivesMirror(e *ledger.Partition, names map[string]bool) boo
 	case ledger.IsDrillTopic(e.Topic):
 		return false // A drill's stand-in topic is deleted when the drill ends.
 	}
-	return !m.local.Leaving(e.Topic) // A partition whose ledger entries are being removed must not run.
+	return !m.local.BeingRemoved(e.Topic) // A partition whose ledger entries are being removed must not run.
 }
 
 // reconcileRemoved runs the partitions of mirrors that are no longer configured. These partitions can then still fail over, and their
@@ -418,7 +418,7 @@ func (m *Manager) removePartition(ctx context.Context, e *engine.Engine, topic s
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
 	cp, ok = e.Remove(ctx, topic, partition)
-	return cp, ok && !m.local.Leaving(topic) && m.owned.Has(ledger.PartitionOf(topic, partition))
+	return cp, ok && !m.local.BeingRemoved(topic) && m.owned.Has(ledger.PartitionOf(topic, partition))
 }
 
 // saveLastCheckpoints writes to the ledger the checkpoints of partitions that have ended.

@@ -142,9 +142,9 @@ func TestLooksFindWhatDoesNotFit(t *testing.T) {
 		require.Len(t, s.plans(), 250)
 		check(false)
 		st.Topics[k.Topic] = gone
-		st.Bare = map[string]bool{k.Topic: true}
+		st.Unproxied = map[string]bool{k.Topic: true}
 		check(false)
-		st.Bare = nil
+		st.Unproxied = nil
 		s.m.owned.Fence(e.LedgerPartition) // another instance's now
 		mine = s.m.owned.Mine()
 		check(false)

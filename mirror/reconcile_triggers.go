@@ -56,7 +56,7 @@ type planInputs struct {
 	mine            [ledger.Partitions]bool
 	runningVersions []active.Cursor
 	synced          []*topics.State
-	deletions       []*deletenote.Fate
+	deletions       []*deletenote.Deletion
 	leaving         map[string]bool // for each stand-in topic of a drill, whether it is being removed
 }
 
@@ -70,7 +70,7 @@ func (m *Manager) planInputs() *planInputs {
 	}
 	for topic := range m.opts.View.Topics() {
 		if ledger.IsDrillTopic(topic) {
-			x.leaving[topic] = m.local.Leaving(topic)
+			x.leaving[topic] = m.local.BeingRemoved(topic)
 		}
 	}
 	return x
@@ -144,12 +144,12 @@ func (m *Manager) handleLedgerChanges(ctx context.Context, feed *ledger.ChangeFe
 			}
 			switch {
 			case e == nil && s.hasCommand(k):
-				s.topics.Soon()
+				s.topics.RequestSync()
 			case e == nil || mine[e.LedgerPartition]:
 			case s.foundByOtherInstance(e):
-				s.topics.Soon()
+				s.topics.RequestSync()
 			case e.Record != nil && e.Record.Mirror == s.o.Name && e.Log.Open() == nil:
-				s.topics.Recorded(topic)
+				s.topics.PartitionRegistered(topic)
 			}
 		}
 		p := m.removedEngine.Partition(topic, partition)

@@ -101,7 +101,7 @@ func (s *runningMirror) monitorRetention(ctx context.Context) error {
 	every := min(s.o.Refresh, retentionEvery)
 	for ctx.Err() == nil {
 		// The first sync of the topics after the instance has started ends the first pause early.
-		synced := s.topics.First()
+		synced := s.topics.FirstSyncDone()
 		began := time.Now()
 		err := w.compare(ctx)
 		if err != nil && ctx.Err() == nil {

@@ -117,7 +117,7 @@ func TestOnlyItsNoteExcusesACopyThatBeginsLate(t *testing.T) {
 		}
 		require.Equal(t, completeness.OldestKept, oldest())
 
-		require.NoError(t, x.m.opts.Writer.PutNotes(t.Context(), beginnote.Here.Tombstone("late")))
+		require.NoError(t, x.m.opts.Writer.PutNotes(t.Context(), beginnote.Local.Tombstone("late")))
 		require.Equal(t, completeness.OldestLost, oldest())
 
 		_, err = kadm.NewClient(r.cl).DeleteRecords(t.Context(), kadm.Offsets{"late": {0: {Topic: "late", At: 2}}})

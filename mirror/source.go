@@ -72,7 +72,7 @@ func (s *runningMirror) run(ctx context.Context) error {
 	g.Go(func() error {
 		for ctx.Err() == nil {
 			var again <-chan time.Time
-			if err := errors.Join(s.topics.StopExcluded(ctx), s.handOver(ctx), s.reconcile(ctx)); err != nil && ctx.Err() == nil {
+			if err := errors.Join(s.topics.FailOverExcluded(ctx), s.handOver(ctx), s.reconcile(ctx)); err != nil && ctx.Err() == nil {
 				s.log.Warn("partitions could not be started", "err", err)
 				again = time.After(s.o.RetryMin)
 			}

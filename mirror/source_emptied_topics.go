@@ -68,7 +68,7 @@ func (w *emptiedDetector) wasEmptied(ctx context.Context, topic string) (bool, e
 		last.topics, last.err = w.findEmptied(ctx)
 		if last.topics != nil {
 			// A client may have deleted the records through a front, which may not have stored that in the ledger yet.
-			backoff.Sleep(ctx, deletenote.WitnessLag)
+			backoff.Sleep(ctx, deletenote.ClientNoteLag)
 			last.topics, last.err = w.findEmptied(ctx)
 		}
 	}
@@ -124,11 +124,11 @@ func (w *emptiedDetector) visibleRanges() map[string][]visibleRange {
 	})
 	theirs, _ := topicSyncHooks{s}.Followed()
 	maps.DeleteFunc(out, func(topic string, _ []visibleRange) bool {
-		if time.Since(deletenote.Trimmed(view, topic)) < lossnote.Window {
+		if time.Since(deletenote.RecordsDeletedAt(view, topic)) < lossnote.Window {
 			return true // Leave the topic out: a client has lately sent DeleteRecords for it through a front of this Lockstep.
 		}
 		// The same goes for a front of the source's Lockstep, whose ledger is theirs.
-		return theirs != nil && time.Since(deletenote.Trimmed(theirs, topic)) < lossnote.Window
+		return theirs != nil && time.Since(deletenote.RecordsDeletedAt(theirs, topic)) < lossnote.Window
 	})
 	return out
 }
@@ -164,7 +164,7 @@ func (w *emptiedDetector) findEmptied(ctx context.Context) (map[string]bool, err
 			remaining[topic] = onSource
 		}
 	}
-	much := func(n int) bool { return n > 1 && lossnote.Much(n, len(visible)) }
+	much := func(n int) bool { return n > 1 && lossnote.IsDisaster(n, len(visible)) }
 	if !much(len(remaining)) {
 		return nil, nil
 	}

@@ -31,7 +31,7 @@ func (s *runningMirror) fetchSnapshot(ctx context.Context) (*topics.Snapshot, er
 			}
 			return err
 		}
-		_, l.Bare, err = s.sourceView(gctx, l.Began)
+		_, l.Unproxied, err = s.sourceView(gctx, l.Began)
 		return err
 	})
 	listsLedger := false
@@ -48,10 +48,10 @@ func (s *runningMirror) fetchSnapshot(ctx context.Context) (*topics.Snapshot, er
 			listsLedger = true
 		}
 		l.Cluster = all.Cluster
-		l.Found, l.Left = s.topics.Select(listed)
+		l.Found, l.Skipped = s.topics.Select(listed)
 		if s.topics.Deleted() {
 			clear(l.Found)
-			clear(l.Left)
+			clear(l.Skipped)
 		}
 		l.Metadata = all
 		all.Topics = l.Found
@@ -77,7 +77,7 @@ func (s *runningMirror) fetchSnapshot(ctx context.Context) (*topics.Snapshot, er
 			// Probe again, because a lagging broker may have reported the ledger as missing even after the topics were listed.
 			since = time.Now()
 		}
-		_, l.Bare, err = s.sourceView(ctx, since)
+		_, l.Unproxied, err = s.sourceView(ctx, since)
 		if err != nil {
 			return nil, err
 		}

@@ -99,7 +99,7 @@ func TestLookAheadAsksTogether(t *testing.T) {
 		require.Contains(t, r.Found, "t")
 		require.NotNil(t, r.Configs["t"])
 		require.NotEmpty(t, r.Cluster)
-		require.Empty(t, r.Bare)
+		require.Empty(t, r.Unproxied)
 		require.GreaterOrEqual(t, clusterOf(r.Metadata).Leader("t", 0).Broker, int32(0), "who leads is known")
 		require.Zero(t, asked.Load())
 		// Connections to who leads lie ready, for a look-up and for the first fetch.
@@ -146,7 +146,7 @@ func TestLookServesUntilOwned(t *testing.T) {
 			once.Do(func() {
 				mu.Lock()
 				defer mu.Unlock()
-				before, most = len(looks), 1+int(time.Since(looks[0])/topics.LookGood)
+				before, most = len(looks), 1+int(time.Since(looks[0])/topics.SnapshotTTL)
 				close(created)
 			})
 			return nil, nil, false
@@ -201,10 +201,10 @@ func TestOldLookIsNoMetadata(t *testing.T) {
 		l, err := s.fetchSnapshot(t.Context())
 		require.NoError(t, err)
 		l.Began = time.Now().Add(-metadataEvery)
-		topicSyncHooks{s}.Accepted(l)
+		topicSyncHooks{s}.SyncStarted(l)
 		require.Nil(t, s.engine.SourceMetadata())
 		l.Began = time.Now().Add(time.Hour) // however long this takes
-		topicSyncHooks{s}.Accepted(l)
+		topicSyncHooks{s}.SyncStarted(l)
 		require.Equal(t, clusterOf(l.Metadata), s.engine.SourceMetadata())
 	})
 }

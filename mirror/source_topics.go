@@ -143,7 +143,7 @@ func (c *sharedSource) watchTopics(ctx context.Context) {
 		}
 		c.sourceTopics.update(all)
 		for _, s := range c.parts {
-			s.topics.NoticeNew(all.Topics)
+			s.topics.SyncIfNew(all.Topics)
 		}
 		pause = min(max(time.Duration(c.sourceTopics.get().partitions)*listPausePerPartition, listPauseMin), listPauseMax)
 	}

@@ -19,7 +19,7 @@ import (
 // match, because it shows that the expression is spelt correctly.
 func (s *runningMirror) storeIdleIncludes(listed kadm.TopicDetails) {
 	names := slices.AppendSeq(listed.Names(), maps.Keys(s.m.opts.View.Topics()))
-	s.m.warnings.idleIncludes.Store(s.o.Name, topicrules.IdleIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.IsDrillTopic)))
+	s.m.warnings.idleIncludes.Store(s.o.Name, topicrules.UnmatchedIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.IsDrillTopic)))
 }
 
 // addCoverageFindings adds to a sample the reasons why some of the source's topics may be missing from it, even if all its partitions are
@@ -42,7 +42,7 @@ func (s *runningMirror) addCoverageFindings(x *judged.Sample, lacking []uncopied
 	}
 	s.addUncopiedFindings(x, lacking)
 	if idle, ok := s.m.warnings.idleIncludes.Load(s.o.Name); ok {
-		for _, i := range idle.([]topicrules.Idle) {
+		for _, i := range idle.([]topicrules.UnmatchedInclude) {
 			t := judged.Trouble{
 				Kind: judged.KindSelection, Title: "of topics.include without a topic", Command: problem.Run("check"),
 				Cause:  fmt.Sprintf("%q matches no topic that the source shows to Lockstep", i.Expression),
@@ -69,9 +69,9 @@ func (s *runningMirror) addCoverageFindings(x *judged.Sample, lacking []uncopied
 func (s *runningMirror) addUncopiedFindings(x *judged.Sample, lacking []uncopiedTopic) {
 	for _, u := range lacking {
 		switch {
-		case s.topics.Bars(u.topic):
+		case s.topics.DeletedAfterFailover(u.topic):
 			x.Findings.Add("topic", u.topic, judged.Retired(s.o.Name, u.topic))
-		case s.topics.Displaces(u.topic):
+		case s.topics.HasNameConflict(u.topic):
 			x.Findings.Add("topic", u.topic, judged.Displaced(u.topic))
 		case u.trouble.Kind != "":
 			x.Findings.Add("topic", u.topic, u.trouble)
@@ -83,7 +83,7 @@ func (s *runningMirror) addUncopiedFindings(x *judged.Sample, lacking []uncopied
 func (s *runningMirror) grownSinceFailover(now time.Time) (grown []string) {
 	view := s.m.opts.View
 	for name, t := range s.topics.State().Topics {
-		if n := int32(len(t.Source.Partitions)); n == 0 || view.Partition(name, n-1) != nil || !s.topics.Rested(name) {
+		if n := int32(len(t.Source.Partitions)); n == 0 || view.Partition(name, n-1) != nil || !s.topics.AllStopped(name) {
 			continue
 		}
 		// Partition 0 represents the whole topic. Left.At is the time of its failover.

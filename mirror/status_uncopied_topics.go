@@ -68,15 +68,15 @@ func (s *runningMirror) findUncopied(x *judged.Sample, entry entryLookup, now ti
 			continue
 		}
 		switch first := entry(name, 0); {
-		case first == nil && s.topics.KnownEcho(name): // The source's topic is a copy of this cluster's topic.
+		case first == nil && s.topics.KnownLoop(name): // The source's topic is a copy of this cluster's topic.
 			continue
 		case first == nil:
 			u = s.describeUncopied(name, t.createdAfter(0))
 		case first.Record == nil: // The topic's entry is unreadable, or was lost together with a ledger.
 		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster: // Another wave's sample covers the topic.
 			continue
-		case s.m.local.Leaving(name), deletenote.Recopied(view, first.Record, now): // The topic's copy is gone.
-		case first.Record.Mirror != s.o.Name, deletenote.Orphan(view, name) != nil, s.topics.Displaces(name):
+		case s.m.local.BeingRemoved(name), deletenote.Recopied(view, first.Record, now): // The topic's copy is gone.
+		case first.Record.Mirror != s.o.Name, deletenote.Orphan(view, name) != nil, s.topics.HasNameConflict(name):
 		case fronted && first.Stopped() && first.Mark() == 0: // An operator has failed the topic over without a switch.
 			u.trouble = judged.LeftOnSource(name)
 		case first.Record.State == epoch.StateStopped:

@@ -24,7 +24,8 @@ type warningStore struct {
 	mu  sync.Mutex
 	all map[[2]string][]problem.Problem
 
-	idleIncludes sync.Map // idleIncludes maps each mirror to the expressions of topics.include that match no topic, as a []topicrules.Idle.
+	// idleIncludes maps each mirror to the expressions of topics.include that match no topic, as a []topicrules.UnmatchedInclude.
+	idleIncludes sync.Map
 }
 
 // warn replaces the mirror's warnings of one kind, and an empty list clears them. It uses only the fields Topic and Text of each warning.

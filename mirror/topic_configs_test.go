@@ -123,7 +123,7 @@ func (r *configRig) stop(planned bool) []string {
 	r.tell(ledger.Command{Desired: epoch.StateStopped, CatchUp: planned})
 	r.reaches(epoch.StateStopped)
 	parts := []*ledger.Partition{r.view.Partition("t", 0)}
-	return append(confignote.Missed(r.view, parts), confignote.Await(r.t.Context(), r.view, parts)...)
+	return append(confignote.SyncWarnings(r.view, parts), confignote.Await(r.t.Context(), r.view, parts)...)
 }
 
 func (r *configRig) warns(text string) {
@@ -257,7 +257,7 @@ func TestConfigsAndACLsThatAreTakenBack(t *testing.T) {
 		r.start(syncOften, copyACLs)
 		eventually(t, "both were seen in force", func() bool { return lists.Load() > 2 })
 		for range 2 {
-			require.NoError(t, r.m.mirrors[0].topics.Now(t.Context()))
+			require.NoError(t, r.m.mirrors[0].topics.SyncNow(t.Context()))
 		}
 		require.Empty(t, r.m.Warnings())
 		r.set(r.to, "retention.ms")

@@ -31,14 +31,14 @@ func TryTopics(
 	if len(sources) == 0 {
 		return refused
 	}
-	defaults := topicadmin.Inherits(ctx, dst, sources[0].Name)
+	defaults := topicadmin.InheritedConfigs(ctx, dst, sources[0].Name)
 	tried := map[string]error{} // The results are cached by configs, because most topics have the same configs.
 	try := func(topic string, p topicrules.Plan) error {
 		key := fmt.Sprint(p.Alter)
 		if _, ok := tried[key]; !ok {
 			tried[key] = tryCreation(ctx, dst, topic, cmp.Or(rf, -1), p.Alter)
 			if trial.Refused(tried[key]) {
-				tried[key] = tryCreation(ctx, dst, topic, cmp.Or(rf, -1), p.Beyond(defaults).Alter)
+				tried[key] = tryCreation(ctx, dst, topic, cmp.Or(rf, -1), p.WithoutInherited(defaults).Alter)
 			}
 		}
 		return tried[key]
@@ -80,7 +80,7 @@ func tryCreation(ctx context.Context, dst *kadm.Client, topic string, rf int16, 
 // TryHold checks whether the destination accepts any of the sets of configs that suspend compaction of an existing topic. It returns nil if
 // so, and otherwise the refusal.
 func TryHold(ctx context.Context, dst *kadm.Client, topic string) (refusal error) {
-	for _, configs := range topicrules.Holds() {
+	for _, configs := range topicrules.CleanerPauseConfigs() {
 		var changes []kadm.AlterConfig
 		for k, v := range configs {
 			changes = append(changes, kadm.AlterConfig{Name: k, Value: &v})

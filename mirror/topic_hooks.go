@@ -25,7 +25,7 @@ type instanceHooks struct{ m *Manager }
 func (h instanceHooks) ClusterID() string   { return h.m.clusterID() }
 func (h instanceHooks) RefreshDestination() { h.m.destPoller.refresh() }
 
-func (h instanceHooks) End(ctx context.Context, topic string, partition int32) {
+func (h instanceHooks) EndPartition(ctx context.Context, topic string, partition int32) {
 	for _, e := range h.m.engines() {
 		h.m.removePartition(ctx, e, topic, partition)
 	}
@@ -37,7 +37,7 @@ func (h instanceHooks) DropSpool(ctx context.Context, topic string) {
 
 func (m *Manager) newSyncer(s *runningMirror) *topics.Syncer {
 	o := topics.Options{
-		Name: s.o.Name, Client: s.client, Filter: s.filter.Within(m.opts.View, s.o.Waves, s.o.Name).rules(), Kin: s.sameWholeMirror, Replicas: -1,
+		Name: s.o.Name, Client: s.client, Filter: s.filter.Within(m.opts.View, s.o.Waves, s.o.Name).rules(), IsSiblingWave: s.sameWholeMirror, Replicas: -1,
 		Rules:   topicrules.Rules{Filter: s.o.Configs.rules(), MinLag: s.o.MinCompactionLag, Fills: s.o.SameOffsets != nil},
 		Refresh: s.o.Refresh, RetryMin: s.o.RetryMin, DeleteAfter: s.o.DeleteAfter,
 	}
@@ -45,7 +45,7 @@ func (m *Manager) newSyncer(s *runningMirror) *topics.Syncer {
 		o.Replicas = int16(s.o.ReplicationFactor)
 	}
 	if b := s.o.Begin; b != nil {
-		o.Begin = &topics.Begin{At: b.At, Topics: b.Topics.rules()}
+		o.Begin = &topics.BeginAt{At: b.At, Topics: b.Topics.rules()}
 	}
 	return m.local.NewSyncer(o, topicSyncHooks{s}, topicSyncHooks{s})
 }
@@ -54,11 +54,11 @@ func (m *Manager) newSyncer(s *runningMirror) *topics.Syncer {
 // ledger. It implements [topics.Host], [topics.SourceLedger] and [engine.ConfigSyncer].
 type topicSyncHooks struct{ s *runningMirror }
 
-func (h topicSyncHooks) Look(ctx context.Context) (*topics.Snapshot, error) {
+func (h topicSyncHooks) TakeSnapshot(ctx context.Context) (*topics.Snapshot, error) {
 	return h.s.fetchSnapshot(ctx)
 }
 
-func (h topicSyncHooks) Accepted(l *topics.Snapshot) {
+func (h topicSyncHooks) SyncStarted(l *topics.Snapshot) {
 	if time.Since(l.Began) < metadataEvery { // older metadata could hide that a topic was created again
 		h.s.engine.InitSource(clusterOf(l.Metadata))
 	}
@@ -108,7 +108,7 @@ func (h topicSyncHooks) Record(ctx context.Context, topic string, partition int3
 	return h.s.sourceStateSince(ctx, topic, partition, since)
 }
 
-func (h topicSyncHooks) SyncSoon() { h.s.topics.Soon() }
+func (h topicSyncHooks) SyncSoon() { h.s.topics.RequestSync() }
 
 func (h topicSyncHooks) ShowsOtherID(topic string, source ledger.ID) bool {
 	ids := h.s.m.opts.View.TopicIDs(topic)
@@ -116,13 +116,13 @@ func (h topicSyncHooks) ShowsOtherID(topic string, source ledger.ID) bool {
 }
 
 func (h topicSyncHooks) Unfit(topic string, since time.Time) []string {
-	return h.s.topics.Unfit(topic, since)
+	return h.s.topics.PendingConfigs(topic, since)
 }
 
 // whyUnready returns why an idle partition of a topic can't fail back yet. sure means that waiting won't help. It implements
 // [engine.Options].Unready.
 func (s *runningMirror) whyUnready(topic string, since time.Time) (why string, sure bool) {
-	why, sure = s.topics.Unready(topic, since)
+	why, sure = s.topics.FailbackBlocker(topic, since)
 	if why == "" {
 		s.wake.Wake()
 		why = "the topic is being looked at"
@@ -137,9 +137,9 @@ func (m *Manager) configsContested(topic string) bool {
 
 // asListing returns a function that looks up a topic's id and partition count in a cluster's metadata.
 func asListing(c *engine.Cluster) topics.Listing {
-	return func(topic string) (_ *topics.Shape, sure bool) {
+	return func(topic string) (_ *topics.Metadata, sure bool) {
 		if t := c.Topics[topic]; t != nil {
-			return &topics.Shape{ID: t.ID, Partitions: int32(len(t.Partitions))}, c.Covers(topic)
+			return &topics.Metadata{ID: t.ID, Partitions: int32(len(t.Partitions))}, c.Covers(topic)
 		}
 		return nil, c.Covers(topic)
 	}

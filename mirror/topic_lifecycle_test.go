@@ -161,13 +161,13 @@ func (r *lifeRig) grow(at *kadm.Client, partitions int) {
 func (r *lifeRig) sync() {
 	r.t.Helper()
 	for _, x := range r.all {
-		require.NoError(r.t, x.m.mirrors[0].topics.Now(r.t.Context()))
+		require.NoError(r.t, x.m.mirrors[0].topics.SyncNow(r.t.Context()))
 	}
 }
 
-func (r *lifeRig) orphan(again bool) (f *deletenote.Fate) {
+func (r *lifeRig) orphan(again bool) (f *deletenote.Deletion) {
 	r.t.Helper()
-	r.until("the deletion is noted", func() bool { f = deletenote.Orphan(r.view, "t"); return f != nil && f.Again == again })
+	r.until("the deletion is noted", func() bool { f = deletenote.Orphan(r.view, "t"); return f != nil && f.Recreated == again })
 	return f
 }
 
@@ -262,7 +262,7 @@ func TestCopyDeletedHereIsMirroredAgain(t *testing.T) {
 		r.remove(r.here)
 		r.command(3, epoch.StateStopped)
 		r.ended(deletenote.Lost)
-		require.True(t, deletenote.Of(r.view, "t").Missing(r.view))
+		require.True(t, deletenote.Of(r.view, "t").CopyMissing(r.view))
 	})
 }
 
@@ -392,7 +392,7 @@ func TestDeletionsFollow(t *testing.T) {
 			r.write("new")
 			r.order(ledger.FailoverOrder{DiscoverOnly: true, By: ledger.Origin{Verb: ledger.VerbFence}})
 			require.Equal(t, deletenote.Orphaned, deletenote.Orphan(r.view, "t").Step, "no client is known to have deleted it")
-			witness := deletenote.Witness("t", deletenote.CopyOf(r.view, "t").Source, time.Now())
+			witness := deletenote.TopicDeleteNote("t", deletenote.CopyOf(r.view, "t").Source, time.Now())
 			require.NoError(t, r.writer.PutNotes(t.Context(), witness))
 			r.order(ledger.FailoverOrder{DiscoverOnly: true, By: ledger.Origin{Verb: ledger.VerbSwitch}})
 			require.Equal(t, deletenote.Orphaned, deletenote.Orphan(r.view, "t").Step, "a switch may still be refused")

@@ -27,7 +27,9 @@ func (f *TopicFilter) Excluded(topic string) bool { return f.rules().Excluded(to
 
 // Holding returns a filter under which a mirrored topic that becomes excluded stays read-only and doesn't fail over (topics.on_exclude:
 // hold).
-func (f *TopicFilter) Holding() *TopicFilter { return (*TopicFilter)(f.rules().Holding()) }
+func (f *TopicFilter) Holding() *TopicFilter {
+	return (*TopicFilter)(f.rules().WithReadOnlyOnExclude())
+}
 
 // WithAllSourceIDs returns a filter under which clients see every mirrored topic
 // under the source's topic id, not only new ones (topics.source_ids: all).
@@ -40,7 +42,7 @@ func (f *TopicFilter) AllSourceIDs() bool { return f.rules().AllSourceIDs() }
 
 // Stops reports whether the filter fails a mirrored topic over, which opens the
 // topic for writes.
-func (f *TopicFilter) Stops(topic string) bool { return f.rules().Stops(topic) }
+func (f *TopicFilter) Stops(topic string) bool { return f.rules().FailsOver(topic) }
 
 // Select reports whether a source topic is mirrored. internal is the flag from the
 // source's metadata. why explains a topic that is left out although topics.include
@@ -72,8 +74,8 @@ func ReviewConfigs(f ConfigFilter, source, destination []kadm.Config) []string {
 	if len(destination) > 0 {
 		dst = topicadmin.ConfigsOf(destination)
 	}
-	texts := topicrules.Excluded(src, dst, f.rules())
-	if text := topicrules.Raised(src, f.rules()); text != "" {
+	texts := topicrules.ExclusionWarnings(src, dst, f.rules())
+	if text := topicrules.RaisedSegmentNotice(src, f.rules()); text != "" {
 		texts = append(texts, text)
 	}
 	return texts

@@ -65,5 +65,5 @@ func (m *Manager) Unselected(r *ledger.PartitionState) bool {
 // and returns false if that ledger can't be read.
 func (m *Manager) Echoes(ctx context.Context, mirror, topic string, since time.Time) bool {
 	s := m.mirrorByName(mirror)
-	return s != nil && s.topics.Echoes(ctx, topic, since)
+	return s != nil && s.topics.WouldLoop(ctx, topic, since)
 }

@@ -52,7 +52,7 @@ func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16,
 	}
 	if len(absent) > 0 { // The result for the first missing topic applies to all of them.
 		// Kafka 3.0 to 3.5 accept the key without listing it, and do nothing with it.
-		inherits := topicadmin.Inherits(ctx, dst, absent[0])
+		inherits := topicadmin.InheritedConfigs(ctx, dst, absent[0])
 		if _, known := inherits[key]; known || len(inherits) == 0 {
 			addResult(tryCreation(ctx, dst, absent[0], rf, map[string]string{key: "true"}), absent...)
 		} else {

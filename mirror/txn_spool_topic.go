@@ -104,7 +104,7 @@ func (s *spoolAdmin) create(ctx context.Context, topic string, exists bool) erro
 		return grown.Error()
 	}
 	replicas := len(parts[0].Replicas)
-	err = topicadmin.CreateWithMost(ctx, admin, name, int32(len(parts)), int16(replicas), spoolConfigs(replicas))
+	err = topicadmin.CreateWithBest(ctx, admin, name, int32(len(parts)), int16(replicas), spoolConfigs(replicas))
 	if errors.Is(err, kerr.TopicAlreadyExists) {
 		return nil
 	}
@@ -113,8 +113,8 @@ func (s *spoolAdmin) create(ctx context.Context, topic string, exists bool) erro
 
 // spoolConfigs returns the required and the preferred configs of a spool. The spool's records must be neither compacted nor deleted while
 // their transaction is open. By default, brokers let a transaction stay open for 15 minutes.
-func spoolConfigs(replicas int) []topicadmin.Choice {
-	return []topicadmin.Choice{
+func spoolConfigs(replicas int) []topicadmin.ConfigChoice {
+	return []topicadmin.ConfigChoice{
 		// min.insync.replicas comes first, because the destination's policy for new topics may demand it.
 		{Key: "min.insync.replicas", Values: []string{strconv.Itoa(replicas/3 + 1)}},
 		{Key: "cleanup.policy", Values: []string{"delete"}, Needed: true},

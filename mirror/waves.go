@@ -191,7 +191,7 @@ func (c *sharedSource) followWaves(ctx context.Context) {
 				s.wake.Wake()
 			}
 			if had == nil || has[s.o.Name] != had[s.o.Name] {
-				s.topics.Soon()
+				s.topics.RequestSync()
 			}
 		}
 		had = has

@@ -80,7 +80,7 @@ func (c *sharedSource) add(s *runningMirror) {
 		update: func(now *engine.Cluster) {
 			s.updateReachability(nil)
 			s.engine.SetSource(now)
-			s.topics.Notice(asListing(now))
+			s.topics.SyncIfChanged(asListing(now))
 		},
 		updateBrokers: func(now *engine.Cluster) {
 			if s.engine.SourceMetadata() != nil {

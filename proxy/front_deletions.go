@@ -220,7 +220,7 @@ func (d *deletionExchange) topicNotes(response []byte) (notes []*ledger.Note) {
 		if id.IsZero() {
 			id = t.TopicID
 		}
-		notes = append(notes, deletenote.Witness(*t.Topic, id, time.Now()))
+		notes = append(notes, deletenote.TopicDeleteNote(*t.Topic, id, time.Now()))
 	}
 	return notes
 }
@@ -242,10 +242,10 @@ func (d *deletionExchange) recordNotes(response []byte) (notes []*ledger.Note) {
 			// The other cluster has no records of this topic that could be deleted too.
 		case lossnote.Transient(t.Topic):
 			// Kafka Streams deletes the records of a repartition topic all the time.
-		case time.Since(deletenote.Trimmed(d.w.view, t.Topic)) < lossnote.Window/2:
+		case time.Since(deletenote.RecordsDeletedAt(d.w.view, t.Topic)) < lossnote.Window/2:
 			// A ledger note is valid for lossnote.Window. The existing note about this topic stays valid for at least half of that time.
 		default:
-			notes = append(notes, deletenote.Trim(t.Topic, time.Now()))
+			notes = append(notes, deletenote.RecordsDeleteNote(t.Topic, time.Now()))
 		}
 	}
 	return notes
@@ -267,7 +267,7 @@ func (d *deletionExchange) aclNotes(response []byte) (notes []*ledger.Note) {
 				Resource: a.ResourceType.String(), Name: a.ResourceName, Pattern: a.ResourcePatternType.String(),
 				Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.PermissionType.String(),
 			}
-			notes = append(notes, deletenote.Revocation(rule, time.Now()))
+			notes = append(notes, deletenote.ACLDeleteNote(rule, time.Now()))
 		}
 	}
 	return notes

@@ -20,12 +20,12 @@ const stateDeleted ledger.State = "DELETED"
 
 // fates returns the ledger's notes about the selected topics. Such a note says that a topic was deleted on one of the clusters, and
 // what has become of its copy.
-func (s *Service) fates(sel Selection) []*deletenote.Fate {
+func (s *Service) fates(sel Selection) []*deletenote.Deletion {
 	match, err := sel.matcher(false)
 	if err != nil {
 		return nil // the caller has checked the selection
 	}
-	return slices.DeleteFunc(deletenote.All(s.o.View), func(f *deletenote.Fate) bool {
+	return slices.DeleteFunc(deletenote.All(s.o.View), func(f *deletenote.Deletion) bool {
 		if !match(f.Topic) {
 			return true // The topic is not selected, so its note is dropped.
 		}
@@ -45,13 +45,13 @@ func (s *Service) orphaned(r Request, topic string) string {
 	case goals[r.Verb] != epoch.StateMirroring:
 		// Only a verb that leads to MIRRORING needs the source's topic.
 		return ""
-	case f.Again && r.Verb == Start && r.DiscardLocal:
+	case f.Recreated && r.Verb == Start && r.DiscardLocal:
 		// The source has created a topic of that name again. With --discard-local, a start gives up the old copy and mirrors the new
 		// topic.
 		return ""
 	}
 	why := "the source has deleted the topic"
-	if f.Again {
+	if f.Recreated {
 		why += " and created it again"
 	}
 	why += problem.Say(": %s keeps its copy and opens it for writes", problem.Run("failover")).Words
@@ -67,9 +67,9 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 		return nil, err
 	}
 	view := s.o.View
-	chosen := func() []*deletenote.Fate {
-		return slices.DeleteFunc(s.fates(r.Selection), func(f *deletenote.Fate) bool {
-			return deletenote.Orphan(view, f.Topic) == nil && !f.Missing(view) && f.Step != deletenote.Ending
+	chosen := func() []*deletenote.Deletion {
+		return slices.DeleteFunc(s.fates(r.Selection), func(f *deletenote.Deletion) bool {
+			return deletenote.Orphan(view, f.Topic) == nil && !f.CopyMissing(view) && f.Step != deletenote.Ending
 		})
 	}
 	if !r.Poll {
@@ -103,11 +103,11 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 	return res, nil
 }
 
-func (s *Service) drop(ctx context.Context, f deletenote.Fate) error {
+func (s *Service) drop(ctx context.Context, f deletenote.Deletion) error {
 	if err := deletenote.Drop(ctx, s.o.View, s.o.Writer, f); err != nil {
 		return err
 	}
-	if now := deletenote.Of(s.o.View, f.Topic); now != nil && now.Missing(s.o.View) {
+	if now := deletenote.Of(s.o.View, f.Topic); now != nil && now.CopyMissing(s.o.View) {
 		now.Cause = deletenote.Retired
 		return now.Put(ctx, s.o.Writer)
 	}
@@ -115,10 +115,10 @@ func (s *Service) drop(ctx context.Context, f deletenote.Fate) error {
 }
 
 // notDeleted refuses a request that names any other topics than those in found.
-func notDeleted(r Request, found []*deletenote.Fate) error {
+func notDeleted(r Request, found []*deletenote.Deletion) error {
 	const remedy = "to end mirroring of a topic, fail it over and exclude it in the configuration; a STOPPED topic is deleted with Kafka's own tools"
 	for _, topic := range r.Topics {
-		if !slices.ContainsFunc(found, func(f *deletenote.Fate) bool { return f.Topic == topic }) {
+		if !slices.ContainsFunc(found, func(f *deletenote.Deletion) bool { return f.Topic == topic }) {
 			return &Error{
 				Kind: BadRequest,
 				Cause: fmt.Sprintf("delete is for a mirror as a whole, or for mirrored topics that the source has deleted, "+
@@ -157,7 +157,7 @@ func (s *Service) awaitEndings(ctx context.Context, r Request) {
 	ctx, cancel := context.WithTimeout(ctx, MaxWait/5)
 	defer cancel()
 	s.o.View.Until(ctx, func() bool {
-		return r.Verb != Start || !slices.ContainsFunc(s.fates(r.Selection), func(f *deletenote.Fate) bool {
+		return r.Verb != Start || !slices.ContainsFunc(s.fates(r.Selection), func(f *deletenote.Deletion) bool {
 			return f.Step == deletenote.Ending
 		})
 	})
@@ -246,7 +246,7 @@ func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.P
 		mirrors[mirrorOf(p)] = true
 	}
 	for m := range mirrors {
-		for _, l := range lossnote.Open(s.o.View, m, s.o.Now()) {
+		for _, l := range lossnote.Undecided(s.o.View, m, s.o.Now()) {
 			l.Accepted = true
 			if err := l.Put(ctx, s.o.Writer); err != nil {
 				return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
@@ -259,7 +259,7 @@ func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.P
 // lostCopies adds the selected topics whose copy was deleted here to what a stop leaves out.
 func (s *Service) lostCopies(sel Selection, rep *StopReport) {
 	for _, f := range s.fates(sel) {
-		if f.Missing(s.o.View) {
+		if f.CopyMissing(s.o.View) {
 			rep.LeftOut[f.Topic] = "its copy was deleted on the destination"
 		}
 	}

@@ -22,7 +22,7 @@ func TestAFailbackTakesTheTopicThatHasADeletedOnesName(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
 				s := newStand(t)
 				s.svc.o.PartitionCount = func(context.Context, string) (int32, error) { return c.now, nil }
-				deleted := deletenote.Fate{Topic: "a", Mirror: "dc1", Step: deletenote.Ended, Cause: deletenote.Retired, Partitions: 2}
+				deleted := deletenote.Deletion{Topic: "a", Mirror: "dc1", Step: deletenote.Ended, Cause: deletenote.Retired, Partitions: 2}
 				require.NoError(t, deleted.Put(t.Context(), s.writer))
 				require.True(t, s.view.Until(t.Context(), func() bool { return deletenote.Of(s.view, "a") != nil }))
 
@@ -49,7 +49,7 @@ func TestADeletedTopicIsToldOnceWhicheverOwnerHasAnswered(t *testing.T) {
 			for p := range int32(2) {
 				s.partition("a", p, epoch.StatePaused, func(r *ledger.PartitionState) { r.Desired, r.TopicID = epoch.StatePaused, ledger.ID{1} })
 			}
-			f := deletenote.CopyOf(s.view, "a").Fate(deletenote.Orphaned)
+			f := deletenote.CopyOf(s.view, "a").NewDeletion(deletenote.Orphaned)
 			f.Cause = cause
 			require.NoError(t, f.Put(t.Context(), s.writer))
 			_, err := s.do(Request{Verb: Resume})

@@ -107,7 +107,7 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 		}
 	}
 	res.Groups = s.groupsAtStop(ctx, stopped)
-	report.Configs = append(confignote.Missed(s.o.View, stopped), confignote.Await(ctx, s.o.View, stopped)...)
+	report.Configs = append(confignote.SyncWarnings(s.o.View, stopped), confignote.Await(ctx, s.o.View, stopped)...)
 	return res, nil
 }
 

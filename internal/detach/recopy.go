@@ -112,7 +112,7 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 	}
 	answer, err := s.adm.DeleteTopic(ctx, r.Topic)
 	if answer.Err != nil { // without an answer, the copy may be gone all the same
-		_ = s.writer.PutNotes(ctx, deletenote.CallOffRecopy(r.Topic)) // otherwise the note expires
+		_ = s.writer.PutNotes(ctx, deletenote.CancelRecopy(r.Topic)) // otherwise the note expires
 	}
 	if err != nil {
 		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.Explained(err, answer.ErrMessage))
@@ -127,7 +127,7 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 func (s *Session) awaitNotice(ctx context.Context, topic string, deleted ledger.ID) {
 	ctx, cancel := context.WithTimeout(ctx, timing.Lease)
 	defer cancel()
-	for deletenote.CopyOf(s.view, topic).Here == deleted && !deletenote.Of(s.view, topic).Over() {
+	for deletenote.CopyOf(s.view, topic).Here == deleted && !deletenote.Of(s.view, topic).CopyGone() {
 		if !backoff.Sleep(ctx, 20*time.Millisecond) {
 			return
 		}

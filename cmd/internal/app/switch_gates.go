@@ -17,7 +17,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 	if m := running.MirrorNamed(c.Mirror); m != nil {
 		topics, _ := h.topics()
 		all := gates.Run(ctx, gates.Options{
-			Orphan: func(topic string) *deletenote.Fate { return deletenote.Orphan(h.view, topic) },
+			Orphan: func(topic string) *deletenote.Deletion { return deletenote.Orphan(h.view, topic) },
 			Parity: parity.Clusters{
 				Config: m, Login: running.Destination, Source: c.Source, Destination: c.Destination, Notes: h.view,
 				MostGroups: gates.GroupsCompared, Renaming: h.renaming(running),

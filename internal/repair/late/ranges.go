@@ -92,7 +92,7 @@ func (s *Source) choose(
 	topics = slices.Collect(maps.Keys(stopped))
 	for name, t := range l.meta.Topics {
 		f := deletenote.Of(s.View, name)
-		retired := f.Over() && f.Cause == deletenote.Retired && f.Source == ledger.ID(t.ID)
+		retired := f.CopyGone() && f.Cause == deletenote.Retired && f.SourceID == ledger.ID(t.ID)
 		switch {
 		case s.View.HasTopic(name):
 			// The topic was mirrored here. It has late records only if it has failed over, and then topics lists it already.

@@ -17,14 +17,14 @@ func (m *Monitor) deletedTopics(by map[string]*verdict.Census) map[string]bool {
 		case c == nil:
 		case deletenote.Orphan(m.o.View, f.Topic) != nil:
 			orphans[f.Topic] = true
-			c.Replaced = c.Replaced || f.Again
+			c.Replaced = c.Replaced || f.Recreated
 			c.Findings.Add("topic", f.Topic, verdict.Orphaned(f, c.Name))
-		case f.Missing(m.o.View):
+		case f.CopyMissing(m.o.View):
 			c.Findings.Add("topic", f.Topic, verdict.Lost(f))
 		}
 	}
 	for name, c := range by {
-		c.Losses = lossnote.Open(m.o.View, name, time.Now())
+		c.Losses = lossnote.Undecided(m.o.View, name, time.Now())
 	}
 	return orphans
 }

@@ -20,7 +20,7 @@ const (
 
 // Orphaned describes a topic that the source has deleted. That blocks nothing, because the other topics can fail over,
 // unless the source has a new topic of its name.
-func Orphaned(f *deletenote.Fate, mirror string) Trouble {
+func Orphaned(f *deletenote.Deletion, mirror string) Trouble {
 	keep := problem.Run("failover --topic", f.Topic)
 	drop := problem.Run("delete --topic", f.Topic)
 	t := Trouble{
@@ -38,7 +38,7 @@ func Orphaned(f *deletenote.Fate, mirror string) Trouble {
 		}
 		t.Advise("If that was meant, %s drops the copies of all topics that the source lacks. Otherwise bring the clients to the destination.",
 			problem.Run("delete --mirror", mirror, "--regex", ".*"))
-	case f.Again:
+	case f.Recreated:
 		t.Title = "deleted and created again on the source"
 		t.Blocks = true
 		t.Cause = "a failover would bring the old records back, and lose all records of the new topic, which is not mirrored"
@@ -115,7 +115,7 @@ func (c *Census) toCopy() problem.Command {
 }
 
 // Lost describes a topic whose copy was deleted on the destination while it was mirrored.
-func Lost(f *deletenote.Fate) Trouble {
+func Lost(f *deletenote.Deletion) Trouble {
 	return Trouble{
 		Kind:    KindTopicDeleted,
 		Blocks:  true,

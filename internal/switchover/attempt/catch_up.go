@@ -474,7 +474,7 @@ func (a *arrival) checkConfigs(ctx context.Context) error {
 		for _, t := range a.quiet {
 			moved = append(moved, t.parts[0])
 		}
-		for _, text := range confignote.Missed(a.s.View, moved) {
+		for _, text := range confignote.SyncWarnings(a.s.View, moved) {
 			if err := a.unlessForced(a.force, problem.Text{Words: text}); err != nil {
 				return err
 			}

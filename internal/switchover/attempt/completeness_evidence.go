@@ -82,10 +82,10 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completen
 
 // retired reports whether clients have deleted the copy of the source's topic t, so that a switch must not report it as missing. f is the
 // ledger's entry about a deleted copy of that name, or nil. Without topic ids, t may be a later topic of the same name.
-func retired(f *deletenote.Fate, t kadm.TopicDetail) bool {
+func retired(f *deletenote.Deletion, t kadm.TopicDetail) bool {
 	id := ledger.ID(t.ID)
-	deletedByClients := f.Over() && f.Cause == deletenote.Retired
-	return deletedByClients && !id.IsZero() && f.Source == id
+	deletedByClients := f.CopyGone() && f.Cause == deletenote.Retired
+	return deletedByClients && !id.IsZero() && f.SourceID == id
 }
 
 // siblingWith returns the one that has a topic, or "".

@@ -19,8 +19,8 @@ import (
 )
 
 func TestW39OnlyATopicsIDProvesThatClientsHaveDeletedIt(t *testing.T) {
-	deleted := func(id ledger.ID) *deletenote.Fate {
-		return &deletenote.Fate{Step: deletenote.Ended, Cause: deletenote.Retired, Source: id}
+	deleted := func(id ledger.ID) *deletenote.Deletion {
+		return &deletenote.Deletion{Step: deletenote.Ended, Cause: deletenote.Retired, SourceID: id}
 	}
 	require.True(t, retired(deleted(ledger.ID{1}), kadm.TopicDetail{ID: kadm.TopicID{1}}))
 	require.False(t, retired(deleted(ledger.ID{1}), kadm.TopicDetail{ID: kadm.TopicID{2}}))

@@ -110,7 +110,7 @@ func (s *leader) orphans(mirror string) (again map[string]bool) {
 	again = map[string]bool{}
 	for _, f := range deletenote.All(s.View) {
 		if deletenote.Orphan(s.View, f.Topic) != nil && deletenote.CopyOf(s.View, f.Topic).Mirror == mirror {
-			again[f.Topic] = f.Again
+			again[f.Topic] = f.Recreated
 		}
 	}
 	return again
@@ -141,7 +141,7 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		// was copied, they would find it again after a switch back.
 		t, onSource := there[f.Topic]
 		deletedOnlyHere := onSource && f.Cause == deletenote.Retired && f.Mirror == m.Mirror
-		if deletedOnlyHere && ledger.ID(t.ID) == f.Source {
+		if deletedOnlyHere && ledger.ID(t.ID) == f.SourceID {
 			deleted = append(deleted, f.Topic)
 		}
 	}

@@ -15,7 +15,7 @@ func (s *survey) setOrphansAside() {
 		return
 	}
 	selected := s.Topic
-	s.orphans = map[string]*deletenote.Fate{}
+	s.orphans = map[string]*deletenote.Deletion{}
 	for _, p := range s.Ledger.All() {
 		if p.Partition == 0 && selected(p.Topic) {
 			if f := s.Orphan(p.Topic); f != nil && f.Mirror == s.Mirror {
@@ -27,9 +27,9 @@ func (s *survey) setOrphansAside() {
 }
 
 // createdAgain reports whether the source lists another topic under a deleted one's name. The mirror notes that at its next sync.
-func (s *survey) createdAgain(deleted *deletenote.Fate) bool {
+func (s *survey) createdAgain(deleted *deletenote.Deletion) bool {
 	id := ledger.ID(s.src.meta.Topics[deleted.Topic].ID)
-	return !id.IsZero() && !deleted.Source.IsZero() && id != deleted.Source
+	return !id.IsZero() && !deleted.SourceID.IsZero() && id != deleted.SourceID
 }
 
 // deletedTopics names the topics that the source has deleted, and says no if a new one would stay behind. The other gates leave those out.
@@ -38,12 +38,12 @@ func (s *survey) deletedTopics(f *findings) {
 	by := map[kind][]string{}
 	var unnoted []string
 	for topic, o := range s.orphans {
-		if !o.Again && s.createdAgain(o) {
+		if !o.Recreated && s.createdAgain(o) {
 			unnoted = append(unnoted, topic)
 			continue
 		}
 		after := s.Config.Topics.DeleteAfter.Std()
-		k := kind{again: o.Again, lost: o.Cause == deletenote.Disaster}
+		k := kind{again: o.Recreated, lost: o.Cause == deletenote.Disaster}
 
 		// follows says that the switch deletes the copy too, which needs topics.delete_after. It does so when that delay is over, or at
 		// once if a client has deleted the topic through a front. If the source has lost many topics at once (lost), that may be an
@@ -51,7 +51,7 @@ func (s *survey) deletedTopics(f *findings) {
 		mayFollow := after > 0 && !k.lost
 		k.follows = mayFollow && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
 		by[k] = append(by[k], topic)
-		if o.Again {
+		if o.Recreated {
 			f.replaced = append(f.replaced, topic)
 		}
 	}

@@ -41,7 +41,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 			unfilled = append(unfilled, p.Topic)
 		case note.AwaitsRoom(p.Log.Open(), lead):
 			mending = append(mending, p.Topic)
-		case lead < 0 && deletenote.Of(view, p.Topic).Over():
+		case lead < 0 && deletenote.Of(view, p.Topic).CopyGone():
 			filling = append(filling, p.Topic) // the operator has just had it copied again
 		case lead < 0:
 			behind = append(behind, p.Topic)

@@ -49,7 +49,7 @@ type Options struct {
 	Clients   Clients
 	Parity    Parity
 	// Orphan returns the note of a topic that the source has deleted, or nil. It may be nil itself.
-	Orphan func(topic string) *deletenote.Fate
+	Orphan func(topic string) *deletenote.Deletion
 	// Unfenced says that the clients have left the destination without a fence, so its topics may need an operator's failback.
 	Unfenced bool
 	// Paired says that the installation is at two sites, where members move to the destination's Seats.
@@ -74,7 +74,7 @@ type survey struct {
 	known    needs.Case // before this run
 	progress verdict.Progress
 	parts    []*ledger.Partition // those of the mirror's selected topics
-	orphans  map[string]*deletenote.Fate
+	orphans  map[string]*deletenote.Deletion
 	entries  map[string]*ledger.Partition // the same, by name
 	refused  map[string]string            // why the mirror refuses a topic
 	retired  map[string]bool              // those among them that were deleted here after a failover

@@ -149,7 +149,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 		skipped := int64(0)
 		missed := int64(0)
 		offsets.Each(func(o kadm.Offset) {
-			point, unread := beginnote.Here.Shared(s.Ledger, o.Topic)
+			point, unread := beginnote.Local.Shared(s.Ledger, o.Topic)
 			err = cmp.Or(err, unread)
 			if start := starts[o.Topic][o.Partition].At; 0 <= o.At && o.At < start && start == point.Offset(o.Partition) {
 				missed += start - o.At

@@ -1,33 +1,35 @@
-// Package beginnote keeps the offsets at which the copy of a topic begins, if that is not the source's log start
-// (topics.begin_at).
+// Package beginnote stores in the ledger the offsets at which the copy of a topic begins, if topics.begin_at makes the copy skip the
+// source's older records.
 package beginnote
 
 import "github.com/lockstep-kafka/lockstep/internal/ledger"
 
 var (
-	// Here holds where this cluster's copy begins.
-	Here = ledger.Declare[Point]("begin", ledger.PerTopic, "9ad428f")
-	// There holds where the source's copy of a topic of this cluster has begun.
-	There = ledger.Declare[Point]("begin-there", ledger.PerTopic, "9ad428f")
-	// Decided holds the choice of topics for which the beginnings were decided.
+	// Local holds the offsets at which this cluster's copy of a topic begins.
+	Local = ledger.Declare[Point]("begin", ledger.PerTopic, "9ad428f")
+	// Remote holds the offsets at which the source's copy of one of this cluster's topics began.
+	Remote = ledger.Declare[Point]("begin-there", ledger.PerTopic, "9ad428f")
+	// Decided holds the topic selection for which a mirror's starting offsets were chosen.
 	Decided = ledger.Declare[Selection]("begin-decided", ledger.PerMirror, "9ad428f")
 )
 
-// Point is where the copy of a topic begins.
+// Point is the list of offsets, one for each partition, at which the copy of a topic begins. The ledger stores a Point for each topic whose
+// older records topics.begin_at skips.
 type Point struct {
-	Cluster string    `json:"cluster"` // of the original
-	TopicID ledger.ID `json:"topicId"` // of the original
+	Cluster string    `json:"cluster"` // id of the cluster that the topic is copied from
+	TopicID ledger.ID `json:"topicId"` // the topic's id on that cluster
 	Offsets []int64   `json:"offsets"` // by partition
 }
 
-// Selection is a mirror's choice of topics when its points were decided. A topic that it matches and that has no point
-// has appeared since, and is copied whole.
+// Selection is the topics.include and topics.exclude that a mirror had when its starting offsets for topics.begin_at were chosen. A topic
+// that matches the Selection but has no stored [Point] is treated as created later, and is copied in full.
 type Selection struct {
 	Include []string `json:"include"`
 	Exclude []string `json:"exclude,omitempty"`
 }
 
-// Offset returns where a partition begins. It is 0 if p is nil, and for a partition that was added later.
+// Offset returns the offset at which the copy of a partition begins. Offset returns 0 if p is nil, or if the partition was added after p
+// was stored.
 func (p *Point) Offset(partition int32) int64 {
 	if p == nil || partition < 0 || int(partition) >= len(p.Offsets) {
 		return 0
@@ -35,10 +37,10 @@ func (p *Point) Offset(partition int32) int64 {
 	return p.Offsets[partition]
 }
 
-// Of returns the offset below which a partition's records were left out on purpose, or 0. If the note can't be read,
-// nothing is left out.
+// Of returns the offset below which topics.begin_at skipped a partition's records. Of returns 0 if no records were skipped, or if the
+// ledger note can't be read.
 func Of(v ledger.Notes, r *ledger.PartitionState) int64 {
-	if p, _ := Here.Shared(v, r.Topic); p != nil && p.Cluster == r.SourceCluster && p.TopicID == r.SourceTopicID {
+	if p, _ := Local.Shared(v, r.Topic); p != nil && p.Cluster == r.SourceCluster && p.TopicID == r.SourceTopicID {
 		return p.Offset(r.Partition)
 	}
 	return 0

@@ -1,5 +1,5 @@
-// Package confignote has the ledger's notes by which a topic gets its source's configs at a failover, even if the
-// source is gone by then. It also remembers which configs of groups and which quotas Lockstep has set.
+// Package confignote defines the ledger notes that let a topic get its source's configs at a failover, even if the source is lost by then.
+// Other notes store which group configs and quotas Lockstep has set.
 package confignote
 
 import (
@@ -16,23 +16,24 @@ import (
 )
 
 var (
-	// TopicNote holds the source's configs.
+	// TopicNote holds the configs of the source's topic.
 	TopicNote = ledger.Declare[Topic]("source-configs", ledger.PerTopic, "7e69dad")
-	// FenceNote holds the configs and ACLs that a planned stop could not take over.
-	FenceNote = ledger.Declare[Fence]("fence-problems", ledger.PerMirror, "7e69dad")
-	// ACLsNote holds when a stop last asked for a sync of the ACLs. Each write asks for one.
+	// SyncProblemsNote holds the configs and ACLs that a planned failover could not copy.
+	SyncProblemsNote = ledger.Declare[SyncProblems]("fence-problems", ledger.PerMirror, "7e69dad")
+	// ACLsNote holds when a failover last requested a sync of the ACLs. Each write of the note requests one sync.
 	ACLsNote = ledger.Declare[time.Time]("acls-asked", ledger.PerMirror, "7e69dad")
 )
 
-// Topic holds the configs of a mirror topic's source.
+// Topic is the ledger note that stores the configs that a mirrored topic has on the source. Lockstep overrides some configs while it
+// mirrors, and uses the note to restore the source's values after a failover.
 type Topic struct {
-	Own       map[string]string `json:"own,omitempty"` // set on the source's topic
+	Own       map[string]string `json:"own,omitempty"` // values that are set on the source's topic itself
 	Inherited map[string]string `json:"inherited,omitempty"`
-	// Restored says that the topic has got them since its stop. From then on its configs belong to its users, until it
-	// is mirrored again.
+	// Restored is true once the source's configs have been restored after a failover. Lockstep then leaves the topic's configs to its users
+	// until the topic is mirrored again.
 	Restored bool              `json:"restored,omitempty"`
-	Set      map[string]string `json:"set,omitempty"`     // the values that were set for that
-	Refused  []string          `json:"refused,omitempty"` // a sentence for each one that the destination did not take
+	Set      map[string]string `json:"set,omitempty"`     // the values that Lockstep set to restore the configs
+	Refused  []string          `json:"refused,omitempty"` // a warning for each config that the destination refused
 }
 
 // RemoteStorage is the key that makes a topic tiered.
@@ -43,9 +44,10 @@ func (t *Topic) Tiered() bool {
 	return t.Own[RemoteStorage] == "true" || t.Inherited[RemoteStorage] == "true"
 }
 
-// ShapesRecords reports whether a broker would store a topic's records in another way once it has the source's configs
-// back. No partition of such a topic may open before all are STOPPED. One whose note can't be read counts as such.
-func ShapesRecords(v ledger.Notes, topic string) bool {
+// AffectsStoredRecords reports whether restoring the source's configs would change how brokers store a topic's records: their timestamp
+// type or their compression. No partition of such a topic may accept writes until all its partitions are STOPPED. The result is also true
+// if the topic's ledger note can't be read.
+func AffectsStoredRecords(v ledger.Notes, topic string) bool {
 	t, err := TopicNote.Shared(v, topic)
 	if t == nil {
 		return err != nil
@@ -54,7 +56,7 @@ func ShapesRecords(v ledger.Notes, topic string) bool {
 	return value("message.timestamp.type", "CreateTime") || value("compression.type", "producer")
 }
 
-// FailedOver reports whether all partitions of a topic are STOPPED, and none is about to start.
+// FailedOver reports whether all partitions of a topic are STOPPED, and no partition is about to fail back.
 func FailedOver(v *ledger.View, topic string) bool {
 	found, all := false, true
 	v.EachOf(topic, func(p *ledger.Partition) {
@@ -64,40 +66,43 @@ func FailedOver(v *ledger.View, topic string) bool {
 	return found && all
 }
 
-// staysStopped reports whether a partition is STOPPED, and no failback is about to start it.
+// staysStopped reports whether a partition is STOPPED and has no pending failback.
 func staysStopped(p *ledger.Partition) bool {
 	switch r := p.Record; {
 	case r == nil || r.State != epoch.StateStopped:
-		return false // Its entry in the ledger can't be read, or it has not failed over.
+		return false // The partition's ledger entry can't be read, or the partition has not failed over.
 	case r.Desired == epoch.StateMirroring:
-		return false // The instance that copies it has accepted a failback.
+		return false // The instance that mirrors the partition has accepted a failback.
 	}
-	// A failback may also be waiting in the ledger, as a command that the copying instance has not obeyed yet (Pending).
+	// The ledger may also contain a failback command that the mirroring instance has not accepted yet.
 	return !p.Pending() || p.Command.Desired != epoch.StateMirroring
 }
 
-// Fence says what a planned stop could not take over from its source.
-type Fence struct {
-	At     time.Time         `json:"at"`               // of the stop's commands
-	Topics map[string]string `json:"topics,omitempty"` // why the configs of each are not those of the source; see also [KindKey]
+// SyncProblems is the ledger note that lists the configs and ACLs that a planned failover could not copy from the source, with the reasons.
+// The failover's report shows them as warnings.
+type SyncProblems struct {
+	At time.Time `json:"at"` // the time in the failover's commands
+	// Topics maps a topic to the reason why its configs could not be copied. A key made by [KindKey] stands for a whole kind of configs
+	// instead.
+	Topics map[string]string `json:"topics,omitempty"`
 	ACLs   string            `json:"acls,omitempty"`
 }
 
-// kindPrefix has a space, which no topic's name has.
+// kindPrefix contains a space, so a key that begins with it can't be a topic's name.
 const kindPrefix = "all "
 
-// KindKey is the key in [Fence].Topics for a whole kind of configs, such as "quotas". Earlier releases ignore it, while a
-// new field would make the note unreadable for them.
+// KindKey returns the key in [SyncProblems].Topics for a whole kind of configs, such as "quotas". Earlier releases ignore such a key,
+// whereas a new field would make the note unreadable for them.
 func KindKey(kind string) string { return kindPrefix + kind }
 
-// Missed returns a sentence for each thing that the stop of these partitions could not take over from its source.
-func Missed(v *ledger.View, parts []*ledger.Partition) (texts []string) {
-	told := map[*Fence]bool{}
+// SyncWarnings returns warnings about the configs and ACLs that the failover of the given partitions could not copy from the source.
+func SyncWarnings(v *ledger.View, parts []*ledger.Partition) (texts []string) {
+	reported := map[*SyncProblems]bool{}
 	for _, p := range parts {
 		if p.Record == nil || p.Command == nil {
 			continue
 		}
-		f, err := FenceNote.Shared(v, p.Record.Mirror)
+		f, err := SyncProblemsNote.Shared(v, p.Record.Mirror)
 		if err != nil {
 			texts = append(texts, "the destination may lack the source's latest configs and ACLs: "+err.Error())
 		}
@@ -107,10 +112,10 @@ func Missed(v *ledger.View, parts []*ledger.Partition) (texts []string) {
 		if why := f.Topics[p.Topic]; why != "" {
 			texts = append(texts, fmt.Sprintf("topic %s may lack the source's latest configs: %s", p.Topic, why))
 		}
-		if told[f] {
+		if reported[f] {
 			continue
 		}
-		told[f] = true
+		reported[f] = true
 		if f.ACLs != "" {
 			texts = append(texts, "the destination may lack the source's latest ACLs: "+f.ACLs)
 		}
@@ -120,22 +125,23 @@ func Missed(v *ledger.View, parts []*ledger.Partition) (texts []string) {
 			}
 		}
 	}
-	return tidy(texts)
+	return sortAndLimit(texts)
 }
 
-// Restoring reports whether a topic is failed over, and is known to have the configs that mirroring needs still.
+// Restoring reports whether a topic has failed over, but its ledger note shows that the source's configs have not been restored yet.
 func Restoring(v *ledger.View, topic string) bool {
-	t, _ := TopicNote.Shared(v, topic) // waiting would not make a note readable
+	t, _ := TopicNote.Shared(v, topic) // An unreadable note gives false, because waiting would not make the note readable.
 	return t != nil && !t.Restored && FailedOver(v, topic)
 }
 
-// patience bounds how long a failover waits for the configs, because clients need their topics more.
-const patience = 10 * time.Second
+// restoreTimeout limits how long a failover waits for the source's configs to be restored, because it matters more that clients can use
+// their topics.
+const restoreTimeout = 10 * time.Second
 
-// Await waits until the topics of these partitions have their source's configs, as far as they are failed over. It
-// returns a sentence for each topic or config for which that has not happened.
+// Await waits until the source's configs are restored on the topics of the given partitions. Topics that have not failed over are skipped.
+// Await returns a warning for each topic or config that was not restored.
 func Await(ctx context.Context, v *ledger.View, parts []*ledger.Partition) (texts []string) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, restoreTimeout)
 	defer cancel()
 	seen := map[string]bool{}
 	for _, p := range parts {
@@ -144,7 +150,7 @@ func Await(ctx context.Context, v *ledger.View, parts []*ledger.Partition) (text
 			texts = append(texts, await(ctx, v, p.Topic)...)
 		}
 	}
-	return tidy(texts)
+	return sortAndLimit(texts)
 }
 
 func await(ctx context.Context, v *ledger.View, topic string) []string {
@@ -167,10 +173,10 @@ func await(ctx context.Context, v *ledger.View, topic string) []string {
 	}
 }
 
-// maxTexts keeps a report readable when thousands of topics share a fault.
+// maxTexts limits the number of warnings, so that a report stays readable when thousands of topics have the same problem.
 const maxTexts = 5
 
-func tidy(texts []string) []string {
+func sortAndLimit(texts []string) []string {
 	slices.Sort(texts)
 	texts = slices.Compact(texts)
 	if len(texts) > maxTexts {

@@ -9,13 +9,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// entitiesNote holds a share of the group configs or quotas that Lockstep has set.
+// entitiesNote holds one shard of the group configs or quotas that Lockstep has set.
 var entitiesNote = ledger.Declare[Entities]("entity-configs", ledger.PerMirror, "38b10d06")
 
-// entityShards keeps a change of one value from rewriting thousands, and each note below the ledger's limit.
+// entityShards is the number of ledger notes over which the values are spread. Sharding keeps each note below the ledger's size limit, and
+// a change of one value doesn't rewrite thousands of others.
 const entityShards = 32
 
-// Values are configs by entity and key. An entity is a group, or whom a quota is for.
+// Values is a set of group configs or client quotas, indexed by entity and then by config key. An entity is a group, or the user or client
+// to which a quota applies.
 type Values map[string]map[string]string
 
 // Put sets one value.
@@ -26,25 +28,28 @@ func (v Values) Put(entity, key, value string) {
 	v[entity][key] = value
 }
 
-// Has reports whether an entity has a certain value.
+// Has reports whether an entity's key has the given value.
 func (v Values) Has(entity, key, value string) bool {
 	have, ok := v[entity][key]
 	return ok && have == value
 }
 
-// Entities are the values of one kind that a mirror has set on its destination, or is about to.
+// Entities lists the group configs, or the quotas, that a mirror has set on its destination or is about to set. The ledger stores the list,
+// so that Lockstep can distinguish its own values from those that users have set.
 type Entities struct {
-	From string `json:"from,omitempty"` // the id of the source
+	From string `json:"from,omitempty"` // the source's cluster id
 	Set  Values `json:"set,omitempty"`
-	Was  Values `json:"was,omitempty"` // Lockstep's earlier values, which stay if a change doesn't arrive
+	// Was has the values that Lockstep set earlier. They stay in force if a change fails to reach the cluster.
+	Was Values `json:"was,omitempty"`
 }
 
-// The kind comes first, so that no id begins like the key of a topic that has the mirror's name.
+// entitiesID returns the id of one shard's note. The kind comes first, so that the id can't begin like the ledger key of a topic that has
+// the same name as the mirror.
 func entitiesID(kind, mirror string, shard int) string {
 	return fmt.Sprintf("%s:%s:%d", kind, mirror, shard)
 }
 
-// ReadEntities returns what a mirror has set. The caller must not change an entity's values.
+// ReadEntities returns the values of one kind that a mirror has set. The caller must not modify an entity's values.
 func ReadEntities(v ledger.Notes, kind, mirror string) (Entities, error) {
 	all := Entities{Set: Values{}, Was: Values{}}
 	for n := range entityShards {
@@ -60,8 +65,8 @@ func ReadEntities(v ledger.Notes, kind, mirror string) (Entities, error) {
 	return all, nil
 }
 
-// CopiedFrom returns the values that the mirrors of a ledger have copied from a cluster. Those in a note that can't be
-// read are left out, so they count as the users' own.
+// CopiedFrom returns the values of one kind that all mirrors in the ledger v have copied from the given cluster. Values in an unreadable
+// note are omitted, so they are treated as set by users.
 func CopiedFrom(v *ledger.View, kind, cluster string) Entities {
 	all := Entities{From: cluster, Set: Values{}, Was: Values{}}
 	for _, n := range entitiesNote.All(v) {
@@ -73,12 +78,12 @@ func CopiedFrom(v *ledger.View, kind, cluster string) Entities {
 	return all
 }
 
-// Notes returns the entries by which a ledger comes to hold e. There are none if it does already.
+// Notes returns the ledger notes that must be written to store e. The result is empty if the ledger already contains e.
 func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.Note) {
 	var shards [entityShards]Entities
 	for entity, values := range e.Set {
 		h := fnv.New32a()
-		_, _ = h.Write([]byte(entity)) // it never fails
+		_, _ = h.Write([]byte(entity)) // writing to a hash never fails
 		s := &shards[h.Sum32()%entityShards]
 		if s.Set == nil {
 			*s = Entities{From: e.From, Set: Values{}, Was: Values{}}
@@ -90,11 +95,11 @@ func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.No
 	}
 	for n, s := range shards {
 		id := entitiesID(kind, mirror, n)
-		switch old, _ := entitiesNote.Shared(v, id); { // ReadEntities has failed for one that can't be read
+		switch old, _ := entitiesNote.Shared(v, id); { // ReadEntities has already failed if a note is unreadable
 		case old == nil && s.Set == nil:
-			// No entity falls into this shard, and the ledger has no entry for it that would have to be removed.
+			// No entity belongs to this shard, and the ledger has no note of the shard to remove.
 		case old != nil && old.equal(&s):
-			// The ledger's entry for this shard is up to date, so a write is spared.
+			// The shard's note is up to date, so no write is needed.
 		case s.Set == nil:
 			notes = append(notes, entitiesNote.Tombstone(id))
 		default:
@@ -104,7 +109,7 @@ func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.No
 	return notes
 }
 
-// equal reports whether two notes say the same.
+// equal reports whether two notes have the same content.
 func (e *Entities) equal(other *Entities) bool {
 	return e.From == other.From && e.Set.equal(other.Set) && e.Was.equal(other.Was)
 }

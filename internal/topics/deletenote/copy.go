@@ -8,25 +8,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Copy sums up the records of a topic. It is zero, but for the name, if there are none.
+// Copy is a summary of the ledger entries of all partitions of one mirrored topic: the topic's ids, and whether it is mirrored or failed
+// over. Lockstep uses the summary to decide what to do when the topic is deleted on either cluster. If the ledger has no such entries, only
+// Topic is set.
 type Copy struct {
 	Topic, Mirror string
-	Here, Source  ledger.ID // the topic's ids; zero if a cluster has none
-	Cluster       string    // the source's id
-	// Records counts the records. Partitions is the highest partition that has one, plus one.
+	// Here and Source are the topic's ids on the destination and on the source. An id is zero if that cluster has none.
+	Here, Source ledger.ID
+	Cluster      string // the source's cluster id
+	// Records is the number of the topic's partitions that have a ledger entry. Partitions is the highest of their partition numbers, plus
+	// one.
 	Records, Partitions int32
 
-	Begun      bool // a record refers to a topic that the destination has had
-	Unreadable bool // a record can't be read, so it may say anything
+	Begun      bool // Begun is true if a ledger entry refers to a topic that has been created on the destination.
+	Unreadable bool // a ledger entry can't be read, so its content is unknown
 	Stopped    bool // every partition is STOPPED
-	Follows    bool // a partition is not STOPPED, or a switch holds it and it is to start again
-	Overtaken  bool // a switch has brought the clients here without waiting for a partition's stop
-	// Stop is when an operator asked for the stop of a partition, if that is its newest command.
+	Follows    bool // Follows is true if a partition is mirrored, or is STOPPED only for a switch and will be mirrored again.
+	Overtaken  bool // Overtaken is true if a switch has moved the clients to this cluster without waiting for a partition's failover.
+	// Stop is the time of an operator's failover command, if that command is the newest one for a partition.
 	Stop  time.Time
 	Epoch int32 // the highest leader epoch that clients are known to have seen
 }
 
-// CopyOf sums up the records of a topic, which are the ledger's entries for its partitions.
+// CopyOf summarises the ledger entries of a topic's partitions.
 func CopyOf(v *ledger.View, topic string) Copy {
 	c := Copy{Topic: topic}
 	running := false
@@ -47,11 +51,13 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		c.Source = cmp.Or(c.Source, r.SourceTopicID)
 		c.Begun = c.Begun || r.Begun()
 		running = running || r.State != epoch.StateStopped
-		// role says what the mirror's switch makes of the partition. Follows means that it is being mirrored, or will be again.
+		// The role takes the state of the mirror's switch into account. Follows means that the partition is mirrored, or will be mirrored
+		// again.
 		role := v.Role(p)
 		c.Follows = c.Follows || role.Follows()
-		// A switch has already moved the clients here (Awaited), but the instance that copies the partition has yet to carry out its newest
-		// command (Pending). If such a copy had not begun, the topic counts as lost with the source, and clients may create it again.
+		// Awaited means that a switch has already moved the clients to this cluster. Pending means that the mirroring instance has not yet
+		// carried out the partition's newest command. If both hold and copying never began, the topic is treated as lost with the source,
+		// and clients may create it again.
 		c.Overtaken = c.Overtaken || (role.Awaited() && role.Pending)
 		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.By.Mark == 0 {
 			c.Stop = cmd.At
@@ -64,15 +70,15 @@ func CopyOf(v *ledger.View, topic string) Copy {
 	return c
 }
 
-// Fate begins a note about the copy.
-func (c Copy) Fate(step Step) Fate {
-	return Fate{
+// NewDeletion returns a new deletion note about the copy, at the given step.
+func (c Copy) NewDeletion(step Step) Deletion {
+	return Deletion{
 		Topic:      c.Topic,
 		Mirror:     c.Mirror,
 		Step:       step,
 		At:         time.Now().UTC(),
-		Here:       c.Here,
-		Source:     c.Source,
+		LocalID:    c.Here,
+		SourceID:   c.Source,
 		Partitions: c.Partitions,
 	}
 }

@@ -9,66 +9,72 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// witnessNote holds when a client has deleted a topic, records or an ACL through a front. A mirror can't tell that from a loss
-// of the source's. A front can, because the request and the broker's consent pass through it.
-var witnessNote = ledger.Declare[time.Time]("client-deleted", ledger.PerTask, "2414a39")
+// clientDeleteNote holds when a client deleted a topic, records or an ACL through a front. A mirror can't distinguish such a deletion from
+// data loss on the source. A front can, because both the request and the broker's response pass through the front.
+var clientDeleteNote = ledger.Declare[time.Time]("client-deleted", ledger.PerTask, "2414a39")
 
-// witnessLife is how long such a note stays. It must outlive its topic, because the Lockstep on the other cluster reads
-// it too, and that one may be down for a while.
-const witnessLife = 7 * 24 * time.Hour
+// clientNoteTTL is how long the note about a client's deletion stays in the ledger. The note must outlive its topic, because the Lockstep
+// on the other cluster reads the note too, and may be down for a while.
+const clientNoteTTL = 7 * 24 * time.Hour
 
-// WitnessLag is how long a front may take to store its note after the deletion.
-const WitnessLag = time.Second
+// ClientNoteLag is how long a front may take to store its ledger note after a client's deletion.
+const ClientNoteLag = time.Second
 
-// ofRecords stands in place of the topic id in a note about records.
-const ofRecords = "records:"
+// recordsPrefix replaces the topic id in the id of a note about deleted records.
+const recordsPrefix = "records:"
 
-func witnessID(topic string, id ledger.ID) string { return id.String() + ":" + topic }
+func topicNoteID(topic string, id ledger.ID) string { return id.String() + ":" + topic }
 
-// Witness returns the note that a client has deleted a topic through a front. id is the one that clients saw, which is
-// zero if the cluster has none.
-func Witness(topic string, id ledger.ID, at time.Time) *ledger.Note {
-	return witnessNote.New(witnessID(topic, id), at.UTC())
+// TopicDeleteNote returns a ledger note which says that a client deleted a topic through a front. id is the topic id that clients saw, or
+// zero if the cluster has no topic ids.
+func TopicDeleteNote(topic string, id ledger.ID, at time.Time) *ledger.Note {
+	return clientDeleteNote.New(topicNoteID(topic, id), at.UTC())
 }
 
-// Witnessed returns when a client has deleted the topic with that id through a front of v's Lockstep, or the zero time.
-func Witnessed(v *ledger.View, topic string, id ledger.ID) time.Time {
-	return witnessed(v, witnessID(topic, id))
+// TopicDeletedAt returns when a client deleted the topic with the given id through a front. It returns the zero time if the ledger v has no
+// note of such a deletion.
+func TopicDeletedAt(v *ledger.View, topic string, id ledger.ID) time.Time {
+	return deletedAt(v, topicNoteID(topic, id))
 }
 
-// Trim returns the note that a client has deleted records of a topic through a front.
-func Trim(topic string, at time.Time) *ledger.Note {
-	return witnessNote.New(ofRecords+topic, at.UTC())
+// RecordsDeleteNote returns a ledger note which says that a client deleted records of a topic through a front.
+func RecordsDeleteNote(topic string, at time.Time) *ledger.Note {
+	return clientDeleteNote.New(recordsPrefix+topic, at.UTC())
 }
 
-// Trimmed returns the time in that note, or the zero time.
-func Trimmed(v *ledger.View, topic string) time.Time { return witnessed(v, ofRecords+topic) }
+// RecordsDeletedAt returns when a client last deleted records of a topic through a front, or the zero time.
+func RecordsDeletedAt(v *ledger.View, topic string) time.Time {
+	return deletedAt(v, recordsPrefix+topic)
+}
 
-// ofACL begins the id of a note about an ACL. A hash follows, because an ACL's names have no bound.
-const ofACL = "acl:"
+// aclPrefix begins the id of a note about a deleted ACL. A hash of the ACL follows, because the names in an ACL have no length limit.
+const aclPrefix = "acl:"
 
 func aclID(r ledger.ACL) string {
 	sum := sha256.Sum256([]byte(strings.Join([]string{
 		r.Resource, r.Name, r.Pattern, r.Principal, r.Host, r.Operation, r.Permission,
 	}, "\x00")))
-	return ofACL + hex.EncodeToString(sum[:16])
+	return aclPrefix + hex.EncodeToString(sum[:16])
 }
 
-// Revocation returns the note that a client has deleted an ACL through a front.
-func Revocation(r ledger.ACL, at time.Time) *ledger.Note { return witnessNote.New(aclID(r), at.UTC()) }
+// ACLDeleteNote returns a ledger note which says that a client deleted an ACL through a front.
+func ACLDeleteNote(r ledger.ACL, at time.Time) *ledger.Note {
+	return clientDeleteNote.New(aclID(r), at.UTC())
+}
 
-// Revoked reports whether there is such a note.
-func Revoked(v *ledger.View, r ledger.ACL) bool { return !witnessed(v, aclID(r)).IsZero() }
+// ACLDeleted reports whether the ledger shows that a client deleted the ACL through a front.
+func ACLDeleted(v *ledger.View, r ledger.ACL) bool { return !deletedAt(v, aclID(r)).IsZero() }
 
-func witnessed(v *ledger.View, id string) time.Time {
-	at, _ := witnessNote.Value(v, id) // without a witness, the copy is kept
+func deletedAt(v *ledger.View, id string) time.Time {
+	at, _ := clientDeleteNote.Value(v, id) // An unreadable note is treated as missing, which is the safe choice for the copy.
 	return at
 }
 
-// OldWitnesses returns tombstones for the notes that have served their time, as far as mine selects their topics. ACLs have none.
-func OldWitnesses(v *ledger.View, now time.Time, mine func(topic string) bool) []*ledger.Note {
-	return witnessNote.Expired(v, func(id string, at *time.Time) bool {
+// ExpiredClientNotes returns tombstones for the expired notes about clients' deletions. It includes only the topics for which mine returns
+// true. Notes about ACLs have no topic, and are included regardless of mine.
+func ExpiredClientNotes(v *ledger.View, now time.Time, mine func(topic string) bool) []*ledger.Note {
+	return clientDeleteNote.Expired(v, func(id string, at *time.Time) bool {
 		_, topic, _ := strings.Cut(id, ":")
-		return (strings.HasPrefix(id, ofACL) || mine(topic)) && now.Sub(*at) > witnessLife
+		return (strings.HasPrefix(id, aclPrefix) || mine(topic)) && now.Sub(*at) > clientNoteTTL
 	})
 }

@@ -1,5 +1,5 @@
-// Package deletenote holds the ledger's note about a topic that was deleted on one of the two clusters, and sums up the
-// records of a topic. Most topics have no such note.
+// Package deletenote defines the deletion note: the ledger note about a topic that was deleted on one of the two clusters. Most topics have
+// no such note. The package also summarises the ledger entries of a topic's partitions.
 package deletenote
 
 import (
@@ -14,79 +14,85 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// note holds what has become of a topic that was deleted on one cluster. Its id is the key of the topic's first record,
-// so both lie in one ledger partition. A view that lacks the record because the topic has ended therefore has the note.
-var note = ledger.Declare[Fate]("fate", ledger.AfterTopic, "ef731e1")
+// note holds the state of a topic that was deleted on one cluster. The note's id is the ledger key of the topic's partition 0, so both
+// entries are in the same ledger partition. An instance that has read the removal of partition 0's entry has therefore read the note too.
+var note = ledger.Declare[Deletion]("fate", ledger.AfterTopic, "ef731e1")
 
-// Step says how far a topic's end has come.
+// Step is the stage that Lockstep has reached in handling a deleted topic. The stages lead from keeping the topic's copy, through deleting
+// the copy, to removing the topic's ledger entries.
 type Step string
 
 // These are the steps.
 const (
 	Orphaned Step = "orphaned" // the source has deleted the topic, and the copy is kept
 	Dropping Step = "dropping" // the copy is to be deleted
-	Ending   Step = "ending"   // the copy is gone, and each owner removes its records
-	Ended    Step = "ended"    // the records are removed
+	Ending   Step = "ending"   // the copy is gone, and the instances are removing its ledger entries
+	Ended    Step = "ended"    // the ledger entries have been removed
 
-	// Unreadable is never stored. It stands for a note that may say anything, so nothing may replace it or begin a copy.
+	// Unreadable stands for a note that can't be decoded, and is never stored. Because the note's content is unknown, the note must not be
+	// replaced, and no new copy may begin.
 	Unreadable Step = "unreadable"
 )
 
-// Cause says why a topic's copy is gone. While the copy is still here, it says why the source lacks the topic, and is
-// empty if that is not known.
+// Cause is the reason for a topic's deletion, as stored in the ledger. While the topic's copy still exists, the Cause says why the source
+// no longer has the topic, and is empty if the reason is unknown. Once the copy is gone, the Cause says why the copy was deleted.
 type Cause string
 
 // These are the causes.
 const (
 	Dropped Cause = "dropped" // the source had deleted the topic
-	Lost    Cause = "lost"    // somebody deleted the copy while it followed the source
-	Retired Cause = "retired" // the topic belonged to this cluster's clients, and they deleted it
+	Lost    Cause = "lost"    // somebody deleted the copy while it was being mirrored
+	Retired Cause = "retired" // the topic had failed over, and this cluster's clients deleted it
 
 	ByClient Cause = "by-client" // a client has deleted the source's topic through a front
-	Disaster Cause = "disaster"  // the source has lost much at once, so the copy stays until an operator decides
+	// Disaster means that the source has lost many topics at once, so the copy is kept until an operator decides.
+	Disaster Cause = "disaster"
 )
 
-// Fate is the note.
-type Fate struct {
+// Deletion is the ledger note about a mirrored topic that was deleted on the source or on the destination. The note stores when and why the
+// topic was deleted, and how far Lockstep has got with removing the copy and its ledger entries.
+type Deletion struct {
 	Topic  string    `json:"topic"`
 	Mirror string    `json:"mirror"`
 	Step   Step      `json:"step"`
 	At     time.Time `json:"at"` // when the deletion was noticed
-	// Here and Source are the topic's ids on both clusters. The note says nothing about a later topic of its name.
-	Here       ledger.ID `json:"here"`
-	Source     ledger.ID `json:"source"`
+	// LocalID and SourceID are the topic's ids on this cluster and on the source. The note doesn't apply to a later topic with the same
+	// name.
+	LocalID    ledger.ID `json:"here"`
+	SourceID   ledger.ID `json:"source"`
 	Partitions int32     `json:"partitions"`
 
-	Again bool   `json:"again,omitempty"` // the source has a new topic of that name
-	Error string `json:"error,omitempty"` // why the copy could not be deleted, or the note read
+	Recreated bool   `json:"again,omitempty"` // the source has a new topic with the same name
+	Error     string `json:"error,omitempty"` // why deleting the copy or reading the note failed
 
 	Cause    Cause `json:"cause,omitempty"`
-	Switched bool  `json:"switched,omitempty"` // a switch had moved the clients here
+	Switched bool  `json:"switched,omitempty"` // a switch had moved the clients to this cluster
 	Epoch    int32 `json:"epoch,omitempty"`    // the highest leader epoch that clients are known to have seen
 }
 
-// Home returns the ledger partition whose owner looks after a topic's note.
-func Home(topic string) int32 { return ledger.PartitionOf(topic, 0) }
+// LedgerPartition returns the ledger partition that contains a topic's deletion note. The instance that owns this ledger partition
+// maintains the note.
+func LedgerPartition(topic string) int32 { return ledger.PartitionOf(topic, 0) }
 
-// Of returns a topic's note, or nil.
-func Of(v *ledger.View, topic string) *Fate {
+// Of returns a topic's deletion note, or nil if there is none.
+func Of(v *ledger.View, topic string) *Deletion {
 	f, err := note.Get(v, ledger.PartitionKey(topic, 0))
 	if err != nil {
-		return &Fate{Topic: topic, Step: Unreadable, Error: err.Error()}
+		return &Deletion{Topic: topic, Step: Unreadable, Error: err.Error()}
 	}
 	return f
 }
 
 // Err returns why the note can't be read, or nil. f may be nil.
-func (f *Fate) Err() error {
+func (f *Deletion) Err() error {
 	if f == nil || f.Step != Unreadable {
 		return nil
 	}
 	return fmt.Errorf("the ledger's note about the topic's deletion can't be read, so use the release that wrote it: %s", f.Error)
 }
 
-// All returns the notes that can be read. The others call for no action.
-func All(v *ledger.View) (out []*Fate) {
+// All returns all readable deletion notes. Unreadable notes are skipped, because they require no action.
+func All(v *ledger.View) (out []*Deletion) {
 	for _, n := range note.All(v) {
 		if f, err := note.Read(n); err == nil {
 			out = append(out, f)
@@ -95,8 +101,8 @@ func All(v *ledger.View) (out []*Fate) {
 	return out
 }
 
-// Leftovers returns tombstones for the notes that end with the copy that f is about.
-func (f Fate) Leftovers(v *ledger.View) (out []*ledger.Note) {
+// LeftoverTombstones returns tombstones for the other ledger notes that must be removed together with the deleted copy.
+func (f Deletion) LeftoverTombstones(v *ledger.View) (out []*ledger.Note) {
 	for n := range v.EachNote {
 		ends := false
 		about, _, _ := strings.Cut(n.ID, "/")
@@ -106,7 +112,7 @@ func (f Fate) Leftovers(v *ledger.View) (out []*ledger.Note) {
 		case ledger.PerOriginal:
 			ends = about == f.Topic && f.Cause != Lost
 		case ledger.PerTopicID:
-			ends = !f.Here.IsZero() && about == f.Here.String()
+			ends = !f.LocalID.IsZero() && about == f.LocalID.String()
 		}
 		if ends {
 			out = append(out, n.Tombstone())
@@ -116,50 +122,51 @@ func (f Fate) Leftovers(v *ledger.View) (out []*ledger.Note) {
 }
 
 // Put stores the note.
-func (f Fate) Put(ctx context.Context, w *ledger.Writer) error {
+func (f Deletion) Put(ctx context.Context, w *ledger.Writer) error {
 	return w.PutNotes(ctx, note.New(ledger.PartitionKey(f.Topic, 0), f))
 }
 
-// Clear removes a topic's note.
+// Clear removes a topic's deletion note.
 func Clear(ctx context.Context, w *ledger.Writer, topic string) error {
 	return w.PutNotes(ctx, note.Tombstone(ledger.PartitionKey(topic, 0)))
 }
 
-// Over reports whether the copy is gone. f may be nil.
-func (f *Fate) Over() bool { return f != nil && (f.Step == Ending || f.Step == Ended) }
+// CopyGone reports whether the topic's copy has been deleted. f may be nil.
+func (f *Deletion) CopyGone() bool { return f != nil && (f.Step == Ending || f.Step == Ended) }
 
-// About reports whether the note says that the source has deleted the original of c. f may be nil.
-func (f *Fate) About(c Copy) bool {
+// AppliesTo reports whether the note says that the source has deleted the topic of which c is a copy. f may be nil.
+func (f *Deletion) AppliesTo(c Copy) bool {
 	switch {
 	case f == nil || f.Step == Unreadable:
-		return false // The ledger tells of no deletion that can be read.
-	case f.Over():
+		return false // The ledger has no readable deletion note.
+	case f.CopyGone():
 		return false // The copy that the note is about is gone.
 	}
-	// Begun says that the destination has had c's topic. Both topic ids must match, or c is a later topic of the same name.
-	return c.Begun && f.Here == c.Here && f.Source == c.Source
+	// Begun means that the copy has been created on the destination. Both topic ids must match, because otherwise c is a later topic with
+	// the same name.
+	return c.Begun && f.LocalID == c.Here && f.SourceID == c.Source
 }
 
-// Orphan returns the note of a topic that the source has deleted, while nobody has decided about its copy. For any
-// other topic it returns nil.
-func Orphan(v *ledger.View, topic string) *Fate {
+// Orphan returns the deletion note of a topic that the source has deleted, if the copy has been neither deleted nor failed over yet. For
+// any other topic, Orphan returns nil.
+func Orphan(v *ledger.View, topic string) *Deletion {
 	if f := Of(v, topic); f != nil {
-		if c := CopyOf(v, topic); f.About(c) && c.Follows {
+		if c := CopyOf(v, topic); f.AppliesTo(c) && c.Follows {
 			return f
 		}
 	}
 	return nil
 }
 
-// Missing reports whether somebody has deleted a copy that followed its source, and no new one has begun.
-func (f *Fate) Missing(v *ledger.View) bool {
+// CopyMissing reports whether somebody deleted the copy while it was being mirrored, and no new copy has begun.
+func (f *Deletion) CopyMissing(v *ledger.View) bool {
 	return f.Cause == Lost && (f.Step == Ending || !v.HasTopic(f.Topic))
 }
 
-// Barred reports whether the source's topic must not be mirrored again, because clients have deleted it here. A start
-// lifts that, and so does the clients' return to the source. f may be nil.
-func (f *Fate) Barred(v *ledger.View) bool {
-	if !f.Over() || f.Cause != Retired {
+// BlocksMirroring reports whether the source's topic must not be mirrored again, because clients deleted the topic on this cluster after a
+// failover. The block ends with a failback command, or when the clients return to the source. f may be nil.
+func (f *Deletion) BlocksMirroring(v *ledger.View) bool {
+	if !f.CopyGone() || f.Cause != Retired {
 		return false
 	}
 	if c := v.Command(f.Topic, 0); c != nil && c.Desired == epoch.StateMirroring && f.Step == Ended {
@@ -168,28 +175,28 @@ func (f *Fate) Barred(v *ledger.View) bool {
 	return !f.Switched || v.ClientLocation(f.Mirror).OnThisCluster
 }
 
-// ErrKept means that the destination has not deleted a copy.
+// ErrKept means that the destination failed to delete a topic's copy.
 var ErrKept = errors.New("the copy could not be deleted")
 
-// Drop has the copy that f is about deleted, and waits until the ledger has forgotten it.
-func Drop(ctx context.Context, v *ledger.View, w *ledger.Writer, f Fate) error {
+// Drop requests the deletion of the copy that f describes, and waits until the copy's ledger entries have been removed.
+func Drop(ctx context.Context, v *ledger.View, w *ledger.Writer, f Deletion) error {
 	f.Step = Dropping
 	f.Error = ""
-	for asked := false; ; {
+	for requested := false; ; {
 		changed := v.Changed()
 		switch c, now := CopyOf(v, f.Topic), Of(v, f.Topic); {
 		case now.Err() != nil:
 			return now.Err()
 		case now != nil && now.Step == Ending:
-		case !f.About(c):
+		case !f.AppliesTo(c):
 			return nil
-		case asked && now.About(c) && now.Error != "":
+		case requested && now.AppliesTo(c) && now.Error != "":
 			return fmt.Errorf("%w: %s", ErrKept, now.Error)
-		case !now.About(c) || now.Step != Dropping: // the note's owner may have overwritten the request
+		case !now.AppliesTo(c) || now.Step != Dropping: // The instance that maintains the note may have overwritten the request.
 			if err := f.Put(ctx, w); err != nil {
 				return err
 			}
-			asked = true
+			requested = true
 		}
 		if !turn.Wait(ctx, changed) {
 			return ctx.Err()

@@ -6,35 +6,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// recopyNote holds that a command is about to delete a topic's copy, so that it is mirrored again.
+// recopyNote holds the announcement that a command will delete a topic's copy. The topic is then mirrored again.
 var recopyNote = ledger.Declare[recopy]("recopy", ledger.PerTopic, "aa49c1f2")
 
-// recopy names the copy by the destination's topic id.
+// recopy is the ledger note by which a command announces that it will delete a topic's copy, so that the topic is mirrored again from the
+// beginning. The note identifies the copy by its topic id on the destination.
 type recopy struct {
-	Here ledger.ID `json:"here"`
-	At   time.Time `json:"at"`
+	LocalID ledger.ID `json:"here"`
+	At      time.Time `json:"at"`
 }
 
-// recopyLife is how long the note counts, in case its command has died before the deletion. The mirror notices one far sooner.
-const recopyLife = time.Minute
+// recopyTTL is how long an announcement stays valid, in case the command dies before it deletes the copy. The mirror notices a deletion in
+// much less time.
+const recopyTTL = time.Minute
 
-// AnnounceRecopy returns the note that must be stored before a copy is deleted. The mirror notices a deletion only after some
-// seconds, and the verdict would vouch for the copy until then.
+// AnnounceRecopy returns the ledger note that a command must store before it deletes a topic's copy. The mirror needs some seconds to
+// notice a deletion. Without the note, the verdict would report the copy as usable during that time.
 func AnnounceRecopy(r *ledger.PartitionState, now time.Time) *ledger.Note {
-	return recopyNote.New(r.Topic, recopy{Here: r.TopicID, At: now.UTC()})
+	return recopyNote.New(r.Topic, recopy{LocalID: r.TopicID, At: now.UTC()})
 }
 
-// CallOffRecopy returns the deletion of that note.
-func CallOffRecopy(topic string) *ledger.Note { return recopyNote.Tombstone(topic) }
+// CancelRecopy returns a tombstone for the note of [AnnounceRecopy].
+func CancelRecopy(topic string) *ledger.Note { return recopyNote.Tombstone(topic) }
 
-// Recopied reports whether a command may have just deleted a copy, so that the verdict must not vouch for it. r is the ledger's entry for
-// one of its partitions.
+// Recopied reports whether a command may have just deleted a topic's copy. The verdict must then not report the copy as usable. r is the
+// ledger's state of one of the topic's partitions.
 func Recopied(v *ledger.View, r *ledger.PartitionState, now time.Time) bool {
 	n, err := recopyNote.Shared(v, r.Topic)
 	if err != nil {
 		return true // An announcement that can't be read may be about this copy.
 	}
-	// n is nil if no deletion is announced. Another topic id means that r is about the new copy already.
-	aboutThisCopy := n != nil && n.Here == r.TopicID
-	return aboutThisCopy && now.Sub(n.At) < recopyLife
+	// n is nil if no deletion is announced. If the topic ids differ, r already belongs to the new copy.
+	aboutThisCopy := n != nil && n.LocalID == r.TopicID
+	return aboutThisCopy && now.Sub(n.At) < recopyTTL
 }

@@ -1,7 +1,7 @@
-// Package lossnote tells a source's disaster from its clients' wishes, and keeps the note about one.
+// Package lossnote distinguishes a disaster on the source from deletions that clients intended, and stores disasters in the ledger.
 //
-// A mirror sees only that its source lacks something. It can't see why. So it goes by the amount: whatever a source has
-// lost much of at once stays here until an operator decides, because the copy may be the last.
+// A mirror can see that something is missing on the source, but not why. So the mirror decides by the amount. If the source loses many
+// things of one kind at once, their copies stay on the destination until an operator decides, because they may be the last copies.
 package lossnote
 
 import (
@@ -12,28 +12,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Window is how close together losses must be noticed to count as one.
+// Window is the period within which several losses are treated as one event.
 const Window = time.Hour
 
-// Much reports whether a source has had a disaster, if lost of all its things of one kind, such as topics, are gone. That is so if they are
-// more than half, or at least ten that are also at least a tenth.
-func Much(lost, all int) bool { return 2*lost > all || (lost >= 10 && 10*lost >= all) }
+// IsDisaster reports whether a source has lost so many things of one kind, such as topics, that the loss is treated as a disaster. That is
+// the case if lost is more than half of all, or if lost is at least ten and at least a tenth of all.
+func IsDisaster(lost, all int) bool { return 2*lost > all || (lost >= 10 && 10*lost >= all) }
 
-// Kind is what a source has lost. Topics and records have no note here: the former have their fate, and partitions that
-// lack the latter are FAILED.
+// Kind is the type of resource of which a source has lost many at once: groups, ACLs, group configs or quotas. The ledger keeps one loss
+// note for each mirror and Kind. Topics and records have no Kind, because a lost topic gets its own deletion note, and a partition that has
+// lost records becomes FAILED.
 type Kind string
 
 // These are the kinds. Each is the plural of a noun.
 const (
 	Groups Kind = "groups"
 	ACLs   Kind = "ACLs"
-	// These count entities, however many values each has.
+	// For the next two kinds, a loss is counted in entities, however many values each entity has.
 	GroupConfigs Kind = "group configs"
 	Quotas       Kind = "quotas"
 )
 
-// Several is [Much] for the kinds. One or two of those go in daily work, however few there are.
-func Several(lost, all int) bool { return lost > 2 && Much(lost, all) }
+// IsMassLoss is like [IsDisaster], but for a [Kind] of resource. Losing one or two is never a mass loss, because such deletions happen in
+// daily work.
+func IsMassLoss(lost, all int) bool { return lost > 2 && IsDisaster(lost, all) }
 
 // Transient reports whether a topic's application deletes its records as soon as it has read them, as Kafka Streams does.
 func Transient(topic string) bool { return strings.HasSuffix(topic, "-repartition") }
@@ -41,27 +43,30 @@ func Transient(topic string) bool { return strings.HasSuffix(topic, "-repartitio
 // note holds the groups, ACLs, group configs or quotas that a source has lost at once.
 var note = ledger.Declare[Loss]("source-loss", ledger.PerMirror, "2414a39")
 
-// groupsLife is Kafka's default of offsets.retention.minutes. The offsets that were kept have expired by then.
-const groupsLife = 7 * 24 * time.Hour
+// offsetsRetention is Kafka's default for offsets.retention.minutes. After this time, the copied offsets of lost groups have expired on the
+// destination.
+const offsetsRetention = 7 * 24 * time.Hour
 
-// Loss is the note.
+// Loss is the ledger note which says that a mirror's source has lost many groups, ACLs, group configs or quotas at once. The mirror keeps
+// their copies on the destination until an operator accepts the loss.
 type Loss struct {
 	Mirror string    `json:"mirror"`
 	Kind   Kind      `json:"kind"`
-	At     time.Time `json:"at"` // when it was noticed
+	At     time.Time `json:"at"` // when the loss was noticed
 	Count  int       `json:"count"`
-	// Example names one of them, and is safe to show.
+	// Example is the name of one of the lost resources, in a form that is safe to display.
 	Example string `json:"example"`
-	// Accepted says that an operator has called the loss intended.
+	// Accepted is true if an operator has confirmed that the loss was intended.
 	Accepted bool `json:"accepted,omitempty"`
 
-	Err error `json:"-"` // the note can't be read
+	Err error `json:"-"` // set if the note can't be read
 }
 
-// The kind comes first, so that no id begins like the key of a topic that has the mirror's name.
+// id returns the id of a loss note. The kind comes first, so that the id can't begin like the ledger key of a topic that has the same name
+// as the mirror.
 func id(mirror string, k Kind) string { return string(k) + ":" + mirror }
 
-// Of returns a mirror's note of one kind, or nil. One that can't be read counts as a loss that goes on.
+// Of returns a mirror's loss note of one kind, or nil. An unreadable note is returned as a loss that no operator has accepted.
 func Of(v ledger.Notes, mirror string, k Kind) *Loss {
 	l, err := note.Get(v, id(mirror, k))
 	if err != nil {
@@ -70,22 +75,22 @@ func Of(v ledger.Notes, mirror string, k Kind) *Loss {
 	return l
 }
 
-// Holds reports whether the copies of what a source lacks must stay. Once a loss is noted, they do until an operator
-// accepts it, however few they are.
-func Holds(v ledger.Notes, mirror string, k Kind, lost, all int) bool {
+// MustKeep reports whether the destination must keep the copies of resources that are missing on the source. Once a loss is stored in the
+// ledger, the copies must stay until an operator accepts the loss, even if only a few are still missing.
+func MustKeep(v ledger.Notes, mirror string, k Kind, lost, all int) bool {
 	if known := Of(v, mirror, k); known != nil {
 		return !known.Accepted
 	}
-	return Several(lost, all)
+	return IsMassLoss(lost, all)
 }
 
-// Open returns a mirror's losses about which no operator has decided.
-func Open(v ledger.Notes, mirror string, now time.Time) (open []*Loss) {
+// Undecided returns a mirror's losses about which no operator has decided.
+func Undecided(v ledger.Notes, mirror string, now time.Time) (open []*Loss) {
 	for _, k := range []Kind{Groups, ACLs, GroupConfigs, Quotas} {
 		switch l := Of(v, mirror, k); {
 		case l == nil || l.Accepted:
-			// Nothing was lost, or an operator has called the loss intended.
-		case k == Groups && now.Sub(l.At) >= groupsLife:
+			// Nothing was lost, or an operator has accepted the loss.
+		case k == Groups && now.Sub(l.At) >= offsetsRetention:
 			// The offsets that were kept have expired, so nothing is left to decide.
 		default:
 			open = append(open, l)
@@ -102,7 +107,7 @@ func (l Loss) Put(ctx context.Context, w *ledger.Writer) error {
 	return w.PutNotes(ctx, l.Note())
 }
 
-// Clear removes a mirror's note of one kind.
+// Clear removes a mirror's loss note of one kind.
 func Clear(ctx context.Context, w *ledger.Writer, mirror string, k Kind) error {
 	return w.PutNotes(ctx, note.Tombstone(id(mirror, k)))
 }

@@ -25,8 +25,8 @@ func TestMuch(t *testing.T) {
 		{10, 101, false, false},
 		{500, 5000, true, true},
 	} {
-		require.Equal(t, c.much, Much(c.lost, c.all), c)
-		require.Equal(t, c.several, Several(c.lost, c.all), c)
+		require.Equal(t, c.much, IsDisaster(c.lost, c.all), c)
+		require.Equal(t, c.several, IsMassLoss(c.lost, c.all), c)
 	}
 }
 
@@ -35,7 +35,7 @@ type garbled struct{}
 func (garbled) Note(string, string) *ledger.Note { return &ledger.Note{Value: []byte(`{"later":1}`)} }
 
 func TestUnreadableLossIsOpen(t *testing.T) {
-	open := Open(garbled{}, "m", time.Now())
+	open := Undecided(garbled{}, "m", time.Now())
 	require.Len(t, open, 4, "one for each kind")
 	require.ErrorContains(t, open[0].Err, "later")
 }

@@ -1,18 +1,20 @@
-// Package systopic says which topics belong to Kafka, its vendors or Lockstep. Each cluster has its own of these, so they
-// stay behind when clients move.
+// Package systopic identifies system topics: the topics that belong to Kafka, its vendors or Lockstep. Each cluster has its own system
+// topics, so they don't move with the clients.
 //
-// Two leading underscores don't say that. Debezium writes to __debezium-heartbeat.*, and MSK Connect keeps its offsets in
-// __amazon_msk_connect_offsets_*. A name in doubt is an application's, because nobody is told about the others.
+// Two leading underscores don't make a topic a system topic. Debezium writes to __debezium-heartbeat.*, and MSK Connect keeps its offsets
+// in __amazon_msk_connect_offsets_*. In case of doubt, a topic is treated as an application's, because Lockstep never warns about system
+// topics.
 package systopic
 
 import "strings"
 
-// prefixes begin the names. Each has two underscores, so the default of topics.exclude leaves all of them out.
+// prefixes returns the prefixes of system topics' names. Each prefix begins with two underscores, so the default of topics.exclude matches
+// all system topics.
 func prefixes() []string {
 	return []string{
-		// Kafka. Its metadata calls only the first three internal.
+		// Kafka's topics. Metadata responses flag only the first three as internal.
 		"__consumer_offsets", "__transaction_state", "__share_group_state", "__remote_log_metadata",
-		// Lockstep. The second name is also that of KIP-1279.
+		// Lockstep's topics. KIP-1279 uses the second name too.
 		"__lockstep", "__mirror_state",
 		// Amazon MSK, AutoMQ, Confluent, Strimzi and Cruise Control.
 		"__amazon_msk_canary", "__auto_balancer_metrics", "__confluent", "__internal_confluent", "__strimzi",
@@ -20,8 +22,8 @@ func prefixes() []string {
 	}
 }
 
-// Is reports whether a topic belongs to Kafka, its vendors or Lockstep. internal is the flag from the cluster's metadata,
-// and false where only the name is known.
+// Is reports whether a topic belongs to Kafka, its vendors or Lockstep. internal is the flag from the cluster's metadata. A caller that
+// knows only the name passes false.
 func Is(name string, internal bool) bool {
 	for _, prefix := range prefixes() {
 		if strings.HasPrefix(name, prefix) {
@@ -31,7 +33,7 @@ func Is(name string, internal bool) bool {
 	return internal
 }
 
-// Expression returns the entry of topics.exclude that leaves out just the names that [Is] knows.
+// Expression returns an expression for topics.exclude that matches exactly the names that [Is] recognises.
 func Expression() string {
 	all := prefixes()
 	for i, prefix := range all {

@@ -1,50 +1,56 @@
-// Package trimnote keeps the log start that a client has set with DeleteRecords, where the destination's log can't tell it.
+// Package trimnote stores the log start offset that a client has set with DeleteRecords, for the cases in which the destination's log
+// doesn't show that offset.
 //
-// The proxy derives a failed-over partition's start from its first live record. DeleteRecords at an offset in a hole, such
-// as that of an aborted transaction, would so move the start to the next record. A group that stands in the hole would
-// be out of range, and might be reset to the end. The same would happen to a log without records that gains a hole.
+// The proxy derives a failed-over partition's log start from the first record that is visible to clients. Suppose that a client calls
+// DeleteRecords with an offset in a hole, such as an aborted transaction. The derived log start would then jump to the next record. A group
+// whose offset is in the hole would be out of range, and might be reset to the end. The same would happen if a log without records gained a
+// hole.
 package trimnote
 
 import "github.com/lockstep-kafka/lockstep/internal/ledger"
 
-// Subject holds a log start in a hole.
+// Subject holds a log start offset that lies in a hole.
 var Subject = ledger.Declare[Trim]("trim", ledger.PerPartition, "3c85c5a")
 
-// Trim says that the log starts at Offset until the broker's log start passes Physical.
+// Trim is the ledger note that stores a partition's log start offset when no record exists at that offset, for example after DeleteRecords
+// into a hole. Clients see Offset as the log start until the broker's own log start exceeds Physical.
 type Trim struct {
 	TopicID  ledger.ID `json:"topicId"`
 	Offset   int64     `json:"offset"`
 	Physical int64     `json:"physical"`
-	// CutAt is the record's at the time. After a later cut, other records may have the offsets below Offset.
-	CutAt int64 `json:"cutAt"`
+	// TruncatedAt identifies the partition's latest truncation at the time of the trim. After a later truncation, different records may
+	// have the offsets below Offset.
+	TruncatedAt int64 `json:"cutAt"`
 }
 
-// Of returns the trim of a partition that deletes up to an offset.
+// Of returns the Trim for a deletion of a partition's records up to offset.
 func Of(r *ledger.PartitionState, offset, physical int64) Trim {
-	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: r.CutAt}
+	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, TruncatedAt: r.CutAt}
 }
 
-// AtMost returns the trim that only keeps the start from rising above an offset. It has the form of one from before a cut.
+// AtMost returns a Trim that only keeps the log start from rising above offset. Such a Trim is encoded like a Trim that is older than the
+// partition's latest truncation.
 func AtMost(r *ledger.PartitionState, offset, physical int64) Trim {
-	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: -1}
+	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, TruncatedAt: -1}
 }
 
-// Holds reports whether t says anything while the broker's log starts at physical. r is the partition's entry in the ledger, or nil if that
-// can't be read. t is nil if the partition has no trim.
-func (t *Trim) Holds(r *ledger.PartitionState, physical int64) bool {
+// Applies reports whether t is still valid when the broker's log start is physical. r is the partition's state in the ledger, or nil if the
+// state can't be read. t is nil if the partition has no Trim.
+func (t *Trim) Applies(r *ledger.PartitionState, physical int64) bool {
 	if t == nil || r == nil {
 		return false
 	}
-	// A trim says nothing about a later topic of the same name, nor once the broker's log start has passed it.
+	// A Trim doesn't apply to a later topic with the same name. It also ends once the broker's log start exceeds t.Physical.
 	return t.TopicID == r.TopicID && physical <= t.Physical
 }
 
-// Start returns the log start that clients see, from the broker's and from the one that the records give. t may be nil.
+// Start returns the log start offset that clients see. physical is the broker's log start, and derived is the log start according to the
+// first visible record. t may be nil.
 func (t *Trim) Start(r *ledger.PartitionState, physical, derived int64) int64 {
 	switch {
-	case !t.Holds(r, physical):
+	case !t.Applies(r, physical):
 		return derived
-	case t.CutAt == r.CutAt:
+	case t.TruncatedAt == r.CutAt:
 		return max(r.Log.Start, t.Offset)
 	}
 	return max(r.Log.Start, min(t.Offset, derived))

@@ -311,7 +311,7 @@ const dropsSoon = time.Minute
 func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []string, coming bool) {
 	coming = true
 	for _, f := range deletenote.All(s.View) {
-		if f.Again && e.Staying(mirror, f.Topic) && deletenote.Orphan(s.View, f.Topic) != nil {
+		if f.Recreated && e.Staying(mirror, f.Topic) && deletenote.Orphan(s.View, f.Topic) != nil {
 			m := s.Mirrors()[f.Mirror]
 			// With topics.delete_after, Lockstep deletes the old copy by itself, and then mirrors the new topic. It doesn't if the source
 			// has lost many topics at once (Disaster), because the copy may be the last.

@@ -141,8 +141,8 @@ func (h homes) Ask(ctx context.Context, side epoch.Side, req kmsg.Request) (kmsg
 // deletedSince returns the topics that a mirror's clients have deleted since their switch. The source may still have them.
 func (s *Service) deletedSince(mirror string) (topics []waves.Topic) {
 	for _, f := range deletenote.All(s.View) {
-		if f.Mirror == mirror && f.Switched && f.Barred(s.View) {
-			topics = append(topics, waves.Topic{Name: f.Topic, IDs: [][16]byte{f.Source}})
+		if f.Mirror == mirror && f.Switched && f.BlocksMirroring(s.View) {
+			topics = append(topics, waves.Topic{Name: f.Topic, IDs: [][16]byte{f.SourceID}})
 		}
 	}
 	return topics

@@ -80,7 +80,7 @@ func reread(ctx context.Context, cl *kgo.Client, topics []string, was map[string
 // deleted reports whether the source has no topic of that name any more, so that there is nothing to protect.
 func (k *Keeper) deleted(topic string) bool {
 	f := deletenote.Orphan(k.o.Destination, topic)
-	return f != nil && !f.Again
+	return f != nil && !f.Recreated
 }
 
 // judgeCopy returns why a topic that the journal calls protected is not, or "".

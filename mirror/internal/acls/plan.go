@@ -30,7 +30,7 @@ func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 		list []string
 		to   *[]*regexp.Regexp
 	}{{include, &o.Include}, {exclude, &o.Exclude}, {users, &o.Users}} {
-		*x.to, err = topicrules.WholeNames("ACL", x.list)
+		*x.to, err = topicrules.CompileAnchored("ACL", x.list)
 		if err != nil {
 			return o, err
 		}

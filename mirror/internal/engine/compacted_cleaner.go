@@ -11,7 +11,7 @@ import (
 
 // The destination's log cleaner keeps the latest record of each key, even if that record is hidden from clients. So the cleaner must not
 // run while hidden records follow visible ones. A minimum value for min.compaction.lag.ms is not enough, because mirrored records keep
-// their old timestamps. [topicrules.Holds] lists the configs that suspend the cleaner.
+// their old timestamps. [topicrules.CleanerPauseConfigs] lists the configs that suspend the cleaner.
 
 // A failover goes on despite these errors of [Cleaner.Hold] (stopping_compacted_latest.go).
 var (

@@ -17,7 +17,7 @@ func (p *Partition) firstOffset(sourceStart int64) int64 {
 // sourceCopyStart returns the offset at which the current source began to copy this log before a failover, or 0. A failback keeps the local
 // records below that offset. The result is -1 if the offset is unknown, and the failback then keeps all records.
 func (p *Partition) sourceCopyStart() int64 {
-	point, err := beginnote.There.Shared(p.eng.store, p.topic)
+	point, err := beginnote.Remote.Shared(p.eng.store, p.topic)
 	if err != nil {
 		p.slog.Warn("the log start does not follow the source's", "err", err)
 		return -1

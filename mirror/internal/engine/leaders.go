@@ -25,12 +25,12 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 		// now makes this check when it resumes.
 		if mirrored := p.mirroredID(); p.dependsOnSource() && knownToDiffer(l.ID, mirrored) {
 			p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s",
-				l.ID, mirrored, topics.Choices(p.topic)))
+				l.ID, mirrored, topics.DeletedTopicAdvice(p.topic)))
 		}
 	case p.goneSince.IsZero():
 		p.goneSince = time.Now()
 	case time.Since(p.goneSince) >= p.eng.Tuning.GoneAfter && p.dependsOnSource():
-		p.fail(fault.ForGood(fault.Deleted, "the source topic is gone from the source cluster: %s", topics.Choices(p.topic)))
+		p.fail(fault.ForGood(fault.Deleted, "the source topic is gone from the source cluster: %s", topics.DeletedTopicAdvice(p.topic)))
 	}
 	if l == p.src {
 		return
@@ -76,7 +76,7 @@ func (p *Partition) leaders() (src, dst conns.Leader) {
 func (p *Partition) failIfRecreated() {
 	if mirrored := p.mirroredID(); !p.src.ID.IsZero() && p.src.ID != mirrored {
 		p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s",
-			p.src.ID, mirrored, topics.Choices(p.topic)))
+			p.src.ID, mirrored, topics.DeletedTopicAdvice(p.topic)))
 	}
 }
 

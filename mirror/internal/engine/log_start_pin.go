@@ -17,7 +17,7 @@ import (
 // returns nil if an existing note already covers that broker offset. It also returns nil if the existing note can't be read, because that
 // note may cover the offset.
 func PinLogStart(v *ledger.View, r *ledger.PartitionState, offset, physical int64) *ledger.Note {
-	if t, err := trimnote.Subject.Get(v, r.Key()); err != nil || t.Holds(r, physical) {
+	if t, err := trimnote.Subject.Get(v, r.Key()); err != nil || t.Applies(r, physical) {
 		return nil
 	}
 	return trimnote.Subject.New(r.Key(), trimnote.AtMost(r, offset, physical))

@@ -28,7 +28,7 @@ func (p *Partition) suspendCleanerForCopy(ctx context.Context) (cleanerMayRun bo
 // guardAgainstCleaner regularly suspends the log cleaner again. If the cleaner may run anyway, it finds the latest record of each key among
 // the records that are not copied yet.
 func (x *localCopy) guardAgainstCleaner(ctx context.Context) (err error) {
-	if !x.cleanerMayRun && time.Since(x.suspendedAt) >= topics.GuardEvery {
+	if !x.cleanerMayRun && time.Since(x.suspendedAt) >= topics.GuardInterval {
 		x.cleanerMayRun, err = x.p.suspendCleanerForCopy(ctx)
 		if err != nil {
 			return err

@@ -116,7 +116,7 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		return blind(source, err)
 	}
 	f := facts{there: there.values, Back: back, unknown: map[string]bool{}, moved: map[string]bool{}, holds: func(gone, all int) bool {
-		return lossnote.Holds(m.Notes, m.Name, k.Name, gone, all)
+		return lossnote.MustKeep(m.Notes, m.Name, k.Name, gone, all)
 	}}
 	var here reading
 	if len(f.there)+len(before.Set)+len(f.Copied) > 0 {

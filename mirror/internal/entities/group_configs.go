@@ -134,5 +134,5 @@ func (*groups) alter(ctx context.Context, cl *kgo.Client, changes map[string]top
 	case !v.GroupConfigs():
 		return nil, errUnsupported
 	}
-	return topicadmin.Groups.TryEach(ctx, cl, changes)
+	return topicadmin.Groups.ValidateEach(ctx, cl, changes)
 }

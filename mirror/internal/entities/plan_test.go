@@ -49,7 +49,7 @@ func (s *side) note(k *Kind, from *side, mutual bool) *plan {
 		here:   s.values,
 		memory: s.memory,
 		Back:   Back{from.memory.Set, from.memory.Was, mutual},
-		holds:  lossnote.Several,
+		holds:  lossnote.IsMassLoss,
 	})
 	s.memory = p.memory
 	return p

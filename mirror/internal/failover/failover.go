@@ -77,9 +77,9 @@ type Source interface {
 
 // Topics is the part of a [topics.Syncer] that a stop needs.
 type Topics interface {
-	Now(ctx context.Context) error
-	CarryConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string)
-	CarryDeletions(
+	SyncNow(ctx context.Context) error
+	SyncChangedConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string)
+	SyncFailoverDeletions(
 		ctx context.Context,
 		o *ledger.FailoverOrder,
 		found map[string]kadm.TopicDetail,
@@ -89,11 +89,11 @@ type Topics interface {
 	Cluster() string
 	Names() []string
 	Deleted() bool
-	Gone(ctx context.Context, listed kadm.TopicDetail) bool
+	DeletedOnSource(ctx context.Context, listed kadm.TopicDetail) bool
 	Err(topic string) error
 	Refusal(topic string) string
-	Follows(topic string) bool
-	Rested(topic string) bool
+	SyncsConfigs(topic string) bool
+	AllStopped(topic string) bool
 }
 
 // Entities are the groups' configs or the quotas. They follow until the mirror stops.

@@ -127,7 +127,7 @@ func (r *rig) Ends(_ context.Context, recs []*ledger.PartitionState, _ Patience)
 	return e
 }
 
-func (r *rig) CarryConfigs(_ context.Context, topics []string) (bool, map[string]string) {
+func (r *rig) SyncChangedConfigs(_ context.Context, topics []string) (bool, map[string]string) {
 	r.with(func() { r.carried = topics })
 	return false, nil
 }
@@ -139,7 +139,7 @@ func (*rig) Away() bool                              { return false }
 func (*rig) Pool() *conns.Pool                       { return nil }
 func (*rig) Deleted() bool                           { return false }
 func (*rig) Refusal(string) string                   { return "" }
-func (*rig) Follows(string) bool                     { return true }
+func (*rig) SyncsConfigs(string) bool                { return true }
 func (*rig) Recompacts() bool                        { return false }
 func (*rig) CarryACLs(context.Context) error         { return nil }
 func (*rig) CompareRetention(context.Context)        {}

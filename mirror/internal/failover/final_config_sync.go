@@ -36,7 +36,7 @@ func (c *catchUp) carry(ctx context.Context) {
 	c.fence.once.Do(ctx, func() {
 		limit, cancel := context.WithTimeout(ctx, fenceLimit)
 		defer cancel()
-		missed := confignote.Fence{At: c.at}
+		missed := confignote.SyncProblems{At: c.at}
 		var beside sync.WaitGroup
 		beside.Go(func() {
 			if err := c.s.Host.CarryACLs(limit); err != nil {
@@ -47,7 +47,7 @@ func (c *catchUp) carry(ctx context.Context) {
 		for i, e := range c.s.Entities {
 			beside.Go(func() { errs[i] = e.Carry(limit) })
 		}
-		c.fence.changed, missed.Topics = c.s.Topics.CarryConfigs(limit, c.topics())
+		c.fence.changed, missed.Topics = c.s.Topics.SyncChangedConfigs(limit, c.topics())
 		for c.fence.changed && limit.Err() == nil && c.s.Host.Recompacts() {
 			backoff.Sleep(limit, gatherPause)
 		}
@@ -72,7 +72,7 @@ func (c *catchUp) carry(ctx context.Context) {
 		maps.Copy(missed.Topics, kinds)
 		ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
 		defer cancel()
-		if err := c.s.co.Writer.PutNotes(ctx, confignote.FenceNote.New(c.s.Name, missed)); err != nil {
+		if err := c.s.co.Writer.PutNotes(ctx, confignote.SyncProblemsNote.New(c.s.Name, missed)); err != nil {
 			c.s.log.Warn("the failover's report will not name those configs and ACLs", "err", err)
 		}
 	})
@@ -100,6 +100,6 @@ func (c *catchUp) topics() []string {
 			set[topic] = true
 		}
 	}
-	maps.DeleteFunc(set, func(topic string, _ bool) bool { return !c.s.Topics.Follows(topic) })
+	maps.DeleteFunc(set, func(topic string, _ bool) bool { return !c.s.Topics.SyncsConfigs(topic) })
 	return slices.Sorted(maps.Keys(set))
 }

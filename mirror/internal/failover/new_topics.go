@@ -41,7 +41,7 @@ func (co *Coordinator) followOrders(ctx context.Context) {
 			}
 			if s := co.mirror(o.Mirror); s != nil && !a.Done && len(a.New) > 0 {
 				work.Start(s, func() {
-					_ = s.Topics.Now(ctx) // the sync logs its own errors
+					_ = s.Topics.SyncNow(ctx) // the sync logs its own errors
 					backoff.Sleep(ctx, topics.PendingPause)
 				})
 			}
@@ -121,7 +121,7 @@ func (w *orderWork) run(ctx context.Context) error {
 
 // carry takes deletions first, because they free the names of topics that were created again.
 func (w *orderWork) carry(ctx context.Context, all map[string]int32) error {
-	kept, err := w.s.Topics.CarryDeletions(ctx, w.order, w.found, newTopicsWait)
+	kept, err := w.s.Topics.SyncFailoverDeletions(ctx, w.order, w.found, newTopicsWait)
 	if err == nil {
 		err = w.bringIn(ctx, all)
 		maps.Copy(w.answer.LeftOut, kept)
@@ -208,7 +208,7 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 	}
 	limit, cancel := context.WithTimeout(ctx, newTopicsWait)
 	defer cancel()
-	syncErr := w.s.Topics.Now(limit)
+	syncErr := w.s.Topics.SyncNow(limit)
 	for open := maps.Clone(a.New); len(open) > 0; backoff.Sleep(ctx, lookPause) {
 		if err := errors.Join(ctx.Err(), w.current()); err != nil {
 			return err
@@ -220,7 +220,7 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 				return err
 			}
 			if !whole && !w.leaveOut(topic, errors.Join(syncErr, limit.Err())) {
-				if w.s.Topics.Gone(limit, w.found[topic]) { // no sync would ever set it up
+				if w.s.Topics.DeletedOnSource(limit, w.found[topic]) { // no sync would ever set it up
 					return errListOutdated
 				}
 				continue
@@ -238,10 +238,10 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 // leaveOut reports whether it is useless to wait for a topic, and notes why.
 func (w *orderWork) leaveOut(topic string, trouble error) bool {
 	switch err := w.s.Topics.Err(topic); {
-	case topics.Elsewhere(err): // the source has only a copy, or a topic that was deleted here
+	case topics.IsExpectedRefusal(err): // the source has only a copy, or a topic that was deleted here
 	case err != nil:
 		w.answer.LeftOut[topic] = err.Error()
-	case w.s.Topics.Rested(topic):
+	case w.s.Topics.AllStopped(topic):
 		w.answer.LeftOut[topic] = "the source's topic has partitions that the STOPPED topic here lacks"
 	case trouble != nil:
 		w.answer.LeftOut[topic] = "it could not be set up: " + trouble.Error()

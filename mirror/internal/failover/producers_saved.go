@@ -139,7 +139,7 @@ func (v *tableSaver) save(ctx context.Context) {
 	understood := ledger.AllSupportMoves(view.Instances(), time.Now())
 	for k, s := range unsaved.all() {
 		id := ledger.PartitionKey(k.Topic, k.Partition)
-		if !understood || !s.describes(view.Partition(k.Topic, k.Partition)) || deletenote.Of(view, k.Topic).Over() {
+		if !understood || !s.describes(view.Partition(k.Topic, k.Partition)) || deletenote.Of(view, k.Topic).CopyGone() {
 			// A note would outlive a deleted topic. But an import of the ledger may yet bring the partition back.
 			if time.Since(s.At) >= producers.KeptFor {
 				unsaved.forget(k)

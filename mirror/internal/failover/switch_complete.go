@@ -93,13 +93,13 @@ func (c *catchUp) complete(ctx context.Context, held map[Partition]int64, v Perm
 	}
 }
 
-// shapers returns [confignote.ShapesRecords] with a memory.
+// shapers returns [confignote.AffectsStoredRecords] with a memory.
 func (s *Mirror) shapers() func(topic string) bool {
 	known := map[string]bool{}
 	return func(topic string) bool {
 		shapes, ok := known[topic]
 		if !ok {
-			shapes = confignote.ShapesRecords(s.co.View, topic)
+			shapes = confignote.AffectsStoredRecords(s.co.View, topic)
 			known[topic] = shapes
 		}
 		return shapes

@@ -60,7 +60,7 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	// any number of vanished groups counts as part of the loss.
 	known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups)
 	goesOn := known != nil && !known.Accepted && s.now().Sub(known.At) < lossnote.Window
-	if !goesOn && !lossnote.Several(len(copies), len(copies)) {
+	if !goesOn && !lossnote.IsMassLoss(len(copies), len(copies)) {
 		return nil, nil
 	}
 	if s.contact.down {
@@ -85,7 +85,7 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 			}
 		}
 	}
-	if !goesOn && !lossnote.Several(len(gone), len(copies)) {
+	if !goesOn && !lossnote.IsMassLoss(len(gone), len(copies)) {
 		return nil, nil
 	}
 	// Deleting a topic deletes its groups' offsets too. So a group counts as lost only if it reads a topic that the source still has.
@@ -98,7 +98,7 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !goesOn && !lossnote.Several(len(gone), len(copies)) {
+	if !goesOn && !lossnote.IsMassLoss(len(gone), len(copies)) {
 		return nil, nil // Without the groups of deleted topics, so few are gone that they count as ordinary deletions.
 	}
 	return gone, nil

@@ -25,10 +25,10 @@ func TestGroupsThatAreLostAtOnceStay(t *testing.T) {
 		lose("j")
 		at, _ := r.here("j", "in", 0)
 		require.EqualValues(t, -1, at, "one deletion follows")
-		require.Empty(t, lossnote.Open(r, "m", r.clock))
+		require.Empty(t, lossnote.Undecided(r, "m", r.clock))
 
 		lose("g", "h", "i")
-		require.Equal(t, 3, lossnote.Open(r, "m", r.clock)[0].Count)
+		require.Equal(t, 3, lossnote.Undecided(r, "m", r.clock)[0].Count)
 		r.after(2*lossnote.Window, 10)
 		r.restart()
 		r.after(time.Second, 10)

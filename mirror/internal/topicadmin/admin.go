@@ -1,5 +1,5 @@
-// Package topicadmin describes a cluster's topics, and creates, grows and
-// configures the topics of a mirror's destination. alter.go serves groups' configs too.
+// Package topicadmin describes a cluster's topics. On a mirror's destination, it creates topics, adds partitions and alters configs. The
+// functions in alter.go also handle group configs.
 package topicadmin
 
 import (
@@ -24,19 +24,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Admin changes the topics of a mirror's destination.
+// Admin is an admin client for a mirror's destination. It creates topics, adds partitions and alters topic configs, so that each topic
+// matches its source.
 type Admin struct {
-	to  *kgo.Client
-	dst *kadm.Client
-	rf  int16
+	client *kgo.Client
+	dst    *kadm.Client
+	rf     int16
 }
 
-// New returns an Admin that creates topics with rf replicas. With -1 it goes by
-// each [Wish].
-func New(cl *kgo.Client, rf int16) *Admin { return &Admin{to: cl, dst: kadm.NewClient(cl), rf: rf} }
+// New returns an Admin that creates topics with the replication factor rf. If rf is -1, the replication factor is chosen from each topic's
+// [Spec].
+func New(cl *kgo.Client, rf int16) *Admin { return &Admin{client: cl, dst: kadm.NewClient(cl), rf: rf} }
 
-// RefusedError is the destination's refusal of a topic, as opposed to a passing
-// failure.
+// RefusedError is the error returned when the destination rejects a request to create, describe or change a topic. It lets callers
+// distinguish a rejection from a temporary failure.
 type RefusedError struct {
 	Reason string // a short and stable word, used as a metric label
 	Err    error
@@ -49,28 +50,29 @@ func refusal(reason, format string, args ...any) error {
 	return &RefusedError{Reason: reason, Err: fmt.Errorf(format, args...)}
 }
 
-// Topic is a destination topic that is ready for writes.
+// Topic is the result of [Admin.Ensure]: the metadata and configs of a destination topic that is ready for the mirror's writes.
 type Topic struct {
 	kadm.TopicDetail
-	Configs topicrules.Configs // as they were before Ensure altered any; nil if unknown
+	Configs topicrules.Configs // the configs before Ensure altered any; nil if unknown
 	Refused map[string]string  // a warning for each optional key that was refused
 }
 
-// Wish describes what a destination topic should be.
-type Wish struct {
+// Spec is the desired state of a destination topic: its name, partition count, replicas and configs. [Admin.Ensure] creates or alters the
+// topic to match the Spec.
+type Spec struct {
 	Topic      string
 	Partitions int
-	Replicas   int // of the source's topic
-	// Plan returns the changes to the present configs, which are nil for a topic that has yet to be created. replicas
-	// is the topic's replication factor, or 0 if that is unknown.
+	Replicas   int // the replication factor of the source's topic
+	// Plan returns the config changes that the topic needs. have is the topic's current configs, or nil if the topic doesn't exist yet.
+	// replicas is the topic's replication factor, or 0 if unknown.
 	Plan func(have topicrules.Configs, replicas int) (topicrules.Plan, error)
-	// Optional lists the keys whose refusal is only a warning.
+	// Optional lists the config keys that the destination may refuse. Such a refusal causes a warning instead of an error.
 	Optional []string
 }
 
-// Ensure creates a topic together with its configs, or adds partitions to it and
-// alters the configs that differ. have is nil if the topic does not exist.
-func (a *Admin) Ensure(ctx context.Context, w Wish, have *kadm.TopicDetail) (_ *Topic, err error) {
+// Ensure makes a destination topic match w. have is the existing topic, or nil. Ensure creates a missing topic together with its configs.
+// For an existing topic, it adds partitions and alters the configs that differ.
+func (a *Admin) Ensure(ctx context.Context, w Spec, have *kadm.TopicDetail) (_ *Topic, err error) {
 	n := w.Partitions
 	if have == nil {
 		return a.ensureNew(ctx, w)
@@ -79,7 +81,7 @@ func (a *Admin) Ensure(ctx context.Context, w Wish, have *kadm.TopicDetail) (_ *
 		if err := a.grow(ctx, w.Topic, n); err != nil {
 			return nil, err
 		}
-		have, err = a.await(ctx, w.Topic, n)
+		have, err = a.awaitLeaders(ctx, w.Topic, n)
 		if err != nil {
 			return nil, err
 		}
@@ -91,8 +93,8 @@ func (a *Admin) Ensure(ctx context.Context, w Wish, have *kadm.TopicDetail) (_ *
 	return a.configure(ctx, w, &Topic{TopicDetail: *have, Configs: cs[w.Topic]})
 }
 
-// configure alters the configs that differ.
-func (a *Admin) configure(ctx context.Context, w Wish, d *Topic) (*Topic, error) {
+// configure alters the topic configs that differ from w.
+func (a *Admin) configure(ctx context.Context, w Spec, d *Topic) (*Topic, error) {
 	plan, err := w.Plan(d.Configs, Replicas(d.Partitions))
 	if err != nil {
 		return nil, err
@@ -102,7 +104,8 @@ func (a *Admin) configure(ctx context.Context, w Wish, d *Topic) (*Topic, error)
 	both := plan.Alter["cleanup.policy"]
 	refusedUncompacted := trial.Refused(err) && !d.Configs.Compacted()
 	if refusedUncompacted && strings.Contains(both, "compact") && strings.Contains(both, "delete") {
-		// Confluent Cloud lets a topic go from delete to both policies only by way of compact.
+		// Confluent Cloud doesn't let cleanup.policy change directly from delete to compact and delete. The policy must be set to compact
+		// first.
 		plan.Alter = maps.Clone(plan.Alter)
 		plan.Alter["cleanup.policy"] = "compact"
 		d.Refused, err = a.apply(ctx, w, plan)
@@ -117,7 +120,7 @@ func (a *Admin) configure(ctx context.Context, w Wish, d *Topic) (*Topic, error)
 }
 
 // ensureNew creates the destination's topic.
-func (a *Admin) ensureNew(ctx context.Context, w Wish) (*Topic, error) {
+func (a *Admin) ensureNew(ctx context.Context, w Spec) (*Topic, error) {
 	rf, replicas, err := a.replicasFor(ctx, w)
 	if err != nil {
 		return nil, err
@@ -133,7 +136,7 @@ func (a *Admin) ensureNew(ctx context.Context, w Wish) (*Topic, error) {
 		cs, err = a.create(ctx, w, rf, required.Alter)
 	}
 	if trial.Refused(err) {
-		if least := required.Beyond(Inherits(ctx, a.dst, w.Topic)); len(least.Alter) < len(required.Alter) {
+		if least := required.WithoutInherited(InheritedConfigs(ctx, a.dst, w.Topic)); len(least.Alter) < len(required.Alter) {
 			partial = true
 			cs, err = a.create(ctx, w, rf, least.Alter)
 		}
@@ -141,30 +144,29 @@ func (a *Admin) ensureNew(ctx context.Context, w Wish) (*Topic, error) {
 	if err != nil {
 		return nil, err
 	}
-	have, err := a.await(ctx, w.Topic, w.Partitions)
+	have, err := a.awaitLeaders(ctx, w.Topic, w.Partitions)
 	if err != nil {
 		return nil, err
 	}
 	d := &Topic{TopicDetail: *have, Configs: cs}
 	switch {
-	case partial: // the optional configs are tried one by one
+	case partial: // The topic was created without some configs, which Ensure now tries to set.
 		return a.Ensure(ctx, w, have)
-	case len(cs) > len(plan.Alter): // only now is it known what the topic inherits
+	case len(cs) > len(plan.Alter): // The CreateTopics response has shown for the first time which configs the topic inherits.
 		return a.configure(ctx, w, d)
 	}
 	return d, nil
 }
 
-// Inherits returns the configs that a new topic would have if none were set (KIP-525). It returns none if the brokers
-// don't tell.
-func Inherits(ctx context.Context, dst *kadm.Client, topic string) topicrules.Configs {
+// InheritedConfigs returns the configs that a new topic would have if none were set (KIP-525). The result is empty if the brokers don't
+// report them.
+func InheritedConfigs(ctx context.Context, dst *kadm.Client, topic string) topicrules.Configs {
 	bare, _ := dst.ValidateCreateTopics(ctx, 1, -1, nil, topic)
 	return ConfigsOf(slices.Collect(maps.Values(bare[topic].Configs)))
 }
 
-// apply alters the topic's configs, and returns a warning for each optional one
-// that the destination refuses.
-func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refused map[string]string, err error) {
+// apply alters the topic's configs, and returns a warning for each optional config that the destination refuses.
+func (a *Admin) apply(ctx context.Context, w Spec, plan topicrules.Plan) (refused map[string]string, err error) {
 	required := plan.Without(w.Optional...)
 	each := plan.ByKey()
 	err = a.alter(ctx, w.Topic, plan)
@@ -176,7 +178,7 @@ func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refuse
 		v, sets := plan.Alter[k]
 		switch err := a.alter(ctx, w.Topic, each[k]); {
 		case RefusedConfig(err) && sets:
-			refused[k] = fmt.Sprintf("%s=%s is in force on the source and can't be set here, so %s: %v", k, v, topicrules.Without(k), err)
+			refused[k] = fmt.Sprintf("%s=%s is in force on the source and can't be set here, so %s: %v", k, v, topicrules.RefusalEffect(k), err)
 		case RefusedConfig(err):
 			refused[k] = fmt.Sprintf("%s is no longer wanted and can't be deleted here: %v", k, err)
 		case err != nil:
@@ -186,14 +188,14 @@ func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refuse
 	return refused, a.alter(ctx, w.Topic, required)
 }
 
-// RefusedConfig reports whether the destination has refused a config for good.
+// RefusedConfig reports whether err means that the destination has permanently refused a config.
 func RefusedConfig(err error) bool {
 	return trial.Refused(err) || errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)
 }
 
 // Lookup returns the destination's topic, or nil if it does not exist.
 func (a *Admin) Lookup(ctx context.Context, topic string) (*kadm.TopicDetail, error) {
-	t, err := ask.Topic(ctx, a.to, topic)
+	t, err := ask.Topic(ctx, a.client, topic)
 	switch {
 	case ask.Absent(err):
 		return nil, nil
@@ -205,9 +207,8 @@ func (a *Admin) Lookup(ctx context.Context, topic string) (*kadm.TopicDetail, er
 	return &t, nil
 }
 
-// create returns the configs in force on the new topic, or nil if the broker
-// does not tell them.
-func (a *Admin) create(ctx context.Context, w Wish, rf int16, want map[string]string) (topicrules.Configs, error) {
+// create creates the topic, and returns the configs in force on it. The configs are nil if the response doesn't contain them.
+func (a *Admin) create(ctx context.Context, w Spec, rf int16, want map[string]string) (topicrules.Configs, error) {
 	topic := w.Topic
 	cs := map[string]*string{}
 	for k, v := range want {
@@ -220,7 +221,7 @@ func (a *Admin) create(ctx context.Context, w Wish, rf int16, want map[string]st
 	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
 		return nil, nil
 	case errors.Is(err, kerr.InvalidReplicationFactor):
-		// Seen while a broker is down: the next sync tries again.
+		// This error occurs while a broker is down, so it is not a refusal. The next sync retries.
 		return nil, fmt.Errorf("create topic %s on the destination: %w (%s)", topic, err, problem.Quoted(r.ErrMessage))
 	case r.Err != nil:
 		return nil, refusal("create_topic", "the destination refuses topic %s: %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
@@ -228,7 +229,7 @@ func (a *Admin) create(ctx context.Context, w Wish, rf int16, want map[string]st
 	return nil, fmt.Errorf("create topic %s on the destination: %w", topic, err)
 }
 
-// grow adds partitions up to n.
+// grow raises the topic's partition count to n.
 func (a *Admin) grow(ctx context.Context, topic string, n int) error {
 	rs, err := a.dst.UpdatePartitions(ctx, n, topic)
 	if err != nil {
@@ -236,8 +237,8 @@ func (a *Admin) grow(ctx context.Context, topic string, n int) error {
 	}
 	for _, r := range rs {
 		switch {
-		case errors.Is(r.Err, kerr.InvalidPartitions) && a.grown(ctx, topic, n): // another instance was quicker
-		case errors.Is(r.Err, kerr.InvalidReplicationFactor): // while a broker is down, as in create
+		case errors.Is(r.Err, kerr.InvalidPartitions) && a.hasPartitions(ctx, topic, n): // another instance has added them
+		case errors.Is(r.Err, kerr.InvalidReplicationFactor): // A broker may be down, so this is not a refusal.
 			return fmt.Errorf("add partitions to topic %s on the destination: %w (%s)", topic, r.Err, problem.Quoted(r.ErrMessage))
 		case r.Err != nil:
 			return refusal("create_partitions", "the destination refuses more partitions of topic %s (needs Alter on it): %w (%s)",
@@ -247,15 +248,16 @@ func (a *Admin) grow(ctx context.Context, topic string, n int) error {
 	return nil
 }
 
-// grownLimit is how long metadata may take to show the partitions that another instance has added.
-const grownLimit = 3 * time.Second
+// partitionsTimeout is how long metadata may take to show the partitions that another instance has added.
+const partitionsTimeout = 3 * time.Second
 
-// grown reports whether the topic has n partitions. A service can refuse a count with the same error code.
-func (a *Admin) grown(ctx context.Context, topic string, n int) bool {
-	ctx, cancel := context.WithTimeout(ctx, grownLimit)
+// hasPartitions waits briefly for the topic to have n partitions, and reports whether it has them. The check is needed because
+// INVALID_PARTITIONS can mean either that the partitions already exist, or that a hosted service refuses the count.
+func (a *Admin) hasPartitions(ctx context.Context, topic string, n int) bool {
+	ctx, cancel := context.WithTimeout(ctx, partitionsTimeout)
 	defer cancel()
 	for pauses := backoff.New(10*time.Millisecond, time.Second); ; {
-		t, err := ask.Topic(ctx, a.to, topic)
+		t, err := ask.Topic(ctx, a.client, topic)
 		if err == nil && len(t.Partitions) >= n {
 			return true
 		}
@@ -290,15 +292,14 @@ func (a *Admin) alter(ctx context.Context, topic string, plan topicrules.Plan) e
 	return nil
 }
 
-// await waits until metadata shows the topic with n partitions that have
-// leaders: CreateTopics is answered before that.
-func (a *Admin) await(ctx context.Context, topic string, n int) (*kadm.TopicDetail, error) {
+// awaitLeaders waits until metadata shows the topic with n partitions that all have leaders. The CreateTopics response arrives before that.
+func (a *Admin) awaitLeaders(ctx context.Context, topic string, n int) (*kadm.TopicDetail, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	for pauses := backoff.New(10*time.Millisecond, time.Second); ; {
-		p, err := ask.Topics(ctx, a.to, topic)
-		if t := p.Topic(topic); t.Err == nil && len(t.Partitions) >= n && allLed(t.Partitions) {
-			served(ctx, p, topic)
+		p, err := ask.Topics(ctx, a.client, topic)
+		if t := p.Topic(topic); t.Err == nil && len(t.Partitions) >= n && allHaveLeaders(t.Partitions) {
+			awaitServing(ctx, p, topic)
 			return &t, nil
 		}
 		if !pauses.Sleep(ctx) {
@@ -308,7 +309,7 @@ func (a *Admin) await(ctx context.Context, topic string, n int) (*kadm.TopicDeta
 	}
 }
 
-func allLed(ps kadm.PartitionDetails) bool {
+func allHaveLeaders(ps kadm.PartitionDetails) bool {
 	for _, p := range ps {
 		if p.Leader < 0 || p.Err != nil {
 			return false
@@ -317,15 +318,14 @@ func allLed(ps kadm.PartitionDetails) bool {
 	return true
 }
 
-// servedLimit is how long a new topic's leaders are waited for.
-const servedLimit = 10 * time.Second
+// servingTimeout limits the wait for a new topic's leaders to serve requests.
+const servingTimeout = 10 * time.Second
 
-// served waits until the leaders serve a new topic's partitions. Metadata names
-// the leaders at once, but a broker needs some milliseconds for each partition.
-// Partitions that start together share their ledger writes, so a short wait pays.
-// After servedLimit the remaining partitions retry by themselves.
-func served(ctx context.Context, p *ask.Picture, topic string) {
-	ctx, cancel := context.WithTimeout(ctx, servedLimit)
+// awaitServing waits until the leaders of a new topic serve requests for its partitions. Metadata shows the leaders at once, but a broker
+// needs some milliseconds to set up each partition. A short wait is worthwhile, because partitions that begin mirroring together share
+// their ledger writes. After servingTimeout, the remaining partitions retry by themselves.
+func awaitServing(ctx context.Context, p *ask.Picture, topic string) {
+	ctx, cancel := context.WithTimeout(ctx, servingTimeout)
 	defer cancel()
 	for left, pauses := p.Keys(topic), backoff.New(10*time.Millisecond, 200*time.Millisecond); ; {
 		ends := p.Offsets(ctx, logread.HighWatermark, left)

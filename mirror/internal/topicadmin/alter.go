@@ -20,36 +20,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Resources is a type of things that have configs.
-type Resources kmsg.ConfigResourceType
+// ResourceType is the type of Kafka resource whose configs a request concerns: topics or groups. Its methods describe and alter the configs
+// of resources of that type.
+type ResourceType kmsg.ConfigResourceType
 
-// These are the types.
+// These are the supported resource types.
 const (
-	Topics = Resources(kmsg.ConfigResourceTypeTopic)
-	Groups = Resources(kmsg.ConfigResourceTypeGroupConfig)
+	Topics = ResourceType(kmsg.ConfigResourceTypeTopic)
+	Groups = ResourceType(kmsg.ConfigResourceTypeGroupConfig)
 )
 
-func (rs Resources) String() string {
+func (rs ResourceType) String() string {
 	if rs == Groups {
 		return "group"
 	}
 	return "topic"
 }
 
-// Described is a resource's configs as one broker knows them.
+// Described is the result of DescribeConfigs for one topic or group: the configs in force, the values that the resource would inherit, or
+// an error.
 type Described struct {
-	Configs  topicrules.Configs
-	Inherits topicrules.Configs // what it would have without values of its own, as far as the broker tells
+	Configs topicrules.Configs
+	// Inherits has the values that the resource would have without its own overrides, as far as the broker reports them.
+	Inherits topicrules.Configs
 	Err      error
 }
 
-// Describe asks for the configs of topics in one request. from is a client, or one of its brokers.
+// Describe fetches the configs of topics with one request. from is a client, or one of the client's brokers.
 func Describe(ctx context.Context, from kmsg.Requestor, topics []string, keys ...string) (map[string]Described, error) {
 	return Topics.Describe(ctx, from, topics, keys...)
 }
 
-// Describe is the function of that name for any resources. Of a group it returns only the values that are set on it.
-func (rs Resources) Describe(ctx context.Context, from kmsg.Requestor, names []string, keys ...string) (map[string]Described, error) {
+// Describe fetches the configs of resources of type rs with one request. For a group, it returns only the values that are set on the group
+// itself.
+func (rs ResourceType) Describe(ctx context.Context, from kmsg.Requestor, names []string, keys ...string) (map[string]Described, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	req.IncludeSynonyms = len(keys) == 0 && rs == Topics
 	for _, name := range names {
@@ -86,8 +90,8 @@ func (rs Resources) Describe(ctx context.Context, from kmsg.Requestor, names []s
 	return out, nil
 }
 
-// Defaults returns the topic configs that a cluster knows, as one of its topics shows them. An entry is what a topic
-// inherits, unless it is dynamic.
+// Defaults returns all topic configs that a cluster supports, by describing one of its topics. Each entry is the value that a topic
+// inherits. If the broker doesn't report the inherited value, the entry is the topic's own value, and has Dynamic set.
 func Defaults(ctx context.Context, cl *kgo.Client, topic string) (topicrules.Configs, error) {
 	found, err := Describe(ctx, cl, []string{topic})
 	d := found[topic]
@@ -99,7 +103,8 @@ func Defaults(ctx context.Context, cl *kgo.Client, topic string) (topicrules.Con
 	return d.Configs, nil
 }
 
-// inherited returns the broker's value that takes precedence, in the unit of the topic's config.
+// inherited returns the value that a topic would inherit: the broker-level synonym with the highest precedence. Hours and minutes are
+// converted to milliseconds.
 func inherited(synonyms []kmsg.DescribeConfigsResponseResourceConfigConfigSynonym) (string, bool) {
 	for _, s := range synonyms {
 		if s.Source == kmsg.ConfigSourceDynamicTopicConfig || s.Value == nil {
@@ -114,23 +119,23 @@ func inherited(synonyms []kmsg.DescribeConfigsResponseResourceConfigConfigSynony
 	return "", false
 }
 
-// AlterEach applies plans, and waits briefly until the brokers know the result. One config that a policy forbids holds
-// up no other. refused has the reason for each such config, by topic and key.
+// AlterEach applies the planned config changes to topics, and waits briefly until all brokers have them. If a policy forbids one config,
+// the others are still altered. refused has the reason for each refused config, by topic and key.
 func AlterEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) (refused map[string]map[string]error, err error) {
 	return Topics.AlterEach(ctx, cl, plans)
 }
 
-// AlterEach is the function of that name for any resources.
-func (rs Resources) AlterEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) (map[string]map[string]error, error) {
+// AlterEach is like the function [AlterEach], but for resources of type rs.
+func (rs ResourceType) AlterEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) (map[string]map[string]error, error) {
 	return rs.alterEach(ctx, cl, plans, false)
 }
 
-// TryEach returns what [Resources.AlterEach] would be refused, and changes nothing.
-func (rs Resources) TryEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) (map[string]map[string]error, error) {
+// ValidateEach returns the refusals that [ResourceType.AlterEach] would get, and changes nothing.
+func (rs ResourceType) ValidateEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) (map[string]map[string]error, error) {
 	return rs.alterEach(ctx, cl, plans, true)
 }
 
-func (rs Resources) alterEach(
+func (rs ResourceType) alterEach(
 	ctx context.Context,
 	cl *kgo.Client,
 	plans map[string]topicrules.Plan,
@@ -152,7 +157,7 @@ func (rs Resources) alterEach(
 			byKey[key][topic] = one
 		}
 	}
-	// The order lowers min.compaction.lag.ms before max.compaction.lag.ms, which may not lie below it.
+	// The reverse order lowers min.compaction.lag.ms before max.compaction.lag.ms. Brokers refuse a maximum that is below the minimum.
 	for _, key := range slices.Backward(slices.Sorted(maps.Keys(byKey))) {
 		no, err := rs.alterAll(ctx, cl, byKey[key], validateOnly)
 		if err != nil {
@@ -167,20 +172,20 @@ func (rs Resources) alterEach(
 		}
 	}
 	if !validateOnly {
-		rs.spread(ctx, cl, plans)
+		rs.awaitPropagation(ctx, cl, plans)
 	}
 	return refused, nil
 }
 
-// alterAll returns the refusals by topic. Any other failure is its error.
-func (rs Resources) alterAll(
+// alterAll sends the planned changes, and returns the refusals by resource name. Any other failure is returned as the error.
+func (rs ResourceType) alterAll(
 	ctx context.Context,
 	cl *kgo.Client,
 	plans map[string]topicrules.Plan,
 	validateOnly bool,
 ) (map[string]error, error) {
 	refused := map[string]error{}
-	// A controller takes at most 10,000 changes in one request.
+	// A controller accepts at most 10,000 changes in one request.
 	for topics := range slices.Chunk(slices.Sorted(maps.Keys(plans)), 500) {
 		req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		req.ValidateOnly = validateOnly
@@ -221,11 +226,11 @@ func (rs Resources) alterAll(
 	return refused, nil
 }
 
-// spreadLimit bounds the wait for a broker that hangs, or that accepts a config and ignores it.
-const spreadLimit = 2 * time.Second
+// propagationTimeout limits the wait for a broker that hangs, or that accepts a config and then ignores it.
+const propagationTimeout = 2 * time.Second
 
-// spread waits until every broker has the changes. The controller confirms them earlier.
-func (rs Resources) spread(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) {
+// awaitPropagation waits until every broker reports the changed configs. The controller confirms a change before the brokers have it.
+func (rs ResourceType) awaitPropagation(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) {
 	keys := map[string]bool{}
 	for _, p := range plans {
 		for k := range p.ByKey() {
@@ -235,7 +240,7 @@ func (rs Resources) spread(ctx context.Context, cl *kgo.Client, plans map[string
 	if len(keys) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, spreadLimit)
+	ctx, cancel := context.WithTimeout(ctx, propagationTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, b := range cl.DiscoveredBrokers() {
@@ -244,7 +249,7 @@ func (rs Resources) spread(ctx context.Context, cl *kgo.Client, plans map[string
 			for pauses := backoff.New(5*time.Millisecond, 200*time.Millisecond); ; {
 				found, err := rs.Describe(ctx, b, left, slices.Collect(maps.Keys(keys))...)
 				left = slices.DeleteFunc(left, func(topic string) bool {
-					return found[topic].Err != nil || plans[topic].Done(found[topic].Configs)
+					return found[topic].Err != nil || plans[topic].IsApplied(found[topic].Configs)
 				})
 				if err != nil || len(left) == 0 || !pauses.Sleep(ctx) {
 					return

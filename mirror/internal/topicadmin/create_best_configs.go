@@ -11,16 +11,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Choice is a config for a topic of Lockstep's own, with its values from the best to the worst.
-type Choice struct {
+// ConfigChoice is a config key with its acceptable values, from best to worst. Lockstep uses it to create its own topics on clusters whose
+// policy forbids some values.
+type ConfigChoice struct {
 	Key    string
 	Values []string
-	Needed bool // the topic is of no use without one of them
+	Needed bool // the topic is useless unless one of the values is set
 }
 
-// CreateWithMost creates a topic with the best value of each config that the cluster's policy allows. Only a refusal
-// of the best ones together costs further requests.
-func CreateWithMost(ctx context.Context, adm *kadm.Client, topic string, partitions int32, rf int16, choices []Choice) error {
+// CreateWithBest creates a topic, and gives each config the best value that the cluster's policy allows. It first tries all the best values
+// together, and sends further requests only if the cluster refuses them.
+func CreateWithBest(ctx context.Context, adm *kadm.Client, topic string, partitions int32, rf int16, choices []ConfigChoice) error {
 	create := func(configs map[string]*string) error {
 		r, err := adm.CreateTopic(ctx, partitions, rf, configs, topic)
 		if err != nil && r.ErrMessage != "" {

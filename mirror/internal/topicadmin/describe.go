@@ -12,9 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Configs returns the configs of topics. A topic that is missing or may not be
-// described is left out and named in the error. The map is nil if the request
-// failed as a whole.
+// Configs returns the configs of topics. If a topic is missing, or the user may not describe it, the topic is omitted from the map and
+// named in the error. The map is nil if the whole request failed.
 func Configs(ctx context.Context, c *kadm.Client, topics ...string) (map[string]topicrules.Configs, error) {
 	out := map[string]topicrules.Configs{}
 	if len(topics) == 0 {
@@ -23,8 +22,8 @@ func Configs(ctx context.Context, c *kadm.Client, topics ...string) (map[string]
 	rs, err := c.DescribeTopicConfigs(ctx, topics...)
 	var auth *kadm.AuthError
 	if errors.As(err, &auth) {
-		// kadm fails the whole request when one topic may not be described. Halving the
-		// list finds that topic and gets the others' configs.
+		// kadm fails the whole request if the user may not describe one of the topics. Halving the list isolates that topic, and still gets
+		// the configs of the other topics.
 		if len(topics) == 1 {
 			return out, fmt.Errorf("describe configs of topic %s (needs DescribeConfigs on it): %w", topics[0], err)
 		}

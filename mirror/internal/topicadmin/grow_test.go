@@ -30,7 +30,7 @@ func TestPartitionsThatAnotherInstanceAddedAreNoRefusal(t *testing.T) {
 	ensure := func(partitions int) (*Topic, error) {
 		unchanged := func(topicrules.Configs, int) (topicrules.Plan, error) { return topicrules.Plan{}, nil }
 		stale := &kadm.TopicDetail{Topic: "t", Partitions: kadm.PartitionDetails{0: {}}}
-		return New(cl, 1).Ensure(t.Context(), Wish{Topic: "t", Partitions: partitions, Plan: unchanged}, stale)
+		return New(cl, 1).Ensure(t.Context(), Spec{Topic: "t", Partitions: partitions, Plan: unchanged}, stale)
 	}
 
 	grown, err := ensure(3)

@@ -39,7 +39,7 @@ func TestAForbiddenKeyIsNeededOnlyIfItDiffers(t *testing.T) {
 	defer cl.Close()
 	ensure := func(value string) (*Topic, error) {
 		want := map[string]string{key: value, "retention.ms": "5000"}
-		return New(cl, 1).Ensure(t.Context(), Wish{
+		return New(cl, 1).Ensure(t.Context(), Spec{
 			Topic: value, Partitions: 1,
 			Plan: func(have topicrules.Configs, _ int) (topicrules.Plan, error) {
 				return topicrules.PlanChanges(have, want, nil), nil

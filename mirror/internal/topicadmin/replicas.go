@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// Replicas returns a topic's replication factor, or 0 if it is unknown. A partition that is being moved lists more
-// replicas, so the lowest number counts.
+// Replicas returns a topic's replication factor, or 0 if it is unknown. Replicas uses the lowest count among the partitions, because a
+// partition lists extra replicas during a reassignment.
 func Replicas(ps kadm.PartitionDetails) (least int) {
 	for _, p := range ps {
 		if n := len(p.Replicas); n > 0 && (least == 0 || n < least) {
@@ -20,12 +20,13 @@ func Replicas(ps kadm.PartitionDetails) (least int) {
 	return least
 }
 
-// replicasFor chooses a new topic's replication factor: the source's, or as many as the destination accepts, but no
-// fewer than its default. ask is the value for the request, and n what it means, or 0 if that is unknown.
+// replicasFor chooses a new topic's replication factor. It takes the source's factor, or else the highest that the destination accepts, but
+// never less than the destination's default. request is the value to send in CreateTopics. n is the resulting number of replicas, or 0 if
+// unknown.
 //
-// It asks the controller instead of counting brokers, because a broker that is merely down can still get a replica,
-// and a policy may have its own limits.
-func (a *Admin) replicasFor(ctx context.Context, w Wish) (ask int16, n int, err error) {
+// replicasFor lets the controller validate the factor instead of counting brokers. A broker that is only down can still get a replica, and
+// a policy may set its own limits.
+func (a *Admin) replicasFor(ctx context.Context, w Spec) (request int16, n int, err error) {
 	if a.rf > 0 || w.Replicas <= 1 {
 		return a.rf, max(int(a.rf), 0), nil
 	}
@@ -40,8 +41,9 @@ func (a *Admin) replicasFor(ctx context.Context, w Wish) (ask int16, n int, err 
 	return -1, max(usual, 0), err
 }
 
-// tryReplicas returns the replicas that a topic would get: 0 if it is refused, and -1 if the broker does not say.
-func (a *Admin) tryReplicas(ctx context.Context, w Wish, rf int16) (int, error) {
+// tryReplicas validates the creation of a topic with the replication factor rf, and returns the number of replicas that the topic would
+// get. It returns 0 if the creation is refused, and -1 if the response omits the number.
+func (a *Admin) tryReplicas(ctx context.Context, w Spec, rf int16) (int, error) {
 	rs, err := a.dst.ValidateCreateTopics(ctx, int32(w.Partitions), rf, nil, w.Topic)
 	r := rs[w.Topic]
 	switch _, denied := errors.AsType[*kadm.AuthError](err); {
@@ -54,5 +56,5 @@ func (a *Admin) tryReplicas(ctx context.Context, w Wish, rf int16) (int, error) 
 	case r.Err == nil:
 		return -1, nil
 	}
-	return 0, nil // the creation itself reports a refusal
+	return 0, nil // the actual creation will report the refusal
 }

@@ -54,7 +54,7 @@ func TestNewTopicIsServed(t *testing.T) {
 	require.NoError(t, err)
 
 	stop = func() { delete(codes, 1); delete(codes, 2) }
-	served(t.Context(), p, "t")
+	awaitServing(t.Context(), p, "t")
 	require.Len(t, asked, 4)
 	require.ElementsMatch(t, []int32{0, 1, 2, 3}, asked[0])
 	for _, ps := range asked[1:] {
@@ -65,7 +65,7 @@ func TestNewTopicIsServed(t *testing.T) {
 	asked, codes[1] = nil, kerr.LeaderNotAvailable.Code
 	ctx, cancel := context.WithCancel(t.Context())
 	stop = cancel
-	served(ctx, p, "t")
+	awaitServing(ctx, p, "t")
 	require.GreaterOrEqual(t, len(asked), enough)
 	require.Error(t, ctx.Err())
 
@@ -75,6 +75,6 @@ func TestNewTopicIsServed(t *testing.T) {
 		x.Leader = 99
 		p.Topics["t"].Partitions[n] = x
 	}
-	served(t.Context(), p, "t")
+	awaitServing(t.Context(), p, "t")
 	require.Empty(t, asked)
 }

@@ -7,83 +7,88 @@ import (
 	"strconv"
 )
 
-// Facts are all that decides a destination topic's configs.
+// Facts is the input from which [Facts.Plan] computes a destination topic's configs: the topic's configs on both clusters, the mirror's
+// settings, and the state of the copy.
 type Facts struct {
 	Source Configs
 	Destination
 	Rules    Rules
 	Replicas Replicas
-	// Room is what hidden records add to retention.bytes, in whole segments. The brokers count them too, and would otherwise delete visible
-	// records too early (hazard M6).
-	Room int64
-	// Held says that a partition keeps the cleaner off. It restores the [HoldKeys] itself.
-	Held bool
-	// Filling says that a partition has yet to delete the empty records of its fill.
+	// HiddenBytes is added to retention.bytes to make room for hidden records, and is rounded up to whole segments. Brokers count hidden
+	// records towards the limit, and would otherwise delete visible records too early (M6).
+	HiddenBytes int64
+	// CleanerPaused is true while the mirroring of a partition has turned the log cleaner off for the topic. The plan then leaves the
+	// [CleanerPauseKeys] unchanged, because that partition restores them itself.
+	CleanerPaused bool
+	// Filling is true while a partition still has to delete the empty records of its fill.
 	Filling bool
-	// FailedOver says that nothing is mirrored into the topic any more. The rules, the replicas and the room don't count
-	// then, because a failover must work with nothing but the ledger.
+	// FailedOver is true if nothing is mirrored into the topic any more. Rules, Replicas and HiddenBytes are then ignored, because a
+	// failover must work with only the data in the ledger.
 	FailedOver bool
 }
 
-// Plan returns the changes that the topic needs. While it is mirrored, it has the source's configs except those that
-// would make the brokers change or refuse the source's batches. After a failover it gets those too.
+// Plan returns the config changes that the topic needs. A mirrored topic gets the source's configs, except those that would make the
+// brokers change or refuse the source's batches. After a failover, the topic gets the source's values for those configs too.
 func (f Facts) Plan() Plan {
 	if f.FailedOver {
 		return f.restore()
 	}
 	want := Wanted(f.Source, f.Defaults, f.Rules)
 	if keep := number(want["retention.bytes"]); keep > 0 {
-		want["retention.bytes"] = strconv.FormatInt(keep+f.Room, 10)
+		want["retention.bytes"] = strconv.FormatInt(keep+f.HiddenBytes, 10)
 	}
-	f.Trim(want, f.Source)
+	f.OmitRedundant(want, f.Source)
 	f.allowFill(want)
 	if n := f.minInSync(); n > 0 {
 		want[minInSync] = strconv.FormatInt(n, 10)
 	}
 	set := map[string]string{}
 	maps.Copy(set, f.Set)
-	f.replaceFormerBound(want, set)
-	f.tier(want, set)
-	if f.Held {
-		for _, k := range HoldKeys() {
+	f.replaceLegacyBound(want, set)
+	f.addTierConfigs(want, set)
+	if f.CleanerPaused {
+		for _, k := range CleanerPauseKeys() {
 			delete(want, k)
 			delete(set, k)
 		}
 	}
 	p := PlanChanges(f.Topic, want, set)
-	delete(p.Set, RemoteStorage) // an earlier release would try to take it back
-	f.together(p, want)
-	for _, k := range HoldKeys() {
-		if v, ours := f.Set[k]; ours && f.Held {
+	delete(p.Set, RemoteStorage) // If the key were listed as set by Lockstep, an earlier release would try to delete it.
+	f.couplePolicyAndRetention(p, want)
+	for _, k := range CleanerPauseKeys() {
+		if v, ours := f.Set[k]; ours && f.CleanerPaused {
 			p.Set[k] = v
 		}
 	}
 	return p
 }
 
-// fillPolicy lets a compacted topic take DeleteRecords.
+// fillPolicy is the cleanup.policy under which a compacted topic accepts DeleteRecords.
 const fillPolicy = "delete,compact"
 
-// ForFill reports whether the topic has the policy that only its fill needs, to remove its empty records by DeleteRecords.
-func (f Facts) ForFill() bool {
+// HasFillPolicy reports whether Lockstep has added delete to a compacted topic's cleanup policy, so that a fill can remove its empty
+// records with DeleteRecords.
+func (f Facts) HasFillPolicy() bool {
 	if !f.Source.onlyCompacted() {
-		return false // Only a topic whose policy lacks delete needs another one for its fill.
+		return false // Only a topic whose policy lacks delete needs a different policy for its fill.
 	}
-	// f.Set has the values that Lockstep has set, and f.Topic those in force. A policy that somebody else has set is not the fill's.
+	// f.Set has the values that Lockstep has set, and f.Topic has the values in force. Both must match, because somebody else could have
+	// set the same policy.
 	return f.Set["cleanup.policy"] == fillPolicy && f.Topic["cleanup.policy"].Value == fillPolicy
 }
 
 // onlyCompacted reports whether the cleanup policy is compact without delete. Brokers refuse DeleteRecords on such a topic.
 func (c Configs) onlyCompacted() bool { return c.Compacted() && !c.deletes() }
 
-// allowFill adds delete to the policy of a compacted topic while it is filled. Retention would then take records of its
-// other partitions. So that is switched off one change earlier, and comes back one change later.
+// allowFill adds delete to the cleanup policy of a compacted topic during a fill. Under that policy, retention would delete records from
+// the topic's other partitions. So one config change turns retention off before the next adds delete. After the fill, retention is restored
+// only once delete has been removed.
 func (f Facts) allowFill(want map[string]string) {
 	switch {
 	case !f.Source.onlyCompacted():
-		return // The topic takes DeleteRecords as it is.
-	case !f.Filling && !f.ForFill():
-		return // The fill has nothing left to delete, and delete is out of the policy again, so retention can do no harm.
+		return // The topic already accepts DeleteRecords.
+	case !f.Filling && !f.HasFillPolicy():
+		return // The fill is finished and the policy no longer contains delete, so retention can do no harm.
 	}
 
 	want["retention.ms"] = "-1"
@@ -93,9 +98,9 @@ func (f Facts) allowFill(want map[string]string) {
 	}
 }
 
-// together makes a change of a filled topic's policy or retention name both. Two instances that change one each could
-// otherwise leave it with delete and a limit.
-func (f Facts) together(p Plan, want map[string]string) {
+// couplePolicyAndRetention makes p set the cleanup policy and the retention together, on a compacted topic that may be filled. Otherwise
+// one instance could add delete while another restores a retention limit, and the topic would end up with both.
+func (f Facts) couplePolicyAndRetention(p Plan, want map[string]string) {
 	if !f.Rules.Fills || !f.Source.onlyCompacted() {
 		return
 	}
@@ -112,44 +117,47 @@ func (f Facts) together(p Plan, want map[string]string) {
 	}
 }
 
-// Optional returns the keys without whose change the topic can still be mirrored, in the order in which they are tried.
+// Optional returns the config keys whose change may be refused without preventing the topic from being mirrored. The keys are in the order
+// in which they are tried.
 func (f Facts) Optional() []string {
 	implied := f.Implied()
 	own, _ := f.Source.Split()
-	maps.DeleteFunc(own, func(k, _ string) bool { return !f.Rules.Filter.follows(k) })
+	maps.DeleteFunc(own, func(k, _ string) bool { return !f.Rules.Filter.isCopied(k) })
 	maps.Copy(own, f.Set)
-	maps.DeleteFunc(own, func(k, _ string) bool { return f.needs(k) || slices.Contains(implied, k) })
+	maps.DeleteFunc(own, func(k, _ string) bool { return f.isRequired(k) || slices.Contains(implied, k) })
 	return append(slices.Sorted(maps.Keys(own)), implied...)
 }
 
-// Implied returns those of the optional keys that follow from the source's brokers, its replicas or its tiers.
+// Implied returns the optional keys that are derived from the source's broker defaults, replicas or tiered storage.
 func (f Facts) Implied() []string {
 	return slices.Concat(Inherited(f.Source, f.Rules.Filter), f.tierKeys(), []string{minInSync})
 }
 
-// needs reports whether the brokers could change, refuse or wrongly clean mirrored records without a key's change.
-func (f Facts) needs(key string) bool {
+// isRequired reports whether a key must be changed, because the brokers could otherwise alter, refuse or wrongly delete mirrored records.
+func (f Facts) isRequired(key string) bool {
 	switch key {
 	case "retention.ms", "retention.bytes":
-		// A compacted topic has delete in its policy while it is filled. Unless retention is off then, the brokers delete records that the
-		// source keeps. Rules.Fills says that a fill may come, and f.Set shows whether one has changed the policy.
+		// During a fill, a compacted topic has delete in its cleanup policy. Retention must then be off, or the brokers would delete
+		// records that the source keeps. Rules.Fills means that a fill may come, and f.Set shows whether a fill has already changed the
+		// policy.
 		mayHaveFillPolicy := f.Rules.Fills || f.Set["cleanup.policy"] == fillPolicy
 		return f.Source.onlyCompacted() && mayHaveFillPolicy
-	case formerBound:
-		return !f.Defaults.splitsBound()
+	case legacyBound:
+		return !f.Defaults.hasSplitBounds()
 	}
 	return slices.Contains(overridden(), key)
 }
 
-// overridden returns the keys whose values mirroring chooses for itself.
+// overridden returns the config keys that Lockstep overrides while it mirrors a topic.
 func overridden() []string {
 	return []string{
-		"cleanup.policy", "compression.type", deadLetters, "max.compaction.lag.ms", "max.message.bytes",
-		boundAfter, boundBefore, formerBound, "message.timestamp.type", "min.compaction.lag.ms", "retention.bytes",
+		"cleanup.policy", "compression.type", deadLetterKey, "max.compaction.lag.ms", "max.message.bytes",
+		boundAfter, boundBefore, legacyBound, "message.timestamp.type", "min.compaction.lag.ms", "retention.bytes",
 	}
 }
 
-// restore undoes what mirroring chose, after a failover. It leaves each value alone that somebody has set since.
+// restore returns the changes that undo Lockstep's overrides after a failover. A value that somebody else has set in the meantime stays
+// unchanged.
 func (f Facts) restore() Plan {
 	p := Plan{Alter: map[string]string{}}
 	for _, k := range overridden() {
@@ -157,9 +165,9 @@ func (f Facts) restore() Plan {
 		if !known {
 			continue // The destination's brokers have no such config.
 		}
-		hidden := k == formerBound && have.Value == "" // Kafka 4 doesn't show this value.
+		hidden := k == legacyBound && have.Value == "" // Kafka 4 doesn't show this value.
 		if have.Dynamic && have.Value != f.Set[k] && !hidden {
-			continue // The topic's own (Dynamic) value is not the one that Lockstep has set (f.Set), so an operator has chosen it.
+			continue // The value is set on the topic but differs from the value that Lockstep set, so an operator has chosen it.
 		}
 
 		want, wanted := f.afterFailover(k, have)
@@ -173,40 +181,43 @@ func (f Facts) restore() Plan {
 		case want.Value != have.Value:
 			p.Alter[k] = want.Value
 		case want.Dynamic && !have.Dynamic:
-			p.Alter[k] = want.Value // The value is the same, but the source's topic has it set, and this one only inherits it.
+			// The values are equal, but the source sets the value on the topic, while the destination's topic only inherits it.
+			p.Alter[k] = want.Value
 		}
 	}
 	return p
 }
 
-// afterFailover returns what an overridden key should be. It returns false if the source has no such config.
+// afterFailover returns the value that an overridden key should have after a failover. It returns false if the source has no such config.
 func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 	src, ok := f.Source[key]
 	switch key {
 	case "cleanup.policy":
-		if src.Value != have.Value && !f.ForFill() {
-			// Only a mirrored partition can write its live records again behind dead ones, as compaction needs (H1).
+		if src.Value != have.Value && !f.HasFillPolicy() {
+			// The policy stays as it is. Compaction is only safe if visible records are rewritten after any hidden records, and Lockstep
+			// can do that only while it mirrors the partition (H1).
 			return have, true
 		}
 	case "retention.bytes":
 		keep := number(src.Value)
-		// While mirroring, the limit is the source's plus room for hidden records. A value that can't have come about so stays as it is.
+		// During mirroring, the limit is the source's limit plus room for hidden records. A value that can't be such a sum stays unchanged.
 		room := number(have.Value) - number(src.Value)
 		switch {
 		case !have.Dynamic || room < 0:
 			return have, true // The limit is inherited, or is below the source's.
 		case room > 0 && keep <= 0:
-			return have, true // Mirroring adds room only to a positive limit, so this value has another origin.
+			return have, true // Lockstep adds room only to a positive limit, so somebody else has set this value.
 		}
-		// The room was rounded up by at most a segment. The hidden records go on counting after the failover, so the rest stays.
+		// The room was rounded up by at most one segment, which is subtracted now. The remaining room stays, because hidden records still
+		// count towards the limit after the failover.
 		room -= max(f.Source.Int("segment.bytes"), 1)
 		if room > 0 {
 			return Entry{strconv.FormatInt(keep+room, 10), true}, true
 		}
 	case boundBefore, boundAfter:
 		return f.sourceBound(key)
-	case formerBound:
-		return src, src.Value != "" && !f.Topic.splitsBound()
+	case legacyBound:
+		return src, src.Value != "" && !f.Topic.hasSplitBounds()
 	}
 	return src, ok
 }
@@ -214,7 +225,7 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 // Relevant returns the entries of a source topic on which [Facts.Plan] depends.
 func Relevant(src Configs) Configs {
 	keys := append(overridden(), minInSync)
-	for _, g := range governingConfigs(src) {
+	for _, g := range limitConfigs(src) {
 		keys = append(keys, g.key)
 	}
 	if src.Tiered() {
@@ -251,19 +262,21 @@ func Join(own, inherited map[string]string) Configs {
 	return c
 }
 
-// Returned is for a failback, in which this cluster, the former source, becomes the copy. It lists the configs that the earlier mirror had
-// copied from here. have is the topic's configs here, and theirs is what that mirror has set on the other cluster. The listed ones count as
-// set by Lockstep, so that they are removed here if somebody has removed them there.
-func Returned(have Configs, theirs map[string]string, f ConfigFilter) map[string]string {
+// AdoptedAtFailback returns the configs that are treated as set by Lockstep when a failback turns this cluster, the former source, into the
+// copy. These are the configs that the earlier mirror copied from this cluster. If somebody has removed such a config on the other cluster,
+// Lockstep then removes it on this cluster too.
+//
+// have is the topic's configs on this cluster. theirs has the values that the earlier mirror set on the other cluster.
+func AdoptedAtFailback(have Configs, theirs map[string]string, f ConfigFilter) map[string]string {
 	out := map[string]string{}
 	for k, v := range theirs {
 		switch {
 		case have[k] != (Entry{v, true}):
-			// The topic here has another value than was copied, or only inherits it.
-		case f.follows(k):
+			// The topic on this cluster has a different value from the one that was copied, or only inherits the value.
+		case f.isCopied(k):
 			out[k] = v
 		case k == minInSync || slices.Contains(tierConfigs(), k):
-			// f.follows leaves these keys out, because rules of their own copy them. configs.include and configs.exclude still apply.
+			// f.isCopied is false for these keys, because separate rules copy them. configs.include and configs.exclude still apply.
 			if f.Selects(k) {
 				out[k] = v
 			}
@@ -272,15 +285,17 @@ func Returned(have Configs, theirs map[string]string, f ConfigFilter) map[string
 	return out
 }
 
-// HoldKeys returns the keys that any of the [Holds] changes.
-func HoldKeys() []string {
+// CleanerPauseKeys returns all keys that occur in [CleanerPauseConfigs].
+func CleanerPauseKeys() []string {
 	return []string{"max.compaction.lag.ms", "min.cleanable.dirty.ratio", "min.compaction.lag.ms"}
 }
 
-// Holds returns the ways to keep the cleaner off a topic, in the order in which they are tried. A dirty ratio of 1 is
-// never exceeded, and only max.compaction.lag.ms overrides it. Hosted clusters refuse or ignore the ratio, so the
-// second way makes every record too young, whatever its timestamp.
-func Holds() []map[string]string {
+// CleanerPauseConfigs returns the alternative sets of configs that keep the log cleaner from compacting a topic, in the order in which they
+// are tried.
+//
+// The first set uses a dirty ratio of 1, which is never exceeded, and which only max.compaction.lag.ms can override. Hosted clusters refuse
+// or ignore the ratio. So the second set makes every record too young for compaction, whatever its timestamp.
+func CleanerPauseConfigs() []map[string]string {
 	forever := strconv.FormatInt(math.MaxInt64, 10)
 	return []map[string]string{
 		{"max.compaction.lag.ms": forever, "min.cleanable.dirty.ratio": "1"},
@@ -288,13 +303,13 @@ func Holds() []map[string]string {
 	}
 }
 
-// CleanerOff reports whether one of the [Holds] is in force.
+// CleanerOff reports whether one of the [CleanerPauseConfigs] is in force.
 func (c Configs) CleanerOff() bool {
 	ratio, _ := strconv.ParseFloat(c["min.cleanable.dirty.ratio"].Value, 64)
 	return c.Int("max.compaction.lag.ms") == math.MaxInt64 && (ratio >= 1 || c.Int("min.compaction.lag.ms") == math.MaxInt64)
 }
 
-// Purgeable reports whether only DeleteRecords frees a topic's space, and brokers accept it there.
+// Purgeable reports whether a topic has unlimited retention and accepts DeleteRecords. Only DeleteRecords frees the space of such a topic.
 func (c Configs) Purgeable() bool {
 	switch {
 	case c == nil:

@@ -54,7 +54,7 @@ func TestAFailoverGivesTheSourcesConfigs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			from, to := &cluster{own: maps.Clone(own)}, &cluster{own: map[string]string{}}
 			for range 4 { // nothing grows with a change of direction
-				f := Facts{Source: Relevant(from.configs()), Room: 2000000, Replicas: Replicas{Source: 3, Here: 3}}
+				f := Facts{Source: Relevant(from.configs()), HiddenBytes: 2000000, Replicas: Replicas{Source: 3, Destination: 3}}
 				to.apply(f)
 				mirrored := to.configs()
 				require.Equal(t, "CreateTime", mirrored["message.timestamp.type"].Value)
@@ -111,19 +111,19 @@ func TestARemovedConfigComesBack(t *testing.T) {
 	theirs := map[string]string{"retention.ms": "-1", "segment.bytes": "3000000", "flush.ms": "5"}
 	filter, err := NewConfigFilter([]string{".*"}, []string{"segment.bytes"})
 	require.NoError(t, err)
-	former.set = Returned(former.configs(), theirs, filter)
+	former.set = AdoptedAtFailback(former.configs(), theirs, filter)
 	p := former.apply(Facts{Source: Join(nil, defaults()), Rules: Rules{Filter: filter}})
 	require.Equal(t, []string{"retention.ms"}, p.Drop)
 }
 
 func TestAHoldIsLeftAlone(t *testing.T) {
 	src := &cluster{own: map[string]string{"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.1"}}
-	for _, hold := range Holds() {
+	for _, hold := range CleanerPauseConfigs() {
 		c := &cluster{own: map[string]string{}}
 		set := c.apply(Facts{Source: src.configs()}).Set
 		require.False(t, c.configs().CleanerOff())
 		maps.Copy(c.own, hold)
-		require.Equal(t, set, c.apply(Facts{Source: src.configs(), Held: true}).Set)
+		require.Equal(t, set, c.apply(Facts{Source: src.configs(), CleanerPaused: true}).Set)
 		require.True(t, c.configs().CleanerOff())
 	}
 }
@@ -136,38 +136,38 @@ func TestMinInSyncReplicas(t *testing.T) {
 		replicas     Replicas
 		want, warns  string
 	}{
-		"set on the source":    {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 2, Here: 2}, want: "2"},
-		"the source's default": {source: inherits("2"), here: inherits("1"), replicas: Replicas{Source: 3, Here: 3}, want: "2"},
-		"a safer default here": {source: inherits("1"), here: inherits("2"), replicas: Replicas{Source: 3, Here: 3}},
-		"the operator's value": {source: own("2"), here: own("1"), replicas: Replicas{Source: 3, Here: 3}},
+		"set on the source":    {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 2, Destination: 2}, want: "2"},
+		"the source's default": {source: inherits("2"), here: inherits("1"), replicas: Replicas{Source: 3, Destination: 3}, want: "2"},
+		"a safer default here": {source: inherits("1"), here: inherits("2"), replicas: Replicas{Source: 3, Destination: 3}},
+		"the operator's value": {source: own("2"), here: own("1"), replicas: Replicas{Source: 3, Destination: 3}},
 		"one broker": {
 			source:   own("2"),
 			here:     inherits("1"),
-			replicas: Replicas{Source: 2, Here: 1},
+			replicas: Replicas{Source: 2, Destination: 1},
 			warns:    "is 2 on the source and 1 on the destination, which is too few for its min.insync.replicas of 2",
 		},
 		"one broker may still fail": {
 			source:   own("3"),
 			here:     inherits("1"),
-			replicas: Replicas{Source: 5, Here: 3},
+			replicas: Replicas{Source: 5, Destination: 3},
 			want:     "2",
 			warns:    "min.insync.replicas of 3",
 		},
 		"fewer replicas, but enough": {
 			source:   own("2"),
 			here:     inherits("1"),
-			replicas: Replicas{Source: 4, Here: 3},
+			replicas: Replicas{Source: 4, Destination: 3},
 			want:     "2",
 			warns:    "3 on the destination, so the copy",
 		},
-		"replication_factor is set": {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 3, Here: 1, Chosen: true}},
+		"replication_factor is set": {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 3, Destination: 1, Configured: true}},
 	} {
 		f := Facts{Source: Configs{minInSync: x.source}, Destination: Destination{Topic: Configs{minInSync: x.here}}, Replicas: x.replicas}
 		require.Equal(t, x.want, f.Plan().Alter[minInSync], name)
 		if x.warns == "" {
-			require.Empty(t, f.Weaker(), name)
+			require.Empty(t, f.ReplicationWarnings(), name)
 		} else {
-			require.Contains(t, f.Weaker()[0], x.warns, name)
+			require.Contains(t, f.ReplicationWarnings()[0], x.warns, name)
 		}
 	}
 }

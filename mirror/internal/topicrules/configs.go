@@ -10,69 +10,71 @@ import (
 	"time"
 )
 
-// Entry is one topic config as a cluster describes it.
+// Entry is the value of one topic config from a DescribeConfigs response, with a flag that says whether the value is set on the topic or
+// inherited.
 type Entry struct {
 	Value   string
 	Dynamic bool // set on the topic itself, not inherited from broker or default
 }
 
-// Configs are a topic's configs by key. A cluster lists every key that it knows.
+// Configs is the set of one topic's configs, by key, as DescribeConfigs returns them. A cluster lists every key that it supports, including
+// those that the topic only inherits.
 type Configs map[string]Entry
 
-// neverSynced lists the configs that are not copied. Either they describe how a
-// cluster stores its replicas, or [Wanted] computes them.
+// neverSynced lists the configs that are not copied from the source. Each of them either describes how a cluster stores its replicas, or is
+// computed by [Wanted].
 var neverSynced = map[string]bool{
 	"unclean.leader.election.enable":                true,
-	"min.insync.replicas":                           true, // set in replicas.go
+	"min.insync.replicas":                           true, // computed in replicas.go
 	"leader.replication.throttled.replicas":         true,
 	"follower.replication.throttled.replicas":       true,
 	"message.downconversion.enable":                 true,
 	"message.format.version":                        true,
-	"compression.type":                              true, // set below
-	"min.compaction.lag.ms":                         true, // set below
-	"max.compaction.lag.ms":                         true, // set below
-	"max.message.bytes":                             true, // set below
+	"compression.type":                              true, // computed by Wanted
+	"min.compaction.lag.ms":                         true, // computed by Wanted
+	"max.compaction.lag.ms":                         true, // computed by Wanted
+	"max.message.bytes":                             true, // computed by Wanted
 	"confluent.placement.constraints":               true,
 	"file.delete.delay.ms":                          true,
 	"preallocate":                                   true,
 	"flush.messages":                                true,
 	"flush.ms":                                      true,
-	"message.timestamp.type":                        true, // set below
-	"message.timestamp.before.max.ms":               true, // set below
-	"message.timestamp.after.max.ms":                true, // set below
-	"message.timestamp.difference.max.ms":           true, // set below
+	"message.timestamp.type":                        true, // computed by Wanted
+	"message.timestamp.before.max.ms":               true, // computed by Wanted
+	"message.timestamp.after.max.ms":                true, // computed by Wanted
+	"message.timestamp.difference.max.ms":           true, // computed by Wanted
 	"internal.segment.bytes":                        true,
-	deadLetters:                                     true, // set below
+	deadLetterKey:                                   true, // computed by Wanted
 	"mirror.unclean.leader.election.enable":         true,
 	"mirror.support.unclean.leader.election.enable": true,
 }
 
-// deadLetters lets share groups use a topic as their dead-letter queue. The brokers would write past Lockstep then.
-const deadLetters = "errors.deadletterqueue.group.enable"
+// deadLetterKey is the config that lets share groups use a topic as their dead-letter queue. It must be off on a mirrored topic, because
+// the brokers' writes would bypass Lockstep.
+const deadLetterKey = "errors.deadletterqueue.group.enable"
 
-// neverSync includes the configs of tiered storage, which tiered.go chooses.
+// neverSync reports whether a config is exempt from plain copying. That applies to the keys in neverSynced, and to the configs of tiered
+// storage, which tiered.go handles.
 func neverSync(key string) bool {
 	return neverSynced[key] || strings.HasPrefix(key, "remote.") || strings.HasPrefix(key, "local.")
 }
 
-// ConfigFilter selects the topic configs that follow the source, by RE2
-// expressions that match a whole key. Exclude wins over include. The filter has no
-// effect on the configs that [Wanted] computes or that never follow.
+// ConfigFilter selects which topic configs a mirror copies from the source. It consists of include and exclude expressions (RE2) that must
+// match a whole key, and exclude wins. The filter has no effect on configs that [Wanted] computes or that are never copied.
 type ConfigFilter struct{ include, exclude []*regexp.Regexp }
 
 // NewConfigFilter compiles the expressions.
 func NewConfigFilter(include, exclude []string) (f ConfigFilter, err error) {
-	f.include, err = WholeNames("config", include)
+	f.include, err = CompileAnchored("config", include)
 	if err != nil {
 		return f, err
 	}
-	f.exclude, err = WholeNames("config", exclude)
+	f.exclude, err = CompileAnchored("config", exclude)
 	return f, err
 }
 
-// follows reports whether a key of the source's topic is set here too. The zero
-// filter follows all.
-func (f ConfigFilter) follows(key string) bool {
+// isCopied reports whether the source's value of a key is copied to the destination. The zero filter selects every key.
+func (f ConfigFilter) isCopied(key string) bool {
 	return !neverSync(key) && f.Selects(key)
 }
 
@@ -81,57 +83,57 @@ func (f ConfigFilter) Selects(key string) bool {
 	return (f.include == nil || Matches(f.include, key)) && !Matches(f.exclude, key)
 }
 
-// Rules are a mirror's settings for the configs of its topics.
+// Rules holds the settings of a mirror that affect the configs of its destination topics, such as which configs are copied from the source.
 type Rules struct {
 	Filter ConfigFilter
-	MinLag time.Duration // gives a rebuild time before the cleaner can prefer a dead record (H1)
-	Fills  bool          // new partitions are filled before they are mirrored
+	// MinLag is the lowest min.compaction.lag.ms for a compacted topic. It gives Lockstep time to rewrite visible records before the log
+	// cleaner can drop them in favour of a later hidden record (H1).
+	MinLag time.Duration
+	Fills  bool // new partitions are filled before they are mirrored
 }
 
-// Wanted is what the destination's topic must have while it is
-// mirrored: the source topic's own configs, the [Inherited] ones, and the
-// settings that keep stamped batches as they are:
-//   - compression.type=producer, or the broker recompresses each batch;
-//   - CreateTime with open bounds, or the broker overwrites or rejects the
-//     source's timestamps;
-//   - no dead letters from the destination's own share groups;
-//   - max.message.bytes no lower than the source's effective one;
-//   - on compacted topics a floor for min.compaction.lag.ms, which gives time to supersede dead records (H1), and
-//     max.compaction.lag.ms no lower than that.
+// Wanted returns the configs that a destination topic must have while it is mirrored. These are the source topic's own configs, the
+// [Inherited] configs, and the following overrides, which keep mirrored batches intact:
+//   - compression.type is producer, because the broker would otherwise recompress each batch.
+//   - The timestamp type is CreateTime without bounds, because the broker would otherwise overwrite or reject the source's timestamps.
+//   - The destination's share groups may not use the topic as a dead-letter queue.
+//   - max.message.bytes is at least the source's effective value.
+//   - On a compacted topic, min.compaction.lag.ms has a minimum, which gives Lockstep time to supersede hidden records (H1).
+//     max.compaction.lag.ms is at least as high.
 //
-// known has the keys the destination knows (its version decides which
-// timestamp bounds exist); a key it doesn't know is left out.
+// known has the keys that the destination supports. For example, its version decides which timestamp bounds exist. Unsupported keys are
+// omitted from the result.
 func Wanted(src, known Configs, rules Rules) map[string]string {
 	want := map[string]string{}
 	for k, e := range src {
-		if e.Dynamic && rules.Filter.follows(k) {
+		if e.Dynamic && rules.Filter.isCopied(k) {
 			want[k] = e.Value
 		}
 	}
 	for _, k := range Inherited(src, rules.Filter) {
 		want[k] = src[k].Value
 	}
-	if Raised(src, rules.Filter) != "" {
+	if RaisedSegmentNotice(src, rules.Filter) != "" {
 		want["segment.bytes"] = strconv.Itoa(MinSegmentBytes)
 	}
-	// An empty policy counts too: it neither deletes nor compacts.
+	// An empty policy is copied too. It means that the topic is neither deleted from nor compacted.
 	if p, ok := src["cleanup.policy"]; ok {
 		want["cleanup.policy"] = p.Value
 	}
-	if src[deadLetters].Value == "true" {
-		want[deadLetters] = "false"
+	if src[deadLetterKey].Value == "true" {
+		want[deadLetterKey] = "false"
 	}
 	want["compression.type"] = "producer"
 	want["message.timestamp.type"] = "CreateTime"
 	forever := strconv.FormatInt(math.MaxInt64, 10)
-	for _, k := range []string{boundBefore, boundAfter, formerBound} { // timestamp_bounds.go chooses among them
+	for _, k := range []string{boundBefore, boundAfter, legacyBound} { // timestamp_bounds.go chooses which of these keys are set
 		want[k] = forever
 	}
 	if n := src.Int("max.message.bytes"); n > 0 {
 		if src.Compacted() {
-			// Batches with holes are written anew with a header per record.
-			// Bounded, as the source may be a mirror itself, whose value is raised already.
-			n = max(n, min(2*n+1<<20, maxGrown))
+			// A batch with holes is rewritten with an extra header in each record, so the batch can grow. The increase is capped, because
+			// the source may itself be a copy whose limit was already raised.
+			n = max(n, min(2*n+1<<20, maxRaisedMessageBytes))
 		}
 		want["max.message.bytes"] = strconv.FormatInt(max(n, known.Int("max.message.bytes")), 10)
 	}
@@ -151,15 +153,16 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 	return want
 }
 
-// maxGrown limits how far max.message.bytes of a compacted topic is raised above
-// the source's. It is well below the default size limit of a request.
-const maxGrown = 64 << 20
+// maxRaisedMessageBytes is the highest value to which Lockstep raises max.message.bytes of a compacted topic. It is well below the default
+// size limit of a request.
+const maxRaisedMessageBytes = 64 << 20
 
-// Plan lists the changes to a topic's configs.
+// Plan is a list of changes to make to the configs of one topic or group: the values to set, and the keys to delete.
 type Plan struct {
-	Alter map[string]string // only the values that differ, so the operator's other settings stay
-	Drop  []string          // set by Lockstep, and not wanted any more
-	Set   map[string]string // the values that Lockstep will have set; stored before any change
+	Alter map[string]string // the values to set; only those that differ, so the operator's other settings stay
+	Drop  []string          // the keys to delete, which Lockstep set earlier and no longer wants
+	// Set has all values that Lockstep will have set after the change. It is stored in the ledger before any config is changed.
+	Set map[string]string
 }
 
 // ByKey splits the changes into one plan for each config.
@@ -174,7 +177,7 @@ func (p Plan) ByKey() map[string]Plan {
 	return out
 }
 
-// Without returns the changes of all other configs.
+// Without returns the plan without the changes to the given keys.
 func (p Plan) Without(keys ...string) Plan {
 	p.Alter = maps.Clone(p.Alter)
 	maps.DeleteFunc(p.Alter, func(k, _ string) bool { return slices.Contains(keys, k) })
@@ -182,8 +185,8 @@ func (p Plan) Without(keys ...string) Plan {
 	return p
 }
 
-// Done reports whether a topic's configs show the changes.
-func (p Plan) Done(have Configs) bool {
+// IsApplied reports whether the configs in have already include all changes of the plan.
+func (p Plan) IsApplied(have Configs) bool {
 	for k, v := range p.Alter {
 		if have[k].Value != v {
 			return false
@@ -192,10 +195,9 @@ func (p Plan) Done(have Configs) bool {
 	return !slices.ContainsFunc(p.Drop, func(k string) bool { return have[k].Dynamic })
 }
 
-// PlanChanges compares a topic's configs with the wanted ones. set holds the
-// values that Lockstep has set. Such a config is dropped when it is no longer
-// wanted, unless an operator has changed its value since. A wanted value that the
-// topic has already, as a former source does, counts as set by Lockstep.
+// PlanChanges returns the changes that turn a topic's configs, have, into the wanted configs. set has the values that Lockstep has set
+// earlier. A config in set is deleted when it is no longer wanted, unless an operator has changed its value since. If a wanted value is
+// already set on the topic, as on a former source, the value is treated as set by Lockstep.
 func PlanChanges(have Configs, want, set map[string]string) Plan {
 	p := Plan{Alter: map[string]string{}, Set: map[string]string{}}
 	for k, v := range want {
@@ -210,7 +212,7 @@ func PlanChanges(have Configs, want, set map[string]string) Plan {
 	}
 	for k, v := range set {
 		if _, wanted := want[k]; !wanted && have[k].Dynamic && have[k].Value == v {
-			// forgotten at the next sync, when it is gone
+			// The key stays in p.Set until the next sync finds that the config has been deleted.
 			p.Drop = append(p.Drop, k)
 			p.Set[k] = v
 		}

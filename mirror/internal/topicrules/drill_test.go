@@ -16,7 +16,7 @@ func TestOnlyItsOwnMirrorSelectsAStandIn(t *testing.T) {
 		drilling := WithDrills(f, func(name string) bool { return name == ours })
 		require.False(t, f.Match(ours))
 		require.True(t, drilling.Match(ours))
-		require.False(t, drilling.Stops(ours))
+		require.False(t, drilling.FailsOver(ours))
 		ok, why := drilling.Select(theirs, false)
 		require.False(t, ok)
 		require.Empty(t, why)

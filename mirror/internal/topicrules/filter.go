@@ -8,42 +8,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// TopicFilter selects topics by RE2 expressions that match a whole name;
-// exclude wins (KIP-1279: topics.include, topics.exclude).
+// TopicFilter selects the topics that a mirror copies, according to topics.include and topics.exclude (KIP-1279). Each expression is RE2
+// and must match a whole name. Exclude wins over include.
 type TopicFilter struct {
-	include, exclude []*regexp.Regexp
-	written          [2][]string            // the expressions of both, as they were given
-	named            map[string]bool        // included by an expression that is one name
-	hold             bool                   // see Holding
-	allIDs           bool                   // see WithAllSourceIDs
-	drills           func(name string) bool // see WithDrills
-	within           func(name string) bool // see Within
+	include, exclude  []*regexp.Regexp
+	expressions       [2][]string            // the include and the exclude expressions, as they were given
+	named             map[string]bool        // topics that an include expression names literally
+	readOnlyOnExclude bool                   // set by WithReadOnlyOnExclude
+	allIDs            bool                   // set by WithAllSourceIDs
+	drills            func(name string) bool // set by WithDrills
+	within            func(name string) bool // set by Within
 }
 
 // NewTopicFilter compiles the expressions.
 func NewTopicFilter(include, exclude []string) (*TopicFilter, error) {
-	f := &TopicFilter{named: map[string]bool{}, written: [2][]string{include, exclude}}
+	f := &TopicFilter{named: map[string]bool{}, expressions: [2][]string{include, exclude}}
 	var err error
-	f.include, err = WholeNames("topic", include)
+	f.include, err = CompileAnchored("topic", include)
 	if err != nil {
 		return nil, err
 	}
-	f.exclude, err = WholeNames("topic", exclude)
+	f.exclude, err = CompileAnchored("topic", exclude)
 	if err != nil {
 		return nil, err
 	}
 	for _, x := range include {
 		f.named[x] = true
-		if lit, whole := regexp.MustCompile(x).LiteralPrefix(); whole { // dots escaped
+		if lit, whole := regexp.MustCompile(x).LiteralPrefix(); whole { // a literal name with escapes, such as escaped dots
 			f.named[lit] = true
 		}
 	}
 	return f, nil
 }
 
-// WholeNames compiles expressions that must match a whole name. A dot matches a line break too, which a group's name
-// may hold.
-func WholeNames(what string, list []string) ([]*regexp.Regexp, error) {
+// CompileAnchored compiles expressions so that each must match a whole name. A dot also matches a line break, because a group's name may
+// contain one.
+func CompileAnchored(what string, list []string) ([]*regexp.Regexp, error) {
 	out := make([]*regexp.Regexp, 0, len(list))
 	for _, x := range list {
 		re, err := regexp.Compile(`\A(?s:` + x + `)\z`)
@@ -55,29 +55,31 @@ func WholeNames(what string, list []string) ([]*regexp.Regexp, error) {
 	return out, nil
 }
 
-// Match reports whether a topic is mirrored, provided that it is not internal.
+// Match reports whether the filter selects a topic, assuming that the topic is not internal.
 func (f *TopicFilter) Match(topic string) bool {
 	if ledger.IsDrillTopic(topic) {
 		return f.drills != nil && f.drills(topic)
 	}
 	selected := Matches(f.include, topic) && !Matches(f.exclude, topic)
-	// Lockstep's own topics, such as the ledger, are never mirrored. If the mirror has waves, each takes only its own topics (see
-	// [Within]), or several would copy the same one.
-	return selected && !ledger.IsLockstepTopic(topic) && f.has(topic)
+	// Lockstep's own topics, such as the ledger, are never mirrored. If the mirror has waves, each wave selects only its own topics (see
+	// [Within]), so that no two waves copy the same topic.
+	return selected && !ledger.IsLockstepTopic(topic) && f.inScope(topic)
 }
 
-func (f *TopicFilter) has(topic string) bool { return f.within == nil || f.within(topic) }
+func (f *TopicFilter) inScope(topic string) bool { return f.within == nil || f.within(topic) }
 
-// Expressions returns what the filter was made from. The caller must not change them.
-func (f *TopicFilter) Expressions() (include, exclude []string) { return f.written[0], f.written[1] }
+// Expressions returns the expressions from which the filter was made. The caller must not modify the slices.
+func (f *TopicFilter) Expressions() (include, exclude []string) {
+	return f.expressions[0], f.expressions[1]
+}
 
 // Excluded reports whether an expression of topics.exclude matches.
 func (f *TopicFilter) Excluded(topic string) bool {
 	return !ledger.IsDrillTopic(topic) && Matches(f.exclude, topic)
 }
 
-// WithDrills returns a filter that selects the drill's names for which running reports true. The expressions never apply
-// to such names, so no other mirror of the same source copies them.
+// WithDrills returns a filter that also selects the drill topics for which running returns true. The include and exclude expressions never
+// apply to drill topics, so no other mirror of the same source copies them.
 func WithDrills(f *TopicFilter, running func(name string) bool) *TopicFilter {
 	if f == nil {
 		return nil
@@ -87,24 +89,24 @@ func WithDrills(f *TopicFilter, running func(name string) bool) *TopicFilter {
 	return &with
 }
 
-// Within returns the filter for one wave of a mirror, or for what the waves leave of it. has reports which topics belong to that part. The
-// others don't count as excluded, because an excluded topic would be failed over.
+// Within returns a filter that is limited to one wave of a mirror, or to the topics that are in no wave. has reports whether a topic
+// belongs to that part of the mirror. The other topics are not treated as excluded, because an excluded topic would be failed over.
 func Within(f *TopicFilter, has func(name string) bool) *TopicFilter {
 	part := *f
 	part.within = has
 	return &part
 }
 
-// Holding returns a filter under which a mirrored topic that becomes excluded
-// stays read-only and is not stopped (topics.on_exclude: hold).
-func (f *TopicFilter) Holding() *TopicFilter {
-	held := *f
-	held.hold = true
-	return &held
+// WithReadOnlyOnExclude returns a filter for topics.on_exclude: hold. A mirrored topic that becomes excluded then stays read-only instead
+// of being failed over.
+func (f *TopicFilter) WithReadOnlyOnExclude() *TopicFilter {
+	with := *f
+	with.readOnlyOnExclude = true
+	return &with
 }
 
-// WithAllSourceIDs returns a filter under which clients see every mirrored topic
-// under the source's topic id, not only new ones (topics.source_ids: all).
+// WithAllSourceIDs returns a filter for topics.source_ids: all. Clients then see the source's topic id for every mirrored topic, and not
+// only for new topics.
 func (f *TopicFilter) WithAllSourceIDs() *TopicFilter {
 	all := *f
 	all.allIDs = true
@@ -114,18 +116,16 @@ func (f *TopicFilter) WithAllSourceIDs() *TopicFilter {
 // AllSourceIDs reports whether the filter comes from [TopicFilter.WithAllSourceIDs].
 func (f *TopicFilter) AllSourceIDs() bool { return f.allIDs }
 
-// Stops reports whether the filter fails a mirrored topic over, which opens the
-// topic for writes.
-func (f *TopicFilter) Stops(topic string) bool { return !f.hold && f.Excluded(topic) }
+// FailsOver reports whether a mirrored topic must be failed over because topics.exclude matches it. The failover makes the topic writable.
+func (f *TopicFilter) FailsOver(topic string) bool { return !f.readOnlyOnExclude && f.Excluded(topic) }
 
-// Select reports whether a source topic is mirrored. internal is the flag from the
-// source's metadata. why explains a topic that is left out although topics.include
-// matches it.
+// Select reports whether a source topic is to be mirrored. internal is the flag from the source's metadata. If topics.include matches the
+// topic but the topic is not selected, why gives the reason.
 func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) {
 	if ledger.IsDrillTopic(topic) {
 		return f.Match(topic), ""
 	}
-	if !Matches(f.include, topic) || !f.has(topic) {
+	if !Matches(f.include, topic) || !f.inScope(topic) {
 		return false, ""
 	}
 	if i := slices.IndexFunc(f.exclude, func(re *regexp.Regexp) bool { return re.MatchString(topic) }); i >= 0 {

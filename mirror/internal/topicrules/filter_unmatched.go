@@ -8,27 +8,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
-// Idle is an expression of topics.include that matches no topic.
-type Idle struct {
+// UnmatchedInclude is an expression of topics.include that matches no topic, together with a topic that the operator may have meant.
+// Lockstep uses it to warn about typing errors.
+type UnmatchedInclude struct {
 	Expression string
-	// Like is a topic that is not selected and that the expression misses only narrowly. It is empty if there is none,
-	// as for an expression that waits for topics to come.
+	// Like is an unselected topic that the expression nearly matches. Like is empty if there is no such topic, for example if the
+	// expression is meant for topics that don't exist yet.
 	Like string
 }
 
-// IdleIncludes returns the include expressions that match none of the names.
-func IdleIncludes(f *TopicFilter, names []string) (idle []Idle) {
+// UnmatchedIncludes returns the include expressions that match none of the names.
+func UnmatchedIncludes(f *TopicFilter, names []string) (idle []UnmatchedInclude) {
 	for i, x := range Includes(f) {
 		if slices.ContainsFunc(names, f.include[i].MatchString) {
 			continue
 		}
-		found := Idle{Expression: x}
+		found := UnmatchedInclude{Expression: x}
 		word := longestWord(x)
 		for _, name := range names {
-			// A typing error can explain only an application's topic that no expression includes or excludes.
+			// Only an application's topic that no expression includes or excludes can have been missed through a typing error.
 			overlooked := !systopic.Is(name, false) && !Matches(f.include, name) && !f.Excluded(name)
 			first := found.Like == "" || name < found.Like // Of several candidates, the first by name is suggested.
-			if overlooked && first && nearlyIn(word, name) {
+			if overlooked && first && nearlyOccursIn(word, name) {
 				found.Like = name
 			}
 		}
@@ -37,9 +38,10 @@ func IdleIncludes(f *TopicFilter, names []string) (idle []Idle) {
 	return idle
 }
 
-// nearlyIn reports whether a word occurs in a name but for a typing error or two. A short word would occur in too many.
-func nearlyIn(word, name string) bool {
-	return len(word) >= 4 && edits(word, strings.ToLower(name)) <= min(len(word)/4, 2)
+// nearlyOccursIn reports whether word occurs in name, allowing for one or two typing errors. A short word never matches, because it would
+// occur in too many names.
+func nearlyOccursIn(word, name string) bool {
+	return len(word) >= 4 && editDistance(word, strings.ToLower(name)) <= min(len(word)/4, 2)
 }
 
 // operators matches the parts of an expression that are not plain text.
@@ -53,8 +55,8 @@ func longestWord(expression string) string {
 	return strings.ToLower(strings.ReplaceAll(word, `\`, ""))
 }
 
-// edits counts the letters that must be added, removed, changed or swapped so that word occurs in name.
-func edits(word, name string) int {
+// editDistance returns how many letters must be added, removed, changed or transposed so that word occurs in name.
+func editDistance(word, name string) int {
 	var older []int
 	above := make([]int, len(name)+1)
 	for i := range len(word) {
@@ -64,7 +66,7 @@ func edits(word, name string) int {
 			if word[i] == name[j] {
 				n = above[j]
 			} else if i > 0 && j > 0 && word[i] == name[j-1] && word[i-1] == name[j] {
-				n = min(n, older[j-1]+1) // Two neighbouring letters are swapped.
+				n = min(n, older[j-1]+1) // Two neighbouring letters are transposed.
 			}
 			row = append(row, n)
 		}

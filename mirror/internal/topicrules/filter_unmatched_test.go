@@ -15,6 +15,6 @@ func TestIdleIncludes(t *testing.T) {
 	} {
 		f, err := NewTopicFilter([]string{"orders", expression}, []string{"scratch"})
 		require.NoError(t, err)
-		require.Equal(t, []Idle{{expression, like}}, IdleIncludes(f, names))
+		require.Equal(t, []UnmatchedInclude{{expression, like}}, UnmatchedIncludes(f, names))
 	}
 }

@@ -6,72 +6,70 @@ import (
 	"strconv"
 )
 
-// MinSegmentBytes is the smallest segment.bytes that Kafka 4 accepts (LogConfig).
-// It applies to older destinations too: a broker refuses a batch that is larger
-// than a segment, and the mirror merges small batches into larger ones.
+// MinSegmentBytes is the smallest segment.bytes that Kafka 4 accepts (LogConfig). Lockstep uses this minimum on older destinations too,
+// because the mirror merges small batches into larger ones, and a broker refuses a batch that is larger than a segment.
 const MinSegmentBytes = 1 << 20
 
-// governing is a config that decides what a topic keeps or accepts, and that
-// therefore follows the source even where the source topic only inherits it.
-// [Wanted] has rules of its own for the cleanup policy, the compaction lags, the
-// batch size and the timestamp bounds.
-type governing struct {
+// limitConfig is a topic config that limits what a topic keeps or accepts, such as retention.ms or segment.bytes. Lockstep copies such a
+// config even if the source's topic only inherits it from the brokers. The cleanup policy, the compaction lags, the batch size and the
+// timestamp bounds have separate rules in [Wanted].
+type limitConfig struct {
 	key string
-	// risk says what a lower value on the destination does. It is empty if a
-	// lower value only makes the broker clean up more promptly.
+	// risk describes the harm that a lower value on the destination causes. It is empty if a lower value only makes the broker clean up
+	// sooner.
 	risk string
 }
 
-func governingConfigs(src Configs) []governing {
+func limitConfigs(src Configs) []limitConfig {
 	const deletes = "the destination deletes records that the source still keeps"
-	all := []governing{
+	all := []limitConfig{
 		{"segment.bytes", "the destination refuses batches that are larger than its segments"},
 		{"segment.ms", ""},
 	}
 	if src.deletes() {
-		all = append(all, governing{"retention.ms", deletes}, governing{"retention.bytes", deletes})
+		all = append(all, limitConfig{"retention.ms", deletes}, limitConfig{"retention.bytes", deletes})
 	}
 	if src.Compacted() {
 		all = append(all,
-			governing{"delete.retention.ms", "the destination deletes tombstones that the source still keeps"},
-			governing{"min.cleanable.dirty.ratio", ""})
+			limitConfig{"delete.retention.ms", "the destination deletes tombstones that the source still keeps"},
+			limitConfig{"min.cleanable.dirty.ratio", ""})
 	}
 	return all
 }
 
-// limit reads a config in which a negative value means "unlimited".
-func limit(value string) int64 {
+// parseLimit parses a config value that is a limit. It returns math.MaxInt64, meaning unlimited, for a negative or invalid value.
+func parseLimit(value string) int64 {
 	if n, err := strconv.ParseInt(value, 10, 64); err == nil && n >= 0 {
 		return n
 	}
 	return math.MaxInt64
 }
 
-// Inherited returns the keys that are wanted although the source topic only
-// inherits them from its broker.
+// Inherited returns the keys that are copied to the destination although the source's topic only inherits them from its broker.
 func Inherited(src Configs, f ConfigFilter) (keys []string) {
-	for _, g := range governingConfigs(src) {
-		if e := src[g.key]; e.Value != "" && !e.Dynamic && f.follows(g.key) {
+	for _, g := range limitConfigs(src) {
+		if e := src[g.key]; e.Value != "" && !e.Dynamic && f.isCopied(g.key) {
 			keys = append(keys, g.key)
 		}
 	}
 	return keys
 }
 
-// Destination describes the destination's side of a topic.
+// Destination holds a mirrored topic's current configs on the destination cluster, that cluster's defaults, and the values that Lockstep
+// has set. It is an input for planning the topic's config changes.
 type Destination struct {
 	Topic Configs // nil if the topic has yet to be created
-	// Defaults are the configs of any other topic there. Its entries that are not
-	// dynamic show what a topic inherits.
+	// Defaults has the configs of some other topic on the destination. The entries that are not Dynamic show the values that a topic
+	// inherits.
 	Defaults Configs
 	Set      map[string]string // the values that Lockstep has set on the topic
 }
 
-// Trim removes from want the inherited configs that need not be set: those that
-// the destination inherits with the same value, and those for which its operator
-// has set a value on the topic that keeps at least as much.
-func (d Destination) Trim(want map[string]string, src Configs) {
-	for _, g := range governingConfigs(src) {
+// OmitRedundant removes from want the configs that the source only inherits and that need not be set on the destination. A config need not
+// be set if the destination inherits the same value. Nor need it be set if an operator has given the topic a value that keeps at least as
+// much data.
+func (d Destination) OmitRedundant(want map[string]string, src Configs) {
+	for _, g := range limitConfigs(src) {
 		v, wanted := want[g.key]
 		if !wanted || src[g.key].Dynamic {
 			continue
@@ -80,7 +78,7 @@ func (d Destination) Trim(want map[string]string, src Configs) {
 		var needless bool
 		switch {
 		case have.Dynamic && have.Value != d.Set[g.key]:
-			needless = g.risk == "" || limit(have.Value) >= limit(v)
+			needless = g.risk == "" || parseLimit(have.Value) >= parseLimit(v)
 		case d.Topic == nil && d.Defaults[g.key].Dynamic: // the default is unknown until the topic exists
 			needless = g.risk == ""
 		case have.Dynamic, d.Topic == nil:
@@ -94,18 +92,18 @@ func (d Destination) Trim(want map[string]string, src Configs) {
 	}
 }
 
-// Excluded returns a warning for each governing config that configs.include or configs.exclude keeps from being copied, although its value
-// on the destination differs from the source's. dst is nil if the destination's values are unknown.
-func Excluded(src, dst Configs, f ConfigFilter) (texts []string) {
-	for _, g := range governingConfigs(src) {
+// ExclusionWarnings returns a warning for each [limitConfig] that differs between the clusters and is not copied because of configs.include
+// or configs.exclude. dst is nil if the destination's values are unknown.
+func ExclusionWarnings(src, dst Configs, f ConfigFilter) (texts []string) {
+	for _, g := range limitConfigs(src) {
 		there, here := src[g.key].Value, dst[g.key].Value
 		switch {
-		case f.follows(g.key):
+		case f.isCopied(g.key):
 			continue // The key is copied, so no difference will last.
 		case there == "" || there == here:
 			continue // The source has no such config, or both clusters have the same value.
 		case dst != nil && here == "":
-			continue // The destination has told its configs, and has no such key.
+			continue // The destination's configs are known, and don't contain the key.
 		}
 
 		by := "configs.include"
@@ -113,8 +111,8 @@ func Excluded(src, dst Configs, f ConfigFilter) (texts []string) {
 			by = "configs.exclude"
 		}
 		text := fmt.Sprintf("%s is %s on the source and %s on the destination, because %s leaves it out",
-			g.key, show(there), show(here), by)
-		if g.risk != "" && limit(here) < limit(there) {
+			g.key, formatValue(there), formatValue(here), by)
+		if g.risk != "" && parseLimit(here) < parseLimit(there) {
 			text += ": " + g.risk
 		}
 		texts = append(texts, text)
@@ -122,7 +120,7 @@ func Excluded(src, dst Configs, f ConfigFilter) (texts []string) {
 	return texts
 }
 
-func show(value string) string {
+func formatValue(value string) string {
 	switch value {
 	case "":
 		return "unknown"
@@ -132,18 +130,18 @@ func show(value string) string {
 	return value
 }
 
-// Raised says that segment.bytes is raised to [MinSegmentBytes]. It returns ""
-// if the source's value is taken as it is.
-func Raised(src Configs, f ConfigFilter) string {
+// RaisedSegmentNotice returns a message if the destination's segment.bytes must be raised to [MinSegmentBytes]. Otherwise it returns "".
+func RaisedSegmentNotice(src Configs, f ConfigFilter) string {
 	n := src.Int("segment.bytes")
-	if n <= 0 || n >= MinSegmentBytes || !f.follows("segment.bytes") {
+	if n <= 0 || n >= MinSegmentBytes || !f.isCopied("segment.bytes") {
 		return ""
 	}
 	return fmt.Sprintf("segment.bytes is %d on the source and is raised to %d on the destination, the least that Kafka 4 accepts",
 		n, MinSegmentBytes)
 }
 
-// Retention is how long and how much a topic keeps.
+// Retention holds a topic's retention limits by time and by size (retention.ms and retention.bytes). It is used to compare how much two
+// topics keep.
 type Retention struct{ Millis, Bytes int64 }
 
 // Unlimited is the value of a [Retention] field that sets no limit.
@@ -154,10 +152,10 @@ func (c Configs) Retention() Retention {
 	if !c.deletes() {
 		return Retention{Unlimited, Unlimited}
 	}
-	return Retention{limit(c["retention.ms"].Value), limit(c["retention.bytes"].Value)}
+	return Retention{parseLimit(c["retention.ms"].Value), parseLimit(c["retention.bytes"].Value)}
 }
 
-// Below reports whether either limit is lower than the other topic's.
+// Below reports whether either limit of r is lower than the same limit of other.
 func (r Retention) Below(other Retention) bool {
 	return r.Millis < other.Millis || r.Bytes < other.Bytes
 }

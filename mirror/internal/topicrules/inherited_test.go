@@ -30,7 +30,7 @@ func TestInheritedRetention(t *testing.T) {
 			d.Topic = Configs{key: x.here}
 		}
 		want := Wanted(src, nil, Rules{})
-		d.Trim(want, src)
+		d.OmitRedundant(want, src)
 		require.Equal(t, x.want, want[key], name)
 	}
 }
@@ -42,13 +42,13 @@ func TestExcludedConfigsAreDescribed(t *testing.T) {
 	f, err := NewConfigFilter([]string{"segment.*"}, nil)
 	require.NoError(t, err)
 	require.NotContains(t, Wanted(with("7"), nil, Rules{Filter: f}), "retention.ms")
-	require.Empty(t, Excluded(with("7"), with("7"), f))
-	require.Empty(t, Excluded(with("7"), with("1"), ConfigFilter{}))
+	require.Empty(t, ExclusionWarnings(with("7"), with("7"), f))
+	require.Empty(t, ExclusionWarnings(with("7"), with("1"), ConfigFilter{}))
 	require.Equal(t, []string{
 		"retention.ms is 7 on the source and -1 (unlimited) on the destination, because configs.include leaves it out",
-	}, Excluded(with("7"), with("-1"), f))
-	require.Contains(t, Excluded(with("7"), with("1"), f)[0], "deletes records")
-	require.Contains(t, Excluded(with("7"), nil, f)[0], "unknown on the destination")
+	}, ExclusionWarnings(with("7"), with("-1"), f))
+	require.Contains(t, ExclusionWarnings(with("7"), with("1"), f)[0], "deletes records")
+	require.Contains(t, ExclusionWarnings(with("7"), nil, f)[0], "unknown on the destination")
 }
 
 func TestSpoolIsNeverMirrored(t *testing.T) {

@@ -1,8 +1,8 @@
 package topicrules
 
-// Beyond returns the changes that a new topic needs, given the configs that it would inherit. Managed services forbid
-// setting some keys at all, even to the value that they have anyway.
-func (p Plan) Beyond(inherits Configs) Plan {
+// WithoutInherited returns the plan without the values that a new topic would inherit anyway. Managed services forbid setting some keys at
+// all, even to their default value.
+func (p Plan) WithoutInherited(inherits Configs) Plan {
 	var given []string
 	for k, v := range p.Alter {
 		if e, ok := inherits[k]; ok && e == (Entry{Value: v}) {

@@ -4,38 +4,39 @@ import "fmt"
 
 const minInSync = "min.insync.replicas"
 
-// Replicas says how many replicas a topic's partitions have at least. 0 means unknown.
+// Replicas holds a topic's replication factor on the source and on the destination, where 0 means unknown. It is used to choose the copy's
+// min.insync.replicas, and to warn if the copy has fewer replicas than the source.
 type Replicas struct {
-	Source, Here int
-	Chosen       bool // the mirror's replication_factor is set
+	Source, Destination int
+	Configured          bool // the mirror's replication_factor is set
 }
 
-// inSync returns the source's min.insync.replicas, as far as the copy's replicas allow it. A copy with fewer replicas
-// stays writable without one of them, if the source does.
-func (f Facts) inSync() int64 {
+// cappedMinInSync returns the source's min.insync.replicas, lowered to fit the copy's replication factor. If the source stays writable with
+// one replica down, the result lets a copy with fewer replicas do so too.
+func (f Facts) cappedMinInSync() int64 {
 	n := f.Source.Int(minInSync)
 	there := int64(f.Replicas.Source)
-	here := int64(f.Replicas.Here)
+	here := int64(f.Replicas.Destination)
 	if here < there && n < there {
 		return min(n, max(here-1, 1))
 	}
 	return min(n, here)
 }
 
-// minInSync returns the value to set, or 0 to leave the key alone. The operator's own value wins. A default of the
-// destination stays if it is no lower than the source's default.
+// minInSync returns the min.insync.replicas to set on the copy, or 0 to leave the config unchanged. A value that an operator has set takes
+// precedence. The destination's default stays in force if it is at least as high as the source's default.
 func (f Facts) minInSync() int64 {
-	n := f.inSync()
+	n := f.cappedMinInSync()
 	src := f.Source[minInSync]
 	have := f.Topic[minInSync]
-	if f.Replicas.Here == 0 || !f.Rules.Filter.Selects(minInSync) {
+	if f.Replicas.Destination == 0 || !f.Rules.Filter.Selects(minInSync) {
 		return 0
 	}
-	// Dynamic means set on the topic itself, and f.Set has the values that Lockstep has set there.
+	// Dynamic means that the value is set on the topic itself. f.Set has the values that Lockstep has set on the topic.
 	setByOperator := have.Dynamic && have.Value != f.Set[minInSync]
 	if setByOperator && (!src.Dynamic || number(have.Value) != n) {
-		// The operator's value wins. The exception is a value that equals n while the source's topic sets the key too. Lockstep then treats
-		// it as its own, so that it follows the source's later changes.
+		// The operator's value takes precedence. The exception is when the value equals n and the source's topic sets the key too. Lockstep
+		// then treats the value as its own, so that later changes on the source are copied.
 		return 0
 	}
 
@@ -54,17 +55,18 @@ func (f Facts) minInSync() int64 {
 	return n
 }
 
-// Weaker describes how the copy is less safe than the source, apart from what its operator has chosen.
-func (f Facts) Weaker() []string {
+// ReplicationWarnings returns a warning if the copy has fewer replicas than the source, unless the operator has configured the mirror's
+// replication_factor.
+func (f Facts) ReplicationWarnings() []string {
 	r := f.Replicas
-	if r.Chosen || r.Here == 0 || r.Here >= r.Source {
+	if r.Configured || r.Destination == 0 || r.Destination >= r.Source {
 		return nil
 	}
-	text := fmt.Sprintf("the replication factor is %d on the source and %d on the destination", r.Source, r.Here)
-	if there := f.Source.Int(minInSync); f.inSync() < there {
+	text := fmt.Sprintf("the replication factor is %d on the source and %d on the destination", r.Source, r.Destination)
+	if there := f.Source.Int(minInSync); f.cappedMinInSync() < there {
 		text += fmt.Sprintf(", which is too few for its min.insync.replicas of %d", there)
 	}
 	return []string{text +
 		", so the copy is less safe: add replicas with kafka-reassign-partitions.sh once the destination has the brokers, " +
-		fmt.Sprintf("or accept it by setting the mirror's replication_factor to %d", r.Here)}
+		fmt.Sprintf("or accept it by setting the mirror's replication_factor to %d", r.Destination)}
 }

@@ -12,8 +12,9 @@ import (
 // RemoteStorage is the key that makes a topic tiered.
 const RemoteStorage = confignote.RemoteStorage
 
-// tierConfigs returns the keys that follow on a tiered topic. Brokers check the others against the last, so it is tried
-// last. The keys by which tiering is ended never follow, because the copy may need it for longer.
+// tierConfigs returns the keys of tiered storage that are copied from a tiered topic. remote.storage.enable is tried last, because brokers
+// validate the other keys against it. The keys that turn tiering off are never copied, because the copy may need tiering for longer than
+// the source.
 func tierConfigs() []string {
 	return []string{"local.retention.bytes", "local.retention.ms", "remote.copy.lag.bytes", "remote.copy.lag.ms", RemoteStorage}
 }
@@ -21,17 +22,21 @@ func tierConfigs() []string {
 // Tiered reports whether the topic keeps records in remote storage.
 func (c Configs) Tiered() bool { return c[RemoteStorage].Value == "true" }
 
-func (f Facts) tiers() bool { return f.Source.Tiered() && f.Rules.Filter.Selects(RemoteStorage) }
+func (f Facts) copiesTiering() bool {
+	return f.Source.Tiered() && f.Rules.Filter.Selects(RemoteStorage)
+}
 
-// tierKeys returns those of the tierConfigs that both clusters know, and that configs.include and configs.exclude let be copied. The
-// destination would refuse a key that it doesn't know. f.Defaults has the configs of another topic there, and so all its keys.
+// tierKeys returns the keys of tierConfigs that both clusters support, and that configs.include and configs.exclude select. The destination
+// would refuse an unsupported key. f.Defaults lists all keys that the destination supports, because it has the configs of another topic on
+// that cluster.
 func (f Facts) tierKeys() (keys []string) {
-	if !f.tiers() || len(f.Untiered()) > 0 {
+	if !f.copiesTiering() || len(f.TieringWarnings()) > 0 {
 		return nil
 	}
 	for _, k := range tierConfigs() {
 		_, listed := f.Defaults[k]
-		knownHere := listed || len(f.Defaults) == 0 // If the destination's defaults are unknown, it may know any key.
+		// If the destination's defaults are unknown, every key is assumed to be supported.
+		knownHere := listed || len(f.Defaults) == 0
 		if knownHere && f.Source[k].Value != "" && f.Rules.Filter.Selects(k) {
 			keys = append(keys, k)
 		}
@@ -39,13 +44,15 @@ func (f Facts) tierKeys() (keys []string) {
 	return keys
 }
 
-// tier adds the values that are in force on the source. One that the source only inherits yields to the operator's.
+// addTierConfigs adds the source's configs of tiered storage to want. If the source only inherits a value, a value that an operator has set
+// on the copy takes precedence.
 //
-// Tiering is never taken back, so the keys leave set when the source isn't tiered. Switching it off would delete the
-// remote records, and on the way back from a cluster without tiered storage the former source still needs it.
-func (f Facts) tier(want, set map[string]string) {
+// Lockstep never turns tiering off. So if the source isn't tiered, the keys are removed from set, which keeps them from being deleted.
+// Turning tiering off would delete the remote records. Also, a former source still needs tiering during a failback from a cluster without
+// tiered storage.
+func (f Facts) addTierConfigs(want, set map[string]string) {
 	for _, k := range tierConfigs() {
-		if k == RemoteStorage || !f.tiers() {
+		if k == RemoteStorage || !f.copiesTiering() {
 			delete(set, k)
 		}
 	}
@@ -58,34 +65,36 @@ func (f Facts) tier(want, set map[string]string) {
 		}
 		want[k] = src.Value
 	}
-	// Brokers refuse a retention below the local one. So if the wanted retention is below the copy's local one, that is reset too.
+	// Brokers refuse a total retention that is below the local retention. So if the wanted retention is below the copy's local retention,
+	// the local retention is reset.
 	for _, whole := range []string{"retention.bytes", "retention.ms"} {
 		local := f.Topic["local."+whole].Value
 		_, follows := want["local."+whole]
 		switch {
 		case follows:
 			// The source's local retention is copied too, and that fits the source's retention.
-		case !f.Topic.Tiered() || local == "" || local == sameAsWhole:
+		case !f.Topic.Tiered() || local == "" || local == sameAsTotalRetention:
 			// The topic has no local retention of its own.
-		case limit(want[whole]) < limit(local):
-			want["local."+whole] = sameAsWhole
+		case parseLimit(want[whole]) < parseLimit(local):
+			want["local."+whole] = sameAsTotalRetention
 		}
 	}
 }
 
-// sameAsWhole is the local retention that equals the topic's.
-const sameAsWhole = "-2"
+// sameAsTotalRetention is the value of local.retention.ms or local.retention.bytes that means "the same as the topic's total retention".
+const sameAsTotalRetention = "-2"
 
-// Untiered warns of a tiered topic whose destination doesn't even know the key, as before Kafka 3.6.
-func (f Facts) Untiered() []string {
-	if _, known := f.Defaults[RemoteStorage]; known || len(f.Defaults) == 0 || !f.tiers() {
+// TieringWarnings returns a warning if the source's topic is tiered but the destination doesn't support remote.storage.enable at all, as
+// before Kafka 3.6.
+func (f Facts) TieringWarnings() []string {
+	if _, known := f.Defaults[RemoteStorage]; known || len(f.Defaults) == 0 || !f.copiesTiering() {
 		return nil
 	}
-	return []string{"the destination has no tiered storage, so " + Without(RemoteStorage)}
+	return []string{"the destination has no tiered storage, so " + RefusalEffect(RemoteStorage)}
 }
 
-// Without says what follows if the destination refuses one of the [Facts.Optional] keys.
-func Without(key string) string {
+// RefusalEffect describes, for a warning, what happens if the destination refuses one of the [Facts.Optional] keys.
+func RefusalEffect(key string) string {
 	switch {
 	case key == RemoteStorage:
 		return "all that the topic has in remote storage lands on the brokers' disks (list " +

@@ -14,7 +14,7 @@ func tieredDefaults() map[string]string {
 		"local.retention.ms":           "-2",
 		"local.retention.bytes":        "-2",
 		"remote.log.delete.on.disable": "false",
-		deadLetters:                    "false",
+		deadLetterKey:                  "false",
 	})
 	return d
 }
@@ -34,19 +34,19 @@ func TestATieredTopicStaysTiered(t *testing.T) {
 	require.NotContains(t, p.Alter, "remote.log.delete.on.disable")
 	require.NotContains(t, p.Set, RemoteStorage)
 	require.Subset(t, f.Optional(), []string{RemoteStorage, "local.retention.ms"}, "a refusal must not stop the copy")
-	require.Empty(t, f.Untiered())
+	require.Empty(t, f.TieringWarnings())
 
 	f.Topic["local.retention.bytes"] = Entry{"7000000", true}
 	require.NotContains(t, f.Plan().Alter, "local.retention.bytes", "the operator's own")
 
 	f.Defaults = Join(nil, defaults())
 	require.NotContains(t, f.Plan().Alter, RemoteStorage)
-	require.Contains(t, f.Untiered()[0], "lands on the brokers' disks")
+	require.Contains(t, f.TieringWarnings()[0], "lands on the brokers' disks")
 
 	var err error
 	f.Rules.Filter, err = NewConfigFilter([]string{".*"}, []string{RemoteStorage})
 	require.NoError(t, err)
-	require.Empty(t, f.Untiered())
+	require.Empty(t, f.TieringWarnings())
 }
 
 func TestTieringIsNeverTakenBack(t *testing.T) {
@@ -64,10 +64,10 @@ func TestTieringIsNeverTakenBack(t *testing.T) {
 }
 
 func TestADeadLetterQueueOpensAtTheFailover(t *testing.T) {
-	source := map[string]string{deadLetters: "true"}
+	source := map[string]string{deadLetterKey: "true"}
 	p := tierFacts(source, source, nil).Plan()
-	require.Equal(t, "false", p.Alter[deadLetters])
-	for _, here := range []map[string]string{nil, {deadLetters: "false"}} {
+	require.Equal(t, "false", p.Alter[deadLetterKey])
+	for _, here := range []map[string]string{nil, {deadLetterKey: "false"}} {
 		f := tierFacts(source, here, here)
 		f.Source, f.FailedOver = Relevant(f.Source), true
 		require.Equal(t, source, f.Plan().Alter)

@@ -5,41 +5,41 @@ import (
 	"strconv"
 )
 
-// Kafka 3.6 split the one bound on timestamps into two, and Kafka 4 removed it. A topic that keeps the former key through
-// that upgrade can have every change of its configs refused until the key is deleted (KAFKA-19851). So it is set only where
-// the brokers know no other.
+// These configs limit the timestamps that a topic accepts. Kafka 3.6 split the legacy key into two keys, and Kafka 4 removed the legacy
+// key. If a topic keeps the legacy key through that upgrade, brokers can refuse every change of its configs until the key is deleted
+// (KAFKA-19851). So Lockstep sets the legacy key only if the brokers don't support the two newer keys.
 const (
-	formerBound = "message.timestamp.difference.max.ms"
+	legacyBound = "message.timestamp.difference.max.ms"
 	boundBefore = "message.timestamp.before.max.ms"
 	boundAfter  = "message.timestamp.after.max.ms"
 )
 
-// splitsBound reports whether the brokers know the two newer keys.
-func (c Configs) splitsBound() bool {
+// hasSplitBounds reports whether the brokers support the two newer keys, boundBefore and boundAfter.
+func (c Configs) hasSplitBounds() bool {
 	_, known := c[boundBefore]
 	return known
 }
 
-// unbounded returns the value with which the newer keys allow any timestamp. Kafka 3 takes the highest one for "not set", and
-// then goes by the former key (LogConfig.getMessageTimestampBeforeMaxMs).
+// unbounded returns the value with which the two newer keys allow any timestamp. Kafka 3 treats math.MaxInt64 as "not set", and then uses
+// the legacy key (LogConfig.getMessageTimestampBeforeMaxMs). So if the legacy key sets a bound, the result is one less than math.MaxInt64.
 func (d Destination) unbounded() string {
-	if min(limit(d.Topic[formerBound].Value), limit(d.Defaults[formerBound].Value)) < math.MaxInt64 {
+	if min(parseLimit(d.Topic[legacyBound].Value), parseLimit(d.Defaults[legacyBound].Value)) < math.MaxInt64 {
 		return strconv.FormatInt(math.MaxInt64-1, 10)
 	}
 	return strconv.FormatInt(math.MaxInt64, 10)
 }
 
-// replaceFormerBound takes the former key off a mirrored topic, whoever has set it: mirroring overrides every bound, and
-// Kafka 4 doesn't show the value.
-func (d Destination) replaceFormerBound(want, set map[string]string) {
-	if !d.Defaults.splitsBound() {
+// replaceLegacyBound replaces the legacy key with the two newer keys on a mirrored topic, if the brokers support them. The legacy key is
+// deleted even if an operator has set it, because mirroring overrides every bound, and Kafka 4 doesn't show the key's value.
+func (d Destination) replaceLegacyBound(want, set map[string]string) {
+	if !d.Defaults.hasSplitBounds() {
 		return
 	}
-	delete(want, formerBound)
+	delete(want, legacyBound)
 	want[boundBefore] = d.unbounded()
 	want[boundAfter] = d.unbounded()
-	if e := d.Topic[formerBound]; e.Dynamic {
-		set[formerBound] = e.Value
+	if e := d.Topic[legacyBound]; e.Dynamic {
+		set[legacyBound] = e.Value
 	}
 }
 
@@ -47,16 +47,16 @@ func (d Destination) replaceFormerBound(want, set map[string]string) {
 // false if the source has no such config. math.MaxInt64 means no bound.
 func (f Facts) sourceBound(key string) (Entry, bool) {
 	src, ok := f.Source[key]
-	switch old := f.Source[formerBound]; {
+	switch old := f.Source[legacyBound]; {
 	case old.Value == "":
-		// The source shows no value for the former key.
-	case limit(src.Value) != math.MaxInt64:
+		// The source shows no value for the legacy key.
+	case parseLimit(src.Value) != math.MaxInt64:
 		// The newer key sets a bound, which wins.
-	case !ok || limit(old.Value) < math.MaxInt64:
-		// The source goes by the former key: its brokers lack the newer one, or only the former one sets a bound.
+	case !ok || parseLimit(old.Value) < math.MaxInt64:
+		// The source uses the legacy key. Either its brokers lack the newer key, or only the legacy key sets a bound.
 		src, ok = old, true
 	}
-	if limit(src.Value) == math.MaxInt64 {
+	if parseLimit(src.Value) == math.MaxInt64 {
 		src.Value = f.unbounded()
 	}
 	return src, ok

@@ -8,7 +8,7 @@ import (
 
 // kafka3 knows all three keys, and has a default for the former one.
 func kafka3(own map[string]string, former string) Configs {
-	return Join(own, map[string]string{formerBound: former, boundBefore: forever, boundAfter: forever})
+	return Join(own, map[string]string{legacyBound: former, boundBefore: forever, boundAfter: forever})
 }
 
 func TestTheFormerBoundIsSetOnlyWithoutItsSuccessors(t *testing.T) {
@@ -17,7 +17,7 @@ func TestTheFormerBoundIsSetOnlyWithoutItsSuccessors(t *testing.T) {
 		defaults Configs
 		want     map[string]string
 	}{
-		"Kafka 3.5":              {Configs{formerBound: {Value: "9"}}, map[string]string{formerBound: forever}},
+		"Kafka 3.5":              {Configs{legacyBound: {Value: "9"}}, map[string]string{legacyBound: forever}},
 		"Kafka 3.9":              {kafka3(nil, forever), map[string]string{boundBefore: forever, boundAfter: forever}},
 		"Kafka 3.9 with a bound": {kafka3(nil, "9"), map[string]string{boundBefore: almost, boundAfter: almost}},
 	} {
@@ -25,21 +25,21 @@ func TestTheFormerBoundIsSetOnlyWithoutItsSuccessors(t *testing.T) {
 	}
 
 	here := Destination{Topic: kafka3(nil, forever), Defaults: kafka3(nil, forever)}
-	p := Facts{FailedOver: true, Source: kafka3(map[string]string{formerBound: "9", boundAfter: "5"}, forever), Destination: here}.Plan()
+	p := Facts{FailedOver: true, Source: kafka3(map[string]string{legacyBound: "9", boundAfter: "5"}, forever), Destination: here}.Plan()
 	require.Equal(t, map[string]string{boundBefore: "9", boundAfter: "5"}, p.Alter)
 }
 
 func TestTheFormerBoundIsTakenAway(t *testing.T) {
-	hidden := Join(map[string]string{formerBound: ""}, defaults())
+	hidden := Join(map[string]string{legacyBound: ""}, defaults())
 	for name, here := range map[string]Destination{
 		"Kafka 3.9": {
-			kafka3(map[string]string{formerBound: forever}, forever), kafka3(nil, forever), map[string]string{formerBound: forever},
+			kafka3(map[string]string{legacyBound: forever}, forever), kafka3(nil, forever), map[string]string{legacyBound: forever},
 		},
-		"Kafka 4.1":                   {hidden, Join(nil, defaults()), map[string]string{formerBound: forever}},
+		"Kafka 4.1":                   {hidden, Join(nil, defaults()), map[string]string{legacyBound: forever}},
 		"the ledger has forgotten it": {hidden, Join(nil, defaults()), nil},
 	} {
 		for _, failedOver := range []bool{false, true} {
-			require.Equal(t, []string{formerBound}, Facts{
+			require.Equal(t, []string{legacyBound}, Facts{
 				Source:      kafka3(nil, forever),
 				Destination: here,
 				FailedOver:  failedOver,

@@ -12,11 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
-// topicError fails a topic as a whole. It is reported, and the next sync tries
-// again. It changes nothing in the ledger, so the topic's clients are not
-// affected.
+// topicError is an error that keeps a whole topic from being mirrored, with a short reason for metrics. The error is reported, and the next
+// sync retries the topic. The ledger is not changed, so the topic's clients are not affected.
 type topicError struct {
-	reason string // short and stable: a metric label
+	reason string // a short and stable word, used as a metric label
 	err    error
 }
 
@@ -27,8 +26,8 @@ func refuse(reason, format string, args ...any) error {
 	return &topicError{reason: reason, err: problem.Errorf(format, args...)}
 }
 
-// Select returns the source's selected topics, and the reason for each topic
-// that is left out although topics.include matches it.
+// Select returns the source's topics that the mirror selects. left gives the reason for each topic that matches topics.include but is not
+// selected.
 func (s *Syncer) Select(all kadm.TopicDetails) (found map[string]kadm.TopicDetail, left map[string]string) {
 	found = map[string]kadm.TopicDetail{}
 	left = map[string]string{}
@@ -49,16 +48,16 @@ func (s *Syncer) Selects(topic string, internal bool) bool {
 	return selected
 }
 
-// destination returns the destination's topic, or nil if it does not exist.
-func (s *Syncer) destination(ctx context.Context, topic string) (*kadm.TopicDetail, error) {
+// lookupDestination returns the destination's topic, or nil if it does not exist.
+func (s *Syncer) lookupDestination(ctx context.Context, topic string) (*kadm.TopicDetail, error) {
 	t, err := topicadmin.New(s.local.Client, s.o.Replicas).Lookup(ctx, topic)
 	return t, asTopicError(err)
 }
 
-// fulfil makes the destination's topic fit a wish. have is nil if it does not exist.
-func (s *Syncer) fulfil(ctx context.Context, w topicadmin.Wish, have *kadm.TopicDetail) (*topicadmin.Topic, error) {
+// applySpec creates or alters the destination's topic to match w. have is the existing topic, or nil.
+func (s *Syncer) applySpec(ctx context.Context, w topicadmin.Spec, have *kadm.TopicDetail) (*topicadmin.Topic, error) {
 	if have != nil && len(have.Partitions) > w.Partitions {
-		return nil, partitionCount(w.Topic, len(have.Partitions), w.Partitions)
+		return nil, partitionCountError(w.Topic, len(have.Partitions), w.Partitions)
 	}
 	t, err := topicadmin.New(s.local.Client, s.o.Replicas).Ensure(ctx, w, have)
 	return t, asTopicError(err)
@@ -71,7 +70,8 @@ func asTopicError(err error) error {
 	return err
 }
 
-// sortedKeys keeps requests and logs in one order. The result is never nil, which would ask for all topics.
+// sortedKeys returns the keys of m in sorted order, so that requests and logs are deterministic. The result is never nil, because a request
+// with a nil list would mean all topics.
 func sortedKeys[V any](m map[string]V) []string {
 	out := slices.AppendSeq(make([]string, 0, len(m)), maps.Keys(m))
 	slices.Sort(out)

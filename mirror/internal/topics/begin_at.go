@@ -17,36 +17,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// With topics.begin_at, a mirror begins at the source's end or at a time. A topic's point is the offsets at which its copy begins. One
-// instance stores the points in the ledger, once, for the topics that exist when the mirror first selects them. Everything that appears
-// later is copied whole, and so is every topic about which there is a doubt.
+// With topics.begin_at, a mirror skips old records, and begins at the source's end or at a given time. One instance stores each topic's
+// starting offsets ([beginnote.Point]) in the ledger. It does so only once, for the topics that exist when the mirror first selects them. A
+// topic that appears later is copied in full, and so is any topic in case of doubt.
 
-// Begin says where a mirror's copies begin.
-type Begin struct {
-	At     time.Time               // zero means at the end
-	Topics *topicrules.TopicFilter // those that it applies to
+// BeginAt is a mirror's topics.begin_at setting. It makes the copies of some topics skip old records, and begin at a given time or at the
+// source's end.
+type BeginAt struct {
+	At     time.Time               // the time at which the copies begin; zero means at the source's end
+	Topics *topicrules.TopicFilter // the topics to which the setting applies
 }
 
-// beginning is how far this instance knows the decision.
-type beginning struct {
-	seen time.Time // when the ledger first showed a decision for the present selection
+// beginState is an instance's progress in reading a mirror's starting offsets for topics.begin_at from the ledger. New topics that may skip
+// old records must wait until the instance has read all those offsets.
+type beginState struct {
+	seen time.Time // when the ledger first showed that the current topic selection has its offsets
 	err  error     // why new topics can't be set up yet
 }
 
-// mayBeginLate reports whether a topic could get a point. A compacted topic would lack keys.
-func (s *Syncer) mayBeginLate(name string, configs topicrules.Configs) bool {
+// maySkipOldRecords reports whether topics.begin_at can apply to a topic. It never applies to a compacted topic, because the copy would
+// lack keys.
+func (s *Syncer) maySkipOldRecords(name string, configs topicrules.Configs) bool {
 	switch {
 	case s.o.Begin == nil:
-		return false // topics.begin_at is not set, so every topic is copied whole.
+		return false // topics.begin_at is not set, so every topic is copied in full.
 	case ledger.IsDrillTopic(name), !s.o.Begin.Topics.Match(name):
-		return false // topics.begin_at never applies to a drill's topic, and may be limited to some of the others.
+		return false // topics.begin_at never applies to a drill's topic, and can be limited to certain topics.
 	}
 	// A topic whose configs are unknown may be compacted.
 	return configs != nil && !configs.Compacted()
 }
 
-// decideBeginnings returns nil once this instance has all points of the mirror.
-func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
+// decideBeginOffsets chooses and stores the starting offsets for topics.begin_at, if this instance is responsible for that. It returns nil
+// once this instance has read all of the mirror's starting offsets from the ledger.
+func (s *Syncer) decideBeginOffsets(ctx context.Context, l *Snapshot) error {
 	if s.o.Begin == nil || s.Deleted() {
 		return nil
 	}
@@ -61,7 +65,8 @@ func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
 		if s.begin.seen.IsZero() {
 			s.begin.seen = time.Now()
 		}
-		// The points lie in other ledger partitions. This only waits for them, because each partition looks up its own later.
+		// The starting offsets are stored in other ledger partitions. It is enough to wait until they have been read, because each mirrored
+		// partition looks up its own offset later.
 		if _, read := view.SyncedSince(s.begin.seen); !read {
 			return ErrPending
 		}
@@ -73,7 +78,7 @@ func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
 	}
 	names, err := s.newlySelected(ctx, l, was)
 	if err == nil {
-		err = s.notePoints(ctx, l, names)
+		err = s.storeBeginOffsets(ctx, l, names)
 	}
 	if err != nil {
 		return fmt.Errorf("find the offsets for topics.begin_at: %w", err)
@@ -84,8 +89,8 @@ func (s *Syncer) decideBeginnings(ctx context.Context, l *Snapshot) error {
 	return ErrPending
 }
 
-// newlySelected returns the topics that get a point. l has the source's topics, and was has the expressions of topics.include and
-// topics.exclude for which points were last stored.
+// newlySelected returns the topics for which starting offsets must be chosen now. l has the source's topics. was has the topics.include and
+// topics.exclude for which starting offsets were last stored.
 func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.Selection) (names []string, _ error) {
 	before, err := topicrules.NewTopicFilter(was.Include, was.Exclude)
 	if err != nil {
@@ -93,11 +98,11 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 	}
 	view := s.local.View
 	self := s.local.Instance.ClusterID()
-	// theirs is the source's own ledger, if it has one. It shows which topics the source has mirrored from this cluster.
+	// The source's own ledger, if there is one, shows which topics the source has mirrored from this cluster.
 	returned := map[string]bool{}
 	failedOver := false
-	if followed, _ := s.theirs.Followed(); followed != nil {
-		theirs, err := s.theirs.Sync(ctx, followed, l.Listed)
+	if followed, _ := s.sourceLedger.Followed(); followed != nil {
+		theirs, err := s.sourceLedger.Sync(ctx, followed, l.Listed)
 		if err != nil {
 			return nil, err
 		}
@@ -109,26 +114,27 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 		})
 	}
 	if failedOver {
-		// The clients have failed over to the source. Its new topics hold what they have written since, and none of that may be left out.
+		// The clients have failed over to the source. The source's new topics contain what the clients have written since then, and none of
+		// those records may be skipped.
 		s.log.Info("topics.begin_at does not apply, because this mirror is the way back after a failover")
 		return nil, nil
 	}
 	for _, name := range sortedKeys(l.Found) {
 		t := l.Found[name]
-		switch p, err := beginnote.Here.Get(view, name); {
+		switch p, err := beginnote.Local.Get(view, name); {
 		case err != nil:
-			// An earlier try may have stored a point that can't be read, and that must not be replaced.
+			// An earlier attempt may have stored offsets that can't be read, and they must not be replaced.
 		case p != nil && p.Cluster == l.Cluster && p.TopicID == ledger.ID(t.ID):
-			// An earlier try has stored a point for this very topic, and its copy may have begun there.
-		case t.Err != nil, !s.mayBeginLate(name, l.Configs[name]):
-			// The source reports an error for the topic, or topics.begin_at can't apply to it. So it is copied whole.
+			// An earlier attempt has stored offsets for this same topic, and copying may already have begun at those offsets.
+		case t.Err != nil, !s.maySkipOldRecords(name, l.Configs[name]):
+			// The source reports an error for the topic, or topics.begin_at can't apply to it. So the topic is copied in full.
 		case before.Match(name), view.HasTopic(name):
-			// The mirror has selected the topic before, or the ledger has it already, so its beginning is decided.
+			// The mirror has selected the topic before, or the topic is already in the ledger, so its starting offsets are already decided.
 		case returned[name]:
-			// The source has mirrored the topic from here, so this is a failback, which must leave no record out.
-		case l.Bare[name]:
-			// The source's topic is itself a copy, and is read directly from the brokers. Their offsets are not those that clients see
-			// through Lockstep (H18).
+			// The source has mirrored the topic from this cluster. So this is a failback, which must not skip any record.
+		case l.Unproxied[name]:
+			// The source's topic is itself a copy, and is read directly from the brokers. The brokers' offsets differ from the offsets that
+			// clients see through Lockstep (H18).
 		default:
 			names = append(names, name)
 		}
@@ -136,11 +142,11 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 	return names, nil
 }
 
-// notePoints asks the source where the copies of some topics begin, and stores that.
+// storeBeginOffsets queries the source for the offsets at which the copies of the named topics begin, and stores the offsets in the ledger.
 //
-// A point lies below the last stable offset, so a transaction that is open is copied whole. It lies at least one offset
-// below, because a log without any leader epoch could not prove to a failback that it continues the source's.
-func (s *Syncer) notePoints(ctx context.Context, l *Snapshot, names []string) error {
+// A starting offset is below the last stable offset, so an open transaction is copied in full. It is at least one offset below, so that the
+// copy isn't empty. An empty copy has no leader epoch, and a failback could then not verify that the copy continues the source's log.
+func (s *Syncer) storeBeginOffsets(ctx context.Context, l *Snapshot, names []string) error {
 	if len(names) == 0 {
 		return nil
 	}
@@ -171,7 +177,7 @@ func (s *Syncer) notePoints(ctx context.Context, l *Snapshot, names []string) er
 		if !slices.ContainsFunc(p.Offsets, func(at int64) bool { return at > 0 }) {
 			continue
 		}
-		notes = append(notes, beginnote.Here.New(name, p))
+		notes = append(notes, beginnote.Local.New(name, p))
 	}
 	if err := s.local.Writer.PutNotes(ctx, notes...); err != nil {
 		return err
@@ -180,58 +186,62 @@ func (s *Syncer) notePoints(ctx context.Context, l *Snapshot, names []string) er
 	return nil
 }
 
-// placeBeginning has the ledger say where a topic's logs begin, before a partition is cut or copied.
-// began says that the topic's copy has begun. t.taken has the partitions that held records here before that, and is nil if the destination
-// had no such topic.
-func (s *Syncer) placeBeginning(ctx context.Context, t *Topic, began bool) error {
+// ensureBeginOffsets makes sure that the ledger has a topic's starting offsets before any partition is truncated or copied. began is true
+// if copying of the topic has begun. t.takenOver has the partitions that contained records on the destination before mirroring, and is nil
+// if the destination had no such topic.
+func (s *Syncer) ensureBeginOffsets(ctx context.Context, t *Topic, began bool) error {
 	name, view := t.Source.Topic, s.local.View
-	if err := s.awaitHome(ctx, t); err != nil {
+	if err := s.refuseAutoCreated(ctx, t); err != nil {
 		return err
 	}
 
-	isNew := !began && len(t.taken) == 0 // No copy has begun, and the destination has no records under this name.
-	if isNew && s.begin.err != nil && s.mayBeginLate(name, t.Configs) {
-		return s.begin.err // The points are not all stored and read yet, so the copy waits. It might otherwise begin at the wrong offsets.
+	isNew := !began && len(t.takenOver) == 0 // No copy has begun, and the destination has no records under this name.
+	if isNew && s.begin.err != nil && s.maySkipOldRecords(name, t.Configs) {
+		// The starting offsets are not all stored and read yet. The copy must wait, or it might begin at the wrong offsets.
+		return s.begin.err
 	}
 
-	// A failback must know the point at which the source's copy has begun. It would otherwise take the missing records for deleted, and
-	// delete them here too. It may be a failback if the topic exists here already, or a partition has yet to be cut.
-	returns := t.taken != nil
+	// A failback needs the offsets at which the source's copy began. Otherwise the failback would treat the skipped records as deleted, and
+	// delete them on this cluster too. This may be a failback if the topic already exists on this cluster, or if a partition still awaits
+	// log alignment.
+	returns := t.takenOver != nil
 	view.EachOf(name, func(e *ledger.Partition) {
-		returns = returns || awaitsCut(e)
+		returns = returns || awaitsAlignment(e)
 	})
-	followed, _ := s.theirs.Followed()
+	followed, _ := s.sourceLedger.Followed()
 	if !returns || followed == nil {
 		return nil
 	}
-	theirs, err := s.theirs.Sync(ctx, followed, time.Time{})
+	theirs, err := s.sourceLedger.Sync(ctx, followed, time.Time{})
 	if err != nil {
 		return err
 	}
-	p, err := beginnote.Here.Get(theirs, name)
-	had, _ := beginnote.There.Get(view, name) // one that can't be read is replaced by its original
+	p, err := beginnote.Local.Get(theirs, name)
+	had, _ := beginnote.Remote.Get(view, name) // An unreadable note is replaced by the note from the source's ledger.
 	if p == nil || p.Cluster != s.local.Instance.ClusterID() || reflect.DeepEqual(p, had) {
 		return err
 	}
-	return s.local.Writer.PutNotes(ctx, beginnote.There.New(name, *p))
+	return s.local.Writer.PutNotes(ctx, beginnote.Remote.New(name, *p))
 }
 
-// awaitsCut reports whether a partition has been started, and its log has yet to be aligned with the source's.
-func awaitsCut(e *ledger.Partition) bool {
+// awaitsAlignment reports whether a partition is set to be mirrored, but its log has not yet been aligned with the source's log.
+func awaitsAlignment(e *ledger.Partition) bool {
 	return e.Record != nil && e.Record.State.Active() && !Bound(e)
 }
 
-// lacksKeys warns of a topic that has become compacted after its copy has left out records.
-func (s *Syncer) lacksKeys(t *Topic) (warnings []string) {
-	if !t.Configs.Compacted() || beginnote.Here.Find(s.local.View, t.Source.Topic) == nil {
+// missingKeysWarnings returns a warning if a topic became compacted after topics.begin_at made its copy skip records.
+func (s *Syncer) missingKeysWarnings(t *Topic) (warnings []string) {
+	if !t.Configs.Compacted() || beginnote.Local.Find(s.local.View, t.Source.Topic) == nil {
 		return nil
 	}
 	s.local.View.EachOf(t.Source.Topic, func(e *ledger.Partition) {
 		if warnings != nil || !Bound(e) {
-			return // One warning is enough. A partition that is failed over, or has yet to be aligned with the source, doesn't count.
+			// One warning is enough. A partition is ignored if it has failed over, or has not yet been aligned with the source.
+			return
 		}
 		if e.Log.Start > 0 && e.Log.Start == beginnote.Of(s.local.View, e.Record) {
-			// The log still starts where topics.begin_at has put it, so the records below were left out, and not deleted on the source.
+			// The log still starts at the offset that topics.begin_at chose. So the older records were skipped, and not deleted on the
+			// source.
 			warnings = []string{
 				`the topic is compacted now, and its copy lacks the keys that were last written before topics.begin_at: see "Start a topic anew" in docs/troubleshooting.md`,
 			}

@@ -20,59 +20,62 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// [topicrules.Facts] decides a topic's configs. This file applies that at each sync, and once more at a planned
-// stop. configs_restore.go applies it after a failover.
+// [topicrules.Facts] computes a topic's configs. This file applies them at each sync, and once more at a planned failover.
+// configs_restore.go applies them after a failover.
 
-// configFit is what a sync has done about a topic's configs.
-type configFit struct {
-	at     time.Time          // when it began to give the topic mirroring's configs; zero if it did not
-	source topicrules.Configs // those of the source on which they rest
+// configSync is the outcome of syncing one topic's configs: which of Lockstep's values were already in force, and which had to be set. The
+// next sync uses it to detect that somebody else has reverted those values.
+type configSync struct {
+	at     time.Time          // when the sync began to apply the configs for mirroring; zero if it didn't apply them
+	source topicrules.Configs // the source's configs from which the destination's were computed
 
-	found, altered map[string]string // Lockstep's values that were in force, and those that it set
-	undone         time.Time         // when somebody had last taken back such a value
-	undoneWhat     string
+	// found has Lockstep's values that were already in force. altered has the values that the sync set.
+	found, altered map[string]string
+	revertedAt     time.Time // when a sync last found that somebody had reverted one of Lockstep's values
+	reverted       string
 }
 
 const (
-	// UndoneLife outlasts several rounds of an operator such as Strimzi's, which come every two minutes.
-	UndoneLife = 10 * time.Minute
-	// SpreadTime is how long a broker may take to hear of a changed config.
-	SpreadTime = 5 * time.Second
+	// RevertTTL is how long a topic is treated as contested after somebody has reverted its configs. It covers several reconciliations of a
+	// tool such as Strimzi's Topic Operator, which runs every two minutes.
+	RevertTTL = 10 * time.Minute
+	// PropagationTime is how long a changed config may take to reach a broker.
+	PropagationTime = 5 * time.Second
 )
 
-// contested reports whether somebody has lately taken back configs that Lockstep had set.
-func (f configFit) contested() bool { return time.Since(f.undone) < UndoneLife }
+// contested reports whether somebody has recently reverted configs that Lockstep had set.
+func (f configSync) contested() bool { return time.Since(f.revertedAt) < RevertTTL }
 
-// lastFit returns what the newest finished sync has done about a topic's configs.
-func (s *Syncer) lastFit(topic string) configFit {
+// lastConfigSync returns the outcome of the latest finished sync of a topic's configs.
+func (s *Syncer) lastConfigSync(topic string) configSync {
 	if t := s.State().Topics[topic]; t != nil {
-		return t.fit
+		return t.configSync
 	}
-	return configFit{}
+	return configSync{}
 }
 
-// fitTopic creates or grows the destination's topic, and gives it the configs for mirroring. have is nil if it does not
-// exist.
-func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail, known topicrules.Configs, began bool) error {
+// syncDestination creates the destination's topic or adds partitions to it, and sets the configs that mirroring needs. have is the existing
+// topic, or nil.
+func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.TopicDetail, known topicrules.Configs, began bool) error {
 	name := t.Source.Topic
 	src := t.Configs
 	view := s.local.View
-	last := s.lastFit(name)
-	t.fit = configFit{undone: last.undone, undoneWhat: last.undoneWhat}
-	fit := t.fit
+	last := s.lastConfigSync(name)
+	t.configSync = configSync{revertedAt: last.revertedAt, reverted: last.reverted}
+	fit := t.configSync
 	fit.at = time.Now()
 	fit.source = topicrules.Relevant(src)
 	facts := topicrules.Facts{
 		Source: src, Rules: s.o.Rules,
 		Destination: topicrules.Destination{Defaults: known, Set: view.TopicConfigs(name)},
-		Replicas:    topicrules.Replicas{Source: topicadmin.Replicas(t.Source.Partitions), Chosen: s.o.Replicas > 0},
+		Replicas:    topicrules.Replicas{Source: topicadmin.Replicas(t.Source.Partitions), Configured: s.o.Replicas > 0},
 	}
 	var note *confignote.Topic
-	if began { // otherwise the ledger remembers an earlier topic of this name
-		note, _ = confignote.TopicNote.Get(view, name) // one that can't be read is written anew, from the source
+	if began { // If copying has not begun, any note in the ledger belongs to an earlier topic with this name.
+		note, _ = confignote.TopicNote.Get(view, name) // An unreadable note is rewritten from the source's configs.
 	}
-	if s.outdated(ctx, name, note, src) {
-		s.Soon()
+	if s.configsOutdated(ctx, name, note, src) {
+		s.RequestSync()
 		if t.Dest == nil {
 			return ErrPending
 		}
@@ -80,33 +83,33 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	}
 
 	plan := func(now topicrules.Configs, replicas int) (_ topicrules.Plan, err error) {
-		if now != nil && s.Rested(name) { // it was stopped meanwhile, and may have its source's configs already
+		if now != nil && s.AllStopped(name) { // The topic has failed over in the meantime, and may already have the source's configs.
 			fit.at = time.Time{}
 			return topicrules.Plan{}, nil
 		}
 		facts.Topic = now
-		facts.Replicas.Here = replicas
-		facts.Held = holdsCleaner(view, name)
-		// A topic that exists may have been created a moment ago, by this instance or another, and not count as begun yet.
+		facts.Replicas.Destination = replicas
+		facts.CleanerPaused = cleanerPaused(view, name)
+		// The stored values are used even if began is false, because this or another instance may have created the topic a moment ago.
 		var stored map[string]string
 		if now != nil {
 			stored = view.TopicConfigs(name)
 		}
 		facts.Set = stored
 		if note == nil || note.Restored {
-			facts.Set = s.ownAtStart(name, now, stored, note)
+			facts.Set = s.initialManagedConfigs(name, now, stored, note)
 		}
-		facts.Room, err = s.roomForDead(ctx, name, len(t.Source.Partitions), src, now)
+		facts.HiddenBytes, err = s.roomForHidden(ctx, name, len(t.Source.Partitions), src, now)
 		if err != nil {
 			return topicrules.Plan{}, err
 		}
 		facts.Filling = s.filling(name)
-		if facts.ForFill() && !facts.Filling {
-			s.Soon() // for the retention
+		if facts.HasFillPolicy() && !facts.Filling {
+			s.RequestSync() // the next sync restores the retention
 		}
 		p := facts.Plan()
-		fit.compare(last, now, p, note != nil && !note.Restored)
-		// The ledger knows what is about to be set, and what a failover must restore, before the topic changes.
+		fit.detectReverts(last, now, p, note != nil && !note.Restored)
+		// Before the topic is changed, the ledger must contain the values that will be set, and the values that a failover must restore.
 		if now == nil || !maps.Equal(p.Set, stored) {
 			if err := s.local.Writer.PutTopicConfigs(ctx, name, p.Set); err != nil {
 				return p, err
@@ -120,7 +123,7 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		return p, nil
 	}
 
-	d, err := s.fulfil(ctx, topicadmin.Wish{
+	d, err := s.applySpec(ctx, topicadmin.Spec{
 		Topic: name, Partitions: len(t.Source.Partitions), Replicas: facts.Replicas.Source, Plan: plan, Optional: facts.Optional(),
 	}, have)
 	if err != nil {
@@ -128,7 +131,7 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	}
 	if !fit.at.IsZero() {
 		refused := slices.DeleteFunc(sortedKeys(d.Refused), func(k string) bool { return slices.Contains(facts.Implied(), k) })
-		if err := s.noteRefused(ctx, name, note, refused); err != nil {
+		if err := s.storeRefusedKeys(ctx, name, note, refused); err != nil {
 			return err
 		}
 	}
@@ -136,42 +139,43 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		fit.altered = nil
 	}
 
-	t.fit = fit
+	t.configSync = fit
 	t.Dest = &Copy{
 		ID: d.ID, Configs: d.Configs, Compacted: src.Compacted(),
 		KeepsTombs: time.Duration(src.Int("delete.retention.ms")) * time.Millisecond,
 	}
-	facts.Replicas.Here = topicadmin.Replicas(d.Partitions)
-	t.raised = topicrules.Raised(src, s.o.Rules.Filter)
-	t.warnings = append(append(topicrules.Excluded(src, d.Configs, s.o.Rules.Filter), slices.Sorted(maps.Values(d.Refused))...),
-		facts.Weaker()...)
-	t.warnings = slices.Concat(t.warnings, facts.Untiered(), s.lacksKeys(t))
+	facts.Replicas.Destination = topicadmin.Replicas(d.Partitions)
+	t.segmentNotice = topicrules.RaisedSegmentNotice(src, s.o.Rules.Filter)
+	t.warnings = append(append(topicrules.ExclusionWarnings(src, d.Configs, s.o.Rules.Filter), slices.Sorted(maps.Values(d.Refused))...),
+		facts.ReplicationWarnings()...)
+	t.warnings = slices.Concat(t.warnings, facts.TieringWarnings(), s.missingKeysWarnings(t))
 	if fit.contested() {
 		t.warnings = append(t.warnings,
 			"somebody keeps taking back configs that Lockstep has set on the destination ("+
-				fit.undoneWhat+"), and Lockstep sets them again. "+
+				fit.reverted+"), and Lockstep sets them again. "+
 				"Until it has, the brokers may delete or refuse records. A manager of topics, such as Strimzi's Topic Operator, does that: "+
 				"have it leave the topic alone while it is mirrored, in Strimzi by the KafkaTopic's annotation strimzi.io/managed: \"false\"")
 	}
 	return nil
 }
 
-// noteRefused leaves the keys that don't follow the source for a failover's report, because a sync's warnings end with the mirroring.
-func (s *Syncer) noteRefused(ctx context.Context, topic string, note *confignote.Topic, keys []string) error {
+// storeRefusedKeys stores a warning in the ledger for each config key that the destination has refused. A failover's report needs these
+// warnings, and a sync's own warnings disappear when mirroring ends.
+func (s *Syncer) storeRefusedKeys(ctx context.Context, topic string, note *confignote.Topic, keys []string) error {
 	var texts []string
 	for _, k := range keys {
 		texts = append(texts, fmt.Sprintf("topic %s differs from its source in %s, because the destination refuses the change", topic, k))
 	}
-	if slices.Equal(note.Refused, texts) || s.Rested(topic) {
+	if slices.Equal(note.Refused, texts) || s.AllStopped(topic) {
 		return nil
 	}
 	note.Refused = texts
 	return s.local.Writer.PutNotes(ctx, confignote.TopicNote.New(topic, *note))
 }
 
-// filling reports whether a partition of a topic has the empty records of its fill to delete, or is about to. A compacted topic needs
-// delete in its policy for that. Only the ledger's first entry about a fill shows that the topic is filled at all, because a destination
-// may not allow that.
+// filling reports whether a partition of the topic has to delete the empty records of its fill, now or soon. A compacted topic needs delete
+// in its cleanup policy for that. The result is false until the ledger has an entry about a fill of the topic, because the destination may
+// not allow fills at all.
 func (s *Syncer) filling(topic string) bool {
 	view := s.local.View
 	var noted, due bool
@@ -183,19 +187,20 @@ func (s *Syncer) filling(topic string) bool {
 	return noted && due
 }
 
-// fillDue is that question for one partition. f is the ledger's entry about its fill, or nil.
+// fillDue reports whether one partition has to delete the empty records of its fill, now or soon. f is the ledger entry about the
+// partition's fill, or nil.
 func (s *Syncer) fillDue(p *ledger.Partition, f *ledger.Fill) bool {
 	neverMirrored := p.Record != nil && p.Log.Open() == nil
 	if neverMirrored && (s.o.Rules.Fills || f != nil) {
-		return true // Its fill is to come, because the mirror fills new partitions, or it has begun.
+		return true // The fill has begun, or will begin because the mirror fills new partitions.
 	}
 	// A broker's crash can move the log start back, and the empty records must then be deleted again (H29).
 	return f != nil && f.Reached == ledger.FillerAwaitsDeletion
 }
 
-// outdated reports whether a look has configs that the source has changed since. Another instance may have applied the
-// change already, and a slow sync must not undo that just before a failover.
-func (s *Syncer) outdated(ctx context.Context, topic string, note *confignote.Topic, src topicrules.Configs) bool {
+// configsOutdated reports whether the source has changed a topic's configs since the snapshot src was taken. Another instance may already
+// have applied the change, and a slow sync must not undo it just before a failover.
+func (s *Syncer) configsOutdated(ctx context.Context, topic string, note *confignote.Topic, src topicrules.Configs) bool {
 	own, _ := src.Split()
 	if note == nil || maps.Equal(note.Own, own) {
 		return false
@@ -205,93 +210,95 @@ func (s *Syncer) outdated(ctx context.Context, topic string, note *confignote.To
 	return err == nil && !maps.Equal(now, own)
 }
 
-// ownAtStart returns the values that count as Lockstep's on a topic that begins to be mirrored.
-func (s *Syncer) ownAtStart(topic string, have topicrules.Configs, stored map[string]string, note *confignote.Topic) map[string]string {
+// initialManagedConfigs returns the config values that are treated as set by Lockstep when mirroring of a topic begins.
+func (s *Syncer) initialManagedConfigs(topic string, have topicrules.Configs, stored map[string]string, note *confignote.Topic) map[string]string {
 	set := map[string]string{}
 	maps.Copy(set, stored)
 	if note != nil {
 		maps.Copy(set, note.Set)
 	}
-	theirs, _ := s.theirs.Followed()
+	theirs, _ := s.sourceLedger.Followed()
 	if theirs != nil {
 		if p := theirs.Partition(topic, 0); p != nil && p.Record != nil && p.Record.SourceCluster == s.local.Instance.ClusterID() {
-			maps.Copy(set, topicrules.Returned(have, theirs.TopicConfigs(topic), s.o.Rules.Filter))
+			maps.Copy(set, topicrules.AdoptedAtFailback(have, theirs.TopicConfigs(topic), s.o.Rules.Filter))
 		}
 	}
 	return set
 }
 
-// compare finds out whether somebody else has taken back configs that Lockstep had set, so that the operator can be warned. last is from
-// the previous sync, now has the topic's present configs, and p the changes that are planned. unbroken says that the topic has been
-// mirrored ever since, so that no failover has restored its configs.
-func (f *configFit) compare(last configFit, now topicrules.Configs, p topicrules.Plan, unbroken bool) {
+// detectReverts checks whether somebody else has reverted configs that Lockstep had set, so that the operator can be warned. last is the
+// previous sync's outcome, now has the topic's current configs, and p has the planned changes. unbroken is true if no failover has restored
+// the topic's configs since the previous sync.
+func (f *configSync) detectReverts(last configSync, now topicrules.Configs, p topicrules.Plan, unbroken bool) {
 	f.found = maps.Clone(p.Set)
 	f.altered = p.Alter
 	maps.DeleteFunc(f.found, func(k, v string) bool { return now[k].Value != v })
 	var gone []string
 	for _, k := range sortedKeys(p.Alter) {
 		was, ok := last.found[k]
-		if !ok && time.Since(last.at) > SpreadTime {
+		if !ok && time.Since(last.at) > PropagationTime {
 			was, ok = last.altered[k]
 		}
 		setAgain := ok && unbroken && was == p.Alter[k] // The plan sets a value that the topic had after the last sync.
 		if setAgain && now[k].Value != was {
-			// The value is gone, so somebody has taken it back. The plan alone doesn't show that, because during a fill it also repeats
-			// values that are in force.
+			// The topic no longer has the value, so somebody has reverted it. The plan alone doesn't prove that, because during a fill the
+			// plan also repeats values that are in force.
 			gone = append(gone, fmt.Sprintf("%s=%s", k, was))
 		}
 	}
 	if len(gone) > 0 {
-		f.undone = time.Now()
-		f.undoneWhat = strings.Join(gone, ", ")
+		f.revertedAt = time.Now()
+		f.reverted = strings.Join(gone, ", ")
 	}
 }
 
-// GuardEvery is how often the configs of a contested topic are looked at.
-const GuardEvery = time.Second
+// GuardInterval is how often Lockstep checks the configs of a topic on which somebody has recently reverted them.
+const GuardInterval = time.Second
 
-// guardConfigs has contested configs set again at once, so that the brokers' retention and cleaner seldom meet them
-// missing.
+// guardConfigs polls the topics whose configs somebody has recently reverted, and triggers a sync as soon as they are reverted again. The
+// brokers' retention and log cleaner then rarely run with the wrong configs.
 func (s *Syncer) guardConfigs(ctx context.Context) {
-	tick := time.NewTicker(GuardEvery)
+	tick := time.NewTicker(GuardInterval)
 	defer tick.Stop()
 	for {
 		if !turn.Wait(ctx, tick.C) {
 			return
 		}
-		fits := map[string]configFit{}
+		fits := map[string]configSync{}
 		for name, t := range s.State().Topics {
-			if t.fit.contested() && !t.fit.at.IsZero() {
-				fits[name] = t.fit
+			if t.configSync.contested() && !t.configSync.at.IsZero() {
+				fits[name] = t.configSync
 			}
 		}
 		now, _ := topicadmin.Configs(ctx, s.dst, sortedKeys(fits)...) // the sync reports errors
 		for name, have := range now {
-			// Values that were just set need another sync too, which can then tell when they go again.
-			if f := fits[name]; len(f.altered) > 0 || !(topicrules.Plan{Alter: f.found}).Done(have) {
-				s.Soon()
+			// If the last sync has just set values, another sync is needed too. That sync finds the values in force, so that a later revert
+			// can be detected.
+			if f := fits[name]; len(f.altered) > 0 || !(topicrules.Plan{Alter: f.found}).IsApplied(have) {
+				s.RequestSync()
 			}
 		}
 	}
 }
 
-// Contested reports whether somebody has lately taken back configs that Lockstep had set on a topic.
-func (s *Syncer) Contested(topic string) bool { return s.lastFit(topic).contested() }
+// Contested reports whether somebody has recently reverted configs that Lockstep had set on a topic.
+func (s *Syncer) Contested(topic string) bool { return s.lastConfigSync(topic).contested() }
 
-// Unfit says what a topic waits for, unless a sync has given it the configs for mirroring after since.
-func (s *Syncer) Unfit(topic string, since time.Time) []string {
-	if s.lastFit(topic).at.After(since) {
+// PendingConfigs returns nil if a sync after the time since has given a topic the configs that mirroring needs. Otherwise it returns a text
+// that says what the topic is waiting for, and requests a sync if necessary.
+func (s *Syncer) PendingConfigs(topic string, since time.Time) []string {
+	if s.lastConfigSync(topic).at.After(since) {
 		return nil
 	}
 	why := "the topic to get the configs that mirroring needs"
-	asked, _, err := s.rounds.Newest()
-	if asked.Before(since) {
-		s.unfit.Store(topic, since)
-		s.refits.Wake()
+	began, _, err := s.rounds.Newest()
+	if began.Before(since) {
+		s.awaitingConfigs.Store(topic, since)
+		s.configsWanted.Wake()
 		return []string{why}
 	}
 
-	// A sync has begun since then. If it has failed, it tries again by itself.
+	// A sync has already begun after since. If that sync has failed, it is retried automatically.
 	err = cmp.Or(err, s.Err(topic))
 	if err != nil {
 		why += ": " + err.Error()
@@ -307,8 +314,8 @@ func (s *Syncer) warnOfConfigs(old, next map[string]*Topic) {
 		if old[name] != nil {
 			before = *old[name]
 		}
-		if t.raised != "" && t.raised != before.raised {
-			s.log.Info("a topic config is adjusted for the destination", "topic", name, "detail", t.raised)
+		if t.segmentNotice != "" && t.segmentNotice != before.segmentNotice {
+			s.log.Info("a topic config is adjusted for the destination", "topic", name, "detail", t.segmentNotice)
 		}
 		for _, text := range t.warnings {
 			all[name] = append(all[name], text)
@@ -320,10 +327,10 @@ func (s *Syncer) warnOfConfigs(old, next map[string]*Topic) {
 	s.host.Warn(all)
 }
 
-// Follows reports whether a topic's configs are meant to follow the source. A topic that can't be mirrored for another
-// reason is reported for that.
-func (s *Syncer) Follows(topic string) bool {
-	if !s.o.Filter.Match(topic) || s.Rested(topic) {
+// SyncsConfigs reports whether a topic's configs are meant to be copied from the source. The result is false for a topic that can't be
+// mirrored for a reason other than its configs, because that reason is reported instead.
+func (s *Syncer) SyncsConfigs(topic string) bool {
+	if !s.o.Filter.Match(topic) || s.AllStopped(topic) {
 		return false
 	}
 	switch Reason(s.Err(topic)) {
@@ -333,28 +340,29 @@ func (s *Syncer) Follows(topic string) bool {
 	return false
 }
 
-// CarryConfigs syncs the topics if the source has changed the configs of any. missed says why some may still differ.
-func (s *Syncer) CarryConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string) {
+// SyncChangedConfigs runs a sync if the source has changed the configs of any of the given topics. missed gives the reason for each topic
+// whose configs may still differ.
+func (s *Syncer) SyncChangedConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string) {
 	began := time.Now()
 	now, err := topicadmin.Configs(ctx, s.src, topics...)
 	missed = map[string]string{}
 	var differ []string
 	for _, topic := range topics {
-		switch note, _ := confignote.TopicNote.Get(s.local.View, topic); { // the sync replaces one that can't be read
+		switch note, _ := confignote.TopicNote.Get(s.local.View, topic); { // the sync replaces an unreadable note
 		case now == nil:
 			missed[topic] = "the source did not tell them: " + err.Error()
 		case now[topic] == nil && errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.TopicAuthorizationFailed):
 			// The source has deleted the topic.
-		case note == nil || note.Restored || !maps.Equal(topicrules.Relevant(now[topic]), s.lastFit(topic).source):
+		case note == nil || note.Restored || !maps.Equal(topicrules.Relevant(now[topic]), s.lastConfigSync(topic).source):
 			differ = append(differ, topic)
 		}
 	}
 	if len(differ) == 0 {
 		return false, missed
 	}
-	err = s.Now(ctx)
+	err = s.SyncNow(ctx)
 	for _, topic := range differ {
-		if why := cmp.Or(err, s.Err(topic)); why != nil && s.Follows(topic) && !s.lastFit(topic).at.After(began) {
+		if why := cmp.Or(err, s.Err(topic)); why != nil && s.SyncsConfigs(topic) && !s.lastConfigSync(topic).at.After(began) {
 			missed[topic] = why.Error()
 		}
 	}

@@ -18,24 +18,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// When a topic's last partition is STOPPED, the owner of partition 0 gives it the configs that mirroring had
-// overridden. It needs only the ledger, so the source and the mirror's configuration may be gone. `stop` and `switch`
-// wait for it.
+// When all partitions of a topic are STOPPED, the instance that mirrored partition 0 restores the configs that mirroring had overridden.
+// The restore needs only the ledger, so it works even if the source or the mirror's configuration is gone. A failover and a switch both
+// wait for the restore.
 
 const (
-	restoreEvery = 2 * time.Second        // finds the topics of a former owner, and repeats what has failed
-	restorePause = 100 * time.Millisecond // after a failure
-	dropLimit    = 5 * time.Second
-	restoreLimit = 30 * time.Second
+	// restoreInterval is the time between full scans. A scan finds topics that this instance has taken over from another, and retries
+	// failed restores.
+	restoreInterval = 2 * time.Second
+	restorePause    = 100 * time.Millisecond // the pause after a failed restore
+	dropTimeout     = 5 * time.Second
+	restoreTimeout  = 30 * time.Second
 )
 
 func (lc *Local) restoreConfigs(ctx context.Context) {
 	view := lc.View
 	feed := view.NewChangeFeed()
 	defer feed.Close()
-	tick := time.NewTicker(restoreEvery)
+	tick := time.NewTicker(restoreInterval)
 	defer tick.Stop()
-	done := map[string]*ledger.Note{} // saves decoding the notes of topics that failed over long ago
+	done := map[string]*ledger.Note{} // done avoids decoding the notes of topics that failed over long ago.
 	for {
 		topics := map[string]bool{}
 		select {
@@ -59,9 +61,9 @@ func (lc *Local) restoreConfigs(ctx context.Context) {
 				delete(done, topic)
 				stale = append(stale, n.Tombstone())
 			case done[topic] == n || !lc.restorable(topic):
-				// This note has been dealt with, or the topic is not ready for its source's configs.
+				// This note has already been handled, or the topic's configs can't be restored yet.
 			default:
-				// The failover's report names a topic whose note can't be read.
+				// The error can be ignored, because the failover's report lists each topic whose note can't be read.
 				if note, _ := confignote.TopicNote.Read(n); note != nil && !note.Restored {
 					due[topic] = note
 				} else {
@@ -79,27 +81,29 @@ func (lc *Local) restoreConfigs(ctx context.Context) {
 }
 
 func (lc *Local) dropNotes(ctx context.Context, notes []*ledger.Note) {
-	ctx, cancel := context.WithTimeout(ctx, dropLimit)
+	ctx, cancel := context.WithTimeout(ctx, dropTimeout)
 	defer cancel()
 	if err := lc.Writer.PutNotes(ctx, notes...); err != nil {
 		lc.Logger.Debug("the notes of deleted topics were not deleted", "err", err)
 	}
 }
 
-// restorable reports whether a topic is failed over, and no partition has yet to let the cleaner go.
+// restorable reports whether a topic's configs can be restored: the topic has failed over, and no partition still has the log cleaner
+// paused.
 func (lc *Local) restorable(topic string) bool {
 	if p := lc.View.Partition(topic, 0); p != nil && p.Record != nil && p.Record.State != epoch.StateStopped {
-		return false // this spares a mirrored topic the look at all partitions
+		return false // For a mirrored topic, this shortcut avoids checking every partition.
 	}
-	return confignote.FailedOver(lc.View, topic) && !holdsCleaner(lc.View, topic)
+	return confignote.FailedOver(lc.View, topic) && !cleanerPaused(lc.View, topic)
 }
 
-// restore serves all topics with the same few requests, because the clients of a switch are waiting.
+// restore restores the source's configs on the topics in due. It batches all topics into a few requests, because clients are waiting during
+// a switch.
 func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) error {
 	if len(due) == 0 {
 		return nil
 	}
-	ctx, cancel := transit.WithTimeout(ctx, restoreLimit, lc.Client)
+	ctx, cancel := transit.WithTimeout(ctx, restoreTimeout, lc.Client)
 	defer cancel()
 	found, err := topicadmin.Describe(ctx, lc.Client, sortedKeys(due))
 	if err != nil {
@@ -113,7 +117,7 @@ func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) 
 		case !ok || !lc.restorable(topic):
 			delete(due, topic)
 		case errors.Is(d.Err, kerr.UnknownTopicOrPartition), lc.View.Detachment(topic).Step != "":
-			// The topic is deleted, or its detach has begun. It counts as restored without any change.
+			// The topic is deleted, or its detach has begun. The topic is marked as restored without any change.
 		case d.Err != nil:
 			errs = append(errs, fmt.Errorf("describe configs of topic %s (needs DescribeConfigs on it): %w", topic, d.Err))
 			delete(due, topic)

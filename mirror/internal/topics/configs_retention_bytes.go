@@ -9,41 +9,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Dead batches count for the broker's retention.bytes like live ones, so a
-// mirror topic gets room for them on top of the source's value, while they are
-// there (hazard M6).
+// Brokers count hidden batches towards retention.bytes just like visible ones. So while a mirrored topic has hidden batches, Lockstep adds
+// their size to the source's retention.bytes (M6).
 
-// deadOffsets estimates how many physical offsets from start on are dead. It
-// counts those before the first span, and those between the live end of a span and
-// the start of the next.
-func deadOffsets(l *epoch.Log, start int64) int64 {
-	var dead int64
+// hiddenOffsets estimates how many of the broker's offsets, from start on, contain hidden records. Visible records lie in ranges of the log
+// called spans. So hiddenOffsets counts the offsets before the first span, and those between each span's last visible record and the next
+// span.
+func hiddenOffsets(l *epoch.Log, start int64) int64 {
+	var hidden int64
 	for i, s := range l.Spans {
 		from := start
 		if i > 0 {
 			prev := l.Spans[i-1]
 			from = prev.PEnd
-			if from < prev.PStart { // the live end is unknown, but the span's virtual length bounds it
+			if from < prev.PStart {
+				// The span's visible end is unknown, but the number of offsets that clients see in the span gives an upper bound.
 				from = prev.PStart + s.VStart - prev.VStart
 			}
 			from = max(from, start)
 		}
-		dead += max(0, s.PStart-from)
+		hidden += max(0, s.PStart-from)
 	}
-	return dead
+	return hidden
 }
 
-// withDead adds room for dead bytes to retention.bytes. It rounds up to whole
-// segments, because a broker deletes nothing smaller.
-func withDead(retention, dead, segment int64) int64 {
+// withHiddenBytes returns retention plus the size of the hidden records. That size is rounded up to whole segments, because a broker
+// deletes only whole segments.
+func withHiddenBytes(retention, hidden, segment int64) int64 {
 	segment = max(segment, 1)
-	return retention + (dead+segment-1)/segment*segment
+	return retention + (hidden+segment-1)/segment*segment
 }
 
-// roomForDead returns what retention.bytes needs on top of the source's value while a partition of the topic holds
-// dead batches. It estimates their size from the mean size of mirrored records. Until that is known, the room that the
-// topic has stays.
-func (s *Syncer) roomForDead(ctx context.Context, topic string, partitions int, src, have topicrules.Configs) (int64, error) {
+// roomForHidden returns how many bytes to add to the source's retention.bytes while a partition of the topic has hidden batches. It
+// estimates their size from the mean size of mirrored records. While that mean is unknown, it returns the amount that is currently added.
+func (s *Syncer) roomForHidden(ctx context.Context, topic string, partitions int, src, have topicrules.Configs) (int64, error) {
 	keep := src.Int("retention.bytes")
 	if keep <= 0 || have == nil {
 		return 0, nil
@@ -58,7 +57,7 @@ func (s *Syncer) roomForDead(ctx context.Context, topic string, partitions int, 
 			continue
 		}
 		logs = append(logs, e.Log)
-		found = found || deadOffsets(e.Log, 0) > 0
+		found = found || hiddenOffsets(e.Log, 0) > 0
 		b, n := s.host.Appended(topic, p)
 		bytes, offsets = bytes+b, offsets+n
 	}
@@ -75,9 +74,9 @@ func (s *Syncer) roomForDead(ctx context.Context, topic string, partitions int, 
 	var most int64
 	for p, l := range logs {
 		if at := starts.Of(topic, int32(p)); at.Err == nil {
-			most = max(most, deadOffsets(l, at.Offset))
+			most = max(most, hiddenOffsets(l, at.Offset))
 		}
 	}
-	dead := int64(float64(most) * float64(bytes) / float64(offsets))
-	return withDead(keep, dead, src.Int("segment.bytes")) - keep, nil
+	hidden := int64(float64(most) * float64(bytes) / float64(offsets))
+	return withHiddenBytes(keep, hidden, src.Int("segment.bytes")) - keep, nil
 }

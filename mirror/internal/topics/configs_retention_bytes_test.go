@@ -15,18 +15,18 @@ func TestM6RoomForDeadBatches(t *testing.T) {
 		{Kind: epoch.Mirrored, Gen: 2, VStart: 100, PStart: 150, PEnd: -1}, // 110…149 dead; end not known
 		{Kind: epoch.Mirrored, Gen: 3, VStart: 130, PStart: 200, PEnd: -1}, // 180…199 dead
 	}}
-	require.EqualValues(t, 10+40+20, deadOffsets(l, 0))
-	require.EqualValues(t, 40+20, deadOffsets(l, 60))
-	require.EqualValues(t, 10+20, deadOffsets(l, 140))
-	require.EqualValues(t, 20, deadOffsets(l, 160))
-	require.EqualValues(t, 5, deadOffsets(l, 195))
-	require.Zero(t, deadOffsets(l, 200))
-	require.Zero(t, deadOffsets(&epoch.Log{}, 7))
+	require.EqualValues(t, 10+40+20, hiddenOffsets(l, 0))
+	require.EqualValues(t, 40+20, hiddenOffsets(l, 60))
+	require.EqualValues(t, 10+20, hiddenOffsets(l, 140))
+	require.EqualValues(t, 20, hiddenOffsets(l, 160))
+	require.EqualValues(t, 5, hiddenOffsets(l, 195))
+	require.Zero(t, hiddenOffsets(l, 200))
+	require.Zero(t, hiddenOffsets(&epoch.Log{}, 7))
 	holes := &epoch.Log{Spans: []epoch.Span{{PEnd: -1}, {VStart: 500, PStart: 100}}}
-	require.Zero(t, deadOffsets(holes, 0), "virtual offsets skipped are not dead ones")
+	require.Zero(t, hiddenOffsets(holes, 0), "virtual offsets skipped are not dead ones")
 
-	require.EqualValues(t, 1000, withDead(1000, 0, 100))
-	require.EqualValues(t, 1100, withDead(1000, 1, 100), "whole segments")
-	require.EqualValues(t, 1300, withDead(1000, 300, 100))
-	require.EqualValues(t, 1007, withDead(1000, 7, 0))
+	require.EqualValues(t, 1000, withHiddenBytes(1000, 0, 100))
+	require.EqualValues(t, 1100, withHiddenBytes(1000, 1, 100), "whole segments")
+	require.EqualValues(t, 1300, withHiddenBytes(1000, 300, 100))
+	require.EqualValues(t, 1007, withHiddenBytes(1000, 7, 0))
 }

@@ -13,8 +13,8 @@ import (
 func TestARepeatedValueWasNotTakenBack(t *testing.T) {
 	compact := map[string]string{"cleanup.policy": "compact"}
 	for now, contested := range map[string]bool{"compact": false, "delete": true} {
-		var f configFit
-		f.compare(configFit{at: time.Now(), found: compact}, topicrules.Configs{"cleanup.policy": {Value: now}},
+		var f configSync
+		f.detectReverts(configSync{at: time.Now(), found: compact}, topicrules.Configs{"cleanup.policy": {Value: now}},
 			topicrules.Plan{Alter: compact, Set: compact}, true)
 		require.Equal(t, contested, f.contested(), now)
 	}

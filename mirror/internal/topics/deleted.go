@@ -18,90 +18,94 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// review is one search for topics that the source has deleted. For each, the ledger gets a note (deletenote.Fate), which says when the
-// deletion was noticed and how far the removal of the copy has come.
-type review struct {
+// deletionScan holds the parameters of one search for mirrored topics that the source has deleted: the source's topic list, and which
+// topics to check. For each deleted topic, the search stores a deletion note ([deletenote.Deletion]) in the ledger.
+type deletionScan struct {
 	found  map[string]kadm.TopicDetail // the source's selected topics
 	listed time.Time
-	means  func(topic string) bool // the topics that this search is responsible for
-	fenced bool                    // a switch holds the clients back, so their own deletions follow without the delay
+	covers func(topic string) bool // reports whether this search is responsible for a topic
+	// fenced is true while a switch makes the clients' requests wait. Topics that clients have deleted are then deleted on the destination
+	// without waiting for topics.delete_after.
+	fenced bool
 }
 
-// deletion is a topic that the source may have deleted.
-type deletion struct {
-	life
+// suspectedDeletion is a mirrored topic that the source appears to have deleted, with its state in the ledger and the likely cause.
+// Lockstep confirms the deletion with all brokers before it acts.
+type suspectedDeletion struct {
+	topicLedgerState
 	facts Facts
 	cause deletenote.Cause
 }
 
-// review notes the source's deletions in the ledger, and returns the copies that are to be dropped. unproven says that some
-// broker has not answered for one of them.
-func (s *Syncer) review(ctx context.Context, r review) (drop []deletenote.Fate, unproven bool, _ error) {
-	all := s.deletions(ctx, r)
+// scanDeletions stores the source's topic deletions in the ledger, and returns the copies that are to be deleted. unproven is true if a
+// deletion could not be confirmed, because some broker didn't respond.
+func (s *Syncer) scanDeletions(ctx context.Context, r deletionScan) (drop []deletenote.Deletion, unproven bool, _ error) {
+	all := s.suspectedDeletions(ctx, r)
 	if len(all) == 0 {
 		return nil, false, nil
 	}
 
-	there := askAll(ctx, s.o.Client, sortedKeys(all))
-	here := askAll(ctx, s.local.Client, sortedKeys(all))
+	there := queryAllBrokers(ctx, s.o.Client, sortedKeys(all))
+	here := queryAllBrokers(ctx, s.local.Client, sortedKeys(all))
 	var g errgroup.Group
-	g.SetLimit(atOnce)
+	g.SetLimit(maxConcurrentTopics)
 	for _, d := range all {
 		if id := d.sourceID(); d.facts.Source == Absent || !id.IsZero() {
-			d.facts.Source, _ = there.of(d.Topic, id, 0)
+			d.facts.Source, _ = there.compare(d.Topic, id, 0)
 		}
-		d.facts.Destination, _ = here.of(d.Topic, d.Here, d.Partitions)
-		note := d.Fate(deletenote.Orphaned)
-		if d.note.About(d.Copy) {
+		d.facts.Destination, _ = here.compare(d.Topic, d.Here, d.Partitions)
+		note := d.NewDeletion(deletenote.Orphaned)
+		if d.note.AppliesTo(d.Copy) {
 			note = *d.note
 		}
-		note.Again = d.facts.Source == Other
+		note.Recreated = d.facts.Source == Other
 		note.Cause = d.cause
 		switch next := Next(d.facts); {
 		case next == Wait:
 			unproven = true
-		case next == Drop:
+		case next == MarkForDeletion:
 			drop = append(drop, note)
 		case next == Keep:
 			s.log.Warn("the source has deleted a topic, and its copy is kept",
-				"topic", d.Topic, "created_again", note.Again, "cause", cmp.Or(note.Cause, "unknown"))
-			g.Go(func() error { return s.local.renote(ctx, d.life, &note) })
-		case next == Clear:
-			g.Go(func() error { return s.local.renote(ctx, d.life, nil) })
-		case next == End && d.stage == Announced:
-			g.Go(func() error { return s.endUnborn(ctx, d.life) })
+				"topic", d.Topic, "created_again", note.Recreated, "cause", cmp.Or(note.Cause, "unknown"))
+			g.Go(func() error { return s.local.replaceNote(ctx, d.topicLedgerState, &note) })
+		case next == ClearNote:
+			g.Go(func() error { return s.local.replaceNote(ctx, d.topicLedgerState, nil) })
+		case next == MarkEnding && d.stage == Registered:
+			g.Go(func() error { return s.endUncopied(ctx, d.topicLedgerState) })
 		}
 	}
 	return drop, unproven, g.Wait()
 }
 
-// endUnborn ends a topic that the source has deleted before its copy began. The empty topic that Lockstep has created
-// for it goes too, or it would pass for an ordinary one. Only such a topic is shown under the source's id.
-func (s *Syncer) endUnborn(ctx context.Context, l life) error {
+// endUncopied cleans up after a topic that the source deleted before copying began. If Lockstep has already created an empty destination
+// topic, that topic is deleted too, because it would otherwise look like an ordinary topic. Only a topic that Lockstep has created is shown
+// to clients under the source's topic id.
+func (s *Syncer) endUncopied(ctx context.Context, l topicLedgerState) error {
 	if shown := s.local.View.TopicIDs(l.Topic).Shown; shown.IsZero() || shown != l.Source {
-		return s.local.noteEnd(ctx, l)
+		return s.local.markEnding(ctx, l)
 	}
-	if err := s.dropUnborn(ctx, l.Topic, l.Source); err != nil || s.begun(l.Topic) {
+	if err := s.dropUncopied(ctx, l.Topic, l.Source); err != nil || s.begun(l.Topic) {
 		return err
 	}
-	if err := s.local.noteEnd(ctx, l); err != nil {
+	if err := s.local.markEnding(ctx, l); err != nil {
 		return err
 	}
-	// A sync may have created the topic meanwhile. If it does so later, it finds the note.
-	return s.dropUnborn(ctx, l.Topic, l.Source)
+	// A concurrent sync may have created the topic in the meantime. A sync that creates the topic even later will find the deletion note.
+	return s.dropUncopied(ctx, l.Topic, l.Source)
 }
 
-// dropUnborn deletes the empty topic that was created for the source's topic with the given id.
-func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID) error {
-	have, err := s.destination(ctx, topic)
+// dropUncopied deletes the empty destination topic that was created for the source's topic with the given id.
+func (s *Syncer) dropUncopied(ctx context.Context, topic string, source ledger.ID) error {
+	have, err := s.lookupDestination(ctx, topic)
 	if err != nil || have == nil {
 		return err
 	}
-	full, _, err := s.holding(ctx, topic)
+	full, _, err := s.nonEmptyPartitions(ctx, topic)
 	if err != nil || len(full) > 0 {
 		return err
 	}
-	now, err := s.current(ctx, time.Now()) // another instance may just have begun a copy in that topic
+	now, err := s.currentLedger(ctx, time.Now()) // Another instance may have just begun to copy into the topic.
 	if err != nil {
 		return err
 	}
@@ -109,7 +113,8 @@ func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID)
 	case c.Begun:
 		return nil // Mirroring into the topic has begun, so it may no longer be empty.
 	case c.Records > 0 && c.Source != source:
-		return nil // The ledger has entered a later source topic of that name, which is about to be mirrored into this one.
+		// The ledger has entries for a newer source topic with this name, which is about to be mirrored into this destination topic.
+		return nil
 	}
 	if err := s.local.deleteByID(ctx, topic, ledger.ID(have.ID)); err != nil {
 		s.log.Warn("an empty topic stays, although the source has deleted it", "topic", topic, "err", err)
@@ -117,47 +122,48 @@ func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID)
 	return nil
 }
 
-// deletions returns the topics for which the ledger must change if the source's list is true.
-func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
+// suspectedDeletions returns the topics whose ledger entries must change if the source's topic list in r is correct.
+func (s *Syncer) suspectedDeletions(ctx context.Context, r deletionScan) map[string]suspectedDeletion {
 	names := s.local.View.Topics()
 	for _, f := range deletenote.All(s.local.View) {
 		names[f.Topic] = true
 	}
-	out := map[string]deletion{}
+	out := map[string]suspectedDeletion{}
 	var much *bool
 	disaster := func() bool {
 		if much == nil {
-			much = new(s.disaster(ctx, r))
+			much = new(s.confirmDisaster(ctx, r))
 		}
 		return *much
 	}
 
 	for name := range names {
 		switch {
-		case ledger.IsDrillTopic(name), !r.means(name):
-			continue // A drill removes its own topic, and other topics are left to the search that is responsible for them.
+		case ledger.IsDrillTopic(name), !r.covers(name):
+			continue // A drill deletes its own topic. A topic that r doesn't cover is handled by another search.
 		case !s.o.Filter.Match(name), s.Deleted():
-			continue // The mirror doesn't select the topic, or mirrors nothing any more, so its absence from the list proves nothing.
-		}
-		l := lifeOf(s.local.View, name)
-		if !s.answersFor(l) {
+			// The mirror doesn't select the topic, or the mirror itself is deleted. So the topic's absence from the list proves nothing.
 			continue
 		}
-		d := deletion{life: l, facts: Facts{Source: Absent, Destination: Same, Ledger: l.stage}}
+		l := ledgerStateOf(s.local.View, name)
+		if !s.isSourceOf(l) {
+			continue
+		}
+		d := suspectedDeletion{topicLedgerState: l, facts: Facts{Source: Absent, Destination: Same, Stage: l.stage}}
 		if t, ok := r.found[name]; ok {
-			d.facts.Source = s.sourceSide(ctx, l, t, r.listed)
+			d.facts.Source = s.compareSource(ctx, l, t, r.listed)
 		}
 		if Next(d.facts) == Keep {
-			d.cause = s.cause(l, disaster)
-			d.facts.Due = s.due(l, d.cause, r)
+			d.cause = s.deletionCause(l, disaster)
+			d.facts.Due = s.deletionDue(l, d.cause, r)
 		}
 		switch Next(d.facts) {
 		case Keep:
-			// The note has to be written if there is none about this copy, or if it is out of date.
-			if !l.note.About(l.Copy) || l.note.Again != (d.facts.Source == Other) || l.note.Cause != d.cause {
+			// The deletion note must be written if this copy has none, or if the note is out of date.
+			if !l.note.AppliesTo(l.Copy) || l.note.Recreated != (d.facts.Source == Other) || l.note.Cause != d.cause {
 				out[name] = d
 			}
-		case Drop, Clear, End:
+		case MarkForDeletion, ClearNote, MarkEnding:
 			out[name] = d
 		default:
 		}
@@ -165,41 +171,42 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 	return out
 }
 
-// answersFor reports whether this source can tell that a topic was deleted.
-func (s *Syncer) answersFor(l life) bool {
+// isSourceOf reports whether the topic in l was copied by this mirror from its current source. Only then does the topic's absence from the
+// source mean that it was deleted.
+func (s *Syncer) isSourceOf(l topicLedgerState) bool {
 	if l.Records == 0 {
 		return l.note != nil && (l.note.Mirror == s.o.Name || l.note.Mirror == "")
 	}
 	return l.Mirror == s.o.Name && l.Cluster == s.State().Cluster && !l.Unreadable
 }
 
-// due reports whether the copy of a topic that the source has deleted is to be deleted now. l is what the ledger says about it.
-func (s *Syncer) due(l life, cause deletenote.Cause, r review) bool {
+// deletionDue reports whether the copy of a topic that the source has deleted is to be deleted now. l is the topic's state in the ledger.
+func (s *Syncer) deletionDue(l topicLedgerState, cause deletenote.Cause, r deletionScan) bool {
 	switch {
 	case s.o.DeleteAfter <= 0:
 		return false // Without topics.delete_after, every copy is kept.
 	case cause == deletenote.Disaster:
-		return false // The source has lost much at once, so this copy may be the last one (M27).
+		return false // The source has lost many topics at once, so this copy may be the last one (M27).
 	case !l.Stop.IsZero():
-		return false // An operator has asked for a failover, which keeps the copy.
+		return false // An operator has requested a failover, which keeps the copy.
 	case r.fenced && cause == deletenote.ByClient:
-		return true // The clients are about to move here, and must not find a topic again that they have deleted.
+		return true // The clients are about to move to this cluster, where they must not find a topic that they have deleted.
 	}
-	// Any other copy goes when topics.delete_after has passed since the ledger noted the deletion of this very topic.
-	return l.note.About(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
+	// Any other copy is deleted once its own deletion note is older than topics.delete_after.
+	return l.note.AppliesTo(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
 }
 
-// sourceID returns the id of the source's topic that the ledger names.
-func (l life) sourceID() ledger.ID {
+// sourceID returns the source's topic id as stored in the ledger.
+func (l topicLedgerState) sourceID() ledger.ID {
 	if l.Records == 0 && l.note != nil {
-		return l.note.Source
+		return l.note.SourceID
 	}
 	return l.Source
 }
 
-// sourceSide compares a topic that the source lists with the one that the ledger names. Doubtful means that it may be either the same or
-// another one, and never leads to the deletion of the copy.
-func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, listed time.Time) Side {
+// compareSource compares a topic that the source lists with the source topic that is stored in the ledger. The result Doubtful means that
+// the two may or may not be the same topic. Doubtful never leads to the deletion of the copy.
+func (s *Syncer) compareSource(ctx context.Context, l topicLedgerState, t kadm.TopicDetail, listed time.Time) Presence {
 	was := l.sourceID()
 	is := ledger.ID(t.ID)
 	switch {
@@ -208,39 +215,40 @@ func (s *Syncer) sourceSide(ctx context.Context, l life, t kadm.TopicDetail, lis
 	case l.stage == None:
 		return Other
 	case l.stage == Retired && l.note.Switched:
-		return Same // the clients are here, so no topic of the source may come back under that name
+		return Same // The clients use this cluster and have deleted the topic, so no source topic with this name may be mirrored.
 	case l.Records > 0 && l.Cluster != s.State().Cluster:
-		return Same // the ids of two clusters say nothing about each other
+		return Same // topic ids of different clusters can't be compared
 	case was.IsZero() || is.IsZero():
-		if l.note.About(l.Copy) && listed.After(l.note.At) {
-			return Other // the name was proved to be free in between
+		if l.note.AppliesTo(l.Copy) && listed.After(l.note.At) {
+			return Other // The earlier topic was confirmed as deleted before this topic was listed.
 		}
 		return Same
-	case was == is, l.stage == Following && s.restarting(l.Topic, is):
+	case was == is, l.stage == Mirroring && s.failbackMayReplace(l.Topic, is):
 		return Same
-	case l.stage == Own || !l.Begun:
-		return Other // The ids differ, and no copy here follows the source.
+	case l.stage == FailedOver || !l.Begun:
+		return Other // The ids differ, and the destination has no copy that is being mirrored.
 	}
 
-	// The ids differ. But if the source is read through a Lockstep, that may have begun to show another id for the same topic. r is the
-	// topic's entry in that Lockstep's ledger, and OwnTopicID is the id that its brokers have.
-	r := s.theirs.Record(ctx, l.Topic, 0, listed)
+	// The ids differ. But if the source is read through another Lockstep, that Lockstep may have begun to show a different id for the same
+	// topic. r is the topic's entry in that Lockstep's ledger, and r.OwnTopicID is the topic's id on the source's brokers.
+	r := s.sourceLedger.Record(ctx, l.Topic, 0, listed)
 	switch {
 	case r.Reading != epoch.Absent && r.Reading != epoch.Present:
-		return Doubtful // The source's ledger can't be read, so it may still be the same topic.
+		return Doubtful // The source's ledger can't be read, so the topic may still be the same.
 	case r.OwnTopicID == epochstate.IDText(was):
-		return Doubtful // The source's brokers still have the topic under the id that the ledger here names.
+		return Doubtful // The source's brokers still have the topic under the id that is stored in this cluster's ledger.
 	}
 	return Other
 }
 
-// restarting reports whether an operator's failback allows the copy to be replaced by the source's present topic of that name.
-func (s *Syncer) restarting(topic string, present ledger.ID) bool {
+// failbackMayReplace reports whether an operator's failback allows the copy to be replaced by the source's current topic with the same
+// name. present is the id of that current topic.
+func (s *Syncer) failbackMayReplace(topic string, present ledger.ID) bool {
 	tied := false
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if r := e.Record; r != nil && r.SourceTopicID != present {
-			// The partition is a copy of an earlier topic. It must not be replaced while it still mirrors that topic (Bound), or if its
-			// failback lacked --discard-local, because nobody has agreed to lose its records.
+			// The partition is a copy of an earlier topic. It must not be replaced while it still mirrors that topic (Bound). Nor may it be
+			// replaced after a failback without --discard-local, because nobody has agreed to lose its records.
 			keepsRecords := r.State != epoch.StateStopped && !r.DiscardLocal
 			tied = tied || Bound(e) || keepsRecords
 		}
@@ -248,149 +256,158 @@ func (s *Syncer) restarting(topic string, present ledger.ID) bool {
 	return !tied
 }
 
-// followDeletions is the part of a sync that concerns deleted topics. Each topic's note has one owner.
+// syncDeletions is the part of a sync that handles topics that the source has deleted. It covers only the topics whose deletion notes this
+// instance maintains.
 //
-// A topic that the source has deleted is either noted, or looked at again soon. Its partitions fail by themselves, and without the
-// note a switch is refused because they are FAILED. So followDeletions reports whether a deletion has yet to be noted.
-func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool) {
-	r := review{found: l.Found, listed: l.Listed, means: func(topic string) bool { return s.local.Owned.Has(deletenote.Home(topic)) }}
+// syncDeletions reports whether a deletion has yet to be stored in the ledger, so that the caller retries soon. The partitions of a deleted
+// topic become FAILED, and without the deletion note they would make Lockstep refuse a switch.
+func (s *Syncer) syncDeletions(ctx context.Context, l *Snapshot) (unstored bool) {
+	r := deletionScan{found: l.Found, listed: l.Listed, covers: func(topic string) bool { return s.local.Owned.Has(deletenote.LedgerPartition(topic)) }}
 	s.keepOriginals(ctx, r)
 	s.dropOriginals(ctx, r)
-	drop, unproven, err := s.review(ctx, r)
+	drop, unproven, err := s.scanDeletions(ctx, r)
 	if len(drop) > 0 {
-		now, unread := s.current(ctx, time.Now())
+		now, unread := s.currentLedger(ctx, time.Now())
 		err = errors.Join(err, unread)
 		if unread == nil {
 			err = errors.Join(err, s.dropCopies(ctx, now, drop))
 		}
 	}
-	err = errors.Join(err, s.dropOldWitnesses(ctx, r))
+	err = errors.Join(err, s.dropExpiredClientNotes(ctx, r))
 	if err != nil && ctx.Err() == nil {
 		s.log.Warn("a deletion on the source is not noted in the ledger yet", "err", err)
 	}
 	return unproven || err != nil
 }
 
-// dropCopies has the copies deleted that no operator has stopped. Such a stop may lie in any ledger partition.
-func (s *Syncer) dropCopies(ctx context.Context, now ledger.SyncedView, drop []deletenote.Fate) (err error) {
+// dropCopies requests the deletion of the copies in drop, except those that an operator has failed over. It needs the up-to-date ledger
+// now, because a failover command may be in any ledger partition.
+func (s *Syncer) dropCopies(ctx context.Context, now ledger.SyncedView, drop []deletenote.Deletion) (err error) {
 	for _, f := range drop {
-		was := lifeOf(now.View(), f.Topic)
+		was := ledgerStateOf(now.View(), f.Topic)
 		f.Step = deletenote.Dropping
 		f.Error = ""
-		// The review may have gone by an older ledger. The copy must still be the same, noted as deleted, and not failed over.
-		if f.About(was.Copy) && was.note.About(was.Copy) && was.Stop.IsZero() {
+		// The search for deletions may have used an older state of the ledger. So check that the copy is still the same topic, still has
+		// its deletion note, and has not been failed over.
+		if f.AppliesTo(was.Copy) && was.note.AppliesTo(was.Copy) && was.Stop.IsZero() {
 			s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
-			err = errors.Join(err, s.local.renote(ctx, was, &f))
+			err = errors.Join(err, s.local.replaceNote(ctx, was, &f))
 		}
 	}
 	return err
 }
 
-const stillHere = "the source has deleted it, but it is still here: "
+const notDeletedPrefix = "the source has deleted it, but it is still here: "
 
-// Notice asks for a sync if the source's metadata or ledger shows a deletion or new partitions that the last sync has not seen.
-// Another instance may have seen those partitions, and wait for this one's records. It also asks once a lost topic's records are back.
-func (s *Syncer) Notice(source Listing) {
+// SyncIfChanged requests a sync if the source's metadata or ledger shows a deletion or new partitions that the last sync didn't find.
+// Another instance may already have found those partitions, and be waiting for this instance's ledger entries. SyncIfChanged also requests
+// a sync when a topic's lost ledger entries have been restored.
+func (s *Syncer) SyncIfChanged(source Listing) {
 	st := s.State()
 	if time.Since(st.At) < time.Second {
 		return
 	}
 	if st.Err == nil && !maps.Equal(st.originals, s.originalsDue()) {
-		s.Soon()
+		s.RequestSync()
 		return
 	}
 	for name, t := range st.Topics {
-		// side compares the source's present topic with the one that the last sync found. It counts only if the metadata is sure.
+		// side compares the source's current topic with the topic that the last sync found. The result is only used if the metadata is
+		// conclusive (sure).
 		shape, sure := source(name)
 		side := compare(shape, ledger.ID(t.Source.ID), int32(len(t.Source.Partitions)))
-		// The last sync refused the topic because the ledger had lost its entries, and those are back.
+		// The last sync refused the topic because its ledger entries were lost, and the entries have been restored since.
 		restored := Reason(t.Err) == ledgerLost && !s.local.View.Lost(name)
 		deleted := side == Absent || side == Other // The source has deleted the topic, and may have created it again.
 		grown := side == Grown && t.Err == nil     // A topic that is mirrored has new partitions.
 		changed := sure && (deleted || grown)
 		if restored || changed {
-			s.Soon()
+			s.RequestSync()
 			return
 		}
 	}
 }
 
-// NoticeNew asks for a sync if a list of all the source's topics has selected ones, or partitions, that the last sync has not seen.
-func (s *Syncer) NoticeNew(all kadm.TopicDetails) {
+// SyncIfNew requests a sync if all, the list of the source's topics, has selected topics or partitions that the last sync didn't find.
+func (s *Syncer) SyncIfNew(all kadm.TopicDetails) {
 	st := s.State()
 	switch {
-	case st.look == nil, st.Err != nil: // the next sync is on its way
+	case st.snapshot == nil, st.Err != nil: // another sync will follow anyway
 		return
-	case s.Deleted(), s.local.View.ClientLocation(s.o.Name).OnThisCluster: // no client waits for a copy of this source
+	case s.Deleted(), s.local.View.ClientLocation(s.o.Name).OnThisCluster: // No client is waiting for a copy of this source's topics.
 		return
 	}
 	for name, t := range all {
 		if t.Err != nil || !s.Selects(name, t.IsInternal) {
 			continue
 		}
-		seen, found := st.look.Found[name]
+		seen, found := st.snapshot.Found[name]
 		if !found || seen.ID != t.ID || len(seen.Partitions) < len(t.Partitions) {
-			s.Soon()
+			s.RequestSync()
 			return
 		}
 	}
 }
 
-// Gone reports whether the source has deleted a topic that it has listed, whether or not another has taken the name. It
-// asks the source only if the newest sync did not find that topic.
-func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
+// DeletedOnSource reports whether the source has deleted a topic that it listed earlier, even if a new topic has the same name. It queries
+// the source only if the latest sync didn't find the topic.
+func (s *Syncer) DeletedOnSource(ctx context.Context, listed kadm.TopicDetail) bool {
 	n := len(listed.Partitions)
 	t := s.State().Topics[listed.Topic]
-	found := t != nil && t.missed.IsZero() // missed is set once the source's list has lacked the topic.
+	found := t != nil && t.missingSince.IsZero() // missingSince is zero while the source lists the topic.
 	if found && t.Source.ID == listed.ID && len(t.Source.Partitions) >= n {
 		return false // The newest sync has found the same topic.
 	}
 
-	side, partitions := askAll(ctx, s.o.Client, []string{listed.Topic}).of(listed.Topic, ledger.ID(listed.ID), 0)
+	side, partitions := queryAllBrokers(ctx, s.o.Client, []string{listed.Topic}).compare(listed.Topic, ledger.ID(listed.ID), 0)
 	switch side {
 	case Absent, Other:
 		return true // The source has no topic of that name, or one with another id.
 	case Unknown:
 		return false // The brokers' responses prove nothing.
 	}
-	// Without topic ids, only a smaller number of partitions betrays the other topic.
+	// Without topic ids, only a lower partition count shows that this is a different topic.
 	return int(partitions) < n
 }
 
-// CarryDeletions notes the source's deletions for the failover or switch that o orders, given the selected topics that the source has just
-// listed. While a switch holds the clients back (AtFence), it also deletes the copies that are due, and waits for that for at most
-// patience. kept says why such a copy is still here.
-func (s *Syncer) CarryDeletions(
+// SyncFailoverDeletions stores the source's topic deletions in the ledger, for the failover or switch that o describes. found has the
+// selected topics that the source has just listed.
+//
+// While a switch makes the clients' requests wait, SyncFailoverDeletions also deletes the copies that are due for deletion, and waits at
+// most timeout for that. kept gives the reason for each such copy that still exists.
+func (s *Syncer) SyncFailoverDeletions(
 	ctx context.Context,
 	o *ledger.FailoverOrder,
 	found map[string]kadm.TopicDetail,
-	patience time.Duration,
+	timeout time.Duration,
 ) (kept map[string]string, _ error) {
 	match, err := o.Matcher()
 	if err != nil {
 		return nil, err
 	}
-	r := review{found: found, listed: time.Now(), means: match, fenced: o.AtFence()}
+	r := deletionScan{found: found, listed: time.Now(), covers: match, fenced: o.AtFence()}
 	if r.fenced && s.o.DeleteAfter > 0 {
-		s.AwaitWitnesses(ctx)
+		s.AwaitClientNotes(ctx)
 	}
 	s.keepOriginals(ctx, r)
 	if !r.fenced {
-		_, _, err = s.review(ctx, r)
-		return nil, err // a stop keeps every copy, and its commands may still be on their way
+		_, _, err = s.scanDeletions(ctx, r)
+		return nil, err // A failover keeps every copy, and its commands may not have reached the ledger yet.
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	kept = map[string]string{}
 	maps.Copy(kept, s.dropOriginals(ctx, r))
-	drop, _, err := s.review(ctx, r) // it comes second, because a regular sync may just have given records to an original
+	// This must follow dropOriginals, because a regular sync may have just written ledger entries for one of the topics that dropOriginals
+	// checks.
+	drop, _, err := s.scanDeletions(ctx, r)
 	if len(drop) > 0 {
-		now, unread := s.current(ctx, r.listed) // AwaitWitnesses has usually read that far
+		now, unread := s.currentLedger(ctx, r.listed) // AwaitClientNotes has usually read the ledger that far already.
 		if unread != nil {
 			return kept, errors.Join(err, unread)
 		}
-		drop = slices.DeleteFunc(drop, func(f deletenote.Fate) bool { return !deletenote.CopyOf(now.View(), f.Topic).Stop.IsZero() })
+		drop = slices.DeleteFunc(drop, func(f deletenote.Deletion) bool { return !deletenote.CopyOf(now.View(), f.Topic).Stop.IsZero() })
 	}
 
 	var mu sync.Mutex
@@ -398,8 +415,9 @@ func (s *Syncer) CarryDeletions(
 	for _, f := range drop {
 		s.log.Warn("the source has deleted a topic, and topics.delete_after is set: its copy is deleted", "topic", f.Topic, "by", o.By)
 	}
-	// A regular sync may just have begun to delete a copy. The switch must see that end, or it would miss a new topic of that name.
-	// Dropping means that the copy is to be deleted, and Ending that its ledger entries are being removed. Error is set if that has failed.
+	// A regular sync may have just begun to delete a copy. The switch must wait until that deletion is finished, or it would miss a new
+	// topic with the same name. Dropping means that the copy is to be deleted, and Ending that its ledger entries are being removed. Error
+	// is set if the deletion has failed.
 	for _, f := range deletenote.All(s.local.View) {
 		underWay := (f.Step == deletenote.Dropping || f.Step == deletenote.Ending) && f.Error == ""
 		if underWay && f.Mirror == s.o.Name && match(f.Topic) {
@@ -411,7 +429,7 @@ func (s *Syncer) CarryDeletions(
 			if err := deletenote.Drop(ctx, s.local.View, s.local.Writer, f); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
-				kept[f.Topic] = stillHere + err.Error()
+				kept[f.Topic] = notDeletedPrefix + err.Error()
 			}
 		})
 	}

@@ -15,94 +15,97 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// After a switch, this cluster is the former source, and its topics are the originals of those that the clients now use. The mirror takes
-// each original over, by writing ledger records for its partitions, and then mirrors into it. Clients may delete a topic on the new source
-// before that. The ledger here doesn't know such a topic, but the source's (theirs) has a note about the deletion, whose Source is the
-// original's id.
+// After a switch, this cluster is the former source. Its topics are the originals of the topics that the clients now use on the new source.
+// The mirror takes each original over by writing ledger entries for its partitions, and then mirrors into it.
+//
+// This file handles topics that clients delete on the new source before that takeover. This cluster's ledger has no entries for such a
+// topic. But the source's ledger has a deletion note, whose SourceID is the original's topic id.
 
-// originals returns the source's notes about those deletions.
-func (s *Syncer) originals(theirs *ledger.View) []*deletenote.Fate {
-	ignored := func(f *deletenote.Fate) bool {
+// deletedOriginals returns the deletion notes, from the source's ledger, of the topics that clients have deleted on the source since a
+// switch moved them there.
+func (s *Syncer) deletedOriginals(theirs *ledger.View) []*deletenote.Deletion {
+	ignored := func(f *deletenote.Deletion) bool {
 		switch {
-		case !f.Switched || !f.Barred(theirs) || !theirs.ClientLocation(f.Mirror).OnThisCluster:
-			// The note is ignored, because clients may still need the original. It counts only if they have deleted the topic after a
-			// switch to the source (Switched), no failback has asked for it since (Barred), and they are still there. Here means the source
-			// in its own ledger.
+		case !f.Switched || !f.BlocksMirroring(theirs) || !theirs.ClientLocation(f.Mirror).OnThisCluster:
+			// The note is ignored, because clients may still need the original topic on this cluster. A note applies only if three things
+			// are true. The clients deleted the topic after a switch to the source, no failback of the topic has been requested since, and
+			// the clients are still on the source.
 			return true
-		case f.Source.IsZero():
-			return true // Without an id, the original can't be told from another topic of its name.
+		case f.SourceID.IsZero():
+			return true // Without an id, the original can't be distinguished from another topic with the same name.
 		}
 		return !s.o.Filter.Match(f.Topic)
 	}
 	return slices.DeleteFunc(deletenote.All(theirs), ignored)
 }
 
-// originalsDue says for each of those originals whether topics.delete_after has passed. No look at the source's topics
-// shows when that changes, because this mirror doesn't know them.
+// originalsDue reports for each topic of deletedOriginals, by topic id, whether topics.delete_after has passed. A snapshot of the source's
+// topics can't show when that changes, because this mirror has no ledger entries for these topics.
 func (s *Syncer) originalsDue() map[ledger.ID]bool {
-	theirs, _ := s.theirs.Followed()
+	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil || !theirs.Fresh() {
 		return nil
 	}
 	due := map[ledger.ID]bool{}
-	for _, f := range s.originals(theirs) {
-		due[f.Source] = time.Since(f.At) >= s.o.DeleteAfter
+	for _, f := range s.deletedOriginals(theirs) {
+		due[f.SourceID] = time.Since(f.At) >= s.o.DeleteAfter
 	}
 	return due
 }
 
-// follows reports whether the original is to be deleted too. That needs a front's record that a client has asked for the deletion
-// (Witnessed), because the source might otherwise just have lost the topic.
-func (s *Syncer) follows(theirs *ledger.View, f *deletenote.Fate) bool {
+// shouldDeleteOriginal reports whether a topic that was deleted on the new source is to be deleted on this cluster too. That requires a
+// front's ledger note that a client requested the deletion. Without such a note, the source may simply have lost the topic.
+func (s *Syncer) shouldDeleteOriginal(theirs *ledger.View, f *deletenote.Deletion) bool {
 	if s.o.DeleteAfter <= 0 {
 		return false // Without topics.delete_after, every original is kept.
 	}
-	// The front may have noted the deletion under the topic's id on either cluster.
-	return !deletenote.Witnessed(theirs, f.Topic, f.Source).IsZero() || !deletenote.Witnessed(theirs, f.Topic, f.Here).IsZero()
+	// The front may have stored the deletion under the topic's id on either cluster.
+	return !deletenote.TopicDeletedAt(theirs, f.Topic, f.SourceID).IsZero() || !deletenote.TopicDeletedAt(theirs, f.Topic, f.LocalID).IsZero()
 }
 
-// isOriginal reports whether a topic here is such an original, and has no records yet. The source's topic of that name is
-// then its successor, which must neither be mirrored into it nor call it a stranger.
-func (s *Syncer) isOriginal(have *kadm.TopicDetail) bool {
-	theirs, _ := s.theirs.Followed()
+// isDeletedOriginal reports whether have is one of the deletedOriginals, and has no ledger entries yet. A source topic with the same name
+// is then a new topic. The new topic must not be mirrored into have, and have must not be reported as a topic of another origin.
+func (s *Syncer) isDeletedOriginal(have *kadm.TopicDetail) bool {
+	theirs, _ := s.sourceLedger.Followed()
 	return theirs != nil && !s.local.View.HasTopic(have.Topic) &&
-		slices.ContainsFunc(s.originals(theirs), func(f *deletenote.Fate) bool { return f.Source == ledger.ID(have.ID) })
+		slices.ContainsFunc(s.deletedOriginals(theirs), func(f *deletenote.Deletion) bool { return f.SourceID == ledger.ID(have.ID) })
 }
 
-// inTheWay reports whether an original keeps its successor from being mirrored, and no switch is about to end that.
-func (s *Syncer) inTheWay(topic string, r review) bool {
+// blocksNewTopic reports whether the original topic on this cluster keeps a new source topic with the same name from being mirrored. The
+// result is false during a switch, which is about to resolve the conflict.
+func (s *Syncer) blocksNewTopic(topic string, r deletionScan) bool {
 	_, again := r.found[topic]
 	return again && !r.fenced && !s.local.View.ClientLocation(s.o.Name).Moving
 }
 
-// keepOriginals gives the records of a take-over to the originals that stay, or that are in the way. From then on they are
-// like any copy whose source has deleted its topic, and the operator is warned.
-func (s *Syncer) keepOriginals(ctx context.Context, r review) {
-	theirs, _ := s.theirs.Followed()
+// keepOriginals writes ledger entries for those deletedOriginals that are to be kept, or that block a new topic with the same name. Each is
+// then handled like any copy of a topic that the source has deleted, and the operator is warned.
+func (s *Syncer) keepOriginals(ctx context.Context, r deletionScan) {
+	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil || s.Deleted() || !theirs.Fresh() {
 		return
 	}
-	for _, f := range s.originals(theirs) {
-		l := lifeOf(s.local.View, f.Topic)
-		unrecorded := l.stage == None || l.stage == Ended // The ledger here has no records under this name.
-		// The take-over has begun, but some partitions may still lack their ledger record.
-		takenOver := l.stage == Following && l.Here == f.Source
+	for _, f := range s.deletedOriginals(theirs) {
+		l := ledgerStateOf(s.local.View, f.Topic)
+		unrecorded := l.stage == None || l.stage == Ended // This cluster's ledger has no partition entries under this name.
+		// The takeover has begun, but some partitions may still lack their ledger entry.
+		takenOver := l.stage == Mirroring && l.Here == f.SourceID
 		if !unrecorded && !takenOver {
-			continue // The ledger has another topic under this name, or the original has since been stopped or is being deleted.
+			continue // The ledger has another topic under this name, or the original has since failed over or is being deleted.
 		}
-		if s.follows(theirs, f) && !s.local.View.HasTopic(f.Topic) && !s.inTheWay(f.Topic, r) {
-			continue // The original is to be deleted, and ledger records would keep dropOriginals from that.
+		if s.shouldDeleteOriginal(theirs, f) && !s.local.View.HasTopic(f.Topic) && !s.blocksNewTopic(f.Topic, r) {
+			continue // The original is to be deleted, and dropOriginals would skip a topic that has ledger entries.
 		}
 
-		have, err := s.destination(ctx, f.Topic)
-		if err != nil || have == nil || ledger.ID(have.ID) != f.Source {
-			continue // the next sync looks again
+		have, err := s.lookupDestination(ctx, f.Topic)
+		if err != nil || have == nil || ledger.ID(have.ID) != f.SourceID {
+			continue // the next sync retries
 		}
 		var first []*ledger.PartitionState
 		for p := range have.Partitions {
 			if s.local.View.Partition(f.Topic, p) == nil && s.local.Owned.Has(ledger.PartitionOf(f.Topic, p)) {
-				rec := s.record(partkey.Of(f.Topic, p), &Topic{Source: *have, taken: map[int32]bool{p: true}})
-				rec.TopicID = f.Source
+				rec := s.initialState(partkey.Of(f.Topic, p), &Topic{Source: *have, takenOver: map[int32]bool{p: true}})
+				rec.TopicID = f.SourceID
 				rec.Log = *epoch.Adopt(nil, 0)
 				first = append(first, rec)
 			}
@@ -113,58 +116,60 @@ func (s *Syncer) keepOriginals(ctx context.Context, r review) {
 	}
 }
 
-// dropOriginals lets the deletions follow, if the mirror is configured so. It returns why topics are still here.
-func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string {
-	theirs, _ := s.theirs.Followed()
+// dropOriginals deletes the topics on this cluster that clients have deleted on the source since a switch, if topics.delete_after is set.
+// It returns the reason for each topic that could not be deleted.
+func (s *Syncer) dropOriginals(ctx context.Context, r deletionScan) map[string]string {
+	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil || s.Deleted() || !theirs.Fresh() {
 		return nil
 	}
 	kept := map[string]string{}
 	began := time.Now()
-	for _, f := range s.originals(theirs) {
+	for _, f := range s.deletedOriginals(theirs) {
 		switch {
-		case !r.means(f.Topic):
-			continue // Another instance is responsible for the topic, or the failover or switch at hand leaves it out.
+		case !r.covers(f.Topic):
+			continue // Another instance is responsible for the topic, or the current failover or switch doesn't include it.
 		case s.local.View.HasTopic(f.Topic):
-			continue // The original has got ledger records, so it is treated like any copy.
-		case !s.follows(theirs, f), s.inTheWay(f.Topic, r):
-			// The original is to stay, or a new topic of its name waits for it to go. keepOriginals gives it ledger records, so that the
-			// operator is warned.
+			continue // The original now has ledger entries, so it is handled like any copy.
+		case !s.shouldDeleteOriginal(theirs, f), s.blocksNewTopic(f.Topic, r):
+			// The original is to be kept, or it blocks a new topic with the same name. keepOriginals writes ledger entries for the
+			// original, so that the operator is warned.
 			continue
 		}
 
-		here := func() Side {
-			side, _ := askAll(ctx, s.local.Client, []string{f.Topic}).of(f.Topic, f.Source, 0)
+		here := func() Presence {
+			side, _ := queryAllBrokers(ctx, s.local.Client, []string{f.Topic}).compare(f.Topic, f.SourceID, 0)
 			return side
 		}
 		due := r.fenced || time.Since(f.At) >= s.o.DeleteAfter
-		if !due || Next(Facts{Source: Absent, Destination: here(), Ledger: Held, Due: due}) != Drop {
+		if !due || Next(Facts{Source: Absent, Destination: here(), Stage: Suspended, Due: due}) != MarkForDeletion {
 			continue
 		}
-		now, err := s.current(ctx, began)
+		now, err := s.currentLedger(ctx, began)
 		deleted := false
 		if err == nil {
 			deleted, err = s.dropOriginal(ctx, now, f)
 		}
 		if err != nil {
 			s.log.Warn("a deletion does not follow", "topic", f.Topic, "err", err)
-			kept[f.Topic] = stillHere + err.Error()
+			kept[f.Topic] = notDeletedPrefix + err.Error()
 			continue
 		}
-		// The sync that follows must not meet the old topic at a broker that lags.
-		for limit := time.Now().Add(witnessWait); deleted && here() == Grown && time.Now().Before(limit); {
-			backoff.Sleep(ctx, lookPause)
+		// Wait until no broker lists the deleted topic, so that the next sync doesn't find it in stale metadata.
+		for limit := time.Now().Add(brokersTimeout); deleted && here() == Grown && time.Now().Before(limit); {
+			backoff.Sleep(ctx, checkPause)
 		}
 	}
 	return kept
 }
 
-// dropOriginal deletes an original, unless another instance has given it records. It is like any copy then, which an operator may keep.
-func (s *Syncer) dropOriginal(ctx context.Context, now ledger.SyncedView, f *deletenote.Fate) (deleted bool, _ error) {
+// dropOriginal deletes the original topic on this cluster, unless another instance has written ledger entries for it. With ledger entries,
+// the topic is handled like any copy, which an operator may choose to keep.
+func (s *Syncer) dropOriginal(ctx context.Context, now ledger.SyncedView, f *deletenote.Deletion) (deleted bool, _ error) {
 	if now.HasTopic(f.Topic) {
 		return false, nil
 	}
 	s.log.Warn("clients have deleted a topic since their switch, and topics.delete_after is set: it is deleted here too", "topic", f.Topic)
-	err := s.local.deleteByID(ctx, f.Topic, f.Source)
+	err := s.local.deleteByID(ctx, f.Topic, f.SourceID)
 	return err == nil, err
 }

@@ -10,105 +10,105 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// A copy whose topic the source lacks may be the last one. What happens to it depends on what is known of the cause:
+// When a topic is missing on the source, its copy may be the last one. What happens to the copy depends on the cause:
+//   - If a client deleted the topic through a front, the copy is deleted after topics.delete_after, or at a switch.
+//   - If the source lost many topics at once, the copy is kept until an operator decides.
+//   - If the cause is unknown, the copy is deleted after topics.delete_after.
 //
-//	a client has deleted it through a front   it goes after topics.delete_after, or at a switch
-//	the source has lost much at once          it stays until an operator decides
-//	nothing                                   it goes after topics.delete_after
-//
-// The topic's note keeps the cause, because the evidence fades: witnesses expire, and the operator may drop some of the
-// lost topics.
+// The topic's deletion note stores the cause, because the evidence doesn't last. The fronts' notes about clients' deletions expire, and the
+// operator may delete some of the lost topics' copies.
 
-// witnessed reports whether a client has deleted a copy's topic through a front, of this Lockstep or of the source's.
-func (s *Syncer) witnessed(l life) bool {
-	at := deletenote.Witnessed(s.local.View, l.Topic, l.Source)
-	if theirs, _ := s.theirs.Followed(); at.IsZero() && theirs != nil {
-		at = deletenote.Witnessed(theirs, l.Topic, l.Source)
+// deletedByClient reports whether a client deleted the source's topic through a front. It checks the ledgers of both clusters.
+func (s *Syncer) deletedByClient(l topicLedgerState) bool {
+	at := deletenote.TopicDeletedAt(s.local.View, l.Topic, l.Source)
+	if theirs, _ := s.sourceLedger.Followed(); at.IsZero() && theirs != nil {
+		at = deletenote.TopicDeletedAt(theirs, l.Topic, l.Source)
 	}
 	if at.IsZero() || !l.Source.IsZero() {
 		return !at.IsZero()
 	}
-	// Without ids, only the time tells this topic from another of its name.
-	if l.note.About(l.Copy) {
-		return at.Before(l.note.At.Add(deletenote.WitnessLag)) && l.note.At.Sub(at) < s.o.Refresh+SyncLimit
+	// Without topic ids, only the time of the deletion distinguishes this topic from another with the same name.
+	if l.note.AppliesTo(l.Copy) {
+		return at.Before(l.note.At.Add(deletenote.ClientNoteLag)) && l.note.At.Sub(at) < s.o.Refresh+SyncTimeout
 	}
-	return time.Since(at) < s.o.Refresh+SyncLimit
+	return time.Since(at) < s.o.Refresh+SyncTimeout
 }
 
-// AwaitWitnesses waits until both ledgers show what the fronts have stored by now. It may give up soon, because only a
-// witness that is present lets a copy go sooner.
-func (s *Syncer) AwaitWitnesses(ctx context.Context) {
+// AwaitClientNotes waits until this instance has read, from both ledgers, the notes about clients' deletions that the fronts have stored so
+// far. A short timeout is safe, because a missing note can only delay the deletion of a copy.
+func (s *Syncer) AwaitClientNotes(ctx context.Context) {
 	now := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, 2*deletenote.WitnessLag)
+	ctx, cancel := context.WithTimeout(ctx, 2*deletenote.ClientNoteLag)
 	defer cancel()
-	if theirs, _ := s.theirs.Followed(); theirs != nil {
-		_, _ = s.theirs.Sync(ctx, theirs, now)
+	if theirs, _ := s.sourceLedger.Followed(); theirs != nil {
+		_, _ = s.sourceLedger.Sync(ctx, theirs, now)
 	}
 	_, _ = s.local.View.Sync(ctx, now)
 }
 
-// cause returns what is known of why the source lacks a copy's topic. disaster is asked only if that matters.
-func (s *Syncer) cause(l life, disaster func() bool) deletenote.Cause {
-	noted := l.note.About(l.Copy)
+// deletionCause returns why a topic is missing on the source, or "" if the cause is unknown. It calls disaster only if the result depends
+// on it.
+func (s *Syncer) deletionCause(l topicLedgerState, disaster func() bool) deletenote.Cause {
+	noted := l.note.AppliesTo(l.Copy)
 	switch {
-	case s.witnessed(l):
+	case s.deletedByClient(l):
 		return deletenote.ByClient
 	case noted && (l.note.Cause != "" || time.Since(l.note.At) > lossnote.Window):
 		return l.note.Cause // The note has a cause already, or is too old to belong to a loss that is noticed now.
 	case !disaster():
 		return ""
-	case s.witnessed(l): // that has taken a while
+	case s.deletedByClient(l): // Check again, because the call of disaster may have taken a while.
 		return deletenote.ByClient
 	}
 	return deletenote.Disaster
 }
 
-// disaster reports whether the source has lost much at once.
-func (s *Syncer) disaster(ctx context.Context, r review) bool {
-	if !s.lostMuch(r) {
+// confirmDisaster reports whether the source has lost many topics at once, other than through clients' deletions.
+func (s *Syncer) confirmDisaster(ctx context.Context, r deletionScan) bool {
+	if !s.lostManyTopics(r) {
 		return false
 	}
-	// A client may just be deleting them through a front. The wait is short, because the verdict can't name the loss
-	// meanwhile, and a note that comes later still counts at the next sync.
+	// A client may be deleting the topics through a front right now, so wait for the front's ledger notes. The wait is short, because the
+	// verdict can't report the loss in the meantime. A note that arrives later is taken into account at the next sync.
 	if !r.fenced {
-		backoff.Sleep(ctx, deletenote.WitnessLag/4)
-		s.AwaitWitnesses(ctx)
+		backoff.Sleep(ctx, deletenote.ClientNoteLag/4)
+		s.AwaitClientNotes(ctx)
 	}
-	return s.lostMuch(r)
+	return s.lostManyTopics(r)
 }
 
-// lostMuch reports whether so many of the mirrored topics are missing on the source that it looks like a disaster. It counts all topics of
-// the mirror, whichever instance looks after them, so that every instance comes to the same result. Topics that went earlier, or at a
-// client's request, count neither as lost nor as present.
-func (s *Syncer) lostMuch(r review) bool {
+// lostManyTopics reports whether so many mirrored topics are missing on the source that it looks like a disaster. It counts all topics of
+// the mirror, whichever instance is responsible for them, so that every instance gets the same result. Topics that a client deleted, or
+// that disappeared too long ago, are not counted at all.
+func (s *Syncer) lostManyTopics(r deletionScan) bool {
 	lost, all := 0, 0
 	for name := range s.local.View.Topics() {
-		l := lifeOf(s.local.View, name)
+		l := ledgerStateOf(s.local.View, name)
 		switch {
-		case l.stage != Following && l.stage != Held:
-			continue // Only a copy that is mirrored (Following), or that a switch has stopped for a while (Held), needs its source.
+		case l.stage != Mirroring && l.stage != Suspended:
+			continue // A copy needs its source only while it is mirrored, or is STOPPED temporarily for a switch.
 		case ledger.IsDrillTopic(name), !s.o.Filter.Match(name):
-			continue // It is not among the topics that the mirror is configured for.
-		case !s.answersFor(l):
-			continue // This source's list says nothing about it, as when the copy is another mirror's or of another cluster.
+			continue // The mirror is not configured to copy this topic.
+		case !s.isSourceOf(l):
+			continue // The copy comes from another mirror or another cluster, for example, so this source's topic list is irrelevant.
 		}
 
 		t, listed := r.found[name]
-		noted := l.note.About(l.Copy)
+		noted := l.note.AppliesTo(l.Copy)
 		switch {
-		case !noted && listed && compare(&Shape{ID: ledger.ID(t.ID)}, l.Source, 0) == Same:
+		case !noted && listed && compare(&Metadata{ID: ledger.ID(t.ID)}, l.Source, 0) == Same:
 			all++ // The source still has the topic.
-		case noted && (l.note.Cause == deletenote.ByClient || time.Since(l.note.At) > lossnote.Window), s.witnessed(l):
-			// A client has deleted the topic, or it went too long ago to belong to this loss.
+		case noted && (l.note.Cause == deletenote.ByClient || time.Since(l.note.At) > lossnote.Window), s.deletedByClient(l):
+			// A client has deleted the topic, or the topic disappeared too long ago to be part of this loss.
 		default:
 			lost++
 			all++
 		}
 	}
-	return lossnote.Much(lost, all)
+	return lossnote.IsDisaster(lost, all)
 }
 
-// dropOldWitnesses keeps the fronts' notes from piling up.
-func (s *Syncer) dropOldWitnesses(ctx context.Context, r review) error {
-	return s.local.Writer.PutNotes(ctx, deletenote.OldWitnesses(s.local.View, time.Now(), r.means)...)
+// dropExpiredClientNotes removes the fronts' expired notes about clients' deletions from the ledger.
+func (s *Syncer) dropExpiredClientNotes(ctx context.Context, r deletionScan) error {
+	return s.local.Writer.PutNotes(ctx, deletenote.ExpiredClientNotes(s.local.View, time.Now(), r.covers)...)
 }

@@ -23,19 +23,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
-// Instance is what [Local] needs of the instance in which it runs.
+// Instance is the interface through which this package calls the Lockstep process in which it runs. [Local] uses it to get the
+// destination's cluster id, to refresh metadata, and to clean up after deleted topics.
 type Instance interface {
-	// ClusterID returns the destination's id, or "" while that is unknown.
+	// ClusterID returns the destination's cluster id, or "" while the id is unknown.
 	ClusterID() string
-	// RefreshDestination asks for a call of [Local.Polled] soon. It must not block.
+	// RefreshDestination requests new metadata of the destination, which is soon passed to [Local.UpdateMetadata]. RefreshDestination must
+	// not block.
 	RefreshDestination()
-	// End ends a partition, whichever mirror runs it, and writes no checkpoint.
-	End(ctx context.Context, topic string, partition int32)
+	// EndPartition ends the mirroring of a partition, whichever mirror copies it. No checkpoint is written to the ledger.
+	EndPartition(ctx context.Context, topic string, partition int32)
 	// DropSpool deletes a topic's spool, if it has one.
 	DropSpool(ctx context.Context, topic string)
 }
 
-// Destination is the destination cluster and its ledger. All fields are required.
+// Destination holds the dependencies of [Local]: the Kafka client for the destination cluster, and the objects that read and write that
+// cluster's ledger. All fields are required.
 type Destination struct {
 	Client   *kgo.Client
 	View     *ledger.View
@@ -45,51 +48,52 @@ type Destination struct {
 	Logger   *slog.Logger
 }
 
-// Local does all that needs no source. An instance has one.
+// Local is the component that manages mirrored topics on the destination without contacting any source. It updates the ledger when topics
+// are deleted or get more partitions on the destination, and restores topic configs after a failover. Each instance has one Local.
 type Local struct {
 	Destination
-	syncers []*Syncer
-	polled  atomic.Pointer[Listing] // the destination's newest metadata, until the loop has taken it
-	wake    jobs.Wake
-	noting  [ledger.Partitions]turn.Turn // see renote
+	syncers   []*Syncer
+	polled    atomic.Pointer[Listing] // the destination's latest metadata, until reconcileLoop consumes it
+	wake      jobs.Wake
+	noteLocks [ledger.Partitions]turn.Turn // serialise replaceNote, one lock for each ledger partition
 }
 
 const (
-	lookPause    = 50 * time.Millisecond // the shortest pause between two looks at the ledger
-	lookPauseMax = 3 * time.Second
+	checkPause    = 50 * time.Millisecond // the shortest pause between two checks of the ledger
+	checkPauseMax = 3 * time.Second
 )
 
 // NewLocal returns a Local without mirrors.
 func NewLocal(d Destination) *Local { return &Local{Destination: d, wake: make(jobs.Wake, 1)} }
 
-// Run follows the destination's topics, and restores the configs of those that are failed over, until ctx ends.
+// Run keeps the ledger consistent with the destination's topics, and restores the configs of failed-over topics, until ctx ends.
 func (lc *Local) Run(ctx context.Context) {
 	var restoring sync.WaitGroup
 	restoring.Go(func() { lc.restoreConfigs(ctx) })
-	lc.followTopics(ctx)
+	lc.reconcileLoop(ctx)
 	restoring.Wait()
 }
 
-// Polled hands over newer metadata of the destination. It must cover the topics that the ledger names.
-func (lc *Local) Polled(l Listing) {
+// UpdateMetadata passes newer metadata of the destination to Run. The metadata must cover all topics that are in the ledger.
+func (lc *Local) UpdateMetadata(l Listing) {
 	lc.polled.Store(&l)
 	lc.wake.Wake()
 }
 
-// followTopics keeps the ledger true to the destination's topics. It asks no source, so it works for a failed-over
-// topic whose source is gone, and for one whose mirror is no longer configured.
-func (lc *Local) followTopics(ctx context.Context) {
+// reconcileLoop keeps the ledger consistent with the destination's topics. It never contacts a source. So it also works for a failed-over
+// topic whose source is gone, and for a topic whose mirror is no longer configured.
+func (lc *Local) reconcileLoop(ctx context.Context) {
 	view := lc.View
-	var told map[string]ending
+	var notified map[string]endedTopic
 	for ctx.Err() == nil {
 		changed := view.Changed()
 		began := time.Now()
 		notes := deletenote.All(view)
-		work := lc.suspects(notes, lc.polled.Swap(nil))
-		told = lc.wakeForEnded(notes, told)
-		// The look walks all notes, so it is rarer in a ledger that has many.
-		rest := min(max(lookPause, 50*time.Since(began)), lookPauseMax)
-		if err := lc.settle(ctx, work); err != nil && ctx.Err() == nil {
+		work := lc.topicsToReconcile(notes, lc.polled.Swap(nil))
+		notified = lc.wakeForEnded(notes, notified)
+		// Each check scans all ledger notes, so the pause grows with the time that the scan took.
+		rest := min(max(checkPause, 50*time.Since(began)), checkPauseMax)
+		if err := lc.reconcile(ctx, work); err != nil && ctx.Err() == nil {
 			lc.Logger.Warn("the ledger does not fit the destination's topics yet", "err", err)
 			rest = time.Second
 		}
@@ -104,21 +108,20 @@ func (lc *Local) followTopics(ctx context.Context) {
 	}
 }
 
-// suspects returns the topics about which something may have to be done. notes are the ledger's entries about deleted topics. Their Step is
-// Orphaned while a copy is kept although the source has deleted its topic, and Ended when nothing is left to do. polled is the
-// destination's newest metadata, and may be nil.
-func (lc *Local) suspects(notes []*deletenote.Fate, polled *Listing) map[string]life {
-	out := map[string]life{}
+// topicsToReconcile returns the topics that may need an action. notes are the ledger's deletion notes. A note's Step is Orphaned while the
+// copy of a deleted topic is kept, and Ended when nothing is left to do. polled is the destination's latest metadata, and may be nil.
+func (lc *Local) topicsToReconcile(notes []*deletenote.Deletion, polled *Listing) map[string]topicLedgerState {
+	out := map[string]topicLedgerState{}
 	for _, f := range notes {
 		if f.Step == deletenote.Ended {
 			continue
 		}
-		l := lifeOf(lc.View, f.Topic)
+		l := ledgerStateOf(lc.View, f.Topic)
 		switch {
 		case f.Step != deletenote.Orphaned:
-			out[f.Topic] = l // The copy is to be deleted, or it is gone and its ledger records are to be removed.
-		case l.stage == Own && lc.Owned.Has(deletenote.Home(f.Topic)):
-			// An operator has kept the copy by a failover (Own), so the note is obsolete. This instance looks after the note (Home), and so
+			out[f.Topic] = l // The copy is to be deleted, or it is already gone and its ledger entries are to be removed.
+		case l.stage == FailedOver && lc.Owned.Has(deletenote.LedgerPartition(f.Topic)):
+			// An operator has kept the copy by failing it over, so the deletion note is obsolete. This instance maintains the note, and so
 			// has to remove it.
 			out[f.Topic] = l
 		}
@@ -131,76 +134,78 @@ func (lc *Local) suspects(notes []*deletenote.Fate, polled *Listing) map[string]
 		if ledger.IsDrillTopic(topic) || !sure {
 			continue
 		}
-		l := lifeOf(lc.View, topic)
+		l := ledgerStateOf(lc.View, topic)
 		here := compare(shape, l.Here, l.Records)
-		if next := Next(Facts{Source: l.unasked(), Destination: here, Ledger: l.stage}); next != Wait && next != Rest {
+		if next := Next(Facts{Source: l.assumedSource(), Destination: here, Stage: l.stage}); next != Wait && next != NoChange {
 			out[topic] = l
 		}
 	}
 	return out
 }
 
-// ending is what the mirrors have been woken for.
-type ending struct {
+// endedTopic is the state of a deleted topic at the time when the mirrors were last notified of it: when the deletion was noticed, and
+// whether the topic is barred from being mirrored again. It is remembered so that each change triggers only one sync.
+type endedTopic struct {
 	at     int64
 	barred bool
 }
 
-// wakeForEnded has the mirrors look at their sources once for each topic that has ended, so that they stop
-// reporting on it, and once more when it may be mirrored again. told is the result of the previous call.
-func (lc *Local) wakeForEnded(notes []*deletenote.Fate, told map[string]ending) map[string]ending {
-	next := map[string]ending{}
+// wakeForEnded requests a sync from all mirrors when a deleted topic's ledger entries have been removed, so that the mirrors no longer
+// report the topic. It requests another sync when the topic may be mirrored again. notified is the result of the previous call.
+func (lc *Local) wakeForEnded(notes []*deletenote.Deletion, notified map[string]endedTopic) map[string]endedTopic {
+	next := map[string]endedTopic{}
 	for _, f := range notes {
 		if f.Step != deletenote.Ended {
 			continue
 		}
-		next[f.Topic] = (ending{f.At.UnixNano(), f.Barred(lc.View)})
-		if told[f.Topic] != next[f.Topic] {
+		next[f.Topic] = (endedTopic{f.At.UnixNano(), f.BlocksMirroring(lc.View)})
+		if notified[f.Topic] != next[f.Topic] {
 			for _, s := range lc.syncers {
-				s.Soon()
+				s.RequestSync()
 			}
 		}
 	}
 	return next
 }
 
-// settle asks the destination about topics, and takes the next step for each. It asks after the ledger was read, so a
-// topic that the ledger names can't be too new for the answer.
-func (lc *Local) settle(ctx context.Context, work map[string]life) error {
+// reconcile fetches the destination's metadata for the topics in work, and takes the next action for each topic. The metadata is fetched
+// after the ledger was read, so a topic in the ledger can't be too new to appear in the metadata.
+func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState) error {
 	if len(work) == 0 || !lc.View.Fresh() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, SyncLimit)
+	ctx, cancel := context.WithTimeout(ctx, SyncTimeout)
 	defer cancel()
-	var asked turn.Once[witnesses]
+	var fetched turn.Once[brokerListings]
 	var g errgroup.Group
-	g.SetLimit(atOnce)
+	g.SetLimit(maxConcurrentTopics)
 	for _, l := range work {
 		g.Go(func() error {
-			home := lc.Owned.Has(deletenote.Home(l.Topic)) // This instance looks after the topic's deletion note.
-			f := Facts{Source: l.unasked(), Ledger: l.stage}
+			ownsNote := lc.Owned.Has(deletenote.LedgerPartition(l.Topic)) // This instance maintains the topic's deletion note.
+			f := Facts{Source: l.assumedSource(), Stage: l.stage}
 			var partitions int32
-			// Every instance asks the destination about a failed-over topic (Own), because clients may have added partitions that it has to
-			// enter in the ledger. About any other topic one instance is enough, and none asks once the copy is gone (Ending).
-			if l.stage == Own || (home && l.stage != Ending) {
-				said, err := asked.Get(ctx, func() (witnesses, error) { return askAll(ctx, lc.Client, sortedKeys(work)), nil })
+			// Every instance fetches the metadata of a failed-over topic, because clients may have added partitions that this instance must
+			// enter in the ledger. For any other topic, only the instance that maintains the deletion note does so. No metadata is needed
+			// once the copy is gone (Ending).
+			if l.stage == FailedOver || (ownsNote && l.stage != Ending) {
+				said, err := fetched.Get(ctx, func() (brokerListings, error) { return queryAllBrokers(ctx, lc.Client, sortedKeys(work)), nil })
 				if err != nil {
 					return err
 				}
-				f.Destination, partitions = said.of(l.Topic, l.Here, l.Records)
+				f.Destination, partitions = said.compare(l.Topic, l.Here, l.Records)
 			}
 			var err error
 			switch next := Next(f); {
-			case next == Forget:
-				err = lc.forget(ctx, l)
+			case next == RemoveEntries:
+				err = lc.removeLedgerEntries(ctx, l)
 			case next == Adopt:
 				err = lc.adoptPartitions(ctx, l, partitions)
-			case next == End && home:
-				err = lc.noteEnd(ctx, l)
+			case next == MarkEnding && ownsNote:
+				err = lc.markEnding(ctx, l)
 			case next == Delete:
 				err = lc.deleteCopy(ctx, l)
-			case next == Rest && home && l.note != nil:
-				err = lc.renote(ctx, l, nil) // the operator has kept the topic
+			case next == NoChange && ownsNote && l.note != nil:
+				err = lc.replaceNote(ctx, l, nil) // the operator has kept the topic
 			}
 			if err != nil {
 				return fmt.Errorf("topic %s: %w", l.Topic, err)
@@ -211,9 +216,9 @@ func (lc *Local) settle(ctx context.Context, work map[string]life) error {
 	return g.Wait()
 }
 
-// adoptPartitions records this instance's share of the partitions that were added after a failover. Their offsets and
-// epochs are the brokers' own, as in a topic that is taken over.
-func (lc *Local) adoptPartitions(ctx context.Context, l life, partitions int32) error {
+// adoptPartitions writes ledger entries for the partitions that were added to a topic after its failover, as far as this instance owns
+// them. Clients see the brokers' own offsets and leader epochs in these partitions.
+func (lc *Local) adoptPartitions(ctx context.Context, l topicLedgerState, partitions int32) error {
 	view := lc.View
 	var added []*ledger.PartitionState
 	for p := range partitions {
@@ -225,7 +230,7 @@ func (lc *Local) adoptPartitions(ctx context.Context, l life, partitions int32) 
 			Log: *epoch.Adopt(nil, 0), TopicID: l.Here, SourceTopicID: l.Source, SourceCluster: l.Cluster, Path: []string{l.Cluster},
 		}
 		if c := view.Command(l.Topic, p); c != nil {
-			r.CommandSeq = c.Seq // it was not meant for this partition
+			r.CommandSeq = c.Seq // The command is marked as done, because it was not meant for this new partition.
 		}
 		added = append(added, r)
 	}
@@ -238,14 +243,15 @@ func (lc *Local) adoptPartitions(ctx context.Context, l life, partitions int32) 
 	lc.Logger.Info("partitions that were added to a failed-over topic take writes", "topic", l.Topic, "partitions", len(added))
 	for _, s := range lc.syncers {
 		if s.o.Name == l.Mirror {
-			s.Soon() // a start now needs as many partitions on the source
+			s.RequestSync() // A failback now needs the same number of partitions on the source.
 		}
 	}
 	return nil
 }
 
-// deleteCopy takes a request back if it fails, because the operator may then decide to keep the topic.
-func (lc *Local) deleteCopy(ctx context.Context, l life) error {
+// deleteCopy deletes a topic's copy from the destination. If that fails, deleteCopy withdraws the deletion request in the ledger, because
+// the operator may then decide to keep the topic.
+func (lc *Local) deleteCopy(ctx context.Context, l topicLedgerState) error {
 	err := lc.deleteByID(ctx, l.Topic, l.Here)
 	if err == nil {
 		lc.Instance.RefreshDestination()
@@ -254,10 +260,11 @@ func (lc *Local) deleteCopy(ctx context.Context, l life) error {
 	kept := *l.note
 	kept.Step = deletenote.Orphaned
 	kept.Error = err.Error()
-	return errors.Join(err, lc.renote(ctx, l, &kept))
+	return errors.Join(err, lc.replaceNote(ctx, l, &kept))
 }
 
-// deleteByID can't hit a later topic of that name, unless the destination has no topic ids.
+// deleteByID deletes a destination topic by its id, so that a later topic with the same name is safe. If the destination has no topic ids,
+// the topic is deleted by name.
 func (lc *Local) deleteByID(ctx context.Context, topic string, id ledger.ID) error {
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.TopicNames = []string{topic}
@@ -275,23 +282,23 @@ func (lc *Local) deleteByID(ctx context.Context, topic string, id ledger.ID) err
 	return fmt.Errorf("the destination did not delete it (Lockstep's user needs Delete on the topic): %w", err)
 }
 
-// forget removes this instance's share of the ledger records of a topic whose copy is gone. The first partition's goes last, together with
-// everything else that is stored about the topic, so no instance takes the name for free too early.
-func (lc *Local) forget(ctx context.Context, l life) error {
+// removeLedgerEntries removes the ledger entries of a deleted copy's partitions, as far as this instance owns them. The entry of partition
+// 0 is removed last, together with everything else that is stored about the topic. So no instance treats the name as free too early.
+func (lc *Local) removeLedgerEntries(ctx context.Context, l topicLedgerState) error {
 	view, f := lc.View, *l.note
 	var old []*ledger.Partition
 	view.EachOf(l.Topic, func(e *ledger.Partition) {
-		if endsWith(&f, e) {
+		if belongsToDeletedCopy(&f, e) {
 			old = append(old, e)
 		}
 	})
 	if now := deletenote.Of(view, l.Topic); now == nil || *now != f {
-		return nil // The note about the deletion has changed meanwhile, so the ledger records may be those of a later topic.
+		return nil // The deletion note has changed in the meantime, so the ledger entries may belong to a later topic.
 	}
 
 	onlyFirstLeft := len(old) == 1 && old[0].Partition == 0
 	last := len(old) == 0 || onlyFirstLeft
-	finishes := last && f.Step == deletenote.Ending && lc.Owned.Has(deletenote.Home(l.Topic))
+	finishes := last && f.Step == deletenote.Ending && lc.Owned.Has(deletenote.LedgerPartition(l.Topic))
 	if finishes {
 		if err := lc.dropLeftovers(ctx, f); err != nil {
 			return err
@@ -301,42 +308,42 @@ func (lc *Local) forget(ctx context.Context, l life) error {
 	g.SetLimit(ledger.Partitions)
 	for _, e := range old {
 		if lc.Owned.Has(e.LedgerPartition) && (last || e.Partition > 0) {
-			g.Go(func() error { return lc.remove(ctx, e) })
+			g.Go(func() error { return lc.removePartition(ctx, e) })
 		}
 	}
 	if err := g.Wait(); err != nil || !finishes {
 		return err
 	}
 	f.Step = deletenote.Ended
-	return lc.renote(ctx, l, &f)
+	return lc.replaceNote(ctx, l, &f)
 }
 
-// endsWith reports whether a partition's ledger record is about the deleted copy that the note f describes, and so must be removed. This
-// instance's reading of the ledger may lag, and show the note of an earlier topic beside the records of a later one. f.Here is the copy's
-// topic id, and the step Ending means that its ledger records are being removed.
-func endsWith(f *deletenote.Fate, e *ledger.Partition) bool {
+// belongsToDeletedCopy reports whether a partition's ledger entry belongs to the deleted copy that the note f describes, and so must be
+// removed. The check is needed because this instance's copy of the ledger may lag. It can show the note of an earlier topic together with
+// the entries of a later topic.
+func belongsToDeletedCopy(f *deletenote.Deletion, e *ledger.Partition) bool {
 	switch {
-	case e.Record != nil && !f.Here.IsZero() && e.Record.TopicID == f.Here:
-		return true // The record and the note name the same topic id.
+	case e.Record != nil && !f.LocalID.IsZero() && e.Record.TopicID == f.LocalID:
+		return true // The entry and the note have the same topic id.
 	case f.Step != deletenote.Ending:
-		return false // The records are not being removed now, so this one may be about a later topic.
+		return false // The copy's entries are not being removed now, so this entry may belong to a later topic.
 	}
-	// While the records are being removed, a record also goes if its topic id can't be compared with the note's.
-	return e.Record == nil || e.Record.TopicID.IsZero() || f.Here.IsZero()
+	// While the copy's entries are being removed, an entry is also removed if its topic id can't be compared with the note's.
+	return e.Record == nil || e.Record.TopicID.IsZero() || f.LocalID.IsZero()
 }
 
-// remove ends a partition that this instance owns, and deletes its entries.
-func (lc *Local) remove(ctx context.Context, e *ledger.Partition) error {
-	lc.Instance.End(ctx, e.Topic, e.Partition)
+// removePartition ends the mirroring of a partition that this instance owns, and deletes the partition's ledger entries.
+func (lc *Local) removePartition(ctx context.Context, e *ledger.Partition) error {
+	lc.Instance.EndPartition(ctx, e.Topic, e.Partition)
 	return lc.Owned.Write(ctx, e.LedgerPartition, func() error { return lc.Writer.Delete(ctx, e.Topic, e.Partition) })
 }
 
-func (lc *Local) dropLeftovers(ctx context.Context, f deletenote.Fate) error {
-	if err := lc.Writer.PutNotes(ctx, f.Leftovers(lc.View)...); err != nil {
+func (lc *Local) dropLeftovers(ctx context.Context, f deletenote.Deletion) error {
+	if err := lc.Writer.PutNotes(ctx, f.LeftoverTombstones(lc.View)...); err != nil {
 		return err
 	}
-	// Few topics have a spool, and a later topic ignores the entries of an earlier one.
-	limit, cancel := context.WithTimeout(ctx, witnessWait)
+	// Deleting the spool is best effort. Few topics have a spool, and a later topic ignores what an earlier topic left in the spool.
+	limit, cancel := context.WithTimeout(ctx, brokersTimeout)
 	defer cancel()
 	lc.Instance.DropSpool(limit, f.Topic)
 	return lc.Writer.DeleteTopicConfigs(ctx, f.Topic)

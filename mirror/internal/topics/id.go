@@ -7,15 +7,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// chooseID decides which id clients see for a topic. It runs before the topic's
-// first records are written, and at every sync after that (began).
+// chooseID decides which topic id clients see. It runs before the topic's first ledger entries are written, and again at every later sync,
+// when began is true.
 //
-// A new topic gets its source's id, so that clients which move here recognise it.
-// A topic that exists here keeps the id that its clients know, because franz-go
-// takes another id for another topic. With all set it gets the source's too, at a
-// time when no partition is open for writes. So does a topic whose clients a switch
-// has taken to the source, because they may know a newer topic of that name there.
-// One that a reader has only named counts as new, because its writers will move here.
+// A new topic gets the source's id, so that clients that move to this cluster recognise the topic. An empty topic that the brokers created
+// only because a consumer requested it is treated as new, because its producers will move to this cluster.
+//
+// A topic that already exists on this cluster keeps the id that its clients know, because franz-go treats a different id as a different
+// topic. In two cases, such a topic gets the source's id too, at a time when none of its partitions is writable:
+//   - The parameter all is true.
+//   - A switch has moved the clients to the source, where they may have seen a newer topic with the same name.
 func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error {
 	view := s.local.View
 	name := t.Source.Topic
@@ -23,34 +24,34 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	if c := view.ClientLocation(s.o.Name); c.Attempt > 0 && !c.OnThisCluster {
 		all = true
 	}
-	if began && (!all || !s.copies(name, want)) {
+	if began && (!all || !s.isCopyOf(name, want)) {
 		return nil
 	}
-	// noted is the id that the ledger tells the proxy to show. It is zero if clients see the brokers' own.
-	noted, err := ledger.TopicIDNote.Value(view, name)
+	// stored is the id that the proxy shows according to the ledger. It is zero if clients see the brokers' own id.
+	stored, err := ledger.TopicIDNote.Value(view, name)
 	if err != nil {
 		return err
 	}
 	switch {
 	case !began && view.HasTopic(name):
-		return nil // the instance that wrote the first record has decided
+		return nil // the instance that wrote the first ledger entry has chosen the id
 	case !ledger.AllSupportMoves(view.Instances(), time.Now()):
-		// An instance of an earlier version would go on showing the brokers' id, so ids would differ between connections (W2).
+		// An instance of an earlier version would still show the brokers' id, so the id would differ between connections (W2).
 		if began {
 			return nil
 		}
 		s.log.Warn("an instance of an earlier version is running, so clients will see the destination's own topic id: "+
 			"after the upgrade, set topics.source_ids to all", "topic", name)
 		want = ledger.ID{}
-	case !began && s.knownToClients(view, name, t.taken):
-		want = ledger.ID{} // The zero id means that clients see the destination's own, which they may know already.
+	case !began && s.knownToClients(view, name, t.takenOver):
+		want = ledger.ID{} // With the zero id, clients see the destination's own id, which they may already know.
 	}
 
 	switch {
-	case want == noted:
+	case want == stored:
 		return nil
-	case began && noted.IsZero() && want == view.TopicIDs(name).Own:
-		return nil // The brokers here have the wanted id themselves (Own), so clients see it without an entry in the ledger.
+	case began && stored.IsZero() && want == view.TopicIDs(name).Own:
+		return nil // The destination's brokers already have the wanted id, so clients see it without a ledger entry.
 	}
 
 	n := ledger.TopicIDNote.New(name, want)
@@ -64,22 +65,21 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	return err
 }
 
-// knownToClients reports whether clients may know a topic under the destination's id, because it exists here before it is
-// mirrored. taken has its partitions that held records by then.
+// knownToClients reports whether clients may know a topic by the destination's id, because the topic existed on the destination before it
+// was mirrored. taken has the partitions that contained records at that time.
 func (s *Syncer) knownToClients(view *ledger.View, topic string, taken map[int32]bool) bool {
 	switch {
 	case taken == nil:
 		return false // The destination has no such topic yet.
 	case len(taken) > 0:
-		return true // It holds records.
+		return true // The topic contains records.
 	}
-	// An empty topic counts as new if the brokers have created it only because a reader has named it.
-	return !s.unwritten(view, topic)
+	// An empty topic is treated as new if the brokers created it only because a consumer requested it.
+	return !s.isAutoCreated(view, topic)
 }
 
-// copies reports whether all partitions of a topic are bound to the source topic
-// with the given id.
-func (s *Syncer) copies(topic string, id ledger.ID) bool {
+// isCopyOf reports whether all partitions of a topic are being mirrored from the source topic with the given id.
+func (s *Syncer) isCopyOf(topic string, id ledger.ID) bool {
 	all := !id.IsZero()
 	s.local.View.EachOf(topic, func(p *ledger.Partition) {
 		all = all && Bound(p) && p.Record.SourceTopicID == id

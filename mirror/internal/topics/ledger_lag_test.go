@@ -62,10 +62,10 @@ func TestAStopThatIsNotReadYetKeepsTheCopyOfADeletedTopic(t *testing.T) {
 			r := newRig(t, kfake.SeedTopics(2, "t"))
 			r.o.DeleteAfter = time.Minute
 			id := ledger.ID(r.begun().Source.ID)
-			require.NoError(t, r.local.Writer.PutNotes(t.Context(), deletenote.Witness("t", id, time.Now())))
+			require.NoError(t, r.local.Writer.PutNotes(t.Context(), deletenote.TopicDeleteNote("t", id, time.Now())))
 			_, err := r.src.DeleteTopic(t.Context(), "t")
 			require.NoError(t, err)
-			r.followDeletions(t.Context(), r.looked())
+			r.syncDeletions(t.Context(), r.looked())
 			require.Equal(t, deletenote.Orphaned, deletenote.Of(r.view, "t").Step)
 			time.Sleep(r.o.DeleteAfter)
 
@@ -81,7 +81,7 @@ func TestAStopThatIsNotReadYetKeepsTheCopyOfADeletedTopic(t *testing.T) {
 					At:        time.Now(),
 				})
 			}
-			r.followDeletions(t.Context(), r.looked())
+			r.syncDeletions(t.Context(), r.looked())
 			require.Equal(t, want, deletenote.Of(r.view, "t").Step)
 		})
 	}
@@ -91,7 +91,7 @@ func TestATopicWhoseCopyHasBegunUnreadIsNotUnborn(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
 		r.storeUnread(1, r.emptyHere())
-		require.NoError(t, r.dropUnborn(t.Context(), "t", ledger.ID{1}))
+		require.NoError(t, r.dropUncopied(t.Context(), "t", ledger.ID{1}))
 		require.NotNil(t, r.here.TopicInfo("t"))
 	})
 }
@@ -106,7 +106,7 @@ func TestATopicWithAnUnreadRecordDoesNotMakeWay(t *testing.T) {
 				r.storeUnread(1, record)
 			}
 			l := r.looked()
-			have, err := r.destination(t.Context(), "t")
+			have, err := r.lookupDestination(t.Context(), "t")
 			require.NoError(t, err)
 			require.Error(t, r.takeOver(t.Context(), &Topic{Source: l.Found["t"]}, have, l.Listed))
 			require.Equal(t, recorded, r.here.TopicInfo("t") != nil)
@@ -126,24 +126,24 @@ func TestAnOriginalWithAnUnreadRecordStays(t *testing.T) {
 	for _, recorded := range []bool{false, true} {
 		bubble.Test(t, func(t *bubble.T) {
 			r, other := newRig(t), newRig(t)
-			r.o.DeleteAfter, r.theirs = time.Minute, behindLockstep{standIn{r}, other.view}
+			r.o.DeleteAfter, r.sourceLedger = time.Minute, behindLockstep{standIn{r}, other.view}
 			record, theirs := r.emptyHere(), other.local.Writer
 			require.NoError(t, theirs.Propose(t.Context(), "m", ledger.Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))
-			deleted := deletenote.Fate{
+			deleted := deletenote.Deletion{
 				Topic:    "t",
 				Mirror:   "m",
 				Step:     deletenote.Ended,
 				Cause:    deletenote.Retired,
 				Switched: true,
-				Source:   record.TopicID,
+				SourceID: record.TopicID,
 				At:       time.Now(),
 			}
 			require.NoError(t, deleted.Put(t.Context(), theirs))
-			require.NoError(t, theirs.PutNotes(t.Context(), deletenote.Witness("t", record.TopicID, time.Now())))
+			require.NoError(t, theirs.PutNotes(t.Context(), deletenote.TopicDeleteNote("t", record.TopicID, time.Now())))
 			if recorded {
 				r.storeUnread(1, record)
 			}
-			require.Empty(t, r.dropOriginals(t.Context(), review{means: func(string) bool { return true }, fenced: true}))
+			require.Empty(t, r.dropOriginals(t.Context(), deletionScan{covers: func(string) bool { return true }, fenced: true}))
 			require.Equal(t, recorded, r.here.TopicInfo("t") != nil)
 		})
 	}

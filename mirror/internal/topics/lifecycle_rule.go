@@ -1,117 +1,122 @@
 package topics
 
-// A topic is its id, not its name. [Next] takes what the source has, what the destination has and what the ledger says
-// under one name, and returns the next action. Each action is safe to repeat, and the caller looks again after it.
-// This file does no I/O and reads no clock.
+// A topic is identified by its id, not by its name. For one name, [Next] takes the state of the source, the destination and the ledger, and
+// returns the next action. Each action is safe to repeat, and the caller checks the state again afterwards. This file does no I/O and reads
+// no clock.
 
-// Side is what a cluster has under a topic's name, compared with the topic that the ledger names there.
-type Side uint8
+// Presence is the result of comparing a cluster's topic with the topic that the ledger stores under the same name: the topic is absent, is
+// the same, has more partitions, or is a different topic. Lockstep uses it to detect deleted and recreated topics.
+type Presence uint8
 
-// These are the things that a cluster can have.
+// These are the results of the comparison.
 const (
-	Unknown  Side = iota // the cluster was not asked, or its answer proves nothing
-	Absent               // no topic
-	Same                 // the topic that the ledger names
-	Grown                // the same, with partitions that the ledger lacks
-	Other                // a topic that the ledger doesn't name
-	Doubtful             // a topic that may or may not be the same
-	Echo                 // a topic that the source mirrors from here
+	Unknown           Presence = iota // the cluster was not queried, or its response is inconclusive
+	Absent                            // the cluster has no topic with this name
+	Same                              // the same topic as in the ledger
+	Grown                             // the same topic, with partitions that are not in the ledger
+	Other                             // a different topic from the one in the ledger
+	Doubtful                          // a topic that may or may not be the same
+	MirroredFromLocal                 // a topic that the source mirrors from this cluster
 )
 
-// Ledger is what the ledger says about a topic.
-type Ledger uint8
+// Stage is a topic's stage in its lifecycle according to the ledger, such as registered, mirrored, failed over or being deleted. It is one
+// of the inputs from which [Next] decides what to do with the topic.
+type Stage uint8
 
 // These are the stages of a topic in the ledger.
 const (
-	None      Ledger = iota
-	Announced        // it has records, but no copy has begun
-	Following        // a copy follows the source
-	Held             // a switch has stopped the copy, and it is to follow the source again
-	Own              // it is failed over, so it belongs to this cluster's clients
-	Dropping         // its copy is to be deleted
-	Ending           // its copy is gone, and its records are being removed
-	Ended            // its records are removed, and the source's topic of that name is wanted
-	Retired          // it was deleted here after a failover, and must not come back
+	None       Stage = iota
+	Registered       // the topic has ledger entries, but copying has not begun
+	Mirroring        // the topic is being mirrored
+	Suspended        // the copy is STOPPED for a switch, and will be mirrored again
+	FailedOver       // the topic has failed over, so it belongs to this cluster's clients
+	Dropping         // the copy is to be deleted
+	Ending           // the copy is gone, and its ledger entries are being removed
+	Ended            // the ledger entries are removed, and a source topic with this name may be mirrored
+	Retired          // the topic was deleted on this cluster after a failover, and must not be mirrored again
 )
 
-// Action is the next thing to do about a topic.
+// Action is the next step that Lockstep must take for a topic, such as mirroring it, keeping its copy or deleting its copy. [Next] chooses
+// the Action.
 type Action uint8
 
 // These are the actions. The zero value is not an action.
 const (
-	Wait     Action = iota + 1 // too little is known
-	Rest                       // change nothing on the destination
-	Mirror                     // create the destination's topic, or make it fit the source's
-	TakeOver                   // mirror into a topic that exists here, if that loses nothing
-	Leave                      // don't mirror the source's topic
-	Adopt                      // record the destination's new partitions as STOPPED
-	Keep                       // keep the copy of a topic that the source has deleted, and warn
-	Hold                       // let nothing more follow, and ask the operator
-	Drop                       // note that the copy is to be deleted
-	Delete                     // delete the copy
-	End                        // note that the ledger describes no topic any more
-	Forget                     // remove the topic's records
-	Clear                      // remove the note about an ended topic
+	Wait            Action = iota + 1 // do nothing yet, because too little is known
+	NoChange                          // change nothing on the destination
+	Mirror                            // create the destination's topic, or update it to match the source's
+	TakeOver                          // mirror into an existing destination topic, if no records are lost by that
+	Skip                              // don't mirror the source's topic
+	Adopt                             // enter the destination's new partitions in the ledger as STOPPED
+	Keep                              // keep the copy of a topic that the source has deleted, and warn
+	Freeze                            // copy no new partitions or configs, and let the operator decide
+	MarkForDeletion                   // store in the ledger that the copy is to be deleted
+	Delete                            // delete the copy
+	MarkEnding                        // store in the ledger that the topic's entries are obsolete
+	RemoveEntries                     // remove the topic's ledger entries
+	ClearNote                         // remove the topic's deletion note
 )
 
-// Facts is all that the rule goes by.
+// Facts is the input from which [Next] decides what to do with a topic: the topic's state on the source, on the destination and in the
+// ledger.
 type Facts struct {
-	Source, Destination Side
-	Ledger              Ledger
-	// Due says that the operator wants the source's deletions to follow, and that the time for this one has come.
+	Source, Destination Presence
+	Stage               Stage
+	// Due is true if the mirror is configured to delete the copies of deleted topics, and the time for this topic has come.
 	Due bool
 }
 
-// Next returns the next action. What the destination alone decides comes first, so a failed-over topic needs no source.
+// Next returns the next action for a topic. The cases that don't depend on the source come first, so that a failed-over topic needs no
+// source.
 func Next(f Facts) Action {
 	here := f.Destination
 	switch {
-	case f.Ledger == Ending:
-		return Forget
-	case here == Unknown || here == Doubtful || here == Echo:
+	case f.Stage == Ending:
+		return RemoveEntries
+	case here == Unknown || here == Doubtful || here == MirroredFromLocal:
 		return Wait
-	case f.Ledger == None || f.Ledger == Announced || f.Ledger == Ended || f.Ledger == Retired:
-		return withoutCopy(f)
+	case f.Stage == None || f.Stage == Registered || f.Stage == Ended || f.Stage == Retired:
+		return nextWithoutCopy(f)
 	case here == Absent || here == Other:
-		return End // The destination no longer has the topic that the ledger describes.
-	case f.Ledger == Dropping:
+		return MarkEnding // The destination no longer has the topic that the ledger describes.
+	case f.Stage == Dropping:
 		return Delete
-	case f.Ledger == Own && here == Grown:
+	case f.Stage == FailedOver && here == Grown:
 		return Adopt
-	case f.Ledger == Own:
-		return Rest
+	case f.Stage == FailedOver:
+		return NoChange
 	}
 	switch gone := f.Source == Absent || f.Source == Other; {
 	case f.Source == Unknown:
 		return Wait
 	case gone && f.Due:
-		return Drop
+		return MarkForDeletion
 	case gone:
 		return Keep
-	case f.Ledger == Held:
-		return Rest
+	case f.Stage == Suspended:
+		return NoChange
 	case f.Source == Doubtful:
-		return Hold
+		return Freeze
 	}
 	return Mirror
 }
 
-func withoutCopy(f Facts) Action {
+func nextWithoutCopy(f Facts) Action {
 	switch {
 	case f.Source == Unknown:
 		return Wait
-	case f.Source == Absent && f.Ledger == None:
-		return Rest
-	case (f.Source == Absent || f.Source == Other) && f.Ledger == Announced:
-		return End // The source has deleted the topic before its copy began.
-	case f.Source == Absent, f.Source == Other && f.Ledger == Retired:
-		return Clear // The source no longer has the topic that the note is about.
-	case f.Ledger == Retired:
-		return Leave
+	case f.Source == Absent && f.Stage == None:
+		return NoChange
+	case (f.Source == Absent || f.Source == Other) && f.Stage == Registered:
+		return MarkEnding // The source has deleted the topic before its copy began.
+	case f.Source == Absent, f.Source == Other && f.Stage == Retired:
+		return ClearNote // The source no longer has the topic that the note is about.
+	case f.Stage == Retired:
+		return Skip
 	case f.Destination != Absent:
 		return TakeOver
-	case f.Source == Echo:
-		return Leave
+	case f.Source == MirroredFromLocal:
+		return Skip
 	}
 	return Mirror
 }

@@ -50,7 +50,7 @@ func cells(t *testing.T) map[Facts]Action {
 				for source, cell := range words[2:] {
 					both := strings.Split(cell, "/")
 					for due, action := range map[bool]string{false: both[0], true: both[len(both)-1]} {
-						f := Facts{Side(source), Side(slices.Index(sides, here)), Ledger(slices.Index(stages, stage)), due}
+						f := Facts{Presence(source), Presence(slices.Index(sides, here)), Stage(slices.Index(stages, stage)), due}
 						require.NotContains(t, out, f, row)
 						out[f] = Action(slices.Index(actions, action))
 					}
@@ -63,27 +63,27 @@ func cells(t *testing.T) map[Facts]Action {
 }
 
 func TestEveryCell(t *testing.T) {
-	require.Len(t, sides, int(Echo)+1)
+	require.Len(t, sides, int(MirroredFromLocal)+1)
 	require.Len(t, stages, int(Retired)+1)
 	for f, want := range cells(t) {
 		require.Equal(t, actions[want], actions[Next(f)], "%s, source %s, destination %s, due %v",
-			stages[f.Ledger], sides[f.Source], sides[f.Destination], f.Due)
+			stages[f.Stage], sides[f.Source], sides[f.Destination], f.Due)
 	}
 }
 
 func TestLaws(t *testing.T) {
 	for f := range cells(t) {
 		next := Next(f)
-		if next == Drop {
-			require.True(t, f.Due && f.Ledger != Own, "records are destroyed only on request: %+v", f)
+		if next == MarkForDeletion {
+			require.True(t, f.Due && f.Stage != FailedOver, "records are destroyed only on request: %+v", f)
 		}
 		if next == Delete {
-			require.Contains(t, []Side{Same, Grown}, f.Destination, "only the copy itself is deleted: %+v", f)
+			require.Contains(t, []Presence{Same, Grown}, f.Destination, "only the copy itself is deleted: %+v", f)
 		}
-		if next == End && f.Ledger != Announced {
-			require.Contains(t, []Side{Absent, Other}, f.Destination, "the records of a topic that may exist stay: %+v", f)
+		if next == MarkEnding && f.Stage != Registered {
+			require.Contains(t, []Presence{Absent, Other}, f.Destination, "the records of a topic that may exist stay: %+v", f)
 		}
-		if f.Ledger == Own {
+		if f.Stage == FailedOver {
 			blind := f
 			blind.Source = Unknown
 			require.Equal(t, Next(blind), next, "a failed-over topic needs no source: %+v", f)

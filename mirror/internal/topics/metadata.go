@@ -11,29 +11,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Shape is what a cluster's metadata says about a topic. ID is zero if the cluster has no topic ids.
-type Shape struct {
+// Metadata is a topic's id and partition count from a Metadata response. Lockstep compares it with the ledger to detect recreated topics
+// and new partitions. ID is zero if the cluster has no topic ids.
+type Metadata struct {
 	ID         ledger.ID
 	Partitions int32
 }
 
-// Listing is one answer of a cluster. The shape is nil for a topic that the cluster lacks. sure is false if it has
-// answered with an error, which proves nothing.
-type Listing func(topic string) (_ *Shape, sure bool)
+// Listing is a function that looks up a topic in one Metadata response. It returns nil if the cluster has no such topic. sure is false if
+// the response has another error for the topic, which leaves open whether the topic exists.
+type Listing func(topic string) (_ *Metadata, sure bool)
 
 func listingOf(p *ask.Picture) Listing {
-	return func(topic string) (*Shape, bool) {
+	return func(topic string) (*Metadata, bool) {
 		t := p.Topic(topic)
 		if t.Err != nil {
 			return nil, ask.Absent(t.Err)
 		}
-		return &Shape{ID: ledger.ID(t.ID), Partitions: int32(len(t.Partitions))}, true
+		return &Metadata{ID: ledger.ID(t.ID), Partitions: int32(len(t.Partitions))}, true
 	}
 }
 
-// compare says what a cluster's topic is to the one with the given id and number of partitions. t may be nil. Where
-// either id is missing, the name has to do.
-func compare(t *Shape, id ledger.ID, partitions int32) Side {
+// compare compares a cluster's topic t with the expected topic id and partition count. t is nil if the cluster has no such topic. If either
+// id is missing, the topics are assumed to be the same.
+func compare(t *Metadata, id ledger.ID, partitions int32) Presence {
 	switch {
 	case t == nil:
 		return Absent
@@ -45,37 +46,38 @@ func compare(t *Shape, id ledger.ID, partitions int32) Side {
 	return Same
 }
 
-// witnesses holds what each broker of a cluster has said about some topics. A broker that didn't answer has nil.
-type witnesses []Listing
+// brokerListings holds one Metadata response from each broker of a cluster, or nil for a broker that didn't respond. It is used to confirm
+// with all brokers that a topic has been deleted.
+type brokerListings []Listing
 
-// witnessWait bounds the questions to all brokers.
-const witnessWait = 5 * time.Second
+// brokersTimeout limits how long a query of all brokers may take.
+const brokersTimeout = 5 * time.Second
 
-// askAll asks every broker, because a single one may not have heard of a topic yet.
-func askAll(ctx context.Context, cl *kgo.Client, names []string) witnesses {
-	ctx, cancel := context.WithTimeout(ctx, witnessWait)
+// queryAllBrokers fetches the named topics' metadata from every broker, because a single broker's metadata may not include a new topic yet.
+func queryAllBrokers(ctx context.Context, cl *kgo.Client, names []string) brokerListings {
+	ctx, cancel := context.WithTimeout(ctx, brokersTimeout)
 	defer cancel()
 	first, err := ask.Topics(ctx, cl)
 	if err != nil {
 		return nil
 	}
-	w := make(witnesses, len(first.Brokers))
-	var asking sync.WaitGroup
+	w := make(brokerListings, len(first.Brokers))
+	var wg sync.WaitGroup
 	for i, b := range first.Brokers {
-		asking.Go(func() {
+		wg.Go(func() {
 			if p, err := ask.Topics(ctx, cl.Broker(int(b.NodeID)), names...); err == nil {
 				w[i] = listingOf(p)
 			}
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	return w
 }
 
-// of is [compare] for a whole cluster, and returns the number of partitions too. One broker proves that the topic is
-// there, but only all of them prove that it is gone.
-func (w witnesses) of(topic string, id ledger.ID, partitions int32) (Side, int32) {
-	var found *Shape
+// compare is like the function [compare], but for a whole cluster, and also returns the topic's partition count. The topic exists if any
+// broker lists it. The topic is gone only if all brokers confirm that.
+func (w brokerListings) compare(topic string, id ledger.ID, partitions int32) (Presence, int32) {
+	var found *Metadata
 	side, allSure := Absent, len(w) > 0
 	for _, said := range w {
 		if said == nil {

@@ -18,19 +18,19 @@ import (
 
 var errReplaced = errors.New("deleted and created again on the source")
 
-// hold fails a topic whose name the source has given to another one, or may have. The new topic's further partitions
-// would show readers a mixture of two topics, and its retention could delete what is left of the old one, so neither
-// follows. The old partitions stay planned, so that each records its failure in the ledger.
-func (s *Syncer) hold(ctx context.Context, t *Topic, l life, have *kadm.TopicDetail, sure bool) (err error) {
-	t.onlyRecorded(l)
+// freezeRecreated refuses a topic that the source has, or may have, deleted and created again. The new topic's additional partitions are
+// not mirrored, because readers would see a mixture of two topics. Its configs are not copied, because its retention could delete the old
+// topic's remaining records. The old partitions stay in t, so that each stores its failure in the ledger.
+func (s *Syncer) freezeRecreated(ctx context.Context, t *Topic, l topicLedgerState, have *kadm.TopicDetail, sure bool) (err error) {
+	t.limitToLedger(l)
 	if t.Dest == nil {
-		t.Dest, err = s.destinationOnly(ctx, have)
+		t.Dest, err = s.describeDestination(ctx, have)
 		if err != nil {
 			return err
 		}
 	}
 	if sure {
-		return refuse(fault.Recreated, "topic %s was %w, and the new one is not mirrored. %s", l.Topic, errReplaced, Choices(l.Topic))
+		return refuse(fault.Recreated, "topic %s was %w, and the new one is not mirrored. %s", l.Topic, errReplaced, DeletedTopicAdvice(l.Topic))
 	}
 	return refuse(fault.Recreated,
 		"topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
@@ -38,14 +38,14 @@ func (s *Syncer) hold(ctx context.Context, t *Topic, l life, have *kadm.TopicDet
 		l.Topic, problem.Run("failover --topic", l.Topic), problem.Run("failback --topic", l.Topic, "--discard-local"))
 }
 
-// Choices names what an operator can do with the copy of a topic that the source has deleted.
-func Choices(topic string) string {
+// DeletedTopicAdvice returns a text that tells an operator what can be done with the copy of a topic that the source has deleted.
+func DeletedTopicAdvice(topic string) string {
 	return problem.Say("%s keeps the old records; %s drops them, and mirrors a new topic of that name",
 		problem.Run("failover --topic", topic), problem.Run("delete --topic", topic)).Words
 }
 
-// onlyRecorded limits the source's partitions to those that the ledger has.
-func (t *Topic) onlyRecorded(l life) {
+// limitToLedger removes from t.Source the partitions that are not in the ledger.
+func (t *Topic) limitToLedger(l topicLedgerState) {
 	planned := kadm.PartitionDetails{}
 	for p := range l.Partitions {
 		planned[p] = t.Source.Partitions[p]
@@ -53,11 +53,11 @@ func (t *Topic) onlyRecorded(l life) {
 	t.Source.Partitions = planned
 }
 
-// continues reports whether a source topic without an id still continues what was mirrored. Kafka before 2.8 has no
-// topic ids, so that must be shown before partitions are added.
-func (s *Syncer) continues(ctx context.Context, topic string) (bool, error) {
+// sourceContinuesCopy reports whether a source topic without an id still appears to be the topic that was mirrored. Kafka before 2.8 has no
+// topic ids, so this check must pass before partitions are added to the copy.
+func (s *Syncer) sourceContinuesCopy(ctx context.Context, topic string) (bool, error) {
 	var active []*ledger.Partition
-	mirrored := map[int32]int64{} // noted before the source is asked, because they grow
+	mirrored := map[int32]int64{} // The mirrored offsets are read before the source is queried, because they keep growing.
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if Bound(e) {
 			active = append(active, e)
@@ -76,7 +76,7 @@ func (s *Syncer) continues(ctx context.Context, topic string) (bool, error) {
 		if e.Record.State == epoch.StateFailed {
 			return true // The partition may have failed because the source has another log now.
 		}
-		// A log that ends below what was mirrored from it can't continue the copy.
+		// If the source's log ends below the mirrored offset, it can't be the log that was copied.
 		return end.Err == nil && end.Offset < mirrored[e.Partition]
 	}
 	return !slices.ContainsFunc(active, mayBeReplaced), nil

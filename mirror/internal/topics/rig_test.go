@@ -84,22 +84,22 @@ func newRig(t *bubble.T, o ...kfake.Opt) *rig {
 	return r
 }
 
-func (*rig) ClusterID() string                  { return "destination" }
-func (*rig) RefreshDestination()                {}
-func (*rig) End(context.Context, string, int32) {}
-func (*rig) DropSpool(context.Context, string)  {}
+func (*rig) ClusterID() string                           { return "destination" }
+func (*rig) RefreshDestination()                         {}
+func (*rig) EndPartition(context.Context, string, int32) {}
+func (*rig) DropSpool(context.Context, string)           {}
 
 // standIn is a mirror whose source has no ledger.
 type standIn struct{ r *rig }
 
-func (h standIn) Look(ctx context.Context) (*Snapshot, error) {
+func (h standIn) TakeSnapshot(ctx context.Context) (*Snapshot, error) {
 	l := &Snapshot{Began: time.Now(), Cluster: "source"}
 	all, err := ask.All(ctx, h.r.o.Client)
 	if err != nil {
 		return nil, err
 	}
 	l.Listed = time.Now()
-	l.Found, l.Left = h.r.Select(all.Topics)
+	l.Found, l.Skipped = h.r.Select(all.Topics)
 	l.Configs, err = topicadmin.Configs(ctx, h.r.src, sortedKeys(l.Found)...)
 	return l, err
 }
@@ -110,7 +110,7 @@ func (h standIn) Warn(byTopic map[string][]string) {
 	h.r.warnings = byTopic
 }
 
-func (standIn) Accepted(*Snapshot)                  {}
+func (standIn) SyncStarted(*Snapshot)               {}
 func (standIn) Synced(error, time.Duration)         {}
 func (standIn) Failed(string, string, bool)         {}
 func (standIn) Appended(string, int32) (_, _ int64) { return 0, 0 }
@@ -125,7 +125,7 @@ func (standIn) Record(context.Context, string, int32, time.Time) epoch.SourceRec
 
 func (r *rig) looked() *Snapshot {
 	r.t.Helper()
-	l := r.look(r.t.Context())
+	l := r.takeSnapshot(r.t.Context())
 	require.NoError(r.t, l.err)
 	return l.Snapshot
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// These are the states of a topic that isn't mirrored. Package mirror explains them.
+// These are the states of a topic that isn't mirrored. They are documented in package mirror.
 const (
 	StateFailed        = "FAILED"
 	StateExcluded      = "EXCLUDED"
@@ -28,19 +28,22 @@ const (
 	StateSourceDeleted = "SOURCE_DELETED"
 )
 
-// Status is a topic that isn't mirrored, and why.
+// Status is the entry in a mirror's status report for one topic that is not being mirrored. It gives the topic's state, such as FAILED or
+// EXCLUDED, and the reason.
 type Status struct {
 	Mirror, Topic string
 	State         string
-	Reason        string // the short word of a StateFailed
+	Reason        string // a short word for the cause, if State is StateFailed
 	Text          string
-	// Replaced says that the source surely has another topic under this name. The ledger notes that once all its brokers agree.
+	// Replaced is true if the source certainly has a different topic under this name. The ledger stores that fact once all of the source's
+	// brokers confirm it.
 	Replaced bool
-	// Passing says that the cause ends by itself, as a broker's restart does. The mirror soon tries again.
+	// Passing is true if the cause is temporary, such as a broker's restart. The mirror retries soon.
 	Passing bool
 }
 
-// Trouble is what the verdict says of a topic that has failed. apart says that it is of a wave whose mirror is on the other cluster.
+// Trouble converts the status of a failed topic into a problem for the verdict. apart is true if the topic belongs to a wave whose mirror
+// is on the other cluster.
 func (s Status) Trouble(apart bool) verdict.Trouble {
 	t := verdict.Trouble{
 		Kind: verdict.KindTopicFailed, Blocks: true, Title: "can't be mirrored", Cause: s.Text,
@@ -58,7 +61,7 @@ func (s Status) Trouble(apart bool) verdict.Trouble {
 	return t
 }
 
-// Failed returns the topics for which the newest sync had an error, sorted.
+// Failed returns the topics for which the latest sync had an error, sorted by name.
 func (s *Syncer) Failed() (rows []Status) {
 	for name, t := range s.State().Topics {
 		if t.Err == nil || errors.Is(t.Err, ErrPending) {
@@ -72,20 +75,20 @@ func (s *Syncer) Failed() (rows []Status) {
 			Text:     t.Err.Error(),
 			Replaced: errors.Is(t.Err, errReplaced),
 		}
-		row.Passing = passing(t.Err)
-		if row.Reason == fault.Recreated && (deletenote.Of(s.local.View, name).Over() || !s.local.View.HasTopic(name)) {
-			continue // the old copy has gone since that sync, so the advice no longer applies
+		row.Passing = isTransient(t.Err)
+		if row.Reason == fault.Recreated && (deletenote.Of(s.local.View, name).CopyGone() || !s.local.View.HasTopic(name)) {
+			continue // The old copy has been deleted since that sync, so the error's advice no longer applies.
 		}
 		c := s.local.View.ClientLocation(s.o.Name)
-		// fault.Loop means that the topic was refused because the source mirrors it from here. Unfenced means that the clients have left
+		// fault.Loop means that the topic was refused because the source mirrors it from this cluster. Unfenced means that the clients left
 		// this cluster in a failover, at c.Since.
 		loopAfterFailover := row.Reason == fault.Loop && c.Unfenced
-		if loopAfterFailover && (s.State().At.Before(c.Since) || !s.KnownEcho(name)) {
+		if loopAfterFailover && (s.State().At.Before(c.Since) || !s.KnownLoop(name)) {
 			// The refusal may be out of date, so it is not reported. Either the sync is older than the failover, or the source's ledger
-			// shows that it has stopped mirroring the topic.
+			// shows that the source no longer mirrors the topic.
 			continue
 		}
-		if Elsewhere(t.Err) {
+		if IsExpectedRefusal(t.Err) {
 			row.State = StateExcluded
 		}
 		rows = append(rows, row)
@@ -94,13 +97,13 @@ func (s *Syncer) Failed() (rows []Status) {
 	return rows
 }
 
-// Unmirrored returns the topics that are not mirrored as the mirror wants, and why.
+// Unmirrored returns the status of each topic that has failed, is no longer selected, is excluded, or was deleted on the source.
 func (s *Syncer) Unmirrored() []Status {
 	rows := s.Failed()
 	add := func(topic, state, text string) {
 		rows = append(rows, Status{Mirror: s.o.Name, Topic: topic, State: state, Text: text})
 	}
-	left := maps.Clone(s.State().left)
+	left := maps.Clone(s.State().skipped)
 	seen := ""
 	for _, e := range s.local.View.All() {
 		if e.Topic == seen || !s.Unselected(e.Record) {
@@ -116,8 +119,8 @@ func (s *Syncer) Unmirrored() []Status {
 			why, problem.Run("failover --topic", e.Topic)).Words)
 	}
 	for _, f := range deletenote.All(s.local.View) {
-		if f.Mirror == s.o.Name && !f.Again && deletenote.Orphan(s.local.View, f.Topic) != nil {
-			add(f.Topic, StateSourceDeleted, "the source has deleted it: "+Choices(f.Topic))
+		if f.Mirror == s.o.Name && !f.Recreated && deletenote.Orphan(s.local.View, f.Topic) != nil {
+			add(f.Topic, StateSourceDeleted, "the source has deleted it: "+DeletedTopicAdvice(f.Topic))
 		}
 	}
 	for name, why := range left {
@@ -126,19 +129,19 @@ func (s *Syncer) Unmirrored() []Status {
 	return rows
 }
 
-// Unselected reports whether a partition stands still because its topic is no
-// longer selected.
+// Unselected reports whether mirroring of a partition is halted because the mirror no longer selects its topic.
 func (s *Syncer) Unselected(r *ledger.PartitionState) bool {
 	switch {
 	case r == nil || r.Mirror != s.o.Name:
 		return false // The partition is not this mirror's.
 	case r.State == epoch.StateStopped:
-		return false // It is failed over, and needs no mirror.
+		return false // The partition has failed over, and needs no mirror.
 	case ledger.IsDrillTopic(r.Topic):
-		return false // The expressions never apply to a drill's topic.
+		return false // topics.include and topics.exclude never apply to a drill's topic.
 	}
-	// The topic is no longer selected. It stands still unless topics.exclude has it failed over (Stops): see [Syncer.StopExcluded].
-	return !s.o.Filter.Match(r.Topic) && !s.o.Filter.Stops(r.Topic)
+	// Mirroring is halted for a topic that is no longer selected, unless topics.exclude causes a failover of the topic (see
+	// [Syncer.FailOverExcluded]).
+	return !s.o.Filter.Match(r.Topic) && !s.o.Filter.FailsOver(r.Topic)
 }
 
 // Reason returns the metric label for a topic's error.
@@ -150,18 +153,17 @@ func Reason(err error) string {
 	return "sync"
 }
 
-// StopExcluded stops the mirrored topics that topics.exclude now matches, unless
-// topics.on_exclude is hold. As after an operator's stop, clients may then write
-// to them, and only `lockstep failback` mirrors them again.
-func (s *Syncer) StopExcluded(ctx context.Context) error {
+// FailOverExcluded fails over the mirrored topics that topics.exclude now matches, unless topics.on_exclude is hold. As after an operator's
+// failover, clients may then write to these topics, and only `lockstep failback` mirrors them again.
+func (s *Syncer) FailOverExcluded(ctx context.Context) error {
 	var cs []ledger.Command
-	told := ""
+	logged := ""
 	var excluded []*ledger.Partition
 	mine := s.local.Owned.Mine()
 	s.local.View.Each(func(e *ledger.Partition) {
 		ofThisMirror := e.Record != nil && e.Record.Mirror == s.o.Name
-		// Each instance stops only the partitions that it mirrors itself: those whose ledger partition (Home) it owns.
-		if ofThisMirror && mine[e.LedgerPartition] && s.o.Filter.Stops(e.Topic) {
+		// Each instance fails over only the partitions that it mirrors itself, which are those in the ledger partitions that it owns.
+		if ofThisMirror && mine[e.LedgerPartition] && s.o.Filter.FailsOver(e.Topic) {
 			excluded = append(excluded, e)
 		}
 	})
@@ -177,8 +179,8 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 		if desired == epoch.StateStopped {
 			continue
 		}
-		if told != e.Topic {
-			told = e.Topic
+		if logged != e.Topic {
+			logged = e.Topic
 			s.log.Warn("topics.exclude matches a mirrored topic, so it is failed over and opened for writes (topics.on_exclude: "+
 				"hold would keep it read-only)", "topic", e.Topic)
 		}
@@ -195,7 +197,7 @@ func (s *Syncer) StopExcluded(ctx context.Context) error {
 	return s.local.Writer.PutCommands(ctx, cs...)
 }
 
-// Err returns why the newest sync refused a topic.
+// Err returns the latest sync's error for a topic. It returns nil if the topic had no error, or is only pending.
 func (s *Syncer) Err(topic string) error {
 	if t := s.State().Topics[topic]; t != nil && !errors.Is(t.Err, ErrPending) {
 		return t.Err
@@ -203,7 +205,7 @@ func (s *Syncer) Err(topic string) error {
 	return nil
 }
 
-// Refusal says why a topic can't be mirrored. It is empty if nothing is known against it.
+// Refusal returns why a topic can't be mirrored, or "" if no reason is known.
 func (s *Syncer) Refusal(topic string) string {
 	if !s.o.Filter.Match(topic) {
 		return "the mirror's configuration no longer selects the topic"
@@ -214,27 +216,27 @@ func (s *Syncer) Refusal(topic string) string {
 	return ""
 }
 
-// Unready returns why an idle partition of a topic can't be started. sure means that only an operator can change that.
-// It relies only on a sync that began after since. why is empty if nothing speaks against the start.
-func (s *Syncer) Unready(topic string, since time.Time) (why string, sure bool) {
+// FailbackBlocker returns why mirroring can't begin for an idle partition of a topic, or "" if nothing prevents it. sure is true if only an
+// operator can remove the cause. The result relies only on a sync that began after the time since.
+func (s *Syncer) FailbackBlocker(topic string, since time.Time) (why string, sure bool) {
 	st := s.State()
 	t := st.Topics[topic]
 	switch {
 	case !st.At.After(since):
-		s.Soon()
+		s.RequestSync()
 		if st.Err != nil {
 			return st.Err.Error(), false
 		}
 		return "the source is being asked for its topics", false
-	case t == nil && st.left[topic] != "":
-		return "the mirror leaves the topic out: " + st.left[topic], true
-	case t == nil && s.o.Filter.Match(topic) && lifeOf(s.local.View, topic).stage == Held:
-		return "the source has deleted it: " + Choices(topic), true
+	case t == nil && st.skipped[topic] != "":
+		return "the mirror leaves the topic out: " + st.skipped[topic], true
+	case t == nil && s.o.Filter.Match(topic) && ledgerStateOf(s.local.View, topic).stage == Suspended:
+		return "the source has deleted it: " + DeletedTopicAdvice(topic), true
 	case t == nil:
 		return "the source has no such topic, or the mirror does not select it (topics.include, topics.exclude)", true
-	case t.barred != nil:
-		return t.barred.Error(), true
-	case finding(t.Err):
+	case t.failbackErr != nil:
+		return t.failbackErr.Error(), true
+	case isPermanent(t.Err):
 		return t.Err.Error(), true
 	case t.Err != nil && !errors.Is(t.Err, ErrPending):
 		return t.Err.Error(), false // the next sync tries again
@@ -242,77 +244,78 @@ func (s *Syncer) Unready(topic string, since time.Time) (why string, sure bool) 
 	return "", false
 }
 
-// finding reports whether a sync's error is a finding about the topic, rather than a passing fault such as an
-// unreachable broker or a timeout.
-func finding(err error) bool {
+// isPermanent reports whether a sync's error is a problem of the topic itself, and not a temporary fault such as an unreachable broker or a
+// timeout.
+func isPermanent(err error) bool {
 	var t *topicError
-	return errors.As(err, &t) && !passing(err)
+	return errors.As(err, &t) && !isTransient(err)
 }
 
-// passing reports whether a sync's error comes from a broker that was away, slow or busy with an election.
-func passing(err error) bool {
-	refused, answered := errors.AsType[*kerr.Error](err)
-	if answered {
+// isTransient reports whether a sync's error is temporary, because a broker was down, slow or busy with an election.
+func isTransient(err error) bool {
+	refused, isKafkaError := errors.AsType[*kerr.Error](err)
+	if isKafkaError {
 		return refused.Retriable
 	}
 	return err != nil && slices.Contains([]string{"refused", "unreachable", "timeout", "closed"}, kconn.Name(err))
 }
 
-// interrupted reports whether such an error has kept the newest sync from a topic.
-func (s *Syncer) interrupted() bool {
+// hasTransientErrors reports whether the latest sync had a temporary error for any topic.
+func (s *Syncer) hasTransientErrors() bool {
 	for _, t := range s.State().Topics {
-		if passing(t.Err) {
+		if isTransient(t.Err) {
 			return true
 		}
 	}
 	return false
 }
 
-// Displaces reports whether the source has a selected topic that is not mirrored, because a failed-over one of another
-// origin has its name here.
-func (s *Syncer) Displaces(topic string) bool {
+// HasNameConflict reports whether a selected source topic is not mirrored because the destination has a failed-over topic with the same
+// name but a different origin.
+func (s *Syncer) HasNameConflict(topic string) bool {
 	t := s.State().Topics[topic]
-	if t == nil || !t.rested || !t.missed.IsZero() {
+	if t == nil || !t.stopped || !t.missingSince.IsZero() {
 		return false
 	}
-	l := lifeOf(s.local.View, t.Source.Topic)
+	l := ledgerStateOf(s.local.View, t.Source.Topic)
 	is := ledger.ID(t.Source.ID)
-	// The source's topic is no stranger if it has one of the ids that the ledger knows: that of the topic that was mirrored, that of the
-	// copy here, or the one that clients see. A source that mirrors the topic from here shows one of the latter two.
+	// The source's topic is related to the destination's if it has one of three ids: the id of the topic that was mirrored, the id of the
+	// copy, or the id that clients see. A source that mirrors the topic from this cluster shows one of the last two.
 	known := []ledger.ID{l.Source, l.Here, s.local.View.TopicIDs(l.Topic).Shown}
 	switch {
-	case l.stage != Own:
-		return false // The topic here is not failed over, which the stage Own stands for.
+	case l.stage != FailedOver:
+		return false // The destination's topic has not failed over.
 	case is.IsZero() || l.Source.IsZero():
 		return false // Without topic ids, the two topics can't be told apart.
 	}
 	return !slices.Contains(known, is)
 }
 
-// Bars reports whether the source has a selected topic that is not mirrored, because it was deleted here after its
+// DeletedAfterFailover reports whether a selected source topic is not mirrored because its copy was deleted on this cluster after a
 // failover.
-func (s *Syncer) Bars(topic string) bool {
+func (s *Syncer) DeletedAfterFailover(topic string) bool {
 	t := s.State().Topics[topic]
-	return t != nil && Reason(t.Err) == "destination_topic_deleted" && t.missed.IsZero()
+	return t != nil && Reason(t.Err) == "destination_topic_deleted" && t.missingSince.IsZero()
 }
 
-// Refuses reports whether the newest sync has refused a topic, for another reason than that it is an echo.
+// Refuses reports whether the latest sync has refused a topic. A refusal because the source mirrors the topic from this cluster is ignored.
 func (s *Syncer) Refuses(topic string) bool {
 	err := s.Err(topic)
 	return err != nil && Reason(err) != fault.Loop
 }
 
-// KnownEcho reports whether the source has a topic only as a copy of this cluster's. Unlike [Syncer.Echoes], it asks nobody.
-func (s *Syncer) KnownEcho(topic string) bool {
+// KnownLoop reports whether the source's topic is only a copy of this cluster's topic. Unlike [Syncer.WouldLoop], KnownLoop sends no
+// request.
+func (s *Syncer) KnownLoop(topic string) bool {
 	if Reason(s.Err(topic)) != fault.Loop {
 		return false
 	}
-	theirs, _ := s.theirs.Followed()
+	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil {
 		return true
 	}
-	// The sync may be older than a failover, since which clients write to the source's copy.
+	// A failover may have happened since the sync, and clients then write to the source's copy.
 	p := theirs.Partition(topic, 0)
 	stopped := p != nil && p.Record != nil && p.Record.State == epoch.StateStopped
-	return !stopped || s.fronted(s.local.View, topic)
+	return !stopped || s.frontUsesLocal(s.local.View, topic)
 }

@@ -24,14 +24,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// SyncLimit bounds a look at the source, and separately the sync that follows it.
-const SyncLimit = 2 * time.Minute
+// SyncTimeout limits the time for taking a snapshot of the source's topics. The sync that follows has a separate timeout of the same
+// length.
+const SyncTimeout = 2 * time.Minute
 
-// PendingPause is how soon a topic that waits for other instances' records is
-// looked at again.
+// PendingPause is the delay before a sync retries a topic that is waiting for other instances' ledger entries.
 const PendingPause = 500 * time.Millisecond
 
-// Pending reports whether a topic waits for ledger records.
+// Pending reports whether any topic is waiting for ledger entries.
 func (s *Syncer) Pending() bool {
 	for _, t := range s.State().Topics {
 		if errors.Is(t.Err, ErrPending) {
@@ -41,16 +41,16 @@ func (s *Syncer) Pending() bool {
 	return false
 }
 
-// sync makes the destination's topics fit a snapshot of the source. A topic that
-// can't be mirrored keeps its error, and does not hold up the others.
+// sync updates the destination's topics to match a snapshot of the source. If a topic can't be mirrored, its error is stored in the
+// [State], and the other topics are still synced.
 func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
-	ctx, cancel := transit.WithTimeout(ctx, SyncLimit, s.o.Client, s.local.Client)
+	ctx, cancel := transit.WithTimeout(ctx, SyncTimeout, s.o.Client, s.local.Client)
 	defer cancel()
 	found := maps.Clone(l.Found)
-	left := maps.Clone(l.Left)
-	// The look may be older than a drill's end.
-	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return Discarded(s.local.View, name) })
-	s.leaveToAdopters(found)
+	left := maps.Clone(l.Skipped)
+	// A drill may have ended since the snapshot was taken.
+	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return DrillEnded(s.local.View, name) })
+	s.skipOtherWavesTopics(found)
 	if s.Deleted() {
 		clear(found)
 		clear(left)
@@ -67,13 +67,13 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	}
 
 	old := was.Topics
-	bare := l.Bare
+	bare := l.Unproxied
 	src := l.Configs
 	s.publish(func(st *State) {
 		st.Cluster = l.Cluster
-		st.Bare = bare
+		st.Unproxied = bare
 	})
-	s.host.Accepted(l)
+	s.host.SyncStarted(l)
 	names := sortedKeys(found)
 	known, err := topicadmin.Defaults(ctx, s.local.Client, s.local.View.Name())
 	if err != nil {
@@ -82,17 +82,17 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 
 	originals := s.originalsDue()
 	owned := s.local.Owned.Mine()
-	unnoted := s.followDeletions(ctx, l)
-	s.begin.err = s.decideBeginnings(ctx, l)
+	unstored := s.syncDeletions(ctx, l)
+	s.begin.err = s.decideBeginOffsets(ctx, l)
 
 	next := make(map[string]*Topic, len(found))
 	var g errgroup.Group
-	g.SetLimit(atOnce)
+	g.SetLimit(maxConcurrentTopics)
 	for _, name := range names {
 		prev := old[name]
-		// The last sync went by the same snapshot of the source, and this instance had the same share of the partitions. A topic that
-		// would come out the same is skipped then, which saves its requests to the clusters.
-		sameInputs := was.look == l && was.owned == owned
+		// sameInputs is true if the last sync used the same snapshot, and this instance owned the same ledger partitions. A topic whose
+		// result would not change is then skipped, which saves requests to the clusters.
+		sameInputs := was.snapshot == l && was.owned == owned
 		if prev != nil && sameInputs && s.unchanged(prev) {
 			next[name] = prev
 			continue
@@ -103,33 +103,34 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 		// The last sync left the destination's topic (Dest) ready for writes.
 		wasReady := prev != nil && prev.Err == nil && prev.Dest != nil
 		if wasReady && (prev.Source.ID == t.Source.ID || s.begun(name)) {
-			// The source's topic is the same, or its copy has begun. Its partitions keep running if this sync fails for it.
+			// The source's topic is the same, or copying has begun. Dest is kept, so that the partitions are still mirrored if this sync
+			// fails for the topic.
 			t.Dest = prev.Dest
 		}
 		g.Go(func() error {
-			t.Err = s.ensure(ctx, t, src[name], known, bare, l.Listed)
-			s.report(name, old[name], t)
+			t.Err = s.syncTopic(ctx, t, src[name], known, bare, l.Listed)
+			s.reportError(name, old[name], t)
 			return nil
 		})
 	}
 	_ = g.Wait()
 
-	// A topic can be missing from the list because the user may no longer describe it, or because a broker's metadata is stale. It counts
-	// as gone only if two snapshots in a row lack it. missed is the time of the first.
-	if err := s.missing(ctx, old, next); err != nil {
+	// A topic can be missing from the list because the user may no longer describe it, or because a broker's metadata is stale. So a topic
+	// is treated as gone only if two snapshots in a row lack it. missingSince is the time of the first of those snapshots.
+	if err := s.checkUnlisted(ctx, old, next); err != nil {
 		return err
 	}
 	for name, t := range old {
 		switch {
 		case next[name] != nil:
 			// The source lists the topic, or refuses to describe it.
-		case !t.missed.IsZero() && !t.missed.Equal(l.Began):
-			// An earlier snapshot has lacked it too, so it is gone.
+		case !t.missingSince.IsZero() && !t.missingSince.Equal(l.Began):
+			// An earlier snapshot lacked the topic too, so the topic is gone.
 		case s.Deleted() || !s.o.Filter.Match(name):
-			// The list lacks it because the mirror no longer selects it.
+			// The topic is missing from the list because the mirror no longer selects it.
 		default:
 			gone := *t
-			gone.missed = l.Began
+			gone.missingSince = l.Began
 			next[name] = &gone
 		}
 	}
@@ -141,21 +142,21 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 
 	s.publish(func(st *State) {
 		st.Topics = next
-		st.left = left
+		st.skipped = left
 		st.originals = originals
-		st.unnoted = unnoted
+		st.deletionsUnstored = unstored
 		st.At = l.Began
-		st.look = l
+		st.snapshot = l
 		st.owned = owned
 	})
 	s.warnOfConfigs(old, next)
 	return nil
 }
 
-// leaveToAdopters takes out the new topics that another wave has just created on the source. The selection hears of that only a
-// moment later, and a topic that had got its records under this name would stay behind at that wave's switch.
-func (s *Syncer) leaveToAdopters(found map[string]kadm.TopicDetail) {
-	theirs, _ := s.theirs.Followed()
+// skipOtherWavesTopics removes from found the new topics that another wave has just created on the source. The topic filter is updated only
+// a moment later. If such a topic got ledger entries under this mirror's name, the other wave's switch would not include the topic.
+func (s *Syncer) skipOtherWavesTopics(found map[string]kadm.TopicDetail) {
+	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil {
 		return
 	}
@@ -164,10 +165,9 @@ func (s *Syncer) leaveToAdopters(found map[string]kadm.TopicDetail) {
 	})
 }
 
-// missing asks by name for the topics that the source no longer lists. A topic
-// that the user may not describe is reported as such, and its partitions keep
-// running.
-func (s *Syncer) missing(ctx context.Context, old, next map[string]*Topic) error {
+// checkUnlisted requests metadata, by name, for the topics that the source no longer lists. If the user may not describe a topic, the topic
+// gets an authorization error, and its partitions are still mirrored.
+func (s *Syncer) checkUnlisted(ctx context.Context, old, next map[string]*Topic) error {
 	var names []string
 	for name := range old {
 		if next[name] == nil && !s.Deleted() && s.o.Filter.Match(name) {
@@ -186,22 +186,22 @@ func (s *Syncer) missing(ctx context.Context, old, next map[string]*Topic) error
 			continue
 		}
 		now := *old[name]
-		now.missed = time.Time{}
+		now.missingSince = time.Time{}
 		now.Err = refuse("authorization", "topic %s can't be looked up on the source any more (needs Describe and Read on it): %w",
 			name, ts.Topic(name).Err)
 		next[name] = &now
-		s.report(name, old[name], &now)
+		s.reportError(name, old[name], &now)
 	}
 	return nil
 }
 
-// ledgerLost is the reason of a topic whose records were lost with a ledger.
+// ledgerLost is the reason for refusing a topic whose entries were in a ledger that has been lost.
 const ledgerLost = "ledger_lost"
 
-func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Configs, bare map[string]bool, listed time.Time) error {
+func (s *Syncer) syncTopic(ctx context.Context, t *Topic, src, known topicrules.Configs, bare map[string]bool, listed time.Time) error {
 	name := t.Source.Topic
 	switch {
-	case s.local.View.Lost(name): // it may have failed over, and then the source's configs could delete its records
+	case s.local.View.Lost(name): // The topic may have failed over, and the source's configs could then delete its records.
 		t.Dest = nil
 		return refuse(ledgerLost, "topic %s is refused, because %w", name, &ledger.LostError{})
 	case t.Source.Err != nil:
@@ -211,7 +211,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	case src == nil:
 		return refuse("describe_configs", "the configs of topic %s can't be read on the source: grant DescribeConfigs on it", name)
 	}
-	if was := s.recordedSource(name); was != "" && s.State().Cluster != was {
+	if was := s.sourceInLedger(name); was != "" && s.State().Cluster != was {
 		return refuse("source_cluster_changed",
 			"topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: "+
 				"correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md",
@@ -219,18 +219,18 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	}
 	by := s.mirroredBy(name)
 	byAnother := by != "" && by != s.o.Name
-	if byAnother && (s.o.Kin == nil || !s.o.Kin(by)) {
-		// Two mirrors must not write into one topic. But each wave has a mirror's name of its own in the ledger, and a topic may pass
-		// between the waves of one mirror (Kin).
+	if byAnother && (s.o.IsSiblingWave == nil || !s.o.IsSiblingWave(by)) {
+		// Two mirrors must not write into one topic. But each wave appears in the ledger under its own mirror name, and a topic may move
+		// between the waves of one mirror.
 		return refuse("two_mirrors", "topic %s is mirrored by %q already: exclude it from mirror %q", name, by, s.o.Name)
 	}
 
-	have, err := s.destination(ctx, name)
+	have, err := s.lookupDestination(ctx, name)
 	if err != nil {
 		return err
 	}
-	l := lifeOf(s.local.View, name)
-	if err := l.note.Err(); err != nil && !l.Begun { // clients may have deleted the topic here
+	l := ledgerStateOf(s.local.View, name)
+	if err := l.note.Err(); err != nil && !l.Begun { // Clients may have deleted the topic on this cluster.
 		t.Dest = nil
 		return err
 	}
@@ -244,76 +244,78 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	switch next {
 	case Mirror:
 	case TakeOver:
-		began, err = s.ownOrTaken(ctx, t, have, listed)
+		began, err = s.takeOverUnlessBegun(ctx, t, have, listed)
 		if err != nil {
 			return err
 		}
-	case Rest, Adopt:
-		return s.rest(ctx, t, l, f, have)
-	case Keep, Hold:
-		return s.hold(ctx, t, l, have, next == Keep)
-	case Leave:
+	case NoChange, Adopt:
+		return s.describeStopped(ctx, t, l, f, have)
+	case Keep, Freeze:
+		return s.freezeRecreated(ctx, t, l, have, next == Keep)
+	case Skip:
 		t.Dest = nil
-		if f.Ledger != Retired {
-			return echoed()
+		if f.Stage != Retired {
+			return loopError()
 		}
 		return refuse("destination_topic_deleted", "it was deleted here after its failover: %s mirrors the source's topic again",
 			problem.Run("failback --mirror", s.o.Name, "--topic", name))
-	default: // followTopics or followDeletions acts first
+	default: // reconcileLoop or syncDeletions must act first
 		t.Dest = nil
 		s.local.Instance.RefreshDestination()
 		return ErrPending
 	}
 
-	if !s.announced(t) {
+	if !s.mayRegister(t) {
 		return ErrPending
 	}
-	if err := s.placeBeginning(ctx, t, began); err != nil {
+	if err := s.ensureBeginOffsets(ctx, t, began); err != nil {
 		return err
 	}
-	if err := s.closeNote(ctx, l); err != nil {
+	if err := s.clearDeletionNote(ctx, l); err != nil {
 		return err
 	}
 	if err := s.chooseID(ctx, t, began, s.o.Filter.AllSourceIDs()); err != nil {
 		return err
 	}
 
-	// The ledger knows each partition before the topic is created: no client
-	// may ever take the topic for an ordinary one and see physical offsets.
-	if err := s.records(ctx, t, listed); err != nil {
+	// Each partition gets its ledger entry before the topic is created. Otherwise the topic could be served as an ordinary topic, and
+	// clients would see the broker's offsets instead of the source's.
+	if err := s.registerPartitions(ctx, t, listed); err != nil {
 		return err
 	}
-	err = s.fitTopic(ctx, t, have, known, began)
-	if have == nil && (s.local.Leaving(name) || !s.local.View.HasTopic(name)) { // it has ended while it was being created
+	err = s.syncDestination(ctx, t, have, known, began)
+	if have == nil && (s.local.BeingRemoved(name) || !s.local.View.HasTopic(name)) {
+		// The topic's removal from the ledger began while the topic was being created.
 		t.Dest = nil
-		return cmp.Or(s.dropUnborn(ctx, name, ledger.ID(t.Source.ID)), ErrPending)
+		return cmp.Or(s.dropUncopied(ctx, name, ledger.ID(t.Source.ID)), ErrPending)
 	}
 	return err
 }
 
-// factsOf gathers the facts about a topic that the source has listed at the time listed. have is nil if the destination lacks it. f.Source
-// compares the source's topic with the one that the ledger names. l.note is the ledger's entry about a deletion of the topic. The stage
-// Retired means that clients have deleted it here after a failover, which bars it from being mirrored again.
-func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.TopicDetail, listed time.Time) (Facts, error) {
-	f := Facts{Source: s.sourceSide(ctx, l, t.Source, listed), Destination: Absent, Ledger: l.stage}
+// factsOf gathers the input for [Next] about a topic that the source listed at the time listed. l is the topic's state in the ledger. have
+// is the destination's topic, or nil. The stage Retired means that clients deleted the topic on this cluster after a failover, so that it
+// must not be mirrored again.
+func (s *Syncer) factsOf(ctx context.Context, t *Topic, l topicLedgerState, have *kadm.TopicDetail, listed time.Time) (Facts, error) {
+	f := Facts{Source: s.compareSource(ctx, l, t.Source, listed), Destination: Absent, Stage: l.stage}
 	if have != nil {
-		f.Destination = compare(&Shape{ID: ledger.ID(have.ID)}, l.Here, 0)
+		f.Destination = compare(&Metadata{ID: ledger.ID(have.ID)}, l.Here, 0)
 	}
 
 	listedBeforeNote := l.note != nil && listed.Before(l.note.At)
 	noCopy := !l.Begun && have == nil
 	switch {
 	case listedBeforeNote && f.Source == Same && l.stage != Retired:
-		f.Source = Unknown // The list is older than the noted deletion, so it doesn't prove that the topic still exists.
+		f.Source = Unknown // The list is older than the deletion note, so it doesn't prove that the topic still exists.
 	case l.stage == Retired && l.note.Mirror != s.o.Name && f.Source == Other:
-		f.Ledger = Ended // The deleted topic was another mirror's and had another id, so this one may be mirrored.
-	case noCopy && l.stage != Retired && s.Echoes(ctx, l.Topic, listed):
-		f.Source = Echo // The source's topic is a copy of one that this cluster had, so it must not be mirrored back.
-	case l.stage == Following && f.Source == Same && t.grownWithoutID(l.Partitions):
+		// The deleted topic belonged to another mirror and had a different id, so the source's topic may be mirrored.
+		f.Stage = Ended
+	case noCopy && l.stage != Retired && s.WouldLoop(ctx, l.Topic, listed):
+		f.Source = MirroredFromLocal // The source's topic is a copy of a topic that this cluster had, so it must not be mirrored back.
+	case l.stage == Mirroring && f.Source == Same && t.grownWithoutID(l.Partitions):
 		// Without a topic id, more partitions may mean another topic of the same name.
-		same, err := s.continues(ctx, l.Topic)
+		same, err := s.sourceContinuesCopy(ctx, l.Topic)
 		if err != nil {
-			t.onlyRecorded(l)
+			t.limitToLedger(l)
 			return f, err
 		}
 		if !same {
@@ -323,35 +325,35 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.Topic
 	return f, nil
 }
 
-// grownWithoutID reports whether the source's topic has no id, and more partitions than the ledger has recorded.
+// grownWithoutID reports whether the source's topic has no id, and has more partitions than the ledger lists.
 func (t *Topic) grownWithoutID(recorded int32) bool {
 	return t.Source.ID == (kadm.TopicID{}) && len(t.Source.Partitions) > int(recorded)
 }
 
-// rest plans a topic that is STOPPED, and changes nothing on the destination.
-func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm.TopicDetail) (err error) {
-	t.rested = true
+// describeStopped fills in t for a topic that is STOPPED. It doesn't change the destination's topic.
+func (s *Syncer) describeStopped(ctx context.Context, t *Topic, l topicLedgerState, f Facts, have *kadm.TopicDetail) (err error) {
+	t.stopped = true
 	if f.Source == Same {
-		err = s.closeNote(ctx, l)
+		err = s.clearDeletionNote(ctx, l)
 	}
 	if here, there := len(have.Partitions), len(t.Source.Partitions); here > there {
 		t.Dest = nil
-		t.barred = partitionCount(l.Topic, here, there)
+		t.failbackErr = partitionCountError(l.Topic, here, there)
 	} else if err == nil {
-		t.Dest, err = s.destinationOnly(ctx, have)
+		t.Dest, err = s.describeDestination(ctx, have)
 	}
 	return err
 }
 
-// closeNote removes the ledger's note about a topic's deletion, once every partition belongs to a copy of the source's present topic.
-func (s *Syncer) closeNote(ctx context.Context, l life) error {
+// clearDeletionNote removes a topic's deletion note from the ledger, once every partition belongs to a copy of the source's current topic.
+func (s *Syncer) clearDeletionNote(ctx context.Context, l topicLedgerState) error {
 	readable := l.note != nil && l.note.Err() == nil
 	switch {
 	case !readable:
-		return nil // There is no note, or one that can't be read and so must stay.
+		return nil // There is no note, or the note is unreadable and so must stay.
 	case !l.Begun:
-		return nil // No new copy has begun, so the note is all that tells of the deletion.
-	case !s.local.Owned.Has(deletenote.Home(l.Topic)):
+		return nil // No new copy has begun, so the note is the only evidence of the deletion.
+	case !s.local.Owned.Has(deletenote.LedgerPartition(l.Topic)):
 		return nil // Only the instance that mirrors partition 0 changes the note.
 	}
 
@@ -360,18 +362,17 @@ func (s *Syncer) closeNote(ctx context.Context, l life) error {
 	if !whole {
 		return nil
 	}
-	return s.local.renote(ctx, l, nil)
+	return s.local.replaceNote(ctx, l, nil)
 }
 
-// ErrPending means that a topic must wait briefly, usually for another instance to
-// write the first ledger records of its partitions.
+// ErrPending means that a topic must wait briefly, usually for another instance to write the first ledger entries of its partitions.
 var ErrPending = errors.New("waiting for the ledger records of all partitions")
 
 // begun reports whether the mirror has created or taken over the destination's
 // topic.
 func (s *Syncer) begun(topic string) bool { return deletenote.CopyOf(s.local.View, topic).Begun }
 
-// mirroredBy is the mirror that the ledger names for a topic.
+// mirroredBy returns the mirror that copies a topic according to the ledger, or "".
 func (s *Syncer) mirroredBy(topic string) string {
 	if p := s.local.View.Partition(topic, 0); Bound(p) {
 		return p.Record.Mirror
@@ -379,16 +380,16 @@ func (s *Syncer) mirroredBy(topic string) string {
 	return ""
 }
 
-// recordedSource is the source cluster that the ledger names for a topic.
-func (s *Syncer) recordedSource(topic string) string {
+// sourceInLedger returns the id of the cluster from which a topic is copied according to the ledger, or "".
+func (s *Syncer) sourceInLedger(topic string) string {
 	if p := s.local.View.Partition(topic, 0); Bound(p) {
 		return p.Record.SourceCluster
 	}
 	return ""
 }
 
-// report logs each change of a topic's error and updates the metric.
-func (s *Syncer) report(name string, old, now *Topic) {
+// reportError logs each change of a topic's error and updates the metric.
+func (s *Syncer) reportError(name string, old, now *Topic) {
 	if errors.Is(now.Err, ErrPending) {
 		return
 	}
@@ -399,14 +400,14 @@ func (s *Syncer) report(name string, old, now *Topic) {
 	reason := Reason(now.Err)
 	switch {
 	case now.Err != nil && before != nil && before.Error() == now.Err.Error():
-	case reason == fault.Loop: // at two sites, that is every topic of the other direction
+	case reason == fault.Loop: // With two sites, this applies to every topic that is mirrored in the other direction.
 		s.log.Debug("topic is not mirrored in this direction", "topic", name, "why", now.Err)
-	case Elsewhere(now.Err):
+	case IsExpectedRefusal(now.Err):
 		s.log.Info("topic is not mirrored", "topic", name, "why", now.Err)
 	case now.Err != nil:
 		s.log.Error("topic can't be mirrored", "topic", name, "reason", reason, "err", now.Err)
 	case now.Err == nil && before != nil:
 		s.log.Info("topic can be mirrored", "topic", name)
 	}
-	s.host.Failed(name, reason, now.Err != nil && !Elsewhere(now.Err))
+	s.host.Failed(name, reason, now.Err != nil && !IsExpectedRefusal(now.Err))
 }

@@ -15,16 +15,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
-// On the way back, the topics begin one after the other. If each of them caused a sync of all, the requests would grow with the
-// square of their number.
+// During a failback, mirroring begins for one topic after another. If each topic caused a sync of all topics, the number of requests would
+// grow with the square of the number of topics. This file lets a sync skip the topics that need no work.
 
-// unchanged reports whether another sync with the same look, and the same ledger partitions, would leave a topic as it is. It asks
-// no cluster.
+// unchanged reports whether another sync would leave a topic as it is, given the same snapshot of the source and the same owned ledger
+// partitions. unchanged sends no request.
 func (s *Syncer) unchanged(t *Topic) bool {
 	if !errors.Is(t.Err, ErrPending) {
 		return t.Err == nil
 	}
-	theirs, _ := s.theirs.Followed()
+	theirs, _ := s.sourceLedger.Followed()
 	name := t.Source.Topic
 	lacksOwn := false
 	lacks := false
@@ -41,13 +41,14 @@ func (s *Syncer) unchanged(t *Topic) bool {
 	return lacks && !lacksOwn
 }
 
-// refit syncs only the topics that wait for the configs that mirroring needs ([Syncer.Unfit]). It goes by l, which is the newest snapshot
-// of the source's topics, and by the source's present configs. It reports false at any doubt, and a sync of all must follow then.
-func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
+// syncConfigsOnly syncs only the topics that are waiting for the configs that mirroring needs (see [Syncer.PendingConfigs]). It uses the
+// source's current configs and l, the latest snapshot of the source's topics. In case of any doubt it returns false, and the caller must
+// then run a full sync.
+func (s *Syncer) syncConfigsOnly(ctx context.Context, l *Snapshot) bool {
 	was := s.State()
 	var names []string
-	for name := range s.unfit.Range {
-		if since, _ := s.unfit.LoadAndDelete(name); !s.lastFit(name.(string)).at.After(since.(time.Time)) {
+	for name := range s.awaitingConfigs.Range {
+		if since, _ := s.awaitingConfigs.LoadAndDelete(name); !s.lastConfigSync(name.(string)).at.After(since.(time.Time)) {
 			names = append(names, name.(string))
 		}
 	}
@@ -58,9 +59,9 @@ func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
 	unready := func(name string) bool {
 		t := was.Topics[name]
 		if t == nil || t.Err != nil {
-			return true // The last sync doesn't know the topic, or has not got through with it.
+			return true // The last sync didn't find the topic, or didn't finish it.
 		}
-		return t.Dest == nil || !t.missed.IsZero() // Its copy isn't ready, or the source no longer lists it.
+		return t.Dest == nil || !t.missingSince.IsZero() // The copy isn't ready, or the source no longer lists the topic.
 	}
 	switch {
 	case was.Err != nil, !s.reusable(l):
@@ -71,7 +72,7 @@ func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
 		return false // A topic needs more than its configs.
 	}
 
-	ctx, cancel := transit.WithTimeout(ctx, SyncLimit, s.o.Client, s.local.Client)
+	ctx, cancel := transit.WithTimeout(ctx, SyncTimeout, s.o.Client, s.local.Client)
 	defer cancel()
 	slices.Sort(names)
 	configs, err := topicadmin.Configs(ctx, s.src, names...)
@@ -82,12 +83,12 @@ func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
 	next := maps.Clone(was.Topics)
 	var doubt atomic.Bool
 	var g errgroup.Group
-	g.SetLimit(atOnce)
+	g.SetLimit(maxConcurrentTopics)
 	for _, name := range names {
 		t := &Topic{Source: next[name].Source, Configs: configs[name], Dest: next[name].Dest}
 		next[name] = t
 		g.Go(func() error {
-			if s.ensure(ctx, t, t.Configs, known, l.Bare, l.Listed) != nil || t.fit.at.IsZero() {
+			if s.syncTopic(ctx, t, t.Configs, known, l.Unproxied, l.Listed) != nil || t.configSync.at.IsZero() {
 				doubt.Store(true)
 			}
 			return nil

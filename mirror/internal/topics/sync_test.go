@@ -38,13 +38,13 @@ func TestRecordsComeBeforeTheTopic(t *testing.T) {
 		})
 		var running sync.WaitGroup
 		t.Cleanup(running.Wait)
-		r.LookAhead(t.Context())
+		r.PrefetchSnapshot(t.Context())
 		running.Go(func() { r.Run(t.Context()) })
-		require.NoError(t, r.Now(t.Context()))
+		require.NoError(t, r.SyncNow(t.Context()))
 		require.EqualValues(t, 3, known.Load())
 		require.Equal(t, []string{"t"}, r.Names())
 		require.EqualValues(t, r.here.TopicInfo("t").TopicID, r.State().Topics["t"].Dest.ID)
-		require.Nil(t, r.First())
+		require.Nil(t, r.FirstSyncDone())
 	})
 }
 
@@ -55,7 +55,7 @@ func TestATopicThatEndsWhileItIsCreatedGoesAgain(t *testing.T) {
 		r.here.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
 			r.here.DropControl()
 			r.here.SleepControl(func() {
-				if err := r.endUnborn(t.Context(), lifeOf(r.view, "t")); err != nil {
+				if err := r.endUncopied(t.Context(), ledgerStateOf(r.view, "t")); err != nil {
 					t.Error(err)
 				}
 			})
@@ -85,7 +85,7 @@ func TestNewPartitionsAskForASync(t *testing.T) {
 		id := ledger.ID(r.begun().Source.ID)
 		r.publish(func(st *State) { st.At = st.At.Add(-time.Minute) })
 		for syncs, partitions := range []int32{2, 3} {
-			r.Notice(func(string) (*Shape, bool) { return &Shape{ID: id, Partitions: partitions}, true })
+			r.SyncIfChanged(func(string) (*Metadata, bool) { return &Metadata{ID: id, Partitions: partitions}, true })
 			require.Len(t, r.resync, syncs)
 		}
 	})
@@ -110,12 +110,12 @@ func TestAnEarlySyncKeepsWhatLockstepHasSet(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, kfake.SeedTopics(1, "t"))
 		src := maps.Clone(r.begun().Configs)
-		have, err := r.destination(t.Context(), "t")
+		have, err := r.lookupDestination(t.Context(), "t")
 		require.NoError(t, err)
 		for _, ms := range []string{"-1", "700000000"} {
 			src["retention.ms"] = topicrules.Entry{Value: ms} // a default of the source's brokers
 			for range 2 {
-				require.NoError(t, r.fitTopic(t.Context(), &Topic{Source: *have, Configs: src}, have, nil, false))
+				require.NoError(t, r.syncDestination(t.Context(), &Topic{Source: *have, Configs: src}, have, nil, false))
 			}
 			got, err := topicadmin.Configs(t.Context(), r.dst, "t")
 			require.NoError(t, err)
@@ -130,13 +130,13 @@ func TestOwnTopicIsNotForeign(t *testing.T) {
 		r := newRig(t, kfake.SeedTopics(1, "t"))
 		ts := *r.begun()
 		require.NoError(t, r.local.Client.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
-		have, err := r.destination(t.Context(), "t")
+		have, err := r.lookupDestination(t.Context(), "t")
 		require.NoError(t, err)
 		require.Equal(t, "foreign_topic", Reason(r.takeOver(t.Context(), &ts, have, time.Now())))
-		began, err := r.ownOrTaken(t.Context(), &ts, have, time.Now())
+		began, err := r.takeOverUnlessBegun(t.Context(), &ts, have, time.Now())
 		require.NoError(t, err)
 		require.True(t, began)
-		require.Nil(t, ts.taken)
+		require.Nil(t, ts.takenOver)
 	})
 }
 
@@ -150,7 +150,7 @@ func TestACopyThatIsDeletedHereLeavesTheLedger(t *testing.T) {
 		_, err := r.dst.DeleteTopic(t.Context(), "t")
 		require.NoError(t, err)
 		eventually(t, "the topic has ended", func() bool {
-			r.local.Polled(func(string) (*Shape, bool) { return nil, true })
+			r.local.UpdateMetadata(func(string) (*Metadata, bool) { return nil, true })
 			f := deletenote.Of(r.view, "t")
 			return f != nil && f.Step == deletenote.Ended && !r.view.HasTopic("t")
 		})
@@ -176,11 +176,11 @@ func TestADeletionIsNotedSoonAfterAFailedProof(t *testing.T) {
 		r.o.RetryMin = time.Second
 		var running sync.WaitGroup
 		t.Cleanup(running.Wait)
-		l := r.look(t.Context())
+		l := r.takeSnapshot(t.Context())
 		r.publish(func(st *State) { st.Topics = nil }) // as after a restart, so that nothing else asks for the topic by name
-		running.Go(func() { r.ahead <- l })
+		running.Go(func() { r.firstSnapshot <- l })
 		running.Go(func() { r.Run(t.Context()) })
-		eventually(t, "a sync", func() bool { return r.First() == nil })
+		eventually(t, "a sync", func() bool { return r.FirstSyncDone() == nil })
 		require.NoError(t, r.State().Err)
 		require.Nil(t, deletenote.Orphan(r.view, "t"))
 		answers.Store(true)
@@ -201,7 +201,7 @@ func TestAnUnreadableFateDecidesNothing(t *testing.T) {
 		r.begun()
 		require.NoError(t, r.local.Writer.PutNotes(t.Context(), garbled))
 		require.NoError(t, r.synced().Err, "a copy that exists goes on")
-		require.ErrorContains(t, r.local.renote(t.Context(), lifeOf(r.view, "t"), nil), "can't be read")
+		require.ErrorContains(t, r.local.replaceNote(t.Context(), ledgerStateOf(r.view, "t"), nil), "can't be read")
 		require.Equal(t, deletenote.Unreadable, deletenote.Of(r.view, "t").Step)
 	})
 }
@@ -258,23 +258,23 @@ func TestRefusedInheritedConfigIsAWarning(t *testing.T) {
 }
 
 func TestOnlyAllBrokersProveADeletion(t *testing.T) {
-	says := func(s *Shape, sure bool) Listing { return func(string) (*Shape, bool) { return s, sure } }
-	has := func(id byte, partitions int32) Listing { return says(&Shape{ledger.ID{id}, partitions}, true) }
+	says := func(s *Metadata, sure bool) Listing { return func(string) (*Metadata, bool) { return s, sure } }
+	has := func(id byte, partitions int32) Listing { return says(&Metadata{ledger.ID{id}, partitions}, true) }
 	lacks, denies := says(nil, true), says(nil, false)
 	for name, x := range map[string]struct {
-		said witnesses
-		want Side
+		said brokerListings
+		want Presence
 	}{
 		"nobody answers":        {nil, Unknown},
-		"all lack it":           {witnesses{lacks, lacks}, Absent},
-		"one lags":              {witnesses{lacks, has(1, 2)}, Same},
-		"one has an older one":  {witnesses{has(2, 2), has(1, 2)}, Same},
-		"one is silent":         {witnesses{lacks, nil}, Unknown},
-		"a right is missing":    {witnesses{denies}, Unknown},
-		"created again":         {witnesses{has(2, 2), lacks}, Other},
-		"one knows of a growth": {witnesses{has(1, 2), has(1, 3), nil}, Grown},
+		"all lack it":           {brokerListings{lacks, lacks}, Absent},
+		"one lags":              {brokerListings{lacks, has(1, 2)}, Same},
+		"one has an older one":  {brokerListings{has(2, 2), has(1, 2)}, Same},
+		"one is silent":         {brokerListings{lacks, nil}, Unknown},
+		"a right is missing":    {brokerListings{denies}, Unknown},
+		"created again":         {brokerListings{has(2, 2), lacks}, Other},
+		"one knows of a growth": {brokerListings{has(1, 2), has(1, 3), nil}, Grown},
 	} {
-		got, _ := x.said.of("t", ledger.ID{1}, 2)
+		got, _ := x.said.compare("t", ledger.ID{1}, 2)
 		require.Equal(t, x.want, got, name)
 	}
 }
@@ -296,7 +296,7 @@ func TestStartIsHeldWhenItsTopicCantBeLookedAt(t *testing.T) {
 	} {
 		var s Syncer
 		s.state.Store(&State{Topics: map[string]*Topic{"t": {Err: c.err}}, At: began.Add(1)})
-		why, sure := s.Unready("t", began)
+		why, sure := s.FailbackBlocker("t", began)
 		require.Equal(t, c.sure, sure, "%v", c.err)
 		if c.err != nil && !errors.Is(c.err, ErrPending) {
 			require.Equal(t, c.err.Error(), why)
@@ -321,9 +321,9 @@ func TestABrokenConnectionIsSoonOffTheRecord(t *testing.T) {
 		r.o.RetryMin = time.Second
 		var running sync.WaitGroup
 		t.Cleanup(running.Wait)
-		running.Go(func() { r.LookAhead(t.Context()) })
+		running.Go(func() { r.PrefetchSnapshot(t.Context()) })
 		running.Go(func() { r.Run(t.Context()) })
-		eventually(t, "a sync", func() bool { return r.First() == nil })
+		eventually(t, "a sync", func() bool { return r.FirstSyncDone() == nil })
 		require.Len(t, r.Failed(), 1)
 		require.True(t, r.Failed()[0].Passing, r.Failed()[0].Text)
 		answers.Store(true)

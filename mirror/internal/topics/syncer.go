@@ -22,30 +22,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Options are one mirror's settings. All but DeleteAfter, Begin and Kin are required.
+// Options holds the settings with which a [Syncer] creates and updates one mirror's topics on the destination. All fields except
+// DeleteAfter, Begin and IsSiblingWave are required.
 type Options struct {
 	Name        string
-	Client      *kgo.Client // of the source
+	Client      *kgo.Client // the client for the source
 	Filter      *topicrules.TopicFilter
 	Rules       topicrules.Rules
-	Replicas    int16         // -1: as on the source
-	Refresh     time.Duration // between two syncs
+	Replicas    int16         // the replication factor of new topics; -1 means the same as on the source
+	Refresh     time.Duration // the time between two syncs
 	RetryMin    time.Duration // the first pause after a sync that has failed
-	DeleteAfter time.Duration // 0: the source's deletions don't follow
-	Begin       *Begin        // nil: at the source's log start
-	// Kin reports whether another name in the ledger is that of a wave of the same mirror. Topics change hands between those.
-	Kin func(mirror string) bool
+	DeleteAfter time.Duration // how long the copy of a deleted topic is kept; 0 means for ever
+	Begin       *BeginAt      // nil means that copies begin at the source's log start
+	// IsSiblingWave reports whether another mirror name in the ledger belongs to a wave of the same mirror. A topic may move between such
+	// waves.
+	IsSiblingWave func(mirror string) bool
 }
 
-// Host is what a [Syncer] needs of its mirror. Only Look may block.
+// Host is the interface through which a [Syncer] calls the mirror that it belongs to. The Syncer uses it to list the source's topics, and
+// to report the results of each sync. Only TakeSnapshot may block.
 type Host interface {
-	// Look asks the source for its topics.
-	Look(ctx context.Context) (*Snapshot, error)
-	// Accepted says that a look is of the right cluster, and that a sync begins with it.
-	Accepted(l *Snapshot)
-	// Synced says that a sync has ended, unless it had nothing to do. After an error the next one follows within retry.
+	// TakeSnapshot fetches the source's topics and their configs.
+	TakeSnapshot(ctx context.Context) (*Snapshot, error)
+	// SyncStarted is called when a sync begins with the snapshot l, after l was verified to come from the right cluster.
+	SyncStarted(l *Snapshot)
+	// Synced is called when a sync has ended, unless the sync had nothing to do. After an error, the next sync follows within retry.
 	Synced(err error, retry time.Duration)
-	// Failed says that a topic has begun or ceased to be refused.
+	// Failed is called when a topic is refused, and when it is no longer refused.
 	Failed(topic, reason string, failed bool)
 	// Warn replaces the warnings about configs, by topic.
 	Warn(map[string][]string)
@@ -53,62 +56,71 @@ type Host interface {
 	Appended(topic string, partition int32) (bytes, offsets int64)
 }
 
-// SourceLedger is the ledger of a Lockstep in front of the source.
+// SourceLedger is the interface for reading the source cluster's own ledger, which exists if another Lockstep serves the source. A [Syncer]
+// reads it to learn, for example, whether the source mirrors a topic from this cluster.
 type SourceLedger interface {
-	// Followed returns what is known without a request. view is nil until that ledger is being read.
+	// Followed returns this instance's copy of the source's ledger, without sending a request. view is nil until the instance has begun to
+	// read that ledger. proxied is true if the source is reached through a Lockstep.
 	Followed() (view *ledger.View, proxied bool)
-	// Sync is that of the view, with a limit.
+	// Sync waits, with a timeout, until view contains everything that was written before since.
 	Sync(ctx context.Context, view *ledger.View, since time.Time) (ledger.SyncedView, error)
-	// Record returns a partition's record as of since or later.
+	// Record returns a partition's state in the source's ledger, as of the time since or later.
 	Record(ctx context.Context, topic string, partition int32, since time.Time) epoch.SourceRecord
 }
 
-// Snapshot is a snapshot of the source's topics and their configs.
+// Snapshot is the list of the source's selected topics and their configs at one point in time. Each sync updates the destination to match
+// one Snapshot.
 type Snapshot struct {
-	Began, Listed time.Time // when the look began, and when the topic list arrived
+	Began, Listed time.Time // when the snapshot was requested, and when the topic list arrived
 	Cluster       string
-	Metadata      *ask.Picture                // of the selected topics
+	Metadata      *ask.Picture                // the metadata of the selected topics
 	Found         map[string]kadm.TopicDetail // the topics that are selected
-	Left          map[string]string           // why each included topic that is not selected was left out
-	Bare          map[string]bool             // the source's own mirror topics, if its proxy is bypassed
-	Configs       map[string]topicrules.Configs
+	Skipped       map[string]string           // the reason for each topic that matches topics.include but is not selected
+	// Unproxied has the source's topics that are themselves copies, if the mirror reads the source's brokers directly and not through their
+	// Lockstep.
+	Unproxied map[string]bool
+	Configs   map[string]topicrules.Configs
 }
 
-// LookGood is how long a look is reused for topics that wait for ledger records or for their configs.
-const LookGood = 15 * time.Second
+// SnapshotTTL is how long a snapshot is reused to retry topics that are waiting for ledger entries or for their configs.
+const SnapshotTTL = 15 * time.Second
 
-// State is what the syncs have found. Nothing in it changes after it was returned.
+// State is the published result of a mirror's latest topic sync: each selected topic, with its copy on the destination or its error. The
+// mirror reads the State to decide which partitions to copy. A State is never modified after it is published.
 type State struct {
-	Cluster string            // the source's id; empty before the first answer
-	Topics  map[string]*Topic // the selected topics of the newest successful sync
-	At      time.Time         // when that sync began
-	Err     error             // of the newest sync as a whole
-	Bare    map[string]bool   // as in [Snapshot]
+	Cluster   string            // the source's cluster id; empty before the source's first response
+	Topics    map[string]*Topic // the selected topics of the newest successful sync
+	At        time.Time         // when that sync began
+	Err       error             // the error of the latest sync as a whole
+	Unproxied map[string]bool   // the source's topics that are copies, if read without their Lockstep
 
-	left      map[string]string
-	originals map[ledger.ID]bool      // as that sync found them: see originalsDue
-	unnoted   bool                    // see followDeletions
-	owned     [ledger.Partitions]bool // when that sync began
-	look      *Snapshot               // by which it went
+	skipped           map[string]string
+	originals         map[ledger.ID]bool      // the result of originalsDue at that sync
+	deletionsUnstored bool                    // a deletion on the source has yet to be stored in the ledger
+	owned             [ledger.Partitions]bool // the ledger partitions that this instance owned when that sync began
+	snapshot          *Snapshot               // the snapshot that the sync used
 }
 
-// Topic is a topic as a sync left it.
+// Topic is the result of a sync for one selected topic: the topic's metadata and configs on the source, its copy on the destination, and
+// any error that keeps it from being mirrored.
 type Topic struct {
 	Source  kadm.TopicDetail
-	Configs topicrules.Configs // of the source's topic
-	Dest    *Copy              // nil: not ready
+	Configs topicrules.Configs // the configs of the source's topic
+	Dest    *Copy              // nil if the destination's topic is not ready
 	Err     error
 
-	rested   bool           // the topic was STOPPED, so a record that has not begun is about a later one
-	barred   error          // why a STOPPED topic can't be started
-	missed   time.Time      // when a look first lacked the topic; zero while it is listed
-	taken    map[int32]bool // partitions that held records before they had a ledger record
-	fit      configFit
-	warnings []string // about configs that do not follow the source
-	raised   string   // says that segment.bytes was raised
+	// stopped is true if the topic was STOPPED at the sync. A ledger entry whose copying has not begun then belongs to a later topic.
+	stopped       bool
+	failbackErr   error          // why a STOPPED topic can't fail back
+	missingSince  time.Time      // when a snapshot first lacked the topic; zero while the source lists it
+	takenOver     map[int32]bool // partitions that contained records before they had a ledger entry
+	configSync    configSync
+	warnings      []string // warnings about configs that differ from the source's
+	segmentNotice string   // a message if segment.bytes was raised
 }
 
-// Copy is the destination's side of a topic that is ready for writes.
+// Copy describes a destination topic that is ready for the mirror's writes. It has the topic's id and the configs that the mirror needs to
+// copy records into the topic.
 type Copy struct {
 	ID         kadm.TopicID
 	Compacted  bool
@@ -116,49 +128,50 @@ type Copy struct {
 	Configs    topicrules.Configs // nil if unknown
 }
 
-// Syncer makes the destination's topics fit those of one mirror's source.
+// Syncer is the component that keeps the destination's topics in line with the topics of one mirror's source. In each periodic pass, called
+// a sync, it creates topics, adds partitions, copies configs and handles deletions.
 type Syncer struct {
-	o        Options
-	local    *Local
-	host     Host
-	theirs   SourceLedger
-	src, dst *kadm.Client
-	log      *slog.Logger
+	o            Options
+	local        *Local
+	host         Host
+	sourceLedger SourceLedger
+	src, dst     *kadm.Client
+	log          *slog.Logger
 
-	state  atomic.Pointer[State] // only Run's goroutine replaces it
-	begin  beginning             // only a sync uses it
-	rounds jobs.Rounds
-	resync jobs.Wake
-	gained jobs.Wake
-	refits jobs.Wake
-	unfit  sync.Map // since when a partition has waited for its configs, by topic
-	ahead  chan lookResult
+	state           atomic.Pointer[State] // only Run's goroutine replaces it
+	begin           beginState            // only a sync uses it
+	rounds          jobs.Rounds
+	resync          jobs.Wake
+	retryPending    jobs.Wake
+	configsWanted   jobs.Wake
+	awaitingConfigs sync.Map // maps a topic to the time since which a partition has been waiting for the topic's configs
+	firstSnapshot   chan snapshotResult
 }
 
-// atOnce is how many topics are worked on at the same time.
-const atOnce = 16
+// maxConcurrentTopics is how many topics are processed at the same time.
+const maxConcurrentTopics = 16
 
-// NewSyncer adds a mirror. It must be called before [Local.Run].
+// NewSyncer returns the Syncer for a mirror, and registers it with lc. NewSyncer must be called before [Local.Run].
 func (lc *Local) NewSyncer(o Options, host Host, theirs SourceLedger) *Syncer {
 	s := &Syncer{
-		o:      o,
-		local:  lc,
-		host:   host,
-		theirs: theirs,
-		src:    kadm.NewClient(o.Client),
-		dst:    kadm.NewClient(lc.Client),
-		log:    lc.Logger.With("mirror", o.Name),
-		resync: make(jobs.Wake, 1),
-		gained: make(jobs.Wake, 1),
-		refits: make(jobs.Wake, 1),
-		ahead:  make(chan lookResult, 1),
+		o:             o,
+		local:         lc,
+		host:          host,
+		sourceLedger:  theirs,
+		src:           kadm.NewClient(o.Client),
+		dst:           kadm.NewClient(lc.Client),
+		log:           lc.Logger.With("mirror", o.Name),
+		resync:        make(jobs.Wake, 1),
+		retryPending:  make(jobs.Wake, 1),
+		configsWanted: make(jobs.Wake, 1),
+		firstSnapshot: make(chan snapshotResult, 1),
 	}
 	s.state.Store(&State{})
 	lc.syncers = append(lc.syncers, s)
 	return s
 }
 
-// State returns what the syncs have found so far. It takes no lock.
+// State returns the latest published result of the syncs. It takes no lock.
 func (s *Syncer) State() *State { return s.state.Load() }
 
 func (s *Syncer) publish(change func(*State)) {
@@ -170,61 +183,65 @@ func (s *Syncer) publish(change func(*State)) {
 // Names returns the selected topics, sorted.
 func (s *Syncer) Names() []string { return sortedKeys(s.State().Topics) }
 
-// Deleted reports whether a verb has deleted the mirror. It mirrors nothing then.
+// Deleted reports whether an operator's command has deleted the mirror. A deleted mirror copies nothing.
 func (s *Syncer) Deleted() bool {
 	return wavenote.Deleted(s.local.View, s.o.Name)
 }
 
-// Soon asks for a sync with a new look at the source, and doesn't wait.
-func (s *Syncer) Soon() { s.resync.Wake() }
+// RequestSync requests a sync with a new snapshot of the source, and doesn't wait for it.
+func (s *Syncer) RequestSync() { s.resync.Wake() }
 
-// Gained says that this instance may own more ledger partitions. Topics that wait for them need no new look.
-func (s *Syncer) Gained() { s.gained.Wake() }
+// OwnershipGained notifies the Syncer that this instance may own more ledger partitions. Pending topics are then retried without a new
+// snapshot.
+func (s *Syncer) OwnershipGained() { s.retryPending.Wake() }
 
-// Recorded says that another instance has written a record of a new topic, for which this one may be waiting.
-func (s *Syncer) Recorded(topic string) {
+// PartitionRegistered notifies the Syncer that another instance has written a ledger entry for a new topic. If this instance is waiting for
+// that topic's entries, it retries the topic.
+func (s *Syncer) PartitionRegistered(topic string) {
 	if t := s.State().Topics[topic]; t != nil && errors.Is(t.Err, ErrPending) {
-		s.gained.Wake()
+		s.retryPending.Wake()
 	}
 }
 
-// Now lists the source's topics and waits until the destination has been made to fit them. It returns the error of the
-// sync as a whole; [Syncer.Err] has those of single topics. A new topic stays pending until every instance has synced,
-// because each one writes the records of its own partitions.
-func (s *Syncer) Now(ctx context.Context) error { return s.rounds.Another(ctx, s.resync) }
+// SyncNow runs a sync with a new snapshot of the source, and waits until the sync has ended. It returns the error of the sync as a whole,
+// while [Syncer.Err] returns the errors of single topics. A new topic stays pending until every instance has synced, because each instance
+// writes the ledger entries of its own partitions.
+func (s *Syncer) SyncNow(ctx context.Context) error { return s.rounds.Another(ctx, s.resync) }
 
-// First returns a channel that is closed when the first sync ends, or nil if it has ended.
-func (s *Syncer) First() <-chan struct{} {
+// FirstSyncDone returns a channel that is closed when the first sync ends. It returns nil if the first sync has already ended.
+func (s *Syncer) FirstSyncDone() <-chan struct{} {
 	if asked, next, _ := s.rounds.Newest(); asked.IsZero() {
 		return next
 	}
 	return nil
 }
 
-// lookResult is the outcome of one look at the source.
-type lookResult struct {
+// snapshotResult is the outcome of one attempt to list the source's topics and configs: the snapshot or the error, and the time of the
+// attempt.
+type snapshotResult struct {
 	*Snapshot
-	asked time.Time // when the look began, whether or not it succeeded
-	err   error
+	requestedAt time.Time // when the attempt began, whether or not it succeeded
+	err         error
 }
 
-func (s *Syncer) look(ctx context.Context) lookResult {
-	ctx, cancel := transit.WithTimeout(ctx, SyncLimit, s.o.Client)
+func (s *Syncer) takeSnapshot(ctx context.Context) snapshotResult {
+	ctx, cancel := transit.WithTimeout(ctx, SyncTimeout, s.o.Client)
 	defer cancel()
 	asked := time.Now()
-	l, err := s.host.Look(ctx)
-	return lookResult{l, asked, err}
+	l, err := s.host.TakeSnapshot(ctx)
+	return snapshotResult{l, asked, err}
 }
 
-// LookAhead takes the look for the first sync. It must be called once, and may come before the ledger has been read.
-func (s *Syncer) LookAhead(ctx context.Context) { s.ahead <- s.look(ctx) }
+// PrefetchSnapshot takes the snapshot for the first sync. It must be called exactly once, and may be called before the ledger has been
+// read.
+func (s *Syncer) PrefetchSnapshot(ctx context.Context) { s.firstSnapshot <- s.takeSnapshot(ctx) }
 
-// Run syncs until ctx ends. The ledger must have been read, and the destination's id must be known, because it shows
-// whether the source is the same cluster.
+// Run syncs repeatedly until ctx ends. Before Run is called, the ledger must have been read, and the destination's cluster id must be
+// known. A sync needs the id to check that the source is a different cluster.
 func (s *Syncer) Run(ctx context.Context) {
-	var last lookResult // may be reused by the next sync
+	var last snapshotResult // may be reused by the next sync
 	select {
-	case last = <-s.ahead:
+	case last = <-s.firstSnapshot:
 	case <-ctx.Done():
 		return
 	}
@@ -236,7 +253,7 @@ func (s *Syncer) Run(ctx context.Context) {
 	pauses := backoff.New(s.o.RetryMin, s.o.Refresh)
 	for ctx.Err() == nil {
 		if last.err == nil && !s.reusable(last.Snapshot) {
-			last = s.look(ctx)
+			last = s.takeSnapshot(ctx)
 		}
 		err := last.err
 		before := s.State()
@@ -253,10 +270,10 @@ func (s *Syncer) Run(ctx context.Context) {
 			s.host.Synced(err, retry)
 			again = time.After(retry)
 		default:
-			if now := s.State(); before.Err != nil || before.look != now.look || !maps.Equal(before.Topics, now.Topics) {
+			if now := s.State(); before.Err != nil || before.snapshot != now.snapshot || !maps.Equal(before.Topics, now.Topics) {
 				s.host.Synced(nil, 0)
 			}
-			unfinished := s.State().unnoted || s.interrupted()
+			unfinished := s.State().deletionsUnstored || s.hasTransientErrors()
 			if !unfinished {
 				pauses.Reset()
 			}
@@ -267,24 +284,25 @@ func (s *Syncer) Run(ctx context.Context) {
 				again = time.After(pauses.Next())
 			}
 		}
-		s.rounds.Finish(last.asked, err)
-		if sameLook := s.await(ctx, last.Snapshot, tick.C, again); !pending || !sameLook {
-			last = lookResult{}
+		s.rounds.Finish(last.requestedAt, err)
+		if reuseSnapshot := s.awaitNextSync(ctx, last.Snapshot, tick.C, again); !pending || !reuseSnapshot {
+			last = snapshotResult{}
 		}
 	}
 }
 
-// await returns when the next sync is due, and reports whether a look that is reusable will do. l may be nil.
-func (s *Syncer) await(ctx context.Context, l *Snapshot, tick, again <-chan time.Time) (sameLook bool) {
+// awaitNextSync waits until the next sync is due, and reports whether that sync may reuse a recent snapshot. l is the last snapshot, and
+// may be nil.
+func (s *Syncer) awaitNextSync(ctx context.Context, l *Snapshot, tick, again <-chan time.Time) (reuseSnapshot bool) {
 	for {
 		select {
-		case <-s.refits:
-			if s.refit(ctx, l) {
+		case <-s.configsWanted:
+			if s.syncConfigsOnly(ctx, l) {
 				continue
 			}
 		case <-again:
 			return true
-		case <-s.gained:
+		case <-s.retryPending:
 			return true
 		case <-tick:
 		case <-s.resync:
@@ -295,8 +313,8 @@ func (s *Syncer) await(ctx context.Context, l *Snapshot, tick, again <-chan time
 }
 
 func (s *Syncer) reusable(l *Snapshot) bool {
-	return l != nil && time.Since(l.Began) <= LookGood && !s.overtaken(l.Listed)
+	return l != nil && time.Since(l.Began) <= SnapshotTTL && !s.clientsLeftSince(l.Listed)
 }
 
-// Cluster returns the source's id, or "" while that is unknown.
+// Cluster returns the source's cluster id, or "" while the id is unknown.
 func (s *Syncer) Cluster() string { return s.State().Cluster }

@@ -21,37 +21,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
-// This file handles a topic that exists on the destination before the mirror has a record of it.
+// This file handles a topic that exists on the destination before the ledger has any entry for it.
 
-// needsFailback is the reason of a topic that may be cut only with an operator's consent.
+// needsFailback is the reason for refusing a topic that may be truncated only with an operator's consent.
 const needsFailback = "needs_failback"
 
-// takeOver decides whether the mirror may write into such a topic. Each partition must be empty, or share its records
-// with the source by a pair (a failback), or have a start with --discard-local. Any other topic is left alone, and its
-// clients notice nothing. Even an empty topic is left alone if the source mirrors it from here, or if the source's
-// ledger, read after since, can't rule that out.
+// takeOver decides whether the mirror may write into a topic that already exists on the destination. Each partition must meet one of these
+// conditions:
+//   - The partition is empty.
+//   - The source's ledger shows that the source mirrored the partition until a failover, so this is a failback.
+//   - An operator has requested a failback with --discard-local.
+//
+// Any other topic is left unchanged, and its clients notice nothing. Even an empty topic is refused if the source mirrors it from this
+// cluster, or if the source's ledger can't rule that out. The source's ledger is read as of the time since or later.
 func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) error {
 	name := t.Source.Topic
 	self := s.local.Instance.ClusterID()
 	source := s.State().Cluster
 	if self == "" {
-		return ErrPending // the destination has not told its id yet
+		return ErrPending // the destination's cluster id is not known yet
 	}
-	// Its announcer notes the id first, so a topic with the note alone may be a copy whose records are still unread.
+	// The instance that mirrors partition 0 stores the topic id's note before the partitions' entries. So a topic that has only this note
+	// may be a copy whose ledger entries this instance has not read yet.
 	if view := s.local.View; ledger.TopicIDNote.Find(view, name) != nil && !view.HasTopic(name) {
-		if _, err := s.current(ctx, time.Now()); err != nil { // ownOrTaken looks for those records after any refusal
+		if _, err := s.currentLedger(ctx, time.Now()); err != nil { // After any refusal, takeOverUnlessBegun checks for those entries.
 			return err
 		}
 	}
 
 	dropped := map[int32]bool{}
-	there := map[int32]epoch.SourceRecord{}
+	sourceStates := map[int32]epoch.SourceRecord{}
 	for p := range int32(len(t.Source.Partitions)) {
 		if c := s.local.View.Command(name, p); c != nil && c.Mirror == s.o.Name && c.DiscardLocal {
 			dropped[p] = true
 			continue
 		}
-		r := s.theirs.Record(ctx, name, p, since)
+		r := s.sourceLedger.Record(ctx, name, p, since)
 		switch r.Reading {
 		case epoch.Absent, epoch.Present:
 		default:
@@ -59,72 +64,77 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 				"topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
 		}
 		if r.Opening {
-			return ErrPending // A switch has brought the clients to the source, and the stop there follows in a moment.
+			return ErrPending // A switch has moved the clients to the source, and the source's partition will fail over in a moment.
 		}
 		if epoch.CheckLoop(self, true, source, r) != epoch.LoopNone {
-			return echoed()
+			return loopError()
 		}
-		there[p] = r
+		sourceStates[p] = r
 	}
 
-	now, err := s.current(ctx, since) // the clients may have come or left while this cluster was away
+	now, err := s.currentLedger(ctx, since) // The clients may have moved to or from this cluster while it was unreachable.
 	if err != nil {
 		return err
 	}
-	return s.take(ctx, now, t, have, dropped, there)
+	return s.checkLocalRecords(ctx, now, t, have, dropped, sourceStates)
 }
 
-// take is the part of takeOver that rests on what this ledger lacks, such as a front or a failover without a fence. dropped
-// are the partitions with --discard-local, and there holds the source's records of the others.
-func (s *Syncer) take(
+// checkLocalRecords is the part of takeOver that needs an up-to-date ledger, because it relies on the absence of entries: for example, that
+// there is no front, or no failover without a switch's fence. dropped has the partitions with --discard-local. sourceStates has the other
+// partitions' states in the source's ledger.
+func (s *Syncer) checkLocalRecords(
 	ctx context.Context,
 	now ledger.SyncedView,
 	t *Topic,
 	have *kadm.TopicDetail,
 	dropped map[int32]bool,
-	there map[int32]epoch.SourceRecord,
+	sourceStates map[int32]epoch.SourceRecord,
 ) error {
 	name := t.Source.Topic
 	self := s.local.Instance.ClusterID()
-	if len(there) > 0 && s.isOriginal(have) { // the source's ledger has only just been read that far
+	if len(sourceStates) > 0 && s.isDeletedOriginal(have) { // The deletion note has only just been read from the source's ledger.
 		return ErrPending
 	}
-	if len(there) > 0 && s.fronted(now.View(), name) {
+	if len(sourceStates) > 0 && s.frontUsesLocal(now.View(), name) {
 		return refuse(fault.Loop, "a front sends its clients to this cluster: it is an ordinary topic here")
 	}
 	if n, m := len(t.Source.Partitions), len(have.Partitions); m > n {
-		return s.makeWay(ctx, now, have, partitionCount(name, m, n))
+		return s.deleteAutoCreated(ctx, now, have, partitionCountError(name, m, n))
 	}
 
-	full, records, err := s.holding(ctx, name)
+	full, records, err := s.nonEmptyPartitions(ctx, name)
 	if err != nil {
 		return err
 	}
-	t.taken = map[int32]bool{} // not nil even for an empty topic: chooseID goes by that
+	// The map is not nil even for an empty topic, because chooseID takes nil to mean that the topic didn't exist.
+	t.takenOver = map[int32]bool{}
 	us := epoch.Identity{Cluster: self, TopicID: epochstate.IDText(ledger.ID(have.ID))}
 	for p := range full {
-		// A copy that had no record at a failover has no pair either, but it is no stranger.
-		leftEmpty := there[p].From == self && t.Source.ID == have.ID && now.ClientLocation(s.o.Name).Unfenced
-		if !dropped[p] && !leftEmpty && epoch.ValidPair(there[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
-			// No pair proves that the source shares these records, so mirroring into the partition would drop them all.
+		// If the source's copy was empty at the failover, it has no last mirrored epoch and offset. The topic on this cluster is still its
+		// origin.
+		leftEmpty := sourceStates[p].From == self && t.Source.ID == have.ID && now.ClientLocation(s.o.Name).Unfenced
+		if !dropped[p] && !leftEmpty && epoch.ValidPair(sourceStates[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
+			// No last mirrored epoch and offset prove that the source shares these records, so mirroring into the partition would drop them
+			// all.
 			return refuse("foreign_topic",
 				"topic %s exists on the destination with %d offsets of another origin and is left alone: "+
 					"rename or delete it there, exclude it from the mirror, or drop its records with %s",
 				name, records, problem.Run("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}
-		if !dropped[p] && !s.mayCut(now, name, p) {
-			// The cut could hide records that exist nowhere else, so it waits for an operator's failback (W25).
+		if !dropped[p] && !s.mayTruncate(now, name, p) {
+			// The truncation could hide records that exist nowhere else, so it waits for an operator's failback (W25).
 			return refuse(needsFailback,
 				"the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s cuts them, and lets it follow",
 				name, problem.Run("failback --all"))
 		}
-		t.taken[p] = true
+		t.takenOver[p] = true
 	}
 	return nil
 }
 
-// current waits a while until the view has all that was written before a time. It returns ErrPending if that takes longer.
-func (s *Syncer) current(ctx context.Context, since time.Time) (ledger.SyncedView, error) {
+// currentLedger waits until this instance has read everything that was written to the ledger before since. It returns ErrPending if the
+// wait times out.
+func (s *Syncer) currentLedger(ctx context.Context, since time.Time) (ledger.SyncedView, error) {
 	ctx, cancel := transit.WithTimeout(ctx, timing.Lease)
 	defer cancel()
 	now, err := s.local.View.Sync(ctx, since)
@@ -134,7 +144,7 @@ func (s *Syncer) current(ctx context.Context, since time.Time) (ledger.SyncedVie
 	return now, nil
 }
 
-func (s *Syncer) mayCut(now ledger.SyncedView, topic string, p int32) bool {
+func (s *Syncer) mayTruncate(now ledger.SyncedView, topic string, p int32) bool {
 	role := now.ClientLocation(s.o.Name).RoleForSeq(0)
 	if c := now.Command(topic, p); c != nil {
 		role.Mark = c.By.Mark
@@ -143,83 +153,86 @@ func (s *Syncer) mayCut(now ledger.SyncedView, topic string, p int32) bool {
 	return role.MayCut()
 }
 
-// fronted reports whether a front shows this cluster. Its clients still write here after an operator has stopped a single
-// topic on the other side, so that stop must not begin a failback.
-func (s *Syncer) fronted(view *ledger.View, topic string) bool {
+// frontUsesLocal reports whether a front passes the topic's clients to this cluster. Those clients still write to this cluster after an
+// operator has failed over a single topic on the other cluster. Such a failover must therefore not trigger a failback.
+func (s *Syncer) frontUsesLocal(view *ledger.View, topic string) bool {
 	now := time.Now()
 	ours := view.HasFront(s.o.Name, now)
 	if ours && view.ClientLocation(s.o.Name).OnThisCluster {
 		return true
 	}
-	theirs, _ := s.theirs.Followed()
+	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil {
 		return false
 	}
-	// theirs is the source's own ledger. In it, Here means that the clients are on the source.
+	// theirs is the source's own ledger. If that ledger says that the clients are on its own cluster, they are on the source.
 	parts := []*ledger.Partition{theirs.Partition(topic, 0)}
-	if parts[0] == nil { // their copy may just have been deleted, so the other topics tell whose source this cluster is
+	if parts[0] == nil {
+		// The source's copy may have just been deleted. The other topics then show which mirror copies from this cluster.
 		parts = theirs.All()
-		// A peer has no front of its own, so only the source's ledger says where the wave is.
+		// A peer has no front of its own, so only the source's ledger shows which cluster the wave's clients use.
 		moved := theirs.HasFront(s.o.Name, now) && theirs.ClientLocation(s.o.Name).OnThisCluster
-		if (ours || moved) && s.o.Kin != nil { // this wave's fronts show the source, wherever the other waves are
+		if (ours || moved) && s.o.IsSiblingWave != nil {
+			// This wave's fronts pass clients to the source, so the topics of the other waves are ignored.
 			parts = slices.DeleteFunc(parts, func(p *ledger.Partition) bool {
-				return p.Record != nil && p.Record.Mirror != s.o.Name && s.o.Kin(p.Record.Mirror)
+				return p.Record != nil && p.Record.Mirror != s.o.Name && s.o.IsSiblingWave(p.Record.Mirror)
 			})
 		}
 	}
 	self := s.local.Instance.ClusterID()
 	return slices.ContainsFunc(parts, func(p *ledger.Partition) bool {
 		if p.Record == nil || p.Record.SourceCluster != self {
-			return false // The source's partition is no copy of this cluster's.
+			return false // The source's partition is not a copy from this cluster.
 		}
-		// The mirror from here to the source has a front, and its clients have not moved to the source. So they still write here.
+		// The mirror from this cluster to the source has a front, and the front's clients have not moved to the source. So they still write
+		// to this cluster.
 		return !theirs.ClientLocation(p.Record.Mirror).OnThisCluster && theirs.HasFront(p.Record.Mirror, now)
 	})
 }
 
-func echoed() error {
+func loopError() error {
 	return refuse(fault.Loop, "the source mirrors it from here, directly or over other clusters: it is an ordinary topic here")
 }
 
-// Echoes reports whether the source's topic is a copy that a Lockstep there mirrors from this cluster. Mirroring it back would make a loop.
-// A copy that an operator has stopped there counts too, while a front still sends the clients to this cluster, because they may have
-// deleted the topic here.
-func (s *Syncer) Echoes(ctx context.Context, topic string, since time.Time) bool {
-	_, proxied := s.theirs.Followed()
+// WouldLoop reports whether the source's topic is a copy that the source's Lockstep mirrors from this cluster. Mirroring the topic back
+// would create a loop. The result is also true for a failed-over copy while a front still passes the clients to this cluster, because those
+// clients may have deleted the topic on this cluster.
+func (s *Syncer) WouldLoop(ctx context.Context, topic string, since time.Time) bool {
+	_, proxied := s.sourceLedger.Followed()
 	if !proxied {
 		return false
 	}
-	r := s.theirs.Record(ctx, topic, 0, since)
+	r := s.sourceLedger.Record(ctx, topic, 0, since)
 	self := s.local.Instance.ClusterID()
 	switch {
 	case r.Reading != epoch.Present:
-		return false // The source's ledger shows no record of the topic.
+		return false // The source's ledger shows no entry for the topic.
 	case r.From != self && !slices.Contains(r.Path, self):
-		return false // The source's copy doesn't come from here, directly or over other clusters.
+		return false // The source's copy doesn't come from this cluster, either directly or through other clusters.
 	}
-	return r.State.Active() || s.fronted(s.local.View, topic)
+	return r.State.Active() || s.frontUsesLocal(s.local.View, topic)
 }
 
-// Elsewhere reports whether a topic is left alone because the source mirrors it from here, or because it was deleted
-// here after a failover. That needs no action from an operator.
-func Elsewhere(err error) bool {
+// IsExpectedRefusal reports whether err is a refusal that needs no action from an operator. Either the source mirrors the topic from this
+// cluster, or the topic was deleted on this cluster after a failover.
+func IsExpectedRefusal(err error) bool {
 	var te *topicError
 	return errors.As(err, &te) && (te.reason == fault.Loop || te.reason == "destination_topic_deleted")
 }
 
-// ownOrTaken calls takeOver, but ignores its refusal if mirroring has begun meanwhile, because the records that it
-// found are then the mirror's own. began reports that case.
-func (s *Syncer) ownOrTaken(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) (began bool, err error) {
+// takeOverUnlessBegun calls takeOver, but ignores a refusal if mirroring has begun in the meantime. The records that takeOver found were
+// then written by the mirror itself. began is true in that case.
+func (s *Syncer) takeOverUnlessBegun(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) (began bool, err error) {
 	err = s.takeOver(ctx, t, have, since)
 	if err != nil && s.begun(t.Source.Topic) {
-		t.taken = nil
+		t.takenOver = nil
 		return true, nil
 	}
 	return false, err
 }
 
-// holding returns the partitions of a destination topic that hold records, and their total number of offsets.
-func (s *Syncer) holding(ctx context.Context, topic string) (full map[int32]bool, n int64, err error) {
+// nonEmptyPartitions returns the partitions of a destination topic that contain records, and their total number of offsets.
+func (s *Syncer) nonEmptyPartitions(ctx context.Context, topic string) (full map[int32]bool, n int64, err error) {
 	starts, ends, err := ask.Bounds(ctx, s.local.Client, logread.HighWatermark, topic)
 	if err != nil {
 		return nil, 0, fmt.Errorf("list the offsets of topic %s on the destination: %w", topic, err)
@@ -234,8 +247,8 @@ func (s *Syncer) holding(ctx context.Context, topic string) (full map[int32]bool
 	return full, n, nil
 }
 
-// Rested reports whether all partitions of a topic are STOPPED. The sync doesn't change such a topic.
-func (s *Syncer) Rested(topic string) (stopped bool) {
+// AllStopped reports whether all partitions of a topic are STOPPED. A sync doesn't change such a topic.
+func (s *Syncer) AllStopped(topic string) (stopped bool) {
 	for p := int32(0); ; p++ {
 		e := s.local.View.Partition(topic, p)
 		if e == nil {
@@ -247,8 +260,8 @@ func (s *Syncer) Rested(topic string) (stopped bool) {
 	}
 }
 
-// destinationOnly describes the destination's topic without changing it.
-func (s *Syncer) destinationOnly(ctx context.Context, have *kadm.TopicDetail) (*Copy, error) {
+// describeDestination describes the destination's topic without changing it.
+func (s *Syncer) describeDestination(ctx context.Context, have *kadm.TopicDetail) (*Copy, error) {
 	cs, err := topicadmin.Configs(ctx, s.dst, have.Topic)
 	if err != nil {
 		return nil, refuse("describe_configs", "%w", err)
@@ -256,7 +269,7 @@ func (s *Syncer) destinationOnly(ctx context.Context, have *kadm.TopicDetail) (*
 	return &Copy{ID: have.ID, Compacted: cs[have.Topic].Compacted()}, nil
 }
 
-func partitionCount(topic string, here, there int) error {
+func partitionCountError(topic string, here, there int) error {
 	return refuse("partition_count",
 		"topic %s has %d partitions on the destination but %d on the source: partitions can't be taken away; "+
 			"delete the destination's topic, or add partitions on the source", topic, here, there)

@@ -15,15 +15,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// With waves, clients are on both clusters. A consumer may ask for a topic on one of them before its producer creates it on the other. The
-// consumer's brokers then create an empty topic with their defaults, which must decide nothing about the copy.
+// With waves, clients use both clusters. A consumer may request a topic on one cluster before its producer creates the topic on the other.
+// The consumer's brokers then auto-create an empty topic with their defaults. That empty topic must not influence how the real topic is
+// mirrored.
 
-// unwritten reports whether a topic here was made in that way. No front lets a write into it while the source has the name.
-func (s *Syncer) unwritten(view *ledger.View, topic string) bool {
+// isAutoCreated reports whether this cluster's brokers created a topic only because a consumer requested it. No front allows a write to
+// such a topic while the source has a topic with the same name.
+func (s *Syncer) isAutoCreated(view *ledger.View, topic string) bool {
 	return wavenote.UnwrittenNote.Find(view, topic) != nil && !view.HasTopic(topic) && !view.ClientLocation(s.o.Name).OnThisCluster
 }
 
-// neverWritten reports whether each log of a topic ends at 0.
+// neverWritten reports whether every partition of a topic has the end offset 0.
 func neverWritten(ctx context.Context, cl *kgo.Client, t *kadm.TopicDetail) (bool, error) {
 	ends, _ := ask.Offsets(ctx, cl, logread.HighWatermark, t.Topic) // each partition has its own error
 	for p := range t.Partitions {
@@ -34,23 +36,23 @@ func neverWritten(ctx context.Context, cl *kgo.Client, t *kadm.TopicDetail) (boo
 	return true, nil
 }
 
-// awaitHome refuses to mirror a topic that the source's brokers have created in that way. Its producers may be on this cluster, and could
-// not write to a copy. It returns nil if the topic may be mirrored.
-func (s *Syncer) awaitHome(ctx context.Context, t *Topic) error {
+// refuseAutoCreated refuses to mirror a topic that the source's brokers created only because a consumer requested it. The topic's producers
+// may be on this cluster, and could not write to a copy. refuseAutoCreated returns nil if the topic may be mirrored.
+func (s *Syncer) refuseAutoCreated(ctx context.Context, t *Topic) error {
 	name := t.Source.Topic
-	theirs, _ := s.theirs.Followed()
+	theirs, _ := s.sourceLedger.Followed()
 	switch view := s.local.View; {
 	case theirs == nil:
-		return nil // The source's own ledger is not being read, and only that could tell of such a topic.
+		return nil // The source's ledger is not being read, and only that ledger can show that a topic was auto-created.
 	case view.HasTopic(name):
-		return nil // The ledger here has the topic already, so it is settled in which direction it is mirrored.
+		return nil // This cluster's ledger already has the topic, so the direction of mirroring is already decided.
 	case !view.ClientLocation(s.o.Name).OnThisCluster:
-		return nil // This mirror's clients are on the source, so a copy here shuts none of them out.
+		return nil // This mirror's clients are on the source, so a read-only copy on this cluster doesn't block their writes.
 	case len(wavenote.WaveNote.All(theirs)) == 0:
 		return nil // Without waves, all clients are on one cluster.
 	}
 
-	now, err := s.theirs.Sync(ctx, theirs, time.Now())
+	now, err := s.sourceLedger.Sync(ctx, theirs, time.Now())
 	if err != nil || wavenote.UnwrittenNote.Find(now, name) == nil {
 		return err
 	}
@@ -58,18 +60,20 @@ func (s *Syncer) awaitHome(ctx context.Context, t *Topic) error {
 	if empty {
 		return refuse(fault.Loop, "a client has only named it there, and it will live where it is first written")
 	}
-	if wave := wavenote.Adopted(now.View())[name]; wave != "" && wave != s.o.Name { // this instance's selection is about to say so too
+	if wave := wavenote.Adopted(now.View())[name]; wave != "" && wave != s.o.Name {
+		// This instance's topic filter is about to exclude the topic too.
 		return refuse(fault.Loop, "wave %s has just adopted it", wave)
 	}
 	return err
 }
 
-// makeWay deletes such a topic, unless it has ever had a record. It returns ErrPending then, and otherwise why the topic doesn't fit.
-func (s *Syncer) makeWay(ctx context.Context, now ledger.SyncedView, have *kadm.TopicDetail, misfit error) error {
-	if !s.unwritten(now.View(), have.Topic) || ledger.ID(have.ID).IsZero() {
+// deleteAutoCreated deletes an auto-created destination topic that doesn't match the source's topic, unless it has ever had a record. It
+// returns ErrPending after a deletion. Otherwise it returns misfit, the error that describes the mismatch.
+func (s *Syncer) deleteAutoCreated(ctx context.Context, now ledger.SyncedView, have *kadm.TopicDetail, misfit error) error {
+	if !s.isAutoCreated(now.View(), have.Topic) || ledger.ID(have.ID).IsZero() {
 		return misfit
 	}
-	if empty, _ := neverWritten(ctx, s.local.Client, have); !empty { // the next sync asks again
+	if empty, _ := neverWritten(ctx, s.local.Client, have); !empty { // after an error, the next sync retries
 		return misfit
 	}
 	if err := s.local.deleteByID(ctx, have.Topic, ledger.ID(have.ID)); err != nil {

@@ -80,8 +80,8 @@ func (r *rig) Case(mirror string) needs.Case {
 func (r *rig) Keep(_ string, o needs.Offers) { r.offers = o }
 
 func (r *rig) Note(subject, id string) *ledger.Note {
-	if subject == beginnote.Here.Name() && r.begun != nil {
-		return beginnote.Here.New(id, beginnote.Point{Offsets: r.begun})
+	if subject == beginnote.Local.Name() && r.begun != nil {
+		return beginnote.Local.New(id, beginnote.Point{Offsets: r.begun})
 	}
 	groups := map[groupreport.Hash]int64{}
 	for _, name := range r.copies {

@@ -29,7 +29,7 @@ func (r *run) omit(ctx context.Context, parts []*partition) {
 		if view == nil {
 			continue
 		}
-		point, err := beginnote.Here.Shared(view, p.at.Topic)
+		point, err := beginnote.Local.Shared(view, p.at.Topic)
 		if err != nil {
 			p.note("the ledger can't tell whether the copy begins later on purpose: %v", err)
 		}
