@@ -33,7 +33,7 @@ func (m *Manager) addToFailovers(s *runningMirror) {
 // [failover.Source] and [failover.Host].
 type failoverHooks struct{ s *runningMirror }
 
-func (h failoverHooks) Ends(ctx context.Context, recs []*ledger.PartitionState, wait failover.Patience) *failover.Ends {
+func (h failoverHooks) Ends(ctx context.Context, recs []*ledger.PartitionState, wait failover.SourceTimeouts) *failover.SourceEnds {
 	return h.s.fetchHighWatermarks(ctx, recs, wait)
 }
 
@@ -49,14 +49,14 @@ func (h failoverHooks) Ledger(ctx context.Context, since time.Time) (*ledger.Vie
 	return view, bare, err
 }
 
-func (h failoverHooks) Away() bool {
+func (h failoverHooks) Unreachable() bool {
 	since, _ := h.s.reachability.unreachableSince()
 	return !since.IsZero()
 }
 
-func (h failoverHooks) Failed(err error)  { h.s.updateReachability(err) }
-func (h failoverHooks) Pool() *conns.Pool { return h.s.engine.SourcePool() }
-func (h failoverHooks) CarryACLs(ctx context.Context) error {
+func (h failoverHooks) ReportFailure(err error) { h.s.updateReachability(err) }
+func (h failoverHooks) Pool() *conns.Pool       { return h.s.engine.SourcePool() }
+func (h failoverHooks) SyncFinalACLs(ctx context.Context) error {
 	return h.s.wholeMirror().awaitACLSync(ctx)
 }
 func (h failoverHooks) CompareRetention(ctx context.Context) { h.s.refreshRetention(ctx) }
@@ -76,13 +76,13 @@ func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Part
 	return h.s.groups.SyncForSwitch(ctx, bounds, quiet)
 }
 
-func (h failoverHooks) ExpectStops(n int) {
+func (h failoverHooks) ExpectFailovers(n int) {
 	if h.s.groups != nil {
 		h.s.groups.ExpectFailovers(n)
 	}
 }
 
-func (h failoverHooks) Unsynced() map[string]bool {
+func (h failoverHooks) UnsyncedTopics() map[string]bool {
 	if h.s.groups == nil {
 		return nil
 	}
@@ -113,7 +113,7 @@ func asFailoverPartitions(all []*engine.Partition) []failover.Partition {
 	return out
 }
 
-func (h failoverHooks) Recompacts() bool {
+func (h failoverHooks) NeedsCompactionRestart() bool {
 	for k, w := range h.s.plans() {
 		if p := h.s.engine.Partition(k.Topic, k.Partition); p != nil && !w.matches(p) {
 			h.s.wake.Wake()

@@ -54,7 +54,7 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 	o.Partitions = lister.all
 	o.Changed = lister.changed
 	o.Versions = lister.versions
-	o.OwnershipSeq = func(k partkey.Key) int64 { return m.owned.Tenure(ledger.PartitionOf(k.Topic, k.Partition)) }
+	o.OwnershipSeq = func(k partkey.Key) int64 { return m.owned.Acquisitions(ledger.PartitionOf(k.Topic, k.Partition)) }
 	// An offset commit may be delayed. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
 	o.Owns = func(k partkey.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)

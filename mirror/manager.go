@@ -127,7 +127,7 @@ type Options struct {
 
 // Unsaved holds the state of the source's producers that a [Manager] could not store in the ledger. It passes that state on to the next
 // Manager of the process, which can then still recognise the producers' retries. The zero value is ready for use.
-type Unsaved failover.Unsaved
+type Unsaved failover.UnsavedProducers
 
 // Manager runs the mirrors of one instance. It divides the work with the other instances by ledger partition, keeps track of the sources'
 // topics, and copies the partitions that this instance owns.
@@ -136,7 +136,7 @@ type Manager struct {
 	log              *slog.Logger
 	owned            *ownership.Store
 	owner            *Owner
-	takes            *ownership.Takes
+	takes            *ownership.Acquirer
 	checkpointWrites checkpointWrites
 	metrics          *managerMetrics
 	groups           *groups.Metrics
@@ -191,7 +191,7 @@ func New(o Options) (*Manager, error) {
 		Owned:     m.owned,
 		ClusterID: m.clusterID,
 		Logger:    m.log,
-		Unsaved:   (*failover.Unsaved)(o.Unsaved),
+		Unsaved:   (*failover.UnsavedProducers)(o.Unsaved),
 	})
 	m.destPoller = newMetadataPoller(m.client, func(err error) { m.log.Warn("destination metadata not refreshed", "err", err) },
 		&metadataSubscriber{topics: m.destTopics, urgent: m.urgentTopics, update: m.setDest})
@@ -205,7 +205,7 @@ func New(o Options) (*Manager, error) {
 		return nil, err
 	}
 	m.owned.Healthy = m.owner.Healthy
-	m.takes = ownership.NewTakes(m.owned, func(n int32) bool { return !m.owner.HandsOver(n) }, m.log)
+	m.takes = ownership.NewAcquirer(m.owned, func(n int32) bool { return !m.owner.HandsOver(n) }, m.log)
 	m.owned.Fenced = func(n int32) {
 		m.log.Warn("fenced: another instance writes the ledger partition", "ledger_partition", n)
 		m.owner.Fenced(n)

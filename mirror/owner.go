@@ -40,13 +40,13 @@ type OwnerOptions struct {
 
 // Owner is an instance's member of the consumer group [Group], which divides the ledger's partitions among the instances, and with them the
 // work of mirroring. The result of the method Owned is valid until Changes fires, and is empty whenever ownership is uncertain.
-type Owner struct{ member *ownership.Owner }
+type Owner struct{ member *ownership.GroupMember }
 
 // NewOwner returns an Owner. It opens no connection before Run is called.
 func NewOwner(o OwnerOptions) (*Owner, error) { return newOwner(o, nil, nil) }
 
 func newOwner(o OwnerOptions, topic func() string, urgent func() bool) (*Owner, error) {
-	member, err := ownership.NewOwner(ownership.OwnerOptions{
+	member, err := ownership.NewGroupMember(ownership.MemberOptions{
 		Client: o.Client, Logger: o.Logger, SessionTimeout: o.SessionTimeout, InstanceID: o.InstanceID, Guest: o.Guest, Release: o.Release,
 		Topic: topic, Urgent: urgent,
 	})
@@ -101,8 +101,8 @@ func (m *Manager) followAssignment(ctx context.Context) error {
 		// Lost ledger partitions are dropped together, before any new one is acquired. A fenced ledger partition can be acquired again only
 		// after its mirrored partitions have ended.
 		owns := m.owner.Owned()
-		m.takes.End(func(n int32) bool { return !slices.Contains(owns, n) })
-		if lost := m.owned.Left(owns); len(lost) > 0 {
+		m.takes.Cancel(func(n int32) bool { return !slices.Contains(owns, n) })
+		if lost := m.owned.Lost(owns); len(lost) > 0 {
 			m.dropLost(ctx, lost)
 			ownedChanged = true
 			continue // the assignment may have changed meanwhile
@@ -172,7 +172,7 @@ func (m *Manager) dropLost(ctx context.Context, lps map[int32]bool) {
 		wg.Go(func() { m.endPartitions(ctx, e, lps) })
 	}
 	wg.Wait()
-	m.owned.Stopped(lps)
+	m.owned.MarkEnded(lps)
 }
 
 // release is called before ledger partitions go to another instance. It ends the mirrored partitions that belong to them, and writes their
@@ -182,14 +182,14 @@ func (m *Manager) release(ctx context.Context, lps []int32) {
 	for _, n := range lps {
 		set[n] = true
 	}
-	m.takes.End(func(n int32) bool { return set[n] })
+	m.takes.Cancel(func(n int32) bool { return set[n] })
 	var wg sync.WaitGroup
 	for _, e := range m.engines() {
 		wg.Go(func() { m.endPartitions(ctx, e, set) })
 	}
 	wg.Wait()
 	m.owned.Forget(set)
-	m.owned.Stopped(set)
+	m.owned.MarkEnded(set)
 	for _, n := range lps {
 		_ = m.opts.Writer.Release(ctx, n)
 	}

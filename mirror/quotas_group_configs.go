@@ -93,7 +93,7 @@ func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
 }
 
 // clientConfigSync copies either group configs or client quotas from the source to the destination, and keeps them in sync. It implements
-// [failover.Entities].
+// [failover.EntitySyncer].
 //
 // A mirror and its waves select the same groups and quotas. So each sync is done for the whole mirror, as with ACLs. Otherwise each wave
 // would mistake the other waves' copies for values that were set on the destination.
@@ -104,7 +104,7 @@ type clientConfigSync struct {
 	turn *turn.Turn // a lock that the mirror shares with its waves
 }
 
-func (s *runningMirror) newClientConfigSyncs() (all []failover.Entities) {
+func (s *runningMirror) newClientConfigSyncs() (all []failover.EntitySyncer) {
 	if s.o.Groups != nil {
 		kind := groupConfigs(s.o.Groups.Filter.Match, s.o.Configs)
 		all = append(all, &clientConfigSync{name: kind.Name, s: s, turn: &s.groupConfigsTurn, kind: func() *entities.Kind { return kind }})

@@ -69,7 +69,7 @@ func looked(tb testing.TB, n int) *runningMirror {
 	require.NoError(tb, err)
 	o := ownership.NewStore(v, acquiresAll{})
 	for n := range int32(ledger.Partitions) {
-		require.NoError(tb, o.Take(tb.Context(), n))
+		require.NoError(tb, o.Acquire(tb.Context(), n))
 	}
 	s.m = &Manager{opts: Options{View: v}, log: quiet, owned: o, local: topics.NewLocal(topics.Destination{View: v, Logger: quiet})}
 	s.topics = s.m.newSyncer(s)

@@ -96,7 +96,7 @@ func (x *purger) purge(ctx context.Context) error {
 	for _, r := range recs {
 		log := x.s.engine.Reader(r.Topic, r.Partition, false)
 		dst := meta.Leader(r.Topic, r.Partition)
-		if destlog.Reachable(r, dst) != nil {
+		if destlog.CheckReachable(r, dst) != nil {
 			continue
 		}
 		errs = append(errs, x.s.engine.DestPool().With(ctx, dst.Addr, func(c *kconn.Conn) error {

@@ -24,40 +24,40 @@ import (
 )
 
 // fetchHighWatermarks requests the high watermarks of some partitions from the source.
-func (s *runningMirror) fetchHighWatermarks(ctx context.Context, recs []*ledger.PartitionState, wait failover.Patience) *failover.Ends {
-	ctx, cancel := transit.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence), s.client)
+func (s *runningMirror) fetchHighWatermarks(ctx context.Context, recs []*ledger.PartitionState, wait failover.SourceTimeouts) *failover.SourceEnds {
+	ctx, cancel := transit.WithTimeoutCause(ctx, wait.Total, fmt.Errorf("no answer within %v", wait.Total), s.client)
 	defer cancel()
 	topics := map[string]bool{}
 	for _, r := range recs {
 		topics[r.Topic] = true
 	}
-	e := &failover.Ends{
-		At: time.Now(), High: map[partkey.Key]int64{}, Absent: map[partkey.Key]error{}, Silent: map[partkey.Key]error{},
+	e := &failover.SourceEnds{
+		At: time.Now(), High: map[partkey.Key]int64{}, Absent: map[partkey.Key]error{}, NoResponse: map[partkey.Key]error{},
 		Leaders: map[partkey.Key]conns.Leader{}, Partitions: map[string]int32{},
 	}
 	for {
-		resp, err := s.metadataOrFailFast(ctx, sortedKeys(topics), wait.Knock)
+		resp, err := s.metadataOrFailFast(ctx, sortedKeys(topics), wait.DialAfter)
 		if err != nil {
 			e.Err = err
 			for _, r := range recs {
-				e.Silent[partkey.Of(r.Topic, r.Partition)] = err
+				e.NoResponse[partkey.Of(r.Topic, r.Partition)] = err
 			}
 			return e
 		}
-		clear(e.Silent)
+		clear(e.NoResponse)
 		queryLeaders(ctx, e, s.engine.SourcePool(), groupByLeader(e, resp, recs))
-		if len(e.Silent) == 0 || time.Since(e.At) >= wait.Errors || ctx.Err() != nil {
+		if len(e.NoResponse) == 0 || time.Since(e.At) >= wait.Retry || ctx.Err() != nil {
 			return e
 		}
 		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.PartitionState) bool {
-			return e.Silent[partkey.Of(r.Topic, r.Partition)] == nil
+			return e.NoResponse[partkey.Of(r.Topic, r.Partition)] == nil
 		})
 		backoff.Sleep(ctx, fault.PauseMin)
 	}
 }
 
 // groupByLeader groups the partitions by their leader's address. For a partition whose leader can't be queried, it stores the reason in e.
-func groupByLeader(e *failover.Ends, resp *ask.Picture, recs []*ledger.PartitionState) map[string][]conns.Target {
+func groupByLeader(e *failover.SourceEnds, resp *ask.Picture, recs []*ledger.PartitionState) map[string][]conns.Target {
 	meta := clusterOf(resp)
 	for name, t := range meta.Topics {
 		e.Partitions[name] = int32(len(t.Partitions))
@@ -73,14 +73,14 @@ func groupByLeader(e *failover.Ends, resp *ask.Picture, recs []*ledger.Partition
 		case errors.Is(unsure, kerr.TopicAuthorizationFailed):
 			e.Absent[k] = errors.New("the source's user may not describe the topic")
 		case unsure != nil:
-			e.Silent[k] = unsure
+			e.NoResponse[k] = unsure
 		case !l.Known:
 			e.Absent[k] = errors.New("the source no longer has the partition; its records are kept here")
 		case !l.ID.IsZero() && !r.SourceTopicID.IsZero() && l.ID != r.SourceTopicID:
 			e.Absent[k] = errors.New("the source's topic was deleted and created again; " +
 				"the old records are kept here, and the new ones are not mirrored")
 		case l.Broker < 0:
-			e.Silent[k] = errors.New("the partition has no leader")
+			e.NoResponse[k] = errors.New("the partition has no leader")
 		default:
 			e.Leaders[k] = l
 			by[l.Addr] = append(by[l.Addr], l.Of(r.Topic, r.Partition))
@@ -89,7 +89,7 @@ func groupByLeader(e *failover.Ends, resp *ask.Picture, recs []*ledger.Partition
 	return by
 }
 
-func queryLeaders(ctx context.Context, e *failover.Ends, pool *conns.Pool, by map[string][]conns.Target) {
+func queryLeaders(ctx context.Context, e *failover.SourceEnds, pool *conns.Pool, by map[string][]conns.Target) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for addr, parts := range by {
@@ -101,9 +101,9 @@ func queryLeaders(ctx context.Context, e *failover.Ends, pool *conns.Pool, by ma
 				k := partkey.Of(parts[i].Topic, parts[i].Partition)
 				switch {
 				case end.Err != nil:
-					e.Silent[k] = end.Err
+					e.NoResponse[k] = end.Err
 				case end.Offset < 0:
-					e.Silent[k] = kerr.OffsetNotAvailable
+					e.NoResponse[k] = kerr.OffsetNotAvailable
 				default:
 					e.High[k] = end.Offset
 				}

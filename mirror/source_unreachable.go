@@ -112,7 +112,7 @@ func (s *runningMirror) probeLags(ctx context.Context) {
 			failures = 0
 			continue
 		}
-		ends := s.fetchHighWatermarks(ctx, recs, failover.Patience{Silence: probeTimeout, Knock: engine.ProbeEvery / 2})
+		ends := s.fetchHighWatermarks(ctx, recs, failover.SourceTimeouts{Total: probeTimeout, DialAfter: engine.ProbeEvery / 2})
 		for _, p := range parts {
 			p.SetSourceEnd(ends)
 		}

@@ -25,7 +25,7 @@ func (m *Manager) ReadAhead(ctx context.Context, mirror string) {
 		wg.Go(func() { s.groupIO.DialAhead(dialling) })
 	}
 	s.engine.Workers().AwaitDialled(dialling)
-	m.failovers.Survey(mirror)
+	m.failovers.FindIdleTopics(mirror)
 	wg.Wait()
 }
 

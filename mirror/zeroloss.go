@@ -32,7 +32,7 @@ func (m *Manager) Protect(j *journal.Journal, protects func(topic string) bool, 
 	}
 }
 
-// urgentFunc returns the value for [ownership.OwnerOptions].Urgent, which makes instances evict a dead instance quickly. It returns nil if
+// urgentFunc returns the value for [ownership.MemberOptions].Urgent, which makes instances evict a dead instance quickly. It returns nil if
 // a mirror has SameOffsets, because a fill is safe only if a takeover lasts longer than such an eviction (H28).
 func (o Options) urgentFunc() func() bool {
 	if !o.Urgent || slices.ContainsFunc(o.Mirrors, func(m MirrorOptions) bool { return m.SameOffsets != nil }) {

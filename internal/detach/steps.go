@@ -76,7 +76,7 @@ func (s *Session) dropStops(ctx context.Context, detached []*Report) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	if err := rescue.DropStops(ctx, s.cl, topics...); err != nil {
+	if err := rescue.DropFailovers(ctx, s.cl, topics...); err != nil {
 		s.say("topic %s still describes the old offsets, until an instance runs: %v", ledger.FailoversTopic, err)
 	}
 }

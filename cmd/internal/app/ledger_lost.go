@@ -16,15 +16,15 @@ import (
 // surveyLedger lets the view become ready once it is known that the ledger doesn't stand in for a lost one, or once the
 // topics of that one are marked. It then keeps the descriptions from which the next loss can be mended.
 func (h *half) surveyLedger(ctx context.Context, vouch func()) {
-	site := rescue.Site{Client: h.client, View: h.view, Writer: h.writer}
+	site := rescue.Destination{Client: h.client, View: h.view, Writer: h.writer}
 	for pauses := backoff.New(100*time.Millisecond, 5*time.Second); ; {
-		lost, err := site.Survey(ctx, h.remembered(), vouch)
+		lost, err := site.MarkLost(ctx, h.remembered(), vouch)
 		if len(lost) > 0 {
 			h.log.Error("the ledger was lost: these topics are refused until an import or a rebuild of the ledger has brought them back. "+
 				"Keep them, because they may hold the only copy of their records", "topics", lost, "command", problem.Run("ledger rebuild"))
 		}
 		if err == nil {
-			site.Keep(ctx, h.rf, h.log)
+			site.BackUpFailovers(ctx, h.rf, h.log)
 		}
 		if ctx.Err() != nil {
 			return

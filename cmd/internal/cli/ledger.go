@@ -177,7 +177,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 			if err != nil {
 				return fmt.Errorf("--input: %w", err)
 			}
-			return withSite(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s rescue.Site) error {
+			return withSite(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s rescue.Destination) error {
 				outcomes, err := s.Import(cmd.Context(), &x, trust)
 				if err != nil {
 					return err
@@ -206,7 +206,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 }
 
 // withSite calls f with the destination's ledger. As a start does, it creates one that is missing and marks what is lost.
-func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, rescue.Site) error) error {
+func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, rescue.Destination) error) error {
 	d.role = named
 	c, dest, err := d.load(ctx)
 	if err != nil {
@@ -228,8 +228,8 @@ func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, res
 			return err
 		}
 		defer w.Close()
-		s := rescue.Site{Client: cl, View: v, Writer: w}
-		if _, err := s.Survey(ctx, nil, func() {}); err != nil {
+		s := rescue.Destination{Client: cl, View: v, Writer: w}
+		if _, err := s.MarkLost(ctx, nil, func() {}); err != nil {
 			return err
 		}
 		return f(c, s)

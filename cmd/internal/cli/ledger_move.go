@@ -77,7 +77,7 @@ func moveLedger(cmd *cobra.Command, path string) (moved bool, _ error) {
 		return false, err
 	}
 	m := rescue.Mover{
-		Destination: dest, Replicas: c.Destination.LedgerReplicationFactor, Release: version.String(), Patience: movePatience,
+		Destination: dest, Replicas: c.Destination.LedgerReplicationFactor, Release: version.String(), WaitTimeout: movePatience,
 		Progress: func(step string) { fmt.Fprintln(cmd.ErrOrStderr(), step) },
 	}
 	return m.Move(cmd.Context())

@@ -42,7 +42,7 @@ func ledgerRebuildCommand() *cobra.Command {
 			return &usageError{errors.New("--clients-on takes source or destination")}
 		}
 		ctx := cmd.Context()
-		return withSite(ctx, &d, func(c *config.Config, s rescue.Site) error {
+		return withSite(ctx, &d, func(c *config.Config, s rescue.Destination) error {
 			topics, err := origins(ctx, c, &d, s.View)
 			if err != nil {
 				return err
@@ -85,12 +85,12 @@ func ledgerRebuildCommand() *cobra.Command {
 
 // origins returns the selected lost topics. Each gets the only mirror that selects it, or the one that --mirror names.
 // A topic is lost if Lockstep has mirrored it, but the ledger no longer has its state.
-func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *ledger.View) (map[string]rescue.Origin, error) {
-	out := map[string]rescue.Origin{}
+func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *ledger.View) (map[string]rescue.TopicOrigin, error) {
+	out := map[string]rescue.TopicOrigin{}
 	claims := map[string]int{}
 	for topic := range view.Topics() {
 		if view.Lost(topic) && d.takesTopic(topic) {
-			out[topic] = rescue.Origin{Mirror: d.sel.Mirror}
+			out[topic] = rescue.TopicOrigin{Mirror: d.sel.Mirror}
 		}
 	}
 	for _, topic := range d.sel.Topics {
@@ -117,10 +117,10 @@ func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *led
 			if d.sel.Mirror == "" && !filter.Match(topic) {
 				continue
 			}
-			out[topic] = rescue.Origin{Mirror: m.Name, Cluster: source.Cluster, TopicID: ledger.ID(source.Topics[topic].ID)}
+			out[topic] = rescue.TopicOrigin{Mirror: m.Name, Cluster: source.Cluster, TopicID: ledger.ID(source.Topics[topic].ID)}
 			claims[topic]++
 			if claims[topic] > 1 {
-				out[topic] = rescue.Origin{}
+				out[topic] = rescue.TopicOrigin{}
 			}
 		}
 	}
@@ -144,7 +144,7 @@ func sourceTopics(ctx context.Context, c *config.Config, m *config.Mirror) (md k
 // sides returns, by mirror, the cluster that a front's clients use, for each front of which the ledger has lost that fact. They
 // are on the source if every partition was still mirrored. Otherwise only the operator knows, and told is the value of
 // --clients-on.
-func sides(c *config.Config, view *ledger.View, result *rescue.Rebuilt, told string) (map[string]epoch.Side, error) {
+func sides(c *config.Config, view *ledger.View, result *rescue.RebuildResult, told string) (map[string]epoch.Side, error) {
 	out := map[string]epoch.Side{}
 	mirrored := !slices.ContainsFunc(result.Outcomes, func(o rescue.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
 	for _, l := range c.Listeners {

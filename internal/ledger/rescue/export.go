@@ -19,25 +19,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Path is the admin route at which an instance hands out the entries of a ledger that it has seen go.
+// Path is the route of the admin API at which an instance serves the entries that it still has in memory from a ledger that was lost.
 const Path = "/v1/ledger"
 
 // exportFormat is the only format of an Export so far.
 const exportFormat = 1
 
-// Export is a copy of the ledger.
+// Export is a backup of all entries of one cluster's ledger, from which a lost ledger can be restored.
 type Export struct {
 	Format  int       `json:"format"`
 	Cluster string    `json:"cluster"`
 	At      time.Time `json:"at"`
-	// Remembered says that the entries come from an instance's memory. They are then a little older than Ends.
+	// Remembered reports that the entries come from an instance's memory. The entries are then a little older than Ends.
 	Remembered bool `json:"remembered,omitempty"`
-	// Ends holds the partitions' ends at the brokers, by record key. Whatever has happened since has left batches above.
+	// Ends holds the broker's end offset of each partition, by the key of the partition's ledger entry. Any change after the export has
+	// left batches above that offset.
 	Ends    map[string]int64 `json:"ends"`
 	Entries []ledger.Entry   `json:"entries"`
 }
 
-// NewExport notes the ends of the destination's partitions, and only then calls read for the ledger's entries.
+// NewExport creates an export. It reads the end offsets of the destination's partitions first, and only then calls read to get the ledger's
+// entries.
 func NewExport(ctx context.Context, cl *kgo.Client, read func() (entries []ledger.Entry, remembered bool, err error)) (*Export, error) {
 	md, err := ask.All(ctx, cl)
 	if err != nil {
@@ -58,8 +60,8 @@ func NewExport(ctx context.Context, cl *kgo.Client, read func() (entries []ledge
 	return x, nil
 }
 
-// Covers reports whether x makes an earlier export needless, so that it may replace it. x must have been read from the same cluster's
-// brokers, and have the ledger entry of each partition that the earlier one has.
+// Covers reports whether x may replace an earlier export. For that, x must have been read from the same cluster's brokers, and must contain
+// the state of every partition that the earlier export contains.
 func (x *Export) Covers(earlier *Export) bool {
 	has := map[string]bool{}
 	for _, e := range x.Entries {
@@ -79,19 +81,22 @@ func (x *Export) Covers(earlier *Export) bool {
 	})
 }
 
-// imported is a record of an export that the ledger lacks.
-type imported struct {
+// importedPartition is a partition whose state is in a backup of the ledger but is missing from the ledger itself. It holds the entries to
+// restore, and the outcome of the import.
+type importedPartition struct {
 	Outcome
-	record *ledger.PartitionState
-	own    []ledger.Entry // its checkpoint and command
+	// state is the partition's state as the export contains it.
+	state   *ledger.PartitionState
+	related []ledger.Entry // the partition's checkpoint and command entries
 }
 
-// Import brings back the partitions that have no readable record, if their logs show that nothing has changed since the
-// export. It also adds the other entries that the ledger lacks, and overwrites nothing that can be read.
+// Import restores from an export the partitions that have no readable state in the ledger. A partition is restored only if its log shows
+// that the exported state is still valid. Import also adds the other entries that are missing from the ledger, and never overwrites a
+// readable entry.
 //
-// trust accepts a partition even though retention has removed batches that were written after the export.
-func (s Site) Import(ctx context.Context, x *Export, trust bool) ([]Outcome, error) {
-	md, err := describe(ctx, s.Client)
+// With trust, Import accepts a partition even if retention has removed batches that were written after the export.
+func (s Destination) Import(ctx context.Context, x *Export, trust bool) ([]Outcome, error) {
+	md, err := describeTopics(ctx, s.Client)
 	switch {
 	case err != nil:
 		return nil, err
@@ -101,17 +106,17 @@ func (s Site) Import(ctx context.Context, x *Export, trust bool) ([]Outcome, err
 	case x.Cluster != md.Cluster:
 		return nil, fmt.Errorf("the file holds the ledger of cluster %q, and the destination is cluster %q", x.Cluster, md.Cluster)
 	}
-	parts, others, switches, err := s.lacking(x)
+	parts, others, switches, err := s.missingEntries(x)
 	if err != nil {
 		return nil, err
 	}
-	stops, err := ReadStops(ctx, s.Client)
+	failovers, err := ReadFailovers(ctx, s.Client)
 	if err != nil {
 		return nil, err
 	}
 	logs := logsOf(ctx, md)
-	if err := inParallel(ctx, parts, func(ctx context.Context, _ int, p *imported) error {
-		if err := cmp.Or(p.judge(ctx, x, logs[p.Topic], trust), stops.outdate(p.record)); err != nil {
+	if err := inParallel(ctx, parts, func(ctx context.Context, _ int, p *importedPartition) error {
+		if err := cmp.Or(p.verify(ctx, x, logs[p.Topic], trust), failovers.checkCurrent(p.state)); err != nil {
 			p.Problem = err.Error()
 		}
 		return ctx.Err()
@@ -119,36 +124,40 @@ func (s Site) Import(ctx context.Context, x *Export, trust bool) ([]Outcome, err
 		return nil, err
 	}
 	outcomes := []Outcome{}
-	var records []ledger.Entry
+	var states []ledger.Entry
 	for _, p := range parts {
 		if p.Problem == "" {
-			e, err := ledger.EntryOf(p.record)
+			e, err := ledger.EntryOf(p.state)
 			if err != nil {
 				return nil, err
 			}
-			p.State = p.record.State
-			others = append(others, p.own...)
-			records = append(records, e)
+			p.State = p.state.State
+			others = append(others, p.related...)
+			states = append(states, e)
 		} else if s.View.Partition(p.Topic, p.Partition).Lost() != nil {
-			delete(switches, p.record.Mirror) // the clients may have been switched since
+			// The clients may have been switched since the export, so the exported state of the switch is not restored.
+			delete(switches, p.state.Mirror)
 		}
 		outcomes = append(outcomes, p.Outcome)
 	}
-	if len(records) == 0 { // the ledger may be whole, and have deleted the other entries on purpose
+	if len(states) == 0 {
+		// No partition was restored, so the ledger may be intact, and the other entries may have been deleted on purpose.
 		return outcomes, nil
 	}
 	for _, e := range switches {
 		others = append(others, e)
 	}
-	// A record opens its partition to clients, so the notes that may close it come first.
+	// Clients can use a partition as soon as its state is in the ledger. So the other entries, which may forbid that use, are written
+	// first.
 	if err := s.Writer.PutEntries(ctx, others...); err != nil {
 		return nil, err
 	}
-	return outcomes, s.Writer.PutEntries(ctx, records...)
+	return outcomes, s.Writer.PutEntries(ctx, states...)
 }
 
-// lacking sorts the entries of an export that the ledger lacks. switches holds the states of switches by mirror.
-func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, switches map[string]ledger.Entry, err error) {
+// missingEntries returns the entries of an export that are missing from the ledger, in three groups: partitions, states of switches (by
+// mirror), and all others.
+func (s Destination) missingEntries(x *Export) (parts []*importedPartition, others []ledger.Entry, switches map[string]ledger.Entry, err error) {
 	present, err := s.View.Entries()
 	if err != nil {
 		return nil, nil, nil, err
@@ -175,7 +184,7 @@ func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, swit
 		switch c := content.(type) {
 		case *ledger.PartitionState:
 			if !ledger.IsDrillTopic(c.Topic) {
-				parts = append(parts, &imported{Outcome: Outcome{Topic: c.Topic, Partition: c.Partition}, record: c})
+				parts = append(parts, &importedPartition{Outcome: Outcome{Topic: c.Topic, Partition: c.Partition}, state: c})
 			}
 		case *ledger.Checkpoint, *ledger.Command:
 			k, _ := ledger.ParseKey([]byte(e.Key))
@@ -185,7 +194,8 @@ func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, swit
 			switch topic := c.Topic(); {
 			case c.OfSwitch() && !s.View.ClientLocation(c.ID).Known:
 				switches[c.ID] = e
-			case c.OfSwitch(), c.Scope() == ledger.PerLedger, s.View.HasTopic(topic) && !s.View.Lost(topic): // the ledger knows better
+			case c.OfSwitch(), c.Scope() == ledger.PerLedger, s.View.HasTopic(topic) && !s.View.Lost(topic):
+				// The note is skipped, because the current ledger takes precedence over the export.
 			default:
 				others = append(others, e)
 			}
@@ -194,23 +204,23 @@ func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, swit
 		}
 	}
 	for _, p := range parts {
-		p.own = own[p.record.Key()]
+		p.related = own[p.state.Key()]
 	}
 	return parts, others, switches, nil
 }
 
-// judge reads what was written after the export, and fails unless the record describes that too. It adds the source's
-// later leader epochs to the record.
-func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust bool) error {
-	// logs holds the brokers' logs of the topic, by partition. Another topic id means that the topic was created again under the same
-	// name, and the exported entry would map the offsets of another log.
+// verify reads the batches that were written after the export, and fails unless the exported partition state is valid for these batches
+// too. It adds the source's later leader epochs to the state.
+func (p *importedPartition) verify(ctx context.Context, x *Export, logs []*brokerLog, trust bool) error {
+	// logs holds the brokers' logs of the topic, by partition. A different topic id means that the topic was created again under the same
+	// name, so the exported state describes another log.
 	gone := int(p.Partition) >= len(logs)
-	if gone || (!p.record.TopicID.IsZero() && p.record.TopicID != logs[p.Partition].TopicID) {
+	if gone || (!p.state.TopicID.IsZero() && p.state.TopicID != logs[p.Partition].TopicID) {
 		return errors.New("the brokers no longer have the topic that the export describes")
 	}
 
 	at := logs[p.Partition]
-	l := p.record.Work()
+	l := p.state.Work()
 	if at.err != nil {
 		return at.err
 	}
@@ -221,7 +231,7 @@ func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust
 		}
 		return nil
 	}
-	then := max(x.Ends[p.record.Key()], open.PStart)
+	then := max(x.Ends[p.state.Key()], open.PStart)
 	from := open.PStart
 	if !x.Remembered {
 		from = then
@@ -230,16 +240,18 @@ func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust
 		return errors.New("the brokers have lost records since the export")
 	}
 	unseen := at.start > then
-	err := at.each(ctx, max(from, at.start), at.end, readBytes, func(b protocol.Batch) error {
+	err := at.eachBatch(ctx, max(from, at.start), at.end, readBytes, func(b protocol.Batch) error {
 		switch h := logread.Header(b); {
 		case h.Flags&epoch.FlagHidden != 0, !h.Stamped && !h.Control && open.Kind == epoch.Mirrored:
 			return fmt.Errorf("it was failed over, rewritten or written to directly after the export, at the brokers' offset %d", h.P)
 		case !h.Stamped:
-		case later(h.Gen, l.LastGen):
+		case isLaterGeneration(h.Gen, l.LastGen):
 			return fmt.Errorf("its mirroring was restarted or cut after the export, at the brokers' offset %d", h.P)
 		case open.Kind == epoch.Mirrored && h.Gen == open.Gen:
 			unseen = false
-			if h.Epoch > l.Chain.Newest() { // the generation has lasted through whatever is gone
+			if h.Epoch > l.Chain.Newest() {
+				// The source's later leader epoch is added to the log's history. This batch still has the exported span's number
+				// (generation), so no failover or failback happened among any batches that retention has removed.
 				*l = *l.WithEpoch(h.Epoch, h.V).Raised(h.Epoch, at.Epoch, epoch.FenceHeadroom)
 			}
 		}
@@ -248,7 +260,7 @@ func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust
 	if err == nil && unseen && !trust {
 		return errors.New("retention has removed batches that were written after the export: add --trust if it has had no failover or failback since")
 	}
-	if r := p.record; r.Shadow != nil {
+	if r := p.state; r.Shadow != nil {
 		r.Log.Bump = l.Bump
 		r.Log.MaxEpoch = l.MaxEpoch
 	}

@@ -16,48 +16,55 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Clients' batches have no stamps, so only the ledger knows their offsets and epochs (H3). Each native span is therefore
-// described once more, in the compacted topic ledger.FailoversTopic. A description copies what the ledger has committed. So
-// it is true whoever writes it, and however late, and a failover never waits for it.
+// Batches that clients write after a failover carry no source offset in their headers. So only the ledger says which offsets and leader
+// epochs clients see for these batches (H3). As a backup, each failover is also described in the compacted topic ledger.FailoversTopic.
+//
+// A description only copies data that is already committed in the ledger. So any instance may write the description, at any later time, and
+// a failover never waits for the write.
 
-// stopFormat is the only format of a Stop so far.
-const stopFormat = 1
+// failoverFormat is the only format of a Failover so far.
+const failoverFormat = 1
 
-// Stop describes one native span: the stretch of a log that clients have written between a failover (a stop) and the next failback. A
-// span begins at offset PStart at the brokers, which clients see as VStart. Bump is added to its leader epochs for clients.
-type Stop struct {
-	Format    int        `json:"v"`
-	Topic     string     `json:"topic"`
-	TopicID   ledger.ID  `json:"topicId"`
-	Partition int32      `json:"partition"`
-	Span      epoch.Span `json:"span"`
-	Leader    int32      `json:"leader"` // the destination's leader epoch when the span began
-	// End is the physical offset at which the next span has begun, or -1.
+// Failover describes one failover of a partition, and is stored outside the ledger so that a lost ledger can be rebuilt. It says how the
+// broker's offsets and leader epochs map to those that clients see, for the range of the log that clients write between the failover and
+// the next failback.
+type Failover struct {
+	Format    int       `json:"v"`
+	Topic     string    `json:"topic"`
+	TopicID   ledger.ID `json:"topicId"`
+	Partition int32     `json:"partition"`
+	// Span is the range that clients write. It begins at the broker's offset PStart, which clients see as VStart. The proxy adds Bump to
+	// its leader epochs.
+	Span   epoch.Span `json:"span"`
+	Leader int32      `json:"leader"` // the destination's leader epoch when the span began
+	// End is the broker's offset at which the next span begins, or -1 if there is no next span yet.
 	End int64 `json:"end"`
-	// Log and Lineage are those of the stop or, once a start has ended the span, of that start.
+	// Log is the partition's offset mapping, and Lineage is the id of the log's history. Both date from the failover, or from the failback
+	// once a failback has ended the span.
 	Log     epoch.Log `json:"log"`
 	Lineage string    `json:"lineage"`
 }
 
-func (s *Stop) key() string {
+func (s *Failover) key() string {
 	return fmt.Sprintf("%s/%d/%d.%d.%d.%d", s.TopicID, s.Partition, s.Leader, s.Span.PStart, s.Span.Bump, s.Span.VStart)
 }
 
-// compare orders the stops of a partition by age. A log loses offsets only with a new leader epoch.
-func compare(a, b *Stop) int {
+// compareFailovers orders the failovers of a partition by age. It compares leader epochs first, because a log's end offset can fall only
+// with a new leader epoch.
+func compareFailovers(a, b *Failover) int {
 	return cmp.Or(cmp.Compare(a.Leader, b.Leader), cmp.Compare(a.Span.PStart, b.Span.PStart),
 		cmp.Compare(a.Span.Bump, b.Span.Bump), cmp.Compare(a.Span.VStart, b.Span.VStart))
 }
 
-// opens reports whether the span is the log's open one.
-func (s *Stop) opens(l *epoch.Log) bool {
+// isOpenSpanOf reports whether the range that the failover has opened for clients' writes is still the newest span of l.
+func (s *Failover) isOpenSpanOf(l *epoch.Log) bool {
 	o := l.Open()
 	return o != nil && o.Kind == epoch.Native && o.PStart == s.Span.PStart && o.VStart == s.Span.VStart && o.Bump == s.Span.Bump
 }
 
-// precedes reports whether a log has had the span. Its bump and its highest epoch never fall. Each stop raises both, and
-// levelling moves the span up instead.
-func (s *Stop) precedes(l *epoch.Log) bool {
+// isKnownTo reports whether the log l has already been through this failover. Each failover raises l.Bump and l.MaxEpoch, and neither ever
+// falls. A detach keeps l.Bump, and moves the span to higher offsets when it makes the broker's offsets equal to the clients'.
+func (s *Failover) isKnownTo(l *epoch.Log) bool {
 	o := l.Open()
 	if o != nil && o.Kind == epoch.Native && o.Bump == s.Span.Bump {
 		return o.PStart >= s.Span.PStart && o.VStart >= s.Span.VStart
@@ -65,46 +72,50 @@ func (s *Stop) precedes(l *epoch.Log) bool {
 	return o != nil && l.Bump >= s.Span.Bump && l.MaxEpoch >= s.Leader+s.Span.Bump
 }
 
-type place struct {
+// partitionID identifies a partition by its topic's id and its number.
+type partitionID struct {
 	topic     ledger.ID
 	partition int32
 }
 
-// Stops holds the descriptions of each partition, oldest first.
-type Stops map[place][]*Stop
+// Failovers holds the descriptions of each partition's failovers, oldest first. They are the backup from which a lost ledger is rebuilt.
+type Failovers map[partitionID][]*Failover
 
-// Of returns a partition's descriptions.
-func (all Stops) Of(topic ledger.ID, partition int32) []*Stop { return all[place{topic, partition}] }
+// Of returns the descriptions of a partition's failovers.
+func (all Failovers) Of(topic ledger.ID, partition int32) []*Failover {
+	return all[partitionID{topic, partition}]
+}
 
-// put adds a description, or replaces the one of the same span.
-func (all Stops) put(s *Stop) {
-	at := place{s.TopicID, s.Partition}
-	if i, found := slices.BinarySearchFunc(all[at], s, compare); found {
+// put adds a description, or replaces an existing description of the same failover.
+func (all Failovers) put(s *Failover) {
+	at := partitionID{s.TopicID, s.Partition}
+	if i, found := slices.BinarySearchFunc(all[at], s, compareFailovers); found {
 		all[at][i] = s
 	} else {
 		all[at] = slices.Insert(all[at], i, s)
 	}
 }
 
-// ReadStops returns the destination's descriptions. There are none if their topic is missing or hidden from the user.
-func ReadStops(ctx context.Context, cl *kgo.Client) (Stops, error) {
-	all := Stops{}
+// ReadFailovers reads all descriptions of failovers from the destination. The result is empty if the topic of the descriptions doesn't
+// exist, or if the user is not authorised to read it.
+func ReadFailovers(ctx context.Context, cl *kgo.Client) (Failovers, error) {
+	all := Failovers{}
 	if at := ledger.DescribeTopic(ctx, kadm.NewClient(cl), ledger.FailoversTopic, 0); errors.Is(at.Err, kerr.UnknownTopicOrPartition) {
 		return all, nil
 	}
-	entries, err := latest(ctx, cl, ledger.FailoversTopic)
+	entries, err := latestEntries(ctx, cl, ledger.FailoversTopic)
 	if err != nil && !errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return nil, err
 	}
 	for _, e := range slices.Concat(entries...) {
-		s := &Stop{}
+		s := &Failover{}
 		switch err := json.Unmarshal(e.Value, s); {
-		case s.Format > stopFormat:
+		case s.Format > failoverFormat:
 			return nil, fmt.Errorf("the entry %q of topic %s: %w", e.Key, ledger.FailoversTopic, ledger.ErrNewer)
 		case err != nil || s.key() != e.Key:
-			// The entry is skipped, because it is no Stop in JSON, or not the one that its key names.
+			// The entry is skipped, because its value is not a Failover in JSON, or doesn't match its key.
 		case s.Log.Open() != nil && s.Log.Validate() == nil:
-			// Log maps the clients' offsets to the brokers'. A description can rebuild a partition only if that has a span and is
+			// Log maps the clients' offsets to the broker's. A description can rebuild a partition only if Log has a span and is
 			// consistent.
 			all.put(s)
 		}
@@ -112,38 +123,41 @@ func ReadStops(ctx context.Context, cl *kgo.Client) (Stops, error) {
 	return all, nil
 }
 
-// outdate fails if a description shows that the partition has gone on from the record.
-func (all Stops) outdate(r *ledger.PartitionState) error {
+// checkCurrent returns an error if a failover's description shows that the partition has changed since the exported state r.
+func (all Failovers) checkCurrent(r *ledger.PartitionState) error {
 	for _, s := range all.Of(r.TopicID, r.Partition) {
 		switch {
-		case !s.precedes(&r.Log):
+		case !s.isKnownTo(&r.Log):
 			return errors.New("it was failed over or levelled after the export")
-		case s.opens(&r.Log) && s.End >= 0:
+		case s.isOpenSpanOf(&r.Log) && s.End >= 0:
 			return errors.New("it was started after the export")
 		}
 	}
 	return nil
 }
 
-// changes holds the descriptions that are still to be written, by key. nil deletes one.
-type changes map[string]*Stop
+// pendingWrites holds the descriptions of failovers that have yet to be written to their backup topic, by Kafka key. A nil value deletes
+// the description.
+type pendingWrites map[string]*Failover
 
-// follow brings a partition's descriptions up to its record.
-func (all Stops) follow(r *ledger.PartitionState, due changes) {
+// update brings the descriptions of a partition's failovers up to date with r, the partition's state in the ledger. It adds each changed
+// description to pending.
+func (all Failovers) update(r *ledger.PartitionState, pending pendingWrites) {
 	l := &r.Log
 	open := l.Open()
 	described := false
 	if open == nil || r.TopicID.IsZero() || ledger.IsDrillTopic(r.Topic) {
 		return
 	}
-	note := func(s Stop) {
+	store := func(s Failover) {
 		all.put(&s)
-		due[s.key()] = &s
+		pending[s.key()] = &s
 	}
 	for _, s := range all.Of(r.TopicID, r.Partition) {
-		if s.opens(l) {
+		if s.isOpenSpanOf(l) {
 			described = true
-		} else if s.End < 0 && s.precedes(l) { // otherwise the record is the older one
+		} else if s.End < 0 && s.isKnownTo(l) {
+			// The described span has ended. If the log doesn't include the failover yet, r is older than the description, and is ignored.
 			ended := *s
 			ended.End = max(open.PStart, s.Span.PStart)
 			if i := l.SpanAtP(s.Span.PStart) + 1; s.endsAtSpan(l, i) {
@@ -153,12 +167,13 @@ func (all Stops) follow(r *ledger.PartitionState, due changes) {
 				ended.Log = *l
 				ended.Lineage = r.Lineage
 			}
-			note(ended)
+			store(ended)
 		}
 	}
-	if !described && open.Kind == epoch.Native && open.Bump > 0 { // without a bump, the brokers' offsets are the right ones
-		note(Stop{
-			Format:    stopFormat,
+	if !described && open.Kind == epoch.Native && open.Bump > 0 {
+		// If Bump is 0, clients see the broker's own offsets, and no description is needed.
+		store(Failover{
+			Format:    failoverFormat,
 			Topic:     r.Topic,
 			TopicID:   r.TopicID,
 			Partition: r.Partition,
@@ -171,31 +186,31 @@ func (all Stops) follow(r *ledger.PartitionState, due changes) {
 	}
 }
 
-// endsAtSpan reports whether the described span has ended where span i of l begins. That is the first span with a higher
-// physical start.
-func (s *Stop) endsAtSpan(l *epoch.Log, i int) bool {
+// endsAtSpan reports whether the described span ends where span i of l begins. Span i must be the first span that begins at a higher broker
+// offset than the described span.
+func (s *Failover) endsAtSpan(l *epoch.Log, i int) bool {
 	switch {
 	case i >= len(l.Spans):
-		return false // No span begins above the described one.
+		return false // No span begins above the described span.
 	case i == 0 || l.Spans[i-1].PStart < s.Span.PStart:
-		// The log has dropped the described span, and no other begins at its offset, so span i is the next one that is known.
+		// The log no longer lists the described span, and no other span begins at the same offset. So span i is the next known span.
 		return true
 	}
-	// Span i-1 begins at the described offset. Each failover raises the bump, so with another bump it is a later failover's span,
-	// whose end says nothing about the described one.
+	// Span i-1 begins at the same offset as the described span. Each failover raises Bump, so a different Bump means that span i-1 belongs
+	// to a later failover. Its end then says nothing about the described span.
 	return l.Spans[i-1].Bump == s.Span.Bump
 }
 
-// write stores the changes, and creates their topic with the replication factor rf if it is missing.
-func (due changes) write(ctx context.Context, dest *kgo.Client, rf int) error {
-	if len(due) == 0 {
+// write stores the pending descriptions in their topic. If the topic is missing, write creates it with the replication factor rf.
+func (pending pendingWrites) write(ctx context.Context, dest *kgo.Client, rf int) error {
+	if len(pending) == 0 {
 		return nil
 	}
 	if err := ledger.EnsureNamed(ctx, kadm.NewClient(dest), ledger.FailoversTopic, rf); err != nil {
 		return err
 	}
 	var records []*kgo.Record
-	for key, s := range due {
+	for key, s := range pending {
 		r := &kgo.Record{Topic: ledger.FailoversTopic, Key: []byte(key)}
 		records = append(records, r)
 		if s != nil {
@@ -206,7 +221,7 @@ func (due changes) write(ctx context.Context, dest *kgo.Client, rf int) error {
 			}
 		}
 	}
-	// A write may land twice, and without a producer id it can be given up at any time.
+	// Idempotence is turned off, because a duplicate write is harmless, and a write without a producer id can be cancelled at any time.
 	opts := append(slices.Clone(dest.Opts()), kgo.DisableIdempotentWrite(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {
@@ -219,27 +234,27 @@ func (due changes) write(ctx context.Context, dest *kgo.Client, rf int) error {
 	return nil
 }
 
-// DropStops deletes the descriptions of topics whose clients have gone over to the brokers' offsets.
-func DropStops(ctx context.Context, cl *kgo.Client, topics ...string) error {
+// DropFailovers deletes the descriptions of the topics' failovers. It is for topics whose clients now use the brokers' own offsets.
+func DropFailovers(ctx context.Context, cl *kgo.Client, topics ...string) error {
 	if len(topics) == 0 {
 		return nil
 	}
-	all, err := ReadStops(ctx, cl)
+	all, err := ReadFailovers(ctx, cl)
 	if err != nil {
 		return err
 	}
-	due := changes{}
+	pending := pendingWrites{}
 	for at, of := range all {
 		if slices.Contains(topics, of[0].Topic) {
-			all.drop(at, due)
+			all.drop(at, pending)
 		}
 	}
-	return due.write(ctx, cl, 0)
+	return pending.write(ctx, cl, 0)
 }
 
-func (all Stops) drop(at place, due changes) {
+func (all Failovers) drop(at partitionID, pending pendingWrites) {
 	for _, s := range all[at] {
-		due[s.key()] = nil
+		pending[s.key()] = nil
 	}
 	delete(all, at)
 }

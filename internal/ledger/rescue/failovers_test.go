@@ -20,13 +20,13 @@ type described struct {
 	history
 	t      *testing.T
 	record ledger.PartitionState
-	all    Stops
+	all    Failovers
 }
 
 func (d *described) take(l *epoch.Log, err error) {
 	require.NoError(d.t, err)
 	d.record.Log = *l
-	d.all.follow(&d.record, changes{})
+	d.all.update(&d.record, pendingWrites{})
 }
 
 func (d *described) start(gen int16, e int32, at int64, vs ...int64) {
@@ -96,7 +96,7 @@ func TestH3ReplayFromADescription(t *testing.T) {
 				history: history{stops: map[int64]*epoch.Opening{}},
 				t:       t,
 				record:  ledger.PartitionState{TopicID: ledger.ID{1}},
-				all:     Stops{},
+				all:     Failovers{},
 			}
 			tc.write(d)
 			of := d.all.Of(ledger.ID{1}, 0)
@@ -114,23 +114,23 @@ func TestH3ReplayFromADescription(t *testing.T) {
 
 // An instance whose view lags must not end a newer span, and an export must not bring an older state back.
 func TestH3OlderRecordsChangeNothing(t *testing.T) {
-	d := &described{t: t, record: ledger.PartitionState{TopicID: ledger.ID{1}}, all: Stops{}}
+	d := &described{t: t, record: ledger.PartitionState{TopicID: ledger.ID{1}}, all: Failovers{}}
 	d.start(1, 0, 500, 500)
 	mirroring := d.record
 	d.stopAt(510)
-	stopped, due := d.record, changes{}
-	d.all.follow(&mirroring, due)
+	stopped, due := d.record, pendingWrites{}
+	d.all.update(&mirroring, due)
 	require.Empty(t, due)
-	require.Error(t, d.all.outdate(&mirroring))
-	require.NoError(t, d.all.outdate(&stopped))
+	require.Error(t, d.all.checkCurrent(&mirroring))
+	require.NoError(t, d.all.checkCurrent(&stopped))
 
 	d.client()
 	d.start(2, 1, 510)
 	require.EqualValues(t, 20, d.all.Of(ledger.ID{1}, 0)[0].End)
-	d.all.follow(&stopped, due)
+	d.all.update(&stopped, due)
 	require.Empty(t, due)
-	require.Error(t, d.all.outdate(&stopped))
-	require.NoError(t, d.all.outdate(&d.record))
+	require.Error(t, d.all.checkCurrent(&stopped))
+	require.NoError(t, d.all.checkCurrent(&d.record))
 }
 
 // A topic without any stamp is found and rebuilt from what an instance has described.
@@ -143,14 +143,14 @@ func TestH3KeeperOutlivesTheLedger(t *testing.T) {
 		stored := func(n int) {
 			t.Helper()
 			await.Poll{}.Until(ctx, t, "the descriptions follow", func() bool {
-				all, err := ReadStops(ctx, s.Client)
+				all, err := ReadFailovers(ctx, s.Client)
 				return err == nil && len(all.Of(r.TopicID, 0)) == n
 			})
 		}
 		keep := func() (end func()) {
 			keeping, cancel := context.WithCancel(ctx)
 			var wg sync.WaitGroup
-			wg.Go(func() { s.Keep(keeping, 1, slog.New(slog.DiscardHandler)) })
+			wg.Go(func() { s.BackUpFailovers(keeping, 1, slog.New(slog.DiscardHandler)) })
 			return func() { cancel(); wg.Wait() }
 		}
 		e, err := ledger.EntryOf(r)
@@ -170,12 +170,12 @@ func TestH3KeeperOutlivesTheLedger(t *testing.T) {
 
 		lose := func(asIs bool) {
 			put(e.Key, nil)
-			require.NoError(t, s.Writer.PutNotes(ctx, surveyNote.Tombstone(surveyID)))
-			lost, err := s.Survey(ctx, nil, func() {})
+			require.NoError(t, s.Writer.PutNotes(ctx, lossCheckNote.Tombstone(ledgerNoteID)))
+			lost, err := s.MarkLost(ctx, nil, func() {})
 			require.NoError(t, err)
 			require.Equal(t, []string{"aged"}, lost)
 			keep()() // leaves the descriptions of a lost topic alone
-			rebuilt, err := s.Rebuild(ctx, map[string]Origin{"aged": {Mirror: "m"}}, asIs)
+			rebuilt, err := s.Rebuild(ctx, map[string]TopicOrigin{"aged": {Mirror: "m"}}, asIs)
 			require.NoError(t, err)
 			require.NoError(t, s.Store(ctx, rebuilt, nil))
 		}

@@ -17,25 +17,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// surveyNote holds the proof that the topics of a lost ledger are marked.
-var surveyNote = ledger.Declare[survey]("survey", ledger.PerLedger, "0aff384")
+// lossCheckNote holds the confirmation that the topics of a lost ledger are marked as lost.
+var lossCheckNote = ledger.Declare[lossCheck]("survey", ledger.PerLedger, "0aff384")
 
-const surveyID = "ledger"
+const ledgerNoteID = "ledger"
 
-// survey says that every topic which an earlier ledger has left behind is marked.
-type survey struct {
-	// Marks are the ends of the ledger's partitions after the marks were written. A reader may meet this note first.
+// lossCheck is the ledger entry which confirms that the cluster has been searched for topics of an earlier, lost ledger, and that all such
+// topics are marked as lost. It spares later starts of Lockstep the search.
+type lossCheck struct {
+	// Marks holds the end offsets of the ledger's partitions after the lost partitions were marked. A reader must read up to these offsets,
+	// because it may get this note before those entries.
 	Marks [ledger.Partitions]int64 `json:"marks"`
-	// Deleted is the sum of the ledger's log starts. It grows only if retention or DeleteRecords removes entries.
+	// Deleted is the sum of the log start offsets of the ledger's partitions. It grows only if retention or DeleteRecords removes entries.
 	Deleted int64 `json:"deleted"`
 }
 
-// Survey marks the partitions that an earlier ledger has described and this one lacks, and returns their topics. It
-// searches the destination once in a ledger's life, and again after entries were deleted from it. remembered holds the
-// entries of the earlier ledger, if this process has read it.
+// MarkLost finds the partitions that had a state in an earlier ledger and have none in this ledger. It marks these partitions as lost, and
+// returns their topics. It searches the destination only once in a ledger's life, and again after entries were deleted from the ledger.
+// remembered holds the entries of the earlier ledger, if this process has read that ledger.
 //
-// Survey calls safe as soon as clients may be served from the view, unless it fails before.
-func (s Site) Survey(ctx context.Context, remembered []ledger.Entry, safe func()) (lost []string, err error) {
+// Unless it fails first, MarkLost calls safe as soon as the proxy may serve clients from s.View.
+func (s Destination) MarkLost(ctx context.Context, remembered []ledger.Entry, safe func()) (lost []string, err error) {
 	if err := s.View.WaitForAll(ctx, [ledger.Partitions]int64{}); err != nil {
 		return nil, err
 	}
@@ -43,7 +45,7 @@ func (s Site) Survey(ctx context.Context, remembered []ledger.Entry, safe func()
 	if err != nil {
 		return nil, err
 	}
-	last, err := surveyNote.Get(s.View, surveyID)
+	last, err := lossCheckNote.Get(s.View, ledgerNoteID)
 	switch inUse := slices.ContainsFunc(s.View.All(), func(p *ledger.Partition) bool { return p.Record != nil }); {
 	case len(remembered) > 0, err != nil:
 	case last != nil && last.Deleted == deleted:
@@ -52,16 +54,16 @@ func (s Site) Survey(ctx context.Context, remembered []ledger.Entry, safe func()
 			safe()
 		}
 		return nil, err
-	case inUse && deleted == 0 && moveNote.Find(s.View, surveyID) == nil:
-		safe() // an earlier release has made this ledger, and an upgrade must not keep its clients waiting
+	case inUse && deleted == 0 && moveNote.Find(s.View, ledgerNoteID) == nil:
+		safe() // An earlier release has created this ledger, and an upgrade must not make clients wait for the search.
 	}
-	found, err := find(ctx, s.Client, s.View, remembered)
+	found, err := findLost(ctx, s.Client, s.View, remembered)
 	if err != nil {
 		return nil, err
 	}
-	next := survey{Deleted: deleted}
+	next := lossCheck{Deleted: deleted}
 	if len(found) > 0 {
-		lost, err = s.mark(ctx, found)
+		lost, err = s.markPartitions(ctx, found)
 		if err != nil {
 			return nil, err
 		}
@@ -71,13 +73,13 @@ func (s Site) Survey(ctx context.Context, remembered []ledger.Entry, safe func()
 		}
 	}
 	safe()
-	return lost, s.Writer.PutNotes(ctx, surveyNote.New(surveyID, next))
+	return lost, s.Writer.PutNotes(ctx, lossCheckNote.New(ledgerNoteID, next))
 }
 
-// ledgerEnds returns the ends of the ledger's partitions, and the sum of their starts.
-func (s Site) ledgerEnds(ctx context.Context) (ends [ledger.Partitions]int64, deleted int64, err error) {
+// ledgerEnds returns the end offsets of the ledger's partitions, and the sum of their log start offsets.
+func (s Destination) ledgerEnds(ctx context.Context) (ends [ledger.Partitions]int64, deleted int64, err error) {
 	name := s.View.Name()
-	topics, err := describe(ctx, s.Client, name)
+	topics, err := describeTopics(ctx, s.Client, name)
 	if err != nil {
 		return ends, 0, err
 	}
@@ -95,8 +97,9 @@ func (s Site) ledgerEnds(ctx context.Context) (ends [ledger.Partitions]int64, de
 	return ends, deleted, nil
 }
 
-func (s Site) mark(ctx context.Context, found []*physical) (topics []string, err error) {
-	// Another instance may have begun to mirror a topic meanwhile. It has written the records before any batch.
+func (s Destination) markPartitions(ctx context.Context, found []*brokerLog) (topics []string, err error) {
+	// Another instance may have begun to mirror a topic during the search. That instance stores the partitions' states before it writes any
+	// batch, so reading the ledger to its end reveals such a topic.
 	ends, _, err := s.ledgerEnds(ctx)
 	if err == nil {
 		err = s.View.WaitForAll(ctx, ends)
@@ -104,25 +107,25 @@ func (s Site) mark(ctx context.Context, found []*physical) (topics []string, err
 	if err != nil {
 		return nil, err
 	}
-	var marks []ledger.Entry
+	var entries []ledger.Entry
 	for _, l := range found {
 		if s.View.Partition(l.Topic, l.Partition) == nil {
-			marks = append(marks, (&ledger.LostError{TopicID: l.TopicID}).Entry(l.Topic, l.Partition))
+			entries = append(entries, (&ledger.LostError{TopicID: l.TopicID}).Entry(l.Topic, l.Partition))
 			topics = append(topics, l.Topic)
 		}
 	}
-	return slices.Compact(topics), s.Writer.PutEntries(ctx, marks...)
+	return slices.Compact(topics), s.Writer.PutEntries(ctx, entries...)
 }
 
-// Lost returns the topics that are marked as lost, or that the next start will mark. It changes nothing. view is nil if
-// the destination has no ledger.
+// Lost returns the topics that are marked as lost, or that Lockstep will mark when it next starts. Lost changes nothing. view is nil if the
+// destination has no ledger.
 func Lost(ctx context.Context, cl *kgo.Client, view *ledger.View) (topics []string, err error) {
 	if view == nil {
 		view = ledger.NewView(ledger.ViewOptions{})
 	}
-	if last, _ := surveyNote.Get(view, surveyID); last == nil { // one that can't be read proves nothing
-		var found []*physical
-		found, err = find(ctx, cl, view, nil)
+	if last, _ := lossCheckNote.Get(view, ledgerNoteID); last == nil { // An unreadable note counts as missing.
+		var found []*brokerLog
+		found, err = findLost(ctx, cl, view, nil)
 		for _, l := range found {
 			topics = append(topics, l.Topic)
 		}
@@ -136,15 +139,18 @@ func Lost(ctx context.Context, cl *kgo.Client, view *ledger.View) (topics []stri
 	return slices.Compact(topics), err
 }
 
-// A partition is first read at its two ends. Stamps may also lie between clients' records, so it is read at more
-// places if some topic has shown that a ledger was lost.
+// The search first samples a partition at its two ends (fewPlaces). But mirrored batches may also lie between records that clients wrote.
+// So once any topic shows that a ledger was lost, partitions are sampled at manyPlaces offsets.
 const fewPlaces, manyPlaces = 2, 16
 
-// find returns the partitions that were mirrored but have no entry in the ledger, sorted by topic. One sign of that is a stamp, which
-// Lockstep puts into the header of each mirrored batch. The others are a stored description of a failover, a raised leader epoch in a
-// group's offset, and an entry that this process remembers from the earlier ledger.
-func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []ledger.Entry) (found []*physical, err error) {
-	all, err := describe(ctx, cl)
+// findLost returns the partitions that were mirrored but have no entry in the ledger, sorted by topic. There are four signs that a
+// partition was mirrored:
+//   - A batch's header contains a source offset (a stamp).
+//   - The description of a failover is stored.
+//   - A group has committed a leader epoch far above the broker's.
+//   - This process remembers the partition's entry from the earlier ledger.
+func findLost(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []ledger.Entry) (found []*brokerLog, err error) {
+	all, err := describeTopics(ctx, cl)
 	if err != nil {
 		return nil, err
 	}
@@ -160,50 +166,50 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	if len(topics) == 0 {
 		return nil, nil
 	}
-	was, err := raisedEpochs(ctx, cl, topics)
+	wasMirrored, err := topicsWithRaisedEpochs(ctx, cl, topics)
 	if err != nil {
 		return nil, err
 	}
-	stops, err := ReadStops(ctx, cl)
+	failovers, err := ReadFailovers(ctx, cl)
 	if err != nil {
 		return nil, err
 	}
-	for _, of := range stops {
+	for _, of := range failovers {
 		if t := of[0]; t.TopicID == ledger.ID(topics[t.Topic].ID) {
-			was[t.Topic] = true
+			wasMirrored[t.Topic] = true
 		}
 	}
 	for _, e := range remembered {
 		x, _ := ledger.Decode([]byte(e.Key), e.Value)
 		if r, ok := x.(*ledger.PartitionState); ok && r.Log.Open() != nil && r.TopicID == ledger.ID(topics[r.Topic].ID) {
-			was[r.Topic] = true
+			wasMirrored[r.Topic] = true
 		}
 	}
 	logs := logsOf(ctx, all)
 	names := topics.Names()
 	slices.Sort(names)
-	by := make([][]*physical, len(names))
+	by := make([][]*brokerLog, len(names))
 	for _, places := range []int64{fewPlaces, manyPlaces} {
-		var doubtful []*physical
+		var doubtful []*brokerLog
 		for i, name := range names {
-			// by[i] holds the topic's lost partitions, and is set if the first pass has found some.
-			undecidedWithoutRecord := by[i] == nil && unknown(view, name)
-			if undecidedWithoutRecord && (was[name] || view.HasTopic(name)) {
-				// The topic was mirrored: was has a sign of that, or an earlier search has marked some of its partitions as lost. The
-				// ledger knows nothing else about it, so all its partitions are lost, and none needs to be read.
+			// by[i] holds the topic's lost partitions. It is already set if the first pass has found any.
+			undecidedWithoutRecord := by[i] == nil && hasOnlyLostEntries(view, name)
+			if undecidedWithoutRecord && (wasMirrored[name] || view.HasTopic(name)) {
+				// The topic was mirrored: either wasMirrored says so, or an earlier search has marked some of its partitions as lost. The
+				// ledger has no other entries for the topic, so all its partitions are lost, and none needs to be read.
 				by[i] = logs[name]
 			}
 			if by[i] == nil {
 				doubtful = append(doubtful, logs[name]...)
 			}
 		}
-		doubtful = slices.DeleteFunc(doubtful, func(l *physical) bool { return view.Partition(l.Topic, l.Partition) != nil })
+		doubtful = slices.DeleteFunc(doubtful, func(l *brokerLog) bool { return view.Partition(l.Topic, l.Partition) != nil })
 		samples := sampleAll(ctx, cl, doubtful, places)
 		for i, name := range names {
 			if by[i] != nil {
 				continue
 			}
-			by[i], err = lostOf(logs[name], samples, stops, unknown(view, name))
+			by[i], err = lostPartitions(logs[name], samples, failovers, hasOnlyLostEntries(view, name))
 			if err != nil {
 				return nil, err
 			}
@@ -216,23 +222,24 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	return found, nil
 }
 
-// unknown reports whether the ledger has nothing about a topic but marks of its loss.
-func unknown(view *ledger.View, topic string) bool {
+// hasOnlyLostEntries reports whether the ledger has no entries for a topic's partitions, except entries that mark a partition as lost.
+func hasOnlyLostEntries(view *ledger.View, topic string) bool {
 	all := true
 	view.EachOf(topic, func(p *ledger.Partition) { all = all && p.Lost() != nil })
 	return all
 }
 
-// lostOf returns a topic's partitions that lack their entries. One sign is enough for a topic of which the ledger knows
-// nothing (whole). Otherwise each partition needs its own, because partitions may have been added after a failover.
-func lostOf(logs []*physical, samples map[*physical]*sample, stops Stops, whole bool) (lost []*physical, unread error) {
+// lostPartitions returns the partitions of one topic that were mirrored but have no ledger entry. whole means that the ledger has no state
+// for any of the topic's partitions, and then one mirrored batch makes all partitions count as lost. Otherwise each partition needs its own
+// evidence, because partitions may have been added after a failover.
+func lostPartitions(logs []*brokerLog, samples map[*brokerLog]*stampSample, failovers Failovers, whole bool) (lost []*brokerLog, unread error) {
 	for _, l := range logs {
 		switch s := samples[l]; {
-		case s == nil: // it has its entry
-		case stops.Of(l.TopicID, l.Partition) != nil:
+		case s == nil: // The partition has a ledger entry, so it was not sampled.
+		case failovers.Of(l.TopicID, l.Partition) != nil:
 			lost = append(lost, l)
 		case errors.Is(s.err, kerr.TopicAuthorizationFailed):
-			return nil, nil // Lockstep may read the topics that it has mirrored
+			return nil, nil // Lockstep is authorised to read every topic that it has mirrored, so this topic was not mirrored.
 		case s.err != nil:
 			unread = fmt.Errorf("read %s, to tell whether an earlier ledger has described it: %w", partkey.Of(l.Topic, l.Partition), s.err)
 		case s.stamped && whole:
@@ -244,12 +251,13 @@ func lostOf(logs []*physical, samples map[*physical]*sample, stops Stops, whole 
 	return lost, unread
 }
 
-// raisedEpochs returns the topics in which a group has committed a leader epoch that only a stop explains. That is the
-// last sign when no stamp and no description is left.
-func raisedEpochs(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails) (map[string]bool, error) {
+// topicsWithRaisedEpochs returns the topics in which a group has committed a leader epoch so high that only a failover explains it. Such an
+// epoch is the last evidence of mirroring when no mirrored batch and no description of a failover is left.
+func topicsWithRaisedEpochs(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails) (map[string]bool, error) {
 	adm := kadm.NewClient(cl)
 	out := map[string]bool{}
-	groups, _ := adm.ListGroups(ctx) // a group that can't be read gives no sign, and must not keep Lockstep from starting
+	// Errors are ignored: a group that can't be read is no evidence, and must not keep Lockstep from starting.
+	groups, _ := adm.ListGroups(ctx)
 	if len(groups) == 0 {
 		return out, ctx.Err()
 	}

@@ -16,48 +16,49 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// sample is what a look at a partition's batches has shown.
-type sample struct {
+// stampSample is the result of reading a few batches of a partition to find out whether Lockstep has ever mirrored into that partition.
+type stampSample struct {
 	stamped bool
 	err     error
 }
 
 const (
-	// samplers is how many partitions are looked at together. Clients wait for a first survey, and a broker sends a batch of
-	// only one partition in each small answer. So many requests share a round trip.
-	samplers = 256
-	// A broker sends each batch whole, and a connection to a distant one carries only one TCP window in a round trip. So there
-	// is one connection to each broker for every perConnection partitions, up to mostConnections.
-	perConnection, mostConnections = 8, 16
+	// maxParallelSamples is how many partitions are sampled at the same time. Clients wait for the first search, and each small Fetch
+	// response contains a batch of only one partition. So many requests must share a round trip.
+	maxParallelSamples = 256
+	// A broker always sends whole batches, and a connection to a distant broker carries only one TCP window per round trip. So the search
+	// opens one connection to each broker for every partitionsPerConnection partitions, up to maxConnections.
+	partitionsPerConnection, maxConnections = 8, 16
 )
 
-// sampleAll looks at each of the logs, which cl has described.
-func sampleAll(ctx context.Context, cl *kgo.Client, logs []*physical, places int64) map[*physical]*sample {
-	samples := sampleAside(ctx, cl, logs, places)
+// sampleAll checks each log for mirrored batches, at the given number of places. The logs must have been looked up with cl.
+func sampleAll(ctx context.Context, cl *kgo.Client, logs []*brokerLog, places int64) map[*brokerLog]*stampSample {
+	samples := sampleWithExtraClients(ctx, cl, logs, places)
 	var g errgroup.Group
-	g.SetLimit(samplers)
-	out := make(map[*physical]*sample, len(logs))
+	g.SetLimit(maxParallelSamples)
+	out := make(map[*brokerLog]*stampSample, len(logs))
 	for i, l := range logs {
 		out[l] = samples[i]
 		if out[l] != nil {
 			continue
 		}
-		s := &sample{}
+		s := &stampSample{}
 		out[l] = s
 		g.Go(func() error {
-			s.stamped, s.err = l.stamped(ctx, places)
+			s.stamped, s.err = l.hasStampedBatch(ctx, places)
 			return nil
 		})
 	}
-	_ = g.Wait() // each sample has its own error
+	_ = g.Wait() // Errors are stored in the samples.
 	return out
 }
 
-// sampleAside reads many logs with further clients like cl. A broker may refuse their connections, so a reader ends at its
-// first error, and leaves nil for cl to fill in.
-func sampleAside(ctx context.Context, cl *kgo.Client, logs []*physical, places int64) []*sample {
-	samples := make([]*sample, len(logs))
-	clients := min(len(logs)/perConnection, mostConnections)
+// sampleWithExtraClients samples many logs over additional clients that are configured like cl. A broker may refuse the additional
+// connections, so each goroutine ends at its first error. The result is nil for each log that was not sampled, and the caller samples those
+// logs with cl.
+func sampleWithExtraClients(ctx context.Context, cl *kgo.Client, logs []*brokerLog, places int64) []*stampSample {
+	samples := make([]*stampSample, len(logs))
+	clients := min(len(logs)/partitionsPerConnection, maxConnections)
 	if clients < 2 {
 		return samples
 	}
@@ -69,11 +70,11 @@ func sampleAside(ctx context.Context, cl *kgo.Client, logs []*physical, places i
 		for i := taken.Add(1) - 1; i < int64(len(logs)); i = taken.Add(1) - 1 {
 			l := *logs[i]
 			l.leader = transit.Broker(via, l.broker)
-			stamped, err := l.stamped(ctx, places)
+			stamped, err := l.hasStampedBatch(ctx, places)
 			if err != nil {
 				return
 			}
-			samples[i] = &sample{stamped: stamped}
+			samples[i] = &stampSample{stamped: stamped}
 		}
 	}
 	for range clients {
@@ -83,7 +84,7 @@ func sampleAside(ctx context.Context, cl *kgo.Client, logs []*physical, places i
 			break
 		}
 		defer via.Close()
-		for range (min(len(logs), samplers) + clients - 1) / clients {
+		for range (min(len(logs), maxParallelSamples) + clients - 1) / clients {
 			readers.Go(func() { read(via) })
 		}
 	}
@@ -91,16 +92,18 @@ func sampleAside(ctx context.Context, cl *kgo.Client, logs []*physical, places i
 	return samples
 }
 
-// stamped reports whether one of the batches at evenly spread places has a stamp.
-func (l *physical) stamped(ctx context.Context, places int64) (stamped bool, _ error) {
+// hasStampedBatch reads batches at evenly spread offsets, and reports whether any of them is a mirrored batch, with a source offset in its
+// header.
+func (l *brokerLog) hasStampedBatch(ctx context.Context, places int64) (stamped bool, _ error) {
 	for i := int64(0); i < min(places, l.end-l.start) && !stamped; i++ {
 		at := l.end - 1 - (l.end-1-l.start)*i/max(min(places, l.end-l.start)-1, 1)
-		err := l.each(ctx, at, l.end, 1, func(b protocol.Batch) error {
+		err := l.eachBatch(ctx, at, l.end, 1, func(b protocol.Batch) error {
 			_, stamped = b.ReadStamp()
-			return errEnough
+			return errDoneReading
 		})
-		// Old message formats, records that retention has just removed and slow remote storage say nothing either way.
-		harmless := []error{nil, errEnough, logread.ErrBroken, logread.ErrWithheld, kerr.OffsetOutOfRange}
+		// Some errors are ignored, because they don't show whether the partition was mirrored: an old message format, records that
+		// retention has just removed, and slow remote storage.
+		harmless := []error{nil, errDoneReading, logread.ErrBroken, logread.ErrWithheld, kerr.OffsetOutOfRange}
 		if !slices.ContainsFunc(harmless, func(e error) bool { return errors.Is(err, e) }) {
 			return false, err
 		}
@@ -108,4 +111,4 @@ func (l *physical) stamped(ctx context.Context, places int64) (stamped bool, _ e
 	return stamped, l.err
 }
 
-var errEnough = errors.New("enough is read")
+var errDoneReading = errors.New("enough is read")

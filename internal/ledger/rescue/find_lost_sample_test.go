@@ -56,7 +56,7 @@ func TestSurveyFillsADistantLink(t *testing.T) {
 				return host.DialContext(ctx, network, addr)
 			}))
 			// The client's own connection for fetches must be among those that are allowed.
-			_, err = latest(t.Context(), far, "copy")
+			_, err = latestEntries(t.Context(), far, "copy")
 			require.NoError(t, err)
 
 			began := time.Now()

@@ -23,11 +23,11 @@ import (
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // agedSite has an empty ledger, and a topic with ten records of clients, of which retention has left five.
-func agedSite(t *bubble.T) (context.Context, Site, *ledger.PartitionState) {
+func agedSite(t *bubble.T) (context.Context, Destination, *ledger.PartitionState) {
 	fake := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "aged"))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	opts, quiet := fakekafka.Options(t, fake.ListenAddrs()), slog.New(slog.DiscardHandler)
-	s := Site{View: ledger.NewView(ledger.ViewOptions{Client: opts, Logger: quiet})}
+	s := Destination{View: ledger.NewView(ledger.ViewOptions{Client: opts, Logger: quiet})}
 	var err error
 	s.Client, err = kgo.NewClient(opts...)
 	require.NoError(t, err)
@@ -53,7 +53,7 @@ func TestSurveyRemembers(t *testing.T) {
 		ctx, s, r := agedSite(t)
 		survey := func(remembered ...ledger.Entry) []string {
 			safe := false
-			lost, err := s.Survey(ctx, remembered, func() { safe = true })
+			lost, err := s.MarkLost(ctx, remembered, func() { safe = true })
 			require.NoError(t, err)
 			require.True(t, safe)
 			return lost
@@ -64,7 +64,7 @@ func TestSurveyRemembers(t *testing.T) {
 		require.Equal(t, []string{"aged"}, survey(e))
 		require.True(t, s.View.Lost("aged"))
 
-		rebuilt, err := s.Rebuild(ctx, map[string]Origin{"aged": {}}, true)
+		rebuilt, err := s.Rebuild(ctx, map[string]TopicOrigin{"aged": {}}, true)
 		require.NoError(t, err)
 		require.NoError(t, s.Store(ctx, rebuilt, nil))
 		require.Empty(t, survey())
@@ -141,7 +141,7 @@ func TestImportGoesByScope(t *testing.T) {
 			"n//move/ledger":                    false,
 			"n//survey/ledger":                  false,
 		} {
-			_, others, _, err := s.lacking(&Export{Entries: []ledger.Entry{{Key: key, Value: []byte(`{"v":1,"value":{}}`)}}})
+			_, others, _, err := s.missingEntries(&Export{Entries: []ledger.Entry{{Key: key, Value: []byte(`{"v":1,"value":{}}`)}}})
 			require.NoError(t, err)
 			require.Equal(t, imported, len(others) == 1, key)
 		}

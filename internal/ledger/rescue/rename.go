@@ -23,39 +23,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
-// A move copies the ledger from its former name to today's:
+// A move copies the ledger from the topic with its former name to the topic with its current name, in four steps:
+//  1. The move writes a ledger note into the new topic. Both topics then hold a ledger, so instances neither trust nor write either topic.
+//  2. The move waits until the instances' leases have expired, and fences their transactional producers.
+//  3. The move copies the entries, and compares the two topics.
+//  4. The move deletes the former topic. The new topic is now the ledger, and the instances start over with it.
 //
-//  1. It writes a note into the new topic. Both names then hold a ledger, so nobody believes or writes either.
-//  2. It waits until the instances' leases have run out, and fences the owners.
-//  3. It copies the entries, and compares them.
-//  4. It deletes the former topic. From then on the new one is the ledger, and the instances start over with it.
-//
-// Until the last step the former topic has everything, so a move that was interrupted is simply run again.
+// The former topic stays complete until the last step, so an interrupted move can simply be run again.
 
-// moveNote holds the topic that the ledger was moved from. Its id is surveyID.
-var moveNote = ledger.Declare[moved]("move", ledger.PerLedger, "3fb7bb4")
+// moveNote holds the topic that the ledger was moved from. The note's id is ledgerNoteID.
+var moveNote = ledger.Declare[moveOrigin]("move", ledger.PerLedger, "3fb7bb4")
 
-// moved says which topic a ledger is the copy of.
-type moved struct {
+// moveOrigin is the ledger entry that holds the id of the former topic from which the ledger is copied when its topic is renamed. It shows
+// that the new topic is a copy, and not an independent ledger.
+type moveOrigin struct {
 	From ledger.ID `json:"from"`
 }
 
-// Mover moves the ledger of one cluster.
+// Mover renames a cluster's ledger topic: it copies the ledger from the topic name that earlier releases used to the current name, and
+// deletes the former topic.
 type Mover struct {
 	Destination []kgo.Opt
 	Replicas    int // as for ledger.EnsureTopic
-	// Release names this program's release as an instance's Version does. Other releases would not notice the move.
+	// Release is this program's version, in the form of an instance's Version. All running instances must have this release, because other
+	// releases would not notice the move.
 	Release string
-	// Patience limits the wait for the instances.
-	Patience time.Duration
-	Progress func(step string)
+	// WaitTimeout limits the wait for the instances to stop using the former topic.
+	WaitTimeout time.Duration
+	Progress    func(step string)
 
 	cl       *kgo.Client
 	from, to *ledger.View
 	writer   *ledger.Writer
 }
 
-// Move returns false if the cluster has no ledger under the former name.
+// Move moves the ledger to its current topic name. It returns false if the cluster has no ledger under the former name.
 func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	m.cl, err = kgo.NewClient(m.Destination...)
 	if err != nil {
@@ -75,7 +77,7 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 			return false, nil
 		}
 		v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: m.Destination, Logger: slog.New(slog.DiscardHandler)})
-		if err == nil && moveNote.Find(v, surveyID) != nil { // a move may have ended just before its last step
+		if err == nil && moveNote.Find(v, ledgerNoteID) != nil { // An earlier move may have been interrupted just before its last step.
 			err = ledger.ReserveFormerName(ctx, adm, former.Replicas)
 		}
 		return false, err
@@ -93,27 +95,27 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	if lacks := trial.Lacking(created.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite); lacks != "" {
 		return false, fmt.Errorf("the user lacks %s on topic %s: grant that", lacks, ledger.Topic)
 	}
-	if err := m.follow(ctx, func(ctx context.Context) error { return m.copy(ctx, ledger.ID(former.ID)) }); err != nil {
+	if err := m.withViews(ctx, func(ctx context.Context) error { return m.copy(ctx, ledger.ID(former.ID)) }); err != nil {
 		return false, err
 	}
 	m.Progress("deleting " + former.Name)
 	if _, err := adm.DeleteTopic(ctx, former.Name); err != nil {
-		return false, unfinished(fmt.Errorf("delete topic %s: %w", former.Name, err))
+		return false, unfinishedError(fmt.Errorf("delete topic %s: %w", former.Name, err))
 	}
 	return true, ledger.ReserveFormerName(ctx, adm, former.Replicas)
 }
 
-func unfinished(err error) error {
+func unfinishedError(err error) error {
 	return problem.Errorf("%w. Mirror topics are refused until %s has been run again. To give the move up, delete the topic %s, "+
 		"as long as %s has %d partitions", err, problem.Run("ledger move"), ledger.Topic, ledger.FormerTopic, ledger.Partitions)
 }
 
-// follow calls f while it has a view of each topic, and a writer for the new one.
-func (m *Mover) follow(ctx context.Context, f func(context.Context) error) (err error) {
-	quiet := slog.New(slog.DiscardHandler)
-	m.from = ledger.NewView(ledger.ViewOptions{Client: m.Destination, Logger: quiet, Topic: ledger.FormerTopic})
-	m.to = ledger.NewView(ledger.ViewOptions{Client: m.Destination, Logger: quiet, Topic: ledger.Topic})
-	m.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: m.Destination, View: m.to, Logger: quiet})
+// withViews calls f while m keeps in-memory copies of both ledger topics up to date, and has a writer for the new topic.
+func (m *Mover) withViews(ctx context.Context, f func(context.Context) error) (err error) {
+	discard := slog.New(slog.DiscardHandler)
+	m.from = ledger.NewView(ledger.ViewOptions{Client: m.Destination, Logger: discard, Topic: ledger.FormerTopic})
+	m.to = ledger.NewView(ledger.ViewOptions{Client: m.Destination, Logger: discard, Topic: ledger.Topic})
+	m.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: m.Destination, View: m.to, Logger: discard})
 	if err != nil {
 		return err
 	}
@@ -125,7 +127,7 @@ func (m *Mover) follow(ctx context.Context, f func(context.Context) error) (err 
 	g.Go(func() error { return m.to.Run(following) })
 	g.Go(func() error {
 		defer stop()
-		reading, cancel := transit.WithTimeout(ctx, keepWait)
+		reading, cancel := transit.WithTimeout(ctx, ioTimeout)
 		defer cancel()
 		if err := errors.Join(m.from.WaitReady(reading), m.to.WaitReady(reading)); err != nil {
 			return err
@@ -136,7 +138,8 @@ func (m *Mover) follow(ctx context.Context, f func(context.Context) error) (err 
 }
 
 func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
-	if begun, _ := moveNote.Get(m.to, surveyID); begun == nil || begun.From != from { // nothing proves that it is a copy
+	if begun, _ := moveNote.Get(m.to, ledgerNoteID); begun == nil || begun.From != from {
+		// No note shows that the new topic is a copy of the former topic, so the new topic must be empty.
 		for n := range int32(ledger.Partitions) {
 			if m.to.Position(n) > 0 {
 				return fmt.Errorf("%s is a ledger of its own, and no copy of %s. "+
@@ -146,48 +149,49 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 		}
 	}
 	own := version.Release(m.Release)
-	for _, i := range running(m.from) {
+	for _, i := range runningInstances(m.from) {
 		if i.Release() != own {
 			return fmt.Errorf("instance %q runs another release (%s) than this command (%s): upgrade or end it first",
 				i.ID, i.Release(), own)
 		}
 	}
-	waiting, cancel := context.WithTimeout(ctx, m.Patience)
+	waiting, cancel := context.WithTimeout(ctx, m.WaitTimeout)
 	defer cancel()
 	m.Progress("waiting until the instances have stopped using " + ledger.FormerTopic)
-	if err := m.writer.PutNotes(waiting, moveNote.New(surveyID, moved{from})); err != nil {
-		return unfinished(err)
+	if err := m.writer.PutNotes(waiting, moveNote.New(ledgerNoteID, moveOrigin{from})); err != nil {
+		return unfinishedError(err)
 	}
 	former, err := m.from.Sync(waiting, time.Now())
 	if err == nil {
 		err = awaitUnused(waiting, former)
 	}
 	if err != nil {
-		return unfinished(err)
+		return unfinishedError(err)
 	}
 	m.Progress("copying it to " + ledger.Topic)
-	// Both ledgers are written with the same transactional ids. So this fences the owners, and any other move.
+	// Both ledger topics are written with the same transactional ids. So acquiring the new topic's partitions fences the instances that
+	// write the former topic, and also any other move.
 	if err := inParallel(ctx, make([]struct{}, ledger.Partitions), func(ctx context.Context, n int, _ struct{}) error {
 		return m.writer.Acquire(ctx, int32(n))
 	}); err != nil {
-		return unfinished(err)
+		return unfinishedError(err)
 	}
 	for pauses, tries := backoff.New(50*time.Millisecond, time.Second), 0; ; tries++ {
-		switch same, err := m.catchUp(ctx); {
+		switch same, err := m.copyDifferences(ctx); {
 		case same:
 			return nil
 		case tries == 10, err != nil && !kerr.IsRetriable(err), err != nil && !pauses.Sleep(ctx):
-			return unfinished(errors.Join(errors.New("the copy is not complete"), err))
+			return unfinishedError(errors.Join(errors.New("the copy is not complete"), err))
 		}
 	}
 }
 
-// awaitUnused waits until no instance uses the former topic, which may then be taken from its owners.
+// awaitUnused waits until no instance uses the former ledger topic. The topic's writers may then be fenced.
 func awaitUnused(ctx context.Context, former ledger.SyncedView) error {
-	for len(running(former.View())) > 0 {
+	for len(runningInstances(former.View())) > 0 {
 		if !backoff.Sleep(ctx, 100*time.Millisecond) {
 			var ids []string
-			for _, i := range running(former.View()) {
+			for _, i := range runningInstances(former.View()) {
 				ids = append(ids, i.ID)
 			}
 			return fmt.Errorf("the instances %q have not stopped using the ledger: end them: %w", ids, context.Cause(ctx))
@@ -196,33 +200,33 @@ func awaitUnused(ctx context.Context, former ledger.SyncedView) error {
 	return nil
 }
 
-// running returns the instances whose lease had not run out when the former topic was last read to its end.
-func running(former *ledger.View) []*ledger.Instance {
+// runningInstances returns the instances whose lease had not expired when the former topic was last read to its end.
+func runningInstances(former *ledger.View) []*ledger.Instance {
 	at := former.FreshAt()
 	return slices.DeleteFunc(former.Instances(), func(i *ledger.Instance) bool { return i.Lease.Before(at) && i.ServesUntil.Before(at) })
 }
 
-// catchUp reads both topics, and copies each ledger partition that differs. same says that none did.
-func (m *Mover) catchUp(ctx context.Context) (same bool, _ error) {
-	want, err := latest(ctx, m.cl, ledger.FormerTopic)
+// copyDifferences reads both topics, and copies each ledger partition that differs. same reports that no partition differed.
+func (m *Mover) copyDifferences(ctx context.Context) (same bool, _ error) {
+	want, err := latestEntries(ctx, m.cl, ledger.FormerTopic)
 	if err != nil {
 		return false, err
 	}
-	have, err := latest(ctx, m.cl, ledger.Topic)
+	have, err := latestEntries(ctx, m.cl, ledger.Topic)
 	if err != nil {
 		return false, err
 	}
 	if len(want) != ledger.Partitions || len(have) != ledger.Partitions {
 		return false, errors.New("one of the two topics was replaced")
 	}
-	_, deleted, err := Site{Client: m.cl, View: m.from}.ledgerEnds(ctx)
+	_, deleted, err := Destination{Client: m.cl, View: m.from}.ledgerEnds(ctx)
 	if err != nil {
 		return false, err
 	}
-	note := moveNote.Tombstone(surveyID).Key()
+	note := moveNote.Tombstone(ledgerNoteID).Key()
 	differs := make([]bool, ledger.Partitions)
 	err = inParallel(ctx, want, func(ctx context.Context, n int, entries []ledger.Entry) error {
-		entries, err := carried(entries, int32(n), deleted)
+		entries, err := entriesToCopy(entries, int32(n), deleted)
 		there := slices.DeleteFunc(have[n], func(e ledger.Entry) bool { return e.Key == note })
 		differs[n] = !slices.EqualFunc(entries, there, func(a, b ledger.Entry) bool {
 			return a.Key == b.Key && bytes.Equal(a.Value, b.Value)
@@ -231,7 +235,7 @@ func (m *Mover) catchUp(ctx context.Context) (same bool, _ error) {
 			return err
 		}
 		for i := range there {
-			there[i].Value = nil // an earlier try has left it
+			there[i].Value = nil // Delete the entries that an earlier try has left.
 		}
 		if err := m.writer.PutOwned(ctx, int32(n), there); err != nil {
 			return err
@@ -241,15 +245,16 @@ func (m *Mover) catchUp(ctx context.Context) (same bool, _ error) {
 	return err == nil && !slices.Contains(differs, true), err
 }
 
-// carried returns the entries of ledger partition n as the new topic must have them. Their order stays, because the first
-// proposal for a switch wins. What they say about offsets in the former topic goes. deleted is as in a survey.
-func carried(entries []ledger.Entry, n int32, deleted int64) (out []ledger.Entry, err error) {
+// entriesToCopy returns the entries of ledger partition n in the form in which the new topic must have them. It keeps their order, because
+// the first proposal for a switch wins. It removes all references to offsets in the former topic. deleted is the sum of the former topic's
+// log start offsets.
+func entriesToCopy(entries []ledger.Entry, n int32, deleted int64) (out []ledger.Entry, err error) {
 	for _, e := range entries {
 		k, bad := ledger.ParseKey([]byte(e.Key))
 		if bad != nil || k.LedgerPartition() != n {
-			continue // not Lockstep's
+			continue // Lockstep has not written this entry.
 		}
-		content, _ := ledger.Decode([]byte(e.Key), e.Value) // what can't be read is copied as it is
+		content, _ := ledger.Decode([]byte(e.Key), e.Value) // An unreadable entry is copied unchanged.
 		switch c := content.(type) {
 		case *ledger.Instance:
 			c.Applied = nil
@@ -258,8 +263,9 @@ func carried(entries []ledger.Entry, n int32, deleted int64) (out []ledger.Entry
 			if c.Scope() != ledger.PerLedger {
 				break
 			}
-			// Only a survey that is up to date goes along. Without one, the destination is searched again.
-			if last, _ := surveyNote.Read(c); c.Subject != surveyNote.Name() || last == nil || last.Deleted != deleted {
+			// The note that confirms the search for lost topics is copied only if it is up to date. Without the note, the destination is
+			// searched again.
+			if last, _ := lossCheckNote.Read(c); c.Subject != lossCheckNote.Name() || last == nil || last.Deleted != deleted {
 				continue
 			}
 			c.Value = []byte("{}")

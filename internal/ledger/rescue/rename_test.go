@@ -48,7 +48,7 @@ func TestMoveLedger(t *testing.T) {
 		move := func(dieAt string) (bool, error) {
 			ctx, die := context.WithCancel(ctx)
 			defer die()
-			return (&Mover{Destination: opts, Release: "new (here)", Patience: 2 * time.Second, Progress: func(step string) {
+			return (&Mover{Destination: opts, Release: "new (here)", WaitTimeout: 2 * time.Second, Progress: func(step string) {
 				if dieAt != "" && strings.HasPrefix(step, dieAt) {
 					die()
 				}
@@ -66,7 +66,7 @@ func TestMoveLedger(t *testing.T) {
 		put(record("kept"))
 		put(record("deleted"))
 		write("newer/0", []byte(`{"v":99}`))
-		put(surveyNote.New(surveyID, survey{Marks: [ledger.Partitions]int64{1000}}))
+		put(lossCheckNote.New(ledgerNoteID, lossCheck{Marks: [ledger.Partitions]int64{1000}}))
 		instance := &ledger.Instance{
 			ID:      "a",
 			Version: "old (here)",
@@ -108,9 +108,9 @@ func TestMoveLedger(t *testing.T) {
 		require.Nil(t, v.Partition("deleted", 0))
 		require.ErrorIs(t, v.Partition("newer", 0).Err, ledger.ErrNewer)
 		require.Empty(t, v.Instances()[0].Applied, "those were offsets in the other topic")
-		last, err := surveyNote.Get(v, surveyID)
+		last, err := lossCheckNote.Get(v, ledgerNoteID)
 		require.NoError(t, err)
-		require.Equal(t, &survey{}, last)
+		require.Equal(t, &lossCheck{}, last)
 
 		// A run that ended before its last step is finished by the next.
 		_, err = kadm.NewClient(cl).DeleteTopic(ctx, ledger.FormerTopic)

@@ -8,41 +8,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// replay finds a partition's virtual log again from its batches alone. It does no I/O.
+// logReplay reconstructs a partition's offset mapping from its batches after the ledger was lost. The mapping says which batches clients
+// see, and at which offsets. logReplay does no I/O.
 //
-// The virtual log is what clients see: the live batches, with the source's offsets (V), while the brokers have their own (P). It
-// consists of spans, of which the newest is called open. A mirrored span holds copied batches, whose headers have a stamp with their
-// source offset and the span's generation number. A native span holds what clients have written after a failover (a stop), without
-// stamps.
+// The mapping consists of spans, which are ranges of the log. A mirrored span holds copied batches, whose headers contain the source offset
+// (V) and the span's number, its generation. A native span holds the batches that clients wrote after a failover. The first batch of a
+// generation shows where a mirrored span began, and a failover's description (H3) shows where a native span began.
 //
-// A generation's first batch tells where its span began, and a stop's description (H3) where the native span did. What
-// leaves no batch can't be seen, such as a cut after which nothing was written. So each step from one span to the next
-// needs evidence that the records kept before it belong to the same history. The best evidence is a later stop's epoch
-// chain, because an epoch is never used for other records. Without evidence, the replay ends in an error.
-type replay struct {
-	spans  []epoch.Span
-	pieces []piece        // the live records so far
-	stop   *epoch.Opening // the latest
-	base   *epoch.Log     // the log that stop stands for, if its description has one
-	gen    int16          // the latest, or -1
+// Some events leave no batch, such as a truncation after which nothing was written. So each step from one span to the next needs evidence
+// that the earlier records belong to the same history. The best evidence is the leader epoch history of a later failover, because an epoch
+// is never reused for other records. Without evidence, the replay fails.
+type logReplay struct {
+	spans        []epoch.Span
+	ranges       []epochRange   // the visible records found so far
+	lastFailover *epoch.Opening // the latest failover, or nil
+	base         *epoch.Log     // the offset mapping in the description of lastFailover, if the description has one
+	gen          int16          // the latest generation, or -1
 
-	next     int64 // physical offset after the last batch
-	livePEnd int64
-	chainEnd int64
-	high     int64 // the highest virtual end since the latest stop
+	next        int64 // the broker's offset after the last batch
+	visiblePEnd int64
+	chainEnd    int64
+	maxEnd      int64 // the highest end offset that clients could see since the latest failover
 
-	// These describe what came after the last live batch.
-	removed bool  // the brokers have removed batches
-	broken  bool  // a batch doesn't chain
-	stray   bool  // batches without stamps lie in a mirrored span
-	deadAt  int64 // the lowest virtual offset of a dead batch above the end, or -1
+	// The next four fields describe the log after the last visible batch.
+	removed   bool  // the brokers have removed batches
+	writeLost bool  // a batch's header shows that an earlier write was lost
+	unstamped bool  // a mirrored span contains batches that the mirror has not written
+	hiddenAt  int64 // the lowest source offset of a hidden batch that reaches beyond the visible end, or -1
 
-	assumed bool   // the first span takes the brokers' offsets for the right ones, and its beginning is gone
-	doubt   string // what only a later stop's chain could settle
+	offsetsAssumed bool   // The first span is assumed to have the brokers' own offsets, although its first batches are gone.
+	doubt          string // doubt describes a problem that only the leader epoch history of a later failover could resolve.
 }
 
-// piece is a stretch of live offsets with one leader epoch.
-type piece struct {
+// epochRange is a range of offsets that clients see, in which all records have the same leader epoch. The rebuild of a lost ledger derives
+// a partition's leader epoch history from such ranges.
+type epochRange struct {
 	v, end int64
 	epoch  int32
 }
@@ -52,170 +52,172 @@ var (
 	errNoBatches     = errors.New("retention has removed all its batches")
 )
 
-func newReplay() *replay { return &replay{gen: -1, deadAt: -1} }
+func newLogReplay() *logReplay { return &logReplay{gen: -1, hiddenAt: -1} }
 
-// resume begins where the log of a description ends. What lies before needs no evidence, because the ledger has said it.
-func (r *replay) resume(d *Stop) {
+// resume makes the replay start at the newest span of a failover's description. The earlier part of the log needs no evidence, because the
+// description was copied from the ledger.
+func (r *logReplay) resume(d *Failover) {
 	l := &d.Log
 	s := l.Open()
 	r.spans = slices.Clone(l.Spans)
 	r.base = l
 	r.gen = l.LastGen
-	r.high = s.VStart
-	r.stop = &epoch.Opening{Bump: l.Bump, Start: l.Start, Lineage: d.Lineage}
+	r.maxEnd = s.VStart
+	r.lastFailover = &epoch.Opening{Bump: l.Bump, Start: l.Start, Lineage: d.Lineage}
 	r.next = s.PStart
-	r.livePEnd = s.PStart
+	r.visiblePEnd = s.PStart
 	r.chainEnd = s.VStart
 	if s.Kind == epoch.Mirrored {
 		r.gen = s.Gen
 	}
 	chain := l.Chain.Truncate(s.VStart)
 	for i, e := range chain {
-		p := piece{max(e.Start, l.Spans[0].VStart), s.VStart, e.Epoch}
+		p := epochRange{max(e.Start, l.Spans[0].VStart), s.VStart, e.Epoch}
 		if i+1 < len(chain) {
 			p.end = chain[i+1].Start
 		}
 		if p.v < p.end {
-			r.pieces = append(r.pieces, p)
+			r.ranges = append(r.ranges, p)
 		}
 	}
 }
 
-func (r *replay) open() *epoch.Span { return (&epoch.Log{Spans: r.spans}).Open() }
+func (r *logReplay) openSpan() *epoch.Span { return (&epoch.Log{Spans: r.spans}).Open() }
 
-// end returns the virtual end of the live records.
-func (r *replay) end() (v int64) {
-	if s := r.open(); s != nil {
+// end returns the end offset of the visible records, as clients see it.
+func (r *logReplay) end() (v int64) {
+	if s := r.openSpan(); s != nil {
 		v = s.VStart
 	}
-	if n := len(r.pieces); n > 0 {
-		v = max(v, r.pieces[n-1].end)
+	if n := len(r.ranges); n > 0 {
+		v = max(v, r.ranges[n-1].end)
 	}
 	return v
 }
 
-// add takes the next batch, which must have its VCount. stop is the description that it holds, or nil.
-func (r *replay) add(b epoch.Batch, stop *epoch.Opening) error {
+// add processes the next batch, whose VCount must be set. failover is the description of a failover that the batch contains, or nil.
+func (r *logReplay) add(b epoch.Batch, failover *epoch.Opening) error {
 	r.removed = r.removed || b.P > r.next
 	r.next = b.PEnd()
-	s := r.open()
+	s := r.openSpan()
 	switch {
 	case !b.Stamped && s == nil && !b.Control:
-		r.assumed = r.removed
+		r.offsetsAssumed = r.removed
 		r.spans = epoch.Adopt(nil, 0).Spans
-		r.live(b, b.P, b.PEpoch)
+		r.addVisible(b, b.P, b.PEpoch)
 	case !b.Stamped && s != nil && s.Kind == epoch.Native:
 		if r.base != nil && b.PEpoch < r.base.NativeEpoch() {
-			break // a replica's stale tail
+			break // The batch is left over from a replica's outdated end of the log.
 		}
-		r.live(b, b.P-s.PStart+s.VStart, b.PEpoch+s.Bump)
+		r.addVisible(b, b.P-s.PStart+s.VStart, b.PEpoch+s.Bump)
 	case !b.Stamped:
-		r.stray = r.stray || !b.Control
+		r.unstamped = r.unstamped || !b.Control
 	case b.Flags&^epoch.KnownFlags != 0 || b.Gen < 0 || b.Epoch < 0:
 		return fmt.Errorf("this release can't read the batch at the brokers' offset %d", b.P)
-	case stop != nil:
-		return r.stopped(b, stop)
+	case failover != nil:
+		return r.applyFailover(b, failover)
 	case b.Flags&epoch.FlagHidden != 0:
 		return fmt.Errorf("a rewrite or a newer release has written the batch at the brokers' offset %d", b.P)
-	case r.gen < 0 || later(b.Gen, r.gen):
-		return r.generation(b)
+	case r.gen < 0 || isLaterGeneration(b.Gen, r.gen):
+		return r.beginGeneration(b)
 	case s.Kind == epoch.Native && r.beginsAfterDeletion(s, b):
-		// A stamped batch follows a failover, and the batches before it are gone. A detach of an earlier release may have rewritten
-		// the log, deleted the original and opened another native span, whose offsets nothing here tells.
+		// A mirrored batch follows a failover, and the batches before it are gone. A detach by an earlier release may have rewritten the
+		// log, deleted the original and opened another span for clients' writes. Nothing in the log shows that span's offsets.
 		return errNoDescription
 	default:
-		r.continued(b)
+		r.continueGeneration(b)
 	}
 	return nil
 }
 
-// beginsAfterDeletion reports whether b, a batch of the latest generation, follows batches that the brokers have removed, while
-// the open span s has had no live record.
-func (r *replay) beginsAfterDeletion(s *epoch.Span, b epoch.Batch) bool {
+// beginsAfterDeletion reports whether three things are true: b belongs to the latest generation, the brokers have removed the batches
+// before b, and the newest span s has had no visible record.
+func (r *logReplay) beginsAfterDeletion(s *epoch.Span, b epoch.Batch) bool {
 	return r.removed && b.Gen == r.gen && r.end() == s.VStart
 }
 
-func (r *replay) live(b epoch.Batch, v int64, e int32) {
-	switch n := len(r.pieces); {
-	case n > 0 && r.pieces[n-1].epoch == e:
-		r.pieces[n-1].end = v + b.VCount
-	case n > 0 && r.pieces[n-1].epoch > e:
+func (r *logReplay) addVisible(b epoch.Batch, v int64, e int32) {
+	switch n := len(r.ranges); {
+	case n > 0 && r.ranges[n-1].epoch == e:
+		r.ranges[n-1].end = v + b.VCount
+	case n > 0 && r.ranges[n-1].epoch > e:
 		r.doubt = fmt.Sprintf("its leader epochs fall at offset %d, so the records before may be another topic's", v)
 		fallthrough
 	default:
-		r.pieces = append(r.pieces, piece{v, v + b.VCount, e})
+		r.ranges = append(r.ranges, epochRange{v, v + b.VCount, e})
 	}
 
 	r.chainEnd = v + b.Count
-	r.livePEnd = b.PEnd()
-	r.high = max(r.high, v+b.VCount)
+	r.visiblePEnd = b.PEnd()
+	r.maxEnd = max(r.maxEnd, v+b.VCount)
 	r.removed = false
-	r.stray = false
-	r.deadAt = -1
+	r.unstamped = false
+	r.hiddenAt = -1
 }
 
-// continued takes a batch that begins no generation, by the rules of epoch.Walker.
-func (r *replay) continued(b epoch.Batch) {
-	s := r.open()
+// continueGeneration processes a mirrored batch that doesn't begin a new generation. It applies the same rules as epoch.Walker.
+func (r *logReplay) continueGeneration(b epoch.Batch) {
+	s := r.openSpan()
 	hole := b.V - r.chainEnd
 	ofOpenSpan := s.Kind == epoch.Mirrored && s.Gen == b.Gen && s.PEpoch == b.PEpoch
-	// Only a batch that was written for the open span, under its generation and the broker's leader epoch, can be live. chainEnd is
-	// where the previous live batch ended, so a batch below that is a duplicate. Each stamp says how large the hole before its batch
-	// is. Another size means that a write was lost, and then no later batch of the span is live (H2).
-	if ofOpenSpan && hole >= 0 && !r.broken {
-		r.broken = !r.removed && min(hole, int64(epoch.HoleMore)) != int64(b.Hole)
-		if !r.broken {
-			r.live(b, b.V, b.Epoch)
+	// A batch can be visible only if it was written for the newest span, with that span's generation and broker leader epoch. A batch below
+	// chainEnd, the end of the previous visible batch, is a duplicate. Each batch's header states the size of the hole before the batch. If
+	// the real hole has another size, a write was lost, and all later batches of the span are hidden (H2).
+	if ofOpenSpan && hole >= 0 && !r.writeLost {
+		r.writeLost = !r.removed && min(hole, int64(epoch.HoleMore)) != int64(b.Hole)
+		if !r.writeLost {
+			r.addVisible(b, b.V, b.Epoch)
 			return
 		}
 	}
-	if b.V+b.VCount > r.end() && (r.deadAt < 0 || b.V < r.deadAt) {
-		r.deadAt = b.V
+	if b.V+b.VCount > r.end() && (r.hiddenAt < 0 || b.V < r.hiddenAt) {
+		r.hiddenAt = b.V
 	}
 }
 
-// generation takes a generation's first batch.
-func (r *replay) generation(b epoch.Batch) error {
+// beginGeneration processes the first batch of a new generation, which opens a mirrored span.
+func (r *logReplay) beginGeneration(b epoch.Batch) error {
 	v := b.V - int64(b.Hole)
 	end := r.end()
 	exact := !r.removed && b.Hole < epoch.HoleMore
 	next := b.Gen == r.gen+1
-	if err := r.begin(epoch.Span{Kind: epoch.Mirrored, Gen: b.Gen, VStart: v, PStart: b.P, PEpoch: b.PEpoch}); err != nil {
+	if err := r.beginSpan(epoch.Span{Kind: epoch.Mirrored, Gen: b.Gen, VStart: v, PStart: b.P, PEpoch: b.PEpoch}); err != nil {
 		return err
 	}
-	switch n := len(r.pieces); {
+	switch n := len(r.ranges); {
 	case n == 0:
-		r.doubt = "" // nothing of the past is left
+		r.doubt = "" // No earlier records are left, so earlier doubts no longer matter.
 	case v < end && !exact:
 		return fmt.Errorf("its records from offset %d on were written again, and the batch that tells from where is gone", v)
-	case v == end, r.pieces[n-1].epoch == b.Epoch, v > end && exact && next:
+	case v == end, r.ranges[n-1].epoch == b.Epoch, v > end && exact && next:
 	default:
 		r.doubt = fmt.Sprintf("it was cut at or below offset %d, and no later failover says which records before that count", v)
 	}
 	r.gen = b.Gen
-	r.live(b, b.V, b.Epoch)
+	r.addVisible(b, b.V, b.Epoch)
 	return nil
 }
 
-// stopped takes a stop's description, and holds all live records against its chain.
-func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
-	if r.deadAt >= 0 && r.deadAt < o.LMO && r.end() < o.LMO {
+// applyFailover processes a batch that describes a failover. It checks all visible records against the leader epoch history in the
+// description.
+func (r *logReplay) applyFailover(b epoch.Batch, o *epoch.Opening) error {
+	if r.hiddenAt >= 0 && r.hiddenAt < o.LMO && r.end() < o.LMO {
 		return fmt.Errorf("its failover at offset %d covers the batch at offset %d, which does not fit the batches around it",
-			o.LMO, r.deadAt)
+			o.LMO, r.hiddenAt)
 	}
-	if err := r.begin(o.Log(b.PEnd(), b.PEpoch).Spans[0]); err != nil {
+	if err := r.beginSpan(o.Log(b.PEnd(), b.PEpoch).Spans[0]); err != nil {
 		return err
 	}
-	r.stop = o
+	r.lastFailover = o
 	r.base = nil
 	r.gen = o.Gen
-	r.high = o.LMO
+	r.maxEnd = o.LMO
 	r.doubt = ""
 	r.removed = false
-	r.stray = false
-	r.deadAt = -1
-	r.pieces = slices.DeleteFunc(r.pieces, func(p piece) bool { return p.end <= o.Start })
-	for _, p := range r.pieces {
+	r.unstamped = false
+	r.hiddenAt = -1
+	r.ranges = slices.DeleteFunc(r.ranges, func(p epochRange) bool { return p.end <= o.Start })
+	for _, p := range r.ranges {
 		if first := max(p.v, o.Start); o.Chain.At(first) != p.epoch || o.Chain.At(p.end-1) != p.epoch {
 			r.doubt = fmt.Sprintf("its records from offset %d on have another leader epoch than its failover describes", first)
 		}
@@ -223,48 +225,50 @@ func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
 	return nil
 }
 
-// begin opens a span, and cuts everything at and above its virtual start.
-func (r *replay) begin(s epoch.Span) error {
+// beginSpan opens the span s, and drops all records that clients would see at or above the start of s.
+func (r *logReplay) beginSpan(s epoch.Span) error {
 	switch {
-	case s.VStart > r.end() && (r.stray || r.assumed):
-		// The span begins above the known records, so others may lie in between. Clients have written batches whose offsets no
-		// failover's description tells: they lie in a mirrored span (stray), or at a beginning whose earlier batches are gone
-		// (assumed).
+	case s.VStart > r.end() && (r.unstamped || r.offsetsAssumed):
+		// The span begins above the known records, so unknown records may lie in between. Clients have written batches whose offsets no
+		// failover's description explains. These batches lie in a mirrored span (unstamped), or at the log's start after earlier batches
+		// were removed (offsetsAssumed).
 		return errNoDescription
-	case r.assumed && s.VStart <= r.pieces[0].v:
-		// The span would hide all records that were found. They were only assumed to have the brokers' offsets, and at their true
-		// ones they may still count.
+	case r.offsetsAssumed && s.VStart <= r.ranges[0].v:
+		// The span would hide all records found so far. But their offsets were only assumed to be the brokers' own, and at their true
+		// offsets the records may still be visible.
 		return errNoDescription
 	}
 
-	if r.assumed {
-		r.assumed = false
+	if r.offsetsAssumed {
+		r.offsetsAssumed = false
 		r.doubt = errNoDescription.Error()
 	}
-	if o := r.open(); o != nil && o.Kind == epoch.Mirrored {
-		o.PEnd = r.livePEnd
+	if o := r.openSpan(); o != nil && o.Kind == epoch.Mirrored {
+		o.PEnd = r.visiblePEnd
 	}
 	s.PEnd = -1
-	r.broken = false
+	r.writeLost = false
 	r.spans = append(slices.DeleteFunc(r.spans, func(old epoch.Span) bool { return old.VStart >= s.VStart }), s)
-	r.pieces = slices.DeleteFunc(r.pieces, func(p piece) bool { return p.v >= s.VStart })
-	if n := len(r.pieces); n > 0 {
-		r.pieces[n-1].end = min(r.pieces[n-1].end, s.VStart)
+	r.ranges = slices.DeleteFunc(r.ranges, func(p epochRange) bool { return p.v >= s.VStart })
+	if n := len(r.ranges); n > 0 {
+		r.ranges[n-1].end = min(r.ranges[n-1].end, s.VStart)
 	}
 	return nil
 }
 
-// Raises and generations that left no batch are unknown, so a log that was still mirrored skips this many of each.
-const unseen = 100
+// unknownMargin is added to the generation and to the leader epoch of a rebuilt log that was still being mirrored. The margin is needed
+// because the replay can't detect increases that left no batch.
+const unknownMargin = 100
 
-// result returns the log of a partition that ends at pEnd under the leader epoch pe. It is nil if Lockstep has never
-// written to the partition. Its open span is native if the partition was stopped.
-func (r *replay) result(pEnd int64, pe int32) (*epoch.Log, error) {
-	s := r.open()
+// result returns the rebuilt offset mapping of a partition whose log ends at the broker's offset pEnd, under the leader epoch pe. The
+// mapping is nil if Lockstep has never written to the partition. If the partition was failed over, the newest span is a native span, for
+// clients' writes.
+func (r *logReplay) result(pEnd int64, pe int32) (*epoch.Log, error) {
+	s := r.openSpan()
 	switch {
 	case s == nil && pEnd > 0:
 		return nil, errNoBatches
-	case r.stray || r.assumed:
+	case r.unstamped || r.offsetsAssumed:
 		return nil, errNoDescription
 	case r.doubt != "":
 		return nil, errors.New(r.doubt)
@@ -273,39 +277,41 @@ func (r *replay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	case s.Kind == epoch.Native && r.base != nil:
 		return r.base, nil
 	case s.Kind == epoch.Mirrored && r.base != nil && r.onlyRemoved(s, pEnd):
-		// The stored description (base) tells where mirroring resumed after a failback. The brokers have removed all batches since,
-		// so nothing tells which source offset the copy has reached.
+		// The stored description (base) shows where mirroring resumed after a failback. The brokers have removed all later batches, so
+		// nothing shows which source offset the copy has reached.
 		return nil, errNoBatches
 	case s.Kind == epoch.Native:
-		l := r.stop.Log(s.PStart, s.PEpoch)
+		l := r.lastFailover.Log(s.PStart, s.PEpoch)
 		l.Spans = r.spans
 		return l, l.Validate()
-	case r.end() < r.high:
-		return nil, fmt.Errorf("it was being written again, and has reached offset %d of %d", r.end(), r.high)
+	case r.end() < r.maxEnd:
+		return nil, fmt.Errorf("it was being written again, and has reached offset %d of %d", r.end(), r.maxEnd)
 	}
 	l := &epoch.Log{Spans: r.spans, Start: r.spans[0].VStart, LastGen: r.gen}
-	for _, p := range r.pieces {
+	for _, p := range r.ranges {
 		l.Chain = l.Chain.Assign(p.epoch, p.v)
 	}
 	if len(l.Chain) > 0 {
 		l.Chain[0].Start = min(l.Chain[0].Start, l.Start)
 	}
-	if r.stop != nil {
-		l.Start = max(l.Start, min(r.stop.Start, s.VStart))
-		l.Bump = r.stop.Bump
-		l.MaxEpoch = pe + r.stop.Bump
+	if r.lastFailover != nil {
+		l.Start = max(l.Start, min(r.lastFailover.Start, s.VStart))
+		l.Bump = r.lastFailover.Bump
+		l.MaxEpoch = pe + r.lastFailover.Bump
 	}
 	l.MaxEpoch = max(l.MaxEpoch, l.Chain.Newest())
-	l.Bump = max(l.Bump, l.MaxEpoch) + unseen
-	// An empty generation disowns the writes that may still land, and tells readers that gaps below are the cleaner's.
-	l, err := l.Cut(r.end(), pEnd, pe, (r.gen+unseen)&epoch.MaxGeneration)
+	l.Bump = max(l.Bump, l.MaxEpoch) + unknownMargin
+	// Open an empty span with a new generation. It hides any delayed writes that may still land, and shows readers that gaps below it come
+	// from the log cleaner.
+	l, err := l.Cut(r.end(), pEnd, pe, (r.gen+unknownMargin)&epoch.MaxGeneration)
 	if err != nil {
 		return nil, err
 	}
-	return l.WithLiveEnd(r.livePEnd), nil
+	return l.WithLiveEnd(r.visiblePEnd), nil
 }
 
-// onlyRemoved reports whether the open span s has shown no live batch, although the log ends at pEnd, above all that was read.
-func (r *replay) onlyRemoved(s *epoch.Span, pEnd int64) bool {
-	return r.livePEnd == s.PStart && r.next < pEnd
+// onlyRemoved reports whether the newest span s has had no visible batch, although the log's end pEnd lies above all batches that were
+// read.
+func (r *logReplay) onlyRemoved(s *epoch.Span, pEnd int64) bool {
+	return r.visiblePEnd == s.PStart && r.next < pEnd
 }

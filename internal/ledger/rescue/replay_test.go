@@ -15,7 +15,7 @@ type history struct {
 	p       int64
 	batches []epoch.Batch
 	stops   map[int64]*epoch.Opening
-	last    *Stop // the newest description, or nil
+	last    *Failover // the newest description, or nil
 }
 
 func (h *history) put(b epoch.Batch, count int64) {
@@ -48,7 +48,7 @@ func (h *history) stop(gen int16, lmo int64, chain ...int64) {
 
 // shown replays the log, and lists the batches that a reader then gets as physical>virtual offsets.
 func (h *history) shown() (string, error) {
-	r := newReplay()
+	r := newLogReplay()
 	if h.last != nil {
 		r.resume(h.last)
 	}

@@ -1,11 +1,13 @@
-// Package rescue deals with a ledger that was lost while its topics remain.
+// Package rescue detects and restores a ledger that was lost while the mirrored topics still exist.
 //
-// An empty ledger looks like a new installation, so [Site.Survey] looks for topics that an earlier ledger has described
-// (find_lost.go, find_lost_sample.go). It marks their partitions as lost, and the proxy refuses those. Their records come back from
-// an export (export.go), or from the stamps in their logs and the descriptions of their stops (rebuild.go, replay.go).
-// Neither writes a record that the log doesn't bear out. The descriptions lie in a topic of their own (failovers.go, failovers_writer.go).
+// An empty ledger looks like a new installation. So [Destination.MarkLost] searches for topics that were mirrored under an earlier ledger
+// (find_lost.go, find_lost_sample.go). It marks their partitions as lost, and the proxy refuses requests for these partitions.
 //
-// rename.go gives a ledger of an earlier release today's name.
+// A partition's state is restored from an export (export.go), or is rebuilt from its batches' headers and the descriptions of its failovers
+// (rebuild.go, replay.go). Both methods store a state only if the partition's log confirms it. The descriptions of failovers are kept in a
+// separate topic (failovers.go, failovers_writer.go).
+//
+// rename.go moves the ledger of an earlier release to the current topic name.
 package rescue
 
 import (
@@ -27,36 +29,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Site is a destination cluster with its ledger. The view must be running.
-type Site struct {
+// Destination gives access to a destination cluster and its ledger, in order to detect the loss of the ledger and to restore it. View must
+// be running.
+type Destination struct {
 	Client *kgo.Client
 	View   *ledger.View
 	Writer *ledger.Writer
 }
 
-// Outcome says what has become of one partition.
+// Outcome is the result for one partition of restoring a lost ledger: the partition's restored state, or the reason why it was not
+// restored.
 type Outcome struct {
 	Topic     string       `json:"topic"`
 	Partition int32        `json:"partition"`
-	State     ledger.State `json:"state,omitempty"` // empty if the partition has got no record
-	// Problem says why the partition stays as it was.
+	State     ledger.State `json:"state,omitempty"` // empty if no state was stored for the partition
+	// Problem says why the partition was not restored.
 	Problem string `json:"problem,omitempty"`
 }
 
-// readers is how many partitions are read at a time.
-const readers = 16
+// maxParallelReads is how many partitions are read at the same time.
+const maxParallelReads = 16
 
 func inParallel[T any](ctx context.Context, items []T, f func(context.Context, int, T) error) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(readers)
+	g.SetLimit(maxParallelReads)
 	for i, item := range items {
 		g.Go(func() error { return f(ctx, i, item) })
 	}
 	return g.Wait()
 }
 
-// physical is a partition's log at the brokers, at one moment.
-type physical struct {
+// brokerLog holds a partition's leader and the broker's own start and end offsets at one moment. It is used to read the partition's batches
+// directly from the broker.
+type brokerLog struct {
 	logread.Target
 	leader     kmsg.Requestor
 	broker     int32 // the leader's id
@@ -64,8 +69,9 @@ type physical struct {
 	err        error // why the offsets are unknown
 }
 
-// describe looks topics up, or all topics if none is named. A named one is either there or absent.
-func describe(ctx context.Context, cl *kgo.Client, topics ...string) (*ask.Picture, error) {
+// describeTopics returns the metadata of the named topics, or of all topics if none is named. It fails unless each named topic is known
+// either to exist or to be absent.
+func describeTopics(ctx context.Context, cl *kgo.Client, topics ...string) (*ask.Picture, error) {
 	p, err := ask.Question{Topics: topics, All: len(topics) == 0, Patient: true}.Ask(ctx, cl)
 	if err == nil && len(topics) > 0 {
 		err = p.Unsure()
@@ -76,25 +82,25 @@ func describe(ctx context.Context, cl *kgo.Client, topics ...string) (*ask.Pictu
 	return p, nil
 }
 
-// logsOf returns the logs of the topics' partitions, in order.
-func logsOf(ctx context.Context, p *ask.Picture) map[string][]*physical {
+// logsOf returns the logs of all partitions in the metadata p, by topic and in the order of the partitions.
+func logsOf(ctx context.Context, p *ask.Picture) map[string][]*brokerLog {
 	keys := slices.DeleteFunc(p.Keys(p.Topics.Names()...), func(k partkey.Key) bool { return k.Partition < 0 })
 	starts := p.Fenced().Offsets(ctx, logread.Start, keys)
 	ends := p.Fenced().Offsets(ctx, logread.HighWatermark, keys)
-	out := map[string][]*physical{}
+	out := map[string][]*brokerLog{}
 	for _, k := range keys {
 		start := starts.Of(k.Topic, k.Partition)
 		end := ends.Of(k.Topic, k.Partition)
-		l := &physical{start: start.Offset, end: end.Offset, err: cmp.Or(start.Err, end.Err)}
-		l.leader, l.Target, _ = p.Leader(k.Topic, k.Partition) // without one, the offsets have its error
+		l := &brokerLog{start: start.Offset, end: end.Offset, err: cmp.Or(start.Err, end.Err)}
+		l.leader, l.Target, _ = p.Leader(k.Topic, k.Partition) // If there is no leader, l.err already holds the error.
 		l.broker = p.Topics[k.Topic].Partitions[k.Partition].Leader
 		out[k.Topic] = append(out[k.Topic], l)
 	}
 	return out
 }
 
-// each calls f for the batches in [from, to), and fetches about size bytes at a time.
-func (l *physical) each(ctx context.Context, from, to int64, size int32, f func(protocol.Batch) error) error {
+// eachBatch calls f for the batches in [from, to), and fetches about size bytes at a time.
+func (l *brokerLog) eachBatch(ctx context.Context, from, to int64, size int32, f func(protocol.Batch) error) error {
 	if l.err != nil {
 		return l.err
 	}
@@ -103,9 +109,9 @@ func (l *physical) each(ctx context.Context, from, to int64, size int32, f func(
 	return logread.Each(from, to, read, func(b protocol.Batch, _ bool) error { return f(b) })
 }
 
-// latest returns the newest committed value of each key in a compacted topic, by partition and in the order of the log.
-func latest(ctx context.Context, cl *kgo.Client, topic string) (all [][]ledger.Entry, err error) {
-	topics, err := describe(ctx, cl, topic)
+// latestEntries returns the newest committed value of each key in a compacted topic, by partition and in the order of the log.
+func latestEntries(ctx context.Context, cl *kgo.Client, topic string) (all [][]ledger.Entry, err error) {
+	topics, err := describeTopics(ctx, cl, topic)
 	if err == nil {
 		err = topics.Topic(topic).Err
 	}
@@ -114,7 +120,7 @@ func latest(ctx context.Context, cl *kgo.Client, topic string) (all [][]ledger.E
 	}
 	logs := logsOf(ctx, topics)[topic]
 	all = make([][]ledger.Entry, len(logs))
-	err = inParallel(ctx, logs, func(ctx context.Context, n int, l *physical) error {
+	err = inParallel(ctx, logs, func(ctx context.Context, n int, l *brokerLog) error {
 		if l.err != nil {
 			return l.err
 		}
@@ -150,8 +156,8 @@ func latest(ctx context.Context, cl *kgo.Client, topic string) (all [][]ledger.E
 // readBytes is the size of a fetch when a whole log is read.
 const readBytes = 4 << 20
 
-// later reports whether generation a was given out after b. Generations wrap around.
-func later(a, b int16) bool {
+// isLaterGeneration reports whether the span number (generation) a was assigned after b. Generations wrap around.
+func isLaterGeneration(a, b int16) bool {
 	d := (a - b) & 0x7fff
 	return d > 0 && d < 0x4000
 }

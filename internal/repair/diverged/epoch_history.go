@@ -44,10 +44,10 @@ type step struct {
 	end         int64
 }
 
-func newBranch(r *ledger.PartitionState, stops []*rescue.Stop) *branch {
+func newBranch(r *ledger.PartitionState, stops []*rescue.Failover) *branch {
 	b := &branch{reach: map[int32]int64{}, last: map[int16]place{}, steps: map[step]bool{}, record: r, stopped: len(stops) > 0}
 	b.emptied = r.Lineage != "" && (len(r.Past) == 0 || r.Past[0].Lineage != "")
-	var newest *rescue.Stop
+	var newest *rescue.Failover
 	for _, s := range stops {
 		if s.End < 0 {
 			continue

@@ -19,7 +19,7 @@ import (
 // Reader reads the destination physically, with Lockstep's own credentials. It is not safe for concurrent use.
 type Reader struct {
 	cl      *kgo.Client
-	stops   rescue.Stops // nil until they are read
+	stops   rescue.Failovers // nil until they are read
 	connect Connect
 	sources map[string]*source // by mirror
 }
@@ -157,7 +157,7 @@ func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledge
 func (r *Reader) scan(ctx context.Context, rec *ledger.PartitionState, physical writeback.Log) (*found, error) {
 	id, compacted, err := r.look(ctx, rec.Topic)
 	if err == nil && r.stops == nil {
-		r.stops, err = rescue.ReadStops(ctx, r.cl)
+		r.stops, err = rescue.ReadFailovers(ctx, r.cl)
 	}
 	if err != nil {
 		return nil, err

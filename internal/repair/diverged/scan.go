@@ -52,8 +52,8 @@ type scan struct {
 	*found
 	walker *epoch.Walker
 	zone   *zone
-	stops  []*rescue.Stop  // that begin after the batches so far, oldest first
-	open   map[int64][]int // transactional dead batches not decided yet, by producer id
+	stops  []*rescue.Failover // that begin after the batches so far, oldest first
+	open   map[int64][]int    // transactional dead batches not decided yet, by producer id
 	err    error
 }
 
@@ -72,7 +72,7 @@ type zone struct {
 
 // newScan returns a scan that begins at a partition's physical log start. stops are the partition's descriptions. If
 // compacted is set, it tolerates gaps, because the cleaner may have removed batches.
-func newScan(r *ledger.PartitionState, stops []*rescue.Stop, compacted bool) *scan {
+func newScan(r *ledger.PartitionState, stops []*rescue.Failover, compacted bool) *scan {
 	// The chain has collapsed at the log start, and would make the deleted batches of a closed native span look cut.
 	whole := r.Log
 	whole.Start = 0

@@ -9,14 +9,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Clients see only the live batches of a log. The others are dead, as after a cut or a write that landed twice. On a compacted topic,
-// Kafka's cleaner keeps the later record of a key, even a dead one, and clients then lose the key (H1). These methods find the dead batches
-// that could displace a live record.
+// Some batches in a log are hidden from clients, for example after a truncation or a duplicate write. On a compacted topic, Kafka's log
+// cleaner keeps the latest record of a key even if that record is hidden, and clients then lose the key (H1). The methods in this file find
+// the hidden batches that could displace a visible record.
 
-// GivenUp adds to r the dead batches that still lack a live copy (H1). It reads between the live end of each closed
-// generation and the start of the next, where writes of unknown outcome land. It skips everything below physical offset
-// from.
-func (d *Reader) GivenUp(
+// FindAbandonedWrites adds to r the hidden batches whose records have not been written again as visible records (H1). It reads between the
+// last visible batch of each finished mirrored span and the start of the next span, because writes with an unknown outcome land there. It
+// skips everything below the broker's offset from.
+func (d *Reader) FindAbandonedWrites(
 	ctx context.Context,
 	c conns.Broker,
 	l *epoch.Log,
@@ -33,7 +33,7 @@ func (d *Reader) GivenUp(
 		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition),
 			max(s.PEnd, ph.Start, from), min(next.PStart, ph.End), func(raw protocol.Batch) error {
 				b := logread.Header(raw)
-				if err := CountV(raw, &b); err != nil {
+				if err := SetVirtualCount(raw, &b); err != nil {
 					return err
 				}
 				if b.P >= s.PEnd {
@@ -48,10 +48,12 @@ func (d *Reader) GivenUp(
 	return nil
 }
 
-// CopyClean reads the copy that a rebuild has appended to replace the log that clients see, the shown log. own is the first stretch of that
-// copy. clean is false if it finds a dead batch whose records the copy will not write again behind it (H1). shared is true if such batches
-// concern only the copy's own records, so that the part shared with the shown log can be kept.
-func (d *Reader) CopyClean(
+// CheckReplacement checks the second copy of a compacted partition's records, which was appended to replace the log that clients currently
+// see. own is the first span that was written for this copy.
+//
+// clean is false if the log has a hidden batch whose records the copy will not write again after that batch (H1). shared is true if such
+// batches affect only the records from own on, so that the part which the copy shares with the current log can be kept.
+func (d *Reader) CheckReplacement(
 	ctx context.Context,
 	c conns.Broker,
 	b epoch.Book,
@@ -63,19 +65,20 @@ func (d *Reader) CopyClean(
 	clean, shared = true, true
 	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(own.PStart, ph.Start), ph.End, func(raw protocol.Batch) error {
 		x := logread.Header(raw)
-		if err := CountV(raw, &x); err != nil {
+		if err := SetVirtualCount(raw, &x); err != nil {
 			return err
 		}
-		// A batch above the end of the shown log gets no copy. It is a late write of records that would have been
-		// mirrored next without the stop.
+		// The copy doesn't repeat a batch that lies above the end of the current log. Such a batch is a delayed write of the records that
+		// would have been mirrored next, had there been no failover.
 		same := x.Stamped && b.Log.Chain.At(x.V) == x.Epoch && x.V+max(x.Count, x.VCount, 1) <= b.Shadow.Target
 		switch _, v := w.Next(x); {
 		case v == epoch.Live || v == epoch.Hidden || x.Control:
-			// Neither a live batch, nor Lockstep's own padding (Hidden), nor a transaction marker can displace a live record.
+			// Neither a visible batch, nor Lockstep's own padding, nor a transaction marker can displace a visible record.
 		case x.P < own.PStart:
-			// The broker has the batch before the copy, so the copy's records are the later ones.
+			// The batch lies before the copy in the broker's log, so the log cleaner keeps the copy's records.
 		case same && x.V >= w.V():
-			// The batch repeats records of the shown log that the copy has not reached yet, so they will be written again behind it.
+			// The batch repeats visible records that the copy has not reached yet, so the copy will write these records again after the
+			// batch.
 		default:
 			clean = false
 			shared = shared && same && x.V >= own.VStart

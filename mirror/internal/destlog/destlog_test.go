@@ -18,9 +18,9 @@ import (
 // records of its own, which would refuse every later start.
 func TestRecordsBelowTheLogStartAreNotLive(t *testing.T) {
 	l := &epoch.Log{Spans: []epoch.Span{{Kind: epoch.Native, PStart: 2, VStart: 10}}, Start: 13}
-	require.True(t, liveNative(l, Ends{End: 6}))
+	require.True(t, hasVisibleNative(l, Ends{End: 6}))
 	l.Start = 14
-	require.False(t, liveNative(l, Ends{End: 6}))
+	require.False(t, hasVisibleNative(l, Ends{End: 6}))
 }
 
 // broker is a leader with one log. Each answer to a Fetch has at most two batches.
@@ -131,7 +131,7 @@ func TestRereadFindsTheLastLiveBatch(t *testing.T) {
 	b.mirror(t, 1, 16, 0) // a former owner's late write
 	b.write(batchtest.Batch{N: 1})
 	b.write(batchtest.Batch{N: 1, PID: 7, Control: true})
-	got, err := d.Reread(t.Context(), b, l, conns.Leader{}, b.ends(), nil, Written{Unsure: -1})
+	got, err := d.Reread(t.Context(), b, l, conns.Leader{}, b.ends(), nil, WriteHistory{Unsure: -1})
 	require.NoError(t, err)
 	require.Equal(t, []int64{22, 22, 10, 21}, []int64{got.VEnd, got.Position, got.LivePEnd, got.LastTS})
 	require.Equal(t, 1, got.Foreign, "a marker is nobody's record")
@@ -140,7 +140,7 @@ func TestRereadFindsTheLastLiveBatch(t *testing.T) {
 
 func TestRereadLeavesOutAWriteOfUnknownOutcome(t *testing.T) {
 	d, b, l := twoGenerations(t)
-	own := Written{Known: true, Tail: Tail{VEnd: 16, ChainEnd: 16, P: 8, Position: 18, Gen: 2, Under: 2}, Unsure: 8}
+	own := WriteHistory{Known: true, Tail: Tail{VEnd: 16, ChainEnd: 16, P: 8, Position: 18, Gen: 2, Under: 2}, Unsure: 8}
 	got, err := d.Reread(t.Context(), b, l, conns.Leader{}, Ends{End: 10, Bound: 8}, nil, own)
 	require.NoError(t, err)
 	require.Equal(t, []int64{16, 18, 8}, []int64{got.VEnd, got.Position, got.Anchor.P})
@@ -150,7 +150,7 @@ func TestRereadLeavesOutAWriteOfUnknownOutcome(t *testing.T) {
 func TestRereadGoesBackToAnEarlierTailAfterALoss(t *testing.T) {
 	d, b, l := twoGenerations(t)
 	b.batches = b.batches[:4]
-	own := Written{
+	own := WriteHistory{
 		Known: true, Tail: Tail{VEnd: 22, ChainEnd: 22, P: 10, Position: 22, Gen: 2}, Unsure: -1,
 		Recent: []Tail{{VEnd: 16, ChainEnd: 16, P: 8, Position: 18, Gen: 2}},
 	}
@@ -163,7 +163,7 @@ func TestADeadBatchNeedsALiveCopy(t *testing.T) {
 	d, b, l := twoGenerations(t)
 	for position, ahead := range map[int64]int{14: 1, 16: 0} {
 		r := epoch.Recovered{Position: position}
-		require.NoError(t, d.GivenUp(t.Context(), b, l, conns.Leader{}, b.ends(), 0, &r))
+		require.NoError(t, d.FindAbandonedWrites(t.Context(), b, l, conns.Leader{}, b.ends(), 0, &r))
 		require.Equal(t, ahead, r.Dead.SameAhead, "mirrored up to %d", position)
 	}
 }
@@ -173,7 +173,7 @@ func TestBrokerChain(t *testing.T) {
 	for _, b.epoch = range []int32{0, 0, 3} {
 		b.write(batchtest.Batch{N: 2})
 	}
-	chain, err := d.BrokerChain(t.Context(), b, conns.Leader{Epoch: 5}, 0, b.ends())
+	chain, err := d.BrokerEpochs(t.Context(), b, conns.Leader{Epoch: 5}, 0, b.ends())
 	require.NoError(t, err)
 	require.Equal(t, epoch.Chain{{Epoch: 0, Start: 0}, {Epoch: 3, Start: 4}, {Epoch: 5, Start: 6}}, chain)
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// BrokerChain returns the broker's own epoch chain, starting at physical offset from. No API lists it (M25). It reads a
-// batch, asks where that batch's epoch ends, and repeats from there.
-func (d *Reader) BrokerChain(ctx context.Context, c conns.Broker, dst conns.Leader, from int64, ph Ends) (epoch.Chain, error) {
+// BrokerEpochs returns the broker's own leader epoch history, from the broker's offset from on. No Kafka API lists this history (M25). So
+// BrokerEpochs reads a batch, requests the end offset of that batch's epoch, and repeats from that offset.
+func (d *Reader) BrokerEpochs(ctx context.Context, c conns.Broker, dst conns.Leader, from int64, ph Ends) (epoch.Chain, error) {
 	w := epoch.NewChainWalk(max(from, ph.Start), ph.End)
 	for !w.Done() {
 		e := int32(-1)
@@ -19,7 +19,7 @@ func (d *Reader) BrokerChain(ctx context.Context, c conns.Broker, dst conns.Lead
 			e = raw.PartitionLeaderEpoch()
 			return errFound
 		})
-		if err := notFound(err); err != nil {
+		if err := ignoreFound(err); err != nil {
 			return nil, err
 		}
 		ask := w.Batch(e)
@@ -40,17 +40,18 @@ func (d *Reader) BrokerChain(ctx context.Context, c conns.Broker, dst conns.Lead
 	return chain, nil
 }
 
-// NativeChain returns the part of the broker's epoch chain that the open native span s needs. It starts at the batch
-// before the span, or at the end of that batch's epoch if that is lower.
-func (d *Reader) NativeChain(ctx context.Context, c conns.Broker, s *epoch.Span, dst conns.Leader, ph Ends) (epoch.Chain, error) {
+// NativeEpochs returns the part of the broker's leader epoch history that is needed for s, the span that clients have been writing since
+// the failover. The result starts at the batch before the span, or at the end of that batch's epoch if that offset is lower.
+func (d *Reader) NativeEpochs(ctx context.Context, c conns.Broker, s *epoch.Span, dst conns.Leader, ph Ends) (epoch.Chain, error) {
 	from := max(s.PStart-1, 0)
 	e, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, s.PEpoch)
 	if err != nil {
 		return nil, err
 	}
 	if e == s.PEpoch && end >= s.PStart {
-		// Nothing is lost. The cleaner may have removed every batch of that epoch, so none is read to prove it (H4).
-		rest, err := d.BrokerChain(ctx, c, dst, end, ph)
+		// The broker has lost no records below the span. No batch is read to confirm the epoch, because the log cleaner may have removed
+		// every batch of that epoch (H4).
+		rest, err := d.BrokerEpochs(ctx, c, dst, end, ph)
 		chain := epoch.Chain{{Epoch: e, Start: min(max(from, ph.Start), ph.End)}}
 		for _, x := range rest {
 			chain = chain.Assign(x.Epoch, x.Start)
@@ -60,11 +61,12 @@ func (d *Reader) NativeChain(ctx context.Context, c conns.Broker, s *epoch.Span,
 	if end >= 0 {
 		from = min(from, end)
 	}
-	return d.BrokerChain(ctx, c, dst, from, ph)
+	return d.BrokerEpochs(ctx, c, dst, from, ph)
 }
 
-// Look answers [epoch.StopLook] for a reading of the log l.
-func (d *Reader) Look(
+// ReadFailoverEnd carries out the failover's step [epoch.StopLook]. It returns the leader's log end offset, at which clients' writes will
+// begin, and the leader epoch of the last batch that the failover has read.
+func (d *Reader) ReadFailoverEnd(
 	ctx context.Context,
 	c conns.Broker,
 	l *epoch.Log,
@@ -74,7 +76,7 @@ func (d *Reader) Look(
 ) (*epoch.StopOpened, error) {
 	o := &epoch.StopOpened{PEpoch: dst.Epoch, Last: -1}
 	if i := l.SpanAtP(read.PEnd - 1); i >= 0 && l.Spans[i].Kind == epoch.Mirrored && read.Recovered.LivePEnd == read.PEnd {
-		o.Last = l.Spans[i].PEpoch // the last batch is live
+		o.Last = l.Spans[i].PEpoch // The last batch is visible, so it has the leader epoch of its span.
 	} else {
 		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
 			o.Last = b.PartitionLeaderEpoch()
@@ -84,16 +86,17 @@ func (d *Reader) Look(
 			return nil, err
 		}
 	}
-	// The leader's own epoch ends at its log end, above the high watermark. Only the leader of that epoch answers.
+	// The end of the current leader epoch is the leader's log end offset, which may lie above the high watermark. Only the leader of that
+	// epoch responds to this request.
 	_, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, dst.Epoch)
 	o.PEnd = end
-	if end < 0 { // the epoch has no batch
+	if end < 0 { // The epoch has no batch.
 		o.PEnd = read.PEnd
 	}
 	return o, err
 }
 
-// LocalLog describes the log for an alignment. stable is its physical last stable offset.
+// LocalLog describes the destination's log for the state LOG_ALIGNMENT. stable is the broker's last stable offset.
 func (d *Reader) LocalLog(
 	ctx context.Context,
 	c conns.Broker,
@@ -110,27 +113,27 @@ func (d *Reader) LocalLog(
 	}
 	out.VStart = max(l.Start, l.Spans[0].VStart)
 	if o.Kind != epoch.Native {
-		return out, nil // the cut is made
+		return out, nil // The log has already been truncated.
 	}
 	if s := l.Spans[0]; s.Kind == epoch.Native && ph.Start > s.PStart {
 		out.VStart = max(out.VStart, s.VStart+ph.Start-s.PStart)
 	}
-	out.Broker, err = d.NativeChain(ctx, c, o, dst, ph)
+	out.Broker, err = d.NativeEpochs(ctx, c, o, dst, ph)
 	if err != nil {
 		return nil, err
 	}
 	out.VEnd = l.NativeEnd(ph.End)
 	out.LSO = out.VEnd
-	out.LiveNative = liveNative(l, ph)
+	out.LiveNative = hasVisibleNative(l, ph)
 	if out.LSOBehind {
 		out.LSO, err = d.VirtualAt(ctx, c, l, dst, ph, stable)
 	}
 	return out, err
 }
 
-// liveNative reports whether a native span still holds records. Those below the log start don't count, although the
-// broker may still have them.
-func liveNative(l *epoch.Log, ph Ends) bool {
+// hasVisibleNative reports whether any records that clients wrote to this cluster are still visible. Records below the log start offset
+// don't count, although the broker may still have them.
+func hasVisibleNative(l *epoch.Log, ph Ends) bool {
 	for i := range l.Spans {
 		s := &l.Spans[i]
 		if s.Kind != epoch.Native {
@@ -148,11 +151,11 @@ func liveNative(l *epoch.Log, ph Ends) bool {
 	return false
 }
 
-// HoldsNative reports whether records that clients wrote here are in the log.
-func (d *Reader) HoldsNative(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader) (native bool, err error) {
+// HasClientRecords reports whether the log still has visible records that clients wrote to the destination.
+func (d *Reader) HasClientRecords(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader) (native bool, err error) {
 	err = d.Pool.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		ph, err := d.NativeEnds(ctx, c, dst)
-		native = err == nil && liveNative(&rec.Log, ph)
+		native = err == nil && hasVisibleNative(&rec.Log, ph)
 		return err
 	})
 	return native, err

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// VirtualAt returns the virtual offset of the first live record at or after physical offset at. Within a renumbered
-// batch it returns the batch's base.
+// VirtualAt translates the broker's offset at into the offset that clients see for the first visible record at or after it. If at lies
+// within a batch whose records the mirror has renumbered, the result is the batch's base offset.
 func (d *Reader) VirtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, at int64) (int64, error) {
 	i := l.SpanAtP(at)
 	if i < 0 {
@@ -39,11 +39,12 @@ func (d *Reader) VirtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 		}
 		return errFound
 	})
-	return v, notFound(err)
+	return v, ignoreFound(err)
 }
 
-// PhysicalAt returns the physical offset of the first live record at or after virtual offset v. If there is none yet,
-// it returns the lowest offset that one could get. Within a renumbered batch it returns the batch's base.
+// PhysicalAt translates v, an offset that clients see, into the broker's offset of the first visible record at or after v. If there is no
+// such record yet, it returns the lowest offset that the record could get. If v lies within a batch whose records the mirror has
+// renumbered, the result is the batch's base offset.
 func (d *Reader) PhysicalAt(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, v int64) (int64, error) {
 	for i := max(l.SpanAtV(v), 0); ; i++ {
 		s := &l.Spans[i]
@@ -60,7 +61,7 @@ func (d *Reader) PhysicalAt(ctx context.Context, c conns.Broker, l *epoch.Log, d
 			}
 			continue
 		}
-		at, end, err := d.liveAt(ctx, c, l, dst, i, lo, hi, v)
+		at, end, err := d.findVisible(ctx, c, l, dst, i, lo, hi, v)
 		if err != nil || at >= 0 {
 			return at, err
 		}
@@ -70,9 +71,10 @@ func (d *Reader) PhysicalAt(ctx context.Context, c conns.Broker, l *epoch.Log, d
 	}
 }
 
-// liveAt searches [lo, hi) of mirrored span i for the first live record at or after virtual offset v. at is its
-// physical offset, or -1. end is the end of the last live batch that the search passed, or else where it began to read.
-func (d *Reader) liveAt(
+// findVisible searches the broker's offsets [lo, hi) of mirrored span i for the first visible record at or after the clients' offset v. at
+// is the broker's offset of that record, or -1. end is the end of the last visible batch that the search passed, or the offset at which the
+// reading began if it passed none.
+func (d *Reader) findVisible(
 	ctx context.Context,
 	c conns.Broker,
 	l *epoch.Log,
@@ -91,7 +93,7 @@ func (d *Reader) liveAt(
 		if verdict != epoch.Live || pl.Span != i {
 			return nil
 		}
-		if err := CountV(raw, &b); err != nil {
+		if err := SetVirtualCount(raw, &b); err != nil {
 			return err
 		}
 		pl, _ = l.Classify(b)
@@ -105,11 +107,11 @@ func (d *Reader) liveAt(
 		}
 		return errFound
 	})
-	return at, end, notFound(err)
+	return at, end, ignoreFound(err)
 }
 
-// RoundDown returns the base of the live batch that contains virtual offset t, or t if there is none. pEnd and vEnd are
-// the log's ends.
+// RoundDown returns the base offset of the visible batch that contains offset t, or t if there is no such batch. t and the result are
+// offsets as clients see them. pEnd is the log's end at the broker, and vEnd is the end that clients see.
 func (d *Reader) RoundDown(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, pEnd, vEnd, t int64) (int64, error) {
 	i := l.SpanAtV(t)
 	if i < 0 || t == l.Spans[i].VStart || t >= vEnd {
@@ -138,7 +140,7 @@ func (d *Reader) RoundDown(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 		if v != epoch.Live || pl.Span != i {
 			return nil
 		}
-		if err := CountV(raw, &b); err != nil {
+		if err := SetVirtualCount(raw, &b); err != nil {
 			return err
 		}
 		pl, _ = l.Classify(b)
@@ -150,11 +152,11 @@ func (d *Reader) RoundDown(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 		}
 		return errFound
 	})
-	return r, notFound(err)
+	return r, ignoreFound(err)
 }
 
-// bisect finds a physical offset in [lo, hi) of a mirrored span at or before
-// the live batch that holds virtual offset t.
+// bisect does a binary search in the broker's offsets [lo, hi) of a mirrored span. It returns a broker's offset at or before the visible
+// batch that contains the clients' offset t.
 func (d *Reader) bisect(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, lo, hi, t int64) (int64, error) {
 	for hi-lo > 1000 {
 		mid := lo + (hi-lo)/2
@@ -166,7 +168,7 @@ func (d *Reader) bisect(ctx context.Context, c conns.Broker, l *epoch.Log, dst c
 			}
 			return nil
 		})
-		if err := notFound(err); err != nil {
+		if err := ignoreFound(err); err != nil {
 			return 0, err
 		}
 		if v < 0 || v > t {

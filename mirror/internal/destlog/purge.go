@@ -11,11 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// CutsKept is how long records that a failback has cut stay for `lockstep diverged`. It is Kafka's default retention.
-const CutsKept = 7 * 24 * time.Hour
+// DivergedRetention is how long the records that a failback has truncated are kept for `lockstep diverged`. It equals Kafka's default
+// retention.
+const DivergedRetention = 7 * 24 * time.Hour
 
-// PurgeEnd returns a physical offset below which no record is shown. The last live batch always stays, because it tells
-// a new owner where the log ends. final is false if more can go later without a change of the log's start.
+// PurgeEnd returns a broker's offset below which no record is visible, so that the log may be deleted up to it. The last visible batch is
+// always kept, because the next instance that mirrors the partition needs it to find the log's end. final is false if more can be deleted
+// later, even if the log start offset doesn't change.
 func (d *Reader) PurgeEnd(
 	ctx context.Context,
 	c conns.Broker,
@@ -24,7 +26,7 @@ func (d *Reader) PurgeEnd(
 	ph Ends,
 ) (to int64, final bool, err error) {
 	l := &r.Log
-	i := l.SpanAtV(l.Start - 1) // it holds the last deleted record
+	i := l.SpanAtV(l.Start - 1) // the span that contains the last deleted record
 	if i < 0 {
 		return 0, true, nil
 	}
@@ -46,11 +48,12 @@ func (d *Reader) PurgeEnd(
 		if _, verdict := l.Classify(b); verdict != epoch.Live {
 			return nil
 		}
-		if err := CountV(raw, &b); err != nil {
+		if err := SetVirtualCount(raw, &b); err != nil {
 			return err
 		}
 		place, _ := l.Classify(b)
-		// A start that lies in a hole needs the batch before it. Readers there would otherwise be out of range.
+		// If the log start offset lies in a hole, the batch before the hole is kept. Otherwise consumers at that offset would be out of
+		// range.
 		if place.V <= l.Start {
 			to = b.P
 		}
@@ -60,18 +63,19 @@ func (d *Reader) PurgeEnd(
 		}
 		return nil
 	})
-	if err := notFound(err); err != nil {
+	if err := ignoreFound(err); err != nil {
 		return 0, false, err
 	}
-	cut, kept, err := d.keptCut(ctx, c, r, dst, ph)
-	if kept && cut < to {
-		return cut, false, nil
+	diverged, kept, err := d.retainedDiverged(ctx, c, r, dst, ph)
+	if kept && diverged < to {
+		return diverged, false, nil
 	}
 	return to, final, err
 }
 
-// keptCut returns a physical offset at or before the records that the newest start has cut, if they are still kept.
-func (d *Reader) keptCut(
+// retainedDiverged reports whether the records that the latest failback has truncated must still be kept. If so, from is a broker's offset
+// at or before these records.
+func (d *Reader) retainedDiverged(
 	ctx context.Context,
 	c conns.Broker,
 	r *ledger.PartitionState,
@@ -82,7 +86,7 @@ func (d *Reader) keptCut(
 		return 0, false, nil
 	}
 	spans := r.Log.Spans
-	i := r.Log.SpanAtV(r.Cut.From-1) + 1 // the first span after the cut
+	i := r.Log.SpanAtV(r.Cut.From-1) + 1 // the first span after the truncation
 	if i == len(spans) || spans[i].PStart <= ph.Start {
 		return 0, false, nil
 	}
@@ -93,7 +97,7 @@ func (d *Reader) keptCut(
 		}
 	}
 	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), spans[i].PStart-1, spans[i].PStart, func(last protocol.Batch) error {
-		kept = time.Since(time.UnixMilli(last.MaxTimestamp())) < CutsKept
+		kept = time.Since(time.UnixMilli(last.MaxTimestamp())) < DivergedRetention
 		return nil
 	})
 	return from, kept, err

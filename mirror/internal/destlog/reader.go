@@ -17,17 +17,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Reader looks things up in one partition's log. It never changes, so any goroutine may use it.
+// Reader reads one partition's log back from the destination cluster, to find out what has been mirrored and to translate offsets. A Reader
+// is immutable, so any goroutine may use it.
 type Reader struct {
 	Topic     string
 	Partition int32
 	Compacted bool
-	// Pool and Offsets serve the methods that take no connection.
+	// Pool and Offsets are used by the methods that have no connection parameter.
 	Pool    *conns.Pool
 	Offsets *conns.Ends
 }
 
-// These errors pass when the destination's metadata changes.
+// These errors are temporary: they end when the destination's metadata changes.
 var (
 	ErrNoTopic  = errors.New("the destination does not have the topic (yet)")
 	ErrNoLeader = errors.New("the destination partition has no leader")
@@ -35,15 +36,15 @@ var (
 
 var errFound = errors.New("found") // ends a read early
 
-func notFound(err error) error {
+func ignoreFound(err error) error {
 	if errors.Is(err, errFound) {
 		return nil
 	}
 	return err
 }
 
-// Reachable returns an error if the destination's partition can't be used now.
-func Reachable(rec *ledger.PartitionState, dst conns.Leader) error {
+// CheckReachable returns an error if the destination's partition can't be used now.
+func CheckReachable(rec *ledger.PartitionState, dst conns.Leader) error {
 	switch {
 	case !dst.Known:
 		return ErrNoTopic
@@ -60,13 +61,15 @@ func Reachable(rec *ledger.PartitionState, dst conns.Leader) error {
 	return nil
 }
 
-// Ends holds the ends of a destination partition's log, as its leader reported them.
+// Ends holds the log start offset and the high watermark of a partition on the destination, as its leader reported them. They limit the
+// range that a [Reader] reads.
 type Ends struct {
 	Start, End int64 // End is the high watermark
-	Bound      int64 // batches from here on are uncertain, or can't belong to the open generation
+	Bound      int64 // Batches from Bound on have an uncertain outcome, or can't belong to the newest span.
 }
 
-// NativeEnds returns the physical start and end of the log, without regard to writes of the mirror.
+// NativeEnds returns the broker's log start offset and high watermark. Unlike [Reader.ReadEnds], it doesn't take the mirror's own writes
+// into account.
 func (d *Reader) NativeEnds(ctx context.Context, c conns.Broker, dst conns.Leader) (ph Ends, err error) {
 	ph.Start, err = conns.ListOffset(ctx, c, d.Topic, d.Partition, dst.Epoch, conns.Earliest)
 	if err != nil {
@@ -77,17 +80,19 @@ func (d *Reader) NativeEnds(ctx context.Context, c conns.Broker, dst conns.Leade
 	return ph, err
 }
 
-// ReadEnds asks the destination's leader for the ends of its log, and for the end of the open span's leader epoch.
-// Batches appended under a later epoch are dead, so the owner must not trust its memory of offsets above that (F4a).
+// ReadEnds requests the log's start and end from the destination's leader, and also the end of the leader epoch under which the newest span
+// was opened. Batches that were appended under a later epoch are hidden. So the caller must not trust the offsets that it remembers above
+// that epoch's end (F4a).
 //
-// It borrows a connection to the destination, so the caller must not hold one ([conns.Pool.With]).
-func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m Written, cp *ledger.Checkpoint) (ph Ends, err error) {
+// ReadEnds borrows a connection to the destination, so the caller must not hold one ([conns.Pool.With]).
+func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m WriteHistory, cp *ledger.Checkpoint) (ph Ends, err error) {
 	ends := d.Offsets
 	ph.Start, err = ends.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Earliest)
 	if err != nil {
 		return ph, err
 	}
-	// A new leader's high watermark may lag behind acknowledged batches. They count as lost only after a short wait.
+	// A new leader's high watermark may lag behind batches that were already acknowledged. So these batches count as lost only after a
+	// short wait.
 	confirmed := int64(0)
 	switch {
 	case m.Known:
@@ -106,7 +111,7 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 		backoff.Sleep(ctx, backoff.Doubled(try, 100*time.Millisecond, time.Second))
 	}
 	ph.Bound = ph.End
-	if m.Unsure >= 0 && !m.Unanswered {
+	if m.Unsure >= 0 && !m.NoResponse {
 		ph.Bound = min(ph.Bound, m.Unsure)
 	}
 	o := l.Open()
@@ -127,12 +132,13 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 	return ph, err
 }
 
-// AwaitReplicas waits a moment for the high watermark to reach the leader's log end, and fails if it doesn't. No reading
-// sees a batch in between, so it would be written again (H25). The wait delays nothing, because a new write would lie
-// behind that batch. The caller must not hold a connection.
+// AwaitReplicas waits briefly for the high watermark to reach the leader's log end offset, and fails if it doesn't. A batch between the two
+// offsets can't be fetched, so the mirror would write that batch again (H25). The wait costs no time, because a new write would have to
+// wait for that batch too. The caller must not hold a connection.
 func (d *Reader) AwaitReplicas(ctx context.Context, dst conns.Leader) error {
 	end, unknown := d.Offsets.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, logread.LogEnd)
-	for try := 0; unknown == nil; try++ { // a service may refuse that question, and must still be mirrored to
+	for try := 0; unknown == nil; try++ {
+		// A Kafka service may refuse the request for the log end offset. Mirroring must still work, so the wait is skipped then.
 		switch high, err := d.Offsets.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Latest); {
 		case err != nil || high >= end:
 			return err
@@ -145,8 +151,8 @@ func (d *Reader) AwaitReplicas(ctx context.Context, dst conns.Leader) error {
 	return nil
 }
 
-// CountV fills in the virtual length of a renumbered batch.
-func CountV(raw protocol.Batch, b *epoch.Batch) error {
+// SetVirtualCount sets b.VCount, the number of source offsets that the batch covers, for a batch whose records the mirror has renumbered.
+func SetVirtualCount(raw protocol.Batch, b *epoch.Batch) error {
 	if !b.Stamped || b.VCount != 0 {
 		return nil
 	}
@@ -158,8 +164,8 @@ func CountV(raw protocol.Batch, b *epoch.Batch) error {
 	return nil
 }
 
-// ReadStable is one READ_COMMITTED read from a physical offset on.
-func (d *Reader) ReadStable(
+// ReadCommitted sends one READ_COMMITTED Fetch at the broker's offset from, and returns the batches and the aborted transactions.
+func (d *Reader) ReadCommitted(
 	ctx context.Context,
 	c conns.Broker,
 	dst conns.Leader,

@@ -12,43 +12,47 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Tail is the end of the log as the destination has confirmed it.
+// Tail describes the end of a partition's copy after a write that the destination has acknowledged, in both the source's and the
+// destination's offsets. Mirroring resumes from this point.
 type Tail struct {
-	VEnd     int64 // the end of the last live batch, or the open span's virtual start if there is none
-	ChainEnd int64 // its chain end; the next batch's hole counts from it in the same generation
-	P        int64 // physical end of the last live batch
+	VEnd     int64 // the source offset after the last visible batch, or the start of the newest span if there is no such batch
+	ChainEnd int64 // ChainEnd is the offset from which the hole before the next batch of the same span is measured.
+	P        int64 // the broker's offset after the last visible batch
 	Position int64 // first source offset not yet mirrored
-	Epoch    int32 // of the last source batch seen, skipped ones included; -1: none
-	Open     bool  // a source transaction is open at VEnd
-	OpenAt   bool  // the same at Position
-	Gen      int16 // of the last live batch, -1: none
-	Under    int16 // the generation that is open
+	Epoch    int32 // the leader epoch of the last source batch that was fetched, even if it was skipped, or -1
+	Open     bool  // whether a source transaction is open at VEnd
+	OpenAt   bool  // whether a source transaction is open at Position
+	Gen      int16 // the generation (span number) of the last visible batch, or -1
+	Under    int16 // the generation of the newest span
 	At       int64 // when the write was confirmed, in Unix ms
 }
 
-// Written is what an owner knows about its own writes, in addition to the ledger.
-type Written struct {
-	Known  bool // the destination has confirmed Tail to this owner
+// WriteHistory is what the instance that mirrors a partition remembers about its own writes to the destination, beyond what the ledger
+// stores. It gives a starting point when the log must be read back after an error.
+type WriteHistory struct {
+	Known  bool // whether the destination has confirmed Tail to this instance
 	Tail   Tail
 	Recent []Tail // a sample of earlier tails, oldest first
-	Unsure int64  // the physical offset of the first write of unknown outcome, or -1
-	// Unanswered says that nothing is known to be wrong with that write, so it counts if it has landed. Writing it again
-	// would shift all later offsets at the brokers (H25).
-	Unanswered bool
-	// Below, unless 0, is where another writer's batches begin that nobody has inspected. The re-read must start at or
-	// before it.
-	Below int64
+	Unsure int64  // the broker's offset of the first write with an unknown outcome, or -1
+	// NoResponse reports that the write at Unsure merely got no response, and no error is known. If that write has landed, it is accepted,
+	// because repeating it would shift all later offsets at the brokers (H25).
+	NoResponse bool
+	// UninspectedFrom, unless 0, is the offset of the first batch from another writer that has not been inspected yet. Reread must start at
+	// or before this offset.
+	UninspectedFrom int64
 }
 
-// Reading is the result of [Reader.Reread].
-type Reading struct {
+// RereadResult describes the end of a partition's copy, as [Reader.Reread] has found it by reading the destination's log back. Mirroring
+// resumes from that end, or a failover ends the copy there.
+type RereadResult struct {
 	epoch.Recovered
-	Anchor  *epoch.Checkpoint // from where the log was read; may be nil
-	LastTS  int64             // the largest timestamp of the last live batch in ms, or -1
-	Foreign int               // the batches of other writers that were read, without transaction markers
+	Anchor  *epoch.Checkpoint // the point from which the log was read; may be nil
+	LastTS  int64             // the largest timestamp of the last visible batch in ms, or -1
+	Foreign int               // the number of batches from other writers that were read, not counting transaction markers
 }
 
-// Reread finds the last live batch below ph.Bound. A recovery and a stop begin with it.
+// Reread reads the end of the log to find the last visible batch below ph.Bound. It is the first step of a failover, and of the recovery
+// from an error.
 func (d *Reader) Reread(
 	ctx context.Context,
 	c conns.Broker,
@@ -56,17 +60,17 @@ func (d *Reader) Reread(
 	dst conns.Leader,
 	ph Ends,
 	cp *ledger.Checkpoint,
-	m Written,
-) (Reading, error) {
-	anchor, err := d.anchor(ctx, c, l, dst, ph, cp, m)
+	m WriteHistory,
+) (RereadResult, error) {
+	anchor, err := d.findAnchor(ctx, c, l, dst, ph, cp, m)
 	if err != nil {
-		return Reading{}, err
+		return RereadResult{}, err
 	}
 	in := epoch.RecoverInput{
 		PStart: ph.Start, PEnd: ph.End, LeaderEpoch: dst.Epoch,
 		Unsure: ph.Bound < ph.End || m.Unsure >= 0, UnsureBase: ph.Bound,
-		// A former owner's last write may still land. A clean hand-over rules that out, but taking over costs one
-		// ledger write anyway.
+		// The last write of the instance that mirrored the partition before may still land. A clean handover would rule that out, but that
+		// case is not treated specially, because a takeover costs one ledger write anyway.
 		MayLand: !m.Known, Checkpoint: anchor,
 	}
 	if d.Compacted {
@@ -75,27 +79,27 @@ func (d *Reader) Reread(
 	return d.readTail(ctx, c, l, dst, in)
 }
 
-// anchor returns the newest known end of a live batch below ph.Bound, or nil. Recovery reads forward from there and
-// checks that the batches chain.
+// findAnchor returns the newest known end of a visible batch below ph.Bound, or nil. The recovery reads forward from that point, and checks
+// that no batch is missing.
 //
-// It uses a tail that was confirmed to this owner, or else the ledger's checkpoint. Failing that it searches backwards
-// from the end. On a compacted topic with neither, the search starts before the open generation, whose batches may
-// never have been inspected (H1).
-func (d *Reader) anchor(
+// findAnchor prefers a write that was acknowledged to this instance, and then the checkpoint in the ledger. If it has neither, it searches
+// backwards from the log's end. On a compacted topic, that search starts before the newest span, because the span's batches may never have
+// been inspected (H1).
+func (d *Reader) findAnchor(
 	ctx context.Context,
 	c conns.Broker,
 	l *epoch.Log,
 	dst conns.Leader,
 	ph Ends,
 	cp *ledger.Checkpoint,
-	m Written,
+	m WriteHistory,
 ) (*epoch.Checkpoint, error) {
-	if m.Below > 0 {
-		ph.Bound = min(ph.Bound, m.Below)
+	if m.UninspectedFrom > 0 {
+		ph.Bound = min(ph.Bound, m.UninspectedFrom)
 	}
 	fits := func(at int64) bool { return at <= ph.Bound && at > ph.Start }
 	if m.Known {
-		// A tail that retention has removed still says where the log ends, as a checkpoint does.
+		// Even if retention has removed the last batch, the remembered tail still shows where the log ends, as a checkpoint does.
 		if t := m.Tail; t.Gen >= 0 && (fits(t.P) || t.P <= ph.Start) {
 			return &epoch.Checkpoint{
 				Gen:       t.Gen,
@@ -134,20 +138,20 @@ func (d *Reader) anchor(
 			Under:     cp.Under,
 		}, nil
 	}
-	// Neither this owner nor the ledger knows where the log ends. So its newest mirrored stretch (the open span) may hold dead batches,
-	// which clients don't see, and which nobody has inspected. The log cleaner could keep those in place of live records (H1). The search
-	// starts before that stretch, so that the recovery reads all of it.
+	// Neither this instance's memory nor the ledger says where the log ends. So the newest span may contain hidden batches that have never
+	// been inspected, and the log cleaner could keep these in place of visible records (H1). The search starts before that span, so that
+	// the recovery reads the whole span.
 	uninspected := d.Compacted && !m.Known && cp == nil
 	if o := l.Open(); uninspected && o != nil && o.Kind == epoch.Mirrored {
 		ph.Bound = min(ph.Bound, o.PStart)
 	}
-	return d.walkBack(ctx, c, l, dst, ph)
+	return d.searchBackwards(ctx, c, l, dst, ph)
 }
 
-// readTail runs epoch's recovery against the log.
-func (d *Reader) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, in epoch.RecoverInput) (Reading, error) {
+// readTail runs an [epoch.Recovery], and feeds it the batches that it requests from the log.
+func (d *Reader) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, in epoch.RecoverInput) (RereadResult, error) {
 	rec := l.Recover(in)
-	var renumbered protocol.Batch // the last renumbered batch that may be live
+	var renumbered protocol.Batch // the last renumbered batch that may be visible
 	ts, markers := int64(-1), 0
 	for {
 		from, to, more := rec.Next()
@@ -168,7 +172,7 @@ func (d *Reader) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 			return nil
 		})
 		if err != nil {
-			return Reading{}, err
+			return RereadResult{}, err
 		}
 	}
 	got := rec.Result()
@@ -176,19 +180,19 @@ func (d *Reader) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 		b := logread.Header(renumbered)
 		n, err := protocol.VirtualCount(renumbered)
 		if err != nil {
-			return Reading{}, fault.New(fault.Destination, "the destination's batch at offset %d can't be read: %w", b.P, err)
+			return RereadResult{}, fault.New(fault.Destination, "the destination's batch at offset %d can't be read: %w", b.P, err)
 		}
 		b.VCount = n
 		rec.Feed(b)
 		got = rec.Result()
 	}
-	return Reading{Recovered: got, Anchor: in.Checkpoint, LastTS: ts, Foreign: max(got.Count[epoch.Foreign]-markers, 0)}, nil
+	return RereadResult{Recovered: got, Anchor: in.Checkpoint, LastTS: ts, Foreign: max(got.Count[epoch.Foreign]-markers, 0)}, nil
 }
 
-// walkBack looks at ever longer stretches before ph.Bound until one holds a
-// batch that is live by its header. The chain can't be checked backwards; a
-// recovery that reads from there checks what follows.
-func (d *Reader) walkBack(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends) (*epoch.Checkpoint, error) {
+// searchBackwards reads ever longer ranges before ph.Bound, until it finds a batch that is visible according to its header. A backward
+// search can't check whether earlier batches are missing. The recovery, which reads forward from the result, checks the batches that
+// follow.
+func (d *Reader) searchBackwards(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends) (*epoch.Checkpoint, error) {
 	var found *epoch.Checkpoint
 	hi := ph.Bound
 	for step := int64(1); hi > ph.Start && found == nil; step *= 4 {
@@ -198,7 +202,7 @@ func (d *Reader) walkBack(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 			b := logread.Header(raw)
 			first = min(first, b.P)
 			if pl, v := l.Classify(b); v == epoch.Live && b.Stamped {
-				// readTail trusts the end of the anchor, so a renumbered batch needs its true end.
+				// readTail trusts the end offset in this result, so the true end of a renumbered batch must be computed from its records.
 				found = &epoch.Checkpoint{
 					Gen:       b.Gen,
 					V:         pl.VEnd,
@@ -227,19 +231,20 @@ func (d *Reader) walkBack(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 	return found, nil
 }
 
-// LastBelow returns the tail at the last live batch of log n, whose open generation is still empty.
-func (d *Reader) LastBelow(ctx context.Context, c conns.Broker, n *epoch.Log, dst conns.Leader, ph Ends) (Tail, error) {
+// TailBeforeOpenSpan returns the [Tail] at the last visible batch of log n. The newest span of n must still be empty.
+func (d *Reader) TailBeforeOpenSpan(ctx context.Context, c conns.Broker, n *epoch.Log, dst conns.Leader, ph Ends) (Tail, error) {
 	o := n.Open()
 	t := Tail{VEnd: o.VStart, ChainEnd: o.VStart, P: min(o.PStart, ph.End), Gen: -1}
-	found, err := d.walkBack(ctx, c, n, dst, ph)
+	found, err := d.searchBackwards(ctx, c, n, dst, ph)
 	if err == nil && found != nil {
 		t = Tail{VEnd: found.V, ChainEnd: found.ChainEnd, P: found.P, Open: found.Open, OpenAt: found.Open, Gen: found.Gen}
 	}
 	return t, err
 }
 
-// ViewTail returns the end of the shown log of a record that has a shadow.
-func (d *Reader) ViewTail(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader) (ledger.Tail, error) {
+// VisibleTail returns the end of the log that clients see, for a compacted partition whose records are being appended a second time
+// (rec.Shadow).
+func (d *Reader) VisibleTail(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader) (ledger.Tail, error) {
 	l := &rec.Log
 	o := l.Open()
 	t := ledger.Tail{
@@ -260,7 +265,7 @@ func (d *Reader) ViewTail(ctx context.Context, rec *ledger.PartitionState, dst c
 		if err != nil {
 			return err
 		}
-		found, err := d.walkBack(ctx, c, l, dst, Ends{Start: start, End: o.PStart, Bound: o.PStart})
+		found, err := d.searchBackwards(ctx, c, l, dst, Ends{Start: start, End: o.PStart, Bound: o.PStart})
 		if err == nil && found != nil {
 			t.VEnd = min(found.V, o.VStart)
 		}
@@ -269,10 +274,10 @@ func (d *Reader) ViewTail(ctx context.Context, rec *ledger.PartitionState, dst c
 	return t, err
 }
 
-// Passed adds to a reading the source offsets that this owner has passed without writing a batch, such as those of transaction markers. If
-// it remembers nothing, those of the checkpoint count, which is the log's end as the ledger has stored it, and may be nil. Readers have
-// been taken that far. rec is needed only with a checkpoint.
-func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.PartitionState, cp *ledger.Checkpoint, got *epoch.Recovered) {
+// AddSkippedOffsets advances got past the source offsets that this instance has skipped without writing a batch, such as those of
+// transaction markers. Consumers have already been moved that far. If the instance remembers no writes, the offsets come from cp, the
+// checkpoint in the ledger. cp may be nil, and rec is needed only with a checkpoint.
+func (m WriteHistory) AddSkippedOffsets(l *epoch.Log, ph Ends, rec *ledger.PartitionState, cp *ledger.Checkpoint, got *epoch.Recovered) {
 	t := m.Tail
 	switch {
 	case l.Open() == nil || l.Open().Kind != epoch.Mirrored:
@@ -280,8 +285,9 @@ func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.PartitionState, cp *l
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})
 	case cp == nil:
 	case endsAtCheckpoint(got, cp) && got.Position < cp.Position && cp.Stands(rec):
-		// The log ends with the same record as at the checkpoint, although that batch may have been written again after an election (H31).
-		// The checkpoint had passed more offsets, and they still hold no record, because the log was not cut since (Stands).
+		// The log ends with the same record as at the checkpoint, although the last batch may have been written again after a leader
+		// election (H31). The checkpoint's position lies further on. The offsets in between still hold no record, because the log has not
+		// been truncated since the checkpoint.
 		got.Position = cp.Position
 		got.Open = cp.Open
 		got.LastEpoch = cp.LastEpoch
@@ -290,7 +296,7 @@ func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.PartitionState, cp *l
 	}
 }
 
-// endsAtCheckpoint reports whether a reading has found a batch that clients see, and the last one ends at the same source offset as at the
+// endsAtCheckpoint reports whether reading the log has found a visible batch, and the last such batch ends at the same source offset as the
 // checkpoint.
 func endsAtCheckpoint(got *epoch.Recovered, cp *ledger.Checkpoint) bool {
 	return got.Basis == epoch.BasisLog && got.VEnd == cp.V

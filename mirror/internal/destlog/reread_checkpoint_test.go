@@ -24,7 +24,7 @@ func TestANewOwnersStopKeepsWhatTheCheckpointHasPassed(t *testing.T) {
 		"none":                   {nil, 0},
 	} {
 		var got epoch.Recovered
-		Written{Unsure: -1}.Passed(l, Ends{}, &ledger.PartitionState{Log: *l}, x.cp, &got)
+		WriteHistory{Unsure: -1}.AddSkippedOffsets(l, Ends{}, &ledger.PartitionState{Log: *l}, x.cp, &got)
 		require.Equal(t, x.want, got.Position, name)
 	}
 }

@@ -15,25 +15,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// AbortedHere reports whether the destination lists the producer's transaction that
-// begins at a physical offset as aborted.
-func (d *Reader) AbortedHere(ctx context.Context, c conns.Broker, dst conns.Leader, ph Ends, producer, first int64) (bool, error) {
+// IsAborted reports whether the destination lists a producer's transaction as aborted. first is the broker's offset at which the
+// transaction begins.
+func (d *Reader) IsAborted(ctx context.Context, c conns.Broker, dst conns.Leader, ph Ends, producer, first int64) (bool, error) {
 	if first < 0 {
 		return false, nil
 	}
-	_, aborted, err := d.ReadStable(ctx, c, dst, max(first, ph.Start))
+	_, aborted, err := d.ReadCommitted(ctx, c, dst, max(first, ph.Start))
 	return slices.ContainsFunc(aborted, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 		return a.ProducerID == producer && a.FirstOffset == first
 	}), err
 }
 
-// longestTxn is how far back the first record of a transaction is looked for. It
-// is four times the brokers' default of transaction.max.timeout.ms, and the timeout
-// that Flink's Kafka sink asks for.
+// longestTxn limits how far back in time the search for a transaction's first record goes. It is four times the brokers' default of
+// transaction.max.timeout.ms, and equals the timeout that Flink's Kafka sink requests.
 const longestTxn = time.Hour
 
-// SpanningTxns returns the physical first offset, by producer id, of each
-// transaction that has records below physical offset at and its marker behind.
+// SpanningTxns finds the transactions that have records below the broker's offset at, and their marker at or after that offset. It returns
+// the broker's offset of each transaction's first record, by producer id.
 func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Leader, ph Ends, at int64) (map[int64]int64, error) {
 	sought := map[int64]bool{}
 	err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), at, ph.End, func(b protocol.Batch) error {
@@ -43,7 +42,7 @@ func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Lea
 		return nil
 	})
 	first := map[int64]int64{}
-	// Only markers tell the time: producers choose the timestamps of their records.
+	// Only the timestamps of transaction markers are reliable, because producers choose the timestamps of their records.
 	oldest := time.Now().UnixMilli()
 	newest := int64(0)
 	// Read backwards in growing steps, until each producer's previous marker or the log's start is reached.
@@ -73,11 +72,12 @@ func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Lea
 	return first, err
 }
 
-// MaxMarkers bounds the stretch that is read to see whether it holds only markers.
+// MaxMarkers is the largest number of offsets that are read to check whether a range holds only transaction markers.
 const MaxMarkers = 10_000
 
-// OnlyMarkers reports whether the open span has nothing but markers from the virtual offset v to the physical end.
-// The aborts of left-out transactions leave such a tail, and cutting it is no reason to rebuild a compacted topic.
+// OnlyMarkers reports whether the newest span holds only transaction markers between v, an offset that clients see, and the broker's offset
+// end. Aborting the transactions that a failover left out produces such markers. Truncating only markers is no reason to copy a compacted
+// topic again.
 func (d *Reader) OnlyMarkers(ctx context.Context, c conns.Broker, dst conns.Leader, open *epoch.Span, v, end int64) (bool, error) {
 	if open == nil || open.Kind != epoch.Native || v < open.VStart {
 		return false, nil
@@ -100,5 +100,5 @@ func (d *Reader) OnlyMarkers(ctx context.Context, c conns.Broker, dst conns.Lead
 	if errors.Is(err, errRecord) || errors.Is(err, kerr.OffsetOutOfRange) {
 		return false, nil
 	}
-	return markers == end-from, err // a gap may be a record that the cleaner has removed
+	return markers == end-from, err // A gap in the offsets may be a record that the log cleaner has removed.
 }

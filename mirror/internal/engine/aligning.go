@@ -47,7 +47,7 @@ func (p *aligning) step(ctx context.Context) error {
 	p.prefetched = nil // prefetched offsets are valid for one step only
 	p.mu.Unlock()
 
-	if err := destlog.Reachable(rec, dst); err != nil {
+	if err := destlog.CheckReachable(rec, dst); err != nil {
 		return err
 	}
 	self, source := p.eng.Clusters()
@@ -209,7 +209,7 @@ func (p *aligning) readLocalLog(ctx context.Context, al *epoch.Alignment, rec *l
 	var local *epoch.LocalLog
 	var adopt *epoch.Log
 	l := &rec.Log
-	ph, err := p.dest.ReadEnds(ctx, dst, l, destlog.Written{Unsure: -1}, nil)
+	ph, err := p.dest.ReadEnds(ctx, dst, l, destlog.WriteHistory{Unsure: -1}, nil)
 	if err != nil {
 		return err
 	}
@@ -223,7 +223,7 @@ func (p *aligning) readLocalLog(ctx context.Context, al *epoch.Alignment, rec *l
 	}
 	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		if adopts {
-			chain, err := p.dest.BrokerChain(ctx, c, dst, 0, ph)
+			chain, err := p.dest.BrokerEpochs(ctx, c, dst, 0, ph)
 			if err != nil {
 				return err
 			}

@@ -54,7 +54,7 @@ func (p *aligning) findAgreedOffset(ctx context.Context, al *epoch.Alignment, st
 			if t.First >= agreed {
 				break
 			}
-			aborted, err := p.dest.AbortedHere(ctx, c, dst, ph, t.Producer, nativePhysicalOffset(l, t.First))
+			aborted, err := p.dest.IsAborted(ctx, c, dst, ph, t.Producer, nativePhysicalOffset(l, t.First))
 			if err != nil {
 				return err
 			}

@@ -32,7 +32,7 @@ type probedEnd struct {
 }
 
 // SetSourceEnd stores the source's high watermark for this partition from e. If e lacks the partition, the stored value is marked as stale.
-func (p *Partition) SetSourceEnd(e *failover.Ends) {
+func (p *Partition) SetSourceEnd(e *failover.SourceEnds) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e.At.Before(p.probe.high.at) {
@@ -122,15 +122,15 @@ func (p *Partition) addSourceToReport(left *ledger.Left) {
 		// watermark.
 		left.SourceEnd = max(left.SourceEnd, left.Offset)
 	}
-	if p.eng.store.OlderInstance() {
+	if p.eng.store.HasOlderInstance() {
 		return // An instance of an older release could not read the fields below, and would refuse to serve the partition.
 	}
 	if v := p.probe.permit; v.Released && v.Seq == p.rec.CommandSeq {
-		left.Asked = v.Asked
+		left.Asked = v.SourceResponded
 		left.Why = v.Why
 		left.Writing = v.Writing
 		left.Trimmed = v.Trimmed
-		if v.Asked {
+		if v.SourceResponded {
 			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
 		}
 	}
@@ -166,20 +166,20 @@ func (p *Partition) WaitingFailover() *ledger.Command {
 
 // CatchUpProgress returns the partition's progress, for a failover that waits for the copy to catch up. refused is the reason why the topic
 // can't be mirrored, if there is one.
-func (p *Partition) CatchUpProgress(refused string) catchup.Sight {
+func (p *Partition) CatchUpProgress(refused string) catchup.Observation {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.syncState()
 	if p.rec == nil {
-		return catchup.Sight{Mine: true, Position: -1, Trouble: s.Error}
+		return catchup.Observation{Mine: true, Position: -1, LastError: s.Error}
 	}
-	x := catchup.Sight{
-		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, Carrying: p.pipe.TransferTime(),
+	x := catchup.Observation{
+		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, TransferTime: p.pipe.TransferTime(),
 		Agreed: p.fetchesSucceed(s) && !p.rebuilding(),
 		Failed: p.rec.State == epoch.StateFailed,
 		// The partition doesn't count as stalled while the destination has no leader, or while the log is being filled.
-		Excused: (p.dst.Known && p.dst.Broker < 0) || p.filling.inProgress(),
-		Trouble: cmp.Or(s.Error, p.rec.Error),
+		Excused:   (p.dst.Known && p.dst.Broker < 0) || p.filling.inProgress(),
+		LastError: cmp.Or(s.Error, p.rec.Error),
 	}
 	x.Position = max(x.Position, s.FetchedEnd)
 	switch {
@@ -189,16 +189,16 @@ func (p *Partition) CatchUpProgress(refused string) catchup.Sight {
 		x.Appended = s.HighMoved
 	}
 	if err := s.TxnBuffer.SpoolErr; err != nil {
-		x.Trouble = err.Error()
+		x.LastError = err.Error()
 	}
 	if len(p.waiting) > 0 {
-		x.Trouble = "it waited for " + strings.Join(p.waiting, ", ")
+		x.LastError = "it waited for " + strings.Join(p.waiting, ", ")
 	}
 	switch {
 	case p.unselected && refused != "":
-		x.Hopeless = refused
+		x.PermanentError = refused
 	case is[failed](p.state) && p.rec.Retries < 0:
-		x.Hopeless = ledger.WhyFailed(x.Trouble)
+		x.PermanentError = ledger.WhyFailed(x.LastError)
 	}
 	return x
 }

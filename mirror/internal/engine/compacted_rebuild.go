@@ -103,7 +103,7 @@ func (p *Partition) beginRebuildAt(
 	o := b.Work().Open()
 	t = destlog.Tail{VEnd: o.VStart, ChainEnd: o.VStart, P: ph.End, Position: o.VStart, Epoch: -1, Gen: -1}
 	if s.Keep {
-		t, err = p.dest.LastBelow(ctx, c, b.Work(), dst, ph)
+		t, err = p.dest.TailBeforeOpenSpan(ctx, c, b.Work(), dst, ph)
 		if err != nil {
 			return b, t, err
 		}
@@ -141,7 +141,7 @@ func (p *Partition) truncateLostVisible(
 		return b, false, nil
 	}
 	v.End = v.Bound
-	got, _, err := p.findLastVisible(ctx, c, l, dst, v, nil, destlog.Written{Unsure: -1})
+	got, _, err := p.findLastVisible(ctx, c, l, dst, v, nil, destlog.WriteHistory{Unsure: -1})
 	if err != nil {
 		return b, false, err
 	}
@@ -169,7 +169,7 @@ func (p *running) prepareRebuild(ctx context.Context) error {
 	p.mu.Lock()
 	rec, dst := p.rec, p.dst
 	p.mu.Unlock()
-	t, err := p.dest.ViewTail(ctx, rec, dst)
+	t, err := p.dest.VisibleTail(ctx, rec, dst)
 	if err != nil {
 		return err
 	}
@@ -341,7 +341,7 @@ func (p *recovering) findInheritedHidden(
 		from = cp.P
 	}
 	p.mu.Unlock()
-	return p.dest.GivenUp(ctx, c, l, dst, ph, from, r)
+	return p.dest.FindAbandonedWrites(ctx, c, l, dst, ph, from, r)
 }
 
 // inspectForeignBatches reads the batches that another writer has appended to a compacted partition. It requests a rebuild if the log
@@ -357,7 +357,7 @@ func (p *running) inspectForeignBatches(ctx context.Context) error {
 	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
 		return conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), s.From, s.To, func(raw protocol.Batch) error {
 			b := logread.Header(raw)
-			if err := destlog.CountV(raw, &b); err != nil {
+			if err := destlog.SetVirtualCount(raw, &b); err != nil {
 				return err
 			}
 			d := rebuildForHidden(chain, b, s.From, s.V)

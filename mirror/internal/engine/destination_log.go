@@ -27,7 +27,7 @@ func (p *Partition) findLastVisible(
 	dst conns.Leader,
 	ph destlog.Ends,
 	cp *ledger.Checkpoint,
-	m destlog.Written,
+	m destlog.WriteHistory,
 ) (epoch.Recovered, *epoch.Checkpoint, error) {
 	got, err := p.dest.Reread(ctx, c, l, dst, ph, cp, m)
 	if err != nil {
@@ -63,7 +63,7 @@ func (p *Partition) rewriteStranded(ctx context.Context, k *stranded.Rewriter, r
 }
 
 // ownWrites returns what this instance knows about its own writes to the destination's log. The caller holds mu.
-func (p *Partition) ownWrites() destlog.Written {
+func (p *Partition) ownWrites() destlog.WriteHistory {
 	m := p.pipe.Written()
 	m.Known = p.tailKnown
 	return m
@@ -111,6 +111,6 @@ func (p *Partition) visibleEnd(ctx context.Context, c conns.Broker, l *epoch.Log
 		}
 		return v, nil
 	}
-	got, _, err := p.findLastVisible(ctx, c, l, dst, ph, nil, destlog.Written{Unsure: -1})
+	got, _, err := p.findLastVisible(ctx, c, l, dst, ph, nil, destlog.WriteHistory{Unsure: -1})
 	return got.VEnd, err
 }

@@ -138,11 +138,11 @@ type Options struct {
 	// before either runs, and must end together. ShareWith may be nil.
 	ShareWith *Engine
 
-	NoteProducers failover.NoteProducers // if nil, a failover doesn't store the source's producers
-	Configs       ConfigSyncer           // if nil, the topics' configs are not checked
-	Spools        pipeline.Spools        // if nil, records behind open transactions stay in memory
-	Fill          *FillOptions           // if nil, no log is filled
-	Journal       Journal                // if nil, zero_loss protects no partition
+	NoteProducers failover.ProducersNoteFunc // if nil, a failover doesn't store the source's producers
+	Configs       ConfigSyncer               // if nil, the topics' configs are not checked
+	Spools        pipeline.Spools            // if nil, records behind open transactions stay in memory
+	Fill          *FillOptions               // if nil, no log is filled
+	Journal       Journal                    // if nil, zero_loss protects no partition
 	// AbortTxns aborts the listed transactions in a destination partition, and reports whether any of them was open. The offsets in txns
 	// are the broker's offsets.
 	AbortTxns func(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error)

@@ -219,8 +219,8 @@ func TestAStopThatLagsSaysFromWhenRecordsAreMissing(t *testing.T) {
 			a.write(1)
 			written := time.Now()
 			p, k := b.eng.Partition("t", 0), partkey.Of("t", 0)
-			p.SetSourceEnd(&failover.Ends{At: written.Add(time.Second), High: map[partkey.Key]int64{k: a.end()}})
-			p.SetPermit(failover.Permit{Seq: b.rec().CommandSeq + 1, Released: true, Asked: asked})
+			p.SetSourceEnd(&failover.SourceEnds{At: written.Add(time.Second), High: map[partkey.Key]int64{k: a.end()}})
+			p.SetPermit(failover.Permit{Seq: b.rec().CommandSeq + 1, Released: true, SourceResponded: asked})
 			left := b.stopped().Left
 			require.Equal(t, asked, left.Asked)
 			require.Equal(t, left.Offset+1, left.SourceEnd)

@@ -53,7 +53,7 @@ func (e *Engine) withDestLog(
 	if rec == nil {
 		return destlog.ErrNoTopic
 	}
-	if err := destlog.Reachable(rec, dst); err != nil {
+	if err := destlog.CheckReachable(rec, dst); err != nil {
 		return err
 	}
 	return e.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {

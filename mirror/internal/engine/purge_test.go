@@ -18,7 +18,7 @@ func TestAPurgeKeepsWhatIsShownAndRecentCuts(t *testing.T) {
 		want map[int64]int64
 	}{
 		"a recent cut": {time.Hour, map[int64]int64{1: 0, 2: 2, 3: 2, 4: 4, 6: 4, 8: 4}},
-		"an old cut":   {destlog.CutsKept + time.Hour, map[int64]int64{1: 0, 2: 2, 3: 2, 4: 6, 5: 6, 6: 8, 8: 8}},
+		"an old cut":   {destlog.DivergedRetention + time.Hour, map[int64]int64{1: 0, 2: 2, 3: 2, 4: 6, 5: 6, 6: 8, 8: 8}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {

@@ -90,7 +90,7 @@ func (p *recovering) step(ctx context.Context) error {
 	suspect := p.pipe.Snapshot().Uninspected
 	p.mu.Unlock()
 
-	if err := destlog.Reachable(rec, dst); err != nil {
+	if err := destlog.CheckReachable(rec, dst); err != nil {
 		return err
 	}
 	if r.hasRestart {
@@ -140,7 +140,7 @@ func (p *recovering) step(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		m.Passed(l, ph, rec, cp, &got)
+		m.AddSkippedOffsets(l, ph, rec, cp, &got)
 		next, t, err = p.nextLog(ctx, c, r, l, dst, ph, got, anchor)
 		if err != nil {
 			return err
@@ -422,7 +422,7 @@ func (p *recovering) nextLog(
 	}
 
 	if t.VEnd > vs { // visible records were truncated, so find the new last visible batch
-		t, err = p.dest.LastBelow(ctx, c, n, dst, ph)
+		t, err = p.dest.TailBeforeOpenSpan(ctx, c, n, dst, ph)
 		if err != nil {
 			return nil, t, err
 		}

@@ -76,7 +76,7 @@ func (s *fakeStore) Waiting(p *ledger.Partition, all bool) []string {
 
 var _ extendedStore = (*fakeStore)(nil)
 
-func (s *fakeStore) OlderInstance() bool {
+func (s *fakeStore) HasOlderInstance() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.older

@@ -71,7 +71,7 @@ func (p *stopped) checkAfterElection(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	p.mu.Unlock()
-	if err := destlog.Reachable(rec, dst); err != nil {
+	if err := destlog.CheckReachable(rec, dst); err != nil {
 		return err
 	}
 	var lost *epoch.Repair
@@ -80,7 +80,7 @@ func (p *stopped) checkAfterElection(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		chain, err := p.dest.NativeChain(ctx, c, rec.Log.Open(), dst, ph)
+		chain, err := p.dest.NativeEpochs(ctx, c, rec.Log.Open(), dst, ph)
 		if err != nil {
 			return err
 		}
@@ -144,7 +144,7 @@ func (p *stopped) checkFailback(ctx context.Context, discard bool) (refused stri
 		return "", failbackWaits(errors.New(why))
 	}
 	var f *fault.Error
-	switch err := destlog.Reachable(rec, dst); {
+	switch err := destlog.CheckReachable(rec, dst); {
 	case errors.As(err, &f) && f.Permanent:
 		return f.Error(), nil
 	case err != nil:
@@ -168,7 +168,7 @@ func (p *stopped) checkFailback(ctx context.Context, discard bool) (refused stri
 				return problem.Say("the source has deleted this topic and created it again, so the old records exist only here: %s drops them",
 					problem.Run("failback --topic", p.topic, "--discard-local")).Words, nil
 			}
-			native, err := p.dest.HoldsNative(ctx, rec, dst)
+			native, err := p.dest.HasClientRecords(ctx, rec, dst)
 			if err != nil {
 				return "", failbackWaits(err)
 			}
@@ -214,12 +214,12 @@ func refuseFailback(r *ledger.PartitionState, cmd *ledger.Command, why string) {
 // detachRefusal returns the reason why a detach forbids the failback, or "".
 func (p *stopped) detachRefusal(discard bool) string {
 	s, ok := p.eng.Store.(interface {
-		Unstartable(topic string, partition int32, discard bool) string
+		FailbackRefusal(topic string, partition int32, discard bool) string
 	})
 	if !ok {
 		return ""
 	}
-	return s.Unstartable(p.topic, p.partition, discard)
+	return s.FailbackRefusal(p.topic, p.partition, discard)
 }
 
 // mayDiscardLog reports whether a failback may truncate the whole log, in case no failover has stored a point up to which the two logs

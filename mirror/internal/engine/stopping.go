@@ -115,7 +115,7 @@ func (p *stopping) step(ctx context.Context) error {
 		return err
 	}
 	if step.Do != epoch.StopWrite {
-		if err := destlog.Reachable(rec, dst); err != nil {
+		if err := destlog.CheckReachable(rec, dst); err != nil {
 			return err
 		}
 	}
@@ -201,7 +201,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 	}
 	if p.rewrittenTail != nil && l.HasGeneration(p.rewrittenTail.Gen) {
 		// This failover has written batches again (H31), so the pipeline's tail is outdated.
-		m = destlog.Written{Known: true, Tail: *p.rewrittenTail, Unsure: -1}
+		m = destlog.WriteHistory{Known: true, Tail: *p.rewrittenTail, Unsure: -1}
 	}
 
 	cp := p.usableCheckpoint(rec)
@@ -213,7 +213,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) (err error) {
 		r := &epoch.StopReading{PEpoch: dst.Epoch, PEnd: ph.End}
 		if l.Open().Kind == epoch.Native {
-			r.Broker, err = p.dest.NativeChain(ctx, c, l.Open(), dst, ph)
+			r.Broker, err = p.dest.NativeEpochs(ctx, c, l.Open(), dst, ph)
 			if err != nil {
 				return err
 			}
@@ -229,7 +229,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 				return err
 			}
 			if p.compacted {
-				err = p.dest.GivenUp(ctx, c, l, dst, ph, 0, &r.Recovered)
+				err = p.dest.FindAbandonedWrites(ctx, c, l, dst, ph, 0, &r.Recovered)
 				if err != nil {
 					return err
 				}
@@ -239,7 +239,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 				}
 			}
 		}
-		m.Passed(l, ph, rec, cp, &r.Recovered)
+		m.AddSkippedOffsets(l, ph, rec, cp, &r.Recovered)
 		st.Read = r
 		p.start = ph.Start
 		return nil
@@ -283,7 +283,7 @@ func (p *stopping) confirmLogEnd(ctx context.Context, st *epoch.Stop, dst conns.
 	}
 	var found *epoch.StopOpened
 	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) (err error) {
-		found, err = p.dest.Look(ctx, c, cmp.Or(read.Log, st.Book.Log), dst, read, p.start)
+		found, err = p.dest.ReadFailoverEnd(ctx, c, cmp.Or(read.Log, st.Book.Log), dst, read, p.start)
 		return err
 	})
 	if errors.Is(err, kerr.OffsetOutOfRange) { // retention has deleted the last batch meanwhile

@@ -148,16 +148,16 @@ func withTrailingHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.B
 func (p *stopping) resumeLocalCopy(ctx context.Context, c *kconn.Conn, rec *ledger.PartitionState, dst conns.Leader, x *localCopy) (*ledger.PartitionState, error) {
 	b := epochstate.Of(rec, "")
 	work := b.Work()
-	ph, err := p.dest.ReadEnds(ctx, dst, work, destlog.Written{Unsure: -1}, nil)
+	ph, err := p.dest.ReadEnds(ctx, dst, work, destlog.WriteHistory{Unsure: -1}, nil)
 	if err != nil {
 		return nil, err
 	}
-	got, _, err := p.findLastVisible(ctx, c, work, dst, ph, nil, destlog.Written{Unsure: -1})
+	got, _, err := p.findLastVisible(ctx, c, work, dst, ph, nil, destlog.WriteHistory{Unsure: -1})
 	if err != nil {
 		return nil, err
 	}
 	own := firstRebuiltSpan(b)
-	clean, shared, err := p.dest.CopyClean(ctx, c, b, own, dst, ph)
+	clean, shared, err := p.dest.CheckReplacement(ctx, c, b, own, dst, ph)
 	if err != nil {
 		return nil, err
 	}

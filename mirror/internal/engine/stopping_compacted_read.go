@@ -38,7 +38,7 @@ func (x *localCopy) asSpare(raw protocol.Batch) (at spares.Place, ok bool, _ err
 	case visible.Chain.At(max(b.V, visible.Start)) != b.Epoch:
 		return at, false, nil // The visible log has a different leader epoch at that offset, and therefore different records.
 	}
-	err := destlog.CountV(raw, &b)
+	err := destlog.SetVirtualCount(raw, &b)
 	return spares.Place{P: b.P, V: b.V, VEnd: b.V + max(b.Count, b.VCount)}, b.V < visible.Open().VStart, err
 }
 
@@ -132,7 +132,7 @@ func (x *localCopy) forEachBatch(ctx context.Context, v int64, f func(protocol.B
 		return f(b, batchFlags{openAt[b.NextOffset()], r.mergedAt(b.BaseOffset())})
 	}
 	for from < end.PStart {
-		records, aborted, err := x.p.dest.ReadStable(ctx, x.c, x.dst, from)
+		records, aborted, err := x.p.dest.ReadCommitted(ctx, x.c, x.dst, from)
 		if err != nil {
 			return err
 		}

@@ -61,7 +61,7 @@ func (p *Partition) endsAtTail(s *pipeline.Snapshot) bool {
 		return false
 	case open == nil, open.Kind != epoch.Mirrored:
 		return false // The log doesn't end in mirrored records, so mirroring has not begun.
-	case open.PEpoch != p.dst.Epoch, destlog.Reachable(p.rec, p.dst) != nil:
+	case open.PEpoch != p.dst.Epoch, destlog.CheckReachable(p.rec, p.dst) != nil:
 		return false // The destination has had an election, or its log can't be reached.
 	case s.Busy, s.TxnBuffer.Open && !s.TxnBuffer.Drained:
 		return false // Batches are queued or in flight, or the transaction buffer still has records or an open transaction.
@@ -95,7 +95,7 @@ func (p *Partition) tryFastFailover(cmd *ledger.Command) bool {
 		return false // The partition isn't copying, so its last acknowledged write may not be the end of the log.
 	case p.isLostSourceSwitch(cmd.By.Mark):
 		return false // A lost source can't confirm that the copy has everything.
-	case !v.Asked || v.Why != "":
+	case !v.SourceResponded || v.Why != "":
 		return false // The source has not reported its end offset, or catching up was abandoned for the reason in Why.
 	}
 	at := p.cleanEnd()
@@ -169,7 +169,7 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 		return nil, err
 	}
 	dst := at.leader
-	m := destlog.Written{Known: true, Tail: at.tail, Unsure: -1}
+	m := destlog.WriteHistory{Known: true, Tail: at.tail, Unsure: -1}
 	ph := destlog.Ends{End: at.end, Bound: at.end}
 	// Getting the log start costs a request, and is needed only if more than the last batch is read. That happens in a compacted log, which
 	// is searched for hidden batches. It also happens if the last batch is not this mirror's newest write. In all other cases, the read
@@ -185,12 +185,12 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	return r, p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		got, err := p.dest.Reread(ctx, c, l, dst, ph, nil, m)
 		if err == nil && p.compacted {
-			err = p.dest.GivenUp(ctx, c, l, dst, ph, 0, &got.Recovered)
+			err = p.dest.FindAbandonedWrites(ctx, c, l, dst, ph, 0, &got.Recovered)
 		}
 		if err != nil {
 			return err
 		}
-		m.Passed(l, ph, nil, nil, &got.Recovered)
+		m.AddSkippedOffsets(l, ph, nil, nil, &got.Recovered)
 		if got.Foreign > 0 || got.Lost {
 			return errNotClean // Somebody else has written to the log, or the log has lost records.
 		}
@@ -201,7 +201,7 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 		r.read.Recovered = got.Recovered
 		r.lastTS = got.LastTS
 		r.read.Recovered.Open = got.Open && !at.bufferDrained
-		opened, err := p.dest.Look(ctx, c, l, dst, &r.read, ph.Start)
+		opened, err := p.dest.ReadFailoverEnd(ctx, c, l, dst, &r.read, ph.Start)
 		if err != nil {
 			return err
 		}

@@ -25,8 +25,8 @@ func (s *site) switchStop() {
 
 func (s *site) release() {
 	p := s.eng.Partition("t", 0)
-	p.SetSourceEnd(&failover.Ends{At: time.Now(), High: map[partkey.Key]int64{p.Key(): s.src.end()}})
-	p.SetPermit(failover.Permit{Seq: s.part().Command.Seq, Released: true, Asked: true})
+	p.SetSourceEnd(&failover.SourceEnds{At: time.Now(), High: map[partkey.Key]int64{p.Key(): s.src.end()}})
+	p.SetPermit(failover.Permit{Seq: s.part().Command.Seq, Released: true, SourceResponded: true})
 }
 
 func statesOf(records []*ledger.PartitionState) (states []ledger.State) {

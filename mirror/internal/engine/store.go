@@ -14,8 +14,8 @@ type extendedStore interface {
 	ledger.Notes
 	// PutNoted is like Put, but also writes the non-nil notes in the same ledger transaction.
 	PutNoted(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error
-	// OlderInstance reports whether any running instance is too old to read the ledger's newest format.
-	OlderInstance() bool
+	// HasOlderInstance reports whether any running instance is too old to read the ledger's newest format.
+	HasOlderInstance() bool
 	Clients(mirror string) ledger.ClientLocation
 }
 
@@ -36,7 +36,7 @@ func (s storeAdapter) PutNoted(ctx context.Context, r *ledger.PartitionState, _ 
 	return s.Put(ctx, r)
 }
 
-func (storeAdapter) OlderInstance() bool { return false }
+func (storeAdapter) HasOlderInstance() bool { return false }
 
 func (storeAdapter) Note(_, _ string) *ledger.Note { return nil }
 

@@ -93,8 +93,8 @@ func (p *Partition) HaltIfCaughtUp(d *completenote.Drained, v failover.Permit) (
 		return false, false
 	}
 
-	v.Asked = !d.Lost()
-	if v.Asked {
+	v.SourceResponded = !d.Lost()
+	if v.SourceResponded {
 		p.probe.high = probedEnd{offset: end, at: d.Read}
 	}
 	p.state = &caughtUp{p, v.Seq, time.Now()}
@@ -154,7 +154,7 @@ func (p *Partition) drainedEnd(d *completenote.Drained) int64 {
 
 // SwitchProgress reports whether the partition can wait to fail over until the switch has moved the clients. For that, the partition must
 // be caughtUp, and the ledger must have its current offsets.
-func (p *Partition) SwitchProgress() failover.Standing {
+func (p *Partition) SwitchProgress() failover.SwitchProgress {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c, ok := p.state.(*caughtUp)
@@ -230,12 +230,12 @@ func (p *Partition) permitDueFailover() {
 	// another command. It is also replaced if it has neither the source's end offset nor a reason why that offset is missing, because the
 	// report could then not say that the copy is complete.
 	v := p.probe.permit
-	saysNothing := !v.Asked && v.Why == ""
+	saysNothing := !v.SourceResponded && v.Why == ""
 	if v.Seq != cmd.Seq || saysNothing {
 		p.probe.permit = failover.Permit{Seq: cmd.Seq}
 		if d := completenote.Of(p.eng.store, p.rec.Mirror, cmd.At); d != nil && !d.Lost() && p.drainedEnd(d) != completenote.StopsFirst {
 			p.probe.high = probedEnd{offset: p.drainedEnd(d), at: d.Read}
-			p.probe.permit.Asked = true
+			p.probe.permit.SourceResponded = true
 		}
 	}
 	p.probe.permit.Released = true

@@ -21,45 +21,46 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// A stop is a failover. Its command with CatchUp stays pending while the partition mirrors up to the source's end. Each instance runs one
-// catchUp for the commands of one stop, which it recognises by their common time, and then releases its partitions, so that they fail over.
+// A failover command with CatchUp stays pending while the partition is mirrored up to the source's end. All commands of one failover have
+// the same time. Each instance runs one catchUp for these commands, and then lets its partitions fail over.
 
-// followStops starts a catchUp for each stop that a partition holds back.
-func (s *Mirror) followStops(ctx context.Context) {
+// watchFailovers starts a catchUp for each failover whose command is waiting in a partition of this instance. It runs until ctx ends.
+func (s *Mirror) watchFailovers(ctx context.Context) {
 	feed := s.co.View.NewChangeFeed()
 	defer feed.Close()
 	var work jobs.Keyed
 	defer work.Wait()
-	start := func(at time.Time, mark int64, prepared bool) {
+	start := func(at time.Time, switchSeq int64, prepared bool) {
 		work.Start(at.UnixNano(), func() {
-			if !prepared || s.awaitDrained(ctx, at, mark) {
+			if !prepared || s.awaitDrained(ctx, at, switchSeq) {
 				c := &catchUp{
 					s:       s,
 					at:      at,
-					plan:    catchup.Plan[partkey.Key]{Fenced: mark > 0},
+					plan:    catchup.Tracker[partkey.Key]{Fenced: switchSeq > 0},
 					drained: completenote.Of(s.co.View, s.Name, at),
 				}
 				c.run(ctx)
 			}
 		})
 	}
-	look := func(p Partition) {
-		if cmd := heldStop(p); cmd != nil {
+	check := func(p Partition) {
+		if cmd := waitingFailover(p); cmd != nil {
 			start(cmd.At, cmd.By.Mark, cmd.By.Prepared)
 		}
 	}
-	// A partition that was taken over changes nothing in the ledger.
+	// Polling is needed too, because the ledger doesn't change when this instance takes a partition over.
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
 		select {
 		case <-feed.Wake():
-			feed.Take(func(topic string, n int32, _ *ledger.Partition) { look(s.Host.Partition(topic, n)) })
+			feed.Take(func(topic string, n int32, _ *ledger.Partition) { check(s.Host.Partition(topic, n)) })
 		case <-tick.C:
 			for _, p := range s.Host.Partitions() {
-				look(p)
+				check(p)
 			}
-			if d, _ := completenote.DrainedNote.Shared(s.co.View, s.Name); d != nil && s.undecided(d) { // a quiet partition is not among those
+			if d, _ := completenote.DrainedNote.Shared(s.co.View, s.Name); d != nil && s.switchUndecided(d) {
+				// Host.Partitions omits idle partitions, so a switch that has only idle partitions must be found by its ledger note.
 				start(d.At, d.Seq, true)
 			}
 		case <-ctx.Done():
@@ -68,26 +69,30 @@ func (s *Mirror) followStops(ctx context.Context) {
 	}
 }
 
-// heldStop takes nil for a partition that doesn't run here.
-func heldStop(p Partition) *ledger.Command {
+// waitingFailover returns the failover command that waits for p to catch up, or nil. p is nil for a partition that doesn't run on this
+// instance.
+func waitingFailover(p Partition) *ledger.Command {
 	if p == nil {
 		return nil
 	}
 	return p.WaitingFailover()
 }
 
-// catchUp is this instance's share of one stop.
+// catchUp is one instance's work before one failover: it waits until the instance's partitions have copied the source's remaining records,
+// syncs the configs, and then lets the partitions fail over together.
 type catchUp struct {
-	s         *Mirror
-	at        time.Time // of the commands
-	plan      catchup.Plan[partkey.Key]
-	producers map[partkey.Key][]int64
-	fence     fence
-	drained   *completenote.Drained // nil unless the stop has prepared commands, which wait for it
-	quiet     *quietTopics          // it may be nil
-	vouched   bool
-	vouching  sync.WaitGroup // see vouch
-	note      string         // the id of its progress note, once there is one
+	s          *Mirror
+	at         time.Time // the time of the failover's commands, which identifies the failover
+	plan       catchup.Tracker[partkey.Key]
+	producers  map[partkey.Key][]int64
+	configSync finalConfigSync
+	// drained holds the source's final end offsets, for which a switch's commands wait. It is nil unless a switch has given the commands in
+	// advance.
+	drained        *completenote.Drained
+	idle           *idleTopics // may be nil
+	reported       bool
+	reporting      sync.WaitGroup // waits for reportComplete
+	progressNoteID string         // the id of the ledger note with the progress, once that note has been written
 }
 
 const (
@@ -98,95 +103,102 @@ const (
 )
 
 func (c *catchUp) run(ctx context.Context) {
-	var telling jobs.Keyed // a destination that is slow must not hold up the questions
+	// Work on the destination runs in the background, so that a slow destination doesn't delay the requests to the source.
+	var background jobs.Keyed
 	defer func() {
-		telling.Wait()
-		if c.note != "" {
-			c.s.co.wg.Go(func() { c.s.co.dropNotes(ctx, ledger.FailoverProgressNote.Tombstone(c.note)) })
+		background.Wait()
+		if c.progressNoteID != "" {
+			c.s.co.wg.Go(func() { c.s.co.dropNotes(ctx, ledger.FailoverProgressNote.Tombstone(c.progressNoteID)) })
 		}
 	}()
-	carrying, cancel := context.WithCancel(ctx)
+	workCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if c.drained != nil {
-		c.quiet = c.s.surveyed.Swap(nil)
-		c.rouse(func(topic string) bool { return !c.drained.Quiet(topic) })
+		c.idle = c.s.idleTopics.Swap(nil)
+		c.pruneIdle(func(topic string) bool { return !c.drained.Quiet(topic) })
 	}
-	if c.plan.Fenced { // nothing changes behind a fence, so the comparison can run beside the catching up
-		telling.Start(&c.fence, func() { c.carry(carrying) })
+	if c.plan.Fenced {
+		// The source doesn't change while a switch makes requests wait, so the configs can be synced in parallel with the catching up.
+		background.Start(&c.configSync, func() { c.syncConfigs(workCtx) })
 	}
-	c.gather(ctx)
+	c.awaitCommands(ctx)
 	if c.drained != nil && !c.drained.Lost() {
-		_, held := c.members()
-		c.complete(carrying, held, Permit{})
+		_, waiting := c.partitions()
+		c.completePartitions(workCtx, waiting, Permit{})
 	}
-	c.catchUp(carrying, &telling)
-	c.vouching.Wait()
-	if c.vouched { // a changed config may have restarted partitions, and a topic may be quiet no more
-		c.catchUp(carrying, &telling)
+	c.runRounds(workCtx, &background)
+	c.reporting.Wait()
+	if c.reported { // More partitions may be waiting now: a changed config may have restarted some, and a topic may no longer be idle.
+		c.runRounds(workCtx, &background)
 	}
 }
 
-// catchUp returns when it has released all partitions that wait here.
-func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
-	wait := c.s.firstPatience()
+// runRounds repeatedly compares the partitions with the source's end offsets. It returns when it has let all waiting partitions of this
+// instance fail over.
+func (c *catchUp) runRounds(ctx context.Context, background *jobs.Keyed) {
+	wait := c.s.firstTimeouts()
 	due := time.Now().Add(progressEvery / 2)
 	for ctx.Err() == nil {
-		recs, held := c.members()
-		if len(held) == 0 {
+		recs, waiting := c.partitions()
+		if len(waiting) == 0 {
 			return
 		}
-		for p := range held {
+		for p := range waiting {
 			p.SuspendRateLimit()
 		}
 		ends := c.s.Source.Ends(ctx, recs, wait)
 		if ctx.Err() != nil {
 			return
 		}
-		if c.plan.Fenced && len(ends.Silent) == 0 {
-			awaitEnds(ctx, held, ends)
+		if c.plan.Fenced && len(ends.NoResponse) == 0 {
+			awaitEnds(ctx, waiting, ends)
 		}
-		all, held := c.members() // more may have come meanwhile
-		for p := range held {
+		all, waiting := c.partitions() // More commands may have arrived during the request.
+		for p := range waiting {
 			p.SetSourceEnd(ends)
 		}
 
-		// Round reports whether each partition has caught up or was given up. Catching up is then over, unless a partition has got its
-		// command during this round, which makes all longer than recs. If the source has not responded for some partition (Silent), all
-		// stop at once, because a failover must not wait for a source that is gone.
-		silent := len(ends.Silent) > 0
-		over := !silent && c.plan.Round(ends.At, c.sights(recs, held, ends)) && len(all) == len(recs)
+		// Round reports whether every partition has caught up or was given up. Catching up is then over, unless another partition has got
+		// its command during this round, so that all is longer than recs. If the source has not responded for some partition, all
+		// partitions fail over at once, because a failover must not wait for a lost source.
+		silent := len(ends.NoResponse) > 0
+		over := !silent && c.plan.Round(ends.At, c.observe(recs, waiting, ends)) && len(all) == len(recs)
 		if silent || over {
-			if len(ends.Silent) == 0 && ends.Err == nil && !c.carried(ctx) {
-				continue // The source's last configs were taken over, which may have restarted partitions. They need another round.
+			if len(ends.NoResponse) == 0 && ends.Err == nil && !c.configsSettled(ctx) {
+				// The source's final configs were copied, which may have restarted partitions. These partitions need another round.
+				continue
 			}
-			if len(ends.Silent) == 0 && !c.plan.Fenced { // a switch has looked before its clients had to wait
+			if len(ends.NoResponse) == 0 && !c.plan.Fenced {
+				// A switch has already compared the retention, before its clients had to wait.
 				c.s.Host.CompareRetention(ctx)
 			}
 			if c.drained != nil && c.drained.Lost() && ends.Err != nil {
-				// The switch expects no response from the source, and none has come. Its partitions can be complete as they are.
-				c.s.Source.Failed(ends.Err)
-				c.complete(ctx, held, Permit{Why: unanswered + ends.Err.Error()})
+				// The switch was told that the source is lost, and the source has indeed not responded. So the copies can count as complete
+				// as they are.
+				c.s.Source.ReportFailure(ends.Err)
+				c.completePartitions(ctx, waiting, Permit{Why: noResponsePrefix + ends.Err.Error()})
 			}
-			c.release(held, ends)
+			c.release(waiting, ends)
 			continue
 		}
 
-		for p, seq := range held {
+		for p, seq := range waiting {
 			p.SetPermit(Permit{Seq: seq})
 		}
 		if time.Now().After(due) {
 			due = time.Now().Add(progressEvery)
-			c.nameWriters(ctx, held)
-			progress, id := c.progress(held)
-			telling.Start(id, func() {
+			c.findActiveProducers(ctx, waiting)
+			progress, id := c.progress(waiting)
+			background.Start(id, func() {
 				ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
 				defer cancel()
-				_ = c.s.co.Writer.PutNotes(ctx, ledger.FailoverProgressNote.New(id, progress)) // the next one replaces it
+				// An error is ignored, because the next progress note replaces this one.
+				_ = c.s.co.Writer.PutNotes(ctx, ledger.FailoverProgressNote.New(id, progress))
 			})
 		}
 
-		// A source that has answered gets time for a leader election.
-		wait = Patience{Silence: 10 * time.Second, Errors: fault.PauseMax, Knock: time.Second}
+		// The source has responded once, so later rounds allow enough time for a leader election.
+		wait = SourceTimeouts{Total: 10 * time.Second, Retry: fault.PauseMax, DialAfter: time.Second}
 		if c.plan.Fenced {
 			backoff.Sleep(ctx, gatherPause)
 		} else {
@@ -195,10 +207,11 @@ func (c *catchUp) catchUp(ctx context.Context, telling *jobs.Keyed) {
 	}
 }
 
-// awaitEnds gives the last records a moment to arrive. Behind a fence that saves another round of questions.
-func awaitEnds(ctx context.Context, held map[Partition]int64, ends *Ends) {
+// awaitEnds waits briefly for the partitions to copy their last records. While a switch makes clients wait, this saves another round of
+// requests to the source.
+func awaitEnds(ctx context.Context, waiting map[Partition]int64, ends *SourceEnds) {
 	limit := time.Now().Add(catchUpPause)
-	for p := range held {
+	for p := range waiting {
 		for end := ends.High[p.Key()]; ; {
 			if x := p.CatchUpProgress(""); !x.Agreed || x.Position >= end {
 				break
@@ -210,9 +223,9 @@ func awaitEnds(ctx context.Context, held map[Partition]int64, ends *Ends) {
 	}
 }
 
-// gather waits while the stop's commands arrive from their ledger partitions. A switch gives one to every partition that is
-// not STOPPED, so it is known when the last has come.
-func (c *catchUp) gather(ctx context.Context) {
+// awaitCommands waits while the failover's commands arrive from the various ledger partitions. A switch gives a command to every partition
+// that is not STOPPED, so the wait can end as soon as all these partitions have one.
+func (c *catchUp) awaitCommands(ctx context.Context) {
 	view := c.s.co.View
 	var awaited []*ledger.Partition
 	c.eachBusy(func(e *ledger.Partition) {
@@ -231,7 +244,7 @@ func (c *catchUp) gather(ctx context.Context) {
 		changed := view.Changed()
 		awaited = slices.DeleteFunc(awaited, func(e *ledger.Partition) bool {
 			e = view.Partition(e.Topic, e.Partition)
-			// Drop a partition from the awaited ones when it has left the ledger, or has the command of this stop.
+			// A partition is no longer awaited once it is gone from the ledger, or has this failover's command.
 			return e == nil || (e.Command != nil && e.Command.At.Equal(c.at))
 		})
 		if len(awaited) == 0 {
@@ -251,117 +264,119 @@ func (c *catchUp) gather(ctx context.Context) {
 	}
 }
 
-// concerns reports whether a partition is of this mirror, and has this stop's command to catch up first.
-func (c *catchUp) concerns(e *ledger.Partition) bool {
+// includes reports whether a partition belongs to this mirror, and has this failover's command with CatchUp set.
+func (c *catchUp) includes(e *ledger.Partition) bool {
 	if e.Record == nil || e.Record.Mirror != c.s.Name {
 		return false
 	}
 	return e.Command != nil && e.Command.CatchUp && e.Command.At.Equal(c.at)
 }
 
-// members returns the records of the stop's partitions whose ends count, and the partitions that wait here, with their
-// command's number.
-func (c *catchUp) members() (recs []*ledger.PartitionState, held map[Partition]int64) {
+// partitions returns the partitions of this failover. recs holds the ledger states of the partitions whose end offsets on the source must
+// be watched. waiting maps each partition that waits on this instance to its command's sequence number.
+func (c *catchUp) partitions() (recs []*ledger.PartitionState, waiting map[Partition]int64) {
 	c.eachBusy(func(e *ledger.Partition) {
-		if c.concerns(e) {
+		if c.includes(e) {
 			recs = append(recs, e.Record)
 		}
 	})
-	held = map[Partition]int64{}
+	waiting = map[Partition]int64{}
 	var own []*ledger.PartitionState
 	for _, r := range recs {
 		p := c.s.Host.Partition(r.Topic, r.Partition)
-		cmd := heldStop(p)
+		cmd := waitingFailover(p)
 		if cmd == nil || !cmd.At.Equal(c.at) {
-			continue // This instance doesn't run the partition, or that has no command of this stop that waits for catching up.
+			continue // The partition doesn't run on this instance, or has no waiting command of this failover.
 		}
 		if c.drained == nil && cmd.By.Prepared {
-			// A switch gives its commands in advance (Prepared). They wait until the fronts have stopped all writes, and the switch has
-			// noted the source's final ends in c.drained.
+			// A switch gives its commands in advance (Prepared). Such commands wait until the fronts have halted all writes, and the switch
+			// has stored the source's final end offsets in c.drained.
 			continue
 		}
-		held[p] = cmd.Seq
+		waiting[p] = cmd.Seq
 		own = append(own, r)
 	}
-	if c.plan.Fenced { // the ends are final, so nobody waits for the others' writers
+	if c.plan.Fenced {
+		// In a switch the end offsets are final, so there is no need to watch for writes to other instances' partitions.
 		recs = own
 	}
-	return recs, held
+	return recs, waiting
 }
 
-func (c *catchUp) sights(recs []*ledger.PartitionState, held map[Partition]int64, ends *Ends) map[partkey.Key]catchup.Sight {
+func (c *catchUp) observe(recs []*ledger.PartitionState, waiting map[Partition]int64, ends *SourceEnds) map[partkey.Key]catchup.Observation {
 	view := c.s.co.View
-	out := make(map[partkey.Key]catchup.Sight, len(recs))
+	out := make(map[partkey.Key]catchup.Observation, len(recs))
 	for _, r := range recs {
 		k := partkey.Of(r.Topic, r.Partition)
-		var x catchup.Sight
+		var x catchup.Observation
 		p := c.s.Host.Partition(k.Topic, k.Partition)
-		if _, mine := held[p]; mine {
+		if _, mine := waiting[p]; mine {
 			refused := c.s.Topics.Refusal(k.Topic)
 			x = p.CatchUpProgress(refused)
 			x.Excused = x.Excused || !view.Fresh()
-			// A topic that is STOPPED gets no more partitions, so the known ones wait for the new.
+			// No partitions are added to a topic once it is STOPPED. So the existing partitions wait until the source's new partitions are
+			// set up.
 			if n := ends.Partitions[k.Topic]; n > 0 && refused == "" && x.Agreed {
 				if e := view.Partition(k.Topic, n-1); e == nil || !topics.Begun(e) {
 					x.Agreed = false
-					x.Trouble = "the topic's new partitions were not set up"
+					x.LastError = "the topic's new partitions were not set up"
 				}
 			}
 		}
 		x.End = ends.High[k]
 		if err := ends.Absent[k]; err != nil {
 			x.End = -1
-			x.Hopeless = err.Error()
+			x.PermanentError = err.Error()
 		}
 		out[k] = x
 	}
 	return out
 }
 
-const unanswered = "the source did not answer: "
+const noResponsePrefix = "the source did not answer: "
 
-// release lets the partitions stop.
-func (c *catchUp) release(held map[Partition]int64, ends *Ends) {
+// release lets the waiting partitions fail over.
+func (c *catchUp) release(waiting map[Partition]int64, ends *SourceEnds) {
 	if ends.Err != nil {
-		c.s.Source.Failed(ends.Err) // so that the rest of the stop doesn't wait for the source again
+		c.s.Source.ReportFailure(ends.Err) // This keeps the rest of the failover from waiting for the source again.
 	}
 	trimmed := c.s.Host.Trimmed()
-	for p, seq := range held {
+	for p, seq := range waiting {
 		k := p.Key()
-		st := c.plan.Standing(k)
+		st := c.plan.Progress(k)
 		v := Permit{Seq: seq, Released: true, Why: st.GaveUp, Trimmed: trimmed[k.Topic]}
 		var end int64
-		end, v.Asked = ends.High[k]
-		switch silence := cmp.Or(ends.Silent[k], ends.Err); {
+		end, v.SourceResponded = ends.High[k]
+		switch silence := cmp.Or(ends.NoResponse[k], ends.Err); {
 		case ends.Absent[k] != nil:
 			v.Why = ends.Absent[k].Error()
-		case !v.Asked && silence != nil:
-			v.Why = unanswered + silence.Error()
-		case !v.Asked:
-			continue // its command came during the last question
-		case len(ends.Silent) > 0:
+		case !v.SourceResponded && silence != nil:
+			v.Why = noResponsePrefix + silence.Error()
+		case !v.SourceResponded:
+			continue // The partition's command arrived during the last request to the source, so the partition needs another round.
+		case len(ends.NoResponse) > 0:
 			if x := p.CatchUpProgress(""); !x.Agreed || x.Position < end {
 				v.Why = "the source answered only for some partitions"
 			}
 		}
-		if st.Rate > 0 && v.Asked {
+		if st.Rate > 0 && v.SourceResponded {
 			v.Writing = &ledger.WriteActivity{}
 			v.Writing.Add(ledger.WriteActivity{Rate: st.Rate, Producers: c.producers[k]})
 		}
 		p.SetPermit(v)
 	}
-	if len(ends.Silent) > 0 {
+	if len(ends.NoResponse) > 0 {
 		c.s.log.Warn("failing over without catching up: the source does not answer",
-			"partitions", len(held), "unanswered", len(ends.Silent))
+			"partitions", len(waiting), "unanswered", len(ends.NoResponse))
 	}
 }
 
-// nameWriters asks which producers have written lately. A source older than
-// Kafka 2.8 can't say, and the writers then stay without a name.
-func (c *catchUp) nameWriters(ctx context.Context, held map[Partition]int64) {
+// findActiveProducers queries the source for the producers that have recently written to the waiting partitions. A source older than Kafka
+// 2.8 doesn't support the query, and the producers then stay unknown.
+func (c *catchUp) findActiveProducers(ctx context.Context, waiting map[Partition]int64) {
 	var growing kadm.TopicsSet
-	for p := range held {
-		if c.plan.Standing(p.Key()).Rate > 0 {
+	for p := range waiting {
+		if c.plan.Progress(p.Key()).Rate > 0 {
 			growing.Add(p.Key().Topic, p.Key().Partition)
 		}
 	}
@@ -384,22 +399,22 @@ func (c *catchUp) nameWriters(ctx context.Context, held map[Partition]int64) {
 	})
 }
 
-// progress returns the note that tells the other instances how far this one is.
-func (c *catchUp) progress(held map[Partition]int64) (_ ledger.FailoverProgress, id string) {
+// progress returns the value and the id of the ledger note that shows other instances how far this instance has caught up.
+func (c *catchUp) progress(waiting map[Partition]int64) (_ ledger.FailoverProgress, id string) {
 	out := ledger.FailoverProgress{At: c.at, Written: time.Now().UTC(), Topics: map[string]ledger.TopicProgress{}}
-	home := int32(ledger.Partitions) // the lowest one stands for this instance
-	for p := range held {
+	lowest := int32(ledger.Partitions) // The lowest ledger partition identifies this instance in the note's id.
+	for p := range waiting {
 		k := p.Key()
-		home = min(home, ledger.PartitionOf(k.Topic, k.Partition))
-		if st := c.plan.Standing(k); st.Behind > 0 || st.Rate > 0 {
+		lowest = min(lowest, ledger.PartitionOf(k.Topic, k.Partition))
+		if st := c.plan.Progress(k); st.Behind > 0 || st.Rate > 0 {
 			t := out.Topics[k.Topic]
 			t.Behind += st.Behind
 			t.Add(ledger.WriteActivity{Rate: st.Rate, Producers: c.producers[k]})
 			out.Topics[k.Topic] = t
 		}
 	}
-	if c.note == "" {
-		c.note = fmt.Sprintf("%s.%d.%d", c.s.Name, c.at.UnixNano(), home)
+	if c.progressNoteID == "" {
+		c.progressNoteID = fmt.Sprintf("%s.%d.%d", c.s.Name, c.at.UnixNano(), lowest)
 	}
-	return out, c.note
+	return out, c.progressNoteID
 }

@@ -1,22 +1,22 @@
-// Package failover does the work around a failover that concerns many partitions or needs the source. What one partition
-// does while it is STOPPING needs neither, and is in package mirror.
+// Package failover does the parts of a failover that concern many partitions or need the source. The work of a single partition in the
+// state STOPPING is in package mirror.
 //
-// An instance has one [Coordinator]. It follows the ledger for stop commands and orders, and sees each mirror through
-// the interfaces in failover.go. Of a [Partition] it knows only how far that is, and it answers with a [Permit].
+// Each instance has one [Coordinator], which watches the ledger for failover commands and orders. It accesses each mirror through the
+// interfaces in failover.go. It reads only the progress of a [Partition], and gives the partition its decision as a [Permit].
 //
-// # A stop, in order
+// # The steps of a failover
 //
-//  1. new_topics.go: one instance lists the source's topics, and brings those that are new into the stop.
-//  2. catchup.go: each instance holds its partitions back until they have reached the source's ends. Package catchup
-//     decides when that is, or when it is no use to wait.
-//  3. final_config_sync.go: meanwhile it takes over the configs and ACLs that the source has at its end. Then the partitions are
-//     released together.
-//  4. producers.go: each partition stores the source's producers with its stop. producers_saved.go keeps them over a
-//     change of the owner.
-//  5. repair_late.go, repair_late_aborts.go: afterwards, the owner counts what is still written to the source.
+//  1. new_topics.go: one instance lists the source's topics, and includes the new ones in the failover.
+//  2. catchup.go: each instance delays the failover of its partitions until they are copied up to the source's end offsets. Package catchup
+//     decides when they are, or when waiting is useless.
+//  3. final_config_sync.go: meanwhile, the instance copies the source's final configs and ACLs. Then it lets all its partitions fail over
+//     together.
+//  4. producers.go: each partition stores the state of the source's producers with its failover. producers_saved.go preserves that state
+//     when a partition moves to another instance.
+//  5. repair_late.go, repair_late_aborts.go: afterwards, the instance counts the records that are still written to the source.
 //
-// A switch prepares its stops, and lets most of them follow its decision (switch_complete.go, switch_quiet_topics.go,
-// switch_due_partitions.go).
+// A switch gives its failover commands in advance, and most partitions fail over only after the clients have moved (switch_complete.go,
+// switch_idle_topics.go, switch_due_partitions.go).
 //
-// No step may keep a partition from stopping when the source is gone, so every question has a [Patience].
+// No step may prevent a failover when the source is lost, so every request to the source has [SourceTimeouts].
 package failover

@@ -24,58 +24,63 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
-// Options describe the instance. All but Unsaved are required.
+// Options holds what a [Coordinator] needs from its instance to carry out failovers, such as access to the ledger. All fields but Unsaved
+// are required.
 type Options struct {
 	View      *ledger.View
 	Writer    *ledger.Writer
 	Owned     *ownership.Store
-	ClusterID func() string // of the destination
+	ClusterID func() string // returns the destination's cluster id
 	Logger    *slog.Logger
-	Unsaved   *Unsaved
+	Unsaved   *UnsavedProducers
 }
 
-// Coordinator does an instance's share of the work around all stops.
+// Coordinator does the parts of a failover that concern many partitions or need the source, such as catching up and syncing the final
+// configs. Each instance has one Coordinator for all its mirrors.
 type Coordinator struct {
 	Options
 	mirrors []*Mirror
-	saver   tableSaver     // belongs to one goroutine of Run, and then to Finish
+	saver   tableSaver     // used only by one goroutine of Run, and afterwards by Finish
 	wg      sync.WaitGroup // all goroutines of Run
 }
 
-// Mirror is one configured mirror. All exported fields but WatchAfterStop and Entities are required.
+// Mirror holds the settings and components of one configured mirror that the [Coordinator] needs to fail the mirror's topics over. All
+// exported fields but WatchAfterStop and Entities are required.
 type Mirror struct {
-	Name           string
-	Refresh        time.Duration // between two syncs of its topics
-	WatchAfterStop time.Duration // 0: the source is not watched
-	Client         *kgo.Client   // of the source
+	Name    string
+	Refresh time.Duration // the interval between two syncs of the mirror's topics
+	// WatchAfterStop is how long after a failover the source is watched for late records. 0 turns this off.
+	WatchAfterStop time.Duration
+	Client         *kgo.Client // a client of the source cluster
 	Source         Source
 	Topics         Topics
 	Host           Host
-	Entities       []Entities
+	Entities       []EntitySyncer
 
-	co       *Coordinator
-	admin    *kadm.Client
-	log      *slog.Logger
-	surveyed *atomic.Pointer[quietTopics] // until a stop takes them
+	co         *Coordinator
+	admin      *kadm.Client
+	log        *slog.Logger
+	idleTopics *atomic.Pointer[idleTopics] // idleTopics holds the result of FindIdleTopics, until a switch's failover uses it.
 }
 
-// Source asks a mirror's source.
+// Source is the interface through which a failover queries a mirror's source cluster for its end offsets, its topics and its ledger.
 type Source interface {
-	// Ends asks for the high watermarks of some partitions.
-	Ends(ctx context.Context, recs []*ledger.PartitionState, wait Patience) *Ends
-	// AllTopics lists all topics. See [Patience] for knock.
+	// Ends requests the high watermarks of the given partitions.
+	Ends(ctx context.Context, recs []*ledger.PartitionState, wait SourceTimeouts) *SourceEnds
+	// AllTopics lists all topics. If no metadata has arrived after the given duration, the brokers are dialled.
 	AllTopics(ctx context.Context, knock time.Duration) (*ask.Picture, error)
-	// Ledger returns the source's ledger as of since or later, or nil if the source is no Lockstep. bare then has the
-	// source's mirror topics, whose proxy is bypassed.
+	// Ledger returns a copy of the source's ledger that was up to date at since or later. view is nil if the source is not reached through
+	// Lockstep. In that case, bare holds the source's topics that are themselves mirrored copies, whose proxy is being bypassed.
 	Ledger(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error)
-	// Pool has connections to its brokers.
+	// Pool returns the pool of connections to the source's brokers.
 	Pool() *conns.Pool
-	// Away reports whether the newest request got no answer, and Failed notes such a request.
-	Away() bool
-	Failed(err error)
+	// Unreachable reports whether the latest request to the source got no response. ReportFailure registers such a request.
+	Unreachable() bool
+	ReportFailure(err error)
 }
 
-// Topics is the part of a [topics.Syncer] that a stop needs.
+// Topics is the part of a [topics.Syncer] that a failover needs to bring the destination's topics and their configs up to date with the
+// source one last time.
 type Topics interface {
 	SyncNow(ctx context.Context) error
 	SyncChangedConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string)
@@ -96,125 +101,141 @@ type Topics interface {
 	AllStopped(topic string) bool
 }
 
-// Entities are the groups' configs or the quotas. They follow until the mirror stops.
-type Entities interface {
+// EntitySyncer copies one kind of settings, either the groups' configs or the client quotas, from the source to the destination until the
+// mirror fails over.
+type EntitySyncer interface {
 	Kind() string
-	// Follow keeps them in step until ctx ends.
+	// Follow keeps the settings in sync until ctx ends.
 	Follow(ctx context.Context)
-	// Carry is a stop's last sync. What the destination refuses for good is no error, because no further attempt would do
-	// better, and the checks have warned of it.
+	// Carry does the last sync before a failover. A setting that the destination refuses permanently is not an error, because a retry would
+	// fail too, and the checks have already warned about it.
 	Carry(ctx context.Context) error
 }
 
-// Host is the rest of a running mirror.
+// Host is the interface through which a failover accesses a running mirror on this instance: its partitions, and its syncs of groups and
+// ACLs.
 type Host interface {
 	// Partition returns nil unless the partition runs on this instance.
 	Partition(topic string, partition int32) Partition
-	// Partitions returns those that have something to do, such as a command to obey.
+	// Partitions returns the partitions that have work to do, such as a pending command.
 	Partitions() []Partition
-	// Changed adds those that have changed since a moment, which it moves on. lost reports that one has ended here.
+	// Changed returns the partitions that have changed since the cursor, and advances the cursor. lost reports that a partition has ceased
+	// to run on this instance.
 	Changed(since *active.Cursor) (_ []Partition, lost bool)
-	// Recompacts reports whether a partition has yet to be restarted for its topic's new cleanup policy, and asks for that.
-	Recompacts() bool
-	// CarryACLs has the ACLs synced if they differ.
-	CarryACLs(ctx context.Context) error
+	// NeedsCompactionRestart reports whether any partition has yet to be restarted because its topic's cleanup policy has changed. It also
+	// requests that restart.
+	NeedsCompactionRestart() bool
+	// SyncFinalACLs syncs the ACLs if they differ between the clusters.
+	SyncFinalACLs(ctx context.Context) error
 	// CompareRetention brings the result of Trimmed up to date, within seconds.
 	CompareRetention(ctx context.Context)
 	// Trimmed returns the topics of which the destination has deleted records that the source keeps.
 	Trimmed() map[string]bool
 	// Checkpoint begins to write the checkpoints that have changed.
 	Checkpoint(ctx context.Context)
-	// CompleteGroups is the last sync of the groups of complete partitions and quiet topics. It returns nil if the mirror syncs none.
+	// CompleteGroups syncs the groups' offsets one last time during a switch, for the given fully copied partitions and idle topics. It
+	// returns nil if the mirror syncs no groups.
 	CompleteGroups(ctx context.Context, parts []Partition, quiet map[string]bool) (*groups.SwitchSyncResult, error)
-	// ExpectStops says that so many stops that are due begin now, so that they can be stored together.
-	ExpectStops(n int)
-	// Unsynced returns the topics in which a group stands elsewhere than on the source.
-	Unsynced() map[string]bool
+	// ExpectFailovers announces that n partitions begin their failovers now, after a switch, so that the failovers can be stored in the
+	// ledger together.
+	ExpectFailovers(n int)
+	// UnsyncedTopics returns the topics in which a group's committed offset differs from its offset on the source.
+	UnsyncedTopics() map[string]bool
 }
 
-// Partition is a running partition. Values are compared and serve as keys. No method blocks.
+// Partition is the interface through which the [Coordinator] reads the progress of a partition that this instance mirrors, and lets the
+// partition fail over. Values must be comparable, because they serve as map keys. No method blocks.
 type Partition interface {
 	Key() partkey.Key
-	// WaitingFailover returns the stop command that waits for the partition to catch up, or nil. A complete partition has none.
+	// WaitingFailover returns the failover command that waits for the partition to catch up, or nil. It returns nil once HaltIfCaughtUp has
+	// halted the partition.
 	WaitingFailover() *ledger.Command
-	// SuspendRateLimit frees the partition from the mirror's limit in bytes per second, for some seconds.
+	// SuspendRateLimit exempts the partition from the mirror's limit in bytes per second, for some seconds.
 	SuspendRateLimit()
-	// SetSourceEnd hands over the source's high watermark.
-	SetSourceEnd(*Ends)
-	// CatchUpProgress describes the partition. refused is why its topic can't be mirrored.
-	CatchUpProgress(refused string) catchup.Sight
+	// SetSourceEnd gives the partition the source's high watermark.
+	SetSourceEnd(*SourceEnds)
+	// CatchUpProgress returns the partition's progress in catching up. refused is the reason why the partition's topic can't be mirrored,
+	// or empty.
+	CatchUpProgress(refused string) catchup.Observation
 	SetPermit(Permit)
-	// HaltIfCaughtUp halts a partition with a prepared stop if it has all that the note asks for. Otherwise soon says whether it may.
+	// HaltIfCaughtUp halts the mirroring of a partition that has a switch's failover command, if the partition is copied up to the source's
+	// final end offset. Otherwise soon reports whether the partition may still get there.
 	HaltIfCaughtUp(*completenote.Drained, Permit) (done, soon bool)
-	SwitchProgress() Standing
-	// ReadyForSwitch reports whether it would be complete and stored at once, if the source ends at its checkpoint.
+	SwitchProgress() SwitchProgress
+	// ReadyForSwitch reports whether the partition is fully copied and its position is stored in the ledger, provided that the source's log
+	// ends at that position.
 	ReadyForSwitch() bool
-	// Stop lets a complete partition stop now.
+	// Stop lets a partition that HaltIfCaughtUp has halted fail over now.
 	Stop()
-	// Producers returns the record, the table of the source's producers, and the offset up to which that is filled.
+	// Producers returns the partition's state in the ledger, the table of the source's producers, and the source offset up to which the
+	// table is filled.
 	Producers() (rec *ledger.PartitionState, t *producers.Table, next int64)
 }
 
-// Permit is the decision about a stop command that catches up first.
+// Permit is the [Coordinator]'s decision whether a partition that is catching up with the source may fail over now. It also carries details
+// for the failover's report.
 type Permit struct {
-	Seq      int64 // of the command
-	Released bool  // the partition may stop; until then it mirrors, even if it was paused
-	// The rest goes into the stop's report, as in [ledger.Left].
-	Asked   bool
-	Trimmed bool
-	Why     string
-	Writing *ledger.WriteActivity
+	Seq      int64 // the sequence number of the failover command
+	Released bool  // Released means that the partition may fail over. Until then the partition is mirrored, even if it was paused.
+	// The remaining fields go into the failover's report. [ledger.Left] explains them.
+	SourceResponded bool
+	Trimmed         bool
+	Why             string
+	Writing         *ledger.WriteActivity
 }
 
-// Patience says when a source counts as not answering.
-type Patience struct {
-	Silence time.Duration // the limit for all questions together
-	Errors  time.Duration // how long an error is retried, such as a leader election
-	Knock   time.Duration // after this long without metadata, the brokers are dialled
+// SourceTimeouts holds the time limits for a failover's requests to the source cluster. When they are exceeded, the source counts as not
+// responding.
+type SourceTimeouts struct {
+	Total     time.Duration // the limit for all requests together
+	Retry     time.Duration // how long a request is retried after an error, as during a leader election
+	DialAfter time.Duration // after this long without metadata, the brokers are dialled
 }
 
-// firstPatience is for a stop's first question. Every moment of it delays the failover from a dead source.
-func (s *Mirror) firstPatience() Patience {
-	p := Patience{Silence: 3 * time.Second, Errors: time.Second, Knock: 20 * time.Millisecond}
-	if s.Source.Away() {
-		p.Silence = time.Second
+// firstTimeouts returns the time limits for a failover's first request to the source. They are short, because the whole wait delays a
+// failover from a lost source.
+func (s *Mirror) firstTimeouts() SourceTimeouts {
+	p := SourceTimeouts{Total: 3 * time.Second, Retry: time.Second, DialAfter: 20 * time.Millisecond}
+	if s.Source.Unreachable() {
+		p.Total = time.Second
 	} else if s.co.View.ClientLocation(s.Name).Lost {
-		p.Silence = 2 * time.Second
+		p.Total = 2 * time.Second
 	}
 	return p
 }
 
-// Ends is the source's answer to one round of questions. Each partition is in exactly one of High, Absent and Silent.
-type Ends struct {
-	At     time.Time // when the round began
-	Err    error     // why the source gave no metadata
-	High   map[partkey.Key]int64
-	Absent map[partkey.Key]error // the source says that it doesn't have the partition for us
-	Silent map[partkey.Key]error
+// SourceEnds holds the high watermarks that the source reported in one round of requests, which show whether the copies have caught up.
+// Each requested partition is in exactly one of High, Absent and NoResponse.
+type SourceEnds struct {
+	At         time.Time // when the round began
+	Err        error     // why the source gave no metadata
+	High       map[partkey.Key]int64
+	Absent     map[partkey.Key]error // partitions that the source reports as not available to this mirror
+	NoResponse map[partkey.Key]error
 
-	Leaders    map[partkey.Key]conns.Leader // those that were asked
-	Partitions map[string]int32             // how many each topic has
+	Leaders    map[partkey.Key]conns.Leader // the leaders to which the requests were sent
+	Partitions map[string]int32             // the number of partitions of each topic
 }
 
-// lookPause bounds how often a busy ledger is looked over.
-const lookPause = 50 * time.Millisecond
+// scanPause is the shortest pause between two scans of a ledger that changes often.
+const scanPause = 50 * time.Millisecond
 
 // New returns a Coordinator without mirrors.
 func New(o Options) *Coordinator {
-	o.Unsaved = cmp.Or(o.Unsaved, &Unsaved{})
+	o.Unsaved = cmp.Or(o.Unsaved, &UnsavedProducers{})
 	co := &Coordinator{Options: o}
-	co.saver = tableSaver{co: co, mirrors: map[*Mirror]*tables{}}
+	co.saver = tableSaver{co: co, mirrors: map[*Mirror]*mirrorTables{}}
 	return co
 }
 
-// Add must be called before [Coordinator.Run] and [Coordinator.ProducerNotes].
+// Add registers a mirror. It must be called before [Coordinator.Run] and [Coordinator.ProducerNotes].
 func (co *Coordinator) Add(s Mirror) {
 	s.co = co
 	s.admin = kadm.NewClient(s.Client)
 	s.log = co.Logger.With("mirror", s.Name)
-	s.surveyed = new(atomic.Pointer[quietTopics])
+	s.idleTopics = new(atomic.Pointer[idleTopics])
 	co.mirrors = append(co.mirrors, &s)
-	co.saver.mirrors[&s] = &tables{copied: map[Partition]int64{}, changed: map[Partition]bool{}}
+	co.saver.mirrors[&s] = &mirrorTables{copied: map[Partition]int64{}, changed: map[Partition]bool{}}
 }
 
 // mirror returns nil if this instance doesn't have the mirror.
@@ -225,14 +246,14 @@ func (co *Coordinator) mirror(name string) *Mirror {
 	return nil
 }
 
-// Run works until ctx ends. The ledger must have been read.
+// Run coordinates the failovers of all mirrors until ctx ends. The instance must already have read the ledger.
 func (co *Coordinator) Run(ctx context.Context) {
-	co.wg.Go(func() { co.followOrders(ctx) })
-	co.wg.Go(func() { co.expireProducers(ctx) })
+	co.wg.Go(func() { co.watchOrders(ctx) })
+	co.wg.Go(func() { co.maintainProducerNotes(ctx) })
 	for _, s := range co.mirrors {
-		co.wg.Go(func() { s.followStops(ctx) })
-		co.wg.Go(func() { s.followDue(ctx) })
-		co.wg.Go(func() { s.watchStopped(ctx) })
+		co.wg.Go(func() { s.watchFailovers(ctx) })
+		co.wg.Go(func() { s.watchDue(ctx) })
+		co.wg.Go(func() { s.watchLateRecords(ctx) })
 		for _, e := range s.Entities {
 			co.wg.Go(func() { e.Follow(ctx) })
 		}

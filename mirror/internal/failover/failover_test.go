@@ -76,7 +76,7 @@ func newRig(t *testing.T) *rig {
 	}
 	for n := range int32(2) {
 		r.parts[n] = &part{r: r, n: n}
-		require.NoError(t, owned.Take(t.Context(), ledger.PartitionOf("t", n)))
+		require.NoError(t, owned.Acquire(t.Context(), ledger.PartitionOf("t", n)))
 		require.NoError(t, owned.Put(t.Context(), &ledger.PartitionState{
 			Mirror:        "m",
 			Topic:         "t",
@@ -111,17 +111,17 @@ func (r *rig) stop() {
 	require.NoError(r.t, r.co.Writer.PutCommands(r.t.Context(), c, second))
 }
 
-func (r *rig) Ends(_ context.Context, recs []*ledger.PartitionState, _ Patience) *Ends {
+func (r *rig) Ends(_ context.Context, recs []*ledger.PartitionState, _ SourceTimeouts) *SourceEnds {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	e := &Ends{At: time.Now(), High: map[partkey.Key]int64{}, Silent: map[partkey.Key]error{}}
+	e := &SourceEnds{At: time.Now(), High: map[partkey.Key]int64{}, NoResponse: map[partkey.Key]error{}}
 	for _, rec := range recs {
 		k := partkey.Of(rec.Topic, rec.Partition)
 		if r.high >= 0 {
 			e.High[k] = r.high
 		} else {
 			e.Err = errors.New("it is gone")
-			e.Silent[k] = e.Err
+			e.NoResponse[k] = e.Err
 		}
 	}
 	return e
@@ -132,32 +132,32 @@ func (r *rig) SyncChangedConfigs(_ context.Context, topics []string) (bool, map[
 	return false, nil
 }
 
-func (r *rig) Failed(err error)                      { r.with(func() { r.silent = err }) }
+func (r *rig) ReportFailure(err error)               { r.with(func() { r.silent = err }) }
 func (r *rig) Partition(_ string, n int32) Partition { return r.parts[n] }
 func (r *rig) Partitions() []Partition               { return []Partition{r.parts[0], r.parts[1]} }
-func (*rig) Away() bool                              { return false }
+func (*rig) Unreachable() bool                       { return false }
 func (*rig) Pool() *conns.Pool                       { return nil }
 func (*rig) Deleted() bool                           { return false }
 func (*rig) Refusal(string) string                   { return "" }
 func (*rig) SyncsConfigs(string) bool                { return true }
-func (*rig) Recompacts() bool                        { return false }
-func (*rig) CarryACLs(context.Context) error         { return nil }
+func (*rig) NeedsCompactionRestart() bool            { return false }
+func (*rig) SyncFinalACLs(context.Context) error     { return nil }
 func (*rig) CompareRetention(context.Context)        {}
 func (*rig) Trimmed() map[string]bool                { return nil }
 
 func (*rig) Checkpoint(context.Context) {}
 
-func (*rig) ExpectStops(int) {}
+func (*rig) ExpectFailovers(int) {}
 
 func (*rig) CompleteGroups(context.Context, []Partition, map[string]bool) (*groups.SwitchSyncResult, error) {
 	return nil, nil
 }
 
-func (*rig) Unsynced() map[string]bool { return nil }
-func (*part) ReadyForSwitch() bool     { return false }
+func (*rig) UnsyncedTopics() map[string]bool { return nil }
+func (*part) ReadyForSwitch() bool           { return false }
 
 func (*part) HaltIfCaughtUp(*completenote.Drained, Permit) (done, soon bool) { return false, false }
-func (*part) SwitchProgress() Standing                                       { return NotComplete }
+func (*part) SwitchProgress() SwitchProgress                                 { return NotComplete }
 func (*part) Stop()                                                          {}
 
 func (*rig) AllTopics(context.Context, time.Duration) (*ask.Picture, error) {
@@ -168,10 +168,10 @@ func (*rig) Ledger(context.Context, time.Time) (*ledger.View, map[string]bool, e
 	return nil, nil, nil
 }
 
-func (p *part) Key() partkey.Key   { return partkey.Of("t", p.n) }
-func (p *part) SuspendRateLimit()  { p.r.with(func() { p.hurried = true }) }
-func (*part) SetSourceEnd(*Ends)   {}
-func (p *part) SetPermit(v Permit) { p.r.with(func() { p.verdict = v }) }
+func (p *part) Key() partkey.Key       { return partkey.Of("t", p.n) }
+func (p *part) SuspendRateLimit()      { p.r.with(func() { p.hurried = true }) }
+func (*part) SetSourceEnd(*SourceEnds) {}
+func (p *part) SetPermit(v Permit)     { p.r.with(func() { p.verdict = v }) }
 
 func (*part) Producers() (*ledger.PartitionState, *producers.Table, int64) { return nil, nil, 0 }
 
@@ -184,8 +184,8 @@ func (p *part) WaitingFailover() (c *ledger.Command) {
 	return c
 }
 
-func (p *part) CatchUpProgress(string) (x catchup.Sight) {
-	p.r.with(func() { x = catchup.Sight{Mine: true, Agreed: true, Position: p.position} })
+func (p *part) CatchUpProgress(string) (x catchup.Observation) {
+	p.r.with(func() { x = catchup.Observation{Mine: true, Agreed: true, Position: p.position} })
 	return x
 }
 
@@ -208,7 +208,7 @@ func TestPartitionsAreReleasedTogetherAtTheSourcesEnd(t *testing.T) {
 	})
 	r.until("both are released", func() bool { return r.parts[0].verdict.Released && r.parts[1].verdict.Released })
 	r.with(func() {
-		require.Equal(t, Permit{Seq: 1, Released: true, Asked: true}, r.parts[1].verdict)
+		require.Equal(t, Permit{Seq: 1, Released: true, SourceResponded: true}, r.parts[1].verdict)
 		require.Equal(t, []string{"t"}, r.carried)
 	})
 	eventually(t, "the progress is removed", func() bool { return len(ledger.FailoverProgressNote.All(r.co.View)) == 0 })

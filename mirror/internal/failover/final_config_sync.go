@@ -14,32 +14,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// A planned failover, or stop, takes over the source's final configs, quotas and ACLs. It compares them with what the last
-// syncs applied, and only a difference costs another sync. That happens while the partitions are still mirrored,
-// because a topic that has become compacted must first write its live records again behind any dead ones (H1).
+// A planned failover copies the source's final configs, quotas and ACLs. It compares them with the values that the last syncs applied, and
+// syncs again only if they differ. This happens while the partitions are still being mirrored. The reason is that a topic which has become
+// compacted must first append its visible records again, after any hidden records (H1).
 
-// fenceLimit bounds the comparison and the syncs that follow it.
-const fenceLimit = 30 * time.Second
+// finalSyncTimeout limits the comparison of the final configs, together with the syncs that follow it.
+const finalSyncTimeout = 30 * time.Second
 
-// maxMissed bounds the topics that a report names.
+// maxMissed is the largest number of topics that a failover's report lists as not synced.
 const maxMissed = 1000
 
-// fence is one stop's comparison.
-type fence struct {
+// finalConfigSync is the state of the last sync of configs, quotas and ACLs before a failover. It makes sure that the sync runs only once.
+type finalConfigSync struct {
 	once    turn.Once[struct{}]
-	changed bool // a sync has run, and the stop has not looked at its partitions since
+	changed bool // A sync has run, and the failover has not checked its partitions since.
 }
 
-// carry compares and syncs once, and stores in the ledger what it has missed, for the failover's report. A further call waits for
-// the first.
-func (c *catchUp) carry(ctx context.Context) {
-	c.fence.once.Do(ctx, func() {
-		limit, cancel := context.WithTimeout(ctx, fenceLimit)
+// syncConfigs compares the source's configs, quotas and ACLs with the applied values, and syncs the differences. It stores in the ledger
+// what could not be synced, for the failover's report. Only the first call does the work, and later calls wait for it.
+func (c *catchUp) syncConfigs(ctx context.Context) {
+	c.configSync.once.Do(ctx, func() {
+		limit, cancel := context.WithTimeout(ctx, finalSyncTimeout)
 		defer cancel()
 		missed := confignote.SyncProblems{At: c.at}
 		var beside sync.WaitGroup
 		beside.Go(func() {
-			if err := c.s.Host.CarryACLs(limit); err != nil {
+			if err := c.s.Host.SyncFinalACLs(limit); err != nil {
 				missed.ACLs = err.Error()
 			}
 		})
@@ -47,8 +47,8 @@ func (c *catchUp) carry(ctx context.Context) {
 		for i, e := range c.s.Entities {
 			beside.Go(func() { errs[i] = e.Carry(limit) })
 		}
-		c.fence.changed, missed.Topics = c.s.Topics.SyncChangedConfigs(limit, c.topics())
-		for c.fence.changed && limit.Err() == nil && c.s.Host.Recompacts() {
+		c.configSync.changed, missed.Topics = c.s.Topics.SyncChangedConfigs(limit, c.topics())
+		for c.configSync.changed && limit.Err() == nil && c.s.Host.NeedsCompactionRestart() {
 			backoff.Sleep(limit, gatherPause)
 		}
 		beside.Wait()
@@ -59,15 +59,15 @@ func (c *catchUp) carry(ctx context.Context) {
 			}
 		}
 		if ctx.Err() != nil {
-			return // The caller has given up, so the errors may only come from that.
+			return // The caller's context has ended, which may be the only cause of the errors.
 		}
 		if len(missed.Topics)+len(kinds) == 0 && missed.ACLs == "" {
-			return // Everything was taken over, so there is nothing to report.
+			return // Everything was synced, so there is nothing to report.
 		}
 		c.s.log.Warn("a failover could not take over all of the source's configs and ACLs",
 			"topics", missed.Topics, "acls", missed.ACLs, "others", kinds)
 		for _, topic := range slices.Sorted(maps.Keys(missed.Topics))[min(len(missed.Topics), maxMissed):] {
-			delete(missed.Topics, topic) // the note must fit into the ledger
+			delete(missed.Topics, topic) // The list is shortened so that the note fits into the ledger.
 		}
 		maps.Copy(missed.Topics, kinds)
 		ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
@@ -78,20 +78,22 @@ func (c *catchUp) carry(ctx context.Context) {
 	})
 }
 
-// carried waits for the comparison. It returns false once after a sync, which may have restarted partitions.
-func (c *catchUp) carried(ctx context.Context) bool {
-	c.carry(ctx)
-	changed := c.fence.changed
-	c.fence.changed = false
+// configsSettled waits for the final sync of the configs. If configs had to be synced, the first call returns false, because the sync may
+// have restarted partitions.
+func (c *catchUp) configsSettled(ctx context.Context) bool {
+	c.syncConfigs(ctx)
+	changed := c.configSync.changed
+	c.configSync.changed = false
 	return !changed
 }
 
-// topics returns the stop's topics. A switch stops all, and its commands may still be arriving.
+// topics returns the failover's topics whose configs are copied from the source. For a switch these are all such topics of the mirror,
+// because the switch's commands may still be arriving.
 func (c *catchUp) topics() []string {
 	set := map[string]bool{}
-	maps.Copy(set, c.quiet.now())
+	maps.Copy(set, c.idle.snapshot())
 	c.eachBusy(func(e *ledger.Partition) {
-		if c.concerns(e) {
+		if c.includes(e) {
 			set[e.Topic] = true
 		}
 	})

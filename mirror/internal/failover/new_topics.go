@@ -18,16 +18,16 @@ import (
 )
 
 const (
-	// newTopicsWait is how long new topics get to be set up for a stop.
+	// newTopicsWait is how long a failover waits for the source's new topics to be set up on the destination.
 	newTopicsWait = time.Minute
-	// stopNotesLife is how long the notes of a stop stay in the ledger.
-	stopNotesLife = 7 * 24 * time.Hour
+	// failoverNotesRetention is how long the notes of a failover stay in the ledger.
+	failoverNotesRetention = 7 * 24 * time.Hour
 )
 
-// followOrders brings the source's new partitions into a failover, or stop. An order is the ledger entry that asks for that.
-// One instance carries each order out. All of them sync their topics when it has found something,
-// because each writes the first records of its own partitions.
-func (co *Coordinator) followOrders(ctx context.Context) {
+// watchOrders watches the ledger for orders, which are entries that request the source's new partitions to be included in a failover. One
+// instance carries out each order. If that instance finds new partitions, all instances sync their topics, because each instance writes the
+// first ledger entries of its own partitions.
+func (co *Coordinator) watchOrders(ctx context.Context) {
 	var work jobs.Keyed
 	defer work.Wait()
 	view := co.View
@@ -36,7 +36,7 @@ func (co *Coordinator) followOrders(ctx context.Context) {
 		began := time.Now()
 		for _, n := range ledger.FailoverOrderNote.All(view) {
 			o, a := view.FailoverOrder(n.ID, time.Now())
-			if o == nil || o.At.IsZero() { // an order that can't be read is left to the release that wrote it
+			if o == nil || o.At.IsZero() { // An unreadable order is left to the release that wrote it.
 				continue
 			}
 			if s := co.mirror(o.Mirror); s != nil && !a.Done && len(a.New) > 0 {
@@ -48,20 +48,20 @@ func (co *Coordinator) followOrders(ctx context.Context) {
 			switch {
 			case !co.Owned.Has(o.LedgerPartition):
 			case !a.Done:
-				work.Start(n, func() { co.answerOrder(ctx, n.ID, o, a) })
-			case time.Since(o.At) > stopNotesLife:
+				work.Start(n, func() { co.executeOrder(ctx, n.ID, o, a) })
+			case time.Since(o.At) > failoverNotesRetention:
 				work.Start(n, func() { co.dropOrder(ctx, n.ID) })
 			}
 		}
-		// The look walks all notes, so it is rarer in a ledger that has many.
-		backoff.Sleep(ctx, max(lookPause, 50*time.Since(began)))
+		// Each scan goes through all notes, so a ledger with many notes is scanned less often.
+		backoff.Sleep(ctx, max(scanPause, 50*time.Since(began)))
 		backoff.SleepOrWake(ctx, time.Second, changed)
 	}
 }
 
-// dropOrder deletes an old order, and progress notes that killed instances left.
+// dropOrder deletes an old order from the ledger, together with the progress notes that killed instances have left behind.
 func (co *Coordinator) dropOrder(ctx context.Context, id string) {
-	old := ledger.FailoverProgressNote.Expired(co.View, func(_ string, p *ledger.FailoverProgress) bool { return time.Since(p.At) > stopNotesLife })
+	old := ledger.FailoverProgressNote.Expired(co.View, func(_ string, p *ledger.FailoverProgress) bool { return time.Since(p.At) > failoverNotesRetention })
 	co.dropNotes(ctx, append(old, ledger.FailoverOrderNote.Tombstone(id), ledger.FailoverTopicsNote.Tombstone(id))...)
 }
 
@@ -73,11 +73,12 @@ func (co *Coordinator) dropNotes(ctx context.Context, notes ...*ledger.Note) {
 	}
 }
 
-// answerOrder goes on from a, which an earlier try may have written.
-func (co *Coordinator) answerOrder(ctx context.Context, id string, o *ledger.FailoverOrder, a ledger.FailoverTopics) {
+// executeOrder includes the source's new partitions in a failover, as the order o requests. It continues from a, the partial result that an
+// earlier try may have stored.
+func (co *Coordinator) executeOrder(ctx context.Context, id string, o *ledger.FailoverOrder, a ledger.FailoverTopics) {
 	ctx, cancel := context.WithDeadline(ctx, o.At.Add(ledger.FailoverOrderTTL))
 	defer cancel()
-	w := &orderWork{co: co, s: co.mirror(o.Mirror), id: id, order: o, answer: a}
+	w := &newTopicsTask{co: co, s: co.mirror(o.Mirror), id: id, order: o, result: a}
 	if err := w.run(ctx); err != nil && !errors.Is(err, errOrderReplaced) && ctx.Err() == nil {
 		co.Logger.Warn("a failover could not take in the source's new topics, and tries again", "mirror", o.Mirror, "err", err)
 		backoff.Sleep(ctx, time.Second)
@@ -89,25 +90,26 @@ var (
 	errListOutdated  = errors.New("the source has deleted a topic since it was listed")
 )
 
-// orderWork answers one order.
-type orderWork struct {
+// newTopicsTask is the task that finds the topics and partitions which are new on the source, and includes them in one failover. It stores
+// its result in the ledger.
+type newTopicsTask struct {
 	co     *Coordinator
 	s      *Mirror // nil if this instance doesn't have the mirror
 	id     string
 	order  *ledger.FailoverOrder
-	answer ledger.FailoverTopics
-	found  map[string]kadm.TopicDetail // the source's selected topics
+	result ledger.FailoverTopics
+	found  map[string]kadm.TopicDetail // the source's topics that the mirror selects
 }
 
-func (w *orderWork) run(ctx context.Context) error {
+func (w *newTopicsTask) run(ctx context.Context) error {
 	for {
-		all, err := w.list(ctx)
+		all, err := w.listSourceTopics(ctx)
 		if err != nil {
-			w.answer.Error = err.Error()
-			w.answer.New = nil
+			w.result.Error = err.Error()
+			w.result.New = nil
 			break
 		}
-		err = w.carry(ctx, all)
+		err = w.syncTopics(ctx, all)
 		if err == nil {
 			break
 		}
@@ -115,36 +117,37 @@ func (w *orderWork) run(ctx context.Context) error {
 			return err
 		}
 	}
-	w.answer.Done = true
-	return w.tell(ctx)
+	w.result.Done = true
+	return w.storeResult(ctx)
 }
 
-// carry takes deletions first, because they free the names of topics that were created again.
-func (w *orderWork) carry(ctx context.Context, all map[string]int32) error {
+// syncTopics applies the source's topic deletions, and then includes the new partitions. Deletions come first, because they free the names
+// of topics that were created again.
+func (w *newTopicsTask) syncTopics(ctx context.Context, all map[string]int32) error {
 	kept, err := w.s.Topics.SyncFailoverDeletions(ctx, w.order, w.found, newTopicsWait)
 	if err == nil {
-		err = w.bringIn(ctx, all)
-		maps.Copy(w.answer.LeftOut, kept)
+		err = w.includeNewPartitions(ctx, all)
+		maps.Copy(w.result.LeftOut, kept)
 	}
 	return err
 }
 
-func (w *orderWork) current() error {
+func (w *newTopicsTask) checkCurrent() error {
 	if o, _ := w.co.View.FailoverOrder(w.id, time.Now()); o == nil || !o.At.Equal(w.order.At) {
 		return errOrderReplaced
 	}
 	return nil
 }
 
-func (w *orderWork) tell(ctx context.Context) error {
-	if err := w.current(); err != nil {
+func (w *newTopicsTask) storeResult(ctx context.Context) error {
+	if err := w.checkCurrent(); err != nil {
 		return err
 	}
-	return w.co.Writer.PutNotes(ctx, ledger.FailoverTopicsNote.New(w.id, w.answer))
+	return w.co.Writer.PutNotes(ctx, ledger.FailoverTopicsNote.New(w.id, w.result))
 }
 
-// list returns the source's topics that the order means, with their numbers of partitions.
-func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
+// listSourceTopics returns the source's topics that match the order, with their numbers of partitions.
+func (w *newTopicsTask) listSourceTopics(ctx context.Context) (map[string]int32, error) {
 	match, err := w.order.Matcher()
 	if err != nil {
 		return nil, err
@@ -152,10 +155,10 @@ func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
 	if w.s == nil {
 		return nil, errors.New("the mirror is not in the configuration of every instance")
 	}
-	wait := w.s.firstPatience()
-	ctx, cancel := context.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence))
+	wait := w.s.firstTimeouts()
+	ctx, cancel := context.WithTimeoutCause(ctx, wait.Total, fmt.Errorf("no answer within %v", wait.Total))
 	defer cancel()
-	resp, err := w.s.Source.AllTopics(ctx, wait.Knock)
+	resp, err := w.s.Source.AllTopics(ctx, wait.DialAfter)
 	if err != nil {
 		return nil, err
 	}
@@ -172,11 +175,11 @@ func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
 	return out, nil
 }
 
-// isWrongCluster reports whether the cluster id in a response shows that it has not come from the mirror's source.
-func (w *orderWork) isWrongCluster(id string) bool {
+// isWrongCluster reports whether the cluster id in a response shows that the response has not come from the mirror's source.
+func (w *newTopicsTask) isWrongCluster(id string) bool {
 	switch {
 	case id == "":
-		return false // The response names no cluster.
+		return false // The response contains no cluster id.
 	case id == w.co.ClusterID():
 		return true // source.bootstrap leads to the destination itself.
 	}
@@ -184,15 +187,15 @@ func (w *orderWork) isWrongCluster(id string) bool {
 	return w.s.Topics.Cluster() != "" && id != w.s.Topics.Cluster()
 }
 
-// bringIn starts to mirror the partitions that the stop missed, and gives them the stop command too.
-func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
-	a := &w.answer
+// includeNewPartitions begins to mirror the partitions that the failover has missed, and gives them the failover command too.
+func (w *newTopicsTask) includeNewPartitions(ctx context.Context, all map[string]int32) error {
+	a := &w.result
 	before := a.New
 	a.New = map[string]int32{}
 	a.LeftOut = map[string]string{}
 	began := time.Now()
 	for topic, n := range all {
-		cs, whole, err := w.needed(ctx, began, topic, n)
+		cs, whole, err := w.missingCommands(ctx, began, topic, n)
 		if err != nil {
 			return err
 		}
@@ -203,24 +206,24 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 	if len(a.New) == 0 {
 		return nil
 	}
-	if err := w.tell(ctx); err != nil {
+	if err := w.storeResult(ctx); err != nil {
 		return err
 	}
 	limit, cancel := context.WithTimeout(ctx, newTopicsWait)
 	defer cancel()
 	syncErr := w.s.Topics.SyncNow(limit)
-	for open := maps.Clone(a.New); len(open) > 0; backoff.Sleep(ctx, lookPause) {
-		if err := errors.Join(ctx.Err(), w.current()); err != nil {
+	for open := maps.Clone(a.New); len(open) > 0; backoff.Sleep(ctx, scanPause) {
+		if err := errors.Join(ctx.Err(), w.checkCurrent()); err != nil {
 			return err
 		}
 		var commands []ledger.Command
 		for topic, n := range open {
-			cs, whole, err := w.needed(ctx, began, topic, n)
+			cs, whole, err := w.missingCommands(ctx, began, topic, n)
 			if err != nil {
 				return err
 			}
 			if !whole && !w.leaveOut(topic, errors.Join(syncErr, limit.Err())) {
-				if w.s.Topics.DeletedOnSource(limit, w.found[topic]) { // no sync would ever set it up
+				if w.s.Topics.DeletedOnSource(limit, w.found[topic]) { // The source has deleted the topic, so no sync would ever set it up.
 					return errListOutdated
 				}
 				continue
@@ -235,35 +238,37 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 	return nil
 }
 
-// leaveOut reports whether it is useless to wait for a topic, and notes why.
-func (w *orderWork) leaveOut(topic string, trouble error) bool {
+// leaveOut reports whether waiting for a topic is useless. If so, it removes the topic from the result's new topics, and stores the reason.
+func (w *newTopicsTask) leaveOut(topic string, trouble error) bool {
 	switch err := w.s.Topics.Err(topic); {
-	case topics.IsExpectedRefusal(err): // the source has only a copy, or a topic that was deleted here
+	case topics.IsExpectedRefusal(err): // The source's topic is only a copy, or the topic was deleted on the destination.
 	case err != nil:
-		w.answer.LeftOut[topic] = err.Error()
+		w.result.LeftOut[topic] = err.Error()
 	case w.s.Topics.AllStopped(topic):
-		w.answer.LeftOut[topic] = "the source's topic has partitions that the STOPPED topic here lacks"
+		w.result.LeftOut[topic] = "the source's topic has partitions that the STOPPED topic here lacks"
 	case trouble != nil:
-		w.answer.LeftOut[topic] = "it could not be set up: " + trouble.Error()
+		w.result.LeftOut[topic] = "it could not be set up: " + trouble.Error()
 	default:
 		return false
 	}
-	delete(w.answer.New, topic)
+	delete(w.result.New, topic)
 	return true
 }
 
-// needed returns the commands that a topic's partitions still need. whole reports whether all n partitions exist on the
-// destination. The stop's own commands may reach this instance after its order, so one counts as missing only in a view that
-// has been read since began. That is not waited for if none seems to be missing.
-func (w *orderWork) needed(ctx context.Context, began time.Time, topic string, n int32) (_ []ledger.Command, whole bool, _ error) {
-	if parts, whole := w.missed(w.co.View, topic, n); len(parts) == 0 {
+// missingCommands returns the failover commands that a topic's partitions still need. whole reports whether all n partitions exist on the
+// destination.
+//
+// The failover's own commands may reach this instance later than its order. So if a command seems to be missing, missingCommands first
+// waits until the ledger has been read to its end since began, and then checks again.
+func (w *newTopicsTask) missingCommands(ctx context.Context, began time.Time, topic string, n int32) (_ []ledger.Command, whole bool, _ error) {
+	if parts, whole := w.partitionsWithoutCommand(w.co.View, topic, n); len(parts) == 0 {
 		return nil, whole, nil
 	}
 	now, err := w.co.View.Sync(ctx, began)
 	if err != nil {
 		return nil, false, err
 	}
-	parts, whole := w.missed(now.View(), topic, n)
+	parts, whole := w.partitionsWithoutCommand(now.View(), topic, n)
 	var cs []ledger.Command
 	for _, r := range parts {
 		cs = append(cs, ledger.Command{
@@ -274,9 +279,9 @@ func (w *orderWork) needed(ctx context.Context, began time.Time, topic string, n
 	return cs, whole, nil
 }
 
-// missed returns the ledger's records of those of a topic's n partitions that still need a stop command. view is the ledger as it was
-// read. whole is as for needed.
-func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*ledger.PartitionState, whole bool) {
+// partitionsWithoutCommand returns the states of those of a topic's n partitions that still need a failover command, according to view.
+// whole reports whether all n partitions exist on the destination.
+func (w *newTopicsTask) partitionsWithoutCommand(view *ledger.View, topic string, n int32) (parts []*ledger.PartitionState, whole bool) {
 	o := w.order
 	whole = n > 0
 	for i := range n {
@@ -291,12 +296,12 @@ func (w *orderWork) missed(view *ledger.View, topic string, n int32) (parts []*l
 		}
 		switch {
 		case o.DiscoverOnly:
-			// The order asks only that new partitions are mirrored, and not that they are failed over.
+			// The order requests only that new partitions are mirrored, and not that they are failed over.
 		case r.Desired == epoch.StateStopped:
-			// The partition is failed over already, or on its way there.
+			// The partition has failed over already, or is failing over.
 		case e.Pending(), c != nil && !c.At.Before(o.At):
-			// The ledger keeps one command for each partition. A stop would replace one that the partition has yet to obey, or
-			// one that was given with this order or after it.
+			// The ledger keeps only one command for each partition. A new command would replace a command that is still pending, or that
+			// was given with this order or after it.
 		default:
 			parts = append(parts, r)
 		}

@@ -13,14 +13,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// NoteProducers makes the ledger entry, or note, by which the source's producers are recognised after a partition's failover, or stop.
-// It returns nil if none is to be stored. b is the partition's state that is about to be written as STOPPED, and end is the first
-// source offset that is not here.
-type NoteProducers func(ctx context.Context, k partkey.Key, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error)
+// ProducersNoteFunc is a function that builds the ledger entry with the state of the source's producers when a partition fails over. The
+// proxy uses the entry to recognise producers that move to the destination.
+//
+// The function returns nil if no entry is to be stored. b is the partition's state that is about to be written as STOPPED, and end is the
+// first source offset that was not mirrored.
+type ProducersNoteFunc func(ctx context.Context, k partkey.Key, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error)
 
-// ProducerNotes returns the function for a mirror, which need not be configured here.
-func (co *Coordinator) ProducerNotes(mirror string) NoteProducers {
-	txns := &sourceTxns{s: co.mirror(mirror)}
+// ProducerNotes returns the [ProducersNoteFunc] for a mirror. The mirror need not be configured on this instance.
+func (co *Coordinator) ProducerNotes(mirror string) ProducersNoteFunc {
+	txns := &sourceTxnCache{s: co.mirror(mirror)}
 	return func(ctx context.Context, k partkey.Key, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error) {
 		view := co.View
 		if !ledger.AllSupportMoves(view.Instances(), time.Now()) {
@@ -32,21 +34,22 @@ func (co *Coordinator) ProducerNotes(mirror string) NoteProducers {
 		if err := view.UnreadableEntries()[ledger.ProducersNote.Tombstone(next.Key()).Key()]; err != nil {
 			co.Logger.Warn("producers that move here are not recognised: restart them",
 				"topic", k.Topic, "partition", k.Partition, "err", err)
-			return nil, nil // such an entry is never overwritten, and must not hold up a failover
+			return nil, nil // An unreadable ledger entry is never overwritten, and must not delay a failover.
 		}
 		stop := co.withSaved(k, t, end).Stop(producers.HomeOf(b.Self.Cluster), end)
 		if was := view.FailoverProducers(next); was != nil && was.End == end && t.Next() == 0 {
-			return nil, nil // the owner before this one got as far as the note
+			return nil, nil // The instance that mirrored the partition before has already stored the note.
 		}
 		stop.Lineage = next.Lineage
 		stop.Generation = b.Log.LastGen
-		txns.describe(ctx, stop, fencedBy(view, mirror, k))
-		return stopNote(next.Key(), stop), nil
+		txns.describe(ctx, stop, fencingAttempt(view, mirror, k))
+		return producersNote(next.Key(), stop), nil
 	}
 }
 
-// fencedBy returns the attempt whose fence has halted the source for a stop that is due, or 0.
-func fencedBy(view *ledger.View, mirror string, k partkey.Key) int64 {
+// fencingAttempt returns the number of the switch attempt that has halted the writes to the source, if the partition is failing over after
+// that switch. Otherwise it returns 0.
+func fencingAttempt(view *ledger.View, mirror string, k partkey.Key) int64 {
 	if e := view.Partition(k.Topic, k.Partition); view.FailoverDue(e) {
 		if d := completenote.Of(view, mirror, e.Command.At); d != nil && !d.Lost() {
 			return view.ClientLocation(mirror).Attempt
@@ -55,8 +58,8 @@ func fencedBy(view *ledger.View, mirror string, k partkey.Key) int64 {
 	return 0
 }
 
-// stopNote returns a note with as many of the newest producers as fit.
-func stopNote(key string, stop *producers.Stop) *ledger.Note {
+// producersNote returns a ledger note with as many of the newest producers as fit.
+func producersNote(key string, stop *producers.Stop) *ledger.Note {
 	for {
 		if n := ledger.ProducersNote.New(key, *stop); len(n.Value) <= ledger.MaxNoteBytes || len(stop.Producers) == 0 {
 			return n
@@ -65,55 +68,54 @@ func stopNote(key string, stop *producers.Stop) *ledger.Note {
 	}
 }
 
-// A stop must not wait long for a source that is gone: the coordinators get
-// coordinatorWait to answer, and after a failure they are left alone for
-// coordinatorPause.
+// A failover must not wait long for a lost source. The source's transaction coordinators get coordinatorWait to respond, and after a
+// failure they are not queried again for coordinatorPause.
 const (
 	coordinatorWait  = 2 * time.Second
 	coordinatorPause = 30 * time.Second
 )
 
-// sourceTxns asks the source's transaction coordinators, once for all partitions
-// that stop together.
-type sourceTxns struct {
+// sourceTxnCache caches the state of the source's transactions, as its transaction coordinators describe them. It lets all partitions that
+// fail over together share one query.
+type sourceTxnCache struct {
 	s *Mirror
 
-	turn  turn.Turn // guards the fields below, also while they are asked
-	good  time.Time // found serves the stops up to this time
-	fence int64     // it also serves all those behind this attempt's fence, unless that is 0
-	found map[int64]*producers.Coordinator
+	turn       turn.Turn // guards the fields below, also during the query
+	validUntil time.Time // found is valid for failovers up to this time
+	attempt    int64     // found is also valid for all failovers of this switch attempt, unless attempt is 0
+	found      map[int64]*producers.Coordinator
 }
 
-func (c *sourceTxns) describe(ctx context.Context, stop *producers.Stop, fence int64) {
+func (c *sourceTxnCache) describe(ctx context.Context, stop *producers.Stop, attempt int64) {
 	for id, p := range stop.Producers {
 		if c.s != nil && p.InTransactions() {
-			p.Coordinator = c.since(ctx, stop.At, fence)[id]
+			p.Coordinator = c.get(ctx, stop.At, attempt)[id]
 		}
 	}
 }
 
-// since returns the source's transactions by producer id, for a partition that has stopped at a time. fence numbers the attempt of
-// a switch that makes the source's clients wait, and is 0 without one.
-func (c *sourceTxns) since(ctx context.Context, at time.Time, fence int64) map[int64]*producers.Coordinator {
+// get returns the source's transactions by producer id, for a partition that failed over at the time at. attempt is the number of the
+// switch attempt that makes the source's clients wait, or 0 if there is none.
+func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) map[int64]*producers.Coordinator {
 	if c.turn.Take(ctx) != nil {
 		return nil
 	}
 	defer c.turn.End()
-	// Asking for each partition would delay the failover. The last result serves all partitions that have stopped by c.good.
-	// It also serves all of one attempt of a switch, because the clients can't change their transactions while they wait.
-	sameFence := fence != 0 && fence == c.fence
-	if !at.After(c.good) || sameFence {
+	// A query for each partition would delay the failover. So the last result is reused for all partitions that failed over by
+	// c.validUntil. It is also reused within one attempt of a switch, because clients can't change their transactions while they wait.
+	sameAttempt := attempt != 0 && attempt == c.attempt
+	if !at.After(c.validUntil) || sameAttempt {
 		return c.found
 	}
-	c.good = time.Now()
-	c.fence = fence
+	c.validUntil = time.Now()
+	c.attempt = attempt
 	c.found = map[int64]*producers.Coordinator{}
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
 	all, err := c.s.admin.DescribeTransactions(ctx)
 	if err != nil {
-		c.good = c.good.Add(coordinatorPause)
-		c.fence = 0
+		c.validUntil = c.validUntil.Add(coordinatorPause)
+		c.attempt = 0
 		c.s.log.Info("the source did not describe its transactions: a commit that is sent again is judged by the mirrored markers alone",
 			"err", err)
 		return c.found
@@ -129,20 +131,20 @@ func (c *sourceTxns) since(ctx context.Context, at time.Time, fence int64) map[i
 	return c.found
 }
 
-// expireProducers saves and expires the notes about producers until ctx ends.
-func (co *Coordinator) expireProducers(ctx context.Context) {
+// maintainProducerNotes saves and expires the ledger notes about the source's producers, until ctx ends.
+func (co *Coordinator) maintainProducerNotes(ctx context.Context) {
 	tick := time.NewTicker(time.Hour)
 	defer tick.Stop()
-	look := time.NewTicker(time.Second)
-	defer look.Stop()
+	saveTick := time.NewTicker(time.Second)
+	defer saveTick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
-			co.saver.look(true)
+			co.saver.collect(true)
 			co.saver.save(ctx)
 			return
-		case <-look.C:
-			co.saver.look(false)
+		case <-saveTick.C:
+			co.saver.collect(false)
 			co.saver.save(ctx)
 		case now := <-tick.C:
 			if err := co.Expire(ctx, now); err != nil && ctx.Err() == nil {
@@ -152,14 +154,14 @@ func (co *Coordinator) expireProducers(ctx context.Context) {
 	}
 }
 
-// Expire removes what the notes say about producers that are older than their retention.
+// Expire removes from the ledger the information about producers that is older than its retention.
 func (co *Coordinator) Expire(ctx context.Context, now time.Time) error {
-	return errors.Join(co.expireStops(ctx, now), co.expireSaved(ctx, now))
+	return errors.Join(co.expireFailoverNotes(ctx, now), co.expireSaved(ctx, now))
 }
 
-// expireStops takes the producers out of the notes that are older than their
-// retention, and deletes the notes of partitions that are gone.
-func (co *Coordinator) expireStops(ctx context.Context, now time.Time) error {
+// expireFailoverNotes empties the list of producers in each failover's ledger note that is older than its retention. If the note's
+// partition is gone, it deletes the note.
+func (co *Coordinator) expireFailoverNotes(ctx context.Context, now time.Time) error {
 	for _, n := range ledger.ProducersNote.All(co.View) {
 		k, err := ledger.ParseKey([]byte(n.ID))
 		if err != nil || !co.Owned.Has(k.LedgerPartition()) {
@@ -171,11 +173,11 @@ func (co *Coordinator) expireStops(ctx context.Context, now time.Time) error {
 		case p == nil:
 			err = co.Writer.PutNotes(ctx, n.Tombstone())
 		case p.Record == nil:
-			// The ledger has no state of the partition, so another failover of it may be under way.
+			// The ledger has no state for the partition, so another failover of the partition may be under way.
 		case p.Record.State == epoch.StateStopping || p.Pending():
-			// The partition is STOPPING or has yet to obey a command. It may be about to write a new note, which must not be overwritten.
+			// The partition is STOPPING or has a pending command. It may be about to write a new note, which must not be overwritten.
 		case co.View.Note(n.Subject, n.ID) != n:
-			// The note has changed since it was listed, and a new stop's note must not be overwritten.
+			// The note has changed since it was listed, and a new failover's note must not be overwritten.
 		case len(stop.Producers) > 0:
 			stop.Producers = nil
 			err = co.Writer.PutNotes(ctx, ledger.ProducersNote.New(n.ID, *stop))

@@ -12,58 +12,65 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// A partition's table of producers lives in its owner's memory, and mirroring refills
-// it within moments. It is saved only when a stop may come before that: when the source
-// is away, and when the manager ends for a restart or a reload.
+// The table of a partition's producers is kept in the memory of the instance that mirrors the partition. After a restart, mirroring refills
+// the table within moments. So the table is saved to the ledger only when a failover might come sooner: while the source is unreachable,
+// and when the mirror shuts down for a restart or a reload.
 const (
-	savedProducers    = 256 // the newest of each partition
+	maxSavedProducers = 256 // how many of each partition's newest producers are saved
 	saveProducersWait = 2 * time.Second
 )
 
-// SavedNote holds the source's producers between two owners.
-var SavedNote = ledger.Declare[savedTable]("producers-saved", ledger.PerPartition, "9fd705b")
+// SavedNote holds the source's producers while a partition moves to another instance.
+var SavedNote = ledger.Declare[savedProducerTable]("producers-saved", ledger.PerPartition, "9fd705b")
 
-// savedTable is the value of such a note, which is an entry of the ledger. It is valid until the log is cut. Lineage names one
-// unbroken history of the log, and CutAt rises with each cut. Next is the source offset up to which the table has seen the batches.
-type savedTable struct {
-	At      time.Time `json:"at"`
-	Lineage string    `json:"lineage"`
-	CutAt   int64     `json:"cutAt"`
+// savedProducerTable is a snapshot of the source's producers of one partition, stored in the ledger so that another instance can recognise
+// their retried batches after a failover. It is valid until the partition's log is truncated or replaced.
+type savedProducerTable struct {
+	At time.Time `json:"at"`
+	// Lineage is the id of the log's history, and CutAt rises with each truncation. Together they identify the log for which the table is
+	// valid.
+	Lineage string `json:"lineage"`
+	CutAt   int64  `json:"cutAt"`
 	producers.Saved
 
-	left bool // the partition had left this instance, at some time before At; it is not stored
+	copiedAfterLoss bool // copiedAfterLoss means that this instance had lost the partition at some time before At. The field is not stored.
 }
 
-// describes reports whether s is about the log that a partition has now. Either may be nil.
-func (s *savedTable) describes(p *ledger.Partition) bool {
+// describes reports whether s is valid for the partition's current log. Both s and p may be nil.
+func (s *savedProducerTable) describes(p *ledger.Partition) bool {
 	if s == nil || !topics.Bound(p) {
-		return false // Nothing is saved, or the log is no copy now: it is unknown, STOPPED, or not yet cut by its failback.
+		// No table is saved, or the partition is not a copy now: it is unknown, or STOPPED, or its failback has not truncated it yet.
+		return false
 	}
-	// After the log was replaced or cut, the table could name batches that the log lacks.
+	// After the log was replaced or truncated, the table could refer to batches that are no longer in the log.
 	return s.Lineage == p.Record.Lineage && s.CutAt == p.Record.CutAt
 }
 
-// overtakes reports whether s reaches further than another table, because a later owner was quicker to save. s may be nil.
-func (s *savedTable) overtakes(other *savedTable) bool {
+// supersedes reports whether s should be kept instead of other. That is the case if an instance that mirrored the partition later has saved
+// s first, and s reaches a higher source offset. s may be nil.
+func (s *savedProducerTable) supersedes(other *savedProducerTable) bool {
 	switch {
 	case s == nil:
 		return false
 	case s.Lineage != other.Lineage || s.CutAt < other.CutAt:
-		return false // It is about another log, or from before a cut that the other table knows of.
+		return false // s belongs to another log, or dates from before a truncation that other already reflects.
 	case s.Next <= other.Next:
-		return false // It reaches no further.
+		return false // s reaches no higher offset than other.
 	}
-	// The later time shows the later owner. But if the other table was copied only after its instance had lost the partition, its
-	// time is too late, and so proves nothing.
-	return other.left || s.At.After(other.At)
+	// Normally the table with the later time comes from the later instance. But if other was copied only after its instance had lost the
+	// partition, its time is misleadingly late, and is ignored.
+	return other.copiedAfterLoss || s.At.After(other.At)
 }
 
-// withSaved returns a table together with what the partition's earlier owner saved, or has yet to save.
+// withSaved returns the producer table t, merged with the table from the instance that mirrored the partition before. That earlier table
+// may be in the ledger, or still in co.Unsaved.
 func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *producers.Table {
-	u := co.Unsaved.get(k)                                                    // before the ledger, to which it may be moving just now
-	s, _ := SavedNote.Get(co.View, ledger.PartitionKey(k.Topic, k.Partition)) // the table itself says from where on it is whole
+	// Unsaved is read before the ledger, because the table may be moving from Unsaved to the ledger just now.
+	u := co.Unsaved.get(k)
+	// An error can be ignored, because the table itself says from which offset on it is complete.
+	s, _ := SavedNote.Get(co.View, ledger.PartitionKey(k.Topic, k.Partition))
 	p := co.View.Partition(k.Topic, k.Partition)
-	if u.describes(p) && !s.overtakes(u) {
+	if u.describes(p) && !s.supersedes(u) {
 		s = u
 	}
 	if !s.describes(p) || s.Producers.Check() != nil {
@@ -72,31 +79,35 @@ func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *
 	return t.After(s.Saved, end)
 }
 
-// tableSaver remembers the partitions that run here. At the manager's end they may have left their engines.
+// tableSaver saves each partition's table of the source's producers to the ledger, when the source is unreachable or the partition leaves
+// this instance. It keeps its own list of the partitions, because at a shutdown the mirror may already have dropped them.
 type tableSaver struct {
 	co      *Coordinator
-	mirrors map[*Mirror]*tables
+	mirrors map[*Mirror]*mirrorTables
 	failing bool
 }
 
-// tables are those of one mirror.
-type tables struct {
-	seen    active.Cursor
-	copied  map[Partition]int64 // the position at which each was last copied
-	changed map[Partition]bool  // since then
+// mirrorTables tracks which partitions of one mirror have a changed table of the source's producers, so that only changed tables are saved
+// to the ledger.
+type mirrorTables struct {
+	cursor  active.Cursor
+	copied  map[Partition]int64 // the source offset at which each partition's table was last copied
+	changed map[Partition]bool  // the partitions that have changed since their table was last copied
 }
 
-// look copies into Unsaved the tables of sources that are away, and of partitions that have left.
-func (v *tableSaver) look(ending bool) {
+// collect copies producer tables into Unsaved: those of partitions that have left this instance, and the changed tables of mirrors whose
+// source is unreachable. With ending, it copies all changed tables.
+func (v *tableSaver) collect(ending bool) {
 	for s, t := range v.mirrors {
-		changed, lost := s.Host.Changed(&t.seen)
+		changed, lost := s.Host.Changed(&t.cursor)
 		for _, p := range changed {
 			t.changed[p] = true
 			if _, known := t.copied[p]; !known {
 				t.copied[p] = 0
 			}
 		}
-		if lost { // these go first, because the table of a partition that has come back builds on them
+		if lost {
+			// Partitions that have left are copied first, because the table of a partition that has come back builds on its earlier table.
 			for p := range t.copied {
 				if !s.runs(p) {
 					v.copy(t, p, true)
@@ -104,7 +115,7 @@ func (v *tableSaver) look(ending bool) {
 				}
 			}
 		}
-		if ending || s.Source.Away() {
+		if ending || s.Source.Unreachable() {
 			for p := range t.changed {
 				v.copy(t, p, false)
 			}
@@ -116,16 +127,16 @@ func (s *Mirror) runs(p Partition) bool {
 	return s.Host.Partition(p.Key().Topic, p.Key().Partition) == p
 }
 
-func (v *tableSaver) copy(t *tables, p Partition, left bool) {
+func (v *tableSaver) copy(t *mirrorTables, p Partition, afterLoss bool) {
 	delete(t.changed, p)
 	rec, table, next := p.Producers()
 	if rec == nil || next == 0 || next == t.copied[p] {
 		return
 	}
 	t.copied[p] = next
-	s := &savedTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt, left: left}
+	s := &savedProducerTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt, copiedAfterLoss: afterLoss}
 	s.Saved = v.co.withSaved(p.Key(), table, next).Save()
-	s.Producers.Keep(savedProducers)
+	s.Producers.Keep(maxSavedProducers)
 	if len(s.Producers) > 0 {
 		v.co.Unsaved.put(p.Key(), s)
 	}
@@ -140,13 +151,14 @@ func (v *tableSaver) save(ctx context.Context) {
 	for k, s := range unsaved.all() {
 		id := ledger.PartitionKey(k.Topic, k.Partition)
 		if !understood || !s.describes(view.Partition(k.Topic, k.Partition)) || deletenote.Of(view, k.Topic).CopyGone() {
-			// A note would outlive a deleted topic. But an import of the ledger may yet bring the partition back.
+			// The table is not saved now, for one because its note would outlive a deleted topic. It is kept in memory for a while, because
+			// an import of the ledger may still restore the partition.
 			if time.Since(s.At) >= producers.KeptFor {
 				unsaved.forget(k)
 			}
 			continue
 		}
-		if stored, _ := SavedNote.Get(view, id); stored.overtakes(s) { // a note that can't be read is of no use to anybody
+		if stored, _ := SavedNote.Get(view, id); stored.supersedes(s) { // An unreadable note is useless, and is overwritten.
 			unsaved.forget(k)
 			continue
 		}
@@ -165,17 +177,17 @@ func (v *tableSaver) save(ctx context.Context) {
 	v.failing = err != nil
 }
 
-// Finish saves what the partitions have seen since Run ended. Call it when none of them runs any more.
+// Finish saves the changes to the partitions' producer tables since Run ended. Call it when no partition runs any more.
 func (co *Coordinator) Finish(ctx context.Context) {
-	co.saver.look(true)
-	if !co.saver.failing { // the process must not wait twice for a ledger that is away
+	co.saver.collect(true)
+	if !co.saver.failing { // If the last save has failed, the shutdown must not wait for the unreachable ledger a second time.
 		co.saver.save(ctx)
 	}
 }
 
 // expireSaved deletes the saved tables that are older than their retention.
 func (co *Coordinator) expireSaved(ctx context.Context, now time.Time) error {
-	return co.Writer.PutNotes(ctx, SavedNote.Expired(co.View, func(id string, s *savedTable) bool {
+	return co.Writer.PutNotes(ctx, SavedNote.Expired(co.View, func(id string, s *savedProducerTable) bool {
 		return co.Owned.Has(ledger.PartitionFor(id, ledger.Partitions)) && now.Sub(s.At) >= producers.Retention
 	})...)
 }

@@ -7,42 +7,44 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Unsaved holds the tables of producers that the ledger has not taken yet. All partitions leave an instance when the destination
-// is away or its ledger is replaced, and only that instance knows their last batches afterwards (W3). So an Unsaved may outlive its
-// Coordinator, and the next one saves the tables. The zero value is ready.
-type Unsaved struct {
+// UnsavedProducers holds in memory the tables of the source's producers that have not been stored in the ledger yet. The zero value is
+// ready for use.
+//
+// An instance loses all its partitions when the destination is unreachable or its ledger is replaced. Only that instance then knows the
+// producers' last batches (W3). So an UnsavedProducers may outlive its Coordinator, and the next Coordinator saves the tables.
+type UnsavedProducers struct {
 	mu     sync.Mutex
-	tables map[partkey.Key]*savedTable // only a tableSaver changes the map, and nobody changes its values
+	tables map[partkey.Key]*savedProducerTable // Only a tableSaver changes the map, and the values are immutable.
 }
 
-func (u *Unsaved) get(k partkey.Key) *savedTable {
+func (u *UnsavedProducers) get(k partkey.Key) *savedProducerTable {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.tables[k]
 }
 
-func (u *Unsaved) all() map[partkey.Key]*savedTable {
+func (u *UnsavedProducers) all() map[partkey.Key]*savedProducerTable {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return maps.Clone(u.tables)
 }
 
-func (u *Unsaved) put(k partkey.Key, s *savedTable) {
+func (u *UnsavedProducers) put(k partkey.Key, s *savedProducerTable) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.tables == nil {
-		u.tables = map[partkey.Key]*savedTable{}
+		u.tables = map[partkey.Key]*savedProducerTable{}
 	}
 	u.tables[k] = s
 }
 
-func (u *Unsaved) forget(keys ...partkey.Key) {
+func (u *UnsavedProducers) forget(keys ...partkey.Key) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, k := range keys {
 		delete(u.tables, k)
 	}
 	if len(u.tables) == 0 {
-		u.tables = nil // an empty map keeps its size, and would be copied every second
+		u.tables = nil // An emptied map keeps its allocated size, and would be cloned every second.
 	}
 }

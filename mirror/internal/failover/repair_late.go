@@ -16,31 +16,33 @@ import (
 )
 
 const (
-	watchEvery = 5 * time.Second // or the mirror's refresh interval, if that is shorter
-	lateLogGap = time.Minute     // between two log lines about one topic
-	lookWait   = time.Minute
-	answerWait = 10 * time.Second
+	// watchEvery is how often the source is checked for late records, unless the mirror's refresh interval is shorter.
+	watchEvery      = 5 * time.Second
+	lateLogGap      = time.Minute // the shortest time between two log lines about one topic
+	checkTimeout    = time.Minute
+	responseTimeout = 10 * time.Second
 )
 
-// lateWatch counts what is written to a source after its partitions stopped here.
-type lateWatch struct {
+// lateRecordCounter periodically counts the records that exist only on the former source after a failover, and stores the counts in the
+// ledger.
+type lateRecordCounter struct {
 	s      *Mirror
-	logged map[string]time.Time // by topic
+	logged map[string]time.Time // when late records were last logged, by topic
 	aborts abortTails
 }
 
-func (s *Mirror) watchStopped(ctx context.Context) {
-	w := lateWatch{s: s, logged: map[string]time.Time{}, aborts: abortTails{}}
+func (s *Mirror) watchLateRecords(ctx context.Context) {
+	w := lateRecordCounter{s: s, logged: map[string]time.Time{}, aborts: abortTails{}}
 	for s.WatchAfterStop > 0 && ctx.Err() == nil {
 		backoff.Sleep(ctx, min(watchEvery, s.Refresh))
-		if err := w.look(ctx); err != nil && ctx.Err() == nil {
+		if err := w.check(ctx); err != nil && ctx.Err() == nil {
 			s.log.Warn("writes to the source after the failover could not be counted", "err", err)
 		}
 	}
 }
 
-// watched returns this instance's STOPPED partitions whose former source is still watched for late records.
-func (s *Mirror) watched() (recs []*ledger.PartitionState) {
+// watchedPartitions returns this instance's STOPPED partitions whose former source is still watched for late records.
+func (s *Mirror) watchedPartitions() (recs []*ledger.PartitionState) {
 	if s.Topics.Deleted() {
 		return nil
 	}
@@ -51,11 +53,12 @@ func (s *Mirror) watched() (recs []*ledger.PartitionState) {
 		case !mine[e.LedgerPartition]:
 			// Another instance owns the partition.
 		case !latenote.Stopped(r):
-			// It is not STOPPED, or it is not known at which source offset its copy ends, from which late records are counted.
+			// The partition is not STOPPED, or the source offset at which its copy ends is unknown. Late records are counted from that
+			// offset.
 		case view.WritesBlocked(e):
-			// A switch still keeps clients from writing to it here.
+			// A switch still keeps clients from writing to the partition on this cluster.
 		case r.Mirror == s.Name && time.Since(r.Left.At) < s.WatchAfterStop:
-			// It belongs to this mirror, and its failover at Left.At is recent enough.
+			// The partition belongs to this mirror, and its failover is recent enough.
 			recs = append(recs, r)
 		}
 	})
@@ -64,21 +67,21 @@ func (s *Mirror) watched() (recs []*ledger.PartitionState) {
 	})
 }
 
-func (w *lateWatch) look(ctx context.Context) error {
+func (w *lateRecordCounter) check(ctx context.Context) error {
 	s, view := w.s, w.s.co.View
-	recs := s.watched()
-	if len(recs) == 0 || s.co.Owned.OlderInstance() {
+	recs := s.watchedPartitions()
+	if len(recs) == 0 || s.co.Owned.HasOlderInstance() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookWait)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	ends := s.Source.Ends(ctx, recs, Patience{Silence: answerWait, Knock: time.Second})
+	ends := s.Source.Ends(ctx, recs, SourceTimeouts{Total: responseTimeout, DialAfter: time.Second})
 	recs = slices.DeleteFunc(recs, func(r *ledger.PartitionState) bool {
-		_, answered := ends.High[partkey.Of(r.Topic, r.Partition)]
-		return !answered
+		_, responded := ends.High[partkey.Of(r.Topic, r.Partition)]
+		return !responded
 	})
 	if len(recs) == 0 {
-		return nil // a silent source is normal after a failover
+		return nil // After a failover, it is normal that the source doesn't respond.
 	}
 	forks := latenote.Forks(ctx, s.admin, recs)
 	moved := map[*ledger.PartitionState]latenote.Seen{}
@@ -108,20 +111,21 @@ func (w *lateWatch) look(ctx context.Context) error {
 	return nil
 }
 
-// markFailbacks ends the watch of partitions that the source now mirrors from here, because the copies would count as late records.
-// moved holds the findings that are about to be stored, and one with Over set ends the watch.
-func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.PartitionState, moved map[*ledger.PartitionState]latenote.Seen) error {
+// markFailbacks ends the watching of partitions that the former source now mirrors from this cluster, because the mirrored records would
+// count as late records. moved holds the results that are about to be stored, and a result with Over set ends the watching.
+func (w *lateRecordCounter) markFailbacks(ctx context.Context, recs []*ledger.PartitionState, moved map[*ledger.PartitionState]latenote.Seen) error {
 	var since time.Time
 	if len(moved) > 0 {
-		since = time.Now() // only a ledger that is newer than the ends can explain them
+		// The source's ledger must be read after the end offsets, or it might not show the failback that has moved them.
+		since = time.Now()
 	}
 	theirs, bare, err := w.s.Source.Ledger(ctx, since)
 	if err != nil && len(moved) > 0 {
 		return err
 	}
 	for _, r := range recs {
-		// theirs is the source's ledger, which shows a failback. It is nil if the source is reached without a Lockstep in front of it.
-		// Then bare names the topics that are copies there, and each of those counts as failed back.
+		// theirs is the source's ledger, which shows whether a partition has failed back. theirs is nil if the source is not reached
+		// through Lockstep. In that case, bare holds the source's topics that are mirrored copies, and each of these counts as failed back.
 		if bare[r.Topic] || (theirs != nil && latenote.FailedBack(w.s.co.ClusterID(), r, theirs.Partition(r.Topic, r.Partition))) {
 			moved[r] = latenote.Seen{Stop: r.Left.At, Over: true}
 		}
@@ -129,7 +133,7 @@ func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.PartitionS
 	return nil
 }
 
-func (w *lateWatch) log(recs []*ledger.PartitionState, moved map[*ledger.PartitionState]latenote.Seen) {
+func (w *lateRecordCounter) log(recs []*ledger.PartitionState, moved map[*ledger.PartitionState]latenote.Seen) {
 	offsets := map[string]int64{}
 	for _, r := range recs {
 		if c := latenote.CountOf(w.s.co.View, r); c != nil {
@@ -145,7 +149,8 @@ func (w *lateWatch) log(recs []*ledger.PartitionState, moved map[*ledger.Partiti
 	}
 }
 
-// lateCollector reports the late offsets of the watched partitions.
+// lateCollector is the Prometheus collector that reports, for each recently failed-over partition, how many offsets exist only on the
+// former source.
 type lateCollector struct {
 	co   *Coordinator
 	desc *prometheus.Desc
@@ -162,7 +167,7 @@ func (c lateCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
 
 func (c lateCollector) Collect(ch chan<- prometheus.Metric) {
 	for _, s := range c.co.mirrors {
-		for _, r := range s.watched() {
+		for _, r := range s.watchedPartitions() {
 			var n int64
 			if count := latenote.CountOf(c.co.View, r); count != nil {
 				n = count.Offsets

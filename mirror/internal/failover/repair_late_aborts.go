@@ -13,32 +13,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// abortTails remembers, by partition, the tails that hold only abort markers. A tail is what the source has beyond the copy after a
-// failover: the offsets from From, the first that is not here, up to End, the source's high watermark.
+// abortTails caches, by partition, the offset ranges that exist only on the former source after a failover but hold nothing except abort
+// markers. These ranges are not reported as late records.
 //
-// The source aborts the transactions that clients left open when they moved. That loses nothing and must raise no
-// alarm. A commit marker does count, because the records of its transaction are not here.
+// Such markers arise when the source aborts the transactions that clients left open when they moved. No data is lost then, so no alarm must
+// be raised. A commit marker does count as late, because its transaction's records were not mirrored.
 type abortTails map[string]latenote.Seen
 
-// discount takes the tails that hold only abort markers out of moved, whose tails are about to be stored as late records.
-// A tail that can't be read stays in it.
-func (known abortTails) discount(ctx context.Context, s *Mirror, ends *Ends, moved map[*ledger.PartitionState]latenote.Seen) {
+// discount removes from moved the offset ranges that hold only abort markers, so that they are not stored as late records. A range that
+// can't be read stays in moved.
+func (known abortTails) discount(ctx context.Context, s *Mirror, ends *SourceEnds, moved map[*ledger.PartitionState]latenote.Seen) {
 	if ends.Err != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	for r, seen := range moved {
-		was := latenote.SeenOf(s.co.View, r) // the tail that the ledger has
+		was := latenote.SeenOf(s.co.View, r) // the range that is stored in the ledger
 		switch {
 		case seen.From != was.From:
-			continue // The offset at which the logs part has changed, and that must be stored.
+			continue // The offset at which the two logs diverge has changed, and the new offset must be stored.
 		case was.End > was.From:
 			continue // Late records have been counted already.
 		case seen.End <= seen.From:
 			continue // The source has nothing beyond the copy.
 		case seen.End-seen.From > destlog.MaxMarkers:
-			continue // The tail is too long to be read for this.
+			continue // The range is too long to be checked for abort markers.
 		}
 		tail := latenote.Seen{Stop: seen.Stop, From: seen.From, End: seen.End}
 		if known[r.Key()] == tail || s.onlyAborts(ctx, ends.Leaders[partkey.Of(r.Topic, r.Partition)], r, tail) {
@@ -52,7 +52,7 @@ func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Parti
 	next := tail.From
 	err := s.Source.Pool().With(ctx, l.Addr, func(c *kconn.Conn) error {
 		return conns.ReadBatches(ctx, c, l.Of(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
-			// A gap before a marker may have held a late record, so the tail counts then.
+			// A gap before a marker may have held a late record, so a range with a gap counts as late.
 			follows := b.BaseOffset() == next
 			if !follows || !isAbortMarker(b) {
 				return errors.New("no abort marker")

@@ -15,69 +15,75 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// A switch's decision, the step that moves the clients to the destination, needs a complete copy, not a STOPPED one. So an instance
-// halts each partition that has reached the source's end, syncs the groups and the configs, stores the positions that have changed,
-// and says so in one ledger entry, its note. Any partition about which there is a doubt stops before the decision, as in a failover.
+// A switch's decision is the step that moves the clients to the destination. The decision needs each partition to be complete (fully
+// copied), but not yet STOPPED. So an instance halts each partition that has reached the source's end, syncs the groups and the configs,
+// and stores the changed positions. Then it reports all this in one ledger note. If there is any doubt about a partition, that partition
+// fails over before the decision.
 
-// Standing says how far a partition is on its way to a stop after the decision.
-type Standing uint8
+// SwitchProgress says whether a partition is fully copied during a switch, and whether the ledger shows that. Only then may the switch move
+// the clients first, and fail the partition over afterwards.
+type SwitchProgress uint8
 
-// These are the standings.
+// These are the values of SwitchProgress.
 const (
-	NotComplete Standing = iota
-	StartMoved           // it is complete, but only its stop would store its new log start
-	Unstored             // its checkpoint is behind
+	NotComplete SwitchProgress = iota
+	StartMoved                 // fully copied, but only a failover would store the partition's new log start offset
+	Unstored                   // fully copied, but the checkpoint in the ledger is behind
+	// Stored means that the partition is fully copied, and its position is in the ledger.
 	Stored
 )
 
 const (
-	// completeWait is how long the last records get. A partition with more to copy stops first, and tells its progress.
+	// completeWait is how long the partitions get to copy their last records. A partition that needs longer fails over before the clients
+	// move, and reports its progress meanwhile.
 	completeWait = 500 * time.Millisecond
 	// checkpointPace is the time between two tries to write a checkpoint that is missing.
 	checkpointPace = 50 * time.Millisecond
 )
 
-// awaitDrained waits until an attempt of a switch says in the ledger that its fronts have no more requests under way to the source.
-// It returns false if the attempt ends first. at is the time of its stop commands, and mark is the number of its FENCED state.
-func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, mark int64) (drained bool) {
+// awaitDrained waits until the ledger shows that the fronts have no more requests in flight to the source, in one attempt of a switch. It
+// returns false if the attempt ends first. at is the time of the attempt's failover commands, and switchSeq is the sequence number of its
+// FENCED state.
+func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, switchSeq int64) (drained bool) {
 	view := s.co.View
 	view.Until(ctx, func() bool {
 		d := completenote.Of(view, s.Name, at)
-		drained = d != nil && s.undecided(d)
-		role := view.ClientLocation(s.Name).RoleForSeq(mark)
+		drained = d != nil && s.switchUndecided(d)
+		role := view.ClientLocation(s.Name).RoleForSeq(switchSeq)
 		if drained {
 			return true
 		}
-		// The attempt has ended if it is Completing no more, that is, no longer waits for the copies. But the role is Unknown if this
-		// instance has read the commands and not yet that state of the switch, and then the wait goes on.
+		// The attempt has ended if it no longer waits for the copies to be complete. But the role is Unknown if this instance has read the
+		// commands and not yet the matching state of the switch. In that case the wait continues.
 		return role.Role() != sites.Unknown && !role.Completing()
 	})
 	return drained
 }
 
-func (s *Mirror) undecided(d *completenote.Drained) bool {
+func (s *Mirror) switchUndecided(d *completenote.Drained) bool {
 	return s.co.View.ClientLocation(s.Name).RoleForSeq(d.Seq).Completing()
 }
 
-// complete takes the partitions out of held that may stop after the decision, and begins to vouch for them.
-func (c *catchUp) complete(ctx context.Context, held map[Partition]int64, v Permit) {
-	c.vouching.Wait() // an earlier note must not cover these
+// completePartitions halts the fully copied partitions, which may fail over after the clients have moved, and removes them from pending. It
+// then starts reportComplete for them in the background.
+func (c *catchUp) completePartitions(ctx context.Context, pending map[Partition]int64, v Permit) {
+	c.reporting.Wait() // Wait for an earlier report, so that its ledger note doesn't cover these partitions.
 	var waiting, done []Partition
-	shapes := c.s.shapers()
+	shapes := c.s.cachedShapesRecords()
 	trimmed := c.s.Host.Trimmed()
-	for p := range held {
+	for p := range pending {
 		if !shapes(p.Key().Topic) {
 			waiting = append(waiting, p)
 		}
 	}
 	for limit := time.Now().Add(completeWait); ; {
 		waiting = slices.DeleteFunc(waiting, func(p Partition) bool {
-			v.Seq = held[p]
+			v.Seq = pending[p]
 			v.Trimmed = trimmed[p.Key().Topic]
 			ok, soon := p.HaltIfCaughtUp(c.drained, v)
 			if ok {
 				done = append(done, p)
-				delete(held, p)
+				delete(pending, p)
 			} else if soon {
 				p.SuspendRateLimit()
 			}
@@ -87,14 +93,14 @@ func (c *catchUp) complete(ctx context.Context, held map[Partition]int64, v Perm
 			break
 		}
 	}
-	if len(done)+len(c.quiet.now()) > 0 {
-		c.vouched = true
-		c.vouching.Go(func() { c.vouch(ctx, done) })
+	if len(done)+len(c.idle.snapshot()) > 0 {
+		c.reported = true
+		c.reporting.Go(func() { c.reportComplete(ctx, done) })
 	}
 }
 
-// shapers returns [confignote.AffectsStoredRecords] with a memory.
-func (s *Mirror) shapers() func(topic string) bool {
+// cachedShapesRecords returns a function that calls [confignote.AffectsStoredRecords] once for each topic, and caches the result.
+func (s *Mirror) cachedShapesRecords() func(topic string) bool {
 	known := map[string]bool{}
 	return func(topic string) bool {
 		shapes, ok := known[topic]
@@ -106,61 +112,65 @@ func (s *Mirror) shapers() func(topic string) bool {
 	}
 }
 
-// vouch stores the positions of complete partitions, syncs the groups and the configs, and writes the note. It also covers the quiet
-// topics, which were found idle and fully copied before the clients had to wait. synced is nil if no groups were synced.
-func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
-	var beside sync.WaitGroup
-	beside.Go(func() { c.store(ctx, slices.Clone(parts)) })
-	synced, err := c.s.Host.CompleteGroups(ctx, parts, c.quiet.now())
-	beside.Wait()
+// reportComplete stores the positions of fully copied partitions, and syncs the groups and the configs. It then writes the ledger note that
+// reports the partitions as complete to the switch. The note also covers the idle topics, which were fully copied before the clients had to
+// wait.
+func (c *catchUp) reportComplete(ctx context.Context, parts []Partition) {
+	var parallel sync.WaitGroup
+	parallel.Go(func() { c.storeCheckpoints(ctx, slices.Clone(parts)) })
+	synced, err := c.s.Host.CompleteGroups(ctx, parts, c.idle.snapshot())
+	parallel.Wait()
 	if !c.drained.Lost() {
-		c.carry(ctx)
+		c.syncConfigs(ctx)
 	}
 
-	shapes := c.s.shapers()
+	shapes := c.s.cachedShapesRecords()
 	for _, p := range parts {
 		switch {
 		case p.SwitchProgress() != Stored:
-			c.stopFirst(p) // It is complete no more, or the ledger lacks its position or its log start.
+			c.failOverNow(p) // The partition is no longer complete, or its position or log start offset is missing from the ledger.
 		case err != nil, synced != nil && synced.Behind[p.Key()]:
-			c.stopFirst(p) // A group's offset may differ from the source's, and only a stop stores a report that names the group.
+			c.failOverNow(p) // A group's offset may differ from the source's, and only a failover stores a report that lists the group.
 		case shapes(p.Key().Topic):
-			c.stopFirst(p) // The source's timestamp type or compression must apply before clients write, and is set only once STOPPED.
+			// The source's timestamp type or compression must apply before clients write, but is set only once the topic is STOPPED.
+			c.failOverNow(p)
 		}
 	}
-	// For the last two reasons a topic also ceases to count as quiet, so that its partitions stop before the decision too.
-	c.rouse(func(topic string) bool {
+	// A topic no longer counts as idle if its groups' offsets are in doubt, or if its timestamp type or compression must change. Its
+	// partitions then fail over before the clients move, too.
+	c.pruneIdle(func(topic string) bool {
 		groupsInDoubt := err != nil || (synced != nil && !synced.IdleTopics[topic])
 		return groupsInDoubt || shapes(topic)
 	})
 
-	note := c.answer(synced)
+	note := c.completeNote(synced)
 	if note == nil {
-		c.rouse(func(string) bool { return true })
+		c.pruneIdle(func(string) bool { return true })
 		for _, p := range parts {
-			c.stopFirst(p)
+			c.failOverNow(p)
 		}
 		return
 	}
-	for pauses := backoff.New(gatherPause, fault.PauseMax); c.s.undecided(c.drained); {
+	for pauses := backoff.New(gatherPause, fault.PauseMax); c.s.switchUndecided(c.drained); {
 		if err := c.s.co.Writer.PutNotes(ctx, note); err == nil || !pauses.Sleep(ctx) {
 			break
 		}
 	}
-	c.haltQuiet()
+	c.haltIdle()
 }
 
-// stopFirst spares an attempt that was given up the stop and the start.
-func (c *catchUp) stopFirst(p Partition) {
-	if c.s.undecided(c.drained) {
+// failOverNow fails a partition over before the switch moves the clients. It does nothing if the attempt no longer waits for the copies,
+// which spares an abandoned attempt a failover and a failback.
+func (c *catchUp) failOverNow(p Partition) {
+	if c.s.switchUndecided(c.drained) {
 		p.Stop()
 	}
 }
 
-// store returns when the checkpoints of the partitions are in the ledger, or the attempt is over.
-func (c *catchUp) store(ctx context.Context, parts []Partition) {
+// storeCheckpoints writes the partitions' checkpoints. It returns when they are all in the ledger, or when the switch attempt is over.
+func (c *catchUp) storeCheckpoints(ctx context.Context, parts []Partition) {
 	var begun time.Time
-	for c.s.undecided(c.drained) {
+	for c.s.switchUndecided(c.drained) {
 		parts = slices.DeleteFunc(parts, func(p Partition) bool { return p.SwitchProgress() != Unstored })
 		if len(parts) == 0 {
 			return
@@ -175,19 +185,20 @@ func (c *catchUp) store(ctx context.Context, parts []Partition) {
 	}
 }
 
-// answer makes the note about all partitions that this instance owns, or returns nil if it can't.
-func (c *catchUp) answer(synced *groups.SwitchSyncResult) *ledger.Note {
+// completeNote builds the ledger note that tells the switch which of this instance's partitions are fully copied. It returns nil if the
+// note would cover no ledger partition, or would be too large. synced is nil if no groups were synced.
+func (c *catchUp) completeNote(synced *groups.SwitchSyncResult) *ledger.Note {
 	out := completenote.Complete{At: c.at, Except: map[string][]int32{}}
 	mine := c.s.co.Owned.Mine()
 	if synced != nil && !synced.Report.ReadUntil.IsZero() {
 		out.Groups = &synced.Report
 	}
-	surveyed := mine
-	if len(c.quiet.now()) > 0 {
-		surveyed = c.quiet.mine
+	scanned := mine
+	if len(c.idle.snapshot()) > 0 {
+		scanned = c.idle.mine
 	}
 	for n, owned := range mine {
-		if owned && surveyed[n] {
+		if owned && scanned[n] {
 			out.Homes = append(out.Homes, int32(n))
 		}
 	}
@@ -195,9 +206,9 @@ func (c *catchUp) answer(synced *groups.SwitchSyncResult) *ledger.Note {
 		if e.Record == nil || e.Record.Mirror != c.s.Name || !mine[e.LedgerPartition] {
 			return
 		}
-		if p := c.s.Host.Partition(e.Topic, e.Partition); p == nil || !c.concerns(e) || p.SwitchProgress() != Stored {
+		if p := c.s.Host.Partition(e.Topic, e.Partition); p == nil || !c.includes(e) || p.SwitchProgress() != Stored {
 			if p != nil {
-				c.stopFirst(p)
+				c.failOverNow(p)
 			}
 			out.Except[e.Topic] = append(out.Except[e.Topic], e.Partition)
 		}

@@ -11,37 +11,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
 )
 
-// After a switch's decision, each owner stops its complete partitions in turns. Those that a client waits for don't wait
-// for their turn, because that client's instance renews their command.
+// After a switch has moved the clients, each instance fails its fully copied partitions over in chunks. A partition for which a client is
+// waiting fails over at once, because the instance that serves the client renews the partition's command.
 
 const (
-	// turnSize keeps a turn so short that such a partition is not held up by it.
-	turnSize = 400
-	// fewQuiet partitions stop with the busy ones. A topic of transactions can look quiet, because ARMED holds those back.
-	fewQuiet = 3 * turnSize
-	// turnLimit keeps a partition without a leader from holding up the later turns.
-	turnLimit = 2 * time.Second
-	turnPoll  = 10 * time.Millisecond
-	// clientsFirst is how long many quiet partitions wait, so that the clients find their leaders and join their groups first.
-	clientsFirst = 3 * time.Second
+	// chunkSize keeps a chunk so small that it doesn't delay a partition for which a client is waiting.
+	chunkSize = 400
+	// maxIdleInFirstChunk is the largest number of idle partitions that fail over together with the busy ones. A topic that is written in
+	// transactions may only seem idle, because new transactions wait while the switch is ARMED.
+	maxIdleInFirstChunk = 3 * chunkSize
+	// chunkTimeout keeps a partition without a leader from delaying the later chunks.
+	chunkTimeout = 2 * time.Second
+	chunkPoll    = 10 * time.Millisecond
+	// idleFailoverDelay is how long a large number of idle partitions wait before they fail over, so that the clients can first find their
+	// leaders and join their groups.
+	idleFailoverDelay = 3 * time.Second
 )
 
-func (s *Mirror) followDue(ctx context.Context) {
+func (s *Mirror) watchDue(ctx context.Context) {
 	view := s.co.View
 	for seen := (ledger.ClientLocation{}); view.UntilSwitch(ctx, func() bool { return view.ClientLocation(s.Name) != seen }); {
 		seen = view.ClientLocation(s.Name)
 		if !seen.Moving || seen.OnThisCluster {
-			s.stopDue(ctx)
+			s.failOverDue(ctx)
 		}
 	}
 }
 
-// stopDue begins with the topics that were written to lately. The rest goes by ledger partitions, because each of those
-// costs a transaction in every turn that it is part of.
-func (s *Mirror) stopDue(ctx context.Context) {
+// failOverDue fails over this instance's partitions that still await their failover after a switch. It begins with the topics that were
+// written to recently. The other partitions are sorted by ledger partition, because each chunk costs one transaction for every ledger
+// partition in it.
+func (s *Mirror) failOverDue(ctx context.Context) {
 	view := s.co.View
 	mine := s.co.Owned.Mine()
-	drained, _ := completenote.DrainedNote.Value(view, s.Name) // it only decides the order
+	drained, _ := completenote.DrainedNote.Value(view, s.Name) // An error is ignored, because the note only decides the order.
 	due := func(written bool) (parts []*ledger.Partition) {
 		for topic := range view.Topics() {
 			if written != (drained.Ends[topic] != nil) {
@@ -56,23 +59,23 @@ func (s *Mirror) stopDue(ctx context.Context) {
 		return parts
 	}
 	first := due(true)
-	quiet := due(false)
-	if len(quiet) <= fewQuiet {
-		first = append(first, quiet...)
-		quiet = nil
+	idle := due(false)
+	if len(idle) <= maxIdleInFirstChunk {
+		first = append(first, idle...)
+		idle = nil
 	}
-	s.Host.ExpectStops(len(first))
-	s.stopTogether(ctx, first)
-	if len(quiet) > 0 && !drained.Lost() {
-		backoff.Sleep(ctx, clientsFirst)
+	s.Host.ExpectFailovers(len(first))
+	s.failOverTogether(ctx, first)
+	if len(idle) > 0 && !drained.Lost() {
+		backoff.Sleep(ctx, idleFailoverDelay)
 	}
-	slices.SortFunc(quiet, func(a, b *ledger.Partition) int { return cmp.Compare(a.LedgerPartition, b.LedgerPartition) })
-	for turn := range slices.Chunk(quiet, turnSize) {
-		s.stopTogether(ctx, turn)
+	slices.SortFunc(idle, func(a, b *ledger.Partition) int { return cmp.Compare(a.LedgerPartition, b.LedgerPartition) })
+	for chunk := range slices.Chunk(idle, chunkSize) {
+		s.failOverTogether(ctx, chunk)
 	}
 }
 
-func (s *Mirror) stopTogether(ctx context.Context, parts []*ledger.Partition) {
+func (s *Mirror) failOverTogether(ctx context.Context, parts []*ledger.Partition) {
 	view := s.co.View
 	done := func(e *ledger.Partition) bool { return !view.FailoverDue(view.Partition(e.Topic, e.Partition)) }
 	for _, e := range parts {
@@ -80,11 +83,11 @@ func (s *Mirror) stopTogether(ctx context.Context, parts []*ledger.Partition) {
 			p.Stop()
 		}
 	}
-	for limit := time.Now().Add(turnLimit); time.Now().Before(limit); {
+	for limit := time.Now().Add(chunkTimeout); time.Now().Before(limit); {
 		for len(parts) > 0 && done(parts[0]) {
 			parts = parts[1:]
 		}
-		if len(parts) == 0 || !backoff.Sleep(ctx, turnPoll) {
+		if len(parts) == 0 || !backoff.Sleep(ctx, chunkPoll) {
 			return
 		}
 	}

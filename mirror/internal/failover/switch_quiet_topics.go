@@ -8,27 +8,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Even a look at each partition takes seconds if there are very many. So an owner finds its quiet topics when a switch is ARMED.
-// Behind the fence it looks only at those of their partitions that have changed, and halts the others after it has answered.
+// With very many partitions, even a quick check of each one takes seconds. So an instance finds its idle topics in advance, when a switch
+// is ARMED. While clients wait, the instance checks only those partitions of idle topics that have changed. It halts the other partitions
+// after it has reported them as fully copied.
 
-// quietTopics are those of which each partition here would be complete as it is.
-type quietTopics struct {
-	mu    sync.Mutex
-	names map[string]bool
-	mine  [ledger.Partitions]bool
-	seen  active.Cursor
+// idleTopics is the set of topics whose partitions on this instance are all fully copied already before a switch. The switch skips these
+// topics while clients wait, which keeps the wait short.
+type idleTopics struct {
+	mu     sync.Mutex
+	names  map[string]bool
+	mine   [ledger.Partitions]bool
+	cursor active.Cursor
 }
 
-// Survey finds a mirror's quiet topics for its next switch. It asks no cluster.
-func (co *Coordinator) Survey(mirror string) {
+// FindIdleTopics finds a mirror's idle, fully copied topics, and remembers them for the mirror's next switch. It sends no request to either
+// cluster.
+func (co *Coordinator) FindIdleTopics(mirror string) {
 	s := co.mirror(mirror)
 	if s == nil {
 		return
 	}
-	q := &quietTopics{names: co.View.Topics(), mine: co.Owned.Mine()}
-	s.Host.Changed(&q.seen)
-	unsynced := s.Host.Unsynced()
-	shapes := s.shapers()
+	q := &idleTopics{names: co.View.Topics(), mine: co.Owned.Mine()}
+	s.Host.Changed(&q.cursor)
+	unsynced := s.Host.UnsyncedTopics()
+	shapes := s.cachedShapesRecords()
 	maps.DeleteFunc(q.names, func(topic string, _ bool) bool {
 		busy := unsynced[topic] || shapes(topic)
 		co.View.EachOf(topic, func(e *ledger.Partition) {
@@ -40,18 +43,18 @@ func (co *Coordinator) Survey(mirror string) {
 		})
 		return busy
 	})
-	s.surveyed.Store(q)
+	s.idleTopics.Store(q)
 }
 
-// rouse takes out the topics that busy selects, and those that have ceased to be quiet.
-func (c *catchUp) rouse(busy func(topic string) bool) {
-	q := c.quiet
+// pruneIdle removes topics from the set of idle topics: those for which busy returns true, and those that are no longer idle.
+func (c *catchUp) pruneIdle(busy func(topic string) bool) {
+	q := c.idle
 	if q == nil {
 		return
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	changed, lost := c.s.Host.Changed(&q.seen)
+	changed, lost := c.s.Host.Changed(&q.cursor)
 	lost = lost || q.mine != c.s.co.Owned.Mine()
 	maps.DeleteFunc(q.names, func(topic string, _ bool) bool { return lost || busy(topic) })
 	for _, p := range changed {
@@ -61,8 +64,8 @@ func (c *catchUp) rouse(busy func(topic string) bool) {
 	}
 }
 
-// now returns the names in a new map. q may be nil.
-func (q *quietTopics) now() map[string]bool {
+// snapshot returns the names of the idle topics in a new map. q may be nil.
+func (q *idleTopics) snapshot() map[string]bool {
 	if q == nil {
 		return nil
 	}
@@ -71,29 +74,30 @@ func (q *quietTopics) now() map[string]bool {
 	return maps.Clone(q.names)
 }
 
-// eachBusy is [ledger.View.Each] without the quiet topics.
+// eachBusy calls f for each partition in the ledger, except the partitions of idle topics.
 func (c *catchUp) eachBusy(f func(*ledger.Partition)) {
-	quiet := c.quiet.now()
+	idle := c.idle.snapshot()
 	for topic := range c.s.co.View.Topics() {
-		if !quiet[topic] {
+		if !idle[topic] {
 			c.s.co.View.EachOf(topic, f)
 		}
 	}
 }
 
-// haltQuiet makes the partitions of the quiet topics complete. One that has just changed stops at once instead.
-func (c *catchUp) haltQuiet() {
+// haltIdle halts the mirroring of the idle topics' partitions, which fail over after the clients have moved. A partition that has just
+// changed fails over at once instead.
+func (c *catchUp) haltIdle() {
 	trimmed := c.s.Host.Trimmed()
-	for topic := range c.quiet.now() {
-		if c.s.co.View.ClientLocation(c.s.Name).RoleForSeq(c.drained.Seq).Restarts() { // the attempt was given up
+	for topic := range c.idle.snapshot() {
+		if c.s.co.View.ClientLocation(c.s.Name).RoleForSeq(c.drained.Seq).Restarts() { // The switch attempt was abandoned.
 			return
 		}
 		c.s.co.View.EachOf(topic, func(e *ledger.Partition) {
-			if p := c.s.Host.Partition(topic, e.Partition); p != nil && c.concerns(e) {
+			if p := c.s.Host.Partition(topic, e.Partition); p != nil && c.includes(e) {
 				if done, _ := p.HaltIfCaughtUp(c.drained, Permit{Seq: e.Command.Seq, Trimmed: trimmed[topic]}); !done {
-					c.quiet.mu.Lock()
-					delete(c.quiet.names, topic)
-					c.quiet.mu.Unlock()
+					c.idle.mu.Lock()
+					delete(c.idle.names, topic)
+					c.idle.mu.Unlock()
 					p.Stop()
 				}
 			}

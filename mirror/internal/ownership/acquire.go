@@ -11,71 +11,73 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// Takes acquires ledger partitions, each on its own goroutine. A hanging broker thus delays neither the other
-// partitions nor the reaction to a rebalance.
-type Takes struct {
-	take func(ctx context.Context, n int32) error
-	// mayTake returns false while a partition is being handed over to another instance.
-	mayTake  func(n int32) bool
-	log      *slog.Logger
-	Acquired chan struct{} // receives a value after one or more were acquired
+// Acquirer makes this instance the writer of the ledger partitions that were assigned to it, by fencing their former writers. Each
+// partition is acquired on its own goroutine, so a hanging broker delays neither the other partitions nor the reaction to a rebalance.
+type Acquirer struct {
+	acquire func(ctx context.Context, n int32) error
+	// mayAcquire returns false while a ledger partition is being handed over to another instance.
+	mayAcquire func(n int32) bool
+	log        *slog.Logger
+	Acquired   chan struct{} // receives a value after one or more ledger partitions were acquired
 
-	wg  sync.WaitGroup
-	mu  sync.Mutex
-	now map[int32]*taking
+	wg      sync.WaitGroup
+	mu      sync.Mutex
+	running map[int32]*acquisition
 }
 
-type taking struct {
+// acquisition is the handle of a running attempt to become the writer of one ledger partition. It is used to cancel the attempt, and to
+// wait for its end.
+type acquisition struct {
 	cancel context.CancelFunc
-	over   chan struct{} // closed when nothing is sent any more
+	done   chan struct{} // closed when the attempt sends no more requests
 }
 
-// NewTakes acquires ledger partitions for o, but only those that mayTake allows.
-func NewTakes(o *Store, mayTake func(n int32) bool, log *slog.Logger) *Takes {
-	return &Takes{take: o.Take, mayTake: mayTake, log: log, Acquired: make(chan struct{}, 1), now: map[int32]*taking{}}
+// NewAcquirer returns an Acquirer that acquires ledger partitions for o, but only those that mayAcquire allows.
+func NewAcquirer(o *Store, mayAcquire func(n int32) bool, log *slog.Logger) *Acquirer {
+	return &Acquirer{acquire: o.Acquire, mayAcquire: mayAcquire, log: log, Acquired: make(chan struct{}, 1), running: map[int32]*acquisition{}}
 }
 
-// takeAgain is the pause between tries.
-const takeAgain = time.Second
+// acquireRetryPause is the shortest pause between two tries to acquire a ledger partition.
+const acquireRetryPause = time.Second
 
-// Begin starts to acquire n, unless that is already under way. It retries until it succeeds or is ended.
-func (t *Takes) Begin(ctx context.Context, n int32) {
+// Begin starts to acquire ledger partition n, unless that is already under way. The attempt is retried until it succeeds or is cancelled.
+func (t *Acquirer) Begin(ctx context.Context, n int32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.now[n] != nil || !t.mayTake(n) {
+	if t.running[n] != nil || !t.mayAcquire(n) {
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	x := &taking{cancel: cancel, over: make(chan struct{})}
-	t.now[n] = x
+	x := &acquisition{cancel: cancel, done: make(chan struct{})}
+	t.running[n] = x
 	t.wg.Go(func() {
 		defer cancel()
 		for {
 			began := time.Now()
-			err := t.take(ctx, n)
+			err := t.acquire(ctx, n)
 			if err == nil || ctx.Err() != nil {
 				break
 			}
 			t.log.Warn("ledger partition not acquired yet", "ledger_partition", n, "err", err)
-			// Tries that have timed out together at an overloaded broker must not come back together.
-			backoff.Sleep(ctx, takeAgain+rand.N(time.Since(began)+1))
+			// The pause is random, so that tries which timed out together at an overloaded broker are not repeated together.
+			backoff.Sleep(ctx, acquireRetryPause+rand.N(time.Since(began)+1))
 		}
 		t.mu.Lock()
-		delete(t.now, n)
+		delete(t.running, n)
 		t.mu.Unlock()
-		close(x.over)
+		close(x.done)
 		if ctx.Err() == nil {
 			turn.Wake(t.Acquired)
 		}
 	})
 }
 
-// End cancels the attempts for which gone returns true, and waits for them. A late attempt would fence the partition's
+// Cancel cancels the attempts for which gone returns true, and waits for them to end. A delayed attempt would fence the ledger partition's
 // next owner.
-func (t *Takes) End(gone func(n int32) bool) {
+func (t *Acquirer) Cancel(gone func(n int32) bool) {
 	t.mu.Lock()
-	var all []*taking
-	for n, x := range t.now {
+	var all []*acquisition
+	for n, x := range t.running {
 		if gone(n) {
 			x.cancel()
 			all = append(all, x)
@@ -83,19 +85,19 @@ func (t *Takes) End(gone func(n int32) bool) {
 	}
 	t.mu.Unlock()
 	for _, x := range all {
-		<-x.over
+		<-x.done
 	}
 }
 
 // Running returns the number of attempts under way.
-func (t *Takes) Running() int {
+func (t *Acquirer) Running() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.now)
+	return len(t.running)
 }
 
 // Close cancels all attempts and waits for them.
-func (t *Takes) Close() {
-	t.End(func(int32) bool { return true })
+func (t *Acquirer) Close() {
+	t.Cancel(func(int32) bool { return true })
 	t.wg.Wait()
 }

@@ -15,14 +15,14 @@ import (
 func TestTakesAndHandOver(t *testing.T) {
 	handing := map[int32]bool{2: true}
 	var asked atomic.Int32
-	x := &Takes{
-		take: func(ctx context.Context, _ int32) error {
+	x := &Acquirer{
+		acquire: func(ctx context.Context, _ int32) error {
 			asked.Add(1)
 			<-ctx.Done()
 			return ctx.Err()
 		},
-		mayTake: func(n int32) bool { return !handing[n] },
-		log:     slog.New(slog.DiscardHandler), Acquired: make(chan struct{}, 1), now: map[int32]*taking{},
+		mayAcquire: func(n int32) bool { return !handing[n] },
+		log:        slog.New(slog.DiscardHandler), Acquired: make(chan struct{}, 1), running: map[int32]*acquisition{},
 	}
 	defer x.Close()
 	for range 2 { // the second time they are at it
@@ -32,7 +32,7 @@ func TestTakesAndHandOver(t *testing.T) {
 	}
 	require.Equal(t, 2, x.Running())
 	require.Eventually(t, func() bool { return asked.Load() == 2 }, time.Minute, 2*time.Millisecond, "both")
-	x.End(func(n int32) bool { return n == 1 })
+	x.Cancel(func(n int32) bool { return n == 1 })
 	require.Equal(t, 1, x.Running())
 	require.Empty(t, x.Acquired, "nothing was acquired")
 }

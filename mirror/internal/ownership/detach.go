@@ -4,9 +4,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Unstartable returns why `lockstep detach` keeps a STOPPED partition from being mirrored again, or "". discard says
-// that the operator allows local records to be dropped.
-func (o *Store) Unstartable(topic string, partition int32, discard bool) string {
+// FailbackRefusal returns the reason why `lockstep detach` prevents the failback of a STOPPED partition, or "" if it doesn't. discard means
+// that the operator allows this cluster's own records to be dropped.
+func (o *Store) FailbackRefusal(topic string, partition int32, discard bool) string {
 	switch {
 	case o.view.Detachment(topic).Step != "":
 		return problem.Say("the topic is detached, so its clients work at the brokers: run %s first",

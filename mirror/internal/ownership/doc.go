@@ -1,11 +1,10 @@
-// Package ownership decides which ledger partitions an instance may write, and
-// thereby which partitions it mirrors (M20).
+// Package ownership decides which partitions of the ledger topic an instance may write, and thereby which partitions the instance mirrors
+// (M20).
+//   - owner.go is the instance's member of the consumer group that assigns the ledger partitions.
+//   - heartbeats.go sends the heartbeats that confirm the membership.
+//   - zeroloss_eviction.go quickly removes a dead member from the group when clients wait for its partitions.
+//   - acquire.go acquires the assigned ledger partitions, which fences their former owners.
+//   - store.go writes to the acquired ledger partitions, until the instance is fenced or its heartbeats fail.
 //
-//   - owner.go is the member of the consumer group that assigns them, and heartbeats.go has it confirmed.
-//   - zeroloss_eviction.go evicts a member that has died, where clients wait for that.
-//   - acquire.go acquires the assigned ones, which fences their former owners.
-//   - store.go writes the acquired ones, until it is fenced or the group stops
-//     confirming the instance.
-//
-// The lock of Takes comes before that of Owner.
+// The lock of Acquirer must be taken before the lock of GroupMember.
 package ownership

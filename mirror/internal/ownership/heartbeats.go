@@ -10,18 +10,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// heartbeats sends heartbeats in addition to the client's own, because the client doesn't tell when a successful one
-// was sent. It also notices when the deadline passes.
-func (w *Owner) heartbeats(ctx context.Context, cl *kgo.Client) {
+// runHeartbeats sends heartbeats in addition to those of the Kafka client, because the client doesn't report when a successful heartbeat
+// was sent. It also signals the loss of ownership when the deadline passes.
+func (w *GroupMember) runHeartbeats(ctx context.Context, cl *kgo.Client) {
 	every := w.o.SessionTimeout / 4
 	for {
 		began := time.Now()
 		w.heartbeat(ctx, cl)
-		// One that has timed out is followed at once, so that a coordinator which wakes confirms without delay. Protected writes
-		// wait for that.
+		// After a heartbeat has timed out, the next is sent at once, so that a coordinator which recovers confirms the membership without
+		// delay. Writes to zero_loss topics wait for that confirmation.
 		wait := every - time.Since(began)
 		w.mu.Lock()
-		w.tell()
+		w.notifyIfChanged()
 		if d := time.Until(w.deadline()); d > 0 && d < wait {
 			wait = d
 		}
@@ -29,7 +29,7 @@ func (w *Owner) heartbeats(ctx context.Context, cl *kgo.Client) {
 		t := time.NewTimer(wait)
 		select {
 		case <-t.C:
-		case <-w.beat:
+		case <-w.heartbeatNow:
 		case <-ctx.Done():
 			t.Stop()
 			return
@@ -38,12 +38,12 @@ func (w *Owner) heartbeats(ctx context.Context, cl *kgo.Client) {
 	}
 }
 
-func (w *Owner) heartbeat(ctx context.Context, cl *kgo.Client) {
+func (w *GroupMember) heartbeat(ctx context.Context, cl *kgo.Client) {
 	member, generation := cl.GroupMetadata()
 	if member == "" || generation < 0 {
 		return
 	}
-	// The timeout is short, so that a hanging request doesn't hide the deadline for long.
+	// The timeout is short, so that a hanging request doesn't delay the check of the deadline for long.
 	ctx, cancel := context.WithTimeout(ctx, w.o.SessionTimeout/4)
 	defer cancel()
 	req := kmsg.NewPtrHeartbeatRequest()
@@ -71,21 +71,21 @@ func (w *Owner) heartbeat(ctx context.Context, cl *kgo.Client) {
 			}
 		}
 		w.confirm(sent)
-	case errors.Is(err, kerr.RebalanceInProgress): // the member keeps its partitions until it gives them up
+	case errors.Is(err, kerr.RebalanceInProgress): // During a rebalance, the member keeps its partitions until it gives them up.
 		w.confirm(sent)
-	default: // the client gets the same error, and reports the lost partitions
+	default: // The Kafka client gets the same error, and reports the lost partitions.
 		w.log.Debug("heartbeat refused", "group", w.o.group, "err", err)
 	}
-	w.tell()
+	w.notifyIfChanged()
 }
 
-// confirm records that the instance was a member at the time sent. w.mu is held.
-func (w *Owner) confirm(sent time.Time) {
+// confirm remembers that the instance was a member of the group at the time sent. The caller must hold w.mu.
+func (w *GroupMember) confirm(sent time.Time) {
 	w.confirmed = sent
 	switch {
-	case w.since.IsZero():
-		w.since = sent
-	case sent.Sub(w.since) > w.o.SessionTimeout:
+	case w.firstConfirmed.IsZero():
+		w.firstConfirmed = sent
+	case sent.Sub(w.firstConfirmed) > w.o.SessionTimeout:
 		w.replaced = 0
 	}
 }

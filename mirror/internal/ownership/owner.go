@@ -29,62 +29,65 @@ const Group = ledger.Group
 // group.max.session.timeout.ms).
 const DefaultSessionTimeout = 10 * time.Second
 
-// OwnerOptions configures an [Owner]. Only Client is required.
-type OwnerOptions struct {
-	Client []kgo.Opt // how the destination is reached
+// MemberOptions configures a [GroupMember], an instance's member of the consumer group that divides the mirroring work among the instances.
+// Only Client is required.
+type MemberOptions struct {
+	Client []kgo.Opt // the client options for connecting to the destination
 	Logger *slog.Logger
-	// SessionTimeout is how long the group keeps a silent member. After 0.8
-	// of it without a confirmed heartbeat an owner stops by itself (M20).
+	// SessionTimeout is how long the group keeps a member that sends no heartbeats. After 80% of this time without a successful heartbeat,
+	// the member gives up its ledger partitions by itself (M20).
 	SessionTimeout time.Duration
 	// InstanceID makes the membership static (KIP-345): a restart within the
 	// session timeout gets its partitions back without a rebalance.
 	InstanceID string
 	// Guest keeps the instance out of the group, so that it owns nothing.
 	Guest bool
-	// Release is called before ledger partitions go to another instance, and at the end of Run. It must end their
-	// mirrored partitions and write the last checkpoints. The group waits for it, and its ctx lasts one session
-	// timeout. It is not called for ledger partitions that are already lost.
+	// Release is called before ledger partitions go to another instance, and at the end of Run. Release must end the mirroring of the
+	// partitions that belong to these ledger partitions, and write their last checkpoints. The group waits for Release, whose ctx lasts one
+	// session timeout. Release is not called for ledger partitions that are already lost.
 	Release func(ctx context.Context, partitions []int32)
-	// Topic returns the ledger's name. If it is nil, each membership first asks the destination, which costs a login.
+	// Topic returns the name of the ledger topic. If Topic is nil, the member looks the name up on the destination before each new
+	// membership, which costs a login.
 	Topic func() string
-	// Urgent says that clients wait while a partition has no owner (zeroloss_eviction.go). It reports whether the instance would see a
-	// successor's records in the ledger, and is nil otherwise.
+	// Urgent is set only if clients must wait while no instance mirrors a partition (zeroloss_eviction.go). The function reports whether
+	// this instance can read the ledger, and so would see the entries of an instance that has taken over.
 	Urgent func() (reads bool)
 
 	group string // for tests
 }
 
-// Owner is an instance's member of the group. The result of [Owner.Owned] holds until [Owner.Changes] fires, and is
-// empty whenever ownership is uncertain.
-type Owner struct {
-	o   OwnerOptions
+// GroupMember is an instance's member of the consumer group that divides the ledger's partitions, and with them the mirroring work, among
+// the instances. The result of [GroupMember.Owned] is valid until [GroupMember.Changes] fires, and is empty whenever ownership is
+// uncertain.
+type GroupMember struct {
+	o   MemberOptions
 	log *slog.Logger
 
-	beat chan struct{} // asks for a heartbeat now
-	stay atomic.Bool   // set by Stay
+	heartbeatNow chan struct{} // triggers an immediate heartbeat
+	stay         atomic.Bool   // set by Stay
 
-	mu        sync.Mutex
-	assigned  map[int32]bool
-	fenced    map[int32]time.Time
-	handing   map[int32]bool // partitions that are being revoked
-	confirmed time.Time      // when the last successful heartbeat was sent
-	since     time.Time      // when this membership was confirmed first
-	replaced  int            // times in a row that a young membership was replaced
-	owned     []int32        // the partitions as of the last change
-	changed   chan struct{}
-	fatal     error
-	fatalCh   chan struct{}
-	rejoin    chan struct{} // ends this membership and begins another
+	mu             sync.Mutex
+	assigned       map[int32]bool
+	fenced         map[int32]time.Time
+	revoking       map[int32]bool
+	confirmed      time.Time // when the last successful heartbeat was sent
+	firstConfirmed time.Time // when this membership was first confirmed
+	replaced       int       // how many times in a row a recent membership was replaced by a join with the same instance id
+	owned          []int32   // the partitions as of the last change
+	changed        chan struct{}
+	fatal          error
+	fatalCh        chan struct{}
+	rejoin         chan struct{} // ends this membership and begins another
 
-	// These belong to zeroloss_eviction.go.
-	awake     time.Time // when the process was last seen running
-	watched   bool      // another member reads its beats
-	patient   int
-	evictedAt time.Time
+	// The following fields are used by zeroloss_eviction.go.
+	awake         time.Time // when the process was last seen running
+	watched       bool      // whether another member reads this member's beats, and so could evict it
+	allowedMisses int
+	evictedAt     time.Time
 }
 
-// NewOwner returns an Owner. It connects nothing before Run.
-func NewOwner(o OwnerOptions) (*Owner, error) {
+// NewGroupMember returns a GroupMember, which opens no connection until Run is called.
+func NewGroupMember(o MemberOptions) (*GroupMember, error) {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.SessionTimeout = cmp.Or(o.SessionTimeout, DefaultSessionTimeout)
 	o.group = cmp.Or(o.group, Group)
@@ -94,38 +97,37 @@ func NewOwner(o OwnerOptions) (*Owner, error) {
 	if o.SessionTimeout < time.Second {
 		return nil, fmt.Errorf("instance.session_timeout is %v, must be 1s or more", o.SessionTimeout)
 	}
-	return &Owner{
-		o:        o,
-		log:      o.Logger,
-		beat:     make(chan struct{}, 1),
-		assigned: map[int32]bool{},
-		fenced:   map[int32]time.Time{},
-		handing:  map[int32]bool{},
-		changed:  make(chan struct{}),
-		fatalCh:  make(chan struct{}),
-		rejoin:   make(chan struct{}, 1),
+	return &GroupMember{
+		o:            o,
+		log:          o.Logger,
+		heartbeatNow: make(chan struct{}, 1),
+		assigned:     map[int32]bool{},
+		fenced:       map[int32]time.Time{},
+		revoking:     map[int32]bool{},
+		changed:      make(chan struct{}),
+		fatalCh:      make(chan struct{}),
+		rejoin:       make(chan struct{}, 1),
 	}, nil
 }
 
 // Owned returns the ledger partitions that this instance owns now, sorted.
-func (w *Owner) Owned() []int32 {
+func (w *GroupMember) Owned() []int32 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.tell() // Changes must fire for any later difference from this result
+	w.notifyIfChanged() // Update w.owned first, so that Changes fires for any later difference from this result.
 	return slices.Clone(w.owned)
 }
 
 // Changes returns a channel that is closed at the next change of Owned. Call it before Owned, so that no change is
 // missed.
-func (w *Owner) Changes() <-chan struct{} {
+func (w *GroupMember) Changes() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.changed
 }
 
-// Healthy reports whether the group has confirmed this member within 0.8 of the
-// session timeout.
-func (w *Owner) Healthy() bool {
+// Healthy reports whether the group has confirmed this member within the last 80% of the session timeout.
+func (w *GroupMember) Healthy() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.o.Guest || w.healthy()
@@ -133,36 +135,37 @@ func (w *Owner) Healthy() bool {
 
 // Deadline returns when ownership ends unless the group confirms this instance again. It is zero before the first
 // confirmation.
-func (w *Owner) Deadline() time.Time {
+func (w *GroupMember) Deadline() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.deadline()
 }
 
-// Fenced records that a write to ledger partition n was fenced. The partition counts as owned again only when a later
-// heartbeat confirms it. In that case the cause was a former owner's last attempt, or a transaction that had timed out.
-func (w *Owner) Fenced(n int32) {
+// Fenced reports to the member that Kafka has fenced a write to ledger partition n. The partition counts as owned again only after a later
+// heartbeat has succeeded. In that case, the fencing was caused by a former owner's last attempt to acquire the partition, or by a
+// transaction that had timed out.
+func (w *GroupMember) Fenced(n int32) {
 	w.mu.Lock()
 	w.fenced[n] = time.Now()
-	w.tell()
+	w.notifyIfChanged()
 	w.mu.Unlock()
-	w.kick()
+	w.requestHeartbeat()
 }
 
-func (w *Owner) deadline() time.Time {
+func (w *GroupMember) deadline() time.Time {
 	if w.confirmed.IsZero() {
 		return time.Time{}
 	}
 	return w.confirmed.Add(w.o.SessionTimeout * 4 / 5)
 }
 
-// healthy goes by both clocks: the monotonic one stands still while the machine
-// is suspended, the wall clock may be set back.
-func (w *Owner) healthy() bool {
+// healthy reports whether the last confirmation is recent enough. It checks both clocks, because the monotonic clock stands still while the
+// machine is suspended, and the wall clock may be set back.
+func (w *GroupMember) healthy() bool {
 	now := time.Now()
 	end := w.deadline()
 	if w.o.Urgent != nil && !end.IsZero() {
-		if w.slept() {
+		if w.wasSuspended() {
 			return false
 		} else if w.o.Urgent() {
 			end = w.confirmed.Add(graceSessions * w.o.SessionTimeout)
@@ -171,8 +174,8 @@ func (w *Owner) healthy() bool {
 	return now.Before(end) && now.Round(0).Before(end.Round(0))
 }
 
-// now returns the partitions that are owned at this moment. w.mu is held.
-func (w *Owner) now() []int32 {
+// ownedNow returns the ledger partitions that are owned at this moment. The caller must hold w.mu.
+func (w *GroupMember) ownedNow() []int32 {
 	if !w.healthy() {
 		return nil
 	}
@@ -186,9 +189,9 @@ func (w *Owner) now() []int32 {
 	return out
 }
 
-// tell fires Changes if the owned partitions have changed. w.mu is held.
-func (w *Owner) tell() {
-	n := w.now()
+// notifyIfChanged fires Changes if the owned partitions have changed. The caller must hold w.mu.
+func (w *GroupMember) notifyIfChanged() {
+	n := w.ownedNow()
 	if slices.Equal(n, w.owned) {
 		return
 	}
@@ -197,28 +200,28 @@ func (w *Owner) tell() {
 	w.changed = make(chan struct{})
 }
 
-func (w *Owner) kick() { turn.Wake(w.beat) }
+func (w *GroupMember) requestHeartbeat() { turn.Wake(w.heartbeatNow) }
 
-// Stay makes Run end without leaving the group, if membership is static. The next Owner with the same InstanceID then
-// continues at once.
-func (w *Owner) Stay() { w.stay.Store(true) }
+// Stay makes Run end without leaving the group, if membership is static. The next GroupMember with the same InstanceID then continues at
+// once.
+func (w *GroupMember) Stay() { w.stay.Store(true) }
 
-// Run takes part in the group until ctx ends. Then it releases its partitions and leaves. It returns only errors that a
-// retry can't mend.
-func (w *Owner) Run(ctx context.Context) error {
+// Run takes part in the group until ctx ends. Then it releases its partitions and leaves the group. It returns only errors that a retry
+// can't fix.
+func (w *GroupMember) Run(ctx context.Context) error {
 	if w.o.Guest {
 		<-ctx.Done()
 		return nil
 	}
 	for {
-		if again, err := w.membership(ctx); err != nil || !again {
+		if again, err := w.runMembership(ctx); err != nil || !again {
 			return err
 		}
 	}
 }
 
-// topic waits for the ledger's name. It returns "" if ctx ends first.
-func (w *Owner) topic(ctx context.Context) (string, error) {
+// topic waits until the name of the ledger topic is known, and returns it. It returns "" if ctx ends first.
+func (w *GroupMember) topic(ctx context.Context) (string, error) {
 	if w.o.Topic != nil {
 		return w.o.Topic(), nil
 	}
@@ -227,15 +230,16 @@ func (w *Owner) topic(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("client for group %s: %w", w.o.group, err)
 	}
 	defer cl.Close()
-	for pauses := backoff.New(20*time.Millisecond, time.Second); ; { // the ledger's view says what is wrong
+	for pauses := backoff.New(20*time.Millisecond, time.Second); ; { // Errors are ignored, because the ledger's reader reports them.
 		if name, _ := ledger.Locate(ctx, cl); name != "" || !pauses.Sleep(ctx) {
 			return name, nil
 		}
 	}
 }
 
-// membership runs one client in the group. again reports that the coordinator replaced it and that another should join.
-func (w *Owner) membership(ctx context.Context) (again bool, err error) {
+// runMembership runs one Kafka client as a member of the group. again reports that the coordinator has replaced this member, and that a new
+// client should join.
+func (w *GroupMember) runMembership(ctx context.Context) (again bool, err error) {
 	topic, err := w.topic(ctx)
 	if topic == "" {
 		return false, err
@@ -248,7 +252,7 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 		kgo.Balancers(kgo.CooperativeStickyBalancer()),
 		kgo.SessionTimeout(w.o.SessionTimeout),
 		kgo.HeartbeatInterval(w.o.SessionTimeout/3),
-		// This must outlast a release, or the group would drop the member meanwhile.
+		// The rebalance timeout must outlast a call of Release, or the group would drop the member during the call.
 		kgo.RebalanceTimeout(3*w.o.SessionTimeout),
 		// The client gives up early on a hanging coordinator, also at shutdown.
 		kgo.RequestTimeoutOverhead(max(w.o.SessionTimeout/2, time.Second)),
@@ -258,27 +262,27 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 		kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.assign(m[topic]) }),
 		kgo.OnPartitionsRevoked(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.revoke(ctx, m[topic]) }),
 		kgo.OnPartitionsLost(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.lose(m[topic]) }),
-		kgo.WithHooks(manageErrors(w.manageError)),
+		kgo.WithHooks(groupErrorHook(w.handleGroupError)),
 	)
 	if w.o.InstanceID != "" {
 		opts = append(opts, kgo.InstanceID(w.o.InstanceID))
 	}
 	if w.o.Urgent != nil {
-		opts = append(opts, w.urgently()...)
+		opts = append(opts, w.urgentOptions()...)
 	}
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return false, fmt.Errorf("client for group %s: %w", w.o.group, err)
 	}
-	// This client only takes part in the group. The ledger's view reads the topic.
+	// This client only takes part in the group, and fetches nothing. The ledger's reader has its own client.
 	cl.PauseFetchTopics(topic)
 
 	var wg sync.WaitGroup
 	loop, stop := context.WithCancel(context.WithoutCancel(ctx))
-	wg.Go(func() { w.heartbeats(loop, cl) })
+	wg.Go(func() { w.runHeartbeats(loop, cl) })
 	wg.Go(func() { w.drain(loop, cl) })
 	if w.o.Urgent != nil {
-		wg.Go(func() { w.pulse(loop, cl, topic) })
+		wg.Go(func() { w.runBeats(loop, cl, topic) })
 	}
 	select {
 	case <-ctx.Done():
@@ -286,31 +290,31 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 	case <-w.rejoin:
 		again = true
 	}
-	// Heartbeats go on while the client releases and leaves.
+	// Heartbeats continue while the client releases its partitions and leaves the group.
 	member, _ := cl.GroupMetadata()
 	cl.CloseAllowingRebalance()
-	w.revoke(ctx, w.left())
+	w.revoke(ctx, w.assignedPartitions())
 	stop()
 	wg.Wait()
 
 	static := w.o.InstanceID != "" && member != ""
 	if static && !again && !w.stay.Load() {
-		// The instance neither joins again nor was told to [Owner.Stay] for a successor. Unless it leaves, other instances get its
-		// partitions only when its session has expired.
+		// The instance will not join again, and [GroupMember.Stay] was not called. If the instance didn't leave, other instances would get
+		// its partitions only after its session has expired.
 		w.leave(ctx, member)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.confirmed = time.Time{}
-	w.since = time.Time{}
+	w.firstConfirmed = time.Time{}
 	w.watched = false
-	w.tell()
+	w.notifyIfChanged()
 	return again && w.fatal == nil, w.fatal
 }
 
 // leave takes a static member out of the group, which the client library doesn't do. Other instances would otherwise
 // wait for its session to expire.
-func (w *Owner) leave(ctx context.Context, member string) {
+func (w *GroupMember) leave(ctx context.Context, member string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(w.o.SessionTimeout/4, time.Second))
 	defer cancel()
 	cl, err := kgo.NewClient(append(slices.Clone(w.o.Client), kgo.ClientID(clientid.Owner))...)
@@ -322,43 +326,42 @@ func (w *Owner) leave(ctx context.Context, member string) {
 		m.MemberID = member
 		m.InstanceID = &w.o.InstanceID
 		req.Members = append(req.Members, m)
-		_, err = req.RequestWith(ctx, cl) // an unknown member has left already, so the code is ignored
+		_, err = req.RequestWith(ctx, cl) // The response's error code is ignored, because an unknown member has already left.
 	}
 	if err != nil {
 		w.log.Warn("could not leave the group: other instances take over when the session ends", "group", w.o.group, "err", err)
 	}
 }
 
-// assign is called by the client when the group gives partitions to us.
-func (w *Owner) assign(ps []int32) {
+// assign is called by the Kafka client when the group assigns partitions to this member.
+func (w *GroupMember) assign(ps []int32) {
 	w.mu.Lock()
 	for _, n := range ps {
 		w.assigned[n] = true
 		delete(w.fenced, n)
 	}
-	w.tell()
+	w.notifyIfChanged()
 	w.mu.Unlock()
-	w.kick()
+	w.requestHeartbeat()
 	if len(ps) > 0 {
-		w.log.Info("ledger partitions assigned", "count", len(ps), "partitions", brief(ps))
+		w.log.Info("ledger partitions assigned", "count", len(ps), "partitions", formatPartitions(ps))
 	}
 }
 
-// revoke is called by the client before partitions go elsewhere. The group
-// waits until it returns.
-func (w *Owner) revoke(ctx context.Context, ps []int32) {
+// revoke is called by the Kafka client before partitions go to another member. The group waits until revoke returns.
+func (w *GroupMember) revoke(ctx context.Context, ps []int32) {
 	w.mu.Lock()
-	owned := w.now()
+	owned := w.ownedNow()
 	var release []int32
 	for _, n := range ps {
-		w.handing[n] = true // fenced ones too, which a heartbeat may confirm during the release
+		w.revoking[n] = true // This includes fenced partitions, because a heartbeat may confirm them again during the release.
 		if slices.Contains(owned, n) {
 			release = append(release, n)
 		}
 	}
 	w.mu.Unlock()
 	if len(release) > 0 {
-		w.log.Info("ledger partitions handed over", "count", len(release), "partitions", brief(release))
+		w.log.Info("ledger partitions handed over", "count", len(release), "partitions", formatPartitions(release))
 		rctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.o.SessionTimeout)
 		w.o.Release(rctx, release)
 		cancel()
@@ -366,25 +369,25 @@ func (w *Owner) revoke(ctx context.Context, ps []int32) {
 	w.lose(ps)
 }
 
-func (w *Owner) lose(ps []int32) {
+func (w *GroupMember) lose(ps []int32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, n := range ps {
 		delete(w.assigned, n)
 		delete(w.fenced, n)
-		delete(w.handing, n)
+		delete(w.revoking, n)
 	}
-	w.tell()
+	w.notifyIfChanged()
 }
 
 // HandsOver reports whether ledger partition n is about to go to another instance.
-func (w *Owner) HandsOver(n int32) bool {
+func (w *GroupMember) HandsOver(n int32) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.handing[n]
+	return w.revoking[n]
 }
 
-func (w *Owner) left() []int32 {
+func (w *GroupMember) assignedPartitions() []int32 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var out []int32
@@ -394,15 +397,16 @@ func (w *Owner) left() []int32 {
 	return out
 }
 
-// manageErrors is a [kgo.HookGroupManageError].
-type manageErrors func(error)
+// groupErrorHook adapts a function to [kgo.HookGroupManageError], so that the function receives the errors of the Kafka client's group
+// membership.
+type groupErrorHook func(error)
 
-func (f manageErrors) OnGroupManageError(err error) { f(err) }
+func (f groupErrorHook) OnGroupManageError(err error) { f(err) }
 
-func (w *Owner) manageError(err error) {
+func (w *GroupMember) handleGroupError(err error) {
 	switch {
 	case errors.Is(err, kerr.FencedInstanceID):
-		w.fencedInstance(err)
+		w.handleFencedInstance(err)
 	case errors.Is(err, kerr.InvalidSessionTimeout):
 		w.fail(fmt.Errorf("group %s: instance.session_timeout %v is outside of what the destination allows "+
 			"(group.min.session.timeout.ms, group.max.session.timeout.ms): %w", w.o.group, w.o.SessionTimeout, err))
@@ -410,21 +414,21 @@ func (w *Owner) manageError(err error) {
 		w.log.Error("no right to join the group: grant Read and Describe on it", "group", w.o.group, "err", err)
 	default:
 		w.mu.Lock()
-		w.since = time.Time{}
+		w.firstConfirmed = time.Time{}
 		w.mu.Unlock()
 		w.log.Warn("group membership lost; joining again", "group", w.o.group, "err", err)
 	}
 }
 
-// maxReplaced is how often a young membership may be replaced in a row.
+// maxReplaced is how many times in a row a membership younger than the session timeout may be replaced, before the instance gives up.
 const maxReplaced = 2
 
-// fencedInstance handles a later join with the same instance.id. That join may be this instance's own: a hanging
-// coordinator can process an abandoned join, or that of a killed process, after the current one. A membership younger
-// than one session therefore joins again. Of two live instances with the same id, the older one ends.
-func (w *Owner) fencedInstance(err error) {
+// handleFencedInstance handles FENCED_INSTANCE_ID, which means that a later join has used the same instance.id. That join may be this
+// instance's own: a hanging coordinator can process an abandoned join, or the join of a killed process, after the current join. So a member
+// that is younger than one session timeout joins again. If two running instances have the same id, the older instance exits.
+func (w *GroupMember) handleFencedInstance(err error) {
 	w.mu.Lock()
-	if !w.since.IsZero() && time.Since(w.since) > w.o.SessionTimeout {
+	if !w.firstConfirmed.IsZero() && time.Since(w.firstConfirmed) > w.o.SessionTimeout {
 		w.replaced = maxReplaced
 	}
 	w.replaced++
@@ -438,7 +442,7 @@ func (w *Owner) fencedInstance(err error) {
 	turn.Wake(w.rejoin)
 }
 
-func (w *Owner) fail(err error) {
+func (w *GroupMember) fail(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.fatal == nil {
@@ -448,7 +452,7 @@ func (w *Owner) fail(err error) {
 }
 
 // drain polls the client, which returns only errors because fetching is paused.
-func (w *Owner) drain(ctx context.Context, cl *kgo.Client) {
+func (w *GroupMember) drain(ctx context.Context, cl *kgo.Client) {
 	for ctx.Err() == nil {
 		fs := cl.PollFetches(ctx)
 		if fs.IsClientClosed() {
@@ -457,8 +461,8 @@ func (w *Owner) drain(ctx context.Context, cl *kgo.Client) {
 	}
 }
 
-// brief names up to eight partitions.
-func brief(ps []int32) string {
+// formatPartitions formats partition numbers for the log. Of a long list, it shows the first eight and the last.
+func formatPartitions(ps []int32) string {
 	ps = slices.Sorted(slices.Values(ps))
 	var b strings.Builder
 	for i, n := range ps {

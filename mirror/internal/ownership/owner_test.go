@@ -59,7 +59,7 @@ func ownerCluster(t testing.TB) []string {
 const ownerSession = 6 * time.Second
 
 type ownerRun struct {
-	*Owner
+	*GroupMember
 	stop func() error
 
 	mu       sync.Mutex
@@ -67,7 +67,7 @@ type ownerRun struct {
 	valve    relay.Relay
 }
 
-func startOwner(t testing.TB, seed []string, group string, o OwnerOptions) *ownerRun {
+func startOwner(t testing.TB, seed []string, group string, o MemberOptions) *ownerRun {
 	t.Helper()
 	r := &ownerRun{valve: relay.Relay{Via: fakekafka.Dial(t)}}
 	o.Client = []kgo.Opt{kgo.SeedBrokers(seed...), kgo.Dialer(r.valve.Dial)}
@@ -83,9 +83,9 @@ func startOwner(t testing.TB, seed []string, group string, o OwnerOptions) *owne
 		defer r.mu.Unlock()
 		r.released = append(r.released, ps...)
 	}
-	w, err := NewOwner(o)
+	w, err := NewGroupMember(o)
 	require.NoError(t, err)
-	r.Owner = w
+	r.GroupMember = w
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- w.Run(ctx) }()
@@ -126,7 +126,7 @@ func TestOwnersShare(t *testing.T) {
 		seed := ownerCluster(t)
 		var second atomic.Pointer[ownerRun]
 		var early atomic.Int32
-		a := startOwner(t, seed, "share", OwnerOptions{Release: func(_ context.Context, ps []int32) {
+		a := startOwner(t, seed, "share", MemberOptions{Release: func(_ context.Context, ps []int32) {
 			b := second.Load()
 			if b == nil {
 				return // it has only just begun to join
@@ -139,7 +139,7 @@ func TestOwnersShare(t *testing.T) {
 		}})
 		a.until(t, count(ledger.Partitions))
 		require.True(t, a.Healthy())
-		b := startOwner(t, seed, "share", OwnerOptions{})
+		b := startOwner(t, seed, "share", MemberOptions{})
 		second.Store(b)
 		b.until(t, count(ledger.Partitions/2))
 		a.until(t, count(ledger.Partitions/2))
@@ -160,9 +160,9 @@ func TestOwnersShare(t *testing.T) {
 func TestOwnerCutOff(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		seed := ownerCluster(t)
-		a := startOwner(t, seed, "cut", OwnerOptions{})
+		a := startOwner(t, seed, "cut", MemberOptions{})
 		a.until(t, count(ledger.Partitions))
-		b := startOwner(t, seed, "cut", OwnerOptions{})
+		b := startOwner(t, seed, "cut", MemberOptions{})
 		b.until(t, count(ledger.Partitions/2))
 		a.until(t, count(ledger.Partitions/2))
 		before := len(a.given())
@@ -194,7 +194,7 @@ func TestOwnerIsConfirmedAsSoonAsItsCoordinatorWakes(t *testing.T) {
 			fake.SleepControl(func() { time.Sleep(time.Until(time.Unix(0, wakes.Load()))) })
 			return nil, nil, false
 		})
-		a := startOwner(t, fake.ListenAddrs(), "frozen", OwnerOptions{SessionTimeout: 20 * time.Second})
+		a := startOwner(t, fake.ListenAddrs(), "frozen", MemberOptions{SessionTimeout: 20 * time.Second})
 		a.until(t, count(ledger.Partitions))
 		for frozen := 6100 * time.Millisecond; frozen < 14*time.Second; frozen += time.Second {
 			wakes.Store(time.Now().Add(frozen).UnixNano())
@@ -211,7 +211,7 @@ func TestOwnerIsConfirmedAsSoonAsItsCoordinatorWakes(t *testing.T) {
 func TestOwnerFenced(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		seed := ownerCluster(t)
-		a := startOwner(t, seed, "fence", OwnerOptions{})
+		a := startOwner(t, seed, "fence", MemberOptions{})
 		a.until(t, count(ledger.Partitions))
 		ch := a.Changes()
 		a.Fenced(7)
@@ -226,9 +226,9 @@ func TestOwnerFenced(t *testing.T) {
 func TestOwnerSameInstanceID(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		seed := ownerCluster(t)
-		a := startOwner(t, seed, "static", OwnerOptions{InstanceID: "one"})
+		a := startOwner(t, seed, "static", MemberOptions{InstanceID: "one"})
 		a.until(t, count(ledger.Partitions))
-		b := startOwner(t, seed, "static", OwnerOptions{InstanceID: "one"})
+		b := startOwner(t, seed, "static", MemberOptions{InstanceID: "one"})
 		b.until(t, count(ledger.Partitions))
 		// They are of one age and take turns for a while; of two, the older one gives up at once.
 		<-a.fatalCh
@@ -244,7 +244,7 @@ func TestOwnerSameInstanceID(t *testing.T) {
 func TestOwnerReplacedByItself(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		seed := ownerCluster(t)
-		a := startOwner(t, seed, "ghost", OwnerOptions{InstanceID: "one"})
+		a := startOwner(t, seed, "ghost", MemberOptions{InstanceID: "one"})
 		a.until(t, count(ledger.Partitions))
 		for range maxReplaced { // no more than that
 			cl, err := kgo.NewClient(kgo.SeedBrokers(seed...), kgo.Dialer(fakekafka.Dial(t)),
@@ -266,10 +266,10 @@ func TestOwnerReplacedByItself(t *testing.T) {
 func TestOwnerStaticLeaves(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		seed := ownerCluster(t)
-		a := startOwner(t, seed, "leaves", OwnerOptions{InstanceID: "one", SessionTimeout: 5 * time.Minute})
-		require.Eventually(t, func() bool { return len(a.left()) == ledger.Partitions }, time.Minute, 10*time.Millisecond)
+		a := startOwner(t, seed, "leaves", MemberOptions{InstanceID: "one", SessionTimeout: 5 * time.Minute})
+		require.Eventually(t, func() bool { return len(a.assignedPartitions()) == ledger.Partitions }, time.Minute, 10*time.Millisecond)
 		require.NoError(t, a.stop())
-		b := startOwner(t, seed, "leaves", OwnerOptions{InstanceID: "two"})
+		b := startOwner(t, seed, "leaves", MemberOptions{InstanceID: "two"})
 		b.until(t, count(ledger.Partitions))
 	})
 }
@@ -279,12 +279,12 @@ func TestOwnerStaticLeaves(t *testing.T) {
 func TestOwnerStaticRestart(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		seed := ownerCluster(t)
-		a := startOwner(t, seed, "restart", OwnerOptions{InstanceID: "one"})
+		a := startOwner(t, seed, "restart", MemberOptions{InstanceID: "one"})
 		a.until(t, count(ledger.Partitions))
 		a.Stay()
 		require.NoError(t, a.stop())
 		require.Len(t, a.given(), ledger.Partitions)
-		b := startOwner(t, seed, "restart", OwnerOptions{InstanceID: "one"})
+		b := startOwner(t, seed, "restart", MemberOptions{InstanceID: "one"})
 		b.until(t, count(ledger.Partitions))
 	})
 }
@@ -293,7 +293,7 @@ func TestOwnerStaticRestart(t *testing.T) {
 func TestOwnerEndsWithoutCluster(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		seed := ownerCluster(t)
-		a := startOwner(t, seed, "gone", OwnerOptions{})
+		a := startOwner(t, seed, "gone", MemberOptions{})
 		a.until(t, count(ledger.Partitions))
 		a.valve.SetDown(true)
 		begun := time.Now()
@@ -307,12 +307,12 @@ func TestOwnerEndsWithoutCluster(t *testing.T) {
 // noticed somebody may ask, give up everything, and wait for the next change:
 // that the group has confirmed it after all.
 func TestOwnerConfirmedAfterItsTime(t *testing.T) {
-	w, err := NewOwner(OwnerOptions{})
+	w, err := NewGroupMember(MemberOptions{})
 	require.NoError(t, err)
 	w.mu.Lock()
 	w.assigned[7] = true
 	w.confirm(time.Now())
-	w.tell()
+	w.notifyIfChanged()
 	w.mu.Unlock()
 	require.Equal(t, []int32{7}, w.Owned())
 	w.mu.Lock()
@@ -329,7 +329,7 @@ func TestOwnerConfirmedAfterItsTime(t *testing.T) {
 	}
 	w.mu.Lock()
 	w.confirm(time.Now())
-	w.tell()
+	w.notifyIfChanged()
 	w.mu.Unlock()
 	select {
 	case <-changed:
@@ -339,16 +339,16 @@ func TestOwnerConfirmedAfterItsTime(t *testing.T) {
 }
 
 func TestOwnerRefusesShortSessions(t *testing.T) {
-	_, err := NewOwner(OwnerOptions{SessionTimeout: time.Millisecond})
+	_, err := NewGroupMember(MemberOptions{SessionTimeout: time.Millisecond})
 	require.ErrorContains(t, err, "instance.session_timeout")
 }
 
 // What is fenced while it goes to another instance may be confirmed during the
 // release of the others: it must not be acquired then, nor later.
 func TestHandsOverWhatIsFenced(t *testing.T) {
-	var w *Owner
+	var w *GroupMember
 	released := false
-	w, err := NewOwner(OwnerOptions{Release: func(_ context.Context, ps []int32) {
+	w, err := NewGroupMember(MemberOptions{Release: func(_ context.Context, ps []int32) {
 		released = true
 		require.Equal(t, []int32{1}, ps)
 		require.True(t, w.HandsOver(1))

@@ -12,7 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Writer is the part of [ledger.Writer] that a [Store] uses.
+// Writer is the part of [ledger.Writer] that a [Store] uses to acquire partitions of the ledger topic, and to write entries to them.
 type Writer interface {
 	Acquire(ctx context.Context, n int32) error
 	Renew(ctx context.Context, n int32) error
@@ -21,20 +21,21 @@ type Writer interface {
 	PutCheckpoints(ctx context.Context, cps []ledger.Checkpoint) error
 }
 
-// Store tracks the ledger partitions that this instance has acquired, and writes to them. All engines share one.
+// Store tracks which partitions of the ledger topic this instance has acquired, and writes ledger entries only to those. All mirrors of the
+// instance share one Store.
 type Store struct {
 	view   *ledger.View
 	writer Writer
-	// Healthy is [Owner.Healthy]. While it returns false, the store owns nothing. Set it and Fenced before the first
-	// use.
+	// Healthy reports whether the consumer group has recently confirmed this instance ([GroupMember.Healthy]). While it returns false, the
+	// store owns nothing. Set Healthy and Fenced before the first use.
 	Healthy func() bool
 	// Fenced is called after a fenced ledger partition has been dropped.
 	Fenced func(n int32)
 
-	mu    sync.Mutex
-	parts map[int32]bool
-	lost  map[int32]bool // no longer owned, but their mirrored partitions may still run here
-	taken [ledger.Partitions]int64
+	mu           sync.Mutex
+	parts        map[int32]bool
+	lost         map[int32]bool // ledger partitions that are no longer owned, but whose mirrored partitions may still run on this instance
+	acquisitions [ledger.Partitions]int64
 }
 
 // NewStore returns a store that has acquired nothing yet.
@@ -45,12 +46,12 @@ func NewStore(v *ledger.View, w Writer) *Store {
 	}
 }
 
-// Take acquires a ledger partition that the group has assigned to this instance.
-func (o *Store) Take(ctx context.Context, n int32) error {
+// Acquire acquires a ledger partition that the group has assigned to this instance.
+func (o *Store) Acquire(ctx context.Context, n int32) error {
 	if o.Has(n) {
 		return nil
 	}
-	for _, f := range []func() error{o.confirmed, func() error { return o.writer.Acquire(ctx, n) }, o.confirmed} {
+	for _, f := range []func() error{o.checkHealthy, func() error { return o.writer.Acquire(ctx, n) }, o.checkHealthy} {
 		if err := f(); err != nil {
 			return fmt.Errorf("ledger partition %d: %w", n, err)
 		}
@@ -61,26 +62,27 @@ func (o *Store) Take(ctx context.Context, n int32) error {
 		return fmt.Errorf("ledger partition %d: its mirrored partitions are still running here: %w", n, ledger.ErrNotAcquired)
 	}
 	o.parts[n] = true
-	o.taken[n]++
+	o.acquisitions[n]++
 	return nil
 }
 
-// Tenure counts how often a ledger partition has been taken. While that stays the same, no other owner has come in between.
-func (o *Store) Tenure(n int32) int64 {
+// Acquisitions returns how often this instance has acquired a ledger partition. While the count stays the same, no other instance has owned
+// the partition in between.
+func (o *Store) Acquisitions(n int32) int64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.taken[n]
+	return o.acquisitions[n]
 }
 
-func (o *Store) confirmed() error {
+func (o *Store) checkHealthy() error {
 	if !o.Healthy() {
 		return fmt.Errorf("the group has not confirmed this instance lately: %w", ledger.ErrFenced)
 	}
 	return nil
 }
 
-// Fence drops a ledger partition that another instance writes now. Only Take brings it back, after the group has
-// confirmed the assignment.
+// Fence drops a ledger partition that another instance now writes. Only Acquire brings the partition back, after the group has confirmed
+// the assignment.
 func (o *Store) Fence(n int32) {
 	o.mu.Lock()
 	had := o.parts[n]
@@ -94,9 +96,9 @@ func (o *Store) Fence(n int32) {
 	}
 }
 
-// Left returns the ledger partitions that were fenced or are missing from owns, and whose mirrored partitions may still
-// run here. Those must end before the next Take, because their state in memory is stale.
-func (o *Store) Left(owns []int32) map[int32]bool {
+// Lost returns the ledger partitions that were fenced or are missing from owns, and whose mirrored partitions may still run on this
+// instance. These mirrored partitions must end before the next Acquire, because their state in memory is stale.
+func (o *Store) Lost(owns []int32) map[int32]bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l := maps.Clone(o.lost)
@@ -108,8 +110,8 @@ func (o *Store) Left(owns []int32) map[int32]bool {
 	return l
 }
 
-// Forget drops ledger partitions all at once, so that nothing more is written to them. They can't be taken again before
-// Stopped is called.
+// Forget drops several ledger partitions at once, so that nothing more is written to them. They can't be acquired again until MarkEnded is
+// called.
 func (o *Store) Forget(lps map[int32]bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -119,8 +121,8 @@ func (o *Store) Forget(lps map[int32]bool) {
 	}
 }
 
-// Stopped records that no mirrored partition of these ledger partitions runs here any more.
-func (o *Store) Stopped(lps map[int32]bool) {
+// MarkEnded declares that no mirrored partition of these ledger partitions runs on this instance any more.
+func (o *Store) MarkEnded(lps map[int32]bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for n := range lps {
@@ -130,7 +132,7 @@ func (o *Store) Stopped(lps map[int32]bool) {
 	}
 }
 
-// Has reports whether a ledger partition may be written. It must be acquired and not fenced, and the group must have
+// Has reports whether this instance may write to a ledger partition. The partition must be acquired and not fenced, and the group must have
 // confirmed this instance recently.
 func (o *Store) Has(n int32) bool {
 	if !o.Healthy() {
@@ -168,28 +170,31 @@ func (o *Store) List() []int32 {
 // Partition returns the newest ledger entry of a partition, or nil.
 func (o *Store) Partition(topic string, p int32) *ledger.Partition { return o.view.Partition(topic, p) }
 
-// Waiting returns the ids of the instances that have not read the newest record of p.
+// Waiting returns the ids of the instances that have not yet applied the newest state of p from the ledger.
 func (o *Store) Waiting(p *ledger.Partition, all bool) []string {
 	return ledger.MissingAcks(o.view.Instances(), p, all, time.Now())
 }
 
-// OlderInstance reports whether a live instance can't read the newest formats.
-func (o *Store) OlderInstance() bool { return !ledger.AllSupportMoves(o.view.Instances(), time.Now()) }
+// HasOlderInstance reports whether any running instance is too old to read the newest ledger formats.
+func (o *Store) HasOlderInstance() bool {
+	return !ledger.AllSupportMoves(o.view.Instances(), time.Now())
+}
 
-// Clients says where a mirror's clients are.
+// Clients returns which cluster a mirror's clients use.
 func (o *Store) Clients(mirror string) ledger.ClientLocation { return o.view.ClientLocation(mirror) }
 
-// Put writes a record. After a failed write it first renews the ledger partition, which reveals whether that write has
-// landed. If it has, Put returns [ledger.ErrConflict], and the caller must redo its change on the newest record.
+// Put writes a partition's state to the ledger. If an earlier write has failed, Put first acquires the ledger partition anew, which reveals
+// whether that write has landed. If that write has landed, Put returns [ledger.ErrConflict], and the caller must redo its change on the
+// newest state.
 func (o *Store) Put(ctx context.Context, r *ledger.PartitionState) error { return o.PutNoted(ctx, r) }
 
-// PutNoted is like Put, and stores notes with the record as [ledger.Writer.PutWithNotes] does.
+// PutNoted is like Put, but also stores ledger notes with the partition's state, as [ledger.Writer.PutWithNotes] does.
 func (o *Store) PutNoted(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error {
 	n := ledger.PartitionOf(r.Topic, r.Partition)
 	return o.write(ctx, n, func() error { return o.writer.PutWithNotes(ctx, r, notes...) })
 }
 
-// PutAll writes many records together, and returns the error for each.
+// PutAll writes the states of many partitions together, and returns an error for each state.
 func (o *Store) PutAll(ctx context.Context, rs []*ledger.PartitionState) []error {
 	errs := make([]error, len(rs))
 	var mine []*ledger.PartitionState
@@ -254,5 +259,5 @@ func (o *Store) write(ctx context.Context, n int32, put func() error) error {
 	return err
 }
 
-// Note returns a note, or nil.
+// Note returns a note from the ledger, or nil.
 func (o *Store) Note(subject, id string) *ledger.Note { return o.view.Note(subject, id) }

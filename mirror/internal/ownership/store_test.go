@@ -62,12 +62,12 @@ func TestM20FencedOwnerStaysFenced(t *testing.T) {
 				var told []int32
 				x.Fenced = func(n int32) { told = append(told, n) }
 				n := ledger.PartitionOf("t", 0)
-				require.NoError(t, x.Take(ctx, n))
+				require.NoError(t, x.Acquire(ctx, n))
 				rec := firstRecord(t)
 				require.NoError(t, x.Put(ctx, rec))
 				old := x.Partition("t", 0).Record
 
-				require.NoError(t, y.Take(ctx, n))
+				require.NoError(t, y.Acquire(ctx, n))
 				yr := y.Partition("t", 0).Record.Next()
 				l, err := yr.Log.Cut(5, 5, 0, 2)
 				require.NoError(t, err)
@@ -103,13 +103,13 @@ func TestM20FencedOwnerStaysFenced(t *testing.T) {
 				require.Equal(t, y.Partition("t", 0).Log.Spans, yr.Log.Spans)
 
 				// It comes back when the group says so, and what ran has stopped.
-				require.Error(t, x.Take(ctx, n), "what ran here may still run")
-				lost := x.Left([]int32{n})
+				require.Error(t, x.Acquire(ctx, n), "what ran here may still run")
+				lost := x.Lost([]int32{n})
 				require.Equal(t, map[int32]bool{n: true}, lost)
 				x.Forget(lost)
-				x.Stopped(lost)
-				require.NoError(t, x.Take(ctx, n))
-				require.Empty(t, x.Left([]int32{n}))
+				x.MarkEnded(lost)
+				require.NoError(t, x.Acquire(ctx, n))
+				require.Empty(t, x.Lost([]int32{n}))
 				require.NoError(t, x.Put(ctx, x.Partition("t", 0).Record.Next()))
 				require.NoError(t, y.view.WaitFor(ctx, n, x.view.Position(n))) // as above
 				require.ErrorIs(t, y.Put(ctx, y.Partition("t", 0).Record.Next()), ledger.ErrFenced)
@@ -125,14 +125,14 @@ func TestM20UnconfirmedOwnerWritesNothing(t *testing.T) {
 		x, y := twoOwners(t)
 		ctx := t.Context()
 		n := ledger.PartitionOf("t", 0)
-		require.NoError(t, x.Take(ctx, n))
+		require.NoError(t, x.Acquire(ctx, n))
 		require.NoError(t, x.Put(ctx, firstRecord(t)))
 		healthy := false
 		x.Healthy = func() bool { return healthy }
 		require.ErrorIs(t, x.Put(ctx, x.Partition("t", 0).Record.Next()), ledger.ErrFenced)
 		require.False(t, x.Has(n))
-		require.NoError(t, y.Take(ctx, n))
-		require.ErrorIs(t, x.Take(ctx, n), ledger.ErrFenced)
+		require.NoError(t, y.Acquire(ctx, n))
+		require.ErrorIs(t, x.Acquire(ctx, n), ledger.ErrFenced)
 		require.NoError(t, y.Put(ctx, y.Partition("t", 0).Record.Next()), "the other was not fenced")
 	})
 }
@@ -142,7 +142,7 @@ func TestRenewAfterOwnFailure(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		x, _ := twoOwners(t)
 		n := ledger.PartitionOf("t", 0)
-		require.NoError(t, x.Take(t.Context(), n))
+		require.NoError(t, x.Acquire(t.Context(), n))
 		short, cancel := context.WithTimeout(t.Context(), time.Nanosecond)
 		defer cancel()
 		<-short.Done()
@@ -158,5 +158,5 @@ func TestRenewAfterOwnFailure(t *testing.T) {
 func TestFenceOfAPartitionThatIsNotHeld(t *testing.T) {
 	o := NewStore(nil, nil)
 	o.Fence(3)
-	require.Empty(t, o.Left([]int32{3}))
+	require.Empty(t, o.Lost([]int32{3}))
 }

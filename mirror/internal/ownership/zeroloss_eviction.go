@@ -21,97 +21,106 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// Brokers allow no session below 6 s, which is too long where clients wait for an owner. So an urgent member commits a beat to
-// its group at a short pace, and evicts one whose beat stands still while its own get through (M30). That needs no common
-// clock, a coordinator that stalls evicts nobody, and neither is a member evicted that has never beaten.
+// Brokers allow no session timeout below 6 s, which is too long when clients wait for a dead instance to be replaced. So with zero loss,
+// each member frequently sends an offset commit as a sign of life, called a beat. A member evicts another member whose beats have stopped
+// while its own beats succeed (M30). This needs no common clock. A stalled coordinator causes no eviction, and a member that has never sent
+// a beat is not evicted.
 //
-// The fence in the ledger keeps a take-over safe, so a wrong eviction only costs dead batches and a short wait.
+// Kafka's fencing of the ledger's writers keeps a takeover safe. So a wrong eviction only costs some hidden batches and a short wait.
 
 const (
-	beatPace = 250 * time.Millisecond
-	// lateAfter is when a member asks whether the coordinator has changed, before others could miss so many beats.
+	beatInterval = 250 * time.Millisecond
+	// lateAfter is how long a member waits for a response before it checks whether the coordinator has changed. It is shorter than the time
+	// after which other members would evict this member.
 	lateAfter = time.Second
-	// beatLimit ends a request to the same coordinator. That closes its connection, and the others would count during the new login.
-	beatLimit = 5 * time.Second
-	// leastPatience is how many beats a member may miss.
-	leastPatience = 6
-	// Each eviction that a member has outlived doubles that, so that a busy machine doesn't evict in circles. It does so up to
-	// mostPatience, and for calmAfter.
-	mostPatience = 8 * leastPatience
-	calmAfter    = 10 * time.Minute
+	// beatTimeout limits a request while the coordinator stays the same. It is long because a timeout closes the connection, and other
+	// members would count missed beats during the new login.
+	beatTimeout = 5 * time.Second
+	// minAllowedMisses is how many beats a member may normally miss before it is evicted.
+	minAllowedMisses = 6
+	// Each time that a member is evicted although it is alive, its allowed misses double, so that a busy machine doesn't cause endless
+	// evictions. The number rises up to maxAllowedMisses, and is reset after resetMissesAfter without an eviction.
+	maxAllowedMisses = 8 * minAllowedMisses
+	resetMissesAfter = 10 * time.Minute
 )
 
-// beat is the metadata of a commit without an offset, for the lowest ledger partition that a member has.
+// beat is the sign of life that an instance sends several times a second, so that other instances notice its death before its group session
+// expires. It is sent as the metadata of an offset commit without an offset, for the member's lowest ledger partition.
 type beat struct {
 	Member   string `json:"member"`
 	N        int64  `json:"n"`
 	Patience int    `json:"patience"`
 }
 
-// silences are what a member has seen of the others.
-type silences map[string]*silence
+// peerTable tracks the signs of life (beats) of the other instances in the consumer group, by member id. It is used to find dead instances
+// and evict them from the group.
+type peerTable map[string]*peerState
 
-type silence struct {
+// peerState holds another instance's latest sign of life (beat), and how many beats that instance has missed since. An instance that misses
+// too many is evicted from the consumer group.
+type peerState struct {
 	beat
-	missed int
-	over   bool // the group has been told
+	missed  int
+	evicted bool // a LeaveGroup request for the member has been sent
 }
 
-// count takes in the beats that were read after one of self, and returns the members that have missed too many.
-func (all silences) count(self string, beats []beat) (silent []string) {
+// countMisses processes the beats that were read after a successful beat of the member self. It returns the other members that have missed
+// too many beats.
+func (all peerTable) countMisses(self string, beats []beat) (silent []string) {
 	newest := map[string]beat{}
 	for _, b := range beats {
 		if b.Member != self && b.N > newest[b.Member].N {
 			newest[b.Member] = b
 		}
 	}
-	maps.DeleteFunc(all, func(member string, _ *silence) bool { return newest[member].N == 0 })
+	maps.DeleteFunc(all, func(member string, _ *peerState) bool { return newest[member].N == 0 })
 	for member, b := range newest {
 		s := all[member]
 		if s == nil || b.N > s.N {
-			all[member] = &silence{beat: b}
+			all[member] = &peerState{beat: b}
 			continue // The member has sent a new beat.
 		}
 		s.missed++
-		if !s.over && s.missed >= max(s.Patience, leastPatience) {
-			// It has missed as many beats as it may, and the group has not been told yet.
+		if !s.evicted && s.missed >= max(s.Patience, minAllowedMisses) {
+			// The member has missed as many beats as it may, and has not been evicted yet.
 			silent = append(silent, member)
 		}
 	}
 	return silent
 }
 
-// excuse follows a beat of its own that has failed or was late. The others get time to find the coordinator again.
-func (all silences) excuse() {
+// grantGrace gives the other members extra time to find the coordinator again. It is called after this member's own beat has failed or was
+// delayed.
+func (all peerTable) grantGrace() {
 	for _, s := range all {
-		s.missed = -leastPatience
+		s.missed = -minAllowedMisses
 	}
 }
 
-// patience returns how many beats this member may miss. w.mu is held.
-func (w *Owner) patience() int {
-	if time.Since(w.evictedAt) > calmAfter {
-		w.patient = leastPatience
+// currentAllowedMisses returns how many beats this member may miss. The caller must hold w.mu.
+func (w *GroupMember) currentAllowedMisses() int {
+	if time.Since(w.evictedAt) > resetMissesAfter {
+		w.allowedMisses = minAllowedMisses
 	}
-	return w.patient
+	return w.allowedMisses
 }
 
-// pulse beats for the member that cl is, until ctx ends.
-func (w *Owner) pulse(ctx context.Context, cl *kgo.Client, topic string) {
+// runBeats sends beats for the group member cl, until ctx ends.
+func (w *GroupMember) runBeats(ctx context.Context, cl *kgo.Client, topic string) {
 	var beating sync.WaitGroup
 	defer beating.Wait()
 	due := make(chan struct{}, 1)
-	tick := time.NewTicker(beatPace)
+	tick := time.NewTicker(beatInterval)
 	defer tick.Stop()
-	beating.Go(func() { w.beatWhen(ctx, due, cl, topic) })
+	beating.Go(func() { w.sendBeats(ctx, due, cl, topic) })
 	for {
 		w.mu.Lock()
-		if w.slept() {
+		if w.wasSuspended() {
 			w.confirmed = time.Time{}
-			w.kick()
+			w.requestHeartbeat()
 		}
 		w.awake = time.Now()
-		w.tell()
+		w.notifyIfChanged()
 		w.mu.Unlock()
 		select {
 		case <-tick.C:
@@ -122,17 +131,17 @@ func (w *Owner) pulse(ctx context.Context, cl *kgo.Client, topic string) {
 	}
 }
 
-// slept reports whether the process has stood still for so long that another member may have evicted it. w.mu is held.
-func (w *Owner) slept() bool {
-	return w.watched && max(time.Since(w.awake), time.Since(w.awake.Round(0))) >= time.Duration(w.patience())*beatPace
+// wasSuspended reports whether the process has not run for so long that another member may have evicted it. The caller must hold w.mu.
+func (w *GroupMember) wasSuspended() bool {
+	return w.watched && max(time.Since(w.awake), time.Since(w.awake.Round(0))) >= time.Duration(w.currentAllowedMisses())*beatInterval
 }
 
-func (w *Owner) beatWhen(ctx context.Context, due <-chan struct{}, member *kgo.Client, topic string) {
-	versions := kversion.Stable() // later ones need the topic's id, or come in batches
+func (w *GroupMember) sendBeats(ctx context.Context, due <-chan struct{}, member *kgo.Client, topic string) {
+	versions := kversion.Stable() // The versions are capped, because later versions need the topic's id, or are batched.
 	versions.SetMaxKeyVersion(int16(kmsg.OffsetCommit), 8)
 	versions.SetMaxKeyVersion(int16(kmsg.OffsetFetch), 7)
 	versions.SetMaxKeyVersion(int16(kmsg.FindCoordinator), 3)
-	// A commit that waits for replicas must not hold up the connection of the heartbeats.
+	// Beats use separate clients, because a commit that waits for replicas must not block the connection of the heartbeats.
 	var clients [2]*kgo.Client
 	for i := range clients {
 		opts := append(slices.Clone(w.o.Client), kgo.ClientID(clientid.Owner), kgo.MaxVersions(versions), kgo.RequestRetries(0))
@@ -144,17 +153,17 @@ func (w *Owner) beatWhen(ctx context.Context, due <-chan struct{}, member *kgo.C
 		defer cl.Close()
 		clients[i] = cl
 	}
-	b := &beater{cl: clients[0], aside: clients[1], group: w.o.group, topic: topic}
-	others := silences{}
+	b := &beatClient{cl: clients[0], lookupClient: clients[1], group: w.o.group, topic: topic}
+	others := peerTable{}
 	for n, was := int64(1), ""; turn.Wait(ctx, due); n++ {
 		id, generation := member.GroupMetadata()
 		w.mu.Lock()
-		if id != "" && was != "" && id != was { // only a member that the group has dropped gets another id
-			w.patient = min(2*w.patience(), mostPatience)
+		if id != "" && was != "" && id != was { // A member gets a new id only if the group has dropped it.
+			w.allowedMisses = min(2*w.currentAllowedMisses(), maxAllowedMisses)
 			w.evictedAt = time.Now()
 		}
 		was = cmp.Or(id, was)
-		own := beat{id, n, w.patience()}
+		own := beat{id, n, w.currentAllowedMisses()}
 		parts := slices.Collect(maps.Keys(w.assigned))
 		w.mu.Unlock()
 		if id == "" || len(parts) == 0 {
@@ -163,23 +172,23 @@ func (w *Owner) beatWhen(ctx context.Context, due <-chan struct{}, member *kgo.C
 		began := time.Now()
 		beats, err := b.exchange(ctx, own, generation, slices.Min(parts))
 		if time.Since(began) >= lateAfter {
-			others.excuse()
+			others.grantGrace()
 		} else if err == nil {
-			err = w.evict(ctx, b, others, others.count(id, beats))
+			err = w.evict(ctx, b, others, others.countMisses(id, beats))
 		}
 		if err != nil {
 			w.log.Debug("beat not answered", "group", w.o.group, "err", err)
-			others.excuse()
+			others.grantGrace()
 			b.coordinator = nil
 		}
 		w.mu.Lock()
-		w.watched = slices.ContainsFunc(slices.Collect(maps.Values(others)), func(s *silence) bool { return !s.over })
+		w.watched = slices.ContainsFunc(slices.Collect(maps.Values(others)), func(s *peerState) bool { return !s.evicted })
 		w.mu.Unlock()
 	}
 }
 
-// evict removes members from the group. Most have left by themselves.
-func (w *Owner) evict(ctx context.Context, b *beater, others silences, members []string) error {
+// evict removes members from the group. Most of these members have already left by themselves.
+func (w *GroupMember) evict(ctx context.Context, b *beatClient, others peerTable, members []string) error {
 	if len(members) == 0 {
 		return nil
 	}
@@ -196,7 +205,7 @@ func (w *Owner) evict(ctx context.Context, b *beater, others silences, members [
 	}
 	for _, m := range resp.Members {
 		if s := others[m.MemberID]; s != nil {
-			s.over = true
+			s.evicted = true
 			if m.ErrorCode == 0 {
 				w.log.Warn("an instance has fallen silent, so its partitions are taken over", "group", b.group, "member", m.MemberID)
 			}
@@ -205,23 +214,26 @@ func (w *Owner) evict(ctx context.Context, b *beater, others silences, members [
 	return kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// beater talks to the group's coordinator.
-type beater struct {
+// beatClient is the Kafka client that commits this instance's signs of life (beats) to the group coordinator, and fetches the other
+// instances' beats.
+type beatClient struct {
 	cl           *kgo.Client
-	aside        *kgo.Client // for questions that must not queue behind a late beat
+	lookupClient *kgo.Client // for FindCoordinator requests, which must not queue behind a delayed beat
 	group, topic string
-	coordinator  *kgo.Broker // nil if it must be looked up
-	node         int32       // its id
+	coordinator  *kgo.Broker // nil if the coordinator must be looked up
+	node         int32       // the coordinator's broker id
 }
 
-// whileCoordinator returns the context for a request, which may be late unless another broker has become the coordinator.
-func (b *beater) whileCoordinator(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(ctx, beatLimit)
+// whileCoordinator returns the context for a request to the coordinator. The context lasts up to beatTimeout, but is cancelled early if
+// another broker has become the coordinator.
+func (b *beatClient) whileCoordinator(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, beatTimeout)
 	var asking sync.WaitGroup
 	asking.Go(func() {
-		for pause := lateAfter; backoff.Sleep(ctx, pause); pause = beatPace {
-			limit, done := context.WithTimeout(ctx, lateAfter) // it may have reached the silent broker
-			node, err := b.lookUp(limit, b.aside)
+		for pause := lateAfter; backoff.Sleep(ctx, pause); pause = beatInterval {
+			// The lookup has its own timeout, because it may go to the unresponsive broker.
+			limit, done := context.WithTimeout(ctx, lateAfter)
+			node, err := b.lookUp(limit, b.lookupClient)
 			done()
 			if err == nil && node != b.node {
 				cancel()
@@ -234,10 +246,10 @@ func (b *beater) whileCoordinator(ctx context.Context) (context.Context, context
 	}
 }
 
-// exchange stores a beat, and then reads all.
-func (b *beater) exchange(ctx context.Context, own beat, generation, partition int32) ([]beat, error) {
+// exchange commits this member's beat, and then fetches the beats of all members.
+func (b *beatClient) exchange(ctx context.Context, own beat, generation, partition int32) ([]beat, error) {
 	if b.coordinator == nil {
-		if err := b.find(ctx); err != nil {
+		if err := b.connect(ctx); err != nil {
 			return nil, fmt.Errorf("find the coordinator: %w", err)
 		}
 	}
@@ -255,7 +267,8 @@ func (b *beater) exchange(ctx context.Context, own beat, generation, partition i
 	var beats []beat
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			if x := (beat{}); p.Metadata != nil && json.Unmarshal([]byte(*p.Metadata), &x) == nil { // any other commit is no beat
+			if x := (beat{}); p.Metadata != nil && json.Unmarshal([]byte(*p.Metadata), &x) == nil {
+				// Commits with other metadata are not beats.
 				beats = append(beats, x)
 			}
 		}
@@ -263,8 +276,8 @@ func (b *beater) exchange(ctx context.Context, own beat, generation, partition i
 	return beats, kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// find also dials.
-func (b *beater) find(ctx context.Context) (err error) {
+// connect looks the coordinator up, and opens a connection to it.
+func (b *beatClient) connect(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*lateAfter)
 	defer cancel()
 	b.node, err = b.lookUp(ctx, b.cl)
@@ -276,7 +289,7 @@ func (b *beater) find(ctx context.Context) (err error) {
 	return err
 }
 
-func (b *beater) lookUp(ctx context.Context, cl *kgo.Client) (node int32, _ error) {
+func (b *beatClient) lookUp(ctx context.Context, cl *kgo.Client) (node int32, _ error) {
 	req := kmsg.NewPtrFindCoordinatorRequest()
 	req.CoordinatorKey = b.group
 	resp, err := req.RequestWith(ctx, cl)
@@ -286,14 +299,14 @@ func (b *beater) lookUp(ctx context.Context, cl *kgo.Client) (node int32, _ erro
 	return resp.NodeID, kerr.ErrorForCode(resp.ErrorCode)
 }
 
-func (b *beater) store(ctx context.Context, own beat, generation, partition int32) error {
+func (b *beatClient) store(ctx context.Context, own beat, generation, partition int32) error {
 	text, err := json.Marshal(own)
 	if err != nil {
 		return err
 	}
 	p := kmsg.NewOffsetCommitRequestTopicPartition()
 	p.Partition = partition
-	p.Offset = -1 // so that no monitor shows a lag
+	p.Offset = -1 // The commit has no offset, so that monitoring tools show no lag.
 	p.Metadata = new(string(text))
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = b.group
@@ -311,14 +324,14 @@ func (b *beater) store(ctx context.Context, own beat, generation, partition int3
 	return err
 }
 
-// urgently returns what the member's client needs if clients wait for it. It hears of a rebalance at once, and outlasts the
-// election of a coordinator.
-func (w *Owner) urgently() []kgo.Opt {
+// urgentOptions returns the additional options for the member's Kafka client when clients wait for a partition to be mirrored. With these
+// options, the member notices a rebalance at once, and outlasts the election of a new coordinator.
+func (w *GroupMember) urgentOptions() []kgo.Opt {
 	session := w.o.SessionTimeout
 	return []kgo.Opt{
-		kgo.HeartbeatInterval(beatPace),
-		kgo.RetryBackoffFn(func(tries int) time.Duration { return min(time.Duration(tries)*beatPace/4, beatPace) }),
-		kgo.RequestRetries(int(graceSessions * session / beatPace)),
+		kgo.HeartbeatInterval(beatInterval),
+		kgo.RetryBackoffFn(func(tries int) time.Duration { return min(time.Duration(tries)*beatInterval/4, beatInterval) }),
+		kgo.RequestRetries(int(graceSessions * session / beatInterval)),
 		kgo.RetryTimeoutFn(func(key int16) time.Duration {
 			if kmsg.Key(key) == kmsg.Heartbeat {
 				return graceSessions * session
@@ -328,5 +341,6 @@ func (w *Owner) urgently() []kgo.Opt {
 	}
 }
 
-// graceSessions is how long an urgent member does without its coordinator. Kafka needs nearly one to replace a dead broker.
+// graceSessions is for how many session timeouts a member with Urgent set keeps its partitions without reaching the coordinator. Kafka
+// needs nearly one session timeout to replace a dead broker.
 const graceSessions = 2

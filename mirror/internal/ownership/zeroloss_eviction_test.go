@@ -22,12 +22,12 @@ import (
 
 const half = ledger.Partitions / 2
 
-func urgent() OwnerOptions {
-	return OwnerOptions{SessionTimeout: DefaultSessionTimeout, Urgent: func() bool { return true }}
+func urgent() MemberOptions {
+	return MemberOptions{SessionTimeout: DefaultSessionTimeout, Urgent: func() bool { return true }}
 }
 
 // sharing returns two members that have half each, and a cluster that answers nothing until the time in stalls.
-func sharing(t *bubble.T, first OwnerOptions) (a, b *ownerRun, stalls *atomic.Int64) {
+func sharing(t *bubble.T, first MemberOptions) (a, b *ownerRun, stalls *atomic.Int64) {
 	fake, stalls := fakekafka.Start(t, kfake.NumBrokers(1)), &atomic.Int64{}
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakekafka.ClientAt(t, fake.ListenAddrs())), 0))
 	for _, key := range []kmsg.Key{kmsg.Heartbeat, kmsg.OffsetCommit} {
@@ -65,14 +65,14 @@ func TestM30ASilentMemberIsEvictedEverLater(t *testing.T) {
 		for _, want := range []float64{1.5, 3, 6, 10} {
 			require.InDelta(t, want, takeOver(t, a, b).Seconds(), 0.6)
 		}
-		time.Sleep(calmAfter)
+		time.Sleep(resetMissesAfter)
 		require.InDelta(t, 1.5, takeOver(t, a, b).Seconds(), 0.6)
 	})
 }
 
 func TestM30AMemberWithoutBeatsKeepsItsSession(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
-		a, b, _ := sharing(t, OwnerOptions{SessionTimeout: DefaultSessionTimeout})
+		a, b, _ := sharing(t, MemberOptions{SessionTimeout: DefaultSessionTimeout})
 		require.Greater(t, takeOver(t, a, b), DefaultSessionTimeout*2/3)
 	})
 }
@@ -98,10 +98,10 @@ func TestM30AStalledCoordinatorCostsNoPartition(t *testing.T) {
 func TestM30AMemberThatHasSleptAsksFirst(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, _, _ := sharing(t, urgent())
-		a.Owner.mu.Lock()
-		a.awake = a.awake.Add(-leastPatience * beatPace)
+		a.GroupMember.mu.Lock()
+		a.awake = a.awake.Add(-minAllowedMisses * beatInterval)
 		healthy := a.healthy()
-		a.Owner.mu.Unlock()
+		a.GroupMember.mu.Unlock()
 		require.False(t, healthy)
 		time.Sleep(time.Second)
 		require.Len(t, a.Owned(), half)
@@ -120,11 +120,11 @@ func TestM30ALateBeatIsGivenUpOnlyForAnotherCoordinator(t *testing.T) {
 			}}}, nil, true
 		})
 		versions := kgo.MaxVersions(kversion.V2_8_0())
-		b := &beater{
-			cl:    fakekafka.ClientAt(t, fake.ListenAddrs(), versions),
-			aside: fakekafka.ClientAt(t, fake.ListenAddrs(), versions),
-			group: "g",
-			topic: "t",
+		b := &beatClient{
+			cl:           fakekafka.ClientAt(t, fake.ListenAddrs(), versions),
+			lookupClient: fakekafka.ClientAt(t, fake.ListenAddrs(), versions),
+			group:        "g",
+			topic:        "t",
 		}
 		_, err := b.exchange(t.Context(), beat{}, 1, 0)
 		require.ErrorIs(t, err, kerr.RebalanceInProgress, "the answer has come, so its connection has lasted")
@@ -132,7 +132,7 @@ func TestM30ALateBeatIsGivenUpOnlyForAnotherCoordinator(t *testing.T) {
 		began := time.Now()
 		_, err = b.exchange(t.Context(), beat{}, 1, 0)
 		require.ErrorIs(t, err, context.Canceled)
-		require.Less(t, time.Since(began), lateAfter+beatPace)
+		require.Less(t, time.Since(began), lateAfter+beatInterval)
 		time.Sleep(late)
 	})
 }

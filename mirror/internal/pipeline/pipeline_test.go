@@ -66,7 +66,7 @@ func TestEveryDoubtHaltsAtOnce(t *testing.T) {
 			require.True(t, p.woken())
 			require.Equal(t, x.doubt, p.Needs().HaltReason)
 			require.Equal(t, x.unsure, p.Written().Unsure)
-			require.Equal(t, x.unsure >= 0 && !x.doubt.Force, p.Written().Unanswered, "a write that is known to be wrong never counts")
+			require.Equal(t, x.unsure >= 0 && !x.doubt.Force, p.Written().NoResponse, "a write that is known to be wrong never counts")
 
 			p.lands(it, 1)
 			p.gets(late, answerOf(4, 4, batchtest.Batch{Base: 3, N: 1}))

@@ -144,12 +144,12 @@ func (p *Pipeline) Measure(f func(Snapshot, *exposure.Meter)) {
 
 // Written returns the pipeline's information about its past writes, which a recovery needs to read the log again. The caller must set the
 // field Known, because the caller may have written to the log itself since the last Start.
-func (p *Pipeline) Written() destlog.Written {
+func (p *Pipeline) Written() destlog.WriteHistory {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	m := destlog.Written{Tail: p.tail, Recent: p.recent.list(), Unsure: p.firstUnsure, Unanswered: p.firstUnsure >= 0 && !p.unsureInvalid}
+	m := destlog.WriteHistory{Tail: p.tail, Recent: p.recent.list(), Unsure: p.firstUnsure, NoResponse: p.firstUnsure >= 0 && !p.unsureInvalid}
 	if p.uninspected != nil {
-		m.Below = p.uninspected.From
+		m.UninspectedFrom = p.uninspected.From
 	}
 	return m
 }

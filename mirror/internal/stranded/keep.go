@@ -29,7 +29,7 @@ type Reading struct {
 	Ends       destlog.Ends
 	Recovered  epoch.Recovered
 	Checkpoint *ledger.Checkpoint // may be nil
-	Written    destlog.Written
+	Written    destlog.WriteHistory
 }
 
 // Owner is the partition's side.
@@ -210,7 +210,7 @@ func (x *copier) begin(ctx context.Context, first int64) error {
 // gather joins small batches as the pipeline would have, had it fetched them at once. Each batch costs a round trip.
 func (x *copier) gather(ctx context.Context, raw protocol.Batch) error {
 	b := logread.Header(raw)
-	if err := destlog.CountV(raw, &b); err != nil {
+	if err := destlog.SetVirtualCount(raw, &b); err != nil {
 		return err
 	}
 	if x.log == nil {

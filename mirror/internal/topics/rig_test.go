@@ -67,7 +67,7 @@ func newRig(t *bubble.T, o ...kfake.Opt) *rig {
 	owned := ownership.NewStore(r.view, writer)
 	var taking errgroup.Group
 	for n := range int32(ledger.Partitions) {
-		taking.Go(func() error { return owned.Take(t.Context(), n) })
+		taking.Go(func() error { return owned.Acquire(t.Context(), n) })
 	}
 	require.NoError(t, taking.Wait())
 	filter, err := topicrules.NewTopicFilter([]string{"t"}, nil)

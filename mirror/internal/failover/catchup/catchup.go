@@ -1,8 +1,8 @@
-// Package catchup decides when the partitions of one stop have mirrored enough
-// of a living source. It does no I/O and reads no clock.
+// Package catchup decides when the partitions of one failover have copied enough from a source that is still reachable. It does no I/O and
+// reads no clock.
 //
-// The partitions stop together, so that transactions and consumer groups that
-// span several of them are cut at nearly the same moment.
+// The partitions fail over together. So transactions and consumer groups that span several partitions are interrupted at nearly the same
+// moment in all of them.
 package catchup
 
 import (
@@ -13,63 +13,72 @@ import (
 )
 
 const (
-	// Quiet is how long the source's ends must stand still before its writers
-	// count as ended.
-	Quiet = time.Second
-	// Grace is how long writers get to end after the mirror has caught up. A
-	// forgotten producer must not keep a failover from happening.
+	// IdleAfter is how long the source's end offsets must stay unchanged before its producers count as finished.
+	IdleAfter = time.Second
+	// Grace is how long the source's producers get to finish after the mirror has caught up. A forgotten producer must not prevent a
+	// failover.
 	Grace = 5 * time.Second
-	// Stall is how long a partition may make no progress before it is given up.
+	// Stall is how long a partition may make no progress before the failover stops waiting for it.
 	Stall = 30 * time.Second
 	// StallFailed replaces Stall for a FAILED partition that is being retried.
 	StallFailed = 3 * time.Second
 )
 
-// Sight is one partition as a round of questions found it.
-type Sight struct {
-	End      int64     // the source's high watermark, -1 if it gave none
-	Mine     bool      // this instance has to catch up; the fields below count only then
-	Position int64     // how far the partition is mirrored
-	Agreed   bool      // it runs, and the source has confirmed that both logs agree
+// Observation is a snapshot of one partition while a failover waits for the mirror to catch up: the source's end offset, the copy's
+// position, and any errors. A [Tracker] decides from such snapshots when to fail over.
+type Observation struct {
+	End      int64     // the source's high watermark, or -1 if the source reported none
+	Mine     bool      // Mine means that this instance must catch the partition up. The fields below are valid only then.
+	Position int64     // the source offset up to which the partition is mirrored
+	Agreed   bool      // the partition is being mirrored, and the source has confirmed that both logs agree
 	Appended time.Time // the source got its last record no later than this
 	Failed   bool
-	Excused  bool          // it is being filled, or the destination is away, so that it could not stop either
-	Carrying time.Duration // grows while its connections transfer requests and answers, which moves no position until their end
-	Hopeless string        // why it can never catch up
-	Trouble  string        // its last error
+	// Excused means that the partition is being filled, or that the destination is unreachable. The partition could not fail over then
+	// anyway, so it doesn't count as stalled.
+	Excused bool
+	// TransferTime grows while the partition's connections transfer requests and responses. Position doesn't move until such a transfer
+	// ends.
+	TransferTime   time.Duration
+	PermanentError string // why the partition can never catch up, or empty
+	LastError      string
 }
 
-// Tally is what the rounds so far have shown about a partition.
-type Tally struct {
+// Progress says how far one partition is from catching up with the source before a failover: its lag, the source's write rate, and whether
+// the failover has stopped waiting for it.
+type Progress struct {
 	Behind int64   // offsets that are still to be mirrored
-	Rate   float64 // offsets a second that are being written to the source
-	GaveUp string  // why nobody waits for it any more
+	Rate   float64 // offsets per second that are being written to the source
+	GaveUp string  // why the failover no longer waits for the partition, or empty
 }
 
+// partition is a [Tracker]'s history of one partition before a failover: the source's end offsets, the copy's position, and when each last
+// advanced. It shows whether the partition has caught up or has stalled.
 type partition struct {
-	Tally
+	Progress
 	first, end, target, position int64
 	began, grew, progressed      time.Time
-	carrying                     time.Duration
+	transferTime                 time.Duration
 }
 
-// Plan follows the partitions of one stop. The zero value is ready to use.
-type Plan[K comparable] struct {
-	// Fenced says that a switch holds the writers back and watches for others, so the first ends are final.
+// Tracker follows the partitions of one failover while they catch up with the source, and decides when they should fail over. The zero
+// value is ready to use.
+type Tracker[K comparable] struct {
+	// Fenced means that a switch makes the clients' writes wait, and itself checks for producers that bypass the fronts. So the source's
+	// first reported end offsets are final.
 	Fenced bool
 
 	parts     map[K]*partition
-	active    time.Time // when a writer was last known to be at work
+	lastWrite time.Time // when the source was last known to be written to
 	reached   time.Time // when every partition had reached its first target
-	lastRound bool      // the writers' time is over, and the targets are final
+	lastRound bool      // the grace period for producers is over, and the targets are final
 }
 
-// Round takes in what the source answered to questions sent at now. It reports
-// whether the partitions should stop.
-func (p *Plan[K]) Round(now time.Time, sights map[K]Sight) bool {
+// Round processes the results of one round of requests, which were sent to the source at the time now. It reports whether the partitions
+// should fail over.
+func (p *Tracker[K]) Round(now time.Time, observations map[K]Observation) bool {
 	atTarget, atEnd := true, true
-	for k, s := range sights {
-		x := p.see(now, k, s)
+	for k, s := range observations {
+		x := p.update(now, k, s)
 		if s.Mine && x.GaveUp == "" {
 			atTarget = atTarget && s.Agreed && s.Position >= min(x.target, x.end)
 			atEnd = atEnd && s.Agreed && x.Behind == 0
@@ -78,7 +87,7 @@ func (p *Plan[K]) Round(now time.Time, sights map[K]Sight) bool {
 	if p.Fenced {
 		return atTarget
 	}
-	if now.Sub(p.active) >= Quiet {
+	if now.Sub(p.lastWrite) >= IdleAfter {
 		for _, x := range p.parts {
 			x.Rate = 0
 		}
@@ -99,27 +108,27 @@ func (p *Plan[K]) Round(now time.Time, sights map[K]Sight) bool {
 	return false
 }
 
-// Standing returns what is known about a partition.
-func (p *Plan[K]) Standing(k K) Tally {
+// Progress returns the progress of a partition as of the last round.
+func (p *Tracker[K]) Progress(k K) Progress {
 	if x := p.parts[k]; x != nil {
-		return x.Tally
+		return x.Progress
 	}
-	return Tally{}
+	return Progress{}
 }
 
-func (p *Plan[K]) see(now time.Time, k K, s Sight) *partition {
+func (p *Tracker[K]) update(now time.Time, k K, s Observation) *partition {
 	x := p.parts[k]
 	if x == nil || x.first < 0 {
-		x = p.meet(now, k, s)
+		x = p.add(now, k, s)
 	}
 	if s.End > x.end {
 		x.grew = now
-		p.active = now
+		p.lastWrite = now
 	}
 	if s.End >= 0 {
 		x.end = s.End
 	}
-	x.Tally = Tally{}
+	x.Progress = Progress{}
 	if now.Sub(x.grew) < Grace && now.After(x.began) {
 		x.Rate = float64(x.end-x.first) / now.Sub(x.began).Seconds()
 	}
@@ -128,44 +137,46 @@ func (p *Plan[K]) see(now time.Time, k K, s Sight) *partition {
 		return x
 	}
 	x.Behind = max(x.end-s.Position, 0)
-	if s.Trouble == "" { // otherwise the bytes are its neighbours'
-		x.progressed = x.progressed.Add(min(max(s.Carrying-x.carrying, 0), now.Sub(x.progressed)))
+	if s.LastError == "" {
+		// Transfer time counts as progress only without an error. After an error, the transferred bytes belong to other partitions on the
+		// same connections.
+		x.progressed = x.progressed.Add(min(max(s.TransferTime-x.transferTime, 0), now.Sub(x.progressed)))
 	}
-	x.carrying = s.Carrying
-	// The failover gives up waiting for a partition that makes no progress. Moving counts as progress, and so does having nothing
-	// left to copy. So does a wait for the fill or for the destination (Excused), during which it could not stop either.
+	x.transferTime = s.TransferTime
+	// The failover stops waiting for a partition that makes no progress. Three things count as progress: the position has moved, nothing is
+	// left to copy, or the partition waits for the fill or for the destination (Excused).
 	caughtUp := s.Agreed && x.Behind == 0
 	if s.Position != x.position || s.Excused || caughtUp {
 		x.position = s.Position
 		x.progressed = now
 	}
 	switch idle := now.Sub(x.progressed); {
-	case s.Hopeless != "":
-		x.GaveUp = s.Hopeless
+	case s.PermanentError != "":
+		x.GaveUp = s.PermanentError
 	case s.Failed && idle >= StallFailed:
-		x.GaveUp = ledger.WhyFailed(s.Trouble)
-	case idle >= Stall && s.Trouble != "":
-		x.GaveUp = fmt.Sprintf("it made no progress for %v: %s", Stall, s.Trouble)
+		x.GaveUp = ledger.WhyFailed(s.LastError)
+	case idle >= Stall && s.LastError != "":
+		x.GaveUp = fmt.Sprintf("it made no progress for %v: %s", Stall, s.LastError)
 	case idle >= Stall:
 		x.GaveUp = fmt.Sprintf("it made no progress for %v", Stall)
 	}
 	return x
 }
 
-func (p *Plan[K]) meet(now time.Time, k K, s Sight) *partition {
+func (p *Tracker[K]) add(now time.Time, k K, s Observation) *partition {
 	if p.parts == nil {
 		p.parts = map[K]*partition{}
 	}
 	x := &partition{first: s.End, end: s.End, target: s.End, position: s.Position, began: now, progressed: now}
 	p.parts[k] = x
-	// A partition that is at the source's end knows when it was last written to,
-	// so the stop of an idle topic doesn't have to watch it first.
+	// If a partition is already at the source's end, the time of its last write is known. So the failover of an idle topic need not first
+	// watch the topic for writes.
 	switch {
-	case !s.Mine || s.Hopeless != "":
+	case !s.Mine || s.PermanentError != "":
 	case !s.Agreed || s.Position < s.End:
-		p.active = now
-	case s.Appended.After(p.active):
-		p.active = s.Appended
+		p.lastWrite = now
+	case s.Appended.After(p.lastWrite):
+		p.lastWrite = s.Appended
 	}
 	return x
 }
