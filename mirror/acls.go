@@ -82,7 +82,7 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 	d := p.diff
 	d.Create = p.Create
 	d.Remove = p.Remove
-	d.Held = p.Held
+	d.Held = p.Deferred
 	if d.SourceError == "" {
 		s.addGains(p, s.refreshAuthorizers(ctx))
 	}
@@ -222,14 +222,14 @@ func (s *runningMirror) syncACLs(ctx context.Context, history *aclHistory) error
 		"in_step":   p.InStep(),
 		"to_add":    len(p.Create),
 		"to_remove": len(p.Remove),
-		"held_back": len(p.Held),
+		"held_back": len(p.Deferred),
 	} {
 		s.m.metrics.aclRules.WithLabelValues(s.o.Name, kind).Set(float64(n))
 	}
 	if s.o.ACLs.DryRun {
 		if len(p.Create)+len(p.Remove) > 0 {
 			s.log.Info("dry run of the ACLs: `lockstep acls` lists them",
-				"to_add", len(p.Create), "to_remove", len(p.Remove), "held_back", len(p.Held))
+				"to_add", len(p.Create), "to_remove", len(p.Remove), "held_back", len(p.Deferred))
 		}
 		return nil
 	}
@@ -247,7 +247,7 @@ func (s *runningMirror) syncACLs(ctx context.Context, history *aclHistory) error
 		return err
 	}
 	if len(p.Create)+len(p.Remove) > 0 {
-		s.log.Info("ACLs brought in step", "added", len(p.Create), "removed", len(p.Remove), "held_back", len(p.Held))
+		s.log.Info("ACLs brought in step", "added", len(p.Create), "removed", len(p.Remove), "held_back", len(p.Deferred))
 	}
 	if d.SourceError != "" {
 		return errors.New(d.SourceError)
@@ -263,7 +263,7 @@ const sourceACLWait = 10 * time.Second
 type aclPlan struct {
 	acls.Plan
 	diff                    *ACLDiff
-	names                   principals.Names
+	names                   principals.Translator
 	atSource, atDestination []ledger.ACL
 }
 
@@ -304,7 +304,7 @@ func (s *runningMirror) planACLs(ctx context.Context) (*aclPlan, error) {
 		// The source may be gone at a failover, so the ledger supplies the rules that are still waiting to be copied.
 		d.SourceError = err.Error()
 		want = acls.Remembered(memory)
-		if names.Differ() {
+		if names.Renames() {
 			want = remembered
 		}
 	}
@@ -315,12 +315,12 @@ func (s *runningMirror) planACLs(ctx context.Context) (*aclPlan, error) {
 	want = acls.WithoutStale(names, acls.WithoutStale(names, want, before), after)
 	mirrored := s.readOnlyTopics()
 	p := acls.NewRenamedPlan(names, want, have, memory, func(r ledger.ACL) bool {
-		return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored)
+		return !s.o.ACLs.AtOnce && acls.MustDefer(r, s.filter.rules(), mirrored)
 	})
 	d.InStep = p.InStep()
 	p.Kept = kept
-	d.Unnamed = p.Unnamed
-	d.Problems = acls.Problems(names, p.Unnamed)
+	d.Unnamed = p.Unmapped
+	d.Problems = acls.UnmappedProblems(names, p.Unmapped)
 	return &aclPlan{Plan: p, diff: d, names: names, atSource: all, atDestination: have}, nil
 }
 

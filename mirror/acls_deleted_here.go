@@ -31,7 +31,7 @@ type aclHistory struct {
 
 func (w *aclHistory) update(p acls.Plan) {
 	gone := slices.DeleteFunc(slices.Clone(p.Create), func(r ledger.ACL) bool { return !w.present[r] })
-	w.present = p.Standing()
+	w.present = p.ExistingCopies()
 	w.syncedAt = time.Now()
 	if len(gone) > 0 {
 		w.deletedAt = time.Now()

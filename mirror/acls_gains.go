@@ -24,7 +24,7 @@ import (
 // authorizerConfigs holds the broker configs of both clusters that grant rights in addition to the ACLs. They are needed to compare what a
 // user may do on the source and on the destination.
 type authorizerConfigs struct {
-	source, destination acls.Brokers
+	source, destination acls.BrokerConfigs
 	err                 error // set if a cluster's configs could not be read
 }
 
@@ -32,8 +32,8 @@ func readAuthorizerConfigs(ctx context.Context, source, destination *kgo.Client)
 	var b authorizerConfigs
 	var errSource, errDestination error
 	var reading sync.WaitGroup
-	reading.Go(func() { b.source, errSource = acls.ReadBrokers(ctx, source) })
-	b.destination, errDestination = acls.ReadBrokers(ctx, destination)
+	reading.Go(func() { b.source, errSource = acls.ReadBrokerConfigs(ctx, source) })
+	b.destination, errDestination = acls.ReadBrokerConfigs(ctx, destination)
 	reading.Wait()
 	b.err = errors.Join(errSource, errDestination)
 	return &b
@@ -62,7 +62,7 @@ func (s *runningMirror) cachedAuthorizers(ctx context.Context) *authorizerConfig
 }
 
 // clusters converts the options into the input for comparing users' rights on both clusters.
-func (o *ACLOptions) clusters(names principals.Names, topics *TopicFilter, brokers *authorizerConfigs) acls.Clusters {
+func (o *ACLOptions) clusters(names principals.Translator, topics *TopicFilter, brokers *authorizerConfigs) acls.Clusters {
 	byResource := o.rules()
 	byResource.Users = nil
 	filter := topics.rules()
@@ -72,7 +72,7 @@ func (o *ACLOptions) clusters(names principals.Names, topics *TopicFilter, broke
 		Names:              names,
 		Selects:            func(r ledger.ACL) bool { return acls.Selects(byResource, r, filter) },
 		Excluded:           func(principal string) bool { return principal != "" && topicrules.Matches(o.Users, principal) },
-		Own:                principals.User + o.Quotas.User,
+		OwnPrincipal:       principals.User + o.Quotas.User,
 	}
 }
 
@@ -85,18 +85,18 @@ func (s *runningMirror) addGains(plan *aclPlan, brokers *authorizerConfigs) {
 	c.Destination = plan.atDestination
 	c.Copies = plan.Copies()
 	if o.Enabled && !o.DryRun && !s.aclSyncPaused() {
-		c.Destination = plan.Outcome(plan.atDestination)
+		c.Destination = plan.FinalACLs(plan.atDestination)
 	}
 	c.Topics = slices.DeleteFunc(slices.Sorted(maps.Keys(s.readOnlyTopics())), func(topic string) bool { return !s.filter.Match(topic) })
 
 	gains := c.Gains()
 	d := plan.diff
 	if d.blockingError() != nil { // Another problem already reports the DENY rules that are not copied.
-		reported := acls.Set(plan.Unnamed)
+		reported := acls.Set(plan.Unmapped)
 		gains = slices.DeleteFunc(gains, func(g acls.Gain) bool { return reported[g.Rule] })
 	}
 	kept, _ := acls.Rename(plan.names, plan.Kept)
-	words := acls.Wording{Mirror: s.o.Name, Kept: acls.Set(kept), Tool: o.Tool}
+	words := acls.GainReporter{Mirror: s.o.Name, Kept: acls.Set(kept), Tool: o.Tool}
 	d.Problems = slices.Concat(d.Problems, words.Problems(gains), brokers.problems())
 	for _, g := range gains {
 		if g.Guess == nil && g.Rule != (ledger.ACL{}) {
@@ -142,12 +142,12 @@ func (c Comparison) Gains(
 	}
 	brokers := readAuthorizerConfigs(ctx, c.Source, c.Destination)
 	if unchecked {
-		brokers.destination.Open = true
+		brokers.destination.AllowIfNoACL = true
 	}
 	both := o.clusters(c.Renaming.names(), filter, brokers)
 	both.Source = atSource
 	both.Destination = atDestination
 	both.Topics = slices.Sorted(slices.Values(topics))
-	words := acls.Wording{Mirror: c.Mirror, Tool: o.Tool, NoAuthorizer: unchecked, Returns: returns}
+	words := acls.GainReporter{Mirror: c.Mirror, Tool: o.Tool, NoAuthorizer: unchecked, ToSource: returns}
 	return append(words.Problems(both.Gains()), brokers.problems()...), nil
 }

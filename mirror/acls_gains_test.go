@@ -21,11 +21,11 @@ type realUser struct{ from, to string }
 
 // drawnUsers are a users file, or none, with the truth about it.
 type drawnUsers struct {
-	names      principals.Names
+	names      principals.Translator
 	real       []realUser
 	from, to   []string // the principals that each cluster's ACLs may name
-	fromNaming principals.Naming
-	toNaming   principals.Naming
+	fromNaming principals.MappingRules
+	toNaming   principals.MappingRules
 	certain    bool // each principal has an entry that tells the truth
 }
 
@@ -46,7 +46,7 @@ func realUsers(text string) (all []realUser) {
 
 // usersFiles makes each kind once, because a table needs files.
 func usersFiles(t *testing.T) []drawnUsers {
-	table := func(entries ...string) principals.Names {
+	table := func(entries ...string) principals.Translator {
 		forth, _ := principalstest.Names(t, entries...)
 		return forth
 	}
@@ -54,11 +54,11 @@ func usersFiles(t *testing.T) []drawnUsers {
 	certificate, toCertificate := principalstest.Names(t, "a=p", `{client: {subject: 'CN=b'}, `+account)
 	token := table("a=p", "{client: {username: b, password_file: secret}, at: {new: {sasl: {mechanism: OAUTHBEARER, oauth: {token_file: secret}}}}}")
 	passing := table("a=p")
-	passing.Unlisted = true
-	usual, mapping := principals.DefaultNaming(), principals.DefaultNaming()
-	mapping.Take("listener.name.secure.ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/")
+	passing.AllowsUnlisted = true
+	usual, mapping := principals.DefaultMappingRules(), principals.DefaultMappingRules()
+	mapping.AddConfig("listener.name.secure.ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/")
 	return []drawnUsers{
-		{principals.Names{}, realUsers("a>a b>b c>c"), usersOf("a b *"), usersOf("a b *"), usual, usual, true},
+		{principals.Translator{}, realUsers("a>a b>b c>c"), usersOf("a b *"), usersOf("a b *"), usual, usual, true},
 		{table("a=p", "b=q"), realUsers("a>p b>q"), usersOf("a b *"), usersOf("p q a *"), usual, usual, true},
 		{table("a=b", "b=a"), realUsers("a>b b>a"), usersOf("a b *"), usersOf("a b *"), usual, usual, true},
 		{table("a=p"), realUsers("a>p"), usersOf("a b *"), usersOf("p b *"), usual, usual, false},
@@ -68,7 +68,7 @@ func usersFiles(t *testing.T) []drawnUsers {
 		{toCertificate, realUsers("p>a q>CN=b"), usersOf("p q *"), usersOf("a CN=b *"), usual, usual, true},
 		{toCertificate, realUsers("p>a q>b"), usersOf("p q *"), usersOf("a CN=b b *"), usual, mapping, false},
 		{token, realUsers("a>p b>q"), usersOf("a b *"), usersOf("p q *"), usual, usual, false},
-		{principals.Names{}, realUsers("a>a b>CN=b"), usersOf("a b *"), usersOf("a b *"), mapping, usual, false},
+		{principals.Translator{}, realUsers("a>a b>CN=b"), usersOf("a b *"), usersOf("a b *"), mapping, usual, false},
 	}
 }
 
@@ -123,7 +123,7 @@ type move struct {
 
 func (m move) String() string {
 	return fmt.Sprintf("\nusers %v, but %v\nsource %v %v\ndestination %v %v\ncopies %v\nselects %v, but %v", m.users.real, m.options.Users,
-		m.SourceBrokers.Open, m.Source, m.DestinationBrokers.Open, m.Destination, m.Copies, m.options.Include, m.options.Exclude)
+		m.SourceBrokers.AllowIfNoACL, m.Source, m.DestinationBrokers.AllowIfNoACL, m.Destination, m.Copies, m.options.Include, m.options.Exclude)
 }
 
 func drawMove(t *rapid.T, files []drawnUsers) move {
@@ -142,8 +142,8 @@ func drawMove(t *rapid.T, files []drawnUsers) move {
 	require.NoError(t, err)
 
 	brokers := &authorizerConfigs{
-		source:      acls.Brokers{Open: rapid.IntRange(0, 3).Draw(t, "source is open") == 3, Naming: m.users.fromNaming},
-		destination: acls.Brokers{Open: rapid.IntRange(0, 5).Draw(t, "destination is open") == 5, Naming: m.users.toNaming},
+		source:      acls.BrokerConfigs{AllowIfNoACL: rapid.IntRange(0, 3).Draw(t, "source is open") == 3, Naming: m.users.fromNaming},
+		destination: acls.BrokerConfigs{AllowIfNoACL: rapid.IntRange(0, 5).Draw(t, "destination is open") == 5, Naming: m.users.toNaming},
 	}
 	m.Clusters = m.options.clusters(m.users.names, filter, brokers)
 	m.Topics = []string{"x", "xy"}
@@ -153,14 +153,14 @@ func drawMove(t *rapid.T, files []drawnUsers) move {
 
 	want := m.options.selectRules(slices.Concat(m.Source, kept), m.Names, filter)
 	plan := acls.NewRenamedPlan(m.Names, want, own, nil, func(ledger.ACL) bool { return false })
-	m.Destination, m.Copies = plan.Outcome(own), plan.Copies()
-	m.complete = len(want) == len(m.Source) && len(own)+len(kept) == 0 && m.users.certain && brokers.source.Open == brokers.destination.Open
+	m.Destination, m.Copies = plan.FinalACLs(own), plan.Copies()
+	m.complete = len(want) == len(m.Source) && len(own)+len(kept) == 0 && m.users.certain && brokers.source.AllowIfNoACL == brokers.destination.AllowIfNoACL
 	return m
 }
 
 // realGain tries each user, operation, resource and host, and describes one that the rule forbids. It is "" if there is none.
 func (m move) realGain() (found string) {
-	source := acls.NewAuthorizer(m.Source, m.SourceBrokers.Open)
+	source := acls.NewAuthorizer(m.Source, m.SourceBrokers.AllowIfNoACL)
 	sourceDenies := acls.NewAuthorizer(append(rulesWhere(m.Source, isDeny), allowAll()...), false)
 	for _, u := range m.users.real {
 		if !m.isUserOfSource(u) {
@@ -168,7 +168,7 @@ func (m move) realGain() (found string) {
 		}
 		// The destination may see another address, so a DENY for one host may not hold.
 		rules := rulesWhere(m.Destination, func(r ledger.ACL) bool { return !forOneHost(r) })
-		open := m.DestinationBrokers.Open
+		open := m.DestinationBrokers.AllowIfNoACL
 		if m.Excluded(u.from) || m.Excluded(u.to) {
 			rules = rulesWhere(m.Destination, func(r ledger.ACL) bool { return isDeny(r) || r.Principal == "User:*" })
 			open = false
@@ -196,7 +196,7 @@ func (m move) realGain() (found string) {
 // isUserOfSource leaves out a principal that only the destination's ACLs name, if none of them is about anything of the source.
 func (m move) isUserOfSource(u realUser) bool {
 	_, listed := m.Names.AtDestination(u.from)
-	renamed := m.Names.Differ() && listed
+	renamed := m.Names.Renames() && listed
 	if renamed || slices.ContainsFunc(m.Source, func(r ledger.ACL) bool { return r.Principal == u.from }) {
 		return true
 	}
@@ -244,7 +244,7 @@ func TestWhateverTheSourceRefusesTheDestinationRefusesOrTheSwitchIsRefused(t *te
 			require.False(t, m.complete && !hasHosts, "clusters that are in step are refused: %+v", gains)
 
 			for _, g := range gains {
-				said := acls.Wording{}.Problems([]acls.Gain{g})[0]
+				said := acls.GainReporter{}.Problems([]acls.Gain{g})[0]
 				require.True(t, said.Blocks)
 				if g.Rule != (ledger.ACL{}) {
 					require.Contains(t, slices.Concat(m.Source, m.Destination), g.Rule)

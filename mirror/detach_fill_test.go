@@ -128,7 +128,7 @@ func TestDeletedFillerIsNoLoss(t *testing.T) {
 			return x.state("t", 0) == epoch.StateMirroring && topics.MirroredEnd(x.view.Partition("t", 0)) > first.Offset
 		})
 		w := x.m.mirrors[0].retention.Load()
-		require.NoError(t, w.rounds.Another(t.Context(), w.wake))
+		require.NoError(t, w.rounds.WakeAndWait(t.Context(), w.wake))
 		require.Empty(t, x.m.Warnings())
 		require.False(t, x.m.configsContested("t"), "the fill's own changes of configs are nobody else's")
 	})

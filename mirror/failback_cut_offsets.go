@@ -46,7 +46,7 @@ func (m *Manager) Shared(ctx context.Context, recs []*ledger.PartitionState) ([]
 		}
 
 		self, source := s.clusterIDs()
-		al := epoch.Alignment{Book: epochstate.Of(r, self), Cluster: source, Record: &theirs, Discard: true}
+		al := epoch.Alignment{Book: epochstate.BookOf(r, self), Cluster: source, Record: &theirs, Discard: true}
 		if t := ids[r.Mirror].Topics[r.Topic]; t != nil {
 			al.TopicID = epochstate.IDText(t.ID)
 		}

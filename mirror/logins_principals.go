@@ -29,18 +29,18 @@ type Renaming struct {
 }
 
 // names returns a snapshot of the table of users' names. A sync uses one snapshot, so that a reload can't change the table halfway through.
-func (r Renaming) names() principals.Names {
-	return principals.Names{Table: r.Users.Table(), To: r.To, Unlisted: r.Unlisted, Certificates: r.Certificates}
+func (r Renaming) names() principals.Translator {
+	return principals.Translator{Table: r.Users.Table(), To: r.To, AllowsUnlisted: r.Unlisted, Certificates: r.Certificates}
 }
 
 // selectRules returns the source's rules that the mirror is to copy.
-func (o *ACLOptions) selectRules(all []ledger.ACL, n principals.Names, topics *TopicFilter) []ledger.ACL {
+func (o *ACLOptions) selectRules(all []ledger.ACL, n principals.Translator, topics *TopicFilter) []ledger.ACL {
 	rules := o.rules()
 	filter := topics.rules()
 	own := principals.User + o.Quotas.SourceUser
 	leftOut := func(principal string) bool {
 		// Lockstep's own user can't have an entry in the table of users. Its rules are left out, so that no message demands such an entry.
-		isOwn := n.Differ() && principal == own && own != principals.Anonymous
+		isOwn := n.Renames() && principal == own && own != principals.Anonymous
 		return isOwn || n.Excluded(o.Users, principal)
 	}
 	selected := func(r ledger.ACL) bool { return !leftOut(r.Principal) && acls.Selects(rules, r, filter) }
@@ -67,7 +67,7 @@ func (c Comparison) UnnamedACLs(ctx context.Context, o ACLOptions, topics *Topic
 	}
 	names := c.Renaming.names()
 	_, unnamed := acls.Rename(names, o.selectRules(all, names, topics))
-	return acls.Problems(names, unnamed), nil
+	return acls.UnmappedProblems(names, unnamed), nil
 }
 
 // oppositeLedger returns the ledger of the mirror in the opposite direction, if that mirror copies and renames rules at the same time as

@@ -264,7 +264,7 @@ func (m *Manager) newRunningMirror(o MirrorOptions, memory *engine.Memory, metri
 		return nil, fmt.Errorf("mirror %s: %w", o.Name, err)
 	}
 	s := &runningMirror{
-		sharedSource: c, o: o, m: m, log: m.log.With("mirror", o.Name), wake: make(jobs.Wake, 1), limitWake: make(jobs.Wake, 1),
+		sharedSource: c, o: o, m: m, log: m.log.With("mirror", o.Name), wake: make(jobs.WakeChan, 1), limitWake: make(jobs.WakeChan, 1),
 		filter: m.withDrills(o.Name, o.Filter),
 	}
 	s.o.Filter = o.Filter.Within(m.opts.View, o.Waves, o.Name)

@@ -37,11 +37,11 @@ const (
 // Kafka can't report only what has changed. So most polls request only the brokers, and the urgent topics, whose new leaders nothing else
 // would reveal in time. For the other topics, the Fetch responses report new leaders, and a leader that becomes unreachable disappears from
 // the list of brokers. After either event the poller requests all topics. Otherwise it requests all topics at the interval of
-// [active.Pace], which for up to 250 partitions means at every poll.
+// [active.ScanInterval], which for up to 250 partitions means at every poll.
 type metadataPoller struct {
 	cl          *kgo.Client
 	subscribers []*metadataSubscriber // They share each request. None may be added once the poller runs.
-	wake        jobs.Wake
+	wake        jobs.WakeChan
 	log         func(error)
 	hurried     func() bool // reports whether to poll at metadataHurriedEvery; may be nil
 
@@ -66,7 +66,7 @@ type metadataSubscriber struct {
 }
 
 func newMetadataPoller(cl *kgo.Client, log func(error), subscribers ...*metadataSubscriber) *metadataPoller {
-	return &metadataPoller{cl: cl, subscribers: subscribers, wake: make(jobs.Wake, 1), log: log}
+	return &metadataPoller{cl: cl, subscribers: subscribers, wake: make(jobs.WakeChan, 1), log: log}
 }
 
 // refresh makes the poller request all metadata soon. It doesn't block.
@@ -133,7 +133,7 @@ func (p *metadataPoller) poll(ctx context.Context) error {
 		partitions += len(t.Partitions)
 	}
 	p.brokers = c.Brokers
-	p.fullPollDue = time.Now().Add(active.Pace(partitions))
+	p.fullPollDue = time.Now().Add(active.ScanInterval(partitions))
 	for i, r := range p.subscribers {
 		own := filterTopics(c, each[i])
 		text := ""

@@ -126,7 +126,7 @@ func virtual(t testing.TB, c *kfake.Cluster, v *ledger.View, topic string, p int
 	w := lg.Walk(lg.Spans[0].VStart, true)
 	end, err := conns.ListOffset(t.Context(), conn, topic, p, -1, conns.Latest)
 	require.NoError(t, err)
-	require.NoError(t, conns.ReadBatches(t.Context(), conn, l.Of(topic, p), 0, end, func(b protocol.Batch) error {
+	require.NoError(t, conns.ReadBatches(t.Context(), conn, l.Target(topic, p), 0, end, func(b protocol.Batch) error {
 		pl, verdict := w.Next(logread.Header(b))
 		if verdict != epoch.Live {
 			return nil

@@ -81,7 +81,7 @@ func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, er
 	if err != nil {
 		return Compared{}, err
 	}
-	out := Compared{InStep: d.InStep, Due: d.Due}
+	out := Compared{InStep: d.InStep, Due: d.Changes}
 	for _, g := range d.Gaps {
 		out.Gaps = append(out.Gaps, Gap(g))
 	}
@@ -276,9 +276,9 @@ func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.G
 		m.Moved = s.hasMoved()
 	}
 	if theirs, _ := (topicSyncHooks{s}).Followed(); theirs != nil {
-		m.Back = func() entities.Back {
+		m.Reverse = func() entities.ReverseCopies {
 			copied := confignote.CopiedFrom(theirs, e.Kind(), s.m.clusterID())
-			return entities.Back{Copied: copied.Set, Outdated: copied.Was, Runs: len(copied.Set) > 0 && s.mirrorsBack(theirs)}
+			return entities.ReverseCopies{Copied: copied.Set, Outdated: copied.Was, Runs: len(copied.Set) > 0 && s.mirrorsBack(theirs)}
 		}
 	}
 	d, err := kind.Compare(ctx, m)
@@ -286,11 +286,11 @@ func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.G
 		return nil, err
 	}
 	switch {
-	case d.Blind:
+	case d.NotCompared:
 		return d.Gaps, nil // Nothing could be compared, and the gaps say why.
-	case d.Due == 0 && !regular:
+	case d.Changes == 0 && !regular:
 		return d.Gaps, nil // No value has to change, so updating the ledger is left to the regular sync.
-	case d.Due > 0 && !s.anySourceOwnsConfigs():
+	case d.Changes > 0 && !s.anySourceOwnsConfigs():
 		// The last topic has failed over meanwhile. Changes would overwrite configs that now belong to the clients on the destination.
 		return d.Gaps, nil
 	}
@@ -303,8 +303,8 @@ func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.G
 		return nil, err
 	}
 	err = kind.Apply(ctx, m, d, s.sourceID(), s.m.opts.Writer)
-	if err == nil && d.Due > 0 {
-		s.log.Info("clients' configs brought in step", "kind", e.name, "changes", d.Due)
+	if err == nil && d.Changes > 0 {
+		s.log.Info("clients' configs brought in step", "kind", e.name, "changes", d.Changes)
 	}
 	return d.Gaps, err
 }

@@ -35,7 +35,7 @@ func looked(tb testing.TB, n int) *runningMirror {
 	cl, err := kgo.NewClient(fakekafka.Options(tb, c.ListenAddrs(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(n+1))...)
 	require.NoError(tb, err)
 	defer cl.Close()
-	s := &runningMirror{sharedSource: &sharedSource{}, o: MirrorOptions{Name: "m"}, log: quiet, wake: make(jobs.Wake, 1)}
+	s := &runningMirror{sharedSource: &sharedSource{}, o: MirrorOptions{Name: "m"}, log: quiet, wake: make(jobs.WakeChan, 1)}
 	synced := map[string]*topics.Topic{}
 	for i := range n {
 		r := &ledger.PartitionState{

@@ -43,7 +43,7 @@ func (m *Manager) watchLedger(ctx context.Context) error {
 		case <-audit.C:
 			var partitions int
 			checked, partitions = m.audit(ctx, feed, checked)
-			audit.Reset(max(active.Pace(partitions), auditMinPause))
+			audit.Reset(max(active.ScanInterval(partitions), auditMinPause))
 		case <-ctx.Done():
 		}
 	}
@@ -114,12 +114,12 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, checked *p
 		checked = nil
 	}
 	if stale && checked.equal(m.planInputs()) {
-		active.Missed(m.log, "a partition has to be started or ended")
+		active.LogMissedWork(m.log, "a partition has to be started or ended")
 		checked = nil
 	}
 	for _, x := range missed {
 		if x.WakeIfStillInactive() {
-			active.Missed(m.log, x.What, "topic", x.Key().Topic, "partition", x.Key().Partition)
+			active.LogMissedWork(m.log, x.What, "topic", x.Key().Topic, "partition", x.Key().Partition)
 		}
 	}
 	return checked, partitions

@@ -38,7 +38,7 @@ const retentionEvery = 30 * time.Second
 // even after a restart.
 type retentionMonitor struct {
 	s            *runningMirror
-	wake         jobs.Wake
+	wake         jobs.WakeChan
 	rounds       jobs.Rounds
 	gauge        *prometheus.GaugeVec
 	copyStarts   map[partkey.Key]copyStart
@@ -82,7 +82,7 @@ type topicLoss struct {
 }
 
 func (s *runningMirror) monitorRetention(ctx context.Context) error {
-	w := &retentionMonitor{s: s, wake: make(jobs.Wake, 1), copyStarts: map[partkey.Key]copyStart{}, losses: map[partkey.Key]retentionLoss{}}
+	w := &retentionMonitor{s: s, wake: make(jobs.WakeChan, 1), copyStarts: map[partkey.Key]copyStart{}, losses: map[partkey.Key]retentionLoss{}}
 	w.sweeper.s = s
 	w.sourceStarts = map[partkey.Key]sourceStart{}
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
@@ -128,7 +128,7 @@ func (s *runningMirror) refreshRetention(ctx context.Context) {
 	if w := s.retention.Load(); w != nil {
 		ctx, cancel := context.WithTimeout(ctx, retentionWait)
 		defer cancel()
-		_ = w.rounds.Another(ctx, w.wake) // The monitor logs its own errors.
+		_ = w.rounds.WakeAndWait(ctx, w.wake) // The monitor logs its own errors.
 	}
 }
 
@@ -329,7 +329,7 @@ func (w *retentionMonitor) readCopyStart(ctx context.Context, e *ledger.Partitio
 
 // batchFrom returns the header of the batch that holds or follows a physical offset.
 func batchFrom(ctx context.Context, c *kconn.Conn, l conns.Leader, e *ledger.Partition, at int64) (epoch.Batch, error) {
-	a, err := conns.FetchOnce(ctx, c, l.Of(e.Topic, e.Partition), at, 1, 0)
+	a, err := conns.FetchOnce(ctx, c, l.Target(e.Topic, e.Partition), at, 1, 0)
 	if err != nil {
 		return epoch.Batch{}, err
 	}

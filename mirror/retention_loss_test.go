@@ -95,7 +95,7 @@ func TestRetentionIsComparedOnDemand(t *testing.T) {
 		_, err := kadm.NewClient(fakeClient(t, dst)).DeleteRecords(t.Context(), below)
 		require.NoError(t, err)
 		w := s.retention.Load()
-		require.NoError(t, w.rounds.Another(t.Context(), w.wake))
+		require.NoError(t, w.rounds.WakeAndWait(t.Context(), w.wake))
 		ws := slices.DeleteFunc(x.m.Warnings(), func(w Warning) bool { return w.Kind != "retention" })
 		require.Len(t, ws, 1)
 		require.Contains(t, ws[0].Text, "3 offsets that the source still keeps, in 1 partition (partition 0: 0 to 2)")

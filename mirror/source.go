@@ -29,8 +29,8 @@ type runningMirror struct {
 	engine       *engine.Engine
 	groups       *groups.Sync       // nil if group offsets are not synced
 	safeReporter *reporter.Reporter // nil without zero_loss
-	wake         jobs.Wake          // triggers reconcile
-	limitWake    jobs.Wake          // triggers a new division of the rate limit
+	wake         jobs.WakeChan      // triggers reconcile
+	limitWake    jobs.WakeChan      // triggers a new division of the rate limit
 	reachability reachability
 
 	handOverDue   atomic.Bool                      // partitions must be handed over to another wave or mirror

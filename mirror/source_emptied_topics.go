@@ -109,7 +109,7 @@ func (w *emptiedDetector) visibleRanges() map[string][]visibleRange {
 			return // The records of a drill and of a repartition topic of Kafka Streams are deleted on purpose.
 		}
 
-		r := visibleRange{partition: e.Partition, start: epochstate.ShownStart(&e.Record.Log)}
+		r := visibleRange{partition: e.Partition, start: epochstate.VisibleStart(&e.Record.Log)}
 		if t := e.Tail(); t.Known {
 			r.end = t.VEnd
 		} else if cp := e.Checkpoint; cp != nil && cp.Lineage == e.Record.Lineage {

@@ -83,7 +83,7 @@ func groupByLeader(e *failover.SourceEnds, resp *ask.Picture, recs []*ledger.Par
 			e.NoResponse[k] = errors.New("the partition has no leader")
 		default:
 			e.Leaders[k] = l
-			by[l.Addr] = append(by[l.Addr], l.Of(r.Topic, r.Partition))
+			by[l.Addr] = append(by[l.Addr], l.Target(r.Topic, r.Partition))
 		}
 	}
 	return by

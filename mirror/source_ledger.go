@@ -77,7 +77,7 @@ func (s *runningMirror) sourceStateSince(ctx context.Context, topic string, part
 // whether the destination's log is truncated or taken over.
 func (s *runningMirror) lookUpSourceState(v ledger.SyncedView, topic string, partition int32) epoch.SourceRecord {
 	p := v.Partition(topic, partition)
-	r := epochstate.Source(p)
+	r := epochstate.SourceOf(p)
 	if r.Reading == epoch.Absent && s.ledgerIsNew(v) {
 		return epoch.SourceRecord{Reading: epoch.Unreadable, Err: "no instance has begun to use that ledger yet"}
 	}
@@ -251,7 +251,7 @@ func (s *runningMirror) failLoops() {
 	}
 
 	for _, p := range s.engine.All() {
-		if k := p.Key(); epoch.CheckLoop(self, false, source, epochstate.Source(v.Partition(k.Topic, k.Partition))) == epoch.LoopFail {
+		if k := p.Key(); epoch.CheckLoop(self, false, source, epochstate.SourceOf(v.Partition(k.Topic, k.Partition))) == epoch.LoopFail {
 			p.FailLoop(source)
 		}
 	}

@@ -51,7 +51,7 @@ func (m *Manager) EchoedUpTo(
 		if theirs.Role(p).Follows() {
 			upTo = math.MaxInt64
 		}
-		if p.Record.Cut != nil && !epochstate.Of(p.Record, "").BeforeCut() {
+		if p.Record.Cut != nil && !epochstate.BookOf(p.Record, "").BeforeCut() {
 			ownEnd = p.Record.Cut.End
 		}
 		return upTo, ownEnd

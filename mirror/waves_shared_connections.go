@@ -28,7 +28,7 @@ type sharedSource struct {
 	clients    *conns.Clients   // client, and a second client for partitions that zero_loss protects
 	slowClient *kgo.Client      // for requests that may take long; the same as client if there are no waves
 	poller     *metadataPoller
-	listing    coalesce.Recent[fullMetadata]
+	listing    coalesce.ResponseCache[fullMetadata]
 	// sourceTopics holds the newest list of topics that listTopics or watchTopics has received.
 	sourceTopics topicListCache
 	endpoint     endpointCache

@@ -9,20 +9,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
-// Request is what a broker asks its authorizer.
+// Request is the input of one authorisation check: a principal on some host wants to do an operation on a resource.
 type Request struct {
 	Principal, Host           string
 	Operation, Resource, Name string
 }
 
-// Authorizer decides as Kafka's StandardAuthorizer does, for all but super users. A test holds it against real brokers.
+// Authorizer evaluates a cluster's ACLs as Kafka's StandardAuthorizer does, except that it has no super users. A test compares its
+// decisions with those of real brokers.
 type Authorizer struct {
-	open        bool // allow.everyone.if.no.acl.found
-	byPattern   map[pattern]map[string][]ledger.ACL
-	byPrincipal map[string][]ledger.ACL
+	allowIfNoACL bool // allow.everyone.if.no.acl.found
+	byPattern    map[pattern]map[string][]ledger.ACL
+	byPrincipal  map[string][]ledger.ACL
 }
 
-// pattern is a set of resources: one name, or all names with a prefix. The name * is the empty prefix.
+// pattern is the set of resources to which an ACL applies: one name, or all names with a prefix. The wildcard * is represented as the empty
+// prefix.
 type pattern struct {
 	resource, name string
 	prefixed       bool
@@ -35,7 +37,8 @@ func patternOf(r ledger.ACL) pattern {
 	return pattern{resource: r.Resource, name: r.Name, prefixed: r.Pattern == "PREFIXED"}
 }
 
-// within reports whether q has all the resources of p. Two patterns either lie one within the other, or share nothing.
+// within reports whether q contains all the resources of p. Of any two patterns, either one contains the other, or they have no resource in
+// common.
 func (p pattern) within(q pattern) bool {
 	if p.resource != q.resource {
 		return false
@@ -46,19 +49,20 @@ func (p pattern) within(q pattern) bool {
 	return p == q
 }
 
-// shared returns the resources that two patterns have in common, if there are any.
-func (p pattern) shared(q pattern) (_ pattern, ok bool) {
+// intersect returns the resources that two patterns have in common, if there are any.
+func (p pattern) intersect(q pattern) (_ pattern, ok bool) {
 	if p.within(q) {
 		return p, true
 	}
 	return q, q.within(p)
 }
 
-// anyEnding ends a name that no ACL can have, because it is no UTF-8.
-const anyEnding = "\xff"
+// sampleSuffix is appended to a prefix to form a resource name that no ACL can contain, because the name is not valid UTF-8.
+const sampleSuffix = "\xff"
 
-// sample returns a name to which only those ACLs apply that apply to all names of the pattern.
-func (p pattern) sample() string {
+// sampleName returns a resource name that represents the whole pattern. An ACL applies to this name only if the ACL applies to every name
+// of the pattern.
+func (p pattern) sampleName() string {
 	const theCluster = "kafka-cluster"
 	switch {
 	case !p.prefixed:
@@ -66,14 +70,16 @@ func (p pattern) sample() string {
 	case p.resource == "CLUSTER" && strings.HasPrefix(theCluster, p.name):
 		return theCluster
 	}
-	return p.name + anyEnding
+	return p.name + sampleSuffix
 }
 
-// NewAuthorizer takes all of a cluster's ACLs. open says that everybody may use a resource without any.
+// NewAuthorizer returns an Authorizer for the complete list of a cluster's ACLs. If open is true, everybody may use a resource that has no
+// ACL.
 func NewAuthorizer(rules []ledger.ACL, open bool) *Authorizer {
-	a := &Authorizer{open: open, byPattern: map[pattern]map[string][]ledger.ACL{}, byPrincipal: map[string][]ledger.ACL{}}
-	for _, r := range slices.SortedFunc(slices.Values(rules), Compare) { // so that messages keep their examples
-		r = bare(r)
+	a := &Authorizer{allowIfNoACL: open, byPattern: map[pattern]map[string][]ledger.ACL{}, byPrincipal: map[string][]ledger.ACL{}}
+	for _, r := range slices.SortedFunc(slices.Values(rules), Compare) {
+		// The ACLs are sorted so that messages always show the same examples.
+		r = withoutFlags(r)
 		p := patternOf(r)
 		if a.byPattern[p] == nil {
 			a.byPattern[p] = map[string][]ledger.ACL{}
@@ -87,16 +93,17 @@ func NewAuthorizer(rules []ledger.ACL, open bool) *Authorizer {
 // Allows reports whether a request is allowed.
 func (a *Authorizer) Allows(q Request) bool { return a.match(q).allowed() }
 
-// matches are the ACLs that apply to a request.
-type matches struct {
+// matchingACLs holds the ALLOW and DENY ACLs that apply to one request. They decide whether the request is allowed.
+type matchingACLs struct {
 	allows, denies []ledger.ACL
-	open           bool // the resource has no ACL for anybody, and the cluster allows all requests for such a one
+	// open is true if the resource has no ACL for any principal, and the cluster allows every request for such a resource.
+	open bool
 }
 
-func (m matches) allowed() bool { return len(m.denies) == 0 && (len(m.allows) > 0 || m.open) }
+func (m matchingACLs) allowed() bool { return len(m.denies) == 0 && (len(m.allows) > 0 || m.open) }
 
-func (a *Authorizer) match(q Request) matches {
-	m := matches{open: a.open}
+func (a *Authorizer) match(q Request) matchingACLs {
+	m := matchingACLs{open: a.allowIfNoACL}
 	add := func(p pattern) {
 		about := a.byPattern[p]
 		if len(about) == 0 {
@@ -106,7 +113,7 @@ func (a *Authorizer) match(q Request) matches {
 		for _, r := range slices.Concat(about[q.Principal], about[users.Everybody]) {
 			switch {
 			case !coversHost(r.Host, q.Host) || !coversOperation(r, q.Operation):
-			case denies(r):
+			case isDeny(r):
 				m.denies = append(m.denies, r)
 			default:
 				m.allows = append(m.allows, r)
@@ -120,22 +127,23 @@ func (a *Authorizer) match(q Request) matches {
 	return m
 }
 
-// of returns the ACLs that apply to a principal.
-func (a *Authorizer) of(principal string) []ledger.ACL {
+// aclsFor returns the ACLs that apply to a principal, including the ACLs for all users.
+func (a *Authorizer) aclsFor(principal string) []ledger.ACL {
 	return slices.Concat(a.byPrincipal[principal], a.byPrincipal[users.Everybody])
 }
 
-// has reports whether the cluster has an ACL.
+// has reports whether the cluster has exactly the ACL r.
 func (a *Authorizer) has(r ledger.ACL) bool {
-	return slices.Contains(a.byPattern[patternOf(r)][r.Principal], bare(r))
+	return slices.Contains(a.byPattern[patternOf(r)][r.Principal], withoutFlags(r))
 }
 
-// coversOperation lets an ALLOW imply the right to describe. A DENY implies nothing.
+// coversOperation reports whether the ACL r applies to an operation. As in Kafka, an ALLOW of some operations implies the right to describe
+// the resource. A DENY implies no other operation.
 func coversOperation(r ledger.ACL, operation string) bool {
 	switch {
 	case r.Operation == operation || r.Operation == "ALL":
 		return true
-	case denies(r):
+	case isDeny(r):
 		return false
 	case operation == "DESCRIBE":
 		return slices.Contains([]string{"READ", "WRITE", "DELETE", "ALTER"}, r.Operation)
@@ -143,10 +151,10 @@ func coversOperation(r ledger.ACL, operation string) bool {
 	return operation == "DESCRIBE_CONFIGS" && r.Operation == "ALTER_CONFIGS"
 }
 
-// anyHost is the host of an ACL that applies to all.
+// anyHost is the host field of an ACL that applies to all hosts.
 const anyHost = "*"
 
-// coversHost takes an address or a range of addresses for either host.
+// coversHost reports whether an ACL's host field applies to host. Each argument may be an address or a range of addresses.
 func coversHost(ofACL, host string) bool {
 	if ofACL == anyHost || ofACL == host {
 		return true
@@ -163,8 +171,8 @@ func coversHost(ofACL, host string) bool {
 	return err == nil && outer.Contains(address)
 }
 
-// Operations returns those that brokers ask about for a type of resource. Writing and reading come first, because messages name
-// the first that fits.
+// Operations returns the operations that brokers authorise for a type of resource. WRITE and READ come first, because a message shows only
+// the first operation that a user would gain.
 func Operations(resource string) []string {
 	return strings.Fields(map[string]string{
 		"TOPIC":            "WRITE READ CREATE DELETE ALTER ALTER_CONFIGS DESCRIBE DESCRIBE_CONFIGS",

@@ -151,11 +151,11 @@ func TestTheAuthorizerDecidesAsARealBrokerDoes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := startBroker(t, props)
-			want := Brokers{Open: name == "open", Naming: principals.DefaultNaming()}
-			if want.Open {
-				want.Naming.Take("ssl.principal.mapping.rules", mapping)
+			want := BrokerConfigs{AllowIfNoACL: name == "open", Naming: principals.DefaultMappingRules()}
+			if want.AllowIfNoACL {
+				want.Naming.AddConfig("ssl.principal.mapping.rules", mapping)
 			}
-			got, err := ReadBrokers(t.Context(), b.admin)
+			got, err := ReadBrokerConfigs(t.Context(), b.admin)
 			require.NoError(t, err)
 			require.Equal(t, want, got)
 
@@ -164,7 +164,7 @@ func TestTheAuthorizerDecidesAsARealBrokerDoes(t *testing.T) {
 			for range 100 {
 				rules := drawRules(random)
 				b.set(t, rules)
-				yes, no := b.compare(t, NewAuthorizer(rules, got.Open), rules)
+				yes, no := b.compare(t, NewAuthorizer(rules, got.AllowIfNoACL), rules)
 				allowed += yes
 				refused += no
 			}
@@ -199,7 +199,7 @@ func TestTheSuggestedCommandsChangeExactlyTheirACL(t *testing.T) {
 	b := startBroker(t, map[string]string{})
 	java, err := testkafka.Java(t.Context(), testkafka.DefaultVersion, t.TempDir())
 	require.NoError(t, err)
-	words := Wording{Tool: problem.Tool("java", java...).With("org.apache.kafka.tools.AclCommand", "--bootstrap-server", b.Bootstrap())}
+	words := GainReporter{Tool: problem.Tool("java", java...).With("org.apache.kafka.tools.AclCommand", "--bootstrap-server", b.Bootstrap())}
 	run := func(action string, r ledger.ACL) {
 		command := words.command(action, r)
 		said, err := exec.CommandContext(t.Context(), "bash", "-c", command.String()).CombinedOutput()

@@ -15,23 +15,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
-// Brokers is what a cluster's configs add to its ACLs. The zero value is for a cluster that doesn't show them.
-type Brokers struct {
-	// Open says that everybody may use a resource without ACLs. Kafka hides that key's value, so it counts as true if it is set.
-	Open   bool
-	Naming principals.Naming
+// BrokerConfigs holds the broker configs that affect authorisation in addition to the ACLs: the default for resources without ACLs, and the
+// rules that map logins to principals. The zero value is used for a cluster that doesn't return its configs.
+type BrokerConfigs struct {
+	// AllowIfNoACL is true if everybody may use a resource that has no ACL. Kafka hides the value of allow.everyone.if.no.acl.found, so the
+	// config is assumed to be true whenever it is set.
+	AllowIfNoACL bool
+	Naming       principals.MappingRules
 }
 
-// ReadBrokers asks one broker, because a cluster whose brokers differ in these configs doesn't decide alike for itself either.
-func ReadBrokers(ctx context.Context, cl *kgo.Client) (Brokers, error) {
+// ReadBrokerConfigs reads the configs from a single broker. One broker is enough, because a cluster whose brokers differ in these configs
+// already authorises requests inconsistently.
+func ReadBrokerConfigs(ctx context.Context, cl *kgo.Client) (BrokerConfigs, error) {
 	cluster, err := ask.Any(ctx, cl)
 	if err != nil {
-		return Brokers{}, err
+		return BrokerConfigs{}, err
 	}
 	if len(cluster.Brokers) == 0 {
-		return Brokers{}, errors.New("the cluster lists no brokers")
+		return BrokerConfigs{}, errors.New("the cluster lists no brokers")
 	}
-	// It asks for all keys, because each listener may have its own rules, under a key with the listener's name.
+	// The request is for all keys, because each listener may have its own principal mapping rules, under a key that contains the listener's
+	// name.
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	req.Resources = []kmsg.DescribeConfigsRequestResource{{
 		ResourceType: kmsg.ConfigResourceTypeBroker,
@@ -39,21 +43,21 @@ func ReadBrokers(ctx context.Context, cl *kgo.Client) (Brokers, error) {
 	}}
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {
-		return Brokers{}, err
+		return BrokerConfigs{}, err
 	}
-	var b Brokers
+	var b BrokerConfigs
 	for _, resource := range resp.Resources {
 		if resource.ErrorCode != 0 {
-			return Brokers{}, kerr.ErrorForCode(resource.ErrorCode)
+			return BrokerConfigs{}, kerr.ErrorForCode(resource.ErrorCode)
 		}
 		for _, c := range resource.Configs {
-			b.take(c)
+			b.addConfig(c)
 		}
 	}
 	return b, nil
 }
 
-func (b *Brokers) take(c kmsg.DescribeConfigsResponseResourceConfig) {
+func (b *BrokerConfigs) addConfig(c kmsg.DescribeConfigsResponseResourceConfig) {
 	var value string
 	switch {
 	case c.Value != nil:
@@ -62,7 +66,7 @@ func (b *Brokers) take(c kmsg.DescribeConfigsResponseResourceConfig) {
 		value = "hidden"
 	}
 	if c.Name == needs.AllowEveryone {
-		b.Open = !strings.EqualFold(value, "false")
+		b.AllowIfNoACL = !strings.EqualFold(value, "false")
 	}
-	b.Naming.Take(c.Name, value)
+	b.Naming.AddConfig(c.Name, value)
 }

@@ -1,7 +1,9 @@
-// Package acls brings a destination's ACLs in step with a source's, and finds what users would gain by moving there.
+// Package acls copies a source's ACLs to a destination, and finds the rights that users would gain by moving to the destination.
 //
-//   - plan.go selects the source's ACLs and plans the changes, and logins_principals.go does that for principals that differ.
-//   - requests.go reads and writes ACLs, and broker_configs.go reads the configs that add to them.
-//   - authorizer.go decides a request as a broker does.
-//   - gains.go compares both clusters' decisions for the users that gains_principals.go finds, and gains_text.go words the result.
+//   - plan.go selects the source's ACLs and plans the changes. logins_principals.go adapts the plan to users whose principals differ
+//     between the clusters.
+//   - requests.go reads and writes ACLs, and broker_configs.go reads the broker configs that also affect authorisation.
+//   - authorizer.go allows or denies a request as a broker does.
+//   - gains.go compares both clusters' decisions for the users that gains_principals.go lists, and gains_text.go turns the result into
+//     messages.
 package acls

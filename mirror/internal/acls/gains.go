@@ -11,104 +11,114 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
-// Clusters holds all that decides what the users of a source may do there and at a destination.
+// Clusters holds the ACLs, broker configs and principal names of a source and a destination. It is the input for finding the rights that
+// users would gain by moving to the destination.
 type Clusters struct {
-	Source, Destination               []ledger.ACL // all of them, selected or not
-	SourceBrokers, DestinationBrokers Brokers
-	Names                             principals.Names
+	Source, Destination               []ledger.ACL // all ACLs, including those that the mirror doesn't select
+	SourceBrokers, DestinationBrokers BrokerConfigs
+	Names                             principals.Translator
 
-	// Selects reports whether the mirror selects the resource of an ACL, and Excluded whether it leaves a principal out.
-	Selects  func(ledger.ACL) bool
-	Excluded func(principal string) bool
-	Copies   map[ledger.ACL]bool // the destination's ACLs that Lockstep has added
-	Topics   []string            // the mirrored ones, sorted
-	Own      string              // Lockstep's principal at the destination
+	// Selects reports whether the mirror selects the resource of an ACL. Excluded reports whether the mirror's configuration excludes a
+	// principal.
+	Selects      func(ledger.ACL) bool
+	Excluded     func(principal string) bool
+	Copies       map[ledger.ACL]bool // the destination's ACLs that Lockstep has added
+	Topics       []string            // the mirrored topics, sorted
+	OwnPrincipal string              // Lockstep's principal at the destination
 }
 
-// Gain is a request that the source refuses and the destination may allow.
+// Gain is a right that a user would gain by moving to the destination: a request that the source's ACLs refuse and the destination's ACLs
+// may allow.
 type Gain struct {
-	Request // with the user's principal at the destination, which is "" if no ACL names it
-	// Rule is the source's DENY that doesn't hold at the destination, or else the destination's ALLOW that the source lacks. It is zero
-	// if the destination allows the request because the resource has no ACL.
+	Request // Request has the user's principal at the destination. The principal is "" for a user that appears in no ACL.
+	// Rule is the ACL that causes the gain: a DENY of the source that has no effect at the destination, or an ALLOW that only the
+	// destination has. Rule is zero if the destination allows the request because the resource has no ACL.
 	Rule  ledger.ACL
-	Guess *Guess // nil if it is certain that the user has these principals
+	Guess *Guess // nil if the user's principals are known for certain
 }
 
-// Gains returns one gain for each ACL that causes any. If there is none, then whatever the source refuses a user who may move, the
-// destination refuses too, with one exception: the destination's own ACLs and its default may allow what is neither selected nor
-// mirrored, unless the source has a DENY for that. Otherwise clients could never return to a cluster that has more than was mirrored.
+// Gains returns one example of a gain for each ACL that causes gains. An empty result means that the destination refuses every request that
+// the source refuses, for all users who may move.
+//
+// There is one exception. For a resource that is neither selected nor mirrored, the destination's own ACLs and its default may allow more,
+// unless the source has a DENY for the request. Without this exception, clients could never return to a cluster that has more resources
+// than were mirrored.
 func (c Clusters) Gains() []Gain {
 	compared := &comparison{
-		Clusters: c,
-		from:     NewAuthorizer(c.Source, c.SourceBrokers.Open),
-		to:       NewAuthorizer(c.Destination, c.DestinationBrokers.Open),
-		blamed:   map[ledger.ACL]bool{},
-		doubted:  map[Guess]bool{},
+		Clusters:        c,
+		from:            NewAuthorizer(c.Source, c.SourceBrokers.AllowIfNoACL),
+		to:              NewAuthorizer(c.Destination, c.DestinationBrokers.AllowIfNoACL),
+		reportedRules:   map[ledger.ACL]bool{},
+		reportedGuesses: map[Guess]bool{},
 	}
-	compared.sourcePatterns = compared.from.patterns()
+	compared.sourcePatterns = compared.from.sortedPatterns()
 	compared.run()
 	return compared.gains
 }
 
-// comparison is one run of [Clusters.Gains].
+// comparison holds the state of one call of [Clusters.Gains], which searches two clusters' ACLs for rights that users would gain on the
+// destination.
 type comparison struct {
 	Clusters
 	from, to       *Authorizer
 	sourcePatterns []pattern
 
-	gains   []Gain
-	blamed  map[ledger.ACL]bool // the Rule of each certain gain
-	doubted map[Guess]bool      // the Guess of each other one
+	gains           []Gain
+	reportedRules   map[ledger.ACL]bool // the Rule of each gain found so far that is certain
+	reportedGuesses map[Guess]bool      // the Guess of each gain found so far that is uncertain
 }
 
-// run tries only the ACLs that one cluster lacks, because a gain needs one of those. So clusters that are in step cost one lookup
-// for each ACL.
+// run finds the gains. It examines only the ACLs that exist on just one cluster, because only such an ACL can cause a gain. So if the
+// clusters have the same ACLs, the cost is one lookup for each ACL.
 func (c *comparison) run() {
-	everybody := move{from: users.Everybody, to: users.Everybody}
-	commonDenies := c.lostDenies(everybody)
+	everybody := principalPair{from: users.Everybody, to: users.Everybody}
+	commonDenies := c.missingDenies(everybody)
 	commonAllows := c.extraAllows(everybody)
 	unguarded := c.unguarded()
-	for _, mover := range c.movers() {
-		for m := range mover.moves {
-			if m.guess != nil && c.doubted[*m.guess] {
+	for _, mover := range c.movingUsers() {
+		for m := range mover.pairs {
+			if m.guess != nil && c.reportedGuesses[*m.guess] {
 				break
 			}
-			for _, deny := range slices.Concat(c.lostDenies(m), commonDenies) {
-				c.tryDeny(m, deny)
+			for _, deny := range slices.Concat(c.missingDenies(m), commonDenies) {
+				c.checkDeny(m, deny)
 			}
 			for _, allow := range slices.Concat(c.extraAllows(m), commonAllows) {
-				c.tryAllow(m, allow)
+				c.checkAllow(m, allow)
 			}
-			c.tryUnguarded(m, unguarded)
+			c.checkUnguarded(m, unguarded)
 		}
 	}
 }
 
-// lostDenies returns the DENY rules in a mover's own name that the destination lacks. One for a host counts as lacking, because the
-// destination may see the same client under another address: that of another instance, or of Lockstep and no longer the client's.
-func (c *comparison) lostDenies(m move) (lost []ledger.ACL) {
+// missingDenies returns the source's DENY ACLs for exactly the principal m.from that the destination doesn't have.
+//
+// A DENY for a specific host always counts as missing, because the destination may see the same client under another address. That can be
+// the address of another instance, or Lockstep's address in place of the client's.
+func (c *comparison) missingDenies(m principalPair) (lost []ledger.ACL) {
 	for _, r := range c.from.byPrincipal[m.from] {
-		held := r.Host == anyHost && c.to.has(of(m.to, r))
-		if denies(r) && !held {
+		present := r.Host == anyHost && c.to.has(withPrincipal(m.to, r))
+		if isDeny(r) && !present {
 			lost = append(lost, r)
 		}
 	}
 	return lost
 }
 
-// extraAllows returns the ALLOW rules in a mover's own name that the source lacks.
-func (c *comparison) extraAllows(m move) (extra []ledger.ACL) {
+// extraAllows returns the destination's ALLOW ACLs for exactly the principal m.to that the source doesn't have.
+func (c *comparison) extraAllows(m principalPair) (extra []ledger.ACL) {
 	for _, r := range c.to.byPrincipal[m.to] {
-		if !denies(r) && !c.from.has(of(m.from, r)) {
+		if !isDeny(r) && !c.from.has(withPrincipal(m.from, r)) {
 			extra = append(extra, r)
 		}
 	}
 	return extra
 }
 
-// unguarded returns the selected resources that the destination leaves open to everybody, as far as the source may tell them apart.
+// unguarded returns the selected resources that everybody may use at the destination because they have no ACL there, unless the same is
+// true at the source. The candidates are the patterns of the source's ACLs, the mirrored topics, and the wildcard of each type of resource.
 func (c *comparison) unguarded() []pattern {
-	if !c.to.open {
+	if !c.to.allowIfNoACL {
 		return nil
 	}
 	all := slices.Clone(c.sourcePatterns)
@@ -119,16 +129,16 @@ func (c *comparison) unguarded() []pattern {
 		all = append(all, pattern{resource: resource, prefixed: true})
 	}
 	return slices.DeleteFunc(all, func(p pattern) bool {
-		q := Request{Resource: p.resource, Name: p.sample()}
+		q := Request{Resource: p.resource, Name: p.sampleName()}
 		return !c.to.match(q).open || c.from.match(q).open || !c.selectsResource(q)
 	})
 }
 
-// patterns puts topics first, which make the plainest examples.
-func (a *Authorizer) patterns() []pattern {
+// sortedPatterns returns the patterns of all ACLs. Topics come first, because they make the clearest examples in messages.
+func (a *Authorizer) sortedPatterns() []pattern {
 	rank := func(p pattern) string { return strings.TrimPrefix(p.resource, "TOPIC") }
 	return slices.SortedFunc(maps.Keys(a.byPattern), func(p, q pattern) int {
-		return cmp.Or(cmp.Compare(rank(p), rank(q)), cmp.Compare(p.sample(), q.sample()))
+		return cmp.Or(cmp.Compare(rank(p), rank(q)), cmp.Compare(p.sampleName(), q.sampleName()))
 	})
 }
 
@@ -141,7 +151,7 @@ func (c *comparison) isMirrored(q Request) bool {
 	return found && q.Resource == "TOPIC"
 }
 
-// topicsOf returns the mirrored topics that a pattern has.
+// topicsOf returns the mirrored topics that match a pattern.
 func (c *comparison) topicsOf(p pattern) []string {
 	first, _ := slices.BinarySearch(c.Topics, p.name)
 	end := first
@@ -151,91 +161,95 @@ func (c *comparison) topicsOf(p pattern) []string {
 	return c.Topics[first:end]
 }
 
-// counts reports whether an ALLOW of the destination is compared on all its resources.
-func (c *comparison) counts(allow ledger.ACL) bool { return c.Copies[allow] || c.Selects(allow) }
+// comparedFully reports whether an ALLOW of the destination is checked for gains on all its resources. Any other ALLOW is checked only on
+// the mirrored topics.
+func (c *comparison) comparedFully(allow ledger.ACL) bool { return c.Copies[allow] || c.Selects(allow) }
 
-// tryDeny looks wherever a DENY of the source meets an ALLOW of the destination.
-func (c *comparison) tryDeny(m move, deny ledger.ACL) {
-	if c.known(m, deny) {
+// checkDeny searches for gains on the resources of a DENY of the source, and on each overlap between that DENY and an ALLOW of the
+// destination.
+func (c *comparison) checkDeny(m principalPair, deny ledger.ACL) {
+	if c.alreadyReported(m, deny) {
 		return
 	}
 	denied := patternOf(deny)
-	c.try(m, deny, denied, deny.Host)
-	for _, allow := range c.to.of(m.to) {
-		both, overlap := denied.shared(patternOf(allow))
+	c.checkPattern(m, deny, denied, deny.Host)
+	for _, allow := range c.to.aclsFor(m.to) {
+		both, overlap := denied.intersect(patternOf(allow))
 		switch {
-		case denies(allow) || !overlap:
+		case isDeny(allow) || !overlap:
 		case coversHost(deny.Host, allow.Host):
-			c.try(m, deny, both, allow.Host)
+			c.checkPattern(m, deny, both, allow.Host)
 		default:
-			c.try(m, deny, both, deny.Host)
+			c.checkPattern(m, deny, both, deny.Host)
 		}
 	}
 }
 
-// tryAllow looks at the resources of an ALLOW of the destination.
-func (c *comparison) tryAllow(m move, allow ledger.ACL) {
-	if c.known(m, allow) {
+// checkAllow searches for gains on the resources of an ALLOW of the destination.
+func (c *comparison) checkAllow(m principalPair, allow ledger.ACL) {
+	if c.alreadyReported(m, allow) {
 		return
 	}
 	allowed := patternOf(allow)
-	if !c.counts(allow) {
+	if !c.comparedFully(allow) {
 		for _, topic := range c.topicsOf(allowed) {
-			c.try(m, allow, pattern{resource: "TOPIC", name: topic}, allow.Host)
+			c.checkPattern(m, allow, pattern{resource: "TOPIC", name: topic}, allow.Host)
 		}
 		return
 	}
-	c.try(m, allow, allowed, allow.Host)
-	if !c.from.open || !allowed.prefixed {
+	c.checkPattern(m, allow, allowed, allow.Host)
+	if !c.from.allowIfNoACL || !allowed.prefixed {
 		return
 	}
-	// An open source may allow these resources in general, and yet refuse the few that have an ACL for somebody else.
+	// The source lets everybody use resources without ACLs. So it may allow most resources with this prefix, and yet refuse the few that
+	// have an ACL for another principal.
 	for _, p := range c.sourcePatterns {
 		if p.within(allowed) {
-			c.try(m, allow, p, allow.Host)
+			c.checkPattern(m, allow, p, allow.Host)
 		}
 	}
 }
 
-// tryUnguarded looks at the resources that the destination leaves open.
-func (c *comparison) tryUnguarded(m move, unguarded []pattern) {
+// checkUnguarded searches for gains on the resources that everybody may use at the destination because they have no ACL.
+func (c *comparison) checkUnguarded(m principalPair, unguarded []pattern) {
 	for _, p := range unguarded {
-		if c.known(m, ledger.ACL{}) {
+		if c.alreadyReported(m, ledger.ACL{}) {
 			return
 		}
-		c.try(m, ledger.ACL{}, p, anyHost)
+		c.checkPattern(m, ledger.ACL{}, p, anyHost)
 	}
 }
 
-// known reports whether a gain was found already that would be told in the same words.
-func (c *comparison) known(m move, rule ledger.ACL) bool {
-	if c.blamed[rule] {
-		return true // A certain gain names this rule already.
+// alreadyReported reports whether a gain with the same rule or the same guess was found earlier. Another such gain would only repeat the
+// message.
+func (c *comparison) alreadyReported(m principalPair, rule ledger.ACL) bool {
+	if c.reportedRules[rule] {
+		return true // A gain that is certain has been found for this rule already.
 	}
-	// m is a user who moves. It has a guess if it is not known which principal the brokers give that user. Such a doubt is reported only
-	// once, whatever the rule.
-	return m.guess != nil && c.doubted[*m.guess]
+	// m has a guess if it is not known which principal the brokers give the user. Each guess is reported only once, whatever the rule.
+	return m.guess != nil && c.reportedGuesses[*m.guess]
 }
 
-// try notes a gain if a rule causes one for some operation on a sample of a pattern.
-func (c *comparison) try(m move, rule ledger.ACL, p pattern, host string) {
+// checkPattern adds a gain to the result if rule causes a gain for some operation on the pattern's sample name.
+func (c *comparison) checkPattern(m principalPair, rule ledger.ACL, p pattern, host string) {
 	for _, operation := range Operations(p.resource) {
-		q := Request{Host: host, Operation: operation, Resource: p.resource, Name: p.sample()}
-		if c.known(m, rule) || !slices.Contains(c.causes(m, q), rule) {
+		q := Request{Host: host, Operation: operation, Resource: p.resource, Name: p.sampleName()}
+		if c.alreadyReported(m, rule) || !slices.Contains(c.causes(m, q), rule) {
 			continue
 		}
 		q.Principal = m.to
 		c.gains = append(c.gains, Gain{Request: q, Rule: rule, Guess: m.guess})
 		if m.guess == nil {
-			c.blamed[rule] = true
+			c.reportedRules[rule] = true
 		} else {
-			c.doubted[*m.guess] = true
+			c.reportedGuesses[*m.guess] = true
 		}
 	}
 }
 
-// causes returns each [Gain].Rule by which a mover gains a request.
-func (c *comparison) causes(m move, q Request) []ledger.ACL {
+// causes returns the ACLs because of which the user m would gain the request q, as values for [Gain].Rule. The result is empty if the user
+// gains nothing.
+func (c *comparison) causes(m principalPair, q Request) []ledger.ACL {
 	q.Principal = m.from
 	was := c.from.match(q)
 	if was.allowed() {
@@ -246,7 +260,7 @@ func (c *comparison) causes(m move, q Request) []ledger.ACL {
 	if m.excluded {
 		will.allows = slices.DeleteFunc(will.allows, func(r ledger.ACL) bool { return r.Principal != users.Everybody })
 		will.open = false
-	} else { // see lostDenies
+	} else { // A DENY for a specific host may not match the client at the destination (see missingDenies).
 		will.denies = slices.DeleteFunc(will.denies, func(r ledger.ACL) bool { return r.Host != anyHost })
 	}
 	switch {
@@ -259,5 +273,5 @@ func (c *comparison) causes(m move, q Request) []ledger.ACL {
 	case c.isMirrored(q):
 		return will.allows
 	}
-	return slices.DeleteFunc(will.allows, func(r ledger.ACL) bool { return !c.counts(r) })
+	return slices.DeleteFunc(will.allows, func(r ledger.ACL) bool { return !c.comparedFully(r) })
 }

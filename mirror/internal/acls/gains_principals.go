@@ -11,49 +11,55 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
-// stranger stands for each principal that no ACL names.
-const stranger = ""
+// unknownPrincipal represents every principal that appears in no ACL.
+const unknownPrincipal = ""
 
-// mover is somebody whose clients a switch may move.
-type mover struct {
-	froms, tos []string // the principals that it may have at the source and at the destination
-	// otherFroms and otherTos add to those. All movers with a guess share them.
+// movingUser is a Kafka user whose clients a switch may move to the destination, with the principals that the user may have on each
+// cluster. The user's rights on the two clusters are compared.
+type movingUser struct {
+	froms, tos []string // the user's possible principals at the source and at the destination
+	// otherFroms and otherTos are further possible principals, for a user whose principal is uncertain. All such users share the same
+	// slices.
 	otherFroms, otherTos []string
-	// guess says why those are only possible. It is nil if the users file or the login itself gives them.
+	// guess says why the principals are uncertain. It is nil if the users file or the login itself determines the principals.
 	guess *Guess
-	// excluded is set for a principal that the operator has excluded. It counts only for what an ALLOW for everybody gives it.
+	// excluded is true if the operator has excluded the principal. Such a user is checked only for rights that an ALLOW for all users
+	// grants.
 	excluded bool
 }
 
-// move is a mover with one principal at each cluster.
-type move struct {
-	*mover
+// principalPair is a user who may move to the destination, with one possible principal at the source and one at the destination. The rights
+// of the two principals are compared.
+type principalPair struct {
+	*movingUser
 	from, to string
 }
 
-// moves yields each pair of principals.
-func (m *mover) moves(yield func(move) bool) {
+// pairs yields each combination of a possible source principal and a possible destination principal.
+func (m *movingUser) pairs(yield func(principalPair) bool) {
 	tos := slices.Concat(m.tos, m.otherTos)
 	for _, from := range slices.Concat(m.froms, m.otherFroms) {
 		for _, to := range tos {
-			if !yield(move{m, from, to}) {
+			if !yield(principalPair{m, from, to}) {
 				return
 			}
 		}
 	}
 }
 
-// Guess is a reason why a user's principal is not known.
+// Guess is the reason why Lockstep can't be sure which principal a cluster gives a user. Either the user's entry in the users file has no
+// principal, or the clusters map logins to principals differently.
 type Guess struct {
-	User *users.User // an entry without a principal, or nil
-	At   string      // "source" or "destination", for an entry
-	Key  string      // or else a config in which the clusters differ
+	User *users.User // the entry of the users file that has no principal, or nil
+	At   string      // if User is set: the cluster without a principal, "source" or "destination"
+	Key  string      // if User is nil: the broker config in which the clusters differ
 }
 
-// movers returns the certain ones first, so that a gain is put down to a guess only if nothing else explains it.
-func (c *comparison) movers() []mover {
-	var certain, guessed []mover
-	for _, m := range slices.Concat(c.listedMovers(), c.unlistedMovers()) {
+// movingUsers returns all users who may move. Users whose principals are certain come first, so that a gain is attributed to a guess only
+// if nothing else explains the gain.
+func (c *comparison) movingUsers() []movingUser {
+	var certain, guessed []movingUser
+	for _, m := range slices.Concat(c.listedUsers(), c.unlistedUsers()) {
 		if m.guess == nil {
 			certain = append(certain, m)
 		} else {
@@ -63,22 +69,22 @@ func (c *comparison) movers() []mover {
 	return append(certain, guessed...)
 }
 
-// listedMovers returns those of the users file.
-func (c *comparison) listedMovers() (all []mover) {
+// listedUsers returns the users that have an entry in the users file.
+func (c *comparison) listedUsers() (all []movingUser) {
 	n := c.Names
-	// A name without a DENY gains no more than the stranger does, so it needs no comparison of its own.
-	othersFrom := slices.DeleteFunc(unnamed(c.from, n.AtDestination), func(p string) bool {
-		return !slices.ContainsFunc(c.from.byPrincipal[p], denies)
+	// A source principal without a DENY gains no more than unknownPrincipal does, so it needs no comparison of its own.
+	othersFrom := slices.DeleteFunc(unmappedPrincipals(c.from, n.AtDestination), func(p string) bool {
+		return !slices.ContainsFunc(c.from.byPrincipal[p], isDeny)
 	})
-	othersTo := slices.DeleteFunc(unnamed(c.to, n.AtSource), func(p string) bool {
+	othersTo := slices.DeleteFunc(unmappedPrincipals(c.to, n.AtSource), func(p string) bool {
 		return c.isLockstep(p) || c.Excluded(p)
 	})
-	othersFrom = slices.Insert(othersFrom, 0, stranger)
-	othersTo = slices.Insert(othersTo, 0, stranger)
+	othersFrom = slices.Insert(othersFrom, 0, unknownPrincipal)
+	othersTo = slices.Insert(othersTo, 0, unknownPrincipal)
 	for _, u := range n.Table.All() {
-		froms, fromCertain := n.Possible(u, n.To.Other(), c.SourceBrokers.Naming)
-		tos, toCertain := n.Possible(u, n.To, c.DestinationBrokers.Naming)
-		m := mover{froms: froms, tos: tos, excluded: c.Excluded(u.Principals[0]) || c.Excluded(u.Principals[1])}
+		froms, fromCertain := n.PossiblePrincipals(u, n.To.Other(), c.SourceBrokers.Naming)
+		tos, toCertain := n.PossiblePrincipals(u, n.To, c.DestinationBrokers.Naming)
+		m := movingUser{froms: froms, tos: tos, excluded: c.Excluded(u.Principals[0]) || c.Excluded(u.Principals[1])}
 		if !fromCertain {
 			m.otherFroms = othersFrom
 			m.guess = &Guess{User: u, At: "source"}
@@ -92,68 +98,70 @@ func (c *comparison) listedMovers() (all []mover) {
 	return all
 }
 
-// unlistedMovers returns those whose logins pass through to both clusters.
-func (c *comparison) unlistedMovers() (all []mover) {
+// unlistedUsers returns the users that have no entry in the users file, and whose logins pass through to both clusters.
+func (c *comparison) unlistedUsers() (all []movingUser) {
 	n := c.Names
-	names := named(c.from)
-	for _, p := range named(c.to) {
-		if c.touchesSource(p) {
+	names := aclPrincipals(c.from)
+	for _, p := range aclPrincipals(c.to) {
+		if c.usesSourceResources(p) {
 			names = append(names, p)
 		}
 	}
 	slices.Sort(names)
-	differing := c.SourceBrokers.Naming.Differs(c.DestinationBrokers.Naming)
-	for _, p := range append(slices.Compact(names), stranger) {
-		isUser := p == stranger || strings.HasPrefix(p, principals.User)
+	differing := c.SourceBrokers.Naming.DifferingKey(c.DestinationBrokers.Naming)
+	for _, p := range append(slices.Compact(names), unknownPrincipal) {
+		isUser := p == unknownPrincipal || strings.HasPrefix(p, principals.User)
 		_, renamed := n.AtDestination(p)
 		_, isAnothersName := n.AtSource(p)
 		_, knownToSource := c.from.byPrincipal[p]
 		switch {
-		case n.Differ() && isUser && !n.Unlisted: // no listener lets it in
-		case n.Differ() && renamed: // its entry makes it a mover
-		case n.Differ() && isAnothersName && !knownToSource: // it is an entry's name at the destination
-		case c.isLockstep(p) && p != principals.Anonymous: // no client may have its login
+		case n.Renames() && isUser && !n.AllowsUnlisted: // No listener accepts a user without an entry.
+		case n.Renames() && renamed: // The user has an entry, so listedUsers covers the user.
+		case n.Renames() && isAnothersName && !knownToSource: // This is the destination principal of a user with an entry.
+		case c.isLockstep(p) && p != principals.Anonymous: // No client may use Lockstep's login.
 		default:
-			// Clients without a login share Lockstep's principal if it has none either, and that needs its rights.
-			m := mover{froms: []string{p}, tos: []string{p}, excluded: c.Excluded(cmp.Or(p, principals.User+anyEnding)) || c.isLockstep(p)}
+			// If Lockstep has no login, it shares its principal with all clients without a login. Lockstep needs that principal's rights,
+			// so the principal is treated as excluded.
+			m := movingUser{froms: []string{p}, tos: []string{p}, excluded: c.Excluded(cmp.Or(p, principals.User+sampleSuffix)) || c.isLockstep(p)}
 			all = append(all, m)
 			if differing != "" {
-				all = append(all, mover{froms: m.froms, tos: []string{stranger}, guess: &Guess{Key: differing}, excluded: m.excluded})
+				all = append(all, movingUser{froms: m.froms, tos: []string{unknownPrincipal}, guess: &Guess{Key: differing}, excluded: m.excluded})
 			}
 		}
 	}
 	return all
 }
 
-// named returns the principals that a cluster's ACLs name.
-func named(a *Authorizer) []string {
+// aclPrincipals returns the principals that appear in a cluster's ACLs, except for the wildcard.
+func aclPrincipals(a *Authorizer) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(a.byPrincipal)), func(p string) bool { return p == users.Everybody })
 }
 
-// unnamed returns those of them that no entry of the users file renames.
-func unnamed(a *Authorizer, rename func(string) (string, bool)) []string {
-	return slices.DeleteFunc(named(a), func(p string) bool {
+// unmappedPrincipals returns the principals that appear in a cluster's ACLs, and that the users file doesn't map to a principal of the
+// other cluster.
+func unmappedPrincipals(a *Authorizer, rename func(string) (string, bool)) []string {
+	return slices.DeleteFunc(aclPrincipals(a), func(p string) bool {
 		_, ok := rename(p)
 		return ok
 	})
 }
 
-// isLockstep reports whether a principal of the destination is that of a Lockstep. The login doesn't always tell, but nobody else has
-// an ACL that names the ledger.
+// isLockstep reports whether a principal of the destination belongs to a Lockstep installation. The principal can't always be derived from
+// the login, but only Lockstep has an ACL for the ledger topic.
 func (c *comparison) isLockstep(principal string) bool {
-	if principal == c.Own {
+	if principal == c.OwnPrincipal {
 		return true
 	}
 	onLedger := c.to.byPattern[pattern{resource: "TOPIC", name: ledger.Topic}][principal]
-	return slices.ContainsFunc(onLedger, func(r ledger.ACL) bool { return !denies(r) && coversOperation(r, "READ") })
+	return slices.ContainsFunc(onLedger, func(r ledger.ACL) bool { return !isDeny(r) && coversOperation(r, "READ") })
 }
 
-// touchesSource reports whether a principal of the destination may use anything that the source has too. One that may not belongs
-// to the destination alone, such as another tenant of a shared cluster, and has no clients to move.
-func (c *comparison) touchesSource(principal string) bool {
+// usesSourceResources reports whether a principal of the destination has a right on any resource that the source has too. A principal
+// without such a right exists only on the destination, and has no clients to move. An example is another tenant of a shared cluster.
+func (c *comparison) usesSourceResources(principal string) bool {
 	return slices.ContainsFunc(c.to.byPrincipal[principal], func(r ledger.ACL) bool {
 		p := patternOf(r)
 		shared := c.Copies[r] || c.from.byPattern[p] != nil || len(c.topicsOf(p)) > 0
-		return shared && !denies(r)
+		return shared && !isDeny(r)
 	})
 }

@@ -20,13 +20,13 @@ import (
 
 // clusters have Kafka's defaults, and the mirrored topic t. The mirror selects all ACLs but those for the topic other.
 func clusters(source, destination string) Clusters {
-	usual := Brokers{Naming: principals.DefaultNaming()}
+	usual := BrokerConfigs{Naming: principals.DefaultMappingRules()}
 	return Clusters{
 		Source: reads(source), Destination: reads(destination), SourceBrokers: usual, DestinationBrokers: usual,
-		Selects:  func(r ledger.ACL) bool { return r.Name != "other" },
-		Excluded: func(principal string) bool { return principal == "User:admin" },
-		Topics:   []string{"t"},
-		Own:      "User:lockstep",
+		Selects:      func(r ledger.ACL) bool { return r.Name != "other" },
+		Excluded:     func(principal string) bool { return principal == "User:admin" },
+		Topics:       []string{"t"},
+		OwnPrincipal: "User:lockstep",
 	}
 }
 
@@ -34,8 +34,10 @@ func TestWhatASwitchIsRefusedFor(t *testing.T) {
 	const account = "at: {new: {sasl: {mechanism: PLAIN, username: p, password_file: secret}}}}"
 	certificate, _ := principalstest.Names(t, "{client: {subject: 'CN=a'}, "+account)
 	serial, _ := principalstest.Names(t, "{client: {subject: '2.5.4.5=#130131,CN=a'}, "+account)
-	withNames := func(n principals.Names) func(*Clusters) { return func(c *Clusters) { c.Names = n } }
-	mapsSubjects := func(c *Clusters) { c.SourceBrokers.Naming.Take("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/") }
+	withNames := func(n principals.Translator) func(*Clusters) { return func(c *Clusters) { c.Names = n } }
+	mapsSubjects := func(c *Clusters) {
+		c.SourceBrokers.Naming.AddConfig("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/")
+	}
 	sharesCertificate := func(c *Clusters) {
 		c.Names = certificate
 		c.Names.Certificates = &users.Certificates{{{Subject: "CN=front", FromCertificates: true}}}
@@ -62,9 +64,9 @@ func TestWhatASwitchIsRefusedFor(t *testing.T) {
 			c.Destination[1].Host = "10.0.0.1"
 		}, `under another address than the one in the ACL "User:a DENY READ TOPIC t from 10.0.0.1"`},
 		"an open destination": {
-			"", "", func(c *Clusters) { c.DestinationBrokers.Open = true }, "allow.everyone.if.no.acl.found",
+			"", "", func(c *Clusters) { c.DestinationBrokers.AllowIfNoACL = true }, "allow.everyone.if.no.acl.found",
 		},
-		"rights that an open source gives": {"", "a+t", func(c *Clusters) { c.SourceBrokers.Open = true }, ""},
+		"rights that an open source gives": {"", "a+t", func(c *Clusters) { c.SourceBrokers.AllowIfNoACL = true }, ""},
 		"one login with two principals":    {"*+t a-t", "*+t a-t", mapsSubjects, "differ in ssl.principal.mapping.rules"},
 		"a subject that the brokers keep":  {"*+t CN=a-t", "*+t p-t", withNames(certificate), ""},
 		"a subject that only may be an ACL's": {
@@ -81,7 +83,7 @@ func TestWhatASwitchIsRefusedFor(t *testing.T) {
 			if c.change != nil {
 				c.change(&both)
 			}
-			found := Wording{}.Problems(both.Gains())
+			found := GainReporter{}.Problems(both.Gains())
 			if c.want == "" {
 				require.Empty(t, found)
 				return
@@ -95,7 +97,7 @@ func TestWhatASwitchIsRefusedFor(t *testing.T) {
 func TestAMissingDenyComesWithItsCommand(t *testing.T) {
 	both := clusters("*+* a-other", "*+*")
 	both.Names, _ = principalstest.Names(t, "a=p")
-	found := Wording{Tool: problem.Tool("kafka-acls.sh")}.Problems(both.Gains())
+	found := GainReporter{Tool: problem.Tool("kafka-acls.sh")}.Problems(both.Gains())
 	require.Equal(t, "kafka-acls.sh --add --deny-principal User:p --operation READ --topic other", found[0].Command.String())
 }
 

@@ -10,41 +10,45 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Wording holds what the problems about gains need to know.
-type Wording struct {
+// GainReporter turns the rights that users would gain on the destination into problem messages for the operator. Its fields are the context
+// that the messages need.
+type GainReporter struct {
 	Mirror string
-	Kept   map[ledger.ACL]bool // the copies of what the source has lost at once, under the destination's names
-	Tool   problem.Command     // kafka-acls.sh with the flags that reach the destination, or nil
-	// NoAuthorizer says that the destination allows everything.
+	// Kept holds the copied ACLs that Lockstep keeps because the source has lost many ACLs at once. They have the destination's principals.
+	Kept map[ledger.ACL]bool
+	Tool problem.Command // kafka-acls.sh with the flags that connect to the destination, or nil
+	// NoAuthorizer is true if the destination has no authorizer, and so allows everything.
 	NoAuthorizer bool
-	// Returns says that the clients would go back to the mirror's source, so that the clusters' names are exchanged.
-	Returns bool
+	// ToSource is true if the clients would move back to the mirror's source. The messages then exchange the words "source" and
+	// "destination".
+	ToSource bool
 }
 
-// roles returns what messages call the cluster in use and the other one.
-func (w Wording) roles() (from, to string) {
-	if w.Returns {
+// clusterNames returns the words that messages use for the cluster that the clients leave, and for the cluster that they move to.
+func (w GainReporter) clusterNames() (from, to string) {
+	if w.ToSource {
 		return "the destination", "the source"
 	}
 	return "the source", "the destination"
 }
 
-// reason is what the gains of one problem have in common, in the order in which problems are told.
-type reason int
+// gainReason is the kind of cause for which a user would gain a right on the destination, such as a missing DENY. Gains with the same
+// reason are reported as one problem, in the order of the constants.
+type gainReason int
 
 const (
-	noAuthorizer reason = iota
-	denyLost
+	noAuthorizer gainReason = iota
+	denyMissing
 	denyForHost
 	allowKept
 	allowExtra
 	resourceOpen
 	principalGuessed
 	namingDiffers
-	reasons
+	numReasons
 )
 
-func (w Wording) reasonOf(g Gain) reason {
+func (w GainReporter) reasonOf(g Gain) gainReason {
 	switch {
 	case w.NoAuthorizer:
 		return noAuthorizer
@@ -54,20 +58,20 @@ func (w Wording) reasonOf(g Gain) reason {
 		return namingDiffers
 	case g.Rule == ledger.ACL{}:
 		return resourceOpen
-	case denies(g.Rule) && g.Rule.Host != anyHost:
+	case isDeny(g.Rule) && g.Rule.Host != anyHost:
 		return denyForHost
-	case denies(g.Rule):
-		return denyLost
+	case isDeny(g.Rule):
+		return denyMissing
 	case w.Kept[g.Rule]:
 		return allowKept
 	}
 	return allowExtra
 }
 
-// Problems returns one for each reason among some gains. Each forbids a switch.
-func (w Wording) Problems(gains []Gain) (found []problem.Problem) {
-	_, to := w.roles()
-	var grouped [reasons][]Gain
+// Problems groups the gains by their reason, and returns one problem for each group. Each problem blocks a switch.
+func (w GainReporter) Problems(gains []Gain) (found []problem.Problem) {
+	_, to := w.clusterNames()
+	var grouped [numReasons][]Gain
 	for _, g := range gains {
 		why := w.reasonOf(g)
 		grouped[why] = append(grouped[why], g)
@@ -76,20 +80,20 @@ func (w Wording) Problems(gains []Gain) (found []problem.Problem) {
 		if len(alike) == 0 {
 			continue
 		}
-		p := w.problem(reason(why), alike)
+		p := w.problem(gainReason(why), alike)
 		p.Kind = needs.KindGain
 		p.Blocks = true
 		p.Title = "more rights on " + to
-		p.Cause = alike[0].gained() + ": " + p.Cause
+		p.Cause = alike[0].describe() + ": " + p.Cause
 		found = append(found, p)
 	}
 	return found
 }
 
-func (w Wording) problem(why reason, gains []Gain) problem.Problem {
+func (w GainReporter) problem(why gainReason, gains []Gain) problem.Problem {
 	const examples = 3
 	first := gains[0]
-	from, to := w.roles()
+	from, to := w.clusterNames()
 	var rules []string
 	for _, g := range gains {
 		rules = append(rules, problem.Name(g.Rule.String(), 300))
@@ -98,14 +102,14 @@ func (w Wording) problem(why reason, gains []Gain) problem.Problem {
 	switch why {
 	case noAuthorizer:
 		return problem.Problem{
-			Cause:  to + " has no authorizer" + first.byRule(),
+			Cause:  to + " has no authorizer" + first.ruleClause(),
 			Remedy: "Set authorizer.class.name on its brokers, or add '.*' to acls.exclude_principals if it is meant to allow everything.",
 		}
-	case denyLost:
+	case denyMissing:
 		return problem.Problem{
 			Cause:   to + " lacks " + from + "'s " + acls,
 			Remedy:  "Add each DENY on " + to + ".",
-			Command: w.command(addFlags, of(first.principalOf(), first.Rule)),
+			Command: w.command(addFlags, withPrincipal(first.denyPrincipal(), first.Rule)),
 		}
 	case denyForHost:
 		return problem.Problem{
@@ -125,12 +129,12 @@ func (w Wording) problem(why reason, gains []Gain) problem.Problem {
 		}
 	case principalGuessed:
 		return problem.Problem{
-			Cause:  guessedUsers(gains, examples) + first.byRule(),
+			Cause:  guessedUsers(gains, examples) + first.ruleClause(),
 			Remedy: "Write each user's principal at both clusters into its entry.",
 		}
 	case namingDiffers:
 		return problem.Problem{
-			Cause:  "the clusters differ in " + first.Guess.Key + ", so one login may have two principals" + first.byRule(),
+			Cause:  "the clusters differ in " + first.Guess.Key + ", so one login may have two principals" + first.ruleClause(),
 			Remedy: "Give the brokers of both clusters the same value.",
 		}
 	}
@@ -150,33 +154,34 @@ func guessedUsers(gains []Gain, examples int) string {
 	return "it is not known under which principal the " + gains[0].Guess.At + " sees the user at " + problem.Some(places, examples)
 }
 
-// byRule names the ACL that makes a guess matter.
-func (g Gain) byRule() string {
+// ruleClause returns the end of a message about an uncertain gain, which says which ACL the gain depends on. It returns "" if no ACL causes
+// the gain.
+func (g Gain) ruleClause() string {
 	if g.Rule == (ledger.ACL{}) {
 		return ""
 	}
 	return ", and the ACL " + problem.Name(g.Rule.String(), 300) + " depends on that"
 }
 
-// principalOf returns the principal of the DENY that the destination lacks.
-func (g Gain) principalOf() string {
+// denyPrincipal returns the principal for which the missing DENY must be added at the destination.
+func (g Gain) denyPrincipal() string {
 	if g.Rule.Principal == users.Everybody {
 		return users.Everybody
 	}
 	return g.Principal
 }
 
-// gained begins a sentence, as in "User:a would gain WRITE on topic t".
-func (g Gain) gained() string {
+// describe returns the beginning of the gain's message, such as "User:a would gain WRITE on topic t".
+func (g Gain) describe() string {
 	who := problem.Name(g.Principal, 200)
 	switch {
 	case g.Guess != nil && g.Guess.User != nil && g.Guess.User.String() != "":
 		who = "user " + problem.Name(g.Guess.User.String(), 200)
-	case g.Principal == stranger:
+	case g.Principal == unknownPrincipal:
 		who = "a client"
 	}
 	kind := strings.ToLower(strings.ReplaceAll(g.Resource, "_", " "))
-	prefix, isPrefix := strings.CutSuffix(g.Name, anyEnding)
+	prefix, isPrefix := strings.CutSuffix(g.Name, sampleSuffix)
 	what := kind + " " + problem.Name(g.Name, 200)
 	switch {
 	case g.Resource == "CLUSTER":
@@ -189,15 +194,15 @@ func (g Gain) gained() string {
 	return fmt.Sprintf("%s would gain %s on %s", who, g.Operation, what)
 }
 
-// These are the actions of kafka-acls.sh. Without --force, a removal fails wherever there is no terminal.
+// These are the flags with which kafka-acls.sh adds and removes an ACL. Without --force, a removal fails when the script has no terminal.
 const (
 	addFlags    = "--add"
 	removeFlags = "--remove --force"
 )
 
 // command returns the call of kafka-acls.sh that adds or removes a rule at the destination, or nil.
-func (w Wording) command(action string, r ledger.ACL) problem.Command {
-	if w.Tool == nil || r.Principal == stranger {
+func (w GainReporter) command(action string, r ledger.ACL) problem.Command {
+	if w.Tool == nil || r.Principal == unknownPrincipal {
 		return nil
 	}
 	permission := strings.ToLower(r.Permission)

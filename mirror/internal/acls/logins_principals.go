@@ -9,87 +9,93 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
-func denies(r ledger.ACL) bool { return r.Permission == "DENY" }
+func isDeny(r ledger.ACL) bool { return r.Permission == "DENY" }
 
-// of returns the same rule for another principal.
-func of(principal string, r ledger.ACL) ledger.ACL {
+// withPrincipal returns the ACL r for another principal.
+func withPrincipal(principal string, r ledger.ACL) ledger.ACL {
 	r.Principal = principal
-	return bare(r)
+	return withoutFlags(r)
 }
 
-// Rename returns the source's rules under the destination's names, and those whose principal has none there.
-func Rename(n principals.Names, rules []ledger.ACL) (renamed, unnamed []ledger.ACL) {
+// Rename translates the source's ACLs to the destination's principals. unmapped are the ACLs whose principal has no counterpart at the
+// destination.
+func Rename(n principals.Translator, rules []ledger.ACL) (renamed, unmapped []ledger.ACL) {
 	for _, r := range rules {
 		if name, ok := n.AtDestination(r.Principal); ok {
-			renamed = append(renamed, of(name, r))
+			renamed = append(renamed, withPrincipal(name, r))
 		} else {
-			unnamed = append(unnamed, bare(r))
+			unmapped = append(unmapped, withoutFlags(r))
 		}
 	}
-	slices.SortFunc(unnamed, Compare)
-	return renamed, unnamed
+	slices.SortFunc(unmapped, Compare)
+	return renamed, unmapped
 }
 
-// NewRenamedPlan is [NewPlan] for clusters whose principals may differ. Its memory has the wanted rules under the source's names, and
-// the added ones under the destination's. So a changed table does not look like a loss at the source, and applies even if that is gone.
-func NewRenamedPlan(n principals.Names, want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
-	if !n.Differ() {
-		return NewPlan(want, have, memory, held)
+// NewRenamedPlan is like [NewPlan], for clusters on which a user may have different principals.
+//
+// The plan's Memory stores the source's ACLs with the source's principals, and the ACLs that Lockstep has added with the destination's
+// principals. So a change of the users file doesn't look as if the source had lost ACLs, and the change takes effect even if the source is
+// gone.
+func NewRenamedPlan(n principals.Translator, want, have, memory []ledger.ACL, deferred func(ledger.ACL) bool) Plan {
+	if !n.Renames() {
+		return NewPlan(want, have, memory, deferred)
 	}
-	renamed, unnamed := Rename(n, want)
-	p := NewPlan(renamed, have, memory, held)
-	p.Unnamed = unnamed
+	renamed, unmapped := Rename(n, want)
+	p := NewPlan(renamed, have, memory, deferred)
+	p.Unmapped = unmapped
 
-	noted := map[ledger.ACL]ledger.ACL{}
+	remembered := map[ledger.ACL]ledger.ACL{}
 	denied := map[ledger.ACL]bool{}
 	for _, r := range want {
 		r.Wanted = true
 		r.Added = false
-		noted[bare(r)] = r
-		denied[of("", r)] = denies(r)
+		remembered[withoutFlags(r)] = r
+		denied[withPrincipal("", r)] = isDeny(r)
 	}
 	for _, r := range p.Memory {
-		r.Wanted = noted[bare(r)].Wanted
+		r.Wanted = remembered[withoutFlags(r)].Wanted
 		if r.Added {
-			noted[bare(r)] = r
+			remembered[withoutFlags(r)] = r
 		}
 	}
-	p.Memory = slices.SortedFunc(maps.Values(noted), Compare)
+	p.Memory = slices.SortedFunc(maps.Values(remembered), Compare)
 
-	// A principal that has left the table can still log in, for example through an instance with an older file. Its DENY harms
-	// nobody else, so it stays while its original may exist.
+	// A principal that was removed from the users file may still log in, for example through an instance with an older file. The
+	// principal's DENY affects nobody else, so the copy is kept as long as the original DENY may exist on the source.
 	p.Remove = slices.DeleteFunc(p.Remove, func(r ledger.ACL) bool {
 		_, named := n.AtSource(r.Principal)
-		return !named && denied[of("", r)]
+		return !named && denied[withPrincipal("", r)]
 	})
 	return p
 }
 
-// WithoutStale leaves out the rules that the opposite mirror, whose memory is theirs, has copied to the source under another table.
-// They would come back as another user's, and each mirror would then keep the other's copy alive.
-func WithoutStale(n principals.Names, rules, theirs []ledger.ACL) []ledger.ACL {
+// WithoutStale removes from rules the ACLs that the mirror in the opposite direction has copied to the source under an older users file.
+// theirs is that mirror's [Plan].Memory. Such an ACL would be copied back for a different user, and each mirror would then keep the other
+// mirror's copy in existence.
+func WithoutStale(n principals.Translator, rules, theirs []ledger.ACL) []ledger.ACL {
 	copies := map[ledger.ACL]bool{}
 	originals := map[ledger.ACL]bool{}
 	for _, r := range theirs {
-		copies[bare(r)] = r.Added
+		copies[withoutFlags(r)] = r.Added
 		if r.Wanted {
-			for _, part := range append(readOnly(r), r) {
-				originals[bare(part)] = true
+			for _, part := range append(readOnlyParts(r), r) {
+				originals[withoutFlags(part)] = true
 			}
 		}
 	}
 	return slices.DeleteFunc(rules, func(r ledger.ACL) bool {
 		name, ok := n.AtDestination(r.Principal)
-		return ok && copies[bare(r)] && !originals[of(name, r)]
+		return ok && copies[withoutFlags(r)] && !originals[withPrincipal(name, r)]
 	})
 }
 
-// Problems words the rules that [Rename] has left out. A DENY forbids a switch if its user may move. That does not depend on a rule
-// for everybody, because it is not known which of the destination's own rules apply to that user.
-func Problems(n principals.Names, unnamed []ledger.ACL) (found []problem.Problem) {
+// UnmappedProblems reports the ACLs that [Rename] could not translate to a principal of the destination. An untranslated DENY blocks a
+// switch if its user may move. The DENY blocks even if no ACL allows the request to all users, because it is not known which of the
+// destination's own ACLs apply to that user.
+func UnmappedProblems(n principals.Translator, unmapped []ledger.ACL) (found []problem.Problem) {
 	denied := map[string]bool{}
-	for _, r := range unnamed {
-		denied[r.Principal] = denied[r.Principal] || denies(r)
+	for _, r := range unmapped {
+		denied[r.Principal] = denied[r.Principal] || isDeny(r)
 	}
 	var freed, others []string
 	for _, principal := range slices.Sorted(maps.Keys(denied)) {

@@ -31,7 +31,7 @@ func reads(text string) (rules []ledger.ACL) {
 // site is a cluster's rules, and what its ledger remembers.
 type site struct{ rules, memory []ledger.ACL }
 
-func (s *site) follow(n principals.Names, want []ledger.ACL) Plan {
+func (s *site) follow(n principals.Translator, want []ledger.ACL) Plan {
 	p := NewRenamedPlan(n, want, s.rules, s.memory, func(ledger.ACL) bool { return false })
 	s.memory = p.Memory
 	s.rules = slices.DeleteFunc(append(s.rules, p.Create...), func(r ledger.ACL) bool { return slices.Contains(p.Remove, r) })
@@ -58,8 +58,8 @@ func TestCopiesFollowTheTable(t *testing.T) {
 		memory := dst.memory
 		p := dst.follow(names, reads(step.source))
 		require.True(t, p.Settled(memory), "no switch waits: %s", step.why)
-		require.ElementsMatch(t, reads(step.unnamed), p.Unnamed, step.why)
-		require.Equal(t, all-len(p.Unnamed), p.InStep(), step.why)
+		require.ElementsMatch(t, reads(step.unnamed), p.Unmapped, step.why)
+		require.Equal(t, all-len(p.Unmapped), p.InStep(), step.why)
 	}
 }
 
@@ -81,9 +81,9 @@ func TestADenyForbidsTheSwitchIfItsUserMayMove(t *testing.T) {
 	toToken, fromToken := principalstest.Names(t, client+"{sasl: {mechanism: OAUTHBEARER, oauth: {token_file: secret}}}}}")
 	toOpen, fromOpen := principalstest.Names(t, client+"{}}}")
 	passing := toOpen
-	passing.Unlisted = true
+	passing.AllowsUnlisted = true
 	for name, c := range map[string]struct {
-		names  principals.Names
+		names  principals.Translator
 		rules  string
 		blocks bool
 	}{
@@ -97,7 +97,7 @@ func TestADenyForbidsTheSwitchIfItsUserMayMove(t *testing.T) {
 		"a listener that passes":      {passing, "b-s", true},
 	} {
 		_, unnamed := Rename(c.names, reads(c.rules))
-		found := Problems(c.names, unnamed)
+		found := UnmappedProblems(c.names, unnamed)
 		require.Len(t, found, 1, name)
 		require.Equal(t, c.blocks, found[0].Blocks, name)
 		require.Contains(t, found[0].Cause, unnamed[0].Principal, name)
@@ -108,9 +108,9 @@ func TestTheDenyOfAGroupOfUsersForbidsTheSwitch(t *testing.T) {
 	forth, back := principalstest.Names(t, "a=p")
 	rules := reads("interns-s a+s")
 	rules[0].Principal = "Group:interns"
-	for _, names := range []principals.Names{forth, back} {
+	for _, names := range []principals.Translator{forth, back} {
 		_, unnamed := Rename(names, rules)
-		found := Problems(names, unnamed)[0]
+		found := UnmappedProblems(names, unnamed)[0]
 		require.True(t, found.Blocks)
 		require.Contains(t, found.Cause, "Group:interns")
 	}

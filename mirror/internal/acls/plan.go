@@ -15,16 +15,16 @@ import (
 // ACLOptions are a mirror's settings for copying the source's ACLs.
 type ACLOptions struct {
 	Enabled bool
-	DryRun  bool // only say what would be done
-	// Include and Exclude match "type:name" of a rule's resource (topic, group,
-	// transactional_id, cluster, …); Users matches principals that are left out.
+	DryRun  bool // only report the changes, without making them
+	// Include and Exclude match an ACL's resource in the form "type:name", where the type is topic, group, transactional_id, cluster and so
+	// on. Users matches the principals whose ACLs are not copied.
 	Include, Exclude, Users []*regexp.Regexp
-	// AtOnce copies rules that allow changes to a mirror topic without waiting for it
-	// to be STOPPED.
+	// AtOnce copies the ACLs that allow changes to a mirrored topic immediately. Otherwise these ACLs are copied only when the topic is
+	// STOPPED.
 	AtOnce bool
 }
 
-// NewACLOptions compiles the expressions.
+// NewACLOptions returns options with the given regular expressions compiled.
 func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 	for _, x := range []struct {
 		list []string
@@ -51,27 +51,27 @@ func Selects(o *ACLOptions, r ledger.ACL, f *topicrules.TopicFilter) bool {
 	return true
 }
 
-// Select returns the rules that are copied: the selected ones, and each other DENY that takes something from a selected ALLOW.
-// mayFollow says which DENY may be copied although it is not selected.
-func Select(rules []ledger.ACL, selected, mayFollow func(ledger.ACL) bool) []ledger.ACL {
+// Select returns the ACLs to copy: the selected ACLs, and each unselected DENY that restricts a selected ALLOW. mayCopyDeny reports whether
+// a DENY may be copied although it is not selected.
+func Select(rules []ledger.ACL, selected, mayCopyDeny func(ledger.ACL) bool) []ledger.ACL {
 	var copied, others []ledger.ACL
 	allowed := map[string][]pattern{}
 	for _, r := range rules {
 		switch {
 		case selected(r):
 			copied = append(copied, r)
-		case denies(r) && mayFollow(r):
+		case isDeny(r) && mayCopyDeny(r):
 			others = append(others, r)
 		}
 	}
 	for _, r := range copied {
-		if !denies(r) {
+		if !isDeny(r) {
 			allowed[r.Principal] = append(allowed[r.Principal], patternOf(r))
 		}
 	}
 	for _, deny := range others {
 		overlaps := func(p pattern) bool {
-			_, ok := p.shared(patternOf(deny))
+			_, ok := p.intersect(patternOf(deny))
 			return ok
 		}
 		if slices.ContainsFunc(allowed[deny.Principal], overlaps) || slices.ContainsFunc(allowed[users.Everybody], overlaps) {
@@ -81,8 +81,8 @@ func Select(rules []ledger.ACL, selected, mayFollow func(ledger.ACL) bool) []led
 	return copied
 }
 
-// changes reports whether a rule lets somebody change a topic.
-func changes(r ledger.ACL) bool {
+// allowsChanges reports whether an ACL allows writing to, creating, deleting or altering a topic.
+func allowsChanges(r ledger.ACL) bool {
 	if r.Resource != "TOPIC" || r.Permission != "ALLOW" {
 		return false
 	}
@@ -93,8 +93,9 @@ func changes(r ledger.ACL) bool {
 	return false
 }
 
-// readOnly returns the reading rights that are granted while a rule is held back.
-func readOnly(r ledger.ACL) []ledger.ACL {
+// readOnlyParts returns the ACLs for reading and describing that are implied by r, if r is for the operation ALL. They are granted in place
+// of r while the copying of r is deferred.
+func readOnlyParts(r ledger.ACL) []ledger.ACL {
 	if r.Operation != "ALL" {
 		return nil
 	}
@@ -106,65 +107,66 @@ func readOnly(r ledger.ACL) []ledger.ACL {
 	return out
 }
 
-// Plan lists the changes that bring the destination's rules in step.
+// Plan lists the ACLs to create and to remove on the destination, so that the destination has the source's selected ACLs.
 type Plan struct {
-	Create, Remove, Held []ledger.ACL
-	Memory               []ledger.ACL // must be stored in the ledger before any change
-	Kept                 []ledger.ACL // those that count as the source's although it has lost them; the caller sets it
-	Unnamed              []ledger.ACL // the source's rules whose principal has no name at the destination
+	Create, Remove, Deferred []ledger.ACL
+	// Memory lists the source's ACLs and the ACLs that Lockstep has added. It must be stored in the ledger before any change is made.
+	Memory []ledger.ACL
+	// Kept lists the ACLs that the source has lost, and that are treated as if the source still had them. The caller sets Kept.
+	Kept     []ledger.ACL
+	Unmapped []ledger.ACL // the source's ACLs whose principal has no counterpart at the destination
 
 	inStep int
 }
 
-// NewPlan compares the source's selected rules (want) with all of the
-// destination's (have). memory is the Memory of the previous plan, and held
-// reports whether a rule must wait. The plan removes only rules that Lockstep
-// added, and never claims a rule that was already there.
-func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
+// NewPlan compares the source's selected ACLs (want) with all ACLs of the destination (have). memory is the Memory of the previous plan,
+// and deferred reports whether an ACL must not be copied yet. The plan removes only ACLs that Lockstep has added. An ACL that the
+// destination already had never counts as added by Lockstep.
+func NewPlan(want, have, memory []ledger.ACL, deferred func(ledger.ACL) bool) Plan {
 	var p Plan
-	there := map[ledger.ACL]bool{}
+	exists := map[ledger.ACL]bool{}
 	for _, r := range have {
-		there[bare(r)] = true
+		exists[withoutFlags(r)] = true
 	}
 	ours := map[ledger.ACL]bool{}
 	for _, r := range memory {
-		ours[bare(r)] = r.Added
+		ours[withoutFlags(r)] = r.Added
 	}
 	wanted := map[ledger.ACL]bool{}
 	given := map[ledger.ACL]bool{}
 	added := map[ledger.ACL]bool{}
 	for _, r := range want {
-		r = bare(r)
+		r = withoutFlags(r)
 		if wanted[r] {
 			continue
 		}
 		wanted[r] = true
-		if !held(r) {
+		if !deferred(r) {
 			given[r] = true
 			continue
 		}
-		p.Held = append(p.Held, r)
-		if there[r] && !ours[r] { // the destination's own rule grants the reading rights already
+		p.Deferred = append(p.Deferred, r)
+		if exists[r] && !ours[r] { // The destination's own ACL already allows reading.
 			continue
 		}
-		for _, part := range readOnly(r) {
+		for _, part := range readOnlyParts(r) {
 			given[part] = true
 		}
 	}
 	for r := range given {
-		if !there[r] {
+		if !exists[r] {
 			p.Create = append(p.Create, r)
 			added[r] = true
 		}
 	}
 	for _, r := range memory {
 		was := r.Added
-		r = bare(r)
+		r = withoutFlags(r)
 		switch {
 		case !was || added[r]:
-		case given[r]: // and there
+		case given[r]: // The ACL is still needed, and exists on the destination.
 			added[r] = true
-		case there[r]: // forgotten at the next sync, when it is gone
+		case exists[r]: // The ACL stays in Memory until the next sync finds that it is gone.
 			p.Remove = append(p.Remove, r)
 			added[r] = true
 		}
@@ -187,10 +189,10 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 		r.Added = true
 		p.Memory = append(p.Memory, r)
 	}
-	for _, list := range [][]ledger.ACL{p.Create, p.Remove, p.Held, p.Memory} {
+	for _, list := range [][]ledger.ACL{p.Create, p.Remove, p.Deferred, p.Memory} {
 		slices.SortFunc(list, Compare)
 	}
-	p.inStep = len(p.Memory) - len(p.Create) - len(p.Remove) - len(p.Held)
+	p.inStep = len(p.Memory) - len(p.Create) - len(p.Remove) - len(p.Deferred)
 	return p
 }
 
@@ -198,48 +200,48 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 func Remembered(memory []ledger.ACL) (rules []ledger.ACL) {
 	for _, r := range memory {
 		if r.Wanted {
-			rules = append(rules, bare(r))
+			rules = append(rules, withoutFlags(r))
 		}
 	}
 	return rules
 }
 
-// Set returns some rules without the ledger's flags.
+// Set returns the ACLs as a set, with the ledger's flags Wanted and Added cleared.
 func Set(rules []ledger.ACL) map[ledger.ACL]bool {
 	set := map[ledger.ACL]bool{}
 	for _, r := range rules {
-		set[bare(r)] = true
+		set[withoutFlags(r)] = true
 	}
 	return set
 }
 
-// Without returns those of some rules that the others lack.
+// Without returns the ACLs that are in rules and not in others.
 func Without(rules, others []ledger.ACL) []ledger.ACL {
 	set := Set(others)
-	return slices.DeleteFunc(slices.Clone(rules), func(r ledger.ACL) bool { return set[bare(r)] })
+	return slices.DeleteFunc(slices.Clone(rules), func(r ledger.ACL) bool { return set[withoutFlags(r)] })
 }
 
-// Outcome returns the destination's rules when the plan has been applied, and nothing is held back any more.
-func (p *Plan) Outcome(have []ledger.ACL) []ledger.ACL {
-	return slices.Concat(Without(have, p.Remove), p.Create, p.Held)
+// FinalACLs returns the ACLs that the destination will have when the plan has been applied, and the deferred ACLs have been copied too.
+func (p *Plan) FinalACLs(have []ledger.ACL) []ledger.ACL {
+	return slices.Concat(Without(have, p.Remove), p.Create, p.Deferred)
 }
 
-// Copies returns the rules that Lockstep has added, or is about to.
+// Copies returns the ACLs that Lockstep has added to the destination, or that this plan will add.
 func (p *Plan) Copies() map[ledger.ACL]bool {
 	out := map[ledger.ACL]bool{}
 	for _, r := range p.Memory {
 		if r.Added {
-			out[bare(r)] = true
+			out[withoutFlags(r)] = true
 		}
 	}
 	return out
 }
 
-// InStep is how many rules are as they should be.
+// InStep returns the number of ACLs that need no change and are not deferred.
 func (p *Plan) InStep() int { return p.inStep }
 
-// Standing returns the rules that Lockstep has added, and that the plan found there and keeps.
-func (p *Plan) Standing() map[ledger.ACL]bool {
+// ExistingCopies returns the ACLs that Lockstep has added earlier, that still exist on the destination, and that the plan doesn't remove.
+func (p *Plan) ExistingCopies() map[ledger.ACL]bool {
 	out := p.Copies()
 	for _, r := range slices.Concat(p.Create, p.Remove) {
 		delete(out, r)
@@ -247,13 +249,13 @@ func (p *Plan) Standing() map[ledger.ACL]bool {
 	return out
 }
 
-// Settled reports whether the destination needs no change, and memory has the source's rules.
+// Settled reports whether the destination needs no change, and memory already lists the source's current ACLs.
 func (p *Plan) Settled(memory []ledger.ACL) bool {
 	wanted := func(rules []ledger.ACL) map[ledger.ACL]bool {
 		out := map[ledger.ACL]bool{}
 		for _, r := range rules {
 			if r.Wanted {
-				out[bare(r)] = true
+				out[withoutFlags(r)] = true
 			}
 		}
 		return out
@@ -261,8 +263,8 @@ func (p *Plan) Settled(memory []ledger.ACL) bool {
 	return len(p.Create)+len(p.Remove) == 0 && maps.Equal(wanted(p.Memory), wanted(memory))
 }
 
-// bare returns a rule without the ledger's flags.
-func bare(r ledger.ACL) ledger.ACL {
+// withoutFlags returns r with the ledger's flags Wanted and Added cleared.
+func withoutFlags(r ledger.ACL) ledger.ACL {
 	r.Wanted = false
 	r.Added = false
 	return r
@@ -277,7 +279,7 @@ func Compare(a, b ledger.ACL) int {
 	)
 }
 
-// covers reports whether a rule's resource covers a topic.
+// covers reports whether an ACL applies to a topic.
 func covers(r ledger.ACL, topic string) bool {
 	switch {
 	case r.Resource != "TOPIC":
@@ -288,10 +290,10 @@ func covers(r ledger.ACL, topic string) bool {
 	return r.Name == topic || r.Name == "*"
 }
 
-// HeldBack reports whether a rule that allows changes covers a topic that is
-// mirrored, or is to be.
-func HeldBack(r ledger.ACL, f *topicrules.TopicFilter, mirrored map[string]bool) bool {
-	if !changes(r) {
+// MustDefer reports whether the ACL r must not be copied yet. That is the case if r allows changes to a topic that is being mirrored, or
+// that is going to be mirrored.
+func MustDefer(r ledger.ACL, f *topicrules.TopicFilter, mirrored map[string]bool) bool {
+	if !allowsChanges(r) {
 		return false
 	}
 	known := false

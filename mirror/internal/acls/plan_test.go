@@ -76,11 +76,11 @@ func TestAC03HeldBack(t *testing.T) {
 		{acl("TOPIC", "orders", "LITERAL", "a", "WRITE", "DENY"), false},
 		{acl("GROUP", "orders", "LITERAL", "a", "ALL", "ALLOW"), false},
 	} {
-		require.Equal(t, x.want, HeldBack(x.r, f, mirrored), "%s", &x.r)
+		require.Equal(t, x.want, MustDefer(x.r, f, mirrored), "%s", &x.r)
 	}
 	want := []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE"), topicRule("orders", "c", "READ")}
-	p := NewPlan(want, nil, nil, func(r ledger.ACL) bool { return HeldBack(r, f, mirrored) })
-	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE")}, p.Held)
+	p := NewPlan(want, nil, nil, func(r ledger.ACL) bool { return MustDefer(r, f, mirrored) })
+	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE")}, p.Deferred)
 	require.Equal(t, []ledger.ACL{
 		topicRule("orders", "a", "DESCRIBE"), topicRule("orders", "a", "DESCRIBE_CONFIGS"),
 		topicRule("orders", "a", "READ"), topicRule("orders", "c", "READ"),
@@ -108,7 +108,7 @@ func TestACLsProperty(t *testing.T) {
 		src, dst := map[ledger.ACL]bool{}, map[ledger.ACL]string{}
 		stopped := map[string]bool{}
 		var memory []ledger.ACL
-		held := func(r ledger.ACL) bool { return changes(r) && !stopped[r.Name] }
+		held := func(r ledger.ACL) bool { return allowsChanges(r) && !stopped[r.Name] }
 		sync := func(reachable bool, steps int) Plan {
 			var want []ledger.ACL
 			if reachable {
@@ -143,7 +143,7 @@ func TestACLsProperty(t *testing.T) {
 			return p
 		}
 		intended := func(r ledger.ACL) bool { // a sync was cut off before it added it
-			return slices.ContainsFunc(memory, func(m ledger.ACL) bool { return m.Added && bare(m) == r })
+			return slices.ContainsFunc(memory, func(m ledger.ACL) bool { return m.Added && withoutFlags(m) == r })
 		}
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			r := rapid.SampledFrom(rules).Draw(t, "rule")

@@ -14,8 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// List returns all rules of a cluster. unknown counts those that are skipped
-// because this release does not know their kind.
+// List returns all ACLs of a cluster. unknown is the number of ACLs that were skipped because this release does not know their kind.
 func List(ctx context.Context, cl *kgo.Client) (out []ledger.ACL, unknown int, err error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
 	req.ResourceType = kmsg.ACLResourceTypeAny
@@ -24,7 +23,7 @@ func List(ctx context.Context, cl *kgo.Client) (out []ledger.ACL, unknown int, e
 	req.PermissionType = kmsg.ACLPermissionTypeAny
 	resp, err := req.RequestWith(ctx, cl)
 	if err == nil {
-		err = withText(resp.ErrorCode, resp.ErrorMessage)
+		err = errorWithMessage(resp.ErrorCode, resp.ErrorMessage)
 	}
 	if err != nil {
 		return nil, 0, err
@@ -45,7 +44,7 @@ func List(ctx context.Context, cl *kgo.Client) (out []ledger.ACL, unknown int, e
 	return out, unknown, nil
 }
 
-func withText(code int16, text *string) error {
+func errorWithMessage(code int16, text *string) error {
 	err := kerr.ErrorForCode(code)
 	if err != nil && text != nil && *text != "" {
 		return fmt.Errorf("%w (%s)", err, problem.Quoted(*text))
@@ -53,7 +52,7 @@ func withText(code int16, text *string) error {
 	return err
 }
 
-// parseACL converts a rule's names to the protocol's codes.
+// parseACL converts the strings in an ACL, such as its operation, to the protocol's codes.
 func parseACL(r ledger.ACL) (c kmsg.CreateACLsRequestCreation, err error) {
 	var errs [4]error
 	c = kmsg.NewCreateACLsRequestCreation()
@@ -72,19 +71,18 @@ func parseACL(r ledger.ACL) (c kmsg.CreateACLsRequestCreation, err error) {
 	return c, errors.Join(errs[:]...)
 }
 
-// aclChunk is how many rules one request carries: a controller refuses very
-// large ones.
+// aclChunk is the maximum number of ACLs in one request. Kafka's controller refuses very large requests.
 const aclChunk = 500
 
-// Apply adds rules, and then removes rules. A DENY comes before any ALLOW and goes after them, so a sync that fails halfway allows
-// nothing that was forbidden both before and after it.
+// Apply creates the plan's new ACLs, and then removes the obsolete ones. DENYs are created before any ALLOW, and removed after all ALLOWs.
+// So a sync that fails halfway never allows a request that both the old and the new ACLs forbid.
 func (p *Plan) Apply(ctx context.Context, cl *kgo.Client) error {
 	for _, step := range []struct {
 		do      func(context.Context, *kgo.Client, []ledger.ACL) error
 		rules   []ledger.ACL
 		denials bool
 	}{{Create, p.Create, true}, {Create, p.Create, false}, {Delete, p.Remove, false}, {Delete, p.Remove, true}} {
-		rules := slices.DeleteFunc(slices.Clone(step.rules), func(r ledger.ACL) bool { return denies(r) != step.denials })
+		rules := slices.DeleteFunc(slices.Clone(step.rules), func(r ledger.ACL) bool { return isDeny(r) != step.denials })
 		if err := step.do(ctx, cl, rules); err != nil {
 			return err
 		}
@@ -109,7 +107,7 @@ func Create(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 		}
 		var errs []error
 		for i, r := range resp.Results {
-			if err := withText(r.ErrorCode, r.ErrorMessage); err != nil && len(errs) < 5 && i < len(part) {
+			if err := errorWithMessage(r.ErrorCode, r.ErrorMessage); err != nil && len(errs) < 5 && i < len(part) {
 				errs = append(errs, fmt.Errorf("add the ACL %s on the destination (needs Alter on the cluster there): %w", &part[i], err))
 			}
 		}
@@ -144,7 +142,7 @@ func Delete(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 			return fmt.Errorf("remove ACLs on the destination: %w", err)
 		}
 		for i, r := range resp.Results {
-			if err := withText(r.ErrorCode, r.ErrorMessage); err != nil && i < len(part) {
+			if err := errorWithMessage(r.ErrorCode, r.ErrorMessage); err != nil && i < len(part) {
 				return fmt.Errorf("remove the ACL %s on the destination (needs Alter on the cluster there): %w", &part[i], err)
 			}
 		}

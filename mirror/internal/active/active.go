@@ -1,5 +1,5 @@
-// Package active keeps apart the members of a large set that have something to do. A loop that follows them costs as
-// much as they change, however many others there are.
+// Package active tracks which entries of a large set have work to do. A loop over the active and recently changed entries then costs time
+// only for these entries, however many idle entries the set has.
 package active
 
 import (
@@ -7,42 +7,44 @@ import (
 	"sync"
 )
 
-// Reason is a bit that says why a member is active. Whoever uses a set gives the bits their meaning.
+// Reason is a bit flag that says why an entry of a [Set] is active, which means that the entry has work to do. The code that uses the set
+// defines the meaning of each bit.
 type Reason uint8
 
-// Set holds members, each of which is active while it has a reason, and quiet otherwise. The zero value is empty. Any
-// goroutine may call its methods, with any lock held.
+// Set is a collection that keeps its active entries apart from its idle entries, so that a loop can skip the idle ones. An entry is active
+// while it has at least one [Reason]. The zero value is an empty set. Any goroutine may call the methods, and may hold any lock.
 type Set[T any] struct {
 	mu sync.Mutex
-	// order has the quiet members as they fell quiet, then border, and then the active ones.
-	order  list.List
-	border *list.Element
-	clock  uint64 // counts the changes of order
-	roster uint64 // clock when a member last came or went
-	left   uint64 // clock when one last went
+	// order lists the idle entries in the order in which they last changed, then border, and then the active entries.
+	order             list.List
+	border            *list.Element
+	clock             uint64 // incremented whenever order changes
+	membershipChanged uint64 // the clock when an entry was last added or removed
+	lastRemoval       uint64 // the clock when an entry was last removed
 }
 
-// Member is one value's place in a set.
-type Member[T any] struct {
+// Entry is the handle of one value in a [Set]. It is used to make the value active or idle, and to remove the value.
+type Entry[T any] struct {
 	set     *Set[T]
 	value   T
-	at      *list.Element // nil while it is outside
+	at      *list.Element // nil while the entry is not in the set
 	reasons Reason
-	changed uint64 // the set's clock when it last moved
+	changed uint64 // the set's clock when the entry last moved in Set.order
 }
 
-// Add returns a new member, which is quiet and counts as changed.
-func (s *Set[T]) Add(value T) *Member[T] {
-	m := s.Outsider(value)
-	m.Join()
+// Add adds value to the set, and returns its entry. The entry is idle, and counts as changed.
+func (s *Set[T]) Add(value T) *Entry[T] {
+	m := s.NewEntry(value)
+	m.Insert()
 	return m
 }
 
-// Outsider returns a member that nobody sees before it has joined, for a value that is not complete yet.
-func (s *Set[T]) Outsider(value T) *Member[T] { return &Member[T]{set: s, value: value} }
+// NewEntry returns an entry that is not part of the set until [Entry.Insert] is called. Use it for a value that is not fully initialised
+// yet.
+func (s *Set[T]) NewEntry(value T) *Entry[T] { return &Entry[T]{set: s, value: value} }
 
-// Join is the second half of [Set.Add].
-func (m *Member[T]) Join() {
+// Insert adds an entry that [Set.NewEntry] has returned to its set. The entry is idle, and counts as changed.
+func (m *Entry[T]) Insert() {
 	s := m.set
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,11 +55,11 @@ func (m *Member[T]) Join() {
 	m.at = s.order.InsertBefore(m, s.border)
 	m.reasons = 0
 	m.changed = s.clock
-	s.roster = s.clock
+	s.membershipChanged = s.clock
 }
 
-// Remove takes the member out of its set. Later calls of its methods do nothing.
-func (m *Member[T]) Remove() {
+// Remove removes the entry from its set. Later calls of the entry's methods do nothing.
+func (m *Entry[T]) Remove() {
 	s := m.set
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,13 +67,14 @@ func (m *Member[T]) Remove() {
 		s.order.Remove(m.at)
 		s.clock++
 		m.at = nil
-		s.roster = s.clock
-		s.left = s.clock
+		s.membershipChanged = s.clock
+		s.lastRemoval = s.clock
 	}
 }
 
-// Mark gives the member a reason or takes it away. Either way the member counts as changed.
-func (m *Member[T]) Mark(r Reason, has bool) {
+// SetReason sets the reason r on the entry if has is true, and otherwise clears it. Either way, [Set.Since] returns the entry at least once
+// more.
+func (m *Entry[T]) SetReason(r Reason, has bool) {
 	s := m.set
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,57 +95,59 @@ func (m *Member[T]) Mark(r Reason, has bool) {
 	m.changed = s.clock
 }
 
-// Touch has every reader of [Set.Since] look at the member once more.
-func (m *Member[T]) Touch() { m.Mark(0, false) }
+// Touch makes [Set.Since] return the entry once more to every caller.
+func (m *Entry[T]) Touch() { m.SetReason(0, false) }
 
-// Quiet reports whether the member is quiet. since stays the same for as long as nothing changes it.
-func (m *Member[T]) Quiet() (since Cursor, quiet bool) {
+// Idle reports whether the entry is in the set and has no reason to be active. since is the moment of the entry's last change.
+func (m *Entry[T]) Idle() (since Cursor, idle bool) {
 	m.set.mu.Lock()
 	defer m.set.mu.Unlock()
 	return Cursor(m.changed), m.at != nil && m.reasons == 0
 }
 
-// Cursor is a moment in the life of a set. The zero value lies before all others.
+// Cursor is a logical time in the history of a [Set]. A caller keeps a Cursor to find out later which entries have changed since that time.
+// The zero value is earlier than all other values.
 type Cursor uint64
 
-// Since returns the members that are active, and those that have changed after a moment, which it moves to now. So a
-// reader that keeps its cursor sees each member at least once after its last change. lost reports that a member has left.
-func (s *Set[T]) Since(c *Cursor) (values []T, lost bool) {
+// Since returns the values of the active entries, and of the entries that have changed after *c. It then advances *c to the present. So a
+// caller that keeps its cursor gets each entry at least once after the entry's last change. removed reports whether any entry was removed
+// after *c.
+func (s *Set[T]) Since(c *Cursor) (values []T, removed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for e := s.order.Back(); e != nil; e = e.Prev() {
-		if m, ok := e.Value.(*Member[T]); ok {
+		if m, ok := e.Value.(*Entry[T]); ok {
 			if m.reasons == 0 && m.changed <= uint64(*c) {
 				break
 			}
 			values = append(values, m.value)
 		}
 	}
-	lost = s.left > uint64(*c)
+	removed = s.lastRemoval > uint64(*c)
 	*c = Cursor(s.clock)
-	return values, lost
+	return values, removed
 }
 
-// Active appends the active members to list.
+// Active appends the values of the active entries to list.
 func (s *Set[T]) Active(list []T) []T {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for e := s.order.Back(); e != s.border; e = e.Prev() {
-		list = append(list, e.Value.(*Member[T]).value)
+		list = append(list, e.Value.(*Entry[T]).value)
 	}
 	return list
 }
 
-// Now returns the present moment. While that stays the same, so does the result of [Set.Active].
+// Now returns the set's current logical time. As long as that time is unchanged, the result of [Set.Active] is unchanged too.
 func (s *Set[T]) Now() Cursor {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return Cursor(s.clock)
 }
 
-// Roster returns when a member last came or went.
-func (s *Set[T]) Roster() Cursor {
+// LastAddOrRemove returns the logical time at which an entry was last added or removed.
+func (s *Set[T]) LastAddOrRemove() Cursor {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Cursor(s.roster)
+	return Cursor(s.membershipChanged)
 }

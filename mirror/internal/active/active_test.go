@@ -13,7 +13,7 @@ func TestAgainstAModel(t *testing.T) {
 	var s Set[int]
 	var cursors [2]Cursor
 	var lost [2]bool
-	members := map[int]*Member[int]{}
+	members := map[int]*Entry[int]{}
 	reasons := map[int]Reason{}
 	changed := [2]map[int]bool{{}, {}}
 	require.Empty(t, s.Active(nil))
@@ -24,7 +24,7 @@ func TestAgainstAModel(t *testing.T) {
 			members[n], changed[0][n], changed[1][n] = s.Add(n), true, true
 		case step == 0:
 			m.Remove()
-			m.Mark(1, true)
+			m.SetReason(1, true)
 			delete(members, n)
 			delete(reasons, n)
 			lost = [2]bool{true, true}
@@ -34,12 +34,12 @@ func TestAgainstAModel(t *testing.T) {
 			if has {
 				reasons[n] |= r
 			}
-			m.Mark(r, has)
+			m.SetReason(r, has)
 			changed[0][n], changed[1][n] = true, true
 		default:
 			var active, seen []int
 			for n, m := range members {
-				_, quiet := m.Quiet()
+				_, quiet := m.Idle()
 				require.Equal(t, reasons[n] == 0, quiet)
 				if !quiet {
 					active = append(active, n)

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// Pace returns the pause between two looks at all of n partitions. Such looks therefore cost the same for any number up to
-// 5,000, from which on they come once a minute.
-func Pace(n int) time.Duration { return min(time.Duration(n)*12*time.Millisecond, time.Minute) }
+// ScanInterval returns the pause between two scans of all n partitions. The pause grows with n, so the scans cost the same per second for
+// any n up to 5,000. With more partitions, the pause is one minute.
+func ScanInterval(n int) time.Duration { return min(time.Duration(n)*12*time.Millisecond, time.Minute) }
 
-// Missed logs what an audit has found. A member that has work and is not active would otherwise go unnoticed, so whoever keeps a set
-// looks at all members now and then. The simulation and the twin fail at this message.
-func Missed(log *slog.Logger, work string, where ...any) {
+// LogMissedWork logs that an audit has found an entry that has work to do but is not active, which is a bug. An audit is an occasional scan
+// of all entries of a set, without which such work would go unnoticed. The simulation and the twin tests fail when this message is logged.
+func LogMissedWork(log *slog.Logger, work string, where ...any) {
 	log.With(where...).Error("an audit has found work that nothing had asked for, and does it now: this is a bug in Lockstep", "work", work)
 }

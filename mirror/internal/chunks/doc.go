@@ -1,6 +1,9 @@
 // Package chunks turns a source's record batches into the batches that the mirror appends. It does no I/O.
 //
-// [Walk] reads the headers of a Fetch answer and yields a [Chunk] for each batch to write, with its stamp, and for each
-// range of offsets to skip. A [Run] gathers small neighbours, and [Recode] builds the batches that can't be sent as they
-// came. The pipeline does this for every answer. A stop does it for its window, and for its copy of a compacted log.
+// [Walk] reads the batch headers in a Fetch response. It yields a [Chunk] for each batch to write, and for each range of offsets to skip. A
+// chunk with a batch also has the stamp: the source offset and leader epoch that go into the mirrored batch's header. A [Merger] collects
+// small consecutive batches, and [Recode] builds the batches that can't be written unchanged.
+//
+// The pipeline takes these steps for every Fetch response. A failover takes them for the records in the transaction buffer, and when it
+// copies a compacted log again.
 package chunks

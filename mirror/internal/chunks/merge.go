@@ -7,105 +7,112 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Small adjacent batches are written as one batch (protocol.Recoder.MergeAs). A partition has only one
-// unacknowledged batch (M21), so each small one would cost a round trip. When the mirror has caught up, an answer
-// brings one batch, and nothing is merged.
+// Small adjacent batches are merged and written as one batch (protocol.Recoder.MergeAs). A partition has only one unacknowledged batch at a
+// time (M21), so each small batch would otherwise cost a round trip. When the mirror has caught up, a Fetch response contains one batch,
+// and nothing is merged.
 //
-// Batches are merged only if one stamp can describe them: they have the same leader epoch and flags, and no hole
-// between them. A later cut goes down to the base of the merged batch, and the records from there on are fetched again.
+// Batches are merged only if one stamp in the merged batch's header can describe them all. So they must have the same leader epoch and
+// flags, and no hole between them. A later truncation inside a merged batch hides the whole batch, and its records are fetched again.
 //
 // Batches with holes inside must be re-encoded anyway, so they are also merged across the holes between them
-// (protocol.Recoder.MergeSparseAs). On compacted topics, where holes are common, that applies to all small batches. Elsewhere
-// it does only in a pressed run, because each record then gets a header, which the proxy must take off again.
+// (protocol.Recoder.MergeSparseAs). On compacted topics, where holes are common, all small batches are merged across holes. On other
+// topics, that is done only while the mirror has a backlog, because each record then gets a header that the proxy must remove again.
 //
-// Neighbours may have different codecs, since librdkafka doesn't compress a batch that would not shrink.
+// Adjacent batches may have different codecs, because librdkafka doesn't compress a batch that would not shrink.
 const (
-	// mergeSmall is the size above which copying a batch costs more than its round trip.
+	// mergeSmall is the size above which an uncompressed batch is normally not merged, because copying its bytes costs more than a round
+	// trip.
 	mergeSmall = 64 << 10
-	// mergeSmallCompressed is lower, because the records must be compressed again.
+	// mergeSmallCompressed is the same limit for compressed batches. It is lower, because their records must be compressed again.
 	mergeSmallCompressed = 16 << 10
-	// MergeMax is the size of the source's batches that are merged into one. Topics take 1 MiB by default.
+	// MergeMax is the maximum total size of the source batches that are merged into one batch. By default, a topic accepts batches of up to
+	// 1 MiB.
 	MergeMax = 512 << 10
-	// MergeMaxFar replaces it where round trips limit a partition. It leaves an eighth for the merged batch to grow.
+	// MergeMaxFar replaces MergeMax when the round trips to the destination limit a partition's throughput. It is an eighth below 1 MiB,
+	// because the merged batch may be larger than its parts.
 	MergeMaxFar = 896 << 10
-	// MergeOffsets is how many source offsets a merged batch may cover. A reader of any one of them has to fetch the whole
-	// batch.
+	// MergeOffsets is the maximum number of source offsets that a merged batch may cover. A consumer that reads any of these offsets has to
+	// fetch the whole batch.
 	MergeOffsets = 1 << 20
 )
 
-// Eagerness says which batches are worth merging. It rises with the time that the destination takes for a request.
+// Eagerness is a level that says how large a source batch may be, and still be merged with adjacent batches to save a round trip. The level
+// rises with the time that the destination takes to respond.
 type Eagerness uint8
 
-// Each level includes those before it.
+// Each level also merges all batches that the lower levels merge.
 const (
-	OnlySmall    Eagerness = iota
-	Uncompressed           // up to half of MergeMax, and into larger ones
-	Compressed             // the same, unless the codec is gzip, which takes longer than a round trip
+	OnlySmall Eagerness = iota
+	// Uncompressed also merges uncompressed batches of up to half of MergeMax, and allows larger merged batches.
+	Uncompressed
+	Compressed // Compressed does the same for compressed batches, except with gzip, which takes longer than a round trip.
 )
 
-// Run collects the batches that will be merged into one.
-type Run struct {
+// Merger collects consecutive small batches of the source, so that the mirror can write them to the destination as one batch.
+type Merger struct {
 	Eager Eagerness
-	// Modest keeps to MergeMax however eager the run is.
-	Modest bool
-	// Pressed merges across holes and across the ends of transactions.
-	Pressed bool
-	// Times lets a pressed run merge batches with LogAppendTime. Proxies of 0.4 and older would show one time for all.
-	Times bool
-	// Bound is an offset across which nothing is merged.
-	Bound   int64
-	list    []Chunk
-	codec   protocol.Codec // of the result
-	largest int            // the size of the largest in list
-	size    int
-	sparse  bool // some of list have holes inside, or between them
-	// ChainEnd is the base of the newest queued batch plus its number of records. The next batch's hole counts from
-	// there.
-	ChainEnd int64
+	// KeepSmall limits a merged batch to MergeMax, whatever the value of Eager.
+	KeepSmall bool
+	// Backlogged is set while the mirror has a backlog. Batches are then also merged across holes and across the ends of transactions.
+	Backlogged bool
+	// MergeAppendTimes allows batches with LogAppendTime to be merged while Backlogged is set. Proxies of release 0.4 and older would show
+	// one timestamp for all records of such a merged batch.
+	MergeAppendTimes bool
+	// Boundary is an offset across which no batches are merged.
+	Boundary int64
+	list     []Chunk
+	codec    protocol.Codec // the codec of the merged batch
+	largest  int            // the size of the largest batch in list
+	size     int
+	sparse   bool // true if there are holes inside or between the batches in list
+	// HoleBase is the offset from which the hole before the next batch is measured. It is the base offset of the newest queued batch plus
+	// that batch's number of records.
+	HoleBase int64
 }
 
-// Joins reports whether c can be merged with the gathered batches (ok), and whether the result has holes (sparse). compacted allows holes
-// between batches that have none inside.
-func (r *Run) Joins(c Chunk, compacted bool) (ok, sparse bool) {
+// CanAdd reports whether c can be merged with the collected batches (ok), and whether the merged batch would have holes (sparse). If
+// compacted is true, batches without holes inside may also be merged across the holes between them.
+func (r *Merger) CanAdd(c Chunk, compacted bool) (ok, sparse bool) {
 	n := len(r.list)
 	if n == 0 {
-		return true, Holed(c)
+		return true, HasHoles(c)
 	}
 	first, last := r.list[0], r.list[n-1]
 	differ := (last.Stamp.Flags ^ c.Stamp.Flags) &^ epoch.FlagRenumbered
-	if r.Pressed {
+	if r.Backlogged {
 		differ &^= epoch.FlagOpen
 	}
 	switch codec := c.Batch.Codec(); {
-	case r.size+c.Batch.Size() > r.most():
+	case r.size+c.Batch.Size() > r.maxSize():
 		return false, false // The merged batch would be too large.
 	case last.Epoch != c.Epoch || differ != 0:
-		// The merged batch's header has room for only one of the source's leader epochs, and one set of flags (its stamp).
+		// The merged batch's header has room for only one source leader epoch, and one set of flags.
 		return false, false
-	case first.Base < r.Bound && c.Base >= r.Bound:
-		return false, false // The caller needs a batch to end at Bound.
-	case codec != r.codec && !worthMerging(stronger(r.codec, codec), max(r.largest, c.Batch.Size()), r.Eager):
+	case first.Base < r.Boundary && c.Base >= r.Boundary:
+		return false, false // The caller needs a batch to end at Boundary.
+	case codec != r.codec && !worthMerging(strongerCodec(r.codec, codec), max(r.largest, c.Batch.Size()), r.Eager):
 		return false, false // The batches are too large to be worth compressing with the stronger of the two codecs.
 	case !r.sparse && last.Batch.Adjoins(c.Batch):
 		return true, false // The offsets of c follow without a gap, so the merged batch has no holes.
 	}
 
-	// The merged batch would have holes. Its records must then be renumbered, and each gets a header with its source offset. That costs
-	// nothing more if some of the batches have holes already.
-	renumberedAnyway := r.sparse || Holed(c)
-	if !renumberedAnyway && !compacted && !r.Pressed {
-		return false, true // Those headers are worth it only on a compacted topic, or when the mirror has a backlog (Pressed).
+	// The merged batch would have holes. Its records must then be renumbered, and each record gets a header with its source offset. That
+	// adds no cost if some of the batches have holes already.
+	renumberedAnyway := r.sparse || HasHoles(c)
+	if !renumberedAnyway && !compacted && !r.Backlogged {
+		return false, true // The record headers are worth their cost only on a compacted topic, or when the mirror has a backlog.
 	}
 	if c.Next-first.Base > MergeOffsets {
-		return false, true // It would cover too many offsets, and a reader of any of them must fetch the whole batch.
+		return false, true // The merged batch would cover too many offsets, and a consumer of any offset must fetch the whole batch.
 	}
-	// The two batches must also be in order and fit to be rewritten. Either both have LogAppendTime, or neither.
+	// The two batches must also be in offset order, and it must be possible to re-encode them. Either both have LogAppendTime, or neither
+	// has.
 	return last.Batch.Precedes(c.Batch) || last.Batch.PrecedesAppended(c.Batch), true
 }
 
-// stronger returns the codec that compresses better. With the other one, a merged batch could outgrow its parts, and so
-// the topic's limit.
-func stronger(a, b protocol.Codec) protocol.Codec {
+// strongerCodec returns the codec that compresses better. With the weaker codec, a merged batch could be larger than its parts, and exceed
+// the topic's size limit.
+func strongerCodec(a, b protocol.Codec) protocol.Codec {
 	order := [...]protocol.Codec{protocol.CodecNone, protocol.CodecSnappy, protocol.CodecLZ4, protocol.CodecGzip, protocol.CodecZstd}
 	if a != b && slices.Index(order[:], a) < slices.Index(order[:], b) {
 		return b
@@ -113,28 +120,28 @@ func stronger(a, b protocol.Codec) protocol.Codec {
 	return a
 }
 
-func (r *Run) most() int {
-	if r.Eager >= Uncompressed && !r.Modest {
+func (r *Merger) maxSize() int {
+	if r.Eager >= Uncompressed && !r.KeepSmall {
 		return MergeMaxFar
 	}
 	return MergeMax
 }
 
-// Size returns the bytes that are gathered. It is 0 only if the run is empty.
-func (r *Run) Size() int { return r.size }
+// Size returns the total size of the collected batches in bytes. It is 0 only if the Merger is empty.
+func (r *Merger) Size() int { return r.size }
 
-// Add gathers c. sparse is what Joins has said.
-func (r *Run) Add(c Chunk, sparse bool) {
+// Add adds c to the collected batches. sparse must be the value that CanAdd has returned for c.
+func (r *Merger) Add(c Chunk, sparse bool) {
 	r.list = append(r.list, c)
 	r.size += c.Batch.Size()
 	r.sparse = sparse
-	r.codec = stronger(r.codec, c.Batch.Codec())
+	r.codec = strongerCodec(r.codec, c.Batch.Codec())
 	r.largest = max(r.largest, c.Batch.Size())
 }
 
-// Take empties the run and returns it as one chunk. parts are the batches that have
-// to be merged for that, or nil if there is only one.
-func (r *Run) Take() (all Chunk, parts []protocol.Batch) {
+// Take empties the Merger, and returns one chunk that describes all collected batches. parts are the batches that the caller must merge, or
+// nil if there was only one batch.
+func (r *Merger) Take() (all Chunk, parts []protocol.Batch) {
 	all = r.list[0]
 	if len(r.list) > 1 {
 		parts = append(make([]protocol.Batch, 0, len(r.list)), all.Batch)
@@ -144,7 +151,8 @@ func (r *Run) Take() (all Chunk, parts []protocol.Batch) {
 		all.Next = c.Next
 		all.Count += c.Count
 		all.MaxTS = max(all.MaxTS, c.MaxTS)
-		all.Stamp.Flags = all.Stamp.Flags&^epoch.FlagOpen | c.Stamp.Flags&epoch.FlagOpen // it speaks of the batch's end
+		// FlagOpen describes the end of the batch, so the last part determines it.
+		all.Stamp.Flags = all.Stamp.Flags&^epoch.FlagOpen | c.Stamp.Flags&epoch.FlagOpen
 	}
 	if r.sparse {
 		all.Stamp.Flags |= epoch.FlagRenumbered
@@ -153,8 +161,8 @@ func (r *Run) Take() (all Chunk, parts []protocol.Batch) {
 	return all, parts
 }
 
-// Clear empties the run.
-func (r *Run) Clear() {
+// Clear discards the collected batches.
+func (r *Merger) Clear() {
 	clear(r.list)
 	r.list = r.list[:0]
 	r.size = 0
@@ -163,29 +171,31 @@ func (r *Run) Clear() {
 	r.largest = 0
 }
 
-// Holed reports whether records are missing inside c.
-func Holed(c Chunk) bool { return c.Stamp.Flags&epoch.FlagRenumbered != 0 }
+// HasHoles reports whether some offsets inside the batch of c have no record.
+func HasHoles(c Chunk) bool { return c.Stamp.Flags&epoch.FlagRenumbered != 0 }
 
-// Hole returns the stamp's hole field for the next batch, which has count records at base, and advances ChainEnd.
-func (r *Run) Hole(base, count int64) uint8 {
-	h := hole(base - r.ChainEnd)
-	r.ChainEnd = base + count
+// NextHole returns the size of the hole before the next batch, as it is stored in that batch's header. The batch has count records from the
+// offset base. NextHole advances HoleBase past the batch.
+func (r *Merger) NextHole(base, count int64) uint8 {
+	h := holeField(base - r.HoleBase)
+	r.HoleBase = base + count
 	return h
 }
 
-// Small reports whether c is worth merging.
-func Small(c Chunk) bool { return (&Run{}).Wants(c) }
+// IsSmall reports whether c is small enough to be worth merging even if the destination responds quickly.
+func IsSmall(c Chunk) bool { return (&Merger{}).WorthMerging(c) }
 
-// Wants is like Small, but considers how slow the destination is.
-func (r *Run) Wants(c Chunk) bool {
+// WorthMerging reports whether c is worth merging. Unlike IsSmall, it accepts larger batches when the destination is slow.
+func (r *Merger) WorthMerging(c Chunk) bool {
 	switch {
 	case c.Batch == nil:
 		return false // The chunk has no records. It only skips offsets, such as those of a transaction marker.
 	case c.Batch.HasDeleteHorizon():
-		return false // Its header says when the cleaner may remove its tombstones, and a merged batch would lose that.
-	case c.Batch.LogAppendTime() && (!r.Pressed || !r.Times):
-		// Its append time would have to move into its records. That is done only when the mirror has a backlog (Pressed), and if all
-		// proxies can restore the times (Times).
+		// The batch's header says when the log cleaner may remove its tombstones, and a merged batch would lose that time.
+		return false
+	case c.Batch.LogAppendTime() && (!r.Backlogged || !r.MergeAppendTimes):
+		// Merging would have to move the batch's append time into its records. That is done only when the mirror has a backlog, and all
+		// proxies can restore the times.
 		return false
 	}
 	return worthMerging(c.Batch.Codec(), c.Batch.Size(), r.Eager)
@@ -202,11 +212,12 @@ func worthMerging(codec protocol.Codec, size int, e Eagerness) bool {
 	}
 }
 
-// Recode makes one stamped batch of parts, or of single if there are none.
+// Recode merges parts into one batch, or re-encodes single if parts is nil. It writes stamp, with the source offset and epoch, into the new
+// batch's header.
 func Recode(rec *protocol.Recoder, single protocol.Batch, parts []protocol.Batch, stamp protocol.Stamp) (out protocol.Batch, err error) {
 	codec := protocol.CodecNone
 	for _, b := range parts {
-		codec = stronger(codec, b.Codec())
+		codec = strongerCodec(codec, b.Codec())
 	}
 	switch {
 	case parts == nil:

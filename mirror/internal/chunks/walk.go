@@ -14,72 +14,80 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// ErrBareMirror means that the source's batches carry Lockstep's stamps: the
-// source is a mirror itself, and its proxy was bypassed (hazard H18).
+// ErrBareMirror means that the source's batch headers contain the offsets and epochs that a Lockstep mirror stores in them. So the source
+// is itself a mirror's destination, and is being read without its proxy (H18).
 var ErrBareMirror = errors.New("the source is itself a Lockstep mirror and is read without its proxy: " +
 	"set source.bootstrap to the addresses of that proxy")
 
-// Chunk is one source batch to write, or a range of source offsets to skip.
+// Chunk is one piece of a Fetch response from the source, as the mirror processes it: either a batch to write to the destination, or a
+// range of offsets to skip.
 type Chunk struct {
-	Batch protocol.Batch // as the source sent it; nil: only the position moves
-	Base  int64          // source offsets [base, next)
-	Next  int64
-	Count int64 // offsets it takes on the destination (dense)
-	Epoch int32
-	Stamp protocol.Stamp // all but the generation
-	Slow  bool           // it has holes or LogAppendTime, and needs Densify
-	Open  bool           // for a skipped range: a source transaction is open at next
-	MaxTS int64          // ms
+	Batch       protocol.Batch // the batch as the source sent it, or nil for a range to skip
+	Base        int64          // the chunk covers the source offsets [Base, Next)
+	Next        int64
+	Count       int64 // Count is the number of offsets that the batch occupies on the destination, where it has no holes.
+	Epoch       int32
+	Stamp       protocol.Stamp // complete except for the generation number
+	NeedsRecode bool           // the batch has holes or LogAppendTime, and needs Densify
+	TxnOpen     bool           // for a skipped range: a source transaction is open at Next
+	MaxTS       int64          // the batch's maximum timestamp, in milliseconds
 }
 
-// Cursor is the state that [Walk] carries from one answer to the next.
+// Cursor is the mirror's read position in a source partition, with the leader epoch and the open transactions at that position. [Walk]
+// carries it from one Fetch response to the next.
 type Cursor struct {
-	Position int64 // next source offset wanted
-	// Floor is the end of the mirrored and queued batches, and at least the open span's virtual start. A batch that
-	// begins below the position is appended whole, unless it also begins below Floor.
+	Position int64 // the next source offset to copy
+	// Floor is the source offset at which the mirrored and queued batches end. It is never below the first source offset of the log range
+	// that is being written (the open span). A batch that begins below Position is appended whole, unless the batch also begins below
+	// Floor.
 	Floor    int64
-	ChainEnd int64 // from where the next hole counts
-	Epoch    int32 // of the last batch seen, -1: none
+	HoleBase int64 // the offset from which the hole before the next batch is measured
+	Epoch    int32 // the leader epoch of the last batch that was read, or -1
 	Open     OpenTxns
-	// Producers is shown every batch before it is stamped; it may be nil.
+	// Producers observes every batch before the mirror overwrites the producer fields in the batch's header. It may be nil.
 	Producers *producers.Table
 }
 
-// StopKind says why a walk ended before the end of the records.
-type StopKind uint8
+// EndReason is the reason why [Walk] stopped reading the batches of a Fetch response, such as a corrupt batch.
+type EndReason uint8
 
-// These are the reasons.
+// These are the values of EndReason. EndOfRecords means that Walk has read all complete batches.
 const (
-	StopNone        StopKind = iota
-	StopRebase               // the batch at Base overlaps the log and can only be appended whole, so the log must be cut to Base first (F8, M9)
-	StopNewerEpoch           // a batch's leader epoch is newer than the request's (UL-03), so it is fetched again with newer metadata
-	StopEpochFell            // leader epochs fall: not a Kafka log
-	StopBareMirror           // a batch has a stamp, so the source is a mirror whose proxy was bypassed (H18)
-	StopOldFormat            // magic 0 or 1
-	StopCorrupt              // not a batch
-	StopOffsetRange          // beyond what a stamp can hold
+	EndOfRecords EndReason = iota
+	// EndOverlap means that the batch at Base overlaps the mirrored log. A batch can only be appended whole, so the log must first be
+	// truncated to Base (F8, M9).
+	EndOverlap
+	// EndNewerEpoch means that a batch's leader epoch is newer than the request's (UL-03). The batch is fetched again with newer metadata.
+	EndNewerEpoch
+	EndEpochFell // a batch's leader epoch is below the previous batch's, which no Kafka log allows
+	// EndBareMirror means that a batch was written by a Lockstep mirror. So the source is being read without its proxy (H18).
+	EndBareMirror
+	EndOldFormat   // the messages have format v0 or v1
+	EndCorrupt     // the bytes are not a valid batch
+	EndOffsetRange // an offset doesn't fit into the header of a mirrored batch
 )
 
-// Stop says where and why a walk ended. Its zero value means the end of the records.
-type Stop struct {
-	Kind StopKind
+// WalkEnd is the result of [Walk]: at which offset, and why, it stopped reading the batches of a Fetch response. The zero value means that
+// all complete batches were read.
+type WalkEnd struct {
+	Kind EndReason
 	Base int64
 	Err  error
 }
 
-// Walk reads the batch headers of one partition's READ_COMMITTED answer, and calls emit for each batch in order.
-// It doesn't change records. known is the request's leader epoch, or -1 for no check.
+// Walk reads the batch headers in one partition's READ_COMMITTED Fetch response, and calls emit for each batch in order. It doesn't change
+// records. requestEpoch is the leader epoch in the Fetch request, or -1 to skip the check for newer epochs.
 //
-// It skips aborted and control batches, as a read_committed consumer does (Kafka's CompletedFetch), and empty ones.
-// Adjacent skipped batches of one epoch are emitted as one chunk without a batch.
-func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, emit func(Chunk)) Stop {
+// Walk skips aborted batches and control batches, as a read_committed consumer does (Kafka's CompletedFetch). It also skips empty batches.
+// Adjacent skipped batches with the same leader epoch are emitted as one chunk without a batch.
+func Walk(st *Cursor, requestEpoch int32, records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, emit func(Chunk)) WalkEnd {
 	ab := protocol.NewAbortedTxns(aborted)
-	answer := len(records)
-	var skip Chunk // the range not yet emitted, unless its base is negative
+	responseSize := len(records)
+	var skip Chunk // the skipped range that is not yet emitted; Base is negative if there is none
 	skip.Base = -1
 	flush := func() {
 		if skip.Base >= 0 {
-			skip.Open = st.Open.Any(skip.Next)
+			skip.TxnOpen = st.Open.MayBeOpen(skip.Next)
 			emit(skip)
 			skip.Base = -1
 		}
@@ -89,14 +97,14 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 		if err != nil {
 			flush()
 			switch {
-			case errors.Is(err, io.EOF), errors.Is(err, protocol.ErrPartialBatch) && len(records) < answer:
-				return Stop{}
-			case errors.Is(err, protocol.ErrPartialBatch): // brokers send the first one whole (KIP-74)
-				err = fmt.Errorf("%w, first in an answer of %d bytes", err, answer)
+			case errors.Is(err, io.EOF), errors.Is(err, protocol.ErrPartialBatch) && len(records) < responseSize:
+				return WalkEnd{}
+			case errors.Is(err, protocol.ErrPartialBatch): // Brokers always send the first batch whole (KIP-74).
+				err = fmt.Errorf("%w, first in an answer of %d bytes", err, responseSize)
 			case errors.Is(err, protocol.ErrMagic) && isOldMessage(records, st.Position):
-				return Stop{Kind: StopOldFormat, Base: st.Position, Err: err}
+				return WalkEnd{Kind: EndOldFormat, Base: st.Position, Err: err}
 			}
-			return Stop{Kind: StopCorrupt, Base: st.Position, Err: err}
+			return WalkEnd{Kind: EndCorrupt, Base: st.Position, Err: err}
 		}
 
 		records = rest
@@ -104,30 +112,31 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 		next := b.NextOffset()
 		e := b.PartitionLeaderEpoch()
 		if e < 0 {
-			e = max(st.Epoch, 0) // written before brokers knew leader epochs
+			e = max(st.Epoch, 0) // The batch was written before Kafka had leader epochs.
 		}
-		stop := Stop{Base: base}
+		end := WalkEnd{Base: base}
 		switch {
 		case next <= st.Position:
 			// The batch lies below the position, but may begin or end an aborted transaction.
 			ab.Pass(b)
 			continue
-		case known >= 0 && e > known:
-			stop.Kind = StopNewerEpoch
+		case requestEpoch >= 0 && e > requestEpoch:
+			end.Kind = EndNewerEpoch
 		case b.ProducerID() < -1:
-			// Only a stamp makes such a producer id. The batch's offsets are then physical ones, and must not be mirrored (H18).
-			stop.Kind = StopBareMirror
-			stop.Err = ErrBareMirror
+			// Only a Lockstep mirror writes such a producer id. The batch's offsets are then the broker's own rather than those that
+			// clients see, and must not be mirrored (H18).
+			end.Kind = EndBareMirror
+			end.Err = ErrBareMirror
 		case e < st.Epoch:
-			stop.Kind = StopEpochFell
-			stop.Err = fmt.Errorf("batch at offset %d has leader epoch %d, the one before it %d", base, e, st.Epoch)
+			end.Kind = EndEpochFell
+			end.Err = fmt.Errorf("batch at offset %d has leader epoch %d, the one before it %d", base, e, st.Epoch)
 		case base < 0 || next > epoch.MaxVirtualOffset:
-			stop.Kind = StopOffsetRange
-			stop.Err = fmt.Errorf("batch at offset %d is beyond the %d that Lockstep can mirror", base, epoch.MaxVirtualOffset)
+			end.Kind = EndOffsetRange
+			end.Err = fmt.Errorf("batch at offset %d is beyond the %d that Lockstep can mirror", base, epoch.MaxVirtualOffset)
 		}
-		if stop.Kind != StopNone {
+		if end.Kind != EndOfRecords {
 			flush()
-			return stop
+			return end
 		}
 
 		if st.Producers != nil {
@@ -136,7 +145,7 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 		if drop := ab.Pass(b); drop || b.IsControl() || b.NumRecords() == 0 {
 			// An aborted batch, a marker or an empty batch is not copied, and only moves the position.
 			if b.IsControl() {
-				st.Open.ended(b.ProducerID())
+				st.Open.end(b.ProducerID())
 			}
 			from := max(base, st.Position)
 			if skip.Base >= 0 && skip.Epoch != e {
@@ -154,77 +163,77 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 		if base < st.Position && base < st.Floor {
 			// A batch can only be appended whole, and this one would repeat offsets that the log has already (F8).
 			flush()
-			return Stop{Kind: StopRebase, Base: base}
+			return WalkEnd{Kind: EndOverlap, Base: base}
 		}
 
 		flush()
 		c := Chunk{
 			Batch: b, Base: base, Next: next, Epoch: e, MaxTS: b.MaxTimestamp(),
 			Count: int64(b.LastOffsetDelta()) + 1,
-			Stamp: protocol.Stamp{V: base, Epoch: e, Hole: hole(base - st.ChainEnd)},
+			Stamp: protocol.Stamp{V: base, Epoch: e, Hole: holeField(base - st.HoleBase)},
 		}
 		if b.HasHoles() {
 			c.Count = int64(b.NumRecords())
-			c.Slow = true
+			c.NeedsRecode = true
 			c.Stamp.Flags |= epoch.FlagRenumbered
 		}
 		if b.LogAppendTime() {
-			c.Slow = true
+			c.NeedsRecode = true
 			c.Stamp.Flags |= epoch.FlagLogAppend
 		}
 		if b.IsTransactional() {
-			st.Open.begun(b.ProducerID())
+			st.Open.begin(b.ProducerID())
 		}
-		if st.Open.Any(next) {
+		if st.Open.MayBeOpen(next) {
 			c.Stamp.Flags |= epoch.FlagOpen
 		}
 
 		st.Position = next
 		st.Floor = next
 		st.Epoch = e
-		st.ChainEnd = base + c.Count
+		st.HoleBase = base + c.Count
 		emit(c)
 	}
 }
 
-// isOldMessage reports whether b is plausibly a message of format v0 or v1 at position, and not garbage with that magic
-// byte. A compressed message carries the offset of its last inner message.
+// isOldMessage reports whether b is probably a message of format v0 or v1 at position, rather than garbage with such a magic byte. The
+// message's offset may be above position, because a compressed message has the offset of its last inner message.
 func isOldMessage(b []byte, position int64) bool {
 	base := int64(binary.BigEndian.Uint64(b))
 	return b[16] <= 1 && base >= position && base-position <= math.MaxInt32
 }
 
-// hole is a stamp's hole field for n skipped offsets.
-func hole(n int64) uint8 {
+// holeField encodes a hole of n offsets for the header of the mirrored batch that follows the hole.
+func holeField(n int64) uint8 {
 	if n >= int64(epoch.HoleMore) {
 		return epoch.HoleMore
 	}
 	return uint8(max(n, 0))
 }
 
-// OpenTxns tracks whether a source transaction is open at an offset, for the stamp's flag. A stop learns from that
-// flag whether the log ends inside a transaction (M11). After a restart
-// earlier transactions are unknown, so one is assumed to be open up to Until.
+// OpenTxns tracks whether any transaction of the source is open at the offset that the mirror has reached. Each mirrored batch stores this
+// as a flag in its header, so a failover can find out whether the log ends inside a transaction (M11). After a restart, earlier
+// transactions are unknown, so a transaction is assumed to be open up to the offset Until.
 type OpenTxns struct {
 	pids  map[int64]struct{}
-	Until int64 // a batch that ends below it may be inside an unknown transaction
+	Until int64 // a batch that ends below this offset may be inside an unknown transaction
 }
 
-func (o *OpenTxns) begun(pid int64) {
+func (o *OpenTxns) begin(pid int64) {
 	if o.pids == nil {
 		o.pids = map[int64]struct{}{}
 	}
 	o.pids[pid] = struct{}{}
 }
 
-func (o *OpenTxns) ended(pid int64) { delete(o.pids, pid) }
+func (o *OpenTxns) end(pid int64) { delete(o.pids, pid) }
 
-// Clear forgets the transactions that were seen to begin, and reports whether there were any.
+// Clear forgets the tracked open transactions, and reports whether there were any.
 func (o *OpenTxns) Clear() bool {
 	had := len(o.pids) > 0
 	clear(o.pids)
 	return had
 }
 
-// Any reports whether a transaction may be open at the offset next.
-func (o *OpenTxns) Any(next int64) bool { return len(o.pids) > 0 || next < o.Until }
+// MayBeOpen reports whether a transaction may be open at the offset next.
+func (o *OpenTxns) MayBeOpen(next int64) bool { return len(o.pids) > 0 || next < o.Until }

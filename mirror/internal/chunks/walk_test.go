@@ -56,7 +56,7 @@ func show(cs []Chunk) string {
 	return strings.Join(out, " ")
 }
 
-func walkAll(st *Cursor, known int32, records []byte, ab abortedList) (string, Stop) {
+func walkAll(st *Cursor, known int32, records []byte, ab abortedList) (string, WalkEnd) {
 	var cs []Chunk
 	stop := Walk(st, known, records, ab, func(c Chunk) { cs = append(cs, c) })
 	return show(cs), stop
@@ -71,25 +71,25 @@ func TestWalkRecords(t *testing.T) {
 		records []byte
 		aborted abortedList
 		want    string
-		stop    StopKind
+		stop    EndReason
 		base    int64
 		after   int64
 	}{
-		{"nothing", fresh, 9, nil, nil, "", StopNone, 0, 0},
+		{"nothing", fresh, 9, nil, nil, "", EndOfRecords, 0, 0},
 		{
 			"plain", fresh, 9, join(batchtest.Batch{Base: 0, N: 3}, batchtest.Batch{Base: 3, N: 2, Epoch: 1}),
-			nil, "0-3/0 3-5/1", StopNone, 0, 5,
+			nil, "0-3/0 3-5/1", EndOfRecords, 0, 5,
 		},
 		{
 			"partial tail", fresh, 9, join(batchtest.Batch{Base: 0, N: 3}, batchtest.Batch{Base: 3, N: 2})[:130],
-			nil, "0-3/0", StopNone, 0, 3,
+			nil, "0-3/0", EndOfRecords, 0, 3,
 		},
-		{"only a part of a batch", fresh, 9, join(batchtest.Batch{Base: 0, N: 3})[:40], nil, "", StopCorrupt, 0, 0},
+		{"only a part of a batch", fresh, 9, join(batchtest.Batch{Base: 0, N: 3})[:40], nil, "", EndCorrupt, 0, 0},
 		{
 			"committed transaction", fresh, 9,
 			join(batchtest.Batch{Base: 0, N: 2, PID: 7, Txn: true},
 				batchtest.Batch{Base: 2, N: 1, PID: 7, Control: true}, batchtest.Batch{Base: 3, N: 1}),
-			nil, "0-2/0o (2-3/0) 3-4/0h1", StopNone, 0, 4,
+			nil, "0-2/0o (2-3/0) 3-4/0h1", EndOfRecords, 0, 4,
 		},
 		{
 			"aborted transaction", fresh, 9,
@@ -100,7 +100,7 @@ func TestWalkRecords(t *testing.T) {
 				Control: true,
 				Abort:   true,
 			}, batchtest.Batch{Base: 3, N: 1}),
-			aborted(7, 0), "(0-3/0) 3-4/0h3", StopNone, 0, 4,
+			aborted(7, 0), "(0-3/0) 3-4/0h3", EndOfRecords, 0, 4,
 		},
 		{
 			"interleaved", fresh, 9,
@@ -114,7 +114,7 @@ func TestWalkRecords(t *testing.T) {
 				batchtest.Batch{Base: 6, N: 1, PID: 7, Txn: true}, // the next one, committed
 				batchtest.Batch{Base: 7, N: 1, PID: 7, Control: true},
 			),
-			aborted(7, 0), "(0-1/0) 1-2/0h1o (2-3/0) 3-4/0h1o (4-6/0) 6-7/0h2o (7-8/0)", StopNone, 0, 8,
+			aborted(7, 0), "(0-1/0) 1-2/0h1o (2-3/0) 3-4/0h1o (4-6/0) 6-7/0h2o (7-8/0)", EndOfRecords, 0, 8,
 		},
 		{
 			"same producer aborts, commits, aborts; list unordered and with one beyond", fresh, 9,
@@ -123,11 +123,11 @@ func TestWalkRecords(t *testing.T) {
 				batchtest.Batch{Base: 2, N: 1, PID: 7, Txn: true}, batchtest.Batch{Base: 3, N: 1, PID: 7, Control: true},
 				batchtest.Batch{Base: 4, N: 1, PID: 7, Txn: true}, batchtest.Batch{Base: 5, N: 1, PID: 7, Control: true, Abort: true},
 			),
-			aborted(7, 4, 7, 0, 9, 100), "(0-2/0) 2-3/0h2o (3-6/0)", StopNone, 0, 6,
+			aborted(7, 4, 7, 0, 9, 100), "(0-2/0) 2-3/0h2o (3-6/0)", EndOfRecords, 0, 6,
 		},
 		{
 			"a transaction that began before the position",
-			Cursor{Position: 10, Floor: 10, ChainEnd: 10, Epoch: 2},
+			Cursor{Position: 10, Floor: 10, HoleBase: 10, Epoch: 2},
 			9,
 			join(batchtest.Batch{Base: 10, N: 1, PID: 7, Txn: true, Epoch: 2}, batchtest.Batch{
 				Base:    11,
@@ -137,7 +137,7 @@ func TestWalkRecords(t *testing.T) {
 				Abort:   true,
 				Epoch:   2,
 			}, batchtest.Batch{Base: 12, N: 1, Epoch: 2}),
-			aborted(7, 3), "(10-12/2) 12-13/2h2", StopNone, 0, 13,
+			aborted(7, 3), "(10-12/2) 12-13/2h2", EndOfRecords, 0, 13,
 		},
 		{
 			"emptied by the cleaner: data, marker, aborted data gone", fresh, 9,
@@ -146,13 +146,13 @@ func TestWalkRecords(t *testing.T) {
 				batchtest.Batch{Base: 5, N: 1, Empty: true, PID: 7, Control: true, Abort: true},
 				batchtest.Batch{Base: 9, N: 1, Epoch: 1},
 			),
-			aborted(7, 3), "(2-6/0) 9-10/1h9", StopNone, 0, 10,
+			aborted(7, 3), "(2-6/0) 9-10/1h9", EndOfRecords, 0, 10,
 		},
 		{
 			"holes", fresh, 9, join(batchtest.Batch{Base: 2, N: 3, Holes: true, LastHole: 1}, batchtest.Batch{Base: 8, N: 1}),
-			nil, "2-8/0h2r 8-9/0h3", StopNone, 0, 9,
+			nil, "2-8/0h2r 8-9/0h3", EndOfRecords, 0, 9,
 		},
-		{"log append time", fresh, 9, join(batchtest.Batch{Base: 0, N: 3, LogTime: true}), nil, "0-3/0l", StopNone, 0, 3},
+		{"log append time", fresh, 9, join(batchtest.Batch{Base: 0, N: 3, LogTime: true}), nil, "0-3/0l", EndOfRecords, 0, 3},
 		{
 			"a control batch has its own epoch", fresh, 9, join(batchtest.Batch{Base: 0, N: 1}, batchtest.Batch{
 				Base:    1,
@@ -160,78 +160,78 @@ func TestWalkRecords(t *testing.T) {
 				PID:     7,
 				Control: true,
 				Epoch:   3,
-			}, batchtest.Batch{Base: 2, N: 1, PID: 8, Control: true, Epoch: 4}), nil, "0-1/0 (1-2/3) (2-3/4)", StopNone, 0, 3,
+			}, batchtest.Batch{Base: 2, N: 1, PID: 8, Control: true, Epoch: 4}), nil, "0-1/0 (1-2/3) (2-3/4)", EndOfRecords, 0, 3,
 		},
-		{"hole of 254", fresh, 9, join(batchtest.Batch{Base: 254, N: 1}), nil, "254-255/0h254", StopNone, 0, 255},
-		{"hole of 255", fresh, 9, join(batchtest.Batch{Base: 255, N: 1}), nil, "255-256/0h255", StopNone, 0, 256},
-		{"hole of a million", fresh, 9, join(batchtest.Batch{Base: 1e6, N: 1}), nil, "1000000-1000001/0h255", StopNone, 0, 1e6 + 1},
+		{"hole of 254", fresh, 9, join(batchtest.Batch{Base: 254, N: 1}), nil, "254-255/0h254", EndOfRecords, 0, 255},
+		{"hole of 255", fresh, 9, join(batchtest.Batch{Base: 255, N: 1}), nil, "255-256/0h255", EndOfRecords, 0, 256},
+		{"hole of a million", fresh, 9, join(batchtest.Batch{Base: 1e6, N: 1}), nil, "1000000-1000001/0h255", EndOfRecords, 0, 1e6 + 1},
 		{
 			"UL-03 epoch above the one asked with",
 			fresh, 3, join(batchtest.Batch{Base: 0, N: 1, Epoch: 3}, batchtest.Batch{Base: 1, N: 1, Epoch: 4}),
-			nil, "0-1/3", StopNewerEpoch, 1, 1,
+			nil, "0-1/3", EndNewerEpoch, 1, 1,
 		},
-		{"no check without a known epoch", fresh, -1, join(batchtest.Batch{Base: 0, N: 1, Epoch: 4}), nil, "0-1/4", StopNone, 0, 1},
+		{"no check without a known epoch", fresh, -1, join(batchtest.Batch{Base: 0, N: 1, Epoch: 4}), nil, "0-1/4", EndOfRecords, 0, 1},
 		{
 			"epochs fall", fresh, 9, join(batchtest.Batch{Base: 0, N: 1, Epoch: 3}, batchtest.Batch{Base: 1, N: 1, Epoch: 2}),
-			nil, "0-1/3", StopEpochFell, 1, 1,
+			nil, "0-1/3", EndEpochFell, 1, 1,
 		},
 		{
 			"H18 stamped", fresh, 9, join(batchtest.Batch{Base: 0, N: 1}, batchtest.Batch{Base: 1, N: 1, PID: -3}),
-			nil, "0-1/0", StopBareMirror, 1, 1,
+			nil, "0-1/0", EndBareMirror, 1, 1,
 		},
 		{
 			"F8 log start inside a batch", Cursor{
 				Position: 6,
 				Floor:    6,
-				ChainEnd: 6,
+				HoleBase: 6,
 				Epoch:    -1,
-			}, 9, join(batchtest.Batch{Base: 5, N: 3}), nil, "", StopRebase, 5, 6,
+			}, 9, join(batchtest.Batch{Base: 5, N: 3}), nil, "", EndOverlap, 5, 6,
 		},
 		{
 			"F8 after the cut", Cursor{
 				Position: 6,
 				Floor:    5,
-				ChainEnd: 5,
+				HoleBase: 5,
 				Epoch:    -1,
-			}, 9, join(batchtest.Batch{Base: 5, N: 3}, batchtest.Batch{Base: 8, N: 1}), nil, "5-8/0 8-9/0", StopNone, 0, 9,
+			}, 9, join(batchtest.Batch{Base: 5, N: 3}, batchtest.Batch{Base: 8, N: 1}), nil, "5-8/0 8-9/0", EndOfRecords, 0, 9,
 		},
 		{
 			"M9 wholly mirrored already",
-			Cursor{Position: 8, Floor: 8, ChainEnd: 8},
+			Cursor{Position: 8, Floor: 8, HoleBase: 8},
 			9,
-			join(batchtest.Batch{Base: 5, N: 3}, batchtest.Batch{Base: 8, N: 1}), nil, "8-9/0", StopNone, 0, 9,
+			join(batchtest.Batch{Base: 5, N: 3}, batchtest.Batch{Base: 8, N: 1}), nil, "8-9/0", EndOfRecords, 0, 9,
 		},
 		{
 			"M9 partly mirrored",
-			Cursor{Position: 6, Floor: 6, ChainEnd: 6},
+			Cursor{Position: 6, Floor: 6, HoleBase: 6},
 			9,
-			join(batchtest.Batch{Base: 5, N: 3}), nil, "", StopRebase, 5, 6,
+			join(batchtest.Batch{Base: 5, N: 3}), nil, "", EndOverlap, 5, 6,
 		},
 		{
 			"a marker that the position lies in",
-			Cursor{Position: 6, Floor: 6, ChainEnd: 6},
+			Cursor{Position: 6, Floor: 6, HoleBase: 6},
 			9,
-			join(batchtest.Batch{Base: 5, N: 3, Empty: true}), nil, "(6-8/0)", StopNone, 0, 8,
+			join(batchtest.Batch{Base: 5, N: 3, Empty: true}), nil, "(6-8/0)", EndOfRecords, 0, 8,
 		},
 		{
 			"corrupt length", fresh, 9,
 			append(join(batchtest.Batch{Base: 0, N: 1}), append(make([]byte, 16), append([]byte{2}, make([]byte, 80)...)...)...),
-			nil, "0-1/0", StopCorrupt, 1, 1,
+			nil, "0-1/0", EndCorrupt, 1, 1,
 		},
 		{
 			"offset beyond a stamp", Cursor{
 				Position: 1 << 50,
 				Floor:    1 << 50,
-				ChainEnd: 1 << 50,
-			}, 9, join(batchtest.Batch{Base: 1 << 50, N: 1}), nil, "", StopOffsetRange, 1 << 50, 1 << 50,
+				HoleBase: 1 << 50,
+			}, 9, join(batchtest.Batch{Base: 1 << 50, N: 1}), nil, "", EndOffsetRange, 1 << 50, 1 << 50,
 		},
 		{
 			"M11 nothing known about what was begun before", Cursor{
 				Position: 4,
 				Floor:    4,
-				ChainEnd: 4,
+				HoleBase: 4,
 				Open:     OpenTxns{Until: 7},
-			}, 9, join(batchtest.Batch{Base: 4, N: 2}, batchtest.Batch{Base: 6, N: 1}), nil, "4-6/0o 6-7/0", StopNone, 0, 7,
+			}, 9, join(batchtest.Batch{Base: 4, N: 2}, batchtest.Batch{Base: 6, N: 1}), nil, "4-6/0o 6-7/0", EndOfRecords, 0, 7,
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -240,7 +240,7 @@ func TestWalkRecords(t *testing.T) {
 			got, stop := walkAll(&st, tc.known, tc.records, tc.aborted)
 			require.Equal(t, tc.want, got)
 			require.Equal(t, tc.stop, stop.Kind, "%v", stop.Err)
-			if stop.Kind != StopNone {
+			if stop.Kind != EndOfRecords {
 				require.Equal(t, tc.base, stop.Base)
 			}
 			require.Equal(t, tc.after, st.Position)
@@ -251,18 +251,18 @@ func TestWalkRecords(t *testing.T) {
 		b := batchtest.Batch{Base: 0, N: 1}.Bytes()
 		b[16] = 1
 		_, stop := walkAll(&Cursor{Epoch: -1}, 9, b, nil)
-		require.Equal(t, StopOldFormat, stop.Kind)
+		require.Equal(t, EndOldFormat, stop.Kind)
 		// Elsewhere it is no message, just bytes.
 		_, stop = walkAll(&Cursor{Position: 5, Epoch: -1}, 9, b, nil)
-		require.Equal(t, StopCorrupt, stop.Kind)
+		require.Equal(t, EndCorrupt, stop.Kind)
 		b[16] = 7
 		_, stop = walkAll(&Cursor{Epoch: -1}, 9, b, nil)
-		require.Equal(t, StopCorrupt, stop.Kind)
+		require.Equal(t, EndCorrupt, stop.Kind)
 	})
 	t.Run("the first batch is never a partial one", func(t *testing.T) {
 		b := batchtest.Batch{Base: 0, N: 1}.Bytes()
 		_, stop := walkAll(&Cursor{Epoch: -1}, 9, b[:len(b)-1], nil)
-		require.Equal(t, StopCorrupt, stop.Kind)
+		require.Equal(t, EndCorrupt, stop.Kind)
 	})
 }
 
@@ -312,7 +312,7 @@ func TestWalkRecordsSplit(t *testing.T) {
 		}
 		whole := Cursor{Epoch: -1}
 		want, stop := walkAll(&whole, math.MaxInt32, join(all...), append(abortedList(nil), list...))
-		require.Equal(t, StopNone, stop.Kind)
+		require.Equal(t, EndOfRecords, stop.Kind)
 
 		parts := Cursor{Epoch: -1}
 		var cs []Chunk
@@ -339,7 +339,7 @@ func TestWalkRecordsSplit(t *testing.T) {
 				}
 			}
 			stop := Walk(&parts, math.MaxInt32, answer, some, func(c Chunk) { cs = append(cs, c) })
-			require.Equal(t, StopNone, stop.Kind)
+			require.Equal(t, EndOfRecords, stop.Kind)
 			if parts.Position == at {
 				t.Fatal("stands still")
 			}
@@ -355,7 +355,7 @@ func TestWalkRecordsSplit(t *testing.T) {
 		}
 		require.Equal(t, data(want), data(show(cs)))
 		require.Equal(t, whole.Position, parts.Position)
-		require.Equal(t, whole.ChainEnd, parts.ChainEnd)
+		require.Equal(t, whole.HoleBase, parts.HoleBase)
 	}
 }
 
@@ -380,7 +380,7 @@ func BenchmarkTakeIn(b *testing.B) {
 			for b.Loop() {
 				copy(answer, source)
 				seen = 0
-				if stop := Walk(&Cursor{Epoch: -1}, 3, answer, nil, take); stop.Kind != StopNone || seen != 64 {
+				if stop := Walk(&Cursor{Epoch: -1}, 3, answer, nil, take); stop.Kind != EndOfRecords || seen != 64 {
 					b.Fatalf("%d batches, %+v", seen, stop)
 				}
 			}

@@ -1,5 +1,5 @@
-// Package coalesce lets callers share requests. A broker replicates one request of a connection at a time, so a
-// thousand partitions that each send their own wait for each other.
+// Package coalesce combines the requests of concurrent callers. A broker replicates only one request of a connection at a time, so if a
+// thousand partitions each send their own request, they wait for each other.
 package coalesce
 
 import (
@@ -11,35 +11,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// maxItems bounds one request.
+// maxItems is the maximum number of items in one request.
 const maxItems = 1000
 
-// Lines has one line of waiting items for each key. The zero value is ready.
-type Lines[K comparable, T any] struct {
-	// Linger is how long the first item of a request waits for others at least. Set it before the first use.
+// Batcher combines the items of concurrent callers into shared requests. Items with the same key queue up while a request for that key is
+// in flight, and are then sent together. The zero value is ready for use.
+type Batcher[K comparable, T any] struct {
+	// Linger is the minimum time for which the first item of a request waits for further items. Set it before the first use.
 	Linger time.Duration
 
 	mu   sync.Mutex
 	last map[K]*batch[T]
 }
 
+// batch is a group of items from concurrent callers that a [Batcher] sends in one request. It also holds the request's error, which all
+// those callers receive.
 type batch[T any] struct {
 	waiting []waiter[T]
-	begun   bool // it takes no more items
+	begun   bool // the batch is being sent, and accepts no more items
 	done    chan struct{}
 	err     error
 }
 
+// waiter is one caller's item that waits to be sent in a shared request, with a function that reports whether the caller's context has
+// ended.
 type waiter[T any] struct {
-	item T
-	gone func() error
+	item   T
+	ctxErr func() error
 }
 
-// Do returns when send has handled item, together with the items that arrived for key during the call before. Their
-// callers share its error. The first caller's send runs for all, so the end of its context fails the others too.
+// Do passes item to send, and returns when send has returned. All items that arrive for key while an earlier send is running go into the
+// same call of send, and their callers get the same error. That call uses the first caller's send and context, so if the first caller's
+// context ends, the other callers fail too.
 //
-// If ctx ends before send begins, the item is left out. If it ends later, send may still be using the item.
-func (l *Lines[K, T]) Do(ctx context.Context, key K, item T, send func(context.Context, ...T) error) error {
+// If ctx ends before send begins, the item is not sent. If ctx ends later, send may still be using the item after Do has returned.
+func (l *Batcher[K, T]) Do(ctx context.Context, key K, item T, send func(context.Context, ...T) error) error {
 	me := waiter[T]{item, ctx.Err}
 	l.mu.Lock()
 	before := l.last[key]
@@ -58,7 +64,7 @@ func (l *Lines[K, T]) Do(ctx context.Context, key K, item T, send func(context.C
 		backoff.Sleep(ctx, l.Linger)
 	}
 	if before != nil {
-		_ = before.wait(ctx) // its own callers get its error
+		_ = before.wait(ctx) // The previous batch's error concerns only that batch's callers.
 	}
 	items := l.begin(b)
 	b.err = ctx.Err()
@@ -69,11 +75,11 @@ func (l *Lines[K, T]) Do(ctx context.Context, key K, item T, send func(context.C
 	return b.err
 }
 
-func (l *Lines[K, T]) begin(b *batch[T]) (items []T) {
+func (l *Batcher[K, T]) begin(b *batch[T]) (items []T) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, w := range b.waiting {
-		if w.gone() == nil {
+		if w.ctxErr() == nil {
 			items = append(items, w.item)
 		}
 	}
@@ -84,7 +90,7 @@ func (l *Lines[K, T]) begin(b *batch[T]) (items []T) {
 
 func (b *batch[T]) wait(ctx context.Context) error {
 	turn.Wait(ctx, b.done)
-	if err := ctx.Err(); err != nil { // the item may have been left out
+	if err := ctx.Err(); err != nil { // The item may not have been sent.
 		return err
 	}
 	return b.err

@@ -15,7 +15,7 @@ import (
 
 func TestWaitingCallersShareTheNextRequest(t *testing.T) {
 	fakeclock.Test(t, func(t *testing.T) {
-		var l Lines[string, int]
+		var l Batcher[string, int]
 		sizes := make(chan int)
 		send := func(_ context.Context, items ...int) error {
 			sizes <- len(items)

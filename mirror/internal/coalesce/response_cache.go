@@ -7,39 +7,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// Recent keeps the newest answer to a question that many callers have. One of them asks at a time, and the others take its
-// answer if that is recent enough for them. The zero value is ready.
-type Recent[T any] struct {
-	turn  turn.Turn
-	asked time.Time
-	value T // nobody may change it
-	err   error
-	ended time.Time
+// ResponseCache keeps the newest response to a request that many callers need. Only one caller sends the request at a time. The other
+// callers reuse the response if it is recent enough for them. The zero value is ready for use.
+type ResponseCache[T any] struct {
+	turn      turn.Turn
+	requested time.Time
+	value     T // shared by all callers, so it must not be modified
+	err       error
+	ended     time.Time
 }
 
-// Get returns the answer to a question that was asked after since, and calls ask if there is none. now is the clock. A failure
-// counts only for the callers that were waiting for it.
-func (r *Recent[T]) Get(
+// Get returns the response to a request that was sent after since. If the cache has no such response, Get calls request. now returns the
+// current time. A cached error is returned only to the callers that were already waiting when the request failed.
+func (r *ResponseCache[T]) Get(
 	ctx context.Context,
 	now func() time.Time,
 	since time.Time,
-	ask func() (T, error),
-) (value T, asked time.Time, err error) {
+	request func() (T, error),
+) (value T, requested time.Time, err error) {
 	came := now()
 	if err := r.turn.Take(ctx); err != nil {
 		return value, came, err
 	}
 	defer r.turn.End()
-	if r.asked.After(since) && (r.err == nil || r.ended.After(came)) {
-		return r.value, r.asked, r.err
+	if r.requested.After(since) && (r.err == nil || r.ended.After(came)) {
+		return r.value, r.requested, r.err
 	}
-	asked = now()
-	value, err = ask()
-	if err == nil || ctx.Err() == nil { // the others have their own deadlines
-		r.asked = asked
+	requested = now()
+	value, err = request()
+	if err == nil || ctx.Err() == nil {
+		// A failure after this caller's context has ended is not cached, because the other callers have their own deadlines.
+		r.requested = requested
 		r.value = value
 		r.err = err
 		r.ended = now()
 	}
-	return value, asked, err
+	return value, requested, err
 }

@@ -12,28 +12,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Broker answers look-ups. It is a [kconn.Conn], or comes from [Pool.Share].
+// Broker sends look-up requests, such as ListOffsets, to one Kafka broker. It is either a connection ([kconn.Conn]), or a value from
+// [Pool.Share] that combines the requests of several callers.
 type Broker interface {
 	kmsg.Requestor
 	Version(key, lo, hi int16) (int16, error)
 }
 
 const (
-	// sharedLinger lets the look-ups of partitions that got their last answer together come together again.
+	// sharedLinger is how long a look-up waits for other look-ups to share a request with. Partitions whose last look-ups shared a response
+	// can then share the next request too.
 	sharedLinger = 2 * time.Millisecond
-	// sharedReads is how many Fetch requests of one caller are shared. A longer scan needs larger answers.
+	// sharedReads is how many Fetch requests of one caller may be combined with those of other callers. A longer scan needs larger
+	// responses.
 	sharedReads = 4
-	// These bound the answer to a shared Fetch. The first is the default batch.size of Java's producer.
+	// These limit the size of the response to a combined Fetch. sharedPartitionBytes is the default batch.size of the Java producer.
 	sharedPartitionBytes = 16 << 10
 	sharedBytes          = 4 << 20
 )
 
-// Share is like With for f that only reads. Its questions about one partition go into the same requests as those of
-// other callers, because a request costs a broker far more than a partition in it. From the first question that gets no
-// good answer this way, f asks alone.
+// Share is like With, for a function f that only reads. Each request of f for a single partition is combined with the requests of other
+// callers, because a request costs a broker far more than a further partition in a request. Once a request gets no usable response in this
+// way, f sends that request and all later ones separately.
 func (p *Pool) Share(ctx context.Context, addr string, f func(Broker) error) error {
 	p.mu.Lock()
-	s := &shared{pool: p, addr: addr, version: p.offers[addr]} // many callers that each borrowed a connection for that would open new ones
+	// The versions are cached, because many callers that each borrowed a connection to get them would open new connections.
+	s := &combiningBroker{pool: p, addr: addr, version: p.apiVersions[addr]}
 	p.mu.Unlock()
 	if s.version == nil {
 		if err := p.With(ctx, addr, func(c *kconn.Conn) error { s.version = c.Version; return nil }); err != nil {
@@ -41,52 +45,58 @@ func (p *Pool) Share(ctx context.Context, addr string, f func(Broker) error) err
 		}
 	}
 	err := f(s)
-	if s.endTurn != nil {
-		s.endTurn()
+	if s.releaseSlot != nil {
+		s.releaseSlot()
 	}
 	return err
 }
 
-type shared struct {
-	pool    *Pool
-	addr    string
-	version versions
-	reads   int
-	endTurn func() // set once it asks alone
+// combiningBroker is the [Broker] that [Pool.Share] gives to one caller. It combines the caller's single-partition requests with those of
+// other callers, and falls back to sending them separately.
+type combiningBroker struct {
+	pool        *Pool
+	addr        string
+	version     versionFunc
+	reads       int
+	releaseSlot func() // set once the caller sends its requests separately
 }
 
-// questionKind is what the questions of one request have in common.
-type questionKind struct {
+// requestKind is the key by which single-partition requests are grouped, to be combined into one request. It consists of the broker's
+// address, the priority, the API key and the API version.
+type requestKind struct {
 	addr         string
 	level        priority.Level
 	key, version int16
 }
 
-// subject names a partition as the answer does: by its topic's name or by its id.
-type subject struct {
+// partitionRef identifies a partition as a Kafka response does: by its number, and either its topic's name or its topic's id. It matches
+// the parts of a combined response to the callers' requests.
+type partitionRef struct {
 	topic     string
 	id        [16]byte
 	partition int32
 }
 
-type question struct {
-	about  subject
-	req    kmsg.Request
-	answer kmsg.Response // nil if the caller must ask alone
+// partitionRequest is one caller's request for a single partition, which waits to be combined with the requests of other callers. It
+// receives the caller's part of the combined response.
+type partitionRequest struct {
+	partition partitionRef
+	req       kmsg.Request
+	resp      kmsg.Response // nil if the caller must send the request separately
 }
 
-func (s *shared) Version(key, lo, hi int16) (int16, error) { return s.version(key, lo, hi) }
+func (s *combiningBroker) Version(key, lo, hi int16) (int16, error) { return s.version(key, lo, hi) }
 
-func (s *shared) Request(ctx context.Context, req kmsg.Request) (resp kmsg.Response, err error) {
-	if s.endTurn == nil {
-		if about, ok := s.subjectOf(req); ok {
-			q := &question{about: about, req: req}
-			kind := questionKind{s.addr, priority.Of(ctx), req.Key(), req.GetVersion()}
-			if s.pool.questions.Do(ctx, kind, q, s.askAll) == nil && q.answer != nil {
-				return q.answer, nil
+func (s *combiningBroker) Request(ctx context.Context, req kmsg.Request) (resp kmsg.Response, err error) {
+	if s.releaseSlot == nil {
+		if about, ok := s.partitionOf(req); ok {
+			q := &partitionRequest{partition: about, req: req}
+			kind := requestKind{s.addr, priority.Of(ctx), req.Key(), req.GetVersion()}
+			if s.pool.combiner.Do(ctx, kind, q, s.sendCombined) == nil && q.resp != nil {
+				return q.resp, nil
 			}
 		}
-		s.endTurn, err = s.pool.turn(ctx, s.addr)
+		s.releaseSlot, err = s.pool.acquireSlot(ctx, s.addr)
 		if err != nil {
 			return nil, err
 		}
@@ -94,71 +104,71 @@ func (s *shared) Request(ctx context.Context, req kmsg.Request) (resp kmsg.Respo
 	return s.send(ctx, req)
 }
 
-func (s *shared) send(ctx context.Context, req kmsg.Request) (resp kmsg.Response, err error) {
-	err = s.pool.Long(ctx, s.addr, func(c *kconn.Conn) (err error) {
+func (s *combiningBroker) send(ctx context.Context, req kmsg.Request) (resp kmsg.Response, err error) {
+	err = s.pool.WithUnlimited(ctx, s.addr, func(c *kconn.Conn) (err error) {
 		resp, err = c.Request(ctx, req)
 		return err
 	})
 	return resp, err
 }
 
-// subjectOf returns the one partition that a request is about, if the request can be shared.
-func (s *shared) subjectOf(req kmsg.Request) (_ subject, ok bool) {
+// partitionOf returns the single partition that req is about. ok is false if req can't be combined with other requests.
+func (s *combiningBroker) partitionOf(req kmsg.Request) (_ partitionRef, ok bool) {
 	switch r := req.(type) {
 	case *kmsg.ListOffsetsRequest:
 		if len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.IsolationLevel == 0 {
-			return subject{topic: r.Topics[0].Topic, partition: r.Topics[0].Partitions[0].Partition}, true
+			return partitionRef{topic: r.Topics[0].Topic, partition: r.Topics[0].Partitions[0].Partition}, true
 		}
 	case *kmsg.OffsetForLeaderEpochRequest:
 		if len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
-			return subject{topic: r.Topics[0].Topic, partition: r.Topics[0].Partitions[0].Partition}, true
+			return partitionRef{topic: r.Topics[0].Topic, partition: r.Topics[0].Partitions[0].Partition}, true
 		}
 	case *kmsg.FetchRequest:
 		s.reads++
 		onePartition := len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1
-		// The merged Fetch reads uncommitted records and doesn't wait, so it can only stand in for requests that do the same. A caller that
-		// has fetched often is scanning a log, and gets larger responses by asking alone.
+		// The combined Fetch reads uncommitted records and doesn't wait, so it can only replace requests that do the same. A caller that
+		// has fetched often is scanning a log, and gets larger responses from separate requests.
 		plain := r.IsolationLevel == 0 && r.MaxWaitMillis == 0
 		if onePartition && plain && s.reads <= sharedReads {
 			t := &r.Topics[0]
 			if r.Version >= 13 {
-				return subject{id: t.TopicID, partition: t.Partitions[0].Partition}, true
+				return partitionRef{id: t.TopicID, partition: t.Partitions[0].Partition}, true
 			}
-			return subject{topic: t.Topic, partition: t.Partitions[0].Partition}, true
+			return partitionRef{topic: t.Topic, partition: t.Partitions[0].Partition}, true
 		}
 	}
-	return subject{}, false
+	return partitionRef{}, false
 }
 
-func (s *shared) askAll(ctx context.Context, all ...*question) error {
-	asked := map[subject]*question{}
-	all = slices.DeleteFunc(all, func(q *question) bool { // a request may name a partition only once
-		if asked[q.about] == nil {
-			asked[q.about] = q
+func (s *combiningBroker) sendCombined(ctx context.Context, all ...*partitionRequest) error {
+	byPartition := map[partitionRef]*partitionRequest{}
+	all = slices.DeleteFunc(all, func(q *partitionRequest) bool { // A request may contain each partition only once.
+		if byPartition[q.partition] == nil {
+			byPartition[q.partition] = q
 		}
-		return asked[q.about] != q
+		return byPartition[q.partition] != q
 	})
 	if len(all) < 2 {
 		return nil
 	}
-	resp, err := s.send(ctx, merged(all))
+	resp, err := s.send(ctx, mergeRequests(all))
 	if err != nil {
 		return err
 	}
-	split(resp, func(about subject, good bool, answer kmsg.Response) {
-		if q := asked[about]; q != nil && good {
-			answer.SetVersion(resp.GetVersion())
-			q.answer = answer
+	splitResponse(resp, func(about partitionRef, good bool, partResp kmsg.Response) {
+		if q := byPartition[about]; q != nil && good {
+			partResp.SetVersion(resp.GetVersion())
+			q.resp = partResp
 		}
 	})
 	return nil
 }
 
-// merged returns one request for questions of one kind, with one entry for each topic.
-func merged(all []*question) kmsg.Request {
-	places := map[subject]int{}
-	place := func(q *question) (i int, known bool) {
-		topic := subject{topic: q.about.topic, id: q.about.id}
+// mergeRequests combines single-partition requests of the same kind into one request, with one entry for each topic.
+func mergeRequests(all []*partitionRequest) kmsg.Request {
+	places := map[partitionRef]int{}
+	place := func(q *partitionRequest) (i int, known bool) {
+		topic := partitionRef{topic: q.partition.topic, id: q.partition.id}
 		i, known = places[topic]
 		if !known {
 			i = len(places)
@@ -181,22 +191,23 @@ func merged(all []*question) kmsg.Request {
 		case *kmsg.ListOffsetsRequest:
 			req = offsets
 			if !known {
-				offsets.Topics = append(offsets.Topics, kmsg.ListOffsetsRequestTopic{Topic: q.about.topic})
+				offsets.Topics = append(offsets.Topics, kmsg.ListOffsetsRequestTopic{Topic: q.partition.topic})
 			}
 			offsets.Topics[i].Partitions = append(offsets.Topics[i].Partitions, r.Topics[0].Partitions[0])
 		case *kmsg.OffsetForLeaderEpochRequest:
 			req = epochs
 			if !known {
-				epochs.Topics = append(epochs.Topics, kmsg.OffsetForLeaderEpochRequestTopic{Topic: q.about.topic})
+				epochs.Topics = append(epochs.Topics, kmsg.OffsetForLeaderEpochRequestTopic{Topic: q.partition.topic})
 			}
 			epochs.Topics[i].Partitions = append(epochs.Topics[i].Partitions, r.Topics[0].Partitions[0])
 		case *kmsg.FetchRequest:
 			req = fetch
 			if !known {
-				fetch.Topics = append(fetch.Topics, kmsg.FetchRequestTopic{Topic: q.about.topic, TopicID: q.about.id})
+				fetch.Topics = append(fetch.Topics, kmsg.FetchRequestTopic{Topic: q.partition.topic, TopicID: q.partition.id})
 			}
 			p := r.Topics[0].Partitions[0]
-			p.PartitionMaxBytes = sharedPartitionBytes // only the first partition gets a batch above its limit (KIP-74)
+			// Only the first partition of a Fetch gets a batch that exceeds this limit (KIP-74).
+			p.PartitionMaxBytes = sharedPartitionBytes
 			fetch.Topics[i].Partitions = append(fetch.Topics[i].Partitions, p)
 		}
 	}
@@ -204,22 +215,23 @@ func merged(all []*question) kmsg.Request {
 	return req
 }
 
-// split calls each with an answer for every partition. A Fetch is good only with a whole batch, because the other
-// partitions may have used up the answer's size.
-func split(resp kmsg.Response, each func(about subject, good bool, answer kmsg.Response)) {
+// splitResponse splits a combined response into one response for each partition, and passes these to each. good reports whether the
+// partition's response is usable. A Fetch response is usable only if it contains a whole batch, because the other partitions may have used
+// up the size limit.
+func splitResponse(resp kmsg.Response, each func(about partitionRef, good bool, partResp kmsg.Response)) {
 	switch r := resp.(type) {
 	case *kmsg.ListOffsetsResponse:
 		for _, t := range r.Topics {
 			for i, p := range t.Partitions {
 				one := []kmsg.ListOffsetsResponseTopic{{Topic: t.Topic, Partitions: t.Partitions[i : i+1]}}
-				each(subject{topic: t.Topic, partition: p.Partition}, p.ErrorCode == 0, &kmsg.ListOffsetsResponse{Topics: one})
+				each(partitionRef{topic: t.Topic, partition: p.Partition}, p.ErrorCode == 0, &kmsg.ListOffsetsResponse{Topics: one})
 			}
 		}
 	case *kmsg.OffsetForLeaderEpochResponse:
 		for _, t := range r.Topics {
 			for i, p := range t.Partitions {
 				one := []kmsg.OffsetForLeaderEpochResponseTopic{{Topic: t.Topic, Partitions: t.Partitions[i : i+1]}}
-				each(subject{topic: t.Topic, partition: p.Partition}, p.ErrorCode == 0, &kmsg.OffsetForLeaderEpochResponse{Topics: one})
+				each(partitionRef{topic: t.Topic, partition: p.Partition}, p.ErrorCode == 0, &kmsg.OffsetForLeaderEpochResponse{Topics: one})
 			}
 		}
 	case *kmsg.FetchResponse:
@@ -228,7 +240,7 @@ func split(resp kmsg.Response, each func(about subject, good bool, answer kmsg.R
 				p := &t.Partitions[i]
 				one := []kmsg.FetchResponseTopic{{Topic: t.Topic, TopicID: t.TopicID, Partitions: t.Partitions[i : i+1]}}
 				b, _, err := protocol.NextBatch(p.RecordBatches)
-				each(subject{t.Topic, t.TopicID, p.Partition},
+				each(partitionRef{t.Topic, t.TopicID, p.Partition},
 					p.ErrorCode == 0 && err == nil && len(b) > 0, &kmsg.FetchResponse{Topics: one})
 			}
 		}

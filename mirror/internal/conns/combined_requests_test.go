@@ -46,7 +46,7 @@ func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
 	})
 	pool := NewPool((&kconn.Dialer{RequestTimeout: time.Minute}).Init())
 	defer pool.Close()
-	pool.questions.Linger = 100 * time.Millisecond
+	pool.combiner.Linger = 100 * time.Millisecond
 
 	for _, byID := range []bool{false, true} {
 		requests.Store(0)
@@ -85,8 +85,8 @@ func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
 func TestHalfABatchIsNoSharedAnswer(t *testing.T) {
 	parts := []kmsg.FetchResponseTopicPartition{{}, {RecordBatches: []byte{11: 200, 16: 2, 99: 0}}}
 	var good []bool
-	split(&kmsg.FetchResponse{
+	splitResponse(&kmsg.FetchResponse{
 		Topics: []kmsg.FetchResponseTopic{{Partitions: parts}},
-	}, func(_ subject, ok bool, _ kmsg.Response) { good = append(good, ok) })
+	}, func(_ partitionRef, ok bool, _ kmsg.Response) { good = append(good, ok) })
 	require.Equal(t, []bool{false, false}, good)
 }

@@ -1,8 +1,8 @@
-// Package conns makes the mirror's occasional requests to the brokers of either
-// cluster. Fetchers and writers, which carry the records, have their own connections.
+// Package conns sends the mirror's occasional requests to the brokers of either cluster. The fetchers and writers, which transfer the
+// records, have their own connections.
 //
 //   - pool.go lends connections.
-//   - query.go asks about one partition, or reads it.
-//   - ends.go asks for the ends of many partitions in one request.
-//   - zeroloss_client.go gives protected partitions a client of their own.
+//   - query.go has the requests that look up offsets in one partition, or read the partition.
+//   - offset_lookups.go looks up the start or end offsets of many partitions in one request.
+//   - zeroloss_client.go provides a separate Kafka client for the partitions that zero_loss protects.
 package conns

@@ -11,28 +11,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Ends combines questions about the ends of logs. Questions that arrive while a request to the broker is in flight
-// share the next request, so starting thousands of partitions takes only a few.
-type Ends struct {
+// OffsetLookups combines concurrent look-ups of partitions' start and end offsets into shared ListOffsets requests. Look-ups that arrive
+// while a request to the broker is in flight share the next request. So starting to mirror thousands of partitions takes only a few
+// requests.
+type OffsetLookups struct {
 	pool *Pool
 
-	mu    sync.Mutex
-	lines map[endKind]*endLine
+	mu     sync.Mutex
+	queues map[lookupKind]*lookupQueue
 }
 
-type endKind struct {
-	addr string
-	mark logread.Which
+// lookupKind is the key by which offset look-ups are grouped into one ListOffsets request: the broker's address, and which offset is
+// wanted, such as the high watermark.
+type lookupKind struct {
+	addr  string
+	which logread.Which
 }
 
-// endLine holds the waiting questions of one kind, oldest first. While asking is set, one caller has a request in
-// flight. When that returns, the first caller in the line asks for all that are waiting.
-type endLine struct {
-	asking  bool
-	waiting []*endLook
+// lookupQueue holds the offset look-ups that wait for the next shared ListOffsets request to one broker, oldest first. While inFlight is
+// set, one caller has a request in flight. When that request returns, the first caller in the queue sends the next request for all waiting
+// callers.
+type lookupQueue struct {
+	inFlight bool
+	waiting  []*offsetLookup
 }
 
-type endLook struct {
+// offsetLookup is one caller's look-up of an offset in one partition, which is sent as part of a shared ListOffsets request. It also
+// receives the result.
+type offsetLookup struct {
 	k     partkey.Key
 	epoch int32
 	turn  chan struct{} // closed when this caller must send the next request
@@ -41,48 +47,49 @@ type endLook struct {
 	err   error
 }
 
-// maxLooks bounds one request.
-const maxLooks = 1000
+// maxLookups is the maximum number of partitions in one request.
+const maxLookups = 1000
 
-// errAskAlone means that a shared request failed. The partition may still get an answer on its own.
-var errAskAlone = errors.New("the question for many partitions at once failed")
+// errRetrySeparately means that a shared request failed. A separate request for the partition may still succeed.
+var errRetrySeparately = errors.New("the question for many partitions at once failed")
 
-// NewEnds returns an Ends that sends its requests through pool.
-func NewEnds(pool *Pool) *Ends {
-	return &Ends{pool: pool, lines: map[endKind]*endLine{}}
+// NewOffsetLookups returns an OffsetLookups that sends its requests through pool.
+func NewOffsetLookups(pool *Pool) *OffsetLookups {
+	return &OffsetLookups{pool: pool, queues: map[lookupKind]*lookupQueue{}}
 }
 
-// Look is [ListOffset] in a shared request. The caller must not hold a connection of the pool.
-func (e *Ends) Look(ctx context.Context, addr, topic string, partition, epoch int32, m logread.Which) (int64, error) {
-	return e.ask(ctx, endKind{addr, m}, partkey.Of(topic, partition), epoch)
+// ListOffset returns the offset of a partition that m selects, such as the high watermark. The request is shared with other callers. The
+// caller must not hold a connection of the pool.
+func (e *OffsetLookups) ListOffset(ctx context.Context, addr, topic string, partition, epoch int32, m logread.Which) (int64, error) {
+	return e.lookUp(ctx, lookupKind{addr, m}, partkey.Of(topic, partition), epoch)
 }
 
-// Stable is [StableOffset] in a shared request.
-func (e *Ends) Stable(ctx context.Context, addr, topic string, partition, epoch int32) (int64, error) {
-	return e.ask(ctx, endKind{addr, logread.Stable}, partkey.Of(topic, partition), epoch)
+// StableOffset returns a partition's last stable offset. The request is shared with other callers.
+func (e *OffsetLookups) StableOffset(ctx context.Context, addr, topic string, partition, epoch int32) (int64, error) {
+	return e.lookUp(ctx, lookupKind{addr, logread.Stable}, partkey.Of(topic, partition), epoch)
 }
 
-func (e *Ends) ask(ctx context.Context, kind endKind, k partkey.Key, epoch int32) (int64, error) {
-	x := &endLook{k: k, epoch: epoch, turn: make(chan struct{}), done: make(chan struct{})}
-	if !e.queue(kind, x) {
+func (e *OffsetLookups) lookUp(ctx context.Context, kind lookupKind, k partkey.Key, epoch int32) (int64, error) {
+	x := &offsetLookup{k: k, epoch: epoch, turn: make(chan struct{}), done: make(chan struct{})}
+	if !e.enqueue(kind, x) {
 		select {
 		case <-x.done:
 			return x.result(ctx, e.pool, kind)
 		case <-x.turn:
 		case <-ctx.Done():
-			if !e.leave(kind, x) {
-				e.next(kind) // the turn had just come, and must be passed on
+			if !e.dequeue(kind, x) {
+				e.passTurn(kind) // This caller had just been chosen to send the next request, so another caller must be chosen.
 			}
 			return 0, context.Cause(ctx)
 		}
 	}
-	list := e.take(kind)
-	// The whole line waits for this request, so it must not queue for a connection.
-	err := e.pool.Long(ctx, kind.addr, func(c *kconn.Conn) error { return askEnds(ctx, c, kind, list) })
-	e.next(kind)
+	list := e.takeBatch(kind)
+	// All callers in the queue wait for this request, so the request must not wait for a free connection.
+	err := e.pool.WithUnlimited(ctx, kind.addr, func(c *kconn.Conn) error { return sendLookups(ctx, c, kind, list) })
+	e.passTurn(kind)
 	for _, y := range list {
 		if err != nil {
-			y.err = errAskAlone
+			y.err = errRetrySeparately
 		}
 		close(y.done)
 	}
@@ -92,69 +99,69 @@ func (e *Ends) ask(ctx context.Context, kind endKind, k partkey.Key, epoch int32
 	return x.result(ctx, e.pool, kind)
 }
 
-// result returns the answer. If the shared request failed, it asks again for this partition alone.
-func (x *endLook) result(ctx context.Context, pool *Pool, kind endKind) (off int64, err error) {
-	if !errors.Is(x.err, errAskAlone) {
+// result returns the offset that was looked up. If the shared request failed, result sends a separate request for this partition.
+func (x *offsetLookup) result(ctx context.Context, pool *Pool, kind lookupKind) (off int64, err error) {
+	if !errors.Is(x.err, errRetrySeparately) {
 		return x.off, x.err
 	}
 	err = pool.With(ctx, kind.addr, func(c *kconn.Conn) error {
-		off, err = ListOffset(ctx, c, x.k.Topic, x.k.Partition, x.epoch, kind.mark)
+		off, err = ListOffset(ctx, c, x.k.Topic, x.k.Partition, x.epoch, kind.which)
 		return err
 	})
 	return off, err
 }
 
-// queue adds x to its line, and reports whether x must send a request at once.
-func (e *Ends) queue(kind endKind, x *endLook) (first bool) {
+// enqueue adds x to its queue, and reports whether x's caller must send a request at once.
+func (e *OffsetLookups) enqueue(kind lookupKind, x *offsetLookup) (first bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	l := e.lines[kind]
+	l := e.queues[kind]
 	if l == nil {
-		l = &endLine{}
-		e.lines[kind] = l
+		l = &lookupQueue{}
+		e.queues[kind] = l
 	}
 	l.waiting = append(l.waiting, x)
-	first = !l.asking
-	l.asking = true
+	first = !l.inFlight
+	l.inFlight = true
 	return first
 }
 
-// take removes the questions for the next request from the line, at most one for each partition.
-func (e *Ends) take(kind endKind) (list []*endLook) {
+// takeBatch removes the look-ups for the next request from the queue, at most one for each partition.
+func (e *OffsetLookups) takeBatch(kind lookupKind) (list []*offsetLookup) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	l := e.lines[kind]
+	l := e.queues[kind]
 	seen := map[partkey.Key]bool{}
-	var left []*endLook
+	var rest []*offsetLookup
 	for _, x := range l.waiting {
-		if seen[x.k] || len(list) == maxLooks {
-			left = append(left, x)
+		if seen[x.k] || len(list) == maxLookups {
+			rest = append(rest, x)
 			continue
 		}
 		seen[x.k] = true
 		list = append(list, x)
 	}
-	l.waiting = left
+	l.waiting = rest
 	return list
 }
 
-// next passes the turn to the first waiting caller.
-func (e *Ends) next(kind endKind) {
+// passTurn tells the first caller in the queue to send the next request.
+func (e *OffsetLookups) passTurn(kind lookupKind) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	l := e.lines[kind]
+	l := e.queues[kind]
 	if len(l.waiting) == 0 {
-		delete(e.lines, kind)
+		delete(e.queues, kind)
 		return
 	}
 	close(l.waiting[0].turn)
 }
 
-// leave takes x out of its line. It returns false if x had already been given the turn.
-func (e *Ends) leave(kind endKind, x *endLook) bool {
+// dequeue removes x from its queue. It returns false if x's caller had already been chosen to send the next request.
+func (e *OffsetLookups) dequeue(kind lookupKind, x *offsetLookup) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	l := e.lines[kind]
+	l := e.queues[kind]
 	if l == nil {
 		return true
 	}
@@ -169,54 +176,56 @@ func (e *Ends) leave(kind endKind, x *endLook) bool {
 	}
 }
 
-// askEnds sends one ListOffsets request for list. It returns the error of the request, and stores each partition's
-// result in its element.
-func askEnds(ctx context.Context, c *kconn.Conn, kind endKind, list []*endLook) error {
+// sendLookups sends one ListOffsets request for all look-ups in list, and stores each partition's result in its look-up. It returns the
+// error of the request as a whole.
+func sendLookups(ctx context.Context, c *kconn.Conn, kind lookupKind, list []*offsetLookup) error {
 	parts := make([]Target, len(list))
 	for i, x := range list {
 		parts[i] = Target{Topic: x.k.Topic, Partition: x.k.Partition, Epoch: x.epoch}
 	}
-	answers, err := logread.Offsets(ctx, c, kind.mark, parts...)
-	for i, a := range answers {
+	results, err := logread.Offsets(ctx, c, kind.which, parts...)
+	for i, a := range results {
 		list[i].off = a.Offset
 		list[i].err = a.Err
 	}
 	return err
 }
 
-// Waiting returns how many calls of Look wait for the next request to addr.
-func (e *Ends) Waiting(addr string, m logread.Which) int { return e.waitingLooks(endKind{addr, m}) }
+// Waiting returns how many calls of [OffsetLookups.ListOffset] wait for the next request to addr.
+func (e *OffsetLookups) Waiting(addr string, m logread.Which) int {
+	return e.queueLen(lookupKind{addr, m})
+}
 
-func (e *Ends) waitingLooks(kind endKind) int {
+func (e *OffsetLookups) queueLen(kind lookupKind) int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if l := e.lines[kind]; l != nil {
+	if l := e.queues[kind]; l != nil {
 		return len(l.waiting)
 	}
 	return 0
 }
 
-// End is a partition's high watermark, or the reason why it is not known.
-type End struct {
+// HighWatermark is the result of looking up one partition's high watermark: the offset, or the error that prevented the look-up.
+type HighWatermark struct {
 	Offset int64
 	Err    error
 }
 
-// HighWatermarks asks the broker at addr about partitions that it leads, and
-// returns one End for each. Unlike [Ends], it shares no request with other callers.
-func (p *Pool) HighWatermarks(ctx context.Context, addr string, parts []Target) []End {
-	ends := make([]End, 0, len(parts))
-	for some := range slices.Chunk(parts, maxLooks) {
-		list := make([]*endLook, len(some))
+// HighWatermarks returns the high watermark of each partition in parts, all of which the broker at addr must lead. Unlike [OffsetLookups],
+// it shares no request with other callers.
+func (p *Pool) HighWatermarks(ctx context.Context, addr string, parts []Target) []HighWatermark {
+	ends := make([]HighWatermark, 0, len(parts))
+	for some := range slices.Chunk(parts, maxLookups) {
+		list := make([]*offsetLookup, len(some))
 		for i, t := range some {
-			list[i] = &endLook{k: partkey.Of(t.Topic, t.Partition), epoch: t.Epoch}
+			list[i] = &offsetLookup{k: partkey.Of(t.Topic, t.Partition), epoch: t.Epoch}
 		}
-		err := p.Long(ctx, addr, func(c *kconn.Conn) error { return askEnds(ctx, c, endKind{mark: Latest}, list) })
+		err := p.WithUnlimited(ctx, addr, func(c *kconn.Conn) error { return sendLookups(ctx, c, lookupKind{which: Latest}, list) })
 		for _, x := range list {
 			if err != nil {
 				x.err = err
 			}
-			ends = append(ends, End{x.off, x.err})
+			ends = append(ends, HighWatermark{x.off, x.err})
 		}
 	}
 	return ends

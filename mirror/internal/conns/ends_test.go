@@ -26,7 +26,7 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // looks starts a broker with n partitions at leader epoch 0. Partition p ends at
 // p and is stable up to half of that. An error of onList closes the connection.
-func looks(t *testing.T, n int32, onList func(*kmsg.ListOffsetsRequest) error) (*Ends, string) {
+func looks(t *testing.T, n int32, onList func(*kmsg.ListOffsetsRequest) error) (*OffsetLookups, string) {
 	c := fakekafka.Start(t, kfake.NumBrokers(1))
 	c.ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
@@ -60,7 +60,7 @@ func looks(t *testing.T, n int32, onList func(*kmsg.ListOffsetsRequest) error) (
 	})
 	pool := NewPool((&kconn.Dialer{RequestTimeout: time.Minute}).Init())
 	t.Cleanup(pool.Close)
-	return NewEnds(pool), c.ListenAddrs()[0]
+	return NewOffsetLookups(pool), c.ListenAddrs()[0]
 }
 
 // asks is how many partitions a request asks for.
@@ -86,13 +86,13 @@ func TestEndsAreAskedTogether(t *testing.T) {
 				}
 				return nil
 			})
-			kind := endKind{addr, Latest}
+			kind := lookupKind{addr, Latest}
 			if stable {
-				kind.mark = logread.Stable
+				kind.which = logread.Stable
 			}
 			var wg sync.WaitGroup
 			ask := func(p, epoch int32) {
-				off, err := e.ask(t.Context(), kind, partkey.Of("t", p), epoch)
+				off, err := e.lookUp(t.Context(), kind, partkey.Of("t", p), epoch)
 				want := int64(p)
 				if stable {
 					want /= 2
@@ -109,7 +109,7 @@ func TestEndsAreAskedTogether(t *testing.T) {
 			for p := range int32(n) {
 				wg.Go(func() { ask(p, p%7&^1) }) // some under an epoch that the broker doesn't know
 			}
-			require.Eventually(t, func() bool { return e.waitingLooks(kind) == n }, time.Minute, 2*time.Millisecond, "all wait")
+			require.Eventually(t, func() bool { return e.queueLen(kind) == n }, time.Minute, 2*time.Millisecond, "all wait")
 			close(release)
 			wg.Wait()
 			require.Equal(t, int32(2), requests.Load())
@@ -118,7 +118,7 @@ func TestEndsAreAskedTogether(t *testing.T) {
 				wg.Go(func() { ask(5, 0) })
 			}
 			wg.Wait()
-			require.Empty(t, e.lines)
+			require.Empty(t, e.queues)
 		})
 	}
 }
@@ -135,7 +135,7 @@ func TestEndsAreAskedAloneAfterAnError(t *testing.T) {
 	var wg sync.WaitGroup
 	for p := range int32(40) {
 		wg.Go(func() {
-			off, err := e.Look(t.Context(), addr, "t", p, 0, Latest)
+			off, err := e.ListOffset(t.Context(), addr, "t", p, 0, Latest)
 			require.NoError(t, err)
 			require.Equal(t, int64(p), off)
 		})
@@ -148,11 +148,11 @@ func TestEndsAreAskedAloneAfterAnError(t *testing.T) {
 func TestEndsDontWaitForConnections(t *testing.T) {
 	e, addr := looks(t, 2, nil)
 	for range lookupConns {
-		done, err := e.pool.turn(t.Context(), addr)
+		done, err := e.pool.acquireSlot(t.Context(), addr)
 		require.NoError(t, err)
 		defer done()
 	}
-	off, err := e.Look(t.Context(), addr, "t", 1, 0, Latest)
+	off, err := e.ListOffset(t.Context(), addr, "t", 1, 0, Latest)
 	require.NoError(t, err)
 	require.Equal(t, int64(1), off)
 }
@@ -162,7 +162,7 @@ func TestLookUpsWaitOnlyForTheirOwnPriority(t *testing.T) {
 	e, addr := looks(t, 2, nil)
 	for _, level := range []priority.Level{priority.Ordinary, priority.CatchingUp} {
 		for range lookupConns {
-			done, err := e.pool.turn(priority.With(t.Context(), level), addr)
+			done, err := e.pool.acquireSlot(priority.With(t.Context(), level), addr)
 			require.NoError(t, err)
 			defer done()
 		}
@@ -191,7 +191,7 @@ func TestEndsCallersGiveUp(t *testing.T) {
 			if !patient {
 				time.AfterFunc(time.Duration(rand.IntN(3000))*time.Microsecond, cancel)
 			}
-			off, err := e.Look(ctx, addr, "t", p, 0, Latest)
+			off, err := e.ListOffset(ctx, addr, "t", p, 0, Latest)
 			if err == nil {
 				require.Equal(t, int64(p), off)
 				return
@@ -201,38 +201,38 @@ func TestEndsCallersGiveUp(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	require.Empty(t, e.lines)
+	require.Empty(t, e.queues)
 }
 
 // A caller that gives up in the moment its turn comes passes it on.
 func TestEndsTurnIsPassedOn(t *testing.T) {
 	e, addr := looks(t, 3, nil)
-	kind := endKind{addr, Latest}
+	kind := lookupKind{addr, Latest}
 	for range 20 {
-		require.True(t, e.queue(kind, &endLook{k: partkey.Of("t", 0)}))
-		require.Len(t, e.take(kind), 1) // its request is on its way
+		require.True(t, e.enqueue(kind, &offsetLookup{k: partkey.Of("t", 0)}))
+		require.Len(t, e.takeBatch(kind), 1) // its request is on its way
 		gone, leave := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { _, _ = e.ask(gone, kind, partkey.Of("t", 1), 0) })
-		require.Eventually(t, func() bool { return e.waitingLooks(kind) == 1 }, time.Minute, 2*time.Millisecond, "one waits")
+		wg.Go(func() { _, _ = e.lookUp(gone, kind, partkey.Of("t", 1), 0) })
+		require.Eventually(t, func() bool { return e.queueLen(kind) == 1 }, time.Minute, 2*time.Millisecond, "one waits")
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			off, err := e.ask(ctx, kind, partkey.Of("t", 2), 0)
+			off, err := e.lookUp(ctx, kind, partkey.Of("t", 2), 0)
 			require.NoError(t, err)
 			require.Equal(t, int64(2), off)
 		})
-		require.Eventually(t, func() bool { return e.waitingLooks(kind) == 2 }, time.Minute, 2*time.Millisecond, "two wait")
+		require.Eventually(t, func() bool { return e.queueLen(kind) == 2 }, time.Minute, 2*time.Millisecond, "two wait")
 		leave()
 		e.mu.Lock()
-		if l := e.lines[kind]; l.waiting[0].k.Partition == 1 { // it has not left yet
+		if l := e.queues[kind]; l.waiting[0].k.Partition == 1 { // it has not left yet
 			close(l.waiting[0].turn)
 			e.mu.Unlock()
 		} else {
 			e.mu.Unlock()
-			e.next(kind)
+			e.passTurn(kind)
 		}
 		wg.Wait()
-		require.Empty(t, e.lines)
+		require.Empty(t, e.queues)
 	}
 }

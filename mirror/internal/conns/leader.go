@@ -8,19 +8,19 @@ type Leader struct {
 	Broker int32 // -1 if there is no leader
 	Addr   string
 	Epoch  int32
-	ID     ledger.ID // of the topic; zero if the cluster has no topic ids
+	ID     ledger.ID // the topic's id; zero if the cluster has no topic ids
 }
 
-// Of names partition p of a topic for a request to this leader.
-func (l Leader) Of(topic string, p int32) Target {
+// Target returns the Target for a request to this leader about partition p of a topic.
+func (l Leader) Target(topic string, p int32) Target {
 	return Target{Topic: topic, TopicID: l.ID, Partition: p, Epoch: l.Epoch}
 }
 
-// NoLeader is what is known of a partition that the metadata lacks.
+// NoLeader returns the Leader value for a partition that is missing from the metadata.
 func NoLeader() Leader { return Leader{Broker: -1, Epoch: -1} }
 
-// Older reports whether l comes from a broker whose metadata lags behind that of the other.
-func (l Leader) Older(other Leader) bool {
-	sameTopic := l.Known && other.Known && l.ID == other.ID // A topic that was created again counts its epochs anew.
+// OlderThan reports whether l comes from older metadata than other does, which means that l has a lower leader epoch for the same topic.
+func (l Leader) OlderThan(other Leader) bool {
+	sameTopic := l.Known && other.Known && l.ID == other.ID // The epochs of a re-created topic begin at 0 again.
 	return sameTopic && l.Epoch < other.Epoch
 }

@@ -12,84 +12,89 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
-// lookupConns limits the concurrent look-ups of one priority at one broker, and the idle connections to it. Thousands of
-// partitions that start together take turns.
+// lookupConns is the maximum number of concurrent look-ups of one priority at one broker, and also of idle connections to one broker. When
+// thousands of partitions start together, their look-ups wait for a free connection.
 const lookupConns = 16
 
-// Pool lends connections for look-ups and re-reads. After a failed dial, all callers get that error for a moment
-// instead of dialling again.
+// Pool is a pool of connections to a cluster's brokers, for the mirror's occasional requests, such as looking up offsets or reading a log
+// again. After a failed dial, all callers get that dial's error for a short time instead of dialling again.
 type Pool struct {
-	*stock
-	questions coalesce.Lines[questionKind, *question]
-	lent      map[turns]chan struct{} // a token for each connection in use; the stock's mu guards it
+	*connStore
+	combiner coalesce.Batcher[requestKind, *partitionRequest]
+	// slots has a semaphore for each broker and priority, with a token for each connection in use. connStore.mu guards the map.
+	slots map[slotKey]chan struct{}
 }
 
-// stock holds the connections that are not lent.
-type stock struct {
+// connStore holds the idle and spare broker connections of a [Pool], and the recent dial errors. Several pools can share one connStore.
+type connStore struct {
 	d   *kconn.Dialer
-	way atomic.Int64 // see Way
+	rtt atomic.Int64 // the result of Pool.RoundTrip
 
-	mu     sync.Mutex
-	closed bool
-	idle   map[string][]*kconn.Conn
-	least  map[string]int // the fewest idle ones at an address since the last Trim
-	down   map[string]downUntil
-	offers map[string]versions  // those of the newest connection to an address
-	spare  map[string]spareConn // opened ahead for the first fetcher
+	mu           sync.Mutex
+	closed       bool
+	idle         map[string][]*kconn.Conn
+	minIdle      map[string]int // for each address, the lowest number of idle connections since the last Trim
+	dialFailures map[string]dialFailure
+	apiVersions  map[string]versionFunc // for each address, the API versions of the newest connection
+	spare        map[string]spareConn   // connections opened in advance for the first fetcher
 }
 
-// versions is [kconn.Conn.Version].
-type versions func(key, lo, hi int16) (int16, error)
+// versionFunc is a function that picks the version of a Kafka API to use with one broker, between lo and hi. It is the method
+// [kconn.Conn.Version] of a connection to that broker.
+type versionFunc func(key, lo, hi int16) (int16, error)
 
-// turns names the look-ups that wait for each other.
-type turns struct {
+// slotKey identifies the look-ups that share one limit on concurrent connections: the look-ups for the same broker with the same priority.
+type slotKey struct {
 	addr  string
 	level priority.Level
 }
 
+// spareConn is a broker connection that was opened in advance, so that the mirror's first Fetch needn't wait for a dial. It includes the
+// time at which it was opened.
 type spareConn struct {
 	c  *kconn.Conn
 	at time.Time
 }
 
-type downUntil struct {
-	at  time.Time
-	err error
+// dialFailure is the error of a failed dial to a broker, and the time until which the pool returns this error instead of dialling again.
+type dialFailure struct {
+	until time.Time
+	err   error
 }
 
-// downFor is how long the error of a failed dial is reused.
-const downFor = 200 * time.Millisecond
+// dialFailureTTL is how long the error of a failed dial is reused.
+const dialFailureTTL = 200 * time.Millisecond
 
 // NewPool returns an empty pool that connects through d.
 func NewPool(d *kconn.Dialer) *Pool {
-	return poolOf(&stock{
-		d:      d,
-		offers: map[string]versions{},
-		least:  map[string]int{},
-		idle:   map[string][]*kconn.Conn{},
-		down:   map[string]downUntil{},
-		spare:  map[string]spareConn{},
+	return poolOf(&connStore{
+		d:            d,
+		apiVersions:  map[string]versionFunc{},
+		minIdle:      map[string]int{},
+		idle:         map[string][]*kconn.Conn{},
+		dialFailures: map[string]dialFailure{},
+		spare:        map[string]spareConn{},
 	})
 }
 
-// Beside returns a pool that lends the same connections, and is closed together with p. The look-ups of the two never wait
-// for each other.
-func (p *Pool) Beside() *Pool { return poolOf(p.stock) }
+// WithOwnLimit returns a second pool that lends the same connections as p, and is closed together with p. Each pool has its own limit on
+// concurrent look-ups, so the look-ups of one pool never wait for those of the other.
+func (p *Pool) WithOwnLimit() *Pool { return poolOf(p.connStore) }
 
-func poolOf(s *stock) *Pool {
-	p := &Pool{stock: s, lent: map[turns]chan struct{}{}}
-	p.questions.Linger = sharedLinger
+func poolOf(s *connStore) *Pool {
+	p := &Pool{connStore: s, slots: map[slotKey]chan struct{}{}}
+	p.combiner.Linger = sharedLinger
 	return p
 }
 
-// turn waits until a connection to addr may be lent. done ends the turn.
-func (p *Pool) turn(ctx context.Context, addr string) (done func(), err error) {
-	k := turns{addr, priority.Of(ctx)}
+// acquireSlot waits until the limit on concurrent look-ups at addr allows another look-up. done releases the slot.
+func (p *Pool) acquireSlot(ctx context.Context, addr string) (done func(), err error) {
+	k := slotKey{addr, priority.Of(ctx)}
 	p.mu.Lock()
-	lent := p.lent[k]
+	lent := p.slots[k]
 	if lent == nil {
 		lent = make(chan struct{}, lookupConns)
-		p.lent[k] = lent
+		p.slots[k] = lent
 	}
 	p.mu.Unlock()
 	select {
@@ -105,40 +110,40 @@ func (p *Pool) get(ctx context.Context, addr string) (*kconn.Conn, error) {
 	if l := p.idle[addr]; len(l) > 0 {
 		c := l[len(l)-1]
 		p.idle[addr] = l[:len(l)-1]
-		p.least[addr] = min(p.least[addr], len(l)-1)
+		p.minIdle[addr] = min(p.minIdle[addr], len(l)-1)
 		p.mu.Unlock()
 		return c, nil
 	}
-	if d, ok := p.down[addr]; ok {
-		if time.Now().Before(d.at) {
+	if d, ok := p.dialFailures[addr]; ok {
+		if time.Now().Before(d.until) {
 			p.mu.Unlock()
 			return nil, d.err
 		}
-		delete(p.down, addr)
+		delete(p.dialFailures, addr)
 	}
 	p.mu.Unlock()
 	c, err := p.d.Dial(ctx, addr)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err == nil {
-		p.offers[addr] = c.Version
+		p.apiVersions[addr] = c.Version
 	} else if ctx.Err() == nil {
-		p.down[addr] = downUntil{time.Now().Add(downFor), err}
-		delete(p.offers, addr)
+		p.dialFailures[addr] = dialFailure{time.Now().Add(dialFailureTTL), err}
+		delete(p.apiVersions, addr)
 	}
 	return c, err
 }
 
-// Way returns the shortest round trip of the connection that was lent last, or 0.
-func (p *Pool) Way() time.Duration { return time.Duration(p.way.Load()) }
+// RoundTrip returns the shortest round-trip time measured on the connection that was last returned to the pool, or 0.
+func (p *Pool) RoundTrip() time.Duration { return time.Duration(p.rtt.Load()) }
 
 // Warm opens two connections to addr ahead of time: one for look-ups, and a spare one for the first fetcher.
 func (p *Pool) Warm(ctx context.Context, addr string) {
 	var both sync.WaitGroup
 	both.Go(func() {
-		if done, err := p.turn(ctx, addr); err == nil {
+		if done, err := p.acquireSlot(ctx, addr); err == nil {
 			defer done()
-			if c, err := p.get(ctx, addr); err == nil { // the first real request reports any error
+			if c, err := p.get(ctx, addr); err == nil { // An error is ignored, because the first real request will report it.
 				p.put(c)
 			}
 		}
@@ -157,10 +162,10 @@ func (p *Pool) Warm(ctx context.Context, addr string) {
 	both.Wait()
 }
 
-// spareFor is how long a spare connection is trusted, because brokers close idle ones.
-const spareFor = 30 * time.Second
+// spareTTL is how long a spare connection stays usable. Brokers close connections that are idle for long.
+const spareTTL = 30 * time.Second
 
-// TakeSpare hands over the spare connection to addr, or returns nil.
+// TakeSpare removes the spare connection to addr from the pool and returns it. It returns nil if there is no usable spare connection.
 func (p *Pool) TakeSpare(addr string) *kconn.Conn {
 	p.mu.Lock()
 	s, ok := p.spare[addr]
@@ -169,7 +174,7 @@ func (p *Pool) TakeSpare(addr string) *kconn.Conn {
 	switch {
 	case !ok:
 		return nil
-	case s.c.Closed() || time.Since(s.at) > spareFor:
+	case s.c.Closed() || time.Since(s.at) > spareTTL:
 		s.c.Close()
 		return nil
 	}
@@ -180,7 +185,7 @@ func (p *Pool) put(c *kconn.Conn) {
 	if c == nil || c.Closed() {
 		return
 	}
-	p.way.Store(int64(c.RTT()))
+	p.rtt.Store(int64(c.RTT()))
 	p.mu.Lock()
 	if !p.closed && len(p.idle[c.Addr()]) < lookupConns {
 		p.idle[c.Addr()] = append(p.idle[c.Addr()], c)
@@ -192,19 +197,19 @@ func (p *Pool) put(c *kconn.Conn) {
 	}
 }
 
-// Trim closes the connections that nobody has needed since its last call, but for one to each address. It closes the spare ones
-// that are too old as well.
+// Trim closes the idle connections that have not been used since the last call of Trim, but keeps one connection to each address. It also
+// closes the spare connections that are too old.
 func (p *Pool) Trim() {
 	var needless []*kconn.Conn
 	p.mu.Lock()
 	for addr, l := range p.idle {
-		n := max(min(p.least[addr], len(l)-1), 0) // the first ones have lain there longest
+		n := max(min(p.minIdle[addr], len(l)-1), 0) // The first connections have been idle longest.
 		needless = append(needless, l[:n]...)
 		p.idle[addr] = slices.Clone(l[n:])
-		p.least[addr] = len(l) - n
+		p.minIdle[addr] = len(l) - n
 	}
 	for addr, s := range p.spare {
-		if time.Since(s.at) > spareFor {
+		if time.Since(s.at) > spareTTL {
 			needless = append(needless, s.c)
 			delete(p.spare, addr)
 		}
@@ -215,7 +220,7 @@ func (p *Pool) Trim() {
 	}
 }
 
-// Close closes the unused connections. A lent one is closed when it comes back.
+// Close closes the unused connections. A connection that is in use is closed when it is returned to the pool.
 func (p *Pool) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -232,21 +237,20 @@ func (p *Pool) Close() {
 	clear(p.spare)
 }
 
-// With lends a connection to f. If f fails and the connection is broken, f runs again on another one, because the
-// broker may have closed an idle connection. f must therefore be safe to repeat. It must not call With on the same
-// pool, or it might wait for itself.
+// With lends a connection to f. If f fails and the connection is broken, f runs again on another connection, because the broker may have
+// closed an idle connection. f must therefore be safe to repeat. f must not call With on the same pool, because that could deadlock.
 func (p *Pool) With(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
-	done, err := p.turn(ctx, addr)
+	done, err := p.acquireSlot(ctx, addr)
 	if err != nil {
 		return err
 	}
 	defer done()
-	return p.Long(ctx, addr, f)
+	return p.WithUnlimited(ctx, addr, f)
 }
 
-// Long is like With, but doesn't count against the limit of concurrent look-ups. It neither waits for them nor holds
-// them up.
-func (p *Pool) Long(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
+// WithUnlimited is like With, but doesn't count against the limit on concurrent look-ups. So it neither waits for other look-ups nor delays
+// them.
+func (p *Pool) WithUnlimited(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
 	for try := 0; ; try++ {
 		c, err := p.get(ctx, addr)
 		if err != nil {
@@ -259,15 +263,14 @@ func (p *Pool) Long(ctx context.Context, addr string, f func(c *kconn.Conn) erro
 		case err == nil || !broken:
 			return err // The call has succeeded, or its error is not that of a broken connection.
 		case try >= lookupConns:
-			return err // More connections have broken than the pool keeps idle, so the cause is not their age.
+			return err // More connections have broken than the pool keeps idle, so stale idle connections are not the cause.
 		case ctx.Err() != nil:
-			return err // The caller has given up, so there is no further try.
+			return err // The caller's context has ended, so f is not retried.
 		}
 	}
 }
 
-// Unused returns the number of idle connections to addr and the spare one, which
-// may be nil. They all stay in the pool.
+// Unused returns the number of idle connections to addr, and the spare connection or nil. All these connections stay in the pool.
 func (p *Pool) Unused(addr string) (idle int, spare *kconn.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

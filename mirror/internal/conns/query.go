@@ -12,24 +12,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// These are the ends of a log.
+// Latest and Earliest select a log's high watermark and its start offset in [ListOffset].
 const (
 	Latest   = logread.HighWatermark
 	Earliest = logread.Start
 )
 
-// ListOffset asks a partition's leader for a mark of its log. cur is the expected leader epoch, or -1 for any.
+// ListOffset requests the offset that m selects, such as the high watermark, from a partition's leader. cur is the expected leader epoch,
+// or -1 for any.
 func ListOffset(ctx context.Context, c Broker, topic string, p, cur int32, m logread.Which) (int64, error) {
 	return logread.OffsetOf(ctx, c, m, Target{Topic: topic, Partition: p, Epoch: cur})
 }
 
-// StableOffset asks for the last stable offset.
+// StableOffset requests a partition's last stable offset from its leader.
 func StableOffset(ctx context.Context, c Broker, topic string, p, cur int32) (int64, error) {
 	return ListOffset(ctx, c, topic, p, cur, logread.Stable)
 }
 
-// EndOfEpoch asks OffsetForLeaderEpoch. It returns the leader's newest epoch at or below epoch, and the offset at which
-// that one ends.
+// EndOfEpoch sends an OffsetForLeaderEpoch request. It returns the leader's newest epoch at or below epoch, and the offset at which the
+// returned epoch ends.
 func EndOfEpoch(ctx context.Context, c Broker, topic string, p, cur, epoch int32) (int32, int64, error) {
 	v, err := c.Version(int16(kmsg.OffsetForLeaderEpoch), 2, 4)
 	if err != nil {
@@ -63,7 +64,7 @@ func EndOfEpoch(ctx context.Context, c Broker, topic string, p, cur, epoch int32
 	return 0, 0, fmt.Errorf("%w: OffsetForLeaderEpoch answer without the partition", kconn.ErrNonsense)
 }
 
-// Target names a partition and the leader epoch that its broker must have.
+// Target identifies the partition that a request is for, and the leader epoch that the partition's leader is expected to have.
 type Target = logread.Target
 
 // FetchOnce sends one Fetch for one partition, without waiting for new records.
@@ -77,7 +78,7 @@ func ReadBatches(ctx context.Context, c Broker, t Target, from, to int64, f func
 	return logread.Each(from, to, func(from int64) (logread.Chunk, error) {
 		q := logread.Query{Target: t, MaxBytes: 1 << 20}
 		if to-from == 1 {
-			q.MaxBytes = 1 // the broker then returns only the batch that holds the offset
+			q.MaxBytes = 1 // The broker then returns only the batch that contains the offset.
 		}
 		return logread.Read(ctx, c, q, from, to)
 	}, func(b protocol.Batch, _ bool) error { return f(b) })

@@ -9,23 +9,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
-// Clients has a second client of a cluster for the work that protected writes wait for. A client has only one connection
-// to a broker for each kind of request, so that work would queue behind a fill or a sync of all topics.
+// Clients holds two Kafka clients for one cluster: the ordinary client, and a second client for work that producers to zero_loss topics
+// wait for. A client has only one connection to a broker for each kind of request. So without the second client, that work would queue
+// behind a fill or a sync of all topics.
 type Clients struct {
 	ordinary *kgo.Client
 	opts     []kgo.Opt
 
 	mu        sync.Mutex
-	protected *kgo.Client // nil until it is needed
+	protected *kgo.Client // the second client; nil until it is first needed
 	closed    bool
 }
 
-// NewClients takes a client, which its maker closes, and the options that it was made with.
+// NewClients returns a Clients that uses ordinary as the ordinary client. opts are the options with which ordinary was created. The caller
+// remains responsible for closing ordinary.
 func NewClients(ordinary *kgo.Client, opts []kgo.Opt) *Clients {
 	return &Clients{ordinary: ordinary, opts: opts}
 }
 
-// For returns the client for the work that ctx belongs to.
+// For returns the second client if ctx has the priority of zero_loss topics, and otherwise the ordinary client.
 func (c *Clients) For(ctx context.Context) *kgo.Client {
 	if priority.Of(ctx) != priority.Protected {
 		return c.ordinary
@@ -33,7 +35,8 @@ func (c *Clients) For(ctx context.Context) *kgo.Client {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.protected == nil && !c.closed {
-		c.protected, _ = kgo.NewClient(c.opts...) // it connects nothing, and has accepted these options before
+		// NewClient can't fail, because it opens no connection and has accepted these options before.
+		c.protected, _ = kgo.NewClient(c.opts...)
 	}
 	if c.protected == nil {
 		return c.ordinary

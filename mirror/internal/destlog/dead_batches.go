@@ -30,7 +30,7 @@ func (d *Reader) FindAbandonedWrites(
 		if s.Kind != epoch.Mirrored || s.PEnd < 0 {
 			continue
 		}
-		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition),
+		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition),
 			max(s.PEnd, ph.Start, from), min(next.PStart, ph.End), func(raw protocol.Batch) error {
 				b := logread.Header(raw)
 				if err := SetVirtualCount(raw, &b); err != nil {
@@ -63,7 +63,7 @@ func (d *Reader) CheckReplacement(
 ) (clean, shared bool, err error) {
 	w := b.Work().Walk(own.VStart, true)
 	clean, shared = true, true
-	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(own.PStart, ph.Start), ph.End, func(raw protocol.Batch) error {
+	err = conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), max(own.PStart, ph.Start), ph.End, func(raw protocol.Batch) error {
 		x := logread.Header(raw)
 		if err := SetVirtualCount(raw, &x); err != nil {
 			return err

@@ -15,7 +15,7 @@ func (d *Reader) BrokerEpochs(ctx context.Context, c conns.Broker, dst conns.Lea
 	w := epoch.NewChainWalk(max(from, ph.Start), ph.End)
 	for !w.Done() {
 		e := int32(-1)
-		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), w.Read(), ph.End, func(raw protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), w.Read(), ph.End, func(raw protocol.Batch) error {
 			e = raw.PartitionLeaderEpoch()
 			return errFound
 		})
@@ -78,7 +78,7 @@ func (d *Reader) ReadFailoverEnd(
 	if i := l.SpanAtP(read.PEnd - 1); i >= 0 && l.Spans[i].Kind == epoch.Mirrored && read.Recovered.LivePEnd == read.PEnd {
 		o.Last = l.Spans[i].PEpoch // The last batch is visible, so it has the leader epoch of its span.
 	} else {
-		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
 			o.Last = b.PartitionLeaderEpoch()
 			return nil
 		})

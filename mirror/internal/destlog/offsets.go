@@ -27,7 +27,7 @@ func (d *Reader) VirtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 		return min(s.VStart+at-s.PStart, limit), nil
 	}
 	v := limit
-	err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), at, to, func(raw protocol.Batch) error {
+	err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), at, to, func(raw protocol.Batch) error {
 		b := logread.Header(raw)
 		pl, verdict := l.Classify(b)
 		if verdict != epoch.Live {
@@ -87,7 +87,7 @@ func (d *Reader) findVisible(
 		return -1, -1, err
 	}
 	at, end = -1, from
-	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), from, hi, func(raw protocol.Batch) error {
+	err = conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), from, hi, func(raw protocol.Batch) error {
 		b := logread.Header(raw)
 		pl, verdict := l.Classify(b)
 		if verdict != epoch.Live || pl.Span != i {
@@ -134,7 +134,7 @@ func (d *Reader) RoundDown(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 		}
 	}
 	r := t
-	err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), lo, hi, func(raw protocol.Batch) error {
+	err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), lo, hi, func(raw protocol.Batch) error {
 		b := logread.Header(raw)
 		pl, v := l.Classify(b)
 		if v != epoch.Live || pl.Span != i {
@@ -161,7 +161,7 @@ func (d *Reader) bisect(ctx context.Context, c conns.Broker, l *epoch.Log, dst c
 	for hi-lo > 1000 {
 		mid := lo + (hi-lo)/2
 		v, at := int64(-1), mid
-		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), mid, hi, func(raw protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), mid, hi, func(raw protocol.Batch) error {
 			if pl, verdict := l.Classify(logread.Header(raw)); verdict == epoch.Live {
 				v, at = pl.V, pl.P
 				return errFound

@@ -43,7 +43,7 @@ func (d *Reader) PurgeEnd(
 			return 0, false, err
 		}
 	}
-	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), from, ph.End, func(raw protocol.Batch) error {
+	err = conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), from, ph.End, func(raw protocol.Batch) error {
 		b := logread.Header(raw)
 		if _, verdict := l.Classify(b); verdict != epoch.Live {
 			return nil
@@ -96,7 +96,7 @@ func (d *Reader) retainedDiverged(
 			from += r.Cut.From - spans[i-1].VStart
 		}
 	}
-	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), spans[i].PStart-1, spans[i].PStart, func(last protocol.Batch) error {
+	err = conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), spans[i].PStart-1, spans[i].PStart, func(last protocol.Batch) error {
 		kept = time.Since(time.UnixMilli(last.MaxTimestamp())) < DivergedRetention
 		return nil
 	})

@@ -25,7 +25,7 @@ type Reader struct {
 	Compacted bool
 	// Pool and Offsets are used by the methods that have no connection parameter.
 	Pool    *conns.Pool
-	Offsets *conns.Ends
+	Offsets *conns.OffsetLookups
 }
 
 // These errors are temporary: they end when the destination's metadata changes.
@@ -54,7 +54,7 @@ func CheckReachable(rec *ledger.PartitionState, dst conns.Leader) error {
 		return fault.New(fault.Destination,
 			"the destination tells no leader epochs, so the mirror can't detect lost records: use Kafka 2.8 or later, or a compatible broker")
 	case !dst.ID.IsZero() && !rec.TopicID.IsZero() && dst.ID != rec.TopicID:
-		return fault.ForGood(fault.Recreated,
+		return fault.NewPermanent(fault.Recreated,
 			"the destination topic was deleted and created again (id %s, mirrored into was %s): "+
 				"Lockstep forgets the old one as soon as every broker confirms that", dst.ID, rec.TopicID)
 	}
@@ -87,7 +87,7 @@ func (d *Reader) NativeEnds(ctx context.Context, c conns.Broker, dst conns.Leade
 // ReadEnds borrows a connection to the destination, so the caller must not hold one ([conns.Pool.With]).
 func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m WriteHistory, cp *ledger.Checkpoint) (ph Ends, err error) {
 	ends := d.Offsets
-	ph.Start, err = ends.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Earliest)
+	ph.Start, err = ends.ListOffset(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Earliest)
 	if err != nil {
 		return ph, err
 	}
@@ -101,7 +101,7 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 		confirmed = cp.P
 	}
 	for try := 0; ; try++ {
-		ph.End, err = ends.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Latest)
+		ph.End, err = ends.ListOffset(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Latest)
 		if err != nil {
 			return ph, err
 		}
@@ -136,10 +136,10 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 // offsets can't be fetched, so the mirror would write that batch again (H25). The wait costs no time, because a new write would have to
 // wait for that batch too. The caller must not hold a connection.
 func (d *Reader) AwaitReplicas(ctx context.Context, dst conns.Leader) error {
-	end, unknown := d.Offsets.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, logread.LogEnd)
+	end, unknown := d.Offsets.ListOffset(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, logread.LogEnd)
 	for try := 0; unknown == nil; try++ {
 		// A Kafka service may refuse the request for the log end offset. Mirroring must still work, so the wait is skipped then.
-		switch high, err := d.Offsets.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Latest); {
+		switch high, err := d.Offsets.ListOffset(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Latest); {
 		case err != nil || high >= end:
 			return err
 		case try >= 4:
@@ -171,7 +171,7 @@ func (d *Reader) ReadCommitted(
 	dst conns.Leader,
 	from int64,
 ) ([]byte, []kmsg.FetchResponseTopicPartitionAbortedTransaction, error) {
-	a, err := conns.FetchOnce(ctx, c, dst.Of(d.Topic, d.Partition), from, 1<<20, 1)
+	a, err := conns.FetchOnce(ctx, c, dst.Target(d.Topic, d.Partition), from, 1<<20, 1)
 	if err != nil {
 		return nil, nil, err
 	}

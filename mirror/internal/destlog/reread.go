@@ -158,7 +158,7 @@ func (d *Reader) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, dst
 		if !more {
 			break
 		}
-		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), from, to, func(raw protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), from, to, func(raw protocol.Batch) error {
 			b := logread.Header(raw)
 			if _, v := l.Classify(b); v == epoch.Live && b.Stamped {
 				ts = raw.MaxTimestamp()
@@ -198,7 +198,7 @@ func (d *Reader) searchBackwards(ctx context.Context, c conns.Broker, l *epoch.L
 	for step := int64(1); hi > ph.Start && found == nil; step *= 4 {
 		lo := max(ph.Start, hi-step)
 		first := lo
-		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), lo, hi, func(raw protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), lo, hi, func(raw protocol.Batch) error {
 			b := logread.Header(raw)
 			first = min(first, b.P)
 			if pl, v := l.Classify(b); v == epoch.Live && b.Stamped {

@@ -35,7 +35,7 @@ const longestTxn = time.Hour
 // the broker's offset of each transaction's first record, by producer id.
 func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Leader, ph Ends, at int64) (map[int64]int64, error) {
 	sought := map[int64]bool{}
-	err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), at, ph.End, func(b protocol.Batch) error {
+	err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), at, ph.End, func(b protocol.Batch) error {
 		if b.IsControl() {
 			sought[b.ProducerID()] = true
 		}
@@ -53,7 +53,7 @@ func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Lea
 		from := max(ph.Start, at-step)
 		open := map[int64]int64{}
 		ended := map[int64]bool{}
-		err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), from, at, func(b protocol.Batch) error {
+		err = conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), from, at, func(b protocol.Batch) error {
 			id := b.ProducerID()
 			if b.IsControl() {
 				oldest = min(oldest, b.MaxTimestamp())
@@ -88,7 +88,7 @@ func (d *Reader) OnlyMarkers(ctx context.Context, c conns.Broker, dst conns.Lead
 	}
 	errRecord := errors.New("a record")
 	markers := int64(0)
-	err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), from, end, func(b protocol.Batch) error {
+	err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), from, end, func(b protocol.Batch) error {
 		if !b.IsControl() {
 			return errRecord
 		}

@@ -1,5 +1,6 @@
-// Package drillcleanup removes what a drill has created: its stand-in topics and its group on both clusters, and their entries
-// in the ledger. The instances do that for every drill, so one that was killed is undone like one that has finished.
+// Package drillcleanup removes what a drill has created: its stand-in topics and its consumer group on both clusters, and their entries in
+// the ledger. The instances do the removal for every drill, so a drill whose command was killed is cleaned up like a drill that has
+// finished.
 package drillcleanup
 
 import (
@@ -21,60 +22,63 @@ import (
 )
 
 const (
-	// home is the ledger partition whose owner ends silent drills and deletes topics.
-	home       = 0
-	lookEvery  = 200 * time.Millisecond
-	retryEvery = 5 * time.Second
-	patience   = 15 * time.Second
+	// cleanupPartition is a partition of the ledger topic. The instance that owns this partition ends abandoned drills, and deletes the
+	// drills' topics.
+	cleanupPartition = 0
+	scanEvery        = 200 * time.Millisecond
+	retryEvery       = 5 * time.Second
+	requestTimeout   = 15 * time.Second
 )
 
-// Mirrors is what a [Sweeper] needs of the instance's mirrors.
+// Mirrors is the interface through which a [Sweeper], which cleans up after drills, controls the mirrors of its own instance.
 type Mirrors interface {
-	// Owns reports whether this instance may write a ledger partition.
+	// Owns reports whether this instance may write to partition n of the ledger topic.
 	Owns(n int32) bool
-	// Follow makes the drill's mirror take in the stand-ins, or let go of them if the drill has ended.
+	// Follow makes the drill's mirror copy the drill's stand-in topics, or stop copying them if the drill has ended.
 	Follow(d *ledger.Drill)
-	// Runs reports whether this instance still runs a partition.
+	// Runs reports whether this instance is still mirroring a partition.
 	Runs(topic string, partition int32) bool
-	// Delete removes an owned partition from the ledger.
+	// Delete removes the ledger entries of a partition that this instance owns.
 	Delete(ctx context.Context, topic string, partition int32) error
 	// Source returns a client of a mirror's source, or nil if the mirror is gone.
 	Source(mirror string) *kadm.Client
-	// Warn replaces the warnings about leftovers, by mirror.
+	// Warn replaces the warnings about topics that drills have left behind. The map's keys are the mirrors' names.
 	Warn(map[string][]string)
 }
 
-// Sweeper follows the drills in the ledger. All exported fields are required.
+// Sweeper is the background job that cleans up after drills. It watches the drills in the ledger, and deletes a drill's topics, group and
+// ledger entries when the drill has ended or its command has died. All exported fields are required.
 type Sweeper struct {
 	View        *ledger.View
 	Writer      *ledger.Writer
 	Destination *kadm.Client
 	Mirrors     Mirrors
 	Logger      *slog.Logger
-	// Grace is how long a request that was under way at a drill's end may take. It could create a stand-in again, so
-	// everything is removed once more after this time, and only then is the drill forgotten.
+	// Grace is how long a request that was in flight at the end of a drill may take. Such a request could create a stand-in topic again. So
+	// the Sweeper removes everything a second time after Grace, and only then deletes the drill from the ledger.
 	Grace time.Duration
 
-	drills map[string]*watch
+	drills map[string]*drillProgress
 }
 
-// watch holds what this instance has seen of a drill. It uses its own clock only, because the command's may differ.
-type watch struct {
-	note  *ledger.Note
-	heard time.Time // when that note was first seen
-	due   time.Time // of the next removal
-	swept bool      // the latest removal has succeeded
+// drillProgress is what this instance remembers about one drill: when the drill's ledger entry last changed, and how far the cleanup has
+// got. All times are from the instance's own clock, because the clock of the drill's command may differ.
+type drillProgress struct {
+	note        *ledger.Note
+	firstSeen   time.Time // when this instance first read this version of note
+	nextRemoval time.Time // when the drill's topics are next to be removed
+	removed     bool      // the latest removal has succeeded
 }
 
-// Run follows the drills until ctx ends.
+// Run watches the drills in the ledger and cleans up after them, until ctx ends.
 func (s *Sweeper) Run(ctx context.Context) {
 	for {
 		changed := s.View.Changed()
 		began := time.Now()
 		notes := ledger.DrillNote.All(s.View)
-		// That walks all notes, so it is rarer in a ledger that has many.
-		rest := min(max(lookEvery, 100*time.Since(began)), retryEvery)
-		s.look(ctx, notes)
+		// Listing the drills iterates over all notes in the ledger, so the pause is longer if the ledger has many notes.
+		rest := min(max(scanEvery, 100*time.Since(began)), retryEvery)
+		s.scan(ctx, notes)
 		if !backoff.Sleep(ctx, rest) {
 			return
 		}
@@ -86,26 +90,26 @@ func (s *Sweeper) Run(ctx context.Context) {
 	}
 }
 
-func (s *Sweeper) look(ctx context.Context, notes []*ledger.Note) {
-	next := map[string]*watch{}
+func (s *Sweeper) scan(ctx context.Context, notes []*ledger.Note) {
+	next := map[string]*drillProgress{}
 	warnings := map[string][]string{}
 	for _, n := range notes {
 		d, err := ledger.DrillNote.Read(n)
-		if err != nil { // it is left to the release that wrote it
+		if err != nil { // An unreadable note is left to the release of Lockstep that wrote it.
 			continue
 		}
 		w := s.drills[d.ID]
 		if w == nil || w.note != n || !s.View.Fresh() {
-			w = &watch{note: n, heard: time.Now()}
+			w = &drillProgress{note: n, firstSeen: time.Now()}
 		}
 		next[d.ID] = w
 		s.Mirrors.Follow(d)
 		var end ledger.DrillEnd
 		if ledger.DrillEndNote.Find(s.View, d.ID) != nil {
-			end, _ = ledger.DrillEndNote.Value(s.View, d.ID) // an unreadable answer is written again
-			err = s.undo(ctx, d, end, w)
-		} else if now, read := s.View.SyncedSince(w.heard.Add(d.HeartbeatTimeout)); read && s.Mirrors.Owns(home) {
-			err = s.abandon(ctx, now, d, w)
+			end, _ = ledger.DrillEndNote.Value(s.View, d.ID) // If the note is unreadable, it is written again.
+			err = s.cleanUp(ctx, d, end, w)
+		} else if now, read := s.View.SyncedSince(w.firstSeen.Add(d.HeartbeatTimeout)); read && s.Mirrors.Owns(cleanupPartition) {
+			err = s.endAbandoned(ctx, now, d, w)
 		}
 		if err != nil && ctx.Err() == nil {
 			s.Logger.Warn("a drill's topics are not removed yet; Lockstep tries again", "drill", d.ID, "err", err)
@@ -119,13 +123,13 @@ func (s *Sweeper) look(ctx context.Context, notes []*ledger.Note) {
 	s.Mirrors.Warn(warnings)
 }
 
-// abandon ends a drill whose command has died, which shows in that it has written no newer note. The list of notes can't tell
-// that, because the removal of another drill may have taken long since it was made.
-func (s *Sweeper) abandon(ctx context.Context, now ledger.SyncedView, d *ledger.Drill, w *watch) error {
+// endAbandoned ends a drill whose command has died. The command counts as dead if it has written no newer note to the ledger. endAbandoned
+// looks the note up again, because the caller's list of notes may be outdated after a slow cleanup of another drill.
+func (s *Sweeper) endAbandoned(ctx context.Context, now ledger.SyncedView, d *ledger.Drill, w *drillProgress) error {
 	if ledger.DrillNote.Find(now, d.ID) != w.note {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	s.Logger.Warn("a drill has fallen silent, so Lockstep removes its topics", "drill", d.ID, "by", d.By, "step", d.Step)
 	if last := now.LastDrill(d.Mirror); last == nil || last.At.Before(d.Began) {
@@ -140,20 +144,21 @@ func (s *Sweeper) abandon(ctx context.Context, now ledger.SyncedView, d *ledger.
 	return s.Writer.PutNotes(ctx, ledger.DrillEndNote.New(d.ID, ledger.DrillEnd{}))
 }
 
-// undo takes the next step towards removing a drill. The records go first, because a mirror partition whose topic
-// disappears is FAILED. end is the result of the last removal as the ledger has it, or zero before the first.
-func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd, w *watch) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*patience)
+// cleanUp takes the next step in removing an ended drill. The states of the drill's partitions are deleted from the ledger first, because a
+// mirrored partition whose topic disappears becomes FAILED. end is the result of the last removal as stored in the ledger, or zero before
+// the first removal.
+func (s *Sweeper) cleanUp(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd, w *drillProgress) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*requestTimeout)
 	defer cancel()
-	if found, err := s.dropRecords(ctx, d); found {
-		w.due = time.Time{}
-		w.swept = false
+	if found, err := s.deleteStates(ctx, d); found {
+		w.nextRemoval = time.Time{}
+		w.removed = false
 		return err
 	}
-	if !s.Mirrors.Owns(home) {
+	if !s.Mirrors.Owns(cleanupPartition) {
 		return nil // Only the instance that owns this ledger partition deletes the topics.
 	}
-	if end != (ledger.DrillEnd{}) && time.Now().Before(w.due) {
+	if end != (ledger.DrillEnd{}) && time.Now().Before(w.nextRemoval) {
 		return nil // A removal has already succeeded or failed, and the next one is not due yet.
 	}
 
@@ -162,38 +167,39 @@ func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd
 		return err
 	}
 	err = s.remove(ctx, read, d)
-	if errors.Is(err, errRecordsLeft) {
-		return nil // the next look drops them
+	if errors.Is(err, errStatesLeft) {
+		return nil // The next scan deletes the remaining partition states.
 	}
-	if err == nil && w.swept && end.Removed {
-		// Without its end, the drill would count as running again.
+	if err == nil && w.removed && end.Removed {
+		// The drill's note is deleted before the note of its end. Otherwise the drill would appear to be running again.
 		if err := s.Writer.PutNotes(ctx, ledger.DrillNote.Tombstone(d.ID)); err != nil {
 			return err
 		}
 		return s.Writer.PutNotes(ctx, ledger.DrillEndNote.Tombstone(d.ID))
 	}
 	now := ledger.DrillEnd{Removed: true}
-	w.due = time.Now().Add(s.Grace)
-	w.swept = err == nil
+	w.nextRemoval = time.Now().Add(s.Grace)
+	w.removed = err == nil
 	if end.Removed {
-		return nil // a second removal that fails has most likely nothing to remove, so it is not urgent
+		return nil // If the second removal fails, there is most likely nothing left to remove, so a retry is not urgent.
 	}
 	if err != nil {
-		w.due = time.Now().Add(retryEvery)
+		w.nextRemoval = time.Now().Add(retryEvery)
 		now = ledger.DrillEnd{Error: strings.ReplaceAll(err.Error(), "\n", "; ")}
 	}
 	if now == end {
 		return nil
 	}
 	if e := s.Writer.PutNotes(ctx, ledger.DrillEndNote.New(d.ID, now)); e != nil {
-		w.due = time.Time{}
+		w.nextRemoval = time.Time{}
 		err = errors.Join(err, e)
 	}
 	return err
 }
 
-// dropRecords deletes this instance's share of the stand-ins' records. It reports whether any instance had one.
-func (s *Sweeper) dropRecords(ctx context.Context, d *ledger.Drill) (found bool, _ error) {
+// deleteStates deletes from the ledger the states of the drill's partitions that this instance owns and no longer mirrors. It reports
+// whether the ledger had the state of any of the drill's partitions, whichever instance owns it.
+func (s *Sweeper) deleteStates(ctx context.Context, d *ledger.Drill) (found bool, _ error) {
 	var all []*ledger.Partition
 	for _, topic := range d.StandIns() {
 		s.View.EachOf(topic, func(p *ledger.Partition) { all = append(all, p) })
@@ -208,13 +214,13 @@ func (s *Sweeper) dropRecords(ctx context.Context, d *ledger.Drill) (found bool,
 	return len(all) > 0, g.Wait()
 }
 
-var errRecordsLeft = errors.New("a stand-in still has records")
+var errStatesLeft = errors.New("a stand-in still has records")
 
-// remove deletes the stand-ins once they have no records. It then does as much as it can, so a source that is away leaves
-// nothing on the destination.
+// remove deletes the drill's stand-in topics, once the ledger has no state for any of their partitions. It continues after an error, so the
+// destination is cleaned up even if the source is unreachable.
 func (s *Sweeper) remove(ctx context.Context, now ledger.SyncedView, d *ledger.Drill) error {
 	if slices.ContainsFunc(d.StandIns(), now.HasTopic) {
-		return errRecordsLeft
+		return errStatesLeft
 	}
 	errs := []error{removeFrom(ctx, "destination", s.Destination, d)}
 	var notes []*ledger.Note
@@ -236,19 +242,20 @@ func (s *Sweeper) remove(ctx context.Context, now ledger.SyncedView, d *ledger.D
 	return errors.Join(errs...)
 }
 
-func removeFrom(ctx context.Context, side string, cluster *kadm.Client, d *ledger.Drill) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func removeFrom(ctx context.Context, clusterName string, cluster *kadm.Client, d *ledger.Drill) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	answers, err := cluster.DeleteTopics(ctx, d.StandIns()...)
-	for _, a := range answers.Sorted() {
+	responses, err := cluster.DeleteTopics(ctx, d.StandIns()...)
+	for _, a := range responses.Sorted() {
 		if err == nil && !errors.Is(a.Err, kerr.UnknownTopicOrPartition) {
 			err = a.Err
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("delete the topics %s%s_* on the %s: %w", ledger.DrillPrefix, d.ID, side, err)
+		return fmt.Errorf("delete the topics %s%s_* on the %s: %w", ledger.DrillPrefix, d.ID, clusterName, err)
 	}
-	// The group's offsets went with the topics, and brokers drop an empty group without offsets by themselves.
+	// An error is ignored. The group's offsets were deleted with the topics, and brokers remove an empty group without offsets by
+	// themselves.
 	_, _ = cluster.DeleteGroups(ctx, d.Group())
 	return nil
 }

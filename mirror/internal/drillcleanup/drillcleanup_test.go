@@ -57,10 +57,10 @@ func TestASilentDrillIsRemovedAndForgotten(t *testing.T) {
 		require.NoError(t, writer.PutTopicConfigs(ctx, d.StandIns()[0], map[string]string{"k": "v"}))
 	}
 	lookUntil := func(done func() bool) {
-		require.Eventually(t, func() bool { s.look(ctx, ledger.DrillNote.All(view)); return done() }, time.Minute, 20*time.Millisecond)
+		require.Eventually(t, func() bool { s.scan(ctx, ledger.DrillNote.All(view)); return done() }, time.Minute, 20*time.Millisecond)
 	}
 
-	lookUntil(func() bool { return s.drills[dead.ID].swept })
+	lookUntil(func() bool { return s.drills[dead.ID].removed })
 	require.Contains(t, view.LastDrill("dc1").Text, `killed or cut off at the step "stop"`)
 	_, err := source.CreateTopic(ctx, 1, 1, nil, gone) // a request that was under way
 	require.NoError(t, err)
@@ -103,13 +103,13 @@ func TestADrillThatHasWrittenSinceTheListIsNotSilent(t *testing.T) {
 	d := ledger.Drill{ID: "a", Mirror: "dc1", Step: "copy", HeartbeatTimeout: time.Millisecond}
 	require.NoError(t, s.Writer.PutNotes(ctx, ledger.DrillNote.New(d.ID, d)))
 	listed := ledger.DrillNote.All(s.View)
-	s.drills = map[string]*watch{d.ID: {note: listed[0], heard: time.Now()}}
+	s.drills = map[string]*drillProgress{d.ID: {note: listed[0], firstSeen: time.Now()}}
 	d.Step = "stop"
 	require.NoError(t, s.Writer.PutNotes(ctx, ledger.DrillNote.New(d.ID, d)))
 	_, err := s.View.Sync(ctx, time.Now().Add(d.HeartbeatTimeout))
 	require.NoError(t, err)
 
-	s.look(ctx, listed)
+	s.scan(ctx, listed)
 	require.Nil(t, ledger.DrillEndNote.Find(s.View, d.ID))
 }
 
@@ -123,7 +123,7 @@ func TestAStandInStaysWhileItHasARecord(t *testing.T) {
 	now, err := s.View.Sync(ctx, time.Now())
 	require.NoError(t, err)
 
-	require.ErrorIs(t, s.remove(ctx, now, d), errRecordsLeft)
+	require.ErrorIs(t, s.remove(ctx, now, d), errStatesLeft)
 	topics, err := s.Destination.ListTopics(ctx)
 	require.NoError(t, err)
 	require.Contains(t, topics, standIn)

@@ -54,7 +54,7 @@ func (p *aligning) step(ctx context.Context) error {
 	if self == "" || source == "" || !src.Known {
 		return errNotKnown
 	}
-	al.Book = epochstate.Of(rec, self)
+	al.Book = epochstate.BookOf(rec, self)
 	al.Cluster = source
 	al.TopicID = epochstate.IDText(src.ID)
 	al.Discard = rec.DiscardLocal
@@ -93,7 +93,7 @@ func (p *aligning) step(ctx context.Context) error {
 		if step.Pair.None() && !al.Discard && topicRecreated(rec, source, src.ID) {
 			// No failover has stored a point up to which the two logs agree, so the truncation would drop the whole log. But the source
 			// topic was created again, and the old records now exist only on the destination.
-			return fault.ForGood(fault.Recreated, "the source topic was deleted and created again: %s", topics.DeletedTopicAdvice(p.topic))
+			return fault.NewPermanent(fault.Recreated, "the source topic was deleted and created again: %s", topics.DeletedTopicAdvice(p.topic))
 		}
 		return p.truncateLog(ctx, al, step, src, dst, early)
 	case epoch.AlignEndTxns:
@@ -181,11 +181,11 @@ func (p *aligning) alignmentError(al *epoch.Alignment, step epoch.AlignStep) err
 	case step.Retry:
 		return fault.New(fault.SourceLedger, "%s", step.Why)
 	case al.Record != nil && al.Record.Reading == epoch.Garbled:
-		return fault.ForGood(fault.SourceLedger, "%s", step.Why)
+		return fault.NewPermanent(fault.SourceLedger, "%s", step.Why)
 	case al.Record != nil && al.Record.Reading == epoch.Present && al.Record.State.Active():
-		return fault.ForGood(fault.Loop, "%s", step.Why)
+		return fault.NewPermanent(fault.Loop, "%s", step.Why)
 	}
-	return fault.ForGood(fault.Foreign, "%s", step.Why)
+	return fault.NewPermanent(fault.Foreign, "%s", step.Why)
 }
 
 // readLocalLog reads the destination's log. Clients can no longer write to the log at this point.
@@ -197,7 +197,7 @@ func (p *aligning) readLocalLog(ctx context.Context, al *epoch.Alignment, rec *l
 		return err
 	}
 	if rec.Log.Open() == nil {
-		switch end, err := p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest); {
+		switch end, err := p.eng.ends.dst.ListOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest); {
 		case err != nil:
 			return err
 		case end == 0: // nothing has ever been written
@@ -216,7 +216,7 @@ func (p *aligning) readLocalLog(ctx context.Context, al *epoch.Alignment, rec *l
 	adopts := l.Open() == nil && ph.End > 0 // The topic existed before it was mirrored, so clients have written all of its records.
 	stable := int64(-1)
 	if !adopts {
-		stable, err = p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
+		stable, err = p.eng.ends.dst.StableOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 		if err != nil {
 			return err
 		}
@@ -291,7 +291,7 @@ func (p *aligning) truncateLog(
 		return err
 	}
 
-	end, err := p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest)
+	end, err := p.eng.ends.dst.ListOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest)
 	if err != nil {
 		return err
 	}
@@ -311,7 +311,7 @@ func (p *aligning) truncateLog(
 
 	gen, err := al.Book.Log.NextGeneration(nil)
 	if err != nil {
-		return fault.ForGood(fault.Ledger, "%w", err)
+		return fault.NewPermanent(fault.Ledger, "%w", err)
 	}
 	// anew says that the whole log is dropped, and begins again at the source's log start.
 	anew := step.Empty
@@ -408,7 +408,7 @@ func (p *aligning) truncateLog(
 	p.slog.Info("aligned", said...)
 
 	err = p.put(ctx, func(r *ledger.PartitionState) {
-		epochstate.Set(r, b)
+		epochstate.SetBook(r, b)
 		r.TopicID = dst.ID
 		r.Plain = r.Plain && step.Shadow // on a compacted topic, the alignment has checked for hidden records
 		r.SourceCluster = al.Cluster

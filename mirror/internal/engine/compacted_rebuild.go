@@ -94,7 +94,7 @@ func (p *Partition) beginRebuildAt(
 ) (_ epoch.Book, t destlog.Tail, err error) {
 	s.Gen, err = b.NextGeneration(-1)
 	if err != nil {
-		return b, t, fault.ForGood(fault.Ledger, "%w", err)
+		return b, t, fault.NewPermanent(fault.Ledger, "%w", err)
 	}
 	b, err = b.Beside(s)
 	if err != nil {
@@ -194,7 +194,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 		return nil
 	}
 	self, _ := p.eng.Clusters()
-	b := epochstate.Of(rec, self)
+	b := epochstate.BookOf(rec, self)
 	end := b.Log.Open().VStart
 	start := max(b.Log.Start, b.Log.Spans[0].VStart)
 	x := &epoch.Truncation{
@@ -251,7 +251,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 		b.State = epoch.StateULERecovery
 	}
 	err = p.put(ctx, func(r *ledger.PartitionState) {
-		epochstate.Set(r, b)
+		epochstate.SetBook(r, b)
 		if t < end {
 			r.CutAt = r.StateEpoch
 		}
@@ -311,7 +311,7 @@ func (p *recovering) rebuildIfMissedTombstones(r *recoveryRequest, rec *ledger.P
 // rebuildIfNewlyCompacted adds a rebuild to r if the topic has become compacted, and hidden batches from earlier truncations or abandoned
 // writes may follow visible records (M17, H1).
 func (p *recovering) rebuildIfNewlyCompacted(r *recoveryRequest, rec *ledger.PartitionState) {
-	if p.compacted && epochstate.Of(rec, "").Unlooked() && !r.hasRestart {
+	if p.compacted && epochstate.BookOf(rec, "").Unlooked() && !r.hasRestart {
 		p.slog.Warn("the topic is compacted now, and may hold hidden records that compaction would keep: it is rebuilt")
 		r.force = true
 		r.rebuild = &rebuildRequest{}
@@ -336,7 +336,7 @@ func (p *recovering) findInheritedHidden(
 	from := int64(0)
 	switch {
 	case p.rebuilding():
-		from = firstRebuiltSpan(epochstate.Of(p.rec, "")).PStart
+		from = firstRebuiltSpan(epochstate.BookOf(p.rec, "")).PStart
 	case cp != nil:
 		from = cp.P
 	}
@@ -355,7 +355,7 @@ func (p *running) inspectForeignBatches(ctx context.Context) error {
 	var needed *rebuildRequest
 	uncopiedEnd := int64(0)
 	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
-		return conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), s.From, s.To, func(raw protocol.Batch) error {
+		return conns.ReadBatches(ctx, c, dst.Target(p.topic, p.partition), s.From, s.To, func(raw protocol.Batch) error {
 			b := logread.Header(raw)
 			if err := destlog.SetVirtualCount(raw, &b); err != nil {
 				return err

@@ -46,12 +46,12 @@ func (p *Partition) findLastVisible(
 // rewriteStranded writes batches again that the destination has acknowledged under an unexpected leader epoch, because such batches are
 // hidden from clients (H31). It returns nil if there is no such batch. During a rebuild it does nothing, because the old log still has the
 // records.
-func (p *Partition) rewriteStranded(ctx context.Context, k *stranded.Rewriter, rec *ledger.PartitionState, r stranded.Reading) (*stranded.Kept, error) {
+func (p *Partition) rewriteStranded(ctx context.Context, k *stranded.Rewriter, rec *ledger.PartitionState, r stranded.LogState) (*stranded.Result, error) {
 	if rec.Shadow != nil {
 		return nil, nil
 	}
-	kept, err := k.Keep(ctx, stranded.Owner{
-		Dest: p.dest, Logger: p.slog, Merges: p.pipe.Merges(), Timeout: p.eng.Tuning.ProduceTimeout,
+	kept, err := k.Rewrite(ctx, stranded.Deps{
+		Dest: p.dest, Logger: p.slog, MayMerge: p.pipe.Merges(), Timeout: p.eng.Tuning.ProduceTimeout,
 		Reserve: func(ctx context.Context, gen int16) error {
 			return p.put(ctx, func(r *ledger.PartitionState) { r.Log.LastGen = gen })
 		},
@@ -89,7 +89,7 @@ func (p *Partition) reopenNativeSpan(ctx context.Context, rec *ledger.PartitionS
 	}
 	self, _ := p.eng.Clusters()
 	// From now on, the leader epoch that clients see for new writes is based on the current leader's epoch.
-	b, err := epochstate.Of(rec, self).Repair(r, vEnd)
+	b, err := epochstate.BookOf(rec, self).Repair(r, vEnd)
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
@@ -97,7 +97,7 @@ func (p *Partition) reopenNativeSpan(ctx context.Context, rec *ledger.PartitionS
 	p.slog.Warn("the destination lost records that were written here, so the leader epoch is raised",
 		"was", *l.Open(), "now", *b.Log.Open(), "epoch", dst.Epoch)
 	return p.put(ctx, func(n *ledger.PartitionState) {
-		epochstate.Set(n, b)
+		epochstate.SetBook(n, b)
 		n.Checked = dst.Epoch
 	})
 }

@@ -160,11 +160,11 @@ type Engine struct {
 	Options
 	store    extendedStore
 	src, dst *conns.Pool
-	ends     struct{ src, dst *conns.Ends }
+	ends     struct{ src, dst *conns.OffsetLookups }
 	workers  *pipeline.Workers
 	filler   *fillScheduler // nil without Options.Fill
 
-	runner jobs.Crew              // runs the partitions' goroutines
+	runner jobs.Runner            // runs the partitions' goroutines
 	active active.Set[*Partition] // tracks which partitions have work (activity.go)
 	seed   maphash.Seed           // for the hashes that Audit compares
 
@@ -234,15 +234,15 @@ func New(o Options) *Engine {
 	}
 	var beside *pipeline.Workers
 	if b := o.ShareWith; b != nil {
-		e.src = b.src.Beside()
-		e.dst = b.dst.Beside()
+		e.src = b.src.WithOwnLimit()
+		e.dst = b.dst.WithOwnLimit()
 		beside = b.workers
 	} else {
 		e.src = conns.NewPool(o.Source)
 		e.dst = conns.NewPool(o.Dest)
 	}
-	e.ends.src = conns.NewEnds(e.src)
-	e.ends.dst = conns.NewEnds(e.dst)
+	e.ends.src = conns.NewOffsetLookups(e.src)
+	e.ends.dst = conns.NewOffsetLookups(e.dst)
 	e.workers = pipeline.NewWorkers(e.workersConfig())
 	if beside != nil {
 		e.workers.Join(beside)

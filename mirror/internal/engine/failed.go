@@ -60,7 +60,7 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	switch {
 	case f.Permanent:
 		retries = -1
-	case f.Outside():
+	case f.IsExternal():
 		// Fixing a missing ACL or an unreachable broker can take any amount of time. The partition therefore retries without limit, and
 		// only its backoff grows.
 		p.externalFailures = min(p.externalFailures+1, 30)

@@ -14,7 +14,7 @@ import (
 func (p *Partition) setSource(l conns.Leader, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !known || l.Older(p.src) {
+	if !known || l.OlderThan(p.src) {
 		return
 	}
 	// Check for failures before storing the new leader, so that nothing is fetched from a topic that was created again.
@@ -24,13 +24,13 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 		// A different topic id means a different log, whose records must not be appended to the old ones. A partition that isn't copying
 		// now makes this check when it resumes.
 		if mirrored := p.mirroredID(); p.dependsOnSource() && knownToDiffer(l.ID, mirrored) {
-			p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s",
+			p.fail(fault.NewPermanent(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s",
 				l.ID, mirrored, topics.DeletedTopicAdvice(p.topic)))
 		}
 	case p.goneSince.IsZero():
 		p.goneSince = time.Now()
 	case time.Since(p.goneSince) >= p.eng.Tuning.GoneAfter && p.dependsOnSource():
-		p.fail(fault.ForGood(fault.Deleted, "the source topic is gone from the source cluster: %s", topics.DeletedTopicAdvice(p.topic)))
+		p.fail(fault.NewPermanent(fault.Deleted, "the source topic is gone from the source cluster: %s", topics.DeletedTopicAdvice(p.topic)))
 	}
 	if l == p.src {
 		return
@@ -55,7 +55,7 @@ func (p *Partition) setDest(l conns.Leader) {
 		p.pipe.ConfirmSameLeader()
 		return
 	}
-	if l.Older(p.dst) {
+	if l.OlderThan(p.dst) {
 		return
 	}
 	p.dst = l
@@ -75,7 +75,7 @@ func (p *Partition) leaders() (src, dst conns.Leader) {
 // Otherwise it would append the new topic's records to the old ones. The caller holds mu.
 func (p *Partition) failIfRecreated() {
 	if mirrored := p.mirroredID(); !p.src.ID.IsZero() && p.src.ID != mirrored {
-		p.fail(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s",
+		p.fail(fault.NewPermanent(fault.Recreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s",
 			p.src.ID, mirrored, topics.DeletedTopicAdvice(p.topic)))
 	}
 }
@@ -116,7 +116,7 @@ func (p *Partition) FailLoop(source string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.dependsOnSource() {
-		p.fail(fault.ForGood(fault.Loop,
+		p.fail(fault.NewPermanent(fault.Loop,
 			"mirror loop: the source %s mirrors this topic from here over other clusters. Fail one of them over", source))
 	}
 }

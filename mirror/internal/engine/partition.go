@@ -42,7 +42,7 @@ type Partition struct {
 	met        *topicMetrics
 	incidents  incidents
 	task       *jobs.Task // runs the partition's goroutine
-	activity   *active.Member[*Partition]
+	activity   *active.Entry[*Partition]
 	filling    fillState // changed only by the partition's goroutine
 	started    bool      // loadState was called; used only by the partition's goroutine
 	// keepsStart says that the source has moved its log start by deleting the records of many topics at once. The copy's log start must
@@ -77,7 +77,7 @@ type Partition struct {
 	// tailKnown says that this instance has found the end of the log, and that the pipeline has tracked the end since.
 	tailKnown bool
 	lastTS    int64 // the largest timestamp of the last visible batch in ms, or -1
-	// externalFailures counts consecutive failures whose cause is not the data, such as an unreachable broker ([fault.Error.Outside]).
+	// externalFailures counts consecutive failures whose cause is not the data, such as an unreachable broker ([fault.Error.IsExternal]).
 	externalFailures int
 	bytesAtFailure   int64 // the bytes that the pipeline had appended at the last failure
 	closed           bool  // shutdown was called
@@ -96,14 +96,14 @@ func newPartition(e *Engine, s Spec) *Partition {
 	if p.tombstoneRetention <= 0 {
 		p.tombstoneRetention = 24 * time.Hour // Kafka's default
 	}
-	p.activity = e.active.Outsider(p)
-	p.task = e.runner.Add(p.run, func(busy bool) { p.activity.Mark(working, busy) })
+	p.activity = e.active.NewEntry(p)
+	p.task = e.runner.Add(p.run, func(busy bool) { p.activity.SetReason(working, busy) })
 	p.pipe = pipeline.New(e.workers, pipeline.Options{
 		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, DeleteRetention: p.tombstoneRetention,
 		Logger: p.slog, Counters: &p.met.Counters, Producers: &p.producers, Wake: p.task.Wake,
-		OnChange: func(awake bool) { p.activity.Mark(copying, awake) },
+		OnChange: func(awake bool) { p.activity.SetReason(copying, awake) },
 	})
-	p.activity.Join()
+	p.activity.Insert()
 	e.Metrics.add(p)
 	return p
 }
@@ -248,7 +248,7 @@ func (p *Partition) CheckLedger() {
 	}
 	// A switch stores a failover command for every partition in advance. Such a command must not mark an inactive partition as changed.
 	// Otherwise all tasks that process changed partitions would still be busy while the switch makes clients wait.
-	if _, quiet := p.activity.Quiet(); !quiet || p.isPending() || !p.hasPreparedFailover() {
+	if _, quiet := p.activity.Idle(); !quiet || p.isPending() || !p.hasPreparedFailover() {
 		p.updatePending()
 	}
 }

@@ -68,7 +68,7 @@ func TestQuestionOvertakenByALeader(t *testing.T) {
 func TestFailedIsToldInTheEnd(t *testing.T) {
 	p := runningPartition(t)
 	store := p.eng.Store.(*fakeStore)
-	p.pipe.Fail(fault.ForGood(fault.Truncation, "records are gone"))
+	p.pipe.Fail(fault.NewPermanent(fault.Truncation, "records are gone"))
 	store.err = errors.New("the ledger is away")
 	require.NoError(t, p.nextJob()(t.Context()))
 	require.IsType(t, &failed{}, p.state)

@@ -22,7 +22,7 @@ const (
 
 // updatePending keeps a partition active while the partition waits for a timer or a poll, because no event would wake it. The caller holds
 // mu.
-func (p *Partition) updatePending() { p.activity.Mark(pending, p.isPending()) }
+func (p *Partition) updatePending() { p.activity.SetReason(pending, p.isPending()) }
 
 func (p *Partition) isPending() bool {
 	switch {
@@ -65,7 +65,7 @@ func (e *Engine) Working() int { return e.runner.Busy() }
 func (e *Engine) ChangeCursor() active.Cursor { return e.active.Now() }
 
 // RosterVersion returns a value that changes whenever a partition is added or removed.
-func (e *Engine) RosterVersion() active.Cursor { return e.active.Roster() }
+func (e *Engine) RosterVersion() active.Cursor { return e.active.LastAddOrRemove() }
 
 // wakeOverdue activates the inactive partitions whose fetch session has not had a response in time.
 func (e *Engine) wakeOverdue() {
@@ -92,7 +92,7 @@ type MissedWakeUp struct {
 // only [MissedWakeUp.WakeIfStillInactive] can confirm that a wake-up was missed.
 func (e *Engine) Audit() (found []MissedWakeUp) {
 	for _, p := range e.All() {
-		if since, quiet := p.activity.Quiet(); quiet {
+		if since, quiet := p.activity.Idle(); quiet {
 			if what := p.audit(since); what != "" {
 				found = append(found, MissedWakeUp{p, what, since})
 			}
@@ -109,7 +109,7 @@ func (m MissedWakeUp) WakeIfStillInactive() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.pipe.Snapshot()
-	if since, quiet := m.activity.Quiet(); !quiet || since != m.since {
+	if since, quiet := m.activity.Idle(); !quiet || since != m.since {
 		return false
 	}
 	m.pipe.Activate()
@@ -137,7 +137,7 @@ func (p *Partition) audit(since active.Cursor) string {
 	defer p.eng.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch _, quiet := p.activity.Quiet(); {
+	switch _, quiet := p.activity.Idle(); {
 	case !quiet:
 		return "" // The partition has become active meanwhile, so it will do its work anyway.
 	case p.rec == nil || is[closed](p.state):
@@ -158,7 +158,7 @@ func (p *Partition) audit(since active.Cursor) string {
 	case p.dueJob() != nil && !p.takeoverDue(), p.isPending():
 		// A takeover that becomes due causes no wake-up, so it doesn't count. FollowJournal polls for it.
 		return fmt.Sprintf("it has a job as %T", p.state)
-	case src.Known && src != p.src && !src.Older(p.src), dst.Known && dst != p.dst && !dst.Older(p.dst):
+	case src.Known && src != p.src && !src.OlderThan(p.src), dst.Known && dst != p.dst && !dst.OlderThan(p.dst):
 		return "it has another leader"
 	case ok && cp != p.saved && p.eng.checkpointTaken(p, since):
 		return "its checkpoint has changed"

@@ -164,7 +164,7 @@ func (p *recovering) step(ctx context.Context) error {
 	if !r.hasTruncation && !r.hasRestart && r.rebuild == nil {
 		// Batches that the destination has acknowledged under a new leader epoch are hidden, and the source may no longer be available to
 		// send them again. So they are read from the destination's log and written again (H31).
-		kept, err := p.rewriteStranded(ctx, &p.stranded, rec, stranded.Reading{
+		kept, err := p.rewriteStranded(ctx, &p.stranded, rec, stranded.LogState{
 			Log:        l,
 			Leader:     dst,
 			Ends:       ph,
@@ -201,7 +201,7 @@ func (p *recovering) step(ctx context.Context) error {
 			renewsVisible := fresh && rec.Shadow == nil
 			truncated := renewsVisible && (r.hasTruncation || r.hasRestart)
 			restarted := renewsVisible && r.hasRestart
-			epochstate.Set(rec, b)
+			epochstate.SetBook(rec, b)
 			if truncated {
 				rec.CutAt = rec.StateEpoch
 			}
@@ -286,7 +286,7 @@ func (p *recovering) step(ctx context.Context) error {
 // withNextLog returns the log state of rec, with next in place of l. The offsets that earlier failovers have stored are lowered to fit
 // next. withNextLog also returns next, in which the leader epoch that clients see is raised if necessary.
 func (p *recovering) withNextLog(rec *ledger.PartitionState, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
-	b := epochstate.Of(rec, "")
+	b := epochstate.BookOf(rec, "")
 	if genOf(next) == genOf(l) {
 		return b, next
 	}
@@ -295,7 +295,7 @@ func (p *recovering) withNextLog(rec *ledger.PartitionState, l, next *epoch.Log,
 	if rec.Shadow != nil {
 		return b.WithWork(next), next
 	}
-	return epochstate.Lowered(b, l, next), next
+	return epochstate.Truncated(b, l, next), next
 }
 
 // resume starts the pipeline at t, the end of the log, and enters the state running.
@@ -384,7 +384,7 @@ func (p *recovering) nextLog(
 	}
 	gen, err := l.NextGeneration(nil)
 	if err != nil {
-		return nil, t, fault.ForGood(fault.Ledger, "%w", err)
+		return nil, t, fault.NewPermanent(fault.Ledger, "%w", err)
 	}
 	l = l.DropBelow(ph.Start)
 	if r.hasRestart {

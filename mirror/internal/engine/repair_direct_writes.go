@@ -162,7 +162,7 @@ func (p *Partition) removed() bool { return p.eng.Partition(p.topic, p.partition
 func (w *directWatcher) release(p *Partition) {
 	w.unwatched[p] = struct{}{}
 	if b := w.sessionOf[p]; b != nil {
-		b.session.Release(p.Key())
+		b.session.UnmarkIdle(p.Key())
 		delete(b.watched, p.Key())
 		delete(w.sessionOf, p)
 		w.count(p, -1)
@@ -274,7 +274,7 @@ func (b *brokerSession) fetch(ctx context.Context, e *Engine, addr string) {
 	ctx, cancel := transit.WithTimeout(ctx, directTimeout)
 	defer cancel()
 	b.err = e.dst.With(ctx, addr, func(c *kconn.Conn) error {
-		v, err := c.Version(int16(kmsg.Fetch), 4, b.session.Newest(b.want))
+		v, err := c.Version(int16(kmsg.Fetch), 4, b.session.MaxVersion(b.want))
 		if err != nil {
 			return err
 		}
@@ -284,7 +284,7 @@ func (b *brokerSession) fetch(ctx context.Context, e *Engine, addr string) {
 		req.ReplicaID = -1
 		req.MaxBytes = 1
 		resp.Version = v
-		b.session.Fill(&req, b.want, time.Now())
+		b.session.BuildRequest(&req, b.want, time.Now())
 		buf, err := c.RoundTripRaw(ctx, int16(kmsg.Fetch), v, net.Buffers{req.AppendTo(nil)}, 0)
 		if err != nil {
 			return err
@@ -296,7 +296,7 @@ func (b *brokerSession) fetch(ctx context.Context, e *Engine, addr string) {
 		if resp.ErrorCode != 0 || b.session.Lost(&resp) || kconn.Throttled(&resp) {
 			return errIncompleteResponse
 		}
-		return b.session.Read(&resp, func(i int, a *fetchsession.Answer) {
+		return b.session.Read(&resp, func(i int, a *fetchsession.PartitionResponse) {
 			if a.ErrorCode == 0 {
 				b.high[i] = a.HighWatermark
 			} else {
@@ -323,7 +323,7 @@ func (w *directWatcher) handleResponse(ctx context.Context, b *brokerSession) {
 	ctx, cancel := transit.WithTimeout(ctx, directTimeout)
 	defer cancel()
 	for i := range b.session.Len() {
-		q := b.session.Asked(i)
+		q := b.session.Requested(i)
 		if i >= len(parts) {
 			parts = append(parts, b.watched[partkey.Of(q.Topic, q.Partition)])
 			w.release(parts[i])
@@ -335,7 +335,7 @@ func (w *directWatcher) handleResponse(ctx context.Context, b *brokerSession) {
 		}
 		switch {
 		case b.session.AtEnd(i):
-			b.session.Keep(i)
+			b.session.MarkIdle(i)
 			b.watched[p.Key()] = p
 			w.sessionOf[p] = b
 			delete(w.unwatched, p)
@@ -367,7 +367,7 @@ var errDirect = errors.New("a record was written past the proxy")
 func (p *Partition) readForeign(ctx context.Context, dst conns.Leader, from, to int64) bool {
 	found := false
 	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
-		err := conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), from, to, func(b protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.Target(p.topic, p.partition), from, to, func(b protocol.Batch) error {
 			if _, stamped := b.ReadStamp(); !stamped && !b.IsControl() {
 				return errDirect
 			}

@@ -83,7 +83,7 @@ func (p *running) storeEpoch(ctx context.Context) error {
 	}
 	l = p.withRaisedEpoch(l, sle, pe)
 	err := p.put(ctx, func(r *ledger.PartitionState) {
-		epochstate.SetWork(r, l)
+		epochstate.SetWorkLog(r, l)
 		r.State = state
 	})
 	if err == nil && state != epoch.StateMirroring {
@@ -119,7 +119,7 @@ func (p *running) raiseEpoch(ctx context.Context) error {
 	if n == l {
 		return nil
 	}
-	err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetWork(r, n) })
+	err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetWorkLog(r, n) })
 	if err != nil {
 		p.mu.Lock()
 		p.needsRaise = true
@@ -141,5 +141,5 @@ func (p *running) advanceStart(ctx context.Context) error {
 	if err := p.checkStartMove(ctx, l, p.pipe.Snapshot().Tail.VEnd, n.Start); err != nil {
 		return err
 	}
-	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetWork(r, n) })
+	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetWorkLog(r, n) })
 }

@@ -150,9 +150,9 @@ func (p *running) applyTruncation(ctx context.Context, a *pipeline.EndCheck, ste
 // truncated.
 func (p *running) truncationError(step epoch.TruncStep) error {
 	if !step.NeedsULE {
-		return fault.ForGood(fault.Truncation, "%s", step.Why)
+		return fault.NewPermanent(fault.Truncation, "%s", step.Why)
 	}
-	return fault.ForGood(fault.Truncation, "%s: %s, then %s. "+
+	return fault.NewPermanent(fault.Truncation, "%s: %s, then %s. "+
 		"To keep the records instead, run %s",
 		step.Why, problem.Run("set --mirror", p.eng.Mirror, "--unclean-leader-election", "true"),
 		problem.Run("recover"), problem.Run("failover"))

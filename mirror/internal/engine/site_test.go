@@ -146,7 +146,7 @@ func (s *site) run() {
 			if s.ledger != nil {
 				return s.ledger()
 			}
-			return epochstate.Source(src.part())
+			return epochstate.SourceOf(src.part())
 		},
 	})
 	ctx, cancel := context.WithCancel(context.Background())
@@ -349,7 +349,7 @@ func (s *site) refuses(text string) {
 func (s *site) gated(r epoch.SourceRecord) func() epoch.SourceRecord {
 	return func() epoch.SourceRecord {
 		if s.rec().State == epoch.StateStopped {
-			return epochstate.Source(s.src.part())
+			return epochstate.SourceOf(s.src.part())
 		}
 		return r
 	}

@@ -42,7 +42,7 @@ func (p *Partition) lossAccepted() bool {
 // massLossError returns the error with which a partition fails when it keeps many records that the source has lost. what describes the
 // loss. first names a command that the operator must run before `recover`, and may be empty.
 func (p *Partition) massLossError(what, first string) error {
-	return fault.ForGood(fault.Truncation, "%s. They are kept here, and %s opens them for writes. To follow the source instead, run %s%s",
+	return fault.NewPermanent(fault.Truncation, "%s. They are kept here, and %s opens them for writes. To follow the source instead, run %s%s",
 		ledger.RecordsLost(what), problem.Run("failover --topic", p.topic),
 		first, problem.Run("recover --topic", p.topic, "--discard-local"))
 }
@@ -70,7 +70,7 @@ func (p *Partition) checkTruncation(step epoch.TruncStep, start, end int64) erro
 // checkStartMove returns an error if the start of l must not move up to the offset to, or if the check itself fails. end is the end offset
 // of l. Only a move that would hide most of the log's records is checked.
 func (p *Partition) checkStartMove(ctx context.Context, l *epoch.Log, end, to int64) (err error) {
-	start := epochstate.ShownStart(l)
+	start := epochstate.VisibleStart(l)
 	massDeleted := false
 	hidesMost := end > start && 2*(to-start) > end-start
 	switch {

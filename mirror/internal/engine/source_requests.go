@@ -20,5 +20,5 @@ func (p *Partition) withSource(ctx context.Context, src conns.Leader, f func(con
 func (p *Partition) sourceOffset(ctx context.Context, src conns.Leader, which logread.Which) (int64, error) {
 	ctx, done := p.eng.SourceContext(ctx)
 	defer done()
-	return p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, which)
+	return p.eng.ends.src.ListOffset(ctx, src.Addr, p.topic, p.partition, src.Epoch, which)
 }

@@ -155,7 +155,7 @@ func (p *stopped) checkFailback(ctx context.Context, discard bool) (refused stri
 		return "", failbackWaits(errNotKnown)
 	}
 
-	al := epoch.Alignment{Book: epochstate.Of(rec, self), Cluster: source, TopicID: epochstate.IDText(src.ID), Discard: discard}
+	al := epoch.Alignment{Book: epochstate.BookOf(rec, self), Cluster: source, TopicID: epochstate.IDText(src.ID), Discard: discard}
 	al.Book.Self.TopicID = epochstate.IDText(dst.ID)
 	for {
 		switch step := al.Rehearse(); step.Do {

@@ -63,7 +63,7 @@ func TestStartWaitsForTheSource(t *testing.T) {
 		var there atomic.Bool
 		b.ledger = func() epoch.SourceRecord {
 			if there.Load() {
-				return epochstate.Source(a.part())
+				return epochstate.SourceOf(a.part())
 			}
 			asked.Add(1)
 			return epoch.SourceRecord{Reading: epoch.Unreadable, Err: "reach the source: connection refused"}

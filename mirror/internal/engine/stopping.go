@@ -85,7 +85,7 @@ func (p *stopping) step(ctx context.Context) error {
 	if p.st == nil {
 		// away says that the clients return from a lost source, and that nothing has been mirrored since they last wrote to this cluster
 		// (W22).
-		away := epochstate.Of(rec, "").BeforeCut() && p.isLostSourceSwitch(p.eng.Store.Partition(p.topic, p.partition).Mark())
+		away := epochstate.BookOf(rec, "").BeforeCut() && p.isLostSourceSwitch(p.eng.Store.Partition(p.topic, p.partition).Mark())
 		p.st = &epoch.Stop{BumpStep: p.failoverEpochRaise(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
 			// The transaction buffer belongs to the rebuild, which the failover abandons.
@@ -102,7 +102,7 @@ func (p *stopping) step(ctx context.Context) error {
 	}
 
 	self, _ := p.eng.Clusters()
-	st.Book = epochstate.Of(rec, self)
+	st.Book = epochstate.BookOf(rec, self)
 	st.Leader = dst.Epoch
 	if p.clean != (cleanEnd{}) {
 		p.readOnFastPath(ctx, st, rec)
@@ -254,7 +254,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 
 	read := st.Read
 	st.Read = nil
-	kept, err := p.rewriteStranded(ctx, &p.stranded, rec, stranded.Reading{
+	kept, err := p.rewriteStranded(ctx, &p.stranded, rec, stranded.LogState{
 		Log:        l,
 		Leader:     dst,
 		Ends:       ph,
@@ -265,7 +265,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 	if kept != nil {
 		p.rewrittenTail = &kept.Tail
 		return p.put(ctx, func(r *ledger.PartitionState) {
-			epochstate.Set(r, epochstate.Lowered(epochstate.Of(rec, ""), l, kept.Log))
+			epochstate.SetBook(r, epochstate.Truncated(epochstate.BookOf(rec, ""), l, kept.Log))
 		})
 	}
 	if err == nil {
@@ -277,7 +277,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 // confirmLogEnd checks whether the log still ends where readLog found its end.
 func (p *stopping) confirmLogEnd(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
 	read := st.Read
-	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
+	stable, err := p.eng.ends.dst.StableOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
 		return err
 	}
@@ -356,7 +356,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	p.addSourceToReport(left)
 
 	err := p.putWith(ctx, p.putWithNotes, func(r *ledger.PartitionState) {
-		epochstate.Set(r, step.Book)
+		epochstate.SetBook(r, step.Book)
 		r.Error = ""
 		r.Retries = 0
 		if st.Opened == nil {

@@ -30,7 +30,7 @@ func (p *stopping) beginLocalCopy(ctx context.Context, st *epoch.Stop, step epoc
 	read := st.Read
 	st.Read = nil
 	self, _ := p.eng.Clusters()
-	b := epochstate.Of(rec, self)
+	b := epochstate.BookOf(rec, self)
 	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
 		ph, err := p.dest.NativeEnds(ctx, c, dst)
 		if err != nil {
@@ -71,7 +71,7 @@ func (p *stopping) beginLocalCopy(ctx context.Context, st *epoch.Stop, step epoc
 	if err != nil {
 		return err
 	}
-	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.Set(r, b) })
+	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetBook(r, b) })
 }
 
 // runLocalCopy appends the visible records to the log again, and then makes clients read the new copy. After a crash, the partition's next
@@ -85,7 +85,7 @@ func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.L
 	self, _ := p.eng.Clusters()
 	var done *epoch.Recovered
 	var end int64
-	err = p.eng.dst.Long(ctx, dst.Addr, func(c *kconn.Conn) (err error) {
+	err = p.eng.dst.WithUnlimited(ctx, dst.Addr, func(c *kconn.Conn) (err error) {
 		p.mu.Lock()
 		rec := p.rec // On a retry, rec has the generation of the previous try, whose last write may still arrive.
 		p.mu.Unlock()
@@ -104,14 +104,14 @@ func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.L
 	p.mu.Lock()
 	rec := p.rec
 	p.mu.Unlock()
-	b, err := epochstate.Of(rec, self).Switch(rec.Log.Open().VStart)
+	b, err := epochstate.BookOf(rec, self).Switch(rec.Log.Open().VStart)
 	if err == nil && done.Position > done.VEnd {
 		b, err = withTrailingHole(b, done.Position, end, dst.Epoch)
 	}
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	if err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.Set(r, b) }); err != nil {
+	if err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetBook(r, b) }); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -146,7 +146,7 @@ func withTrailingHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.B
 // write has already been appended after the record that it duplicates, the copy starts over. Otherwise the hidden record would remain the
 // latest of its key.
 func (p *stopping) resumeLocalCopy(ctx context.Context, c *kconn.Conn, rec *ledger.PartitionState, dst conns.Leader, x *localCopy) (*ledger.PartitionState, error) {
-	b := epochstate.Of(rec, "")
+	b := epochstate.BookOf(rec, "")
 	work := b.Work()
 	ph, err := p.dest.ReadEnds(ctx, dst, work, destlog.WriteHistory{Unsure: -1}, nil)
 	if err != nil {
@@ -194,13 +194,13 @@ func (p *stopping) resumeLocalCopy(ctx context.Context, c *kconn.Conn, rec *ledg
 	if err != nil {
 		return nil, err
 	}
-	if err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.Set(r, b) }); err != nil {
+	if err := p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetBook(r, b) }); err != nil {
 		return nil, err
 	}
 	v := b.Work().Open().VStart
 	x.start = ph.Start
 	x.end = ph.End
-	x.st = chunks.Cursor{Position: v, Floor: v, ChainEnd: v, Epoch: -1}
+	x.st = chunks.Cursor{Position: v, Floor: v, HoleBase: v, Epoch: -1}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.rec, nil
@@ -229,7 +229,7 @@ type localCopy struct {
 	st         chunks.Cursor
 
 	out    epoch.Recovered // describes the end of the copy so far
-	spares []spares.Place
+	spares []spares.Location
 
 	cleanerMayRun bool      // the log cleaner may run, so only the latest record of each key is copied
 	suspendedAt   time.Time // when the configs that suspend the log cleaner were last set
@@ -259,7 +259,7 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 		if err != nil {
 			return fault.New(fault.Destination, "the destination's batch with offset %d can't be read: %w", base, err)
 		}
-		var run chunks.Run // run merges the batches with different append times again, and marks the result as merged.
+		var run chunks.Merger // run merges the batches with different append times again, and marks the result as merged.
 		stop := chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { run.Add(c, run.Size() > 0) })
 		if err := walkError(stop); err != nil || run.Size() == 0 {
 			return err
@@ -277,16 +277,16 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 	return &x.out, nil
 }
 
-func (x *localCopy) append(ctx context.Context, run *chunks.Run, open bool, gen int16, rec *protocol.Recoder) (err error) {
+func (x *localCopy) append(ctx context.Context, run *chunks.Merger, open bool, gen int16, rec *protocol.Recoder) (err error) {
 	c, parts := run.Take()
-	x.st.ChainEnd = c.Base + c.Count
+	x.st.HoleBase = c.Base + c.Count
 	c.Stamp.Gen = gen
 	c.Stamp.Flags &^= epoch.FlagOpen
 	if open {
 		c.Stamp.Flags |= epoch.FlagOpen
 	}
 	raw := append(protocol.Batch(nil), c.Batch...)
-	if c.Slow {
+	if c.NeedsRecode {
 		raw, err = chunks.Recode(rec, raw, parts, c.Stamp)
 	} else {
 		err = raw.WriteStamp(c.Stamp)
@@ -294,7 +294,7 @@ func (x *localCopy) append(ctx context.Context, run *chunks.Run, open bool, gen 
 	if err != nil {
 		return fault.New(fault.Destination, "the destination's batch with offset %d can't be prepared for the destination: %w", c.Base, err)
 	}
-	base, err := produce.One(ctx, x.c, x.dst, x.p.topic, x.p.partition, raw, x.p.eng.Tuning.ProduceTimeout)
+	base, err := produce.SendOne(ctx, x.c, x.dst, x.p.topic, x.p.partition, raw, x.p.eng.Tuning.ProduceTimeout)
 	if err != nil {
 		return err
 	}

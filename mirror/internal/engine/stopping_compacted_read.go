@@ -26,7 +26,7 @@ import (
 // the visible records and the spares. A spare is a hidden batch after the end of the visible log that repeats visible records.
 
 // asSpare returns a batch's offsets. ok reports whether the batch is a spare: a hidden batch that repeats visible records.
-func (x *localCopy) asSpare(raw protocol.Batch) (at spares.Place, ok bool, _ error) {
+func (x *localCopy) asSpare(raw protocol.Batch) (at spares.Location, ok bool, _ error) {
 	// The header of a mirrored batch contains its source offset (V) and leader epoch. P is the batch's offset at the broker.
 	b := logread.Header(raw)
 	visible := &x.rec.Log // the log that clients read
@@ -39,11 +39,11 @@ func (x *localCopy) asSpare(raw protocol.Batch) (at spares.Place, ok bool, _ err
 		return at, false, nil // The visible log has a different leader epoch at that offset, and therefore different records.
 	}
 	err := destlog.SetVirtualCount(raw, &b)
-	return spares.Place{P: b.P, V: b.V, VEnd: b.V + max(b.Count, b.VCount)}, b.V < visible.Open().VStart, err
+	return spares.Location{P: b.P, V: b.V, VEnd: b.V + max(b.Count, b.VCount)}, b.V < visible.Open().VStart, err
 }
 
 func (x *localCopy) findSpares(ctx context.Context) error {
-	return conns.ReadBatches(ctx, x.c, x.dst.Of(x.p.topic, x.p.partition),
+	return conns.ReadBatches(ctx, x.c, x.dst.Target(x.p.topic, x.p.partition),
 		max(x.rec.Log.Open().PStart, x.start), x.end, func(raw protocol.Batch) error {
 			at, ok, err := x.asSpare(raw)
 			if ok && at.VEnd > x.st.Position {
@@ -54,9 +54,9 @@ func (x *localCopy) findSpares(ctx context.Context) error {
 }
 
 // readSpares fetches once at the broker's offset from, and returns the spares in the response by their broker offsets. It implements
-// [spares.Read].
+// [spares.ReadFunc].
 func (x *localCopy) readSpares(ctx context.Context, r *batchRestorer, from int64) (map[int64]protocol.Batch, error) {
-	a, err := conns.FetchOnce(ctx, x.c, x.dst.Of(x.p.topic, x.p.partition), from, 1<<20, 0)
+	a, err := conns.FetchOnce(ctx, x.c, x.dst.Target(x.p.topic, x.p.partition), from, 1<<20, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func (x *localCopy) readSpares(ctx context.Context, r *batchRestorer, from int64
 // looks like a batch with CreateTime. Splitting it would cost the failover one round trip for each append time.
 type batchRestorer struct {
 	rec    *protocol.Recoder
-	merged []spares.Place
+	merged []spares.Location
 }
 
 // restore returns a copy of a batch as the source would send it.
@@ -94,7 +94,7 @@ func (r *batchRestorer) restore(raw protocol.Batch, v int64, leaderEpoch int32) 
 		return nil, fault.New(fault.Destination, "the destination's batch at offset %d can't be read: %w", raw.BaseOffset(), err)
 	}
 	if merged {
-		r.merged = append(r.merged, spares.Place{V: v, VEnd: out.NextOffset()})
+		r.merged = append(r.merged, spares.Location{V: v, VEnd: out.NextOffset()})
 	}
 	return out, nil
 }
@@ -102,8 +102,8 @@ func (r *batchRestorer) restore(raw protocol.Batch, v int64, leaderEpoch int32) 
 // mergedAt reports whether the offset v lies in a batch that was merged from several batches with LogAppendTime. v must not decrease from
 // one call to the next.
 func (r *batchRestorer) mergedAt(v int64) bool {
-	r.merged = slices.DeleteFunc(r.merged, func(m spares.Place) bool { return m.VEnd <= v })
-	return slices.ContainsFunc(r.merged, func(m spares.Place) bool { return m.V <= v })
+	r.merged = slices.DeleteFunc(r.merged, func(m spares.Location) bool { return m.VEnd <= v })
+	return slices.ContainsFunc(r.merged, func(m spares.Location) bool { return m.V <= v })
 }
 
 // batchFlags holds two flags that the mirror stores in a batch's header, and that are lost when the batch is converted back to the source's
@@ -162,7 +162,7 @@ func (x *localCopy) forEachBatch(ctx context.Context, v int64, f func(protocol.B
 			return err
 		}
 	}
-	return weaver.UpTo(ctx, end.VStart, emit)
+	return weaver.EmitUpTo(ctx, end.VStart, emit)
 }
 
 // visibleBatches returns the visible batches of a Fetch response, as the source would send them, and the broker's offset to read next. For
@@ -190,8 +190,8 @@ func (r *batchRestorer) visibleBatches(records []byte, visible *epoch.Log, from 
 	return batches, next, nil
 }
 
-func walkError(stop chunks.Stop) error {
-	if stop.Kind == chunks.StopNone {
+func walkError(stop chunks.WalkEnd) error {
+	if stop.Kind == chunks.EndOfRecords {
 		return nil
 	}
 	return fault.New(fault.Destination, "the destination's own records at offset %d can't be copied: %w",

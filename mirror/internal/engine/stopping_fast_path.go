@@ -155,7 +155,7 @@ func (p *stopping) readOnFastPath(ctx context.Context, st *epoch.Stop, rec *ledg
 // checkStableEnd returns an error unless the destination's last stable offset equals at.end. Everything up to at.end is then replicated,
 // and no transaction is open below it.
 func (p *Partition) checkStableEnd(ctx context.Context, at cleanEnd) error {
-	stable, err := p.eng.ends.dst.Stable(ctx, at.leader.Addr, p.topic, p.partition, at.leader.Epoch)
+	stable, err := p.eng.ends.dst.StableOffset(ctx, at.leader.Addr, p.topic, p.partition, at.leader.Epoch)
 	if err == nil && stable != at.end {
 		return errNotClean
 	}
@@ -175,7 +175,7 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	// is searched for hidden batches. It also happens if the last batch is not this mirror's newest write. In all other cases, the read
 	// simply fails if retention has deleted the last batch.
 	if at.end > 0 && (p.compacted || !at.endsInOpenGeneration(l)) {
-		ph.Start, err = p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest)
+		ph.Start, err = p.eng.ends.dst.ListOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest)
 		if err != nil {
 			return nil, err
 		}

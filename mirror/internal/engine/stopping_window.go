@@ -44,7 +44,7 @@ func (p *stopping) appendTxnBuffer(ctx context.Context, st *epoch.Stop, rec *led
 
 	// End the destination's open transactions first. The appended records can't become visible behind an open transaction, which would
 	// block their consumers (H9). Each retry would then append the buffer again.
-	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
+	stable, err := p.eng.ends.dst.StableOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ type txnBufferAppender struct {
 	log       *epoch.Log // the log as it will be once the appended records are visible
 	brokerEnd int64      // the broker's end offset
 	walk      chunks.Cursor
-	gathered  chunks.Run
+	gathered  chunks.Merger
 	recoder   *protocol.Recoder
 }
 
@@ -133,7 +133,7 @@ func (x *txnBufferAppender) begin(ctx context.Context, rec *ledger.PartitionStat
 	x.log.Chain = rec.Log.Chain.Truncate(from)
 	vStart := x.log.Open().VStart
 	x.walk = chunks.Cursor{Position: from, Floor: max(vStart, read.Recovered.VEnd), Epoch: x.log.Chain.Newest()}
-	x.gathered.ChainEnd = vStart
+	x.gathered.HoleBase = vStart
 	x.recoder = protocol.NewRecoder(protocol.DefaultMaxOut)
 	x.p.waitFor(ctx, []string{"the records that were committed behind open transactions to be appended"}, 0)
 	return x.p.put(ctx, func(r *ledger.PartitionState) { r.Log.LastGen = gen })
@@ -149,7 +149,7 @@ func (x *txnBufferAppender) run(ctx context.Context) error {
 		}
 		var list []chunks.Chunk
 		stop := chunks.Walk(&x.walk, -1, records, nil, func(c chunks.Chunk) { list = append(list, c) })
-		if stop.Kind != chunks.StopNone || len(list) == 0 {
+		if stop.Kind != chunks.EndOfRecords || len(list) == 0 {
 			return fault.New(fault.SourceData, "the fetched batches don't join the log at offset %d", x.walk.Position)
 		}
 		for _, c := range list {
@@ -178,13 +178,13 @@ func (x *txnBufferAppender) gather(ctx context.Context, c chunks.Chunk) error {
 	}
 	c.Stamp.Flags &^= epoch.FlagOpen // the appended records become visible together, or not at all
 	r := &x.gathered
-	alone := !x.merges || !chunks.Small(c)
-	joins, sparse := r.Joins(c, true)
+	alone := !x.merges || !chunks.IsSmall(c)
+	joins, sparse := r.CanAdd(c, true)
 	if alone || !joins {
 		if err := x.flush(ctx); err != nil {
 			return err
 		}
-		sparse = chunks.Holed(c)
+		sparse = chunks.HasHoles(c)
 	}
 	r.Add(c, sparse)
 	if alone {
@@ -200,10 +200,10 @@ func (x *txnBufferAppender) flush(ctx context.Context) error {
 	}
 	c, parts := x.gathered.Take()
 	c.Stamp.Gen = x.log.Open().Gen
-	c.Stamp.Hole = x.gathered.Hole(c.Base, c.Count)
+	c.Stamp.Hole = x.gathered.NextHole(c.Base, c.Count)
 	raw := c.Batch
 	var err error
-	if c.Slow || parts != nil {
+	if c.NeedsRecode || parts != nil {
 		raw, err = chunks.Recode(x.recoder, c.Batch, parts, c.Stamp)
 	} else {
 		err = raw.WriteStamp(c.Stamp)

@@ -17,64 +17,76 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Kind is groups' configs or quotas, with one mirror's settings for them.
+// Kind is one kind of client-related config, either group configs or client quotas, with one mirror's settings for it. It compares these
+// configs between the two clusters, and copies them to the destination.
 type Kind struct {
 	Name lossnote.Kind
-	cluster
+	configAPI
 
-	copies  bool                             // otherwise they are only compared
-	selects func(entity string) bool         // the others are no business of this mirror
-	leaves  func(entity, key string) *reason // says why a value of a selected entity is not copied
-	// modest makes Lockstep set only keys that the destination lacks, and take back what is no longer selected, as with
-	// ACLs. Otherwise the source's value wins, as with topics' configs.
-	modest bool
-	adapt  func(want, here, ours Values) // adds what the wanted values call for; it may be nil
-	rename func(facts, gaps) facts       // nil if both clusters have the same names
-	show   func(entity string) string
-	orElse string // ends a remedy with the way to do without
+	copies  bool                     // if false, the configs are compared but not copied
+	selects func(entity string) bool // reports whether the mirror covers an entity
+	// skipReason returns why a value of a selected entity is not copied, or nil if the value is copied.
+	skipReason func(entity, key string) *gapReason
+	// keepsExisting makes Lockstep set only keys that the destination doesn't have, and remove its copies when they are no longer selected,
+	// as with ACLs. Otherwise the source's value overwrites the destination's, as with topic configs.
+	keepsExisting bool
+	// addDerived adds to want the further values that the wanted values make necessary. It may be nil.
+	addDerived func(want, here, ours Values)
+	// rename translates user names to the destination's. It is nil if both clusters use the same names.
+	rename       func(planInput, gapSet) planInput
+	show         func(entity string) string
+	remedySuffix string // remedySuffix is appended to a remedy, and says how to turn the copying off instead.
 }
 
-// refusals are the destination's reasons by entity and key.
+// refusals holds the errors with which the destination has refused config changes. The keys are the entity (a group or a quota's subject)
+// and then the config's name.
 type refusals = map[string]map[string]error
 
-// cluster is how a kind is read and written.
-type cluster interface {
-	// source returns the values of the selected entities. It may leave out all but most of them, unless that is 0.
-	// known are those that had values before.
-	source(ctx context.Context, cl *kgo.Client, known Values, most int) (reading, error)
-	// destination returns at least the values for the entities and keys that occur in some.
-	destination(ctx context.Context, cl *kgo.Client, some ...Values) (reading, error)
+// configAPI is the set of Kafka admin requests that read and change one kind of config on a cluster. It is implemented for group configs
+// and for client quotas.
+type configAPI interface {
+	// readFromSource returns the values of the selected entities. If most is not 0, it may skip all entities after the first most. known
+	// holds the entities that had values before.
+	readFromSource(ctx context.Context, cl *kgo.Client, known Values, most int) (readResult, error)
+	// readFromDestination returns at least the values of the entities and keys that occur in the argument some.
+	readFromDestination(ctx context.Context, cl *kgo.Client, some ...Values) (readResult, error)
 	alter(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error)
 }
 
-// reading is a cluster's answer.
-type reading struct {
+// readResult is the result of reading group configs or quotas from one cluster: the values, and the groups that could not be read or were
+// skipped.
+type readResult struct {
 	values  Values
-	failed  map[string]error // by entity
+	failed  map[string]error // the error for each entity that could not be read
 	skipped []string
 }
 
-// Mirror is where a kind is compared.
+// Mirror describes the mirror whose group configs or quotas are to be compared and copied. It provides the clients of both clusters, and
+// access to the ledger.
 type Mirror struct {
 	Name                string
 	Source, Destination *kgo.Client
 	Notes               ledger.Notes // nil if the destination has no ledger
-	Back                func() Back  // nil if the source has no Lockstep
-	Most                int          // bounds the entities that are compared; 0 means all
-	// Waves are the mirror's. Earlier releases kept a note for each, which a sync takes over.
+	// Reverse returns what has been copied in the opposite direction. It is nil if the source has no Lockstep.
+	Reverse func() ReverseCopies
+	Most    int // the maximum number of entities to compare; 0 means all
+	// Waves are the names of the mirror's waves. Earlier releases kept a ledger note for each wave, and a sync merges these notes into the
+	// mirror's note.
 	Waves []string
-	// Moved selects the entities whose clients are at the destination already. Nothing of them changes, but the note keeps what
-	// Lockstep has set, which the way back needs. It may be nil.
+	// Moved reports whether an entity's clients already use the destination. The configs of such an entity are not changed. The ledger note
+	// still lists the values that Lockstep has set for the entity, because the mirror in the opposite direction needs them. Moved may be
+	// nil.
 	Moved func(entity string) bool
 }
 
-// memory returns what the mirror and its waves have set. Where their notes differ, the one that has the destination's value counts.
-func (k *Kind) memory(m Mirror, here Values) (confignote.Entities, error) {
+// readMemory returns the values that the mirror and its waves have set, according to their notes in the ledger. If the notes disagree about
+// a key, the value that the destination has now is used.
+func (k *Kind) readMemory(m Mirror, dstValues Values) (confignote.Entities, error) {
 	all := confignote.Entities{Set: Values{}, Was: Values{}}
 	merge := func(into, from Values) {
 		for entity, values := range from {
 			for key, v := range values {
-				if _, known := into[entity][key]; !known || here.Has(entity, key, v) {
+				if _, known := into[entity][key]; !known || dstValues.Has(entity, key, v) {
 					into.Put(entity, key, v)
 				}
 			}
@@ -91,75 +103,79 @@ func (k *Kind) memory(m Mirror, here Values) (confignote.Entities, error) {
 	return all, nil
 }
 
-// Diff is the result of a comparison.
+// Diff is the result of comparing the group configs or quotas of the source and the destination. It has the changes to apply, and the
+// differences that Lockstep can't or won't remove.
 type Diff struct {
-	InStep, Due int // count the values that the destination has, and the changes that it would take
-	Gaps        []Gap
-	Kept        []string // names the entities that the source has lost at once
-	// Blind says that nothing could be compared, for a reason that Gaps has.
-	Blind bool
+	// InStep is the number of the source's values that the destination has already. Changes is the number of changes to apply.
+	InStep, Changes int
+	Gaps            []Gap
+	Kept            []string // the entities whose copies are kept, because the source has lost many entities at once
+	// NotCompared is true if nothing could be compared. Gaps then contains the reason.
+	NotCompared bool
 
 	plan *plan
 }
 
-// Compare changes nothing. Its error is one that may pass, such as a broker's silence. Lasting ones become gaps.
+// Compare compares the configs of both clusters, and changes nothing. It returns an error only for a temporary failure, such as a broker
+// that doesn't respond. A permanent failure is reported in the result's Gaps.
 func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
-	blind := func(role string, err error) (*Diff, error) {
-		if !lasting(err) {
+	notCompared := func(role string, err error) (*Diff, error) {
+		if !isPermanent(err) {
 			return nil, fmt.Errorf("read the %s of the %s: %w", k.Name, role, err)
 		}
-		return &Diff{Blind: true, Gaps: gaps{k.unread(role, err): {"the source's " + string(k.Name)}}.list()}, nil
+		return &Diff{NotCompared: true, Gaps: gapSet{k.unreadableReason(role, err): {"the source's " + string(k.Name)}}.list()}, nil
 	}
-	before, _ := k.memory(m, nil) // the error comes again below
-	there, back, err := k.readSource(ctx, m, before.Set)
+	before, _ := k.readMemory(m, nil) // An error is handled at the second call, below.
+	src, back, err := k.readSource(ctx, m, before.Set)
 	if err != nil {
-		return blind(source, err)
+		return notCompared(source, err)
 	}
-	f := facts{there: there.values, Back: back, unknown: map[string]bool{}, moved: map[string]bool{}, holds: func(gone, all int) bool {
+	f := planInput{src: src.values, ReverseCopies: back, unknown: map[string]bool{}, moved: map[string]bool{}, keepsLost: func(gone, all int) bool {
 		return lossnote.MustKeep(m.Notes, m.Name, k.Name, gone, all)
 	}}
-	var here reading
-	if len(f.there)+len(before.Set)+len(f.Copied) > 0 {
-		here, err = k.destination(ctx, m.Destination, f.there, before.Set, f.Copied)
+	var dst readResult
+	if len(f.src)+len(before.Set)+len(f.Copied) > 0 {
+		dst, err = k.readFromDestination(ctx, m.Destination, f.src, before.Set, f.Copied)
 		if err != nil {
-			return blind(destination, err)
+			return notCompared(destination, err)
 		}
 	}
-	// Another instance may have noted and set a value meanwhile, which must not pass for the destination's own.
-	f.memory, err = k.memory(m, here.values)
+	// The ledger is read again, because another instance may have stored and set a value meanwhile. That value must not be mistaken for the
+	// destination's own.
+	f.memory, err = k.readMemory(m, dst.values)
 	if err != nil {
-		r := reason{
+		r := gapReason{
 			cause:  "%s don't follow, because it is not known which ones Lockstep has set: " + err.Error(),
 			remedy: "run the release that wrote that entry",
 			fault:  true,
 		}
-		return &Diff{Blind: true, Gaps: gaps{r: {string(k.Name)}}.list()}, nil //nolint:nilerr // it is a gap
+		return &Diff{NotCompared: true, Gaps: gapSet{r: {string(k.Name)}}.list()}, nil //nolint:nilerr // it is a gap
 	}
-	f.here = here.values
-	for _, entity := range slices.Concat(there.skipped, slices.Collect(maps.Keys(there.failed)), slices.Collect(maps.Keys(here.failed))) {
+	f.dst = dst.values
+	for _, entity := range slices.Concat(src.skipped, slices.Collect(maps.Keys(src.failed)), slices.Collect(maps.Keys(dst.failed))) {
 		f.unknown[entity] = true
 	}
-	for _, entity := range entitiesOf(f.there, f.here) {
+	for _, entity := range entitiesOf(f.src, f.dst) {
 		f.moved[entity] = m.Moved != nil && m.Moved(entity)
 	}
 	p := k.plan(f)
-	for role, r := range map[string]reading{source: there, destination: here} {
+	for role, r := range map[string]readResult{source: src, destination: dst} {
 		for entity, err := range r.failed {
-			p.gaps.add(k.unread(role, err), "the configs of "+k.show(entity))
+			p.gaps.add(k.unreadableReason(role, err), "the configs of "+k.show(entity))
 		}
 	}
-	if len(there.skipped) > 0 {
-		p.gaps.add(reason{
+	if len(src.skipped) > 0 {
+		p.gaps.add(gapReason{
 			cause:  "%s were not compared",
 			remedy: problem.Say("run %s, which compares all", problem.Run("check")).Words,
-		}, fmt.Sprintf("%d of the %s", len(there.skipped), k.Name))
+		}, fmt.Sprintf("%d of the %s", len(src.skipped), k.Name))
 	}
 	if err := k.validate(ctx, m.Destination, p); err != nil {
 		return nil, err
 	}
 	d := &Diff{InStep: p.inStep, Gaps: p.gaps.list(), plan: p}
 	for _, c := range p.changes {
-		d.Due += len(c.Alter) + len(c.Drop)
+		d.Changes += len(c.Alter) + len(c.Drop)
 	}
 	for _, entity := range p.kept {
 		d.Kept = append(d.Kept, k.show(entity))
@@ -167,30 +183,31 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 	return d, nil
 }
 
-// readSource reads again if the source's Lockstep has changed a copy meanwhile, which would pass for the source's own value.
-func (k *Kind) readSource(ctx context.Context, m Mirror, known Values) (there reading, back Back, err error) {
+// readSource reads the source's values, and what the mirror in the opposite direction has copied to the source. It retries if that mirror
+// has changed a copy during the read, because the copy could be mistaken for the source's own value.
+func (k *Kind) readSource(ctx context.Context, m Mirror, known Values) (src readResult, back ReverseCopies, err error) {
 	for {
-		if m.Back != nil {
-			back = m.Back()
+		if m.Reverse != nil {
+			back = m.Reverse()
 		}
-		there, err = k.source(ctx, m.Source, known, m.Most)
-		if err != nil || m.Back == nil || reflect.DeepEqual(back, m.Back()) {
-			return there, back, err
+		src, err = k.readFromSource(ctx, m.Source, known, m.Most)
+		if err != nil || m.Reverse == nil || reflect.DeepEqual(back, m.Reverse()) {
+			return src, back, err
 		}
 	}
 }
 
-// validate takes the changes out of a plan that won't be made. So the ledger never claims such a value, and a switch
-// doesn't wait for it.
+// validate removes from the plan the changes that won't be made, because copying is off or the destination refuses them. So the ledger
+// never lists such a value as set by Lockstep, and a switch doesn't wait for the value.
 func (k *Kind) validate(ctx context.Context, dst *kgo.Client, p *plan) error {
 	if !k.copies {
 		for entity, c := range p.changes {
 			for key, v := range c.Alter {
 				if k.selects(entity) {
-					p.gaps.add(reason{
+					p.gaps.add(gapReason{
 						cause:  "the destination lacks %s",
 						remedy: "set copy_quotas to always, or to never if they are to differ",
-					}, k.value(entity, key, v))
+					}, k.describeValue(entity, key, v))
 				}
 			}
 		}
@@ -200,18 +217,18 @@ func (k *Kind) validate(ctx context.Context, dst *kgo.Client, p *plan) error {
 		return nil
 	}
 	refused, err := k.alter(ctx, dst, p.changes, true)
-	if lasting(err) {
+	if isPermanent(err) {
 		refused = refuseAll(p.changes, err)
 		err = nil
 	}
 	for entity, keys := range refused {
 		for key, why := range keys {
 			if v, alters := p.changes[entity].Alter[key]; alters {
-				p.gaps.add(k.refusal(why), k.value(entity, key, v))
+				p.gaps.add(k.refusalReason(why), k.describeValue(entity, key, v))
 			} else {
-				p.gaps.add(k.refusal(why), "the removal of "+k.value(entity, key, p.memory.Set[entity][key]))
+				p.gaps.add(k.refusalReason(why), "the removal of "+k.describeValue(entity, key, p.memory.Set[entity][key]))
 			}
-			p.without(entity, key)
+			p.removeChange(entity, key)
 		}
 	}
 	return err
@@ -228,22 +245,22 @@ func refuseAll(changes map[string]topicrules.Plan, why error) refusals {
 	return refused
 }
 
-// Apply stores the plan in the ledger, and then carries it out. In that order a crash leaves no value that the ledger
-// doesn't know. from is the source's id.
+// Apply stores the plan in the ledger, and then changes the destination's configs. Because of this order, a crash can't leave a copied
+// value that is missing from the ledger. from is the source's cluster id.
 func (k *Kind) Apply(ctx context.Context, m Mirror, d *Diff, from string, w *ledger.Writer) error {
 	d.plan.memory.From = from
 	if err := w.PutNotes(ctx, d.plan.memory.Notes(m.Notes, string(k.Name), m.Name)...); err != nil {
 		return err
 	}
-	var taken []*ledger.Note // they go only once the mirror's note is stored
+	var waveTombstones []*ledger.Note // The waves' notes are deleted only after the mirror's note is stored.
 	for _, wave := range m.Waves {
-		taken = append(taken, confignote.Entities{}.Notes(m.Notes, string(k.Name), wave)...)
+		waveTombstones = append(waveTombstones, confignote.Entities{}.Notes(m.Notes, string(k.Name), wave)...)
 	}
-	if err := w.PutNotes(ctx, taken...); err != nil || d.Due == 0 {
+	if err := w.PutNotes(ctx, waveTombstones...); err != nil || d.Changes == 0 {
 		return err
 	}
 	refused, err := k.alter(ctx, m.Destination, d.plan.changes, false)
-	for entity, keys := range refused { // the next comparison has them all as gaps
+	for entity, keys := range refused { // One refusal is enough here, because the next comparison reports them all.
 		return fmt.Errorf("the destination refuses configs of %s: %w", k.show(entity), errors.Join(slices.Collect(maps.Values(keys))...))
 	}
 	return err

@@ -112,7 +112,7 @@ func TestAMirrorTakesOverTheNotesOfItsWaves(t *testing.T) {
 		}
 		r.Notes, r.Waves = view, []string{"wave"}
 		require.NoError(t, k.Apply(ctx, r.Mirror, r.compare(k), "src", w))
-		here, err := k.destination(ctx, r.Destination)
+		here, err := k.readFromDestination(ctx, r.Destination)
 		require.NoError(t, err)
 		require.Equal(t, rates("3", "3", "9"), here.values)
 		require.Equal(t, Values{"user=a": {rate: "3"}, "user=b": {rate: "3"}}, confignote.CopiedFrom(view, string(k.Name), "src").Set)
@@ -124,20 +124,20 @@ func TestACopyThatArrivesDuringAComparisonIsNotCopiedBack(t *testing.T) {
 		r, k := newRig(t, kversion.V4_3_0(), kversion.V4_3_0()), sureQuotas()
 		_, err := k.alter(t.Context(), r.Source, map[string]topicrules.Plan{"user=a": {Alter: map[string]string{rate: "3"}}}, false)
 		require.NoError(t, err)
-		require.Equal(t, 1, r.compare(k).Due)
+		require.Equal(t, 1, r.compare(k).Changes)
 
 		var noted atomic.Bool
 		r.src.ControlKey(kmsg.DescribeClientQuotas.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
 			noted.Store(true)
 			return nil, nil, false
 		})
-		r.Back = func() Back {
+		r.Reverse = func() ReverseCopies {
 			if !noted.Load() {
-				return Back{}
+				return ReverseCopies{}
 			}
-			return Back{Copied: Values{"user=a": {rate: "3"}}, Runs: true}
+			return ReverseCopies{Copied: Values{"user=a": {rate: "3"}}, Runs: true}
 		}
-		require.Zero(t, r.compare(k).Due)
+		require.Zero(t, r.compare(k).Changes)
 	})
 }
 
@@ -149,7 +149,7 @@ func TestOnlyGroupsWithConfigsCostAnything(t *testing.T) {
 		}
 		r.configure("without members")
 		there, here := described(r.src), described(r.dst)
-		require.Equal(t, 2, r.compare(allGroups()).Due)
+		require.Equal(t, 2, r.compare(allGroups()).Changes)
 		require.EqualValues(t, 2, there.Load())
 		require.EqualValues(t, 2, here.Load())
 
@@ -160,14 +160,14 @@ func TestOnlyGroupsWithConfigsCostAnything(t *testing.T) {
 
 func TestOlderBrokers(t *testing.T) {
 	bubble.Sub(t, "4.0 lists no configs", func(t *bubble.T) {
-		require.Equal(t, 1, newRig(t, kversion.V4_0_0(), kversion.V4_0_0()).compare(allGroups()).Due)
+		require.Equal(t, 1, newRig(t, kversion.V4_0_0(), kversion.V4_0_0()).compare(allGroups()).Changes)
 	})
 	bubble.Sub(t, "a source before 4.0 is not asked", func(t *bubble.T) {
 		r := newRig(t, kversion.V3_9_0(), kversion.V4_3_0())
 		asked := described(r.src)
 		d := r.compare(allGroups())
 		require.Empty(t, d.Gaps)
-		require.Zero(t, int64(d.Due)+asked.Load())
+		require.Zero(t, int64(d.Changes)+asked.Load())
 	})
 	bubble.Sub(t, "a destination before 4.0 is named", func(t *bubble.T) {
 		r := newRig(t, kversion.V4_3_0(), kversion.V3_9_0())
@@ -175,11 +175,11 @@ func TestOlderBrokers(t *testing.T) {
 		d := r.compare(allGroups())
 		require.Equal(t, `the destination refuses "share.auto.offset.reset=earliest" of group "g" (its Kafka is too old for that)`,
 			d.Gaps[0].Cause)
-		require.Zero(t, int64(d.Due)+asked.Load())
+		require.Zero(t, int64(d.Changes)+asked.Load())
 	})
 	bubble.Sub(t, "quotas before 2.6 are unknown", func(t *bubble.T) {
 		d := newRig(t, kversion.V2_5_0(), kversion.V4_3_0()).compare(sureQuotas())
-		require.True(t, d.Blind)
+		require.True(t, d.NotCompared)
 		require.Contains(t, d.Gaps[0].Cause, "it is not known whether the destination has the source's quotas")
 	})
 }
@@ -197,7 +197,7 @@ func TestARefusedChangeIsNotClaimed(t *testing.T) {
 		})
 		d := r.compare(allGroups())
 		require.Equal(t, destination, d.Gaps[0].Denied)
-		require.Zero(t, d.Due)
+		require.Zero(t, d.Changes)
 		require.Empty(t, d.plan.memory.Set)
 	})
 }

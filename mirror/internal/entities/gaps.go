@@ -12,55 +12,58 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// These are the clusters' roles.
+// These are the words for the two clusters in messages.
 const (
 	source      = "source"
 	destination = "destination"
 )
 
-// Gap is something that clients have on the source, and would or might lack on the destination.
+// Gap is a finding for the operator: group configs or quotas that clients have on the source are, or might be, missing on the destination.
+// It has the cause and the remedy.
 type Gap struct {
 	Cause, Remedy string
-	// Denied is "source" or "destination" if Lockstep's user lacks a right there. The gap has no remedy then.
+	// Denied is "source" or "destination" if Lockstep's user lacks a permission on that cluster. Remedy is then empty.
 	Denied string
-	// Fault says that the configuration asks for a copy.
+	// Fault is true if Lockstep is configured to copy the missing values.
 	Fault bool
 }
 
-// reason is a gap whose cause has a %s in place of the things that it is about.
-type reason struct {
+// gapReason is the message template for one reason why group configs or quotas are not copied to the destination. Its cause has a %s in
+// place of the affected configs.
+type gapReason struct {
 	cause, remedy, denied string
 	fault                 bool
 }
 
-// gaps lists what each reason is about.
-type gaps map[reason][]string
+// gapSet collects the group configs or quotas that are not copied to the destination, grouped by the reason. Each reason becomes one
+// message for the operator.
+type gapSet map[gapReason][]string
 
-func (g gaps) add(r reason, about ...string) {
+func (g gapSet) add(r gapReason, about ...string) {
 	if len(about) > 0 {
 		g[r] = append(g[r], about...)
 	}
 }
 
-// These keep texts readable when thousands of entities have a fault.
+// These limits keep the messages readable when thousands of entities are affected.
 const (
-	mostNamed = 5
-	mostGaps  = 10
+	maxNamed = 5
+	maxGaps  = 10
 )
 
-func (g gaps) list() (out []Gap) {
+func (g gapSet) list() (out []Gap) {
 	for r, about := range g {
 		slices.Sort(about)
 		out = append(out, Gap{
-			Cause:  strings.Replace(r.cause, "%s", problem.Some(about, mostNamed), 1),
+			Cause:  strings.Replace(r.cause, "%s", problem.Some(about, maxNamed), 1),
 			Remedy: r.remedy,
 			Denied: r.denied,
 			Fault:  r.fault,
 		})
 	}
 	slices.SortFunc(out, func(a, b Gap) int { return cmp.Or(cmp.Compare(b.Denied, a.Denied), cmp.Compare(a.Cause, b.Cause)) })
-	if n := len(out) - mostGaps; n > 1 {
-		out = append(out[:mostGaps], Gap{
+	if n := len(out) - maxGaps; n > 1 {
+		out = append(out[:maxGaps], Gap{
 			Cause:  fmt.Sprintf("there are %d more such findings", n),
 			Remedy: "mend these first, and check again",
 			Fault:  true,
@@ -69,46 +72,46 @@ func (g gaps) list() (out []Gap) {
 	return out
 }
 
-// value names one config in a sentence.
-func (k *Kind) value(entity, key, v string) string {
+// describeValue returns the words for one config value of an entity in a message.
+func (k *Kind) describeValue(entity, key, v string) string {
 	return problem.Name(key+"="+v, 200) + " of " + k.show(entity)
 }
 
-// errUnsupported means that a cluster's Kafka is too old for a kind.
+// errUnsupported means that a cluster's Kafka release is too old for this kind of config.
 var errUnsupported = errors.New("its Kafka is too old for that")
 
-func denied(err error) bool {
+func isDenied(err error) bool {
 	return errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)
 }
 
-// lasting reports whether asking again would get the same error.
-func lasting(err error) bool {
-	answer, answered := errors.AsType[*kerr.Error](err)
-	refused := answered && !answer.Retriable
+// isPermanent reports whether a retry of the request would get the same error.
+func isPermanent(err error) bool {
+	kafkaErr, isKafkaErr := errors.AsType[*kerr.Error](err)
+	refused := isKafkaErr && !kafkaErr.Retriable
 	return refused || errors.Is(err, errUnsupported)
 }
 
-// unread is the reason for a cluster that won't tell its values.
-func (k *Kind) unread(role string, err error) reason {
-	r := reason{cause: "it is not known whether the destination has %s, because ", fault: k.copies}
-	if denied(err) {
+// unreadableReason returns the reason to report when a cluster's values can't be read.
+func (k *Kind) unreadableReason(role string, err error) gapReason {
+	r := gapReason{cause: "it is not known whether the destination has %s, because ", fault: k.copies}
+	if isDenied(err) {
 		r.cause = r.cause + "Lockstep's user may not read them on the " + role
 		r.denied = role
 	} else {
 		r.cause = fmt.Sprintf("%sthe %s does not tell them (%v)", r.cause, role, err)
-		r.remedy = "compare them yourself" + k.orElse
+		r.remedy = "compare them yourself" + k.remedySuffix
 	}
 	return r
 }
 
-// refusal is the reason for a change that the destination doesn't take.
-func (k *Kind) refusal(err error) reason {
-	if denied(err) {
-		return reason{cause: "Lockstep's user may not change %s on the destination", denied: destination, fault: true}
+// refusalReason returns the reason to report when the destination refuses a change.
+func (k *Kind) refusalReason(err error) gapReason {
+	if isDenied(err) {
+		return gapReason{cause: "Lockstep's user may not change %s on the destination", denied: destination, fault: true}
 	}
-	return reason{
+	return gapReason{
 		cause:  fmt.Sprintf("the destination refuses %%s (%v)", err),
-		remedy: "make its brokers take that, or change it on the source" + k.orElse,
+		remedy: "make its brokers take that, or change it on the source" + k.remedySuffix,
 		fault:  true,
 	}
 }

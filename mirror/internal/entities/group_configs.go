@@ -21,30 +21,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Groups returns the kind for the configs that are set on the selected groups.
+// Groups returns the [Kind] that copies the configs of the selected groups.
 func Groups(selects func(group string) bool, keys topicrules.ConfigFilter) *Kind {
 	return &Kind{
-		Name: lossnote.GroupConfigs, cluster: &groups{selects: selects}, copies: true, selects: selects,
-		leaves: func(_, key string) *reason {
+		Name: lossnote.GroupConfigs, configAPI: &groupConfigAPI{selects: selects}, copies: true, selects: selects,
+		skipReason: func(_, key string) *gapReason {
 			if keys.Selects(key) {
 				return nil
 			}
-			return &reason{cause: "the destination lacks %s", remedy: "select such keys with configs.include and configs.exclude"}
+			return &gapReason{cause: "the destination lacks %s", remedy: "select such keys with configs.include and configs.exclude"}
 		},
-		show:   func(group string) string { return "group " + problem.Name(group, 200) },
-		orElse: ", or leave it out with configs.exclude or groups.exclude",
+		show:         func(group string) string { return "group " + problem.Name(group, 200) },
+		remedySuffix: ", or leave it out with configs.exclude or groups.exclude",
 	}
 }
 
-type groups struct {
+// groupConfigAPI sends the Kafka requests that list, read and change the configs of a mirror's selected groups.
+type groupConfigAPI struct {
 	selects func(string) bool
-	lists   atomic.Bool // the source is known to list the groups that have configs
+	canList atomic.Bool // the source is known to support listing the groups that have configs
 }
 
-func (g *groups) source(ctx context.Context, cl *kgo.Client, known Values, most int) (reading, error) {
+func (g *groupConfigAPI) readFromSource(ctx context.Context, cl *kgo.Client, known Values, most int) (readResult, error) {
 	names, err := g.list(ctx, cl, known)
 	if err != nil {
-		return reading{}, err
+		return readResult{}, err
 	}
 	names = slices.DeleteFunc(names, func(name string) bool { return name == "" || !g.selects(name) })
 	slices.Sort(names)
@@ -55,25 +56,26 @@ func (g *groups) source(ctx context.Context, cl *kgo.Client, known Values, most 
 	return r, err
 }
 
-// list returns the groups that may have configs. From Kafka 4.1 on that costs one request and nothing for the other
-// groups. It also finds those that have yet to get their first member, which Kafka 4.0 can't.
-func (g *groups) list(ctx context.Context, cl *kgo.Client, known Values) (names []string, _ error) {
-	if !g.lists.Load() {
+// list returns the groups that may have configs. From Kafka 4.1 on, one request lists exactly the groups with configs, including groups
+// that have never had a member. On Kafka 4.0, list has to return all existing groups, and can't find a group that has never had a member.
+func (g *groupConfigAPI) list(ctx context.Context, cl *kgo.Client, known Values) (names []string, _ error) {
+	if !g.canList.Load() {
 		switch v, err := trial.VersionsOf(ctx, cl); {
 		case err != nil || !v.GroupConfigs():
 			return nil, err
 		case !v.Offer(kmsg.ListConfigResources, 1):
 			listed, err := kadm.NewClient(cl).ListGroups(ctx)
-			return append(listed.Groups(), entitiesOf(known)...), err // configs outlive their group
+			// Groups that had configs earlier are included, because configs outlive their group.
+			return append(listed.Groups(), entitiesOf(known)...), err
 		}
 	}
 	req := kmsg.NewPtrListConfigResourcesRequest()
 	req.ResourceTypes = []int8{int8(kmsg.ConfigResourceTypeGroupConfig)}
 	resp, err := req.RequestWith(ctx, cl)
-	if err == nil && resp.Version < 1 { // that lists something else
+	if err == nil && resp.Version < 1 { // Version 0 of the request lists a different kind of resource.
 		err = errors.New("its brokers have different versions")
 	}
-	g.lists.Store(err == nil)
+	g.canList.Store(err == nil)
 	if err != nil {
 		return nil, err
 	}
@@ -83,9 +85,9 @@ func (g *groups) list(ctx context.Context, cl *kgo.Client, known Values) (names 
 	return names, kerr.ErrorForCode(resp.ErrorCode)
 }
 
-func (g *groups) destination(ctx context.Context, cl *kgo.Client, some ...Values) (reading, error) {
+func (g *groupConfigAPI) readFromDestination(ctx context.Context, cl *kgo.Client, some ...Values) (readResult, error) {
 	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.GroupConfigs() {
-		return reading{}, err
+		return readResult{}, err
 	}
 	keys := map[string]string{}
 	for _, v := range some {
@@ -98,21 +100,22 @@ func (g *groups) destination(ctx context.Context, cl *kgo.Client, some ...Values
 	}), slices.Collect(maps.Keys(keys))...)
 }
 
-// describeChunk bounds an answer, which has every key for each group.
+// describeChunk is the maximum number of groups in one request. It limits the size of the response, which has every config key for each
+// group.
 const describeChunk = 1000
 
-func describe(ctx context.Context, cl *kgo.Client, names []string, keys ...string) (reading, error) {
-	r := reading{values: Values{}, failed: map[string]error{}}
+func describe(ctx context.Context, cl *kgo.Client, names []string, keys ...string) (readResult, error) {
+	r := readResult{values: Values{}, failed: map[string]error{}}
 	for part := range slices.Chunk(names, describeChunk) {
 		found, err := topicadmin.Groups.Describe(ctx, cl, part, keys...)
 		if err != nil {
 			return r, err
 		}
 		for _, name := range part {
-			switch d, told := found[name]; {
-			case !told:
+			switch d, ok := found[name]; {
+			case !ok:
 				return r, fmt.Errorf("the answer lacks group %s", problem.Name(name, 200))
-			case lasting(d.Err):
+			case isPermanent(d.Err):
 				r.failed[name] = d.Err
 			case d.Err != nil:
 				return r, d.Err
@@ -124,7 +127,7 @@ func describe(ctx context.Context, cl *kgo.Client, names []string, keys ...strin
 	return r, nil
 }
 
-func (*groups) alter(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error) {
+func (*groupConfigAPI) alter(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error) {
 	if !validateOnly {
 		return topicadmin.Groups.AlterEach(ctx, cl, changes)
 	}

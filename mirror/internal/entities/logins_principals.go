@@ -8,22 +8,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
-// A plan and its memory know only the destination's names. So the source's values are renamed first, and with them the note of
-// what the opposite mirror has set there.
+// A plan, and the values that it stores in the ledger, use only the destination's user names. So the user names in the source's quotas are
+// translated first. The same is done for the quotas that the mirror in the opposite direction has set on the source.
 
-// withUser returns the same entity for another user.
+// withUser returns the quota entity with its user replaced by name.
 func withUser(entity, name string) string {
-	w := parse(entity)
+	w := parseEntity(entity)
 	w[user] = name
 	return w.String()
 }
 
-// renamed returns values of the source under the destination's names, and those of the selected users that have none there.
-func (q quotas) renamed(all Values) (renamed, unnamed Values) {
+// toDestinationNames translates the user names in the source's quotas to the destination's. unmapped holds the quotas of the selected users
+// that have no name at the destination.
+func (q quotaAPI) toDestinationNames(all Values) (renamed, unmapped Values) {
 	renamed = Values{}
-	unnamed = Values{}
+	unmapped = Values{}
 	for entity, values := range all {
-		w := parse(entity)
+		w := parseEntity(entity)
 		principal, _ := q.names.AtDestination(principals.User + w[user])
 		switch name, ok := strings.CutPrefix(principal, principals.User); {
 		case w[user] == "":
@@ -32,27 +33,29 @@ func (q quotas) renamed(all Values) (renamed, unnamed Values) {
 			renamed[withUser(entity, name)] = values
 		case slices.Contains(clientid.Own(), w[clientID]), w[user] == q.SourceUser && w[user] != anonymous:
 		case !q.names.Excluded(q.Exclude, principals.User+w[user]):
-			unnamed[entity] = values
+			unmapped[entity] = values
 		}
 	}
-	return renamed, unnamed
+	return renamed, unmapped
 }
 
-// rename puts the facts into the destination's names, and reports the users whose quotas stay behind.
-func (q quotas) rename(f facts, g gaps) facts {
-	var unnamed, orphans Values
-	f.Outdated, _ = q.renamed(f.Outdated)
-	f.there, unnamed = q.renamed(f.there)
-	for entity := range unnamed {
-		g.add(reason{
+// rename translates the user names in f to the destination's. It adds a gap to g for the users whose quotas can't be copied because they
+// have no name at the destination.
+func (q quotaAPI) rename(f planInput, g gapSet) planInput {
+	var unmapped, orphans Values
+	f.Outdated, _ = q.toDestinationNames(f.Outdated)
+	f.src, unmapped = q.toDestinationNames(f.src)
+	for entity := range unmapped {
+		g.add(gapReason{
 			cause:  "the quotas of %s are not copied, because the users file names no principal for them at the destination",
 			remedy: principals.Remedy,
 		}, showQuota(entity))
 	}
 
-	// The way back counts the originals of copied quotas as Lockstep's. It forgets one whose user has lost its entry, because it would
-	// remove it otherwise (I40). Without the entry, only an equal value links a copy to its original.
-	f.Copied, orphans = q.renamed(f.Copied)
+	// After a failback, the mirror treats the originals of the quotas that were once copied as set by Lockstep. If a user's entry has been
+	// removed from the users file, the mirror must forget that user's originals, because it would otherwise delete them (I40). Without the
+	// entry, a copy can be matched to its original only by an equal value.
+	f.Copied, orphans = q.toDestinationNames(f.Copied)
 	copies := map[[3]string]bool{}
 	for entity, values := range orphans {
 		for key, v := range values {
@@ -69,13 +72,13 @@ func (q quotas) rename(f facts, g gaps) facts {
 	}
 	f.memory.Set = set
 
-	// Quotas that a changed table gives to other names are no loss of the source.
-	arrived, holds := 0, f.holds
-	for entity := range f.there {
-		if len(f.here[entity]) == 0 && parse(entity)[user] != "" && q.selects(entity) {
+	// If a change of the users file moves quotas to other user names, those quotas don't count as lost on the source.
+	arrived, keepsLost := 0, f.keepsLost
+	for entity := range f.src {
+		if len(f.dst[entity]) == 0 && parseEntity(entity)[user] != "" && q.selects(entity) {
 			arrived++
 		}
 	}
-	f.holds = func(gone, all int) bool { return holds(max(gone-arrived, 0), all) }
+	f.keepsLost = func(gone, all int) bool { return keepsLost(max(gone-arrived, 0), all) }
 	return f
 }

@@ -8,59 +8,65 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Values are configs by entity and key.
+// Values holds group configs or quotas. The keys are the entity (a group or a quota's subject) and then the config's name.
 type Values = confignote.Values
 
-// facts are all that decides a plan.
-type facts struct {
-	there, here Values          // of the source and the destination
-	unknown     map[string]bool // the entities of which a cluster has not told the values
-	moved       map[string]bool // see [Mirror]
-	memory      confignote.Entities
-	Back
-	// holds reports whether entities keep their copies although the source has lost them.
-	holds func(gone, all int) bool
+// planInput is the input for planning how to copy group configs or quotas: the current values on both clusters, and the values that
+// Lockstep has set earlier.
+type planInput struct {
+	src, dst Values          // the values on the source and on the destination
+	unknown  map[string]bool // the entities whose values could not be read from one of the clusters
+	moved    map[string]bool // the entities whose clients already use the destination
+	memory   confignote.Entities
+	ReverseCopies
+	// keepsLost reports whether the copies must be kept although the source has lost the originals. gone is the number of lost entities,
+	// and all is the number of copied entities.
+	keepsLost func(gone, all int) bool
 }
 
-// Back is what the source's own Lockstep has copied from this destination.
-type Back struct {
+// ReverseCopies describes the group configs or quotas that the mirror in the opposite direction has copied from this mirror's destination
+// to its source. It lets this mirror tell such copies from the source's own values.
+type ReverseCopies struct {
 	Copied   Values
-	Outdated Values // earlier copies, which stand until their change arrives
-	Runs     bool   // it still does, because other topics are mirrored that way
+	Outdated Values // Outdated holds earlier copied values, which the source still has until their pending change is applied.
+	Runs     bool   // Runs is true if the opposite mirror is still copying, because other topics are mirrored in that direction.
 }
 
-// plan is what a sync is to do.
+// plan lists the changes to the destination's group configs or quotas that one sync must make, and the values to store in the ledger as set
+// by Lockstep.
 type plan struct {
 	changes map[string]topicrules.Plan
-	memory  confignote.Entities // must be stored before any change
-	kept    []string            // the entities that the source has lost, sorted
-	inStep  int                 // counts the source's values that the destination has
-	gaps    gaps
+	memory  confignote.Entities // the values that Lockstep has set; must be stored in the ledger before any change
+	kept    []string            // the entities whose copies are kept although the source has lost them, sorted
+	inStep  int                 // the number of the source's values that the destination has already
+	gaps    gapSet
 }
 
-// plan compares the clusters. It drops only values that Lockstep has set, and that nobody has changed since (I40).
-func (k *Kind) plan(f facts) *plan {
-	p := &plan{changes: map[string]topicrules.Plan{}, memory: confignote.Entities{Set: Values{}, Was: Values{}}, gaps: gaps{}}
+// plan compares the clusters' values, and returns the changes to make. It removes only values that Lockstep has set, and that nobody has
+// changed since (I40).
+func (k *Kind) plan(f planInput) *plan {
+	p := &plan{changes: map[string]topicrules.Plan{}, memory: confignote.Entities{Set: Values{}, Was: Values{}}, gaps: gapSet{}}
 	if k.rename != nil {
 		f = k.rename(f, p.gaps)
 	}
-	ours := k.ours(f)
-	want := k.wanted(f, ours, p)
-	p.kept = k.gone(f, ours)
+	ours := k.ownedValues(f)
+	want := k.wantedValues(f, ours, p)
+	p.kept = k.keptEntities(f, ours)
 	for _, entity := range p.kept {
 		want[entity] = maps.Clone(ours[entity])
 	}
-	if k.adapt != nil {
-		k.adapt(want, f.here, ours)
+	if k.addDerived != nil {
+		k.addDerived(want, f.dst, ours)
 	}
 	for _, entity := range entitiesOf(want, ours) {
-		if !k.modest && !k.selects(entity) { // it belongs to its users now, like a topic that is no longer mirrored
+		if !k.keepsExisting && !k.selects(entity) {
+			// Lockstep leaves the configs of a deselected entity alone, as it does for a topic that is no longer mirrored.
 			continue
 		}
 		if f.moved[entity] {
 			want[entity] = ours[entity]
 		}
-		c := topicrules.PlanChanges(topicrules.Join(f.here[entity], nil), want[entity], ours[entity])
+		c := topicrules.PlanChanges(topicrules.Join(f.dst[entity], nil), want[entity], ours[entity])
 		if len(c.Alter)+len(c.Drop) > 0 {
 			p.changes[entity] = c
 		}
@@ -83,21 +89,22 @@ func (k *Kind) plan(f facts) *plan {
 	return p
 }
 
-// ours returns the destination's values that count as Lockstep's, and that it may therefore change or remove. After the clients have moved,
-// those include the originals of what was once copied from here, so that changes and removals come back too.
-func (k *Kind) ours(f facts) Values {
+// ownedValues returns the destination's values that are treated as set by Lockstep, which Lockstep may therefore change or remove. After
+// the clients have moved, these include the originals of the values that were once copied from the destination to the source. So changes
+// and removals of the copies are mirrored back too.
+func (k *Kind) ownedValues(f planInput) Values {
 	ours := Values{}
-	for entity, values := range f.here {
+	for entity, values := range f.dst {
 		for key, v := range values {
-			returned := k.returned(&f, entity, key, v)
+			returned := k.followsCopy(&f, entity, key, v)
 			switch {
 			case f.unknown[entity]:
-				// A cluster has not told the entity's values, so none of them may be changed.
+				// The entity's values could not be read from one cluster, so none of them may be changed.
 			case returned:
-				ours.Put(entity, key, v) // The value was copied to the source, where clients may change it now.
+				ours.Put(entity, key, v) // The value was copied to the source, and changes are now made to that copy.
 			case f.memory.Set.Has(entity, key, v), f.memory.Was.Has(entity, key, v):
-				// The ledger remembers that Lockstep has set the value, last (Set) or before a change that may not have arrived (Was). So
-				// nobody else has changed it since (I40).
+				// According to the ledger, Lockstep has set this value: either most recently (Set), or before a change that may not have
+				// been applied (Was). So nobody else has changed the value since (I40).
 				ours.Put(entity, key, v)
 			}
 		}
@@ -105,78 +112,80 @@ func (k *Kind) ours(f facts) Values {
 	return ours
 }
 
-// returned reports whether a value of the destination is the original of a copy on the source, and now follows that copy.
-func (k *Kind) returned(f *facts, entity, key, v string) bool {
+// followsCopy reports whether a value on the destination was once copied to the source, and must now be updated from that copy.
+func (k *Kind) followsCopy(f *planInput, entity, key, v string) bool {
 	switch {
 	case f.Runs:
-		return false // The source's Lockstep still copies from here, so changes go from the original to the copy.
+		return false // The opposite mirror is still copying, so changes go from the original to the copy.
 	case !f.Copied.Has(entity, key, v):
-		return false // The source's Lockstep has not copied this value.
+		return false // The opposite mirror has not copied this value.
 	}
-	// It follows only if this mirror would copy such a value.
-	return k.selects(entity) && k.leaves(entity, key) == nil
+	// The original is updated only if this mirror would copy such a value.
+	return k.selects(entity) && k.skipReason(entity, key) == nil
 }
 
-// wanted returns the source's values that the destination is to get from Lockstep.
-func (k *Kind) wanted(f facts, ours Values, p *plan) Values {
+// wantedValues returns the source's values that Lockstep should set on the destination.
+func (k *Kind) wantedValues(f planInput, ours Values, p *plan) Values {
 	want := Values{}
-	for entity, values := range f.there {
+	for entity, values := range f.src {
 		if f.unknown[entity] || f.moved[entity] || !k.selects(entity) {
 			continue
 		}
 		for key, v := range values {
-			same := f.here.Has(entity, key, v)
+			same := f.dst.Has(entity, key, v)
 			if same {
 				p.inStep++
 			}
-			_, set := f.here[entity][key]
+			_, set := f.dst[entity][key]
 			mine, isOurs := ours[entity][key]
-			why := k.leaves(entity, key)
-			// Somebody else has set the key on the destination. A modest kind, which quotas are, never overwrites such a value. why is nil
-			// unless the value is left out for another reason.
-			ownValueWins := k.modest && set && !isOurs
+			why := k.skipReason(entity, key)
+			// Somebody other than Lockstep has set the key on the destination. With keepsExisting, as for quotas, Lockstep never overwrites
+			// such a value. why is nil unless the value is skipped for another reason.
+			ownValueWins := k.keepsExisting && set && !isOurs
 			if why == nil && ownValueWins {
-				why = &reason{
+				why = &gapReason{
 					cause:  "the destination keeps its own value in place of %s",
 					remedy: "delete that value there if the source's is to apply",
 				}
 			}
 			switch {
-			case f.Runs && (f.Copied.Has(entity, key, v) || f.Outdated.Has(entity, key, v)): // a copy must not undo a change of its original
+			case f.Runs && (f.Copied.Has(entity, key, v) || f.Outdated.Has(entity, key, v)):
+				// The source's value is only a copy, and must not undo a change of its original on the destination.
 				if isOurs {
 					want.Put(entity, key, mine)
 				}
 			case why == nil:
 				want.Put(entity, key, v)
 			case !same:
-				p.gaps.add(*why, k.value(entity, key, v))
+				p.gaps.add(*why, k.describeValue(entity, key, v))
 			}
 		}
 	}
 	return want
 }
 
-// gone returns the entities that have lost all their values on the source, if their copies are to stay.
-func (k *Kind) gone(f facts, ours Values) (gone []string) {
+// keptEntities returns the entities that have lost all their values on the source, if their copies on the destination must be kept.
+// Otherwise it returns nil.
+func (k *Kind) keptEntities(f planInput, ours Values) (gone []string) {
 	all := 0
 	for entity := range ours {
 		if f.moved[entity] || !k.selects(entity) {
 			continue
 		}
 		all++
-		if len(f.there[entity]) == 0 {
+		if len(f.src[entity]) == 0 {
 			gone = append(gone, entity)
 		}
 	}
 	slices.Sort(gone)
-	if !f.holds(len(gone), all) {
+	if !f.keepsLost(len(gone), all) {
 		return nil
 	}
 	return gone
 }
 
-// without takes a change out of the plan, because the destination would refuse it.
-func (p *plan) without(entity, key string) {
+// removeChange removes a change that the destination would refuse from the plan.
+func (p *plan) removeChange(entity, key string) {
 	c := p.changes[entity]
 	if _, alters := c.Alter[key]; alters {
 		if was, ok := p.memory.Was[entity][key]; ok {
@@ -197,7 +206,7 @@ func (p *plan) without(entity, key string) {
 	}
 }
 
-// entitiesOf returns each entity once, sorted.
+// entitiesOf returns the entities that occur in any of the arguments, sorted and without duplicates.
 func entitiesOf(all ...Values) (entities []string) {
 	for _, v := range all {
 		entities = slices.AppendSeq(entities, maps.Keys(v))

@@ -44,12 +44,12 @@ func (s *side) drop(entity, key string) {
 
 // note does the first half of a sync.
 func (s *side) note(k *Kind, from *side, mutual bool) *plan {
-	p := k.plan(facts{
-		there:  from.values,
-		here:   s.values,
-		memory: s.memory,
-		Back:   Back{from.memory.Set, from.memory.Was, mutual},
-		holds:  lossnote.IsMassLoss,
+	p := k.plan(planInput{
+		src:           from.values,
+		dst:           s.values,
+		memory:        s.memory,
+		ReverseCopies: ReverseCopies{from.memory.Set, from.memory.Was, mutual},
+		keepsLost:     lossnote.IsMassLoss,
 	})
 	s.memory = p.memory
 	return p
@@ -71,7 +71,7 @@ func (s *side) sync(k *Kind, from *side, mutual bool) *plan {
 func allGroups() *Kind { return Groups(func(string) bool { return true }, topicrules.ConfigFilter{}) }
 
 func sureQuotas() *Kind {
-	return Quotas(QuotaOptions{Copy: true, SourceUser: "reader", User: "mirror", Sure: true}, principals.Names{})
+	return Quotas(QuotaOptions{Copy: true, SourceUser: "reader", User: "mirror", Sure: true}, principals.Translator{})
 }
 
 func TestGroupsGoByTheRuleForTopics(t *testing.T) {
@@ -113,7 +113,7 @@ func TestQuotasLeaveTheDestinationsOwnAlone(t *testing.T) {
 	b.sync(sureQuotas(), a, false)
 	require.Equal(t, "2", b.values["user=c"][rate])
 
-	b.sync(Quotas(QuotaOptions{Copy: true, Exclude: []*regexp.Regexp{regexp.MustCompile("User:.*")}}, principals.Names{}), a, false)
+	b.sync(Quotas(QuotaOptions{Copy: true, Exclude: []*regexp.Regexp{regexp.MustCompile("User:.*")}}, principals.Translator{}), a, false)
 	require.Equal(t, own, b.values)
 }
 
@@ -134,7 +134,7 @@ func TestNoCopyChangesLockstepsLimit(t *testing.T) {
 	some := func(n int) Values {
 		v := Values{}
 		for range rnd.IntN(n) {
-			w := whom{
+			w := quotaEntity{
 				user:     []string{"", "mirror", "reader", anonymous, "app"}[rnd.IntN(5)],
 				clientID: []string{"", "lockstep", "lockstep-ledger", "app"}[rnd.IntN(4)],
 			}
@@ -147,7 +147,7 @@ func TestNoCopyChangesLockstepsLimit(t *testing.T) {
 		o := QuotaOptions{Copy: true, SourceUser: "reader", User: []string{"mirror", anonymous}[rnd.IntN(2)], Sure: rnd.IntN(4) > 0}
 		own := some(3)
 		b := newSide(own)
-		k := Quotas(o, principals.Names{})
+		k := Quotas(o, principals.Translator{})
 		for range 3 {
 			a := newSide(some(3))
 			b.sync(k, a, false)
@@ -169,7 +169,7 @@ func TestDefaultsFollowIfLockstepsUserIsKnown(t *testing.T) {
 	require.Equal(t, "5", limit(b.values, "mirror", "app"))
 	require.Len(t, b.values, 1+len(clientid.Own()))
 
-	unsure := Quotas(QuotaOptions{Copy: true, SourceUser: "mirror", User: "reader"}, principals.Names{})
+	unsure := Quotas(QuotaOptions{Copy: true, SourceUser: "mirror", User: "reader"}, principals.Translator{})
 	require.Empty(t, a.sync(unsure, b, false).changes, "the way back neither takes the original nor brings the exemptions")
 	b = newSide(nil)
 	require.Contains(t, b.sync(unsure, a, false).gaps.list()[1].Cause, "the default user is not copied, because it could throttle Lockstep")
@@ -238,8 +238,8 @@ func FuzzEntitiesKeepTheirNames(f *testing.F) {
 	f.Add("CN=a,O=b&c", "")
 	f.Add("`a\n%s", "\xff=;+ ")
 	f.Fuzz(func(t *testing.T, name, id string) {
-		w := whom{user: name, clientID: id}
-		require.Equal(t, w, parse(w.String()))
+		w := quotaEntity{user: name, clientID: id}
+		require.Equal(t, w, parseEntity(w.String()))
 		require.False(t, strings.ContainsAny(showQuota(w.String()), "`\n"))
 	})
 }

@@ -23,30 +23,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// QuotaOptions are a mirror's settings for client quotas.
+// QuotaOptions are a mirror's settings for copying client quotas to the destination.
 type QuotaOptions struct {
-	Copy    bool             // otherwise they are only compared
-	Exclude []*regexp.Regexp // matches the principals whose quotas are left out
-	// SourceUser and User are the names of Lockstep's users on the source and the destination. Sure says that the
-	// destination's brokers can't map the latter to another.
+	Copy    bool             // if false, quotas are compared but not copied
+	Exclude []*regexp.Regexp // matches the principals whose quotas are not copied
+	// SourceUser and User are the names of Lockstep's users on the source and on the destination. Sure is true if the destination's brokers
+	// can't map User to a different name.
 	SourceUser, User string
 	Sure             bool
 }
 
-// These are the parts of a quota's entity.
+// These are the entity types that a quota's entity can consist of.
 const (
 	user     = "user"
 	clientID = "client-id"
 	address  = "ip"
 )
 
-// anonymous is the user of all clients without a login, so it is not Lockstep's alone.
+// anonymous is the user name of all clients without a login. So even if Lockstep has this name, other clients may share it.
 const anonymous = "ANONYMOUS"
 
-// whom is a quota's entity. An empty name stands for the default, because brokers accept no such name.
-type whom map[string]string
+// quotaEntity identifies the clients to which a quota applies. It maps each entity type (user, client-id or ip) to a name. An empty name
+// means the default entity, because brokers accept no empty name.
+type quotaEntity map[string]string
 
-func (w whom) String() string {
+func (w quotaEntity) String() string {
 	v := url.Values{}
 	for part, name := range w {
 		v.Set(part, name)
@@ -54,9 +55,9 @@ func (w whom) String() string {
 	return v.Encode()
 }
 
-func parse(entity string) whom {
-	v, _ := url.ParseQuery(entity) // String has written it
-	w := whom{}
+func parseEntity(entity string) quotaEntity {
+	v, _ := url.ParseQuery(entity) // There is no error, because quotaEntity.String has produced the text.
+	w := quotaEntity{}
 	for part := range v {
 		w[part] = v.Get(part)
 	}
@@ -64,7 +65,7 @@ func parse(entity string) whom {
 }
 
 func showQuota(entity string) string {
-	w := parse(entity)
+	w := parseEntity(entity)
 	var parts []string
 	for _, part := range slices.Backward(slices.Sorted(maps.Keys(w))) {
 		name := w[part]
@@ -80,40 +81,43 @@ func showQuota(entity string) string {
 	return strings.Join(parts, " with ")
 }
 
-// Quotas returns the kind for client quotas.
-func Quotas(o QuotaOptions, n principals.Names) *Kind {
-	q := quotas{o, n}
+// Quotas returns the [Kind] that copies client quotas.
+func Quotas(o QuotaOptions, n principals.Translator) *Kind {
+	q := quotaAPI{o, n}
 	k := &Kind{
-		Name: lossnote.Quotas, cluster: q, copies: o.Copy, selects: q.selects, leaves: q.leaves, modest: true, adapt: q.exempt,
-		show: showQuota, orElse: ", or set copy_quotas to never",
+		Name: lossnote.Quotas, configAPI: q, copies: o.Copy, selects: q.selects, skipReason: q.skipReason, keepsExisting: true, addDerived: q.addExemptions,
+		show: showQuota, remedySuffix: ", or set copy_quotas to never",
 	}
-	if n.Differ() {
+	if n.Renames() {
 		k.rename = q.rename
 	}
 	return k
 }
 
-type quotas struct {
+// quotaAPI reads and changes client quotas for one mirror. It also decides which quotas are copied, and under which user names.
+type quotaAPI struct {
 	QuotaOptions
-	names principals.Names
+	names principals.Translator
 }
 
-// selects leaves out the quotas of excluded principals, and those that are meant for Lockstep. It takes the destination's names.
-func (q quotas) selects(entity string) bool {
-	w := parse(entity)
+// selects reports whether the mirror covers a quota's entity, which must have the destination's user name. The quotas of excluded
+// principals, and the quotas that are meant for Lockstep, are not covered.
+func (q quotaAPI) selects(entity string) bool {
+	w := parseEntity(entity)
 	name := w[user]
 	switch {
 	case slices.Contains(clientid.Own(), w[clientID]):
 		return false
 	case name == "":
 		return true
-	case q.names.Differ(): // no entry has one of Lockstep's users
+	case q.names.Renames(): // No entry of the users file contains one of Lockstep's users, so they need no check here.
 		principal, ok := q.names.AtSource(principals.User + name)
 		return ok && !q.names.Excluded(q.Exclude, principal)
 	}
 
-	// A quota for Lockstep's user alone is meant for Lockstep, and a copy could throttle the mirror. One that also names a client id may be
-	// an application's, and the anonymous user is that of all clients without a login. So those two are selected.
+	// A quota for just Lockstep's user is meant for Lockstep, and a copy could throttle the mirror. There are two exceptions, which are
+	// copied. A quota for that user with a client id may be an application's. A quota for the anonymous user applies to all clients without
+	// a login.
 	lockstepsUser := name == q.User || name == q.SourceUser
 	if lockstepsUser && name != anonymous && w[clientID] == "" {
 		return false
@@ -121,17 +125,17 @@ func (q quotas) selects(entity string) bool {
 	return !topicrules.Matches(q.Exclude, principals.User+name)
 }
 
-func (q quotas) leaves(entity, _ string) *reason {
-	w := parse(entity)
+func (q quotaAPI) skipReason(entity, _ string) *gapReason {
+	w := parseEntity(entity)
 	_, byAddress := w[address]
 	switch {
 	case byAddress:
-		return &reason{
+		return &gapReason{
 			cause:  "%s is not copied, because all clients have Lockstep's address",
 			remedy: "set it on the destination when clients connect there directly",
 		}
-	case q.reachesLockstep(w) && (!q.Sure || w[user] != ""):
-		return &reason{
+	case q.appliesToLockstep(w) && (!q.Sure || w[user] != ""):
+		return &gapReason{
 			cause:  "%s is not copied, because it could throttle Lockstep",
 			remedy: "give Lockstep's user a high quota of its own on the destination, and then set it there (docs/how-to/security.md)",
 		}
@@ -139,44 +143,46 @@ func (q quotas) leaves(entity, _ string) *reason {
 	return nil
 }
 
-func (q quotas) source(ctx context.Context, cl *kgo.Client, _ Values, _ int) (reading, error) {
-	return q.destination(ctx, cl)
+func (q quotaAPI) readFromSource(ctx context.Context, cl *kgo.Client, _ Values, _ int) (readResult, error) {
+	return q.readFromDestination(ctx, cl)
 }
 
-// destination returns all quotas, because one request does that.
-func (quotas) destination(ctx context.Context, cl *kgo.Client, _ ...Values) (reading, error) {
+// readFromDestination returns all quotas of the cluster, because that takes only one request.
+func (quotaAPI) readFromDestination(ctx context.Context, cl *kgo.Client, _ ...Values) (readResult, error) {
 	resp, err := kmsg.NewPtrDescribeClientQuotasRequest().RequestWith(ctx, cl)
 	if err != nil {
-		if v, failed := trial.VersionsOf(ctx, cl); failed == nil && !v.Offer(kmsg.DescribeClientQuotas, 0) { // before Kafka 2.6
+		if v, failed := trial.VersionsOf(ctx, cl); failed == nil && !v.Offer(kmsg.DescribeClientQuotas, 0) {
+			// The cluster is older than Kafka 2.6.
 			err = errUnsupported
 		}
-		return reading{}, err
+		return readResult{}, err
 	}
-	r := reading{values: Values{}}
+	r := readResult{values: Values{}}
 	for _, e := range resp.Entries {
-		w := whom{}
+		w := quotaEntity{}
 		for _, part := range e.Entity {
-			w[part.Type] = text(part.Name)
+			w[part.Type] = stringOrEmpty(part.Name)
 		}
 		for _, v := range e.Values {
 			r.values.Put(w.String(), v.Key, strconv.FormatFloat(v.Value, 'f', -1, 64))
 		}
 	}
-	return r, trial.Explained(kerr.ErrorForCode(resp.ErrorCode), text(resp.ErrorMessage))
+	return r, trial.Explained(kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage))
 }
 
-func text(s *string) string {
+func stringOrEmpty(s *string) string {
 	if s == nil {
 		return ""
 	}
 	return *s
 }
 
-// errExposed is why a default is not set.
-var errExposed = errors.New("it would throttle Lockstep, whose exemption was refused")
+// errWouldThrottle is the reason why a default quota is not set if the destination has refused the quota that exempts Lockstep.
+var errWouldThrottle = errors.New("it would throttle Lockstep, whose exemption was refused")
 
-// alter sets Lockstep's exemptions first, and sets no default without them.
-func (q quotas) alter(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error) {
+// alter first sets the quotas that exempt Lockstep from default quotas, and then the other quotas. If an exemption is refused, alter sets
+// no default quota that would apply to Lockstep.
+func (q quotaAPI) alter(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error) {
 	first := map[string]topicrules.Plan{}
 	rest := map[string]topicrules.Plan{}
 	for entity, c := range changes {
@@ -190,11 +196,12 @@ func (q quotas) alter(ctx context.Context, cl *kgo.Client, changes map[string]to
 	if err != nil {
 		return nil, err
 	}
-	if len(refused) > 0 && !anyDenied(refused) { // a missing right stops the others too, and is the better reason
-		exposing := maps.Clone(rest)
-		maps.DeleteFunc(exposing, func(entity string, _ topicrules.Plan) bool { return !q.reachesLockstep(parse(entity)) })
-		maps.DeleteFunc(rest, func(entity string, _ topicrules.Plan) bool { return q.reachesLockstep(parse(entity)) })
-		maps.Copy(refused, refuseAll(exposing, errExposed))
+	if len(refused) > 0 && !anyDenied(refused) {
+		// If a permission is missing, the other changes fail too, and the missing permission is the more useful error.
+		throttling := maps.Clone(rest)
+		maps.DeleteFunc(throttling, func(entity string, _ topicrules.Plan) bool { return !q.appliesToLockstep(parseEntity(entity)) })
+		maps.DeleteFunc(rest, func(entity string, _ topicrules.Plan) bool { return q.appliesToLockstep(parseEntity(entity)) })
+		maps.Copy(refused, refuseAll(throttling, errWouldThrottle))
 	}
 	more, err := alterQuotas(ctx, cl, rest, validateOnly)
 	maps.Copy(refused, more)
@@ -203,7 +210,7 @@ func (q quotas) alter(ctx context.Context, cl *kgo.Client, changes map[string]to
 
 func anyDenied(refused refusals) bool {
 	for _, keys := range refused {
-		if slices.ContainsFunc(slices.Collect(maps.Values(keys)), denied) {
+		if slices.ContainsFunc(slices.Collect(maps.Values(keys)), isDenied) {
 			return true
 		}
 	}
@@ -213,7 +220,8 @@ func anyDenied(refused refusals) bool {
 // quotaChunk keeps a request below the 10,000 changes that a controller takes.
 const quotaChunk = 500
 
-// alterQuotas reports all keys of an entity as refused, because brokers judge them together.
+// alterQuotas sends the changes to the destination. If a change is refused, all keys of that entity are reported as refused, because
+// brokers accept or refuse an entity's keys together.
 func alterQuotas(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error) {
 	refused := refusals{}
 	for part := range slices.Chunk(slices.Sorted(maps.Keys(changes)), quotaChunk) {
@@ -231,12 +239,12 @@ func alterQuotas(ctx context.Context, cl *kgo.Client, changes map[string]topicru
 			return nil, fmt.Errorf("alter quotas on the destination: %w", err)
 		}
 		for _, e := range resp.Entries {
-			w := whom{}
+			w := quotaEntity{}
 			for _, part := range e.Entity {
-				w[part.Type] = text(part.Name)
+				w[part.Type] = stringOrEmpty(part.Name)
 			}
-			switch err := trial.Explained(kerr.ErrorForCode(e.ErrorCode), text(e.ErrorMessage)); {
-			case lasting(err):
+			switch err := trial.Explained(kerr.ErrorForCode(e.ErrorCode), stringOrEmpty(e.ErrorMessage)); {
+			case isPermanent(err):
 				maps.Copy(refused, refuseAll(map[string]topicrules.Plan{w.String(): changes[w.String()]}, err))
 			case err != nil:
 				return nil, fmt.Errorf("alter the quotas of %s on the destination: %w", showQuota(w.String()), err)
@@ -247,7 +255,7 @@ func alterQuotas(ctx context.Context, cl *kgo.Client, changes map[string]topicru
 }
 
 func quotaEntry(entity string, c topicrules.Plan) (e kmsg.AlterClientQuotasRequestEntry, _ error) {
-	for part, name := range parse(entity) {
+	for part, name := range parseEntity(entity) {
 		x := kmsg.AlterClientQuotasRequestEntryEntity{Type: part}
 		if name != "" {
 			x.Name = &name

@@ -7,17 +7,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 )
 
-// A default quota applies to Lockstep too, which writes what all producers write together. So Lockstep first gives its
-// user and client ids a quota that outranks the copy. Both are named, because anybody can claim a client id, and
-// applications may share the user.
+// A default quota applies to Lockstep too, and Lockstep writes as much as all producers together. So before it copies a default quota,
+// Lockstep gives itself a quota that takes precedence. That quota is for the combination of Lockstep's user and client id, because any
+// client can use the client id, and applications may share the user.
 
-// unlimited is above any rate or percentage, and far enough from an overflow in the brokers' arithmetic.
+// unlimited is a quota value above any real rate or percentage, and low enough not to overflow in the brokers' arithmetic.
 const unlimited = "1000000000000"
 
-// ranks returns the entities in which brokers look for a quota of one of Lockstep's connections, in their order.
-func (q quotas) ranks(id string) []string {
+// entitiesByPrecedence returns the quota entities that match a connection of Lockstep with the client id id, in the order in which brokers
+// check them.
+func (q quotaAPI) entitiesByPrecedence(id string) []string {
 	var out []string
-	for _, w := range []whom{
+	for _, w := range []quotaEntity{
 		{user: q.User, clientID: id},
 		{user: q.User, clientID: ""},
 		{user: q.User},
@@ -32,13 +33,13 @@ func (q quotas) ranks(id string) []string {
 	return out
 }
 
-// reachesLockstep reports whether an entity's quota may apply to Lockstep's connections to the destination. An empty or missing name
+// appliesToLockstep reports whether an entity's quota may apply to Lockstep's connections to the destination. An empty or missing name
 // matches any user or client id.
-func (q quotas) reachesLockstep(w whom) bool {
+func (q quotaAPI) appliesToLockstep(w quotaEntity) bool {
 	_, byAddress := w[address]
 	switch {
 	case byAddress:
-		return false // Only quotas for users and client ids count here.
+		return false // Only quotas for users and client ids are considered.
 	case w[user] != "" && w[user] != q.User:
 		return false // The quota is for another user.
 	}
@@ -46,18 +47,19 @@ func (q quotas) reachesLockstep(w whom) bool {
 	return w[clientID] == "" || slices.Contains(clientid.Own(), w[clientID])
 }
 
-// exempt adds the quotas by which Lockstep keeps the limits that it would have without the wanted ones.
-func (q quotas) exempt(want, here, ours Values) {
+// addExemptions adds to want the quotas that exempt Lockstep from the copied quotas. With them, Lockstep has the same limits as if no quota
+// were copied.
+func (q quotaAPI) addExemptions(want, dstValues, ours Values) {
 	for _, id := range clientid.Own() {
-		ranks := q.ranks(id)
-		// by key
+		ranks := q.entitiesByPrecedence(id)
+		// The keys of both maps are the names of quota configs.
 		own := map[string]string{}
 		exposed := map[string]bool{}
 		for _, entity := range ranks {
 			for key := range want[entity] {
 				exposed[key] = exposed[key] || own[key] == ""
 			}
-			for key, v := range here[entity] {
+			for key, v := range dstValues[entity] {
 				if !ours.Has(entity, key, v) {
 					own[key] = cmp.Or(own[key], v)
 				}

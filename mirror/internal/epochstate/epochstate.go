@@ -1,4 +1,4 @@
-// Package epochstate translates between the ledger's records and the terms of package epoch. It does no I/O.
+// Package epochstate converts between a partition's state in the ledger and the types of package epoch. It does no I/O.
 package epochstate
 
 import (
@@ -10,9 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Of is the part of a record that epoch's rules change; self is the
-// destination's cluster id.
-func Of(r *ledger.PartitionState, self string) epoch.Book {
+// BookOf returns the part of a partition's state in the ledger that package epoch works on. self is the destination's cluster id.
+func BookOf(r *ledger.PartitionState, self string) epoch.Book {
 	return epoch.Book{
 		State: r.State, Previous: r.Previous, Log: &r.Log, Shadow: r.Shadow, Lacks: r.Lacks, Plain: r.Plain,
 		Self:   epoch.Identity{Cluster: self, TopicID: IDText(r.TopicID), Lineage: r.Lineage, Before: r.Past},
@@ -21,9 +20,9 @@ func Of(r *ledger.PartitionState, self string) epoch.Book {
 	}
 }
 
-// Set puts a changed book into a record. It leaves out the topic ids and the destination's cluster id, which
+// SetBook stores a changed [epoch.Book] in the partition's state r. It doesn't store the topic ids and the destination's cluster id, which
 // package epoch must not change.
-func Set(r *ledger.PartitionState, b epoch.Book) {
+func SetBook(r *ledger.PartitionState, b epoch.Book) {
 	r.State = b.State
 	r.Log = *b.Log
 	r.Shadow = b.Shadow
@@ -36,7 +35,7 @@ func Set(r *ledger.PartitionState, b epoch.Book) {
 	for _, p := range b.Pairs {
 		r.Pairs = append(r.Pairs, ledger.LastMirrored{
 			Cluster:   p.Cluster,
-			TopicID:   ID(p.TopicID),
+			TopicID:   ParseID(p.TopicID),
 			Lineage:   p.Lineage,
 			LME:       p.LME,
 			LMO:       p.LMO,
@@ -60,16 +59,18 @@ func pairsOf(ps []ledger.LastMirrored) []epoch.Pair {
 	return out
 }
 
-// SetWork replaces the log in r that is written to: the shadow, if there is one.
-func SetWork(r *ledger.PartitionState, l *epoch.Log) {
-	b := Of(r, "").WithWork(l)
+// SetWorkLog replaces the log in r that the mirror is writing to. While the records of a compacted partition are being copied a second
+// time, that log is r.Shadow. Otherwise it is r.Log.
+func SetWorkLog(r *ledger.PartitionState, l *epoch.Log) {
+	b := BookOf(r, "").WithWork(l)
 	r.Log = *b.Log
 	r.Shadow = b.Shadow
 }
 
-// Lowered returns b after a cut from log was to log next. It lowers the pairs and the earlier lineages too, which must
-// be written together with the cut, or a pair would vouch for records that are gone (H7, F1).
-func Lowered(b epoch.Book, was, next *epoch.Log) epoch.Book {
+// Truncated returns b as it is after its log has been truncated from was to next. It also lowers the last mirrored epochs and offsets in b,
+// and the ends of the log's earlier histories. These must be stored together with the truncation. Otherwise the ledger would state that
+// both clusters share records that are gone (H7, F1).
+func Truncated(b epoch.Book, was, next *epoch.Log) epoch.Book {
 	t := next.Open().VStart
 	b.Pairs = epoch.LowerPairs(b.Pairs, was.Chain, t, len(next.Chain) == 0)
 	b.Self.Before = slices.Clone(b.Self.Before)
@@ -80,8 +81,8 @@ func Lowered(b epoch.Book, was, next *epoch.Log) epoch.Book {
 	return b
 }
 
-// Source converts an entry of the source's ledger for package epoch.
-func Source(p *ledger.Partition) epoch.SourceRecord {
+// SourceOf converts a partition's entry in the source's ledger to the type that package epoch uses.
+func SourceOf(p *ledger.Partition) epoch.SourceRecord {
 	if p == nil {
 		return epoch.SourceRecord{Reading: epoch.Absent}
 	}
@@ -106,21 +107,21 @@ func IDText(id ledger.ID) string {
 	return string(b)
 }
 
-// ID is the inverse of IDText.
-func ID(s string) (id ledger.ID) {
-	_ = id.UnmarshalText([]byte(s)) // s always comes from IDText
+// ParseID is the inverse of IDText.
+func ParseID(s string) (id ledger.ID) {
+	_ = id.UnmarshalText([]byte(s)) // There is no error, because s always comes from IDText.
 	return id
 }
 
-// ShownStart returns the first offset that a log can have a record at.
-func ShownStart(l *epoch.Log) int64 {
+// VisibleStart returns the lowest offset at which clients can find a record in the log.
+func VisibleStart(l *epoch.Log) int64 {
 	if len(l.Spans) == 0 {
 		return l.Start
 	}
 	return max(l.Start, l.Spans[0].VStart)
 }
 
-// NewLineage names a new history of a log.
+// NewLineage returns a random id for a new history of a log.
 func NewLineage() string {
 	b := make([]byte, 16)
 	_, _ = rand.Read(b)

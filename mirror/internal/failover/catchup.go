@@ -28,7 +28,7 @@ import (
 func (s *Mirror) watchFailovers(ctx context.Context) {
 	feed := s.co.View.NewChangeFeed()
 	defer feed.Close()
-	var work jobs.Keyed
+	var work jobs.KeyedGroup
 	defer work.Wait()
 	start := func(at time.Time, switchSeq int64, prepared bool) {
 		work.Start(at.UnixNano(), func() {
@@ -104,7 +104,7 @@ const (
 
 func (c *catchUp) run(ctx context.Context) {
 	// Work on the destination runs in the background, so that a slow destination doesn't delay the requests to the source.
-	var background jobs.Keyed
+	var background jobs.KeyedGroup
 	defer func() {
 		background.Wait()
 		if c.progressNoteID != "" {
@@ -135,7 +135,7 @@ func (c *catchUp) run(ctx context.Context) {
 
 // runRounds repeatedly compares the partitions with the source's end offsets. It returns when it has let all waiting partitions of this
 // instance fail over.
-func (c *catchUp) runRounds(ctx context.Context, background *jobs.Keyed) {
+func (c *catchUp) runRounds(ctx context.Context, background *jobs.KeyedGroup) {
 	wait := c.s.firstTimeouts()
 	due := time.Now().Add(progressEvery / 2)
 	for ctx.Err() == nil {

@@ -28,7 +28,7 @@ const (
 // instance carries out each order. If that instance finds new partitions, all instances sync their topics, because each instance writes the
 // first ledger entries of its own partitions.
 func (co *Coordinator) watchOrders(ctx context.Context) {
-	var work jobs.Keyed
+	var work jobs.KeyedGroup
 	defer work.Wait()
 	view := co.View
 	for ctx.Err() == nil {

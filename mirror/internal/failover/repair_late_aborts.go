@@ -51,7 +51,7 @@ func (known abortTails) discount(ctx context.Context, s *Mirror, ends *SourceEnd
 func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.PartitionState, tail latenote.Seen) bool {
 	next := tail.From
 	err := s.Source.Pool().With(ctx, l.Addr, func(c *kconn.Conn) error {
-		return conns.ReadBatches(ctx, c, l.Of(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
+		return conns.ReadBatches(ctx, c, l.Target(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
 			// A gap before a marker may have held a late record, so a range with a gap counts as late.
 			follows := b.BaseOffset() == next
 			if !follows || !isAbortMarker(b) {

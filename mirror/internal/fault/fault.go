@@ -1,5 +1,5 @@
-// Package fault sorts the mirror's errors. A [Error] makes a partition FAILED. After any other error the work is
-// tried again after a [Pause].
+// Package fault classifies the mirror's errors. An [Error] puts a partition into the state FAILED. After any other error, the work is
+// retried after a [Pause].
 package fault
 
 import (
@@ -14,7 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// These kinds say why a partition fails. They are short, stable words for metrics and describe.
+// These are the kinds of failure of a partition. They are short, stable words that appear in metrics and in the output of `lockstep
+// describe`.
 const (
 	BareMirror  = "bare_mirror"
 	Recreated   = "topic_recreated"
@@ -28,18 +29,20 @@ const (
 	Destination = "destination"
 	Source      = "source"
 	Loop        = "mirror_loop"
-	// The source's own ledger can't be read, or not understood.
+	// SourceLedger means that the source's own ledger can't be read or decoded.
 	SourceLedger = "source_ledger"
 )
 
-// Error is a problem that puts a partition into FAILED.
+// Error is an error that puts a mirrored partition into the state FAILED. It carries the kind of failure and the message for the operator.
 type Error struct {
 	problem.Problem
-	Permanent bool // only `recover` or a new start helps: no retry by itself
+	// Permanent is true if the partition doesn't retry by itself. The operator must then run `recover`, or start mirroring the partition
+	// anew.
+	Permanent bool
 	err       error
 }
 
-// Of returns err as an Error of a kind.
+// Of wraps err in an Error of the given kind.
 func Of(kind string, err error) *Error {
 	return &Error{Problem: problem.Problem{Kind: kind, Blocks: true, Cause: fmt.Sprint(err)}, err: err}
 }
@@ -48,9 +51,8 @@ func (f *Error) Error() string { return f.Cause }
 
 func (f *Error) Unwrap() error { return f.err }
 
-// Outside reports whether a failure concerns rights or connections rather than the
-// data. Such failures are retried without limit.
-func (f *Error) Outside() bool {
+// IsExternal reports whether a failure concerns permissions or connections rather than the data. Such failures are retried without limit.
+func (f *Error) IsExternal() bool {
 	if f.Permanent {
 		return false
 	}
@@ -62,18 +64,17 @@ func (f *Error) Outside() bool {
 	return !errors.As(f.err, &ke) && kconn.IsConnection(f.err)
 }
 
-// New returns a Error after which the partition tries again by itself.
+// New returns an Error after which the partition retries by itself.
 func New(kind, format string, a ...any) error { return Of(kind, fmt.Errorf(format, a...)) }
 
-// ForGood returns a permanent Error.
-func ForGood(kind, format string, a ...any) error {
+// NewPermanent returns an Error after which the partition doesn't retry by itself.
+func NewPermanent(kind, format string, a ...any) error {
 	f := Of(kind, problem.Errorf(format, a...))
 	f.Permanent = true
 	return f
 }
 
-// Code is the metric label of a broker's error code or of a connection's
-// error.
+// Code returns the metric label for a broker's error code or a connection's error.
 func Code(err error) string {
 	var ke *kerr.Error
 	if errors.As(err, &ke) {
@@ -89,7 +90,7 @@ const (
 	PauseMax = 5 * time.Second
 )
 
-// Pause is the pause after n earlier failures in a row.
+// Pause returns how long to wait before a retry, after n earlier failures in a row.
 func Pause(n int, first, most time.Duration) time.Duration {
 	return backoff.Spread(backoff.Doubled(n, first, most), 5)
 }

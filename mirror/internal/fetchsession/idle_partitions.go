@@ -12,147 +12,158 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// keeping is a session's part in keeping partitions.
-type keeping struct {
-	kept   int
-	idless int      // of those, how many have no topic id
-	sorted []*entry // all entries in the order of a full request, or nil
+// idlePartitions is the part of a fetch session's state that tracks idle partitions. These partitions have no new records, and stay in the
+// session without the caller listing them for every request.
+type idlePartitions struct {
+	numIdle      int
+	numWithoutID int                // the number of idle partitions without a topic id
+	sorted       []*cachedPartition // all entries in the order of a full request, or nil
 
-	heavy      []*entry  // kept ones that the broker may still have with their last epoch
-	lightened  time.Time // when they were last looked at
-	lightAfter uint64    // the number of the request then
+	withLastEpoch   []*cachedPartition // idle partitions whose LastFetchedEpoch the broker may still have cached
+	lastDropAt      time.Time          // when dropLastEpochs last ran, or the last full request was built
+	lastDropRequest uint64             // the number of the request at that time
 }
 
-// AtEnd reports whether the newest answer about partition i of the request has said that nothing lies at its offset or beyond.
+// AtEnd reports whether partition i of the request has no records at or beyond its fetch offset, according to the newest response about the
+// partition.
 func (s *Session) AtEnd(i int) bool {
 	e := s.wanted[i]
-	return e.told != 0 && e.settled && e.high == e.sent.Offset
+	return e.lastResponse != 0 && e.confirmable && e.high == e.sent.Offset
 }
 
-// Keep leaves partition i of the request, which is [Session.AtEnd], in all further requests. That lasts until it is
-// wanted or released, or until [Session.Read] reports it. Each answer until then says that it is unchanged, unless
-// that answer is throttled.
-func (s *Session) Keep(i int) { s.setKept(s.wanted[i], true) }
+// MarkIdle keeps partition i of the request in all further requests, without the caller listing it. [Session.AtEnd] must be true for the
+// partition.
+//
+// The partition stays idle until the caller lists it again or calls [Session.UnmarkIdle], or until [Session.Read] reports it. Until then,
+// each response that is not throttled confirms that the partition is unchanged.
+func (s *Session) MarkIdle(i int) { s.setIdle(s.wanted[i], true) }
 
-// Release ends the keeping of a partition, if it is kept.
-func (s *Session) Release(k partkey.Key) {
-	if e := s.entries[k]; e != nil && e.kept {
-		s.setKept(e, false)
-		s.loose = append(s.loose, e)
+// UnmarkIdle undoes [Session.MarkIdle] for a partition, if the partition is idle.
+func (s *Session) UnmarkIdle(k partkey.Key) {
+	if e := s.entries[k]; e != nil && e.idle {
+		s.setIdle(e, false)
+		s.toForget = append(s.toForget, e)
 	}
 }
 
-// Kept returns the number of kept partitions.
-func (s *Session) Kept() int { return s.kept }
+// NumIdle returns the number of idle partitions.
+func (s *Session) NumIdle() int { return s.numIdle }
 
-// Len returns the number of indexes in the newest request, which [Session.Read] may have added to.
+// Len returns the number of partitions that have an index in the newest request. That includes the idle partitions that [Session.Read] has
+// reported since.
 func (s *Session) Len() int { return len(s.wanted) }
 
-// Asked returns partition i of the newest request.
-func (s *Session) Asked(i int) Partition { return s.wanted[i].sent }
+// Requested returns partition i of the newest request.
+func (s *Session) Requested(i int) Partition { return s.wanted[i].sent }
 
-// Newest returns the newest version of Fetch that can name these partitions and the kept ones.
-func (s *Session) Newest(want []Partition) int16 {
-	if s.idless > 0 || slices.ContainsFunc(want, func(p Partition) bool { return p.TopicID == [16]byte{} }) {
+// MaxVersion returns the highest version of Fetch that can be used for the partitions in want and the idle partitions. Newer versions need
+// a topic id for every partition.
+func (s *Session) MaxVersion(want []Partition) int16 {
+	if s.numWithoutID > 0 || slices.ContainsFunc(want, func(p Partition) bool { return p.TopicID == [16]byte{} }) {
 		return topicIDsFrom - 1
 	}
 	return protocol.MaxVersion(protocol.KeyFetch)
 }
 
-func (s *Session) setKept(e *entry, kept bool) {
-	if e.kept == kept {
+func (s *Session) setIdle(e *cachedPartition, idle bool) {
+	if e.idle == idle {
 		return
 	}
 	by := -1
-	e.kept = kept
-	if kept {
+	e.idle = idle
+	if idle {
 		by = 1
-		s.weigh(e)
+		s.queueEpochDrop(e)
 	}
-	s.kept += by
+	s.numIdle += by
 	if e.sent.TopicID == [16]byte{} {
-		s.idless += by
+		s.numWithoutID += by
 	}
 }
 
-// addKept completes a full request.
-func (s *Session) addKept(req *kmsg.FetchRequest, now time.Time) {
-	for _, e := range s.heavy {
-		e.heavy = false
+// addIdle adds the idle partitions to a full request.
+func (s *Session) addIdle(req *kmsg.FetchRequest, now time.Time) {
+	for _, e := range s.withLastEpoch {
+		e.dropQueued = false
 	}
-	s.heavy = nil
-	s.lightened = now
-	s.lightAfter = s.request
-	if s.kept == 0 {
+	s.withLastEpoch = nil
+	s.lastDropAt = now
+	s.lastDropRequest = s.request
+	if s.numIdle == 0 {
 		return
 	}
 	if s.sorted == nil {
-		s.sorted = slices.SortedFunc(maps.Values(s.entries), func(a, b *entry) int {
+		s.sorted = slices.SortedFunc(maps.Values(s.entries), func(a, b *cachedPartition) int {
 			return cmp.Or(cmp.Compare(a.sent.Topic, b.sent.Topic), cmp.Compare(a.sent.Partition, b.sent.Partition))
 		})
 	}
 	for _, e := range s.sorted {
-		if e.kept {
-			e.told = 0
-			e.light = false
-			s.weigh(e)
+		if e.idle {
+			e.lastResponse = 0
+			e.epochDropped = false
+			s.queueEpochDrop(e)
 			s.add(req, &e.sent)
 		}
 	}
 }
 
-// wantUntold ends the keeping of the partitions that a full answer has left out, because that confirms nothing.
-func (s *Session) wantUntold() {
+// wantOmitted ends the idle state of the partitions that are missing from a full response. Only an incremental response confirms a
+// partition by omitting it.
+func (s *Session) wantOmitted() {
 	for _, e := range s.sorted {
-		if e.kept && e.told == 0 {
+		if e.idle && e.lastResponse == 0 {
 			s.want(e)
 		}
 	}
 }
 
-// A broker looks a partition's last epoch up each time that it reads the session, which is several times a request.
-// Once a leader has accepted that epoch, its own epoch is enough: only a new leader cuts a log. So a partition that
-// has been kept for lightEvery goes without. Records that don't continue the last epoch are asked for again with it, and
-// each full request has it too.
+// A broker looks up a partition's LastFetchedEpoch whenever it reads the session, which is several times for each request. Once a leader
+// has accepted the LastFetchedEpoch, the CurrentLeaderEpoch is enough to detect a truncation, because only a new leader truncates a log. So
+// a partition that has been idle for dropEpochEvery is sent without its LastFetchedEpoch.
+//
+// If records then arrive with a different epoch, they are fetched again with the LastFetchedEpoch. Each full request has the
+// LastFetchedEpoch too.
 const (
-	lightEvery    = 5 * time.Second
-	lastEpochFrom = 12 // the first version of Fetch that has it
+	dropEpochEvery = 5 * time.Second
+	lastEpochFrom  = 12 // the first version of Fetch with LastFetchedEpoch
 )
 
-// weigh lists a kept partition in s.heavy, so that lighten later sends it without its last epoch, the request's LastFetchedEpoch.
-func (s *Session) weigh(e *entry) {
-	if e.heavy {
-		return // It is in the list already.
+// queueEpochDrop adds an idle partition to s.withLastEpoch, so that dropLastEpochs later sends the partition without its LastFetchedEpoch.
+func (s *Session) queueEpochDrop(e *cachedPartition) {
+	if e.dropQueued {
+		return // The partition is in the list already.
 	}
-	// Without a last epoch in the request, the broker has no look-up to be spared. Without the leader's epoch, nothing else would
-	// reveal a new leader that has cut the log.
+	// If the request has no LastFetchedEpoch, there is nothing to drop. If it has no CurrentLeaderEpoch, the LastFetchedEpoch must stay,
+	// because nothing else would reveal that a new leader has truncated the log.
 	if e.sent.LastEpoch >= 0 && e.sent.LeaderEpoch >= 0 && s.version >= lastEpochFrom {
-		e.heavy = true
-		s.heavy = append(s.heavy, e)
+		e.dropQueued = true
+		s.withLastEpoch = append(s.withLastEpoch, e)
 	}
 }
 
-// lighten names the partitions that have been kept since its last turn once more, without their last epoch.
-func (s *Session) lighten(req *kmsg.FetchRequest, now time.Time) {
-	if now.Sub(s.lightened) < lightEvery {
+// dropLastEpochs adds to req the partitions that have been idle since its previous run, without their LastFetchedEpoch. It runs at most
+// once in dropEpochEvery.
+func (s *Session) dropLastEpochs(req *kmsg.FetchRequest, now time.Time) {
+	if now.Sub(s.lastDropAt) < dropEpochEvery {
 		return
 	}
-	s.heavy = slices.DeleteFunc(s.heavy, func(e *entry) bool {
-		e.heavy = e.kept && e.asked > s.lightAfter
-		if e.kept && !e.heavy {
+	s.withLastEpoch = slices.DeleteFunc(s.withLastEpoch, func(e *cachedPartition) bool {
+		e.dropQueued = e.idle && e.lastRequest > s.lastDropRequest
+		if e.idle && !e.dropQueued {
 			p := e.sent
 			p.LastEpoch = -1
-			e.light = true
+			e.epochDropped = true
 			s.add(req, &p)
 		}
-		return !e.heavy
+		return !e.dropQueued
 	})
-	s.lightened = now
-	s.lightAfter = s.request
+	s.lastDropAt = now
+	s.lastDropRequest = s.request
 }
 
-// continues reports whether an answer begins with a batch of an epoch. The source's log then has all that lies before it.
-func continues(a *Answer, epoch int32) bool {
+// beginsWithEpoch reports whether the first batch of a response has the given leader epoch. If so, the source's log still has all the
+// records that were fetched before that batch.
+func beginsWithEpoch(a *PartitionResponse, epoch int32) bool {
 	b, _, err := protocol.NextBatch(a.RecordBatches)
 	return err == nil && b.PartitionLeaderEpoch() == epoch
 }

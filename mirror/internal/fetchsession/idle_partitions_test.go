@@ -20,17 +20,17 @@ func keeps(t *testing.T) *talk {
 	require.NoError(t, x.Read(x.pending, ignore))
 	for i := range x.want {
 		require.True(t, x.AtEnd(i))
-		x.Keep(i)
+		x.MarkIdle(i)
 	}
 	x.want = nil
 	return x
 }
 
 // hears returns what the session passes on of an answer.
-func (x *talk) hears(t *testing.T, parts ...Answer) (news []Answer) {
+func (x *talk) hears(t *testing.T, parts ...PartitionResponse) (news []PartitionResponse) {
 	resp := &kmsg.FetchResponse{SessionID: 42, Topics: []kmsg.FetchResponseTopic{{TopicID: [16]byte{1}, Partitions: parts}}}
-	require.NoError(t, x.Read(resp, func(i int, a *Answer) {
-		require.Equal(t, a.Partition, x.Asked(i).Partition)
+	require.NoError(t, x.Read(resp, func(i int, a *PartitionResponse) {
+		require.Equal(t, a.Partition, x.Requested(i).Partition)
 		news = append(news, *a)
 	}))
 	return news
@@ -42,14 +42,14 @@ func TestKeptPartitionsAreNeitherNamedNorReported(t *testing.T) {
 	require.Empty(t, req.Topics)
 	require.Empty(t, req.ForgottenTopics)
 	require.Empty(t, x.hears(t, atFive(0)))
-	require.Equal(t, 2, x.Kept())
+	require.Equal(t, 2, x.NumIdle())
 
 	x.ask()
 	trimmed := atFive(1)
 	trimmed.LogStartOffset++
-	require.Equal(t, []Answer{trimmed}, x.hears(t, trimmed))
-	x.Release(partkey.Of("t", 0))
-	require.Zero(t, x.Kept())
+	require.Equal(t, []PartitionResponse{trimmed}, x.hears(t, trimmed))
+	x.UnmarkIdle(partkey.Of("t", 0))
+	require.Zero(t, x.NumIdle())
 	require.ElementsMatch(t, []int32{0, 1}, x.ask().ForgottenTopics[0].Partitions)
 }
 
@@ -58,14 +58,14 @@ func TestAFullAnswerMustNameTheKeptPartitions(t *testing.T) {
 	x.now = x.now.Add(Lifetime)
 	require.Len(t, x.ask().Topics[0].Partitions, 2)
 	require.Empty(t, x.hears(t, atFive(0)))
-	require.Equal(t, []int{1, 1}, []int{x.Kept(), x.Len()})
-	require.EqualValues(t, 1, x.Asked(0).Partition)
+	require.Equal(t, []int{1, 1}, []int{x.NumIdle(), x.Len()})
+	require.EqualValues(t, 1, x.Requested(0).Partition)
 	require.False(t, x.AtEnd(0))
 }
 
 func TestRecordsWithoutTheLastEpochMustContinueIt(t *testing.T) {
 	x := keeps(t)
-	x.now = x.now.Add(lightEvery)
+	x.now = x.now.Add(dropEpochEvery)
 	req := x.ask()
 	require.Len(t, req.Topics[0].Partitions, 2)
 	require.EqualValues(t, -1, req.Topics[0].Partitions[0].LastFetchedEpoch)
@@ -80,7 +80,7 @@ func TestRecordsWithoutTheLastEpochMustContinueIt(t *testing.T) {
 	require.NotEmpty(t, news[0].RecordBatches)
 	require.Empty(t, news[1].RecordBatches)
 
-	x.want = []Partition{x.Asked(1)}
+	x.want = []Partition{x.Requested(1)}
 	require.EqualValues(t, 3, x.ask().Topics[0].Partitions[0].LastFetchedEpoch)
 	require.NotEmpty(t, x.hears(t, other)[0].RecordBatches)
 }

@@ -61,7 +61,7 @@ func withBroker(t *testing.T, addr string) {
 		req.Version = v
 		req.ReplicaID = -1
 		req.IsolationLevel = 1
-		s.Fill(req, want, time.Time{})
+		s.BuildRequest(req, want, time.Time{})
 		r, err := conn.Request(ctx, req)
 		require.NoError(t, err)
 		resp, got := r.(*kmsg.FetchResponse), ends{}
@@ -69,7 +69,7 @@ func withBroker(t *testing.T, addr string) {
 			return nil
 		}
 		require.Zero(t, resp.ErrorCode)
-		require.NoError(t, s.Read(resp, func(i int, a *Answer) { got[i] = a.HighWatermark }))
+		require.NoError(t, s.Read(resp, func(i int, a *PartitionResponse) { got[i] = a.HighWatermark }))
 		return got
 	}
 	var s Session

@@ -1,13 +1,13 @@
-// Package fetchsession is the client's side of a fetch session (KIP-227), in which requests and answers name only the
+// Package fetchsession implements the client's side of a fetch session (KIP-227), in which requests and responses contain only the
 // partitions that have changed. It does no I/O and reads no clock.
 //
-// The rules follow Kafka's FetchSession.scala. A broker reads every partition of the session for every request. It
-// omits one that has no records, no error and no diverging epoch, and whose high watermark and log start are those of
-// its last answer (CachedPartition.maybeUpdateResponseData). An omission thus confirms these two offsets. It says
-// nothing about the last stable offset, so a session lasts only while that equals the high watermark everywhere.
+// The rules follow Kafka's FetchSession.scala. A broker reads every partition of the session for every request. It omits a partition from
+// the response if the partition has no records, no error and no diverging epoch, and if its high watermark and log start offset are the
+// same as in the last response (CachedPartition.maybeUpdateResponseData). An omission thus confirms these two offsets. It says nothing
+// about the last stable offset, so a session is continued only while the last stable offset of every partition equals its high watermark.
 //
-// The caller can leave a partition that is at its end in the session's keeping ([Session.Keep]). It is then part of
-// every request, and costs no work here until an answer has news of it.
+// The caller can mark a partition that has no new records as idle ([Session.MarkIdle]). An idle partition stays in the session, and causes
+// no work in this package until a response reports a change in it.
 package fetchsession
 
 import (
@@ -23,13 +23,14 @@ import (
 
 const (
 	sessionsFrom = 7  // the first version of Fetch with sessions
-	topicIDsFrom = 13 // the first one that names topics by id
+	topicIDsFrom = 13 // the first version of Fetch that identifies topics by id
 )
 
-// Lifetime is how long a session is used. It bounds the harm if a server that is not Kafka omits too much.
+// Lifetime is how long a session is used before a full request begins a new one. It limits the harm if a server other than Kafka omits
+// partitions that have changed.
 const Lifetime = time.Minute
 
-// Partition is what a request asks of one partition.
+// Partition holds the parameters of a Fetch request for one partition, such as the offset, the leader epochs and the size limit.
 type Partition struct {
 	Topic       string
 	TopicID     [16]byte
@@ -40,49 +41,53 @@ type Partition struct {
 	MaxBytes    int32
 }
 
-// Answer is one partition's part of a Fetch answer.
-type Answer = kmsg.FetchResponseTopicPartition
+// PartitionResponse is one partition's part of a Fetch response.
+type PartitionResponse = kmsg.FetchResponseTopicPartition
 
-// entry is what the broker has cached for a partition.
-type entry struct {
-	sent                Partition
-	asked, told         uint64 // the numbers of the last request with it, and of the last answer; 0 if there is none
-	at                  int    // its index in that request
-	high, stable, start int64
-	settled             bool // see the function
-	kept                bool
-	heavy               bool // it is in Session.heavy
-	light               bool // the broker has it without its last epoch
+// cachedPartition is the client's copy of what the broker has cached for one partition of a fetch session: the last request's parameters,
+// and the last response's offsets. It is used to build incremental requests, and to interpret omissions.
+type cachedPartition struct {
+	sent Partition
+	// lastRequest is the number of the last request for which the partition was wanted. lastResponse is the number of the last request
+	// whose response contained the partition. 0 means none.
+	lastRequest, lastResponse uint64
+	index                     int // the partition's index in the request lastRequest
+	high, stable, start       int64
+	confirmable               bool // the result of the function confirmable for the last response
+	idle                      bool
+	dropQueued                bool // the partition is in Session.withLastEpoch
+	epochDropped              bool // the broker has cached the partition without its LastFetchedEpoch
 }
 
-func (e *entry) key() partkey.Key { return partkey.Of(e.sent.Topic, e.sent.Partition) }
+func (e *cachedPartition) key() partkey.Key { return partkey.Of(e.sent.Topic, e.sent.Partition) }
 
-// Session builds the requests to one broker and reads their answers. The zero value is ready for use. It is not safe
-// for concurrent use.
+// Session is the client's side of an incremental fetch session (KIP-227) with one broker. It builds the Fetch requests, and reads their
+// responses. The zero value is ready for use. A Session is not safe for concurrent use.
 type Session struct {
-	// Off makes every request a full one that leaves no session on the broker.
-	Off bool
+	// Disabled makes every request a full request that creates no session on the broker.
+	Disabled bool
 
-	id, epoch int32 // of the last request; the epoch of a full one is 0
-	inStep    bool  // the next request may be incremental
-	version   int16
-	began     time.Time
-	request   uint64 // counts requests from 1
-	entries   map[partkey.Key]*entry
-	names     map[[16]byte]string
-	wanted    []*entry // of the last request
-	loose     []*entry // these leave the session unless the next request wants them
+	id, epoch     int32 // as sent in the last request; a full request has epoch 0
+	incrementalOK bool  // the next request may be incremental
+	version       int16
+	began         time.Time
+	request       uint64 // the number of the last request, counting from 1
+	entries       map[partkey.Key]*cachedPartition
+	names         map[[16]byte]string
+	wanted        []*cachedPartition // the partitions that were wanted in the last request, by index
+	toForget      []*cachedPartition // partitions that are removed from the session unless the next request wants them
 
-	keeping
+	idlePartitions
 }
 
-// Fill writes the session's fields and the partitions into req, whose version is set. want lists all partitions to be
-// read, but for those that are kept. The request is a full one unless the previous one has had a flawless answer.
-func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) {
+// BuildRequest writes the session's fields and the partitions into req, whose version must be set. want lists all partitions to read,
+// except for the idle ones. The request is incremental only if the previous request got a response without errors, diverging epochs or open
+// transactions.
+func (s *Session) BuildRequest(req *kmsg.FetchRequest, want []Partition, now time.Time) {
 	s.request++
 	same := s.match(want)
 	full := s.needsFull(req, same, now)
-	s.inStep = false
+	s.incrementalOK = false
 	s.version = req.Version
 	if full {
 		s.epoch = 0
@@ -91,60 +96,61 @@ func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) 
 	} else {
 		s.epoch = s.epoch%math.MaxInt32 + 1
 	}
-	// a full request closes the session that it names
+	// A full request with a session id also closes that session on the broker.
 	req.SessionID = s.id
 	req.SessionEpoch = s.epoch
-	if s.Off || req.Version < sessionsFrom {
+	if s.Disabled || req.Version < sessionsFrom {
 		req.SessionID = 0
 		req.SessionEpoch = -1
 	}
 	for i, e := range s.wanted {
 		if full {
-			e.told = 0
+			e.lastResponse = 0
 		}
-		if e.told == 0 || e.sent != want[i] || e.light {
+		if e.lastResponse == 0 || e.sent != want[i] || e.epochDropped {
 			e.sent = want[i]
-			e.light = false
+			e.epochDropped = false
 			s.add(req, &e.sent)
 		}
 	}
 	s.forget(req)
 	if full {
-		s.addKept(req, now)
+		s.addIdle(req, now)
 	} else {
-		s.lighten(req, now)
+		s.dropLastEpochs(req, now)
 	}
 }
 
-// needsFull reports whether the next request must begin a new session. same is false if a partition has another topic id or leader epoch.
+// needsFull reports whether the next request must be a full request, which begins a new session. same is false if a partition's topic id or
+// leader epoch has changed.
 func (s *Session) needsFull(req *kmsg.FetchRequest, same bool, now time.Time) bool {
 	switch {
-	case !s.inStep:
-		return true // There is no session, the last response is missing, or it had a partition that was not [settled].
+	case !s.incrementalOK:
+		return true // There is no session, the last response is missing, or a partition in that response was not [confirmable].
 	case !same:
-		return true // The broker's cached offsets may be about another log, so an omission would prove nothing.
+		return true // The broker's cached offsets may belong to another log, so an omission would prove nothing.
 	case req.Version != s.version:
 		return true // The session was begun with another version of Fetch.
 	}
 	return now.Sub(s.began) >= Lifetime
 }
 
-// match finds or makes the partitions' entries. It returns false if one may now have another log, whose high watermark
-// could equal the cached one by chance.
+// match finds or creates the entry of each partition in want. It returns false if a partition's topic id or leader epoch has changed. The
+// partition may then have a different log, whose high watermark could equal the cached value by chance.
 func (s *Session) match(want []Partition) (same bool) {
 	if s.entries == nil {
-		s.entries = map[partkey.Key]*entry{}
+		s.entries = map[partkey.Key]*cachedPartition{}
 		s.names = map[[16]byte]string{}
 	}
 	same = true
-	s.loose = append(s.loose, s.wanted...)
+	s.toForget = append(s.toForget, s.wanted...)
 	s.wanted = s.wanted[:0]
 	for i := range want {
 		p := &want[i]
 		k := partkey.Of(p.Topic, p.Partition)
 		e := s.entries[k]
 		if e == nil {
-			e = &entry{}
+			e = &cachedPartition{}
 			s.entries[k] = e
 			s.sorted = nil
 		} else if e.sent.TopicID != p.TopicID || e.sent.LeaderEpoch != p.LeaderEpoch {
@@ -155,15 +161,16 @@ func (s *Session) match(want []Partition) (same bool) {
 	return same
 }
 
-// want gives an entry the next index of the newest request.
-func (s *Session) want(e *entry) {
-	s.setKept(e, false)
-	e.asked = s.request
-	e.at = len(s.wanted)
+// want adds e to the wanted partitions of the newest request, at the next index.
+func (s *Session) want(e *cachedPartition) {
+	s.setIdle(e, false)
+	e.lastRequest = s.request
+	e.index = len(s.wanted)
 	s.wanted = append(s.wanted, e)
 }
 
-// add may name a topic twice, because brokers fill an answer in the order of the request.
+// add appends a partition to req. A topic may thus appear twice in req. The partitions are not regrouped by topic, because brokers fill a
+// response in the order of the request.
 func (s *Session) add(req *kmsg.FetchRequest, p *Partition) {
 	n := len(req.Topics)
 	if n == 0 || req.Topics[n-1].Topic != p.Topic || req.Topics[n-1].TopicID != p.TopicID {
@@ -180,11 +187,11 @@ func (s *Session) add(req *kmsg.FetchRequest, p *Partition) {
 	req.Topics[n-1].Partitions = append(req.Topics[n-1].Partitions, rp)
 }
 
-// forget takes the partitions that are no longer wanted out of the session.
+// forget removes the partitions that are no longer wanted from the session.
 func (s *Session) forget(req *kmsg.FetchRequest) {
 	var topics map[Partition][]int32
-	for _, e := range s.loose {
-		if e.asked == s.request || e.kept || s.entries[e.key()] != e {
+	for _, e := range s.toForget {
+		if e.lastRequest == s.request || e.idle || s.entries[e.key()] != e {
 			continue
 		}
 		delete(s.entries, e.key())
@@ -197,8 +204,8 @@ func (s *Session) forget(req *kmsg.FetchRequest) {
 			topics[t] = append(topics[t], e.sent.Partition)
 		}
 	}
-	clear(s.loose)
-	s.loose = s.loose[:0]
+	clear(s.toForget)
+	s.toForget = s.toForget[:0]
 	for t, ps := range topics {
 		req.ForgottenTopics = append(req.ForgottenTopics, kmsg.FetchRequestForgottenTopic{
 			Topic:      t.Topic,
@@ -208,8 +215,8 @@ func (s *Session) forget(req *kmsg.FetchRequest) {
 	}
 }
 
-// Lost reports whether resp says only that the broker has dropped the session, as it does to make room for another.
-// The caller then sends its next request at once.
+// Lost reports whether resp only says that the broker has dropped the session, which a broker does to make room for another session. The
+// caller should then send its next request at once.
 func (s *Session) Lost(resp *kmsg.FetchResponse) bool {
 	switch resp.ErrorCode {
 	case kerr.FetchSessionIDNotFound.Code, kerr.InvalidFetchSessionEpoch.Code, kerr.FetchSessionTopicIDError.Code:
@@ -220,12 +227,14 @@ func (s *Session) Lost(resp *kmsg.FetchResponse) bool {
 	return false
 }
 
-// Read takes in an answer that has no error code and is not [Session.Lost]. It calls each for every partition in it,
-// with the partition's index in the request. A kept partition is passed over, unless the answer has news of it or should
-// have named it. It is then no longer kept, and gets the next index after those that were wanted ([Session.Asked]).
-func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) error {
-	s.id = resp.SessionID // 0 if the broker's cache is full; the next request asks again
-	inStep := s.id != 0 && !s.Off
+// Read processes a response that has no error code, and for which [Session.Lost] is false. It calls each for every partition in the
+// response, with the partition's index in the request.
+//
+// An idle partition is skipped, unless the response reports a change in it, or is a full response that omits it. In these two cases the
+// partition stops being idle, and gets the next index after the wanted partitions ([Session.Requested]).
+func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *PartitionResponse)) error {
+	s.id = resp.SessionID // The id is 0 if the broker's session cache is full. The next request then tries again to create a session.
+	incrementalOK := s.id != 0 && !s.Disabled
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		name := t.Topic
@@ -238,58 +247,59 @@ func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) er
 			if e == nil {
 				return fmt.Errorf("the Fetch answer names %s/%d, which was not asked for", name, a.Partition)
 			}
-			// The caller hears of every partition that it has asked for, but of an idle one that the session keeps only if it has changed.
-			news := !e.kept || e.changedBy(a)
-			e.told = s.request
+			// A partition that the caller has listed is always reported. An idle partition is reported only if it has changed.
+			report := !e.idle || e.changedBy(a)
+			e.lastResponse = s.request
 			e.high = a.HighWatermark
 			e.stable = a.LastStableOffset
 			e.start = a.LogStartOffset
-			e.settled = settled(a)
-			inStep = inStep && e.settled
-			if !news {
+			e.confirmable = confirmable(a)
+			incrementalOK = incrementalOK && e.confirmable
+			if !report {
 				continue
 			}
-			if e.kept {
+			if e.idle {
 				s.want(e)
 			}
-			if e.light && !continues(a, e.sent.LastEpoch) {
-				a.RecordBatches = nil // the next request has the last epoch again
+			if e.epochDropped && !beginsWithEpoch(a, e.sent.LastEpoch) {
+				a.RecordBatches = nil // The records are discarded, and the next request fetches them with the LastFetchedEpoch.
 			}
-			each(e.at, a)
+			each(e.index, a)
 		}
 	}
 	if s.epoch == 0 {
-		s.wantUntold()
+		s.wantOmitted()
 	}
-	s.inStep = inStep
+	s.incrementalOK = incrementalOK
 	return nil
 }
 
-// changedBy reports whether a response says more about the partition than its omission would have.
-func (e *entry) changedBy(a *Answer) bool {
-	if len(a.RecordBatches) > 0 || !settled(a) {
-		return true // It has records, an error, a diverging epoch or an open transaction.
+// changedBy reports whether the response a differs from what an omission of the partition would have meant.
+func (e *cachedPartition) changedBy(a *PartitionResponse) bool {
+	if len(a.RecordBatches) > 0 || !confirmable(a) {
+		return true // The partition has records, an error, a diverging epoch or an open transaction.
 	}
 	return a.HighWatermark != e.high || a.LogStartOffset != e.start
 }
 
-// settled reports whether a later omission of the partition would repeat all that a says.
-func settled(a *Answer) bool {
+// confirmable reports whether a later response can confirm everything in a by omitting the partition.
+func confirmable(a *PartitionResponse) bool {
 	switch {
 	case a.ErrorCode != 0:
-		return false // An omission stands for a partition without an error.
+		return false // An omission means that the partition has no error.
 	case a.DivergingEpoch.Epoch >= 0 || a.DivergingEpoch.EndOffset >= 0:
-		return false // An omission stands for a partition without a diverging epoch.
+		return false // An omission means that the partition has no diverging epoch.
 	}
-	// An omission says nothing about the last stable offset, so that must equal the high watermark.
+	// An omission says nothing about the last stable offset, so that offset must equal the high watermark.
 	return a.HighWatermark >= 0 && a.LastStableOffset == a.HighWatermark
 }
 
-// Unchanged returns what the last answer has said about partition i of the request by omitting it. ok is false if the
-// omission says nothing. Don't call it after a throttled answer, which omits everything.
-func (s *Session) Unchanged(i int) (a Answer, ok bool) {
+// Unchanged returns the response that the broker has implied for partition i of the request, by omitting the partition from the last
+// response. ok is false if the partition was not omitted, or if the omission implies nothing. Don't call Unchanged after a throttled
+// response, which omits all partitions.
+func (s *Session) Unchanged(i int) (a PartitionResponse, ok bool) {
 	e := s.wanted[i]
-	if e.told == 0 || e.told == s.request {
+	if e.lastResponse == 0 || e.lastResponse == s.request {
 		return a, false
 	}
 	a = kmsg.NewFetchResponseTopicPartition()

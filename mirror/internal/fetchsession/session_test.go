@@ -25,12 +25,12 @@ func newTalk() *talk {
 	x.ask()
 	x.pending = &kmsg.FetchResponse{
 		SessionID: 42,
-		Topics:    []kmsg.FetchResponseTopic{{TopicID: id, Partitions: []Answer{atFive(0), atFive(1)}}},
+		Topics:    []kmsg.FetchResponseTopic{{TopicID: id, Partitions: []PartitionResponse{atFive(0), atFive(1)}}},
 	}
 	return x
 }
 
-func atFive(p int32) Answer {
+func atFive(p int32) PartitionResponse {
 	a := kmsg.NewFetchResponseTopicPartition()
 	a.Partition = p
 	a.HighWatermark = 5
@@ -41,22 +41,22 @@ func atFive(p int32) Answer {
 
 func (x *talk) ask() *kmsg.FetchRequest {
 	req := &kmsg.FetchRequest{Version: x.speaks}
-	x.Fill(req, x.want, x.now)
+	x.BuildRequest(req, x.want, x.now)
 	return req
 }
 
-func ignore(int, *Answer) {}
+func ignore(int, *PartitionResponse) {}
 
 func TestWhatEndsASession(t *testing.T) {
-	for name, change := range map[string]func(x *talk, a *Answer){
-		"an error":            func(_ *talk, a *Answer) { a.ErrorCode = kerr.NotLeaderForPartition.Code },
-		"a diverging epoch":   func(_ *talk, a *Answer) { a.DivergingEpoch.EndOffset = 3 },
-		"an open transaction": func(_ *talk, a *Answer) { a.LastStableOffset = 4 },
-		"a full cache":        func(x *talk, _ *Answer) { x.pending.SessionID = 0 },
-		"a new leader epoch":  func(x *talk, _ *Answer) { x.want[1].LeaderEpoch++ },
-		"a new topic id":      func(x *talk, _ *Answer) { x.want[0].TopicID[0], x.want[1].TopicID[0] = 2, 2 },
-		"another version":     func(x *talk, _ *Answer) { x.speaks = 12 },
-		"its age":             func(x *talk, _ *Answer) { x.now = x.now.Add(Lifetime) },
+	for name, change := range map[string]func(x *talk, a *PartitionResponse){
+		"an error":            func(_ *talk, a *PartitionResponse) { a.ErrorCode = kerr.NotLeaderForPartition.Code },
+		"a diverging epoch":   func(_ *talk, a *PartitionResponse) { a.DivergingEpoch.EndOffset = 3 },
+		"an open transaction": func(_ *talk, a *PartitionResponse) { a.LastStableOffset = 4 },
+		"a full cache":        func(x *talk, _ *PartitionResponse) { x.pending.SessionID = 0 },
+		"a new leader epoch":  func(x *talk, _ *PartitionResponse) { x.want[1].LeaderEpoch++ },
+		"a new topic id":      func(x *talk, _ *PartitionResponse) { x.want[0].TopicID[0], x.want[1].TopicID[0] = 2, 2 },
+		"another version":     func(x *talk, _ *PartitionResponse) { x.speaks = 12 },
+		"its age":             func(x *talk, _ *PartitionResponse) { x.now = x.now.Add(Lifetime) },
 	} {
 		x := newTalk()
 		change(x, &x.pending.Topics[0].Partitions[0])

@@ -25,7 +25,7 @@ const maxTruncations = 16
 // end of the partition's copy and its recent truncations, against which committed offsets are checked.
 type Partition struct {
 	partkey.Key
-	activeSlot *active.Member[*Partition]
+	activeSlot *active.Entry[*Partition]
 	id         int32 // the sort key of a group's entries
 	dropped    bool  // another instance mirrors the partition now, or has mirrored it in the meantime
 	// ownershipSeq identifies the period of ownership in which all of this state was read. While a sync cycle waits for a lost source, this

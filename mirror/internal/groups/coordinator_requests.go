@@ -36,10 +36,10 @@ type groupClient struct {
 	*coordinatorCache
 
 	// These fields cache recent responses, which the waves of a mirror share.
-	clusterID coalesce.Recent[clusterIDResult]
-	groups    coalesce.Recent[listResult]
-	feedEnds  coalesce.Recent[map[int32]int64]
-	fetches   *coalesce.Lines[int32, *smallFetch] // merges the waves' small OffsetFetch requests for each broker; nil without waves
+	clusterID coalesce.ResponseCache[clusterIDResult]
+	groups    coalesce.ResponseCache[listResult]
+	feedEnds  coalesce.ResponseCache[map[int32]int64]
+	fetches   *coalesce.Batcher[int32, *smallFetch] // merges the waves' small OffsetFetch requests for each broker; nil without waves
 }
 
 // coordinatorCache remembers which broker coordinates each group of a cluster, and which group APIs each broker supports. All clients for

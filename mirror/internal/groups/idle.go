@@ -12,7 +12,7 @@ import (
 
 // This file keeps idle partitions cheap. A sync cycle updates only the partitions that have changed, and its steps go only over the active
 // partitions, which have work to do. But two loops sometimes need the copy progress of all partitions, which is one large map. Each loop
-// skips building that map while nothing relevant has changed, for at most [active.Pace].
+// skips building that map while nothing relevant has changed, for at most [active.ScanInterval].
 
 // hasWork is the only reason for which this package marks a partition as active.
 const hasWork active.Reason = 1
@@ -20,7 +20,7 @@ const hasWork active.Reason = 1
 // markActive adds the partition to the active partitions. It must be called after every change that may make [Sync.needsWork] true.
 func (p *Partition) markActive() {
 	if p.activeSlot != nil {
-		p.activeSlot.Mark(hasWork, true)
+		p.activeSlot.SetReason(hasWork, true)
 	}
 }
 
@@ -51,7 +51,7 @@ func (s *Sync) activeParts() []*Partition { return s.active.Active(nil) }
 // partitions, to find any whose work was missed.
 func (s *Sync) deactivateIdle() {
 	for _, p := range s.activeParts() {
-		p.activeSlot.Mark(hasWork, s.needsWork(p))
+		p.activeSlot.SetReason(hasWork, s.needsWork(p))
 	}
 	if s.now().Before(s.auditDue) {
 		return
@@ -59,12 +59,12 @@ func (s *Sync) deactivateIdle() {
 	n := 0
 	for p := range s.parts {
 		n++
-		if _, idle := p.activeSlot.Quiet(); idle && s.needsWork(p) {
-			active.Missed(s.log, "its groups", "topic", p.Topic, "partition", p.Partition)
+		if _, idle := p.activeSlot.Idle(); idle && s.needsWork(p) {
+			active.LogMissedWork(s.log, "its groups", "topic", p.Topic, "partition", p.Partition)
 			p.markActive()
 		}
 	}
-	s.auditDue = s.now().Add(active.Pace(n))
+	s.auditDue = s.now().Add(active.ScanInterval(n))
 }
 
 // LedgerVersion is a comparable summary of the ledger's state. It changes whenever a partition's mirroring state may have changed, or which
@@ -92,7 +92,7 @@ func (s *Sync) newSkipPeriod(partitions int) skipPeriod {
 	}
 	entries, moves := s.o.Versions()
 	partitions *= len(s.o.Common.syncs) // Each wave examines the partitions of all waves.
-	return skipPeriod{version: entries, moves: moves, until: s.now().Add(active.Pace(partitions))}
+	return skipPeriod{version: entries, moves: moves, until: s.now().Add(active.ScanInterval(partitions))}
 }
 
 // canSkip reports whether the period r still lasts, so that the partitions' progress need not be read again.

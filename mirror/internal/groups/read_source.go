@@ -47,9 +47,9 @@ func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
 	return s.now().Add(-life)
 }
 
-// sharedResult is like [coalesce.Recent.Get]. But if since is zero, it makes the request at once and doesn't share the result with other
-// waves.
-func sharedResult[T any](ctx context.Context, s *Sync, r *coalesce.Recent[T], since time.Time, ask func() (T, error)) (T, error) {
+// sharedResult is like [coalesce.ResponseCache.Get]. But if since is zero, it makes the request at once and doesn't share the result with
+// other waves.
+func sharedResult[T any](ctx context.Context, s *Sync, r *coalesce.ResponseCache[T], since time.Time, ask func() (T, error)) (T, error) {
 	if since.IsZero() {
 		return ask()
 	}

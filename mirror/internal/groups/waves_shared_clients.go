@@ -40,7 +40,7 @@ func NewSharedClients(source, destination []kgo.Opt, waves bool) (_ *SharedClien
 	}
 	if waves {
 		for _, side := range []*groupClient{c.src, c.dst} {
-			side.fetches = &coalesce.Lines[int32, *smallFetch]{Linger: fetchLinger}
+			side.fetches = &coalesce.Batcher[int32, *smallFetch]{Linger: fetchLinger}
 		}
 		c.urgentSrc.coordinatorCache = c.src.coordinatorCache
 		c.urgentDst.coordinatorCache = c.dst.coordinatorCache

@@ -1,4 +1,5 @@
-// Package jobs has the small means by which a mirror's background loops are woken, awaited and kept from running twice.
+// Package jobs has small helpers for a mirror's background loops: to wake a loop, to wait for a loop's next round, and to keep work from
+// running twice at the same time.
 package jobs
 
 import (
@@ -9,26 +10,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// Wake is a channel that remembers one wake-up. Make it with room for one value.
-type Wake chan struct{}
+// WakeChan is a channel that wakes a background loop, and remembers one pending wake-up. Create it with a capacity of 1.
+type WakeChan chan struct{}
 
-// Wake never blocks.
-func (w Wake) Wake() { turn.Wake(w) }
+// Wake sends a wake-up, unless one is pending already. It never blocks.
+func (w WakeChan) Wake() { turn.Wake(w) }
 
-// Rounds lets callers wait for the end of a round of a periodic job, such as
-// the topic sync.
+// Rounds records when a periodic job, such as the topic sync, last ran and with what result. It lets callers wait until the job has
+// finished another run (a round).
 type Rounds struct {
 	mu    sync.Mutex
-	asked time.Time     // when the newest finished round began
+	began time.Time     // when the newest finished round began
 	err   error         // the result of that round
 	next  chan struct{} // closed when another round finishes
 }
 
-// Finish ends a round that began at asked.
-func (r *Rounds) Finish(asked time.Time, err error) {
+// Finish records the start time and the result of a round that has just finished, and wakes the callers that wait for it.
+func (r *Rounds) Finish(began time.Time, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.asked = asked
+	r.began = began
 	r.err = err
 	if r.next != nil {
 		close(r.next)
@@ -36,23 +37,23 @@ func (r *Rounds) Finish(asked time.Time, err error) {
 	}
 }
 
-// Newest returns the beginning and the result of the newest finished round, and a channel that the next one closes.
-func (r *Rounds) Newest() (asked time.Time, next <-chan struct{}, err error) {
+// Newest returns the start time and the result of the newest finished round, and a channel that is closed when the next round finishes.
+func (r *Rounds) Newest() (began time.Time, next <-chan struct{}, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.next == nil {
 		r.next = make(chan struct{})
 	}
-	return r.asked, r.next, r.err
+	return r.began, r.next, r.err
 }
 
-// Another wakes the job and waits for a round that begins after the call.
-func (r *Rounds) Another(ctx context.Context, job Wake) error {
+// WakeAndWait wakes the job, and waits until a round that began after the call has finished. It returns that round's result.
+func (r *Rounds) WakeAndWait(ctx context.Context, job WakeChan) error {
 	called := time.Now()
 	job.Wake()
 	for {
-		asked, next, err := r.Newest()
-		if !asked.Before(called) {
+		began, next, err := r.Newest()
+		if !began.Before(called) {
 			return err
 		}
 		if !turn.Wait(ctx, next) {
@@ -61,14 +62,14 @@ func (r *Rounds) Another(ctx context.Context, job Wake) error {
 	}
 }
 
-// Keyed runs at most one goroutine for each key.
-type Keyed struct {
+// KeyedGroup is a WaitGroup that runs at most one goroutine for each key at a time, so that the same background work is not started twice.
+type KeyedGroup struct {
 	sync.WaitGroup
 	running sync.Map
 }
 
 // Start runs f, unless a goroutine for that key is still running.
-func (j *Keyed) Start(key any, f func()) {
+func (j *KeyedGroup) Start(key any, f func()) {
 	if _, busy := j.running.LoadOrStore(key, true); !busy {
 		j.Go(func() {
 			defer j.running.Delete(key)

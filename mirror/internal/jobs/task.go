@@ -5,61 +5,61 @@ import (
 	"sync"
 )
 
-// Crew runs tasks, each of which has a goroutine only while it has work. The zero value is ready for use.
-type Crew struct {
-	mu      sync.Mutex      // guards all that follows, and the tasks
-	ctx     context.Context // of Run; nil before
-	early   []*Task         // those that were woken before Run
-	busy    int             // how many tasks have a goroutine
-	running sync.WaitGroup
+// Runner runs background tasks when they are woken. A task has a goroutine only while it has work. The zero value is ready for use.
+type Runner struct {
+	mu         sync.Mutex      // guards the fields below, and the fields of the tasks
+	ctx        context.Context // the context of Run; nil until Run is called
+	wokenEarly []*Task         // tasks that were woken before Run was called
+	busy       int             // how many tasks have a goroutine
+	running    sync.WaitGroup
 }
 
-// Task is work that is done after each wake-up, and never twice at a time.
+// Task is a background function that a [Runner] calls after each wake-up. Two calls of the same task never run at the same time.
 type Task struct {
-	// Woken has a value after a wake-up. Work that pauses may wait for it.
-	Woken Wake
+	// Woken holds a value while a wake-up is pending. Work that pauses may receive from Woken to end its pause early.
+	Woken WakeChan
 
-	crew   *Crew
+	runner *Runner
 	work   func(context.Context)
-	busy   func(bool)
-	due    bool // it runs, or will when the crew does
+	onBusy func(bool)
+	due    bool // the task is running, or will start when Run is called
 	ended  bool
-	cancel context.CancelFunc // these two are set while it runs
+	cancel context.CancelFunc // cancel and done are set while the task is running
 	done   chan struct{}
 }
 
-// Add returns a task that has not been woken. work returns when nothing is left to do. busy hears when the task gets work
-// and when it has done all, and must neither block nor call the crew.
-func (c *Crew) Add(work func(context.Context), busy func(bool)) *Task {
-	return &Task{Woken: make(Wake, 1), crew: c, work: work, busy: busy}
+// Add returns a new task, which doesn't run until it is woken. work must return when nothing is left to do. onBusy is called with true when
+// the task gets work, and with false when the task has finished all work. onBusy must neither block nor call the Runner.
+func (c *Runner) Add(work func(context.Context), onBusy func(bool)) *Task {
+	return &Task{Woken: make(WakeChan, 1), runner: c, work: work, onBusy: onBusy}
 }
 
-// Run runs the tasks until ctx ends, and returns when all goroutines have.
-func (c *Crew) Run(ctx context.Context) {
+// Run runs the tasks until ctx ends. It returns when the goroutines of all tasks have returned.
+func (c *Runner) Run(ctx context.Context) {
 	c.mu.Lock()
 	c.ctx = ctx
-	for _, t := range c.early {
+	for _, t := range c.wokenEarly {
 		t.start()
 	}
-	c.early = nil
+	c.wokenEarly = nil
 	c.mu.Unlock()
 	<-ctx.Done()
 	c.mu.Lock()
-	c.early = nil // whoever has the lock after this sees that ctx has ended, and starts nothing
+	c.wokenEarly = nil // Any goroutine that takes the lock after this point finds that ctx has ended, and starts no task.
 	c.mu.Unlock()
 	c.running.Wait()
 }
 
 // Busy returns how many tasks have a goroutine now.
-func (c *Crew) Busy() int {
+func (c *Runner) Busy() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.busy
 }
 
-// Wake has the work begin after this call. It doesn't block, and may be called with any lock held.
+// Wake makes sure that the task's work runs again after this call. Wake doesn't block, so the caller may hold any lock.
 func (t *Task) Wake() {
-	c := t.crew
+	c := t.runner
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t.Woken.Wake()
@@ -67,17 +67,17 @@ func (t *Task) Wake() {
 		return
 	}
 	t.due = true
-	t.busy(true)
+	t.onBusy(true)
 	if c.ctx == nil {
-		c.early = append(c.early, t)
+		c.wokenEarly = append(c.wokenEarly, t)
 		return
 	}
 	t.start()
 }
 
-// start is called with the crew's lock.
+// start starts the task's goroutine. The caller must hold the Runner's lock.
 func (t *Task) start() {
-	c := t.crew
+	c := t.runner
 	if t.ended || c.ctx.Err() != nil {
 		return
 	}
@@ -86,16 +86,17 @@ func (t *Task) start() {
 	t.done = make(chan struct{})
 	c.busy++
 	c.running.Go(func() {
-		for t.again(ctx) {
+		for t.takeWakeUp(ctx) {
 			t.work(ctx)
 		}
 	})
 }
 
-// again takes a wake-up. Without one it ends the run, under the same lock, so that the next one starts another.
-func (t *Task) again(ctx context.Context) bool {
-	t.crew.mu.Lock()
-	defer t.crew.mu.Unlock()
+// takeWakeUp consumes a pending wake-up, and reports whether the work must run again. If not, it marks the task as stopped under the same
+// lock, so that the next wake-up starts a new goroutine.
+func (t *Task) takeWakeUp(ctx context.Context) bool {
+	t.runner.mu.Lock()
+	defer t.runner.mu.Unlock()
 	select {
 	case <-t.Woken:
 		if ctx.Err() == nil {
@@ -105,20 +106,20 @@ func (t *Task) again(ctx context.Context) bool {
 	}
 	t.cancel()
 	close(t.done)
-	t.crew.busy--
+	t.runner.busy--
 	t.due = false
 	t.cancel = nil
 	t.done = nil
-	t.busy(false)
+	t.onBusy(false)
 	return false
 }
 
-// End cancels the work and waits for it. No wake-up counts afterwards.
+// End cancels the task's work, and waits until the work has returned. Later wake-ups are ignored.
 func (t *Task) End() {
-	t.crew.mu.Lock()
+	t.runner.mu.Lock()
 	cancel, done := t.cancel, t.done
 	t.ended = true
-	t.crew.mu.Unlock()
+	t.runner.mu.Unlock()
 	if done != nil {
 		cancel()
 		<-done

@@ -12,7 +12,7 @@ import (
 
 func TestATaskRunsOnlyWhileItHasWork(t *testing.T) {
 	fakeclock.Test(t, func(t *testing.T) {
-		var crew Crew
+		var crew Runner
 		runs := 0
 		busy := false
 		finish := make(chan struct{})

@@ -191,7 +191,7 @@ func (p *Pipeline) queueRecords(
 	known int32,
 	seen *producers.Table,
 	buf *kconn.Buffer,
-) chunks.Stop {
+) chunks.WalkEnd {
 	var failed error
 	p.walk.Producers = seen
 	p.beginGathering(records)
@@ -203,38 +203,38 @@ func (p *Pipeline) queueRecords(
 	if failed == nil {
 		failed = p.endGathering()
 	}
-	p.walk.ChainEnd = p.gathered.ChainEnd // merged batches may end at a lower offset than chunks.Walk has counted
+	p.walk.HoleBase = p.gathered.HoleBase // merged batches may end at a lower offset than chunks.Walk has counted
 	if failed != nil {
 		// The cursor has already passed the batches after the failed batch, so the partition must fail.
 		p.failUnqueueable(stop.Base, failed)
-		return chunks.Stop{}
+		return chunks.WalkEnd{}
 	}
 	return stop
 }
 
 // handleWalkStop acts on the reason why [chunks.Walk] ended before the last batch. It reports whether the source's metadata is out of date.
 // mu is held.
-func (p *Pipeline) handleWalkStop(stop chunks.Stop) (stale bool) {
+func (p *Pipeline) handleWalkStop(stop chunks.WalkEnd) (stale bool) {
 	switch {
-	case stop.Kind == chunks.StopNewerEpoch:
+	case stop.Kind == chunks.EndNewerEpoch:
 		// A batch has a newer leader epoch than the request, so it is fetched again with newer metadata.
 		stale = true
 		p.backOff()
-	case stop.Kind == chunks.StopRebase:
+	case stop.Kind == chunks.EndOverlap:
 		// A batch overlaps the end of the log and can only be appended whole. So the log is truncated to the batch's base offset (F8).
 		p.drainThen(func() {
 			p.haltForRecovery(HaltReason{Why: "rebase", Force: true, Truncate: true, TruncateAt: stop.Base})
 		})
-	case stop.Kind == chunks.StopBareMirror:
-		p.handleBadData(fault.ForGood(fault.BareMirror, "%w", stop.Err))
-	case stop.Kind == chunks.StopOldFormat:
-		p.handleBadData(fault.ForGood(fault.SourceData,
+	case stop.Kind == chunks.EndBareMirror:
+		p.handleBadData(fault.NewPermanent(fault.BareMirror, "%w", stop.Err))
+	case stop.Kind == chunks.EndOldFormat:
+		p.handleBadData(fault.NewPermanent(fault.SourceData,
 			"the source has records of message format v0 or v1 at offset %d, which Lockstep does not convert: %w; "+
 				"let the source rewrite or expire them", stop.Base, stop.Err))
 	case errors.Is(stop.Err, protocol.ErrPartialBatch):
 		p.handleBadData(fault.New(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
-	case stop.Kind != chunks.StopNone:
-		p.handleBadData(fault.ForGood(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
+	case stop.Kind != chunks.EndOfRecords:
+		p.handleBadData(fault.NewPermanent(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
 	}
 	return stale
 }

@@ -37,7 +37,7 @@ func newFetcher(ws *Workers, k laneKey, addr string) *fetcher {
 	f := &fetcher{link: ws.linkTo(k)}
 	f.side = fetcherSide
 	f.idlePartitions = map[partkey.Key]idlePartition{}
-	f.sessionless.Off = true
+	f.sessionless.Disabled = true
 	f.pace.reader.Limiter = &ws.Limit
 	f.pace.exempt = k.level == priority.Protected
 	f.init(ws, k, addr)
@@ -81,7 +81,7 @@ func (f *fetcher) run(ctx context.Context) {
 		f.resetSizing(conn.RTT())
 		f.takeOffers()
 		f.releaseActivated()
-		idleParts := f.session.Kept()
+		idleParts := f.session.NumIdle()
 		parts, kind, wait, again := f.collect(turn, conn, &iso)
 		if len(parts)+idleParts == 0 {
 			f.setBehind(false)
@@ -473,8 +473,8 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		spec.offset = w.End()
 		spec.lastEpoch = w.Epoch()
 		spec.buffered = true
-		spec.uncommitted = w.Unstable() && !w.Full()
-		spec.urgent = spec.uncommitted && (p.protection.onProgress != nil || w.Urgent(now))
+		spec.uncommitted = w.ReachedStable() && !w.Full()
+		spec.urgent = spec.uncommitted && (p.protection.onProgress != nil || w.NeedsUncommitted(now))
 		full = w.Backlogged(p.walk.Position, limit)
 		if w.Full() && p.spoolErr() == nil {
 			// The partition's goroutine must first move batches from the transaction buffer to the spool.

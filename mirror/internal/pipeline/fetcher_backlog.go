@@ -46,7 +46,7 @@ type largestBacklog struct {
 }
 
 // trackLargestBacklog updates f.largest with one partition's part of a response.
-func (f *fetcher) trackLargestBacklog(q *fetchPart, a *fetchsession.Answer) {
+func (f *fetcher) trackLargestBacklog(q *fetchPart, a *fetchsession.PartitionResponse) {
 	if f.sizeLimit == 0 || len(a.RecordBatches) <= f.largest.bytes {
 		return
 	}
@@ -143,7 +143,7 @@ func (f *fetcher) maybeStartRangeReader(ctx context.Context, truncates bool) {
 		}
 	})
 	// A range occupies memory for about four round trips, while it is in transit and while it waits for the earlier ranges.
-	expected := min(share*min(h.plan.Size(), f.bestPerTrip), int(f.ws.Memory[f.level].Limit/4))
+	expected := min(share*min(h.plan.RangeSize(), f.bestPerTrip), int(f.ws.Memory[f.level].Limit/4))
 	if share >= leastShare && expected > f.bestPerTrip*3/2 && h.p.beginRanges() {
 		f.changeLink(func(l *link) { l.readers++ })
 		f.setBehind(false)

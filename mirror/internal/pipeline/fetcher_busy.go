@@ -46,7 +46,7 @@ func (f *fetcher) offerToPartner(ctx context.Context, list []fetchPart, now time
 		f.offerBack(now)
 		return
 	}
-	if !f.mayAddIdle || f.session.Kept() < manyPartitions {
+	if !f.mayAddIdle || f.session.NumIdle() < manyPartitions {
 		return
 	}
 	for i := range list {

@@ -43,7 +43,7 @@ func (f *fetcher) txnFetchWait(list []fetchPart, wait time.Duration) time.Durati
 		return min(wait, busyWait)
 	}
 	if transactional {
-		return min(wait, window.Patience)
+		return min(wait, window.MaxUnfetchedTime)
 	}
 	return wait
 }

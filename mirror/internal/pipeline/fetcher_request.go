@@ -89,7 +89,7 @@ func (f *fetcher) fetch(
 func (f *fetcher) encode(conn *kconn.Conn, list []fetchPart, kind fetchKind, wait time.Duration) (*fetchsession.Session, int16, error) {
 	session, n := &f.session, len(list)
 	if !f.pace.forBacklog() {
-		n += session.Kept()
+		n += session.NumIdle()
 	}
 	most := f.partitionBytes(conn, n)
 	f.want = f.want[:0]
@@ -105,7 +105,7 @@ func (f *fetcher) encode(conn *kconn.Conn, list []fetchPart, kind fetchKind, wai
 			f.want[i].MaxBytes = min(most, f.maxBytes()/int32(max(len(f.partitions()), 1)))
 		}
 	}
-	v, err := conn.Version(int16(kmsg.Fetch), 4, session.Newest(f.want))
+	v, err := conn.Version(int16(kmsg.Fetch), 4, session.MaxVersion(f.want))
 	if err != nil {
 		return nil, 0, err
 	}
@@ -119,7 +119,7 @@ func (f *fetcher) encode(conn *kconn.Conn, list []fetchPart, kind fetchKind, wai
 	if len(list) > 0 && list[0].spec.uncommitted {
 		req.IsolationLevel = 0
 	}
-	session.Fill(&req, f.want, time.Now())
+	session.BuildRequest(&req, f.want, time.Now())
 	f.body = req.AppendTo(f.body[:0])
 	return session, v, nil
 }
@@ -150,7 +150,7 @@ func (f *fetcher) dispatchResponse(
 		due.smallResponse = newSmallResponse(f.sizeLimit == 0)
 		defer due.smallResponse.release(f.ws)
 	}
-	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
+	err = session.Read(resp, func(i int, rp *fetchsession.PartitionResponse) {
 		list = f.appendReactivated(session, list, sent)
 		a := &list[i]
 		a.gotRecords = len(rp.RecordBatches) > 0
@@ -179,7 +179,7 @@ func (f *fetcher) dispatchResponse(
 		return list, last, nil
 	}
 	f.confirmedAt = now
-	var same fetchsession.Answer
+	var same fetchsession.PartitionResponse
 	for i := range list {
 		a := &list[i]
 		var ok bool
@@ -195,7 +195,7 @@ func (f *fetcher) dispatchResponse(
 		// is false for partitions with transactions, and during the search for a partition that breaks the connection.
 		canKeep := session == &f.session && f.mayAddIdle
 		if canKeep && session.AtEnd(i) && a.p.tryBecomeIdle(f, a, now) {
-			session.Keep(i)
+			session.MarkIdle(i)
 			f.idlePartitions[partkey.Of(a.p.topic, a.p.partition)] = idlePartition{a.p, a.token, now}
 		}
 	}
@@ -205,7 +205,7 @@ func (f *fetcher) dispatchResponse(
 // appendReactivated activates the idle partitions that the response being read has contained so far, and appends them to list.
 func (f *fetcher) appendReactivated(session *fetchsession.Session, list []fetchPart, sent time.Time) []fetchPart {
 	for i := len(list); i < session.Len(); i++ {
-		q := session.Asked(i)
+		q := session.Requested(i)
 		k := partkey.Of(q.Topic, q.Partition)
 		s := f.idlePartitions[k]
 		delete(f.idlePartitions, k)

@@ -22,7 +22,7 @@ import (
 type mergeState struct {
 	// gathered keeps batches from one response to the next only while [Pipeline.awaitsWrite] is true. So a pipeline with an empty queue and
 	// no write in flight has nothing gathered.
-	gathered     chunks.Run
+	gathered     chunks.Merger
 	responseBufs []*kconn.Buffer // the retained buffers that contain the gathered batches, in order
 	// skipped is a range of offsets without records that follows the gathered batches. It is unset if its Next is 0.
 	skipped chunks.Chunk
@@ -52,20 +52,20 @@ func (p *Pipeline) awaitsWrite() bool {
 // beginGathering prepares for merging the batches of a response. mu is held.
 func (p *Pipeline) beginGathering(records []byte) {
 	if p.writeTimes[1] == 0 && p.ws.DestPool != nil { // nothing has been written yet
-		if rtt := p.ws.DestPool.Way(); rtt > slowTrip {
+		if rtt := p.ws.DestPool.RoundTrip(); rtt > slowTrip {
 			p.writeTimes = [2]time.Duration{rtt, rtt}
 			p.gathered.Eager = chunks.Compressed
 		}
 	}
 	p.sourceBatches = batchesUpTo(records, p.stats.SourceEnd)
 	p.merging = p.merges()
-	p.gathered.ChainEnd = p.walk.ChainEnd
-	p.gathered.Bound = 0
+	p.gathered.HoleBase = p.walk.HoleBase
+	p.gathered.Boundary = 0
 	if p.rebuilding() {
-		p.gathered.Bound = p.visibleTail.VEnd // the offset at which a mirror that copies from this cluster is most likely positioned
+		p.gathered.Boundary = p.visibleTail.VEnd // the offset at which a mirror that copies from this cluster is most likely positioned
 	}
 	if first, _, err := protocol.NextBatch(records); err == nil && first.LogAppendTime() {
-		p.gathered.Times = p.ws.SplitsTimes != nil && p.ws.SplitsTimes()
+		p.gathered.MergeAppendTimes = p.ws.SplitsTimes != nil && p.ws.SplitsTimes()
 	}
 }
 
@@ -89,15 +89,15 @@ func batchesUpTo(records []byte, end int64) int {
 
 // gather queues c, or keeps c to merge it with the following chunks. The caller must call endGathering after the last chunk. mu is held.
 func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
-	p.gathered.Pressed = p.backlogged() && p.mayMergeAcrossHoles()
+	p.gathered.Backlogged = p.backlogged() && p.mayMergeAcrossHoles()
 	// A chunk without a batch represents markers or aborted records. While the partition lags, batches are merged across such chunks
 	// (Pressed). So the first such chunk after the gathered batches waits in p.skipped, because queueing it would end the merge.
-	mergesAcross := p.gathered.Pressed && c.Batch == nil
+	mergesAcross := p.gathered.Backlogged && c.Batch == nil
 	if mergesAcross && p.gathered.Size() > 0 && p.skipped.Next == 0 {
 		p.skipped = c
 		return nil
 	}
-	if !p.merging || p.mergeFailed || !p.gathered.Wants(c) {
+	if !p.merging || p.mergeFailed || !p.gathered.WorthMerging(c) {
 		// The chunk is queued by itself. The gathered batches go first, because they have lower offsets.
 		if err := p.flush(); err != nil {
 			return err
@@ -105,12 +105,12 @@ func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 		return p.enqueue(c, buf)
 	}
 
-	ok, sparse := p.gathered.Joins(c, p.compacted)
+	ok, sparse := p.gathered.CanAdd(c, p.compacted)
 	if !ok {
 		if err := p.flush(); err != nil {
 			return err
 		}
-		sparse = chunks.Holed(c)
+		sparse = chunks.HasHoles(c)
 	}
 	p.gathered.Add(c, sparse)
 	if !slices.Contains(p.responseBufs, buf) {
@@ -149,7 +149,7 @@ func (p *Pipeline) flushBatches() error {
 		open: open, openAt: open, size: size, merged: len(batches), buf: buf,
 	}
 	c.Stamp.Gen = p.gen
-	c.Stamp.Hole = p.gathered.Hole(it.base, it.count)
+	c.Stamp.Hole = p.gathered.NextHole(it.base, it.count)
 	buf.Retain()
 	p.queue = append(p.queue, it)
 	p.queued += size
@@ -184,12 +184,12 @@ func (p *Pipeline) endLinger() {
 	if err := p.flush(); err != nil {
 		p.failUnqueueable(p.tail.Position, err)
 	}
-	p.walk.ChainEnd = p.gathered.ChainEnd
+	p.walk.HoleBase = p.gathered.HoleBase
 }
 
 // failUnqueueable fails the partition because of a batch that can't be queued. mu is held.
 func (p *Pipeline) failUnqueueable(offset int64, err error) {
-	p.fail(fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be prepared for the destination: %w", offset, err))
+	p.fail(fault.NewPermanent(fault.SourceData, "the source's batch at offset %d can't be prepared for the destination: %w", offset, err))
 }
 
 // dropGathered forgets the gathered batches, and releases their buffers. mu is held.

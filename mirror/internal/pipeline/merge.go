@@ -64,7 +64,7 @@ func (p *Pipeline) setMergeEagerness(eager chunks.Eagerness) {
 	case p.txns.buffer != nil:
 		return // The source has transactions, so the queue is filled from the transaction buffer, and not by fetches.
 	}
-	if it := p.queue[0]; it.merged == 0 && !it.logTime && p.gathered.Wants(chunks.Chunk{Batch: it.batch}) {
+	if it := p.queue[0]; it.merged == 0 && !it.logTime && p.gathered.WorthMerging(chunks.Chunk{Batch: it.batch}) {
 		// The first batch was queued unmerged, and would be merged now.
 		p.refetched = true
 		p.dropQueue()
@@ -86,13 +86,13 @@ func (p *Pipeline) writeTime() time.Duration { return min(p.writeTimes[0], p.wri
 
 // worthMerging reports whether a queued batch would gain by being merged. mu is held.
 func (p *Pipeline) worthMerging(it *queueItem) bool {
-	run := chunks.Run{Eager: p.gathered.Eager, Pressed: p.mayMergeAcrossHoles(), Times: p.gathered.Times}
-	if it.logTime && (!run.Pressed || !run.Times) {
+	run := chunks.Merger{Eager: p.gathered.Eager, Backlogged: p.mayMergeAcrossHoles(), MergeAppendTimes: p.gathered.MergeAppendTimes}
+	if it.logTime && (!run.Backlogged || !run.MergeAppendTimes) {
 		// Batches with LogAppendTime would lose their separate timestamps in a merge. So they are merged only if their records may get an
 		// extra header (Pressed), and all instances are new enough to restore each record's own timestamp (Times).
 		return false
 	}
-	return it.size <= chunks.MergeMax/2 && run.Wants(chunks.Chunk{Batch: it.batch})
+	return it.size <= chunks.MergeMax/2 && run.WorthMerging(chunks.Chunk{Batch: it.batch})
 }
 
 // splitByHolesOrTimes reports whether the first two batches of a long queue are unmerged only because of markers, holes or their
@@ -156,7 +156,7 @@ func (p *Pipeline) whyNotMerged() string {
 		return "unclean_leader_election is on"
 	case p.mergeFailed:
 		return "a merged batch has failed, as the log says"
-	case p.queue[0].logTime && !p.gathered.Times:
+	case p.queue[0].logTime && !p.gathered.MergeAppendTimes:
 		return "each has its own LogAppendTime, and an instance of an earlier release runs"
 	case p.queue[long-1].epoch-p.queue[0].epoch >= long/2:
 		return "they have different leader epochs"
@@ -174,7 +174,7 @@ func (p *Pipeline) limitedByDistance() bool {
 	if len(p.queue) < 2 || p.writeTime() <= slowTrip || p.ws.DestPool == nil {
 		return false
 	}
-	return max(p.writeTimes[0], p.writeTimes[1]) < 2*p.ws.DestPool.Way()
+	return max(p.writeTimes[0], p.writeTimes[1]) < 2*p.ws.DestPool.RoundTrip()
 }
 
 // handleMergeFailure drops the queue and turns merging off after a merged batch has failed. One of the source's batches, or their combined
@@ -182,8 +182,8 @@ func (p *Pipeline) limitedByDistance() bool {
 // large, smaller merges are tried first. None of the queued batches has been appended. mu is held.
 func (p *Pipeline) handleMergeFailure(it *queueItem, err error) {
 	defer p.dropQueue()
-	if it.size > chunks.MergeMax && !p.gathered.Modest {
-		p.gathered.Modest = true
+	if it.size > chunks.MergeMax && !p.gathered.KeepSmall {
+		p.gathered.KeepSmall = true
 		return
 	}
 	p.mergeFailed = true

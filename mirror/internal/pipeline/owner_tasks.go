@@ -15,7 +15,7 @@ import (
 // after an error.
 type Needs struct {
 	// Err says that the pipeline can't continue, and that the partition must fail. Nothing is fetched or sent meanwhile. The partition's
-	// goroutine restarts the pipeline after a while, unless the error was made by [fault.ForGood].
+	// goroutine restarts the pipeline after a while, unless the error was made by [fault.NewPermanent].
 	Err error
 	// HaltReason is why the pipeline has halted itself since the last Start. It is zero if the pipeline has not halted itself.
 	HaltReason HaltReason

@@ -176,7 +176,7 @@ func (r *rangeReader) step(ctx context.Context) bool {
 		}
 		// If the log has many more bytes per offset than estimated, the ranges fetched ahead are far from the position, and would occupy
 		// memory for too long.
-		if r.plan.Reach(spec.offset) > 4*float64(r.memory().Limit) {
+		if r.plan.BytesAhead(spec.offset) > 4*float64(r.memory().Limit) {
 			return false
 		}
 		// Request even while the queue is full. Otherwise TCP would repeat its slow start after each pause.
@@ -305,7 +305,7 @@ func (r *rangeReader) handleResponse(q *rangeRequest) bool {
 			"conn", r.f.addr, "err", q.err)
 		r.f.changeLink(func(l *link) { l.backOff(time.Now()) })
 		return false
-	case !isCleanResponse(q.response) || !r.plan.Answer(q.Range, q.response.RecordBatches):
+	case !isCleanResponse(q.response) || !r.plan.Complete(q.Range, q.response.RecordBatches):
 		return false
 	}
 	r.offsets.raise(q)
@@ -316,7 +316,7 @@ func (r *rangeReader) handleResponse(q *rangeRequest) bool {
 }
 
 // isCleanResponse reports whether a partition's response has neither an error nor a diverging epoch. It returns false for nil.
-func isCleanResponse(a *fetchsession.Answer) bool {
+func isCleanResponse(a *fetchsession.PartitionResponse) bool {
 	if a == nil || a.ErrorCode != 0 {
 		return false
 	}

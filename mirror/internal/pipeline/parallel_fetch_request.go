@@ -34,7 +34,7 @@ type rangeRequest struct {
 	charged  int         // the bytes that were counted against the rate limit in advance
 
 	buf           *kconn.Buffer
-	response      *fetchsession.Answer // its records lie in buf
+	response      *fetchsession.PartitionResponse // its records lie in buf
 	responseBytes int
 	took          time.Duration
 	err           error
@@ -64,10 +64,10 @@ func (r *rangeReader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	}
 	defer func() { q.conn.Alloc = nil }()
 
-	session := fetchsession.Session{Off: true}
+	session := fetchsession.Session{Disabled: true}
 	req := kmsg.NewFetchRequest()
 	want := []fetchsession.Partition{r.p.fetchPartition(q.spec, q.MaxBytes)}
-	req.Version, err = q.conn.Version(int16(kmsg.Fetch), minRangeFetchVersion, session.Newest(want))
+	req.Version, err = q.conn.Version(int16(kmsg.Fetch), minRangeFetchVersion, session.MaxVersion(want))
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (r *rangeReader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	req.MinBytes = 1
 	req.MaxWaitMillis = int32(r.f.ws.Tuning.FetchWaitMax.Milliseconds())
 	sent := time.Now()
-	session.Fill(&req, want, sent)
+	session.BuildRequest(&req, want, sent)
 	q.buf, err = q.conn.RoundTripRaw(ctx, req.Key(), req.Version, net.Buffers{req.AppendTo(nil)}, r.f.ws.Tuning.FetchWaitMax)
 	if err != nil {
 		return err
@@ -93,5 +93,5 @@ func (r *rangeReader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	if kconn.Throttled(resp) {
 		return errThrottled
 	}
-	return session.Read(resp, func(_ int, a *fetchsession.Answer) { q.response = a })
+	return session.Read(resp, func(_ int, a *fetchsession.PartitionResponse) { q.response = a })
 }

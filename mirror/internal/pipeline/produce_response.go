@@ -74,7 +74,7 @@ func (p *Pipeline) applyProduceResponse(it *queueItem, a *kmsg.ProduceResponseTo
 		p.lastErr = fmt.Sprintf("produce to the destination: %v", err)
 	}
 	switch outcome {
-	case produce.Refused:
+	case produce.Retriable:
 		// The batch was not appended, but may be accepted later. No other write was in flight, so mirroring can continue at the same offset
 		// without a recovery.
 		p.dropQueue()
@@ -84,7 +84,7 @@ func (p *Pipeline) applyProduceResponse(it *queueItem, a *kmsg.ProduceResponseTo
 		return true
 	case produce.Rejected: // The batch was not appended, and won't be until a setting changes.
 		// The error is stored for the verdict, so that the verdict gives the same advice during retries as when the partition is FAILED.
-		rejection := produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size)
+		rejection := produce.RejectionError(a.ErrorCode, a.ErrorMessage, it.size)
 		p.exposure.Wrote(rejection)
 		if it.merged > 0 { // Sent separately, the batches may be accepted, or the error will name the right batch.
 			p.handleMergeFailure(it, kerr.ErrorForCode(a.ErrorCode))

@@ -107,15 +107,15 @@ func (p *Pipeline) dropQueue() {
 	if it := p.inflight; it == nil {
 		p.walk.Position = p.tail.Position
 		p.walk.Epoch = p.tail.Epoch
-		p.walk.ChainEnd = p.tail.ChainEnd
+		p.walk.HoleBase = p.tail.ChainEnd
 		if p.tail.Gen != p.gen { // this generation has no visible batch yet
-			p.walk.ChainEnd = p.vStart()
+			p.walk.HoleBase = p.vStart()
 		}
 		p.walk.Floor = max(p.tail.VEnd, p.vStart())
 	} else {
 		p.walk.Position = it.next
 		p.walk.Epoch = it.epoch
-		p.walk.ChainEnd = it.base + it.count
+		p.walk.HoleBase = it.base + it.count
 		p.walk.Floor = it.vEnd
 	}
 	// The next fetch shows again which transactions begin in the dropped batches.
@@ -146,22 +146,22 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 		// The chunk has no records to write, so it extends the previous item if that item has the same leader epoch.
 		if n := len(p.queue); n > 0 && p.queue[n-1].epoch == c.Epoch {
 			p.queue[n-1].next = c.Next
-			p.queue[n-1].openAt = c.Open
+			p.queue[n-1].openAt = c.TxnOpen
 			return nil
 		}
-		it.openAt = c.Open
+		it.openAt = c.TxnOpen
 		p.queue = append(p.queue, it)
 		return nil
 	}
 
 	c.Stamp.Gen = p.gen
-	c.Stamp.Hole = p.gathered.Hole(c.Base, c.Count)
+	c.Stamp.Hole = p.gathered.NextHole(c.Base, c.Count)
 	it.batch = c.Batch
 	it.size = c.Batch.Size()
 	it.open = c.Stamp.Flags&epoch.FlagOpen != 0
 	it.openAt = it.open
 	it.logTime = c.Stamp.Flags&epoch.FlagLogAppend != 0
-	if c.Slow {
+	if c.NeedsRecode {
 		it.ready = false
 	} else if err := c.Batch.WriteStamp(c.Stamp); err != nil {
 		return err
@@ -171,7 +171,7 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	it.buf = buf
 	p.queue = append(p.queue, it)
 	p.queued += it.size
-	if c.Slow {
+	if c.NeedsRecode {
 		p.met.Slow.Inc()
 		p.ws.recoder.submit(recodeJob{p: p, it: it, batch: c.Batch, stamp: c.Stamp, bufs: []*kconn.Buffer{buf}})
 	}

@@ -36,7 +36,7 @@ func (v *idleConfirmation) renew(requestedAt, respondedAt time.Time) {
 // active or idle there.
 type assignment struct {
 	loop   *brokerLoop
-	member *active.Member[*Pipeline]
+	member *active.Entry[*Pipeline]
 }
 
 // These constants index a pipeline's assignments.
@@ -96,7 +96,7 @@ func (p *Pipeline) activate() {
 func (p *Pipeline) setActive(is bool) {
 	for _, s := range p.assignments {
 		if s.loop != nil {
-			s.member.Mark(awake, is)
+			s.member.SetReason(awake, is)
 		}
 	}
 	p.onChange(is)
@@ -192,7 +192,7 @@ func (p *Pipeline) tryBecomeIdle(f *fetcher, q *fetchPart, now time.Time) bool {
 	// These three are empty, but their capacity occupies memory.
 	p.queue = nil
 	p.responseBufs = nil
-	p.gathered = chunks.Run{Eager: p.gathered.Eager, ChainEnd: p.gathered.ChainEnd}
+	p.gathered = chunks.Merger{Eager: p.gathered.Eager, HoleBase: p.gathered.HoleBase}
 	f.confirmation.mu.Lock()
 	f.confirmation.idle++
 	f.confirmation.mu.Unlock()
@@ -247,7 +247,7 @@ func (f *fetcher) releaseActivated() {
 		p.mu.Unlock()
 		if k := partkey.Of(p.topic, p.partition); !again && f.idlePartitions[k].p == p {
 			delete(f.idlePartitions, k)
-			f.session.Release(k)
+			f.session.UnmarkIdle(k)
 		}
 	}
 }

@@ -21,7 +21,7 @@ type recodePool struct {
 	mu      sync.Mutex
 	jobs    [priority.Levels][]recodeJob
 	waiting int // the number of entries in jobs
-	wake    jobs.Wake
+	wake    jobs.WakeChan
 	busy    atomic.Int32 // the number of jobs that wait or run
 }
 
@@ -38,7 +38,7 @@ type recodeJob struct {
 	smallResponse *smallResponse // if set, releasing it wakes the writer
 }
 
-func newRecodePool() *recodePool { return &recodePool{wake: make(jobs.Wake, 1)} }
+func newRecodePool() *recodePool { return &recodePool{wake: make(jobs.WakeChan, 1)} }
 
 func (s *recodePool) submit(j recodeJob) {
 	for _, buf := range j.bufs {
@@ -162,7 +162,7 @@ func (p *Pipeline) storeRecoded(it *queueItem, out protocol.Batch, buf *kconn.Bu
 		if errors.Is(err, protocol.ErrTooLarge) {
 			advice = "it decompresses to more than Lockstep allows one batch"
 		}
-		it.err = fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be re-encoded: %w; %s", it.base, err, advice)
+		it.err = fault.NewPermanent(fault.SourceData, "the source's batch at offset %d can't be re-encoded: %w; %s", it.base, err, advice)
 		return
 	}
 	p.queued += out.Size() - it.size

@@ -62,7 +62,7 @@ func (p *Pipeline) examine(ctx context.Context) error {
 	var markers int64
 	err := p.ws.DestPool.With(ctx, dst.Addr, func(c *kconn.Conn) error {
 		markers = 0
-		return conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), s.From, s.To, func(b protocol.Batch) error {
+		return conns.ReadBatches(ctx, c, dst.Target(p.topic, p.partition), s.From, s.To, func(b protocol.Batch) error {
 			if b.IsControl() {
 				markers++
 			}

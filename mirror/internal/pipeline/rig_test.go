@@ -50,14 +50,14 @@ func testWorkers() *Workers {
 // rig is a pipeline whose owner, fetcher and writer are the test, so that the order of their steps is certain.
 type rig struct {
 	*Pipeline
-	wakes jobs.Wake
+	wakes jobs.WakeChan
 }
 
 // flowing returns a pipeline that has just been started on an empty log, whose chain has epoch 0.
 func flowing(t testing.TB) rig {
 	t.Helper()
 	c := func() prometheus.Counter { return prometheus.NewCounter(prometheus.CounterOpts{Name: "n"}) }
-	ws, wakes := testWorkers(), make(jobs.Wake, 1)
+	ws, wakes := testWorkers(), make(jobs.WakeChan, 1)
 	p := rig{wakes: wakes, Pipeline: New(ws, Options{
 		Topic: "t", Logger: ws.Logger, Producers: &producers.Table{}, Wake: wakes.Wake,
 		Counters: &Counters{c(), c(), c(), c(), c(), c(), c()},

@@ -127,7 +127,7 @@ func (p *Pipeline) snapshot() Snapshot {
 	}
 	if w != nil {
 		s.TxnBuffer.Open = true
-		s.TxnBuffer.Whole = w.Whole()
+		s.TxnBuffer.Whole = w.HasAllMarkers()
 		s.TxnBuffer.Full = w.Full()
 		s.TxnBuffer.Drained = p.txns.parked == nil && w.Drained(p.tail.Position)
 		_, s.TxnBuffer.Spooled = w.Spooled()

@@ -147,7 +147,7 @@ func (p *Pipeline) withSpool(
 	for try := 0; ; try++ {
 		l, err := p.ws.Spools.Leader(ctx, p.topic, p.partition, create)
 		if err == nil {
-			err = p.ws.DestPool.Long(ctx, l.Addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
+			err = p.ws.DestPool.WithUnlimited(ctx, l.Addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
 		}
 		switch {
 		case err == nil:
@@ -170,7 +170,7 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	var key spoolKey
 	if w != nil {
 		key = spoolKey{V: spoolFormat, Lineage: p.rec.Lineage, Owner: p.rec.StateEpoch}
-		key.Entry, ok = w.Spill()
+		key.Entry, ok = w.NextEntry()
 		if !ok {
 			w.Evict()
 		}
@@ -183,7 +183,7 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	err := p.withSpool(ctx, true, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error {
 		text, err := json.Marshal(key)
 		if err == nil {
-			at, err = produce.One(ctx, c, l, topic, p.partition, produce.OneRecordBatch(text, key.Batches, time.Now()), spoolWait)
+			at, err = produce.SendOne(ctx, c, l, topic, p.partition, produce.OneRecordBatch(text, key.Batches, time.Now()), spoolWait)
 		}
 		return err
 	})
@@ -201,9 +201,9 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	switch {
 	case p.txns.buffer != w:
 	case p.writesThrough() && !w.Full():
-		w.Duplicated(key.Entry, at)
+		w.MarkSpooled(key.Entry, at)
 	default:
-		w.Spilled(key.Entry, at)
+		w.MarkSpooledAndFree(key.Entry, at)
 	}
 	p.notifyProgress()
 	return true
@@ -261,7 +261,7 @@ func SpoolGone(err error) bool {
 // that this release doesn't understand.
 func (p *Pipeline) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
 	return p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error {
-		return conns.ReadBatches(ctx, c, l.Of(topic, p.partition), from, to, func(b protocol.Batch) error {
+		return conns.ReadBatches(ctx, c, l.Target(topic, p.partition), from, to, func(b protocol.Batch) error {
 			from = b.NextOffset() // a retry continues at this offset
 			return protocol.Records(b, func(r protocol.RecordView) bool {
 				var key spoolKey
@@ -276,7 +276,7 @@ func (p *Pipeline) readSpool(ctx context.Context, from, to int64, f func(key spo
 }
 
 // load reads a range of batches from the spool back into the transaction buffer.
-func (p *Pipeline) load(ctx context.Context, w *window.Window, s window.Stretch) error {
+func (p *Pipeline) load(ctx context.Context, w *window.TxnBuffer, s window.SpoolRef) error {
 	var batches []byte
 	err := p.readSpool(ctx, s.At, s.At+1, func(key spoolKey, _ int64) {
 		if key.From == s.From && key.Next == s.Next {
@@ -310,7 +310,7 @@ func (p *Pipeline) loadWanted(ctx context.Context) error {
 	if err != nil && !SpoolGone(err) {
 		sourceCtx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		if _, away := p.ws.SourceEnds.Look(sourceCtx, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); away != nil {
+		if _, away := p.ws.SourceEnds.ListOffset(sourceCtx, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); away != nil {
 			return err
 		}
 	}
@@ -342,8 +342,8 @@ func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at window.Start) error 
 		}
 		return err
 	})
-	replay := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().TxnBuffers, Start: at, Longest: promised, Gated: p.txnsNeedRelease()}
-	for again := err == nil; again; again = err == nil && replay.Again() {
+	replay := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().TxnBuffers, Start: at, PreferLongest: promised, NeedsRelease: p.txnsNeedRelease()}
+	for again := err == nil; again; again = err == nil && replay.Restart() {
 		err = p.replaySpool(ctx, &replay, rec, start, end)
 	}
 	if errors.Is(err, ErrSpoolGone) {
@@ -355,9 +355,9 @@ func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at window.Start) error 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.txns.spool = spoolState{start: start, end: end}
-	if w := replay.Window(); w != nil {
+	if w := replay.Result(); w != nil {
 		p.slog.Info("took up the spool", "from", at.Offset, "to", w.End())
-		w.MoveTo(&p.memory().TxnBuffers) // the priority may have changed meanwhile
+		w.SetBudget(&p.memory().TxnBuffers) // the priority may have changed meanwhile
 		p.setTxnBuffer(w)
 	}
 	return nil
@@ -371,7 +371,7 @@ func (p *Pipeline) replaySpool(ctx context.Context, replay *window.Replay, rec *
 		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
 			// An entry from before the log's last truncation is ignored. So is a former owner's entry that landed after an entry of a later
 			// owner.
-			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Take(key.Entry, at) {
+			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Add(key.Entry, at) {
 				owner = key.Owner
 				for b := range window.Batches(key.Batches) {
 					p.producers.Observe(b)

@@ -21,11 +21,11 @@ import (
 // txnState is the part of a partition's mirroring state that deals with the source's transactions: the buffer in which fetched batches wait
 // for their commit or abort markers, and the spool that takes the buffer's overflow.
 type txnState struct {
-	buffer *window.Window // nil while the source has no transactions
+	buffer *window.TxnBuffer // nil while the source has no transactions
 	// parked is the transaction buffer of the old log, set aside while a compacted partition is rebuilt. A failover abandons the rebuild,
 	// and continues with this buffer.
-	parked *window.Window
-	wanted *window.Stretch // a range that must be read from the spool before the queue can continue
+	parked *window.TxnBuffer
+	wanted *window.SpoolRef // a range that must be read from the spool before the queue can continue
 	spool  spoolState
 	// written is where the log ended at the last call of [Pipeline.ConfirmSameLeader], and safe is where the log ended at the call before
 	// that. The buffer keeps the batches above safe. Both fields are zero for a new buffer and after a Start.
@@ -44,7 +44,7 @@ func (p *Pipeline) fetchedEnd() int64 {
 }
 
 // setTxnBuffer closes the transaction buffer, and replaces it with w. mu is held.
-func (p *Pipeline) setTxnBuffer(w *window.Window) {
+func (p *Pipeline) setTxnBuffer(w *window.TxnBuffer) {
 	p.txns.buffer.Close()
 	p.txns.buffer = w
 	p.txns.wanted = nil
@@ -75,14 +75,14 @@ func (p *Pipeline) unpark() {
 
 // currentTxnBuffer returns the transaction buffer from which the queue is filled, or nil. It first trims the buffer, or drops a buffer that
 // has become unusable. mu is held, and the pipeline is running.
-func (p *Pipeline) currentTxnBuffer() *window.Window {
+func (p *Pipeline) currentTxnBuffer() *window.TxnBuffer {
 	if p.txns.parked != nil && !p.rebuilding() {
 		p.txns.parked.Close()
 		p.txns.parked = nil
 	}
 	switch w := p.txns.buffer; {
 	case w == nil:
-	case !w.Covers(p.walk.Position), w.Settled():
+	case !w.Covers(p.walk.Position), w.TxnsResolved():
 		// The destination has lost records before the buffer's start, or a failover has used the buffer up.
 		p.setTxnBuffer(nil)
 	case p.memory().TxnBuffers.Used() > p.memory().TxnBuffers.Limit/unsafeShare:
@@ -137,28 +137,28 @@ func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
 
 // addToTxnBuffer adds a Fetch response to the transaction buffer, and creates the buffer if there is none. If not all of the response's
 // batches could be used, the result says why. mu is held.
-func (p *Pipeline) addToTxnBuffer(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) chunks.Stop {
+func (p *Pipeline) addToTxnBuffer(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) chunks.WalkEnd {
 	if p.txns.buffer == nil {
 		start := window.Start{Offset: p.walk.Position, Floor: p.walk.Floor, Epoch: p.walk.Epoch}
-		p.setTxnBuffer(window.New(p.ws.Source.Pool, &p.memory().TxnBuffers, start, !p.walk.Open.Any(start.Offset)))
+		p.setTxnBuffer(window.New(p.ws.Source.Pool, &p.memory().TxnBuffers, start, !p.walk.Open.MayBeOpen(start.Offset)))
 	}
 	w, now := p.txns.buffer, p.stats.LastFetch
 	checked := chunks.Cursor{Position: w.End(), Epoch: w.Epoch(), Producers: p.producers}
 	stop := chunks.Walk(&checked, spec.current, a.RecordBatches, nil, func(chunks.Chunk) {})
-	ok := w.Add(window.Answer{
+	ok := w.Add(window.Response{
 		Records: a.RecordBatches, End: checked.Position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
-		Stable: p.stats.SourceEnd, High: a.HighWatermark, Gated: p.txnsNeedRelease(), Asked: spec.requestedAt,
+		Stable: p.stats.SourceEnd, High: a.HighWatermark, NeedsRelease: p.txnsNeedRelease(), RequestedAt: spec.requestedAt,
 	}, now)
 	p.notifyTxnsEnded()
 	if err := p.spoolErr(); ok && err != nil && w.Full() {
-		ok = w.Force()
+		ok = w.ForceRelease()
 		p.lastErr = "a failover now would lose what was committed behind an open transaction: " + err.Error()
 	}
 	if !ok {
 		p.slog.Info("a transaction has ended and its marker was not fetched: its records are fetched again",
 			"from", p.walk.Position, "to", w.End())
 		p.setTxnBuffer(nil)
-		return chunks.Stop{}
+		return chunks.WalkEnd{}
 	}
 	p.queueReleased()
 	if p.walk.Position == w.End() && w.Idle(now.Add(-txnBufferIdle)) {
@@ -192,7 +192,7 @@ func (p *Pipeline) queueReleased() {
 		stop := p.queueRecords(joinBatches(buf.Empty(), batches), nil, -1, nil, buf)
 		p.releasedBatches = 0
 		buf.Release()
-		if stop.Kind != chunks.StopNone {
+		if stop.Kind != chunks.EndOfRecords {
 			p.setTxnBuffer(nil)
 			p.handleWalkStop(stop)
 			return
@@ -287,7 +287,7 @@ func (p *Pipeline) Leftover(ctx context.Context, at window.Start, restore bool) 
 	if w == nil {
 		return nil, nil
 	}
-	return &Leftover{End: w.End(), Open: w.Open(), Whole: w.Whole(), Merges: p.merges() && !p.mergeFailed}, nil
+	return &Leftover{End: w.End(), Open: w.Open(), Whole: w.HasAllMarkers(), Merges: p.merges() && !p.mergeFailed}, nil
 }
 
 // ReadLeftover appends to buf the first batches of the [Leftover] that lie in [from, to). Its errors come from the spool.

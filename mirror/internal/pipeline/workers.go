@@ -26,7 +26,7 @@ type Config struct {
 	Source, Dest *kconn.Dialer
 	// These pools serve occasional requests. Fetchers and writers have connections of their own.
 	SourcePool, DestPool *conns.Pool
-	SourceEnds           *conns.Ends
+	SourceEnds           *conns.OffsetLookups
 	Spools               Spools // if nil, transaction buffers stay in memory
 	Memory               *Memories
 	Metrics              Metrics
@@ -94,7 +94,7 @@ type routingTable struct {
 	ended        chan struct{}
 	changes      atomic.Uint64
 	anyProtected atomic.Bool // zero_loss protects some topic (link.go)
-	reroute      jobs.Wake
+	reroute      jobs.WakeChan
 	loops        sync.WaitGroup // fetchers and writers
 
 	linksMu sync.Mutex
@@ -113,7 +113,7 @@ type routingTable struct {
 func NewWorkers(c Config) *Workers {
 	ws := &Workers{Config: c, recoder: newRecodePool()}
 	ws.routingTable = &routingTable{
-		first: ws, common: ws, ended: make(chan struct{}), reroute: make(jobs.Wake, 1),
+		first: ws, common: ws, ended: make(chan struct{}), reroute: make(jobs.WakeChan, 1),
 		parts: map[*Pipeline]struct{}{}, far: map[int32]bool{}, links: map[laneKey]*link{},
 		fetchers: map[laneKey]*fetcher{}, writers: map[laneKey]*writer{},
 	}

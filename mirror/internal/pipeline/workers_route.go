@@ -246,7 +246,7 @@ type brokerLoop struct {
 	broker int32
 	level  priority.Level // the priority of the loop's partitions
 	addr   string
-	wake   jobs.Wake
+	wake   jobs.WakeChan
 	side   int // writerSide or fetcherSide: the loop's index in a pipeline's assignments
 	// routed is the loop that has the list of partitions. That is this loop itself, or, for a partner fetcher, the fetcher that started it
 	// (fetcher_busy.go).
@@ -270,7 +270,7 @@ func (l *brokerLoop) init(ws *Workers, k laneKey, addr string) {
 	l.broker = k.broker
 	l.level = k.level
 	l.addr = addr
-	l.wake = make(jobs.Wake, 1)
+	l.wake = make(jobs.WakeChan, 1)
 	l.routed = l
 }
 

@@ -253,7 +253,7 @@ func (w *writer) encode(version int16, list []producePart) net.Buffers {
 	w.appends = w.appends[:0]
 	for i := range list {
 		s := &list[i]
-		w.appends = append(w.appends, produce.Append{Key: partkey.Of(s.p.topic, s.p.partition), At: s.leader, Batch: s.it.batch})
+		w.appends = append(w.appends, produce.Append{Key: partkey.Of(s.p.topic, s.p.partition), Leader: s.leader, Batch: s.it.batch})
 	}
 	t := &w.ws.Tuning
 	return w.enc.Encode(version, t.Acks, int32(t.ProduceTimeout.Milliseconds()), w.appends)

@@ -55,7 +55,7 @@ func (p *Pipeline) spoolDue(now time.Time) bool {
 // trim removes from the transaction buffer the batches that are in the destination's log, unless they are about to be written to the spool.
 // Markers are not copied to the log, so only the spool shows a new owner of the partition how far consumers may have read. trim doesn't
 // wait for a spool that has fallen behind. mu is held.
-func (p *Pipeline) trim(w *window.Window, to window.Start) {
+func (p *Pipeline) trim(w *window.TxnBuffer, to window.Start) {
 	const most = 1 << 20
 	if p.writesThrough() && to.Offset > w.SpooledEnd() && p.spoolErr() == nil {
 		if size := w.Unspooled(); size > 0 && size < most {
@@ -114,7 +114,7 @@ func (p *Pipeline) SafeOffsets(cp *ledger.Checkpoint) (r SafeOffsets, ok bool) {
 	stored = min(stored, t.Position)
 	r = SafeOffsets{Safe: stored, Stable: stored, Leader: p.dst, P: t.P}
 	if w := p.txns.buffer; w.Covers(t.Position) {
-		end, stable := w.Copied()
+		end, stable := w.SpoolProgress()
 		r.Safe = max(r.Safe, end)
 		r.Stable = max(r.Stable, stable)
 	}

@@ -74,8 +74,8 @@ func (p *Pipeline) prioritize() {
 		return
 	}
 	p.prio.level.Store(uint32(level))
-	p.txns.buffer.MoveTo(&p.memory().TxnBuffers)
-	p.txns.parked.MoveTo(&p.memory().TxnBuffers)
+	p.txns.buffer.SetBudget(&p.memory().TxnBuffers)
+	p.txns.parked.SetBudget(&p.memory().TxnBuffers)
 	p.ws.routeSoon()
 }
 

@@ -12,7 +12,7 @@ func (p *Pipeline) txnsNeedRelease() bool {
 
 // notifyTxnsEnded calls [Config].OnTxnsEnded if transactions wait for [Pipeline.Release]. Needless calls are harmless. mu is held.
 func (p *Pipeline) notifyTxnsEnded() {
-	if p.txns.buffer.Waits() {
+	if p.txns.buffer.HasUnreleased() {
 		p.ws.OnTxnsEnded(partkey.Of(p.topic, p.partition))
 	}
 }
@@ -21,7 +21,7 @@ func (p *Pipeline) notifyTxnsEnded() {
 func (p *Pipeline) EndedTxns() []zeroloss.Run {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.txns.buffer.Ended()
+	return p.txns.buffer.Unreleased()
 }
 
 // Release allows the given transactions to leave the transaction buffer, and to be written to the destination's log.
@@ -41,7 +41,7 @@ func (p *Pipeline) SettleLeftover(l *Leftover, keeps func(r zeroloss.Run, end in
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	w := p.txns.buffer
-	w.Settle(keeps)
+	w.ResolveTxns(keeps)
 	l.Open = w.Open()
-	l.Whole = w.Whole()
+	l.Whole = w.HasAllMarkers()
 }

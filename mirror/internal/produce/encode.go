@@ -11,20 +11,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Encoder builds the body of a Produce request without copying the record batches. The next call reuses its
-// buffers.
+// Encoder builds the body of a Produce request without copying the record batches. Each call of Encode reuses the buffers of the previous
+// call.
 type Encoder struct {
-	head []byte
-	cuts []int // ends in head of the pieces before each batch
-	bufs net.Buffers
+	head      []byte
+	pieceEnds []int // for each batch, the end in head of the bytes that precede the batch
+	bufs      net.Buffers
 }
 
-// Encode lays a request out (Produce v3 to v13) for a vectored write: pieces of
-// header and batches in turn. Neighbours of one topic share its entry.
+// Encode returns the body of a Produce request (v3 to v13) as buffers for a vectored write, in which pieces of encoded fields alternate
+// with the batches. Adjacent elements of list with the same topic share one topic entry.
 func (e *Encoder) Encode(version, acks int16, timeoutMs int32, list []Append) net.Buffers {
 	flexible := version >= 9
 	h := e.head[:0]
-	count := func(n int) { // of an array
+	count := func(n int) { // count appends the length of an array.
 		if flexible {
 			h = binary.AppendUvarint(h, uint64(n)+1)
 		} else {
@@ -45,7 +45,7 @@ func (e *Encoder) Encode(version, acks int16, timeoutMs int32, list []Append) ne
 		}
 	}
 	count(topics)
-	e.cuts = e.cuts[:0]
+	e.pieceEnds = e.pieceEnds[:0]
 	for i := 0; i < len(list); {
 		n := 1
 		for i+n < len(list) && list[i+n].Topic == list[i].Topic {
@@ -54,7 +54,7 @@ func (e *Encoder) Encode(version, acks int16, timeoutMs int32, list []Append) ne
 		name := list[i].Topic
 		switch {
 		case version >= 13:
-			h = append(h, list[i].At.ID[:]...)
+			h = append(h, list[i].Leader.ID[:]...)
 		case flexible:
 			h = append(binary.AppendUvarint(h, uint64(len(name))+1), name...)
 		default:
@@ -69,7 +69,7 @@ func (e *Encoder) Encode(version, acks int16, timeoutMs int32, list []Append) ne
 			} else {
 				h = binary.BigEndian.AppendUint32(h, uint32(len(s.Batch)))
 			}
-			e.cuts = append(e.cuts, len(h))
+			e.pieceEnds = append(e.pieceEnds, len(h))
 			if flexible {
 				h = append(h, 0) // partition tags
 			}
@@ -84,9 +84,9 @@ func (e *Encoder) Encode(version, acks int16, timeoutMs int32, list []Append) ne
 	}
 	e.head = h
 	out, from := e.bufs[:0], 0
-	for i, cut := range e.cuts {
-		out = append(out, h[from:cut], list[i].Batch)
-		from = cut
+	for i, pieceEnd := range e.pieceEnds {
+		out = append(out, h[from:pieceEnd], list[i].Batch)
+		from = pieceEnd
 	}
 	if from < len(h) {
 		out = append(out, h[from:])

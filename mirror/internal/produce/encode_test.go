@@ -33,7 +33,7 @@ func TestEncodeAgreesWithKmsg(t *testing.T) {
 	var list []Append
 	for i, topic := range []string{"a", "a", "b"} {
 		x := Append{Key: partkey.Of(topic, int32(i)), Batch: batchtest.Batch{N: i + 1}.Bytes()}
-		x.At.ID[0] = topic[0]
+		x.Leader.ID[0] = topic[0]
 		list = append(list, x)
 	}
 	var enc Encoder
@@ -41,7 +41,7 @@ func TestEncodeAgreesWithKmsg(t *testing.T) {
 		want := kmsg.ProduceRequest{Version: v, Acks: -1, TimeoutMillis: 5}
 		for i, x := range list {
 			if i != 1 {
-				want.Topics = append(want.Topics, kmsg.ProduceRequestTopic{Topic: x.Topic, TopicID: x.At.ID})
+				want.Topics = append(want.Topics, kmsg.ProduceRequestTopic{Topic: x.Topic, TopicID: x.Leader.ID})
 			}
 			last := &want.Topics[len(want.Topics)-1]
 			last.Partitions = append(last.Partitions, kmsg.ProduceRequestTopicPartition{Partition: x.Partition, Records: x.Batch})

@@ -9,24 +9,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// Outcome is what an error code in a Produce answer says.
+// Outcome classifies the error code of a Produce response: whether the batch was appended, and whether a retry can succeed.
 type Outcome uint8
 
-// These are the outcomes.
+// These are the values of Outcome. OK means that the batch was appended.
 const (
-	OK       Outcome = iota
-	Refused          // surely not appended, may work later
-	Rejected         // surely not appended, won't work until a setting changes
-	Unknown          // may be appended, now or later
+	OK        Outcome = iota
+	Retriable         // certainly not appended; a retry may succeed
+	Rejected          // certainly not appended; a retry fails until a setting changes
+	Unknown           // the batch may have been appended, or may be appended later
 )
 
-// OutcomeOf sorts an error code.
+// OutcomeOf classifies the error code of a Produce response.
 func OutcomeOf(code int16) Outcome {
 	switch code {
 	case 0:
 		return OK
 	case kerr.NotEnoughReplicas.Code, kerr.ThrottlingQuotaExceeded.Code:
-		return Refused
+		return Retriable
 	case kerr.MessageTooLarge.Code, kerr.RecordListTooLarge.Code,
 		kerr.InvalidTimestamp.Code, kerr.InvalidRecord.Code, kerr.CorruptMessage.Code,
 		kerr.PolicyViolation.Code, kerr.TopicAuthorizationFailed.Code, kerr.ClusterAuthorizationFailed.Code,
@@ -34,14 +34,14 @@ func OutcomeOf(code int16) Outcome {
 		kerr.UnsupportedVersion.Code, kerr.InvalidTopicException.Code:
 		return Rejected
 	}
-	// This includes NOT_LEADER_OR_FOLLOWER: a leader that steps down while it waits
-	// for its replicas returns it, and the batch may be in the log.
+	// The remaining codes include NOT_LEADER_OR_FOLLOWER. A leader returns that code if it steps down while it waits for its replicas, and
+	// the batch may then be in the log.
 	return Unknown
 }
 
-// Rejection is the failure for a batch that the destination does not take,
-// with the setting to change.
-func Rejection(code int16, message *string, size int) error {
+// RejectionError returns the error that makes a partition FAILED when the destination rejects a batch. The message says which setting to
+// change.
+func RejectionError(code int16, message *string, size int) error {
 	err := kerr.ErrorForCode(code)
 	text := ""
 	if message != nil && *message != "" {
@@ -50,7 +50,7 @@ func Rejection(code int16, message *string, size int) error {
 	advice := "see the destination broker's log"
 	reason := fault.Rejected
 	switch code {
-	case kerr.RecordListTooLarge.Code: // Kafka's log refuses an append that is larger than a segment
+	case kerr.RecordListTooLarge.Code: // Kafka refuses a batch that is larger than a log segment.
 		advice = fmt.Sprintf("the batch is larger than a log segment: "+
 			"raise segment.bytes above %d on the source topic, which the destination follows, "+
 			"or add segment.bytes to configs.exclude and raise it on the destination topic", size)

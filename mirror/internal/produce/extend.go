@@ -10,7 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Log is a partition that its owner appends to while the pipeline is halted.
+// Log is a handle for appending single batches to one partition of the destination. The instance that mirrors the partition uses it while
+// normal copying is halted, such as in a recovery or a failover.
 type Log struct {
 	Pool      *conns.Pool
 	Leader    conns.Leader
@@ -20,20 +21,22 @@ type Log struct {
 	Timeout   time.Duration
 }
 
-// Extend appends a batch that is ready for the destination, and returns where it has landed. end is the offset at which the broker's log
-// should end. After an error the batch's generation must be given up. The caller must not hold a connection.
+// Extend appends a batch that is ready for the destination, and returns the base offset that the broker has given the batch. end is the
+// expected end offset of the broker's log. After an error, the caller must write no further batch with the same generation number. The
+// caller must not hold a connection of the pool.
 func (l Log) Extend(ctx context.Context, end int64, raw protocol.Batch) (base int64, err error) {
-	var unsure error
+	var appendErr error
 	err = l.Pool.With(ctx, l.Leader.Addr, func(c *kconn.Conn) error {
-		if unsure == nil { // the pool tries again, but a generation must not get a batch twice (H2)
-			base, unsure = One(ctx, c, l.Leader, l.Topic, l.Partition, raw, l.Timeout)
+		if appendErr == nil {
+			// The pool retries after a broken connection, but a batch must not be sent twice with the same generation number (H2).
+			base, appendErr = SendOne(ctx, c, l.Leader, l.Topic, l.Partition, raw, l.Timeout)
 		}
-		return unsure
+		return appendErr
 	})
 	// A lower offset means that the destination has lost the end of its log.
 	lostEnd := base < end
-	// A higher offset means that another batch has landed in between, whose records Lockstep hides from clients. That matters only on a
-	// compacted topic, whose cleaner could keep a hidden record and remove the visible one with the same key (H1).
+	// A higher offset means that another batch was appended in between, whose records Lockstep hides from clients. That matters only on a
+	// compacted topic, where the log cleaner could keep a hidden record and remove the visible record with the same key (H1).
 	hiddenBetween := base > end && l.Compacted
 	if err == nil && (lostEnd || hiddenBetween) {
 		err = fmt.Errorf("a batch was appended at offset %d, not %d: another writer is at work, or the destination lost its end", base, end)

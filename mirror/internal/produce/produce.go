@@ -1,7 +1,7 @@
-// Package produce appends record batches to the destination as they are, without a producer id.
+// Package produce appends record batches to the destination unchanged, without a producer id.
 //
-// The pipeline's writers use an [Encoder] on their own connections. Stops and the spool append with [One].
-// [OutcomeOf] says what an error code means for the batch.
+// The pipeline's writers use an [Encoder] on their own connections. Failovers and the spool append with [SendOne]. [OutcomeOf] says what an
+// error code means for the batch.
 package produce
 
 import (
@@ -21,18 +21,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Append is one batch for one partition. [Each] stores its outcome in Base and Err.
+// Append is one batch to append to one partition of the destination, as part of a Produce request. [SendAll] stores the result in Base and
+// Err.
 type Append struct {
 	partkey.Key
-	At    conns.Leader
-	Batch protocol.Batch
+	Leader conns.Leader
+	Batch  protocol.Batch
 
 	Base int64
 	Err  error
 }
 
-// One appends one batch with acks=all. Any error leaves open whether it has landed.
-func One(
+// SendOne appends one batch with acks=all. After any error, the batch may or may not be in the log.
+func SendOne(
 	ctx context.Context,
 	c *kconn.Conn,
 	l conns.Leader,
@@ -41,14 +42,14 @@ func One(
 	raw protocol.Batch,
 	timeout time.Duration,
 ) (base int64, err error) {
-	x := &Append{Key: partkey.Of(topic, p), At: l, Batch: raw}
-	if err := Each(ctx, c, timeout, x); err != nil {
+	x := &Append{Key: partkey.Of(topic, p), Leader: l, Batch: raw}
+	if err := SendAll(ctx, c, timeout, x); err != nil {
 		return 0, err
 	}
 	return x.Base, x.Err
 }
 
-// Decode reads the answer to a Produce. It closes a connection whose answer makes no sense.
+// Decode decodes a Produce response. If the response is malformed, Decode closes the connection.
 func Decode(c *kconn.Conn, version int16, body []byte) (*kmsg.ProduceResponse, error) {
 	resp := kmsg.NewPtrProduceResponse()
 	resp.Version = version
@@ -59,22 +60,22 @@ func Decode(c *kconn.Conn, version int16, body []byte) (*kmsg.ProduceResponse, e
 	return resp, nil
 }
 
-// Each is One for different partitions in one request. It returns the request's error, and stores each
-// partition's outcome in its element.
-func Each(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*Append) error {
+// SendAll appends batches to several different partitions in one request, with acks=all. It returns the error of the request as a whole,
+// and stores each partition's result in its Append.
+func SendAll(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*Append) error {
 	hi := protocol.MaxVersion(protocol.KeyProduce)
-	unanswered := fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
+	errMissing := fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
 	list := make([]Append, len(all))
-	asked := map[partkey.Key]*Append{}
+	byKey := map[partkey.Key]*Append{}
 	names := map[[16]byte]string{}
 	for i, x := range all {
-		if x.At.ID.IsZero() {
+		if x.Leader.ID.IsZero() {
 			hi = 12
 		}
 		list[i] = *x
-		asked[x.Key] = x
-		names[x.At.ID] = x.Topic
-		x.Err = unanswered
+		byKey[x.Key] = x
+		names[x.Leader.ID] = x.Topic
+		x.Err = errMissing
 	}
 	v, err := c.Version(int16(kmsg.Produce), 3, hi)
 	if err != nil {
@@ -93,10 +94,10 @@ func Each(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*App
 	}
 	for _, t := range resp.Topics {
 		for _, a := range t.Partitions {
-			switch x := asked[partkey.Of(cmp.Or(t.Topic, names[t.TopicID]), a.Partition)]; {
+			switch x := byKey[partkey.Of(cmp.Or(t.Topic, names[t.TopicID]), a.Partition)]; {
 			case x == nil:
 			case OutcomeOf(a.ErrorCode) == Rejected:
-				x.Err = Rejection(a.ErrorCode, a.ErrorMessage, len(x.Batch))
+				x.Err = RejectionError(a.ErrorCode, a.ErrorMessage, len(x.Batch))
 			case a.ErrorCode != 0:
 				x.Err = fmt.Errorf("produce: %w", kerr.ErrorForCode(a.ErrorCode))
 			default:

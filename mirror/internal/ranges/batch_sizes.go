@@ -2,21 +2,24 @@ package ranges
 
 import "github.com/lockstep-kafka/lockstep/mirror/internal/window"
 
-// shape describes the batches of the latest answers.
-type shape struct {
-	batches, offsets, bytes, squares float64 // sums, the last one over the squares of the sizes
-	longest, largest                 float64 // the most offsets and bytes of one batch
+// batchStats holds moving statistics of the sizes of the batches in a partition's recent Fetch responses. They are used to estimate how
+// many offsets a Fetch of a given size returns.
+type batchStats struct {
+	batches, offsets, bytes, squares float64 // decaying sums; squares is the sum of the squared batch sizes
+	longest, largest                 float64 // the largest number of offsets, and of bytes, in one batch
 }
 
-// Each answer multiplies what is known by these. The extremes fade slowly, because most answers have only one large batch or none.
+// The statistics are multiplied by these factors at each response. The maxima decay slowly, because most responses have only one large
+// batch or none.
 const (
-	fade         = 7.0 / 8
-	fadeExtremes = 63.0 / 64
+	decay       = 7.0 / 8
+	decayMaxima = 63.0 / 64
 )
 
-// learn returns the offsets that the whole batches of an answer span, and their size.
-func (s *shape) learn(records []byte) (base, next int64, size int) {
-	*s = shape{s.batches * fade, s.offsets * fade, s.bytes * fade, s.squares * fade, s.longest * fadeExtremes, s.largest * fadeExtremes}
+// observe adds the complete batches of a response to the statistics. It returns the range of offsets that these batches cover, and their
+// total size.
+func (s *batchStats) observe(records []byte) (base, next int64, size int) {
+	*s = batchStats{s.batches * decay, s.offsets * decay, s.bytes * decay, s.squares * decay, s.longest * decayMaxima, s.largest * decayMaxima}
 	for b := range window.Batches(records) {
 		if size == 0 {
 			base = b.BaseOffset()
@@ -24,7 +27,7 @@ func (s *shape) learn(records []byte) (base, next int64, size int) {
 		}
 		offsets := float64(max(b.NextOffset()-next, 1))
 		bytes := float64(len(b))
-		*s = shape{
+		*s = batchStats{
 			s.batches + 1, s.offsets + offsets, s.bytes + bytes, s.squares + bytes*bytes, max(s.longest, offsets), max(s.largest, bytes),
 		}
 		next = b.NextOffset()
@@ -33,31 +36,35 @@ func (s *shape) learn(records []byte) (base, next int64, size int) {
 	return base, next, size
 }
 
-func (s *shape) perOffset() float64 { return s.bytes / s.offsets }
+func (s *batchStats) bytesPerOffset() float64 { return s.bytes / s.offsets }
 
 const (
-	// A broker cuts an answer's last batch off, and that part is wasted. So from singleFrom on, each batch gets a request of its own.
+	// singleFrom is the average batch size from which each batch is fetched with a request of its own. A broker cuts off the last batch of
+	// a response at the size limit, and the bytes of that partial batch are wasted.
 	singleFrom = 80 << 10
-	// A range of smaller batches has batchesEach, if its size allows that.
-	batchesEach = 16
-	leastBytes  = 512 << 10
-	mostBytes   = 1 << 20
-	// framing is the room for all of an answer but its records.
+	// batchesPerRange is how many smaller batches a range should contain, within the two size limits below.
+	batchesPerRange = 16
+	minRangeBytes   = 512 << 10
+	maxRangeBytes   = 1 << 20
+	// framing is the number of bytes allowed for the parts of a response other than its records.
 	framing = 2 << 10
 )
 
-// cut returns the range that begins at an offset, and ends at another at the latest. whole says that this has not shortened it.
-func (s *shape) cut(from, to int64) (r Range, whole bool) {
-	// A broker sends the first batch whole, whatever the limit (KIP-74). So a limit of 1 gets no part of a second one.
+// planRange returns a range for one Fetch that begins at from, and ends at or before to. whole is true if the limit to has not shortened
+// the range.
+func (s *batchStats) planRange(from, to int64) (r Range, whole bool) {
+	// A broker sends the first batch whole, whatever the limit (KIP-74). So a limit of 1 byte returns exactly one batch, and no part of a
+	// second batch.
 	stride, maxBytes := int64(s.longest*1.1)+1, 1.0
 	if s.bytes/s.batches < singleFrom {
-		usual := s.squares / s.bytes // the size of the batch that a byte lies in
-		maxBytes = min(max(batchesEach*usual, leastBytes), mostBytes) - framing
-		// An overlap wastes bytes, and a gap takes another round trip. Large batches have wasted enough already.
+		usual := s.squares / s.bytes // the mean batch size, weighted by bytes
+		maxBytes = min(max(batchesPerRange*usual, minRangeBytes), maxRangeBytes) - framing
+		// An overlap between ranges wastes bytes, and a gap costs another round trip. Large batches get less overlap, because the partial
+		// batch at the end of their responses wastes many bytes already.
 		overlap := max(min(maxBytes/100+usual*0.75, maxBytes/10-usual), 0)
-		stride = int64((maxBytes-overlap)/s.perOffset()) + 1
+		stride = int64((maxBytes-overlap)/s.bytesPerOffset()) + 1
 		if to-from < stride {
-			maxBytes = min(maxBytes, float64(to-from)*s.perOffset()*1.1+1)
+			maxBytes = min(maxBytes, float64(to-from)*s.bytesPerOffset()*1.1+1)
 		}
 	}
 	return Range{

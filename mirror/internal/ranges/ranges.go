@@ -1,8 +1,12 @@
-// Package ranges cuts a partition's backlog into ranges that are fetched at once, and puts their answers in order. It does no I/O.
+// Package ranges splits a partition's backlog into ranges of offsets that are fetched concurrently, and puts the responses in order. It
+// does no I/O.
 //
-// A Fetch names its first offset and a number of bytes, but no last offset. So where a range ends is a guess, made from the latest
-// batches. A range that ends late overlaps the next one, which only wastes bytes. One that ends early leaves a gap, which becomes
-// a range of its own. No guess decides what is mirrored: [Plan.Take] hands out only what begins at or below the position.
+// A Fetch request has a first offset and a number of bytes, but no last offset. So the end of a range is an estimate, made from the sizes
+// of recent batches. A range that ends later than estimated overlaps the next range, which only wastes bytes. A range that ends earlier
+// leaves a gap, which becomes a range of its own.
+//
+// The estimates never affect which records are mirrored, because [Plan.Take] returns only ranges that begin at or below the next offset
+// that the mirror needs.
 package ranges
 
 import (
@@ -13,24 +17,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Range is the source offsets [From, To). Until it is answered, To and Size are guesses.
+// Range is the part of a source partition's backlog that one Fetch request reads: the offsets [From, To). Until the response has arrived,
+// To and Size are estimates.
 type Range struct {
 	From, To int64
-	MaxBytes int32 // for the request
-	Size     int   // of the answer
-	answered bool
+	MaxBytes int32 // the size limit in the request
+	Size     int   // the size of the response
+	fetched  bool
 }
 
-// Plan holds the ranges of one partition that are asked for or answered. It is not safe for concurrent use.
+// Plan schedules the concurrent Fetch requests for one partition's backlog. It holds the offset ranges that have been requested or fetched,
+// and proposes the next range. It is not safe for concurrent use.
 type Plan struct {
-	shape shape
+	stats batchStats
 	list  []*Range // in the order of their offsets
 }
 
-// New takes the records of the partition's last answer. It returns nil if they have no whole batch.
+// New returns an empty Plan whose first estimates are based on records, the partition's last Fetch response. It returns nil if records
+// contains no complete batch.
 func New(records []byte) *Plan {
 	p := &Plan{}
-	if _, _, size := p.shape.learn(records); size == 0 {
+	if _, _, size := p.stats.observe(records); size == 0 {
 		return nil
 	}
 	return p
@@ -39,45 +46,45 @@ func New(records []byte) *Plan {
 // Len returns the number of ranges.
 func (p *Plan) Len() int { return len(p.list) }
 
-// Bytes estimates the size of a number of offsets.
-func (p *Plan) Bytes(offsets int64) float64 { return float64(offsets) * p.shape.perOffset() }
+// Bytes estimates how many bytes the given number of offsets occupy.
+func (p *Plan) Bytes(offsets int64) float64 { return float64(offsets) * p.stats.bytesPerOffset() }
 
-// Size estimates the bytes of one range.
-func (p *Plan) Size() int {
-	r, _ := p.shape.cut(0, math.MaxInt64)
-	return max(int(r.MaxBytes), int(p.shape.bytes/p.shape.batches))
+// RangeSize estimates the size of one range in bytes.
+func (p *Plan) RangeSize() int {
+	r, _ := p.stats.planRange(0, math.MaxInt64)
+	return max(int(r.MaxBytes), int(p.stats.bytes/p.stats.batches))
 }
 
-// Reach estimates the bytes between the position and the last range.
-func (p *Plan) Reach(position int64) float64 {
+// BytesAhead estimates the number of bytes between position and the start of the last range.
+func (p *Plan) BytesAhead(position int64) float64 {
 	if len(p.list) == 0 {
 		return 0
 	}
 	return p.Bytes(p.list[len(p.list)-1].From - position)
 }
 
-// Next proposes the range to ask for, or returns nil. position is the next offset that the mirror needs. Gaps come first. After the last
-// range, it proposes none that reaches past end.
+// Next proposes the next range to request, or returns nil. position is the next offset that the mirror needs. Gaps between the existing
+// ranges are proposed first. After the last range, Next proposes only a full-sized range that ends at or before end.
 func (p *Plan) Next(position, end int64) *Range {
-	sure := true // position is known, and is not the guessed end of a range without a response.
+	sure := true // sure is false if position is only the estimated end of a range that has no response yet.
 	for _, r := range p.list {
 		gap := r.From - position
-		certain := sure && r.answered // Neither end of the gap is a guess.
-		// A guessed gap gets a Fetch only if it is wider than two of the longest recent batches. A response begins with the whole batch
-		// that has its offset, so a narrow gap may close by itself, and the Fetch would be wasted.
-		if gap > 0 && (certain || float64(gap) > 2*p.shape.longest) {
-			filler, _ := p.shape.cut(position, r.From)
+		certain := sure && r.fetched // Both ends of the gap are known exactly.
+		// An estimated gap is fetched only if it is wider than two of the longest recent batches. A response begins with the whole batch
+		// that contains the requested offset. So a narrow gap may close by itself, and a Fetch for it would be wasted.
+		if gap > 0 && (certain || float64(gap) > 2*p.stats.longest) {
+			filler, _ := p.stats.planRange(position, r.From)
 			return &filler
 		}
-		position, sure = max(position, r.To), r.answered
+		position, sure = max(position, r.To), r.fetched
 	}
-	if r, whole := p.shape.cut(position, end); whole {
+	if r, whole := p.stats.planRange(position, end); whole {
 		return &r
 	}
 	return nil
 }
 
-// Add notes that a range is asked for.
+// Add adds a range that has been requested.
 func (p *Plan) Add(r *Range) {
 	i := len(p.list)
 	for i > 0 && p.list[i-1].From > r.From {
@@ -86,31 +93,32 @@ func (p *Plan) Add(r *Range) {
 	p.list = slices.Insert(p.list, i, r)
 }
 
-// Remove forgets a range, whose offsets will be proposed again.
+// Remove removes a range, so that Next will propose its offsets again.
 func (p *Plan) Remove(r *Range) {
 	p.list = slices.DeleteFunc(p.list, func(o *Range) bool { return o == r })
 }
 
-// Answer takes a range's records. It returns false if they don't reach past its first offset.
-func (p *Plan) Answer(r *Range, records []byte) bool {
-	base, next, size := p.shape.learn(records)
+// Complete marks r as fetched, and sets its offsets and size to those of records. It returns false if records has no complete batch that
+// ends after r.From.
+func (p *Plan) Complete(r *Range, records []byte) bool {
+	base, next, size := p.stats.observe(records)
 	if size == 0 || next <= r.From {
 		return false
 	}
-	p.shape.offsets += float64(max(base-r.From, 0)) // the cleaner has removed those
+	p.stats.offsets += float64(max(base-r.From, 0)) // The log cleaner has removed the offsets before the first batch.
 	p.Remove(r)
 	r.From = min(r.From, base)
 	r.To = next
 	r.Size = size
-	r.answered = true
+	r.fetched = true
 	p.Add(r)
 	return true
 }
 
-// Take removes and returns an answered range that begins at or below the position, or nil. It may also end there.
+// Take removes and returns a fetched range that begins at or below position, or returns nil. The range may also end at or below position.
 func (p *Plan) Take(position int64) *Range {
 	for _, r := range p.list {
-		if r.answered && r.From <= position {
+		if r.fetched && r.From <= position {
 			p.Remove(r)
 			return r
 		}
@@ -118,15 +126,16 @@ func (p *Plan) Take(position int64) *Range {
 	return nil
 }
 
-// After returns the answered range that begins where r ends, or nil.
+// After returns the fetched range that begins where r ends, or nil.
 func (p *Plan) After(r *Range) *Range {
-	if i := slices.IndexFunc(p.list, func(o *Range) bool { return o.answered && o.From == r.To }); i >= 0 {
+	if i := slices.IndexFunc(p.list, func(o *Range) bool { return o.fetched && o.From == r.To }); i >= 0 {
 		return p.list[i]
 	}
 	return nil
 }
 
-// Adjoins reports whether the records of the range [Plan.After] another are of the same log as those before.
+// Adjoins reports whether the records of two adjacent ranges (see [Plan.After]) come from the same version of the source's log. before has
+// the records of the first range.
 func Adjoins(before, records []byte) bool {
 	var last protocol.Batch
 	for b := range window.Batches(before) {
@@ -135,8 +144,9 @@ func Adjoins(before, records []byte) bool {
 	return Continues(records, last.NextOffset(), last.PartitionLeaderEpoch())
 }
 
-// Continues reports whether records are of the same log as the one that ends at position with a leader epoch. A log that has the epoch
-// at or beyond that offset has the same records before it (KIP-101, M33). A broker checks the same if a Fetch names the last epoch.
+// Continues reports whether records come from the same log as the earlier records, which end at position with the leader epoch epoch. If a
+// log has that epoch at or beyond position, it also has the same records before position (KIP-101, M33). A broker makes the same check for
+// a Fetch with a LastFetchedEpoch.
 func Continues(records []byte, position int64, epoch int32) bool {
 	for b := range window.Batches(records) {
 		if b.NextOffset() >= position {

@@ -77,7 +77,7 @@ func (l *log) read(t *testing.T, rnd *rand.Rand) (taken []int64, waste float64) 
 		r := flying[i]
 		flying, answers[r] = slices.Delete(flying, i, i+1), l.fetch(r.From, int(r.MaxBytes))
 		fetched += len(answers[r])
-		require.True(t, p.Answer(r, answers[r]))
+		require.True(t, p.Complete(r, answers[r]))
 	}
 }
 

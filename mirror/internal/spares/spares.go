@@ -1,7 +1,9 @@
-// Package spares completes a compacted log from further copies of its batches.
+// Package spares restores the records that are missing in a compacted log from spare batches. A spare batch is a second copy of some
+// records, further on in the same broker log.
 //
-// Kafka's cleaner keeps the physically last record of a key. So once a record has been written a second time, only the
-// second copy is safe, whether it is live or not. Whoever copies such a log again must read both.
+// Kafka's log cleaner keeps only the last record of a key in the broker's log. So once a record has been written a second time, only the
+// second copy is safe from the cleaner, even if Lockstep hides that copy from clients. Code that copies such a log again must read both
+// copies.
 package spares
 
 import (
@@ -12,89 +14,95 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Place is where a spare batch lies, and the virtual offsets that it covers.
-type Place struct{ P, V, VEnd int64 }
+// Location is the position of a spare batch, which is a second copy of records in a compacted log. P is the batch's offset in the broker's
+// log, and [V, VEnd) are the offsets at which clients see its records.
+type Location struct{ P, V, VEnd int64 }
 
-// Read returns the spare batches from physical offset p on, by that offset, as far as one request brings them. They have
-// their virtual offsets. One that the cleaner has removed meanwhile is missing.
-type Read func(ctx context.Context, p int64) (map[int64]protocol.Batch, error)
+// ReadFunc is a function that reads spare batches (second copies of records in a compacted log) with one request, from the broker's offset
+// p on. The map's keys are the broker's offsets, and the batches carry the offsets that clients see. A batch that the log cleaner has
+// removed meanwhile is missing.
+type ReadFunc func(ctx context.Context, p int64) (map[int64]protocol.Batch, error)
 
-// Weaver merges a log's batches with their spares.
-type Weaver struct {
-	places []Place // not yet taken, sorted by V
-	read   Read
-	ahead  map[int64]protocol.Batch // read and not yet taken, by P
-	wanted map[int64]bool           // the P of places
-	taken  []protocol.Batch         // those that reach beyond at
-	at     int64                    // every record below was handed out
-	rec    *protocol.Recoder
+// Merger merges the batches of a compacted log with second copies of the same records (spare batches). It emits each record once and in
+// order, even if the log cleaner has removed one of the copies.
+type Merger struct {
+	locations []Location // the spare batches that are not yet loaded, sorted by V
+	read      ReadFunc
+	readAhead map[int64]protocol.Batch // spare batches that were read before they are needed, by the broker's offset
+	wanted    map[int64]bool           // the broker's offsets of the batches in locations
+	current   []protocol.Batch         // the loaded batches that end after position
+	position  int64                    // all records below this offset have been emitted
+	rec       *protocol.Recoder
 }
 
-// New returns a Weaver that hands out the records from virtual offset from on.
-func New(places []Place, from int64, read Read) *Weaver {
-	w := &Weaver{
-		read:   read,
-		at:     from,
-		ahead:  map[int64]protocol.Batch{},
-		wanted: map[int64]bool{},
-		rec:    protocol.NewRecoder(protocol.DefaultMaxOut),
+// New returns a Merger whose output begins at the given offset, as clients see it.
+func New(locations []Location, from int64, read ReadFunc) *Merger {
+	w := &Merger{
+		read:      read,
+		position:  from,
+		readAhead: map[int64]protocol.Batch{},
+		wanted:    map[int64]bool{},
+		rec:       protocol.NewRecoder(protocol.DefaultMaxOut),
 	}
-	for _, x := range places {
+	for _, x := range locations {
 		if x.VEnd > from {
-			w.places = append(w.places, x)
+			w.locations = append(w.locations, x)
 			w.wanted[x.P] = true
 		}
 	}
-	slices.SortFunc(w.places, func(a, b Place) int { return cmp.Compare(a.V, b.V) })
+	slices.SortFunc(w.locations, func(a, b Location) int { return cmp.Compare(a.V, b.V) })
 	return w
 }
 
-// Add takes the log's next batch of committed records, and emits all records below its end, each once and in order.
-func (w *Weaver) Add(ctx context.Context, b protocol.Batch, emit func(protocol.Batch) error) error {
-	if err := w.UpTo(ctx, b.BaseOffset(), emit); err != nil || b.NextOffset() <= w.at {
+// Add accepts the log's next batch of committed records. It emits all remaining records below the end of that batch, each once and in
+// order.
+func (w *Merger) Add(ctx context.Context, b protocol.Batch, emit func(protocol.Batch) error) error {
+	if err := w.EmitUpTo(ctx, b.BaseOffset(), emit); err != nil || b.NextOffset() <= w.position {
 		return err
 	}
-	w.taken = append(w.taken, b)
-	return w.step(ctx, b.NextOffset(), emit)
+	w.current = append(w.current, b)
+	return w.emitNext(ctx, b.NextOffset(), emit)
 }
 
-// UpTo emits the records below an offset that only spares have.
-func (w *Weaver) UpTo(ctx context.Context, to int64, emit func(protocol.Batch) error) error {
-	for w.at < to {
-		end := to // one batch at a time, which bounds the memory
-		if len(w.places) > 0 {
-			end = min(end, w.places[0].VEnd)
+// EmitUpTo emits the remaining records below the offset to, which exist only in spare batches.
+func (w *Merger) EmitUpTo(ctx context.Context, to int64, emit func(protocol.Batch) error) error {
+	for w.position < to {
+		end := to // Each step ends with one spare batch, which limits the memory in use.
+		if len(w.locations) > 0 {
+			end = min(end, w.locations[0].VEnd)
 		}
-		if err := w.step(ctx, end, emit); err != nil {
+		if err := w.emitNext(ctx, end, emit); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// step emits the records from at up to end.
-func (w *Weaver) step(ctx context.Context, end int64, emit func(protocol.Batch) error) error {
-	for ; len(w.places) > 0 && w.places[0].V < end; w.places = w.places[1:] {
-		if err := w.take(ctx, w.places[0].P); err != nil {
+// emitNext emits the records from w.position up to end.
+func (w *Merger) emitNext(ctx context.Context, end int64, emit func(protocol.Batch) error) error {
+	for ; len(w.locations) > 0 && w.locations[0].V < end; w.locations = w.locations[1:] {
+		if err := w.loadSpare(ctx, w.locations[0].P); err != nil {
 			return err
 		}
 	}
-	from := w.at
-	w.at = end
+	from := w.position
+	w.position = end
 	defer func() {
-		w.taken = slices.DeleteFunc(w.taken, func(b protocol.Batch) bool { return b.NextOffset() <= end })
+		w.current = slices.DeleteFunc(w.current, func(b protocol.Batch) bool { return b.NextOffset() <= end })
 	}()
-	if len(w.taken) == 1 {
-		return w.part(w.taken[0], from, end, emit)
+	if len(w.current) == 1 {
+		return w.emitSlice(w.current[0], from, end, emit)
 	}
-	// The fullest batch serves wherever it can, so that few are cut.
-	slices.SortStableFunc(w.taken, func(a, b protocol.Batch) int { return cmp.Compare(b.NumRecords(), a.NumRecords()) })
+	// A record is taken from the batch with the most records that has it, so that few batches need to be split.
+	// +Weaver.step/record record is the offset of one record, with the index of a loaded batch that contains it. It is used to pick one
+	// copy of each record.
+	slices.SortStableFunc(w.current, func(a, b protocol.Batch) int { return cmp.Compare(b.NumRecords(), a.NumRecords()) })
 	type record struct {
 		offset int64
 		batch  int
 	}
 	var all []record
-	for i, b := range w.taken {
+	for i, b := range w.current {
 		if err := w.rec.Records(b, func(r protocol.RecordView) bool {
 			if at := b.BaseOffset() + int64(r.OffsetDelta); from <= at && at < end {
 				all = append(all, record{at, i})
@@ -114,7 +122,7 @@ func (w *Weaver) step(ctx context.Context, end int64, emit func(protocol.Batch) 
 				continue
 			}
 		}
-		if err := w.part(w.taken[r.batch], from, to, emit); err != nil {
+		if err := w.emitSlice(w.current[r.batch], from, to, emit); err != nil {
 			return err
 		}
 		from = to
@@ -122,28 +130,28 @@ func (w *Weaver) step(ctx context.Context, end int64, emit func(protocol.Batch) 
 	return nil
 }
 
-func (w *Weaver) take(ctx context.Context, p int64) error {
-	if w.ahead[p] == nil {
+func (w *Merger) loadSpare(ctx context.Context, p int64) error {
+	if w.readAhead[p] == nil {
 		got, err := w.read(ctx, p)
 		if err != nil {
 			return err
 		}
 		for at, b := range got {
 			if w.wanted[at] {
-				w.ahead[at] = b
+				w.readAhead[at] = b
 			}
 		}
 	}
-	if b := w.ahead[p]; b != nil {
-		w.taken = append(w.taken, b)
+	if b := w.readAhead[p]; b != nil {
+		w.current = append(w.current, b)
 	}
-	delete(w.ahead, p)
+	delete(w.readAhead, p)
 	delete(w.wanted, p)
 	return nil
 }
 
-// part emits the records of b between two offsets.
-func (w *Weaver) part(b protocol.Batch, from, to int64, emit func(protocol.Batch) error) (err error) {
+// emitSlice emits the records of b that have offsets in [from, to).
+func (w *Merger) emitSlice(b protocol.Batch, from, to int64, emit func(protocol.Batch) error) (err error) {
 	from = max(from, b.BaseOffset())
 	to = min(to, b.NextOffset())
 	switch {

@@ -42,11 +42,11 @@ func TestEveryRecordThatIsLeftComesOnce(t *testing.T) {
 			return out
 		}
 		log, stored := cleaned(), map[int64]protocol.Batch{}
-		var places []Place
+		var places []Location
 		for range rapid.IntRange(0, 3).Draw(t, "copies") {
 			for _, b := range cleaned() {
 				p := int64(len(places))
-				places, stored[p] = append(places, Place{p, b.BaseOffset(), b.NextOffset()}), b
+				places, stored[p] = append(places, Location{p, b.BaseOffset(), b.NextOffset()}), b
 			}
 		}
 		w := New(places, from, func(_ context.Context, p int64) (map[int64]protocol.Batch, error) {
@@ -61,11 +61,11 @@ func TestEveryRecordThatIsLeftComesOnce(t *testing.T) {
 		for _, b := range log {
 			require.NoError(t, w.Add(t.Context(), b, emit))
 		}
-		require.NoError(t, w.UpTo(t.Context(), end, emit))
+		require.NoError(t, w.EmitUpTo(t.Context(), end, emit))
 		slices.Sort(want)
 		require.True(t, slices.Equal(slices.DeleteFunc(slices.Compact(want), func(v int64) bool { return v < from }), got),
 			"%v, want %v", got, want)
-		require.Empty(t, w.taken)
-		require.Empty(t, w.ahead)
+		require.Empty(t, w.current)
+		require.Empty(t, w.readAhead)
 	})
 }

@@ -1,12 +1,16 @@
-// Package stranded keeps the batches that the destination has confirmed under a leader epoch that nobody had seen yet.
+// Package stranded rewrites stranded batches. These are mirrored batches that the destination has acknowledged under a new leader epoch,
+// before Lockstep knew of that epoch.
 //
-// A Produce names no leader epoch, so a broker that is elected again goes on appending. But Lockstep shows clients only the live batches,
-// and hides the others as dead. A log consists of spans, of which the last one is open for writes. A batch is live only if it has its
-// span's generation, which is a counter in each mirrored batch, and the leader epoch that the span was opened under. A new leader may lack
-// the batches before (F4a). So the batches of the new epoch are dead, although the verdict has counted them and the source may be gone by
-// now. A recovery and a stop therefore write them once more, from the destination's own log, in a new generation (H31).
+// A Produce request contains no leader epoch, so a broker that is re-elected as leader goes on appending. But Lockstep hides such batches
+// from clients. It divides a log into ranges, called spans, and writes to the last span. A batch is visible only if its header has the
+// span's generation number, and if it was written under the leader epoch at which the span was opened. The reason is that a new leader may
+// lack the preceding batches (F4a).
 //
-// find.go proves which batches continue the live log, and keep.go copies them.
+// So the batches of the new epoch are hidden, although the verdict has counted them as copied, and the source may be lost by now. A
+// recovery and a failover therefore read these batches from the destination's own log, and write them again with a new generation number
+// (H31).
+//
+// find.go determines which batches continue the visible log without a gap, and rewrite.go copies them.
 package stranded
 
 import (
@@ -17,43 +21,51 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// confirmed names a batch that the destination has acknowledged to the mirror. pEnd is its end in the offsets of the destination's brokers,
-// which are called physical (P). chainEnd is its end in the source's offsets (V), as its header tells it.
-type confirmed struct{ pEnd, chainEnd int64 }
+// ackedEnd is the end of a batch that the destination has acknowledged to the mirror. It is used to recognise that batch in the
+// destination's log. pEnd is the end in the destination broker's offsets. sourceEnd is the end in the source's offsets, according to the
+// batch's header.
+type ackedEnd struct{ pEnd, sourceEnd int64 }
 
-// run is the unbroken series of stranded batches that continues the live ones.
+// sequence tracks the hidden batches that were written under a new leader epoch and continue the visible log without a gap. It decides
+// which of these batches can safely be written again.
 //
-// Each mirrored batch has a stamp in its header, whose hole is the number of source offsets between the previous batch and this one. That
-// proves that no batch is missing before it, unless it says only "255 or more". That proves nothing for the first batch of a leader, which
-// may have lost its predecessor. Such a batch counts only if nothing lies between the two, and it or a later one was acknowledged to the
-// mirror. The mirror accepts no offset below the one that it expects.
-type run struct {
-	log       *epoch.Log
-	confirmed []confirmed
+// The header of each mirrored batch stores the size of the hole before the batch, in source offsets. That size proves that no batch is
+// missing in between, unless it is stored as "255 or more". Such a size proves nothing for a new leader's first batch, because the leader
+// may have lost the preceding batch.
+//
+// That first batch is accepted only if it directly follows the preceding batch in the broker's log, and if it or a later batch was
+// acknowledged to the mirror. The acknowledgement is proof, because the mirror accepts no offset below the offset that it expects.
+type sequence struct {
+	log   *epoch.Log
+	acked []ackedEnd
 
-	chainEnd, pEnd int64 // of the last batch of the run, or of the live log
-	pEpoch         int32
-	ended          bool
-	unproven       bool
-	proven         int64 // the physical end of the batches that count, or 0
+	// sourceEnd and pEnd are the end of the last accepted batch, in the source's and in the broker's offsets. At first they are the end of
+	// the visible log.
+	sourceEnd, pEnd int64
+	pEpoch          int32
+	ended           bool
+	unproven        bool
+	provenEnd       int64 // the broker's offset up to which no batch can be missing, or 0
 }
 
-// newRun returns the run that begins after the last live batch. It returns nil if batches may be missing before that, because clients would
-// then get a log with a gap. got is the result of reading the log's end again.
-func newRun(l *epoch.Log, got *epoch.Recovered, known []confirmed) *run {
+// newSequence returns an empty sequence that begins after the last visible batch. It returns nil if batches may be missing before that
+// point, because clients would then get a log with a gap. got is the result of reading the end of the destination's log again.
+func newSequence(l *epoch.Log, got *epoch.Recovered, known []ackedEnd) *sequence {
 	o := l.Open()
 	if got.Gap {
 		return nil // A batch was read whose predecessor is missing.
 	}
-	if got.Position < o.VStart && !endsAsNoted(l, got.LivePEnd) {
-		return nil // The open span has no live batch, and the destination has lost the last ones before it.
+	if got.Position < o.VStart && !endsAsStored(l, got.LivePEnd) {
+		// The log range that is being written (the open span) has no visible batch, and the destination has lost the last batches before
+		// that range.
+		return nil
 	}
-	return &run{log: l, confirmed: known, chainEnd: got.ChainEnd, pEnd: max(got.LivePEnd, o.PStart), pEpoch: o.PEpoch}
+	return &sequence{log: l, acked: known, sourceEnd: got.ChainEnd, pEnd: max(got.LivePEnd, o.PStart), pEpoch: o.PEpoch}
 }
 
-// endsAsNoted reports whether the live batches before the open span still end where they did when it was opened. Only
-// offsets without a record lie between them and the span then.
-func endsAsNoted(l *epoch.Log, livePEnd int64) bool {
+// endsAsStored reports whether the visible batches before the log's last range (the open span) still end where they ended when that range
+// was opened. If so, only offsets without a record lie between these batches and the range.
+func endsAsStored(l *epoch.Log, livePEnd int64) bool {
 	for _, s := range slices.Backward(l.Spans[:len(l.Spans)-1]) {
 		if s.PEnd != s.PStart {
 			return s.PEnd >= 0 && s.PEnd == livePEnd
@@ -62,49 +74,52 @@ func endsAsNoted(l *epoch.Log, livePEnd int64) bool {
 	return true
 }
 
-// takes reports whether the next batch of the log continues the run.
-func (r *run) takes(raw protocol.Batch) bool {
+// accept adds the next batch of the broker's log to the sequence if the batch continues it, and reports whether the batch was added.
+func (r *sequence) accept(raw protocol.Batch) bool {
 	b := logread.Header(raw)
 	o := r.log.Open()
 	inTime := b
 	inTime.PEpoch = o.PEpoch
 	switch _, v := r.log.Classify(inTime); {
 	case r.ended:
-		return false // An earlier batch has ended the run.
+		return false // An earlier batch has ended the sequence.
 	case v != epoch.Live:
-		return false // The batch would be hidden under the expected leader epoch too, for example because it is another writer's.
+		// The batch would be hidden even under the expected leader epoch, for example because another writer has written it.
+		return false
 	case b.P < r.pEnd:
-		return false // The run is already past this place in the broker's log.
+		return false // The sequence is already past this offset in the broker's log.
 	case b.PEpoch <= o.PEpoch:
-		return false // It was not written under a later leader epoch, so it is not stranded.
-	case b.V < r.chainEnd:
-		return false // It repeats source offsets that the log or the run already has.
+		return false // The batch was not written under a later leader epoch, so it is not stranded.
+	case b.V < r.sourceEnd:
+		return false // The batch repeats source offsets that the visible log or the sequence already has.
 	}
 
-	vague := b.Hole == epoch.HoleMore && b.PEpoch != r.pEpoch
-	r.ended = r.endsBefore(raw, &b, vague)
+	inexactHole := b.Hole == epoch.HoleMore && b.PEpoch != r.pEpoch
+	r.ended = r.endsBefore(raw, &b, inexactHole)
 	if r.ended {
 		return false
 	}
 
-	r.chainEnd = b.ChainEnd()
+	r.sourceEnd = b.ChainEnd()
 	r.pEnd = b.PEnd()
 	r.pEpoch = b.PEpoch
-	r.unproven = (r.unproven || vague) && !slices.Contains(r.confirmed, confirmed{r.pEnd, r.chainEnd})
+	r.unproven = (r.unproven || inexactHole) && !slices.Contains(r.acked, ackedEnd{r.pEnd, r.sourceEnd})
 	if !r.unproven {
-		r.proven = r.pEnd
+		r.provenEnd = r.pEnd
 	}
 	return true
 }
 
-// endsBefore reports whether a batch that would come next ends the run instead. b is its header, and vague says that it is the
-// first of a leader and has a hole of "255 or more".
-func (r *run) endsBefore(raw protocol.Batch, b *epoch.Batch, vague bool) bool {
+// endsBefore reports whether the sequence must end before the batch raw, whose header is b. inexactHole is true if the batch is the first
+// of a new leader, and the hole before it is stored as "255 or more".
+func (r *sequence) endsBefore(raw protocol.Batch, b *epoch.Batch, inexactHole bool) bool {
 	switch {
 	case raw.NumRecords() == 0 || raw.HasHoles() || raw.LogAppendTime():
-		return true // The cleaner or the broker has changed its records or timestamps, so it is no longer what the source had.
-	case min(b.V-r.chainEnd, int64(epoch.HoleMore)) != int64(b.Hole):
-		return true // The hole in its stamp doesn't match the distance to the run's end, so it followed on another batch.
+		// The log cleaner or the broker has changed the batch's records or timestamps, so the batch differs from the source's.
+		return true
+	case min(b.V-r.sourceEnd, int64(epoch.HoleMore)) != int64(b.Hole):
+		// The hole size in the batch's header doesn't match the distance to the sequence's end, so a different batch preceded this batch.
+		return true
 	}
-	return vague && b.P != r.pEnd // A vague hole proves nothing if other batches lie between it and the run.
+	return inexactHole && b.P != r.pEnd // An inexact hole size proves nothing if other batches lie between this batch and the sequence.
 }

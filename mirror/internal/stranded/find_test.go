@@ -24,7 +24,7 @@ func TestH31OnlyWhatProvablyContinuesIsKept(t *testing.T) {
 	const more = epoch.HoleMore
 	for name, x := range map[string]struct {
 		log       []landed
-		confirmed []confirmed
+		confirmed []ackedEnd
 		want      int64
 	}{
 		"two epochs, and a hole": {log: []landed{{v: 10, pEpoch: 2}, {v: 15, hole: 3, pEpoch: 3}}, want: 14},
@@ -38,19 +38,19 @@ func TestH31OnlyWhatProvablyContinuesIsKept(t *testing.T) {
 		"a large hole under one leader":     {log: []landed{{v: 10, pEpoch: 2}, {v: 900, hole: more, pEpoch: 2}}, want: 14},
 		"a large hole may hide a loss": {
 			log:       []landed{{v: 900, hole: more, pEpoch: 2}, {v: 902, pEpoch: 2}},
-			confirmed: []confirmed{{12, 700}},
+			confirmed: []ackedEnd{{12, 700}},
 		},
 		"unless a later batch is confirmed": {
 			log:       []landed{{v: 900, hole: more, pEpoch: 2}, {v: 902, pEpoch: 2}, {v: 904, pEpoch: 2}},
-			confirmed: []confirmed{{14, 904}},
+			confirmed: []ackedEnd{{14, 904}},
 			want:      16,
 		},
 		"another writer may have refilled": {
 			log:       []landed{{v: -1, pEpoch: 2}, {v: 900, hole: more, pEpoch: 2}},
-			confirmed: []confirmed{{14, 902}},
+			confirmed: []ackedEnd{{14, 902}},
 		},
 	} {
-		r := newRun(l, &epoch.Recovered{Position: 10, ChainEnd: 10, LivePEnd: 10}, x.confirmed)
+		r := newSequence(l, &epoch.Recovered{Position: 10, ChainEnd: 10, LivePEnd: 10}, x.confirmed)
 		for i, b := range x.log {
 			raw := batchtest.Batch{N: 2}.Bytes()
 			stamp := protocol.Stamp{V: b.v, Hole: b.hole, Gen: 3}
@@ -61,9 +61,9 @@ func TestH31OnlyWhatProvablyContinuesIsKept(t *testing.T) {
 				require.NoError(t, raw.WriteStamp(stamp))
 			}
 			raw.SetBase(10+2*int64(i), b.pEpoch)
-			r.takes(raw)
+			r.accept(raw)
 		}
-		require.Equal(t, x.want, r.proven, name)
+		require.Equal(t, x.want, r.provenEnd, name)
 	}
 }
 
@@ -73,6 +73,6 @@ func TestAnEmptySpanNeedsTheRecordsBeforeIt(t *testing.T) {
 		{Kind: epoch.Mirrored, Gen: 2, VStart: 9, PStart: 10, PEnd: 10},
 		{Kind: epoch.Mirrored, Gen: 3, VStart: 11, PStart: 12, PEnd: -1},
 	}}
-	require.NotNil(t, newRun(l, &epoch.Recovered{Position: 8, LivePEnd: 8}, nil), "only markers lie in between")
-	require.Nil(t, newRun(l, &epoch.Recovered{Position: 6, LivePEnd: 6}, nil), "a batch is lost (F9)")
+	require.NotNil(t, newSequence(l, &epoch.Recovered{Position: 8, LivePEnd: 8}, nil), "only markers lie in between")
+	require.Nil(t, newSequence(l, &epoch.Recovered{Position: 6, LivePEnd: 6}, nil), "a batch is lost (F9)")
 }

@@ -54,7 +54,7 @@ type Local struct {
 	Destination
 	syncers   []*Syncer
 	polled    atomic.Pointer[Listing] // the destination's latest metadata, until reconcileLoop consumes it
-	wake      jobs.Wake
+	wake      jobs.WakeChan
 	noteLocks [ledger.Partitions]turn.Turn // serialise replaceNote, one lock for each ledger partition
 }
 
@@ -64,7 +64,7 @@ const (
 )
 
 // NewLocal returns a Local without mirrors.
-func NewLocal(d Destination) *Local { return &Local{Destination: d, wake: make(jobs.Wake, 1)} }
+func NewLocal(d Destination) *Local { return &Local{Destination: d, wake: make(jobs.WakeChan, 1)} }
 
 // Run keeps the ledger consistent with the destination's topics, and restores the configs of failed-over topics, until ctx ends.
 func (lc *Local) Run(ctx context.Context) {

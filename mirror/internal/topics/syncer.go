@@ -141,9 +141,9 @@ type Syncer struct {
 	state           atomic.Pointer[State] // only Run's goroutine replaces it
 	begin           beginState            // only a sync uses it
 	rounds          jobs.Rounds
-	resync          jobs.Wake
-	retryPending    jobs.Wake
-	configsWanted   jobs.Wake
+	resync          jobs.WakeChan
+	retryPending    jobs.WakeChan
+	configsWanted   jobs.WakeChan
 	awaitingConfigs sync.Map // maps a topic to the time since which a partition has been waiting for the topic's configs
 	firstSnapshot   chan snapshotResult
 }
@@ -161,9 +161,9 @@ func (lc *Local) NewSyncer(o Options, host Host, theirs SourceLedger) *Syncer {
 		src:           kadm.NewClient(o.Client),
 		dst:           kadm.NewClient(lc.Client),
 		log:           lc.Logger.With("mirror", o.Name),
-		resync:        make(jobs.Wake, 1),
-		retryPending:  make(jobs.Wake, 1),
-		configsWanted: make(jobs.Wake, 1),
+		resync:        make(jobs.WakeChan, 1),
+		retryPending:  make(jobs.WakeChan, 1),
+		configsWanted: make(jobs.WakeChan, 1),
 		firstSnapshot: make(chan snapshotResult, 1),
 	}
 	s.state.Store(&State{})
@@ -206,7 +206,7 @@ func (s *Syncer) PartitionRegistered(topic string) {
 // SyncNow runs a sync with a new snapshot of the source, and waits until the sync has ended. It returns the error of the sync as a whole,
 // while [Syncer.Err] returns the errors of single topics. A new topic stays pending until every instance has synced, because each instance
 // writes the ledger entries of its own partitions.
-func (s *Syncer) SyncNow(ctx context.Context) error { return s.rounds.Another(ctx, s.resync) }
+func (s *Syncer) SyncNow(ctx context.Context) error { return s.rounds.WakeAndWait(ctx, s.resync) }
 
 // FirstSyncDone returns a channel that is closed when the first sync ends. It returns nil if the first sync has already ended.
 func (s *Syncer) FirstSyncDone() <-chan struct{} {

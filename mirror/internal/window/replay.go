@@ -6,47 +6,50 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
-// Replay makes a window from the entries that the partition's earlier owners, the instances that mirrored it, left in the spool. A window
-// is a stretch of the source's log that has been fetched and is not in the destination's log yet. Replay keeps none of the batches in
-// memory.
+// Replay rebuilds a partition's transaction buffer from the spool entries of the instances that mirrored the partition earlier. The buffer
+// holds the records that were fetched from the source and are not yet in the destination's log. Replay keeps none of the batches in memory.
 //
-// What a front has released must be recoverable from the standby alone, whoever owns the partition then (Z3). So the result
-// reaches as far as any window whose owner could still call it safe. The entries of those windows don't simply follow each other.
-// An evicted owner's last entry can land after its successor has read the spool, and the successor then writes the same offsets
-// again, in other pieces. And an owner can begin again at the log's end, while its successor continues the window before that.
+// Records that a front has acknowledged or shown must be recoverable from the standby alone, whichever instance mirrors the partition by
+// then (Z3). So the result extends as far as any earlier buffer that its instance could still report as safe.
+//
+// The entries of these buffers are not simply in order. The last entry of an evicted instance can arrive after the next instance has read
+// the spool, and the next instance then writes the same offsets again, in different pieces. An instance can also start a new buffer at the
+// end of the destination's log, while the instance after it continues the older buffer.
 type Replay struct {
 	Pool   *kconn.Pool
 	Budget *Budget
 	Start  Start // where the destination's log ends
-	// Longest prefers an earlier window that reaches further to one that was begun again, unless that has a newer epoch.
-	Longest bool
-	Gated   bool // as in an [Answer]
+	// PreferLongest selects an earlier buffer if it extends further than a buffer that was started later. The later buffer is still
+	// selected if it has a newer leader epoch.
+	PreferLongest bool
+	NeedsRelease  bool // as in [Response]
 
-	w, longest *Window // the window that is being built, and the best one from before an owner began again
+	// w is the buffer that is being built. longest is the best buffer from before an instance started a new buffer.
+	w, longest *TxnBuffer
 	forks      []fork
-	forked     bool // forks has grown in this pass
+	forked     bool // a fork was added during this pass over the spool
 }
 
-// A fork is an entry that leaves the window's branch at the offset from, because the source has had an unclean election. The
-// entries before it in the spool count only below that offset.
+// fork is a point at which the source's log diverged in an unclean leader election, as found while reading the spool. It marks the earlier
+// spool entries that have lost records as invalid.
 type fork struct{ at, from int64 }
 
-// Take takes the spool's next entry, and reports whether it is part of the window.
-func (r *Replay) Take(e Entry, at int64) bool {
-	if !e.sound() || slices.ContainsFunc(r.forks, func(f fork) bool { return at < f.at && f.from < e.Next }) {
+// Add processes the spool's next entry, which is at the spool offset at. It reports whether the entry is part of the buffer.
+func (r *Replay) Add(e Entry, at int64) bool {
+	if !e.valid() || slices.ContainsFunc(r.forks, func(f fork) bool { return at < f.at && f.from < e.Next }) {
 		return false
 	}
 	switch {
-	case e.continues(r.w) && e.From == r.w.end:
-	case e.Floor <= r.Start.Offset && e.passes(r.Start.Offset, r.Start.Epoch):
-		r.longest = r.Window()
+	case e.extends(r.w) && e.From == r.w.end:
+	case e.Floor <= r.Start.Offset && e.extendsLog(r.Start.Offset, r.Start.Epoch):
+		r.longest = r.Result()
 		r.w = New(r.Pool, r.Budget, r.Start, false)
-		r.w.txns.gated = r.Gated
-	case e.continues(r.w):
-	case e.continues(r.longest):
+		r.w.txns.needsRelease = r.NeedsRelease
+	case e.extends(r.w):
+	case e.extends(r.longest):
 		r.w, r.longest = r.longest, r.w
 	default:
-		if w, f := r.Window(), (fork{at, e.From}); e.leaves(w) && !slices.Contains(r.forks, f) {
+		if w, f := r.Result(), (fork{at, e.From}); e.divergesFrom(w) && !slices.Contains(r.forks, f) {
 			r.forks = append(r.forks, f)
 			r.forked = true
 		}
@@ -54,17 +57,18 @@ func (r *Replay) Take(e Entry, at int64) bool {
 	}
 	for b := range Batches(e.Batches) {
 		if b.NextOffset() > r.w.end {
-			r.w.note(b, false)
+			r.w.observe(b, false)
 		}
 	}
 	r.w.lastTxn.next = r.w.end
 	r.w.whole = r.w.whole || e.Whole >= r.Start.Offset
-	r.w.Spilled(e, at)
+	r.w.MarkSpooledAndFree(e, at)
 	return true
 }
 
-// Again reports whether all entries must be taken once more, because some have turned out to be of an abandoned branch.
-func (r *Replay) Again() bool {
+// Restart reports whether the caller must add all entries again, and resets the result if so. That is necessary when some entries have
+// turned out to contain records that the source lost in an unclean leader election.
+func (r *Replay) Restart() bool {
 	again := r.forked
 	if again {
 		r.w = nil
@@ -74,22 +78,22 @@ func (r *Replay) Again() bool {
 	return again
 }
 
-// Window returns the result, which is nil if no entry joined the destination's log.
-func (r *Replay) Window() *Window {
+// Result returns the rebuilt buffer, or nil if no entry continues the destination's log.
+func (r *Replay) Result() *TxnBuffer {
 	l := r.longest
-	if !r.Longest || l == nil {
+	if !r.PreferLongest || l == nil {
 		return r.w
 	}
 	if l.end > r.w.end && l.epoch >= r.w.epoch {
-		// The earlier window reaches further, and a front may have acknowledged those records. Only a newer leader epoch in the later
-		// window would show that the source has replaced them.
+		// The earlier buffer extends further, and a front may have acknowledged those records. Only a newer leader epoch in the later
+		// buffer would show that the source has replaced the records.
 		return l
 	}
 	return r.w
 }
 
-// sound reports whether the entry's batches rise from From to Next.
-func (e Entry) sound() bool {
+// valid reports whether the entry's batches are in ascending order from From, and end exactly at Next.
+func (e Entry) valid() bool {
 	end := e.From
 	for b := range Batches(e.Batches) {
 		if b.NextOffset() <= end {
@@ -100,7 +104,7 @@ func (e Entry) sound() bool {
 	return end == e.Next && end > e.From
 }
 
-// epochBelow returns the leader epoch at the offset before one.
+// epochBelow returns the leader epoch of the last batch that begins below offset.
 func (e Entry) epochBelow(offset int64) int32 {
 	epoch := e.Epoch
 	for b := range Batches(e.Batches) {
@@ -112,20 +116,20 @@ func (e Entry) epochBelow(offset int64) int32 {
 	return epoch
 }
 
-// passes reports whether the entry leads beyond the end of a log, on the same branch. Two logs with the same leader epoch at one
-// offset are equal up to there.
-func (e Entry) passes(end int64, epoch int32) bool {
+// extendsLog reports whether the entry has records beyond a log that ends at end with the leader epoch epoch, and agrees with that log. Two
+// logs with the same leader epoch at the same offset are equal up to that offset.
+func (e Entry) extendsLog(end int64, epoch int32) bool {
 	return end < e.Next && e.epochBelow(end) == epoch
 }
 
-// continues reports whether the entry makes a window longer. It accepts nil.
-func (e Entry) continues(w *Window) bool {
-	return w != nil && e.From <= w.end && e.passes(w.end, w.epoch)
+// extends reports whether the entry continues the buffer w beyond its end, without a gap. w may be nil.
+func (e Entry) extends(w *TxnBuffer) bool {
+	return w != nil && e.From <= w.end && e.extendsLog(w.end, w.epoch)
 }
 
-// leaves reports whether the entry has a newer leader epoch than a window, at an offset that both have. The source has then replaced the
-// window's last records in an unclean election. It accepts nil.
-func (e Entry) leaves(w *Window) bool {
+// divergesFrom reports whether the entry has a newer leader epoch than the buffer w, at an offset that both contain. If so, the source has
+// replaced the buffer's last records in an unclean leader election. w may be nil.
+func (e Entry) divergesFrom(w *TxnBuffer) bool {
 	if w == nil {
 		return false
 	}

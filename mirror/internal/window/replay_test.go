@@ -14,14 +14,14 @@ import (
 )
 
 // replayed is the window that the owner of a protected partition makes of a spool, or nil.
-func replayed(spool []Entry, start Start) *Window {
-	r := Replay{Pool: &kconn.Pool{}, Budget: &Budget{}, Start: start, Longest: true}
-	for again := true; again; again = r.Again() {
+func replayed(spool []Entry, start Start) *TxnBuffer {
+	r := Replay{Pool: &kconn.Pool{}, Budget: &Budget{}, Start: start, PreferLongest: true}
+	for again := true; again; again = r.Restart() {
 		for at, e := range spool {
-			r.Take(e, int64(at))
+			r.Add(e, int64(at))
 		}
 	}
-	return r.Window()
+	return r.Result()
 }
 
 // Z3: what any owner has called safe comes back from the spool alone, however the owners have followed each other.
@@ -34,18 +34,18 @@ func TestZ3OwnersShareASpool(t *testing.T) {
 			position, promised int64
 		)
 		at := func() Start { return Start{Offset: position, Floor: position} }
-		begin := func() *Window { return New(&kconn.Pool{}, &Budget{}, at(), false) }
+		begin := func() *TxnBuffer { return New(&kconn.Pool{}, &Budget{}, at(), false) }
 		w := begin()
 		t.Repeat(map[string]func(*rapid.T){
 			"fetch": func(t *rapid.T) {
 				for _, n := range rapid.SliceOfN(rapid.Int64Range(0, 11), 0, 3).Draw(t, "events") {
 					log = append(log, event{producer: n/4 - 1, marker: n >= 4 && n%4 >= 2, commit: n%4 == 3})
 				}
-				require.True(t, w.Add(log.answer(w.End(), rapid.IntRange(1, 4).Draw(t, "batches"), !w.Unstable()), time.Time{}))
+				require.True(t, w.Add(log.answer(w.End(), rapid.IntRange(1, 4).Draw(t, "batches"), !w.ReachedStable()), time.Time{}))
 			},
 			"write through": func(*rapid.T) {
-				if e, ok := w.Spill(); ok {
-					w.Duplicated(e, int64(len(spool)))
+				if e, ok := w.NextEntry(); ok {
+					w.MarkSpooled(e, int64(len(spool)))
 					spool, promised = append(spool, e), max(promised, e.Next)
 				}
 			},
@@ -55,7 +55,7 @@ func TestZ3OwnersShareASpool(t *testing.T) {
 			},
 			"begin again": func(*rapid.T) { w = begin() },
 			"evict": func(t *rapid.T) {
-				if e, ok := w.Spill(); ok {
+				if e, ok := w.NextEntry(); ok {
 					late = append(late, e)
 				}
 				w = replayed(spool, at())
@@ -131,8 +131,8 @@ func TestZ3EntriesThatDontFollowEachOther(t *testing.T) {
 
 func TestReplayRefusesAnotherBranch(t *testing.T) {
 	entry := Entry{From: 0, Next: 2, Epoch: -1, Batches: source{{producer: -1}, {producer: -1}}.answer(0, 2, false).Records}
-	require.True(t, (&Replay{Start: Start{Offset: 1, Epoch: 0}}).Take(entry, 0))
-	require.False(t, (&Replay{Start: Start{Offset: 1, Epoch: 1}}).Take(entry, 0))
+	require.True(t, (&Replay{Start: Start{Offset: 1, Epoch: 0}}).Add(entry, 0))
+	require.False(t, (&Replay{Start: Start{Offset: 1, Epoch: 1}}).Add(entry, 0))
 }
 
 // Whatever lies in the spool, reading the window that is made of it comes to an end.
@@ -141,8 +141,8 @@ func FuzzReplay(f *testing.F) {
 	f.Add(int64(0), int64(9), []byte(protocol.HoleBatch(4, 9, 0)))
 	f.Fuzz(func(t *testing.T, from, next int64, batches []byte) {
 		r, e := Replay{Budget: &Budget{}}, Entry{From: from, Next: next, Batches: batches}
-		if r.Take(e, 0) {
-			_, end := read(r.Window(), []Entry{e}, 0, next)
+		if r.Add(e, 0) {
+			_, end := read(r.Result(), []Entry{e}, 0, next)
 			require.Equal(t, next, end)
 		}
 	})

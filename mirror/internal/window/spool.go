@@ -5,63 +5,63 @@ import (
 	"time"
 )
 
-// Entry is a piece of a window as it is stored in the spool (R4): the batches of
-// the source offsets [From, Next).
+// Entry is one record of the spool (R4). It holds the source's batches for the offsets [From, Next), which wait to be written to the
+// destination's log.
 type Entry struct {
-	Floor int64 `json:"floor"` // see [Start]
+	Floor int64 `json:"floor"` // the end of the last record below From, as in [Start]
 	From  int64 `json:"from"`
 	Next  int64 `json:"next"`
 	Epoch int32 `json:"epoch"` // the leader epoch at From-1, or -1
-	// Whole is an offset below which every transaction has its marker below Next,
-	// or -1.
+	// Whole is an offset such that every transaction that begins below it has its marker below Next. It is -1 if no such offset is known.
 	Whole   int64  `json:"whole"`
 	Batches []byte `json:"-"`
 }
 
-// Stretch says where an [Entry] is in the spool.
-type Stretch struct {
+// SpoolRef is a reference to an [Entry] in the spool, so that the entry's batches can be read back later. It has the entry's offset in the
+// spool, and the source offsets that the entry covers.
+type SpoolRef struct {
 	From, Next int64
-	At         int64 // its offset in the spool
-	total      int64 // the window's spooled bytes up to and with it
+	At         int64 // the entry's offset in the spool
+	total      int64 // the total size of the buffer's entries, up to and including this entry
 	size       int
 }
 
-type loaded struct {
-	Stretch
+// loadedEntry holds the batches of one spool entry that was read back into memory, so that they can be written to the destination.
+type loadedEntry struct {
+	SpoolRef
 	data []byte
 }
 
-// Overdue reports whether the window has held a batch back in memory since before
-// a time.
-func (w *Window) Overdue(before time.Time) bool {
+// Overdue reports whether the buffer has a batch in memory that arrived before the given time, and that still waits for a transaction.
+func (w *TxnBuffer) Overdue(before time.Time) bool {
 	limit := w.Limit()
 	i := sort.Search(len(w.segments), func(i int) bool { return w.segments[i].next > limit })
 	return i < len(w.segments) && w.segments[i].began.Before(before)
 }
 
-// unspooled returns the segments that the spool lacks.
-func (w *Window) unspooled() []segment {
+// unspooled returns the segments that are not yet in the spool.
+func (w *TxnBuffer) unspooled() []segment {
 	end := w.SpooledEnd()
 	return w.segments[sort.Search(len(w.segments), func(i int) bool { return w.segments[i].next > end }):]
 }
 
-// Unspooled returns the size of the batches that the spool lacks.
-func (w *Window) Unspooled() (size int) {
+// Unspooled returns the size of the batches that are not yet in the spool.
+func (w *TxnBuffer) Unspooled() (size int) {
 	for _, s := range w.unspooled() {
 		size += len(s.data)
 	}
 	return size
 }
 
-// Spill returns a copy of the oldest batches that the spool lacks, or false if there are none.
-// They stay in memory until [Window.Spilled] is called.
-func (w *Window) Spill() (Entry, bool) {
+// NextEntry returns a spool entry with a copy of the oldest batches that are not yet in the spool, or false if there are none. The batches
+// stay in memory until [TxnBuffer.MarkSpooledAndFree] is called.
+func (w *TxnBuffer) NextEntry() (Entry, bool) {
 	segments := w.unspooled()
 	if len(segments) == 0 {
 		return Entry{}, false
 	}
 	first := &segments[0]
-	e := Entry{Floor: first.from, From: first.from, Epoch: first.before, Whole: -1}
+	e := Entry{Floor: first.from, From: first.from, Epoch: first.prevEpoch, Whole: -1}
 	if len(w.spooled) == 0 {
 		e.Floor = min(e.Floor, w.start.Floor)
 	}
@@ -74,47 +74,47 @@ func (w *Window) Spill() (Entry, bool) {
 		e.Next = s.next
 		s.sealed = true
 	}
-	if e.Next == w.end && w.Whole() {
-		e.Whole = max(w.marked(), w.start.Offset)
+	if e.Next == w.end && w.HasAllMarkers() {
+		e.Whole = max(w.markersEnd(), w.start.Offset)
 	}
 	return e, true
 }
 
-// Spilled takes in that the spool has an entry at an offset.
-func (w *Window) Spilled(e Entry, at int64) {
-	w.Duplicated(e, at)
+// MarkSpooledAndFree records that the entry e was written to the spool at the offset at, and frees the memory of its batches.
+func (w *TxnBuffer) MarkSpooledAndFree(e Entry, at int64) {
+	w.MarkSpooled(e, at)
 	w.free(e.Next)
 }
 
-// Evict frees the memory of the batches that the spool has too.
-func (w *Window) Evict() { w.free(w.SpooledEnd()) }
+// Evict frees the memory of the batches that are also in the spool.
+func (w *TxnBuffer) Evict() { w.free(w.SpooledEnd()) }
 
-// Copied returns the offset up to which the window was written to the spool, and the one below which all its
-// transactions have their markers there too. Unlike [Window.SpooledEnd], they outlast a trim.
-func (w *Window) Copied() (end, stable int64) {
-	if w.copied.end == w.end && !w.txns.anyForced() {
-		w.copied.stable = max(w.copied.stable, w.marked())
+// SpoolProgress returns two source offsets. The buffer has been written to the spool up to end. Every transaction that begins below stable
+// also has its marker in the spool. Unlike the result of [TxnBuffer.SpooledEnd], both offsets remain after [TxnBuffer.Trim].
+func (w *TxnBuffer) SpoolProgress() (end, stable int64) {
+	if w.spoolProgress.end == w.end && !w.txns.anyForced() {
+		w.spoolProgress.stable = max(w.spoolProgress.stable, w.markersEnd())
 	}
-	return w.copied.end, w.txns.firstEnded(w.copied.stable)
+	return w.spoolProgress.end, w.txns.firstUnreleased(w.spoolProgress.stable)
 }
 
-// Duplicated is [Window.Spilled], but keeps the batches in memory too.
-func (w *Window) Duplicated(e Entry, at int64) {
-	w.copied.end = e.Next
-	w.copied.stable = max(w.copied.stable, e.Whole)
+// MarkSpooled records that the entry e was written to the spool at the offset at. The entry's batches stay in memory.
+func (w *TxnBuffer) MarkSpooled(e Entry, at int64) {
+	w.spoolProgress.end = e.Next
+	w.spoolProgress.stable = max(w.spoolProgress.stable, e.Whole)
 	if e.Next <= w.start.Offset {
 		return
 	}
-	s := Stretch{From: e.From, Next: e.Next, At: at, size: len(e.Batches), total: int64(len(e.Batches))}
+	s := SpoolRef{From: e.From, Next: e.Next, At: at, size: len(e.Batches), total: int64(len(e.Batches))}
 	if n := len(w.spooled); n > 0 {
 		s.total += w.spooled[n-1].total
 	}
 	w.spooled = append(w.spooled, s)
 }
 
-// Spooled returns the offset of the window's oldest entry in the spool and the
-// size of all its entries. The size is 0 if it has none. It accepts nil.
-func (w *Window) Spooled() (oldest, size int64) {
+// Spooled returns the spool offset of the buffer's oldest entry, and the total size of its entries. The size is 0 if the buffer has no
+// entry in the spool. w may be nil.
+func (w *TxnBuffer) Spooled() (oldest, size int64) {
 	if w == nil || len(w.spooled) == 0 {
 		return 0, 0
 	}
@@ -123,22 +123,21 @@ func (w *Window) Spooled() (oldest, size int64) {
 	return first.At, last.total - first.total + int64(first.size)
 }
 
-// SpooledEnd returns the source offset up to which the spool has the window, or -1.
-// It accepts nil.
-func (w *Window) SpooledEnd() int64 {
+// SpooledEnd returns the source offset at which the buffer's last entry in the spool ends, or -1 if there is no entry. w may be nil.
+func (w *TxnBuffer) SpooledEnd() int64 {
 	if w == nil || len(w.spooled) == 0 {
 		return -1
 	}
 	return w.spooled[len(w.spooled)-1].Next
 }
 
-// Load hands over the batches of a stretch that [Window.Read] asked for.
-func (w *Window) Load(s Stretch, batches []byte) { w.loaded = loaded{s, batches} }
+// Load gives the buffer the batches of a spool entry that [TxnBuffer.Read] has reported as missing.
+func (w *TxnBuffer) Load(s SpoolRef, batches []byte) { w.loaded = loadedEntry{s, batches} }
 
-func (w *Window) stretchAt(offset int64) (Stretch, bool) {
+func (w *TxnBuffer) spoolRefAt(offset int64) (SpoolRef, bool) {
 	i := sort.Search(len(w.spooled), func(i int) bool { return w.spooled[i].Next > offset })
 	if i == len(w.spooled) {
-		return Stretch{}, false
+		return SpoolRef{}, false
 	}
 	return w.spooled[i], true
 }

@@ -12,44 +12,48 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// txns knows what became of the transactions in a window, by producer id. A
-// producer has at most one open transaction in a partition.
-type txns struct {
+// txnTracker tracks which of the source's transactions in a [TxnBuffer] are open and which are aborted, so that only committed records are
+// copied. It identifies a transaction by its producer id, because a producer has at most one open transaction in a partition.
+type txnTracker struct {
 	open    map[int64]openTxn
-	aborted map[int64][]offsets // in the order of the log
+	aborted map[int64][]offsetRange // the aborted offsets of each producer, in log order
 
-	gated   bool           // a marker releases nothing by itself (zeroloss_txn.go)
-	ended   []zeroloss.Run // those that wait for their release
-	dropped []epoch.Txn    // those of them that a failover has left out
+	needsRelease bool           // an ended transaction waits for TxnBuffer.Release (zeroloss_txn.go)
+	unreleased   []zeroloss.Run // ended transactions that wait for TxnBuffer.Release
+	dropped      []epoch.Txn    // unreleased transactions that a failover has discarded
 }
 
+// openTxn is a transaction on the source whose commit or abort marker the mirror has not fetched yet. It determines the offset from which
+// records must not be copied yet.
 type openTxn struct {
 	first int64
-	epoch int16 // the producer's
-	// undecided is the first record that a READ_COMMITTED answer did not vouch for,
-	// or math.MaxInt64. Only the marker tells what became of the records from there on.
+	epoch int16 // the producer epoch
+	// undecided is the offset of the transaction's first record that no READ_COMMITTED response has shown to be committed, or
+	// math.MaxInt64. Only the marker shows whether the records from that offset on are committed.
 	undecided int64
-	forced    bool // the records below undecided are shown without the marker
+	forced    bool // the records below undecided are copied without waiting for the marker
 }
 
-// held is the first record that must not be shown yet.
-func (t openTxn) held() int64 {
+// firstWithheld returns the offset of the transaction's first record that clients must not see yet.
+func (t openTxn) firstWithheld() int64 {
 	if t.forced {
 		return t.undecided
 	}
 	return t.first
 }
 
-type offsets struct{ from, to int64 }
+// offsetRange is a range [from, to) of source offsets in which a producer's records are aborted, and must not be copied.
+type offsetRange struct{ from, to int64 }
 
-// note takes in the next batch. committed says that the source vouches for it.
-func (x *txns) note(b protocol.Batch, committed bool) {
+// observe updates the transactions' states with the next batch. committed is true if a READ_COMMITTED response has shown that the batch is
+// committed.
+func (x *txnTracker) observe(b protocol.Batch, committed bool) {
 	if !b.IsTransactional() {
 		return
 	}
 	if x.open == nil {
 		x.open = map[int64]openTxn{}
-		x.aborted = map[int64][]offsets{}
+		x.aborted = map[int64][]offsetRange{}
 	}
 	id := b.ProducerID()
 	base := b.BaseOffset()
@@ -57,11 +61,11 @@ func (x *txns) note(b protocol.Batch, committed bool) {
 	switch {
 	case b.IsControl():
 		if begun && t.undecided < base && !b.IsCommitMarker() {
-			x.aborted[id] = append(x.aborted[id], offsets{t.undecided, base})
+			x.aborted[id] = append(x.aborted[id], offsetRange{t.undecided, base})
 		}
-		if begun && x.gated && !t.forced {
+		if begun && x.needsRelease && !t.forced {
 			who := zeroloss.Identity{Producer: id, Epoch: t.epoch}
-			x.ended = append(x.ended, zeroloss.Run{
+			x.unreleased = append(x.unreleased, zeroloss.Run{
 				Identity: who,
 				First:    t.first,
 				Marker:   base,
@@ -81,20 +85,20 @@ func (x *txns) note(b protocol.Batch, committed bool) {
 	}
 }
 
-// othersOpen reports whether another producer than this one has an open transaction.
-func (x *txns) othersOpen(producer int64) bool {
+// othersOpen reports whether any producer other than the given one has an open transaction.
+func (x *txnTracker) othersOpen(producer int64) bool {
 	_, own := x.open[producer]
-	// This producer has at most one open transaction. So of several, one is another's, and a single one is unless it is its own.
+	// A producer has at most one open transaction. So if several transactions are open, at least one belongs to another producer.
 	return len(x.open) > 1 || (len(x.open) == 1 && !own)
 }
 
-// hides reports whether a batch's records are aborted or held back.
-func (x *txns) hides(b protocol.Batch) bool {
+// hides reports whether a batch's records must not be copied, because their transaction is aborted or still open.
+func (x *txnTracker) hides(b protocol.Batch) bool {
 	if !b.IsTransactional() || b.IsControl() {
 		return false
 	}
 	base := b.BaseOffset()
-	if t, ok := x.open[b.ProducerID()]; ok && base >= t.held() {
+	if t, ok := x.open[b.ProducerID()]; ok && base >= t.firstWithheld() {
 		return true
 	}
 	list := x.aborted[b.ProducerID()]
@@ -102,15 +106,15 @@ func (x *txns) hides(b protocol.Batch) bool {
 	return i < len(list) && list[i].from <= base
 }
 
-// firstHeld is the first record that must not be shown, or limit if that is lower.
-func (x *txns) firstHeld(limit int64) int64 {
+// firstWithheld returns the lowest offset that clients must not see because of an open transaction, or limit if limit is lower.
+func (x *txnTracker) firstWithheld(limit int64) int64 {
 	for _, t := range x.open {
-		limit = min(limit, t.held())
+		limit = min(limit, t.firstWithheld())
 	}
 	return limit
 }
 
-func (x *txns) undecidedBelow(offset int64) bool {
+func (x *txnTracker) undecidedBelow(offset int64) bool {
 	for _, t := range x.open {
 		if t.undecided < offset {
 			return true
@@ -119,9 +123,9 @@ func (x *txns) undecidedBelow(offset int64) bool {
 	return false
 }
 
-// closeBelow ends the committed transactions that began below an offset. What
-// their producers wrote undecided since then is another transaction.
-func (x *txns) closeBelow(offset int64) {
+// closeBelow ends the open transactions that began below offset, which are known to be committed. If such a producer has later records that
+// are not known to be committed, these records become a new open transaction.
+func (x *txnTracker) closeBelow(offset int64) {
 	for id, t := range x.open {
 		switch {
 		case t.first >= offset:
@@ -133,14 +137,14 @@ func (x *txns) closeBelow(offset int64) {
 	}
 }
 
-func (x *txns) force() {
+func (x *txnTracker) force() {
 	for id, t := range x.open {
 		t.forced = t.first < t.undecided
 		x.open[id] = t
 	}
 }
 
-func (x *txns) anyForced() bool {
+func (x *txnTracker) anyForced() bool {
 	for _, t := range x.open {
 		if t.forced {
 			return true
@@ -149,21 +153,21 @@ func (x *txns) anyForced() bool {
 	return false
 }
 
-func (x *txns) forgetBelow(offset int64) {
+func (x *txnTracker) forgetBelow(offset int64) {
 	for id, list := range x.aborted {
 		for len(list) > 0 && list[0].to <= offset {
 			list = list[1:]
 		}
 		x.aborted[id] = list
 	}
-	maps.DeleteFunc(x.aborted, func(_ int64, list []offsets) bool { return len(list) == 0 })
+	maps.DeleteFunc(x.aborted, func(_ int64, list []offsetRange) bool { return len(list) == 0 })
 }
 
-func (x *txns) list() []epoch.Txn {
+func (x *txnTracker) list() []epoch.Txn {
 	out := slices.Clone(x.dropped)
 	for id, t := range x.open {
-		if t.held() < math.MaxInt64 {
-			out = append(out, epoch.Txn{Producer: id, First: t.held()})
+		if t.firstWithheld() < math.MaxInt64 {
+			out = append(out, epoch.Txn{Producer: id, First: t.firstWithheld()})
 		}
 	}
 	slices.SortFunc(out, func(a, b epoch.Txn) int { return cmp.Compare(a.First, b.First) })

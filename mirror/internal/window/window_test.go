@@ -58,8 +58,8 @@ func (s source) committed() (offsets []int64) {
 }
 
 // answer is a broker's answer with at most n batches.
-func (s source) answer(from int64, n int, committed bool) Answer {
-	a := Answer{End: from, Committed: committed, Stable: int64(len(s)), High: int64(len(s))}
+func (s source) answer(from int64, n int, committed bool) Response {
+	a := Response{End: from, Committed: committed, Stable: int64(len(s)), High: int64(len(s))}
 	for i, e := range s {
 		switch m := s.markerOf(i); {
 		case e.producer < 0 || e.marker:
@@ -80,7 +80,7 @@ func (s source) answer(from int64, n int, committed bool) Answer {
 }
 
 // read returns the offsets of the records in [from, to), and where the batches end.
-func read(w *Window, spool []Entry, from, to int64) (offsets []int64, end int64) {
+func read(w *TxnBuffer, spool []Entry, from, to int64) (offsets []int64, end int64) {
 	for {
 		batches, size, missing := w.Read(from, to, 200)
 		if missing != nil {
@@ -112,9 +112,9 @@ func TestWindowHistories(t *testing.T) {
 		pool, budget := &kconn.Pool{}, &Budget{}
 		w := New(pool, budget, Start{}, true)
 		spill := func() bool {
-			e, ok := w.Spill()
+			e, ok := w.NextEntry()
 			if ok {
-				w.Spilled(e, int64(len(spool)))
+				w.MarkSpooledAndFree(e, int64(len(spool)))
 				spool = append(spool, e)
 			}
 			return ok
@@ -127,7 +127,7 @@ func TestWindowHistories(t *testing.T) {
 			},
 			"fetch": func(t *rapid.T) {
 				batches := rapid.IntRange(1, 6).Draw(t, "batches")
-				committed := !w.Unstable() || rapid.Bool().Draw(t, "committed")
+				committed := !w.ReachedStable() || rapid.Bool().Draw(t, "committed")
 				require.True(t, w.Add(log.answer(w.End(), batches, committed), time.Time{}))
 			},
 			"show": func(t *rapid.T) {
@@ -137,18 +137,18 @@ func TestWindowHistories(t *testing.T) {
 			},
 			"spill": func(*rapid.T) { spill() },
 			"write through": func(t *rapid.T) {
-				if e, ok := w.Spill(); ok {
-					w.Duplicated(e, int64(len(spool)))
+				if e, ok := w.NextEntry(); ok {
+					w.MarkSpooled(e, int64(len(spool)))
 					spool = append(spool, e)
 				}
 				// What fronts are told is safe must come back from the spool alone.
-				end, stable := w.Copied()
-				r := Replay{Start: Start{Offset: position, Floor: position}, Pool: pool, Budget: &Budget{}, Longest: true}
+				end, stable := w.SpoolProgress()
+				r := Replay{Start: Start{Offset: position, Floor: position}, Pool: pool, Budget: &Budget{}, PreferLongest: true}
 				for at, e := range spool {
-					r.Take(e, int64(at))
+					r.Add(e, int64(at))
 				}
 				if end > position {
-					require.Equal(t, end, r.Window().End())
+					require.Equal(t, end, r.Result().End())
 				}
 				for offset, e := range log[:stable] {
 					if m := log.markerOf(offset); e.producer >= 0 && (m < 0 || log[m].commit) { // aborted records may have come as holes
@@ -166,12 +166,12 @@ func TestWindowHistories(t *testing.T) {
 				}
 				r := Replay{Pool: pool, Budget: budget, Start: Start{Offset: position, Floor: position}}
 				for at, e := range spool {
-					r.Take(e, int64(at))
+					r.Add(e, int64(at))
 				}
-				require.Equal(t, w.End(), r.Window().End())
-				require.Equal(t, w.Open(), r.Window().Open())
+				require.Equal(t, w.End(), r.Result().End())
+				require.Equal(t, w.Open(), r.Result().Open())
 				w.Close()
-				w = r.Window()
+				w = r.Result()
 			},
 			"": func(t *rapid.T) {
 				rest, _ := read(w, spool, position, w.End())
@@ -196,7 +196,7 @@ func TestOnlyALaterRequestShowsThatAMarkerIsMissing(t *testing.T) {
 	arrived := time.Unix(100, 0)
 	for asked, goesOn := range map[time.Duration]bool{-time.Second: true, time.Second: false} {
 		w := New(&kconn.Pool{}, &Budget{}, Start{}, true)
-		require.True(t, w.Add(Answer{Records: event{producer: 1}.batch(0), End: 1, Stable: 1, High: 1}, arrived))
-		require.Equal(t, goesOn, w.Add(Answer{End: 1, Stable: 1, High: 1, Asked: arrived.Add(asked)}, arrived.Add(time.Minute)))
+		require.True(t, w.Add(Response{Records: event{producer: 1}.batch(0), End: 1, Stable: 1, High: 1}, arrived))
+		require.Equal(t, goesOn, w.Add(Response{End: 1, Stable: 1, High: 1, RequestedAt: arrived.Add(asked)}, arrived.Add(time.Minute)))
 	}
 }

@@ -8,32 +8,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Where zero_loss protects transactions, a marker is not enough to release one. All its partitions must come to the same
-// decision at a failover, so the journal has to know the outcome first (Z11).
+// When zero_loss protects transactions, a fetched marker is not enough to release a transaction's records. At a failover, all partitions of
+// the transaction must make the same decision about keeping it. So the transaction's outcome must first be stored in the zero-loss journal
+// (Z11).
 
-// Ended returns the transactions that wait for nothing but [Window.Release]. It accepts nil.
-func (w *Window) Ended() []zeroloss.Run {
+// Unreleased returns the transactions that have ended, and wait only for [TxnBuffer.Release]. w may be nil.
+func (w *TxnBuffer) Unreleased() []zeroloss.Run {
 	if w == nil {
 		return nil
 	}
-	return slices.Clone(w.txns.ended)
+	return slices.Clone(w.txns.unreleased)
 }
 
-// Waits reports whether Ended would return any. It accepts nil.
-func (w *Window) Waits() bool { return w != nil && len(w.txns.ended) > 0 }
+// HasUnreleased reports whether Unreleased would return any transaction. w may be nil.
+func (w *TxnBuffer) HasUnreleased() bool { return w != nil && len(w.txns.unreleased) > 0 }
 
-// Release lets readers see some of those.
-func (w *Window) Release(runs []zeroloss.Run) {
+// Release allows consumers to see the given transactions, which [TxnBuffer.Unreleased] has returned.
+func (w *TxnBuffer) Release(runs []zeroloss.Run) {
 	free := make(map[zeroloss.Run]bool, len(runs))
 	for _, r := range runs {
 		free[r] = true
 	}
-	w.txns.ended = slices.DeleteFunc(w.txns.ended, func(r zeroloss.Run) bool { return free[r] })
+	w.txns.unreleased = slices.DeleteFunc(w.txns.unreleased, func(r zeroloss.Run) bool { return free[r] })
 }
 
-// Settle keeps or leaves out each transaction that is not released, with or without its marker. The window must take no answer
-// afterwards.
-func (w *Window) Settle(keeps func(r zeroloss.Run, end int64) bool) {
+// ResolveTxns decides, for a failover, about each transaction that is still open or unreleased. The transaction is kept if keeps returns
+// true, and is otherwise discarded. No response may be added to the buffer afterwards.
+func (w *TxnBuffer) ResolveTxns(keeps func(r zeroloss.Run, end int64) bool) {
 	x := &w.txns
 	for id, t := range x.open {
 		run := zeroloss.Run{Identity: zeroloss.Identity{Producer: id, Epoch: t.epoch}, First: t.first, Marker: zeroloss.NoMarker}
@@ -41,27 +42,28 @@ func (w *Window) Settle(keeps func(r zeroloss.Run, end int64) bool) {
 			delete(x.open, id)
 		}
 	}
-	for _, r := range x.ended {
+	for _, r := range x.unreleased {
 		if keeps(r, w.end) {
 			continue
 		}
-		// An aborted one is named too. Its producer may not know of that, and must not be told that it has committed.
+		// An aborted transaction is listed as discarded too. Its producer may not know about the abort, and must not be told that the
+		// transaction has committed.
 		x.dropped = append(x.dropped, epoch.Txn{Producer: r.Producer, First: r.First})
 		if r.Commit {
-			x.aborted[r.Producer] = append(x.aborted[r.Producer], offsets{r.First, r.Marker})
-			slices.SortFunc(x.aborted[r.Producer], func(a, b offsets) int { return cmp.Compare(a.from, b.from) })
+			x.aborted[r.Producer] = append(x.aborted[r.Producer], offsetRange{r.First, r.Marker})
+			slices.SortFunc(x.aborted[r.Producer], func(a, b offsetRange) int { return cmp.Compare(a.from, b.from) })
 		}
 	}
-	x.ended = nil
-	w.settled = true
+	x.unreleased = nil
+	w.txnsResolved = true
 }
 
-// Settled reports whether Settle has been called.
-func (w *Window) Settled() bool { return w.settled }
+// TxnsResolved reports whether ResolveTxns has been called.
+func (w *TxnBuffer) TxnsResolved() bool { return w.txnsResolved }
 
-// firstEnded is the first record that waits for its release, or limit if that is lower.
-func (x *txns) firstEnded(limit int64) int64 {
-	for _, r := range x.ended {
+// firstUnreleased returns the lowest first offset of the transactions that wait for their release, or limit if limit is lower.
+func (x *txnTracker) firstUnreleased(limit int64) int64 {
+	for _, r := range x.unreleased {
 		limit = min(limit, r.First)
 	}
 	return limit

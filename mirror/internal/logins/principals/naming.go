@@ -8,9 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
-// Naming holds the configs by which a cluster's brokers make principals from logins. Each has the values of all listeners, and is
-// empty if the brokers don't show it.
-type Naming struct {
+// MappingRules holds the broker configs by which a cluster derives principals from logins, such as ssl.principal.mapping.rules. Each field
+// has the values of all listeners, and is empty if the brokers don't return that config.
+type MappingRules struct {
 	builders, subjectRules, kerberosRules []string
 }
 
@@ -19,13 +19,14 @@ const (
 	defaultRules   = "DEFAULT"
 )
 
-// DefaultNaming returns that of brokers with Kafka's defaults.
-func DefaultNaming() Naming {
-	return Naming{builders: []string{defaultBuilder}, subjectRules: []string{defaultRules}, kerberosRules: []string{defaultRules}}
+// DefaultMappingRules returns the rules of brokers that use Kafka's defaults.
+func DefaultMappingRules() MappingRules {
+	return MappingRules{builders: []string{defaultBuilder}, subjectRules: []string{defaultRules}, kerberosRules: []string{defaultRules}}
 }
 
-// Take notes a config of a broker, if it is about principals. Old brokers show no value for a default.
-func (n *Naming) Take(key, value string) {
+// AddConfig stores a broker config if it affects principals, and otherwise ignores it. An empty value means the default, because old
+// brokers return no value for a default.
+func (n *MappingRules) AddConfig(key, value string) {
 	add := func(values *[]string, usual string) {
 		if value == "" {
 			value = usual
@@ -42,8 +43,9 @@ func (n *Naming) Take(key, value string) {
 	}
 }
 
-// Differs returns a key in which both clusters show different values, so that one login may have two principals. Otherwise it is "".
-func (n Naming) Differs(other Naming) string {
+// DifferingKey returns the name of a config for which the two clusters have returned different values, or "" if there is none. If the
+// clusters differ, the same login may have a different principal on each.
+func (n MappingRules) DifferingKey(other MappingRules) string {
 	differ := func(a, b []string) bool { return a != nil && b != nil && !slices.Equal(a, b) }
 	switch {
 	case differ(n.builders, other.builders):
@@ -56,18 +58,21 @@ func (n Naming) Differs(other Naming) string {
 	return ""
 }
 
-func (n Naming) keepsUsernames() bool { return slices.Equal(n.builders, []string{defaultBuilder}) }
+func (n MappingRules) keepsUsernames() bool {
+	return slices.Equal(n.builders, []string{defaultBuilder})
+}
 
-func (n Naming) keepsSubjects() bool {
+func (n MappingRules) keepsSubjects() bool {
 	return n.keepsUsernames() && slices.Equal(n.subjectRules, []string{defaultRules})
 }
 
-func (n Naming) shortensKerberosNames() bool {
+func (n MappingRules) shortensKerberosNames() bool {
 	return n.keepsUsernames() && slices.Equal(n.kerberosRules, []string{defaultRules})
 }
 
-// Possible returns the principals that a user may have at a side. If certain is false, it may also have any other.
-func (n Names) Possible(u *users.User, side epoch.Side, brokers Naming) (principals []string, certain bool) {
+// PossiblePrincipals returns the principals that the user u may have on one of the two clusters. If certain is false, the user may also
+// have any other principal.
+func (n Translator) PossiblePrincipals(u *users.User, side epoch.Side, brokers MappingRules) (principals []string, certain bool) {
 	own := u.Principals[side]
 	switch u.Bases[side] {
 	case users.Stated:
@@ -79,7 +84,8 @@ func (n Names) Possible(u *users.User, side epoch.Side, brokers Naming) (princip
 	case users.Unknown:
 		return nil, false
 	}
-	// Without SASL, the brokers go by the certificate that the client's listener shows them.
+	// Without SASL, the brokers derive the principal from the certificate that Lockstep presents to them, which depends on the client's
+	// listener.
 	certain = true
 	for _, shown := range n.Certificates.Shown(u, side) {
 		switch {

@@ -1,4 +1,5 @@
-// Package principals says whose ACLs and quotas a mirror copies, and under which name, if its clusters know the users by different ones.
+// Package principals handles users that have different principals on the two clusters. It decides whose ACLs and quotas a mirror copies,
+// and under which principal.
 package principals
 
 import (
@@ -11,40 +12,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// User begins the principal of a user.
+// User is the prefix of a user's principal.
 const User = "User:"
 
 // Anonymous is the principal of all clients without a login.
 const Anonymous = User + "ANONYMOUS"
 
-// Remedy is what to do about principals that have no name at the destination.
+// Remedy is the advice to the operator about principals that have no counterpart at the destination.
 const Remedy = "give each an entry in the users file with its principal at both clusters, or list it in acls.exclude_principals"
 
-// Names is the users' table as one sync of one direction sees it. With the zero value, everybody keeps its name.
-type Names struct {
+// Translator translates users' principals between the source and the destination of one mirror, according to the users file. One sync of
+// ACLs or quotas uses one Translator. The zero value leaves every principal unchanged.
+type Translator struct {
 	Table *users.Table
-	To    epoch.Side // the destination
-	// Unlisted says that some listener lets clients without an entry into both clusters.
-	Unlisted     bool
-	Certificates *users.Certificates
+	To    epoch.Side // which of the two clusters is the destination
+	// AllowsUnlisted is true if some listener lets clients without an entry in the users file reach both clusters.
+	AllowsUnlisted bool
+	Certificates   *users.Certificates
 }
 
-// Differ reports whether principals are renamed.
-func (n Names) Differ() bool { return n.Table != nil }
+// Renames reports whether principals are translated at all, which is the case if there is a users file.
+func (n Translator) Renames() bool { return n.Table != nil }
 
-// AtDestination renames a principal of the source. If ok is false, nothing of it may be copied.
-func (n Names) AtDestination(principal string) (_ string, ok bool) {
+// AtDestination translates a principal of the source to the destination's. If ok is false, the principal's ACLs and quotas must not be
+// copied.
+func (n Translator) AtDestination(principal string) (_ string, ok bool) {
 	return n.Table.Rename(principal, n.To)
 }
 
-// AtSource renames a principal of the destination.
-func (n Names) AtSource(principal string) (_ string, ok bool) {
+// AtSource translates a principal of the destination to the source's.
+func (n Translator) AtSource(principal string) (_ string, ok bool) {
 	return n.Table.Rename(principal, n.To.Other())
 }
 
-// Excluded reports whether a list matches either name of a principal of the source. Both directions share the list, and a name on it
-// must neither give nor get anything.
-func (n Names) Excluded(list []*regexp.Regexp, principal string) bool {
+// Excluded reports whether list matches a principal of the source, or its translation for the destination. Both directions of mirroring
+// share the list, and nothing may be copied from or to a principal on the list.
+func (n Translator) Excluded(list []*regexp.Regexp, principal string) bool {
 	renamed, ok := n.AtDestination(principal)
 	if topicrules.Matches(list, principal) {
 		return true
@@ -53,17 +56,17 @@ func (n Names) Excluded(list []*regexp.Regexp, principal string) bool {
 	return hasOtherName && topicrules.Matches(list, renamed)
 }
 
-// MayMove reports whether a switch may bring clients of a principal of the source to the destination. Some authorizers have
-// other types than User, such as Group, and any user may belong to such a principal.
-func (n Names) MayMove(principal string) bool {
-	if n.Unlisted || !strings.HasPrefix(principal, User) {
+// MayMove reports whether a switch may move clients that have this principal on the source to the destination. Some authorizers have
+// principal types other than User, such as Group. Any user may belong to such a principal, so the result for it is true.
+func (n Translator) MayMove(principal string) bool {
+	if n.AllowsUnlisted || !strings.HasPrefix(principal, User) {
 		return true
 	}
-	// Only the brokers could say that they have no rules for subjects, and this answer must do without them.
-	brokers := DefaultNaming()
+	// MayMove doesn't query the brokers. So it can't assume that they use the default rules for certificate subjects.
+	brokers := DefaultMappingRules()
 	brokers.subjectRules = nil
 	return slices.ContainsFunc(n.Table.All(), func(u *users.User) bool {
-		possible, certain := n.Possible(u, n.To.Other(), brokers)
+		possible, certain := n.PossiblePrincipals(u, n.To.Other(), brokers)
 		return !certain || slices.Contains(possible, principal)
 	})
 }

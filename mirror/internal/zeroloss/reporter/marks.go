@@ -95,7 +95,7 @@ func (r *Reporter) write(ctx context.Context, addr string, parts set) (again []*
 		case news:
 			asked = append(asked, p)
 			marks = append(marks, m)
-			targets = append(targets, reach.Leader.Of(m.Topic, m.Partition))
+			targets = append(targets, reach.Leader.Target(m.Topic, m.Partition))
 			ends = append(ends, reach.P)
 		}
 	}

@@ -43,10 +43,10 @@ type Options struct {
 type Reporter struct {
 	o         Options
 	engine    *engine.Engine
-	wake      jobs.Wake
-	endedWake jobs.Wake
+	wake      jobs.WakeChan
+	endedWake jobs.WakeChan
 
-	observedWake jobs.Wake
+	observedWake jobs.WakeChan
 
 	mu     sync.Mutex // no other lock is taken under it
 	moved  set
@@ -65,8 +65,8 @@ var _ engine.Journal = (*Reporter)(nil)
 // New returns a reporter, which writes no mark until Run.
 func New(o Options) *Reporter {
 	return &Reporter{
-		o: o, wake: make(jobs.Wake, 1), endedWake: make(jobs.Wake, 1), moved: set{}, ended: map[partkey.Key]bool{}, lanes: map[string]set{},
-		probes: map[partkey.Key]probe{}, observed: set{}, observedWake: make(jobs.Wake, 1),
+		o: o, wake: make(jobs.WakeChan, 1), endedWake: make(jobs.WakeChan, 1), moved: set{}, ended: map[partkey.Key]bool{}, lanes: map[string]set{},
+		probes: map[partkey.Key]probe{}, observed: set{}, observedWake: make(jobs.WakeChan, 1),
 	}
 }
 

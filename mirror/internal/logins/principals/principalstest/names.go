@@ -18,7 +18,7 @@ import (
 
 // Names returns both directions between the clusters old and new, of which new swaps. An entry is "a=b" for a user's two names, or else
 // YAML, which may name the file "secret".
-func Names(t testing.TB, entries ...string) (forth, back principals.Names) {
+func Names(t testing.TB, entries ...string) (forth, back principals.Translator) {
 	t.Helper()
 	var list []string
 	for _, e := range entries {
@@ -37,5 +37,5 @@ func Names(t testing.TB, entries ...string) (forth, back principals.Names) {
 	require.NoError(t, os.WriteFile(c.UsersFile, []byte("users: ["+strings.Join(list, ", ")+"]"), 0o600))
 	files, err := users.Open(c)
 	require.NoError(t, err)
-	return principals.Names{Table: files.Table(), To: epoch.SideDestination}, principals.Names{Table: files.Table(), To: epoch.SideSource}
+	return principals.Translator{Table: files.Table(), To: epoch.SideDestination}, principals.Translator{Table: files.Table(), To: epoch.SideSource}
 }
