@@ -15,10 +15,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// awaited returns the acknowledgements of the instances that an attempt waits for: those with a front, and those
-// that may still pass writes on. A switch from a lost source needs only the fronts.
-// An attempt is one try of a switch. Each instance acknowledges its states in a ledger entry, a [ledger.SwitchAck].
-func (s *leader) awaited(mirror string, lost bool) map[string]ledger.SwitchAck {
+// awaitedAcks returns, by instance id, the latest acknowledgement of each instance that a switch must wait for. These are the instances
+// that have a front, and the instances that may still forward writes. A switch from a lost source waits only for the instances with a
+// front.
+func (s *switchLeader) awaitedAcks(mirror string, lost bool) map[string]ledger.SwitchAck {
 	if lost {
 		return s.Fronts(mirror)
 	}
@@ -26,7 +26,7 @@ func (s *leader) awaited(mirror string, lost bool) map[string]ledger.SwitchAck {
 	members := s.View.SwitchAcks(mirror)
 	siblings := s.Siblings(mirror) // the other mirrors and waves of the same source
 
-	// A write that an instance has passed on may still land for a while after its lease has ended.
+	// A write that an instance has forwarded may still reach the broker for a while after the instance's lease has ended.
 	for _, i := range s.View.Instances() {
 		if time.Since(i.Lease) < timing.LateWrite {
 			out[i.ID] = members[i.ID]
@@ -43,22 +43,24 @@ func (s *leader) awaited(mirror string, lost bool) map[string]ledger.SwitchAck {
 	for id, m := range members {
 		switch {
 		case m.Front:
-			// A front whose lease has expired may only be cut off. If it missed the switch, both clusters would take writes (W6).
+			// A front whose lease has expired may still be running, and only be disconnected. If that front missed the switch, both
+			// clusters would accept writes (W6).
 			out[id] = m
 		case len(siblings) > 0 && s.View.Instance(id) == nil:
-			// The instance is so new that its acknowledgement has been read, but not its lease. It may have a sibling's front.
+			// The instance is so new that its acknowledgement has been read from the ledger, but its lease has not. The instance may run a
+			// front of another mirror or wave of the same source.
 			out[id] = m
 		}
 	}
 	return out
 }
 
-// acknowledged waits until every instance has put st into effect.
-func (s *leader) acknowledged(ctx context.Context, mirror string, st ledger.Switch) (err error) {
+// awaitAcks waits until every instance has acknowledged that it has put the switch state st into effect.
+func (s *switchLeader) awaitAcks(ctx context.Context, mirror string, st ledger.Switch) (err error) {
 	s.View.UntilSwitch(ctx, func() bool {
 		var silent []string
 		holdup := ""
-		all := s.awaited(mirror, st.Lost)
+		all := s.awaitedAcks(mirror, st.Lost)
 		for _, id := range slices.Sorted(maps.Keys(all)) {
 			if m := all[id]; m.Seq < st.Seq {
 				silent = append(silent, id)
@@ -72,9 +74,9 @@ func (s *leader) acknowledged(ctx context.Context, mirror string, st ledger.Swit
 		case len(silent) == 0:
 			err = nil
 		case st.Step == epoch.SwitchArmed:
-			err = unanswered(silent)
+			err = noResponseError(silent)
 		case holdup != "":
-			err = fmt.Errorf("%s; %s", holdup, holdupRemedy)
+			err = fmt.Errorf("%s; %s", holdup, slowWritesRemedy)
 		default:
 			err = fmt.Errorf("instance %s could not hold its clients back: it is cut off, or a broker has not answered its clients",
 				switchover.Some(silent))
@@ -84,19 +86,22 @@ func (s *leader) acknowledged(ctx context.Context, mirror string, st ledger.Swit
 	return err
 }
 
-func unanswered(silent []string) error {
+func noResponseError(silent []string) error {
 	return problem.Errorf("instance %s did not answer: upgrade it if it runs an earlier release, or run %s if it is gone for good",
 		switchover.Some(silent), problem.Run("forget", silent[0]))
 }
 
-// Fronts die with their site, so a switch from a lost source goes on without those that don't answer. That gives up W6: one
-// that is only cut off goes on passing writes to the source. It follows the decision when it reads it, and the report names it.
+// When a site is lost, its fronts are lost too. So a switch from a lost source continues without the fronts that don't respond. This gives
+// up the protection against W6: a front that is only disconnected keeps forwarding writes to the source, until it reads that the clients
+// have moved. The switch's report lists such fronts.
 
-// frontsWait is how long such a switch waits for the fronts at each step. A front that has missed one is not waited for again.
+// frontsWait is how long a switch from a lost source waits for the fronts at each step. A front that has missed one step is not waited for
+// again.
 const frontsWait = time.Second
 
-// callFronts waits a moment for the fronts to put st into effect, and notes those that have not.
-func (a *attempt) callFronts(ctx context.Context, st ledger.Switch) {
+// awaitFrontsBriefly waits up to frontsWait for the fronts to put st into effect. It stores the ids of the fronts that have not done so in
+// a.silent.
+func (a *attempt) awaitFrontsBriefly(ctx context.Context, st ledger.Switch) {
 	ctx, cancel := context.WithTimeout(ctx, frontsWait)
 	defer cancel()
 	var silent []string
@@ -110,7 +115,7 @@ func (a *attempt) callFronts(ctx context.Context, st ledger.Switch) {
 	a.silent = silent
 }
 
-// silentWarning says what instances that have not answered may still be doing.
+// silentWarning returns the warning that instances which have not responded may still forward writes to the source.
 func silentWarning(ids []string) string {
 	if len(ids) == 1 {
 		return "instance " + ids[0] +
@@ -122,13 +127,13 @@ func silentWarning(ids []string) string {
 		"end them, or take them out of the clients' address"
 }
 
-// holdupRemedy is for a client whose writes hold a fence up. A front passes on no more of them than the broker reads, so
-// those that were sent before the first throttle run out.
-const holdupRemedy = "switch when the broker has taken them, or stop that client or raise its quota"
+// slowWritesRemedy is the advice for a client whose pending writes delay the switch's fence. A front forwards writes only as fast as the
+// broker reads them. So the writes that were sent before the broker first throttled the client are eventually finished.
+const slowWritesRemedy = "switch when the broker has taken them, or stop that client or raise its quota"
 
-// instancesNow judges the instances for a planned switch.
-func (s *leader) instancesNow(mirror string) switchover.Gate {
-	g := s.obeyed().instancesGate(mirror, false)
+// plannedInstancesGate checks whether the instances are ready for a planned switch.
+func (s *switchLeader) plannedInstancesGate(mirror string) switchover.Gate {
+	g := s.frontsLeader().instancesGate(mirror, false)
 	to := s.Names[s.Cluster]
 	near, alive := false, false
 	for _, i := range s.View.Instances() {
@@ -144,9 +149,9 @@ func (s *leader) instancesNow(mirror string) switchover.Gate {
 	return g
 }
 
-func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
+func (s *switchLeader) instancesGate(mirror string, lost bool) switchover.Gate {
 	const name = "instances"
-	all := s.awaited(mirror, lost)
+	all := s.awaitedAcks(mirror, lost)
 	silent := maps.Clone(all)
 	builds := map[string]bool{}
 	for _, i := range s.View.Instances() {
@@ -166,8 +171,8 @@ func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
 	case !ledger.AllSupportMoves(s.View.Instances(), time.Now()):
 		return switchover.Never(name, "an instance runs a release that can't switch",
 			problem.Say("upgrade it; %s shows the releases", problem.Run("instances")))
-	case holdupOf(all, s.State(mirror)) != "":
-		g := switchover.Object(name, holdupOf(all, s.State(mirror)), holdupRemedy)
+	case slowWritesWarning(all, s.State(mirror)) != "":
+		g := switchover.Object(name, slowWritesWarning(all, s.State(mirror)), slowWritesRemedy)
 		g.Passing = true
 		return g
 	case len(builds) > 1:
@@ -178,8 +183,9 @@ func (s *leader) instancesGate(mirror string, lost bool) switchover.Gate {
 	return switchover.Gate{Name: name, Level: switchover.OK, Text: fmt.Sprintf("%d of %d are alive", len(all), len(all))}
 }
 
-// holdupOf returns what a front says of a client that would hold the fence up, or "".
-func holdupOf(fronts map[string]ledger.SwitchAck, st ledger.Switch) string {
+// slowWritesWarning returns a front's message about a client whose pending writes would delay the switch's fence. It returns "" if no front
+// has reported such a client.
+func slowWritesWarning(fronts map[string]ledger.SwitchAck, st ledger.Switch) string {
 	for _, id := range slices.Sorted(maps.Keys(fronts)) {
 		if m := fronts[id]; m.Error != "" && m.Seq == st.Seq && st.Settled() {
 			return m.Error

@@ -36,7 +36,7 @@ func TestAThrottledClientOfAnotherInstanceIsNamed(t *testing.T) {
 		r.eventually("the check says yes", func() bool { return r.owner.checked().Ready })
 		r.other.onFence(func(ctx context.Context) error { r.other.holdUp(throttledClient); return hang(ctx) })
 		report := r.owner.switches(switchover.Request{MaxPauseMillis: 5000}, switchover.GivenUp)
-		require.Contains(t, report.Why, throttledClient+"; "+holdupRemedy)
+		require.Contains(t, report.Why, throttledClient+"; "+slowWritesRemedy)
 		require.NotContains(t, report.Why, "instance other")
 		require.NotNil(t, report.Clients, "the front has taken part in the decision")
 

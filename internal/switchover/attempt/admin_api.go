@@ -25,7 +25,7 @@ func (s *Service) Routes() admin.Routes {
 		"POST " + switchover.PathWatch:  admin.Action(second.Watch),
 		"GET " + switchover.PathCheck:   admin.Query(s.checkRoute),
 		"GET " + switchover.PathSwitch: admin.Query(func(_ context.Context, q url.Values) (*switchover.Report, error) {
-			l, mirror, err := s.reporter(q.Get("mirror"), q.Get("to"))
+			l, mirror, err := s.reportingLeader(q.Get("mirror"), q.Get("to"))
 			if err != nil {
 				return nil, err
 			}
@@ -35,22 +35,22 @@ func (s *Service) Routes() admin.Routes {
 			return second.Propose(ctx, q.Get("mirror"))
 		}),
 	}
-	maps.Copy(routes, s.peers)
+	maps.Copy(routes, s.peerRoutes)
 	return routes
 }
 
-// Begin checks the gates and arms a switch, which then goes on without the caller.
-func (s *Service) Begin(ctx context.Context, asked switchover.Request) (*switchover.Report, error) {
-	l, r, err := s.leaderOf(asked)
+// Begin checks the gates and starts a switch. The switch continues in the background after Begin has returned.
+func (s *Service) Begin(ctx context.Context, req switchover.Request) (*switchover.Report, error) {
+	l, r, err := s.translateRequest(req)
 	if err != nil {
 		return nil, err
 	}
 	return l.begin(ctx, r)
 }
 
-// Cancel gives an attempt up, unless it has been decided.
+// Cancel gives up a running switch, unless the switch has already moved the clients or been given up.
 func (s *Service) Cancel(ctx context.Context, c switchover.Cancel) (*switchover.Report, error) {
-	l, mirror, err := s.reporter(c.Mirror, c.To)
+	l, mirror, err := s.reportingLeader(c.Mirror, c.To)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (s *Service) checkRoute(ctx context.Context, q url.Values) (*switchover.Che
 	if err != nil {
 		return nil, badRequest("max_pause_ms is no whole number", "give milliseconds, or leave it out")
 	}
-	l, r, err := s.leaderOf(switchover.Request{
+	l, r, err := s.translateRequest(switchover.Request{
 		Mirror:         q.Get("mirror"),
 		To:             q.Get("to"),
 		MaxPauseMillis: pause,
@@ -82,13 +82,14 @@ func (s *Service) checkRoute(ctx context.Context, q url.Values) (*switchover.Che
 	return l.check(ctx, r)
 }
 
-func (s *Service) tryLogins(ctx context.Context, asked switchover.Request) (*switchover.Check, error) {
-	l, r, err := s.leaderOf(asked)
+func (s *Service) tryLogins(ctx context.Context, req switchover.Request) (*switchover.Check, error) {
+	l, r, err := s.translateRequest(req)
 	if err != nil {
 		return nil, err
 	}
-	// Otherwise the check says where the clients are, or that there is no such mirror.
-	if m := l.Mirrors()[r.Mirror]; m != nil && l.awaitsClients(r) {
+	// The logins are tried only if the mirror exists and its clients are still on the source. In the other cases, the check below reports
+	// where the clients are, or that there is no such mirror.
+	if m := l.Mirrors()[r.Mirror]; m != nil && l.bringsClients(r) {
 		if err := m.TryLogins(ctx); err != nil {
 			return nil, switchover.Unavailable(err)
 		}
@@ -96,39 +97,42 @@ func (s *Service) tryLogins(ctx context.Context, asked switchover.Request) (*swi
 	return l.check(ctx, r)
 }
 
-// leaderOf translates a request, and returns the half that leads its attempt. A half serves one cluster's ledger, and an attempt is one
-// try of a switch. sites.First is the cluster on which the clients began, and sites.Second is the other one. No later code knows the
-// older flags Back, SourceLost and DestinationLost.
-func (s *Service) leaderOf(asked switchover.Request) (*leader, request, error) {
-	r := request{unnamed: asked.Mirror == "", Move: switchover.Move{
-		Mirror: cmp.Or(asked.Mirror, s.Whole), By: asked.By, To: sites.Second, Lost: asked.SourceLost || asked.DestinationLost,
-		Force: asked.Force, AbortTransactions: asked.AbortTransactions, DiscardLocal: asked.DiscardLocal,
-		MaxPause: cmp.Or(time.Duration(asked.MaxPauseMillis)*time.Millisecond, switchover.DefaultMaxPause),
+// translateRequest validates an API request, converts it to a [request], and returns the switchLeader that must run the switch. It converts
+// the older flags Back, SourceLost and DestinationLost too, so that no later code needs to handle them.
+//
+// sites.First is the cluster on which the clients began, and sites.Second is the other cluster.
+func (s *Service) translateRequest(req switchover.Request) (*switchLeader, request, error) {
+	r := request{allClients: req.Mirror == "", Move: switchover.Move{
+		Mirror: cmp.Or(req.Mirror, s.Whole), By: req.By, To: sites.Second, Lost: req.SourceLost || req.DestinationLost,
+		Force: req.Force, AbortTransactions: req.AbortTransactions, DiscardLocal: req.DiscardLocal,
+		MaxPause: cmp.Or(time.Duration(req.MaxPauseMillis)*time.Millisecond, switchover.DefaultMaxPause),
 	}}
 
-	// Back and DestinationLost both ask for the way back to where the clients began. They count only without --to.
-	backByFlag := asked.To == "" && (asked.Back || asked.DestinationLost)
-	if asked.To == s.Name(sites.First) || backByFlag {
+	// Back and DestinationLost both request a switch back to the cluster on which the clients began. Neither flag chooses the direction if
+	// --to is given.
+	backByFlag := req.To == "" && (req.Back || req.DestinationLost)
+	if req.To == s.Name(sites.First) || backByFlag {
 		r.To = sites.First
 	}
 
 	l := s.leaders[r.To]
 	switch arrives := r.To == l.Cluster; {
-	case asked.To != "" && asked.To != s.Name(r.To):
-		return nil, r, badRequest("there is no cluster "+switchover.Quote(asked.To),
+	case req.To != "" && req.To != s.Name(r.To):
+		return nil, r, badRequest("there is no cluster "+switchover.Quote(req.To),
 			"write --to "+s.Name(sites.First)+" or --to "+s.Name(sites.Second))
-	case asked.To == "" && asked.SourceLost && !arrives:
+	case req.To == "" && req.SourceLost && !arrives:
 		return nil, r, badRequest("clients can't go back to a source that is lost", "leave out --source-lost")
 	case r.DiscardLocal && arrives:
-		return nil, r, badRequest("nothing needs to be discarded on the way to "+l.called(r.To), "leave out --discard-local")
-	case asked.MaxPauseMillis < 0 || asked.MaxPauseMillis > longestPause.Milliseconds():
+		return nil, r, badRequest("nothing needs to be discarded on the way to "+l.clusterPhrase(r.To), "leave out --discard-local")
+	case req.MaxPauseMillis < 0 || req.MaxPauseMillis > longestPause.Milliseconds():
 		return nil, r, badRequest("--max-pause is out of range", "choose at most "+longestPause.String())
 	case r.Lost && arrives:
 		if r.Mirror == s.Whole || l.IsWave(r.Mirror) {
-			// A switch with --lost moves the whole mirror and all its waves, whichever of them the request names. It begins with the
-			// first that needs an attempt (claims). The mirror comes before its waves, because its attempt lifts the hold.
+			// A switch with --lost moves the whole mirror and all its waves, whichever of them the request specifies. The switch begins
+			// with the first of them that needs to be switched. The mirror comes before its waves, because the mirror's switch lifts the
+			// hold.
 			all := append([]string{s.Whole}, l.Selection(s.Whole).Waves()...)
-			if i := slices.IndexFunc(all, l.otherSide(nil).claims); i >= 0 {
+			if i := slices.IndexFunc(all, l.otherCluster(nil).needsLostSwitch); i >= 0 {
 				r.Mirror = cmp.Or(all[i], r.Mirror)
 			}
 		}
@@ -140,12 +144,14 @@ func badRequest(cause, remedy string) error {
 	return &control.Error{Kind: control.BadRequest, Cause: cause, Remedy: remedy}
 }
 
-// reporter returns the half that has led a switch's newest attempt towards a cluster, or towards either if to is empty.
-func (s *Service) reporter(mirror, to string) (*leader, string, error) {
-	l, r, err := s.leaderOf(switchover.Request{Mirror: mirror, To: to})
+// reportingLeader returns the switchLeader that ran the mirror's newest switch to the cluster called to, and the mirror's name. If to is
+// empty, switches in both directions are considered.
+func (s *Service) reportingLeader(mirror, to string) (*switchLeader, string, error) {
+	l, r, err := s.translateRequest(switchover.Request{Mirror: mirror, To: to})
 
-	// leaderOf has chosen the second cluster if to is empty, but only the half that has led an attempt has its report. The first
-	// cluster's has led the newest one if the second ledger only has a copy of its state (Leader is set), or an earlier attempt.
+	// If to is empty, translateRequest has chosen the second cluster. But only the switchLeader that ran a switch has its report. The first
+	// cluster ran the newest switch in two cases: the second cluster's ledger has only a copy of the state (Leader is set), or that ledger
+	// has an earlier attempt.
 	states := s.States(r.Mirror)
 	firstLedLast := states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt
 	if to == "" && firstLedLast {

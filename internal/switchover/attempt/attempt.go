@@ -21,57 +21,64 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// longestPause bounds --max-pause. It also is the limit of a switch from a lost source, whose clients
-// have nothing to return to.
+// longestPause is the upper limit of --max-pause. It is also the time limit of a switch from a lost source, whose clients have no cluster
+// to return to.
 const longestPause = 10 * time.Minute
 
-// attempt drives one try of a switch from ARMED to its decision, which is the ledger write that moves the clients or gives up.
+// attempt is one try of a switch, run by the instance that received the command. It takes the switch from the state ARMED to the decision,
+// which is the ledger write that either moves the clients or gives the switch up.
 type attempt struct {
-	progress
-	s        *leader
+	attemptProgress
+	s        *switchLeader
 	m        *switchover.Mirror
 	req      request
-	from, to side
-	other    otherSide     // it is one of the two
-	orders   order         // what the request, the gates and the fronts say about the arrival
-	st       ledger.Switch // the newest state that the attempt has stored
+	from, to attemptCluster
+	other    otherCluster // the cluster, from or to, whose ledger doesn't lead the attempt
+	// copyRequest holds the options for completing the copy. They come from the operator's request, the gates and the fronts.
+	copyRequest followRequest
+	st          ledger.Switch // the newest state that the attempt has stored
 
-	fenced   time.Time // when the fence began
-	deadline time.Time // of the states behind the fence
-	decided  time.Time
-	arrival  *arrival      // nil unless the clients come here
-	there    arrived       // what the other side has answered instead
-	along    arrived       // what the escort has found
-	members  arrived       // the warnings about groups that move without their members
-	seats    *seating.Move // nil unless the attempt is planned, and at two sites
-	behind   unfollowed
-	ahead    *producersAhead
-	armed    watched
-	survey   *survey // nil unless all transactions have ended before it
-	handover handover
-	silent   []string             // see acks.go
-	escort   *escort              // nil unless the mirror's source has other mirrors
-	waves    []*switchover.Report // of the attempts that it takes along
-	staying  *ledger.Note         // see [otherHalf.arm]
-	// bystanders are the transactional ids that only their clients use.
-	bystanders map[string]bool
-	returning  bool // the clients have been on the destination before; only two ledgers tell that
+	fencedAt       time.Time // when the state FENCED began
+	deadline       time.Time // the time limit for the states FENCED and HELD
+	decidedAt      time.Time
+	failover       *switchFailover // nil unless the clients move to the leading cluster
+	peerResult     failoverResult  // peerResult is the other cluster's response, if the clients move to that cluster.
+	siblingsResult failoverResult  // the result of the work for other mirrors and waves
+	membersResult  failoverResult  // the warnings about groups that move without their members
+	seats          *seating.Move   // nil unless the switch is planned and the installation has two sites
+	unmirrored     unmirroredReturn
+	prefetched     *prefetchedProducers
+	armedWatch     trackedWrites
+	// preFence holds the log ends that were read before the state FENCED. It is nil unless all transactions had ended by then.
+	preFence    *preFenceEnds
+	handover    txnHandover
+	silent      []string             // the instances whose fronts have not responded to a switch with --lost
+	siblings    *siblingWaves        // nil unless the mirror's source has other mirrors
+	waveReports []*switchover.Report // waveReports has the reports of the other waves that a switch with --lost moves too.
+	// stayedNote is the ledger note that says that a switch with --lost has moved no client. [otherSite.arm] sets it.
+	stayedNote *ledger.Note
+	// unmovedTxnIDs are the transactional ids that only the clients of other mirrors and waves use. This switch doesn't move those ids.
+	unmovedTxnIDs map[string]bool
+	// returning is true if the clients have been on the destination before. It is set only if both clusters have a ledger.
+	returning bool
 }
 
-// progress is an attempt's report while it runs.
-type progress struct {
+// attemptProgress holds the report of a running switch behind a mutex, so that the switch's steps can update the report while the admin API
+// reads it.
+type attemptProgress struct {
 	mu     sync.Mutex
 	report switchover.Report
 }
 
-// begin checks a request, stores the first state of its attempt, and has the attempt run. It does not wait for the end.
-func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, error) {
+// begin checks a request, stores the first state of a new attempt, and starts the attempt in the background. It does not wait for the
+// attempt to end.
+func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report, error) {
 	m, err := s.Mirror(r.Mirror)
 	switch {
 	case err != nil:
 		return nil, err
 	case r.Lost && r.To != s.Cluster:
-		// The lost cluster has the only ledger, so none is left that could decide.
+		// The only ledger is on the lost cluster, so the switch can't be stored in any ledger.
 		return s.fronts.OpenUnread(ctx, r.Move)
 	case !r.Lost:
 		if err := s.warmUp(ctx, r, m); err != nil {
@@ -88,8 +95,8 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 		m:     p.m,
 		req:   r,
 		other: p.other,
-		from:  side{p.other, epoch.SideSource, p.m.Source},
-		to:    side{own{}, epoch.SideDestination, p.m.Destination},
+		from:  attemptCluster{p.other, epoch.SideSource, p.m.Source},
+		to:    attemptCluster{leaderSteps{}, epoch.SideDestination, p.m.Destination},
 	}
 	if r.To != s.Cluster {
 		a.from, a.to = a.to, a.from
@@ -116,25 +123,25 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 		p.check.Gates = append(p.check.Gates, switchover.Warn("waves", cause+", so the move is not over", remedy))
 	}
 
-	// The cluster that clients go to must know what the gates have found.
+	// The cluster that the clients move to needs the gates' findings: the broken partitions, and the topics that were created again.
 	for _, g := range p.check.Gates {
-		a.orders.Without = append(a.orders.Without, g.Broken...)
-		a.orders.Foretold = append(a.orders.Foretold, g.Replaced...)
+		a.copyRequest.Skipped = append(a.copyRequest.Skipped, g.Broken...)
+		a.copyRequest.WarnedRecreated = append(a.copyRequest.WarnedRecreated, g.Replaced...)
 	}
-	a.orders.Force = r.Force
-	a.orders.Without = slices.Compact(slices.Sorted(slices.Values(a.orders.Without)))
+	a.copyRequest.Force = r.Force
+	a.copyRequest.Skipped = slices.Compact(slices.Sorted(slices.Values(a.copyRequest.Skipped)))
 
 	// If the attempt is still in its first state after LimitMillis, any instance gives it up (W12).
 	a.st.By = r.By
 	a.st.LimitMillis = switchover.ArmLimit.Milliseconds()
 	if !r.Lost {
-		a.ahead = a.readProducersAhead(ctx)
+		a.prefetched = a.prefetchProducers(ctx)
 		a.st.LimitMillis = (switchover.ArmLimit + r.MaxPause).Milliseconds()
 	}
 	if err := a.other.arm(ctx, a, p); err != nil {
 		return nil, switchover.Unavailable(err)
 	}
-	err = a.noteFailover(ctx)
+	err = a.storeEvictionNote(ctx)
 	if err != nil {
 		return nil, switchover.Unavailable(err)
 	}
@@ -146,49 +153,50 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	}
 	select {
 	case s.attempts <- a:
-	case <-ctx.Done(): // upkeep gives the attempt up
+	case <-ctx.Done(): // runUpkeep will give the stored attempt up
 		return nil, switchover.Unavailable(ctx.Err())
 	}
 	s.mu.Lock()
-	s.driven[r.Mirror] = a
+	s.newestAttempts[r.Mirror] = a
 	s.mu.Unlock()
 	return s.report(r.Mirror)
 }
 
-// awaitsClients reports whether a request would bring clients here that are at rest on the source.
-func (s *leader) awaitsClients(r request) bool {
+// bringsClients reports whether r would move the clients from the source to this cluster, while no other switch is under way.
+func (s *switchLeader) bringsClients(r request) bool {
 	st := s.State(r.Mirror)
 	return st.Settled() && st.Side == epoch.SideSource && r.To == s.Cluster
 }
 
-// warmUp does what a planned switch needs before its check, while no application waits yet.
-func (s *leader) warmUp(ctx context.Context, r request, m *switchover.Mirror) (err error) {
+// warmUp prepares a planned switch before its check, while no client has to wait yet. It verifies the clients' logins again, connects to
+// the brokers, and makes the mirror look for new topics.
+func (s *switchLeader) warmUp(ctx context.Context, r request, m *switchover.Mirror) (err error) {
 	var clients []*kgo.Client
 	for h := range s.Ledgers {
 		if m, err := h.Mirror(r.Mirror); err == nil {
 			clients = append(clients, m.Source, m.Destination)
 		}
 	}
-	if m.RenewProofs != nil && s.awaitsClients(r) && !r.Force {
+	if m.RenewProofs != nil && s.bringsClients(r) && !r.Force {
 		err = m.RenewProofs(ctx)
 	}
 	ask.Connect(ctx, clients...)
-	if err == nil && s.awaitsClients(r) {
-		s.Control.LookAtSource(ctx, r.Mirror) // the gates name a topic that is still missing afterwards
+	if err == nil && s.bringsClients(r) {
+		s.Control.LookAtSource(ctx, r.Mirror) // if a topic is still missing afterwards, the gates report it
 	}
 	return err
 }
 
-// abandon gives an attempt up. It returns nil when the ledger shows that the attempt has ended, one way or the other.
+// abandon gives an attempt up. It returns nil when the ledger shows that the attempt has ended, whether or not the clients have moved.
 //
-// A state with a Leader is a copy of what the other cluster's ledger has decided, so it can't be given up here. It is Foreign if a
-// separate installation serves that ledger.
-func (s *leader) abandon(ctx context.Context, mirror string, attempt int64, why string) error {
+// A state whose Leader is set is a copy from the other cluster's ledger, so the state can't be given up in this ledger. Such a state is
+// Foreign if a separate installation serves the other ledger.
+func (s *switchLeader) abandon(ctx context.Context, mirror string, attempt int64, why string) error {
 	for {
 		st := s.State(mirror)
 		switch {
 		case st.Attempt != attempt || st.Settled():
-			return nil // A later attempt has begun, or this one has moved the clients or been given up.
+			return nil // A later attempt has begun, or this attempt has moved the clients or been given up.
 		case st.Leader != "" && !s.Foreign(st):
 			return nil // A copy of the other site's later state has replaced the attempt.
 		case st.Leader != "":
@@ -200,49 +208,50 @@ func (s *leader) abandon(ctx context.Context, mirror string, attempt int64, why 
 	}
 }
 
-// run takes an attempt from its first state to its report.
+// run runs an attempt, from its first state until its report is stored.
 func (a *attempt) run(ctx context.Context) {
 	number := a.st.Attempt
 	var err error
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
 	undecided, decide := context.WithCancel(ctx)
-	a.noteStaying(ctx)
+	a.storeStayedNote(ctx)
 	if a.seats != nil {
 		keeping.Go(func() { a.keepSeats(ctx, undecided) })
 	}
-	a.loseWaves(ctx)
+	a.beginLostWaves(ctx)
 
-	// The steps end at once if the attempt is given up or replaced elsewhere. An attempt that begins settled has no steps.
+	// The steps are cancelled at once if another instance gives the attempt up or replaces it. If the attempt's first state is already
+	// final (settled), there are no steps to run.
 	if !a.st.Settled() {
 		a.s.While(ctx, a.m.Mirror, func(st ledger.Switch) bool {
 			return st.Attempt == number && !st.Settled() && st.Leader == ""
 		}, func(ctx context.Context) {
-			err = a.drive(ctx)
+			err = a.runSteps(ctx)
 		})
 	}
 	if err != nil {
 		a.giveUp(ctx, err)
 	}
 
-	a.decided = time.Now()
+	a.decidedAt = time.Now()
 	decide()
 	a.conclude(ctx)
 	a.awaitWaves(ctx)
 	a.finish(ctx)
 }
 
-// drive takes the steps up to the decision. internal/switchover/README.md explains them.
-func (a *attempt) drive(ctx context.Context) (err error) {
-	step := func(name string, f func(context.Context) error) { // none follows one that has failed
+// runSteps runs the attempt's steps up to the ledger write that moves the clients. internal/switchover/README.md explains the steps.
+func (a *attempt) runSteps(ctx context.Context) (err error) {
+	step := func(name string, f func(context.Context) error) { // after a step has failed, all later steps are skipped
 		if err == nil {
-			err = a.step(ctx, name, f)
+			err = a.runStep(ctx, name, f)
 		}
 	}
 
-	// ARMED: the clients still work, so all is done now that can be done ahead.
+	// ARMED: the clients are still working, so as much as possible is done now, before they have to wait.
 	if a.seats != nil {
-		step("seat", a.seat)
+		step("seat", a.createSeats)
 	}
 	step("arm", a.arm)
 	limit := longestPause
@@ -251,114 +260,117 @@ func (a *attempt) drive(ctx context.Context) (err error) {
 		step("transactions", a.awaitTransactions)
 		step("prepare", a.prepare)
 	} else if err == nil {
-		a.members.Warnings = a.s.skippingAfterLoss(a.m.Mirror)
+		a.membersResult.Warnings = a.s.skippingWarnings(a.m.Mirror)
 		a.s.clearSeats(ctx)
 	}
 	if err != nil {
 		return err
 	}
 
-	// FENCED: the clients wait, while the cluster that they go to gets all that it lacks.
-	a.fenced = time.Now()
-	a.deadline = a.fenced.Add(limit)
+	// FENCED: the clients wait, while the missing data is copied to the cluster that they move to.
+	a.fencedAt = time.Now()
+	a.deadline = a.fencedAt.Add(limit)
 	ctx, cancel := context.WithDeadline(ctx, a.deadline)
 	defer cancel()
 	step("fence", a.fence)
 	if err != nil {
-		return a.overdue(ctx, limit, err)
+		return a.explainTimeout(ctx, limit, err)
 	}
 
-	// The four goroutines run side by side, and the first error ends the others.
-	var got arrived
-	var look *seating.Look
-	final := a.s.finalEnds(a.m, a.from.client, a.orders.Without)
-	final.goOnFrom(a.survey, a.orders.Touched, a.s.View)
+	// The four goroutines run concurrently. The first one to fail cancels the other three.
+	var got failoverResult
+	var groups *seating.Look
+	final := a.s.newEndsReader(a.m, a.from.client, a.copyRequest.Skipped)
+	final.reusePreFence(a.preFence, a.copyRequest.Touched, a.s.View)
 	all, shared := errgroup.WithContext(ctx)
 	all.Go(func() (err error) {
-		got, err = a.to.arrive(shared, a, final)
+		got, err = a.to.completeCopy(shared, a, final)
 		return err
 	})
 	all.Go(func() (err error) {
-		a.handover, err = a.handOver(shared, final)
+		a.handover, err = a.handOverTxns(shared, final)
 		return err
 	})
 	all.Go(func() (err error) {
-		a.along, err = a.escort.bringAlong(shared)
+		a.siblingsResult, err = a.siblings.syncInputs(shared)
 		return err
 	})
 	all.Go(func() (err error) {
-		look, err = a.lookAtMembers(shared)
+		groups, err = a.describeGroups(shared)
 		return err
 	})
 	err = all.Wait()
 	if a.seats != nil {
-		step("members", func(ctx context.Context) error { return a.finishSeats(ctx, look, got) })
+		step("members", func(ctx context.Context) error { return a.finishSeats(ctx, groups, got) })
 	}
 
-	// Clients ignore metadata with lower leader epochs than they have seen, so the fronts may have to raise them (W11).
-	raise := max(got.raise, a.along.raise)
+	// Clients ignore metadata whose leader epochs are lower than the epochs that they have already seen. So the fronts may have to raise
+	// the leader epochs (W11).
+	raise := max(got.raise, a.siblingsResult.raise)
 	if err == nil {
-		raise = max(raise, a.other.raise(ctx, a))
+		raise = max(raise, a.other.epochRaise(ctx, a))
 	}
-	a.sumUp(got, err == nil)
+	a.reportResult(got, err == nil)
 
-	// HELD, then POINTED: neither cluster takes writes, and then the clients go on at the other one.
+	// In the state HELD, neither cluster accepts writes. In the next state, POINTED, the clients continue on the new cluster.
 	step("point", func(ctx context.Context) error {
-		if err := a.from.hold(ctx, a, got.Topics); err != nil {
+		if err := a.from.enterHeld(ctx, a, got.Topics); err != nil {
 			return err
 		}
 		a.st.Raise = raise
 		return a.advance(ctx)
 	})
-	return a.overdue(ctx, limit, err)
+	return a.explainTimeout(ctx, limit, err)
 }
 
-// arm waits until ARMED is in effect everywhere.
+// arm waits until every instance has put the state ARMED into effect.
 func (a *attempt) arm(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
-	err = a.announce(ctx)
+	err = a.announceGroups(ctx)
 	if err == nil {
-		a.armed, err = a.spread(ctx)
+		a.armedWatch, err = a.propagateState(ctx)
 	}
 	return err
 }
 
-// prepare has the cluster that clients go to prepare its stops, and complete the survey.
+// prepare makes the cluster that the clients move to store its failover commands in advance, and find the idle topics.
 func (a *attempt) prepare(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
 	return a.to.prepare(ctx, a)
 }
 
-// fence stores FENCED, and waits until every instance has put it into effect. If the source's ends were read earlier, a write could
-// land behind them (W7). A switch from a lost source waits only a moment, and only for the fronts.
+// fence stores FENCED, and waits until every instance has put that state into effect. If the source's log ends were read before then, a
+// write could still be appended after the reading (W7). A switch from a lost source waits only briefly, and only for the fronts.
 func (a *attempt) fence(ctx context.Context) error {
 	if err := a.advance(ctx); err != nil {
 		return err
 	}
-	fenced, err := a.spread(ctx)
-	if a.survey != nil {
-		a.orders.Touched = fenced.since(a.armed)
+	fenced, err := a.propagateState(ctx)
+	if a.preFence != nil {
+		a.copyRequest.Touched = fenced.touchedSince(a.armedWatch)
 	}
 	return err
 }
 
-// overdue returns an error, which may be nil, and says so if the end of the pause has caused it.
-func (a *attempt) overdue(pause context.Context, limit time.Duration, err error) error {
+// explainTimeout adds an explanation to err if the clients' pause has exceeded its time limit. Otherwise it returns err, which may be nil,
+// unchanged.
+func (a *attempt) explainTimeout(pause context.Context, limit time.Duration, err error) error {
 	if err == nil || !errors.Is(pause.Err(), context.DeadlineExceeded) {
 		return err
 	}
-	if a.escort != nil { // the step that had no time left is not to blame
-		err = cmp.Or(a.escort.slow, err)
+	if a.siblings != nil { // if waiting for other mirrors used up the time, report that cause instead
+		err = cmp.Or(a.siblings.slowErr, err)
 	}
-	return fmt.Errorf("clients would have waited longer than %v (--max-pause): %w%s", limit, err, a.backlogBefore())
+	return fmt.Errorf("clients would have waited longer than %v (--max-pause): %w%s", limit, err, a.backlogHint())
 }
 
-// giveUp tries until the ledger has a decision. That may be POINTED, if its write has landed without an answer (W8).
+// giveUp tries to give the attempt up, until the ledger shows that the attempt has ended. The final state may still be POINTED, if the
+// write of POINTED succeeded although its response was lost (W8).
 func (a *attempt) giveUp(ctx context.Context, cause error) {
 	why := cause.Error()
-	a.note(func(r *switchover.Report) { r.Commands.Add(problem.CommandsOf(cause)...) })
+	a.updateReport(func(r *switchover.Report) { r.Commands.Add(problem.CommandsOf(cause)...) })
 	if ctx.Err() != nil {
 		why = "instance " + a.s.ID + " was shut down"
 	}
@@ -369,14 +381,15 @@ func (a *attempt) giveUp(ctx context.Context, cause error) {
 		if err == nil || !backoff.Sleep(ctx, switchover.RetryPause) {
 			return
 		}
-		a.note(func(r *switchover.Report) {
+		a.updateReport(func(r *switchover.Report) {
 			r.Why = fmt.Sprintf("%s. The ledger can't be written, so the fronts stay shut (docs/how-to/switch.md, "+
 				"\"The front stays shut\"): %v", why, err)
 		})
 	}
 }
 
-// conclude waits for the stops that follow a decision for the other cluster, so that all works when the command ends.
+// conclude waits for the partitions that fail over after the clients have moved, so that every partition is usable when the command
+// returns.
 func (a *attempt) conclude(ctx context.Context) {
 	st := a.s.State(a.m.Mirror)
 	switch {
@@ -394,27 +407,27 @@ func (a *attempt) conclude(ctx context.Context) {
 	})
 }
 
-// sumUp puts what the steps behind the fence have found into the report. done says that none has failed.
-func (a *attempt) sumUp(got arrived, done bool) {
-	got.Warnings = slices.Concat(got.Warnings, a.along.Warnings, a.behind.warnings)
-	if len(a.along.Warnings) > 0 {
+// reportResult puts the results of the steps that ran while clients waited into the report. done is true if none of the steps has failed.
+func (a *attempt) reportResult(got failoverResult, done bool) {
+	got.Warnings = slices.Concat(got.Warnings, a.siblingsResult.Warnings, a.unmirrored.warnings)
+	if len(a.siblingsResult.Warnings) > 0 {
 		got.Data = cmp.Or(got.Facts, got.Data)
 	}
-	if a.behind.found {
-		got.Data = got.besideZeroLoss(sinceClientsLeft)
+	if a.unmirrored.found {
+		got.Data = got.withZeroLossText(sinceClientsLeft)
 		got.Facts = got.Data
 	}
 	if done {
-		a.handover.tell(&got)
-		got.Warnings = append(got.Warnings, a.members.Warnings...)
+		a.handover.addTo(&got)
+		got.Warnings = append(got.Warnings, a.membersResult.Warnings...)
 	}
-	a.note(func(r *switchover.Report) {
+	a.updateReport(func(r *switchover.Report) {
 		r.Writers = got.Writers
 		r.Data = got.Data
 		r.Warnings = got.Warnings
 		r.ZeroLoss = got.zeroLoss
 		r.ZeroLossText = got.zeroLossText
-		r.Commands.Add(slices.Concat(got.Commands, a.along.Commands)...)
+		r.Commands.Add(slices.Concat(got.Commands, a.siblingsResult.Commands)...)
 	})
 }
 
@@ -434,40 +447,41 @@ func (a *attempt) store(ctx context.Context, next ledger.Switch) error {
 	return nil
 }
 
-// spread waits until the state is in effect everywhere. The other side comes last, because requests that the fronts have
-// passed on may still be on their way through it.
-func (a *attempt) spread(ctx context.Context) (all watched, _ error) {
+// propagateState waits until every instance has put the attempt's current state into effect. The other cluster gets the state last, because
+// requests that the fronts have forwarded may still be passing through the Lockstep in front of that cluster.
+func (a *attempt) propagateState(ctx context.Context) (all trackedWrites, _ error) {
 	if a.req.Lost {
-		a.callFronts(ctx, a.st)
+		a.awaitFrontsBriefly(ctx, a.st)
 		return all, ctx.Err()
 	}
 
-	// With one ledger, the fronts acknowledge here. At two sites they obey the other ledger, whose half waits for them.
-	if a.s.obeyed() == a.s {
-		if err := a.s.acknowledged(ctx, a.m.Mirror, a.st); err != nil {
+	// With a single ledger, the fronts write their acknowledgements to that ledger. With two sites, the fronts follow the other cluster's
+	// ledger, so the other cluster's switchLeader waits for them.
+	if a.s.frontsLeader() == a.s {
+		if err := a.s.awaitAcks(ctx, a.m.Mirror, a.st); err != nil {
 			return all, err
 		}
-		all.join(a.s.watchedAt(a.m.Mirror, a.st))
+		all.join(a.s.readTrackedWrites(a.m.Mirror, a.st))
 	}
-	there, err := a.tell(ctx, order{})
+	there, err := a.sendState(ctx, followRequest{})
 	all.join(there.Watched)
 	return all, err
 }
 
-// step runs one named step, and notes its duration.
-func (p *progress) step(ctx context.Context, name string, f func(context.Context) error) error {
-	p.note(func(r *switchover.Report) { r.Doing = name })
+// runStep runs f as the step called name. If f succeeds, runStep adds the step's duration to the report.
+func (p *attemptProgress) runStep(ctx context.Context, name string, f func(context.Context) error) error {
+	p.updateReport(func(r *switchover.Report) { r.Doing = name })
 	began := time.Now()
 	if err := f(ctx); err != nil {
 		return err
 	}
-	p.note(func(r *switchover.Report) {
+	p.updateReport(func(r *switchover.Report) {
 		r.Steps = append(r.Steps, switchover.Step{Name: name, Millis: time.Since(began).Milliseconds()})
 	})
 	return nil
 }
 
-func (p *progress) note(f func(*switchover.Report)) {
+func (p *attemptProgress) updateReport(f func(*switchover.Report)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f(&p.report)

@@ -81,7 +81,7 @@ func TestBackKeepsWhatWasWritten(t *testing.T) {
 
 		m, err := r.owner.Mirror(testMirror)
 		require.NoError(t, err)
-		require.ErrorContains(t, r.owner.leave(t.Context(), m, 1, []string{"another"}),
+		require.ErrorContains(t, r.owner.prepareFailback(t.Context(), m, 1, []string{"another"}),
 			"orders has records that the other cluster does not mirror")
 
 		require.Contains(t, r.other.switches(switchover.Request{Back: true, DiscardLocal: true}, switchover.Switched).Data,
@@ -104,7 +104,7 @@ func TestW6InstanceCutOff(t *testing.T) {
 
 		r.other.end()
 		require.NoError(t, r.owner.Writer.DeleteInstance(t.Context(), "other"))
-		r.eventually("it is forgotten", func() bool { return len(r.owner.awaited(testMirror, false)) == 1 })
+		r.eventually("it is forgotten", func() bool { return len(r.owner.awaitedAcks(testMirror, false)) == 1 })
 		r.owner.switches(switchover.Request{}, switchover.Switched)
 		r.other = r.start("other", false)
 		r.settled(epoch.SideDestination)
@@ -200,12 +200,12 @@ func TestW12CommandsLandLate(t *testing.T) {
 		r.other.onFence(hang)
 		require.Contains(t, r.owner.switches(switchover.Request{MaxPauseMillis: 300}, switchover.GivenUp).Why, "longer than 300ms")
 		r.other.onFence(nil)
-		stop := stopCommand(r.partition(), 2, time.Now())
+		stop := failoverCommand(r.partition(), 2, time.Now())
 		require.NoError(t, r.owner.Writer.PutCommands(t.Context(), stop))
 		r.eventually("a start follows the late stop", func() bool { return r.partition().Record.CommandSeq > stop.Seq })
 		r.settled(epoch.SideSource)
 
-		start := startCommand(r.partition(), 3, time.Now().Add(time.Hour))
+		start := failbackCommand(r.partition(), 3, time.Now().Add(time.Hour))
 		r.owner.switches(switchover.Request{}, switchover.Switched)
 		require.NoError(t, r.owner.Writer.PutCommands(t.Context(), start))
 		r.eventually("the late start is read", func() bool { return r.partition().Command.Seq == start.Seq })
@@ -332,7 +332,7 @@ func TestGrowth(t *testing.T) {
 		"a transaction hangs":   {ends.End{Log: 9, High: 9, Stable: 4}, ends.End{Log: 9, High: 9, Stable: 4}, 0, true, false},
 		"writer past the front": {ends.End{Log: 9, High: 9, Stable: 9}, ends.End{Log: 12, High: 11, Stable: 11}, 3, false, false},
 	} {
-		grown, markers, unreplicated := growth(ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.before}},
+		grown, markers, unreplicated := compareEnds(ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.before}},
 			ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.after}})
 		require.Equal(t, []any{c.grown, c.markers, c.unreplicated}, []any{grown[k], markers, len(unreplicated) > 0}, name)
 	}

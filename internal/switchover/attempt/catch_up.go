@@ -25,81 +25,96 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// stillTime is the least time for which a switch watches the source's ends for writers past the front. The stop runs meanwhile.
-const stillTime = 50 * time.Millisecond
+// minEndsWatch is the least time between two readings of the source's log ends, which a switch compares to detect producers that bypass the
+// fronts. The failover runs in the meantime.
+const minEndsWatch = 50 * time.Millisecond
 
-// arrived describes the cluster that clients are about to move to.
-type arrived struct {
-	Topics []string `json:"topics,omitempty"` // those that it has taken over
+// failoverResult describes the data on the cluster that a switch moves the clients to: the topics that have failed over, what may be
+// missing, and warnings. It goes into the switch's report.
+type failoverResult struct {
+	Topics []string `json:"topics,omitempty"` // the topics whose records the cluster has taken over
 	Data   string   `json:"data,omitempty"`
-	// Facts is Data without the assurance that nothing is missing. A peer of an earlier release doesn't send it.
+	// Facts is the text of Data without the assurance that nothing is missing. A second Lockstep of an earlier release doesn't send this
+	// field.
 	Facts    string              `json:"facts,omitempty"`
 	Writers  []switchover.Writer `json:"writers,omitempty"`
 	Warnings []string            `json:"warnings,omitempty"`
-	// Commands are those that these sentences name. A peer of an earlier release doesn't send them.
+	// Commands are the commands that the texts above mention. A second Lockstep of an earlier release doesn't send this field.
 	Commands problem.Commands `json:"commands,omitempty"`
-	// Instance has the arrival in its memory, so no other one can conclude it. A peer of an earlier release doesn't send it.
+	// Instance is the id of the instance that has the [switchFailover] in memory. No other instance can conclude that failover. A second
+	// Lockstep of an earlier release doesn't send this field.
 	Instance string `json:"instance,omitempty"`
 
-	raise        int32 // see epoch.Switch
+	raise        int32 // what the fronts must add to the leader epochs; see epoch.Switch
 	zeroLoss     *zeroloss.Report
 	zeroLossText string
 }
 
-// arrival prepares a mirror's destination for the clients of its source, whose requests wait because the switch is FENCED.
+// switchFailover is the part of a switch that completes the copy on the destination and fails it over. It runs in the state FENCED, while
+// the clients' requests wait.
 //
-// It gives each partition a stop, which is the command to fail over. The instance that mirrors the partition, its owner, obeys that. A
-// partition is complete if it has caught up, and its stop can wait until after the decision, the ledger write that moves the clients.
-type arrival struct {
-	arrived
-	s       *leader
+// It stores a failover command for each partition in the ledger, and the instance that mirrors the partition carries the command out. A
+// partition that has caught up with the source is called complete. A complete partition may fail over after the clients have moved.
+type switchFailover struct {
+	failoverResult
+	s       *switchLeader
 	m       *switchover.Mirror
 	st      ledger.Switch
 	force   bool
-	without without
+	skipped skippedPartitions
 
-	first    *finalEnds
-	still    ends.Cluster // the source's, once they stood still
-	here     *ask.Picture // the destination's topics, or nil if it did not list them
-	commands []ledger.Command
-	given    map[partkey.Key]ledger.ID // for each command, the id that the destination's topic had then
-	groups   *control.GroupReport
-	coverage *verdict.Coverage // of a lost source; nil if nothing measures it
+	endsReader *endsReader
+	finalEnds  ends.Cluster // the source's log ends, once they no longer change
+	destTopics *ask.Picture // the destination's topics, or nil if they could not be listed
+	commands   []ledger.Command
+	// commandTopicIDs has, for each partition with a failover command, the id that the destination's topic had when the command was given.
+	commandTopicIDs map[partkey.Key]ledger.ID
+	groups          *control.GroupReport
+	coverage        *verdict.Coverage // coverage shows which topics of a lost source were copied. It is nil if that is not measured.
 
-	drained  *completenote.Drained // nil unless stops are prepared
-	answers  completenote.Answers
-	complete []*ledger.Partition    // those that stop after the decision, as they were before it
-	quiet    map[string]*quietTopic // they do too, and are in no other field
+	// catchUpNote is the ledger note that lets the mirroring instances act on the failover commands that were stored in advance. It is nil
+	// if there are no such commands.
+	catchUpNote  *completenote.Drained
+	ownerReports completenote.Answers
+	// complete holds the partitions that fail over after the clients have moved, as those partitions were before the move.
+	complete []*ledger.Partition
+	// idle holds the topics that had caught up before the clients had to wait. These topics also fail over after the clients have moved,
+	// and appear in no other field.
+	idle map[string]*idleTopic
 
-	// A planned switch has these for its comparisons.
-	foretold  []string                            // see [order]
-	orphans   map[string]bool                     // see [leader.orphans]
-	oldest    map[partkey.Key]completeness.Oldest // as the mirror had compared them before the fence
-	last      ends.Cluster                        // the source's, just before the decision
-	moving    map[string][]*ledger.Partition      // by topic, as they were then
+	// A planned switch uses the following fields to compare the source with the copy.
+	warnedRecreated []string        // see [followRequest]
+	sourceDeleted   map[string]bool // see [switchLeader.topicsDeletedOnSource]
+	// oldest says whether each copy has the source's oldest records, according to the mirror's last comparison before the state FENCED.
+	oldest        map[partkey.Key]completeness.Oldest
+	recheckedEnds ends.Cluster // the source's log ends, read again just before the clients move
+	// moving holds, by topic, the partitions that move, as they were just before the clients moved.
+	moving    map[string][]*ledger.Partition
 	found     completeness.Result
-	concluded bool          // found is from after the decision
-	opened    time.Duration // how long after it the last busy partition took writes
+	concluded bool // found was computed after the clients moved
+	// writableAfter is the time from the clients' move until the last partition outside the idle topics accepted writes.
+	writableAfter time.Duration
 }
 
-// arrive mirrors up to the source's ends and no further. The partitions take no writes until the switch is pointed.
-func (s *leader) arrive(
+// completeCopy has the mirror copy up to the source's log ends and no further, and checks the result. The partitions accept no writes until
+// the switch is POINTED.
+func (s *switchLeader) completeCopy(
 	ctx context.Context,
 	m *switchover.Mirror,
 	st ledger.Switch,
-	o order,
-	first *finalEnds,
-	p *progress,
-) (*arrival, error) {
-	a := &arrival{
-		s:        s,
-		m:        m,
-		st:       st,
-		force:    o.Force || st.Lost,
-		foretold: o.Foretold,
-		first:    first,
-		without:  first.without,
-		given:    map[partkey.Key]ledger.ID{},
+	o followRequest,
+	first *endsReader,
+	p *attemptProgress,
+) (*switchFailover, error) {
+	a := &switchFailover{
+		s:               s,
+		m:               m,
+		st:              st,
+		force:           o.Force || st.Lost,
+		warnedRecreated: o.WarnedRecreated,
+		endsReader:      first,
+		skipped:         first.skipped,
+		commandTopicIDs: map[partkey.Key]ledger.ID{},
 	}
 	a.oldest = s.Copier().Oldest(m.Mirror)
 	for _, x := range []struct {
@@ -107,9 +122,9 @@ func (s *leader) arrive(
 		run         func(context.Context) error
 		needsSource bool
 	}{
-		{"ends", a.awaitStill, true},
+		{"ends", a.awaitFinalEnds, true},
 		{"catch up", a.catchUp, false},
-		{"stop", a.awaitStop, false},
+		{"stop", a.awaitFailover, false},
 		{"groups", a.checkGroups, false},
 		{"compare", a.compare, true},
 		{"configs", a.checkConfigs, false},
@@ -117,19 +132,19 @@ func (s *leader) arrive(
 		if st.Lost && x.needsSource {
 			continue
 		}
-		if err := p.step(ctx, x.name, x.run); err != nil {
+		if err := p.runStep(ctx, x.name, x.run); err != nil {
 			return a, err
 		}
 	}
 	a.judgeLoss(ctx)
-	if st.Lost && len(a.complete) == 0 { // only its stop says what a partition may have lost
+	if st.Lost && len(a.complete) == 0 { // a partition's possible loss is known only after its failover
 		a.describeLoss()
 	}
 	return a, nil
 }
 
-// unlessForced returns a cause as an error, or notes it as a warning if the switch is forced.
-func (a *arrived) unlessForced(force bool, cause problem.Text) error {
+// failUnlessForced returns cause as an error. If force is set, it adds cause to the warnings instead, and returns nil.
+func (a *failoverResult) failUnlessForced(force bool, cause problem.Text) error {
 	if !force {
 		return problem.Errorf("%s; --force goes on without that", cause)
 	}
@@ -137,67 +152,74 @@ func (a *arrived) unlessForced(force bool, cause problem.Text) error {
 	return nil
 }
 
-// takeStill keeps a reading of the source's ends, without the quiet topics and the echoes.
-func (a *arrival) takeStill(ctx context.Context, e ends.Cluster) error {
-	maps.DeleteFunc(a.quiet, func(name string, _ *quietTopic) bool { return !ends.Alike(a.first.survey.ends.Topics, e.Topics, name) })
-	a.still = a.withoutQuiet(e)
-	echoes, err := a.echoes(ctx, e.Topics)
-	maps.DeleteFunc(a.still.Of, func(k partkey.Key, _ *ends.End) bool { return echoes[k.Topic] })
+// setFinalEnds stores a reading of the source's log ends in a.finalEnds. It leaves out the idle topics, and the topics that the source
+// mirrors from this cluster.
+func (a *switchFailover) setFinalEnds(ctx context.Context, e ends.Cluster) error {
+	maps.DeleteFunc(a.idle, func(name string, _ *idleTopic) bool {
+		return !ends.Alike(a.endsReader.preFence.ends.Topics, e.Topics, name)
+	})
+	a.finalEnds = a.withoutIdle(e)
+	echoes, err := a.findMirroredBack(ctx, e.Topics)
+	maps.DeleteFunc(a.finalEnds.Of, func(k partkey.Key, _ *ends.End) bool { return echoes[k.Topic] })
 	return err
 }
 
-// awaitStill waits until the source's ends are final and can be fetched. Mostly the first reading shows that. A writer
-// that it misses is found after the stop, which must then be undone.
-func (a *arrival) awaitStill(ctx context.Context) error {
+// awaitFinalEnds waits until the source's log ends no longer change, and the mirror can fetch up to them. Usually the first reading is
+// enough. If awaitFinalEnds misses a producer that still writes, the producer is found after the failover, and the failover must then be
+// undone.
+func (a *switchFailover) awaitFinalEnds(ctx context.Context) error {
 	var listing sync.WaitGroup
 	defer listing.Wait()
-	if v := a.first.survey; v != nil && v.here != nil {
-		a.quiet = v.quiet
-		listing.Go(func() { a.here = v.destinationNow(ctx, a.m, a.first.stale) })
+	if v := a.endsReader.preFence; v != nil && v.destTopics != nil {
+		a.idle = v.idle
+		listing.Go(func() { a.destTopics = v.refreshDestTopics(ctx, a.m, a.endsReader.stale) })
 	} else {
-		listing.Go(func() { a.here = destinationTopics(ctx, a.m) })
+		listing.Go(func() { a.destTopics = destinationTopics(ctx, a.m) })
 	}
 
-	now, err := a.first.get(ctx)
+	now, err := a.endsReader.get(ctx)
 	if err == nil {
-		err = a.takeStill(ctx, now)
+		err = a.setFinalEnds(ctx, now)
 	}
-	if err != nil || !a.still.Unsettled() {
+	if err != nil || !a.finalEnds.Unsettled() {
 		return err
 	}
 
-	// Only the markers of transactions may still be written. They get a few rounds, which a writer would outlast.
-	for before, markerRounds := a.still, 3; ; before = a.still {
+	// Only transaction markers may still be written. The loop allows a few rounds for them. A producer that bypasses the fronts would still
+	// be writing after those rounds.
+	for before, markerRounds := a.finalEnds, 3; ; before = a.finalEnds {
 		if _, err := awaitMarkers(ctx, a.m.Source); err != nil {
 			return err
 		}
-		backoff.Sleep(ctx, stillTime-time.Since(before.At))
-		now, err = a.first.read(ctx)
+		backoff.Sleep(ctx, minEndsWatch-time.Since(before.At))
+		now, err = a.endsReader.read(ctx)
 		if err != nil {
-			return unreadEnds(err)
+			return endsError(err)
 		}
-		if err := a.takeStill(ctx, now); err != nil {
+		if err := a.setFinalEnds(ctx, now); err != nil {
 			return err
 		}
 
-		grown, markers, unreplicated := growth(before, a.still)
+		grown, markers, unreplicated := compareEnds(before, a.finalEnds)
 		switch {
 		case len(grown) > 0 && markers && markerRounds > 0:
-			markerRounds-- // Only logs with an open transaction have grown, perhaps by its marker (W13).
+			markerRounds-- // Only logs with an open transaction have grown, perhaps by the transaction's marker (W13).
 		case len(grown) > 0 && !a.force:
-			// The fronts pass nothing on, so somebody writes directly to the brokers. Those records would stay behind.
-			return a.pastTheFront(ctx, grown, before.At, a.still.At)
+			// The fronts forward no writes now, so a producer is writing directly to the brokers. Its records would remain only on the
+			// source.
+			return a.bypassError(ctx, grown, before.At, a.finalEnds.At)
 		case len(unreplicated) == 0:
-			return nil // The high watermarks have reached the earlier log ends, so the mirror can fetch up to those.
-		case !backoff.Sleep(ctx, stillTime):
+			return nil // The high watermarks have reached the log ends of the earlier reading, so the mirror can fetch all records.
+		case !backoff.Sleep(ctx, minEndsWatch):
 			return fmt.Errorf("the replicas of %s have not copied their leader's last records", switchover.Some(unreplicated))
 		}
 	}
 }
 
-// growth compares two readings. markers reports whether a transaction was open in each partition that has grown.
-// unreplicated are the partitions whose high watermark has not reached the earlier log end.
-func growth(before, after ends.Cluster) (grown map[partkey.Key]int64, markers bool, unreplicated []string) {
+// compareEnds compares two readings of the log ends. grown has the number of new offsets in each partition that has grown. markers is true
+// if each of those partitions had an open transaction. unreplicated lists the partitions whose high watermark has not reached the earlier
+// log end.
+func compareEnds(before, after ends.Cluster) (grown map[partkey.Key]int64, markers bool, unreplicated []string) {
 	grown = map[partkey.Key]int64{}
 	markers = true
 	for k, now := range after.Of {
@@ -217,8 +239,8 @@ func growth(before, after ends.Cluster) (grown map[partkey.Key]int64, markers bo
 	return grown, markers, unreplicated
 }
 
-func (a *arrival) pastTheFront(ctx context.Context, grown map[partkey.Key]int64, before, after time.Time) error {
-	a.Writers = writers(ctx, a.m.Source, grown, before, after)
+func (a *switchFailover) bypassError(ctx context.Context, grown map[partkey.Key]int64, before, after time.Time) error {
+	a.Writers = describeWriters(ctx, a.m.Source, grown, before, after)
 	var topics []string
 	for _, w := range a.Writers {
 		topics = append(topics, w.Topic)
@@ -227,60 +249,61 @@ func (a *arrival) pastTheFront(ctx context.Context, grown map[partkey.Key]int64,
 		"give that producer the front's address, or leave its records behind with --force", switchover.Some(topics))
 }
 
-// catchUp gives the stop commands, and waits until the owners have reached the source's ends.
-func (a *arrival) catchUp(ctx context.Context) error {
+// catchUp stores the failover commands, and waits until the mirror has copied each partition up to the source's log end.
+func (a *switchFailover) catchUp(ctx context.Context) error {
 	if !a.st.Lost {
-		if err := a.carryTopics(ctx); err != nil {
+		if err := a.syncTopicChanges(ctx); err != nil {
 			return err
 		}
 	}
-	at, err := a.drain(ctx)
+	at, err := a.activatePrepared(ctx)
 	if err == nil {
-		err = a.command(ctx, at, a.st.Lost && a.drained != nil)
+		err = a.putFailoverCommands(ctx, at, a.st.Lost && a.catchUpNote != nil)
 	}
 	if err != nil {
 		return err
 	}
-	return a.await(ctx, "has not caught up", func() *ledger.Partition { return nil }, func(p *ledger.Partition, obeyed bool) bool {
-		return obeyed || a.reached(p)
+	return a.awaitPartitions(ctx, "has not caught up", func() *ledger.Partition { return nil }, func(p *ledger.Partition, obeyed bool) bool {
+		return obeyed || a.reachedEnd(p)
 	})
 }
 
-// reached reports whether a partition is known to have all that the source has. A clean one obeys only with the end of its stop.
-// This merely tells the steps apart, because the next one waits for the stop.
-func (a *arrival) reached(p *ledger.Partition) bool {
-	end := a.still.Of[keyOf(p)]
+// reachedEnd reports whether a partition is known to be copied up to the source's high watermark. This test is needed because a partition
+// with a clean failover acknowledges its command only when the failover has ended. The result only decides when the step "catch up" ends,
+// because the next step waits for the failover anyway.
+func (a *switchFailover) reachedEnd(p *ledger.Partition) bool {
+	end := a.finalEnds.Of[keyOf(p)]
 	if s, owned := p.Live.Status(); owned && end != nil && s.Position >= end.High {
 		return true
 	}
 	return end != nil && p.Checkpoint != nil && p.Checkpoint.Position >= end.High
 }
 
-// command gives a stop command to each partition that needs one and has none of this attempt, that is, of this try of the switch.
+// putFailoverCommands stores a failover command for each partition that needs one and has no command from this attempt yet.
 //
-// A command's mark is the Seq of the switch state in which it was given, and 0 for an operator's failover. Partitions with marks up to
-// a.st.Keep may hold records that the source lacks, so only an operator may have them mirrored again.
-func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) error {
+// Each command carries the sequence number (Seq) of the switch state in which it was given. An operator's failover has the number 0.
+// Partitions with numbers up to a.st.Keep may hold records that the source lacks, so only an operator may fail them back.
+func (a *switchFailover) putFailoverCommands(ctx context.Context, now time.Time, prepared bool) error {
 	before := len(a.commands)
-	// Even a source that counts as lost is asked once, because every record that it still gives is saved.
+	// The mirror tries to fetch once even from a source that is declared lost, because every record that the source still returns is saved.
 	catchUp := ledger.AllSupportMoves(a.s.View.Instances(), now)
-	for _, p := range a.partitions() {
-		if _, given := a.given[keyOf(p)]; given {
+	for _, p := range a.busyPartitions() {
+		if _, given := a.commandTopicIDs[keyOf(p)]; given {
 			continue
 		}
 		if p.Desired() == epoch.StateStopped && p.Mark() <= a.st.Keep {
-			// Clients may have written here after an earlier failover. With this attempt's mark, the partition would be mirrored
-			// again if the attempt is given up, which would cut their records.
+			// Clients may have written to this partition after an earlier failover. If the partition got a command from this attempt,
+			// giving the attempt up would restart mirroring, and that would truncate the clients' records.
 			continue
 		}
 
-		c := stopCommand(p, a.st.Seq, now)
-		c.CatchUp = catchUp && !a.without.has(keyOf(p))
+		c := failoverCommand(p, a.st.Seq, now)
+		c.CatchUp = catchUp && !a.skipped.has(keyOf(p))
 		if prepared && c.CatchUp && preparable(p) {
 			c.By = ledger.PreparedOrigin(a.st.Seq, true)
 		}
 		a.commands = append(a.commands, c)
-		a.given[keyOf(p)] = p.Record.TopicID
+		a.commandTopicIDs[keyOf(p)] = p.Record.TopicID
 	}
 
 	if err := a.s.Writer.PutCommands(ctx, a.commands[before:]...); err != nil {
@@ -289,32 +312,33 @@ func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) err
 	return nil
 }
 
-// awaitStop waits until each partition is STOPPED, or is complete and may stop after the decision.
-func (a *arrival) awaitStop(ctx context.Context) error {
-	if a.st.Lost { // a sync may have been adding partitions, and no comparison with the source will find them
-		if err := a.command(ctx, time.Now(), false); err != nil {
+// awaitFailover waits until each partition is STOPPED, or has caught up and may fail over after the clients have moved.
+func (a *switchFailover) awaitFailover(ctx context.Context) error {
+	if a.st.Lost { // The mirror may have added partitions meanwhile. With the source lost, no later comparison would find them.
+		if err := a.putFailoverCommands(ctx, time.Now(), false); err != nil {
 			return err
 		}
 	}
 
-	// One broken partition must not keep the clients of all others on a lost source.
-	err := a.await(ctx, "has not failed over", a.unanswered, func(p *ledger.Partition, obeyed bool) bool {
+	// One broken partition must not keep the clients of all other partitions on a lost source.
+	err := a.awaitPartitions(ctx, "has not failed over", a.firstUnreported, func(p *ledger.Partition, obeyed bool) bool {
 		failed := obeyed && p.Record.State == epoch.StateFailed
 		if failed && a.force && !a.st.Lost {
-			a.goWithout(keyOf(p))
+			a.skipPartition(keyOf(p))
 		}
 		if obeyed && p.Stopped() {
 			return true
 		}
-		return failed && a.force // A forced switch does not wait for a partition whose stop has failed.
+		return failed && a.force // A forced switch does not wait for a partition whose failover has failed.
 	})
-	a.complete = slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool { return !a.isComplete(p) })
+	a.complete = slices.DeleteFunc(a.busyPartitions(), func(p *ledger.Partition) bool { return !a.isComplete(p) })
 	return err
 }
 
-// await waits until each partition is complete or done, and other names no further partition to wait for. obeyed says that the
-// partition's ledger entry has acknowledged the stop command.
-func (a *arrival) await(
+// awaitPartitions waits until each partition that has a failover command is complete or satisfies done. It also waits until other, which
+// returns a further partition to wait for, returns nil. The argument obeyed of done is true if the partition's state in the ledger
+// acknowledges the failover command.
+func (a *switchFailover) awaitPartitions(
 	ctx context.Context,
 	what string,
 	other func() *ledger.Partition,
@@ -326,19 +350,19 @@ func (a *arrival) await(
 	var left []ledger.Command
 	var silent *ledger.Partition
 	view.Until(ctx, func() bool {
-		a.readAnswers()
-		silent = other() // it may add commands
+		a.readOwnerReports()
+		silent = other() // this call may append to a.commands
 		for left = a.commands[passed:]; len(left) > 0; left, passed = left[1:], passed+1 {
 			switch p := view.Partition(left[0].Topic, left[0].Partition); {
-			case !a.awaits(p):
+			case !a.waitsFor(p):
 			case p.Record == nil:
-				return false // Its entries in the ledger can't be read or trusted, so nothing shows how far it has come.
-			case !a.given[keyOf(p)].IsZero() && a.given[keyOf(p)] != p.Record.TopicID:
-				// The destination's topic has been created again, and the command went with the earlier copy.
+				return false // The partition's state in the ledger can't be read or trusted, so its progress is unknown.
+			case !a.commandTopicIDs[keyOf(p)].IsZero() && a.commandTopicIDs[keyOf(p)] != p.Record.TopicID:
+				// The destination's topic has been created again. The failover command applied only to the earlier topic.
 				anew = true
 				return true
 			case !a.isComplete(p) && !done(p, p.Record.CommandSeq >= left[0].Seq):
-				return false // The partition is neither complete nor done, so the wait goes on.
+				return false // The partition is neither complete nor done, so keep waiting.
 			}
 		}
 		return silent == nil
@@ -346,56 +370,58 @@ func (a *arrival) await(
 
 	switch {
 	case len(left) == 0 && silent != nil:
-		return a.s.heldUp(a.m.Mirror, keyOf(silent), what)
+		return a.s.stalledError(a.m.Mirror, keyOf(silent), what)
 	case len(left) == 0:
 		return nil
 	case anew:
 		return fmt.Errorf("the copy of topic %s has begun anew meanwhile: switch again when it has caught up", left[0].Topic)
 	}
-	return a.s.heldUp(a.m.Mirror, partkey.Of(left[0].Topic, left[0].Partition), what)
+	return a.s.stalledError(a.m.Mirror, partkey.Of(left[0].Topic, left[0].Partition), what)
 }
 
-// awaits reports whether the attempt waits for a partition, which may be nil.
-func (a *arrival) awaits(p *ledger.Partition) bool {
+// waitsFor reports whether the switch must wait for the partition p. p may be nil.
+func (a *switchFailover) waitsFor(p *ledger.Partition) bool {
 	switch {
 	case p == nil:
-		return false // The ledger no longer has the partition, so nobody will obey its command.
-	case a.without.has(keyOf(p)):
-		return false // A forced switch goes on without it.
+		return false // The ledger no longer has the partition, so no instance will carry out its failover command.
+	case a.skipped.has(keyOf(p)):
+		return false // A forced switch skips this partition.
 	case a.st.Lost && p.Record != nil && !p.Record.Begun():
-		return false // The destination doesn't have its topic yet. With the source lost, it may never get it, or obey the stop.
+		// The topic doesn't exist on the destination yet. With the source lost, the topic may never be created, and the partition may never
+		// fail over.
+		return false
 	}
 	return true
 }
 
-// taken returns the partitions that this attempt has stopped.
-func (a *arrival) taken() []*ledger.Partition {
-	return slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool {
+// failedOver returns the partitions that this attempt has failed over.
+func (a *switchFailover) failedOver() []*ledger.Partition {
+	return slices.DeleteFunc(a.busyPartitions(), func(p *ledger.Partition) bool {
 		switch {
 		case p.Mark() != a.st.Seq || !p.Stopped():
-			return true // It is left out, because it is not STOPPED by a command of this attempt.
+			return true // Omit the partition, because this attempt has not failed it over.
 		case p.Record.Left == nil:
-			// Left says where the copy ended. A partition without it was stopped before its log was aligned with the source's. It is left
-			// out, because it is no copy of that.
+			// Left holds the offset and epoch at which the copy ended. If Left is nil, the partition was failed over before its log was
+			// aligned with the source's log. Omit the partition, because it is not a copy of the source's log.
 			return true
 		}
-		return a.without.has(keyOf(p)) // It is left out if a forced switch goes on without it.
+		return a.skipped.has(keyOf(p)) // Omit the partition if a forced switch skips it.
 	})
 }
 
-// checkGroups reads the result of the groups' last sync, which the stop has run.
-func (a *arrival) checkGroups(ctx context.Context) error {
-	exists := func(p *ledger.Partition) bool { return a.st.Lost || a.still.Of[keyOf(p)] != nil }
+// checkGroups checks the result of the last copy of the groups' offsets, which the failover has made.
+func (a *switchFailover) checkGroups(ctx context.Context) error {
+	exists := func(p *ledger.Partition) bool { return a.st.Lost || a.finalEnds.Of[keyOf(p)] != nil }
 	switch {
 	case a.m.Group == nil:
-		return nil // The mirror leaves groups alone.
-	case !a.stopsLater() && !slices.ContainsFunc(a.taken(), exists):
-		// No partition stops after the decision, and none that has stopped exists on the source. So no group offsets were to be copied,
-		// as when a wave only reads, or the source has deleted its topics.
+		return nil // The mirror doesn't copy groups.
+	case !a.failsOverLater() && !slices.ContainsFunc(a.failedOver(), exists):
+		// No partition fails over after the clients have moved, and none of the failed-over partitions exists on the source. So there were
+		// no group offsets to copy. This happens when a wave's clients only read, or when the source has deleted the topics.
 		return nil
 	}
 
-	a.groups = a.s.Control.GroupsAtStop(ctx, a.taken(), a.answers.Groups()...)
+	a.groups = a.s.Control.GroupsAtStop(ctx, a.failedOver(), a.ownerReports.Groups()...)
 	behind := map[string]bool{}
 	apart := map[string]bool{}
 	skips := map[string]int64{}
@@ -406,7 +432,8 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 		}
 		name := fmt.Sprintf("%s (%s)", switchover.Quote(o.Group), control.GroupStateText(o.State))
 		switch o.State {
-		case control.GroupMovedHere, control.GroupGarbled, control.GroupShare: // no later attempt would do better, and the gates have named them
+		case control.GroupMovedHere, control.GroupGarbled, control.GroupShare:
+			// a retry would not help these groups, and the gates have reported them
 			apart[name] = true
 		default:
 			behind[name] = true
@@ -421,19 +448,22 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 			"the offsets of group "+switchover.Some(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
 	}
 
-	// A group without its last offsets would read records again on the destination.
+	// A group whose last offsets were not copied would read some records a second time on the destination.
 	switch {
 	case len(behind) > 0:
-		return a.unlessForced(a.force, problem.Say("the last offsets of group %s were not carried over, as %s shows",
+		return a.failUnlessForced(a.force, problem.Say("the last offsets of group %s were not carried over, as %s shows",
 			switchover.Some(slices.Sorted(maps.Keys(behind))), problem.Run("describe --groups")))
 	case !a.st.Lost && (!a.groups.Asked || a.groups.Unlisted > 0):
-		return a.unlessForced(a.force, problem.Say("the last offsets of some groups are not known"))
+		return a.failUnlessForced(a.force, problem.Say("the last offsets of some groups are not known"))
 	}
 	return ctx.Err()
 }
 
-// skipWarning names the groups that stand ahead here, by the number of records that each would skip. cluster is this one's name, if
-// it has one. The command needs that, because at two sites it would act on the cluster that the clients have left.
+// skipWarning returns the warning about groups whose committed offsets on this cluster are ahead of their offsets on the source. skips has
+// the number of records that each group would skip.
+//
+// cluster is this cluster's name, or "". The suggested command needs the name, because with two sites the command would otherwise act on
+// the cluster that the clients have left.
 func skipWarning(mirror, cluster string, skips map[string]int64) problem.Text {
 	groups := slices.Sorted(maps.Keys(skips))
 	records := int64(0)
@@ -450,32 +480,32 @@ func skipWarning(mirror, cluster string, skips map[string]int64) problem.Text {
 		switchover.Some(names), groupreport.WouldSkip(records), rewind)
 }
 
-// takenOrComplete returns the partitions that will take the clients' writes.
-func (a *arrival) takenOrComplete() []*ledger.Partition {
-	all := a.taken()
+// failedOverOrComplete returns the partitions that will accept the clients' writes.
+func (a *switchFailover) failedOverOrComplete() []*ledger.Partition {
+	all := a.failedOver()
 	stopped := map[partkey.Key]bool{}
 	for _, p := range all {
 		stopped[keyOf(p)] = true
 	}
 	for _, p := range a.complete {
-		if !stopped[keyOf(p)] { // a new owner may have stopped it since
+		if !stopped[keyOf(p)] { // another instance may have taken the partition over and failed it over meanwhile
 			all = append(all, p)
 		}
 	}
 	return all
 }
 
-// checkConfigs reads what the stop has done about the source's last configs and ACLs. Then it waits for the topics that
-// are STOPPED as a whole to lose the configs that mirroring needed, which has been under way since.
-func (a *arrival) checkConfigs(ctx context.Context) error {
-	parts := a.taken()
+// checkConfigs checks whether the failover has copied the source's latest configs and ACLs. Then it waits until the config overrides that
+// mirroring needed are removed from each topic whose partitions are all STOPPED. That removal began with the failover.
+func (a *switchFailover) checkConfigs(ctx context.Context) error {
+	parts := a.failedOver()
 	if !a.st.Lost {
-		moved := a.takenOrComplete()
-		for _, t := range a.quiet {
+		moved := a.failedOverOrComplete()
+		for _, t := range a.idle {
 			moved = append(moved, t.parts[0])
 		}
 		for _, text := range confignote.SyncWarnings(a.s.View, moved) {
-			if err := a.unlessForced(a.force, problem.Text{Words: text}); err != nil {
+			if err := a.failUnlessForced(a.force, problem.Text{Words: text}); err != nil {
 				return err
 			}
 		}

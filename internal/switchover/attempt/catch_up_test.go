@@ -20,9 +20,9 @@ func TestAnAbortWithdrawsThePeersAssurance(t *testing.T) {
 		`{"data": "All is here. Nothing is missing.", "facts": "All is here."}`: "All is here. " + aborted,
 		`{"data": "An earlier release. Nothing is missing."}`:                   aborted,
 	} {
-		var got arrived
+		var got failoverResult
 		require.NoError(t, json.Unmarshal([]byte(answer), &got))
-		handover{aborted: []string{"t"}}.tell(&got)
+		txnHandover{aborted: []string{"t"}}.addTo(&got)
 		require.Equal(t, want, got.Data)
 	}
 }
@@ -32,14 +32,14 @@ func TestW34ANoteWithoutItsCheckpointProvesNothing(t *testing.T) {
 		Topic: testTopic, Record: &ledger.PartitionState{State: epoch.StateMirroring}, Checkpoint: &ledger.Checkpoint{Position: 6},
 		Command: &ledger.Command{Seq: 1, Desired: epoch.StateStopped, By: ledger.PreparedOrigin(2, false)},
 	}
-	a := &arrival{
-		still:   ends.Cluster{Of: map[partkey.Key]*ends.End{keyOf(p): {Log: 7}}},
-		answers: completenote.Answers{{Homes: []int32{p.LedgerPartition}}},
+	a := &switchFailover{
+		finalEnds:    ends.Cluster{Of: map[partkey.Key]*ends.End{keyOf(p): {Log: 7}}},
+		ownerReports: completenote.Answers{{Homes: []int32{p.LedgerPartition}}},
 	}
 	a.st.Seq = 2
 	require.False(t, a.isComplete(p))
 	p.Checkpoint.Position = 7
 	require.True(t, a.isComplete(p))
-	a.answers[0].Except = map[string][]int32{testTopic: {0}}
+	a.ownerReports[0].Except = map[string][]int32{testTopic: {0}}
 	require.False(t, a.isComplete(p))
 }

@@ -18,22 +18,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// checkLimit bounds a whole check.
+// checkLimit is the time limit of a whole check before a switch.
 const checkLimit = 15 * time.Second
 
-// plan is a check together with the way that it has chosen.
-type plan struct {
+// switchPlan is the result of the checks before a switch, together with the switch states that were checked and the chosen way of reaching
+// the other cluster. A switch starts from this plan.
+type switchPlan struct {
 	m      *switchover.Mirror
 	st     ledger.Switch // the state that was checked
-	states sites.States  // it, and that of the other ledger
-	other  otherSide
+	states sites.States  // the states in both clusters' ledgers, including st
+	other  otherCluster
 	check  *switchover.Check
 	// forecast is nil unless the running groups were examined.
 	forecast *seating.Forecast
 }
 
-// check says whether a switch would work now. It changes nothing that a client could notice.
-func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error) {
+// check reports whether a switch would work now. It changes nothing that a client could notice.
+func (s *switchLeader) check(ctx context.Context, r request) (*switchover.Check, error) {
 	if r.Lost && r.To != s.Cluster {
 		return nil, badRequest("nothing can be checked without the destination", "leave out --check")
 	}
@@ -41,44 +42,44 @@ func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error
 	of := s.Mirrors()[r.Mirror]
 	m, err := s.Mirror(r.Mirror)
 	if err == nil {
-		m, err = s.thrifty(m)
+		m, err = s.withSharedSource(m)
 	}
 	if err != nil {
 		return nil, err
 	}
 	m = new(*m)
-	m.Regular = r.regular
-	p := s.plan(ctx, r, m)
-	doubt(p.check)
-	s.noteSkipping(ctx, p)
+	m.Regular = r.periodic
+	p := s.makePlan(ctx, r, m)
+	rejectLongPause(p.check)
+	s.storeSkippingGroups(ctx, p)
 
-	// The check is kept for `lockstep status` only if it tells whether a plain switch would work. So it must have run to its end, without
-	// options, and towards the cluster that lacks the clients.
+	// `lockstep status` shows whether a switch without options would work. So the result is cached only if the check ran to its end, had no
+	// options, and was for a switch to the cluster that the clients are not using.
 	withoutOptions := !r.Lost && !r.DiscardLocal && r.MaxPause == switchover.DefaultMaxPause
-	if ctx.Err() == nil && withoutOptions && r.To == s.away(p.st) {
+	if ctx.Err() == nil && withoutOptions && r.To == s.clusterWithoutClients(p.st) {
 		s.mu.Lock()
-		s.checks[r.Mirror] = checked{*p.check, p.st.Seq + around, of}
+		s.checks[r.Mirror] = cachedCheck{*p.check, p.st.Seq + around, of}
 		s.mu.Unlock()
 	}
 	return p.check, nil
 }
 
-// away returns the cluster that lacks the clients by a state of this ledger.
-func (s *leader) away(st ledger.Switch) sites.Cluster {
+// clusterWithoutClients returns the cluster that the clients are not using, according to the state st from this cluster's ledger.
+func (s *switchLeader) clusterWithoutClients(st ledger.Switch) sites.Cluster {
 	if st.Side == epoch.SideSource {
 		return s.Cluster
 	}
 	return s.Cluster.Other()
 }
 
-func (s *leader) plan(ctx context.Context, r request, m *switchover.Mirror) *plan {
+func (s *switchLeader) makePlan(ctx context.Context, r request, m *switchover.Mirror) *switchPlan {
 	ctx, cancel := transit.WithTimeout(ctx, checkLimit)
 	defer cancel()
 	m = s.Apart(m)
-	p := &plan{m: m, st: s.State(r.Mirror), states: s.States(r.Mirror), other: s.otherSide(m)}
+	p := &switchPlan{m: m, st: s.State(r.Mirror), states: s.States(r.Mirror), other: s.otherCluster(m)}
 	p.states[s.Cluster] = p.st.Switch
 	gates := []switchover.Gate{s.stateGate(r)}
-	if left := s.WavesLeft(r.Move); r.unnamed && len(left) > 0 {
+	if left := s.WavesLeft(r.Move); r.allClients && len(left) > 0 {
 		cause, remedy := s.Remain(left)
 		gates[0] = switchover.Never("waves", cause,
 			problem.Say("%s; %s moves only the clients of no wave", remedy, s.Towards(r.Mirror, r.To)))
@@ -97,22 +98,23 @@ func (s *leader) plan(ctx context.Context, r request, m *switchover.Mirror) *pla
 			gates = append(gates, switchover.Gained(m.Gains())...)
 		}
 	default:
-		found := s.examine(ctx, r, p) // they take seconds, in which an instance may come or go
-		gates = append(append(gates, s.frontGate(r, p.st), s.instancesNow(r.Mirror)), found...)
+		// These gates take seconds, and an instance may start or end meanwhile. So the instances are checked afterwards.
+		found := s.runClusterGates(ctx, r, p)
+		gates = append(append(gates, s.frontGate(r, p.st), s.plannedInstancesGate(r.Mirror)), found...)
 	}
-	p.check = s.judge(r, m, p.st, gates)
+	p.check = s.summariseGates(r, m, p.st, gates)
 	return p
 }
 
-// examine runs the gates that ask the clusters.
-func (s *leader) examine(ctx context.Context, r request, p *plan) []switchover.Gate {
+// runClusterGates runs the gates that send requests to the clusters.
+func (s *switchLeader) runClusterGates(ctx context.Context, r request, p *switchPlan) []switchover.Gate {
 	looking, stop := context.WithCancel(ctx)
 	defer stop()
 	var writers []switchover.Gate
 	var wg sync.WaitGroup
 	wg.Go(func() { writers = s.writersGate(looking, r, p.m, p.st) })
 	gates := append(s.Gates(r.Move, p.m), p.other.gates(ctx, r, p)...)
-	if switchover.Obstacle(gates, true) != nil { // a cluster may be away, and one gate says that
+	if switchover.Obstacle(gates, true) != nil { // a cluster may be unreachable, and one gate is enough to report that
 		stop()
 		wg.Wait()
 		return gates
@@ -121,11 +123,12 @@ func (s *leader) examine(ctx context.Context, r request, p *plan) []switchover.G
 	return append(gates, writers...)
 }
 
-// judge needs m only if no gate says no.
-func (s *leader) judge(r request, m *switchover.Mirror, st ledger.Switch, gates []switchover.Gate) *switchover.Check {
+// summariseGates combines the gates' results into the result of the whole check. m may be nil if a gate refuses the switch.
+func (s *switchLeader) summariseGates(r request, m *switchover.Mirror, st ledger.Switch, gates []switchover.Gate) *switchover.Check {
 	c := &switchover.Check{Mirror: r.Mirror, State: st.State(), Back: r.To != s.Cluster, Way: s.Way(), At: time.Now().UTC(), Gates: gates}
 	for i := range gates {
-		// The other parts of a pause are rounded up, so only a backlog at its measured rate is certain not to fit.
+		// Refuse the switch if copying the backlog at its measured rate takes longer than --max-pause. The other parts of the estimated
+		// pause are rounded up, so they can't prove that the pause would be too long.
 		if g := &gates[i]; g.Level == switchover.Warning && g.BytesPerSecond > 0 && millis(g.CatchUpMillis) > r.MaxPause {
 			g.Level = switchover.No
 			g.Text = fmt.Sprintf("catching up takes longer than %v (--max-pause): %s", r.MaxPause, g.Text)
@@ -139,20 +142,20 @@ func (s *leader) judge(r request, m *switchover.Mirror, st ledger.Switch, gates 
 		return c
 	}
 	e := s.estimate(m, gates)
-	c.Verdict = switchover.Yes(s.called(r.To), gates) + " " + e.String()
+	c.Verdict = switchover.Yes(s.clusterPhrase(r.To), gates) + " " + e.String()
 	c.Ready = true
 	c.PauseMillis = e.pause.Milliseconds()
 	c.Waits = e.Waits
 	if e.pause > r.MaxPause && !r.Lost {
 		c.Gates = append(c.Gates,
-			switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.shut(), r.MaxPause),
+			switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.pauseText(), r.MaxPause),
 				cmp.Or(longerPause(e.pause), "make the backlog or the mirror smaller, because no pause may be that long")))
 	}
 	return c
 }
 
-// called names a cluster in a sentence.
-func (s *leader) called(c sites.Cluster) string {
+// clusterPhrase returns the words that refer to a cluster in a message, such as "cluster primary".
+func (s *switchLeader) clusterPhrase(c sites.Cluster) string {
 	if s.Names[c] == "" {
 		return "the " + s.Name(c)
 	}
@@ -161,9 +164,9 @@ func (s *leader) called(c sites.Cluster) string {
 
 const pauseGate = "pause"
 
-// doubt takes back a yes whose estimate exceeds --max-pause. The switch itself may still be tried, because it costs no more
-// than that pause, and only a switch corrects an estimate that is too high.
-func doubt(c *switchover.Check) {
+// rejectLongPause changes a check's result to "not ready" if the estimated pause exceeds --max-pause. The operator may still try the switch
+// itself. A try delays the clients by at most --max-pause, and only a real switch corrects an estimate that is too high.
+func rejectLongPause(c *switchover.Check) {
 	for i := range c.Gates {
 		if g := &c.Gates[i]; g.Name == pauseGate {
 			g.Level = switchover.No
@@ -175,7 +178,8 @@ func doubt(c *switchover.Check) {
 	}
 }
 
-// longerPause suggests a --max-pause with some room. It is empty if none that is allowed would do.
+// longerPause returns advice to use a --max-pause that exceeds needed by a margin. It returns "" if even the longest allowed pause is too
+// short.
 func longerPause(needed time.Duration) string {
 	if needed >= longestPause {
 		return ""
@@ -183,11 +187,11 @@ func longerPause(needed time.Duration) string {
 	return fmt.Sprintf("add --max-pause %v if your clients can wait that long", min(2*needed, longestPause).Round(time.Second))
 }
 
-// stateGate says whether the ledgers allow an attempt, which is one try of a switch. here and there are the switch's states in this
-// cluster's ledger and in the other one's. A state is settled while no attempt is under way.
-func (s *leader) stateGate(r request) switchover.Gate {
+// stateGate checks whether the switch states in the two clusters' ledgers allow a new switch. The variable here is the state in this
+// cluster's ledger, and there is the state in the other cluster's ledger. A state is settled while no switch is under way.
+func (s *switchLeader) stateGate(r request) switchover.Gate {
 	const name = "state"
-	other := s.otherSide(nil)
+	other := s.otherCluster(nil)
 	states := s.States(r.Mirror)
 	here := s.Stored(r.Mirror, s.Cluster)
 	there := s.Stored(r.Mirror, s.Cluster.Other())
@@ -195,37 +199,37 @@ func (s *leader) stateGate(r request) switchover.Gate {
 	lost := problem.Run("switch --to", s.Name(r.To), "--lost")
 	switch {
 	case !s.View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of "+s.called(s.Cluster),
+		return switchover.Never(name, "this instance can't read the ledger of "+s.clusterPhrase(s.Cluster),
 			problem.Say("look at %s", problem.Run("status")))
 	case here.Err != nil || (there.Err != nil && !r.Lost):
-		// A state can't be decoded. A switch from a lost cluster needs only this ledger's state, and a planned one needs both.
+		// A state can't be decoded. A switch from a lost cluster needs only this ledger's state, while a planned switch needs both states.
 		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(),
 			problem.Say("run the release that wrote it; %s shows the releases", problem.Run("instances")))
-	case r.Lost && (here.Leader != "" || other.claims(r.Mirror)):
-		return switchover.Gate{Name: name, Level: switchover.OK, Text: s.called(r.To) + " answers"}
+	case r.Lost && (here.Leader != "" || other.needsLostSwitch(r.Mirror)):
+		return switchover.Gate{Name: name, Level: switchover.OK, Text: s.clusterPhrase(r.To) + " answers"}
 	case !ordered:
 		return switchover.Never(name, "both clusters take writes, because "+string(sites.Disputed),
 			problem.Say("if %s is to keep the clients, run %s", s.Name(r.To), lost))
 	case states.Says(later) == r.To && here.Settled():
-		return switchover.Never(name, "the clients are on "+s.called(r.To)+" already",
+		return switchover.Never(name, "the clients are on "+s.clusterPhrase(r.To)+" already",
 			problem.Say("%s moves them", s.Towards(r.Mirror, r.To.Other())))
-	case !s.obeyed().View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of "+s.called(r.To.Other()),
+	case !s.frontsLeader().View.Fresh():
+		return switchover.Never(name, "this instance can't read the ledger of "+s.clusterPhrase(r.To.Other()),
 			problem.Say("if that cluster is lost, run %s", lost))
 	case (!here.Settled() && !s.Foreign(here)) || !there.Settled():
-		// One of the ledgers has an attempt under way. If a separate installation leads it (Foreign), other.obstacle refuses the switch
-		// below instead, and says where to run the command.
+		// One of the ledgers shows a switch under way. This case excludes a switch that a separate installation leads (Foreign). For such a
+		// switch, other.stateObstacle refuses below, with a message that says where to run the command.
 		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)),
 			"wait for its end, which its --max-pause bounds")
 	}
-	return *cmp.Or(other.obstacle(r.Mirror), &switchover.Gate{
+	return *cmp.Or(other.stateObstacle(r.Mirror), &switchover.Gate{
 		Name:  name,
 		Level: switchover.OK,
-		Text:  "the clients are on " + s.called(r.To.Other()),
+		Text:  "the clients are on " + s.clusterPhrase(r.To.Other()),
 	})
 }
 
-func (s *leader) frontGate(r request, st ledger.Switch) switchover.Gate {
+func (s *switchLeader) frontGate(r request, st ledger.Switch) switchover.Gate {
 	if n := len(s.Fronts(r.Mirror)); n > 0 {
 		return switchover.Gate{Name: "front", Level: switchover.OK, Text: "the front runs on " + plural.Of(n, "instance")}
 	}
@@ -242,31 +246,33 @@ func (s *leader) frontGate(r request, st ledger.Switch) switchover.Gate {
 	return g
 }
 
-// staysThere is the gate of a failover from a source that is silent. remedy says how to get its last records.
-func staysThere(remedy problem.Text) switchover.Gate {
+// lostSourceGate returns the warning for a switch with --lost whose source doesn't respond. remedy says how to recover the source's last
+// records.
+func lostSourceGate(remedy problem.Text) switchover.Gate {
 	return switchover.Warn("source", "records that are not mirrored yet stay on the source", remedy)
 }
 
-// stillAnswers only warns, because a single broker may answer for a cluster that is useless. moves says that clients would leave it.
-func stillAnswers(mirror string, moves bool) switchover.Gate {
+// reachableSourceGate returns the warning for a switch with --lost whose source still responds. It doesn't refuse the switch, because a
+// single broker may respond although the cluster is unusable. clientsMove is true if clients would leave the source.
+func reachableSourceGate(mirror string, clientsMove bool) switchover.Gate {
 	g := switchover.Warn("source", "the source still answers", problem.Say("%s switches without a loss", switchover.Command(mirror)))
-	g.Answers = moves
+	g.Answers = clientsMove
 	return g
 }
 
-// passLimit is how long a request waits for gates that open by themselves. It is short, because the verb can't be
-// interrupted meanwhile. The verb repeats the request instead.
-const passLimit = 3 * time.Second
+// transientGateWait is how long a request waits for gates whose objection will clear without the operator's help. The wait is short,
+// because the command line can't be interrupted during the request. The command line repeats the request instead.
+const transientGateWait = 3 * time.Second
 
-// planToArm is plan, but waits a moment for gates that open by themselves. A check that has said yes may be followed by
-// such a state, as when the mirror begins to follow the other cluster after a switch.
-func (s *leader) planToArm(ctx context.Context, r request) (*plan, error) {
+// planToArm is like makePlan, but waits briefly for gates whose objection will clear without the operator's help. Such an objection can
+// arise even after a successful check, for example while the mirror begins to copy from the other cluster after a switch.
+func (s *switchLeader) planToArm(ctx context.Context, r request) (*switchPlan, error) {
 	for began, pauses := time.Now(), backoff.New(switchover.RetryPause/5, 2*switchover.RetryPause); ; {
 		m, err := s.Mirror(r.Mirror)
 		if err != nil {
 			return nil, err
 		}
-		if p := s.plan(ctx, r, m); !p.check.Passing(r.Force) || time.Since(began) >= passLimit || !pauses.Sleep(ctx) {
+		if p := s.makePlan(ctx, r, m); !p.check.Passing(r.Force) || time.Since(began) >= transientGateWait || !pauses.Sleep(ctx) {
 			return p, nil
 		}
 	}

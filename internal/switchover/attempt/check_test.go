@@ -18,7 +18,7 @@ func TestOnlyAMeasuredBacklogOutlastsThePause(t *testing.T) {
 	defer source.Close()
 	m := &switchover.Mirror{Clusters: switchover.Clusters{Source: source}}
 	judge := func(maxPauseMillis int64, measures switchover.Measures) *switchover.Check {
-		return s.judge(request{
+		return s.summariseGates(request{
 			Move: switchover.Move{To: sites.Second, MaxPause: millis(maxPauseMillis)},
 		}, m, ledger.Switch{}, []switchover.Gate{{Level: switchover.Warning, Text: "a quota", Remedy: "raise it", Measures: measures}})
 	}
@@ -35,12 +35,12 @@ func TestOnlyAMeasuredBacklogOutlastsThePause(t *testing.T) {
 	c = judge(5000, switchover.Measures{CatchUpMillis: 400_000})
 	require.True(t, c.Ready, "a guess refuses nothing")
 	require.Contains(t, c.Gates[1].Remedy, "--max-pause 10m0s")
-	doubt(c)
+	rejectLongPause(c)
 	require.False(t, c.Ready, "but the check promises nothing either")
 	require.Equal(t, "Ready to switch: no, because the front would be shut for about 400.3 s, as estimated for 0 partitions and for the backlog, "+
 		"and a switch is given up after 5s (--max-pause)", c.Verdict)
 	c = judge(600_000, switchover.Measures{CatchUpMillis: 400_000})
-	doubt(c)
+	rejectLongPause(c)
 	require.True(t, c.Ready, "the advice works")
 }
 
@@ -52,7 +52,7 @@ func TestAnAttemptRemembersTheLimitThatItHasLifted(t *testing.T) {
 			Gates: []switchover.Gate{{Text: "it is at its limit", Measures: switchover.Measures{CatchUpMillis: 1, Limited: true}}},
 		},
 	}
-	require.Equal(t, ". Before the switch, it is at its limit", a.backlogBefore())
+	require.Equal(t, ". Before the switch, it is at its limit", a.backlogHint())
 	a.report.Doing = "groups"
-	require.Empty(t, a.backlogBefore())
+	require.Empty(t, a.backlogHint())
 }

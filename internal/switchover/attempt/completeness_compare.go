@@ -20,95 +20,103 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
-// A planned switch compares all topics of the source with their copies twice (W39): before and after the decision, which is the ledger
-// write that moves the clients. The first comparison can still give the switch up. Clients wait for it, so it asks for few ends. The
-// second one asks for all, and alone gives the assurance that nothing is missing.
+// A planned switch compares all topics of the source with their copies twice (W39): before and after the ledger write that moves the
+// clients. The first comparison can still make the switch give up. Clients wait during that comparison, so it reads few log ends. The
+// second comparison reads all log ends, and only the second can confirm that nothing is missing.
 
-// comparison is what one of them has read of the source.
-type comparison struct {
-	all    *ask.Picture
-	listed bool // all is not left over from the comparison before
-	hidden hiddenTopics
-	topics []completeness.Topic // those of all; the ones that move lack their partitions
-	echoes map[string]bool
-	end    func(partkey.Key) (offset int64, known bool)
-	oldest func(partkey.Key) completeness.Oldest
+// sourceReading holds the topics and log ends that a planned switch has read from the source, in order to compare them with the copies and
+// find missing records.
+type sourceReading struct {
+	all          *ask.Picture
+	freshList    bool // all was read for this comparison, and not reused from the previous one
+	unlisted     unlistedTopics
+	topics       []completeness.Topic // the topics in all; a topic that moves has no partitions filled in yet
+	mirroredBack map[string]bool
+	end          func(partkey.Key) (offset int64, known bool)
+	oldest       func(partkey.Key) completeness.Oldest
 }
 
-// atFence returns where a log ended when the fronts had passed their last write on, or nil.
-func (a *arrival) atFence(k partkey.Key) *ends.End {
-	if a.quiet[k.Topic] != nil {
-		return a.first.survey.ends.Of[k]
+// endAtFence returns where a source partition's log ended after the fronts had forwarded their last write. It returns nil if that is
+// unknown.
+func (a *switchFailover) endAtFence(k partkey.Key) *ends.End {
+	if a.idle[k.Topic] != nil {
+		return a.endsReader.preFence.ends.Of[k]
 	}
-	return a.still.Of[k]
+	return a.finalEnds.Of[k]
 }
 
-// fewEnds are so few that they may all go into the requests that are sent anyway. A record that has come past the front into a quiet
-// partition then gives the attempt up. With more, only the report can name one that has come after the owner's last Fetch.
-const fewEnds = 1000
+// maxRecheckedEnds is the largest number of partitions for which a switch reads all log ends again before it moves the clients. So few
+// partitions fit into the requests that are sent anyway.
+//
+// Up to this number, the switch is given up if a producer has bypassed the fronts and written to an idle partition. Above this number, a
+// record that arrives after the mirror's last Fetch is only mentioned in the final report.
+const maxRecheckedEnds = 1000
 
-// lastEnds reads the source's ends again. If they are many, it leaves out the partitions that were quiet and are complete. Their
-// owners were still fetching after the first reading, and would have copied a record that came past the front.
-func (a *arrival) lastEnds(ctx context.Context) (ends.Cluster, error) {
-	r := ends.Reading{Client: a.m.Source, Wanted: a.s.Concerns(a.m), Without: a.without.has}
-	if !a.stopsLater() {
+// recheckEnds reads the source's log ends again. If there are more than maxRecheckedEnds partitions, it omits the partitions that were idle
+// and have caught up. The mirror was still fetching those partitions after the first reading, so it would have copied any record that
+// bypassed the fronts.
+func (a *switchFailover) recheckEnds(ctx context.Context) (ends.Cluster, error) {
+	r := ends.Reading{Client: a.m.Source, Wanted: a.s.Concerns(a.m), Without: a.skipped.has}
+	if !a.failsOverLater() {
 		return r.Read(ctx)
 	}
-	open := maps.Clone(a.still.Of)
+	open := maps.Clone(a.finalEnds.Of)
 	for _, p := range a.complete {
-		if _, listed := a.drained.End(p.Topic, p.Partition); !listed && p.Position() == open[keyOf(p)].Log {
+		if _, listed := a.catchUpNote.End(p.Topic, p.Partition); !listed && p.Position() == open[keyOf(p)].Log {
 			delete(open, keyOf(p))
 		}
 	}
-	all := slices.Collect(maps.Keys(a.still.Of))
-	for _, t := range a.quiet {
+	all := slices.Collect(maps.Keys(a.finalEnds.Of))
+	for _, t := range a.idle {
 		for _, p := range t.parts {
 			all = append(all, keyOf(p))
 		}
 	}
-	if len(all) > fewEnds {
+	if len(all) > maxRecheckedEnds {
 		all = slices.Collect(maps.Keys(open))
 	}
-	return r.Renew(ctx, a.still, all)
+	return r.Renew(ctx, a.finalEnds, all)
 }
 
-// compare fails unless the copies are whole, as far as that can be known before the decision.
-func (a *arrival) compare(ctx context.Context) (err error) {
-	backoff.Sleep(ctx, stillTime-time.Since(a.still.At))
-	a.last, err = a.lastEnds(ctx)
+// compare returns an error if the copies lack records, as far as that can be known before the clients move.
+func (a *switchFailover) compare(ctx context.Context) (err error) {
+	backoff.Sleep(ctx, minEndsWatch-time.Since(a.finalEnds.At))
+	a.recheckedEnds, err = a.recheckEnds(ctx)
 	if err != nil {
-		return unreadEnds(err)
+		return endsError(err)
 	}
 
-	c := comparison{all: a.last.Topics, listed: true, end: func(k partkey.Key) (int64, bool) {
-		if e := cmp.Or(a.last.Of[k], a.atFence(k)); e != nil {
+	c := sourceReading{all: a.recheckedEnds.Topics, freshList: true, end: func(k partkey.Key) (int64, bool) {
+		if e := cmp.Or(a.recheckedEnds.Of[k], a.endAtFence(k)); e != nil {
 			return e.Log, true
 		}
 		return 0, false
 	}}
-	c.oldest = func(partkey.Key) completeness.Oldest { return completeness.OldestKept } // that stops no attempt, so it is left to the report
-	// The fronts have closed the topics that moved before, and the check has just looked at them.
-	c.topics = putOff(a.s.places(a.m, c.all.Topics), completeness.Moved)
-	c.echoes, err = a.echoes(ctx, c.all)
+	// Missing old records never stop a switch, so they are checked only for the final report.
+	c.oldest = func(partkey.Key) completeness.Oldest { return completeness.OldestKept }
+	// Skip the topics that an earlier switch has moved. The fronts refuse those topics on the source, and the check before this switch has
+	// just examined them.
+	c.topics = deferTopics(a.s.classifyTopics(a.m, c.all.Topics), completeness.Moved)
+	c.mirroredBack, err = a.findMirroredBack(ctx, c.all)
 	if err != nil {
 		return err
 	}
 
-	a.noteMoving(c)
-	a.judge(ctx, c)
+	a.collectMoving(c)
+	a.judgeCompleteness(ctx, c)
 
-	// When the cluster that clients leave mirrors this one, it cuts what this one lacks. So a topic that may lack a partition's
-	// records must not count as taken over (see [leader.leave]).
+	// After the switch, the former source mirrors this cluster, and truncates the records that this cluster lacks. So a topic that may lack
+	// records must not be reported as taken over (see [switchLeader.prepareFailback]).
 	unsafe := a.found.Topics(completeness.Uncopied, completeness.Unread, completeness.Waived, completeness.Replaced)
 	a.Topics = slices.DeleteFunc(slices.Collect(maps.Keys(a.moving)), func(topic string) bool {
 		_, found := slices.BinarySearch(unsafe, topic)
-		return found || a.without.inTopic(topic)
+		return found || a.skipped.inTopic(topic)
 	})
 
 	for _, f := range a.found.Findings() {
 		switch {
 		case f.Kind == completeness.Differs:
-			return a.differs(a.found.Of(f.Kind)[0], c)
+			return a.endMismatchError(a.found.Of(f.Kind)[0], c)
 		case f.Kind.Blocks() && !a.force:
 			return problem.Errorf("%s: %s, or leave those records behind with --force",
 				f.Cause, problem.Text{Words: f.Before, Commands: f.Commands})
@@ -117,34 +125,35 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 	return nil
 }
 
-// noteMoving keeps the partitions that will take the clients' writes. A forced switch goes without one that failed before its end.
-func (a *arrival) noteMoving(c comparison) {
-	a.orphans = a.s.orphans(a.m.Mirror)
+// collectMoving stores the partitions that will accept the clients' writes in a.moving. A forced switch skips a partition that was FAILED
+// before it reached the source's log end.
+func (a *switchFailover) collectMoving(c sourceReading) {
+	a.sourceDeleted = a.s.topicsDeletedOnSource(a.m.Mirror)
 	a.moving = map[string][]*ledger.Partition{}
-	for name, t := range a.quiet {
+	for name, t := range a.idle {
 		a.moving[name] = t.parts
 	}
-	for _, p := range a.takenOrComplete() {
-		// Without --force, such a partition stays among the moving ones, so that its missing records give the switch up.
-		if end, _ := c.end(keyOf(p)); a.force && failedBefore(p, end) {
-			a.goWithout(keyOf(p))
+	for _, p := range a.failedOverOrComplete() {
+		// Without --force, a partition that has failed stays in a.moving, so that its missing records make the switch give up.
+		if end, _ := c.end(keyOf(p)); a.force && failedBeforeEnd(p, end) {
+			a.skipPartition(keyOf(p))
 		} else {
 			a.moving[p.Topic] = append(a.moving[p.Topic], p)
 		}
 	}
 }
 
-// failedBefore reports whether a partition has stopped short of the source's end because it was FAILED.
-func failedBefore(p *ledger.Partition, end int64) bool {
+// failedBeforeEnd reports whether a partition was failed over before it reached the source's log end, because it was FAILED.
+func failedBeforeEnd(p *ledger.Partition, end int64) bool {
 	return p.Stopped() && p.Position() < end && p.Record.Causes.LeftFailed
 }
 
-// differs explains why a copy ends elsewhere than its original.
-func (a *arrival) differs(k partkey.Key, c comparison) error {
+// endMismatchError returns an error that explains why a partition's copy ends at a different offset than the source's log.
+func (a *switchFailover) endMismatchError(k partkey.Key, c sourceReading) error {
 	of := a.moving[k.Topic]
-	p := a.newest(of[slices.IndexFunc(of, func(p *ledger.Partition) bool { return keyOf(p) == k })])
+	p := a.afterFailover(of[slices.IndexFunc(of, func(p *ledger.Partition) bool { return keyOf(p) == k })])
 	why := problem.Say("%s shows its state", problem.Run("describe --topic", k.Topic))
-	if was := a.atFence(k); was == nil || was.Epoch != c.all.Topics[k.Topic].Partitions[k.Partition].LeaderEpoch {
+	if was := a.endAtFence(k); was == nil || was.Epoch != c.all.Topics[k.Topic].Partitions[k.Partition].LeaderEpoch {
 		why = problem.Say("it is new, or its leader has changed")
 	}
 	if p.Stopped() && p.Record.Left.Why != "" {
@@ -154,9 +163,9 @@ func (a *arrival) differs(k partkey.Key, c comparison) error {
 	return problem.Errorf("%v ends at offset %d, but was mirrored up to %d: %s", k, end, p.Position(), why)
 }
 
-// newest returns a partition as this switch's failover has left it, which tells where the copy really ended. Otherwise it returns was, an
-// earlier snapshot of the partition.
-func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
+// afterFailover returns a partition's state after this switch's failover, which shows where the copy really ended. If that state is not
+// available, afterFailover returns was, an earlier snapshot of the partition.
+func (a *switchFailover) afterFailover(was *ledger.Partition) *ledger.Partition {
 	p := a.s.View.Partition(was.Topic, was.Partition)
 	switch {
 	case p == nil || p.Record == nil:
@@ -169,38 +178,39 @@ func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
 	return p
 }
 
-// judge adds the copies to a comparison, and keeps what package completeness makes of it.
-func (a *arrival) judge(ctx context.Context, c comparison) {
-	e := completeness.Evidence{Listed: c.listed, Partly: !c.hidden.all, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}
+// judgeCompleteness combines a reading of the source with the state of the copies, passes both to completeness.Judge, and stores the result
+// in a.found.
+func (a *switchFailover) judgeCompleteness(ctx context.Context, c sourceReading) {
+	e := completeness.Evidence{Listed: c.freshList, Partly: !c.unlisted.exhaustive, Topics: c.topics, Hidden: a.endsReader.countUnlisted(c.all, a.s.View)}
 	grown := map[partkey.Key]int64{}
 	for i := range e.Topics {
 		if t := &e.Topics[i]; t.Place == completeness.Moves || a.moving[t.Name] != nil {
-			*t = a.evidence(t.Name, c, grown)
+			*t = a.topicEvidence(t.Name, c, grown)
 		}
 	}
-	e.Topics = append(e.Topics, a.s.placeHidden(a.m, c.hidden, c.all.Topics)...)
-	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(a.moving)), maps.Keys(a.orphans)) {
-		if !c.all.Topics.Has(name) && !slices.Contains(c.hidden.names, name) {
+	e.Topics = append(e.Topics, a.s.classifyUnlisted(a.m, c.unlisted, c.all.Topics)...)
+	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(a.moving)), maps.Keys(a.sourceDeleted)) {
+		if !c.all.Topics.Has(name) && !slices.Contains(c.unlisted.names, name) {
 			e.Topics = append(e.Topics, completeness.Topic{Name: name, Gone: true})
 		}
 	}
 	a.found = completeness.Judge(e)
 	if len(grown) > 0 {
-		a.Writers = writers(ctx, a.m.Source, grown, a.still.At, c.all.Asked)
+		a.Writers = describeWriters(ctx, a.m.Source, grown, a.finalEnds.At, c.all.Asked)
 	}
 }
 
-// evidence describes a topic that moves. It adds to grown the partitions that were written to behind the fence, that is, after the fronts
-// had stopped passing writes on. Their writers use the brokers directly.
-func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int64) completeness.Topic {
+// topicEvidence describes a moving topic and its copy for completeness.Judge. It adds to grown the partitions that have grown after the
+// fronts stopped forwarding writes. The producers of those records write directly to the brokers.
+func (a *switchFailover) topicEvidence(name string, c sourceReading, grown map[partkey.Key]int64) completeness.Topic {
 	there := c.all.Topics[name]
-	_, known := a.still.Topics.Topics[name]
+	_, known := a.finalEnds.Topics.Topics[name]
 	t := completeness.Topic{Name: name, New: !known, Partitions: make([]completeness.Partition, len(there.Partitions))}
-	t.Replaced = a.orphans[name]
-	t.Foretold = slices.Contains(a.foretold, name)
+	t.Replaced = a.sourceDeleted[name]
+	t.Foretold = slices.Contains(a.warnedRecreated, name)
 	for _, was := range a.moving[name] {
-		p := a.newest(was)
-		t.Replaced = t.Replaced || !copies(p.Record, there)
+		p := a.afterFailover(was)
+		t.Replaced = t.Replaced || !isCopyOf(p.Record, there)
 		if int(p.Partition) < len(t.Partitions) {
 			t.Partitions[p.Partition].Copy = copyOf(a.s.View, p, c.oldest(keyOf(p)))
 		}
@@ -208,12 +218,12 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 	for n := range t.Partitions {
 		k := partkey.Of(name, int32(n))
 		p := &t.Partitions[n]
-		p.Echo = c.echoes[name]
-		p.Waived = a.without.has(k)
+		p.Echo = c.mirroredBack[name]
+		p.Waived = a.skipped.has(k)
 		p.End, p.Read = c.end(k)
 
-		// The ends of a topic that was created again can't be compared with those of its predecessor.
-		was := a.atFence(k)
+		// If a topic was deleted and created again, its log ends can't be compared with the log ends of the earlier topic.
+		was := a.endAtFence(k)
 		grewBehindFence := was != nil && p.Read && p.End > was.Log
 		if grewBehindFence && !t.Replaced {
 			p.Grown = p.End - was.Log
@@ -223,7 +233,7 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 	return t
 }
 
-// copyOf describes a partition that is STOPPED or complete.
+// copyOf describes the copy of a partition for completeness.Judge. The partition must be STOPPED, or have caught up with the source.
 func copyOf(view *ledger.View, p *ledger.Partition, oldest completeness.Oldest) completeness.Copy {
 	c := completeness.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Oldest: oldest, Begun: beginnote.Of(view, p.Record) > 0}
 	left := p.Record.Left
@@ -232,31 +242,31 @@ func copyOf(view *ledger.View, p *ledger.Partition, oldest completeness.Oldest) 
 	}
 	c.Torn = c.Torn || left.Part
 	c.Open = len(left.Open) > 0
-	if left.Trimmed { // its owner may have compared later than this instance
+	if left.Trimmed { // the mirroring instance may have compared the log starts more recently than this instance
 		c.Oldest = completeness.OldestLost
 	}
 	return c
 }
 
-// lookBack reads all of the source once more, after the decision.
-func (a *arrival) lookBack(ctx context.Context) comparison {
+// readAfterDecision reads all the source's topics and log ends once more, after the clients have moved.
+func (a *switchFailover) readAfterDecision(ctx context.Context) sourceReading {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
 	var offsets map[partkey.Key]int64
 	var reading sync.WaitGroup
 	reading.Go(func() { offsets = a.endsAfterDecision(ctx) })
-	c := comparison{all: a.last.Topics}
+	c := sourceReading{all: a.recheckedEnds.Topics}
 	reading.Go(func() { c.oldest = a.oldestAfterDecision(ctx) })
-	_ = ask.Persist(ctx, func() error { // the report says that the list is missing
+	_ = ask.Persist(ctx, func() error { // if this fails, the report says that the topics could not be listed
 		all, err := ask.All(ctx, a.m.Source)
 		if err == nil {
 			c.all = all
-			c.listed = true
+			c.freshList = true
 		}
 		return err
 	})
-	reading.Go(func() { c.hidden = findHidden(ctx, a.m, c.all.Topics, func(string) bool { return true }) })
-	c.topics = a.s.places(a.m, c.all.Topics)
+	reading.Go(func() { c.unlisted = findUnlisted(ctx, a.m, c.all.Topics, func(string) bool { return true }) })
+	c.topics = a.s.classifyTopics(a.m, c.all.Topics)
 	a.s.readMoved(ctx, a.m, c.all.Topics, c.topics)
 	var uncopied []string
 	for _, t := range c.topics {
@@ -265,7 +275,7 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 		}
 	}
 	others := c.all.Offsets(ctx, logread.LogEnd, c.all.Keys(uncopied...))
-	c.echoes, _ = a.echoes(ctx, c.all) // without them, those topics are named as not mirrored
+	c.mirroredBack, _ = a.findMirroredBack(ctx, c.all) // if this fails, topics that the source mirrors from this cluster are reported as not mirrored
 	reading.Wait()
 	maps.Insert(offsets, others.Known())
 	c.end = func(k partkey.Key) (int64, bool) {
@@ -275,12 +285,15 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 	return c
 }
 
-// endsAfterDecision leaves out the logs whose ends it can't find out. The way back may begin at any moment. It cuts what has come past
-// the front, and appends this cluster's records. So an answer counts only if the source's ledger has no such cut afterwards, and
-// otherwise that ledger tells where the log had ended.
-func (a *arrival) endsAfterDecision(ctx context.Context) map[partkey.Key]int64 {
+// endsAfterDecision returns the source's log ends of the moving partitions, after the clients have moved. It omits the ends that it can't
+// determine.
+//
+// Mirroring back into the source may begin at any moment. That mirror truncates the records that bypassed the fronts, and appends this
+// cluster's records. So a broker's response is used only if the source's ledger shows no such truncation afterwards. Otherwise the earlier
+// log end is taken from the source's ledger.
+func (a *switchFailover) endsAfterDecision(ctx context.Context) map[partkey.Key]int64 {
 	offsets := map[partkey.Key]int64{}
-	leaders := a.last.Topics
+	leaders := a.recheckedEnds.Topics
 	var keys []partkey.Key
 	for _, parts := range a.moving {
 		for _, p := range parts {
@@ -288,20 +301,20 @@ func (a *arrival) endsAfterDecision(ctx context.Context) map[partkey.Key]int64 {
 		}
 	}
 	for began, pauses := time.Now(), backoff.New(switchover.QuickPause, switchover.RetryPause); len(keys) > 0; {
-		told := leaders.Offsets(ctx, logread.LogEnd, keys)
+		listed := leaders.Offsets(ctx, logread.LogEnd, keys)
 		if echoed, err := a.s.Copier().EchoedUpTo(ctx, a.m.Mirror, time.Now()); err == nil {
 			keys = slices.DeleteFunc(keys, func(k partkey.Key) (settled bool) {
-				answer := told.Of(k.Topic, k.Partition)
+				resp := listed.Of(k.Topic, k.Partition)
 				switch _, ownEnd := echoed(k.Topic, k.Partition); {
 				case ownEnd >= 0:
 					offsets[k] = ownEnd
-					if a.atFence(k) != nil { // a cut doesn't count the markers at the end
-						offsets[k] = max(ownEnd, a.atFence(k).Log)
+					if a.endAtFence(k) != nil { // the end stored at a truncation doesn't include trailing transaction markers
+						offsets[k] = max(ownEnd, a.endAtFence(k).Log)
 					}
-				case answer.Err == nil:
-					offsets[k] = answer.Offset
+				case resp.Err == nil:
+					offsets[k] = resp.Offset
 				default:
-					return ask.Absent(answer.Err) || !ask.Passing(answer.Err)
+					return ask.Absent(resp.Err) || !ask.Passing(resp.Err)
 				}
 				return true
 			})

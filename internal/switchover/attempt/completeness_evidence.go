@@ -19,28 +19,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
-// This file sorts all topics of a mirror's source for package completeness, and gathers the evidence about those that have moved before.
+// This file classifies all topics of a mirror's source for package completeness. It also gathers the evidence about the topics that an
+// earlier switch has moved.
 
-// gates runs those of a mirror. The topics that are to move get their proof only behind the fence.
-func (s *leader) gates(ctx context.Context, m *switchover.Mirror) []switchover.Gate {
+// mirrorGates runs a mirror's gates. The topics that this switch will move are checked for missing records only later, in the state FENCED.
+func (s *switchLeader) mirrorGates(ctx context.Context, m *switchover.Mirror) []switchover.Gate {
 	c := m.Clusters
 	c.Others = func(ctx context.Context, all kadm.TopicDetails) completeness.Result {
-		topics := s.places(m, all)
+		topics := s.classifyTopics(m, all)
 		s.readMoved(ctx, m, all, topics)
-		hidden := s.hiddenForCheck(ctx, m, all)
-		topics = append(putOff(topics, completeness.Moves), s.placeHidden(m, hidden, all)...)
-		return completeness.Judge(completeness.Evidence{Listed: true, Partly: !hidden.all, Topics: topics})
+		hidden := s.unlistedForCheck(ctx, m, all)
+		topics = append(deferTopics(topics, completeness.Moves), s.classifyUnlisted(m, hidden, all)...)
+		return completeness.Judge(completeness.Evidence{Listed: true, Partly: !hidden.exhaustive, Topics: topics})
 	}
 	var comparing sync.WaitGroup
 	defer comparing.Wait()
-	if !m.Regular { // an attempt may follow, and must not keep clients waiting for this
+	if !m.Regular { // a switch may follow, and its clients must not have to wait for this comparison
 		comparing.Go(func() { s.Copier().CompareRetention(ctx, m.Mirror) })
 	}
 	return m.Gates(ctx, c)
 }
 
-// putOff leaves the topics of one place to another step.
-func putOff(topics []completeness.Topic, place completeness.Place) []completeness.Topic {
+// deferTopics changes the class of each topic from place to completeness.Later, so that a different step checks those topics.
+func deferTopics(topics []completeness.Topic, place completeness.Place) []completeness.Topic {
 	for i := range topics {
 		if topics[i].Place == place {
 			topics[i].Place = completeness.Later
@@ -49,8 +50,9 @@ func putOff(topics []completeness.Topic, place completeness.Place) []completenes
 	return topics
 }
 
-// places says what becomes of each topic of the source at a mirror's switch.
-func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completeness.Topic {
+// classifyTopics determines what a switch of the mirror m does with each topic of the source: for example, whether the topic moves now, has
+// moved earlier, or is not mirrored.
+func (s *switchLeader) classifyTopics(m *switchover.Mirror, all kadm.TopicDetails) []completeness.Topic {
 	moves := s.Concerns(m)
 	siblings := s.Siblings(m.Mirror)
 	place := func(t kadm.TopicDetail) completeness.Place {
@@ -60,7 +62,7 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completen
 		case moves(t.Topic, t.IsInternal):
 			return completeness.Moves
 		}
-		switch of := s.siblingWith(siblings, t); {
+		switch of := s.siblingOfTopic(siblings, t); {
 		case of == "" && systopic.Is(t.Topic, t.IsInternal):
 			return completeness.Unwanted
 		case of == "":
@@ -68,7 +70,7 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completen
 		case s.Where(of).Side != s.Cluster.Side():
 			return completeness.Later
 		}
-		if retired(deletenote.Of(s.View, t.Topic), t) {
+		if deletedByClients(deletenote.Of(s.View, t.Topic), t) {
 			return completeness.Unwanted
 		}
 		return completeness.Moved
@@ -80,16 +82,17 @@ func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []completen
 	return topics
 }
 
-// retired reports whether clients have deleted the copy of the source's topic t, so that a switch must not report it as missing. f is the
-// ledger's entry about a deleted copy of that name, or nil. Without topic ids, t may be a later topic of the same name.
-func retired(f *deletenote.Deletion, t kadm.TopicDetail) bool {
+// deletedByClients reports whether clients have deleted the copy of the source's topic t. A switch must not report such a topic as missing.
+// f is the ledger's entry about a deleted copy of that name, or nil. Without topic ids the result is false, because t may be a later topic
+// of the same name.
+func deletedByClients(f *deletenote.Deletion, t kadm.TopicDetail) bool {
 	id := ledger.ID(t.ID)
-	deletedByClients := f.CopyGone() && f.Cause == deletenote.Retired
-	return deletedByClients && !id.IsZero() && f.SourceID == id
+	clientsDeleted := f.CopyGone() && f.Cause == deletenote.Retired
+	return clientsDeleted && !id.IsZero() && f.SourceID == id
 }
 
-// siblingWith returns the one that has a topic, or "".
-func (s *leader) siblingWith(siblings []string, t kadm.TopicDetail) string {
+// siblingOfTopic returns the mirror or wave in siblings that the topic t belongs to, or "".
+func (s *switchLeader) siblingOfTopic(siblings []string, t kadm.TopicDetail) string {
 	if p := s.View.Partition(t.Topic, 0); p != nil && p.Record != nil && slices.Contains(siblings, p.Record.Mirror) {
 		return p.Record.Mirror
 	}
@@ -101,9 +104,10 @@ func (s *leader) siblingWith(siblings []string, t kadm.TopicDetail) string {
 	return ""
 }
 
-// readMoved completes the topics that have moved before. It asks nothing about those that the way back copies.
-func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []completeness.Topic) {
-	var moved []completeness.Topic // they share their partitions with topics
+// readMoved fills in the partitions of the topics that an earlier switch has moved. It reads no offsets of topics that are being mirrored
+// back into the source.
+func (s *switchLeader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []completeness.Topic) {
+	var moved []completeness.Topic // the elements share their Partitions slices with the elements of topics
 	for i := range topics {
 		if t := &topics[i]; t.Place == completeness.Moved {
 			t.Partitions = make([]completeness.Partition, len(all[t.Name].Partitions))
@@ -117,7 +121,7 @@ func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.T
 		return completeness.Judge(completeness.Evidence{Topics: moved}).Topics(completeness.Unread,
 			completeness.Late, completeness.Stranded)
 	}
-	_ = s.findCopies(ctx, m, all, moved, time.Time{})                           // whatever stays in doubt gets a second look
+	_ = s.findCopies(ctx, m, all, moved, time.Time{})                           // topics that remain in doubt are checked again below
 	starts, ends, _ := ask.Bounds(ctx, m.Source, logread.LogEnd, doubtful()...) // each partition has its own error
 	eachPartition(moved, func(topic string, n int32, p *completeness.Partition) {
 		start := starts.Of(topic, n)
@@ -126,7 +130,8 @@ func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.T
 		p.Start = start.Offset
 		p.End = end.Offset
 	})
-	// The way back may have begun since the first look, and a log then grows by this cluster's own records.
+	// Mirroring back into the source may have begun since the first call of findCopies. The source's logs would then have grown by this
+	// cluster's own records.
 	if left := doubtful(); len(left) > 0 && s.findCopies(ctx, m, all, moved, time.Now()) != nil {
 		eachPartition(moved, func(topic string, _ int32, p *completeness.Partition) {
 			_, doubted := slices.BinarySearch(left, topic)
@@ -143,8 +148,9 @@ func eachPartition(topics []completeness.Topic, f func(topic string, n int32, p 
 	}
 }
 
-// findCopies notes how much this cluster has of each partition, by both ledgers. The error is that of the source's.
-func (s *leader) findCopies(
+// findCopies sets how much of each partition this cluster has, according to both clusters' ledgers. It returns an error if the source's
+// ledger can't be read.
+func (s *switchLeader) findCopies(
 	ctx context.Context,
 	m *switchover.Mirror,
 	all kadm.TopicDetails,
@@ -153,8 +159,8 @@ func (s *leader) findCopies(
 ) error {
 	echoed, err := s.Copier().EchoedUpTo(ctx, m.Mirror, since)
 	eachPartition(topics, func(topic string, n int32, p *completeness.Partition) {
-		if here := s.View.Partition(topic, n); here != nil && here.Record != nil && copies(here.Record, all[topic]) {
-			p.Copy = completeness.Copy{Exists: true, End: s.kept(here)}
+		if here := s.View.Partition(topic, n); here != nil && here.Record != nil && isCopyOf(here.Record, all[topic]) {
+			p.Copy = completeness.Copy{Exists: true, End: s.firstMissingOffset(here)}
 		}
 		if err != nil {
 			return
@@ -167,21 +173,22 @@ func (s *leader) findCopies(
 	return err
 }
 
-// kept returns the first offset of the source that a partition has neither copied nor appended as a late record. One that is still
-// being copied will get them all.
-func (s *leader) kept(p *ledger.Partition) int64 {
+// firstMissingOffset returns the first source offset that the partition has neither copied nor received through `lockstep late append`. For
+// a partition that is still being copied, it returns math.MaxInt64, because that partition will get all records.
+func (s *switchLeader) firstMissingOffset(p *ledger.Partition) int64 {
 	switch {
 	case p.Flows() && s.View.Role(p).Follows():
 		return math.MaxInt64
 	case !latenote.Stopped(p.Record):
 		return p.Position()
 	}
-	appended, _ := latenote.AppendedOf(s.View, p.Record) // without the note, more records count as missing
+	appended, _ := latenote.AppendedOf(s.View, p.Record) // if the ledger note can't be read, more records are reported as missing
 	return max(latenote.SeenOf(s.View, p.Record).From, appended.Next)
 }
 
-// copies reports whether a record is about a topic of the source, and not about an earlier one of its name. Kafka has no ids before 2.8.
-func copies(r *ledger.PartitionState, t kadm.TopicDetail) bool {
+// isCopyOf reports whether the partition state r belongs to a copy of the source's topic t, and not of an earlier topic with the same name.
+// If a topic id is missing, as before Kafka 2.8, the result is true.
+func isCopyOf(r *ledger.PartitionState, t kadm.TopicDetail) bool {
 	id := ledger.ID(t.ID)
 	return id.IsZero() || r.SourceTopicID.IsZero() || id == r.SourceTopicID
 }

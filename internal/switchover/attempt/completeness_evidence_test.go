@@ -22,10 +22,10 @@ func TestW39OnlyATopicsIDProvesThatClientsHaveDeletedIt(t *testing.T) {
 	deleted := func(id ledger.ID) *deletenote.Deletion {
 		return &deletenote.Deletion{Step: deletenote.Ended, Cause: deletenote.Retired, SourceID: id}
 	}
-	require.True(t, retired(deleted(ledger.ID{1}), kadm.TopicDetail{ID: kadm.TopicID{1}}))
-	require.False(t, retired(deleted(ledger.ID{1}), kadm.TopicDetail{ID: kadm.TopicID{2}}))
-	require.False(t, retired(deleted(ledger.ID{}), kadm.TopicDetail{}))
-	require.False(t, retired(nil, kadm.TopicDetail{ID: kadm.TopicID{1}}))
+	require.True(t, deletedByClients(deleted(ledger.ID{1}), kadm.TopicDetail{ID: kadm.TopicID{1}}))
+	require.False(t, deletedByClients(deleted(ledger.ID{1}), kadm.TopicDetail{ID: kadm.TopicID{2}}))
+	require.False(t, deletedByClients(deleted(ledger.ID{}), kadm.TopicDetail{}))
+	require.False(t, deletedByClients(nil, kadm.TopicDetail{ID: kadm.TopicID{1}}))
 }
 
 // echoingSource is a copier whose source's ledger says the same of every topic.
@@ -46,9 +46,9 @@ func TestW39AnEchoNeedsTheIDAndTheLedger(t *testing.T) {
 		require.NoError(t, err)
 		echoes := func(id kadm.TopicID, byLedger bool) bool {
 			half := &switchover.Half{View: r.other.View, Copier: func() switchover.Copier { return echoingSource{echoes: byLedger} }}
-			a := &arrival{s: &leader{Service: &routing.Service{Half: half}}, m: m}
+			a := &switchFailover{s: &switchLeader{Service: &routing.Service{Half: half}}, m: m}
 			source := &ask.Picture{Metadata: kadm.Metadata{Topics: kadm.TopicDetails{topic: {Topic: topic, ID: id}}}}
-			found, err := a.echoes(t.Context(), source)
+			found, err := a.findMirroredBack(t.Context(), source)
 			require.NoError(t, err)
 			return found[topic]
 		}
@@ -67,7 +67,7 @@ func TestW39AnUncomparedCopyMustHaveLostNothing(t *testing.T) {
 		oldest := func(copyBegins int64) completeness.Oldest {
 			record := *r.partition().Record
 			record.Log.Start = copyBegins
-			a := &arrival{s: r.other.leader, m: m, moving: map[string][]*ledger.Partition{testTopic: {{Topic: testTopic, Record: &record}}}}
+			a := &switchFailover{s: r.other.switchLeader, m: m, moving: map[string][]*ledger.Partition{testTopic: {{Topic: testTopic, Record: &record}}}}
 			return a.oldestAfterDecision(t.Context())(k)
 		}
 		trim := func(adm *kadm.Client) {

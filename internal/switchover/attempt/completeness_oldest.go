@@ -15,9 +15,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
-// oldestAfterDecision completes the mirror's comparison, which lacks new partitions and those that it could not read. Such a copy has
-// its oldest records if it began no later than its original, and the destination has deleted nothing of it.
-func (a *arrival) oldestAfterDecision(ctx context.Context) func(partkey.Key) completeness.Oldest {
+// oldestAfterDecision returns a function that reports whether a partition's copy has the source's oldest records. It uses the mirror's own
+// comparison, which lacks new partitions and partitions that could not be read. The copy of such a partition has the oldest records if it
+// began no later than the source's log, and if the destination has deleted none of its records.
+func (a *switchFailover) oldestAfterDecision(ctx context.Context) func(partkey.Key) completeness.Oldest {
 	var topics, begunLate []string
 	uncompared := map[partkey.Key]*ledger.PartitionState{}
 	for name, parts := range a.moving {

@@ -1,19 +1,21 @@
-// Package attempt takes a switch through its states, on the instance that took the command.
+// Package attempt runs a switch through its states, on the instance that received the command. An attempt is one try of a switch. Its
+// decision is the ledger write that either moves the clients or gives the switch up. The switch's fence is the time in which the fronts
+// make requests wait.
 //
-//   - admin_api.go translates the requests. check.go says whether a switch would work, with package gates. gate_undone_changes.go
-//     names what a way back without a peer would undo, gate_bypass.go looks for writers past the fronts, and status_checks.go keeps the
-//     newest check.
-//   - attempt.go goes through the states. acks.go judges the instances and waits for them, and topics_touched.go reads the clusters before
-//     the fence.
-//   - side.go says what each cluster does in an attempt. side_two_sites.go, side_peer.go and side_read_only.go have the three kinds of
-//     other side, and side_follower.go carries out the orders there.
-//   - catch_up.go makes the cluster that clients go to complete, and prepared_failover.go lets its stops follow the decision.
-//     topics_idle.go leaves out the topics that nobody has touched. switch_back.go checks the cluster that they leave.
-//   - completeness_compare.go and completeness_evidence.go hold all topics of that cluster against their copies. topics_unlisted.go adds
-//     those that it doesn't list, completeness_oldest.go looks at where the copies begin, and report_text.go tells the result.
-//   - producers.go and producers_open_transactions.go carry the transactional producers over, and waves_siblings.go what the clients read
-//     of other mirrors.
-//   - members.go has the members of groups move along, and members_check.go names the groups whose members can't.
-//   - every_instance.go runs on every instance. It finishes what a dead one has left, and starts the mirror on the side that clients have
-//     left.
+//   - admin_api.go translates the admin API's requests. check.go checks whether a switch would work, with package gates.
+//     gate_undone_changes.go lists the changes that a switch back to a read-only source would undo. gate_bypass.go looks for producers that
+//     bypass the fronts. status_checks.go caches the newest check.
+//   - attempt.go goes through the states. acks.go checks the instances and waits for their acknowledgements. topics_touched.go reads the
+//     clusters before the fence.
+//   - cluster.go defines what each cluster does in an attempt. cluster_two_sites.go, cluster_peer.go and cluster_read_only.go implement the
+//     three kinds of cluster that don't lead the attempt. cluster_follower.go handles the leading cluster's requests at such a cluster.
+//   - catch_up.go completes the copy on the cluster that the clients move to. prepared_failover.go lets partitions fail over after the
+//     decision. topics_idle.go skips the topics that no client has written to. switch_back.go checks the cluster that the clients leave.
+//   - completeness_compare.go and completeness_evidence.go compare all topics of the source with their copies. topics_unlisted.go adds the
+//     topics that the source doesn't list. completeness_oldest.go checks where the copies begin. report_text.go puts the result into words.
+//   - producers.go and producers_open_transactions.go move the transactional producers. waves_siblings.go handles the topics of other
+//     mirrors that the moving clients read.
+//   - members.go moves the members of consumer groups. members_check.go lists the groups whose members can't be moved.
+//   - every_instance.go runs on every instance. It finishes the work of an instance that has died, and restarts mirroring into the cluster
+//     that the clients have left.
 package attempt

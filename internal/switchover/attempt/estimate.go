@@ -14,46 +14,50 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// These parts of a pause are for two cores that also run the brokers and the clients. They fit the benchmarks' switches of
-// 15 to 50,000 partitions. TestThePauseHoldsOnlyWhatItMust counts the work behind them.
+// These constants estimate the parts of a switch's pause, on two cores that also run the brokers and the clients. They are fitted to the
+// benchmarks' switches of 15 to 50,000 partitions. TestThePauseHoldsOnlyWhatItMust counts the work that they represent.
 const (
 	basePause = 300 * time.Millisecond
-	// Each ledger partition that holds a busy partition takes one transaction.
+	// The switch needs one transaction for each ledger partition that stores the state of a partition that is not idle.
 	transactionPause = 10 * time.Millisecond
 	partitionPause   = 80 * time.Microsecond
-	// quietPause replaces it in a topic whose checkpoints are all older than quietAfter.
-	quietPause = 5 * time.Microsecond
-	quietAfter = time.Minute
-	// stopPause is added for each partition beside an earlier release, because all of them then stop behind the fence.
-	stopPause   = 900 * time.Microsecond
-	offsetPause = 10 * time.Microsecond
-	idPause     = 50 * time.Microsecond
-	// pauseTrips is how many requests to each cluster follow one another behind the fence.
+	// idlePause replaces partitionPause in an idle topic, which is a topic whose checkpoints in the ledger are all older than idleAfter.
+	idlePause = 5 * time.Microsecond
+	idleAfter = time.Minute
+	// failoverPause is added for each partition while an instance runs an earlier release, because all partitions then fail over while the
+	// clients wait.
+	failoverPause = 900 * time.Microsecond
+	offsetPause   = 10 * time.Microsecond
+	idPause       = 50 * time.Microsecond
+	// pauseTrips is the number of consecutive round trips to each cluster while the clients wait.
 	pauseTrips = 20
 )
 
-// These parts of a client's wait come from the stock settings of Java and librdkafka.
+// These constants estimate the parts of a client's wait. They come from the default settings of the Java client and librdkafka.
 const (
-	// retryWait is retry.backoff.max.ms. A client that must log in again also waits reconnect.backoff.max.ms, as long.
+	// retryWait is retry.backoff.max.ms. A client that must log in again also waits for reconnect.backoff.max.ms, which has the same value.
 	retryWait = time.Second
 	// heartbeatWait is heartbeat.interval.ms. A member learns from a heartbeat that it must join again.
 	heartbeatWait = 3 * time.Second
-	// A client needs so many requests to find its leaders or its coordinator, and so many more for two logins with TLS.
+	// findTrips is the number of requests that a client needs to find its leaders or its coordinator. loginTrips is the number of further
+	// round trips for two logins with TLS.
 	findTrips, loginTrips = 5, 14
 )
 
-// estimate is what a switch would cost.
+// estimate is a prediction of how long a switch would pause the fronts, and of how long producers and consumers would wait. The check
+// before a switch shows it.
 type estimate struct {
 	pause time.Duration
-	basis string // of the pause
+	basis string // says in words what pause is based on
 	switchover.Waits
 }
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
-// estimateOf adds up what the gates have measured. last is the report of the newest attempt, and logins says that clients
-// are taken to log in. Of the partitions, quiet are in quiet topics, and stops stop behind the fence.
-func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last switchover.Report, logins bool) (e estimate) {
+// estimateOf computes an estimate from the gates' measurements. last is the report of the newest switch. logins is true if the clients are
+// assumed to log in. idle is the number of partitions in idle topics, and failovers is the number of partitions that fail over while the
+// clients wait.
+func estimateOf(gates []switchover.Gate, partitions, idle, failovers int, last switchover.Report, logins bool) (e estimate) {
 	var m switchover.Measures
 	for _, g := range gates {
 		m.RoundTripMicros += g.RoundTripMicros
@@ -66,22 +70,22 @@ func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last swit
 	trip := time.Duration(m.RoundTripMicros) * time.Microsecond
 	e.pause = basePause +
 		time.Duration(min(partitions, ledger.Partitions))*transactionPause +
-		time.Duration(partitions-quiet)*partitionPause +
-		time.Duration(quiet)*quietPause +
-		time.Duration(stops)*stopPause +
+		time.Duration(partitions-idle)*partitionPause +
+		time.Duration(idle)*idlePause +
+		time.Duration(failovers)*failoverPause +
 		time.Duration(m.TransactionalIDs)*idPause +
 		pauseTrips*trip
 	e.basis = "as estimated for " + plural.Of(partitions, "partition")
-	// An open transaction is taken to last as long again as it has so far.
+	// Assume that an open transaction will stay open for as long again as it has been open so far.
 	drain := millis(m.OpenMillis)
-	if work, waited, planned := workOf(last); planned {
+	if work, waited, planned := recurringWork(last); planned {
 		drain = max(drain, waited)
 		if measured := min(millis(last.PauseMillis), max(work, e.pause)); measured != e.pause {
 			e.pause = measured
 			e.basis = "as in the last switch"
 		}
 	}
-	// Many small records take their time too, however few bytes they have.
+	// Copying many small records takes time even if they have few bytes in total.
 	catchUp := max(millis(m.CatchUpMillis), time.Duration(m.Behind)*offsetPause)
 	e.pause += catchUp
 	if catchUp >= time.Second {
@@ -94,18 +98,21 @@ func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last swit
 	}
 	e.ProducersMillis = producers.Milliseconds()
 	e.ConsumersMillis = (producers + heartbeatWait + millis(m.RebalanceMillis)).Milliseconds()
-	if slices.ContainsFunc(gates, func(g switchover.Gate) bool { return g.Name == consumersGate && g.Level == switchover.OK }) { // nobody joins again
+	if slices.ContainsFunc(gates, func(g switchover.Gate) bool { return g.Name == consumersGate && g.Level == switchover.OK }) {
+		// no member has to rejoin its group
 		e.ConsumersMillis = (producers + retryWait).Milliseconds()
 	}
-	if m.TransactionalIDs > 0 { // they wait for the open transactions, and afterwards look for their coordinator too
+	if m.TransactionalIDs > 0 {
+		// Transactional producers wait for the open transactions to end, and afterwards must find their coordinator too.
 		e.TransactionalMillis = (drain + producers + retryWait).Milliseconds()
 	}
 	return e
 }
 
-// workOf returns how much of a switch's pause the next one will need again, which leaves out the waits for backlogs. drain is
-// the time that it gave to open transactions. A switch from a lost source tells neither.
-func workOf(r switchover.Report) (work, drain time.Duration, planned bool) {
+// recurringWork returns the part of a past switch's pause that the next switch will need again, which excludes the time spent copying
+// backlogs. drain is how long the past switch waited for open transactions. planned is true only for a successful planned switch, because a
+// switch from a lost source measures neither time.
+func recurringWork(r switchover.Report) (work, drain time.Duration, planned bool) {
 	for _, s := range r.Steps {
 		switch s.Name {
 		case "transactions":
@@ -119,36 +126,37 @@ func workOf(r switchover.Report) (work, drain time.Duration, planned bool) {
 	return work, drain, planned && r.Outcome == switchover.Switched && r.PauseMillis > 0
 }
 
-// estimate takes the clients to log in if Lockstep does.
-func (s *leader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimate {
+// estimate predicts the pause of a switch of the mirror m. It assumes that the clients log in with SASL if Lockstep itself does.
+func (s *switchLeader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimate {
 	logins, _ := m.Source.OptValue(kgo.SASL).([]sasl.Mechanism)
 	all := s.Partitions(m.Mirror)
-	// A switch skips most of its steps for a quiet topic, which has caught up and gets no writes. All other topics are busy, and make the
+	// A switch skips most of its steps for an idle topic, which has caught up and gets no writes. All other topics are busy, and make the
 	// clients wait longer.
 	busy := map[string]bool{}
 	for _, p := range all {
 		switch {
 		case !p.Flows():
-			busy[p.Topic] = true // A partition that is not being copied never counts as quiet.
-		case p.Checkpoint != nil && time.Since(p.Checkpoint.At) < quietAfter:
-			busy[p.Topic] = true // The mirror has lately stored its progress in a checkpoint, which suggests that clients write.
+			busy[p.Topic] = true // A partition that is not being copied is never treated as idle.
+		case p.Checkpoint != nil && time.Since(p.Checkpoint.At) < idleAfter:
+			// The mirror has recently stored its progress in the ledger, which suggests that clients are writing.
+			busy[p.Topic] = true
 		}
 	}
-	quiet := len(slices.DeleteFunc(all, func(p *ledger.Partition) bool { return busy[p.Topic] }))
-	stops := 0
+	idle := len(slices.DeleteFunc(all, func(p *ledger.Partition) bool { return busy[p.Topic] }))
+	failovers := 0
 	if !ledger.AllSupportPrepared(s.View.Instances(), time.Now()) {
-		quiet, stops = 0, len(all)
+		idle, failovers = 0, len(all)
 	}
-	return estimateOf(gates, len(all), quiet, stops, s.lastReport(m.Mirror), len(logins) > 0)
+	return estimateOf(gates, len(all), idle, failovers, s.lastReport(m.Mirror), len(logins) > 0)
 }
 
-func (e estimate) shut() string {
+func (e estimate) pauseText() string {
 	return fmt.Sprintf("front would be shut for about %.1f s, %s", e.pause.Seconds(), e.basis)
 }
 
 func (e estimate) String() string {
 	seconds := func(ms int64) string { return fmt.Sprintf("%.0f s", math.Ceil(float64(ms)/1000)) }
-	text := "The " + e.shut() + ". Producers would wait about " + seconds(e.ProducersMillis)
+	text := "The " + e.pauseText() + ". Producers would wait about " + seconds(e.ProducersMillis)
 	if e.TransactionalMillis > 0 {
 		text += ", transactional ones " + seconds(e.TransactionalMillis) + ","
 	}

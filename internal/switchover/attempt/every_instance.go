@@ -18,15 +18,16 @@ import (
 )
 
 const (
-	// driverGrace lets the driver give its attempt up first, because it knows the reason.
-	driverGrace = time.Second
-	// restartPause is the time after which a start that an owner has refused is given again.
-	restartPause = 10 * time.Second
+	// giveUpGrace is how long other instances wait before they give up an overdue switch. The instance that runs the switch should give it
+	// up first, because that instance knows the reason.
+	giveUpGrace = time.Second
+	// failbackRetryPause is the time after which a refused failback command is given again.
+	failbackRetryPause = 10 * time.Second
 )
 
-// upkeep does what each state still needs. Every instance runs it, so nothing depends on the driver's survival (W12).
-// inherited is the state that this process found at its start.
-func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
+// runUpkeep does the remaining work for each state of a mirror's switch. Every instance runs it, so the work is done even if the instance
+// that ran the switch dies (W12). inherited is the sequence number of the state that this process found when it started.
+func (s *switchLeader) runUpkeep(ctx context.Context, mirror string, inherited int64) {
 	side := s.State(mirror).Side
 	s.EachState(ctx, mirror, func(ctx context.Context, st ledger.Switch) {
 		left := side == epoch.SideDestination && st.Side == epoch.SideSource
@@ -39,16 +40,17 @@ func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			if st.Peer {
-				wg.Go(func() { s.otherSide(nil).tellDecision(ctx, mirror, st) })
+				wg.Go(func() { s.otherCluster(nil).resendDecision(ctx, mirror, st) })
 			}
 			if left && st.Instance == s.ID {
-				wg.Go(func() { s.afterLeaving(ctx, mirror) })
+				wg.Go(func() { s.prepareForReturn(ctx, mirror) })
 			}
 			if came {
-				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) }) // only so that [ledger.View.CopyComplete] holds sooner
+				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) }) // this only makes [ledger.View.CopyComplete] true sooner
 			}
 			if came && st.Instance == s.ID && !st.Lost {
-				wg.Go(func() { _ = s.DismissAlong(ctx, mirror, epoch.SideSource) }) // it only saves a warning
+				// this only avoids a warning, so the error is ignored
+				wg.Go(func() { _ = s.DismissAlong(ctx, mirror, epoch.SideSource) })
 			}
 			if st.Side == epoch.SideSource && s.Cluster == sites.First {
 				wg.Go(func() { s.KeepInputs(ctx, mirror) })
@@ -57,15 +59,17 @@ func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 				s.keepMirroring(ctx, mirror, st)
 			}
 		case st.Leader == "":
-			// This ledger leads an attempt. If its driver has died, the clients would wait for ever.
+			// A switch is under way, and this ledger leads it. If the instance that runs the switch has died, the clients would wait for
+			// ever unless another instance gives the switch up.
 			s.giveUpWhenOverdue(ctx, mirror, st, st.Instance == s.ID && st.Seq == inherited)
 		}
 	})
 }
 
-// giveUpWhenOverdue counts the time from when this instance saw the state, so clocks need not agree.
-func (s *leader) giveUpWhenOverdue(ctx context.Context, mirror string, st ledger.Switch, orphaned bool) {
-	wait := time.Duration(st.LimitMillis)*time.Millisecond + driverGrace
+// giveUpWhenOverdue gives a switch up if it stays in the state st beyond the state's time limit. The time is measured from when this
+// instance read the state, so the instances' clocks need not agree.
+func (s *switchLeader) giveUpWhenOverdue(ctx context.Context, mirror string, st ledger.Switch, orphaned bool) {
+	wait := time.Duration(st.LimitMillis)*time.Millisecond + giveUpGrace
 	why := fmt.Sprintf("instance %s, which drove it, did not get past %s in time", st.Instance, st.State())
 	if orphaned {
 		wait = 0
@@ -78,12 +82,12 @@ func (s *leader) giveUpWhenOverdue(ctx context.Context, mirror string, st ledger
 	}
 }
 
-// keepMirroring gives a start, which is the command to mirror again, to the partitions that a switch has failed over (stopped) although
-// the clients are on the source now. It keeps looking, because the stop of a switch that was given up may land late.
-func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Switch) {
-	pace := startPace{began: time.Now()}
+// keepMirroring gives a failback command to each partition that a switch has failed over, although the clients are now on the source. It
+// keeps checking until ctx ends, because a failover command from a switch that was given up may reach the ledger late.
+func (s *switchLeader) keepMirroring(ctx context.Context, mirror string, st ledger.Switch) {
+	pace := failbackPacer{began: time.Now()}
 	for pauses := backoff.New(switchover.QuickPause, switchover.AskLimit); ctx.Err() == nil; {
-		var starts, paced []ledger.Command
+		var failbacks, paced []ledger.Command
 		now := time.Now()
 		copier := s.Copier()
 		waiting := 0
@@ -92,28 +96,28 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 		for _, p := range all {
 			switch {
 			case !st.ClientLocation().RoleOf(p).Restarts() || p.Desired() != epoch.StateStopped:
-				// It needs no start. But those that are starting are counted, because too many in LOG_ALIGNMENT at once would take the
-				// brokers away from the clients.
+				// The partition needs no failback command. But partitions that are already failing back are counted, because too many
+				// partitions in LOG_ALIGNMENT at once would slow the brokers down for the clients.
 				switch {
 				case p.Record.State == epoch.StateLogAlignment:
 					aligning++
 				case p.Record.State == epoch.StateStopped && p.Desired() != epoch.StateStopped:
-					aligning++ // The instance that mirrors it has yet to obey the start.
+					aligning++ // The instance that mirrors the partition has yet to carry out the failback command.
 				}
-			case p.Command.Desired != epoch.StateStopped && now.Sub(p.Command.At) <= restartPause:
-				// Its owner has just refused a start, which is given again later.
+			case p.Command.Desired != epoch.StateStopped && now.Sub(p.Command.At) <= failbackRetryPause:
+				// The instance that mirrors the partition has just refused a failback. The command is given again later.
 			case p.Prepared() || st.AbortReason != "":
-				// The attempt was given up, so the start is not paced.
-				starts = append(starts, startCommand(p, st.Seq, now))
+				// The switch was given up, so the failback is not rate-limited.
+				failbacks = append(failbacks, failbackCommand(p, st.Seq, now))
 			case copier.AwaitsSource(mirror, p.Topic, p.Partition):
-				waiting++ // The other cluster has yet to stop the partition.
+				waiting++ // The other cluster has yet to fail the partition over.
 			default:
-				paced = append(paced, startCommand(p, st.Seq, now))
+				paced = append(paced, failbackCommand(p, st.Seq, now))
 			}
 		}
 
 		n := pace.admit(now, len(paced), aligning, waiting > 0)
-		if err := s.Writer.PutCommands(ctx, append(starts, paced[:n]...)...); err != nil && ctx.Err() == nil {
+		if err := s.Writer.PutCommands(ctx, append(failbacks, paced[:n]...)...); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("the mirror is not started again yet", "mirror", mirror, "err", err)
 		}
 
@@ -122,17 +126,20 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 			pauses.Sleep(ctx)
 			continue
 		}
-		backoff.Sleep(ctx, 2*switchover.QuickPause+time.Duration(len(all))*30*time.Microsecond) // a look at all is not free
+		// scanning all partitions is costly, so the pause grows with their number
+		backoff.Sleep(ctx, 2*switchover.QuickPause+time.Duration(len(all))*30*time.Microsecond)
 	}
 }
 
-// dismiss removes the members that have left the destination. They would otherwise stay until their sessions end (W16).
-func (s *leader) dismiss(ctx context.Context, mirror string) {
+// removeMovedMembers removes the members that have left the destination from their groups on the destination. The members would otherwise
+// stay in the groups until their sessions time out (W16).
+func (s *switchLeader) removeMovedMembers(ctx context.Context, mirror string) {
 	m, err := s.Mirror(mirror)
 	if err != nil || m.Group == nil {
 		return
 	}
-	// A group that no front has seen yet may be a sibling's, and its members are then at work here.
+	// Skip this if the clients of another mirror or wave are on this cluster. A group that no front has seen yet may belong to those
+	// clients, and its members would then still be active here.
 	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.Where(name).Side == s.Cluster.Side() }) {
 		_, err = groupmove.RemoveReaders(ctx, m.Destination, s.Apart(m).Group, m.Topic)
 	}
@@ -142,10 +149,12 @@ func (s *leader) dismiss(ctx context.Context, mirror string) {
 	}
 }
 
-// afterLeaving makes the destination ready for the clients' return. It only saves time, because the next refresh finds the new topics too.
-func (s *leader) afterLeaving(ctx context.Context, mirror string) {
-	s.dismiss(ctx, mirror)
-	// A mirror that is still empty has not reached its source, which has just taken the clients with their topics.
+// prepareForReturn runs after the clients have left the destination, and prepares the destination for their return. It only saves time,
+// because the mirror's next refresh finds the new topics too.
+func (s *switchLeader) prepareForReturn(ctx context.Context, mirror string) {
+	s.removeMovedMembers(ctx, mirror)
+	// The clients and their topics have just moved to the mirror's source. So if the mirror still has no partitions, it has not reached the
+	// source yet, and must try again.
 	for pauses := backoff.New(switchover.RetryPause, time.Minute); ; {
 		s.Control.LookAtSource(ctx, mirror)
 		if len(s.Partitions(mirror)) > 0 || s.Mirrors()[mirror] == nil || !pauses.Sleep(ctx) {
@@ -154,55 +163,59 @@ func (s *leader) afterLeaving(ctx context.Context, mirror string) {
 	}
 }
 
-// giveUp ends the attempt that st belongs to, unless the state has changed since.
-func (s *leader) giveUp(ctx context.Context, mirror string, st ledger.Switch, why string) error {
+// giveUp ends the attempt that st belongs to, unless the state in the ledger has changed since st was read.
+func (s *switchLeader) giveUp(ctx context.Context, mirror string, st ledger.Switch, why string) error {
 	st.Switch = st.GiveUp()
 	st.AbortReason = why
 	st.LimitMillis = 0
 	return s.Store(ctx, mirror, st)
 }
 
-// startCommand has the lowest number that the owner accepts. If an instance pauses before it has stored the command,
-// any later stop outranks it, so it can't cut what clients wrote after that stop (W12).
-func startCommand(p *ledger.Partition, mark int64, now time.Time) ledger.Command {
+// failbackCommand returns a failback command with the lowest sequence number that the mirroring instance accepts. If this instance hangs
+// before it has stored the command, any later failover command has a higher number and wins. So the delayed failback can't truncate what
+// clients wrote after that failover (W12).
+func failbackCommand(p *ledger.Partition, switchSeq int64, now time.Time) ledger.Command {
 	seq := p.Record.CommandSeq
 	if p.Command != nil {
 		seq = max(seq, p.Command.Seq)
 	}
 	return ledger.Command{
 		Mirror: p.Record.Mirror, Topic: p.Topic, Partition: p.Partition,
-		Desired: epoch.StateMirroring, Seq: seq + 1, By: ledger.SwitchOrigin(mark), At: now.UTC(),
+		Desired: epoch.StateMirroring, Seq: seq + 1, By: ledger.SwitchOrigin(switchSeq), At: now.UTC(),
 	}
 }
 
-func stopCommand(p *ledger.Partition, mark int64, now time.Time) ledger.Command {
-	c := startCommand(p, mark, now)
+func failoverCommand(p *ledger.Partition, switchSeq int64, now time.Time) ledger.Command {
+	c := failbackCommand(p, switchSeq, now)
 	c.Desired = epoch.StateStopped
 	c.Seq = max(c.Seq+1, now.UnixMilli())
 	return c
 }
 
-// startPace keeps the way back of a large installation from taking the brokers away from the clients that have just come.
-type startPace struct {
+// failbackPacer limits how many partitions fail back at a time after a switch. In a large installation, the failback would otherwise slow
+// the brokers down for the clients that have just moved.
+type failbackPacer struct {
 	began time.Time
-	given int // of firstStarts and leastStarts
+	given int // how much of the allowance from firstFailbacks and minFailbackRate is used
 }
 
 const (
-	// firstStarts are given at once. The source stops its busy partitions first, so those are among them.
-	firstStarts = 1000
-	// The others wait for the source's last stop, and then startsAtOnce align at a time.
-	startsAtOnce = 400
-	// leastStarts are given each second all the same, because partitions on either side may be stuck.
-	leastStarts = 20
+	// firstFailbacks is the number of failbacks that may begin immediately. The source fails its busy partitions over first, so the first
+	// failbacks include those partitions.
+	firstFailbacks = 1000
+	// concurrentFailbacks is how many of the remaining partitions may be in LOG_ALIGNMENT at a time. These partitions first wait until the
+	// source has failed over its last partition.
+	concurrentFailbacks = 400
+	// minFailbackRate is the number of failbacks that may begin each second in any case, because partitions on either cluster may be stuck.
+	minFailbackRate = 20
 )
 
-// admit returns how many of the starts that are wanted may be given now.
-func (p *startPace) admit(now time.Time, wanted, aligning int, sourceStops bool) int {
-	owed := max(firstStarts+leastStarts*int(now.Sub(p.began)/time.Second)-p.given, 0)
+// admit returns how many of the wanted failbacks may begin now.
+func (p *failbackPacer) admit(now time.Time, wanted, aligning int, sourceFailingOver bool) int {
+	owed := max(firstFailbacks+minFailbackRate*int(now.Sub(p.began)/time.Second)-p.given, 0)
 	room := owed
-	if !sourceStops && aligning <= startsAtOnce/2 {
-		room = max(room, startsAtOnce-aligning)
+	if !sourceFailingOver && aligning <= concurrentFailbacks/2 {
+		room = max(room, concurrentFailbacks-aligning)
 	}
 	n := min(room, wanted)
 	p.given += min(n, owed)

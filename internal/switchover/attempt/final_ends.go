@@ -26,43 +26,45 @@ import (
 
 func keyOf(p *ledger.Partition) partkey.Key { return partkey.Of(p.Topic, p.Partition) }
 
-// finalEnds reads a cluster once for all steps that need its ends.
-type finalEnds struct {
+// endsReader reads the log end offsets of the cluster that a switch's clients leave. It reads them once, and shares the result among all
+// steps of the switch that need them.
+type endsReader struct {
 	ends.Reading
-	without without
+	skipped skippedPartitions
 	once    turn.Once[ends.Cluster]
 
-	survey   *survey            // nil if all has to be read
-	stale    []partkey.Key      // the partitions whose ends may have moved since
-	unlisted []ledger.TopicHash // the touched topics that it lacks
+	preFence *preFenceEnds      // the earlier reading to reuse; nil if all ends must be read
+	stale    []partkey.Key      // the partitions whose ends may have changed since preFence
+	unlisted []ledger.TopicHash // the topics that clients have written to and that preFence lacks
 }
 
-// goOnFrom limits the reading to the partitions whose ends may have moved, because clients wait for it. The survey v holds the ends that
-// the switch read while the clients still worked. t names the topics that they have written to (touched) since. Either may be nil.
+// reusePreFence limits the reading to the partitions whose ends may have changed, because clients wait during the reading. v holds the ends
+// that were read while the clients were still working. t lists the topics that clients have written to since then. If v or t is nil, all
+// ends are read.
 //
-// v.quiet, unless it is nil, has the topics whose copies had caught up at the survey, and that have not changed since.
-func (f *finalEnds) goOnFrom(v *survey, t *ledger.Touched, view *ledger.View) {
+// reusePreFence also removes the topics that have changed from v.idle.
+func (f *endsReader) reusePreFence(v *preFenceEnds, t *ledger.Touched, view *ledger.View) {
 	if v == nil || t == nil {
 		return
 	}
-	topics, unlisted := touchedTopics(t.Topics, v.ends.Topics, view) // the next reading lists the new ones
-	f.survey = v
+	topics, unlisted := touchedTopics(t.Topics, v.ends.Topics, view) // the next reading will list the new topics
+	f.preFence = v
 	f.unlisted = unlisted
-	maps.DeleteFunc(v.quiet, func(name string, q *quietTopic) bool { return topics[name] || view.TopicVersion(name) != q.version })
+	maps.DeleteFunc(v.idle, func(name string, q *idleTopic) bool { return topics[name] || view.TopicVersion(name) != q.version })
 	for k, end := range v.ends.Of {
 		switch {
 		case topics[k.Topic]:
 			f.stale = append(f.stale, k) // A client has written to the topic through a front.
 		case end.Stable != end.Log:
 			f.stale = append(f.stale, k) // A transaction was open, or records were not replicated yet, so the ends will still move.
-		case v.quiet != nil && v.quiet[k.Topic] == nil:
-			f.stale = append(f.stale, k) // The topic is not quiet, so somebody may write to it directly at the brokers.
+		case v.idle != nil && v.idle[k.Topic] == nil:
+			f.stale = append(f.stale, k) // The topic is not idle, so a producer may be writing to it directly at the brokers.
 		}
 	}
 }
 
-// hidden counts the touched topics that neither the survey nor a later list has.
-func (f *finalEnds) hidden(later *ask.Picture, view *ledger.View) int {
+// countUnlisted returns the number of topics that clients have written to, but that are neither in f.preFence nor in the later topic list.
+func (f *endsReader) countUnlisted(later *ask.Picture, view *ledger.View) int {
 	if len(f.unlisted) == 0 {
 		return 0
 	}
@@ -70,43 +72,47 @@ func (f *finalEnds) hidden(later *ask.Picture, view *ledger.View) int {
 	return len(still)
 }
 
-// read reads anew whatever may have changed.
-func (f *finalEnds) read(ctx context.Context) (ends.Cluster, error) {
-	if f.survey == nil {
+// read reads the log ends that may have changed since f.preFence, or all log ends if f.preFence is nil.
+func (f *endsReader) read(ctx context.Context) (ends.Cluster, error) {
+	if f.preFence == nil {
 		return f.Read(ctx)
 	}
-	return f.Renew(ctx, f.survey.ends, f.stale)
+	return f.Renew(ctx, f.preFence.ends, f.stale)
 }
 
-// finalEnds returns the reading of one of a mirror's clusters with the last stable offsets. A source's log is stable as far as
-// it is copied.
-func (s *leader) finalEnds(m *switchover.Mirror, cl *kgo.Client, w without) *finalEnds {
-	r := &finalEnds{without: w, Reading: ends.Reading{Client: cl, Wanted: s.Concerns(m), Without: w.has, Stable: true}}
+// newEndsReader returns a reader for the log ends and last stable offsets of cl, which is one of the mirror's two clusters. A source's log
+// is known to be stable as far as it has been copied.
+func (s *switchLeader) newEndsReader(m *switchover.Mirror, cl *kgo.Client, w skippedPartitions) *endsReader {
+	r := &endsReader{skipped: w, Reading: ends.Reading{Client: cl, Wanted: s.Concerns(m), Without: w.has, Stable: true}}
 	if cl == m.Source {
-		r.Known = func(k partkey.Key, end int64) bool { return quiet(s.View.Partition(k.Topic, k.Partition), end) }
+		r.Known = func(k partkey.Key, end int64) bool { return caughtUp(s.View.Partition(k.Topic, k.Partition), end) }
 	}
 	return r
 }
 
-// quiet reports whether the ledger shows that a partition, which may be nil, has nothing left to copy up to the source's log end. The
-// mirror stores its progress there in a checkpoint.
-func quiet(p *ledger.Partition, end int64) bool {
+// caughtUp reports whether the ledger shows that the partition p is copied up to end, the source's log end offset. p may be nil. The mirror
+// stores its progress in the ledger as a checkpoint.
+func caughtUp(p *ledger.Partition, end int64) bool {
 	if !p.Flows() || p.Position() != end {
-		return false // It is not being copied, or its copy ends elsewhere.
+		return false // The partition is not being copied, or its copy ends at a different offset.
 	}
 
-	// The partition is quiet unless a transaction of the source was open at the checkpoint, whose marker is still to come.
+	// The partition has caught up, unless a transaction was open on the source at the checkpoint. That transaction's marker is still to
+	// come.
 	return p.Checkpoint == nil || !p.Checkpoint.Open
 }
 
-// get returns log ends that were read after the markers of all ended transactions. The caller may delete partitions from them.
-func (f *finalEnds) get(ctx context.Context) (ends.Cluster, error) {
+// get returns log ends that were read after the markers of all ended transactions had been written. The caller may delete partitions from
+// the result.
+func (f *endsReader) get(ctx context.Context) (ends.Cluster, error) {
 	e, err := f.once.Get(ctx, func() (ends.Cluster, error) {
 		var marking sync.WaitGroup
 		var unmarked error
 		var waited bool
 		marking.Go(func() { waited, unmarked = awaitMarkers(ctx, f.Client) })
-		if f.survey != nil { // hardly any transaction has begun since, and a marker that is missing keeps its log unstable
+		if f.preFence != nil {
+			// Hardly any transaction has begun since the earlier reading, and a log with a missing marker shows as unstable. So read
+			// without waiting for the markers first.
 			e, err := f.read(ctx)
 			marking.Wait()
 			if err == nil && waited && unmarked == nil {
@@ -119,35 +125,36 @@ func (f *finalEnds) get(ctx context.Context) (ends.Cluster, error) {
 		e, err := f.ReadAfter(ctx, marking.Wait)
 		marking.Wait()
 		if err != nil {
-			err = unreadEnds(err)
+			err = endsError(err)
 		}
 		return e, cmp.Or(unmarked, err)
 	})
 	if errors.Is(err, context.DeadlineExceeded) && e.Topics == nil { // another step was still reading
-		err = unreadEnds(err)
+		err = endsError(err)
 	}
 	e.Of = maps.Clone(e.Of)
 	return e, err
 }
 
-func unreadEnds(err error) error {
+func endsError(err error) error {
 	return fmt.Errorf("the ends of the cluster that clients leave can't be read: %w", err)
 }
 
-// awaitMarkers waits for the transactions whose end a coordinator has answered but not yet written into the logs. It
-// sees none on a cluster before Kafka 3.0 or without the right to describe them. Their markers then move the ends,
-// which the switch compares once more before it decides.
+// awaitMarkers waits for the transactions whose commit or abort a coordinator has acknowledged, but whose markers are not yet in the logs.
+//
+// It can't find such transactions before Kafka 3.0, or without the right to describe them. Their markers then change the log ends, which
+// the switch compares once more before it moves the clients.
 func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
-	// Only those of the first list count, because the transactions of other clients never stop coming.
+	// Wait only for the transactions in the first response, because other clients keep ending new transactions.
 	var awaited kadm.ListedTransactions
 	for first := true; ; first = false {
 		ending, _ := kadm.NewClient(cl).ListTransactions(ctx, nil, []string{"PrepareCommit", "PrepareAbort"})
 		maps.DeleteFunc(ending, func(id string, _ kadm.ListedTransaction) bool {
 			_, was := awaited[id]
 			if !first && !was {
-				return true // It is not awaited, because its commit or abort began only after the first list.
+				return true // Don't wait for this transaction, because its commit or abort began after the first response.
 			}
-			return strings.HasPrefix(id, ledger.TransactionalIDPrefix) // Lockstep's own transactions are not awaited either.
+			return strings.HasPrefix(id, ledger.TransactionalIDPrefix) // Don't wait for Lockstep's own transactions either.
 		})
 		awaited = ending
 		if len(awaited) == 0 {
@@ -160,8 +167,9 @@ func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
 	}
 }
 
-// writers names the topics that have grown since before. grown holds the number of new offsets by partition.
-func writers(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, before, after time.Time) []switchover.Writer {
+// describeWriters describes each topic that has grown between the times before and after, with its rate of growth and its producer ids.
+// grown holds the number of new offsets by partition.
+func describeWriters(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, before, after time.Time) []switchover.Writer {
 	var set kadm.TopicsSet
 	offsets := map[string]int64{}
 	for k, n := range grown {
@@ -170,7 +178,7 @@ func writers(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, b
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.RetryPause)
 	defer cancel()
-	// Without an answer, as from Kafka before 2.8, the writers stay without ids.
+	// If the request fails, as it does before Kafka 2.8, the result has no producer ids.
 	found, _ := kadm.NewClient(cl).DescribeProducers(ctx, set)
 	ids := map[string]ledger.WriteActivity{}
 	found.EachProducer(func(p kadm.DescribedProducer) {
@@ -193,11 +201,11 @@ func writers(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, b
 	return out
 }
 
-// without names, sorted, the partitions that a forced switch doesn't wait for. The gates have found them broken before
-// the fence, or their stop has failed. A FAILED partition is MIRRORING during each retry, so the gates may miss it.
-type without []string
+// skippedPartitions is a sorted list of the partitions that a switch with --force doesn't wait for. A partition is listed if the gates
+// found it broken, or if its failover has failed. The gates may miss a FAILED partition, because it is MIRRORING during each retry.
+type skippedPartitions []string
 
-func (w without) has(k partkey.Key) bool {
+func (w skippedPartitions) has(k partkey.Key) bool {
 	if len(w) == 0 {
 		return false
 	}
@@ -205,12 +213,12 @@ func (w without) has(k partkey.Key) bool {
 	return found
 }
 
-// inTopic reports whether a topic has such a partition. The way back must not take it for safe to cut.
-func (w without) inTopic(topic string) bool {
+// inTopic reports whether any partition of the topic is skipped. A failback must not assume that such a topic is safe to truncate.
+func (w skippedPartitions) inTopic(topic string) bool {
 	return slices.ContainsFunc(w, func(name string) bool { return name[:max(strings.LastIndexByte(name, '-'), 0)] == topic })
 }
 
-// goWithout adds a partition whose stop has failed.
-func (a *arrival) goWithout(k partkey.Key) {
-	a.without = slices.Sorted(slices.Values(append(slices.Clone(a.without), k.String())))
+// skipPartition adds a partition whose failover has failed to a.skipped.
+func (a *switchFailover) skipPartition(k partkey.Key) {
+	a.skipped = slices.Sorted(slices.Values(append(slices.Clone(a.skipped), k.String())))
 }

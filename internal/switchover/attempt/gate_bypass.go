@@ -13,22 +13,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/bypass"
 )
 
-// lookout watches for writers past the fronts during one state of a mirror's switch.
-type lookout struct {
+// bypassWatch detects producers that write directly to the brokers instead of through the fronts. It keeps its measurements from one check
+// to the next, for as long as the mirror's switch stays in the same state.
+type bypassWatch struct {
 	bypass.Watch
 	seq int64
 }
 
-// A look makes every instance write a note, so the regular checks take one only this often.
+// Each search for producers that bypass the fronts makes every instance write a ledger note. So the periodic checks search only once per
+// bypassCheckEvery, or once per bypassCheckPerWave times the number of waves if that is longer.
 const (
-	lookEvery    = time.Minute
-	lookEachWave = 15 * time.Second
+	bypassCheckEvery   = time.Minute
+	bypassCheckPerWave = 15 * time.Second
 )
 
-// writersGate looks for producers that write directly to the brokers of the cluster that the clients are to leave, because a switch can't
-// move those. Wanted selects the partitions to watch. It returns no gate without a front.
-func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirror, st ledger.Switch) []switchover.Gate {
-	fronts := s.obeyed()
+// writersGate looks for producers that write directly to the brokers of the cluster that the clients would leave. A switch can't move such
+// producers. writersGate returns no gate if the mirror has no front.
+func (s *switchLeader) writersGate(ctx context.Context, r request, m *switchover.Mirror, st ledger.Switch) []switchover.Gate {
+	fronts := s.frontsLeader()
 	if fronts.counter == nil || !s.HasFront(m.Mirror) {
 		return nil
 	}
@@ -44,7 +46,7 @@ func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirro
 		},
 		IDs: s.knownIDs,
 		Count: func(ctx context.Context) bypass.Counts {
-			return fronts.counter.Count(ctx, leaving, slices.Collect(maps.Keys(fronts.awaited(m.Mirror, false))))
+			return fronts.counter.Count(ctx, leaving, slices.Collect(maps.Keys(fronts.awaitedAcks(m.Mirror, false))))
 		},
 		FrontLeft: func() time.Time { return fronts.View.FrontDeregisteredAt(m.Mirror) },
 	}
@@ -62,26 +64,27 @@ func (s *leader) writersGate(ctx context.Context, r request, m *switchover.Mirro
 		}
 	}
 	var reuse time.Duration
-	if r.regular {
-		reuse = max(lookEvery, lookEachWave*time.Duration(len(m.Waves.Waves())))
+	if r.periodic {
+		reuse = max(bypassCheckEvery, bypassCheckPerWave*time.Duration(len(m.Waves.Waves())))
 	}
-	return []switchover.Gate{s.lookoutOf(m.Mirror, st).Gate(ctx, c, reuse)}
+	return []switchover.Gate{s.bypassWatchOf(m.Mirror, st).Gate(ctx, c, reuse)}
 }
 
-// lookoutOf begins anew with each state, because the clients may have been on the other cluster in between.
-func (s *leader) lookoutOf(mirror string, st ledger.Switch) *lookout {
+// bypassWatchOf returns the mirror's bypassWatch. It creates a new watch for each state of the switch, because the clients may have been on
+// the other cluster in between.
+func (s *switchLeader) bypassWatchOf(mirror string, st ledger.Switch) *bypassWatch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l := s.lookouts[mirror]
+	l := s.bypassWatches[mirror]
 	if l == nil || l.seq != st.Seq {
-		l = &lookout{seq: st.Seq}
-		s.lookouts[mirror] = l
+		l = &bypassWatch{seq: st.Seq}
+		s.bypassWatches[mirror] = l
 	}
 	return l
 }
 
 // knownIDs returns the ids that the ledgers have for a topic.
-func (s *leader) knownIDs(topic string) (all []ledger.ID) {
+func (s *switchLeader) knownIDs(topic string) (all []ledger.ID) {
 	for h := range s.Ledgers {
 		ids := h.View.TopicIDs(topic)
 		all = append(all, ids.Own, ids.Shown)

@@ -17,12 +17,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// changesGate names the configs and log starts that a way back without a peer would undo, because Lockstep changes no
-// topic on a source. undoneGates names the topics and partitions that only one side has.
-func (s *leader) changesGate(ctx context.Context, m *switchover.Mirror) switchover.Gate {
+// changesGate warns of the changed configs and log start offsets that would be lost by a switch back to a source that doesn't mirror this
+// cluster. They would be lost because Lockstep changes no topic on a source. undoneGates warns of the topics and partitions that only one
+// cluster has.
+func (s *switchLeader) changesGate(ctx context.Context, m *switchover.Mirror) switchover.Gate {
 	const name = "changed settings"
-	here, errHere := readShapes(ctx, m.Destination, s.Concerns(m))
-	there, err := readShapes(ctx, m.Source, s.Concerns(m))
+	here, errHere := readTopicSettings(ctx, m.Destination, s.Concerns(m))
+	there, err := readTopicSettings(ctx, m.Source, s.Concerns(m))
 	err = cmp.Or(errHere, err)
 	if err != nil {
 		return switchover.NotKnown(name, "whether topics were changed here", err, "compare the topics of both clusters")
@@ -34,7 +35,7 @@ func (s *leader) changesGate(ctx context.Context, m *switchover.Mirror) switchov
 		if t == nil {
 			continue
 		}
-		if keys := h.otherConfigs(t); len(keys) > 0 {
+		if keys := h.differingConfigs(t); len(keys) > 0 {
 			note(topic, "would have other values of "+strings.Join(keys, ", "))
 		}
 		for p, start := range h.starts {
@@ -51,11 +52,14 @@ func (s *leader) changesGate(ctx context.Context, m *switchover.Mirror) switchov
 	for _, what := range slices.Sorted(maps.Keys(undone)) {
 		texts = append(texts, "topic "+switchover.Some(slices.Sorted(slices.Values(undone[what])))+" "+what)
 	}
-	return switchover.Warn(name, strings.Join(texts, "; "), "make the same changes on the source, or "+letItFollow)
+	return switchover.Warn(name, strings.Join(texts, "; "), "make the same changes on the source, or "+mirrorBackRemedy)
 }
 
-// startsAbove reports whether a stopped log with a certain physical start may begin above an offset. It counts back from
-// the stop, so markers on the source make it err towards yes, and dead batches here towards no.
+// startsAbove reports whether a failed-over log may begin above offset, as clients count offsets. physical is the log start offset at the
+// broker.
+//
+// The result is an estimate, made by counting back from the offset of the failover. Transaction markers on the source can cause a wrong
+// true, and hidden batches in the copy can cause a wrong false.
 func startsAbove(r *ledger.PartitionState, physical, offset int64) bool {
 	if physical == 0 || r.Left == nil {
 		return false
@@ -64,21 +68,23 @@ func startsAbove(r *ledger.PartitionState, physical, offset int64) bool {
 	return open != nil && r.Left.Offset-max(open.PStart-physical, 0) > offset
 }
 
-// shape is what administrators can change about a topic.
-type shape struct {
+// topicSettings holds what an administrator can change about a topic: its configs and its partitions' log start offsets. The check before a
+// switch back compares these settings between the clusters.
+type topicSettings struct {
 	starts  map[int32]int64
 	configs ask.Configs
 }
 
-// otherConfigs returns the keys that one of two topics sets, and whose values differ.
-func (a *shape) otherConfigs(b *shape) (keys []string) {
+// differingConfigs returns the config keys whose values differ between two topics, and that at least one of the topics sets explicitly.
+func (a *topicSettings) differingConfigs(b *topicSettings) (keys []string) {
 	for key, value := range a.configs.Values {
 		other, known := b.configs.Values[key]
 		if !known || value == other {
 			continue
 		}
 
-		// Own says that a topic sets the key itself. If neither does, only the brokers' defaults differ, and no change would be undone.
+		// Own is true if the topic sets the key itself. If neither topic sets the key, only the brokers' defaults differ, and no change
+		// would be undone.
 		if a.configs.Own[key] || b.configs.Own[key] {
 			keys = append(keys, key)
 		}
@@ -87,7 +93,7 @@ func (a *shape) otherConfigs(b *shape) (keys []string) {
 	return keys
 }
 
-func readShapes(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (map[string]*shape, error) {
+func readTopicSettings(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (map[string]*topicSettings, error) {
 	_, topics, err := ends.Topics(ctx, cl, wanted)
 	if len(topics) == 0 {
 		return nil, err
@@ -100,12 +106,12 @@ func readShapes(ctx context.Context, cl *kgo.Client, wanted func(topic string, i
 	if err != nil {
 		return nil, fmt.Errorf("describe configs: %w", err)
 	}
-	shapes := map[string]*shape{}
+	settings := map[string]*topicSettings{}
 	for _, topic := range topics {
-		shapes[topic] = &shape{map[int32]int64{}, configs[topic]}
+		settings[topic] = &topicSettings{map[int32]int64{}, configs[topic]}
 	}
 	for k, start := range starts.Known() {
-		shapes[k.Topic].starts[k.Partition] = start
+		settings[k.Topic].starts[k.Partition] = start
 	}
-	return shapes, nil
+	return settings, nil
 }

@@ -17,23 +17,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// At two sites, a planned attempt makes the groups' seats before it copies ARMED into the ledger that the fronts obey. So no client
-// waits for them, while the attempt can be cancelled or given up like any other.
+// With two sites, a planned switch creates the groups' seats before it copies the state ARMED into the ledger that the fronts follow. So no
+// client has to wait while the seats are created. During that time, the switch can be cancelled or given up as usual.
 
 const (
-	// seatLimit bounds that step, and seatRounds how often it takes up groups that have started meanwhile.
+	// seatLimit is the time limit for creating the seats. seatRounds limits the number of rounds, each of which adds the groups that have
+	// started meanwhile.
 	seatLimit  = 3 * time.Minute
 	seatRounds = 3
-	// hearLimit is how long it waits for a group of which no front has heard, as after their restart. Stock clients send a
-	// heartbeat every 3 to 5 s.
-	hearLimit = 10 * time.Second
+	// heartbeatLimit is how long the switch waits for a group from which no front has received a request, for example after the fronts have
+	// restarted. With default settings, clients send a heartbeat every 3 to 5 s.
+	heartbeatLimit = 10 * time.Second
 )
 
-// noteFailover tells the fronts whether the attempt evicts the groups' members. It comes before the first state is stored.
-func (a *attempt) noteFailover(ctx context.Context) error {
+// storeEvictionNote stores or removes the ledger note from which the fronts learn that the switch evicts the groups' members. It must be
+// called before the attempt's first state is stored.
+func (a *attempt) storeEvictionNote(ctx context.Context) error {
 	mirror := a.m.Mirror
 	switch {
-	case a.req.Lost && a.staying == nil:
+	case a.req.Lost && a.stayedNote == nil:
 		return a.s.Writer.PutNotes(ctx, seatnote.FailoverNote.New(mirror, seatnote.Failover{At: time.Now().UTC()}))
 	case !a.req.Lost && seatnote.FailoverNote.Find(a.s.View, mirror) != nil:
 		return a.s.Writer.PutNotes(ctx, seatnote.FailoverNote.Tombstone(mirror))
@@ -41,7 +43,8 @@ func (a *attempt) noteFailover(ctx context.Context) error {
 	return nil
 }
 
-// keepSeats keeps them alive for as long as the attempt is undecided. Then it lets them wait for their clients, if those have moved.
+// keepSeats keeps the seats alive until the switch has moved the clients or been given up. If the clients have moved, keepSeats then waits
+// for the consumers to take their seats over.
 func (a *attempt) keepSeats(ctx, undecided context.Context) {
 	defer a.seats.Close()
 	a.seats.Keep(undecided)
@@ -50,28 +53,28 @@ func (a *attempt) keepSeats(ctx, undecided context.Context) {
 	}
 }
 
-// seat makes the seats.
-func (a *attempt) seat(ctx context.Context) error {
+// createSeats creates the seats on the destination for the groups that move.
+func (a *attempt) createSeats(ctx context.Context) error {
 	a.s.clearSeats(ctx)
 	if a.seats.From.Unable != "" {
 		return nil
 	}
 	for began, rounds, done := time.Now(), 1, false; ; {
-		// The answers to the fence have only what is newer than those to the last ARMED.
-		if err := a.hearFronts(ctx); err != nil || done {
+		// When the fronts later acknowledge FENCED, they report only what has changed since their report for the last ARMED state.
+		if err := a.collectFrontMembers(ctx); err != nil || done {
 			return err
 		}
 		moves := a.s.Forward().Moves(a.m.Mirror)
-		look, err := a.seats.Look(ctx)
+		groups, err := a.seats.Look(ctx)
 		if err != nil && !a.req.Force {
 			return fmt.Errorf("%s: %w", membersUnknown, err)
 		}
-		if known := err == nil; !known || !look.Any(moves) { // the look behind the fence tries again
+		if known := err == nil; !known || !groups.Any(moves) { // describeGroups tries again in the state FENCED
 			return nil
 		}
 		var fresh, unheard bool
 		if err := a.stayArmed(ctx, func(ctx context.Context) (err error) {
-			fresh, unheard, err = a.seats.Prepare(ctx, look, moves, began.Add(seatLimit))
+			fresh, unheard, err = a.seats.Prepare(ctx, groups, moves, began.Add(seatLimit))
 			return err
 		}); err != nil {
 			return fmt.Errorf("the groups can't be built on the destination: %w", err)
@@ -79,15 +82,15 @@ func (a *attempt) seat(ctx context.Context) error {
 		switch {
 		case fresh && rounds < seatRounds:
 			rounds++
-		case unheard && time.Since(began) < hearLimit:
+		case unheard && time.Since(began) < heartbeatLimit:
 			backoff.Sleep(ctx, switchover.RetryPause)
-		default: // a refusal costs the clients nothing yet
-			if _, err := a.evictions(ctx, look, moves); err != nil {
+		default: // clients are not waiting yet, so refusing the switch now doesn't affect them
+			if _, err := a.checkEvictions(ctx, groups, moves); err != nil {
 				return err
 			}
 			done = true
 		}
-		if err := a.renew(ctx); err != nil {
+		if err := a.renewArmed(ctx); err != nil {
 			return err
 		}
 	}
@@ -95,21 +98,23 @@ func (a *attempt) seat(ctx context.Context) error {
 
 const membersUnknown = "it is not known which groups have members, so their consumers may skip records"
 
-// renew stores ARMED again. That gives the attempt more time, and the fronts answer it with the members that they have heard.
-func (a *attempt) renew(ctx context.Context) error {
+// renewArmed stores the state ARMED again. This extends the attempt's time limit, and makes the fronts report the group members whose
+// requests they have forwarded.
+func (a *attempt) renewArmed(ctx context.Context) error {
 	next := a.st
 	next.Seq++
 	return a.store(ctx, next)
 }
 
-// stayArmed renews the state while f runs. A longer limit would also keep the attempt of a dead instance for longer.
+// stayArmed calls renewArmed periodically while f runs. A longer time limit would not do instead, because it would also delay giving up the
+// attempt of an instance that has died.
 func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) error {
 	running, done := context.WithCancel(ctx)
 	var renewing errgroup.Group
 	renewing.Go(func() (err error) {
 		defer done()
 		for err == nil && backoff.Sleep(running, switchover.ArmLimit/3) {
-			err = a.renew(ctx)
+			err = a.renewArmed(ctx)
 		}
 		return err
 	})
@@ -121,20 +126,20 @@ func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) 
 	return err
 }
 
-// hearFronts waits until each front has responded to the present state of this attempt, which is one try of a switch. A front responds in
-// the ledger, with the group members whose requests it has passed on. Seats are made from those lists.
-func (a *attempt) hearFronts(ctx context.Context) error {
+// collectFrontMembers waits until each front has responded to the attempt's current state. A front responds in the ledger, with the group
+// members whose requests it has forwarded. The seats are created from those lists.
+func (a *attempt) collectFrontMembers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
-	there := a.s.obeyed()
+	there := a.s.frontsLeader()
 	for _, id := range slices.Sorted(maps.Keys(there.Fronts(a.m.Mirror))) {
 		if !there.View.UntilSwitch(ctx, func() bool {
 			h := there.View.MemberReport(a.m.Mirror, id)
-			// Seq numbers the states. A response to an earlier one may lack members that have joined since.
+			// Seq numbers the switch's states. A response to an earlier state may lack members that have joined since.
 			responded := h.Attempt == a.st.Attempt && h.Seq >= a.st.Seq
 			return responded || !there.Fronts(a.m.Mirror)[id].Front // A front that has left the ledger will never respond.
 		}) {
-			return unanswered([]string{id})
+			return noResponseError([]string{id})
 		}
 		if err := a.seats.Hear(there.View.MemberReport(a.m.Mirror, id)); err != nil {
 			return fmt.Errorf("instance %s: %w", id, err)
@@ -143,48 +148,51 @@ func (a *attempt) hearFronts(ctx context.Context) error {
 	return nil
 }
 
-// lookAtMembers runs behind the fence. It returns nil if there is nothing to go by.
-func (a *attempt) lookAtMembers(ctx context.Context) (*seating.Look, error) {
+// describeGroups reads the current members of the groups, in the state FENCED. It returns nil if the switch creates no seats, or if the
+// groups can't be read.
+func (a *attempt) describeGroups(ctx context.Context) (*seating.Look, error) {
 	if a.seats == nil {
 		return nil, nil
 	}
 	if a.seats.From.Unable == "" {
-		if err := a.hearFronts(ctx); err != nil {
+		if err := a.collectFrontMembers(ctx); err != nil {
 			return nil, err
 		}
 	}
-	ctx, cancel := context.WithDeadline(ctx, a.seatsDue())
+	ctx, cancel := context.WithDeadline(ctx, a.seatsDeadline())
 	defer cancel()
-	look, err := a.seats.Look(ctx)
+	groups, err := a.seats.Look(ctx)
 	if err != nil {
-		return nil, a.members.unlessForced(a.req.Force, problem.Say("%s: %v", membersUnknown, err))
+		return nil, a.membersResult.failUnlessForced(a.req.Force, problem.Say("%s: %v", membersUnknown, err))
 	}
-	return look, nil
+	return groups, nil
 }
 
-// seatsDue leaves a part of the remaining pause for the decision.
-func (a *attempt) seatsDue() time.Time { return a.deadline.Add(-time.Until(a.deadline) / 5) }
+// seatsDeadline returns the deadline for work on the seats. It reserves a fifth of the remaining pause for moving the clients.
+func (a *attempt) seatsDeadline() time.Time { return a.deadline.Add(-time.Until(a.deadline) / 5) }
 
-// finishSeats follows the last sync of the groups. look is that of lookAtMembers.
-func (a *attempt) finishSeats(ctx context.Context, look *seating.Look, got arrived) (err error) {
+// finishSeats brings the seats up to date, after the groups' offsets have been copied for the last time. groups is the result of
+// describeGroups.
+func (a *attempt) finishSeats(ctx context.Context, groups *seating.Look, got failoverResult) (err error) {
 	moves := a.s.Forward().Moves(a.m.Mirror)
-	if look == nil { // no group keeps seats that may be out of date
-		look = &seating.Look{}
+	if groups == nil { // use an empty result, so that no group keeps seats that may be out of date
+		groups = &seating.Look{}
 	}
 	if a.seats.From.Unable == "" {
-		unsure := a.req.Force && len(got.Warnings)+len(a.along.Warnings)+len(a.orders.Without) > 0
-		if err := a.seats.Finish(ctx, look, moves, a.seatsDue(), unsure); err != nil {
+		unsure := a.req.Force && len(got.Warnings)+len(a.siblingsResult.Warnings)+len(a.copyRequest.Skipped) > 0
+		if err := a.seats.Finish(ctx, groups, moves, a.seatsDeadline(), unsure); err != nil {
 			return fmt.Errorf("the groups can't be built on the destination: %w", err)
 		}
 	}
-	warnings, err := a.evictions(ctx, look, moves)
-	a.members.Warnings = append(a.members.Warnings, warnings...)
+	warnings, err := a.checkEvictions(ctx, groups, moves)
+	a.membersResult.Warnings = append(a.membersResult.Warnings, warnings...)
 	return err
 }
 
-// evictions tells of the groups that have no seats. It fails if one may skip records, unless the operator has accepted that.
-func (a *attempt) evictions(ctx context.Context, look *seating.Look, moves func(string) bool) (warnings []string, _ error) {
-	evicted, unheard, err := a.seats.Evictions(ctx, look, moves)
+// checkEvictions returns warnings about the groups that have no seats. It fails if such a group may skip records, unless the switch is
+// forced.
+func (a *attempt) checkEvictions(ctx context.Context, groups *seating.Look, moves func(string) bool) (warnings []string, _ error) {
+	evicted, unheard, err := a.seats.Evictions(ctx, groups, moves)
 	if err != nil && !a.req.Force {
 		return nil, fmt.Errorf("it is not known whether consumers would skip records: %w", err)
 	}

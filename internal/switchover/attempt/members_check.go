@@ -15,31 +15,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// This file has what an instance does about the groups' members between two attempts.
+// This file has an instance's work on the members of consumer groups while no switch is under way.
 
 const (
 	consumersGate = "consumers"
-	// skippingNoted bounds the groups in one note.
-	skippingNoted = 1000
-	sweepEvery    = time.Minute
+	// maxSkippingGroups is the largest number of groups in the ledger note that lists the groups that may skip records.
+	maxSkippingGroups = 1000
+	sweepEvery        = time.Minute
 )
 
-func (s *leader) seatCluster() seating.Cluster {
+func (s *switchLeader) seatCluster() seating.Cluster {
 	return seating.Cluster{Client: s.Client, Book: seatnote.Book{View: s.View}, Writer: s.Writer}
 }
 
-// seatSource is only for two sites.
-func (s *leader) seatSource(m *switchover.Mirror) seating.Source {
-	from := seating.Source{Client: m.Source, Book: seatnote.Book{View: s.obeyed().View}, Topic: m.Whole}
+// seatSource describes the cluster that the groups' members leave. It may be used only in an installation with two sites.
+func (s *switchLeader) seatSource(m *switchover.Mirror) seating.Source {
+	from := seating.Source{Client: m.Source, Book: seatnote.Book{View: s.frontsLeader().View}, Topic: m.Whole}
 	from.Group = func(name string) bool { return m.Group != nil && m.Group(name) }
-	if !ledger.AllSupportSeats(slices.Concat(s.View.Instances(), s.obeyed().View.Instances()), time.Now()) {
+	if !ledger.AllSupportSeats(slices.Concat(s.View.Instances(), s.frontsLeader().View.Instances()), time.Now()) {
 		from.Unable = "an instance runs an earlier release"
 	}
 	return from
 }
 
-// consumers says what a planned switch would do to the running groups, and keeps that in the plan.
-func (s *leader) consumers(ctx context.Context, p *plan) switchover.Gate {
+// checkConsumers returns the gate that says what a planned switch would do to the running groups. It also stores that forecast in p.
+func (s *switchLeader) checkConsumers(ctx context.Context, p *switchPlan) switchover.Gate {
 	ctx, cancel := transit.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	f, err := s.seatSource(p.m).Forecast(ctx, s.seatCluster(), s.Forward().Moves(p.m.Mirror))
@@ -60,12 +60,13 @@ func (s *leader) consumers(ctx context.Context, p *plan) switchover.Gate {
 	return switchover.GateOf(found...)
 }
 
-// noteSkipping keeps what a check has found for the status, and for the day on which the source is lost.
-func (s *leader) noteSkipping(ctx context.Context, p *plan) {
+// storeSkippingGroups stores in the ledger which groups may skip records, according to a check. The status uses the list, and so does a
+// later switch with --lost, which can't query the source.
+func (s *switchLeader) storeSkippingGroups(ctx context.Context, p *switchPlan) {
 	if p.forecast == nil {
 		return
 	}
-	groups := p.forecast.Skipping[:min(len(p.forecast.Skipping), skippingNoted)]
+	groups := p.forecast.Skipping[:min(len(p.forecast.Skipping), maxSkippingGroups)]
 	if noted, err := seatnote.SkippingNote.Value(s.View, p.m.Mirror); err == nil && slices.Equal(noted, groups) {
 		return
 	}
@@ -78,8 +79,9 @@ func (s *leader) noteSkipping(ctx context.Context, p *plan) {
 	_ = s.Writer.PutNotes(ctx, n) // the next check tries again
 }
 
-// skippingAfterLoss returns the warning of a failover, if it needs one.
-func (s *leader) skippingAfterLoss(mirror string) []string {
+// skippingWarnings returns the warning about groups that may skip records after a switch with --lost. It returns nil if there are no such
+// groups.
+func (s *switchLeader) skippingWarnings(mirror string) []string {
 	groups, err := seatnote.SkippingNote.Value(s.View, mirror)
 	switch {
 	case err != nil:
@@ -90,8 +92,9 @@ func (s *leader) skippingAfterLoss(mirror string) []string {
 	return []string{"the members of " + seats.Some(groups) + " " + seats.Skips.String()}
 }
 
-// clearSeats removes what earlier attempts have left. Nothing waits long for that, because seats expire with their sessions.
-func (s *leader) clearSeats(ctx context.Context) {
+// clearSeats removes the seats that earlier switches have left behind. It has a short time limit, because seats also expire when their
+// sessions time out.
+func (s *switchLeader) clearSeats(ctx context.Context) {
 	brief, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	if err := s.seatCluster().Clear(brief); err != nil && ctx.Err() == nil {
@@ -99,8 +102,9 @@ func (s *leader) clearSeats(ctx context.Context) {
 	}
 }
 
-// keepSeatsTidy runs on every instance, also after the mirror has left its file.
-func (s *leader) keepSeatsTidy(ctx context.Context) {
+// sweepSeats periodically removes leftover seats and their ledger notes. It runs on every instance, even after the mirror has been removed
+// from the configuration.
+func (s *switchLeader) sweepSeats(ctx context.Context) {
 	for swept := time.Now(); backoff.Sleep(ctx, switchover.RetryPause); {
 		if !s.View.Fresh() {
 			continue
@@ -108,7 +112,7 @@ func (s *leader) keepSeatsTidy(ctx context.Context) {
 		s.clearSeats(ctx)
 		if time.Since(swept) >= sweepEvery {
 			try, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
-			_ = s.seatCluster().Sweep(try) // a note that stays does no harm
+			_ = s.seatCluster().Sweep(try) // a leftover ledger note does no harm
 			_ = s.seatCluster().SweepTimeouts(try)
 			cancel()
 			swept = time.Now()
@@ -116,9 +120,9 @@ func (s *leader) keepSeatsTidy(ctx context.Context) {
 	}
 }
 
-// keepTimeouts stores the long timeouts with which members join through this instance. It also looks again without news, because
-// another instance may have overwritten or removed a note meanwhile.
-func (s *leader) keepTimeouts(ctx context.Context) {
+// keepTimeouts stores in the ledger the long timeouts with which members join their groups through this instance. It repeats this
+// periodically even if no timeout has changed, because another instance may have overwritten or removed a ledger note.
+func (s *switchLeader) keepTimeouts(ctx context.Context) {
 	var version int64
 	var looked time.Time
 	for backoff.Sleep(ctx, switchover.RetryPause) {
@@ -126,16 +130,16 @@ func (s *leader) keepTimeouts(ctx context.Context) {
 		if front == nil || !s.View.Fresh() {
 			continue
 		}
-		roll := front.Members(s.Cluster.Side())
-		news := roll.Version()
-		if news == version && time.Since(looked) < sweepEvery {
+		table := front.Members(s.Cluster.Side())
+		latest := table.Version()
+		if latest == version && time.Since(looked) < sweepEvery {
 			continue
 		}
 		try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
-		err := s.seatCluster().StoreTimeouts(try, roll.Timeouts(time.Now()))
+		err := s.seatCluster().StoreTimeouts(try, table.Timeouts(time.Now()))
 		cancel()
-		if err == nil { // otherwise the next round tries again
-			version = news
+		if err == nil { // after an error, the next round tries again
+			version = latest
 			looked = time.Now()
 		}
 	}

@@ -20,31 +20,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 )
 
-// The decision needs a complete copy, not a stopped one. So an attempt prepares the stops before the fence, and their owners
-// hold them back. Behind the fence it tells the owners where the source's logs end, and waits until each partition is either
-// complete or STOPPED. The complete ones stop after the decision.
+// To move the clients, a switch needs a complete copy, but the copy need not be failed over yet. So the switch stores "prepared" failover
+// commands before the state FENCED, and the instances that mirror the partitions don't carry them out yet.
 //
-// Here an attempt is one try of a switch, and its decision is the ledger write that moves the clients. The fence is the state FENCED, in
-// which they wait. A stop is a partition's failover, and its owner is the instance that mirrors it.
+// In the state FENCED, the switch stores the source's log ends in the ledger for those instances. It then waits until each partition is
+// either complete (copied up to that end) or STOPPED. The complete partitions fail over after the clients have moved.
 
-// prepare gives a prepared stop to each partition that is being copied. st is ARMED, and the stops are marked for its fence.
-func (s *leader) prepare(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w without) error {
+// prepareFailovers stores a failover command in advance for each partition that is being copied. st is the state ARMED. The commands carry
+// the sequence number of the next state, FENCED.
+func (s *switchLeader) prepareFailovers(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w skippedPartitions) error {
 	now := time.Now()
 	if !ledger.AllSupportPrepared(s.View.Instances(), now) {
 		return nil
 	}
-	var stops []ledger.Command
+	var failovers []ledger.Command
 	for _, p := range s.Partitions(m.Mirror) {
 		if preparable(p) && !w.has(keyOf(p)) {
-			c := stopCommand(p, 0, now)
+			c := failoverCommand(p, 0, now)
 			c.By = ledger.PreparedOrigin(st.Seq+1, false)
 			c.CatchUp = true
-			stops = append(stops, c)
+			failovers = append(failovers, c)
 		}
 	}
-	err := s.Writer.PutCommands(ctx, stops...)
+	err := s.Writer.PutCommands(ctx, failovers...)
 	if err == nil {
-		_, err = s.View.Sync(ctx, time.Now()) // it only waits for these stops, which would otherwise be given again behind the fence
+		// Wait until this instance has read the commands back. Otherwise it would store them again while the clients wait.
+		_, err = s.View.Sync(ctx, time.Now())
 	}
 	if err != nil {
 		return fmt.Errorf("store the failover in the ledger: %w", err)
@@ -56,71 +57,78 @@ func preparable(p *ledger.Partition) bool {
 	return p.Flows() && p.Log.Open() != nil && p.Desired() == epoch.StateMirroring
 }
 
-// preparedFor reports whether a partition has yet to obey a prepared stop for the fence with a number.
+// preparedFor reports whether a partition has a pending failover command that was stored in advance for the FENCED state with the sequence
+// number seq.
 func preparedFor(p *ledger.Partition, seq int64) bool {
 	return p.Prepared() && p.Mark() == seq && p.Pending()
 }
 
-// adopt has the arrival wait for a partition's prepared stop.
-func (a *arrival) adopt(p *ledger.Partition) {
+// trackPrepared adds the failover command that was stored in advance for p to the commands that a waits for.
+func (a *switchFailover) trackPrepared(p *ledger.Partition) {
 	a.commands = append(a.commands, *p.Command)
-	a.given[keyOf(p)] = p.Record.TopicID
+	a.commandTopicIDs[keyOf(p)] = p.Record.TopicID
 }
 
-// drain adopts the prepared stops, and lets their owners go on. It returns the time that all stops of the attempt share.
-func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
+// activatePrepared begins to track the failover commands that were stored in advance, and stores the ledger note that lets the mirroring
+// instances act on them. It returns the timestamp that all failover commands of the attempt share.
+func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ error) {
 	at = time.Now()
 	d := &completenote.Drained{Seq: a.st.Seq, At: at.UTC()}
 	served := ledger.AllSupportPrepared(a.s.View.Instances(), at)
 	if a.st.Lost {
-		if !served || len(a.s.Siblings(a.m.Mirror)) > 0 { // the waves wait for each other's stops
+		if !served || len(a.s.Siblings(a.m.Mirror)) > 0 { // waves wait for each other's failovers, so these can't be postponed
 			return at, nil
 		}
-		return at, a.tellDrained(ctx, d)
+		return at, a.storeCatchUpNote(ctx, d)
 	}
 
-	for name, t := range a.quiet {
+	for name, t := range a.idle {
 		d.At = t.parts[0].Command.At
 		if !served {
-			a.rouse(name)
+			a.markBusy(name)
 		}
 	}
 
-	d.Read = a.still.At.UTC()
-	d.Surveyed = len(a.quiet) > 0
-	for _, p := range a.partitions() {
+	d.Read = a.finalEnds.At.UTC()
+	d.Surveyed = len(a.idle) > 0
+	for _, p := range a.busyPartitions() {
 		if d.Surveyed && (len(d.Busy) == 0 || d.Busy[len(d.Busy)-1] != p.Topic) {
 			d.Busy = append(d.Busy, p.Topic)
 		}
 		switch early := p.Record.State == epoch.StateStopping || p.Record.State == epoch.StateStopped; {
 		case p.Command == nil || !p.Command.By.Prepared || p.Mark() != a.st.Seq:
-			// It has no prepared stop for this fence, so [arrival.command] decides about it.
+			// The partition has no failover command that was stored in advance for this attempt, so [switchFailover.putFailoverCommands]
+			// handles it.
 		case early || !served:
-			// An earlier release knows no prepared stops, and obeys one at once. The copy may then end before the source's log does.
+			// An earlier release doesn't support commands that are stored in advance, and fails the partition over at once. The copy may
+			// then end before the source's log does.
 			return at, errors.New("an instance of an earlier release has started meanwhile: switch again")
-		case preparedFor(p, a.st.Seq) && !a.without.has(keyOf(p)) && p.Log.Open() != nil:
+		case preparedFor(p, a.st.Seq) && !a.skipped.has(keyOf(p)) && p.Log.Open() != nil:
 			d.At = p.Command.At
-			a.adopt(p)
-			switch end := a.still.Of[keyOf(p)]; {
-			case !mayStopLater(p, a.still, a.here):
+			a.trackPrepared(p)
+			switch end := a.finalEnds.Of[keyOf(p)]; {
+			case !mayFailOverLater(p, a.finalEnds, a.destTopics):
 				d.List(p.Topic, p.Partition, completenote.StopsFirst)
-			case !quiet(p, end.Log):
-				d.List(p.Topic, p.Partition, end.Log) // Its owner must copy up to this offset.
+			case !caughtUp(p, end.Log):
+				d.List(p.Topic, p.Partition, end.Log) // The mirror must copy the partition up to this offset.
 			}
 		}
 	}
 
 	slices.Sort(d.Busy)
-	if len(a.commands)+len(a.quiet) == 0 {
+	if len(a.commands)+len(a.idle) == 0 {
 		return at, nil
 	}
-	return d.At, a.tellDrained(ctx, d)
+	return d.At, a.storeCatchUpNote(ctx, d)
 }
 
-// mayStopLater reports whether a partition's stop may wait until after the decision. Its source (there) must be stable, and the
-// destination (here) must still have its log under the leader that has confirmed its records. Otherwise the clients could move to a copy
-// that lacks records, because its owner may hear of a deletion or an election only seconds later.
-func mayStopLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture) bool {
+// mayFailOverLater reports whether a partition may fail over after the clients have moved. there holds the source's log ends, and here the
+// destination's topics.
+//
+// The source's log must be stable. The destination must still have the partition, under the leader that acknowledged the copied records.
+// Otherwise the clients could move to a copy that lacks records, because the mirror may notice a deletion or an election only seconds
+// later.
+func mayFailOverLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture) bool {
 	end := there.Of[keyOf(p)]
 	id := ledger.ID(there.Topics.Topics[p.Topic].ID)
 	switch {
@@ -141,52 +149,54 @@ func mayStopLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture) bo
 		return false // The destination's topic has been created again.
 	}
 
-	// PEpoch is the destination's leader epoch under which the mirror began the newest stretch of the log. Batches that were written
-	// under a later one are hidden from clients, because the election may have lost records before them (F4a).
+	// PEpoch is the destination's leader epoch under which the mirror began the newest range of the log. Batches that were written under a
+	// later epoch are hidden from clients, because the election may have lost records before them (F4a).
 	return is.LeaderEpoch == p.Log.Open().PEpoch
 }
 
-func (a *arrival) tellDrained(ctx context.Context, d *completenote.Drained) error {
+func (a *switchFailover) storeCatchUpNote(ctx context.Context, d *completenote.Drained) error {
 	if err := a.s.Writer.PutNotes(ctx, d.Note(a.m.Mirror)); err != nil {
 		return fmt.Errorf("store the failover in the ledger: %w", err)
 	}
-	a.drained = d
+	a.catchUpNote = d
 	return nil
 }
 
-// readAnswers takes in what the owners have called complete so far.
-func (a *arrival) readAnswers() {
-	if a.drained != nil {
-		a.answers = a.drained.Answers(a.s.View, a.m.Mirror)
+// readOwnerReports reads from the ledger which partitions the mirroring instances have reported as completely copied so far.
+func (a *switchFailover) readOwnerReports() {
+	if a.catchUpNote != nil {
+		a.ownerReports = a.catchUpNote.Answers(a.s.View, a.m.Mirror)
 	}
 }
 
-// isComplete reports whether a partition may stop after the decision. Its owner's word in a.answers is not enough, because it may be a
-// former owner's. The proof is the position in the ledger, which only the present owner can store (W34).
-func (a *arrival) isComplete(p *ledger.Partition) bool {
-	if !preparedFor(p, a.st.Seq) || !a.answers.Has(p) {
+// isComplete reports whether a partition is completely copied, and so may fail over after the clients have moved. A report in
+// a.ownerReports is not enough, because it may come from an instance that no longer mirrors the partition. So the partition's position in
+// the ledger is checked too, which only the instance that mirrors it now can store (W34).
+func (a *switchFailover) isComplete(p *ledger.Partition) bool {
+	if !preparedFor(p, a.st.Seq) || !a.ownerReports.Has(p) {
 		return false
 	}
-	end := a.still.Of[keyOf(p)]
+	end := a.finalEnds.Of[keyOf(p)]
 	if a.st.Lost {
 		return true // A lost source has no end to compare the copy with.
 	}
 	return end != nil && p.Position() >= end.Log
 }
 
-// stopsWait is how long a report waits for the next of the stops that follow the decision.
-const stopsWait = 20 * time.Second
+// failoverWait is how long the switch's report waits for the next partition to fail over, after the clients have moved.
+const failoverWait = 20 * time.Second
 
-// awaitDue waits while stops follow the decision, for as long as they get on. It returns the partitions that are still due.
-func (s *leader) awaitDue(ctx context.Context, parts []*ledger.Partition) []*ledger.Partition {
+// awaitPending waits for the partitions that fail over after the clients have moved. It gives up if no partition has failed over for
+// failoverWait. It returns the partitions that have not failed over yet.
+func (s *switchLeader) awaitPending(ctx context.Context, parts []*ledger.Partition) []*ledger.Partition {
 	parts = slices.Clone(parts)
 	for moved := time.Now(); ; {
 		before := len(parts)
-		parts = s.stillDue(parts)
+		parts = s.stillPending(parts)
 		if len(parts) < before {
 			moved = time.Now()
 		}
-		if len(parts) == 0 || time.Since(moved) > stopsWait {
+		if len(parts) == 0 || time.Since(moved) > failoverWait {
 			return parts
 		}
 
@@ -197,39 +207,40 @@ func (s *leader) awaitDue(ctx context.Context, parts []*ledger.Partition) []*led
 	}
 }
 
-// conclude follows the decision. It waits for the stops of the complete partitions, and adds what they and the source tell.
-func (a *arrival) conclude(ctx context.Context) {
-	var last comparison
+// conclude runs after the clients have moved. It waits for the remaining partitions to fail over. Then it adds the outcome of those
+// failovers, and of a last comparison with the source, to the result.
+func (a *switchFailover) conclude(ctx context.Context) {
+	var last sourceReading
 	var looking sync.WaitGroup
 	if !a.st.Lost {
-		looking.Go(func() { last = a.lookBack(ctx) })
+		looking.Go(func() { last = a.readAfterDecision(ctx) })
 	}
 
-	// The busy partitions stop first, and then the quiet ones.
+	// The busy partitions fail over first, and then the partitions of the idle topics.
 	began := time.Now()
-	due := a.s.awaitDue(ctx, a.complete)
-	a.opened = time.Since(began)
-	var quiet []*ledger.Partition
-	for _, t := range a.quiet {
-		quiet = append(quiet, t.parts...)
+	due := a.s.awaitPending(ctx, a.complete)
+	a.writableAfter = time.Since(began)
+	var idle []*ledger.Partition
+	for _, t := range a.idle {
+		idle = append(idle, t.parts...)
 	}
 	if len(due) == 0 {
-		due = a.s.awaitDue(ctx, quiet)
-	} else { // the stops don't get on, and one wait for that is enough
-		due = a.s.stillDue(slices.Concat(due, quiet))
+		due = a.s.awaitPending(ctx, idle)
+	} else { // the failovers make no progress, so don't wait a second time
+		due = a.s.stillPending(slices.Concat(due, idle))
 	}
 	looking.Wait()
 	if len(due) > 0 {
-		a.opened = 0
+		a.writableAfter = 0
 		a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s take no writes yet, such as %v: %s shows why",
 			plural.Of(len(due), "partition"), keyOf(due[0]), problem.Run("describe --topic", due[0].Topic)))
 	}
 
-	// A partition that has stopped below the position at which it was complete has lost records since.
-	parts := slices.Concat(a.complete, quiet)
+	// If a partition has failed over at a lower offset than it had when it was complete, the partition has lost records in between.
+	parts := slices.Concat(a.complete, idle)
 	var short []string
 	for _, was := range parts {
-		if a.newest(was).Position() < was.Position() {
+		if a.afterFailover(was).Position() < was.Position() {
 			short = append(short, keyOf(was).String())
 		}
 	}
@@ -245,45 +256,46 @@ func (a *arrival) conclude(ctx context.Context) {
 	if a.st.Lost {
 		a.describeLoss()
 	} else {
-		a.judge(ctx, last)
+		a.judgeCompleteness(ctx, last)
 	}
 }
 
-// stillDue removes the partitions that have stopped.
-func (s *leader) stillDue(parts []*ledger.Partition) []*ledger.Partition {
+// stillPending returns parts without the partitions that have failed over.
+func (s *switchLeader) stillPending(parts []*ledger.Partition) []*ledger.Partition {
 	return slices.DeleteFunc(parts, func(p *ledger.Partition) bool { return !s.View.FailoverDue(s.View.Partition(p.Topic, p.Partition)) })
 }
 
-// concludeFor concludes the arrival that a peer has ordered. An instance that has not seen it only waits, and tells its id.
-func (s *leader) concludeFor(ctx context.Context, m *switchover.Mirror, st ledger.Switch) arrived {
-	a := s.following.Load()
+// concludeForPeer concludes the switchFailover that this instance has run at the request of a second Lockstep. If this instance doesn't
+// have that switchFailover, concludeForPeer only waits for the partitions to fail over, and returns only the instance's id.
+func (s *switchLeader) concludeForPeer(ctx context.Context, m *switchover.Mirror, st ledger.Switch) failoverResult {
+	a := s.peerFailover.Load()
 
-	// An arrival holds what this instance found while it prepared its cluster for the clients. Only one call takes it, so that it is
-	// concluded once. Any other call, and one about another attempt, just waits for the stops.
+	// The switchFailover holds what this instance found while it completed the copy. Only one call may remove it from s.peerFailover, so
+	// that it is concluded once. Any other call, including a call about a different attempt, only waits for the partitions to fail over.
 	seenHere := a != nil && a.m.Mirror == m.Mirror && a.st.Attempt == st.Attempt
-	if !seenHere || !s.following.CompareAndSwap(a, nil) {
-		s.awaitDue(ctx, s.Partitions(m.Mirror))
-		return arrived{Instance: s.ID}
+	if !seenHere || !s.peerFailover.CompareAndSwap(a, nil) {
+		s.awaitPending(ctx, s.Partitions(m.Mirror))
+		return failoverResult{Instance: s.ID}
 	}
 	a.conclude(ctx)
-	return a.told(nil)
+	return a.result(nil)
 }
 
-// serveWanted runs on every instance. It renews the stop of each partition that a client here waits for, which its owner then
-// obeys at once.
-func (s *leader) serveWanted(ctx context.Context) {
+// expediteFailovers runs on every instance. When a client of this instance waits for a partition to fail over, expediteFailovers stores the
+// partition's failover command again. The instance that mirrors the partition then carries the command out at once.
+func (s *switchLeader) expediteFailovers(ctx context.Context) {
 	for ctx.Err() == nil {
-		var stops []ledger.Command
+		var failovers []ledger.Command
 		for _, p := range s.View.NextAwaited(ctx) {
-			// A topic that was written to lately is in the owners' first turn, which more writes would only slow down.
+			// Skip a topic that was written to recently. Such topics fail over first anyway, and more ledger writes would only delay them.
 			if d := completenote.Of(s.View, p.Record.Mirror, p.Command.At); d == nil || d.Ends[p.Topic] == nil {
 				c := *p.Command
 				c.CatchUp = false
-				stops = append(stops, c)
+				failovers = append(failovers, c)
 			}
 		}
 		try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
-		_ = s.Writer.PutCommands(try, stops...) // the client's next look asks again
+		_ = s.Writer.PutCommands(try, failovers...) // after an error, the waiting client's next check requests the failover again
 		cancel()
 	}
 }

@@ -21,25 +21,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// handover is what an attempt does for the transactional producers behind the fence.
-type handover struct {
-	aborted  []string // the transactions that are left open
+// txnHandover is the result of moving the transactional ids to the other cluster during a switch. It holds the aborted transactions and the
+// warnings for the report, and identifies the ledger entries to delete after the switch.
+type txnHandover struct {
+	aborted  []string // the transactions that were still open, and are reported as aborted
 	warnings []string
-	ending   *txnnote.Stay // on the cluster that clients leave
-	book     txnnote.Book  // has it
-	adopted  []string      // the ids that have an adoption in it
+	ending   *txnnote.Stay // the ledger entry about the transactional ids on the cluster that the clients leave
+	book     txnnote.Book  // the ledger entries that include ending
+	// adopted lists the transactional ids for which Lockstep had obtained a producer id on the cluster that the clients leave.
+	adopted []string
 }
 
-// handOver stores what the fronts need to let transactional producers go on (W5). It fails if a transaction is open
-// that the operator has not given up. final may be nil if the source is lost.
-func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, err error) {
+// handOverTxns stores in the ledger what the fronts need to let transactional producers continue after the switch (W5). It fails if a
+// transaction is open and the operator has not allowed it to be aborted. final may be nil if the source is lost.
+func (a *attempt) handOverTxns(ctx context.Context, final *endsReader) (h txnHandover, err error) {
 	var there kadm.DescribedTransactions
-	tells := false
+	sourceLists := false
 	if !a.req.Lost {
-		if _, err := final.get(ctx); err != nil { // it waits for the markers
+		if _, err := final.get(ctx); err != nil { // get waits until the transaction markers are written
 			return h, err
 		}
-		there, tells, err = describeTransactions(ctx, a.from.client)
+		there, sourceLists, err = describeTransactions(ctx, a.from.client)
 		if err == nil {
 			h.aborted, err = a.openTransactions(ctx, there, true, final)
 		}
@@ -51,27 +53,27 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 				switchover.Some(h.aborted))
 		}
 	}
-	// Nothing may keep clients on a lost source.
-	ask := ctx
+	// No delay or error here may keep the clients on a lost source, so the request gets a time limit.
+	queryCtx := ctx
 	if a.req.Lost {
 		var cancel context.CancelFunc
-		ask, cancel = context.WithTimeout(ctx, switchover.AskLimit)
+		queryCtx, cancel = context.WithTimeout(ctx, switchover.AskLimit)
 		defer cancel()
 	}
-	here, listens, err := describeTransactions(ask, a.to.client)
+	here, targetLists, err := describeTransactions(queryCtx, a.to.client)
 	if err != nil && !a.req.Lost {
 		return h, fmt.Errorf("the cluster that clients go to did not describe its transactional ids: %w", err)
 	}
 	stay := &txnnote.Stay{Attempt: a.st.Attempt, At: time.Now().UTC()}
-	if listens {
-		stay.IDs = a.passages(ctx, &h, final, here, there, !tells)
-		stay.Blind = !tells
-	} else if err != nil { // a cluster that has just started may still be loading them
+	if targetLists {
+		stay.IDs = a.txnIDEntries(ctx, &h, final, here, there, !sourceLists)
+		stay.Blind = !sourceLists
+	} else if err != nil { // a cluster that has just started may still be loading its transactional ids
 		stay.Blind = true
-		stay.IDs = a.passages(ctx, &h, final, nil, nil, true)
+		stay.IDs = a.txnIDEntries(ctx, &h, final, nil, nil, true)
 		stay.SetUnseen()
 	}
-	dropped, err := a.s.Book(a.m.Mirror).PutStay(ctx, a.to.is, stay)
+	dropped, err := a.s.Book(a.m.Mirror).PutStay(ctx, a.to.side, stay)
 	if dropped > 0 {
 		h.warnings = append(h.warnings,
 			"the ledger has no room for the "+plural.Of(dropped, "transactional id")+
@@ -83,7 +85,7 @@ func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, e
 	return h, nil
 }
 
-func holder(all kadm.DescribedTransactions, id string) *producers.Holder {
+func txnHolder(all kadm.DescribedTransactions, id string) *producers.Holder {
 	t, ok := all[id]
 	if !ok {
 		return nil
@@ -97,40 +99,41 @@ func holder(all kadm.DescribedTransactions, id string) *producers.Holder {
 	}
 }
 
-// passages returns, by transactional id, what the fronts must know to let its producer go on after the switch. here has the ids on the
-// cluster that clients go to, and there those on the cluster that they leave. lost says that the latter can't list its ids.
-func (a *attempt) passages(
+// txnIDEntries returns, for each transactional id, what the fronts need to let its producer continue after the switch. here has the ids on
+// the cluster that the clients move to. there has the ids on the cluster that the clients leave. lost is true if the ids on the cluster
+// that they leave can't be listed.
+func (a *attempt) txnIDEntries(
 	ctx context.Context,
-	h *handover,
-	final *finalEnds,
+	h *txnHandover,
+	final *endsReader,
 	here, there kadm.DescribedTransactions,
 	lost bool,
 ) map[string]txnnote.Passage {
-	book, side := a.other.leaving(a)
+	book, side := a.other.sourceTxnBook(a)
 	ending, unknown := book.Stay(side)
-	var takings map[string]txnnote.Takings
-	if lost && a.to.is == epoch.SideDestination {
+	var inits map[string]txnnote.Takings
+	if lost && a.to.side == epoch.SideDestination {
 		ending = a.s.Book(a.m.Mirror).Latest(ending)
-		takings = a.s.Book(wavenote.Whole(a.s.View, a.m.Mirror)).Takings()
+		inits = a.s.Book(wavenote.Whole(a.s.View, a.m.Mirror)).Takings()
 	}
 	h.book = book
 	h.ending = cmp.Or(ending, &txnnote.Stay{})
 	var written map[txnnote.Identity]txnnote.Sequences
 	if len(there) > 0 && unknown == nil {
-		written, unknown = a.sequences(ctx, final)
+		written, unknown = a.readSequences(ctx, final)
 	}
 	if unknown != nil {
 		h.warnings = append(h.warnings,
 			fmt.Sprintf("each transactional producer gets an error, because its sequences can't be read: %v", unknown))
 	}
 	ids := slices.Concat(slices.Collect(maps.Keys(here)), slices.Collect(maps.Keys(there)),
-		slices.Collect(maps.Keys(h.ending.IDs)), slices.Collect(maps.Keys(takings)))
-	ids = slices.DeleteFunc(ids, func(id string) bool { return a.bystanders[id] })
+		slices.Collect(maps.Keys(h.ending.IDs)), slices.Collect(maps.Keys(inits)))
+	ids = slices.DeleteFunc(ids, func(id string) bool { return a.unmovedTxnIDs[id] })
 	slices.Sort(ids)
 	out := map[string]txnnote.Passage{}
-	takenLately := a.takenLately()
+	recentlyUsed := a.recentlyInitialised()
 	for _, id := range slices.Compact(ids) {
-		l := txnnote.Leaving{Holder: holder(there, id), Lost: lost, Before: h.ending.IDs[id]}
+		l := txnnote.Leaving{Holder: txnHolder(there, id), Lost: lost, Before: h.ending.IDs[id]}
 		var err error
 		l.Adoption, err = book.Adoption(h.ending, id)
 		if l.Adoption != nil {
@@ -142,8 +145,8 @@ func (a *attempt) passages(
 		if l.Holder != nil {
 			l.Written = written[txnnote.Of(l.Holder)]
 		}
-		l.Recollect(takings[id], h.ending.At)
-		p := l.Arrive(holder(here, id))
+		l.Recollect(inits[id], h.ending.At)
+		p := l.Arrive(txnHolder(here, id))
 		if err != nil {
 			h.warnings = append(h.warnings, fmt.Sprintf("the producer of transactional id %s gets an error: %v", problem.Quoted(id), err))
 		}
@@ -152,43 +155,47 @@ func (a *attempt) passages(
 			p.Next = nil
 		}
 
-		// An id that fits no case has expired on both clusters, and is left out so that the ledger doesn't grow for ever. p has the id's
-		// producer id and epoch three times, each of which may be nil: on the cluster that clients go to (Here), the newest on any cluster
-		// (There), and as the producer knows them (Client).
+		// An id that matches no case below has expired on both clusters. It is omitted, so that the ledger doesn't grow for ever.
+		//
+		// p has three versions of the producer id and epoch, each of which may be nil. Here is the version on the cluster that the clients
+		// move to, There is the newest version on any cluster, and Client is the version that the producer uses.
 		switch {
 		case p.Here != nil:
-			out[id] = p // The cluster that clients go to knows the id.
+			out[id] = p // The cluster that the clients move to has the transactional id.
 		case (lost || l.Holder != nil) && p.There != nil:
-			out[id] = p // The cluster that they leave knows it, or can't tell whether it still does.
+			out[id] = p // The cluster that the clients leave has the transactional id, or can't list its ids.
 		case l.Adoption != nil:
-			out[id] = p // A producer had moved to the cluster that they leave, and Lockstep has given it a producer id there.
-		case p.Client != nil && takenLately(id):
-			// A producer has lately initialized the id, so it can't have expired yet. A cluster that has come back empty must not forget
-			// which producers it had fenced.
+			// The producer had earlier moved to the cluster that the clients now leave, and Lockstep had obtained a producer id for it
+			// there.
+			out[id] = p
+		case p.Client != nil && recentlyUsed(id):
+			// A producer has recently initialised the id, so the id can't have expired yet. Keep it, so that fenced producers stay fenced
+			// even if a cluster has come back empty.
 			out[id] = p
 		}
 	}
 	return out
 }
 
-// takenLately returns a function that reports whether a producer has lately taken a transactional id with InitProducerId, as the fronts
-// have recorded in the ledgers. Clients wait, so those entries are read only when needed.
-func (a *attempt) takenLately() func(id string) bool {
+// recentlyInitialised returns a function that reports whether a producer has recently sent InitProducerId for a transactional id. The
+// fronts store these requests in the ledgers. The function reads those entries only when needed, because clients are waiting.
+func (a *attempt) recentlyInitialised() func(id string) bool {
 	whole := wavenote.Whole(a.s.View, a.m.Mirror)
 	own := sync.OnceValue(a.s.Book(whole).Takings)
-	others := sync.OnceValue(a.s.obeyed().Book(whole).Takings)
+	others := sync.OnceValue(a.s.frontsLeader().Book(whole).Takings)
 	return func(id string) bool { return slices.Concat(own()[id], others()[id]).Recent(time.Now()) }
 }
 
-// tell puts the aborted transactions into the description of the cluster that clients go to.
-func (h handover) tell(got *arrived) {
+// addTo adds the handover's warnings and aborted transactions to got.
+func (h txnHandover) addTo(got *failoverResult) {
 	got.Warnings = append(got.Warnings, h.warnings...)
 	if len(h.aborted) > 0 {
 		got.Data = strings.TrimSpace(got.Facts + " Aborted, so the records are missing: " + switchover.Some(h.aborted) + ".")
 	}
 }
 
-// forgetAdoptions removes the notes of the stay that the switch has ended. They only take room.
+// forgetAdoptions removes the ledger notes about the producer ids that Lockstep had obtained on the cluster that the clients have left.
+// After the switch, these notes only take up space.
 func (a *attempt) forgetAdoptions(ctx context.Context) {
 	if h := a.handover; len(h.adopted) > 0 {
 		if err := h.book.Forget(ctx, h.ending, h.adopted); err != nil {

@@ -27,11 +27,12 @@ import (
 const (
 	ongoing      = "Ongoing"
 	offsetsTopic = "__consumer_offsets"
-	// markerWait is how long the markers of a transaction that has ended get, on a cluster that doesn't tell of them.
+	// markerWait is how long to wait for the markers of an ended transaction, on a cluster that can't list such transactions.
 	markerWait = 500 * time.Millisecond
 )
 
-// awaitTransactions waits until the open transactions have ended, while the armed fronts let none begin (W18).
+// awaitTransactions waits until the open transactions have ended. In the state ARMED, the fronts let no new transaction begin meanwhile
+// (W18).
 func (a *attempt) awaitTransactions(ctx context.Context) error {
 	from, limit := a.from.client, a.req.MaxPause
 	if a.req.AbortTransactions {
@@ -40,38 +41,39 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, limit+switchover.AskLimit)
 	defer cancel()
-	// The other producers are waiting, so a pause adds at most a tenth to that.
+	// Producers that want to begin a transaction are waiting. So the pause between two polls is about a tenth of the time waited so far.
 	for ; ; backoff.Sleep(ctx, min(max(time.Since(began)/10, switchover.QuickPause), switchover.RetryPause/2)) {
-		late := time.Since(began) > limit
+		overdue := time.Since(began) > limit
 		listed, _, err := describeTransactions(ctx, from, ongoing)
 		var open []string
-		reading := a.s.finalEnds(a.m, from, a.orders.Without)
+		reading := a.s.newEndsReader(a.m, from, a.copyRequest.Skipped)
 		if err == nil {
-			open, err = a.openTransactions(ctx, listed, late, reading)
+			open, err = a.openTransactions(ctx, listed, overdue, reading)
 		}
 		switch {
 		case err != nil:
 			return fmt.Errorf("it is not known which transactions are open: %w", err)
 		case len(open) == 0:
-			a.survey = &survey{}
-			a.survey.ends, err = reading.get(ctx)
+			a.preFence = &preFenceEnds{}
+			a.preFence.ends, err = reading.get(ctx)
 			return err
-		case late && a.req.AbortTransactions:
+		case overdue && a.req.AbortTransactions:
 			return nil
-		case late:
+		case overdue:
 			return fmt.Errorf("%s did not end within %v: give it more time with --max-pause, or abort it with --abort-transactions",
 				switchover.Some(open), limit)
 		}
 	}
 }
 
-// openTransactions names the open transactions that a switch would break. The partitions tell of those that no
-// coordinator lists, and are asked with a reading if the coordinators list none or if all is set.
+// openTransactions returns descriptions of the open transactions that a switch would break. It first looks at listed, which comes from the
+// coordinators. If listed has no such transaction, or if all is set, it also reads the partitions' last stable offsets. These offsets
+// reveal open transactions that no coordinator lists.
 func (a *attempt) openTransactions(
 	ctx context.Context,
 	listed kadm.DescribedTransactions,
 	all bool,
-	reading *finalEnds,
+	reading *endsReader,
 ) (names []string, _ error) {
 	wanted := a.s.Concerns(a.m)
 	named := map[partkey.Key]bool{}
@@ -81,9 +83,9 @@ func (a *attempt) openTransactions(
 			continue
 		}
 
-		// A transaction that has only group offsets so far may go on to write to any topic, so it counts too. The exception is a bystander:
-		// an id that only the clients of other mirrors use, and that this switch doesn't move.
-		mayWriteAnywhere := len(topics) == 0 && !a.bystanders[t.TxnID]
+		// A transaction that contains only group offsets so far may still write to any topic, so it is included too. The exception is a
+		// transactional id that only the clients of other mirrors use, because this switch doesn't move that id.
+		mayWriteAnywhere := len(topics) == 0 && !a.unmovedTxnIDs[t.TxnID]
 		if mayWriteAnywhere || slices.ContainsFunc(topics, func(topic string) bool { return wanted(topic, false) }) {
 			names = append(names, "transaction "+problem.Quoted(t.TxnID))
 			t.Topics.Each(func(topic string, partition int32) { named[partkey.Of(topic, partition)] = true })
@@ -93,31 +95,32 @@ func (a *attempt) openTransactions(
 		return names, nil
 	}
 	first, err := reading.get(ctx)
-	held := map[partkey.Key]*ends.End{}
+	unstable := map[partkey.Key]*ends.End{}
 	for k, e := range first.Of {
 		if e.Stable < e.High {
-			held[k] = e
+			unstable[k] = e
 		}
 	}
-	// A stable offset is read apart from the high watermark, so only a later reading proves that it stays behind.
-	for now, since := first, time.Now(); err == nil; now, err = reading.Refresh(ctx, now, slices.Collect(maps.Keys(held))) {
-		maps.DeleteFunc(held, func(k partkey.Key, was *ends.End) bool {
+	// The last stable offset and the high watermark are read in separate requests. So only a later reading proves that the last stable
+	// offset stays behind.
+	for now, since := first, time.Now(); err == nil; now, err = reading.Refresh(ctx, now, slices.Collect(maps.Keys(unstable))) {
+		maps.DeleteFunc(unstable, func(k partkey.Key, was *ends.End) bool {
 			return named[k] || now.Of[k] == nil || now.Of[k].Stable >= was.High
 		})
-		if len(held) == 0 || now.At.Sub(since) > markerWait {
+		if len(unstable) == 0 || now.At.Sub(since) > markerWait {
 			break
 		}
 		backoff.Sleep(ctx, switchover.QuickPause)
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(held), partkey.Compare) {
+	for _, k := range slices.SortedFunc(maps.Keys(unstable), partkey.Compare) {
 		names = append(names, "a transaction in "+k.String())
 	}
 	return names, err
 }
 
-// describeTransactions returns the clients' transactional ids in some states, or in any. tells is false for brokers
-// before Kafka 3.0.
-func describeTransactions(ctx context.Context, cl *kgo.Client, states ...string) (all kadm.DescribedTransactions, tells bool, err error) {
+// describeTransactions describes the clients' transactional ids that are in one of the given states, or all ids if no state is given.
+// supported is false for brokers before Kafka 3.0, and after an error.
+func describeTransactions(ctx context.Context, cl *kgo.Client, states ...string) (all kadm.DescribedTransactions, supported bool, err error) {
 	versions, err := ask.Versions().RequestWith(ctx, cl)
 	isListTransactions := func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == kmsg.ListTransactions.Int16() }
 	if err != nil || !slices.ContainsFunc(versions.ApiKeys, isListTransactions) {

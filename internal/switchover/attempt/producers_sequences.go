@@ -16,14 +16,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// producersAhead are the producers of all partitions before the attempt. They still hold for a log that has not grown since.
-type producersAhead struct {
-	ends      ends.Cluster // it was read before them
+// prefetchedProducers holds the DescribeProducers results for all partitions, read before a switch begins. The switch reuses the result for
+// each partition that has not grown since, so that clients wait for fewer requests.
+type prefetchedProducers struct {
+	ends      ends.Cluster // the log ends, read before the producers
 	producers kadm.DescribedProducersTopics
 }
 
-// readProducersAhead returns nil if a switch will need none, or if the cluster that clients leave does not tell them.
-func (a *attempt) readProducersAhead(ctx context.Context) *producersAhead {
+// prefetchProducers reads the producers of all partitions on the cluster that the clients leave. It returns nil if that cluster has no
+// transactional ids, or if a request fails.
+func (a *attempt) prefetchProducers(ctx context.Context) *prefetchedProducers {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	from := a.from.client
@@ -38,12 +40,12 @@ func (a *attempt) readProducersAhead(ctx context.Context) *producersAhead {
 	if err != nil {
 		return nil
 	}
-	return &producersAhead{e, described}
+	return &prefetchedProducers{e, described}
 }
 
-// holds reports whether the producers that x lists for a partition are still right, so that its leader need not be asked again while
-// clients wait. now is a later reading of the log ends. x may be nil.
-func (x *producersAhead) holds(k partkey.Key, now ends.Cluster) bool {
+// isCurrent reports whether the producers that x lists for a partition are still correct. If so, the partition's leader need not be queried
+// again while clients wait. now is a later reading of the log ends. x may be nil.
+func (x *prefetchedProducers) isCurrent(k partkey.Key, now ends.Cluster) bool {
 	if x == nil {
 		return false
 	}
@@ -59,8 +61,9 @@ func (x *producersAhead) holds(k partkey.Key, now ends.Cluster) bool {
 	return x.ends.Topics.Topics[k.Topic].ID == now.Topics.Topics[k.Topic].ID
 }
 
-// sequences asks the leaders on the cluster that clients leave how many records each producer has written in its epoch.
-func (a *attempt) sequences(ctx context.Context, final *finalEnds) (map[txnnote.Identity]txnnote.Sequences, error) {
+// readSequences returns how many records each producer has written to each partition in its producer epoch. It queries the partition
+// leaders on the cluster that the clients leave.
+func (a *attempt) readSequences(ctx context.Context, final *endsReader) (map[txnnote.Identity]txnnote.Sequences, error) {
 	now, err := final.get(ctx)
 	if err != nil {
 		return nil, err
@@ -75,19 +78,19 @@ func (a *attempt) sequences(ctx context.Context, final *finalEnds) (map[txnnote.
 			out[who].Add(p.Topic, p.Partition, p.LastSequence+1)
 		}
 	}
-	if a.ahead != nil {
-		a.ahead.producers.EachProducer(func(p kadm.DescribedProducer) {
-			if a.ahead.holds(partkey.Of(p.Topic, p.Partition), now) {
+	if a.prefetched != nil {
+		a.prefetched.producers.EachProducer(func(p kadm.DescribedProducer) {
+			if a.prefetched.isCurrent(partkey.Of(p.Topic, p.Partition), now) {
 				add(p)
 			}
 		})
 	}
-	described, err := describeProducers(ctx, final.Client, now, func(k partkey.Key) bool { return !a.ahead.holds(k, now) })
+	described, err := describeProducers(ctx, final.Client, now, func(k partkey.Key) bool { return !a.prefetched.isCurrent(k, now) })
 	described.EachProducer(add)
 	return out, err
 }
 
-// describeProducers asks about some partitions of a reading, and waits for leaders that are being elected.
+// describeProducers sends DescribeProducers for the partitions in of that wanted selects. It retries while leaders are being elected.
 func describeProducers(
 	ctx context.Context,
 	cl *kgo.Client,
@@ -103,7 +106,7 @@ func describeProducers(
 	for pauses := backoff.New(switchover.QuickPause, switchover.RetryPause/2); len(topics) > 0; {
 		described, err := kadm.NewClient(cl).DescribeProducers(ctx, topics)
 		described.EachPartition(func(p kadm.DescribedProducersPartition) {
-			if !errors.Is(p.Err, kerr.UnknownTopicOrPartition) { // it was deleted since the reading
+			if !errors.Is(p.Err, kerr.UnknownTopicOrPartition) { // ignore a partition that was deleted after the log ends were read
 				err = cmp.Or(err, p.Err)
 			}
 		})

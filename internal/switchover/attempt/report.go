@@ -19,8 +19,9 @@ import (
 // reportNote holds the report of the last switch.
 var reportNote = ledger.Declare[switchover.Report]("switch-report", ledger.PerMirror, "9fd705b")
 
-// report describes a mirror's newest attempt. Only the instance that drives it knows the steps before it has ended.
-func (s *leader) report(mirror string) (*switchover.Report, error) {
+// report returns the report of a mirror's newest switch. Until the switch has ended, the report includes the steps only on the instance
+// that runs the switch.
+func (s *switchLeader) report(mirror string) (*switchover.Report, error) {
 	st := s.State(mirror)
 	switch {
 	case st.Err != nil:
@@ -30,11 +31,11 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 			"run %s", switchover.Command(mirror, "--check"))
 	}
 	s.mu.Lock()
-	a := s.driven[mirror]
+	a := s.newestAttempts[mirror]
 	s.mu.Unlock()
 	var r switchover.Report
 	if a != nil {
-		a.note(func(own *switchover.Report) { r = *own })
+		a.updateReport(func(own *switchover.Report) { r = *own })
 	}
 	if r.Attempt != st.Attempt {
 		r = s.lastReport(mirror)
@@ -50,14 +51,15 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	} else if r.Attempt != st.Attempt || st.Leader != "" {
 		r = switchover.Report{Mirror: mirror, Attempt: st.Attempt, By: st.By, At: st.At, Outcome: outcome(st), Why: st.AbortReason}
 		r.Back = st.Side == epoch.SideDestination != (r.Outcome == switchover.Switched)
-		if r.Outcome == switchover.Switched && s.opening(mirror, st) {
+		if r.Outcome == switchover.Switched && s.failoversPending(mirror, st) {
 			r.Outcome = switchover.Running
 			r.Doing = "open"
 		}
 	}
 	r.State = st.State()
 	r.Way = s.Way()
-	// After a move to the destination, Arrival names the clients that it refuses, and counts the logins that have yet to come.
+	// After a move to the destination, the report lists the clients that the destination refuses, and counts the logins that have not
+	// happened there yet.
 	movedToDestination := r.Outcome == switchover.Switched && !r.Back
 	if m := s.Mirrors()[mirror]; movedToDestination && m != nil && m.Arrival != nil {
 		r.Refused, r.Awaited = m.Arrival(r.At)
@@ -68,32 +70,37 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	return &r, nil
 }
 
-// opening reports whether partitions are still being failed over after the switch has moved the clients, so that the report must not say
-// "switched" yet. The attempt's own report waits for them. This serves where another instance drives the attempt, or has died since. It
-// gives up as late as that report would.
-func (s *leader) opening(mirror string, st ledger.Switch) bool {
+// failoversPending reports whether partitions are still being failed over after the switch has moved the clients. The report must not say
+// "switched" during that time.
+//
+// The instance that runs the switch waits for those partitions itself. failoversPending is needed if a different instance runs the switch,
+// or if that instance has died. Both stop waiting after failoverWait.
+func (s *switchLeader) failoversPending(mirror string, st ledger.Switch) bool {
 	since := st.At
 	if me := s.View.Instance(s.ID); me != nil && me.Started.After(since) {
 		since = me.Started
 	}
-	return time.Since(since) < stopsWait && slices.ContainsFunc(s.Partitions(mirror), func(p *ledger.Partition) bool {
+	return time.Since(since) < failoverWait && slices.ContainsFunc(s.Partitions(mirror), func(p *ledger.Partition) bool {
 		if s.View.FailoverDue(p) {
 			return true // The partition has yet to fail over.
 		}
 
-		// Mirroring overrides some topic configs, and the topic may not have the source's values back yet. One partition is enough to ask.
+		// Mirroring overrides some topic configs, and the source's values may not be restored yet. Checking one partition of each topic is
+		// enough.
 		return p.Partition == 0 && confignote.Restoring(s.View, p.Topic)
 	})
 }
 
-// lastReport returns the stored report, or an empty one. It has only the commands of [otherSide.watch].
-func (s *leader) lastReport(mirror string) switchover.Report {
-	r, _ := reportNote.Value(s.View, mirror) // the switch's state tells the outcome without it
+// lastReport returns the report that is stored in the ledger, or an empty report. The result's Commands has only the commands that appear
+// in the text from [otherCluster.afterSwitchText].
+func (s *switchLeader) lastReport(mirror string) switchover.Report {
+	r, _ := reportNote.Value(s.View, mirror) // without the stored report, the outcome is taken from the switch's state
 	fitting := problem.Commands{
-		s.checkTowards(mirror, sites.First), s.checkTowards(mirror, sites.Second), problem.Run("status"), problem.Run("late list"),
+		s.checkCommand(mirror, sites.First), s.checkCommand(mirror, sites.Second), problem.Run("status"), problem.Run("late list"),
 		problem.Run("lift"), problem.Run("failback --all"), problem.Run("diverged export --all --output cut.jsonl"),
 	}
-	r.Commands = fitting.In(r.Watch) // that sentence has no name that a client has chosen
+	// Searching this text for commands is safe, because it contains no name that a client has chosen.
+	r.Commands = fitting.In(r.Watch)
 	return r
 }
 
@@ -107,50 +114,50 @@ func outcome(st ledger.Switch) switchover.Outcome {
 	return switchover.Switched
 }
 
-// finish completes the report from the decision in the ledger, and stores it.
+// finish completes the report with the switch's outcome from the ledger, and stores the report in the ledger.
 func (a *attempt) finish(ctx context.Context) {
 	st := a.s.State(a.m.Mirror)
 	if st.Attempt != a.st.Attempt || !st.Settled() || st.Leader != "" {
-		return // a newer attempt has replaced this one, or the instance ends
+		return // a newer attempt has replaced this attempt, or the instance is shutting down
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	var r switchover.Report
-	a.note(func(own *switchover.Report) { r = *own })
+	a.updateReport(func(own *switchover.Report) { r = *own })
 	r.State = st.State()
 	r.Outcome = outcome(st)
 	r.Why = st.AbortReason
 	r.Doing = ""
-	if !a.fenced.IsZero() {
-		r.PauseMillis = max(a.decided.Sub(a.fenced).Milliseconds(), 1)
+	if !a.fencedAt.IsZero() {
+		r.PauseMillis = max(a.decidedAt.Sub(a.fencedAt).Milliseconds(), 1)
 	}
 	if a.req.Lost {
-		a.callFronts(ctx, st)
+		a.awaitFrontsBriefly(ctx, st)
 		r.Silent = a.silent
-		if len(a.silent) > 0 && a.staying == nil {
+		if len(a.silent) > 0 && a.stayedNote == nil {
 			r.Warnings = append([]string{silentWarning(a.silent)}, r.Warnings...)
 		}
 	}
-	if !a.fenced.IsZero() && len(a.silent) == 0 {
-		r.Clients = a.s.clients(ctx, a.m.Mirror, st)
+	if !a.fencedAt.IsZero() && len(a.silent) == 0 {
+		r.Clients = a.s.sumClients(ctx, a.m.Mirror, st)
 	}
 	a.st = st
-	if _, err := a.tell(ctx, order{Why: st.AbortReason}); err != nil && !a.fenced.IsZero() {
+	if _, err := a.sendState(ctx, followRequest{Why: st.AbortReason}); err != nil && !a.fencedAt.IsZero() {
 		r.Warnings = append(r.Warnings,
 			fmt.Sprintf("the source takes no writes until its Lockstep has heard the decision, which is being sent again: %v", err))
 	}
 	if r.Outcome == switchover.Switched {
-		r.Watch = r.Commands.Keep(a.other.watch(a))
+		r.Watch = r.Commands.Keep(a.other.afterSwitchText(a))
 		r.Aborted = a.handover.aborted
 		defer a.forgetAdoptions(ctx)
 	} else {
 		r.Data = ""
 		r.ZeroLoss = nil
 	}
-	a.note(func(own *switchover.Report) { *own = a.withWaves(r) })
+	a.updateReport(func(own *switchover.Report) { *own = a.withWaves(r) })
 	a.s.Logger.Info("the switch has ended", "mirror", r.Mirror, "attempt", r.Attempt,
 		"outcome", r.Outcome, "why", r.Why, "pause_ms", r.PauseMillis)
-	// earlier releases refuse what they don't know
+	// Earlier releases refuse a stored report with unknown fields, so these fields are cleared.
 	r.Check = nil
 	r.Way = sites.Way{}
 	r.Silent = nil
@@ -161,12 +168,13 @@ func (a *attempt) finish(ctx context.Context) {
 	}
 }
 
-// clients adds up what the fronts have reported after the decision st. It returns nil if one of them has not.
-func (s *leader) clients(ctx context.Context, mirror string, st ledger.Switch) *switchover.Clients {
+// sumClients adds up the connection statistics that the fronts have reported for the switch's final state st. It returns nil if a front has
+// not reported.
+func (s *switchLeader) sumClients(ctx context.Context, mirror string, st ledger.Switch) *switchover.Clients {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit/2)
 	defer cancel()
-	st.Lost = true // only the fronts matter
-	if s.acknowledged(ctx, mirror, st) != nil {
+	st.Lost = true // makes awaitAcks wait only for the fronts
+	if s.awaitAcks(ctx, mirror, st) != nil {
 		return nil
 	}
 	var sum switchover.Clients
@@ -179,7 +187,7 @@ func (s *leader) clients(ctx context.Context, mirror string, st ledger.Switch) *
 	return &sum
 }
 
-// checkTowards suggests the check of a switch.
-func (s *leader) checkTowards(mirror string, to sites.Cluster) problem.Command {
+// checkCommand returns the `lockstep switch --check` command for a switch of the mirror to the cluster to.
+func (s *switchLeader) checkCommand(mirror string, to sites.Cluster) problem.Command {
 	return slices.Insert(s.Towards(mirror, to), 2, "--check")
 }

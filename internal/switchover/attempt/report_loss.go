@@ -14,17 +14,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// Operators restore their jobs from before the time that a failover's report names. So each text here has a time, or says
-// what to go by instead.
+// The report of a failover gives the time from which records may be missing, and operators restore their jobs from before that time. So
+// each text in this file either contains a time, or says what to use instead.
 
 const (
 	unknownLoss = "It is not known how much is missing."
-	// sinceClientsLeft is for a cluster that has not followed the lost one.
+	// sinceClientsLeft is the text for a destination that has not been mirroring the lost cluster.
 	sinceClientsLeft = unknownLoss + " Go by the time at which the clients last left the destination."
 )
 
-// loss says what may be missing after a stop without the source. No time in it is later than listed, unless that is zero.
-func loss(parts []*ledger.Partition, listed time.Time) (text string) {
+// lossText describes what may be missing after a failover from a lost source. Unless listed is zero, no time up to which the text calls the
+// copy complete is later than listed.
+func lossText(parts []*ledger.Partition, listed time.Time) (text string) {
 	var heard []time.Time
 	var unheard []*ledger.Partition
 	var missing int64
@@ -44,12 +45,12 @@ func loss(parts []*ledger.Partition, listed time.Time) (text string) {
 	case len(parts) == 0:
 		return unknownLoss
 	case len(unheard) == 0:
-		text = missingAfter(slices.MinFunc(heard, time.Time.Compare))
+		text = missingAfterText(slices.MinFunc(heard, time.Time.Compare))
 	case len(heard) == 0:
-		text = byLastRecords(unheard)
+		text = lastRecordsText(unheard)
 	default:
-		text = byLastRecords(unheard) + " The other partitions have all that the source acknowledged before " +
-			stamp(slices.MinFunc(heard, time.Time.Compare)) + "."
+		text = lastRecordsText(unheard) + " The other partitions have all that the source acknowledged before " +
+			formatTime(slices.MinFunc(heard, time.Time.Compare)) + "."
 	}
 	if missing > 0 {
 		text += fmt.Sprintf(" Offsets that are known to be missing: %d.", missing)
@@ -57,9 +58,9 @@ func loss(parts []*ledger.Partition, listed time.Time) (text string) {
 	return text
 }
 
-// byLastRecords is the text for partitions that were never seen to have caught up. Producers choose a record's timestamp, so
-// it is only the next best thing.
-func byLastRecords(parts []*ledger.Partition) string {
+// lastRecordsText returns the text for partitions that were never seen to have caught up with the source. The text refers to the timestamps
+// of their last records. Those are only an approximation, because producers choose the timestamps.
+func lastRecordsText(parts []*ledger.Partition) string {
 	var names []string
 	oldest := parts[0].Record.Left.Timestamp
 	for _, p := range parts {
@@ -72,25 +73,26 @@ func byLastRecords(parts []*ledger.Partition) string {
 	case oldest <= 0:
 		return text + "a partition's last record, and count an empty one as lost."
 	case len(parts) == 1:
-		return text + "its last record, " + stamp(time.UnixMilli(oldest)) + "."
+		return text + "its last record, " + formatTime(time.UnixMilli(oldest)) + "."
 	}
-	return text + "each one's last record; the oldest is " + stamp(time.UnixMilli(oldest)) + "."
+	return text + "each one's last record; the oldest is " + formatTime(time.UnixMilli(oldest)) + "."
 }
 
-func missingAfter(t time.Time) string {
+func missingAfterText(t time.Time) string {
 	if t.IsZero() {
 		return sinceClientsLeft
 	}
-	return "Records that the source acknowledged after " + stamp(t) + " may be missing."
+	return "Records that the source acknowledged after " + formatTime(t) + " may be missing."
 }
 
-func stamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.000 MST") }
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.000 MST") }
 
-// wavesLimit is how long a report waits for the stops of the other waves. It is about all, because a transaction may span them.
+// wavesLimit is how long the report waits for the other waves to fail over. The report covers all waves, because a transaction may write to
+// several of them.
 const wavesLimit = 30 * time.Second
 
-// judgeLoss must follow the stop, and come before the decision.
-func (a *arrival) judgeLoss(ctx context.Context) {
+// judgeLoss determines what a switch with --lost may have lost. It must be called after the failover, and before the clients move.
+func (a *switchFailover) judgeLoss(ctx context.Context) {
 	if a.st.Lost && a.m.Coverage != nil {
 		a.coverage = new(a.m.Coverage())
 	}
@@ -100,10 +102,11 @@ func (a *arrival) judgeLoss(ctx context.Context) {
 	}
 }
 
-// loss says what may be missing after a stop without the source.
-func (a *arrival) loss(parts []*ledger.Partition) string {
+// lossSummary describes what may be missing after a failover from a lost source, including the result for the topics that zero_loss
+// protects.
+func (a *switchFailover) lossSummary(parts []*ledger.Partition) string {
 	if a.zeroLoss == nil || len(a.zeroLoss.Whole) == 0 {
-		return a.besideZeroLoss(loss(parts, a.listed()))
+		return a.withZeroLossText(lossText(parts, a.topicsKnownAt()))
 	}
 	others := slices.DeleteFunc(slices.Clone(parts), func(p *ledger.Partition) bool {
 		_, whole := slices.BinarySearch(a.zeroLoss.Whole, p.Topic)
@@ -112,20 +115,21 @@ func (a *arrival) loss(parts []*ledger.Partition) string {
 	if len(others) == 0 {
 		return a.zeroLossText
 	}
-	return a.besideZeroLoss(loss(others, a.listed()))
+	return a.withZeroLossText(lossText(others, a.topicsKnownAt()))
 }
 
-// listed returns a time at which the source had no topic but those that have failed over, and those that [arrival.uncopied] names.
-func (a *arrival) listed() time.Time {
+// topicsKnownAt returns a time at which all topics of the source were known. Each topic that existed then has either failed over, or is
+// listed by [switchFailover.uncopiedText].
+func (a *switchFailover) topicsKnownAt() time.Time {
 	if a.coverage == nil {
 		return time.Time{}
 	}
 	return cmp.Or(a.coverage.Until(), a.coverage.Listed)
 }
 
-// uncopied returns sentences, each behind a space, about the source's topics for which no time holds. stopped are the partitions
-// that have failed over.
-func (a *arrival) uncopied(stopped []*ledger.Partition) (text string) {
+// uncopiedText returns sentences about the source's topics in which records of any age may be missing. Each sentence begins with a space.
+// stopped holds the partitions that have failed over.
+func (a *switchFailover) uncopiedText(stopped []*ledger.Partition) (text string) {
 	var lacking verdict.Coverage
 	switch c := a.coverage; {
 	case c == nil:
@@ -135,7 +139,7 @@ func (a *arrival) uncopied(stopped []*ledger.Partition) (text string) {
 		lacking = *c
 		lacking.Names = slices.Clone(c.Names)
 	}
-	left := maps.Clone(a.given)
+	left := maps.Clone(a.commandTopicIDs)
 	for _, p := range stopped {
 		delete(left, keyOf(p))
 	}
@@ -154,8 +158,8 @@ func (a *arrival) uncopied(stopped []*ledger.Partition) (text string) {
 	return " Records of any age may be missing in what was not copied or could not fail over: " + lacking.Topics() + "." + text
 }
 
-// besideZeroLoss joins what is known of the protected topics with a text about the topics that are not whole.
-func (a *arrived) besideZeroLoss(text string) string {
+// withZeroLossText joins the text about the topics that zero_loss protects with text, which describes the topics that may lack records.
+func (a *failoverResult) withZeroLossText(text string) string {
 	if a.zeroLoss == nil || len(a.zeroLoss.Whole) == 0 {
 		return strings.TrimSpace(a.zeroLossText + " " + text)
 	}

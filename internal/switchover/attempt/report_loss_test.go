@@ -29,7 +29,7 @@ func TestALossHasATimeOrSaysWhatToGoBy(t *testing.T) {
 		for i := range lefts {
 			parts = append(parts, &ledger.Partition{Topic: "t", Partition: int32(i), Record: &ledger.PartitionState{Left: &lefts[i]}})
 		}
-		require.Equal(t, want, loss(parts, time.Unix(10, 0)))
+		require.Equal(t, want, lossText(parts, time.Unix(10, 0)))
 	}
 }
 
@@ -37,5 +37,5 @@ func TestALossHasATimeOrSaysWhatToGoBy(t *testing.T) {
 func TestALossBeginsNoLaterThanTheLastListOfTopics(t *testing.T) {
 	t.Parallel()
 	parts := []*ledger.Partition{{Topic: "t", Record: &ledger.PartitionState{Left: &ledger.Left{Heard: time.Unix(9, 0)}}}}
-	require.Equal(t, "Records that the source acknowledged after 1970-01-01 00:00:07.000 UTC may be missing.", loss(parts, time.Unix(7, 0)))
+	require.Equal(t, "Records that the source acknowledged after 1970-01-01 00:00:07.000 UTC may be missing.", lossText(parts, time.Unix(7, 0)))
 }

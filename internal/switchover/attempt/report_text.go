@@ -15,14 +15,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// This file says in words what the cluster that clients go to has, and what has held it up.
+// This file builds the texts that describe the data on the cluster that the clients move to, and the causes of delays.
 
 const noTopic = "It has no topic of its own."
 
-// told returns what the arrival has found so far. After a step that has failed, it leaves the findings out: they speak of clients
-// that have moved, and the error names the gravest.
-func (a *arrival) told(failed error) arrived {
-	got := a.arrived
+// result returns what the failover has found so far. If a step has failed, result omits the findings of the comparison. Their texts assume
+// that the clients have moved, and the step's error already describes the most serious finding.
+func (a *switchFailover) result(failed error) failoverResult {
+	got := a.failoverResult
 	got.Instance = a.s.ID
 	if a.st.Lost || failed != nil {
 		return got
@@ -30,15 +30,15 @@ func (a *arrival) told(failed error) arrived {
 	var parts []*ledger.Partition
 	for _, of := range a.moving {
 		for _, p := range of {
-			parts = append(parts, a.newest(p))
+			parts = append(parts, a.afterFailover(p))
 		}
 	}
-	got.Warnings = append(warnings(a.found, &got.Commands), a.Warnings...)
+	got.Warnings = append(findingWarnings(a.found, &got.Commands), a.Warnings...)
 	stop := plural.Of(len(parts), "partition") + " failed over"
 	assurance := ""
-	rest := a.rest(parts)
+	rest := a.groupsAndTxnsText(parts)
 	switch {
-	case len(a.m.Waves.Waves()) > 0 && len(parts)+len(a.without) == 0:
+	case len(a.m.Waves.Waves()) > 0 && len(parts)+len(a.skipped) == 0:
 		stop = noTopic
 	case len(got.Warnings) > 0:
 		stop += "; the warnings say what stays behind."
@@ -48,16 +48,16 @@ func (a *arrival) told(failed error) arrived {
 	default:
 		stop += " at the last record."
 	}
-	if a.opened > timing.ArrivalWait {
-		rest += fmt.Sprintf(" The last busy partition took writes %v after the clients had moved.", a.opened.Round(100*time.Millisecond))
+	if a.writableAfter > timing.ArrivalWait {
+		rest += fmt.Sprintf(" The last busy partition took writes %v after the clients had moved.", a.writableAfter.Round(100*time.Millisecond))
 	}
 	got.Data = stop + assurance + rest
 	got.Facts = stop + rest
 	return got
 }
 
-// warnings adds their commands to commands.
-func warnings(r completeness.Result, commands *problem.Commands) (all []string) {
+// findingWarnings returns a warning for each finding in r. It adds the commands that the warnings mention to commands.
+func findingWarnings(r completeness.Result, commands *problem.Commands) (all []string) {
 	for _, f := range r.Findings() {
 		all = append(all, f.Warning())
 		commands.Add(f.Commands...)
@@ -65,29 +65,30 @@ func warnings(r completeness.Result, commands *problem.Commands) (all []string) 
 	return all
 }
 
-// describeLoss follows the stops of a switch from a lost source.
-func (a *arrival) describeLoss() {
-	parts := a.taken()
-	if len(a.m.Waves.Waves()) > 0 && len(a.partitions()) == 0 {
+// describeLoss writes the texts about what a switch from a lost source may have lost. It must be called after the partitions have failed
+// over.
+func (a *switchFailover) describeLoss() {
+	parts := a.failedOver()
+	if len(a.m.Waves.Waves()) > 0 && len(a.busyPartitions()) == 0 {
 		a.Data = strings.TrimSpace(noTopic + " " + a.zeroLossText)
 	} else {
-		a.Data = plural.Of(len(parts), "partition") + " failed over. " + a.loss(parts)
+		a.Data = plural.Of(len(parts), "partition") + " failed over. " + a.lossSummary(parts)
 		if n := len(a.commands) - len(parts); n > 0 {
 			a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s could not fail over or had mirrored nothing; %s shows which",
 				plural.Of(n, "partition"), problem.Run("describe")))
 		}
 	}
-	a.Data += a.uncopied(parts) + a.rest(parts)
+	a.Data += a.uncopiedText(parts) + a.groupsAndTxnsText(parts)
 	a.Facts = a.Data
-	kept := completeness.Evidence{Listed: true} // by the mirror, before the source was lost
-	for name, again := range a.s.orphans(a.m.Mirror) {
+	kept := completeness.Evidence{Listed: true} // the mirror listed the topics before the source was lost
+	for name, again := range a.s.topicsDeletedOnSource(a.m.Mirror) {
 		kept.Topics = append(kept.Topics, completeness.Topic{Name: name, Gone: !again, Replaced: again, Foretold: again})
 	}
-	a.Warnings = slices.Concat(a.Warnings, warnings(completeness.Judge(kept), &a.Commands))
+	a.Warnings = slices.Concat(a.Warnings, findingWarnings(completeness.Judge(kept), &a.Commands))
 }
 
-// rest returns the sentences about groups and transactions, each behind a space.
-func (a *arrival) rest(parts []*ledger.Partition) (text string) {
+// groupsAndTxnsText returns the report's sentences about groups and open transactions. Each sentence begins with a space.
+func (a *switchFailover) groupsAndTxnsText(parts []*ledger.Partition) (text string) {
 	open := map[int64]bool{}
 	for _, p := range parts {
 		if p.Stopped() {
@@ -105,9 +106,9 @@ func (a *arrival) rest(parts []*ledger.Partition) (text string) {
 	return text
 }
 
-// heldUp is the error for a partition that an attempt has waited for in vain. It must be made before the attempt is
-// given up, because the fence has made the backlog final, and the mirror starts anew afterwards.
-func (s *leader) heldUp(mirror string, k partkey.Key, what string) error {
+// stalledError returns the error for a partition that a switch has waited for in vain. It must be called before the switch is given up.
+// Until then the backlog is final, because the fronts forward no writes. Afterwards the mirror starts again.
+func (s *switchLeader) stalledError(mirror string, k partkey.Key, what string) error {
 	progress := s.Progress(mirror)
 	if behind, t := progress.Holds(k.String()); t != nil && t.Cause != "" {
 		if amount := progress.Backlog.Amount(); amount != "" {
@@ -129,11 +130,13 @@ func (s *leader) heldUp(mirror string, k partkey.Key, what string) error {
 	return problem.Errorf("%v %s; %s shows its state", k, what, problem.Run("describe --topic", k.Topic))
 }
 
-// backlogBefore returns what the check before the switch said about a backlog that the attempt has then failed to copy, if the error can't
-// name the cause itself. A switch suspends max_bytes_per_second, so that limit no longer shows. On a switch back, a second Lockstep in
-// front of the source does the copying, and its response comes too late.
-func (a *attempt) backlogBefore() (text string) {
-	a.note(func(r *switchover.Report) {
+// backlogHint returns what the check before the switch reported about a backlog, if the switch has then failed to copy that backlog in
+// time. It covers two causes that the switch's own error can't show:
+//
+//   - The mirror was limited by max_bytes_per_second. A switch suspends this limit, so the limit is no longer visible.
+//   - In a switch back, a second Lockstep in front of the source does the copying, and its response arrives too late.
+func (a *attempt) backlogHint() (text string) {
+	a.updateReport(func(r *switchover.Report) {
 		if r.Doing != "catch up" || r.Check == nil {
 			return
 		}

@@ -116,7 +116,7 @@ func (*instance) SetRules(*waves.Rules)        {}
 func (*instance) Settle(context.Context) error { return nil }
 
 type instance struct {
-	*leader
+	*switchLeader
 	service *Service
 	r       *rig
 	link    link
@@ -147,7 +147,7 @@ func (r *rig) start(id string, mirrors bool) *instance {
 			RunsMirrors: true,
 		}),
 	}, map[string]switchover.Front{testMirror: i})
-	i.leader = i.service.leaders[sites.Second]
+	i.switchLeader = i.service.leaders[sites.Second]
 	i.SetMirrors(map[string]*switchover.Mirror{testMirror: {
 		Clusters:      switchover.Clusters{Mirror: testMirror, Destination: r.client(r.dst), Topic: filter.Match},
 		SourceOptions: src, Gates: func(context.Context, switchover.Clusters) []switchover.Gate { return nil },

@@ -13,50 +13,58 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
-// Service runs this instance's attempts. It is safe for concurrent use.
+// Service runs the switches that are requested at this instance, and provides their admin API, checks and metrics. It is safe for
+// concurrent use.
 type Service struct {
 	*switchover.Pair
 	Fronts *front.Service
-	// leaders has the half that leads the attempts towards each cluster: that cluster's own, or the only one that there is.
-	leaders [2]*leader
-	peers   admin.Routes // what a Lockstep in front of the other cluster may call
+	// leaders holds, for each cluster, the switchLeader that runs the switches to that cluster. If only one cluster has a ledger, both
+	// elements are the same.
+	leaders    [2]*switchLeader
+	peerRoutes admin.Routes // the routes that a second Lockstep in front of the other cluster may call
 }
 
-// leader is a half that leads attempts in its ledger, and follows those of the other side.
-type leader struct {
+// switchLeader is the part of an instance that handles switches for one cluster's ledger. It checks and runs the switches that this ledger
+// decides. When the other cluster's ledger decides a switch, the switchLeader copies that switch's states and does its own cluster's share
+// of the work.
+type switchLeader struct {
 	*routing.Service
-	leaders   *[2]*leader
-	fronts    *front.Service
-	otherSide func(*switchover.Mirror) otherSide // without a mirror, it knows of no peer
-	attempts  chan *attempt                      // to run, which owns their goroutines
-	counter   *bypass.Counter                    // of this half's ledger; nil if nothing counts the clients' records
+	leaders *[2]*switchLeader
+	fronts  *front.Service
+	// otherCluster returns the cluster whose ledger doesn't lead the switch. If the mirror is nil, the result is never a [peer].
+	otherCluster func(*switchover.Mirror) otherCluster
+	attempts     chan *attempt // passes new attempts to lead, which owns their goroutines
+	// counter counts the clients' records, through this cluster's ledger. It is nil if the records are not counted.
+	counter *bypass.Counter
 
-	mu       sync.Mutex
-	driven   map[string]*attempt // the newest attempt that this instance has begun, by mirror
-	checks   map[string]checked
-	lookouts map[string]*lookout     // by mirror
-	hidden   map[string]hiddenTopics // by whole mirror
-	// following is the newest arrival that a peer has ordered, until the peer has decided.
-	following atomic.Pointer[arrival]
-	surveyed  atomic.Pointer[survey] // for the next such arrival
+	mu             sync.Mutex
+	newestAttempts map[string]*attempt // the newest attempt that this instance has begun, by mirror
+	checks         map[string]cachedCheck
+	bypassWatches  map[string]*bypassWatch   // by mirror
+	unlisted       map[string]unlistedTopics // by the mirror's name; a mirror's waves share its entry
+	// peerFailover is the newest switchFailover that this instance has run at the request of a second Lockstep. It is kept until that
+	// Lockstep has decided the switch.
+	peerFailover atomic.Pointer[switchFailover]
+	peerPreFence atomic.Pointer[preFenceEnds] // the log ends read in advance for the next peerFailover
 }
 
-// request is a request as a leader takes it.
+// request is an operator's request for a switch or for a check, after the admin API's flags have been validated and translated.
 type request struct {
 	switchover.Move
-	unnamed bool  // it names no mirror, so it means all clients
-	along   bool  // the switch of another wave takes this one along
-	regular bool  // see [switchover.Clusters]
-	joint   joint // at two sites
+	allClients      bool        // the request specifies no mirror, so it applies to all clients
+	triggeredByWave bool        // the switch of another wave, with --lost, has made this request
+	periodic        bool        // the request is a periodic check; see [switchover.Clusters]
+	claim           sharedClaim // set only for a switch with --lost in an installation with two sites
 }
 
-// New returns a service, which does nothing until Run. It is the one place that asks which shape the installation has.
+// New returns a Service, which does nothing until Run is called. New is the only place that chooses between the kinds of installation: two
+// sites, a second Lockstep in front of the source, or a read-only source.
 func New(halves [2]*routing.Service, o front.Options) *Service {
 	s := &Service{Pair: halves[sites.Second].Pair}
-	lead := func(h *routing.Service) *leader {
-		l := &leader{
+	lead := func(h *routing.Service) *switchLeader {
+		l := &switchLeader{
 			Service: h, leaders: &s.leaders, fronts: s.Fronts, attempts: make(chan *attempt),
-			driven: map[string]*attempt{}, checks: map[string]checked{}, lookouts: map[string]*lookout{}, hidden: map[string]hiddenTopics{},
+			newestAttempts: map[string]*attempt{}, checks: map[string]cachedCheck{}, bypassWatches: map[string]*bypassWatch{}, unlisted: map[string]unlistedTopics{},
 		}
 		if o.Passed != nil {
 			l.counter = bypass.NewCounter(h.Half, o.Passed)
@@ -65,29 +73,30 @@ func New(halves [2]*routing.Service, o front.Options) *Service {
 	}
 	if halves[sites.First] != nil {
 		s.Fronts = front.WithTwoLedgers(halves, o)
-		s.leaders = [2]*leader{lead(halves[sites.First]), lead(halves[sites.Second])}
+		s.leaders = [2]*switchLeader{lead(halves[sites.First]), lead(halves[sites.Second])}
 		for _, l := range s.leaders {
-			l.otherSide = func(*switchover.Mirror) otherSide { return otherHalf{s: l, other: l.obeyed()} }
+			l.otherCluster = func(*switchover.Mirror) otherCluster { return otherSite{s: l, other: l.frontsLeader()} }
 		}
 		return s
 	}
 	s.Fronts = front.WithOneLedger(halves, o)
 	l := lead(halves[sites.Second])
-	l.otherSide = func(m *switchover.Mirror) otherSide {
+	l.otherCluster = func(m *switchover.Mirror) otherCluster {
 		if m == nil || m.Peer == nil {
-			return absent{alone{s: l}}
+			return readOnlySource{singleLedger{s: l}}
 		}
-		return &peer{alone: alone{s: l}, Peer: m.Peer}
+		return &peer{singleLedger: singleLedger{s: l}, Peer: m.Peer}
 	}
-	s.peers = admin.Routes{"POST " + switchover.PathFollow: admin.Action(l.orderedByPeer)}
-	s.leaders = [2]*leader{l, l}
+	s.peerRoutes = admin.Routes{"POST " + switchover.PathFollow: admin.Action(l.servePeer)}
+	s.leaders = [2]*switchLeader{l, l}
 	return s
 }
 
-// obeyed returns the half whose ledger the fronts obey during this one's planned attempts. It leads the opposite way.
-func (s *leader) obeyed() *leader { return s.leaders[s.Cluster.Other()] }
+// frontsLeader returns the switchLeader whose ledger the fronts follow while s runs a planned switch. That is the switchLeader that runs
+// the switches in the opposite direction.
+func (s *switchLeader) frontsLeader() *switchLeader { return s.leaders[s.Cluster.Other()] }
 
-// Run runs all parts of the switch until ctx ends. It needs no ledger to be ready.
+// Run runs all background work for switches until ctx ends. It may be called before the ledgers are ready.
 func (s *Service) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -98,15 +107,15 @@ func (s *Service) Run(ctx context.Context) {
 	s.Fronts.Run(ctx)
 }
 
-func (s *leader) lead(ctx context.Context) {
+func (s *switchLeader) lead(ctx context.Context) {
 	if !s.Await(ctx) {
 		return
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { s.serveWanted(ctx) })
-	wg.Go(func() { s.keepSeatsTidy(ctx) })
-	if s.obeyed() != s { // only an installation at two sites makes seats
+	wg.Go(func() { s.expediteFailovers(ctx) })
+	wg.Go(func() { s.sweepSeats(ctx) })
+	if s.frontsLeader() != s { // only an installation with two sites creates seats
 		wg.Go(func() { s.keepTimeouts(ctx) })
 	}
 	if s.counter != nil {
@@ -123,8 +132,8 @@ func (s *leader) lead(ctx context.Context) {
 		for _, mirror := range s.Joined() {
 			if !kept[mirror] {
 				kept[mirror] = true
-				wg.Go(func() { s.upkeep(ctx, mirror, inherited[mirror]) })
-				wg.Go(func() { s.keepChecked(ctx, mirror) })
+				wg.Go(func() { s.runUpkeep(ctx, mirror, inherited[mirror]) })
+				wg.Go(func() { s.checkPeriodically(ctx, mirror) })
 			}
 		}
 		select {

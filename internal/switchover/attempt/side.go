@@ -12,119 +12,128 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// side is one of an attempt's two clusters.
-type side struct {
-	part
-	is     epoch.Side // to the leader's mirror
+// attemptCluster is one of a switch's two clusters: the cluster that the clients leave, or the cluster that they move to. It holds the
+// Kafka client for that cluster, and the steps that the switch runs for it.
+type attemptCluster struct {
+	clusterSteps
+	side   epoch.Side // whether the cluster is the source or the destination of the switchLeader's mirror
 	client *kgo.Client
 }
 
-// part is what a cluster does in an attempt. The one that clients leave holds, and the one that they go to does the rest.
-type part interface {
-	prepare(context.Context, *attempt) error                       // while ARMED
-	arrive(context.Context, *attempt, *finalEnds) (arrived, error) // while FENCED
-	hold(ctx context.Context, a *attempt, taken []string) error    // stores HELD; the other cluster has taken some topics over
-	conclude(context.Context, *attempt)                            // after the decision
+// clusterSteps is the set of steps that a switch runs for one of its two clusters. The switch calls enterHeld for the cluster that the
+// clients leave, and the other methods for the cluster that they move to.
+type clusterSteps interface {
+	prepare(context.Context, *attempt) error                                     // runs in the state ARMED
+	completeCopy(context.Context, *attempt, *endsReader) (failoverResult, error) // runs in the state FENCED
+	// enterHeld stores the state HELD. taken lists the topics whose records the other cluster has taken over.
+	enterHeld(ctx context.Context, a *attempt, taken []string) error
+	conclude(context.Context, *attempt) // runs after the clients have moved
 }
 
-// otherSide is the cluster whose ledger does not lead an attempt. Lockstep stands in front of it in this process ([otherHalf]), in
-// another one that is reached over HTTP ([peer]), or not at all ([absent]).
-type otherSide interface {
-	part
-	// ask gives an order to its ledger, and tellDecision repeats a decision that this ledger may have missed.
-	ask(context.Context, *switchover.Mirror, order) (answer, error)
-	tellDecision(ctx context.Context, mirror string, st ledger.Switch)
-	// obstacle says what keeps the ledgers from beginning a planned attempt, or is nil. gates then examines the clusters.
-	obstacle(mirror string) *switchover.Gate
-	gates(context.Context, request, *plan) []switchover.Gate
-	// lostGate judges the word that this cluster is lost, and claims says whether a mirror or a wave needs an attempt then.
-	lostGate(p *plan, answers bool) switchover.Gate
-	claims(mirror string) bool
-	// arm gives an attempt its first state.
-	arm(context.Context, *attempt, *plan) error
-	// leaving returns the book with the stay that an attempt ends, and that stay's side in it.
-	leaving(*attempt) (txnnote.Book, epoch.Side)
-	// raise returns the least that the decision must add to the leader epochs (W11).
-	raise(context.Context, *attempt) int32
-	// watch says in a report what happens to the cluster that the clients have left.
-	watch(*attempt) problem.Text
+// otherCluster represents the cluster whose ledger doesn't decide a switch. The interface hides how the switch reaches that cluster's
+// Lockstep: in this process ([otherSite]), over HTTP ([peer]), or not at all because there is none ([readOnlySource]).
+type otherCluster interface {
+	clusterSteps
+	// send sends a request to the Lockstep that serves this cluster's ledger. resendDecision sends a switch's final state again, in case
+	// that ledger has missed it.
+	send(context.Context, *switchover.Mirror, followRequest) (followResponse, error)
+	resendDecision(ctx context.Context, mirror string, st ledger.Switch)
+	// stateObstacle returns a gate that explains why the ledgers' states don't allow a planned switch, or nil. If the states allow the
+	// switch, gates then checks the clusters.
+	stateObstacle(mirror string) *switchover.Gate
+	gates(context.Context, request, *switchPlan) []switchover.Gate
+	// lostGate checks the operator's declaration, with --lost, that this cluster is lost. needsLostSwitch reports whether a mirror or a
+	// wave has to be switched in that case.
+	lostGate(p *switchPlan, responds bool) switchover.Gate
+	needsLostSwitch(mirror string) bool
+	// arm sets the attempt's first state.
+	arm(context.Context, *attempt, *switchPlan) error
+	// sourceTxnBook returns the ledger entries about the transactional ids on the cluster that the clients leave, and the side under which
+	// the entries list that cluster.
+	sourceTxnBook(*attempt) (txnnote.Book, epoch.Side)
+	// epochRaise returns the least that the fronts must add to the leader epochs after the clients have moved (W11).
+	epochRaise(context.Context, *attempt) int32
+	// afterSwitchText returns the report's text about what happens next to the cluster that the clients have left.
+	afterSwitchText(*attempt) problem.Text
 }
 
-// own is the part of the leader's cluster.
-type own struct{}
+// leaderSteps implements a switch's steps for the cluster whose ledger decides the switch. The instance that runs the switch carries these
+// steps out directly.
+type leaderSteps struct{}
 
-func (own) prepare(ctx context.Context, a *attempt) error {
-	err := a.s.prepare(ctx, a.m, a.st, a.orders.Without)
-	if err == nil && a.survey != nil {
-		a.survey = a.s.surveyArrival(ctx, a.m, a.st, a.survey.ends)
+func (leaderSteps) prepare(ctx context.Context, a *attempt) error {
+	err := a.s.prepareFailovers(ctx, a.m, a.st, a.copyRequest.Skipped)
+	if err == nil && a.preFence != nil {
+		a.preFence = a.s.findIdleTopics(ctx, a.m, a.st, a.preFence.ends)
 	}
 	return err
 }
 
-func (own) arrive(ctx context.Context, a *attempt, final *finalEnds) (_ arrived, err error) {
-	a.arrival, err = a.s.arrive(ctx, a.m, a.st, a.orders, final, &a.progress)
-	return a.arrival.told(err), err
+func (leaderSteps) completeCopy(ctx context.Context, a *attempt, final *endsReader) (_ failoverResult, err error) {
+	a.failover, err = a.s.completeCopy(ctx, a.m, a.st, a.copyRequest, final, &a.attemptProgress)
+	return a.failover.result(err), err
 }
 
-func (own) hold(ctx context.Context, a *attempt, taken []string) error {
-	if err := a.s.leave(ctx, a.m, a.st.Seq, taken); err != nil {
+func (leaderSteps) enterHeld(ctx context.Context, a *attempt, taken []string) error {
+	if err := a.s.prepareFailback(ctx, a.m, a.st.Seq, taken); err != nil {
 		return err
 	}
 	return a.advance(ctx)
 }
 
-func (own) conclude(ctx context.Context, a *attempt) {
-	if a.arrival != nil && (!a.req.Lost || a.arrival.stopsLater()) {
-		_ = a.step(ctx, "open", func(ctx context.Context) error {
-			a.arrival.conclude(ctx)
+func (leaderSteps) conclude(ctx context.Context, a *attempt) {
+	if a.failover != nil && (!a.req.Lost || a.failover.failsOverLater()) {
+		_ = a.runStep(ctx, "open", func(ctx context.Context) error {
+			a.failover.conclude(ctx)
 			return nil
 		})
-		a.sumUp(a.arrival.told(nil), true)
+		a.reportResult(a.failover.result(nil), true)
 	}
 }
 
-// ordered is the part of the other side, whose ledger does on an order what [own] does by itself.
-type ordered struct{}
+// followerSteps implements a switch's steps for the cluster whose ledger doesn't decide the switch. Each step sends a request to the
+// Lockstep that serves that cluster, which then does the same work as [leaderSteps].
+type followerSteps struct{}
 
-func (ordered) prepare(ctx context.Context, a *attempt) error {
-	_, err := a.tell(ctx, order{Arrive: true, Without: a.orders.Without})
+func (followerSteps) prepare(ctx context.Context, a *attempt) error {
+	_, err := a.sendState(ctx, followRequest{ClientsIncoming: true, Skipped: a.copyRequest.Skipped})
 	return err
 }
 
-func (ordered) arrive(ctx context.Context, a *attempt, _ *finalEnds) (_ arrived, err error) {
-	a.note(func(r *switchover.Report) { r.Doing = "catch up" })
-	a.there, err = a.orderArrival(ctx, a.orders)
-	return a.there, err
+func (followerSteps) completeCopy(ctx context.Context, a *attempt, _ *endsReader) (_ failoverResult, err error) {
+	a.updateReport(func(r *switchover.Report) { r.Doing = "catch up" })
+	a.peerResult, err = a.requestFailover(ctx, a.copyRequest)
+	return a.peerResult, err
 }
 
-func (ordered) hold(ctx context.Context, a *attempt, taken []string) (err error) {
+func (followerSteps) enterHeld(ctx context.Context, a *attempt, taken []string) (err error) {
 	err = a.advance(ctx)
 	if err == nil {
-		_, err = a.tell(ctx, order{Topics: taken})
+		_, err = a.sendState(ctx, followRequest{Topics: taken})
 	}
 	return err
 }
 
-// concludeTries bounds the orders that it takes to reach one of a peer's instances through their balancer.
+// concludeTries limits the requests that are sent to reach one particular instance of a second Lockstep through its load balancer.
 const concludeTries = 40
 
-func (ordered) conclude(ctx context.Context, a *attempt) {
+func (followerSteps) conclude(ctx context.Context, a *attempt) {
 	ctx, cancel := context.WithTimeout(ctx, longestPause)
 	defer cancel()
-	var got arrived
-	_ = a.step(ctx, "open", func(ctx context.Context) (err error) { // finish tells the decision again, and names an error
-		for n, o := 1, (order{Instance: a.there.Instance}); ; n++ {
-			if n == concludeTries { // any instance can wait for the stops
+	var got failoverResult
+	_ = a.runStep(ctx, "open", func(ctx context.Context) (err error) { // finish sends the final state again, and reports any error
+		for n, o := 1, (followRequest{Instance: a.peerResult.Instance}); ; n++ {
+			if n == concludeTries { // on the last try, let any instance wait for the failovers
 				o.Instance = ""
 			}
-			got, err = a.orderArrival(ctx, o)
+			got, err = a.requestFailover(ctx, o)
 			if err != nil || got.Instance == o.Instance || o.Instance == "" {
 				return err
 			}
 		}
 	})
 	if got.Data == "" {
-		got = a.there
+		got = a.peerResult
 		if got.Instance != "" {
 			got.Warnings = append(got.Warnings,
 				got.Commands.Sprintf("it is not known whether every copy is whole, "+
@@ -132,23 +141,23 @@ func (ordered) conclude(ctx context.Context, a *attempt) {
 					got.Instance, problem.Run("status")))
 		}
 	}
-	a.sumUp(got, true)
+	a.reportResult(got, true)
 }
 
-// orderArrival has the other side do its part of the arrival in the present state.
-func (a *attempt) orderArrival(ctx context.Context, o order) (arrived, error) {
-	o.Arrive = true
-	answer, err := a.tell(ctx, o)
-	a.note(func(r *switchover.Report) { r.Steps = append(r.Steps, answer.Steps...) })
-	return answer.Arrived, err
+// requestFailover makes the other cluster, to which the clients move, do its work for the switch's current state.
+func (a *attempt) requestFailover(ctx context.Context, o followRequest) (failoverResult, error) {
+	o.ClientsIncoming = true
+	resp, err := a.sendState(ctx, o)
+	a.updateReport(func(r *switchover.Report) { r.Steps = append(r.Steps, resp.Steps...) })
+	return resp.Failover, err
 }
 
-// tell hands the state to the other side, unless that is lost.
-func (a *attempt) tell(ctx context.Context, o order) (answer, error) {
+// sendState sends o with the attempt's current state to the other cluster. It does nothing if that cluster is lost.
+func (a *attempt) sendState(ctx context.Context, o followRequest) (followResponse, error) {
 	if a.req.Lost {
-		return answer{}, nil
+		return followResponse{}, nil
 	}
 	o.State = &a.st.Switch
 	o.By = a.req.By
-	return a.other.ask(ctx, a.m, o)
+	return a.other.send(ctx, a.m, o)
 }

@@ -14,68 +14,81 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// order is a request from the side that leads a switch to the other side, whose ledger stores copies of the switch's states. That other
-// side is called the peer here.
-type order struct {
+// followRequest is a request from the Lockstep that leads a switch to the follower, which is the Lockstep that serves the other cluster's
+// ledger. It makes the follower store a copy of the switch's state, and do its own cluster's work for that state.
+type followRequest struct {
 	Mirror string `json:"mirror"`
 	Leader string `json:"leader"` // the id of the sender's destination cluster
-	// State is the sender's. Without it, the peer changes nothing and answers with its gates.
-	State    *epoch.Switch `json:"state,omitempty"`
-	By       string        `json:"by,omitempty"`
-	Why      string        `json:"why,omitempty"`
-	Arrive   bool          `json:"arrive,omitempty"` // clients are to move to the peer, which prepares its stops, arrives or awaits them
-	Force    bool          `json:"force,omitempty"`
-	Topics   []string      `json:"topics,omitempty"`   // with HELD: those that the sender has taken over
-	Without  without       `json:"without,omitempty"`  // with Arrive
-	Foretold []string      `json:"foretold,omitempty"` // likewise; the topics that were created again, as the gates have warned
-	// Touched may come with Arrive behind the fence, if every instance on both sides has watched.
+	// State is the switch's state in the sender's ledger. If State is nil, the follower changes nothing, and responds with the results of
+	// its gates.
+	State *epoch.Switch `json:"state,omitempty"`
+	By    string        `json:"by,omitempty"`
+	Why   string        `json:"why,omitempty"`
+	// ClientsIncoming is true if the clients move to the follower's cluster. Depending on State, the follower then stores failover commands
+	// in advance, completes the copy, or waits for the failovers.
+	ClientsIncoming bool              `json:"arrive,omitempty"`
+	Force           bool              `json:"force,omitempty"`
+	Topics          []string          `json:"topics,omitempty"`  // sent with HELD: the topics that the sender's cluster has taken over
+	Skipped         skippedPartitions `json:"without,omitempty"` // sent with ClientsIncoming
+	// WarnedRecreated is sent with ClientsIncoming. It lists the topics that were deleted and created again, and that the gates have
+	// already warned of.
+	WarnedRecreated []string `json:"foretold,omitempty"`
+	// Touched lists the topics that clients have written to since the state ARMED. It may be sent with ClientsIncoming in the state FENCED,
+	// if every instance of both clusters has tracked the writes.
 	Touched *ledger.Touched `json:"touched,omitempty"`
-	// Instance may come with Arrive after the decision. Any other instance then answers at once.
+	// Instance is the id of the follower's instance that must conclude the failover. Any other instance responds at once. The field may be
+	// sent with ClientsIncoming after the clients have moved.
 	Instance string `json:"instance,omitempty"`
-	// follow is set by whoever hands the order over. It returns the peer's next state, and whether that is news.
-	follow func(own epoch.Switch) (epoch.Switch, bool)
+	// nextState returns the state that the follower must store next, and whether that state is new. The caller of handleFollow sets this
+	// field.
+	nextState func(own epoch.Switch) (epoch.Switch, bool)
 }
 
-type answer struct {
-	Cluster  string            `json:"cluster,omitempty"` // the id of the peer's destination
+// followResponse is the response to a [followRequest], from the Lockstep that serves the cluster that doesn't lead a switch. It has that
+// cluster's switch state, and the results of the requested checks or failover.
+type followResponse struct {
+	Cluster  string            `json:"cluster,omitempty"` // the id of the follower's destination cluster
 	State    epoch.Switch      `json:"state"`
 	Gates    []switchover.Gate `json:"gates,omitempty"`
-	Arrived  arrived           `json:"arrived"`
+	Failover failoverResult    `json:"arrived"`
 	Steps    []switchover.Step `json:"steps,omitempty"`
-	Watched  *watched          `json:"watched,omitempty"`
+	Watched  *trackedWrites    `json:"watched,omitempty"`
 	Error    string            `json:"error,omitempty"`
-	Commands problem.Commands  `json:"commands,omitempty"` // those that Error names
+	Commands problem.Commands  `json:"commands,omitempty"` // the commands that Error mentions
 }
 
-func (a *answer) failure() problem.Text { return problem.Text{Words: a.Error, Commands: a.Commands} }
+func (a *followResponse) failure() problem.Text {
+	return problem.Text{Words: a.Error, Commands: a.Commands}
+}
 
-// understood reports whether an order has a form that this release knows.
-func (o *order) understood() bool {
+// supported reports whether this release supports the form of the request.
+func (o *followRequest) supported() bool {
 	switch {
 	case o.Leader == "":
-		return false // Every order names its sender's cluster.
+		return false // A valid request always contains the id of the sender's cluster.
 	case o.State == nil:
-		return true // The sender only asks for the checks before a switch, so there is no state to misread.
+		return true // The sender only requests the checks before a switch, so there is no state that could be misread.
 	}
 
-	// A newer release may send a side or a step that this one doesn't know, and could not make its fronts obey.
+	// A newer release may send a side or a step that this release doesn't know. This instance's fronts could not put such a state into
+	// effect.
 	return o.State.Side <= epoch.SideDestination && o.State.Step <= epoch.SwitchHeld
 }
 
-// follow takes an order.
-func (s *leader) follow(ctx context.Context, o order) (a answer, _ error) {
+// handleFollow handles a followRequest from the Lockstep that leads a switch.
+func (s *switchLeader) handleFollow(ctx context.Context, o followRequest) (a followResponse, _ error) {
 	m, err := s.Mirror(o.Mirror)
 	switch {
 	case err != nil:
 		return a, err
 	case !s.View.Fresh():
 		err = errors.New("it can't read its ledger")
-	case !o.understood():
+	case !o.supported():
 		err = errors.New("it does not know this state: run the same release on both sides")
 	case o.State == nil:
-		err = s.introduce(ctx, m, o, &a)
+		err = s.checkAsFollower(ctx, m, o, &a)
 	default:
-		err = s.obey(ctx, m, o, &a)
+		err = s.followState(ctx, m, o, &a)
 	}
 	if err != nil {
 		a.Error = a.Commands.Sprintf("%v", err)
@@ -84,7 +97,7 @@ func (s *leader) follow(ctx context.Context, o order) (a answer, _ error) {
 	return a, nil
 }
 
-func (s *leader) introduce(ctx context.Context, m *switchover.Mirror, o order, a *answer) (err error) {
+func (s *switchLeader) checkAsFollower(ctx context.Context, m *switchover.Mirror, o followRequest, a *followResponse) (err error) {
 	a.Cluster, err = clusterID(ctx, m.Destination)
 	if err != nil {
 		return fmt.Errorf("its cluster does not answer: %w", err)
@@ -99,17 +112,18 @@ func (s *leader) introduce(ctx context.Context, m *switchover.Mirror, o order, a
 	if g := s.instancesGate(m.Mirror, false); g.Level != switchover.OK {
 		a.Gates = append(a.Gates, g)
 	}
-	if o.Arrive {
-		a.Gates = append(a.Gates, s.gates(ctx, m)...)
+	if o.ClientsIncoming {
+		a.Gates = append(a.Gates, s.mirrorGates(ctx, m)...)
 	}
 	return nil
 }
 
-// obey stores the sender's state in this ledger, and does this side's work for it. A state is settled while no switch is under way. Its
-// Side says where the clients are, and each ledger calls its own cluster the destination. Its Leader is empty unless the state is a copy of
-// the other ledger's.
-func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *answer) error {
-	st, err := s.adopt(ctx, m, o)
+// followState stores the sender's switch state in this ledger, and does this cluster's work for that state.
+//
+// A state is settled while no switch is under way. A state's Side says where the clients are, and each ledger calls its own cluster the
+// destination. A state's Leader is empty unless the state is a copy from the other ledger.
+func (s *switchLeader) followState(ctx context.Context, m *switchover.Mirror, o followRequest, a *followResponse) error {
+	st, err := s.copyLeaderState(ctx, m, o)
 	if err != nil {
 		return err
 	}
@@ -117,62 +131,64 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 	leaderHasClients := o.State.Side == epoch.SideDestination && o.State.Settled()
 	switch {
 	case leaderHasClients && st.Leader == "" && st.Side == epoch.SideSource:
-		// Both ledgers have the clients on the sender's cluster, but this one has not copied that from the sender. So the clients have left
-		// in a failover, and the groups here still list their members, which must be removed.
-		s.dismiss(ctx, m.Mirror)
+		// Both ledgers show the clients on the sender's cluster, but this ledger has not copied that state from the sender. So the clients
+		// have left this cluster in a failover. The groups on this cluster still list those clients as members, which must be removed.
+		s.removeMovedMembers(ctx, m.Mirror)
 		return nil
 	case o.State.Settled():
-		// The attempt has been decided or given up. Only the instance that has run the arrival can conclude it.
-		if o.Arrive && (o.Instance == "" || o.Instance == s.ID) {
-			a.Arrived = s.concludeFor(ctx, m, st)
+		// The switch has moved the clients or been given up. Only the instance that has run the switchFailover can conclude it.
+		if o.ClientsIncoming && (o.Instance == "" || o.Instance == s.ID) {
+			a.Failover = s.concludeForPeer(ctx, m, st)
 		}
 		return nil
 	case st.Leader != o.Leader || st.LeaderSeq != o.State.Seq:
 		return fmt.Errorf("it is %s and does not follow this attempt", st.State())
 	case st.Step == epoch.SwitchHeld:
-		return nil // HELD only has to be stored, because the fronts are fenced already.
+		return nil // HELD only has to be stored, because the fronts already make requests wait.
 	}
 
 	s.While(ctx, m.Mirror, func(now ledger.Switch) bool { return now.Seq == st.Seq }, func(ctx context.Context) {
-		err = s.acknowledged(ctx, m.Mirror, st)
-		if err != nil || !o.Arrive || st.Side != epoch.SideSource {
-			a.Watched = s.watchedAt(m.Mirror, st)
+		err = s.awaitAcks(ctx, m.Mirror, st)
+		if err != nil || !o.ClientsIncoming || st.Side != epoch.SideSource {
+			a.Watched = s.readTrackedWrites(m.Mirror, st)
 			return
 		}
 
-		// The clients are to come here. ARMED prepares the stops, and FENCED completes the copy.
+		// The clients move to this cluster. In the state ARMED, store the failover commands in advance. In the state FENCED, complete the
+		// copy.
 		if st.Step == epoch.SwitchArmed {
-			err = s.prepare(ctx, m, st, o.Without)
+			err = s.prepareFailovers(ctx, m, st, o.Skipped)
 			if err == nil {
-				s.surveyFor(ctx, m, st, o.Without)
+				s.readPreFenceForPeer(ctx, m, st, o.Skipped)
 			}
 			return
 		}
 
-		final := s.finalEnds(m, m.Source, o.Without)
-		if v := s.surveyed.Swap(nil); v != nil && v.mirror == m.Mirror && v.seq+1 == st.Seq {
-			final.goOnFrom(v, o.Touched, s.View)
+		final := s.newEndsReader(m, m.Source, o.Skipped)
+		if v := s.peerPreFence.Swap(nil); v != nil && v.mirror == m.Mirror && v.seq+1 == st.Seq {
+			final.reusePreFence(v, o.Touched, s.View)
 		}
-		var done progress
-		var got *arrival
-		got, err = s.arrive(ctx, m, st, o, final, &done)
-		a.Arrived = got.told(err)
+		var done attemptProgress
+		var got *switchFailover
+		got, err = s.completeCopy(ctx, m, st, o, final, &done)
+		a.Failover = got.result(err)
 		a.Steps = done.report.Steps
-		s.following.Store(got)
+		s.peerFailover.Store(got)
 	})
 	return err
 }
 
-// adopt stores the leader's state if it is news, and returns the state that counts.
-func (s *leader) adopt(ctx context.Context, m *switchover.Mirror, o order) (ledger.Switch, error) {
+// copyLeaderState stores the sender's switch state in this ledger if the state is new. It returns the state that this ledger has
+// afterwards.
+func (s *switchLeader) copyLeaderState(ctx context.Context, m *switchover.Mirror, o followRequest) (ledger.Switch, error) {
 	for {
 		st := s.State(m.Mirror)
-		next, news := o.follow(st.Switch)
+		next, news := o.nextState(st.Switch)
 		if !news {
 			return st, st.Err
 		}
 		if next.Step == epoch.SwitchHeld && next.Side == epoch.SideDestination {
-			if err := s.leave(ctx, m, st.Seq, o.Topics); err != nil {
+			if err := s.prepareFailback(ctx, m, st.Seq, o.Topics); err != nil {
 				return st, err
 			}
 		}

@@ -12,38 +12,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// peer is a source with a Lockstep of its own in front of it, which mirrors back and takes orders over HTTP.
-// Only older files describe this.
+// peer is the HTTP client for a second Lockstep that runs in front of the source and mirrors back into it. A switch uses peer to send its
+// states to that Lockstep. Only the older form of the configuration has a peer.
 type peer struct {
-	alone
+	singleLedger
 	*switchover.Peer
-	leader string // the id of this Lockstep's destination; the check learns it, so that no client waits for that
+	// leader is the id of this Lockstep's destination cluster. The check before a switch reads the id, so that clients don't wait for that
+	// request.
+	leader string
 }
 
-// orderedByPeer is the other end of [peer.ask].
-func (s *leader) orderedByPeer(ctx context.Context, o order) (answer, error) {
-	o.follow = func(own epoch.Switch) (epoch.Switch, bool) { return own.Follow(o.Leader, *o.State) }
-	return s.follow(ctx, o)
+// servePeer handles the HTTP request that [peer.send] sends.
+func (s *switchLeader) servePeer(ctx context.Context, o followRequest) (followResponse, error) {
+	o.nextState = func(own epoch.Switch) (epoch.Switch, bool) { return own.Follow(o.Leader, *o.State) }
+	return s.handleFollow(ctx, o)
 }
 
-func (o *peer) ask(ctx context.Context, m *switchover.Mirror, asked order) (a answer, err error) {
+func (o *peer) send(ctx context.Context, m *switchover.Mirror, req followRequest) (a followResponse, err error) {
 	if o.leader == "" {
 		o.leader, err = clusterID(ctx, m.Destination)
 		if err != nil {
 			return a, fmt.Errorf("the destination does not answer: %w", err)
 		}
 	}
-	asked.Mirror = o.Mirror
-	asked.Leader = o.leader
-	client, err := admin.NewClient(o.Net, o.Address, o.TokenFile) // reads the token again, which may have been replaced
+	req.Mirror = o.Mirror
+	req.Leader = o.leader
+	// reads the token file again, because the token may have been replaced
+	client, err := admin.NewClient(o.Net, o.Address, o.TokenFile)
 	if err == nil {
-		err = client.Post(ctx, switchover.PathFollow, asked, &a)
+		err = client.Post(ctx, switchover.PathFollow, req, &a)
 	}
 	there := problem.Wording{Command: func(c problem.Command) problem.Command { return c.With("--admin", o.Address) }}
-	for i, w := range a.Arrived.Warnings { // the operator talks to this Lockstep
-		a.Arrived.Warnings[i] = there.Text(w, a.Arrived.Commands...)
+	for i, w := range a.Failover.Warnings {
+		// The operator's commands go to this Lockstep by default, so add the peer's address to the commands in the peer's warnings.
+		a.Failover.Warnings[i] = there.Text(w, a.Failover.Commands...)
 	}
-	a.Arrived.Commands.Add(there.Commands(a.Arrived.Commands)...)
+	a.Failover.Commands.Add(there.Commands(a.Failover.Commands)...)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return a, problem.Errorf("the Lockstep at %s did not finish in time: look at %s there", o.Address, problem.Run("status"))
@@ -57,28 +61,30 @@ func (o *peer) ask(ctx context.Context, m *switchover.Mirror, asked order) (a an
 	return a, nil
 }
 
-func (o *peer) lostGate(p *plan, answers bool) switchover.Gate {
-	if !answers { // the source is read through the peer, which cuts the records when it follows again
-		return staysThere(problem.Say("when the Lockstep in front of it mirrors back, run %s there", problem.Run("diverged list")))
+func (o *peer) lostGate(p *switchPlan, responds bool) switchover.Gate {
+	if !responds {
+		// The source is read through the peer. When the peer mirrors back again, it truncates the records that only the source has.
+		return lostSourceGate(problem.Say("when the Lockstep in front of it mirrors back, run %s there", problem.Run("diverged list")))
 	}
-	return o.alone.lostGate(p, answers)
+	return o.singleLedger.lostGate(p, responds)
 }
 
-func (o *peer) gates(ctx context.Context, r request, p *plan) []switchover.Gate {
+func (o *peer) gates(ctx context.Context, r request, p *switchPlan) []switchover.Gate {
 	if r.To != o.s.Cluster {
-		return o.returnGates(ctx, p, func() []switchover.Gate { return o.theirGates(ctx, r, p) })
+		return o.switchBackGates(ctx, p, func() []switchover.Gate { return o.peerGates(ctx, r, p) })
 	}
-	theirs := o.theirGates(ctx, r, p)
-	return append(o.s.gates(ctx, p.m), theirs...)
+	theirs := o.peerGates(ctx, r, p)
+	return append(o.s.mirrorGates(ctx, p.m), theirs...)
 }
 
-// theirGates asks the peer whether it would follow, and leaves it out of the plan if it can't.
-func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.Gate {
+// peerGates queries whether the peer would follow the switch, and returns the result with the peer's own gates. If the peer can't follow
+// because both clusters accept writes, and the request has --discard-local, peerGates removes the peer from the plan.
+func (o *peer) peerGates(ctx context.Context, r request, p *switchPlan) []switchover.Gate {
 	s, back := o.s, r.To != o.s.Cluster
 	no := func(text, remedy string) []switchover.Gate {
-		return []switchover.Gate{switchover.Never(wayBack, text, remedy)}
+		return []switchover.Gate{switchover.Never(switchBackGate, text, remedy)}
 	}
-	a, err := o.ask(ctx, p.m, order{Arrive: back})
+	a, err := o.send(ctx, p.m, followRequest{ClientsIncoming: back})
 	if err != nil {
 		return no(err.Error(), "mend that, or remove source_admin from the mirror")
 	}
@@ -91,12 +97,12 @@ func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.
 	_, follows := a.State.Follow(cmp.Or(a.State.Leader, "new"), p.st.Next())
 	switch apart := !follows && back && a.State.State() == "POINTED"; {
 	case apart && r.DiscardLocal:
-		p.other = absent{o.alone}
-		return s.atOnceGates(ctx, r, p.m)
+		p.other = readOnlySource{o.singleLedger}
+		return s.unmirroredBackGates(ctx, r, p.m)
 	case apart:
 		remedy := problem.Say("give up the writes here with %s", s.Towards(r.Mirror, r.To).With("--discard-local"))
 		return []switchover.Gate{
-			switchover.Never(wayBack, "both clusters take writes, because the source was switched with --source-lost", remedy),
+			switchover.Never(switchBackGate, "both clusters take writes, because the source was switched with --source-lost", remedy),
 		}
 	case !follows:
 		return no("the Lockstep at "+o.Address+" is "+a.State.State()+" by a switch of its own", "run the command there")
@@ -115,16 +121,16 @@ func (o *peer) theirGates(ctx context.Context, r request, p *plan) []switchover.
 			a.Gates[i].Remedy = "at " + o.Address + ": " + g.Remedy
 		}
 	}
-	return append([]switchover.Gate{{Name: wayBack, Level: switchover.OK, Text: text}}, a.Gates...)
+	return append([]switchover.Gate{{Name: switchBackGate, Level: switchover.OK, Text: text}}, a.Gates...)
 }
 
-func (o *peer) watch(a *attempt) problem.Text {
+func (o *peer) afterSwitchText(a *attempt) problem.Text {
 	switch {
-	case a.to.is == epoch.SideSource:
-		return o.alone.watch(a)
+	case a.to.side == epoch.SideSource:
+		return o.singleLedger.afterSwitchText(a)
 	case a.req.Lost:
 		return problem.Say("When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has.")
 	}
 	return problem.Say("The Lockstep in front of the source refuses writes and mirrors back; %s says when it has caught up.",
-		o.s.checkTowards(a.m.Mirror, a.req.To.Other()))
+		o.s.checkCommand(a.m.Mirror, a.req.To.Other()))
 }

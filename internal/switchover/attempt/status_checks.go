@@ -17,35 +17,38 @@ import (
 // checkEvery is how often an instance checks the gates for its status.
 const checkEvery = 15 * time.Second
 
-// checked is a check with the state that it has examined.
-type checked struct {
+// cachedCheck is the result of the latest check before a switch, kept for `lockstep status`. It includes the switch state's sequence number
+// and the mirror's configuration at the time, so that an outdated result can be detected.
+type cachedCheck struct {
 	switchover.Check
-	seq int64
-	of  *switchover.Mirror
+	seq    int64
+	mirror *switchover.Mirror
 }
 
-func (s *leader) keepChecked(ctx context.Context, mirror string) {
+func (s *switchLeader) checkPeriodically(ctx context.Context, mirror string) {
 	s.EachState(ctx, mirror, func(ctx context.Context, st ledger.Switch) {
-		// The first pause leaves the clusters to the clients that are just moving.
+		// The first pause keeps the check from adding load to the clusters while clients are still moving.
 		pauses := backoff.New(2*time.Second, checkEveryAtMost)
 		for st.Settled() && backoff.Sleep(ctx, s.checkPause(mirror, pauses.Next())) {
-			if r := s.regular(mirror, st); s.HasFront(mirror) && r.To == s.away(st) {
-				_, _ = s.check(ctx, r) // it fails only for an unknown mirror
+			if r := s.periodicRequest(mirror, st); s.HasFront(mirror) && r.To == s.clusterWithoutClients(st) {
+				_, _ = s.check(ctx, r) // check fails only for an unknown mirror
 			}
 		}
 	})
 }
 
-// regular returns the request that the status answers: for the way that is possible, if this half leads it.
-func (s *leader) regular(mirror string, st ledger.Switch) request {
-	r := request{regular: true, Move: switchover.Move{Mirror: mirror, To: s.Cluster, MaxPause: switchover.DefaultMaxPause}}
-	if s.leaders[s.away(st)] == s {
-		r.To = s.away(st)
+// periodicRequest returns the request for the periodic check that the status shows. The request is for a switch to the cluster that the
+// clients are not using, if s runs such switches. Otherwise it is for a switch to the cluster of s.
+func (s *switchLeader) periodicRequest(mirror string, st ledger.Switch) request {
+	r := request{periodic: true, Move: switchover.Move{Mirror: mirror, To: s.Cluster, MaxPause: switchover.DefaultMaxPause}}
+	if s.leaders[s.clusterWithoutClients(st)] == s {
+		r.To = s.clusterWithoutClients(st)
 	}
 	return r
 }
 
-// Checks returns a half's newest check of each mirror that has a front, for the direction that is possible. It asks no cluster.
+// Checks returns the newest cached check of each mirror that has a front, for the direction in which a switch is possible. half selects the
+// cluster whose ledger is used. Checks sends no request to a cluster.
 func (s *Service) Checks(half sites.Cluster) []switchover.Check {
 	l := s.leaders[half]
 	driven := s.Fronts.Driven()
@@ -59,21 +62,22 @@ func (s *Service) Checks(half sites.Cluster) []switchover.Check {
 	return out
 }
 
-func (s *leader) lastCheck(mirror string) (_ switchover.Check, known bool) {
+func (s *switchLeader) lastCheck(mirror string) (_ switchover.Check, known bool) {
 	st := s.State(mirror)
-	r := s.regular(mirror, st)
+	r := s.periodicRequest(mirror, st)
 	state := s.stateGate(r)
 	if state.Level == switchover.No {
-		return *s.judge(r, nil, st, []switchover.Gate{state}), true
+		return *s.summariseGates(r, nil, st, []switchover.Gate{state}), true
 	}
 	seq := st.Seq + s.SiblingsSeq(mirror)
 	s.mu.Lock()
 	c, ok := s.checks[mirror]
 	s.mu.Unlock()
-	if ok && c.seq == seq && c.of == s.Mirrors()[mirror] {
-		if c.Ready { // the status shows the instances as they are now, so a yes must not be older
-			if g := s.instancesNow(mirror); g.Level == switchover.No {
-				return *s.judge(r, nil, st, []switchover.Gate{state, g}), true
+	if ok && c.seq == seq && c.mirror == s.Mirrors()[mirror] {
+		if c.Ready {
+			// The status shows the instances as they are now. So check the instances again, in case a cached "ready" contradicts that.
+			if g := s.plannedInstancesGate(mirror); g.Level == switchover.No {
+				return *s.summariseGates(r, nil, st, []switchover.Gate{state, g}), true
 			}
 		}
 		return c.Check, true
@@ -117,10 +121,10 @@ func (s *Service) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// thrifty returns a mirror or a wave for a check that no attempt follows, with what all waves share for that. It asks the source
-// with the whole mirror's client, so a wave's own has connections only around its switch. The whole mirror's switch has that client
-// to itself.
-func (s *leader) thrifty(m *switchover.Mirror) (*switchover.Mirror, error) {
+// withSharedSource returns a mirror or a wave for a check that no switch follows. The result shares its measurement of progress with all
+// waves. It also uses the whole mirror's Kafka client for the source, so a wave's own client has connections only around the wave's switch.
+// While the whole mirror is being switched, its client is not shared.
+func (s *switchLeader) withSharedSource(m *switchover.Mirror) (*switchover.Mirror, error) {
 	if len(m.Waves.Waves()) == 0 {
 		return m, nil
 	}
@@ -137,17 +141,17 @@ func (s *leader) thrifty(m *switchover.Mirror) (*switchover.Mirror, error) {
 	return &shared, nil
 }
 
-// A check asks the clusters some dozen questions. So beyond ten waves each is checked more seldom, down to a pace at which status
-// still shows the result.
+// A check sends a few dozen requests to the clusters. So with more than ten waves, each wave is checked less often. The interval is at most
+// checkEveryAtMost, at which the status still shows the result.
 const (
-	checkEach        = checkEvery / 10
-	checkEveryAtMost = 40 * time.Second
+	checkEveryPerWave = checkEvery / 10
+	checkEveryAtMost  = 40 * time.Second
 )
 
-// checkPause bounds the pause before a regular check. The checks of waves begin at whole seconds, so that they can share a measurement.
-func (s *leader) checkPause(mirror string, pause time.Duration) time.Duration {
+// checkPause limits the pause before a periodic check. The checks of waves begin at whole seconds, so that they can share a measurement.
+func (s *switchLeader) checkPause(mirror string, pause time.Duration) time.Duration {
 	n := len(s.Selection(mirror).Waves())
-	pause = min(pause, max(checkEvery, time.Duration(n)*checkEach))
+	pause = min(pause, max(checkEvery, time.Duration(n)*checkEveryPerWave))
 	if n == 0 {
 		return pause
 	}

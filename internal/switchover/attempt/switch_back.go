@@ -20,14 +20,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// leave lets clients leave a mirror's destination. The mirror starts again afterwards and cuts what its source lacks,
-// so each topic that was written here must be among those that the source has taken over.
-func (s *leader) leave(ctx context.Context, m *switchover.Mirror, mark int64, taken []string) error {
+// prepareFailback runs before the clients leave a mirror's destination. It gives the failed-over partitions the switch's sequence number,
+// so that mirroring into them resumes after the switch.
+//
+// That failback truncates the records that the source lacks. So prepareFailback fails if clients have written to a topic that is not in
+// taken, the list of topics that the source has taken over.
+func (s *switchLeader) prepareFailback(ctx context.Context, m *switchover.Mirror, switchSeq int64, taken []string) error {
 	safe := map[string]bool{}
 	for _, topic := range taken {
 		safe[topic] = true
 	}
-	var marks []ledger.Command
+	var commands []ledger.Command
 	unsure := false
 	keep := s.State(m.Mirror).Keep
 	now := time.Now()
@@ -35,12 +38,12 @@ func (s *leader) leave(ctx context.Context, m *switchover.Mirror, mark int64, ta
 		if p.Stopped() && switchover.Moves(m, p) {
 			unsure = unsure || !safe[p.Topic]
 			if p.Mark() <= keep {
-				marks = append(marks, stopCommand(p, mark, now))
+				commands = append(commands, failoverCommand(p, switchSeq, now))
 			}
 		}
 	}
 	if unsure {
-		l, err := s.localWrites(ctx, m)
+		l, err := s.readLocalWrites(ctx, m)
 		if err != nil {
 			return err
 		}
@@ -49,17 +52,18 @@ func (s *leader) leave(ctx context.Context, m *switchover.Mirror, mark int64, ta
 				switchover.Some(only))
 		}
 	}
-	return s.Writer.PutCommands(ctx, marks...)
+	return s.Writer.PutCommands(ctx, commands...)
 }
 
-// local describes what clients have done on a mirror's destination since its stop.
-type local struct {
-	ends    ends.Cluster
-	written []string // mirror topics with records that were written here
-	own     []string // other topics with records that the mirror would select
+// localWrites lists the topics that clients have written to on a mirror's destination since the failover. A switch back uses the list to
+// find the records that the source lacks.
+type localWrites struct {
+	ends       ends.Cluster
+	written    []string // mirrored topics that contain records written on the destination
+	unmirrored []string // topics that have records and that the mirror would select, but that are not copies
 }
 
-func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local, err error) {
+func (s *switchLeader) readLocalWrites(ctx context.Context, m *switchover.Mirror) (l localWrites, err error) {
 	l.ends, err = ends.Read(ctx, m.Destination, s.Concerns(m))
 	if err != nil {
 		return l, fmt.Errorf("the destination's ends can't be read: %w", err)
@@ -73,38 +77,38 @@ func (s *leader) localWrites(ctx context.Context, m *switchover.Mirror) (l local
 			own[k.Topic] = true
 		case p == nil || p.Record == nil:
 			written[k.Topic] = true // The ledger has no readable entry for this partition, so nothing shows that its records are copies.
-		case p.Record.Mirror == m.Mirror && writtenHere(p.Record, e.Log):
-			written[k.Topic] = true // Clients have written to it since its failover.
+		case p.Record.Mirror == m.Mirror && hasClientWrites(p.Record, e.Log):
+			written[k.Topic] = true // Clients have written to the partition since its failover.
 		}
 	}
 	l.written = slices.Sorted(maps.Keys(written))
-	l.own = slices.Sorted(maps.Keys(own))
+	l.unmirrored = slices.Sorted(maps.Keys(own))
 	return l, nil
 }
 
-// writtenHere reports whether a log that ends at this offset on the broker may have records that clients have written, and that the source
-// therefore lacks. Such records lie in a native span, which a failover opens as the log's newest part. r.Left has the offset at which the
-// copy ended then.
-func writtenHere(r *ledger.PartitionState, end int64) bool {
+// hasClientWrites reports whether a log may contain records that clients have written, and that the source therefore lacks. end is the log
+// end offset at the broker. Clients write to the range of the log that a failover opens (a native span). r.Left has the offset at which the
+// copy ended at that failover.
+func hasClientWrites(r *ledger.PartitionState, end int64) bool {
 	if open := r.Log.Open(); open == nil || open.Kind != epoch.Native {
 		return false
 	}
 	return r.Left == nil || r.Log.NativeEnd(end) > r.Left.Offset
 }
 
-// arrive prepares the way back to a source that has not been kept in step.
-func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived, err error) {
-	var l local
-	if err := a.step(ctx, "ends", func(ctx context.Context) error {
-		l, err = a.s.localWrites(ctx, a.m)
+// completeCopy prepares a switch back to a source that has not been mirroring the destination. It copies only the groups' offsets.
+func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReader) (got failoverResult, err error) {
+	var l localWrites
+	if err := a.runStep(ctx, "ends", func(ctx context.Context) error {
+		l, err = a.s.readLocalWrites(ctx, a.m)
 		if err != nil {
 			return err
 		}
 		if len(l.written) > 0 && !a.req.DiscardLocal {
 			return fmt.Errorf("topic %s has been written here meanwhile", switchover.Some(l.written))
 		}
-		if len(l.own) > 0 { // the gates can't have seen those that were written since
-			err := got.unlessForced(a.req.Force, problem.Say("the records of topic %s exist only here", switchover.Some(l.own)))
+		if len(l.unmirrored) > 0 { // the gates have not seen topics that were written after the check
+			err := got.failUnlessForced(a.req.Force, problem.Say("the records of topic %s exist only here", switchover.Some(l.unmirrored)))
 			if err != nil {
 				return err
 			}
@@ -113,8 +117,8 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 		if err != nil {
 			return fmt.Errorf("the source's ends can't be read: %w", err)
 		}
-		got.raise = raise(a.s.View, l.ends, there)
-		return a.s.takesWrites(ctx, a.m)
+		got.raise = neededRaise(a.s.View, l.ends, there)
+		return a.s.checkSourceWritable(ctx, a.m)
 	}); err != nil {
 		return got, err
 	}
@@ -127,22 +131,22 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 			"restart the consumers of these topics: their positions may lie in records that the source never had")
 	}
 	got.Facts = got.Data
-	err = a.step(ctx, "groups", func(ctx context.Context) error {
+	err = a.runStep(ctx, "groups", func(ctx context.Context) error {
 		if a.m.Group == nil {
 			return nil
 		}
 		mirrored := func(topic string) bool { return a.m.Topic(topic) && a.s.View.HasTopic(topic) }
-		// Members that can't be dismissed only matter if they keep an offset from being committed.
+		// A failure to remove the members matters only if it prevents an offset commit.
 		_, stay := groupmove.RemoveReaders(ctx, a.m.Source, a.m.Group, mirrored)
 		shared := func(topic string) bool { return mirrored(topic) && !slices.Contains(l.written, topic) }
 		carried, err := groupmove.CopyBack(ctx, groupmove.Failback{
-			From: a.m.Destination, To: a.m.Source, Group: a.m.Group, Topic: shared, Logs: a.s.LogOf, AtFailover: a.s.offsetsAtStop(),
+			From: a.m.Destination, To: a.m.Source, Group: a.m.Group, Topic: shared, Logs: a.s.LogOf, AtFailover: a.s.offsetsAtFailover(),
 		})
 		if err == nil {
-			err = a.s.noteCopies(ctx, carried)
+			err = a.s.markAsCopied(ctx, carried)
 		}
 		if err != nil {
-			return got.unlessForced(a.req.Force,
+			return got.failUnlessForced(a.req.Force,
 				problem.Say("the groups' offsets were not carried back, so consumers read again: %v", cmp.Or(stay, err)))
 		}
 		return nil
@@ -150,9 +154,10 @@ func (absent) arrive(ctx context.Context, a *attempt, _ *finalEnds) (got arrived
 	return got, err
 }
 
-// noteCopies notes that the source has the last word on offsets that were carried back. They would otherwise count as
-// clients' own here, and outlive a group that is deleted on the source before the next sync.
-func (s *leader) noteCopies(ctx context.Context, carried groupmove.Offsets) error {
+// markAsCopied stores in the ledger that the offsets which were carried back to the source are now copies of the source's offsets.
+// Otherwise they would be treated as offsets that clients have committed on the destination. They would then remain even if the group is
+// deleted on the source before the offsets are next copied.
+func (s *switchLeader) markAsCopied(ctx context.Context, carried groupmove.Offsets) error {
 	groups := map[partkey.Key][]string{}
 	for name, offsets := range carried {
 		offsets.Each(func(o kadm.Offset) {
@@ -163,7 +168,7 @@ func (s *leader) noteCopies(ctx context.Context, carried groupmove.Offsets) erro
 	var notes []*ledger.Note
 	for k, names := range groups {
 		id := ledger.PartitionKey(k.Topic, k.Partition)
-		had, err := groupreport.CopiesNote.Get(s.View, id) // one that can't be read stays as it is
+		had, err := groupreport.CopiesNote.Get(s.View, id) // a ledger note that can't be read is left unchanged
 		names = slices.DeleteFunc(names, had.Has)
 		if err == nil && len(names) > 0 {
 			notes = append(notes, groupreport.CopiesNote.New(id, *had.With(names)))
@@ -172,8 +177,9 @@ func (s *leader) noteCopies(ctx context.Context, carried groupmove.Offsets) erro
 	return s.Writer.PutNotes(ctx, notes...)
 }
 
-// offsetsAtStop returns a function that tells where both clusters had a group when its partition was stopped, or -1.
-func (s *leader) offsetsAtStop() func(group, topic string, partition int32) int64 {
+// offsetsAtFailover returns a function that returns the offset that a group had on both clusters when a partition was failed over. That
+// function returns -1 if the offset is unknown.
+func (s *switchLeader) offsetsAtFailover() func(group, topic string, partition int32) int64 {
 	notes := map[partkey.Key]*groupreport.Copies{}
 	return func(group, topic string, partition int32) int64 {
 		p := s.View.Partition(topic, partition)
@@ -188,20 +194,22 @@ func (s *leader) offsetsAtStop() func(group, topic string, partition int32) int6
 	}
 }
 
-// raise returns by how much the source's leader epochs must be raised to pass all that were shown here (W11).
-func raise(view *ledger.View, here, there ends.Cluster) (by int32) {
+// neededRaise returns how much must be added to the source's leader epochs, so that they exceed all epochs that clients have seen on the
+// destination (W11).
+func neededRaise(view *ledger.View, here, there ends.Cluster) (by int32) {
 	for k, e := range here.Of {
 		if p := view.Partition(k.Topic, k.Partition); p != nil && p.Record != nil && there.Of[k] != nil {
-			// The headroom covers elections between this reading and the move.
+			// The headroom allows for leader elections between this reading and the clients' move.
 			by = max(by, p.Record.Log.Shown(e.Epoch)+epoch.FenceHeadroom-there.Of[k].Epoch)
 		}
 	}
 	return by
 }
 
-// takesWrites fails if a Lockstep in front of the source mirrors into the mirror's topics, or has done so and would be
-// bypassed. Records that clients wrote there would be refused or hidden.
-func (s *leader) takesWrites(ctx context.Context, m *switchover.Mirror) error {
+// checkSourceWritable fails if a second Lockstep in front of the source mirrors into the mirror's topics. It also fails if that Lockstep
+// has mirrored into them earlier, and the returning clients would bypass it. In both cases, records that clients wrote to the source would
+// be refused or hidden.
+func (s *switchLeader) checkSourceWritable(ctx context.Context, m *switchover.Mirror) error {
 	switch name, err := ledger.Locate(ctx, m.Source); {
 	case err != nil:
 		return fmt.Errorf("look for a ledger on the source: %w", err)
@@ -227,6 +235,6 @@ func (s *leader) takesWrites(ctx context.Context, m *switchover.Mirror) error {
 	return nil
 }
 
-func (s *leader) detached(p *ledger.Partition) bool {
+func (s *switchLeader) detached(p *ledger.Partition) bool {
 	return s.View.Detachment(p.Topic).Step != "" || s.View.Rewritten(p.Topic, p.Partition)
 }

@@ -19,11 +19,11 @@ import (
 // listTopics returns the topics of a cluster that a mirror selects.
 func listTopics(ctx context.Context, cl *kgo.Client, m *switchover.Mirror) (kadm.TopicDetails, error) {
 	p, _, err := ends.Topics(ctx, cl, func(string, bool) bool { return false })
-	return selected(p, m), err
+	return selectedTopics(p, m), err
 }
 
-// selected is listTopics for a picture of all topics.
-func selected(p *ask.Picture, m *switchover.Mirror) kadm.TopicDetails {
+// selectedTopics returns the topics in p that a mirror selects. p must list all topics of a cluster.
+func selectedTopics(p *ask.Picture, m *switchover.Mirror) kadm.TopicDetails {
 	out := maps.Clone(p.Topics)
 	maps.DeleteFunc(out, func(name string, t kadm.TopicDetail) bool {
 		return t.IsInternal || !m.Topic(name) || ledger.IsDrillTopic(name)
@@ -31,13 +31,14 @@ func selected(p *ask.Picture, m *switchover.Mirror) kadm.TopicDetails {
 	return out
 }
 
-// carryTopics has the mirror follow what clients have done to topics before the fence. It asks nobody if they have done
-// nothing since the last sync.
-func (a *arrival) carryTopics(ctx context.Context) error {
-	there := selected(a.still.Topics, a.m)
+// syncTopicChanges makes the mirror apply the topic changes that clients made before the state FENCED, such as new or deleted topics. It
+// sends no request if no topic has changed since the mirror last synchronised its topics.
+func (a *switchFailover) syncTopicChanges(ctx context.Context) error {
+	there := selectedTopics(a.finalEnds.Topics, a.m)
 	names := a.s.View.Topics()
-	if a.here != nil && (a.st.Leader != "" || a.st.Peer) { // the clients may have deleted a topic before the way back took it over
-		for name := range selected(a.here, a.m) {
+	if a.destTopics != nil && (a.st.Leader != "" || a.st.Peer) {
+		// the clients may have deleted a topic before the mirror back to this cluster had registered it
+		for name := range selectedTopics(a.destTopics, a.m) {
 			names[name] = true
 		}
 	}
@@ -45,14 +46,14 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		names[name] = true
 	}
 	for name := range names {
-		if a.quiet[name] != nil {
+		if a.idle[name] != nil {
 			continue
 		}
 		c := deletenote.CopyOf(a.s.View, name)
 		t, exists := there[name]
 
-		// If the source has deleted a topic, or has new topics or partitions, the mirror must look at it now, while clients wait. Otherwise
-		// they would find outdated topics here.
+		// If the source has deleted a topic, or has new topics or partitions, the mirror must apply the change now, while the clients wait.
+		// Otherwise the clients would find outdated topics on the destination.
 		if a.changedOnSource(name, c, t, exists) || (exists && lacksPartitions(c, t)) {
 			a.s.Control.LookAtFence(ctx, a.m.Mirror)
 			break
@@ -61,18 +62,18 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// changedOnSource reports whether the source lacks a topic, or has it under another id than its copy knows. c sums up the ledger's entries
-// for that copy, and c.Records is 0 if there are none. t is the source's topic of that name, if one exists.
-func (a *arrival) changedOnSource(name string, c deletenote.Copy, t kadm.TopicDetail, exists bool) bool {
+// changedOnSource reports whether the source lacks a topic, or has the topic under a different id than the ledger has stored for the copy.
+// c summarises the ledger's entries for the copy. t is the source's topic of that name, if it exists.
+func (a *switchFailover) changedOnSource(name string, c deletenote.Copy, t kadm.TopicDetail, exists bool) bool {
 	followsSource := c.Follows && c.Mirror == a.m.Mirror
 	switch {
 	case c.Records != 0 && !followsSource:
-		return false // The copy has failed over, or is another mirror's.
+		return false // The copy has failed over, or belongs to another mirror.
 	case !a.m.Topic(name) || ledger.IsDrillTopic(name):
 		return false // The switch does not move this topic.
 	}
 
-	// Another id shows that the topic is new, or was deleted and created again.
+	// A different id shows that the topic is new, or was deleted and created again.
 	return !exists || ledger.ID(t.ID) != c.Source
 }
 
@@ -81,11 +82,13 @@ func lacksPartitions(c deletenote.Copy, t kadm.TopicDetail) bool {
 	return !c.Begun || int(c.Records) < len(t.Partitions)
 }
 
-// echoes finds the source's copies of this cluster's own topics, of which clients will find the originals here. A Lockstep in front
-// of the source shows such a copy under the original's id. It does the same with one that has failed over and has the clients'
-// records, so only its ledger tells them apart.
-func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool, error) {
-	there := selected(all, a.m)
+// findMirroredBack finds the topics on the source that are copies of this cluster's own topics. The clients will find the originals on this
+// cluster.
+//
+// A Lockstep in front of the source shows such a copy under the original's topic id. But it does the same for a copy that has failed over
+// and now has the clients' records. So only the source's ledger can distinguish the two cases.
+func (a *switchFailover) findMirroredBack(ctx context.Context, all *ask.Picture) (map[string]bool, error) {
+	there := selectedTopics(all, a.m)
 	maps.DeleteFunc(there, func(topic string, _ kadm.TopicDetail) bool { return a.s.View.HasTopic(topic) || a.moving[topic] != nil })
 	if len(there) == 0 {
 		return nil, nil
@@ -96,7 +99,8 @@ func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool
 	}
 	echoes := map[string]bool{}
 	for topic, t := range there {
-		// A copy shows its original's id, and has no more partitions. Only then is the source's ledger read, which makes clients wait.
+		// A copy has the same topic id as its original, and no more partitions than the original. The source's ledger is read only if both
+		// are true, because clients wait during that read.
 		sameID := !ledger.ID(t.ID).IsZero() && t.ID == here[topic].ID
 		looksCopied := sameID && len(t.Partitions) <= len(here[topic].Partitions)
 		echoes[topic] = looksCopied && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
@@ -104,9 +108,10 @@ func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool
 	return echoes, nil
 }
 
-// orphans returns a mirror's topics that the source has deleted, by the ledger, and whether each was created again. That needs no topic
-// ids, and covers a copy that has not begun. After the decision the ledger can't tell any more.
-func (s *leader) orphans(mirror string) (again map[string]bool) {
+// topicsDeletedOnSource returns the mirror's topics that the source has deleted, according to the ledger. A topic's value is true if the
+// source has created the topic again. The function needs no topic ids, and also covers a topic whose copying has not begun. It must be
+// called before the clients move, because afterwards the ledger no longer has this information.
+func (s *switchLeader) topicsDeletedOnSource(mirror string) (again map[string]bool) {
 	again = map[string]bool{}
 	for _, f := range deletenote.All(s.View) {
 		if deletenote.Orphan(s.View, f.Topic) != nil && deletenote.CopyOf(s.View, f.Topic).Mirror == mirror {
@@ -116,9 +121,9 @@ func (s *leader) orphans(mirror string) (again map[string]bool) {
 	return again
 }
 
-// undoneGates names what clients have done to topics here that a switch back to the source may undo. peer says that a second Lockstep runs
-// in front of the source, whose own gates cover the topics that it has mirrored.
-func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer bool) (gates []switchover.Gate) {
+// undoneGates warns of clients' topic changes on the destination that a switch back to the source may undo. peer is true if a second
+// Lockstep runs in front of the source. That Lockstep's own gates cover the topics that it has mirrored.
+func (s *switchLeader) undoneGates(ctx context.Context, m *switchover.Mirror, peer bool) (gates []switchover.Gate) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	warn := func(topics []string, text, remedy string) {
@@ -137,8 +142,8 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 	}
 	var deleted, created, grown []string
 	for _, f := range deletenote.All(s.View) {
-		// Retired means that clients have deleted the topic here after its failover. If the source still has the very topic from which it
-		// was copied, they would find it again after a switch back.
+		// Retired means that clients have deleted the topic on the destination after its failover. If the source still has the original
+		// topic, the clients would find the topic again after a switch back.
 		t, onSource := there[f.Topic]
 		deletedOnlyHere := onSource && f.Cause == deletenote.Retired && f.Mirror == m.Mirror
 		if deletedOnlyHere && ledger.ID(t.ID) == f.SourceID {
@@ -146,8 +151,8 @@ func (s *leader) undoneGates(ctx context.Context, m *switchover.Mirror, peer boo
 		}
 	}
 	for name := range there {
-		// The ledger still has the topic but the brokers here don't, so it was deleted and the mirror has yet to notice. With a peer, the
-		// topics here were not listed, so their absence says nothing.
+		// If the ledger has the topic but the destination's brokers don't, the topic was deleted and the mirror has yet to notice. With a
+		// peer, the destination's topics were not listed, so a topic's absence from the list means nothing.
 		_, listed := here[name]
 		goneHere := !peer && !listed
 		if goneHere && s.View.HasTopic(name) && !slices.Contains(deleted, name) {

@@ -11,29 +11,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// Before clients have to wait, a switch reads the source's log ends, which is called the survey. A topic is quiet if each partition was
-// copied up to its end then, and no client has touched it since. While clients wait, the switch leaves such a topic out of every step, and
-// only waits until the instances that copy it (its owners) report it as complete. If a report excepts a partition, or any of the topic's
-// entries in the ledger changes, the topic takes the steps after all.
+// Before clients have to wait, a switch reads the source's log ends. A topic is idle if each of its partitions was copied up to its log end
+// at that time, and no client has written to the topic since.
+//
+// While clients wait, the switch omits an idle topic from every step. It only waits until the instances that mirror the topic report it as
+// completely copied. The topic goes through the steps after all if a report excludes one of its partitions, or if any of its ledger entries
+// changes.
 
-// quietTopic is such a topic as the survey has seen it.
-type quietTopic struct {
-	version uint64
-	parts   []*ledger.Partition
-	homes   [ledger.Partitions]bool
+// idleTopic is a snapshot of a topic that was completely copied before a switch made the clients wait, and that no client has written to
+// since. The switch skips such a topic while clients wait, and fails it over after they have moved.
+type idleTopic struct {
+	version          uint64
+	parts            []*ledger.Partition
+	ledgerPartitions [ledger.Partitions]bool
 }
 
-// quietTopic returns nil unless a topic is quiet so far. starts are the source's.
-func (v *survey) quietTopic(view *ledger.View, name string, starts ask.Listed) *quietTopic {
-	t := &quietTopic{version: view.TopicVersion(name)}
+// idleTopic returns a snapshot of the topic if the topic is idle so far, and nil otherwise. starts holds the source's log start offsets.
+func (v *preFenceEnds) idleTopic(view *ledger.View, name string, starts ask.Listed) *idleTopic {
+	t := &idleTopic{version: view.TopicVersion(name)}
 	there := v.ends.Topics.Topics[name]
 	all := true
 	view.EachOf(name, func(p *ledger.Partition) {
 		end := v.ends.Of[keyOf(p)]
 		start := starts.Of(name, p.Partition)
-		all = all && v.quietPartition(p, end, start)
+		all = all && v.isIdlePartition(p, end, start)
 		t.parts = append(t.parts, p)
-		t.homes[p.LedgerPartition] = true
+		t.ledgerPartitions[p.LedgerPartition] = true
 	})
 	if !all || len(t.parts) == 0 || len(t.parts) != len(there.Partitions) {
 		return nil
@@ -41,37 +44,38 @@ func (v *survey) quietTopic(view *ledger.View, name string, starts ask.Listed) *
 	return t
 }
 
-// quietPartition reports whether a partition needs no work while clients wait, so that it can fail over after they have moved. end and
-// start are those of the source's log.
-func (v *survey) quietPartition(p *ledger.Partition, end *ends.End, start logread.Offset) bool {
+// isIdlePartition reports whether a partition needs no work while clients wait, so that it can fail over after they have moved. end and
+// start are the end and the start of the source's log.
+func (v *preFenceEnds) isIdlePartition(p *ledger.Partition, end *ends.End, start logread.Offset) bool {
 	switch {
 	case !preparedFor(p, v.seq+1) || p.Record.Mirror != v.mirror:
-		return false // This switch has not stored its failover command in advance for FENCED, which is the state after the survey's.
-	case p.Log.Open() == nil || !mayStopLater(p, v.ends, v.here):
-		return false // Its copy has not begun, or a transaction, an election or a new topic id casts doubt on the copy's completeness.
-	case !quiet(p, end.Log):
-		return false // By the progress that is stored in the ledger, it is not copied up to the source's end.
+		// This switch has not stored a failover command in advance for the partition. v.seq+1 is the sequence number of the state FENCED.
+		return false
+	case p.Log.Open() == nil || !mayFailOverLater(p, v.ends, v.destTopics):
+		return false // Copying has not begun, or the copy may be incomplete because of a transaction, an election or a new topic id.
+	case !caughtUp(p, end.Log):
+		return false // According to the ledger, the partition is not copied up to the source's log end.
 	}
 
-	// If the source has deleted records, the copy's log start has yet to follow.
+	// If the source has deleted records that the copy still has, the copy's log start must be advanced first.
 	return start.Err == nil && start.Offset <= p.Log.Start
 }
 
-// partitions returns those of the mirror that are not in a quiet topic.
-func (a *arrival) partitions() []*ledger.Partition {
+// busyPartitions returns the mirror's partitions that are not in an idle topic.
+func (a *switchFailover) busyPartitions() []*ledger.Partition {
 	names := a.s.View.Topics()
-	maps.DeleteFunc(names, func(name string, _ bool) bool { return a.quiet[name] != nil })
+	maps.DeleteFunc(names, func(name string, _ bool) bool { return a.idle[name] != nil })
 	return a.s.PartitionsOf(a.m.Mirror, maps.Keys(names))
 }
 
-// withoutQuiet returns a reading without the quiet topics.
-func (a *arrival) withoutQuiet(e ends.Cluster) ends.Cluster {
-	if len(a.quiet) == 0 {
+// withoutIdle returns the log ends in e without the partitions of the idle topics.
+func (a *switchFailover) withoutIdle(e ends.Cluster) ends.Cluster {
+	if len(a.idle) == 0 {
 		return e
 	}
 	busy := map[partkey.Key]*ends.End{}
 	for k, end := range e.Of {
-		if a.quiet[k.Topic] == nil {
+		if a.idle[k.Topic] == nil {
 			busy[k] = end
 		}
 	}
@@ -79,31 +83,32 @@ func (a *arrival) withoutQuiet(e ends.Cluster) ends.Cluster {
 	return e
 }
 
-// rouse lets a quiet topic take the steps that are left.
-func (a *arrival) rouse(name string) {
-	for _, p := range a.quiet[name].parts {
-		a.adopt(p)
-		a.still.Of[keyOf(p)] = a.first.survey.ends.Of[keyOf(p)]
+// markBusy stops treating a topic as idle, so that the topic goes through the switch's remaining steps.
+func (a *switchFailover) markBusy(name string) {
+	for _, p := range a.idle[name].parts {
+		a.trackPrepared(p)
+		a.finalEnds.Of[keyOf(p)] = a.endsReader.preFence.ends.Of[keyOf(p)]
 	}
-	delete(a.quiet, name)
+	delete(a.idle, name)
 }
 
-// unanswered rouses the topics that are quiet no more. It returns a partition of the others whose owner has not answered, or nil.
-func (a *arrival) unanswered() (first *ledger.Partition) {
-	answered := a.answers.Homes()
-	for name, t := range a.quiet {
-		if a.answers.Except(name) || a.s.View.TopicVersion(name) != t.version {
-			a.rouse(name)
+// firstUnreported returns a partition of an idle topic that the mirroring instance has not yet reported as completely copied, or nil. It
+// also calls markBusy for each topic that is no longer idle.
+func (a *switchFailover) firstUnreported() (first *ledger.Partition) {
+	reported := a.ownerReports.Homes()
+	for name, t := range a.idle {
+		if a.ownerReports.Except(name) || a.s.View.TopicVersion(name) != t.version {
+			a.markBusy(name)
 			continue
 		}
-		for home, used := range t.homes {
-			if first == nil && used && !answered[home] {
-				first = t.parts[slices.IndexFunc(t.parts, func(p *ledger.Partition) bool { return int(p.LedgerPartition) == home })]
+		for n, used := range t.ledgerPartitions {
+			if first == nil && used && !reported[n] {
+				first = t.parts[slices.IndexFunc(t.parts, func(p *ledger.Partition) bool { return int(p.LedgerPartition) == n })]
 			}
 		}
 	}
 	return first
 }
 
-// stopsLater reports whether any partition stops after the decision.
-func (a *arrival) stopsLater() bool { return len(a.complete)+len(a.quiet) > 0 }
+// failsOverLater reports whether any partition fails over after the clients have moved.
+func (a *switchFailover) failsOverLater() bool { return len(a.complete)+len(a.idle) > 0 }

@@ -15,19 +15,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// Both clusters are surveyed while an attempt is ARMED and clients still work. Every instance watches their writes meanwhile, and
-// names the topics when it acknowledges the fence. Only those are read again. At any doubt, all is read again (W36).
+// A switch reads both clusters in the state ARMED, while the clients are still working. From then on, every instance tracks which topics
+// its clients write to, and lists these "touched" topics when it acknowledges FENCED. The switch reads only the touched topics again. If
+// there is any doubt about the list, the switch reads all topics again (W36).
 
-// watched sums up the acknowledgements of one state.
-type watched struct {
+// trackedWrites summarises the instances' acknowledgements of one switch state: which instances took part, and which topics their clients
+// have written to. A switch uses it to decide which log ends it must read again while clients wait.
+type trackedWrites struct {
 	Instances []string       `json:"instances"`
 	Touched   ledger.Touched `json:"touched"`
 }
 
-// watchedAt reads them from this ledger.
-func (s *leader) watchedAt(mirror string, st ledger.Switch) *watched {
-	acks := s.awaited(mirror, false)
-	w := &watched{Instances: slices.Sorted(maps.Keys(acks))}
+// readTrackedWrites summarises the instances' acknowledgements of the state st in this cluster's ledger.
+func (s *switchLeader) readTrackedWrites(mirror string, st ledger.Switch) *trackedWrites {
+	acks := s.awaitedAcks(mirror, false)
+	w := &trackedWrites{Instances: slices.Sorted(maps.Keys(acks))}
 	for id, ack := range acks {
 		w.Touched.All = w.Touched.All || ack.Seq != st.Seq
 		if st.Step == epoch.SwitchFenced {
@@ -37,8 +39,9 @@ func (s *leader) watchedAt(mirror string, st ledger.Switch) *watched {
 	return w
 }
 
-// join adds those of another ledger. A peer of an earlier release sends nil.
-func (w *watched) join(o *watched) {
+// join adds o, the summary from the other cluster's ledger, to w. o is nil if it comes from a second Lockstep of an earlier release. Every
+// topic is then treated as written to.
+func (w *trackedWrites) join(o *trackedWrites) {
 	if o == nil {
 		w.Touched.All = true
 		return
@@ -47,44 +50,48 @@ func (w *watched) join(o *watched) {
 	w.Touched.Join(o.Touched)
 }
 
-// since returns the topics that were touched between ARMED and this fence, or nil if any may have been. An instance that has
-// come or gone has not watched all the time.
-func (w *watched) since(armed watched) *ledger.Touched {
+// touchedSince returns the topics that clients have written to between the states ARMED and FENCED. It returns nil if any topic may have
+// been written to. That includes the case that an instance has started or ended in between, because that instance has not tracked the
+// writes all the time.
+func (w *trackedWrites) touchedSince(armed trackedWrites) *ledger.Touched {
 	if armed.Touched.All || w.Touched.All || !slices.Equal(armed.Instances, w.Instances) {
 		return nil
 	}
 	return &w.Touched
 }
 
-// survey is what an attempt has read while it was ARMED.
-type survey struct {
-	ends ends.Cluster // of the cluster that clients leave
+// preFenceEnds holds the log ends and topics that a switch reads in the state ARMED, before clients have to wait. In the state FENCED, the
+// switch then has to read only the partitions that may have changed.
+type preFenceEnds struct {
+	ends ends.Cluster // the log ends of the cluster that the clients leave
 
-	// Only the side that they go to needs the rest.
-	mirror string
-	seq    int64        // of that state
-	here   *ask.Picture // the destination's topics, or nil
-	quiet  map[string]*quietTopic
+	// The following fields are needed only for the cluster that the clients move to.
+	mirror     string
+	seq        int64        // the sequence number of the state ARMED
+	destTopics *ask.Picture // the destination's topics, or nil
+	idle       map[string]*idleTopic
 }
 
-// surveyArrival completes a reading of the source's ends, once the stops are prepared.
-func (s *leader) surveyArrival(ctx context.Context, m *switchover.Mirror, st ledger.Switch, there ends.Cluster) *survey {
+// findIdleTopics builds a preFenceEnds from the source's log ends in there, by adding the destination's topics and the idle topics. It must
+// be called after the failover commands have been stored in advance.
+func (s *switchLeader) findIdleTopics(ctx context.Context, m *switchover.Mirror, st ledger.Switch, there ends.Cluster) *preFenceEnds {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
-	v := &survey{ends: there, mirror: m.Mirror, seq: st.Seq, quiet: map[string]*quietTopic{}}
+	v := &preFenceEnds{ends: there, mirror: m.Mirror, seq: st.Seq, idle: map[string]*idleTopic{}}
 	var listing sync.WaitGroup
-	listing.Go(func() { v.here = destinationTopics(ctx, m) })
+	listing.Go(func() { v.destTopics = destinationTopics(ctx, m) })
 	starts := there.Topics.Offsets(ctx, logread.Start, slices.Collect(maps.Keys(there.Of)))
 	listing.Wait()
 	for name := range there.Topics.Topics {
-		if t := v.quietTopic(s.View, name, starts); t != nil {
-			v.quiet[name] = t
+		if t := v.idleTopic(s.View, name, starts); t != nil {
+			v.idle[name] = t
 		}
 	}
 	return v
 }
 
-// destinationTopics returns nil if the destination does not list them. The ledger's topics then have to do, and all stop first.
+// destinationTopics lists the destination's topics, and returns nil if that fails. The switch then uses the topics in the ledger instead,
+// and fails all partitions over before it moves the clients.
 func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Picture {
 	if p, err := ask.All(ctx, m.Destination); err == nil {
 		return p
@@ -92,9 +99,9 @@ func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Picture {
 	return nil
 }
 
-// destinationNow is destinationTopics, but asks only about the topics of some partitions. Their last records may have gone to a
-// leader that was elected after the survey (H31).
-func (v *survey) destinationNow(ctx context.Context, m *switchover.Mirror, written []partkey.Key) *ask.Picture {
+// refreshDestTopics is like destinationTopics, but refreshes only the topics of the partitions in written. The last records of those
+// partitions may have been copied to a leader that was elected after v was read (H31).
+func (v *preFenceEnds) refreshDestTopics(ctx context.Context, m *switchover.Mirror, written []partkey.Key) *ask.Picture {
 	names := map[string]bool{}
 	for _, k := range written {
 		names[k.Topic] = true
@@ -103,25 +110,27 @@ func (v *survey) destinationNow(ctx context.Context, m *switchover.Mirror, writt
 	if err != nil {
 		return nil
 	}
-	maps.Copy(v.here.Topics, now.Topics)
-	return v.here
+	maps.Copy(v.destTopics.Topics, now.Topics)
+	return v.destTopics
 }
 
-// surveyFor surveys for an attempt that a peer leads. If that fails, or another instance gets the next order, the arrival reads all.
-func (s *leader) surveyFor(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w without) {
+// readPreFenceForPeer reads a preFenceEnds for a switch that a second Lockstep leads. If the reading fails, or if a different instance gets
+// the next request, all log ends are read in the state FENCED instead.
+func (s *switchLeader) readPreFenceForPeer(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w skippedPartitions) {
 	reading, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
-	if there, err := s.finalEnds(m, m.Source, w).get(reading); err == nil {
-		s.surveyed.Store(s.surveyArrival(ctx, m, st, there))
+	if there, err := s.newEndsReader(m, m.Source, w).get(reading); err == nil {
+		s.peerPreFence.Store(s.findIdleTopics(ctx, m, st, there))
 	}
 }
 
-// touchedTopics returns the names of the touched topics that a cluster has listed, and the hashes of the others. Clients know a
-// mirror topic by the id that it shows.
+// touchedTopics resolves the hashes of the topics that clients have written to. It returns the names of the topics that it finds in all or
+// in the ledger, and the hashes that it can't resolve. A hash may be that of a topic's name or id. For a mirrored topic, clients use the id
+// that the proxy shows.
 func touchedTopics(touched []ledger.TopicHash, all *ask.Picture, view *ledger.View) (names map[string]bool, unlisted []ledger.TopicHash) {
 	names = map[string]bool{}
 	found := map[ledger.TopicHash]bool{}
-	look := func(name string, listed ledger.ID) {
+	match := func(name string, listed ledger.ID) {
 		ids := view.TopicIDs(name)
 		for _, known := range [...][]byte{[]byte(name), listed[:], ids.Shown[:], ids.Own[:]} {
 			h := ledger.HashTopic(known)
@@ -132,11 +141,11 @@ func touchedTopics(touched []ledger.TopicHash, all *ask.Picture, view *ledger.Vi
 		}
 	}
 	for name, topic := range all.Topics {
-		look(name, ledger.ID(topic.ID))
+		match(name, ledger.ID(topic.ID))
 	}
-	if len(found) < len(touched) { // the fronts of other sources are watched too
+	if len(found) < len(touched) { // the instances also track writes through the fronts of other sources
 		for name := range view.Topics() {
-			look(name, ledger.ID{})
+			match(name, ledger.ID{})
 		}
 	}
 	return names, slices.DeleteFunc(slices.Clone(touched), func(h ledger.TopicHash) bool { return found[h] })

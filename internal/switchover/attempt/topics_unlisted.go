@@ -12,52 +12,54 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
-// hiddenTopics are those that a source has, but doesn't list for Lockstep's user.
-type hiddenTopics struct {
-	names []string
-	all   bool // the brokers have proved that there are no others
-	at    time.Time
+// unlistedTopics holds the names of the topics that exist on the source, but that its Metadata responses omit because Lockstep's user may
+// not describe them. A switch needs the names to report that those topics are not copied.
+type unlistedTopics struct {
+	names      []string
+	exhaustive bool // the brokers' responses prove that there are no further unlisted topics
+	at         time.Time
 }
 
-// hiddenLife is how long the regular checks reuse them, because each broker lists all its partitions for that.
-const hiddenLife = 2 * time.Minute
+// unlistedCacheTime is how long the periodic checks reuse the list of unlisted topics. Finding those topics is costly, because each broker
+// has to list all its partitions.
+const unlistedCacheTime = 2 * time.Minute
 
-func findHidden(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDetails, wanted func(topic string) bool) hiddenTopics {
+func findUnlisted(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDetails, wanted func(topic string) bool) unlistedTopics {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	names, err := ask.Hidden(ctx, m.Source, listed, func(topic string) bool { return !systopic.Is(topic, false) && wanted(topic) })
-	return hiddenTopics{names: names, all: err == nil, at: time.Now()}
+	return unlistedTopics{names: names, exhaustive: err == nil, at: time.Now()}
 }
 
-// hiddenForCheck leaves out the topics that the configuration doesn't select, because brokers log each name that they refuse. A mirror
-// and its waves share the result.
-func (s *leader) hiddenForCheck(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDetails) hiddenTopics {
+// unlistedForCheck finds the source's unlisted topics for the check before a switch. It omits the topics that the configuration doesn't
+// select, because brokers log each topic name for which they refuse a request. A mirror and its waves share the result.
+func (s *switchLeader) unlistedForCheck(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDetails) unlistedTopics {
 	whole := m.Mirror
 	if len(m.Waves.Waves()) > 0 {
 		whole = m.Waves.Mirror()
 	}
 	s.mu.Lock()
-	found := s.hidden[whole]
+	found := s.unlisted[whole]
 	s.mu.Unlock()
-	if m.Regular && found.all && time.Since(found.at) < hiddenLife {
+	if m.Regular && found.exhaustive && time.Since(found.at) < unlistedCacheTime {
 		return found
 	}
-	found = findHidden(ctx, m, listed, m.Whole)
+	found = findUnlisted(ctx, m, listed, m.Whole)
 	s.mu.Lock()
-	s.hidden[whole] = found
+	s.unlisted[whole] = found
 	s.mu.Unlock()
 	return found
 }
 
-// placeHidden says what becomes of each at a mirror's switch.
-func (s *leader) placeHidden(m *switchover.Mirror, h hiddenTopics, listed kadm.TopicDetails) []completeness.Topic {
+// classifyUnlisted determines what a switch of the mirror m does with each unlisted topic in h.
+func (s *switchLeader) classifyUnlisted(m *switchover.Mirror, h unlistedTopics, listed kadm.TopicDetails) []completeness.Topic {
 	details := kadm.TopicDetails{}
 	for _, name := range h.names {
-		if !listed.Has(name) { // the right may have been granted since
+		if !listed.Has(name) { // Lockstep's user may have been given the right to describe the topic since h was read
 			details[name] = kadm.TopicDetail{Topic: name}
 		}
 	}
-	topics := s.places(m, details)
+	topics := s.classifyTopics(m, details)
 	for i := range topics {
 		topics[i].Denied = true
 	}

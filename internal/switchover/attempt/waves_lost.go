@@ -16,27 +16,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// loseWaves begins the attempts that a switch from a lost source takes along: those of the whole mirror and all its waves.
-func (a *attempt) loseWaves(ctx context.Context) {
+// beginLostWaves begins the other attempts that a switch from a lost source needs, so that the whole mirror and all its waves move
+// together.
+func (a *attempt) beginLostWaves(ctx context.Context) {
 	sel := a.m.Waves
-	if !a.req.Lost || a.req.along || len(sel.Waves()) == 0 {
+	if !a.req.Lost || a.req.triggeredByWave || len(sel.Waves()) == 0 {
 		return
 	}
 	names := slices.DeleteFunc(append(sel.Waves(), sel.Mirror()), func(name string) bool {
-		return name == a.m.Mirror || !a.other.claims(name)
+		return name == a.m.Mirror || !a.other.needsLostSwitch(name)
 	})
-	a.waves = make([]*switchover.Report, len(names))
+	a.waveReports = make([]*switchover.Report, len(names))
 	var beginning sync.WaitGroup
 	defer beginning.Wait()
 	for i, name := range names {
 		beginning.Go(func() {
 			r := a.req
 			r.Mirror = name
-			r.along = true
+			r.triggeredByWave = true
 			var err error
-			a.waves[i], err = a.s.begin(ctx, r)
+			a.waveReports[i], err = a.s.begin(ctx, r)
 			if err != nil {
-				a.waves[i] = &switchover.Report{
+				a.waveReports[i] = &switchover.Report{
 					Mirror:   name,
 					Outcome:  switchover.Refused,
 					Why:      err.Error(),
@@ -47,20 +48,21 @@ func (a *attempt) loseWaves(ctx context.Context) {
 	}
 }
 
-// awaitWaves waits for the outcomes of those attempts.
+// awaitWaves waits until the attempts that beginLostWaves has begun have ended.
 func (a *attempt) awaitWaves(ctx context.Context) {
-	for i := range a.waves {
-		for a.waves[i].Outcome == switchover.Running && backoff.Sleep(ctx, switchover.QuickPause) {
-			if now, err := a.s.report(a.waves[i].Mirror); err == nil {
-				a.waves[i] = now
+	for i := range a.waveReports {
+		for a.waveReports[i].Outcome == switchover.Running && backoff.Sleep(ctx, switchover.QuickPause) {
+			if now, err := a.s.report(a.waveReports[i].Mirror); err == nil {
+				a.waveReports[i] = now
 			}
 		}
 	}
 }
 
-// withWaves adds them to the attempt's own report. If one has failed, the report is about that.
+// withWaves adds the reports of the other waves to r, the attempt's own report. If a wave's switch has failed, the result reports that
+// failure.
 func (a *attempt) withWaves(r switchover.Report) switchover.Report {
-	for _, w := range a.waves {
+	for _, w := range a.waveReports {
 		r.Commands.Add(w.Commands...)
 		if w.Outcome != switchover.Switched {
 			r.Mirror = w.Mirror
@@ -68,8 +70,8 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 			r.Why = "not every wave has failed over, so run the command again: " + w.Why
 			continue
 		}
-		if w.PauseMillis > 0 { // otherwise they were here before
-			if r.ZeroLossText == "" { // it is about all waves, so it stands once
+		if w.PauseMillis > 0 { // without a pause, the wave's clients were already on this cluster
+			if r.ZeroLossText == "" { // this text covers all waves, so it is included only once
 				r.ZeroLoss = w.ZeroLoss
 				r.ZeroLossText = w.ZeroLossText
 				r.Data = strings.TrimSpace(w.ZeroLossText + " " + r.Data)
@@ -89,30 +91,33 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 	return r
 }
 
-// formerWaves returns the waves that a switch from a lost source leaves behind, because they were removed from the configuration and no
-// instance runs them any more. The report warns of them.
+// formerWaves returns the waves that a switch from a lost source doesn't move, because they were removed from the configuration and no
+// instance runs them any more. The report warns of these waves.
 func (a *attempt) formerWaves() []string {
-	if !a.req.Lost || a.req.along {
+	if !a.req.Lost || a.req.triggeredByWave {
 		return nil
 	}
 	view := a.s.View
-	// Switched lists the mirrors and waves that have had a front or a switch. Whole gives a wave's mirror, or else the name itself.
+	// Switched lists the mirrors and waves that have had a front or a switch. Whole returns the mirror of a wave, and returns any other
+	// name unchanged.
 	return slices.DeleteFunc(view.SwitchedMirrors(), func(name string) bool {
 		whole := wavenote.Whole(view, name)
 		switch {
 		case whole == name || whole != wavenote.Whole(view, a.m.Mirror):
-			return true // Drop it, because it is no wave of this mirror.
+			return true // Omit the name, because it is not a wave of this mirror.
 		case a.m.Waves.Has(name):
-			return true // Drop it, because the configuration still has it, so it fails over too.
+			return true // Omit the wave, because it is still configured and so fails over too.
 		}
-		return view.ClientLocation(name).OnThisCluster // Drop it if its clients are on the destination already.
+		return view.ClientLocation(name).OnThisCluster // Omit the wave if its clients are already on the destination.
 	})
 }
 
-// awaitLostInputs waits a while for the siblings, the other mirrors and waves of the same source, that fail over at the same time. This
-// mirror's consumers may read their topics. A consumer whose position is beyond the end of a copy would reset its offset if it came before
-// that partition's failover. Afterwards it is told where the log was cut.
-func (s *leader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limit time.Duration) {
+// awaitLostInputs waits up to limit for the other mirrors and waves of the same source that are failing over at the same time. This
+// mirror's consumers may read their topics.
+//
+// Suppose that a consumer's position is beyond the end of such a copy. If the consumer fetched before the partition's failover, it would
+// reset its offset. After the failover, the consumer instead learns at which offset the log was truncated.
+func (s *switchLeader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	view := s.View
@@ -124,8 +129,8 @@ func (s *leader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limi
 		return !slices.ContainsFunc(siblings, func(name string) bool {
 			st := s.State(name)
 
-			// A switch from a lost source also fails over each wave of the mirror that is still there, even if the wave's own switch has
-			// not begun yet. st.Lost says that the sibling's has.
+			// A switch from a lost source also fails over each of the mirror's waves whose clients are still on the source, even if that
+			// wave's own switch has not begun yet. st.Lost is true once it has begun.
 			takenAlong := m.Waves.Has(name) && st.Side == epoch.SideSource
 			failsOver := st.Lost || takenAlong
 			return failsOver && slices.ContainsFunc(s.Partitions(name), underWay)

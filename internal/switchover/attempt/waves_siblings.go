@@ -25,19 +25,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
-// escort is an attempt's work for its company. Whichever half leads, it has the sides of [routing.Service.Forward].
-type escort struct {
-	s     *routing.Service
-	m     *switchover.Mirror
-	req   switchover.Move
-	lead  *leader       // of the attempt
-	raise int32         // that the clients have on the source
-	seats *seating.Move // may be nil
-	slow  error         // why the wait for the inputs has taken most of the pause, or nil
+// siblingWaves is the part of a switch that handles the topics which the moving clients read, but which belong to other mirrors or waves of
+// the same source. It waits until the copies of those topics have caught up, and copies the groups' offsets in them.
+//
+// In its methods, source and destination always have the meaning of [routing.Service.Forward], whichever direction the switch has.
+type siblingWaves struct {
+	s      *routing.Service
+	m      *switchover.Mirror
+	req    switchover.Move
+	leader *switchLeader // the switchLeader that runs the attempt
+	raise  int32         // what the fronts add to the leader epochs while the clients are on the source
+	seats  *seating.Move // may be nil
+	// slowErr explains why waiting for the other mirrors' topics has used most of the pause. It is nil if that has not happened.
+	slowErr error
 }
 
-// announce tells the siblings which groups they must leave alone from the fence on.
-func (a *attempt) announce(ctx context.Context) error {
+// announceGroups stores in the ledger which groups move with this switch. From the state FENCED on, the source's other mirrors and waves
+// must not copy those groups' offsets.
+func (a *attempt) announceGroups(ctx context.Context) error {
 	s := a.s.Forward()
 	if len(s.Siblings(a.m.Mirror)) == 0 {
 		return nil
@@ -46,14 +51,15 @@ func (a *attempt) announce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.escort = &escort{s: s, m: m, req: a.req.Move, lead: a.s, raise: a.st.Raise, seats: a.seats}
+	a.siblings = &siblingWaves{s: s, m: m, req: a.req.Move, leader: a.s, raise: a.st.Raise, seats: a.seats}
 	returns := a.req.To == sites.First
-	if a.req.Lost && returns { // the notes are in the lost cluster's ledger
+	if a.req.Lost && returns { // the ledger notes would have to be stored on the lost cluster
 		return nil
 	}
 	var listed kadm.ListedGroups
 	if s.IsWave(m.Mirror) && a.req.Lost {
-		listed, _ = kadm.NewClient(a.to.client).ListGroups(ctx) // nothing may keep clients on a lost source
+		// ignore the error, because no error may keep the clients on a lost source
+		listed, _ = kadm.NewClient(a.to.client).ListGroups(ctx)
 	} else if s.IsWave(m.Mirror) {
 		listed, err = kadm.NewClient(a.from.client).ListGroups(ctx)
 		if err != nil {
@@ -63,20 +69,23 @@ func (a *attempt) announce(ctx context.Context) error {
 	c, err := s.NoteAlong(ctx, m.Mirror, returns, slices.DeleteFunc(listed.Groups(), func(name string) bool {
 		return name == ledger.Group
 	})...)
-	a.bystanders = c.Estate.Bystanders(m.Mirror)
+	a.unmovedTxnIDs = c.Estate.Bystanders(m.Mirror)
 	return err
 }
 
-// bringAlong runs behind the fence. Of its result, only the warnings and the raise are set. a may be nil.
-func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
+// syncInputs runs in the state FENCED. It prepares the other mirrors' topics that the moving clients read, and copies the groups' offsets
+// in those topics. The result has only its warnings and its raise set. a may be nil.
+func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err error) {
 	switch {
 	case a == nil:
 		return got, nil
 	case a.req.Lost:
-		a.lead.awaitLostInputs(ctx, a.m, switchover.AskLimit)
+		a.leader.awaitLostInputs(ctx, a.m, switchover.AskLimit)
 		return got, nil
-	case a.lead.obeyed().Service != a.s: // the fronts have acknowledged in another ledger than the one with their news
-		if _, err := a.s.View.Sync(ctx, time.Now()); err != nil { // it only waits for that news, and nothing is removed by it
+	case a.leader.frontsLeader().Service != a.s:
+		// The fronts have acknowledged the state in one ledger, but have stored their latest reports in the other ledger.
+		if _, err := a.s.View.Sync(ctx, time.Now()); err != nil {
+			// this only waits for those reports, and nothing is removed on that basis
 			return got, err
 		}
 	}
@@ -95,19 +104,22 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 		noting.Go(func() error { return a.s.NoteEnds(ctx, a.m, c.Estate) })
 	} else {
 		from, to = to, from
-		meet = a.outrankInputs
-		commit = func() error { return a.carryBack(ctx, c, places) }
+		meet = a.raiseAboveInputs
+		commit = func() error { return a.commitOnSource(ctx, c, places) }
 		for topic := range c.Estate.Topics {
-			if c.Estate.Staying(a.m.Mirror, topic) { // the fronts see only a sample of what is read, and no epoch may fall
+			if c.Estate.Staying(a.m.Mirror, topic) {
+				// Include every topic that stays, because the fronts only sample what clients read, and a client must never see a leader
+				// epoch decrease.
 				c.Read[topic] = false
 			}
 		}
 	}
 	if len(c.Groups) > 0 {
-		places, err = groupmove.ReadSnapshot(ctx, from, to, c.Has, func(topic string) bool { return a.stayingWith(c, topic) != "" })
+		places, err = groupmove.ReadSnapshot(ctx, from, to, c.Has, func(topic string) bool { return a.stayingMirrorOf(c, topic) != "" })
 	}
 	places.Seats = a.seats
-	if err == nil && a.m.Group != nil { // the offsets of a group that is not mirrored may never have been on both clusters
+	if err == nil && a.m.Group != nil {
+		// Only mirrored groups are cleared, because the offsets of other groups may never have been on both clusters.
 		err = places.DeleteStale(ctx, from, to, a.m.Group)
 	}
 	for _, of := range places.All() {
@@ -125,21 +137,22 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 		err = cmp.Or(commit(), err)
 	}
 	if err != nil {
-		return got, got.unlessForced(a.req.Force,
+		return got, got.failUnlessForced(a.req.Force,
 			problem.Say("the groups' offsets in other mirrors' topics were not carried over, so consumers would read again: %v", err))
 	}
 	return got, nil
 }
 
-// stayingWith returns the other mirror or wave that has a topic and whose clients are on the source, or "". c.Estate.Topics names the
-// mirror or wave of each topic that the ledger knows.
-func (a *escort) stayingWith(c *routing.Company, topic string) string {
+// stayingMirrorOf returns the other mirror or wave that a topic belongs to, if the clients of that mirror or wave are on the source.
+// Otherwise it returns "". c.Estate.Topics has the mirror or wave of each topic in the ledger.
+func (a *siblingWaves) stayingMirrorOf(c *routing.Company, topic string) string {
 	of := c.Estate.Topics[topic]
 	sel := a.m.Waves
 	ownerUnknown := of == "" && sel != nil
 	if ownerUnknown && a.req.To == sites.Second && a.m.Whole(topic) {
-		// The clients go to the destination (sites.Second), and the mirror or one of its waves selects the topic, but the ledger doesn't
-		// know it yet. The configuration must tell its wave, or the switch would not wait for the copy that its readers need.
+		// The clients move to the destination (sites.Second). The mirror or one of its waves selects the topic, but the topic is not in the
+		// ledger yet. So take the topic's wave from the configuration. Otherwise the switch would not wait for the copy that the topic's
+		// consumers need.
 		of = sel.OfTopic(topic)
 	}
 	if moved, sibling := c.Estate.Moved[of]; of == a.m.Mirror || moved || !sibling {
@@ -148,19 +161,21 @@ func (a *escort) stayingWith(c *routing.Company, topic string) string {
 	return of
 }
 
-// copies reports whether the destination has a partition of the source's topic, and not one of an earlier topic of that name.
-func (a *escort) copies(k partkey.Key, source *ask.Picture) bool {
+// hasCopy reports whether the destination has a copy of the source's partition k. A copy of an earlier topic with the same name doesn't
+// qualify.
+func (a *siblingWaves) hasCopy(k partkey.Key, source *ask.Picture) bool {
 	p := a.s.View.Partition(k.Topic, k.Partition)
 	if p == nil || p.Record == nil {
 		return false // The ledger has no readable entry for the partition.
 	}
-	// The entry is stored before the topic is created on the destination, and Begun says that this has happened.
-	return p.Record.Begun() && copies(p.Record, source.Topic(k.Topic))
+	// The ledger entry is stored before the topic is created on the destination. Begun reports whether the topic has been created.
+	return p.Record.Begun() && isCopyOf(p.Record, source.Topic(k.Topic))
 }
 
-// awaitInputs waits until every instance can serve the clients' positions. That takes a checkpoint, because a position may lie in
-// a hole behind the last record. The inputs' owners write them at once while the note names the topic.
-func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets groupmove.Offsets, got *arrived) error {
+// awaitInputs waits until every instance can serve the moving clients' positions in the topics of other mirrors. This requires a checkpoint
+// in the ledger, because a position may lie in a hole after the last record. While the switch's ledger note lists a topic, the instances
+// that mirror the topic store their checkpoints immediately.
+func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.Company, offsets groupmove.Offsets, got *failoverResult) error {
 	if err := a.s.StoreAlong(ctx, a.m.Mirror, c.Along); err != nil {
 		return err
 	}
@@ -175,8 +190,8 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 	}
 	unseen := map[string]bool{}
 	for k := range there.Of {
-		if !a.copies(k, there.Topics) {
-			unseen[a.stayingWith(c, k.Topic)] = true
+		if !a.hasCopy(k, there.Topics) {
+			unseen[a.stayingMirrorOf(c, k.Topic)] = true
 		}
 	}
 	for mirror := range unseen {
@@ -201,7 +216,8 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 				of.Delete(o.Topic, o.Partition)
 				return
 			}
-			if o.LeaderEpoch > e.Epoch || o.At > e.High { // a consumer would wait for that epoch for ever
+			if o.LeaderEpoch > e.Epoch || o.At > e.High {
+				// The offset or its leader epoch is ahead of the source. A consumer would wait for that epoch for ever.
 				o.At = min(o.At, e.High)
 				o.LeaderEpoch = -1
 			}
@@ -214,7 +230,7 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 	copied := func() bool {
 		maps.DeleteFunc(needs, func(k partkey.Key, need int64) bool {
 			p := view.Partition(k.Topic, k.Partition)
-			if a.copies(k, there.Topics) && p.Position() >= need &&
+			if a.hasCopy(k, there.Topics) && p.Position() >= need &&
 				p.Record.Log.Shown(here.Topic(k.Topic).Partitions[k.Partition].LeaderEpoch) >= there.Of[k].Epoch+a.raise {
 				return true
 			}
@@ -226,7 +242,7 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 		})
 		return len(needs) == 0
 	}
-	last := there // the newest reading, which tells a slow copy from an open transaction
+	last := there // the newest log ends, used to distinguish a slow copy from an open transaction
 	for began := time.Now(); !copied() && ctx.Err() == nil; {
 		moment, cancel := context.WithTimeout(ctx, time.Second)
 		view.Until(moment, copied)
@@ -234,7 +250,7 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 		if copied() {
 			break
 		}
-		err := a.failedInput(c, needs)
+		err := a.failedInputError(c, needs)
 		if err != nil {
 			return err
 		}
@@ -242,11 +258,11 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 			last = now
 		}
 		if deadline, ok := ctx.Deadline(); ok && time.Since(began) > time.Until(deadline) {
-			a.slow = a.lacking(c, needs, last)
+			a.slowErr = a.lagError(c, needs, last)
 		}
 	}
 	if len(needs) > 0 {
-		return a.lacking(c, needs, last)
+		return a.lagError(c, needs, last)
 	}
 	slices.Sort(skipped)
 	if len(skipped) > 0 {
@@ -255,33 +271,34 @@ func (a *escort) awaitInputs(ctx context.Context, c *routing.Company, offsets gr
 	return nil
 }
 
-// failedInput names a copy that is waited for although it has failed. The check refuses a switch for that, so clients don't wait
-// for a failure that came after the check either.
-func (a *escort) failedInput(c *routing.Company, needs map[partkey.Key]int64) error {
+// failedInputError returns an error if a partition in needs is FAILED. The check before a switch refuses the switch for such a partition.
+// So clients shouldn't wait for a partition that has failed after the check either.
+func (a *siblingWaves) failedInputError(c *routing.Company, needs map[partkey.Key]int64) error {
 	for _, k := range slices.SortedFunc(maps.Keys(needs), partkey.Compare) {
 		p := a.s.View.Partition(k.Topic, k.Partition)
 		if p != nil && p.Record != nil && p.Record.State == epoch.StateFailed {
 			return fmt.Errorf("the clients read %v of mirror %s, whose copy has just failed: %s",
-				k, a.stayingWith(c, k.Topic), p.Record.Error)
+				k, a.stayingMirrorOf(c, k.Topic), p.Record.Error)
 		}
 	}
 	return nil
 }
 
-// lacking says why the copies have not reached some offsets. last is a reading of the source.
-func (a *escort) lacking(c *routing.Company, needs map[partkey.Key]int64, last ends.Cluster) error {
+// lagError returns an error that explains why a copy has not reached its offset in needs. last holds the source's log ends.
+func (a *siblingWaves) lagError(c *routing.Company, needs map[partkey.Key]int64, last ends.Cluster) error {
 	k := slices.MinFunc(slices.Collect(maps.Keys(needs)), partkey.Compare)
-	if e := last.Of[k]; e != nil && e.Stable < needs[k] { // only committed records are copied, and the fence doesn't hold that producer
+	if e := last.Of[k]; e != nil && e.Stable < needs[k] {
+		// Only committed records are copied, and this switch doesn't pause the producer of the open transaction.
 		return fmt.Errorf("the clients read %v of mirror %s uncommitted, and a transaction there did not end within that time: "+
 			"switch when it has ended, or with a longer --max-pause",
-			k, a.stayingWith(c, k.Topic))
+			k, a.stayingMirrorOf(c, k.Topic))
 	}
-	return fmt.Errorf("the clients read %v of mirror %s, which has not caught up", k, a.stayingWith(c, k.Topic))
+	return fmt.Errorf("the clients read %v of mirror %s, which has not caught up", k, a.stayingMirrorOf(c, k.Topic))
 }
 
-// outrankInputs finds the raise for clients that have seen the destination's leader epochs of other mirrors' topics (W11). It drops
-// the offsets in topics that the source has replaced.
-func (a *escort) outrankInputs(ctx context.Context, c *routing.Company, offsets groupmove.Offsets, got *arrived) error {
+// raiseAboveInputs computes what the fronts must add to the source's leader epochs, for clients that have seen the destination's epochs of
+// other mirrors' topics (W11). It also removes from offsets the topics that the source has deleted and created again.
+func (a *siblingWaves) raiseAboveInputs(ctx context.Context, c *routing.Company, offsets groupmove.Offsets, got *failoverResult) error {
 	var epochs [2]ends.Cluster
 	for i, cl := range []*kgo.Client{a.m.Destination, a.m.Source} {
 		p, err := ask.Topics(ctx, cl, c.Inputs...)
@@ -296,16 +313,17 @@ func (a *escort) outrankInputs(ctx context.Context, c *routing.Company, offsets 
 	}
 	for _, of := range offsets {
 		maps.DeleteFunc(of, func(topic string, _ map[int32]kadm.Offset) bool {
-			return !a.copies(partkey.Of(topic, 0), epochs[1].Topics)
+			return !a.hasCopy(partkey.Of(topic, 0), epochs[1].Topics)
 		})
 	}
-	got.raise = raise(a.s.View, epochs[0], epochs[1])
+	got.raise = neededRaise(a.s.View, epochs[0], epochs[1])
 	return nil
 }
 
-// carryBack replaces the source's offsets. The groups were closed there, so those are out of date even if they are higher.
-func (a *escort) carryBack(ctx context.Context, c *routing.Company, places groupmove.Snapshot) error {
-	// Members that can't be dismissed only matter if they keep an offset from being committed.
+// commitOnSource overwrites the groups' offsets on the source with their offsets on the destination. The fronts have refused these groups
+// on the source, so the source's offsets are out of date even if they are higher.
+func (a *siblingWaves) commitOnSource(ctx context.Context, c *routing.Company, places groupmove.Snapshot) error {
+	// A failure to remove the members matters only if it prevents an offset commit.
 	_, stay := groupmove.RemoveReaders(ctx, a.m.Source, func(group string) bool {
 		return c.Has(group) && !a.seats.Has(group)
 	}, func(string) bool { return true })

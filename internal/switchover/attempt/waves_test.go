@@ -14,7 +14,7 @@ import (
 )
 
 // withWaves returns a service that does not run, and whose mirror has the waves early and late. Each names what begins with its name.
-func (r *rig) withWaves() *leader {
+func (r *rig) withWaves() *switchLeader {
 	wave := func(name string) waves.Wave {
 		return waves.Wave{Name: name, Topics: []string{name + ".*"}, Groups: []string{name + ".*"}}
 	}
@@ -39,7 +39,7 @@ func (r *rig) withWaves() *leader {
 }
 
 // move stores that a wave's clients are on the destination.
-func (r *rig) move(s *leader, wave string) {
+func (r *rig) move(s *switchLeader, wave string) {
 	for st := s.State(wave); st.State() != "POINTED"; st = s.State(wave) {
 		require.NoError(r.t, s.Store(r.t.Context(), wave, ledger.Switch{Switch: st.Next(), LimitMillis: patience.Milliseconds()}))
 	}
@@ -49,9 +49,9 @@ func TestTheLastSwitchNamesTheWavesThatAreLeft(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
 		s := r.withWaves()
-		all := request{Move: switchover.Move{Mirror: testMirror, To: sites.Second, Force: true}, unnamed: true}
+		all := request{Move: switchover.Move{Mirror: testMirror, To: sites.Second, Force: true}, allClients: true}
 		for _, left := range [][]string{{"early", "late"}, {"late"}} {
-			p := s.plan(t.Context(), all, s.Mirrors()[testMirror])
+			p := s.makePlan(t.Context(), all, s.Mirrors()[testMirror])
 			g := switchover.Obstacle(p.check.Gates, true)
 			require.NotNil(t, g)
 			require.Contains(t, g.Text, "wave "+strings.Join(left, ", ")+" are")
