@@ -31,7 +31,7 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Co
 	fenced := s.switchFenced()
 	alongside := s.alongside(fenced)
 	// Without this ledger note, the end offsets of all partitions are requested from the source.
-	drained, _ := completenote.DrainedNote.Shared(s.m.opts.View, s.o.Name)
+	drained, _ := completenote.SourceEndsNote.Shared(s.m.opts.View, s.o.Name)
 	if drained != nil && (!fenced || drained.Seq != s.m.opts.View.Switch(s.o.Name).Seq) {
 		// The ledger note is valid only during the FENCED state for which it was written, because clients may have written since.
 		drained = nil
@@ -91,7 +91,7 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Co
 	}
 
 	for topic := range s.m.opts.View.Topics() {
-		if !onlyBusy || drained == nil || !drained.Quiet(topic) {
+		if !onlyBusy || drained == nil || !drained.Idle(topic) {
 			s.m.opts.View.EachOf(topic, add)
 		}
 	}
@@ -140,7 +140,7 @@ func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Copy
 		if e.Record == nil || e.Record.SourceCluster != self {
 			return // The source's partition is not known to be a copy of this cluster's partition.
 		}
-		if !theirs.Role(e).Awaited() {
+		if !theirs.Role(e).HasClients() {
 			return // No switch has moved clients to the source who could write to this partition.
 		}
 

@@ -122,7 +122,7 @@ func (s *runningMirror) clientsReturned(theirs *ledger.View, topic string) bool 
 		sites.First:  theirs.Switch(p.Record.Mirror).Switch,
 		sites.Second: s.m.opts.View.Switch(s.o.Name).Switch,
 	}
-	return states.MayHave(sites.First)
+	return states.MayHaveClients(sites.First)
 }
 
 // describeUncopied describes a topic of which some partitions are missing from the ledger. created is a time at which these partitions did

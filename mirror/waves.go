@@ -100,7 +100,7 @@ func canHandOver(view *ledger.View, e *ledger.Partition, to string) bool {
 	}
 	// The partition is STOPPED, so its mirror's switch decides whether it is closed to writes (Held), and whether it fails back by itself
 	// (Restarts). The handover must neither open or close it, nor begin or lose a failback.
-	return was.Held() == now.Held() && !was.Restarts() && !now.Restarts()
+	return was.WritesBlocked() == now.WritesBlocked() && !was.Restarts() && !now.Restarts()
 }
 
 // leftByRemovedWave reports whether a switch has failed a partition over for a wave that was removed from the configuration before the

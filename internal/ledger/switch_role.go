@@ -52,7 +52,7 @@ func (c ClientLocation) Step() epoch.SwitchStep { return c.state.Step }
 // RoleForSeq returns the role of a partition whose newest command has the given switch sequence number. The role says who may write to the
 // partition and who may truncate it.
 func (c ClientLocation) RoleForSeq(switchSeq int64) sites.Partition {
-	return sites.Under(c.state, switchSeq)
+	return sites.NewPartition(c.state, switchSeq)
 }
 
 // RoleOf returns a partition's role, which says who may write to the partition and who may truncate it. p.Record must not be nil.
@@ -60,9 +60,9 @@ func (c ClientLocation) RoleOf(p *Partition) sites.Partition {
 	r := c.RoleForSeq(p.Mark())
 	r.State = p.Record.State
 	if p.Command != nil {
-		r.Asked = p.Command.Desired
+		r.Requested = p.Command.Desired
 		r.Pending = p.Pending()
-		r.Prepared = r.Mark > 0 && p.Command.By.Prepared
+		r.Prepared = r.SwitchSeq > 0 && p.Command.By.Prepared
 	}
 	return r
 }
@@ -74,12 +74,12 @@ func (v *View) Role(p *Partition) sites.Partition { return v.ClientLocation(p.Re
 // cluster. p may be nil. It takes no lock.
 func (v *View) WritesBlocked(p *Partition) bool {
 	stopped := p != nil && p.Record != nil && p.Record.State == epoch.StateStopped
-	return stopped && v.Role(p).Held()
+	return stopped && v.Role(p).WritesBlocked()
 }
 
-// FailoverDue reports whether a switch has been decided, and only the partition's failover is left to do ([sites.Partition.Due]). p may be
-// nil. It takes no lock.
-func (v *View) FailoverDue(p *Partition) bool { return p.Prepared() && v.Role(p).Due() }
+// FailoverDue reports whether a switch has been decided, and only the partition's failover is left to do ([sites.Partition.FailoverDue]). p
+// may be nil. It takes no lock.
+func (v *View) FailoverDue(p *Partition) bool { return p.Prepared() && v.Role(p).FailoverDue() }
 
 // CopyComplete reports whether a partition only waits for the failover of a planned switch, and the snapshot p shows where its copy ends.
 // The last checkpoint and the switch's decision are stored in different ledger partitions. So the result is true only if this instance has

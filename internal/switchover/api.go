@@ -12,81 +12,87 @@ import (
 
 // These are the paths of the admin API.
 const (
-	// PathSwitch takes a [Request] by POST, and answers with the [Report] once the attempt has begun or was refused. A
-	// GET with the parameter mirror returns the [Report] of the newest attempt.
+	// PathSwitch accepts a [Request] by POST, and responds with the [Report] once the switch has begun or was refused. A GET with the
+	// parameter mirror returns the [Report] of the newest attempt to switch.
 	PathSwitch = "/v1/switch"
-	// PathCheck answers a GET with a [Check]. Its parameters are mirror, to, max_pause_ms, and back, source_lost or
-	// discard_local set to true.
+	// PathCheck responds to a GET with a [Check]. The parameters are mirror, to and max_pause_ms, and the booleans back, source_lost and
+	// discard_local.
 	PathCheck = "/v1/switch/check"
-	// PathLogins takes a [Request] by POST. It has the clients' logins tried, and then answers with the [Check].
+	// PathLogins accepts a [Request] by POST. Lockstep tries the clients' logins at the destination, and then responds with the [Check].
 	PathLogins = "/v1/switch/logins"
-	// PathCancel takes a [Cancel] by POST, and answers with the [Report].
+	// PathCancel accepts a [CancelRequest] by POST, and responds with the [Report].
 	PathCancel = "/v1/switch/cancel"
-	// PathClusters answers a GET with the [Sites]. Only an installation at two sites has it.
+	// PathClusters responds to a GET with the [Sites]. The path exists only in an installation at two sites.
 	PathClusters = "/v1/clusters"
-	// PathWaves answers a GET with the [Proposals]. The parameter mirror leaves out all others.
+	// PathWaves responds to a GET with the [Proposals]. The parameter mirror limits the response to one mirror.
 	PathWaves = "/v1/waves"
-	// PathWatch takes a [Watch] by POST, and answers likewise.
+	// PathWatch accepts a [WatchRequest] by POST, and responds with the [Proposals].
 	PathWatch = "/v1/waves/watch"
-	// PathFollow is where the Lockstep that decides talks to the one in front of its source.
+	// PathFollow receives the requests that the Lockstep which decides a switch sends to a second Lockstep in front of the source.
 	PathFollow = "/v1/switch/follow"
 )
 
-// DefaultMaxPause is below the time after which the first stock clients give up or fill their queues.
+// DefaultMaxPause is how long a switch may make clients wait by default. It is below the time after which the first clients with default
+// settings give up or fill their queues.
 const DefaultMaxPause = 5 * time.Second
 
-// Request asks for a switch.
+// Request is the body of the admin API's request to switch a mirror's clients to the other cluster.
 type Request struct {
 	Mirror string `json:"mirror"`
-	// To names the cluster that clients go to, and SourceLost then means the other one. Without To they go to the second cluster,
-	// or with Back to the first. DestinationLost is the older spelling of the first cluster together with SourceLost.
+	// To names the cluster that the clients move to. If To is set, SourceLost means that the other cluster is lost. If To is empty, the
+	// clients move to the second cluster of the configuration, or with Back to the first. DestinationLost is the older way to request a
+	// move to the first cluster because the second is lost.
 	To              string `json:"to,omitempty"`
 	Back            bool   `json:"back,omitempty"`
 	SourceLost      bool   `json:"source_lost,omitempty"`
 	DestinationLost bool   `json:"destination_lost,omitempty"`
-	// Force goes on despite writers past the front, groups that are not in step, and gates that are not Firm.
+	// Force lets the switch continue despite producers that bypass the fronts, groups whose offsets are not in sync, and failed gates that
+	// are not Unforceable.
 	Force bool `json:"force,omitempty"`
-	// AbortTransactions goes on without the transactions that don't end in time.
+	// AbortTransactions lets the switch continue without the transactions that don't end in time.
 	AbortTransactions bool `json:"abort_transactions,omitempty"`
-	// DiscardLocal goes back without the records that were written here.
+	// DiscardLocal lets the clients switch back to the source without the records that were written to the destination.
 	DiscardLocal   bool   `json:"discard_local,omitempty"`
 	MaxPauseMillis int64  `json:"max_pause_ms,omitempty"` // 0 means DefaultMaxPause; SourceLost ignores it
 	By             string `json:"by,omitempty"`
 }
 
-// Move is what a [Request] means, in whichever spelling it came.
+// Move is an operator's [Request] for a switch in normalised form. The older and newer ways to name the target cluster are resolved into
+// one.
 type Move struct {
 	Mirror, By                             string
 	To                                     sites.Cluster
-	Lost                                   bool // the other cluster is gone
+	Lost                                   bool // the cluster that the clients leave is lost
 	Force, AbortTransactions, DiscardLocal bool
-	MaxPause                               time.Duration // for which the fronts may be shut
+	MaxPause                               time.Duration // how long the fronts may make requests wait
 }
 
-// Cancel gives an attempt up, unless it has been decided.
-type Cancel struct {
+// CancelRequest is the body of the admin API's request to give up a running switch. A switch that has already decided to move the clients
+// can't be given up.
+type CancelRequest struct {
 	Mirror  string `json:"mirror"`
 	Attempt int64  `json:"attempt"`
 	To      string `json:"to,omitempty"` // as in [Request]
 	By      string `json:"by,omitempty"`
 }
 
-// Check says whether a switch would work now.
+// Check is the result of the checks before a switch. It says whether a switch would work now, and has the result of each gate.
 type Check struct {
 	Mirror string `json:"mirror"`
 	State  string `json:"state"` // FREE, ARMED, FENCED, HELD or POINTED
 	Back   bool   `json:"back"`
-	sites.Way
+	sites.Direction
 	At    time.Time `json:"at"`
 	Gates []Gate    `json:"gates"`
 	Ready bool      `json:"ready"`
-	// PauseMillis estimates how long the fronts would be shut. It is absent unless Ready is set.
-	PauseMillis int64  `json:"pause_ms,omitempty"`
-	Waits       Waits  `json:"waits,omitzero"` // absent unless Ready is set
-	Verdict     string `json:"verdict"`        // it begins with [Yes], or with "Ready to switch: no, because …"
+	// PauseMillis estimates how long the fronts would make requests wait. It is absent unless Ready is set.
+	PauseMillis int64        `json:"pause_ms,omitempty"`
+	Waits       WaitEstimate `json:"waits,omitzero"` // absent unless Ready is set
+	// Verdict begins with the result of [ReadySentence], or with "Ready to switch: no, because …".
+	Verdict string `json:"verdict"`
 }
 
-// Outcome says how an attempt has ended.
+// Outcome says whether an attempt to switch is still running, has moved the clients, was given up, or was refused.
 type Outcome string
 
 // These are the outcomes.
@@ -94,104 +100,111 @@ const (
 	Running  Outcome = "running"
 	Switched Outcome = "switched"
 	GivenUp  Outcome = "given_up"
-	Refused  Outcome = "refused" // a gate said no, and nothing was changed
+	Refused  Outcome = "refused" // a gate has failed, and nothing was changed
 )
 
-// Report describes one attempt.
+// Report is the admin API's description of one attempt to switch: its progress or outcome, its steps, and its effect on clients and
+// records.
 type Report struct {
 	Mirror  string `json:"mirror"`
 	Attempt int64  `json:"attempt"`
 	State   string `json:"state"`
 	Back    bool   `json:"back"`
-	sites.Way
+	sites.Direction
 	By      string    `json:"by,omitempty"`
 	At      time.Time `json:"at"`
 	Outcome Outcome   `json:"outcome"`
-	// Why says why the attempt was given up or refused. While it runs, Why may say what keeps it from ending.
-	Why   string `json:"why,omitempty"`
-	Check *Check `json:"check,omitempty"`
-	Steps []Step `json:"steps,omitempty"` // those that are done
-	Doing string `json:"doing,omitempty"` // the step that is under way
-	// PauseMillis is the time from the fence to the decision. It is absent if there was no fence or the time is unknown.
-	PauseMillis int64    `json:"pause_ms,omitempty"`
-	Clients     *Clients `json:"clients,omitempty"` // absent unless every front has reported
-	Writers     []Writer `json:"writers,omitempty"`
-	Data        string   `json:"data,omitempty"`  // a sentence about the records and groups that the new side has
-	Watch       string   `json:"watch,omitempty"` // a sentence about what is watched from now on
-	Warnings    []string `json:"warnings,omitempty"`
-	Aborted     []string `json:"aborted,omitempty"` // the transactions that were left open
-	Silent      []string `json:"silent,omitempty"`  // the instances whose fronts a switch from a lost source has not reached
-	// Commands are those that its sentences name. They are not stored.
+	// Why is the reason for which the attempt was given up or refused. While the attempt runs, Why may say what delays its end.
+	Why         string `json:"why,omitempty"`
+	Check       *Check `json:"check,omitempty"`
+	Steps       []Step `json:"steps,omitempty"` // the finished steps
+	CurrentStep string `json:"doing,omitempty"` // the step that is under way
+	// PauseMillis is the time from the state FENCED to the decision to move the clients. It is absent if the switch had no state FENCED, or
+	// if the time is unknown.
+	PauseMillis int64          `json:"pause_ms,omitempty"`
+	Clients     *ClientStats   `json:"clients,omitempty"` // absent unless every front has reported
+	Writers     []DirectWrites `json:"writers,omitempty"`
+	Data        string         `json:"data,omitempty"`  // a sentence about the records and groups that the clients' new cluster has
+	Monitoring  string         `json:"watch,omitempty"` // a sentence about what Lockstep monitors after the switch
+	Warnings    []string       `json:"warnings,omitempty"`
+	Aborted     []string       `json:"aborted,omitempty"` // the transactions that were left open
+	Silent      []string       `json:"silent,omitempty"`  // the instances whose fronts have not acknowledged a switch from a lost source
+	// Commands lists the commands that the report's sentences suggest. They are not stored in the ledger.
 	Commands problem.Commands `json:"commands,omitempty"`
-	// ZeroLoss is what Data says about protected topics. Only the instance that drove a switch from a lost source has it.
+	// ZeroLoss has the details behind Data for the topics that zero_loss protects. It is set only on the instance that ran a switch from a
+	// lost source.
 	ZeroLoss *zeroloss.Report `json:"zero_loss,omitempty"`
-	// Refused names the clients that the new side refuses, and Awaited counts the logins that have yet to come there. Both are as of
-	// the question, and are never stored.
-	Refused []problem.Problem `json:"refused_clients,omitempty"`
-	Awaited int               `json:"awaited_logins,omitempty"`
+	// RefusedClients lists the clients that their new cluster refuses. AwaitedLogins counts the logins that are expected on that cluster
+	// and have not happened yet. Both are computed for each request, and are never stored.
+	RefusedClients []problem.Problem `json:"refused_clients,omitempty"`
+	AwaitedLogins  int               `json:"awaited_logins,omitempty"`
 
-	ZeroLossText string `json:"-"` // its part of Data
+	ZeroLossText string `json:"-"` // the part of Data that describes ZeroLoss
 }
 
-// Step is a step of an attempt with its duration.
+// Step is a finished step of a switch, with its duration, as the switch's [Report] lists it.
 type Step struct {
 	Name   string `json:"name"`
 	Millis int64  `json:"ms"`
 }
 
-// Clients says what the fronts' clients saw.
-type Clients struct {
+// ClientStats has figures on how a switch affected the fronts' clients, such as the number of moved connections and the longest wait.
+type ClientStats struct {
 	Connections       int   `json:"connections"`
 	Moved             int   `json:"moved"`
 	LongestWaitMillis int64 `json:"longest_wait_ms"`
-	Unread            int   `json:"unread_answers"`
+	UnreadResponses   int   `json:"unread_answers"`
 }
 
-// Writer describes the writes to one topic that went past the fronts.
-type Writer struct {
+// DirectWrites describes the writes to one topic that bypassed the fronts and went directly to the brokers. A switch lists such writes in
+// its [Report].
+type DirectWrites struct {
 	Topic     string  `json:"topic"`
 	Offsets   int64   `json:"offsets"`
 	Rate      float64 `json:"rate"`                // offsets a second
 	Producers []int64 `json:"producers,omitempty"` // only idempotent producers have an id
 }
 
-// Waits estimates how long clients with stock settings would get nothing done.
-type Waits struct {
+// WaitEstimate is an estimate of how long a switch would stall producers and consumers that have default settings.
+type WaitEstimate struct {
 	ProducersMillis     int64 `json:"producers_ms"`
-	ConsumersMillis     int64 `json:"consumers_ms"`               // members of groups
+	ConsumersMillis     int64 `json:"consumers_ms"`               // for consumers in groups
 	TransactionalMillis int64 `json:"transactional_ms,omitempty"` // absent if no transactional id is known
 }
 
-// Watch begins or ends the watch of a mirror's fronts, or of all if it names none. A source with several mirrors or waves is
-// always watched.
-type Watch struct {
+// WatchRequest is the body of the admin API's request to begin or end recording what the clients of a mirror's fronts use, so that Lockstep
+// can propose waves. An empty Mirror means all mirrors. Recording is always on for a source with several mirrors or waves.
+type WatchRequest struct {
 	Mirror string `json:"mirror"`
 	On     bool   `json:"on"`
 }
 
-// Proposals has one entry for each mirror that has a front.
+// Proposals is the admin API's response that suggests how to divide clients into waves. It has one entry for each mirror that has a front.
 type Proposals struct {
 	Mirrors []Proposal `json:"mirrors"`
 }
 
-// Proposal says in which waves a mirror's clients could move. It has no plan unless Watching is set.
+// Proposal is Lockstep's suggestion for dividing one mirror's clients into waves. It has a plan only while Lockstep records what the
+// clients use (Watching).
 type Proposal struct {
 	Mirror   string    `json:"mirror"`
 	Watching bool      `json:"watching"`
 	Since    time.Time `json:"since,omitzero"`
 	At       time.Time `json:"at"`
-	Warnings []string  `json:"warnings,omitempty"` // what the plan may lack
+	Warnings []string  `json:"warnings,omitempty"` // reasons why the plan may be incomplete
 	waves.Plan
 }
 
-// Sites describes both clusters as one instance sees them.
+// Sites is the admin API's description of an installation at two sites, from one instance's point of view. It has the status of both
+// clusters, and says which cluster the clients use.
 type Sites struct {
-	Clusters [2]Site  `json:"clusters"`
-	InUse    string   `json:"in_use"`
-	Apart    []string `json:"apart,omitempty"` // the waves whose clients are on the other cluster
-	// Disputed says that each cluster was put in use without the other's knowledge. No front moves until an operator decides.
+	Clusters       [2]Site  `json:"clusters"`
+	InUse          string   `json:"in_use"`
+	WavesElsewhere []string `json:"apart,omitempty"` // the waves whose clients are not on the cluster InUse
+	// Disputed means that each cluster was put in use with `switch --lost`, and neither switch knew of the other. No front moves its
+	// clients until an operator decides.
 	Disputed bool   `json:"disputed"`
-	Shut     string `json:"shut,omitempty"` // why this instance's front shows neither
+	Shut     string `json:"shut,omitempty"` // why this instance's front passes clients to neither cluster
 }
 
 // Other returns the name of the cluster that is not InUse.
@@ -202,27 +215,31 @@ func (s Sites) Other() string {
 	return s.Clusters[0].Name
 }
 
-// On returns the name of the cluster that has the clients of the mirror, or of a wave.
-func (s Sites) On(mirror string) string {
-	if slices.Contains(s.Apart, mirror) {
+// ClusterOf returns the name of the cluster that the clients of a mirror or a wave use.
+func (s Sites) ClusterOf(mirror string) string {
+	if slices.Contains(s.WavesElsewhere, mirror) {
 		return s.Other()
 	}
 	return s.InUse
 }
 
-// Site is one cluster's part of [Sites].
+// Site is the status of one of the two clusters in the admin API's [Sites], such as whether its ledger is readable and when it last had
+// clients.
 type Site struct {
-	Name     string    `json:"name"`
-	Readable bool      `json:"readable"`        // this instance reads its ledger
-	Served   time.Time `json:"served,omitzero"` // a front showed it then, and at most a few seconds longer
-	// Claimed is when it was put in use with --lost, unless the other cluster's ledger has heard of that.
-	Claimed time.Time `json:"claimed,omitzero"`
-	// FailedOver says that this claim, or one just before it, is what brought the clients here.
+	Name     string `json:"name"`
+	Readable bool   `json:"readable"` // this instance can read the cluster's ledger
+	// Served is when a front last passed clients to the cluster. It may be a few seconds too early.
+	Served time.Time `json:"served,omitzero"`
+	// ForcedInUseAt is when `switch --lost` put the cluster in use. It is zero once the other cluster's ledger has recorded that switch.
+	ForcedInUseAt time.Time `json:"claimed,omitzero"`
+	// FailedOver means that the clients came to this cluster by the `switch --lost` of ForcedInUseAt, or by another `switch --lost` just
+	// before it.
 	FailedOver bool `json:"failed_over,omitempty"`
-	// Silent are the instances whose fronts have not followed since clients were last moved to it with --lost.
+	// Silent lists the instances whose fronts have not acknowledged the last `switch --lost` that moved clients to this cluster.
 	Silent []string `json:"silent,omitempty"`
-	// Emptied says that its ledger lacks what the other one has heard from it, so the ledger or the whole cluster was replaced.
-	Emptied bool `json:"emptied,omitempty"`
-	// Unfenced says that the clients have left it without a fence, and that nobody has asked for a failback since.
+	// LedgerReplaced means that this cluster's ledger is empty of switch states, although the other ledger refers to one of them. So the
+	// ledger or the whole cluster was replaced.
+	LedgerReplaced bool `json:"emptied,omitempty"`
+	// Unfenced means that the clients have left this cluster without a planned switch, and that nobody has requested a failback since.
 	Unfenced bool `json:"unfenced"`
 }

@@ -1,12 +1,12 @@
-// Package switchover moves the clients of a mirror's fronts from one cluster to the other. [epoch.Switch] has the states, packages
-// sites and waves have the rules, and README.md explains them.
+// Package switchover moves the clients of a mirror's fronts from one cluster to the other. [epoch.Switch] defines the states, packages
+// sites and waves define the rules, and README.md explains both.
 //
-// This package has the API's types, and what all parts share: a [Pair] of clusters, and the [Half] of each that has a ledger.
-// Each part imports only those above it in this list:
+// This package has the types of the admin API, and the types that all parts of a switch share: a [ClusterPair], and a [ClusterPart] for
+// each cluster that has a ledger. Each package in this list imports only the packages above it:
 //
-//   - ends reads where a cluster's logs end.
-//   - members/seating builds the running groups on the other cluster.
-//   - waves/routing keeps the mirrors and waves of one source apart, and knows what their clients use.
-//   - front runs on every instance. It opens and shuts the fronts as the ledgers say, and acknowledges.
-//   - attempt runs on the instance that took the command, and goes through the states.
+//   - ends reads the log end offsets of a cluster.
+//   - members/seating recreates the running consumer groups on the other cluster.
+//   - waves/routing keeps the mirrors and waves of one source apart, and tracks what their clients use.
+//   - front runs on every instance. It opens and shuts the fronts according to the ledgers, and acknowledges each state.
+//   - attempt runs on the instance that received the command, and takes the switch through its states.
 package switchover

@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Level is a gate's result.
+// Level is the severity of a gate's result: the gate passes, warns, or refuses the switch.
 type Level string
 
 // These are the levels.
@@ -19,44 +19,48 @@ const (
 	No      Level = "no"
 )
 
-// Gate is one condition for a switch. One that is not OK comes from [GateOf].
+// Gate is the result of one check before a switch, with an explanation and a remedy for the operator. Use [GateOf] to build a Gate whose
+// level is not OK.
 type Gate struct {
 	Name   string `json:"name"`
 	Level  Level  `json:"level"`
 	Text   string `json:"text"`
 	Remedy string `json:"remedy,omitempty"`
-	// Commands are those that Text and Remedy name.
-	Commands problem.Commands `json:"commands,omitempty"`
-	Firm     bool             `json:"firm,omitempty"` // Force doesn't pass this No
-	// Passing says that this No ends by itself, so a switch waits for that.
-	Passing bool `json:"passing,omitempty"`
-	// Answers says that the clients would leave a cluster as lost although it answers.
-	Answers bool `json:"answers,omitempty"`
-	// Broken are the partitions without which a forced switch goes on.
+	// Commands lists the commands that Text and Remedy suggest.
+	Commands    problem.Commands `json:"commands,omitempty"`
+	Unforceable bool             `json:"firm,omitempty"` // the gate refuses the switch even with --force
+	// Transient means that the cause of the refusal ends by itself, so a switch waits instead of failing.
+	Transient bool `json:"passing,omitempty"`
+	// LostClusterResponds means that the operator has declared the clients' cluster lost, although that cluster still responds.
+	LostClusterResponds bool `json:"answers,omitempty"`
+	// Broken lists the partitions that a forced switch doesn't wait for.
 	Broken []string `json:"broken,omitempty"`
-	// Replaced are the topics of which it warns that the source has created them again. Any other such topic ends an attempt.
+	// Replaced lists the topics that the source has deleted and created again, and that this gate warns of. If the switch finds any other
+	// re-created topic, it is given up.
 	Replaced []string `json:"replaced,omitempty"`
-	// Unknowns are those of its problems. Text and the check's Verdict tell them.
+	// Unknowns lists what the gate could not find out. Text and the check's Verdict mention each item.
 	Unknowns []string `json:"-"`
-	Measures
+	Measurements
 }
 
-// Measures are the findings of a gate that say how long a switch would take.
-type Measures struct {
-	RoundTripMicros int64 `json:"round_trip_us,omitempty"` // to one of the clusters
+// Measurements are the figures that a gate has measured, such as the mirror's lag. They are used to estimate how long a switch would take.
+type Measurements struct {
+	RoundTripMicros int64 `json:"round_trip_us,omitempty"` // the round-trip time to one of the clusters
 	Behind          int64 `json:"behind,omitempty"`        // offsets that are not mirrored yet
-	// CatchUpMillis is the time for the BehindBytes. It rests on an assumed rate unless BytesPerSecond was measured.
+	// CatchUpMillis is the time that the mirror needs to copy BehindBytes. It is based on BytesPerSecond if that rate was measured, and
+	// otherwise on an assumed rate.
 	BehindBytes    int64 `json:"behind_bytes,omitempty"`
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
 	CatchUpMillis  int64 `json:"catch_up_ms,omitempty"`
-	Limited        bool  `json:"limited,omitempty"` // the mirror is at max_bytes_per_second, which a switch lifts
-	// TransactionalIDs are described behind the fence. OpenMillis is the age of the oldest open transaction.
+	Limited        bool  `json:"limited,omitempty"` // the mirror runs at max_bytes_per_second, a limit that a switch suspends
+	// TransactionalIDs is the number of transactional ids that the switch must describe while clients wait. OpenMillis is the age of the
+	// oldest open transaction.
 	TransactionalIDs int64 `json:"transactional_ids,omitempty"`
 	OpenMillis       int64 `json:"open_ms,omitempty"`
-	RebalanceMillis  int64 `json:"rebalance_ms,omitempty"` // for which the destination lets a new group wait
+	RebalanceMillis  int64 `json:"rebalance_ms,omitempty"` // how long the destination delays a new group's first rebalance
 }
 
-// GateOf tells the problems of one kind, which names the gate. Those that block must come first.
+// GateOf builds a gate from problems of the same kind. The kind becomes the gate's name. Problems that block the switch must come first.
 func GateOf(found ...problem.Problem) Gate {
 	var causes, remedies []string
 	var commands problem.Commands
@@ -73,20 +77,22 @@ func GateOf(found ...problem.Problem) Gate {
 	return g
 }
 
-// Warn returns a gate that lets a switch pass.
+// Warn returns a gate that warns, but doesn't refuse the switch.
 func Warn[S problem.Sentence](name, cause string, remedy S) Gate {
 	p := problem.Problem{Kind: name, Cause: cause}
 	p.Advise("%s", remedy)
 	return GateOf(p)
 }
 
-// NotKnown returns the gate for a question that got no answer. It lets a switch pass. what ends the sentence "it is not known".
+// NotKnown returns the gate for a check that could not get its result. The gate warns, but doesn't refuse the switch. The argument what
+// completes the sentence "it is not known …".
 func NotKnown(name, what string, err error, remedy string) Gate {
 	return GateOf(problem.Problem{Kind: name, Unknown: what, Cause: fmt.Sprintf("it is not known %s (%v)", what, err), Remedy: remedy})
 }
 
-// Unproven returns the gates of a failover, which asks no cluster about the clients, for what was unknown until then.
-func Unproven(unknowns []string) []Gate {
+// UnknownClientGates returns a warning that lists what was still unknown about the clients, or nil if unknowns is empty. It is for a switch
+// from a lost cluster, which queries no cluster about the clients.
+func UnknownClientGates(unknowns []string) []Gate {
 	if len(unknowns) == 0 {
 		return nil
 	}
@@ -96,8 +102,9 @@ func Unproven(unknowns []string) []Gate {
 	return []Gate{g}
 }
 
-// Gained returns the gates of a failover for the rights that users would gain, as far as that was known before.
-func Gained(gains []problem.Problem) []Gate {
+// GainedRightsGates returns a gate that lists the rights that users would gain on the destination, or nil if gains is empty. It is for a
+// switch from a lost cluster, which relies on the results of earlier checks.
+func GainedRightsGates(gains []problem.Problem) []Gate {
 	if len(gains) == 0 {
 		return nil
 	}
@@ -106,31 +113,31 @@ func Gained(gains []problem.Problem) []Gate {
 	return []Gate{g}
 }
 
-// Object returns a gate that only --force passes.
-func Object[S problem.Sentence](name, cause string, remedy S) Gate {
+// Refuse returns a gate that refuses the switch, unless the operator adds --force.
+func Refuse[S problem.Sentence](name, cause string, remedy S) Gate {
 	g := Warn(name, cause, remedy)
 	g.Level = No
 	return g
 }
 
-// Never is an objection that --force does not pass.
-func Never[S problem.Sentence](name, cause string, remedy S) Gate {
-	g := Object(name, cause, remedy)
-	g.Firm = true
+// RefuseEvenForced returns a gate that refuses the switch even with --force.
+func RefuseEvenForced[S problem.Sentence](name, cause string, remedy S) Gate {
+	g := Refuse(name, cause, remedy)
+	g.Unforceable = true
 	return g
 }
 
 // Obstacle returns the first gate that keeps a switch from beginning, or nil.
 func Obstacle(gates []Gate, force bool) *Gate {
 	for i, g := range gates {
-		if g.Level == No && (g.Firm || !force) {
+		if g.Level == No && (g.Unforceable || !force) {
 			return &gates[i]
 		}
 	}
 	return nil
 }
 
-// Commands returns all that the gates name, and so a check's verdict.
+// Commands returns all commands that the gates suggest, which include the commands in a check's Verdict.
 func Commands(gates []Gate) (all problem.Commands) {
 	for _, g := range gates {
 		all.Add(g.Commands...)
@@ -138,7 +145,7 @@ func Commands(gates []Gate) (all problem.Commands) {
 	return all
 }
 
-// Unknowns returns all that the gates could not find out.
+// Unknowns returns everything that the gates could not find out, without duplicates.
 func Unknowns(gates []Gate) (unknowns []string) {
 	for _, g := range gates {
 		unknowns = append(unknowns, g.Unknowns...)
@@ -146,33 +153,33 @@ func Unknowns(gates []Gate) (unknowns []string) {
 	return problem.Distinct(unknowns)
 }
 
-// Yes returns the first sentence of a check whose gates let the clients move to a cluster.
-func Yes(to string, gates []Gate) string {
+// ReadySentence returns the first sentence of a check's Verdict when the gates allow the clients to move to the named cluster.
+func ReadySentence(to string, gates []Gate) string {
 	return "Ready to switch: yes, to " + to + problem.But(Unknowns(gates)) + "."
 }
 
-// Passing reports whether a switch is refused only for states that pass by themselves. c may be nil.
-func (c *Check) Passing(force bool) bool {
+// RefusedTransiently reports whether the switch is refused, and every cause of the refusal ends by itself. c may be nil.
+func (c *Check) RefusedTransiently(force bool) bool {
 	if c == nil || Obstacle(c.Gates, force) == nil {
 		return false // Nothing refuses the switch.
 	}
 
-	lasting := slices.DeleteFunc(slices.Clone(c.Gates), func(g Gate) bool { return g.Passing })
+	lasting := slices.DeleteFunc(slices.Clone(c.Gates), func(g Gate) bool { return g.Transient })
 	return Obstacle(lasting, force) == nil
 }
 
-// Command suggests a switch.
+// Command returns the command line of a switch, for messages that suggest one.
 func Command(mirror string, flags ...string) problem.Command {
 	return problem.Run("switch --mirror", mirror).With(flags...)
 }
 
-// Quote makes a name that a client has chosen fit for a message.
+// Quote makes a name that a client has chosen safe to show in a message.
 func Quote(name string) string { return problem.Name(name, 100) }
 
-// Some names the first few of a list.
-func Some(names []string) string { return problem.Some(names, 3) }
+// FirstFew formats the first few names of a list for a message.
+func FirstFew(names []string) string { return problem.Some(names, 3) }
 
-// Unavailable is the error for a request that may work a moment later.
+// Unavailable returns the error for a request that may succeed a moment later.
 func Unavailable(err error) error {
 	return control.ErrorOf(control.Unavailable, err).Advise("look at %s, then run it again", problem.Run("status"))
 }

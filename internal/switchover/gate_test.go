@@ -15,13 +15,13 @@ import (
 
 func TestAYesNamesEachUnknownOnce(t *testing.T) {
 	gates := []Gate{{Name: "lag", Level: OK}, Warn("safety", "it has fewer replicas", "add some")}
-	require.Equal(t, "Ready to switch: yes, to cluster new.", Yes("cluster new", append(gates, Unproven(nil)...)))
+	require.Equal(t, "Ready to switch: yes, to cluster new.", ReadySentence("cluster new", append(gates, UnknownClientGates(nil)...)))
 	gates = append(gates,
 		GateOf(problem.Problem{Kind: "users", Cause: "a known fault"},
 			problem.Problem{Unknown: "who logs in"}, problem.Problem{Unknown: "who logs in"}),
 		NotKnown("groups", "which groups run", io.EOF, "check again"))
 	require.Equal(t, "Ready to switch: yes, to cluster new, but it is not known who logs in, nor which groups run, nor why.",
-		Yes("cluster new", append(gates, Unproven([]string{"why"})...)))
+		ReadySentence("cluster new", append(gates, UnknownClientGates([]string{"why"})...)))
 }
 
 // A gate that words an unknown as an ordinary warning would leave it out of the first line.

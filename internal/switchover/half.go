@@ -19,99 +19,106 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// These durations pace all parts of a switch.
+// These are the timeouts and pauses that all parts of a switch use.
 const (
-	// AskLimit bounds a question or a ledger write that is tried again anyway.
-	AskLimit = 5 * time.Second
-	// RetryPause is the time between two tries, and between two looks at what no ledger entry announces.
+	// RequestTimeout is the timeout of a request or a ledger write that the caller retries anyway.
+	RequestTimeout = 5 * time.Second
+	// RetryPause is the time between two tries. It is also the polling interval for changes that no ledger entry announces.
 	RetryPause = 500 * time.Millisecond
-	// QuickPause is the time between two questions that clients are waiting for.
+	// QuickPause is the polling interval while clients are waiting for the result.
 	QuickPause = 20 * time.Millisecond
-	// LostAnswers is how long anything waits for the answers of a source that counts as lost.
-	LostAnswers = 200 * time.Millisecond
-	// ArmLimit is how long instances get to acknowledge ARMED. Only transactions that would begin wait meanwhile.
-	ArmLimit = 15 * time.Second
+	// LostSourceWait is the longest wait for responses from a source that was declared lost.
+	LostSourceWait = 200 * time.Millisecond
+	// ArmTimeout is the time that the instances get to acknowledge the state ARMED. During that time, only new transactions have to wait.
+	ArmTimeout = 15 * time.Second
 )
 
-// Half is one cluster's ledger, and the mirrors into that cluster. All exported fields are required, and none changes.
-type Half struct {
-	*Pair
+// ClusterPart is the part of an instance that works for one cluster. It gives a switch access to that cluster's ledger, its brokers, and
+// the mirrors that copy into it. All exported fields are required, and never change.
+type ClusterPart struct {
+	*ClusterPair
 	Cluster sites.Cluster
 	View    *ledger.View
 	Writer  *ledger.Writer
 	Control *control.Service
 	Logger  *slog.Logger
-	// Client and Dialer reach the cluster's brokers.
+	// Client and Dialer connect to the cluster's brokers.
 	Client *kgo.Client
 	Dialer *kconn.Dialer
-	// Copier returns what runs the mirrors now.
+	// Copier returns the component that currently runs the mirrors.
 	Copier func() Copier
-	// Drain returns when the writes to mirror topics that began before the call have ended.
+	// Drain waits until all writes to mirrored topics that began before the call have ended.
 	Drain func(context.Context) error
-	// Progress says how a mirror gets on. It asks no cluster.
+	// Progress returns a mirror's progress in copying. It sends no request to a cluster.
 	Progress func(mirror string) verdict.Progress
-	// ProgressSince is Progress as measured at a time or later, which costs less with many waves. Only those need it.
+	// ProgressSince is like Progress, but may reuse a measurement that is not older than since. That costs less when there are many waves.
+	// Only waves need it.
 	ProgressSince func(mirror string, since time.Time) verdict.Progress
-	// Sole fails if the ledger shows another instance with this one's id.
+	// Sole returns an error if the ledger shows that another instance uses this instance's id.
 	Sole func() error
 
 	mu      sync.Mutex
 	mirrors map[string]*Mirror
 }
 
-// Copier is what a switch needs of the mirrors that run on this instance.
+// Copier is the interface through which a switch queries and prepares the mirrors that run on this instance.
 type Copier interface {
-	// Echoes reports whether a mirror's source copies a topic from here, by its ledger as read after since.
+	// Echoes reports whether a mirror's source itself mirrors the topic from this cluster. The result is based on the source's ledger, as
+	// read after since.
 	Echoes(ctx context.Context, mirror, topic string, since time.Time) bool
-	// EchoedUpTo tells below which offset a partition of that source is a copy of the one here. It is math.MaxInt64 while that goes on.
-	// ownEnd is where its log ended before it was cut to become that copy, or -1.
+	// EchoedUpTo returns a function that describes a partition which the mirror's source has itself copied from this cluster. upTo is the
+	// offset below which the source's partition is a copy, or math.MaxInt64 while the copying continues. ownEnd is where the source's log
+	// ended before it was truncated to become a copy, or -1.
 	EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) (upTo, ownEnd int64), error)
-	// AwaitsSource reports whether the other cluster has yet to stop a partition for a switch.
+	// AwaitsSource reports whether the other cluster has yet to fail a partition over for a switch.
 	AwaitsSource(mirror, topic string, partition int32) bool
-	// ReadAhead opens the connections that a mirror's switch will need, and finds its quiet topics.
+	// ReadAhead opens the connections that a mirror's switch will need, and finds the topics that are completely copied already.
 	ReadAhead(ctx context.Context, mirror string)
-	// Oldest says whether the copies have their originals' oldest records, by the newest comparison. CompareRetention makes a new one.
+	// Oldest returns, for each partition, whether the copy has the oldest records that the source keeps. It uses the newest comparison of
+	// the two clusters. CompareRetention makes a new comparison.
 	Oldest(mirror string) map[partkey.Key]completeness.Oldest
 	CompareRetention(ctx context.Context, mirror string)
-	// SettleGroups returns when the mirrors have ended their commits for groups that are behind a sibling's fence.
+	// SettleGroups waits until the mirrors have finished committing offsets for the groups that another mirror or wave of the same source
+	// is switching (state FENCED).
 	SettleGroups(context.Context) error
 }
 
-// Await waits for the first read of the ledger, and reports whether this instance may act on it.
-func (s *Half) Await(ctx context.Context) bool {
+// AwaitLedger waits until the ledger has been read for the first time, and reports whether this instance may act on the ledger.
+func (s *ClusterPart) AwaitLedger(ctx context.Context) bool {
 	return s.View.WaitReady(ctx) == nil && s.Sole() == nil
 }
 
-// State returns that of a mirror's switch in this ledger.
-func (s *Half) State(mirror string) ledger.Switch { return s.View.Switch(mirror) }
+// State returns the state of a mirror's switch in this cluster's ledger.
+func (s *ClusterPart) State(mirror string) ledger.Switch { return s.View.Switch(mirror) }
 
-// Foreign reports whether a state in this ledger is a copy of one that another installation has decided. It doesn't go by
-// the leader's name, because instances may disagree about that while a cluster is being renamed.
-func (s *Half) Foreign(st ledger.Switch) bool {
+// IsForeign reports whether a switch state in this ledger was decided by another installation, and only copied to this ledger. IsForeign
+// doesn't compare the cluster name in st.Leader, because instances may disagree about that name while a cluster is being renamed.
+func (s *ClusterPart) IsForeign(st ledger.Switch) bool {
 	return st.Leader != "" && s.Halves[s.Cluster.Other()] == nil
 }
 
-// Store stores a state in this instance's name.
-func (s *Half) Store(ctx context.Context, mirror string, next ledger.Switch) error {
+// Store proposes the next state of a mirror's switch in the ledger, with this instance as its author.
+func (s *ClusterPart) Store(ctx context.Context, mirror string, next ledger.Switch) error {
 	next.Instance = s.ID
 	return s.Writer.Propose(ctx, mirror, next)
 }
 
-// While runs f with a context that ends as soon as holds is false for the mirror's state.
-func (s *Half) While(ctx context.Context, mirror string, holds func(ledger.Switch) bool, f func(context.Context)) {
+// While runs f with a context that is cancelled as soon as condition is false for the state of the mirror's switch.
+func (s *ClusterPart) While(ctx context.Context, mirror string, condition func(ledger.Switch) bool, f func(context.Context)) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
 	watching.Go(func() {
 		defer cancel()
-		s.View.UntilSwitch(ctx, func() bool { return !holds(s.State(mirror)) })
+		s.View.UntilSwitch(ctx, func() bool { return !condition(s.State(mirror)) })
 	})
 	f(ctx)
 }
 
-// EachState calls f for each state of a mirror that this instance sees, with a context that ends with that state.
-func (s *Half) EachState(ctx context.Context, mirror string, f func(context.Context, ledger.Switch)) {
+// EachState calls f for each state of a mirror's switch that this instance reads. The context of each call is cancelled when the state
+// changes.
+func (s *ClusterPart) EachState(ctx context.Context, mirror string, f func(context.Context, ledger.Switch)) {
 	for ctx.Err() == nil {
 		st := s.State(mirror)
 		s.While(ctx, mirror, func(now ledger.Switch) bool { return now.Seq == st.Seq }, func(ctx context.Context) {
@@ -122,16 +129,16 @@ func (s *Half) EachState(ctx context.Context, mirror string, f func(context.Cont
 }
 
 // Fronts returns the acknowledgements of the instances that serve a front of a mirror.
-func (s *Half) Fronts(mirror string) map[string]ledger.SwitchAck {
+func (s *ClusterPart) Fronts(mirror string) map[string]ledger.SwitchAck {
 	members := s.View.SwitchAcks(mirror)
 	maps.DeleteFunc(members, func(_ string, m ledger.SwitchAck) bool { return !m.Front })
 	return members
 }
 
-// HasFront reports whether there is such an instance.
-func (s *Half) HasFront(mirror string) bool { return len(s.Fronts(mirror)) > 0 }
+// HasFront reports whether any instance serves a front of the mirror.
+func (s *ClusterPart) HasFront(mirror string) bool { return len(s.Fronts(mirror)) > 0 }
 
-// Book has the notes about the transactional producers of a mirror.
-func (s *Half) Book(mirror string) txnnote.Book {
+// TxnNotes gives access to the ledger notes about a mirror's transactional producers.
+func (s *ClusterPart) TxnNotes(mirror string) txnnote.Book {
 	return txnnote.Book{View: s.View, Writer: s.Writer, Mirror: mirror}
 }

@@ -25,93 +25,104 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Mirror is a mirror of this instance's configuration.
+// Mirror is a configured mirror as a switch needs it: its clusters, its settings, and the functions that run its checks.
 type Mirror struct {
 	Clusters
-	SourceOptions []kgo.Opt        // from which the service makes Clusters.Source when it first needs it
-	Bootstrap     []string         // of the source
-	Watch         time.Duration    // how long the source is watched after a stop
-	DeleteAfter   time.Duration    // how long the copy of a deleted topic is kept; 0 is until an operator decides
-	BumpStep      int32            // of the mirror
+	SourceOptions []kgo.Opt        // used to create Clusters.Source when it is first needed
+	Bootstrap     []string         // the source's bootstrap addresses
+	MonitorFor    time.Duration    // how long the source is monitored after a failover
+	DeleteAfter   time.Duration    // how long the copy of a deleted topic is kept; 0 means until an operator decides
+	BumpStep      int32            // the mirror's step for raising the leader epochs that clients see
 	Peer          *Peer            // nil if no Lockstep in front of the source takes part
-	Waves         *waves.Selection // of the whole mirror, if this is one of its waves; it may be nil
-	Judge         Judge            // nil if no topic can be protected
+	Waves         *waves.Selection // how the whole mirror is divided into waves, if this is one of the waves; may be nil
+	ReportLoss    LossReporter     // nil if zero_loss can't protect any topic
 	// Gates examines whether clients can move from the source to the destination.
 	Gates func(context.Context, Clusters) []Gate
-	// RightsOnReturn examines whether users would gain a right by a way back that no mirror has prepared. It may be nil.
+	// RightsOnReturn checks whether users would gain a right if the clients switched back to the source without a mirror in that direction.
+	// It may be nil.
 	RightsOnReturn func(context.Context, Clusters, []*ledger.Partition) Gate
-	// TryLogins has the fronts try their clients' logins at the destination.
+	// TryLogins makes the fronts try their clients' logins at the destination.
 	TryLogins func(context.Context) error
-	// Coverage says which of the source's topics nothing copies, without asking a cluster. It may be nil.
+	// Coverage returns which of the source's topics no mirror copies. It sends no request to a cluster, and may be nil.
 	Coverage func() verdict.Coverage
-	// Unknowns returns what could stop the clients at the destination, without asking a cluster. It may be nil.
+	// Unknowns returns the open questions about whether the clients can work on the destination. It sends no request to a cluster, and may
+	// be nil.
 	Unknowns func() []string
-	// Gains returns warnings about the rights that users would gain at the destination, without asking a cluster. It may be nil.
+	// Gains returns warnings about the rights that users would gain on the destination. It sends no request to a cluster, and may be nil.
 	Gains func() []problem.Problem
-	// RenewProofs has the instances try the logins that they make for clients. It may be nil.
-	RenewProofs func(context.Context) error
-	// Arrival returns the [Report]'s Refused and Awaited for clients that have moved to the destination. It may be nil.
-	Arrival func(since time.Time) (refused []problem.Problem, awaited int)
+	// RetestLogins makes the instances test the logins that they perform on behalf of clients. It may be nil.
+	RetestLogins func(context.Context) error
+	// LoginResults returns the RefusedClients and AwaitedLogins of a [Report], for clients that have moved to the destination. It may be
+	// nil.
+	LoginResults func(since time.Time) (refused []problem.Problem, awaited int)
 }
 
-// Clusters gives access to a mirror's two clusters, with Lockstep's own logins.
+// Clusters is the input of a mirror's checks before a switch: Kafka clients for the source and the destination, with Lockstep's own logins,
+// and the mirror's selection of topics and groups.
 type Clusters struct {
 	Mirror              string
 	Source, Destination *kgo.Client
-	// Topic and Group report whether the mirror selects a name. Group is nil if the mirror leaves groups alone.
+	// Topic and Group report whether the mirror selects a topic or a group. Group is nil if the mirror copies no groups.
 	Topic, Group func(name string) bool
-	// Whole is Topic for the mirror together with its waves.
-	Whole func(topic string) bool
-	// Progress measures how the mirror gets on. [Half.SetMirrors] sets it.
+	// TopicOfAnyWave reports whether the whole mirror, including all its waves, selects a topic.
+	TopicOfAnyWave func(topic string) bool
+	// Progress measures the mirror's progress in copying. [ClusterPart.SetMirrors] sets it.
 	Progress func() verdict.Progress
-	// Restarts reports whether a STOPPED partition starts again by itself. [Half.SetMirrors] sets it too.
+	// Restarts reports whether a STOPPED partition will fail back without an operator's command. [ClusterPart.SetMirrors] sets it.
 	Restarts func(*ledger.Partition) bool
-	// Others judges those of the source's topics that the switch doesn't move. Whoever calls [Mirror].Gates sets it.
-	Others func(ctx context.Context, all kadm.TopicDetails) completeness.Result
-	// Regular says that nobody has asked for this check, so the gates may reuse what is costly to read.
-	Regular bool
+	// CheckOtherTopics checks the source's topics that the switch doesn't move, to find records that would stay behind. The caller of
+	// [Mirror].Gates sets it.
+	CheckOtherTopics func(ctx context.Context, all kadm.TopicDetails) completeness.Result
+	// Periodic means that this is a background check which no operator has requested. The gates may then reuse earlier results that are
+	// costly to read.
+	Periodic bool
 }
 
-// Client returns that of one side.
+// Client returns the Kafka client of the source or of the destination.
 func (c *Clusters) Client(s epoch.Side) *kgo.Client {
 	return [...]*kgo.Client{c.Source, c.Destination}[s]
 }
 
-// Judge says what a failover has lost of protected topics, also in words. st is its state behind the fence. Either result may be empty.
-type Judge func(ctx context.Context, st epoch.Switch) (*zeroloss.Report, string)
+// LossReporter is a function that reports what a switch from a lost source has lost of the topics that zero_loss protects. It returns the
+// report both as data and as text, and either may be empty. st is the switch's state while clients wait.
+type LossReporter func(ctx context.Context, st epoch.Switch) (*zeroloss.Report, string)
 
-// Peer is the Lockstep in front of a mirror's source, which mirrors in the opposite direction. It decides nothing: it
-// stores each state that it is told in its own ledger, and its instances act on that.
+// Peer is the address and login of a second Lockstep, which runs in front of a mirror's source and mirrors in the opposite direction. The
+// peer decides nothing in a switch. It stores each state that it receives in its own ledger, and its instances act on that state.
 type Peer struct {
 	Net                network.Net
 	Address, TokenFile string
-	Mirror             string // its name for its mirror
+	Mirror             string // the name of the peer's own mirror
 }
 
-// Front stands for this instance's front listeners of one mirror. They start shut.
+// Front is the interface through which a switch controls this instance's front listeners of one mirror. The listeners pass no requests on
+// until the first call of Open.
 type Front interface {
-	// Open passes requests on to a side, and moves the clients if they were on the other one.
+	// Open passes requests on to the given cluster, and moves the clients if they were on the other cluster. raise is added to the leader
+	// epochs that clients see.
 	Open(side epoch.Side, raise int32)
-	// HoldTransactions lets no transaction begin until the next Open. It returns when none that passed earlier still can.
+	// HoldTransactions makes new transactions wait until the next Open. It returns when no request that was passed on earlier can still
+	// begin a transaction.
 	HoldTransactions(ctx context.Context)
-	// Fence shuts the front. It returns nil when the brokers have handled all that was passed on.
+	// Fence makes the clients' requests wait. It returns nil when the brokers have handled all requests that the front has passed on.
 	Fence(ctx context.Context) error
-	// Holdup names a client whose writes a fence would have to wait for, or is waiting for. It is empty if there is none.
+	// Holdup names a client whose unfinished writes delay Fence, or would delay it. The result is empty if there is no such client.
 	Holdup() string
-	// Drop closes the connections to brokers that have not answered a fence.
+	// Drop closes the broker connections on which Fence has waited in vain for responses.
 	Drop()
-	// Clients says what clients have seen since the last fence began.
-	Clients() Clients
-	// Members has the members of groups that the instance has heard on a side.
+	// Clients returns the figures about the clients since the last call of Fence began.
+	Clients() ClientStats
+	// Members returns the group members whose requests to the given cluster this instance has sampled.
 	Members(side epoch.Side) *seats.Roll
-	// SetRules says what the front refuses on the source. It doesn't block, and the rules may be nil.
+	// SetRules sets which requests to the source the front refuses. It doesn't block, and the rules may be nil.
 	SetRules(*waves.Rules)
-	// Settle returns nil when the source has handled the writes that passed before the call, and may touch what the rules close.
+	// Settle waits for the writes that the front passed on before the call, and that may affect what the rules now refuse. It returns nil
+	// when the source has handled those writes.
 	Settle(ctx context.Context) error
 }
 
 // SetMirrors replaces the mirrors, and closes the source clients of the previous ones.
-func (s *Half) SetMirrors(mirrors map[string]*Mirror) {
+func (s *ClusterPart) SetMirrors(mirrors map[string]*Mirror) {
 	for name, m := range mirrors {
 		m.Restarts = func(p *ledger.Partition) bool { return s.View.Role(p).Restarts() }
 		m.Progress = func() verdict.Progress { return s.Progress(name) }
@@ -127,15 +138,15 @@ func (s *Half) SetMirrors(mirrors map[string]*Mirror) {
 	}
 }
 
-// Mirrors returns those of the configuration by name. The caller must neither change them nor use their Source.
-func (s *Half) Mirrors() map[string]*Mirror {
+// Mirrors returns the configured mirrors by name. The caller must neither change them nor use their Source.
+func (s *ClusterPart) Mirrors() map[string]*Mirror {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.mirrors
 }
 
-// Mirror returns one, with a client of its source.
-func (s *Half) Mirror(name string) (_ *Mirror, err error) {
+// Mirror returns the named mirror, and creates the Kafka client of its source if necessary.
+func (s *ClusterPart) Mirror(name string) (_ *Mirror, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if m := s.mirrors[name]; m != nil {
@@ -150,8 +161,8 @@ func (s *Half) Mirror(name string) (_ *Mirror, err error) {
 	}.Advise("%s names the mirrors", problem.Run("list"))
 }
 
-// LeadsToPeer fails unless this instance reaches the mirror's source through a Lockstep.
-func (s *Half) LeadsToPeer(ctx context.Context, mirror string) error {
+// CheckSourceIsPeer returns an error unless this instance reaches the mirror's source through another Lockstep.
+func (s *ClusterPart) CheckSourceIsPeer(ctx context.Context, mirror string) error {
 	m, err := s.Mirror(mirror)
 	if err != nil {
 		return err

@@ -11,18 +11,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Pair is a source and a destination, as one instance has them.
-type Pair struct {
-	ID     string   // of this instance
-	Halves [2]*Half // the first is nil if that cluster is only read, and so has no ledger
-	// Whole is the one mirror, out of which the waves are cut. It and Names are empty if the configuration doesn't name the clusters.
+// ClusterPair is one instance's access to both clusters of a switch. It combines the switch states in their ledgers to find out which
+// cluster the clients use.
+type ClusterPair struct {
+	ID string // this instance's id
+	// Halves has the instance's part for each cluster. The first is nil if that cluster has no ledger, because Lockstep only reads from it.
+	Halves [2]*ClusterPart
+	// Whole is the name of the installation's only mirror, from which the waves are split off. Whole and Names are empty if the
+	// configuration doesn't name the clusters.
 	Whole string
 	Names [2]string
 	Site  string // the name of the cluster next to this instance, or ""
 }
 
-// Ledgers yields the halves that there are.
-func (p *Pair) Ledgers(yield func(*Half) bool) {
+// Ledgers yields the instance's part for each cluster that has a ledger.
+func (p *ClusterPair) Ledgers(yield func(*ClusterPart) bool) {
 	for _, h := range p.Halves {
 		if h != nil && !yield(h) {
 			return
@@ -30,11 +33,11 @@ func (p *Pair) Ledgers(yield func(*Half) bool) {
 	}
 }
 
-// Name returns what --to calls a cluster.
-func (p *Pair) Name(c sites.Cluster) string { return cmp.Or(p.Names[c], c.Side().String()) }
+// Name returns the name by which --to refers to a cluster.
+func (p *ClusterPair) Name(c sites.Cluster) string { return cmp.Or(p.Names[c], c.Side().String()) }
 
-// Stored returns what this instance has last read of a switch in a cluster's ledger.
-func (p *Pair) Stored(mirror string, c sites.Cluster) ledger.Switch {
+// Stored returns the state of a mirror's switch that this instance has last read from a cluster's ledger.
+func (p *ClusterPair) Stored(mirror string, c sites.Cluster) ledger.Switch {
 	switch h := p.Halves[c]; {
 	case h == nil || !h.View.Ready():
 		return ledger.Switch{}
@@ -44,13 +47,14 @@ func (p *Pair) Stored(mirror string, c sites.Cluster) ledger.Switch {
 	return p.Halves[c].State(mirror)
 }
 
-// States returns that for both clusters.
-func (p *Pair) States(mirror string) sites.States {
+// States returns the result of [ClusterPair.Stored] for both clusters.
+func (p *ClusterPair) States(mirror string) sites.States {
 	return sites.States{p.Stored(mirror, sites.First).Switch, p.Stored(mirror, sites.Second).Switch}
 }
 
-// Where returns the state of a switch with the sides of the second half. It goes by the ledger that counts.
-func (p *Pair) Where(mirror string) epoch.Switch {
+// EffectiveState returns the state of a mirror's switch from the ledger that has the later state. In the result, "source" always means the
+// first cluster, and "destination" the second.
+func (p *ClusterPair) EffectiveState(mirror string) epoch.Switch {
 	states := p.States(mirror)
 	if later, ok := states.Later(); ok && later == sites.First {
 		st := states[sites.First]
@@ -60,44 +64,48 @@ func (p *Pair) Where(mirror string) epoch.Switch {
 	return states[sites.Second]
 }
 
-// Lags reports whether a cluster's ledger still has a mirror's clients, although the one that counts has taken them.
-func (p *Pair) Lags(mirror string, c sites.Cluster) bool {
+// LedgerLags reports whether the ledger of cluster c still says that a mirror's clients are on c, although the other ledger has a later
+// state that has moved them away.
+func (p *ClusterPair) LedgerLags(mirror string, c sites.Cluster) bool {
 	states := p.States(mirror)
 	later, ordered := states.Later()
-	return ordered && states.Says(c) == c && states.Says(later) != c
+	return ordered && states.ClientsPer(c) == c && states.ClientsPer(later) != c
 }
 
-// Stays reports whether a mirror's clients are on the first cluster.
-func (p *Pair) Stays(mirror string) bool { return p.Where(mirror).Side == epoch.SideSource }
+// OnFirstCluster reports whether a mirror's clients are on the first cluster.
+func (p *ClusterPair) OnFirstCluster(mirror string) bool {
+	return p.EffectiveState(mirror).Side == epoch.SideSource
+}
 
-// Born reports whether a name can have a switch state of its own in a cluster's ledger. The whole mirror always can. A wave can once it
-// is cut out of the mirror, which a WaveNote in that ledger records. Until then, its clients move with the mirror's.
-func (p *Pair) Born(mirror string, c sites.Cluster) bool {
+// HasOwnState reports whether a mirror or a wave can have a switch state of its own in a cluster's ledger. The whole mirror always can. A
+// wave can once that ledger has a WaveNote, which records that the wave was split off from the mirror. Until then, the wave's clients move
+// with the mirror's clients.
+func (p *ClusterPair) HasOwnState(mirror string, c sites.Cluster) bool {
 	if mirror == p.Whole {
 		return true
 	}
 	return p.Halves[c] != nil && wavenote.WaveNote.Find(p.Halves[c].View, mirror) != nil
 }
 
-// Inherits reports whether the mirror's state stands for a wave's in a cluster's ledger. It never does in a ledger that stands
-// alone, where a name may be that of any other mirror.
-func (p *Pair) Inherits(wave string, c sites.Cluster) bool {
+// Inherits reports whether, in a cluster's ledger, the whole mirror's switch state also applies to the wave. The result is always false if
+// the installation has only one ledger, because the name may then belong to an unrelated mirror.
+func (p *ClusterPair) Inherits(wave string, c sites.Cluster) bool {
 	other := p.Halves[c.Other()]
 	switch {
 	case other == nil:
-		return false // This ledger stands alone.
-	case p.Born(wave, c):
+		return false // The installation has only one ledger.
+	case p.HasOwnState(wave, c):
 		return false // The wave has a state of its own in this ledger.
-	case !p.Born(wave, c.Other()):
-		return true // Neither ledger has cut the wave out yet, so its clients are still the mirror's.
+	case !p.HasOwnState(wave, c.Other()):
+		return true // Neither ledger has split the wave off yet, so its clients still move with the mirror.
 	}
 
-	// Only the other ledger has cut the wave out, and it may have moved by itself since.
+	// Only the other ledger has split the wave off, and the wave may have been switched separately since then.
 	return sites.Covers(p.Halves[c].State(p.Whole).Switch, other.State(p.Whole).Switch, other.State(wave).Switch)
 }
 
-// FrontIDs returns the instances that have a front of a mirror by either ledger, sorted.
-func (p *Pair) FrontIDs(mirror string) (ids []string) {
+// FrontIDs returns the sorted ids of the instances that are registered in either ledger as serving a front of the mirror.
+func (p *ClusterPair) FrontIDs(mirror string) (ids []string) {
 	for h := range p.Ledgers {
 		ids = slices.AppendSeq(ids, maps.Keys(h.Fronts(mirror)))
 	}

@@ -9,13 +9,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Partitions returns a mirror's partitions in no order, without those of a drill.
-func (s *Half) Partitions(mirror string) []*ledger.Partition {
+// Partitions returns a mirror's partitions in no particular order. It leaves out the topics of drills.
+func (s *ClusterPart) Partitions(mirror string) []*ledger.Partition {
 	return s.PartitionsOf(mirror, maps.Keys(s.View.Topics()))
 }
 
-// PartitionsOf is Partitions for some topics.
-func (s *Half) PartitionsOf(mirror string, topics iter.Seq[string]) (out []*ledger.Partition) {
+// PartitionsOf is like Partitions, but only for the given topics.
+func (s *ClusterPart) PartitionsOf(mirror string, topics iter.Seq[string]) (out []*ledger.Partition) {
 	for topic := range topics {
 		if ledger.IsDrillTopic(topic) {
 			continue
@@ -29,12 +29,12 @@ func (s *Half) PartitionsOf(mirror string, topics iter.Seq[string]) (out []*ledg
 	return out
 }
 
-// Concerns returns a function that reports whether a switch moves a topic: the mirror selects it, still mirrors it,
-// or has moved it before.
-func (s *Half) Concerns(m *Mirror) func(topic string, internal bool) bool {
+// MovedTopics returns a function that reports whether a switch moves a topic. That is so if the mirror selects the topic, if the topic is
+// still being mirrored, or if an earlier switch has moved it.
+func (s *ClusterPart) MovedTopics(m *Mirror) func(topic string, internal bool) bool {
 	return func(topic string, internal bool) bool {
 		if !internal && m.Topic(topic) {
-			return true // The mirror selects it.
+			return true // The mirror selects the topic.
 		}
 
 		parts := s.PartitionsOf(m.Mirror, slices.Values([]string{topic}))
@@ -42,14 +42,15 @@ func (s *Half) Concerns(m *Mirror) func(topic string, internal bool) bool {
 	}
 }
 
-// Moves reports whether a switch moves a partition. It leaves out only one that an operator has failed over and taken out of the mirror.
-// A Mark above 0 says that a switch has failed it over instead.
+// Moves reports whether a switch moves a partition. The only exception is a partition that an operator has failed over, and that the mirror
+// no longer selects. A switch sequence number above 0 shows that a switch, and not an operator, has failed the partition over.
 func Moves(m *Mirror, p *ledger.Partition) bool {
 	return !p.Stopped() || p.Mark() > 0 || m.Topic(p.Topic)
 }
 
-// LogOf returns the virtual log of a partition, or nil.
-func (s *Half) LogOf(topic string, partition int32) *epoch.Log {
+// LogOf returns a partition's virtual log, which maps the broker's offsets to the offsets that clients see. It returns nil if there is
+// none.
+func (s *ClusterPart) LogOf(topic string, partition int32) *epoch.Log {
 	if p := s.View.Partition(topic, partition); p != nil {
 		return p.Log
 	}

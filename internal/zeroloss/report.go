@@ -214,7 +214,7 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 		if unknown.Cause != "" { // also beside a known loss, which may not be all
 			r.Unknown = append(r.Unknown, unknown)
 		}
-		if found.Whole() {
+		if found.Complete() {
 			r.Whole = append(r.Whole, topic)
 			r.Conditional = r.Conditional || conditional
 			if undecided {

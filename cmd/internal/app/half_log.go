@@ -11,7 +11,7 @@ import (
 // halfLog returns the log of one direction between named clusters. Its lines say which clusters the source and the destination are, and
 // name commands and keys as such an installation takes them.
 func halfLog(log *slog.Logger, from, to string) *slog.Logger {
-	return slog.New(wordedHandler{log.Handler(), sites.Way{From: from, To: to}.ForLog()}).With("source", from, "destination", to)
+	return slog.New(wordedHandler{log.Handler(), sites.Direction{From: from, To: to}.ForLog()}).With("source", from, "destination", to)
 }
 
 type wordedHandler struct {

@@ -131,7 +131,7 @@ func (h *half) left(ctx context.Context) (topics []string, _ error) {
 	}
 	h.view.UntilSwitch(ctx, func() bool { // if it never does, the verb refuses to cut
 		return !slices.ContainsFunc(h.other().view.SwitchedMirrors(), func(name string) bool {
-			return h.fronts.Lags(name, sites.Cluster(h.index))
+			return h.fronts.LedgerLags(name, sites.Cluster(h.index))
 		})
 	})
 	there.Each(func(p *ledger.Partition) {

@@ -76,7 +76,7 @@ func (h *half) newMonitor(c *config.Config) {
 		Clients:  h.clients.Troubles,
 		Unknowns: h.clients.Unknowns,
 		First:    h.cluster() == sites.First,
-		Way:      func() sites.Way { return h.waves.Way() },
+		Way:      func() sites.Direction { return h.waves.Way() },
 		Swapped:  slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.Sides()[h.cluster().Side()]) }),
 	})
 	h.reg.MustRegister(m.Collector())

@@ -26,16 +26,16 @@ import (
 
 // newSwitch makes all that moves clients between the clusters.
 func (a *app) newSwitch(c *config.Config) {
-	pair := &switchover.Pair{ID: a.id, Site: c.Instance.Site, Names: c.Names()}
+	pair := &switchover.ClusterPair{ID: a.id, Site: c.Instance.Site, Names: c.Names()}
 	for _, h := range a.halves {
-		pair.Halves[h.cluster()] = &switchover.Half{
-			Pair:    pair,
-			Cluster: h.cluster(),
-			View:    h.view,
-			Writer:  h.urgent,
-			Control: h.control,
-			Logger:  h.log,
-			Drain:   h.drain(h.config(c)),
+		pair.Halves[h.cluster()] = &switchover.ClusterPart{
+			ClusterPair: pair,
+			Cluster:     h.cluster(),
+			View:        h.view,
+			Writer:      h.urgent,
+			Control:     h.control,
+			Logger:      h.log,
+			Drain:       h.drain(h.config(c)),
 			Copier: func() switchover.Copier {
 				return h.mirrors.manager()
 			},
@@ -94,12 +94,12 @@ func (h *half) cluster() sites.Cluster { return sites.Cluster(h.index + 2 - len(
 
 type switchedFront struct{ *proxy.Front }
 
-func (f switchedFront) Clients() switchover.Clients {
+func (f switchedFront) Clients() switchover.ClientStats {
 	seen := f.Seen()
-	return switchover.Clients{
+	return switchover.ClientStats{
 		Connections:       seen.Connections,
 		Moved:             seen.Moved,
-		Unread:            seen.Unread,
+		UnreadResponses:   seen.Unread,
 		LongestWaitMillis: seen.LongestWait.Milliseconds(),
 	}
 }
@@ -108,15 +108,15 @@ func (f switchedFront) Clients() switchover.Clients {
 func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *switchover.Mirror {
 	out := &switchover.Mirror{
 		Clusters: switchover.Clusters{
-			Mirror:      m.Name,
-			Destination: h.client,
-			Topic:       o.Filter.Within(h.view, o.Waves, m.Name).Match,
-			Whole:       o.Filter.Match,
+			Mirror:         m.Name,
+			Destination:    h.client,
+			Topic:          o.Filter.Within(h.view, o.Waves, m.Name).Match,
+			TopicOfAnyWave: o.Filter.Match,
 		},
 		Waves:         o.Waves,
 		SourceOptions: o.Source.Client,
 		Bootstrap:     m.Source.Bootstrap,
-		Watch:         o.WatchAfterStop,
+		MonitorFor:    o.WatchAfterStop,
 		DeleteAfter:   o.DeleteAfter,
 		BumpStep:      m.BumpStep,
 		Gates: func(ctx context.Context, both switchover.Clusters) []switchover.Gate {
@@ -131,10 +131,10 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 	out.Coverage = func() verdict.Coverage { return h.monitor.Coverage(m.Name) }
 	out.Unknowns = func() []string { return h.clients.Unknowns(m.Name) }
 	out.Gains = func() []problem.Problem { return h.clients.Gains(m.Name) }
-	out.RenewProofs = func(ctx context.Context) error { return h.clients.RenewProofs(ctx, m.Name) }
-	out.Arrival = func(since time.Time) ([]problem.Problem, int) { return h.clients.Arrival(m.Name, since) }
+	out.RetestLogins = func(ctx context.Context) error { return h.clients.RenewProofs(ctx, m.Name) }
+	out.LoginResults = func(since time.Time) ([]problem.Problem, int) { return h.clients.Arrival(m.Name, since) }
 	if h.keeper != nil {
-		out.Judge = h.keeper.Report
+		out.ReportLoss = h.keeper.Report
 	}
 	if o.Groups != nil {
 		out.Group = o.Groups.Filter.Match

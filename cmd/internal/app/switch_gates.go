@@ -18,12 +18,12 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 		topics, _ := h.topics()
 		all := gates.Run(ctx, gates.Options{
 			Orphan: func(topic string) *deletenote.Deletion { return deletenote.Orphan(h.view, topic) },
-			Parity: parity.Clusters{
+			Comparer: parity.Clusters{
 				Config: m, Login: running.Destination, Source: c.Source, Destination: c.Destination, Notes: h.view,
 				MostGroups: gates.GroupsCompared, Renaming: h.renaming(running),
 			},
 			Unfenced: h.view.ClientLocation(c.Mirror).Unfenced,
-			Seats:    seatnote.Book{View: h.view}, Paired: running.Paired(), Clients: h.clients,
+			Seats:    seatnote.Book{View: h.view}, TwoSites: running.Paired(), Clients: h.clients,
 			Clusters: c, Config: m, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
 		})
 		if m.SameOffsets.Enabled {
@@ -32,7 +32,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 		return all
 	}
 	return []switchover.Gate{{
-		Name: "mirror", Level: switchover.No, Firm: true,
+		Name: "mirror", Level: switchover.No, Unforceable: true,
 		Text: "this instance's configuration has no mirror " + c.Mirror, Remedy: "ask an instance that has it",
 	}}
 }

@@ -26,7 +26,7 @@ func (h *half) newKeeper(c *config.Config) {
 		ID:                h.id,
 		Mirror:            name,
 		Cluster:           cluster,
-		Way:               sites.Way{From: from.name, To: h.name},
+		Way:               sites.Direction{From: from.name, To: h.name},
 		States:            func(yield func(sites.States) bool) { h.fronts.EachStates(yield) },
 		Source:            from.view,
 		Destination:       h.view,

@@ -37,7 +37,7 @@ const (
 // sitting is what one run of a verb has learned about the clusters, and what it must end afterwards.
 type sitting struct {
 	cluster, mirror, topic string // of the flags
-	way                    sites.Way
+	way                    sites.Direction
 	twoLedgers             bool
 	other                  *ledger.View // of the cluster that was not chosen; nil unless the choice has read it
 	ends                   []func()
@@ -110,7 +110,7 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 		}
 		s.other = views[1-i]
 	}
-	s.way = sites.Way{From: names[1-i], To: names[i]}
+	s.way = sites.Direction{From: names[1-i], To: names[i]}
 	s.twoLedgers = c.Paired()
 	if c.Named() && len(c.Mirrors[0].Waves) > 0 {
 		s.way.Whole = c.Mirrors[0].Name
@@ -164,7 +164,7 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 		return 0, views, problem.Errorf("both clusters take writes: %s says how to end that, and --cluster names the one to act on",
 			problem.Run("status"))
 	}
-	return states.Says(later), views, nil
+	return states.ClientsPer(later), views, nil
 }
 
 // sourceOptions returns the options of a client of a mirror's source, which sees the offsets that clients see there.

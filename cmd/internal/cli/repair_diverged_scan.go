@@ -148,7 +148,7 @@ func (d *partitionFlags) originals(
 	for _, p := range there.All() {
 		switch {
 		case !d.selects(p), !filter.Match(p.Topic), here.Partition(p.Topic, p.Partition) != nil:
-		case !there.Role(p).Awaited(): // the clients are still here
+		case !there.Role(p).HasClients(): // the clients are still here
 		case here.ClientLocation(p.Record.Mirror).Unfenced: // it waits for an operator's failback
 		default:
 			keys = append(keys, partkey.Of(p.Topic, p.Partition))
@@ -171,7 +171,7 @@ func (d *partitionFlags) originals(
 // diverged records are then not cut yet, so a scan would miss them. here is this cluster's ledger. there is the other
 // cluster's, and may be nil.
 func (d *partitionFlags) awaitFailback(here, there *ledger.View) bool {
-	kept := func(p *ledger.Partition) bool { return d.selects(p) && here.Role(p).Kept() }
+	kept := func(p *ledger.Partition) bool { return d.selects(p) && here.Role(p).AwaitsFailback() }
 	// original takes an entry of the other ledger. It matches if a switch has failed that copy over (its Mark is not 0), and
 	// this ledger has no entry. Unfenced says that the clients left without a planned switch's wait for the last records.
 	original := func(p *ledger.Partition) bool {

@@ -136,7 +136,7 @@ func addChecks(a *answer, o *monitor.Overview) {
 
 // takeApart replaces the rows of the waves that are on the other cluster with those of the half that copies their topics.
 func (s *fullStatus) takeApart(ctx context.Context, c *admin.Client) error {
-	if s.Clusters == nil || len(s.Clusters.Apart) == 0 {
+	if s.Clusters == nil || len(s.Clusters.WavesElsewhere) == 0 {
 		return nil
 	}
 	var other fullStatus
@@ -147,7 +147,7 @@ func (s *fullStatus) takeApart(ctx context.Context, c *admin.Client) error {
 			return err
 		}
 	}
-	apart := s.Clusters.Apart
+	apart := s.Clusters.WavesElsewhere
 	s.Topics = monitor.Both(apart, s.Topics, other.Topics, func(t control.Topic) string { return t.Mirror })
 	s.Mirrors = monitor.Both(apart, s.Mirrors, other.Mirrors, func(m control.MirrorStatus) string { return m.Name })
 	s.Partitions = monitor.Both(apart, s.Partitions, other.Partitions, func(p control.Partition) string { return p.Mirror })

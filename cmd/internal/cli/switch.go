@@ -158,7 +158,7 @@ func (v *switchVerb) run(cmd *cobra.Command) error {
 	if err := a.beginInTime(ctx, min(v.timeout/2, switchPatience)); err != nil {
 		return err
 	}
-	sittingOf(cmd.Context()).way = a.report.Way
+	sittingOf(cmd.Context()).way = a.report.Direction
 	err = a.follow(ctx)
 	if err == nil {
 		a.lookAtClients(ctx)
@@ -199,7 +199,7 @@ func (v *switchVerb) runCheck(cmd *cobra.Command, c *admin.Client) error {
 	case v.json:
 		err = printJSON(cmd.OutOrStdout(), check)
 	default:
-		sittingOf(cmd.Context()).way = check.Way
+		sittingOf(cmd.Context()).way = check.Direction
 		err = printSwitchCheck(cmd, &check)
 	}
 	if err == nil && !check.Ready {
@@ -224,7 +224,7 @@ func (a *switchAttempt) beginInTime(ctx context.Context, limit time.Duration) er
 		err := a.begin(ctx)
 		// A gate may refuse the switch for a reason that ends by itself, such as partitions that are about to be MIRRORING.
 		// Passing says that all reasons are of that kind, apart from those that --force overrules. Only then can waiting help.
-		refusedForNow := err == nil && a.report.Outcome == switchover.Refused && a.report.Check.Passing(a.req.Force)
+		refusedForNow := err == nil && a.report.Outcome == switchover.Refused && a.report.Check.RefusedTransiently(a.req.Force)
 		if !refusedForNow || time.Since(began) >= limit {
 			return err
 		}
@@ -281,7 +281,7 @@ func (a *switchAttempt) lookAtClients(ctx context.Context) {
 	defer cancel()
 	r := &a.report
 	// Awaited counts the logins that were in use before the switch, and that the new cluster has neither accepted nor refused yet.
-	for r.Outcome == switchover.Switched && (r.Awaited > 0 || doubted) {
+	for r.Outcome == switchover.Switched && (r.AwaitedLogins > 0 || doubted) {
 		if !backoff.Sleep(a.cmd.Context(), 4*switchPoll) {
 			return
 		}
@@ -290,8 +290,8 @@ func (a *switchAttempt) lookAtClients(ctx context.Context) {
 		if err != nil || next.Attempt != r.Attempt {
 			return
 		}
-		r.Refused = next.Refused
-		r.Awaited = next.Awaited
+		r.RefusedClients = next.RefusedClients
+		r.AwaitedLogins = next.AwaitedLogins
 	}
 }
 
@@ -300,7 +300,7 @@ func (a *switchAttempt) ask(ctx context.Context) (r switchover.Report, err error
 	ctx, cancel := context.WithTimeout(ctx, switchSilence)
 	defer cancel()
 	if a.cmd.Context().Err() != nil && !a.cancelled {
-		err = a.client.Post(ctx, switchover.PathCancel, switchover.Cancel{
+		err = a.client.Post(ctx, switchover.PathCancel, switchover.CancelRequest{
 			Mirror:  a.report.Mirror,
 			Attempt: a.report.Attempt,
 			To:      a.report.To,
@@ -316,7 +316,7 @@ func (a *switchAttempt) ask(ctx context.Context) (r switchover.Report, err error
 }
 
 func (a *switchAttempt) showProgress() {
-	line := switchStep(a.report.Doing)
+	line := switchStep(a.report.CurrentStep)
 	if a.report.Why != "" {
 		line += ": " + a.report.Why
 	}

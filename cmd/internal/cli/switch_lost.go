@@ -35,11 +35,11 @@ func (v *switchVerb) confirmLost(cmd *cobra.Command, c *admin.Client) error {
 	defer cancel()
 	var check switchover.Check
 	_ = c.Get(ctx, switchover.PathCheck, query, &check) // it has no gates then
-	i := slices.IndexFunc(check.Gates, func(g switchover.Gate) bool { return g.Answers })
+	i := slices.IndexFunc(check.Gates, func(g switchover.Gate) bool { return g.LostClusterResponds })
 	if i < 0 {
 		return nil
 	}
-	sittingOf(cmd.Context()).way = check.Way
+	sittingOf(cmd.Context()).way = check.Direction
 	a := newAnswer(cmd, "The source still answers. A failover leaves behind the records that are not mirrored yet, and aborts open transactions.")
 	a.commands.Add(check.Gates[i].Commands...)
 	a.say("%s", withFullStop(check.Gates[i].Remedy))

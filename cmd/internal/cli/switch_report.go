@@ -58,13 +58,13 @@ func printSwitchCheck(cmd *cobra.Command, c *switchover.Check) error {
 // printSwitchReport prints the report of an attempt that has ended. lost says that it was given --lost.
 func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) error {
 	a := newAnswer(cmd, "%s", problem.Text{Words: switchOutcome(r), Commands: r.Commands})
-	for _, p := range r.Refused {
+	for _, p := range r.RefusedClients {
 		a.list(markBad, []string{a.commands.Sprintf("%s: %s", p.Cause, p.ToDo())})
 	}
-	if r.Awaited > 0 {
+	if r.AwaitedLogins > 0 {
 		a.list(markWarning, []string{
 			a.commands.Sprintf("the destination has yet to see %s of the clients; %s names any that it refuses",
-				plural.Of(r.Awaited, "login"), problem.Run("status")),
+				plural.Of(r.AwaitedLogins, "login"), problem.Run("status")),
 		})
 	}
 	if lost && r.Outcome == switchover.Switched {
@@ -73,7 +73,7 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 		addSwitch(a, r)
 	}
 	back := problem.Run("switch --mirror", r.Mirror, "--check", "--back")
-	alreadyNamed := len(problem.Commands{back}.In(r.Watch)) > 0
+	alreadyNamed := len(problem.Commands{back}.In(r.Monitoring)) > 0
 	switchedToDestination := r.Outcome == switchover.Switched && !r.Back
 	// r.To is empty if the configuration gives the clusters no names, and only then is the way back suggested with --back.
 	// r.Watch is the report's closing sentence, which may have suggested the same command already.
@@ -103,7 +103,7 @@ func addFailover(a *answer, r *switchover.Report) {
 				return true // Left out: it has predicted which instances would miss the switch.
 			case "source":
 				// Left out if the clusters have names (r.To is set), or if it only warned that the lost source still responded.
-				return r.To != "" || g.Answers
+				return r.To != "" || g.LostClusterResponds
 			}
 			return false
 		}))
@@ -111,7 +111,7 @@ func addFailover(a *answer, r *switchover.Report) {
 	if r.Clients != nil {
 		a.say("%s", whatClientsSaw(r))
 	}
-	a.say("%s", withFullStop(r.Watch))
+	a.say("%s", withFullStop(r.Monitoring))
 }
 
 func addSwitch(a *answer, r *switchover.Report) {
@@ -128,7 +128,7 @@ func addSwitch(a *answer, r *switchover.Report) {
 			return g.Name == "consumers" && g.Level != switchover.OK && r.Outcome == switchover.Switched
 		}))
 	}
-	a.say("%s", withFullStop(r.Watch))
+	a.say("%s", withFullStop(r.Monitoring))
 }
 
 // switchStep says what a step of a switch does.
@@ -175,14 +175,14 @@ func whatClientsSaw(r *switchover.Report) (s string) {
 	if c.Moved < c.Connections {
 		s += " The rest had not reached a broker yet, so they did not have to move."
 	}
-	if c.Unread > 0 {
+	if c.UnreadResponses > 0 {
 		s += fmt.Sprintf(" Clients did not read %s, so a producer that is not idempotent may write those records twice.",
-			plural.Of(c.Unread, "answer"))
+			plural.Of(c.UnreadResponses, "answer"))
 	}
 	return s
 }
 
-func writerPastFront(w switchover.Writer) string {
+func writerPastFront(w switchover.DirectWrites) string {
 	s := fmt.Sprintf("Topic %s grew by %s (%.1f a second) past the front", w.Topic, plural.Of(w.Offsets, "offset"), w.Rate)
 	if len(w.Producers) > 0 {
 		s += fmt.Sprintf(", from the producer ids %v", w.Producers)

@@ -83,12 +83,12 @@ func TestSwitchCheck(t *testing.T) {
 func TestSwitchReport(t *testing.T) {
 	fenced := attemptIn("FENCED", switchover.Running, "")
 	done := attemptIn("FREE", switchover.Switched, "")
-	fenced.Doing = "stop"
+	fenced.CurrentStep = "stop"
 	done.Back = true
 	done.PauseMillis = 1200
-	done.Watch = "The ends are watched"
+	done.Monitoring = "The ends are watched"
 	done.Steps = []switchover.Step{{Name: "fence", Millis: 200}, {Name: "stop", Millis: 1000}}
-	done.Clients = &switchover.Clients{Connections: 9, Moved: 8, LongestWaitMillis: 1100}
+	done.Clients = &switchover.ClientStats{Connections: 9, Moved: 8, LongestWaitMillis: 1100}
 	r := runSwitch(t, "--back --max-pause 2s", false, fenced, nil, nil, fenced, done)
 	require.Zero(t, r.code)
 	require.Contains(t, r.requests[0], `POST /v1/switch {"mirror":"dc1","back":true,"max_pause_ms":2000,`)
@@ -109,7 +109,7 @@ func TestSwitchOutcomes(t *testing.T) {
 	done := attemptIn("POINTED", switchover.Switched, "")
 	later, writer := done, attemptIn("FREE", switchover.GivenUp, "somebody writes")
 	later.Attempt++
-	writer.Writers = []switchover.Writer{{Topic: "orders", Offsets: 3, Rate: 30}}
+	writer.Writers = []switchover.DirectWrites{{Topic: "orders", Offsets: 3, Rate: 30}}
 	for _, c := range []struct {
 		flags   string
 		answers []any

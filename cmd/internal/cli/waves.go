@@ -18,7 +18,7 @@ import (
 
 func wavesCommand() *cobra.Command {
 	var to target
-	var watch switchover.Watch
+	var watch switchover.WatchRequest
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "waves",

@@ -92,7 +92,7 @@ func sayLifted(a *answer, c keeper.LiftedCluster) {
 		a.say("Protection returns by itself when %s has caught up.", c.Other)
 	}
 	if !c.OtherAnswers {
-		a.entry(markWarning, keeper.MayHaveFailedOver(sites.Way{From: c.Name, To: c.Other})+
+		a.entry(markWarning, keeper.MayHaveFailedOver(sites.Direction{From: c.Name, To: c.Other})+
 			" In that case, take this site out of the clients' address")
 	}
 }

@@ -88,7 +88,7 @@ func (s *Service) caseOf(mirror string, all needs.Seen, now time.Time) needs.Cas
 		Now: now, Mirror: mirror, To: s.o.Side, Silent: s.o.View.SilentAt(),
 		Offers: s.offers[mirror], Copied: func(topic string) bool {
 			for _, m := range mirrors {
-				if m.Whole(topic) {
+				if m.TopicOfAnyWave(topic) {
 					return true
 				}
 			}

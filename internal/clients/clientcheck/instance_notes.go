@@ -73,7 +73,7 @@ func (w *sharer) share(ctx context.Context, now time.Time) error {
 	}
 	taken := w.inherit(now)
 	note := neednote.Note(w.o.ID, needs.Merge(w.o.Table.Seen(now)).Storable(w.seen(now)), proof, now)
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	if err := w.o.Writer.PutNotes(ctx, note); err != nil {
 		return err

@@ -30,7 +30,7 @@ type Client struct {
 	http  *http.Client
 
 	cluster, wave string // see About
-	way           *sites.Way
+	way           *sites.Direction
 }
 
 // NewClient makes a client for a base URL (http://host:port, or host:port).

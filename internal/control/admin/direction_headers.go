@@ -18,7 +18,7 @@ const (
 )
 
 // SayWay sets those headers.
-func SayWay(w http.ResponseWriter, way sites.Way) {
+func SayWay(w http.ResponseWriter, way sites.Direction) {
 	w.Header().Set(sourceHeader, way.From)
 	w.Header().Set(destinationHeader, way.To)
 	if way.Whole != "" {
@@ -28,7 +28,7 @@ func SayWay(w http.ResponseWriter, way sites.Way) {
 
 // About makes the client ask about the half whose destination is a cluster, or else about the one that copies a wave. Either may
 // be "". It stores in way the names of the clusters that the last answer spoke of.
-func (c *Client) About(cluster, wave string, way *sites.Way) {
+func (c *Client) About(cluster, wave string, way *sites.Direction) {
 	c.cluster = cluster
 	c.wave = wave
 	c.way = way
@@ -62,7 +62,7 @@ func (c *Client) send(req *http.Request) (*http.Response, error) {
 	}
 	resp, err := c.http.Do(req)
 	if err == nil && c.way != nil && resp.Header.Get(destinationHeader) != "" {
-		*c.way = sites.Way{
+		*c.way = sites.Direction{
 			From:  resp.Header.Get(sourceHeader),
 			To:    resp.Header.Get(destinationHeader),
 			Whole: resp.Header.Get(mirrorHeader),

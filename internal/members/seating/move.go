@@ -106,7 +106,7 @@ func (m *Move) Look(ctx context.Context) (*Look, error) {
 }
 
 func persist(ctx context.Context, try func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	return ask.Persist(ctx, func() error { return try(ctx) })
 }

@@ -28,7 +28,7 @@ type Overview struct {
 	Events      []Event               `json:"events"` // newest first
 	Instances   []control.Instance    `json:"instances"`
 	Clusters    *switchover.Sites     `json:"clusters,omitempty"` // only at two sites
-	Way         sites.Way             `json:"way,omitzero"`       // only with a read_only cluster, from which the copy always runs
+	Way         sites.Direction       `json:"way,omitzero"`       // only with a read_only cluster, from which the copy always runs
 	// Verbs holds, by mirror, those of pause, resume, stop and start that would be accepted and get somewhere.
 	Verbs map[string][]control.Verb `json:"verbs"`
 	Waves []Wave                    `json:"waves,omitempty"` // absent unless a mirror has some
@@ -52,7 +52,7 @@ func (m *Monitor) Overview() *Overview {
 	}
 	for _, x := range o.Verdict.Mirrors {
 		of := m
-		if s := o.Clusters; s != nil && len(s.Apart) > 0 && s.On(x.Name) != m.o.Way().From {
+		if s := o.Clusters; s != nil && len(s.WavesElsewhere) > 0 && s.ClusterOf(x.Name) != m.o.Way().From {
 			of = m.pair.Other
 		}
 		withdraw(o.Switches, &x, o.Verdict.Troubles)
@@ -63,7 +63,7 @@ func (m *Monitor) Overview() *Overview {
 		}
 	}
 	o.withdrawBeforeFailback()
-	if m.o.Way() != (sites.Way{}) {
+	if m.o.Way() != (sites.Direction{}) {
 		m.name(o)
 	}
 	m.addWaves(o)
@@ -105,7 +105,7 @@ func (m *Monitor) name(o *Overview) {
 	}
 }
 
-func worded(events []Event, way sites.Way) []Event {
+func worded(events []Event, way sites.Direction) []Event {
 	for i := range events {
 		events[i].Text = way.Wording().Text(events[i].Text)
 	}
@@ -161,7 +161,7 @@ func withdraw(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.T
 
 // forget replaces a check that is out of date.
 func forget(c *switchover.Check) {
-	c.Waits = switchover.Waits{}
+	c.Waits = switchover.WaitEstimate{}
 	c.Ready = false
 	c.Gates = []switchover.Gate{}
 	c.PauseMillis = 0

@@ -141,7 +141,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		}
 		c := by[mirror]
 		e := verdict.Entry{Partition: p, Held: view.WritesBlocked(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
-		e.Kept = e.Held && view.Role(p).Kept()
+		e.Kept = e.Held && view.Role(p).AwaitsFailback()
 		e.Restarts = e.Held && view.Role(p).Restarts()
 		if verdict.Measured(p) && p.Topic != topic {
 			topic = p.Topic

@@ -104,7 +104,7 @@ func (c *collector) collect(ch chan<- prometheus.Metric, r *verdict.Result) {
 	if c.m.pair != nil {
 		both := c.m.pair.Sites()
 		for _, site := range both.Clusters {
-			gauge(c.inUse, one[site.Name == both.InUse || both.Disputed || len(both.Apart) > 0], site.Name)
+			gauge(c.inUse, one[site.Name == both.InUse || both.Disputed || len(both.WavesElsewhere) > 0], site.Name)
 			gauge(c.readable, one[site.Readable], site.Name)
 		}
 	}

@@ -47,7 +47,7 @@ type Options struct {
 	Refusals    func() []waves.Refusal                // of this instance's fronts; must not block
 	Clients     func(mirror string) []verdict.Trouble // what stands between its clients and this cluster; must not block
 	Unknowns    func(mirror string) []string          // what could stop its clients at this cluster; must not block
-	Way         func() sites.Way                      // empty unless the clusters have names
+	Way         func() sites.Direction                // empty unless the clusters have names
 	First       bool                                  // the ledger is that of the first of two sites
 	Swapped     bool                                  // a listener swaps logins at its cluster
 	Logger      *slog.Logger
@@ -125,7 +125,7 @@ func (m *Monitor) Verdict() *verdict.Result {
 		return res
 	}
 	res := m.look().Result
-	if way := m.o.Way(); way != (sites.Way{}) {
+	if way := m.o.Way(); way != (sites.Direction{}) {
 		res.Word(way.Wording())
 	}
 	res.Qualify(m.unknowns)

@@ -149,10 +149,10 @@ func (m *Monitor) Tables() *Tables {
 	if m.pair == nil {
 		return t
 	}
-	if s := m.pair.Sites(); len(s.Apart) > 0 && s.InUse == m.o.Way().From {
+	if s := m.pair.Sites(); len(s.WavesElsewhere) > 0 && s.InUse == m.o.Way().From {
 		other := m.pair.Other.ownTables()
-		t.Partitions = Both(s.Apart, t.Partitions, other.Partitions, func(p PartitionRow) string { return p.Mirror })
-		t.Groups = Both(s.Apart, t.Groups, other.Groups, func(g GroupRow) string { return g.Mirror })
+		t.Partitions = Both(s.WavesElsewhere, t.Partitions, other.Partitions, func(p PartitionRow) string { return p.Mirror })
+		t.Groups = Both(s.WavesElsewhere, t.Groups, other.Groups, func(g GroupRow) string { return g.Mirror })
 		t.AgeSeconds = max(t.AgeSeconds, other.AgeSeconds)
 		slices.SortStableFunc(t.Partitions, func(a, b PartitionRow) int { return strings.Compare(a.Topic, b.Topic) })
 	}

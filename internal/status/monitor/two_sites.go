@@ -26,7 +26,7 @@ type Pair struct {
 	// ZeroLoss describes the protection of the other half's clients, or returns nil. It must not block.
 	ZeroLoss func() (*verdict.ZeroLoss, []verdict.Trouble)
 
-	way func() sites.Way // the monitor's
+	way func() sites.Direction // the monitor's
 }
 
 // Join must be called before the monitor is used.
@@ -47,12 +47,12 @@ func (p *Pair) own(s switchover.Sites) switchover.Site {
 func (p *Pair) verdict(m *Monitor) *verdict.Result {
 	s := p.Sites()
 	res := p.amend(m, s)
-	if len(s.Apart) == 0 {
+	if len(s.WavesElsewhere) == 0 {
 		return res
 	}
 	res.Join(p.Other.pair.amend(p.Other, s))
 	for i, c := range s.Clusters {
-		if c.Emptied && c.Name == s.InUse {
+		if c.LedgerReplaced && c.Name == s.InUse {
 			res.Emptied(c.Name, s.Clusters[1-i].Name)
 		}
 	}
@@ -70,13 +70,15 @@ func (p *Pair) hasTopics(mirror string) (has bool) {
 }
 
 // follows reports whether the other half's cluster has clients.
-func (p *Pair) follows(s switchover.Sites) bool { return s.InUse == p.way().From || len(s.Apart) > 0 }
+func (p *Pair) follows(s switchover.Sites) bool {
+	return s.InUse == p.way().From || len(s.WavesElsewhere) > 0
+}
 
 // look leaves out the waves whose topics the other half copies.
 func (p *Pair) look(m *Monitor, s switchover.Sites) *look {
 	l := m.look()
-	if len(s.Apart) > 0 {
-		l.Only(func(mirror string) bool { return s.On(mirror) == p.way().From })
+	if len(s.WavesElsewhere) > 0 {
+		l.Only(func(mirror string) bool { return s.ClusterOf(mirror) == p.way().From })
 	}
 	return l
 }
@@ -85,10 +87,10 @@ func (p *Pair) look(m *Monitor, s switchover.Sites) *look {
 func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 	own := p.own(s)
 	other := p.Other.pair.own(s)
-	m.opened.CompareAndSwap(false, other.Claimed.After(m.born))
+	m.opened.CompareAndSwap(false, other.ForcedInUseAt.After(m.born))
 	l := p.look(m, s)
 	res := l.Result
-	all := p.follows(s) && len(s.Apart) == 0 // The other cluster has the clients of all waves.
+	all := p.follows(s) && len(s.WavesElsewhere) == 0 // The other cluster has the clients of all waves.
 	// A switch with --lost has taken the clients from this half's cluster. Either this cluster's ledger knows that and waits for a
 	// failback (Unfenced), or the other cluster's ledger says that it got them all in that way.
 	failedOver := own.Unfenced || (all && other.FailedOver)
@@ -96,7 +98,7 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 		From:         other.Name,
 		To:           own.Name,
 		Follows:      p.follows(s),
-		Apart:        len(s.Apart) > 0,
+		Apart:        len(s.WavesElsewhere) > 0,
 		Disputed:     s.Disputed,
 		Migration:    p.Migration,
 		Moved:        all && m.o.First,
@@ -104,7 +106,7 @@ func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
 		Read:         l.current(),
 		Unfenced:     own.Unfenced,
 		FromReadable: other.Readable,
-		FromEmptied:  other.Emptied,
+		FromEmptied:  other.LedgerReplaced,
 		FromSilent:   p.Other.silent(l.now),
 		Troubles:     p.disagreements(s),
 	}
@@ -135,8 +137,8 @@ func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
 	if s.Disputed {
 		var claims []string
 		for _, c := range s.Clusters {
-			if !c.Claimed.IsZero() {
-				claims = append(claims, c.Name+" at "+c.Claimed.UTC().Format(time.RFC3339))
+			if !c.ForcedInUseAt.IsZero() {
+				claims = append(claims, c.Name+" at "+c.ForcedInUseAt.UTC().Format(time.RFC3339))
 			}
 		}
 		t := verdict.Trouble{
@@ -183,7 +185,7 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.way().To + ".",
 		})
 	}
-	if p.Other.pair.own(s).Emptied && p.follows(s) {
+	if p.Other.pair.own(s).LedgerReplaced && p.follows(s) {
 		t := verdict.Trouble{
 			Kind: verdict.KindFront, Blocks: true, Title: "cluster " + p.way().From + " has come back without its ledger",
 			Cause:   "it may have lost its topics too, so the fronts show it to no client",
@@ -215,7 +217,7 @@ func (p *Pair) shutFrontNeedsAdvice(s switchover.Sites) bool {
 	case s.Disputed:
 		// Each cluster was put in use without the other's knowledge. Only an operator's choice helps, which another trouble asks for.
 		return false
-	case p.own(s).Emptied && s.InUse == p.way().To:
+	case p.own(s).LedgerReplaced && s.InUse == p.way().To:
 		// This half's cluster is in use, but has come back without its ledger. It may be empty, so no advice may send clients there.
 		return false
 	}
@@ -228,7 +230,7 @@ func toOpen(s switchover.Sites) (string, problem.Command) {
 	switch {
 	case s.Shut == string(sites.Unreadable):
 		return "See which releases the instances run.", problem.Run("instances")
-	case !used.Readable, s.Shut == string(sites.Unlisted):
+	case !used.Readable, s.Shut == string(sites.Unregistered):
 		return "It opens when this instance can use the cluster with the clients. Test connections and rights.", problem.Run("check")
 	}
 	return "Mend the link to the other site. If you know that the clients belong on " +
@@ -284,9 +286,9 @@ func (p *Pair) events(own []Event) []Event {
 func (p *Pair) stand(o *Overview) {
 	s := p.Sites()
 	o.Clusters = &s
-	if len(s.Apart) > 0 {
+	if len(s.WavesElsewhere) > 0 {
 		o.Switches = slices.DeleteFunc(append(o.Switches, p.Other.o.Checks()...), func(c switchover.Check) bool {
-			return s.On(c.Mirror) != c.From
+			return s.ClusterOf(c.Mirror) != c.From
 		})
 	}
 }

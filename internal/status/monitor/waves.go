@@ -85,7 +85,7 @@ func (m *Monitor) addWaves(o *Overview) {
 		})...)
 		switch s := o.Clusters; {
 		case s != nil && !s.Disputed:
-			w.place([2]string{s.Clusters[0].Name, s.Clusters[1].Name}, s.On(d.Name) == s.Clusters[1].Name)
+			w.place([2]string{s.Clusters[0].Name, s.Clusters[1].Name}, s.ClusterOf(d.Name) == s.Clusters[1].Name)
 		case s == nil && !unread:
 			w.place([2]string{cmp.Or(m.o.Way().From, "source"), cmp.Or(m.o.Way().To, "destination")}, m.o.View.ClientLocation(m.standsFor(d)).OnThisCluster)
 		}

@@ -79,7 +79,7 @@ func (s *switchLeader) awaitAcks(ctx context.Context, mirror string, st ledger.S
 			err = fmt.Errorf("%s; %s", holdup, slowWritesRemedy)
 		default:
 			err = fmt.Errorf("instance %s could not hold its clients back: it is cut off, or a broker has not answered its clients",
-				switchover.Some(silent))
+				switchover.FirstFew(silent))
 		}
 		return err == nil
 	})
@@ -88,7 +88,7 @@ func (s *switchLeader) awaitAcks(ctx context.Context, mirror string, st ledger.S
 
 func noResponseError(silent []string) error {
 	return problem.Errorf("instance %s did not answer: upgrade it if it runs an earlier release, or run %s if it is gone for good",
-		switchover.Some(silent), problem.Run("forget", silent[0]))
+		switchover.FirstFew(silent), problem.Run("forget", silent[0]))
 }
 
 // When a site is lost, its fronts are lost too. So a switch from a lost source continues without the fronts that don't respond. This gives
@@ -122,7 +122,7 @@ func silentWarning(ids []string) string {
 			" did not answer. If it still runs, its clients go on writing to the source until it can read the decision: " +
 			"end it, or take it out of the clients' address"
 	}
-	return "the instances " + switchover.Some(ids) +
+	return "the instances " + switchover.FirstFew(ids) +
 		" did not answer. If they still run, their clients go on writing to the source until they can read the decision: " +
 		"end them, or take them out of the clients' address"
 }
@@ -143,8 +143,8 @@ func (s *switchLeader) plannedInstancesGate(mirror string) switchover.Gate {
 			alive = true
 		}
 	}
-	if !g.Firm && alive && !near {
-		return switchover.Never(g.Name, "no instance runs at site "+to+", so nothing is copied there", "start one")
+	if !g.Unforceable && alive && !near {
+		return switchover.RefuseEvenForced(g.Name, "no instance runs at site "+to+", so nothing is copied there", "start one")
 	}
 	return g
 }
@@ -162,18 +162,18 @@ func (s *switchLeader) instancesGate(mirror string, lost bool) switchover.Gate {
 	}
 	switch ids := slices.Sorted(maps.Keys(silent)); {
 	case len(ids) > 0 && lost:
-		return switchover.Warn(name, "instance "+switchover.Some(ids)+" is silent, and may go on passing writes to the source",
+		return switchover.Warn(name, "instance "+switchover.FirstFew(ids)+" is silent, and may go on passing writes to the source",
 			"end it, or take it out of the clients' address")
 	case len(ids) > 0:
-		return switchover.Never(name, "instance "+switchover.Some(ids)+" is silent, and may still pass writes on",
+		return switchover.RefuseEvenForced(name, "instance "+switchover.FirstFew(ids)+" is silent, and may still pass writes on",
 			problem.Say("start it again, or make sure that it has ended and run %s", problem.Run("forget", ids[0])))
 	case lost:
 	case !ledger.AllSupportMoves(s.View.Instances(), time.Now()):
-		return switchover.Never(name, "an instance runs a release that can't switch",
+		return switchover.RefuseEvenForced(name, "an instance runs a release that can't switch",
 			problem.Say("upgrade it; %s shows the releases", problem.Run("instances")))
 	case slowWritesWarning(all, s.State(mirror)) != "":
-		g := switchover.Object(name, slowWritesWarning(all, s.State(mirror)), slowWritesRemedy)
-		g.Passing = true
+		g := switchover.Refuse(name, slowWritesWarning(all, s.State(mirror)), slowWritesRemedy)
+		g.Transient = true
 		return g
 	case len(builds) > 1:
 		return switchover.Warn(name,

@@ -30,7 +30,7 @@ func TestAThrottledClientOfAnotherInstanceIsNamed(t *testing.T) {
 		r.eventually("the check says no", func() bool { return !r.owner.checked().Ready })
 		c := r.owner.checked()
 		require.Equal(t, "Ready to switch: no, because "+throttledClient, c.Verdict)
-		require.True(t, c.Passing(false), "a switch waits for its end")
+		require.True(t, c.RefusedTransiently(false), "a switch waits for its end")
 
 		r.other.holdUp("")
 		r.eventually("the check says yes", func() bool { return r.owner.checked().Ready })

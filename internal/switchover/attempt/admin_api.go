@@ -49,7 +49,7 @@ func (s *Service) Begin(ctx context.Context, req switchover.Request) (*switchove
 }
 
 // Cancel gives up a running switch, unless the switch has already moved the clients or been given up.
-func (s *Service) Cancel(ctx context.Context, c switchover.Cancel) (*switchover.Report, error) {
+func (s *Service) Cancel(ctx context.Context, c switchover.CancelRequest) (*switchover.Report, error) {
 	l, mirror, err := s.reportingLeader(c.Mirror, c.To)
 	if err != nil {
 		return nil, err

@@ -55,7 +55,7 @@ type attempt struct {
 	silent      []string             // the instances whose fronts have not responded to a switch with --lost
 	siblings    *siblingWaves        // nil unless the mirror's source has other mirrors
 	waveReports []*switchover.Report // waveReports has the reports of the other waves that a switch with --lost moves too.
-	// stayedNote is the ledger note that says that a switch with --lost has moved no client. [otherSite.arm] sets it.
+	// idleLostSwitchNote is the ledger note that says that a switch with --lost has moved no client. [otherSite.arm] sets it.
 	stayedNote *ledger.Note
 	// unmovedTxnIDs are the transactional ids that only the clients of other mirrors and waves use. This switch doesn't move those ids.
 	unmovedTxnIDs map[string]bool
@@ -79,7 +79,7 @@ func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report
 		return nil, err
 	case r.Lost && r.To != s.Cluster:
 		// The only ledger is on the lost cluster, so the switch can't be stored in any ledger.
-		return s.fronts.OpenUnread(ctx, r.Move)
+		return s.fronts.OpenWithoutLedger(ctx, r.Move)
 	case !r.Lost:
 		if err := s.warmUp(ctx, r, m); err != nil {
 			return nil, switchover.Unavailable(err)
@@ -102,14 +102,14 @@ func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report
 		a.from, a.to = a.to, a.from
 	}
 	a.report = switchover.Report{
-		Mirror:  r.Mirror,
-		Attempt: p.st.Attempt,
-		State:   p.st.State(),
-		Back:    p.check.Back,
-		Way:     s.Way(),
-		By:      r.By,
-		At:      time.Now().UTC(),
-		Check:   p.check,
+		Mirror:    r.Mirror,
+		Attempt:   p.st.Attempt,
+		State:     p.st.State(),
+		Back:      p.check.Back,
+		Direction: s.Way(),
+		By:        r.By,
+		At:        time.Now().UTC(),
+		Check:     p.check,
 	}
 
 	if g := switchover.Obstacle(p.check.Gates, r.Force); g != nil {
@@ -133,10 +133,10 @@ func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report
 
 	// If the attempt is still in its first state after LimitMillis, any instance gives it up (W12).
 	a.st.By = r.By
-	a.st.LimitMillis = switchover.ArmLimit.Milliseconds()
+	a.st.LimitMillis = switchover.ArmTimeout.Milliseconds()
 	if !r.Lost {
 		a.prefetched = a.prefetchProducers(ctx)
-		a.st.LimitMillis = (switchover.ArmLimit + r.MaxPause).Milliseconds()
+		a.st.LimitMillis = (switchover.ArmTimeout + r.MaxPause).Milliseconds()
 	}
 	if err := a.other.arm(ctx, a, p); err != nil {
 		return nil, switchover.Unavailable(err)
@@ -177,8 +177,8 @@ func (s *switchLeader) warmUp(ctx context.Context, r request, m *switchover.Mirr
 			clients = append(clients, m.Source, m.Destination)
 		}
 	}
-	if m.RenewProofs != nil && s.bringsClients(r) && !r.Force {
-		err = m.RenewProofs(ctx)
+	if m.RetestLogins != nil && s.bringsClients(r) && !r.Force {
+		err = m.RetestLogins(ctx)
 	}
 	ask.Connect(ctx, clients...)
 	if err == nil && s.bringsClients(r) {
@@ -197,7 +197,7 @@ func (s *switchLeader) abandon(ctx context.Context, mirror string, attempt int64
 		switch {
 		case st.Attempt != attempt || st.Settled():
 			return nil // A later attempt has begun, or this attempt has moved the clients or been given up.
-		case st.Leader != "" && !s.Foreign(st):
+		case st.Leader != "" && !s.IsForeign(st):
 			return nil // A copy of the other site's later state has replaced the attempt.
 		case st.Leader != "":
 			return errors.New("the Lockstep in front of the source decides this switch: cancel it there")
@@ -325,7 +325,7 @@ func (a *attempt) runSteps(ctx context.Context) (err error) {
 
 // arm waits until every instance has put the state ARMED into effect.
 func (a *attempt) arm(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 	defer cancel()
 	err = a.announceGroups(ctx)
 	if err == nil {
@@ -336,7 +336,7 @@ func (a *attempt) arm(ctx context.Context) (err error) {
 
 // prepare makes the cluster that the clients move to store its failover commands in advance, and find the idle topics.
 func (a *attempt) prepare(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 	defer cancel()
 	return a.to.prepare(ctx, a)
 }
@@ -470,7 +470,7 @@ func (a *attempt) propagateState(ctx context.Context) (all trackedWrites, _ erro
 
 // runStep runs f as the step called name. If f succeeds, runStep adds the step's duration to the report.
 func (p *attemptProgress) runStep(ctx context.Context, name string, f func(context.Context) error) error {
-	p.updateReport(func(r *switchover.Report) { r.Doing = name })
+	p.updateReport(func(r *switchover.Report) { r.CurrentStep = name })
 	began := time.Now()
 	if err := f(ctx); err != nil {
 		return err

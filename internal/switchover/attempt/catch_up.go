@@ -36,9 +36,9 @@ type failoverResult struct {
 	Data   string   `json:"data,omitempty"`
 	// Facts is the text of Data without the assurance that nothing is missing. A second Lockstep of an earlier release doesn't send this
 	// field.
-	Facts    string              `json:"facts,omitempty"`
-	Writers  []switchover.Writer `json:"writers,omitempty"`
-	Warnings []string            `json:"warnings,omitempty"`
+	Facts    string                    `json:"facts,omitempty"`
+	Writers  []switchover.DirectWrites `json:"writers,omitempty"`
+	Warnings []string                  `json:"warnings,omitempty"`
 	// Commands are the commands that the texts above mention. A second Lockstep of an earlier release doesn't send this field.
 	Commands problem.Commands `json:"commands,omitempty"`
 	// Instance is the id of the instance that has the [switchFailover] in memory. No other instance can conclude that failover. A second
@@ -74,8 +74,8 @@ type switchFailover struct {
 
 	// catchUpNote is the ledger note that lets the mirroring instances act on the failover commands that were stored in advance. It is nil
 	// if there are no such commands.
-	catchUpNote  *completenote.Drained
-	ownerReports completenote.Answers
+	catchUpNote  *completenote.SourceEnds
+	ownerReports completenote.Reports
 	// complete holds the partitions that fail over after the clients have moved, as those partitions were before the move.
 	complete []*ledger.Partition
 	// idle holds the topics that had caught up before the clients had to wait. These topics also fail over after the clients have moved,
@@ -156,7 +156,7 @@ func (a *failoverResult) failUnlessForced(force bool, cause problem.Text) error 
 // mirrors from this cluster.
 func (a *switchFailover) setFinalEnds(ctx context.Context, e ends.Cluster) error {
 	maps.DeleteFunc(a.idle, func(name string, _ *idleTopic) bool {
-		return !ends.Alike(a.endsReader.preFence.ends.Topics, e.Topics, name)
+		return !ends.SameTopic(a.endsReader.preFence.ends.Topics, e.Topics, name)
 	})
 	a.finalEnds = a.withoutIdle(e)
 	echoes, err := a.findMirroredBack(ctx, e.Topics)
@@ -211,7 +211,7 @@ func (a *switchFailover) awaitFinalEnds(ctx context.Context) error {
 		case len(unreplicated) == 0:
 			return nil // The high watermarks have reached the log ends of the earlier reading, so the mirror can fetch all records.
 		case !backoff.Sleep(ctx, minEndsWatch):
-			return fmt.Errorf("the replicas of %s have not copied their leader's last records", switchover.Some(unreplicated))
+			return fmt.Errorf("the replicas of %s have not copied their leader's last records", switchover.FirstFew(unreplicated))
 		}
 	}
 }
@@ -246,7 +246,7 @@ func (a *switchFailover) bypassError(ctx context.Context, grown map[partkey.Key]
 		topics = append(topics, w.Topic)
 	}
 	return fmt.Errorf("somebody writes to %s past the front: "+
-		"give that producer the front's address, or leave its records behind with --force", switchover.Some(topics))
+		"give that producer the front's address, or leave its records behind with --force", switchover.FirstFew(topics))
 }
 
 // catchUp stores the failover commands, and waits until the mirror has copied each partition up to the source's log end.
@@ -445,14 +445,14 @@ func (a *switchFailover) checkGroups(ctx context.Context) error {
 	}
 	if len(apart) > 0 {
 		a.Warnings = append(a.Warnings,
-			"the offsets of group "+switchover.Some(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
+			"the offsets of group "+switchover.FirstFew(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
 	}
 
 	// A group whose last offsets were not copied would read some records a second time on the destination.
 	switch {
 	case len(behind) > 0:
 		return a.failUnlessForced(a.force, problem.Say("the last offsets of group %s were not carried over, as %s shows",
-			switchover.Some(slices.Sorted(maps.Keys(behind))), problem.Run("describe --groups")))
+			switchover.FirstFew(slices.Sorted(maps.Keys(behind))), problem.Run("describe --groups")))
 	case !a.st.Lost && (!a.groups.Asked || a.groups.Unlisted > 0):
 		return a.failUnlessForced(a.force, problem.Say("the last offsets of some groups are not known"))
 	}
@@ -477,7 +477,7 @@ func skipWarning(mirror, cluster string, skips map[string]int64) problem.Text {
 		rewind = rewind.With("--cluster", cluster)
 	}
 	return problem.Say("group %s %s, because clients had committed further on this side; until its consumers have joined, %s sets it back",
-		switchover.Some(names), groupreport.WouldSkip(records), rewind)
+		switchover.FirstFew(names), groupreport.WouldSkip(records), rewind)
 }
 
 // failedOverOrComplete returns the partitions that will accept the clients' writes.

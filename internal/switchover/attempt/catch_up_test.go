@@ -34,7 +34,7 @@ func TestW34ANoteWithoutItsCheckpointProvesNothing(t *testing.T) {
 	}
 	a := &switchFailover{
 		finalEnds:    ends.Cluster{Of: map[partkey.Key]*ends.End{keyOf(p): {Log: 7}}},
-		ownerReports: completenote.Answers{{Homes: []int32{p.LedgerPartition}}},
+		ownerReports: completenote.Reports{{LedgerPartitions: []int32{p.LedgerPartition}}},
 	}
 	a.st.Seq = 2
 	require.False(t, a.isComplete(p))

@@ -48,7 +48,7 @@ func (s *switchLeader) check(ctx context.Context, r request) (*switchover.Check,
 		return nil, err
 	}
 	m = new(*m)
-	m.Regular = r.periodic
+	m.Periodic = r.periodic
 	p := s.makePlan(ctx, r, m)
 	rejectLongPause(p.check)
 	s.storeSkippingGroups(ctx, p)
@@ -81,21 +81,21 @@ func (s *switchLeader) makePlan(ctx context.Context, r request, m *switchover.Mi
 	gates := []switchover.Gate{s.stateGate(r)}
 	if left := s.WavesLeft(r.Move); r.allClients && len(left) > 0 {
 		cause, remedy := s.Remain(left)
-		gates[0] = switchover.Never("waves", cause,
+		gates[0] = switchover.RefuseEvenForced("waves", cause,
 			problem.Say("%s; %s moves only the clients of no wave", remedy, s.Towards(r.Mirror, r.To)))
 	}
 	switch {
 	case gates[0].Level == switchover.No:
 	case r.Lost:
-		brief, cancel := context.WithTimeout(ctx, switchover.LostAnswers)
+		brief, cancel := context.WithTimeout(ctx, switchover.LostSourceWait)
 		_, silent := clusterID(brief, m.Source)
 		cancel()
 		gates = append(gates, s.frontGate(r, p.st), s.instancesGate(r.Mirror, true), p.other.lostGate(p, silent == nil))
 		if m.Unknowns != nil {
-			gates = append(gates, switchover.Unproven(m.Unknowns())...)
+			gates = append(gates, switchover.UnknownClientGates(m.Unknowns())...)
 		}
 		if m.Gains != nil {
-			gates = append(gates, switchover.Gained(m.Gains())...)
+			gates = append(gates, switchover.GainedRightsGates(m.Gains())...)
 		}
 	default:
 		// These gates take seconds, and an instance may start or end meanwhile. So the instances are checked afterwards.
@@ -125,7 +125,7 @@ func (s *switchLeader) runClusterGates(ctx context.Context, r request, p *switch
 
 // summariseGates combines the gates' results into the result of the whole check. m may be nil if a gate refuses the switch.
 func (s *switchLeader) summariseGates(r request, m *switchover.Mirror, st ledger.Switch, gates []switchover.Gate) *switchover.Check {
-	c := &switchover.Check{Mirror: r.Mirror, State: st.State(), Back: r.To != s.Cluster, Way: s.Way(), At: time.Now().UTC(), Gates: gates}
+	c := &switchover.Check{Mirror: r.Mirror, State: st.State(), Back: r.To != s.Cluster, Direction: s.Way(), At: time.Now().UTC(), Gates: gates}
 	for i := range gates {
 		// Refuse the switch if copying the backlog at its measured rate takes longer than --max-pause. The other parts of the estimated
 		// pause are rounded up, so they can't prove that the pause would be too long.
@@ -142,10 +142,10 @@ func (s *switchLeader) summariseGates(r request, m *switchover.Mirror, st ledger
 		return c
 	}
 	e := s.estimate(m, gates)
-	c.Verdict = switchover.Yes(s.clusterPhrase(r.To), gates) + " " + e.String()
+	c.Verdict = switchover.ReadySentence(s.clusterPhrase(r.To), gates) + " " + e.String()
 	c.Ready = true
 	c.PauseMillis = e.pause.Milliseconds()
-	c.Waits = e.Waits
+	c.Waits = e.WaitEstimate
 	if e.pause > r.MaxPause && !r.Lost {
 		c.Gates = append(c.Gates,
 			switchover.Warn(pauseGate, fmt.Sprintf("the %s, and a switch is given up after %v (--max-pause)", e.pauseText(), r.MaxPause),
@@ -172,7 +172,7 @@ func rejectLongPause(c *switchover.Check) {
 			g.Level = switchover.No
 			c.Ready = false
 			c.PauseMillis = 0
-			c.Waits = switchover.Waits{}
+			c.Waits = switchover.WaitEstimate{}
 			c.Verdict = "Ready to switch: no, because " + g.Text
 		}
 	}
@@ -199,27 +199,27 @@ func (s *switchLeader) stateGate(r request) switchover.Gate {
 	lost := problem.Run("switch --to", s.Name(r.To), "--lost")
 	switch {
 	case !s.View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of "+s.clusterPhrase(s.Cluster),
+		return switchover.RefuseEvenForced(name, "this instance can't read the ledger of "+s.clusterPhrase(s.Cluster),
 			problem.Say("look at %s", problem.Run("status")))
 	case here.Err != nil || (there.Err != nil && !r.Lost):
 		// A state can't be decoded. A switch from a lost cluster needs only this ledger's state, while a planned switch needs both states.
-		return switchover.Never(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(),
+		return switchover.RefuseEvenForced(name, "the switch's state can't be read: "+cmp.Or(here.Err, there.Err).Error(),
 			problem.Say("run the release that wrote it; %s shows the releases", problem.Run("instances")))
 	case r.Lost && (here.Leader != "" || other.needsLostSwitch(r.Mirror)):
 		return switchover.Gate{Name: name, Level: switchover.OK, Text: s.clusterPhrase(r.To) + " answers"}
 	case !ordered:
-		return switchover.Never(name, "both clusters take writes, because "+string(sites.Disputed),
+		return switchover.RefuseEvenForced(name, "both clusters take writes, because "+string(sites.Disputed),
 			problem.Say("if %s is to keep the clients, run %s", s.Name(r.To), lost))
-	case states.Says(later) == r.To && here.Settled():
-		return switchover.Never(name, "the clients are on "+s.clusterPhrase(r.To)+" already",
+	case states.ClientsPer(later) == r.To && here.Settled():
+		return switchover.RefuseEvenForced(name, "the clients are on "+s.clusterPhrase(r.To)+" already",
 			problem.Say("%s moves them", s.Towards(r.Mirror, r.To.Other())))
 	case !s.frontsLeader().View.Fresh():
-		return switchover.Never(name, "this instance can't read the ledger of "+s.clusterPhrase(r.To.Other()),
+		return switchover.RefuseEvenForced(name, "this instance can't read the ledger of "+s.clusterPhrase(r.To.Other()),
 			problem.Say("if that cluster is lost, run %s", lost))
-	case (!here.Settled() && !s.Foreign(here)) || !there.Settled():
+	case (!here.Settled() && !s.IsForeign(here)) || !there.Settled():
 		// One of the ledgers shows a switch under way. This case excludes a switch that a separate installation leads (Foreign). For such a
 		// switch, other.stateObstacle refuses below, with a message that says where to run the command.
-		return switchover.Never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)),
+		return switchover.RefuseEvenForced(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)),
 			"wait for its end, which its --max-pause bounds")
 	}
 	return *cmp.Or(other.stateObstacle(r.Mirror), &switchover.Gate{
@@ -233,12 +233,12 @@ func (s *switchLeader) frontGate(r request, st ledger.Switch) switchover.Gate {
 	if n := len(s.Fronts(r.Mirror)); n > 0 {
 		return switchover.Gate{Name: "front", Level: switchover.OK, Text: "the front runs on " + plural.Of(n, "instance")}
 	}
-	g := switchover.Object("front", "no listener is a front of this mirror, so no client would move",
+	g := switchover.Refuse("front", "no listener is a front of this mirror, so no client would move",
 		"add a listener with `switch: "+r.Mirror+"`, and give clients its address")
 	if s.Front(r.Mirror) != nil {
-		g = switchover.Object("front", "this instance's front is not registered in the ledger yet",
+		g = switchover.Refuse("front", "this instance's front is not registered in the ledger yet",
 			problem.Say("wait a few seconds; if that lasts, look at %s", problem.Run("status")))
-		g.Passing = true
+		g.Transient = true
 	}
 	if r.Lost || st.Side == epoch.SideDestination {
 		g.Level = switchover.Warning
@@ -256,7 +256,7 @@ func lostSourceGate(remedy problem.Text) switchover.Gate {
 // single broker may respond although the cluster is unusable. clientsMove is true if clients would leave the source.
 func reachableSourceGate(mirror string, clientsMove bool) switchover.Gate {
 	g := switchover.Warn("source", "the source still answers", problem.Say("%s switches without a loss", switchover.Command(mirror)))
-	g.Answers = clientsMove
+	g.LostClusterResponds = clientsMove
 	return g
 }
 
@@ -272,7 +272,7 @@ func (s *switchLeader) planToArm(ctx context.Context, r request) (*switchPlan, e
 		if err != nil {
 			return nil, err
 		}
-		if p := s.makePlan(ctx, r, m); !p.check.Passing(r.Force) || time.Since(began) >= transientGateWait || !pauses.Sleep(ctx) {
+		if p := s.makePlan(ctx, r, m); !p.check.RefusedTransiently(r.Force) || time.Since(began) >= transientGateWait || !pauses.Sleep(ctx) {
 			return p, nil
 		}
 	}

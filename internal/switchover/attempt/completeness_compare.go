@@ -56,7 +56,7 @@ const maxRecheckedEnds = 1000
 // and have caught up. The mirror was still fetching those partitions after the first reading, so it would have copied any record that
 // bypassed the fronts.
 func (a *switchFailover) recheckEnds(ctx context.Context) (ends.Cluster, error) {
-	r := ends.Reading{Client: a.m.Source, Wanted: a.s.Concerns(a.m), Without: a.skipped.has}
+	r := ends.Reader{Client: a.m.Source, Wanted: a.s.MovedTopics(a.m), Without: a.skipped.has}
 	if !a.failsOverLater() {
 		return r.Read(ctx)
 	}
@@ -181,10 +181,10 @@ func (a *switchFailover) afterFailover(was *ledger.Partition) *ledger.Partition 
 // judgeCompleteness combines a reading of the source with the state of the copies, passes both to completeness.Judge, and stores the result
 // in a.found.
 func (a *switchFailover) judgeCompleteness(ctx context.Context, c sourceReading) {
-	e := completeness.Evidence{Listed: c.freshList, Partly: !c.unlisted.exhaustive, Topics: c.topics, Hidden: a.endsReader.countUnlisted(c.all, a.s.View)}
+	e := completeness.Evidence{Listed: c.freshList, MayHideTopics: !c.unlisted.exhaustive, Topics: c.topics, Hidden: a.endsReader.countUnlisted(c.all, a.s.View)}
 	grown := map[partkey.Key]int64{}
 	for i := range e.Topics {
-		if t := &e.Topics[i]; t.Place == completeness.Moves || a.moving[t.Name] != nil {
+		if t := &e.Topics[i]; t.Disposition == completeness.Moves || a.moving[t.Name] != nil {
 			*t = a.topicEvidence(t.Name, c, grown)
 		}
 	}
@@ -207,7 +207,7 @@ func (a *switchFailover) topicEvidence(name string, c sourceReading, grown map[p
 	_, known := a.finalEnds.Topics.Topics[name]
 	t := completeness.Topic{Name: name, New: !known, Partitions: make([]completeness.Partition, len(there.Partitions))}
 	t.Replaced = a.sourceDeleted[name]
-	t.Foretold = slices.Contains(a.warnedRecreated, name)
+	t.Warned = slices.Contains(a.warnedRecreated, name)
 	for _, was := range a.moving[name] {
 		p := a.afterFailover(was)
 		t.Replaced = t.Replaced || !isCopyOf(p.Record, there)
@@ -218,7 +218,7 @@ func (a *switchFailover) topicEvidence(name string, c sourceReading, grown map[p
 	for n := range t.Partitions {
 		k := partkey.Of(name, int32(n))
 		p := &t.Partitions[n]
-		p.Echo = c.mirroredBack[name]
+		p.IsReverseCopy = c.mirroredBack[name]
 		p.Waived = a.skipped.has(k)
 		p.End, p.Read = c.end(k)
 
@@ -235,7 +235,7 @@ func (a *switchFailover) topicEvidence(name string, c sourceReading, grown map[p
 
 // copyOf describes the copy of a partition for completeness.Judge. The partition must be STOPPED, or have caught up with the source.
 func copyOf(view *ledger.View, p *ledger.Partition, oldest completeness.Oldest) completeness.Copy {
-	c := completeness.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Oldest: oldest, Begun: beginnote.Of(view, p.Record) > 0}
+	c := completeness.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Oldest: oldest, SkipsOldest: beginnote.Of(view, p.Record) > 0}
 	left := p.Record.Left
 	if left == nil || !p.Stopped() {
 		return c
@@ -250,7 +250,7 @@ func copyOf(view *ledger.View, p *ledger.Partition, oldest completeness.Oldest) 
 
 // readAfterDecision reads all the source's topics and log ends once more, after the clients have moved.
 func (a *switchFailover) readAfterDecision(ctx context.Context) sourceReading {
-	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 	defer cancel()
 	var offsets map[partkey.Key]int64
 	var reading sync.WaitGroup
@@ -270,7 +270,7 @@ func (a *switchFailover) readAfterDecision(ctx context.Context) sourceReading {
 	a.s.readMoved(ctx, a.m, c.all.Topics, c.topics)
 	var uncopied []string
 	for _, t := range c.topics {
-		if t.Place == completeness.Moves && a.moving[t.Name] == nil {
+		if t.Disposition == completeness.Moves && a.moving[t.Name] == nil {
 			uncopied = append(uncopied, t.Name)
 		}
 	}
@@ -319,7 +319,7 @@ func (a *switchFailover) endsAfterDecision(ctx context.Context) map[partkey.Key]
 				return true
 			})
 		}
-		if len(keys) == 0 || time.Since(began) > switchover.AskLimit || !pauses.Sleep(ctx) {
+		if len(keys) == 0 || time.Since(began) > switchover.RequestTimeout || !pauses.Sleep(ctx) {
 			break
 		}
 		if now, err := ask.All(ctx, a.m.Source); err == nil {

@@ -25,26 +25,26 @@ import (
 // mirrorGates runs a mirror's gates. The topics that this switch will move are checked for missing records only later, in the state FENCED.
 func (s *switchLeader) mirrorGates(ctx context.Context, m *switchover.Mirror) []switchover.Gate {
 	c := m.Clusters
-	c.Others = func(ctx context.Context, all kadm.TopicDetails) completeness.Result {
+	c.CheckOtherTopics = func(ctx context.Context, all kadm.TopicDetails) completeness.Result {
 		topics := s.classifyTopics(m, all)
 		s.readMoved(ctx, m, all, topics)
 		hidden := s.unlistedForCheck(ctx, m, all)
 		topics = append(deferTopics(topics, completeness.Moves), s.classifyUnlisted(m, hidden, all)...)
-		return completeness.Judge(completeness.Evidence{Listed: true, Partly: !hidden.exhaustive, Topics: topics})
+		return completeness.Judge(completeness.Evidence{Listed: true, MayHideTopics: !hidden.exhaustive, Topics: topics})
 	}
 	var comparing sync.WaitGroup
 	defer comparing.Wait()
-	if !m.Regular { // a switch may follow, and its clients must not have to wait for this comparison
+	if !m.Periodic { // a switch may follow, and its clients must not have to wait for this comparison
 		comparing.Go(func() { s.Copier().CompareRetention(ctx, m.Mirror) })
 	}
 	return m.Gates(ctx, c)
 }
 
-// deferTopics changes the class of each topic from place to completeness.Later, so that a different step checks those topics.
-func deferTopics(topics []completeness.Topic, place completeness.Place) []completeness.Topic {
+// deferTopics changes the class of each topic from place to completeness.MovesLater, so that a different step checks those topics.
+func deferTopics(topics []completeness.Topic, place completeness.Disposition) []completeness.Topic {
 	for i := range topics {
-		if topics[i].Place == place {
-			topics[i].Place = completeness.Later
+		if topics[i].Disposition == place {
+			topics[i].Disposition = completeness.MovesLater
 		}
 	}
 	return topics
@@ -53,9 +53,9 @@ func deferTopics(topics []completeness.Topic, place completeness.Place) []comple
 // classifyTopics determines what a switch of the mirror m does with each topic of the source: for example, whether the topic moves now, has
 // moved earlier, or is not mirrored.
 func (s *switchLeader) classifyTopics(m *switchover.Mirror, all kadm.TopicDetails) []completeness.Topic {
-	moves := s.Concerns(m)
+	moves := s.MovedTopics(m)
 	siblings := s.Siblings(m.Mirror)
-	place := func(t kadm.TopicDetail) completeness.Place {
+	place := func(t kadm.TopicDetail) completeness.Disposition {
 		switch {
 		case ledger.IsDrillTopic(t.Topic):
 			return completeness.Unwanted
@@ -67,8 +67,8 @@ func (s *switchLeader) classifyTopics(m *switchover.Mirror, all kadm.TopicDetail
 			return completeness.Unwanted
 		case of == "":
 			return completeness.Unselected
-		case s.Where(of).Side != s.Cluster.Side():
-			return completeness.Later
+		case s.EffectiveState(of).Side != s.Cluster.Side():
+			return completeness.MovesLater
 		}
 		if deletedByClients(deletenote.Of(s.View, t.Topic), t) {
 			return completeness.Unwanted
@@ -77,7 +77,7 @@ func (s *switchLeader) classifyTopics(m *switchover.Mirror, all kadm.TopicDetail
 	}
 	topics := make([]completeness.Topic, 0, len(all))
 	for name, t := range all {
-		topics = append(topics, completeness.Topic{Name: name, Place: place(t)})
+		topics = append(topics, completeness.Topic{Name: name, Disposition: place(t)})
 	}
 	return topics
 }
@@ -109,7 +109,7 @@ func (s *switchLeader) siblingOfTopic(siblings []string, t kadm.TopicDetail) str
 func (s *switchLeader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []completeness.Topic) {
 	var moved []completeness.Topic // the elements share their Partitions slices with the elements of topics
 	for i := range topics {
-		if t := &topics[i]; t.Place == completeness.Moved {
+		if t := &topics[i]; t.Disposition == completeness.Moved {
 			t.Partitions = make([]completeness.Partition, len(all[t.Name].Partitions))
 			moved = append(moved, *t)
 		}
@@ -119,7 +119,7 @@ func (s *switchLeader) readMoved(ctx context.Context, m *switchover.Mirror, all 
 	}
 	doubtful := func() []string {
 		return completeness.Judge(completeness.Evidence{Topics: moved}).Topics(completeness.Unread,
-			completeness.Late, completeness.Stranded)
+			completeness.MovedThenWritten, completeness.Stranded)
 	}
 	_ = s.findCopies(ctx, m, all, moved, time.Time{})                           // topics that remain in doubt are checked again below
 	starts, ends, _ := ask.Bounds(ctx, m.Source, logread.LogEnd, doubtful()...) // each partition has its own error
@@ -166,7 +166,7 @@ func (s *switchLeader) findCopies(
 			return
 		}
 		if end, _ := echoed(topic, n); end > 0 {
-			p.Echo = end == math.MaxInt64
+			p.IsReverseCopy = end == math.MaxInt64
 			p.Copy = completeness.Copy{Exists: true, End: max(p.Copy.End, end)}
 		}
 	})

@@ -45,8 +45,8 @@ func TestW39AnEchoNeedsTheIDAndTheLedger(t *testing.T) {
 		created, err := kadm.NewClient(m.Destination).CreateTopic(t.Context(), 1, 1, nil, topic)
 		require.NoError(t, err)
 		echoes := func(id kadm.TopicID, byLedger bool) bool {
-			half := &switchover.Half{View: r.other.View, Copier: func() switchover.Copier { return echoingSource{echoes: byLedger} }}
-			a := &switchFailover{s: &switchLeader{Service: &routing.Service{Half: half}}, m: m}
+			half := &switchover.ClusterPart{View: r.other.View, Copier: func() switchover.Copier { return echoingSource{echoes: byLedger} }}
+			a := &switchFailover{s: &switchLeader{Service: &routing.Service{ClusterPart: half}}, m: m}
 			source := &ask.Picture{Metadata: kadm.Metadata{Topics: kadm.TopicDetails{topic: {Topic: topic, ID: id}}}}
 			found, err := a.findMirroredBack(t.Context(), source)
 			require.NoError(t, err)

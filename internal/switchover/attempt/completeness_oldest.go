@@ -50,7 +50,7 @@ func (a *switchFailover) oldestAfterDecision(ctx context.Context) func(partkey.K
 }
 
 func logStarts(ctx context.Context, cl *kgo.Client, topics []string) (starts ask.Listed) {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	_ = ask.Persist(ctx, func() (err error) { // each partition has its own error
 		starts, err = ask.Offsets(ctx, cl, logread.Start, topics...)

@@ -49,7 +49,7 @@ const (
 type estimate struct {
 	pause time.Duration
 	basis string // says in words what pause is based on
-	switchover.Waits
+	switchover.WaitEstimate
 }
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
@@ -58,7 +58,7 @@ func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond 
 // assumed to log in. idle is the number of partitions in idle topics, and failovers is the number of partitions that fail over while the
 // clients wait.
 func estimateOf(gates []switchover.Gate, partitions, idle, failovers int, last switchover.Report, logins bool) (e estimate) {
-	var m switchover.Measures
+	var m switchover.Measurements
 	for _, g := range gates {
 		m.RoundTripMicros += g.RoundTripMicros
 		m.Behind += g.Behind

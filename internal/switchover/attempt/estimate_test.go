@@ -9,26 +9,26 @@ import (
 )
 
 func TestEstimateFollowsWhatWasMeasured(t *testing.T) {
-	says := func(m switchover.Measures, last switchover.Report, logins bool) string {
-		return estimateOf([]switchover.Gate{{Measures: m}}, 50, 0, 0, last, logins).String()
+	says := func(m switchover.Measurements, last switchover.Report, logins bool) string {
+		return estimateOf([]switchover.Gate{{Measurements: m}}, 50, 0, 0, last, logins).String()
 	}
 	require.Equal(t, "The front would be shut for about 0.8 s, as estimated for 50 partitions. Producers would wait about 2 s and consumers 5 s.",
-		says(switchover.Measures{}, switchover.Report{}, false))
-	require.Contains(t, says(switchover.Measures{}, switchover.Report{}, true), "about 3 s and consumers 6 s")
-	require.Contains(t, says(switchover.Measures{RoundTripMicros: 100_000}, switchover.Report{}, true),
+		says(switchover.Measurements{}, switchover.Report{}, false))
+	require.Contains(t, says(switchover.Measurements{}, switchover.Report{}, true), "about 3 s and consumers 6 s")
+	require.Contains(t, says(switchover.Measurements{RoundTripMicros: 100_000}, switchover.Report{}, true),
 		"2.8 s, as estimated for 50 partitions. Producers would wait about 7 s")
-	require.Contains(t, says(switchover.Measures{Behind: 500_000}, switchover.Report{}, false), "shut for about 5.8 s")
-	require.Contains(t, says(switchover.Measures{Behind: 3700, CatchUpMillis: 185_000}, switchover.Report{}, false),
+	require.Contains(t, says(switchover.Measurements{Behind: 500_000}, switchover.Report{}, false), "shut for about 5.8 s")
+	require.Contains(t, says(switchover.Measurements{Behind: 3700, CatchUpMillis: 185_000}, switchover.Report{}, false),
 		"shut for about 185.8 s, as estimated for 50 partitions and for the backlog")
-	require.Contains(t, says(switchover.Measures{TransactionalIDs: 100_000}, switchover.Report{}, false), "shut for about 5.8 s")
-	require.Contains(t, says(switchover.Measures{RebalanceMillis: 3000}, switchover.Report{}, false), "about 2 s and consumers 8 s")
+	require.Contains(t, says(switchover.Measurements{TransactionalIDs: 100_000}, switchover.Report{}, false), "shut for about 5.8 s")
+	require.Contains(t, says(switchover.Measurements{RebalanceMillis: 3000}, switchover.Report{}, false), "about 2 s and consumers 8 s")
 	require.Contains(t, estimateOf(nil, 15, 0, 0, switchover.Report{}, false).String(), "about 0.5 s")
 	require.Contains(t, estimateOf(nil, 1000, 0, 0, switchover.Report{}, false).String(), "about 0.9 s")
 	require.Contains(t, estimateOf(nil, 10_000, 0, 0, switchover.Report{}, false).String(), "about 1.6 s")
 	require.Contains(t, estimateOf(nil, 100_000, 99_000, 0, switchover.Report{}, false).String(), "about 1.4 s")
 	require.Contains(t, estimateOf(nil, 10_000, 0, 10_000, switchover.Report{}, false).String(),
 		"about 10.6 s", "an earlier release runs too")
-	open := switchover.Measures{TransactionalIDs: 1, OpenMillis: 20_000}
+	open := switchover.Measurements{TransactionalIDs: 1, OpenMillis: 20_000}
 	require.Contains(t, says(open, switchover.Report{}, false), "transactional ones 23 s")
 	last := switchover.Report{
 		Outcome:     switchover.Switched,

@@ -86,7 +86,7 @@ func (s *switchLeader) giveUpWhenOverdue(ctx context.Context, mirror string, st 
 // keeps checking until ctx ends, because a failover command from a switch that was given up may reach the ledger late.
 func (s *switchLeader) keepMirroring(ctx context.Context, mirror string, st ledger.Switch) {
 	pace := failbackPacer{began: time.Now()}
-	for pauses := backoff.New(switchover.QuickPause, switchover.AskLimit); ctx.Err() == nil; {
+	for pauses := backoff.New(switchover.QuickPause, switchover.RequestTimeout); ctx.Err() == nil; {
 		var failbacks, paced []ledger.Command
 		now := time.Now()
 		copier := s.Copier()
@@ -140,7 +140,7 @@ func (s *switchLeader) removeMovedMembers(ctx context.Context, mirror string) {
 	}
 	// Skip this if the clients of another mirror or wave are on this cluster. A group that no front has seen yet may belong to those
 	// clients, and its members would then still be active here.
-	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.Where(name).Side == s.Cluster.Side() }) {
+	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.EffectiveState(name).Side == s.Cluster.Side() }) {
 		_, err = groupmove.RemoveReaders(ctx, m.Destination, s.Apart(m).Group, m.Topic)
 	}
 	err = cmp.Or(err, s.DismissAlong(ctx, mirror, epoch.SideDestination))

@@ -29,7 +29,7 @@ func keyOf(p *ledger.Partition) partkey.Key { return partkey.Of(p.Topic, p.Parti
 // endsReader reads the log end offsets of the cluster that a switch's clients leave. It reads them once, and shares the result among all
 // steps of the switch that need them.
 type endsReader struct {
-	ends.Reading
+	ends.Reader
 	skipped skippedPartitions
 	once    turn.Once[ends.Cluster]
 
@@ -83,9 +83,9 @@ func (f *endsReader) read(ctx context.Context) (ends.Cluster, error) {
 // newEndsReader returns a reader for the log ends and last stable offsets of cl, which is one of the mirror's two clusters. A source's log
 // is known to be stable as far as it has been copied.
 func (s *switchLeader) newEndsReader(m *switchover.Mirror, cl *kgo.Client, w skippedPartitions) *endsReader {
-	r := &endsReader{skipped: w, Reading: ends.Reading{Client: cl, Wanted: s.Concerns(m), Without: w.has, Stable: true}}
+	r := &endsReader{skipped: w, Reader: ends.Reader{Client: cl, Wanted: s.MovedTopics(m), Without: w.has, Stable: true}}
 	if cl == m.Source {
-		r.Known = func(k partkey.Key, end int64) bool { return caughtUp(s.View.Partition(k.Topic, k.Partition), end) }
+		r.KnownStable = func(k partkey.Key, end int64) bool { return caughtUp(s.View.Partition(k.Topic, k.Partition), end) }
 	}
 	return r
 }
@@ -169,7 +169,7 @@ func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
 
 // describeWriters describes each topic that has grown between the times before and after, with its rate of growth and its producer ids.
 // grown holds the number of new offsets by partition.
-func describeWriters(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, before, after time.Time) []switchover.Writer {
+func describeWriters(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]int64, before, after time.Time) []switchover.DirectWrites {
 	var set kadm.TopicsSet
 	offsets := map[string]int64{}
 	for k, n := range grown {
@@ -188,10 +188,10 @@ func describeWriters(ctx context.Context, cl *kgo.Client, grown map[partkey.Key]
 			ids[p.Topic] = w
 		}
 	})
-	var out []switchover.Writer
+	var out []switchover.DirectWrites
 	for _, topic := range slices.Sorted(maps.Keys(offsets)) {
 		n := offsets[topic]
-		out = append(out, switchover.Writer{
+		out = append(out, switchover.DirectWrites{
 			Topic:     topic,
 			Offsets:   n,
 			Rate:      float64(n) / max(after.Sub(before), time.Millisecond).Seconds(),

@@ -16,7 +16,7 @@ import (
 // bypassWatch detects producers that write directly to the brokers instead of through the fronts. It keeps its measurements from one check
 // to the next, for as long as the mirror's switch stays in the same state.
 type bypassWatch struct {
-	bypass.Watch
+	bypass.Detector
 	seq int64
 }
 
@@ -48,7 +48,7 @@ func (s *switchLeader) writersGate(ctx context.Context, r request, m *switchover
 		Count: func(ctx context.Context) bypass.Counts {
 			return fronts.counter.Count(ctx, leaving, slices.Collect(maps.Keys(fronts.awaitedAcks(m.Mirror, false))))
 		},
-		FrontLeft: func() time.Time { return fronts.View.FrontDeregisteredAt(m.Mirror) },
+		LastFrontExit: func() time.Time { return fronts.View.FrontDeregisteredAt(m.Mirror) },
 	}
 	if r.To != s.Cluster {
 		c.Client = m.Destination

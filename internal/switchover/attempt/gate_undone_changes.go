@@ -22,8 +22,8 @@ import (
 // cluster has.
 func (s *switchLeader) changesGate(ctx context.Context, m *switchover.Mirror) switchover.Gate {
 	const name = "changed settings"
-	here, errHere := readTopicSettings(ctx, m.Destination, s.Concerns(m))
-	there, err := readTopicSettings(ctx, m.Source, s.Concerns(m))
+	here, errHere := readTopicSettings(ctx, m.Destination, s.MovedTopics(m))
+	there, err := readTopicSettings(ctx, m.Source, s.MovedTopics(m))
 	err = cmp.Or(errHere, err)
 	if err != nil {
 		return switchover.NotKnown(name, "whether topics were changed here", err, "compare the topics of both clusters")
@@ -50,7 +50,7 @@ func (s *switchLeader) changesGate(ctx context.Context, m *switchover.Mirror) sw
 	}
 	var texts []string
 	for _, what := range slices.Sorted(maps.Keys(undone)) {
-		texts = append(texts, "topic "+switchover.Some(slices.Sorted(slices.Values(undone[what])))+" "+what)
+		texts = append(texts, "topic "+switchover.FirstFew(slices.Sorted(slices.Values(undone[what])))+" "+what)
 	}
 	return switchover.Warn(name, strings.Join(texts, "; "), "make the same changes on the source, or "+mirrorBackRemedy)
 }

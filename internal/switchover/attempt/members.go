@@ -113,7 +113,7 @@ func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) 
 	var renewing errgroup.Group
 	renewing.Go(func() (err error) {
 		defer done()
-		for err == nil && backoff.Sleep(running, switchover.ArmLimit/3) {
+		for err == nil && backoff.Sleep(running, switchover.ArmTimeout/3) {
 			err = a.renewArmed(ctx)
 		}
 		return err
@@ -129,7 +129,7 @@ func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) 
 // collectFrontMembers waits until each front has responded to the attempt's current state. A front responds in the ledger, with the group
 // members whose requests it has forwarded. The seats are created from those lists.
 func (a *attempt) collectFrontMembers(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 	defer cancel()
 	there := a.s.frontsLeader()
 	for _, id := range slices.Sorted(maps.Keys(there.Fronts(a.m.Mirror))) {

@@ -30,7 +30,7 @@ func (s *switchLeader) seatCluster() seating.Cluster {
 
 // seatSource describes the cluster that the groups' members leave. It may be used only in an installation with two sites.
 func (s *switchLeader) seatSource(m *switchover.Mirror) seating.Source {
-	from := seating.Source{Client: m.Source, Book: seatnote.Book{View: s.frontsLeader().View}, Topic: m.Whole}
+	from := seating.Source{Client: m.Source, Book: seatnote.Book{View: s.frontsLeader().View}, Topic: m.TopicOfAnyWave}
 	from.Group = func(name string) bool { return m.Group != nil && m.Group(name) }
 	if !ledger.AllSupportSeats(slices.Concat(s.View.Instances(), s.frontsLeader().View.Instances()), time.Now()) {
 		from.Unable = "an instance runs an earlier release"
@@ -40,7 +40,7 @@ func (s *switchLeader) seatSource(m *switchover.Mirror) seating.Source {
 
 // checkConsumers returns the gate that says what a planned switch would do to the running groups. It also stores that forecast in p.
 func (s *switchLeader) checkConsumers(ctx context.Context, p *switchPlan) switchover.Gate {
-	ctx, cancel := transit.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := transit.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	f, err := s.seatSource(p.m).Forecast(ctx, s.seatCluster(), s.Forward().Moves(p.m.Mirror))
 	if err != nil {
@@ -74,7 +74,7 @@ func (s *switchLeader) storeSkippingGroups(ctx context.Context, p *switchPlan) {
 	if len(groups) == 0 {
 		n = n.Tombstone()
 	}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	_ = s.Writer.PutNotes(ctx, n) // the next check tries again
 }
@@ -95,7 +95,7 @@ func (s *switchLeader) skippingWarnings(mirror string) []string {
 // clearSeats removes the seats that earlier switches have left behind. It has a short time limit, because seats also expire when their
 // sessions time out.
 func (s *switchLeader) clearSeats(ctx context.Context) {
-	brief, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	brief, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	if err := s.seatCluster().Clear(brief); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("the members that an earlier switch has put into groups are not removed yet", "err", err)
@@ -111,7 +111,7 @@ func (s *switchLeader) sweepSeats(ctx context.Context) {
 		}
 		s.clearSeats(ctx)
 		if time.Since(swept) >= sweepEvery {
-			try, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+			try, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 			_ = s.seatCluster().Sweep(try) // a leftover ledger note does no harm
 			_ = s.seatCluster().SweepTimeouts(try)
 			cancel()
@@ -135,7 +135,7 @@ func (s *switchLeader) keepTimeouts(ctx context.Context) {
 		if latest == version && time.Since(looked) < sweepEvery {
 			continue
 		}
-		try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+		try, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 		err := s.seatCluster().StoreTimeouts(try, table.Timeouts(time.Now()))
 		cancel()
 		if err == nil { // after an error, the next round tries again

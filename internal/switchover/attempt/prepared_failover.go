@@ -73,7 +73,7 @@ func (a *switchFailover) trackPrepared(p *ledger.Partition) {
 // instances act on them. It returns the timestamp that all failover commands of the attempt share.
 func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ error) {
 	at = time.Now()
-	d := &completenote.Drained{Seq: a.st.Seq, At: at.UTC()}
+	d := &completenote.SourceEnds{Seq: a.st.Seq, At: at.UTC()}
 	served := ledger.AllSupportPrepared(a.s.View.Instances(), at)
 	if a.st.Lost {
 		if !served || len(a.s.Siblings(a.m.Mirror)) > 0 { // waves wait for each other's failovers, so these can't be postponed
@@ -90,9 +90,9 @@ func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ 
 	}
 
 	d.Read = a.finalEnds.At.UTC()
-	d.Surveyed = len(a.idle) > 0
+	d.ReadBeforeFence = len(a.idle) > 0
 	for _, p := range a.busyPartitions() {
-		if d.Surveyed && (len(d.Busy) == 0 || d.Busy[len(d.Busy)-1] != p.Topic) {
+		if d.ReadBeforeFence && (len(d.Busy) == 0 || d.Busy[len(d.Busy)-1] != p.Topic) {
 			d.Busy = append(d.Busy, p.Topic)
 		}
 		switch early := p.Record.State == epoch.StateStopping || p.Record.State == epoch.StateStopped; {
@@ -108,9 +108,9 @@ func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ 
 			a.trackPrepared(p)
 			switch end := a.finalEnds.Of[keyOf(p)]; {
 			case !mayFailOverLater(p, a.finalEnds, a.destTopics):
-				d.List(p.Topic, p.Partition, completenote.StopsFirst)
+				d.SetEnd(p.Topic, p.Partition, completenote.FailsOverFirst)
 			case !caughtUp(p, end.Log):
-				d.List(p.Topic, p.Partition, end.Log) // The mirror must copy the partition up to this offset.
+				d.SetEnd(p.Topic, p.Partition, end.Log) // The mirror must copy the partition up to this offset.
 			}
 		}
 	}
@@ -154,7 +154,7 @@ func mayFailOverLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture
 	return is.LeaderEpoch == p.Log.Open().PEpoch
 }
 
-func (a *switchFailover) storeCatchUpNote(ctx context.Context, d *completenote.Drained) error {
+func (a *switchFailover) storeCatchUpNote(ctx context.Context, d *completenote.SourceEnds) error {
 	if err := a.s.Writer.PutNotes(ctx, d.Note(a.m.Mirror)); err != nil {
 		return fmt.Errorf("store the failover in the ledger: %w", err)
 	}
@@ -165,7 +165,7 @@ func (a *switchFailover) storeCatchUpNote(ctx context.Context, d *completenote.D
 // readOwnerReports reads from the ledger which partitions the mirroring instances have reported as completely copied so far.
 func (a *switchFailover) readOwnerReports() {
 	if a.catchUpNote != nil {
-		a.ownerReports = a.catchUpNote.Answers(a.s.View, a.m.Mirror)
+		a.ownerReports = a.catchUpNote.Reports(a.s.View, a.m.Mirror)
 	}
 }
 
@@ -173,7 +173,7 @@ func (a *switchFailover) readOwnerReports() {
 // a.ownerReports is not enough, because it may come from an instance that no longer mirrors the partition. So the partition's position in
 // the ledger is checked too, which only the instance that mirrors it now can store (W34).
 func (a *switchFailover) isComplete(p *ledger.Partition) bool {
-	if !preparedFor(p, a.st.Seq) || !a.ownerReports.Has(p) {
+	if !preparedFor(p, a.st.Seq) || !a.ownerReports.IsComplete(p) {
 		return false
 	}
 	end := a.finalEnds.Of[keyOf(p)]
@@ -248,7 +248,7 @@ func (a *switchFailover) conclude(ctx context.Context) {
 	if len(short) > 0 {
 		a.Warnings = append(a.Warnings,
 			a.Commands.Sprintf("the destination has lost records of partition %s just after the switch: %s shows where each ends",
-				switchover.Some(short), problem.Run("describe")))
+				switchover.FirstFew(short), problem.Run("describe")))
 	}
 
 	a.Warnings = append(a.Warnings, confignote.Await(ctx, a.s.View, parts)...)
@@ -294,7 +294,7 @@ func (s *switchLeader) expediteFailovers(ctx context.Context) {
 				failovers = append(failovers, c)
 			}
 		}
-		try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+		try, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 		_ = s.Writer.PutCommands(try, failovers...) // after an error, the waiting client's next check requests the failover again
 		cancel()
 	}

@@ -50,14 +50,14 @@ func (a *attempt) handOverTxns(ctx context.Context, final *endsReader) (h txnHan
 		}
 		if len(h.aborted) > 0 && !a.req.AbortTransactions {
 			return h, fmt.Errorf("%s began just before the clients were held back: try again, or abort it with --abort-transactions",
-				switchover.Some(h.aborted))
+				switchover.FirstFew(h.aborted))
 		}
 	}
 	// No delay or error here may keep the clients on a lost source, so the request gets a time limit.
 	queryCtx := ctx
 	if a.req.Lost {
 		var cancel context.CancelFunc
-		queryCtx, cancel = context.WithTimeout(ctx, switchover.AskLimit)
+		queryCtx, cancel = context.WithTimeout(ctx, switchover.RequestTimeout)
 		defer cancel()
 	}
 	here, targetLists, err := describeTransactions(queryCtx, a.to.client)
@@ -73,7 +73,7 @@ func (a *attempt) handOverTxns(ctx context.Context, final *endsReader) (h txnHan
 		stay.IDs = a.txnIDEntries(ctx, &h, final, nil, nil, true)
 		stay.SetUnseen()
 	}
-	dropped, err := a.s.Book(a.m.Mirror).PutStay(ctx, a.to.side, stay)
+	dropped, err := a.s.TxnNotes(a.m.Mirror).PutStay(ctx, a.to.side, stay)
 	if dropped > 0 {
 		h.warnings = append(h.warnings,
 			"the ledger has no room for the "+plural.Of(dropped, "transactional id")+
@@ -113,8 +113,8 @@ func (a *attempt) txnIDEntries(
 	ending, unknown := book.Stay(side)
 	var inits map[string]txnnote.Takings
 	if lost && a.to.side == epoch.SideDestination {
-		ending = a.s.Book(a.m.Mirror).Latest(ending)
-		inits = a.s.Book(wavenote.Whole(a.s.View, a.m.Mirror)).Takings()
+		ending = a.s.TxnNotes(a.m.Mirror).Latest(ending)
+		inits = a.s.TxnNotes(wavenote.Whole(a.s.View, a.m.Mirror)).Takings()
 	}
 	h.book = book
 	h.ending = cmp.Or(ending, &txnnote.Stay{})
@@ -181,8 +181,8 @@ func (a *attempt) txnIDEntries(
 // fronts store these requests in the ledgers. The function reads those entries only when needed, because clients are waiting.
 func (a *attempt) recentlyInitialised() func(id string) bool {
 	whole := wavenote.Whole(a.s.View, a.m.Mirror)
-	own := sync.OnceValue(a.s.Book(whole).Takings)
-	others := sync.OnceValue(a.s.frontsLeader().Book(whole).Takings)
+	own := sync.OnceValue(a.s.TxnNotes(whole).Takings)
+	others := sync.OnceValue(a.s.frontsLeader().TxnNotes(whole).Takings)
 	return func(id string) bool { return slices.Concat(own()[id], others()[id]).Recent(time.Now()) }
 }
 
@@ -190,7 +190,7 @@ func (a *attempt) recentlyInitialised() func(id string) bool {
 func (h txnHandover) addTo(got *failoverResult) {
 	got.Warnings = append(got.Warnings, h.warnings...)
 	if len(h.aborted) > 0 {
-		got.Data = strings.TrimSpace(got.Facts + " Aborted, so the records are missing: " + switchover.Some(h.aborted) + ".")
+		got.Data = strings.TrimSpace(got.Facts + " Aborted, so the records are missing: " + switchover.FirstFew(h.aborted) + ".")
 	}
 }
 

@@ -39,7 +39,7 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 		limit = min(limit, switchover.DefaultMaxPause)
 	}
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, limit+switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, limit+switchover.RequestTimeout)
 	defer cancel()
 	// Producers that want to begin a transaction are waiting. So the pause between two polls is about a tenth of the time waited so far.
 	for ; ; backoff.Sleep(ctx, min(max(time.Since(began)/10, switchover.QuickPause), switchover.RetryPause/2)) {
@@ -61,7 +61,7 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 			return nil
 		case overdue:
 			return fmt.Errorf("%s did not end within %v: give it more time with --max-pause, or abort it with --abort-transactions",
-				switchover.Some(open), limit)
+				switchover.FirstFew(open), limit)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func (a *attempt) openTransactions(
 	all bool,
 	reading *endsReader,
 ) (names []string, _ error) {
-	wanted := a.s.Concerns(a.m)
+	wanted := a.s.MovedTopics(a.m)
 	named := map[partkey.Key]bool{}
 	for _, t := range listed.Sorted() {
 		topics := slices.DeleteFunc(t.Topics.Topics(), func(topic string) bool { return topic == offsetsTopic })

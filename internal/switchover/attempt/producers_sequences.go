@@ -26,13 +26,13 @@ type prefetchedProducers struct {
 // prefetchProducers reads the producers of all partitions on the cluster that the clients leave. It returns nil if that cluster has no
 // transactional ids, or if a request fails.
 func (a *attempt) prefetchProducers(ctx context.Context) *prefetchedProducers {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	from := a.from.client
 	if ids, _, _ := describeTransactions(ctx, from); len(ids) == 0 {
 		return nil
 	}
-	e, err := ends.Read(ctx, from, a.s.Concerns(a.m))
+	e, err := ends.Read(ctx, from, a.s.MovedTopics(a.m))
 	if err != nil {
 		return nil
 	}

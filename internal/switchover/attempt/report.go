@@ -40,7 +40,7 @@ func (s *switchLeader) report(mirror string) (*switchover.Report, error) {
 	if r.Attempt != st.Attempt {
 		r = s.lastReport(mirror)
 	}
-	if st.Leader != "" && !s.Foreign(st) {
+	if st.Leader != "" && !s.IsForeign(st) {
 		r = switchover.Report{
 			Mirror:  mirror,
 			Attempt: cmp.Or(r.Attempt, st.Attempt),
@@ -53,18 +53,18 @@ func (s *switchLeader) report(mirror string) (*switchover.Report, error) {
 		r.Back = st.Side == epoch.SideDestination != (r.Outcome == switchover.Switched)
 		if r.Outcome == switchover.Switched && s.failoversPending(mirror, st) {
 			r.Outcome = switchover.Running
-			r.Doing = "open"
+			r.CurrentStep = "open"
 		}
 	}
 	r.State = st.State()
-	r.Way = s.Way()
+	r.Direction = s.Way()
 	// After a move to the destination, the report lists the clients that the destination refuses, and counts the logins that have not
 	// happened there yet.
 	movedToDestination := r.Outcome == switchover.Switched && !r.Back
-	if m := s.Mirrors()[mirror]; movedToDestination && m != nil && m.Arrival != nil {
-		r.Refused, r.Awaited = m.Arrival(r.At)
+	if m := s.Mirrors()[mirror]; movedToDestination && m != nil && m.LoginResults != nil {
+		r.RefusedClients, r.AwaitedLogins = m.LoginResults(r.At)
 	}
-	for _, p := range r.Refused {
+	for _, p := range r.RefusedClients {
 		r.Commands.Add(p.Named...)
 	}
 	return &r, nil
@@ -100,7 +100,7 @@ func (s *switchLeader) lastReport(mirror string) switchover.Report {
 		problem.Run("lift"), problem.Run("failback --all"), problem.Run("diverged export --all --output cut.jsonl"),
 	}
 	// Searching this text for commands is safe, because it contains no name that a client has chosen.
-	r.Commands = fitting.In(r.Watch)
+	r.Commands = fitting.In(r.Monitoring)
 	return r
 }
 
@@ -120,14 +120,14 @@ func (a *attempt) finish(ctx context.Context) {
 	if st.Attempt != a.st.Attempt || !st.Settled() || st.Leader != "" {
 		return // a newer attempt has replaced this attempt, or the instance is shutting down
 	}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	var r switchover.Report
 	a.updateReport(func(own *switchover.Report) { r = *own })
 	r.State = st.State()
 	r.Outcome = outcome(st)
 	r.Why = st.AbortReason
-	r.Doing = ""
+	r.CurrentStep = ""
 	if !a.fencedAt.IsZero() {
 		r.PauseMillis = max(a.decidedAt.Sub(a.fencedAt).Milliseconds(), 1)
 	}
@@ -147,7 +147,7 @@ func (a *attempt) finish(ctx context.Context) {
 			fmt.Sprintf("the source takes no writes until its Lockstep has heard the decision, which is being sent again: %v", err))
 	}
 	if r.Outcome == switchover.Switched {
-		r.Watch = r.Commands.Keep(a.other.afterSwitchText(a))
+		r.Monitoring = r.Commands.Keep(a.other.afterSwitchText(a))
 		r.Aborted = a.handover.aborted
 		defer a.forgetAdoptions(ctx)
 	} else {
@@ -159,7 +159,7 @@ func (a *attempt) finish(ctx context.Context) {
 		"outcome", r.Outcome, "why", r.Why, "pause_ms", r.PauseMillis)
 	// Earlier releases refuse a stored report with unknown fields, so these fields are cleared.
 	r.Check = nil
-	r.Way = sites.Way{}
+	r.Direction = sites.Direction{}
 	r.Silent = nil
 	r.ZeroLoss = nil
 	r.Commands = nil
@@ -170,18 +170,18 @@ func (a *attempt) finish(ctx context.Context) {
 
 // sumClients adds up the connection statistics that the fronts have reported for the switch's final state st. It returns nil if a front has
 // not reported.
-func (s *switchLeader) sumClients(ctx context.Context, mirror string, st ledger.Switch) *switchover.Clients {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit/2)
+func (s *switchLeader) sumClients(ctx context.Context, mirror string, st ledger.Switch) *switchover.ClientStats {
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout/2)
 	defer cancel()
 	st.Lost = true // makes awaitAcks wait only for the fronts
 	if s.awaitAcks(ctx, mirror, st) != nil {
 		return nil
 	}
-	var sum switchover.Clients
+	var sum switchover.ClientStats
 	for _, m := range s.Fronts(mirror) {
 		sum.Connections += m.Connections
 		sum.Moved += m.Moved
-		sum.Unread += m.Unread
+		sum.UnreadResponses += m.Unread
 		sum.LongestWaitMillis = max(sum.LongestWaitMillis, m.WaitMillis)
 	}
 	return &sum

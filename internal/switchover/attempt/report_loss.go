@@ -67,7 +67,7 @@ func lastRecordsText(parts []*ledger.Partition) string {
 		names = append(names, keyOf(p).String())
 		oldest = min(oldest, p.Record.Left.Timestamp)
 	}
-	text := "For partition " + switchover.Some(names) +
+	text := "For partition " + switchover.FirstFew(names) +
 		", it is not known from what time on records may be missing. Go by the timestamp of "
 	switch {
 	case oldest <= 0:
@@ -96,9 +96,9 @@ func (a *switchFailover) judgeLoss(ctx context.Context) {
 	if a.st.Lost && a.m.Coverage != nil {
 		a.coverage = new(a.m.Coverage())
 	}
-	if a.st.Lost && a.m.Judge != nil {
+	if a.st.Lost && a.m.ReportLoss != nil {
 		a.s.awaitLostInputs(ctx, a.m, wavesLimit)
-		a.zeroLoss, a.zeroLossText = a.m.Judge(ctx, a.st.Switch)
+		a.zeroLoss, a.zeroLossText = a.m.ReportLoss(ctx, a.st.Switch)
 	}
 }
 

@@ -42,7 +42,7 @@ func (a *switchFailover) result(failed error) failoverResult {
 		stop = noTopic
 	case len(got.Warnings) > 0:
 		stop += "; the warnings say what stays behind."
-	case a.concluded && a.found.Whole():
+	case a.concluded && a.found.Complete():
 		stop = stop + " at the last record."
 		assurance = " " + a.found.Assurance()
 	default:
@@ -82,7 +82,7 @@ func (a *switchFailover) describeLoss() {
 	a.Facts = a.Data
 	kept := completeness.Evidence{Listed: true} // the mirror listed the topics before the source was lost
 	for name, again := range a.s.topicsDeletedOnSource(a.m.Mirror) {
-		kept.Topics = append(kept.Topics, completeness.Topic{Name: name, Gone: !again, Replaced: again, Foretold: again})
+		kept.Topics = append(kept.Topics, completeness.Topic{Name: name, Gone: !again, Replaced: again, Warned: again})
 	}
 	a.Warnings = slices.Concat(a.Warnings, findingWarnings(completeness.Judge(kept), &a.Commands))
 }
@@ -137,7 +137,7 @@ func (s *switchLeader) stalledError(mirror string, k partkey.Key, what string) e
 //   - In a switch back, a second Lockstep in front of the source does the copying, and its response arrives too late.
 func (a *attempt) backlogHint() (text string) {
 	a.updateReport(func(r *switchover.Report) {
-		if r.Doing != "catch up" || r.Check == nil {
+		if r.CurrentStep != "catch up" || r.Check == nil {
 			return
 		}
 		i := slices.IndexFunc(r.Check.Gates, func(g switchover.Gate) bool {

@@ -137,7 +137,7 @@ func (r *rig) start(id string, mirrors bool) *instance {
 	require.NoError(t, err)
 	filter, err := mirror.NewTopicFilter([]string{"orders.*"}, nil)
 	require.NoError(t, err)
-	i.service = newService(id, &switchover.Half{
+	i.service = newService(id, &switchover.ClusterPart{
 		View: view, Writer: writer, Logger: log,
 		Control: control.New(control.Options{
 			View:        view,
@@ -265,7 +265,9 @@ func (i *instance) holdUp(text string) {
 
 func (*instance) HoldTransactions(context.Context) {}
 func (*instance) Drop()                            {}
-func (*instance) Clients() switchover.Clients      { return switchover.Clients{Connections: 3, Moved: 2} }
+func (*instance) Clients() switchover.ClientStats {
+	return switchover.ClientStats{Connections: 3, Moved: 2}
+}
 
 func (i *instance) showing(side epoch.Side) bool {
 	i.r.mu.Lock()
@@ -337,13 +339,13 @@ func (bareSource) EchoedUpTo(context.Context, string, time.Time) (func(string, i
 }
 
 // newService completes a half whose mirrors, if any run, take no part in a switch beyond their ledger.
-func newService(id string, h *switchover.Half, fronts map[string]switchover.Front) *Service {
-	h.Pair = &switchover.Pair{ID: id, Halves: [2]*switchover.Half{sites.Second: h}}
+func newService(id string, h *switchover.ClusterPart, fronts map[string]switchover.Front) *Service {
+	h.ClusterPair = &switchover.ClusterPair{ID: id, Halves: [2]*switchover.ClusterPart{sites.Second: h}}
 	h.Cluster = sites.Second
 	h.Copier = func() switchover.Copier { return bareSource{new(mirror.Manager)} }
 	h.Progress = func(string) verdict.Progress { return verdict.Progress{} }
 	h.Drain, h.Sole = func(context.Context) error { return nil }, func() error { return nil }
-	return New(routing.New(h.Pair, routing.Options{Fronts: fronts}), front.Options{Logger: h.Logger})
+	return New(routing.New(h.ClusterPair, routing.Options{Fronts: fronts}), front.Options{Logger: h.Logger})
 }
 
 func (*instance) Members(epoch.Side) *seats.Roll { return &seats.Roll{} }

@@ -16,7 +16,7 @@ import (
 // Service runs the switches that are requested at this instance, and provides their admin API, checks and metrics. It is safe for
 // concurrent use.
 type Service struct {
-	*switchover.Pair
+	*switchover.ClusterPair
 	Fronts *front.Service
 	// leaders holds, for each cluster, the switchLeader that runs the switches to that cluster. If only one cluster has a ledger, both
 	// elements are the same.
@@ -60,14 +60,14 @@ type request struct {
 // New returns a Service, which does nothing until Run is called. New is the only place that chooses between the kinds of installation: two
 // sites, a second Lockstep in front of the source, or a read-only source.
 func New(halves [2]*routing.Service, o front.Options) *Service {
-	s := &Service{Pair: halves[sites.Second].Pair}
+	s := &Service{ClusterPair: halves[sites.Second].ClusterPair}
 	lead := func(h *routing.Service) *switchLeader {
 		l := &switchLeader{
 			Service: h, leaders: &s.leaders, fronts: s.Fronts, attempts: make(chan *attempt),
 			newestAttempts: map[string]*attempt{}, checks: map[string]cachedCheck{}, bypassWatches: map[string]*bypassWatch{}, unlisted: map[string]unlistedTopics{},
 		}
 		if o.Passed != nil {
-			l.counter = bypass.NewCounter(h.Half, o.Passed)
+			l.counter = bypass.NewCounter(h.ClusterPart, o.Passed)
 		}
 		return l
 	}
@@ -108,7 +108,7 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 func (s *switchLeader) lead(ctx context.Context) {
-	if !s.Await(ctx) {
+	if !s.AwaitLedger(ctx) {
 		return
 	}
 	var wg sync.WaitGroup
@@ -119,7 +119,7 @@ func (s *switchLeader) lead(ctx context.Context) {
 		wg.Go(func() { s.keepTimeouts(ctx) })
 	}
 	if s.counter != nil {
-		wg.Go(func() { s.counter.Answer(ctx) })
+		wg.Go(func() { s.counter.Serve(ctx) })
 	}
 	inherited := map[string]int64{}
 	kept := map[string]bool{}

@@ -101,7 +101,7 @@ func (followerSteps) prepare(ctx context.Context, a *attempt) error {
 }
 
 func (followerSteps) completeCopy(ctx context.Context, a *attempt, _ *endsReader) (_ failoverResult, err error) {
-	a.updateReport(func(r *switchover.Report) { r.Doing = "catch up" })
+	a.updateReport(func(r *switchover.Report) { r.CurrentStep = "catch up" })
 	a.peerResult, err = a.requestFailover(ctx, a.copyRequest)
 	return a.peerResult, err
 }

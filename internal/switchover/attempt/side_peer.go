@@ -82,7 +82,7 @@ func (o *peer) gates(ctx context.Context, r request, p *switchPlan) []switchover
 func (o *peer) peerGates(ctx context.Context, r request, p *switchPlan) []switchover.Gate {
 	s, back := o.s, r.To != o.s.Cluster
 	no := func(text, remedy string) []switchover.Gate {
-		return []switchover.Gate{switchover.Never(switchBackGate, text, remedy)}
+		return []switchover.Gate{switchover.RefuseEvenForced(switchBackGate, text, remedy)}
 	}
 	a, err := o.send(ctx, p.m, followRequest{ClientsIncoming: back})
 	if err != nil {
@@ -102,7 +102,7 @@ func (o *peer) peerGates(ctx context.Context, r request, p *switchPlan) []switch
 	case apart:
 		remedy := problem.Say("give up the writes here with %s", s.Towards(r.Mirror, r.To).With("--discard-local"))
 		return []switchover.Gate{
-			switchover.Never(switchBackGate, "both clusters take writes, because the source was switched with --source-lost", remedy),
+			switchover.RefuseEvenForced(switchBackGate, "both clusters take writes, because the source was switched with --source-lost", remedy),
 		}
 	case !follows:
 		return no("the Lockstep at "+o.Address+" is "+a.State.State()+" by a switch of its own", "run the command there")
@@ -111,7 +111,7 @@ func (o *peer) peerGates(ctx context.Context, r request, p *switchPlan) []switch
 	}
 	text := "the Lockstep at " + o.Address + " will keep the source in step"
 	if back {
-		if err := s.LeadsToPeer(ctx, r.Mirror); err != nil {
+		if err := s.CheckSourceIsPeer(ctx, r.Mirror); err != nil {
 			return no(err.Error(), "change the configuration of every instance")
 		}
 		text = "the Lockstep at " + o.Address + " mirrors back; the lines below are its own, and call this cluster the source"

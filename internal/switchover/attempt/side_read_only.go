@@ -36,7 +36,7 @@ func (o singleLedger) needsLostSwitch(mirror string) bool {
 }
 
 func (o singleLedger) sourceTxnBook(a *attempt) (txnnote.Book, epoch.Side) {
-	return o.s.Book(a.m.Mirror), a.st.Side
+	return o.s.TxnNotes(a.m.Mirror), a.st.Side
 }
 
 func (o singleLedger) arm(_ context.Context, a *attempt, p *switchPlan) error { //nolint:unparam // it implements otherSide for both kinds
@@ -52,7 +52,7 @@ func (o singleLedger) stateObstacle(mirror string) *switchover.Gate {
 	if o.s.State(mirror).Leader == "" {
 		return nil
 	}
-	return new(switchover.Never("state", "the Lockstep in front of the source decides this mirror's switches",
+	return new(switchover.RefuseEvenForced("state", "the Lockstep in front of the source decides this mirror's switches",
 		problem.Say("run the command there; if it is lost, run %s", switchover.Command(mirror, "--source-lost"))))
 }
 
@@ -62,7 +62,7 @@ func (singleLedger) lostGate(p *switchPlan, responds bool) switchover.Gate {
 	case !responds:
 		return lostSourceGate(problem.Say("when it is back, %s shows them", problem.Run("late list")))
 	case p.st.Leader != "" && p.st.Side == epoch.SideSource:
-		return switchover.Object("source", "the Lockstep in front of the source still answers, so both clusters would take writes",
+		return switchover.Refuse("source", "the Lockstep in front of the source still answers, so both clusters would take writes",
 			"switch back there, or end it and run this again")
 	}
 	return reachableSourceGate(p.m.Mirror, true)
@@ -87,7 +87,7 @@ func (o readOnlySource) gates(ctx context.Context, r request, p *switchPlan) []s
 func (o singleLedger) switchBackGates(ctx context.Context, p *switchPlan, way func() []switchover.Gate) []switchover.Gate {
 	if slices.ContainsFunc(o.s.Partitions(p.m.Mirror), o.s.detached) {
 		return []switchover.Gate{
-			switchover.Never(switchBackGate, "a detach has taken topics out of the mirror",
+			switchover.RefuseEvenForced(switchBackGate, "a detach has taken topics out of the mirror",
 				"mirror this cluster into the other one as a new move"),
 		}
 	}
@@ -100,28 +100,28 @@ func (o singleLedger) switchBackGates(ctx context.Context, p *switchPlan, way fu
 
 // unmirroredBackGates returns the gates for a switch back to a source that has not been mirroring this cluster.
 func (s *switchLeader) unmirroredBackGates(ctx context.Context, r request, m *switchover.Mirror) []switchover.Gate {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	l, err := s.readLocalWrites(ctx, m)
 	if len(l.written) > 0 && !r.DiscardLocal {
 		return []switchover.Gate{
-			switchover.Never(switchBackGate,
-				"topic "+switchover.Some(l.written)+" was written here, and nothing keeps the source in step", mirrorBackRemedy),
+			switchover.RefuseEvenForced(switchBackGate,
+				"topic "+switchover.FirstFew(l.written)+" was written here, and nothing keeps the source in step", mirrorBackRemedy),
 		}
 	}
 	if err == nil {
 		err = s.checkSourceWritable(ctx, m)
 	}
 	if err != nil {
-		return []switchover.Gate{switchover.Never(switchBackGate, err.Error(), "mend that, and check again")}
+		return []switchover.Gate{switchover.RefuseEvenForced(switchBackGate, err.Error(), "mend that, and check again")}
 	}
 	gates := []switchover.Gate{{Name: switchBackGate, Level: switchover.OK, Text: "no mirror topic was written here"}}
 	if len(l.written) > 0 {
-		gates[0] = switchover.Warn(switchBackGate, "what was written to "+switchover.Some(l.written)+" here will be cut",
+		gates[0] = switchover.Warn(switchBackGate, "what was written to "+switchover.FirstFew(l.written)+" here will be cut",
 			problem.Say("%s writes it out afterwards", problem.Run("diverged export --topic", l.written[0])))
 	}
 	if len(l.unmirrored) > 0 {
-		gates = append(gates, switchover.Object("topics", "the records of topic "+switchover.Some(l.unmirrored)+" exist only here",
+		gates = append(gates, switchover.Refuse("topics", "the records of topic "+switchover.FirstFew(l.unmirrored)+" exist only here",
 			"add --force if the front's clients don't need them"))
 	}
 	if m.RightsOnReturn != nil {
@@ -136,7 +136,7 @@ func (o singleLedger) resendDecision(ctx context.Context, mirror string, st ledg
 	for first := true; ; first = false {
 		m, err := o.s.Mirror(mirror)
 		if err == nil && m.Peer != nil {
-			try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+			try, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 			_, err = o.s.otherCluster(m).send(try, m, followRequest{State: &st.Switch, By: st.By, Why: st.AbortReason})
 			cancel()
 			if err == nil {
@@ -157,14 +157,14 @@ func (o singleLedger) afterSwitchText(a *attempt) problem.Text {
 	case a.to.side == epoch.SideSource:
 		return problem.Say("The mirror starts again by itself; %s says when it has caught up.",
 			o.s.checkCommand(a.m.Mirror, a.req.To.Other()))
-	case a.m.Watch <= 0:
+	case a.m.MonitorFor <= 0:
 		return problem.Say("Nothing watches the source, because watch_after_failover is off; "+
 			"%s finds records that are still written there.", problem.Run("late list"))
 	}
 	const day = 24 * time.Hour
-	long := a.m.Watch.String()
-	if a.m.Watch%day == 0 {
-		long = plural.Of(int64(a.m.Watch/day), "day")
+	long := a.m.MonitorFor.String()
+	if a.m.MonitorFor%day == 0 {
+		long = plural.Of(int64(a.m.MonitorFor/day), "day")
 	}
 	return problem.Say("For %s, Lockstep counts the records that are still written to the source; %s shows them.",
 		long, problem.Run("late list"))

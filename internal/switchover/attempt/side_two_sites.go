@@ -51,17 +51,17 @@ func (otherSite) resendDecision(context.Context, string, ledger.Switch) {}
 
 // needsLostSwitch is true even if the clients are already on this cluster. A switch with --lost is also the way to end a dispute, in which
 // each site has declared the other site lost.
-func (o otherSite) needsLostSwitch(mirror string) bool { return o.s.Born(mirror, o.s.Cluster) }
+func (o otherSite) needsLostSwitch(mirror string) bool { return o.s.HasOwnState(mirror, o.s.Cluster) }
 
 func (o otherSite) stateObstacle(mirror string) *switchover.Gate {
 	if !o.s.States(mirror).Agreed(o.other.Cluster) {
-		g := switchover.Never("state", string(sites.Undecided), problem.Say("look at %s, then run it again", problem.Run("status")))
-		g.Passing = true // this will clear soon, because any instance copies the final state into the other ledger
+		g := switchover.RefuseEvenForced("state", string(sites.Undecided), problem.Say("look at %s, then run it again", problem.Run("status")))
+		g.Transient = true // this will clear soon, because any instance copies the final state into the other ledger
 		return &g
 	}
 	if old := slices.Concat(o.s.singleClusterInstances(), o.other.singleClusterInstances()); len(old) > 0 {
-		return new(switchover.Never("state",
-			"instance "+switchover.Some(slices.Compact(slices.Sorted(slices.Values(old))))+" serves only one cluster",
+		return new(switchover.RefuseEvenForced("state",
+			"instance "+switchover.FirstFew(slices.Compact(slices.Sorted(slices.Values(old))))+" serves only one cluster",
 			"give it the file of the other instances"))
 	}
 	return nil
@@ -130,14 +130,14 @@ func (o otherSite) arm(ctx context.Context, a *attempt, p *switchPlan) error {
 	case !a.req.triggeredByWave && !a.req.claim.moves:
 		// This switch with --lost moves no client. An instance that misses the switch sends its clients to this cluster anyway, so the
 		// warnings about a failover don't apply.
-		a.stayedNote = s.fronts.Stayed(s.Cluster, next.Claim, p.st.Claim)
+		a.stayedNote = s.fronts.NoMoveNote(s.Cluster, next.Claim, p.st.Claim)
 	}
 	return nil
 }
 
 // mayHaveLeft reports whether clients may have moved to the other cluster, although this ledger still shows them on this cluster.
 func (s *switchLeader) mayHaveLeft(p *switchPlan) bool {
-	return p.st.Step == epoch.SwitchHeld || p.states.MayHave(s.Cluster.Other())
+	return p.st.Step == epoch.SwitchHeld || p.states.MayHaveClients(s.Cluster.Other())
 }
 
 // prepareImmediateReturn prepares for clients that may have moved to the lost cluster, although this ledger still shows them on this
@@ -186,12 +186,12 @@ func (otherSite) epochRaise(ctx context.Context, a *attempt) int32 {
 // seq is the sequence number of the switch state in which the other topics were failed over. If fromLost is false, storeReturnEnds only
 // removes the log ends that an earlier return has stored. The result behind is true if there may be such topics.
 func (s *switchLeader) storeReturnEnds(ctx context.Context, m *switchover.Mirror, seq int64, fromLost bool) (warnings []string, behind bool) {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	var here ends.Cluster
 	var unread error
 	if fromLost {
-		here, unread = ends.Read(ctx, m.Destination, s.Concerns(m))
+		here, unread = ends.Read(ctx, m.Destination, s.MovedTopics(m))
 	}
 	noted := returnnote.Ends{}
 	for k := range here.Of {
@@ -215,7 +215,7 @@ func (s *switchLeader) storeReturnEnds(ctx context.Context, m *switchover.Mirror
 	}
 	if len(noted) > 0 {
 		warnings = append(warnings,
-			"topic "+switchover.Some(slices.Sorted(maps.Keys(noted)))+
+			"topic "+switchover.FirstFew(slices.Sorted(maps.Keys(noted)))+
 				" has not followed the source, so all that clients wrote to it there is missing: restart its consumers")
 	}
 	if err := returnnote.Put(ctx, s.View, s.Writer, m.Mirror, noted); err != nil {
@@ -227,7 +227,7 @@ func (s *switchLeader) storeReturnEnds(ctx context.Context, m *switchover.Mirror
 
 // hadClients reports whether the mirror's clients have been on this cluster before, or may have been.
 func (s *switchLeader) hadClients(mirror string) bool {
-	stay, err := s.Book(mirror).Stay(epoch.SideDestination)
+	stay, err := s.TxnNotes(mirror).Stay(epoch.SideDestination)
 	switch {
 	case s.Cluster == sites.First:
 		return true // This cluster is the first in the configuration, on which all clients begin.
@@ -242,7 +242,7 @@ func (s *switchLeader) hadClients(mirror string) bool {
 }
 
 func (o otherSite) sourceTxnBook(a *attempt) (txnnote.Book, epoch.Side) {
-	return txnnote.OfCluster(o.other.Book(a.m.Mirror), o.s.Book(a.m.Mirror))
+	return txnnote.OfCluster(o.other.TxnNotes(a.m.Mirror), o.s.TxnNotes(a.m.Mirror))
 }
 
 // sharedClaim holds the values that a mirror and all its waves must have in common when the operator switches them with --lost, such as the
@@ -260,8 +260,8 @@ func (s *switchLeader) computeSharedClaim(m *switchover.Mirror) (j sharedClaim) 
 	for states := range s.fronts.EachStates {
 		j.seq = max(j.seq, states.Claim(s.Cluster, time.Now().UnixMilli()).Seq)
 		j.raise = max(j.raise, raiseAfterLoss(m, states))
-		stayed = stayed || states.Says(s.Cluster) == s.Cluster
-		moved = moved || states.Says(s.Cluster) != s.Cluster
+		stayed = stayed || states.ClientsPer(s.Cluster) == s.Cluster
+		moved = moved || states.ClientsPer(s.Cluster) != s.Cluster
 	}
 	j.moves = moved
 	if s.Cluster != sites.First || !stayed || !moved {
@@ -272,7 +272,7 @@ func (s *switchLeader) computeSharedClaim(m *switchover.Mirror) (j sharedClaim) 
 
 func (a *attempt) storeStayedNote(ctx context.Context) {
 	if a.stayedNote != nil {
-		ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+		ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 		defer cancel()
 		_ = a.s.Writer.PutNotes(ctx, a.stayedNote) // if this fails, the status only shows unnecessary warnings
 	}

@@ -83,13 +83,13 @@ func (s *switchLeader) lastCheck(mirror string) (_ switchover.Check, known bool)
 		return c.Check, true
 	}
 	return switchover.Check{
-		Mirror:  mirror,
-		State:   st.State(),
-		Back:    r.To != s.Cluster,
-		Way:     s.Way(),
-		At:      time.Now().UTC(),
-		Gates:   []switchover.Gate{state},
-		Verdict: "Ready to switch: not known yet",
+		Mirror:    mirror,
+		State:     st.State(),
+		Back:      r.To != s.Cluster,
+		Direction: s.Way(),
+		At:        time.Now().UTC(),
+		Gates:     []switchover.Gate{state},
+		Verdict:   "Ready to switch: not known yet",
 	}, false
 }
 

@@ -49,7 +49,7 @@ func (s *switchLeader) prepareFailback(ctx context.Context, m *switchover.Mirror
 		}
 		if only := slices.DeleteFunc(l.written, func(topic string) bool { return safe[topic] }); len(only) > 0 {
 			return fmt.Errorf("topic %s has records that the other cluster does not mirror: give both mirrors the same topics.include",
-				switchover.Some(only))
+				switchover.FirstFew(only))
 		}
 	}
 	return s.Writer.PutCommands(ctx, commands...)
@@ -64,7 +64,7 @@ type localWrites struct {
 }
 
 func (s *switchLeader) readLocalWrites(ctx context.Context, m *switchover.Mirror) (l localWrites, err error) {
-	l.ends, err = ends.Read(ctx, m.Destination, s.Concerns(m))
+	l.ends, err = ends.Read(ctx, m.Destination, s.MovedTopics(m))
 	if err != nil {
 		return l, fmt.Errorf("the destination's ends can't be read: %w", err)
 	}
@@ -105,15 +105,15 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 			return err
 		}
 		if len(l.written) > 0 && !a.req.DiscardLocal {
-			return fmt.Errorf("topic %s has been written here meanwhile", switchover.Some(l.written))
+			return fmt.Errorf("topic %s has been written here meanwhile", switchover.FirstFew(l.written))
 		}
 		if len(l.unmirrored) > 0 { // the gates have not seen topics that were written after the check
-			err := got.failUnlessForced(a.req.Force, problem.Say("the records of topic %s exist only here", switchover.Some(l.unmirrored)))
+			err := got.failUnlessForced(a.req.Force, problem.Say("the records of topic %s exist only here", switchover.FirstFew(l.unmirrored)))
 			if err != nil {
 				return err
 			}
 		}
-		there, err := ends.Read(ctx, a.m.Source, a.s.Concerns(a.m))
+		there, err := ends.Read(ctx, a.m.Source, a.s.MovedTopics(a.m))
 		if err != nil {
 			return fmt.Errorf("the source's ends can't be read: %w", err)
 		}
@@ -126,7 +126,7 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 	got.Data = "No mirror topic was written here, so the source lacks nothing of them."
 	if len(l.written) > 0 {
 		got.Data = got.Commands.Sprintf("What was written to %s here is cut; %s shows it.",
-			switchover.Some(l.written), problem.Run("diverged list --topic", l.written[0]))
+			switchover.FirstFew(l.written), problem.Run("diverged list --topic", l.written[0]))
 		got.Warnings = append(got.Warnings,
 			"restart the consumers of these topics: their positions may lie in records that the source never had")
 	}
@@ -230,7 +230,7 @@ func (s *switchLeader) checkSourceWritable(ctx context.Context, m *switchover.Mi
 		}
 	}
 	if mirrored {
-		return s.LeadsToPeer(ctx, m.Mirror)
+		return s.CheckSourceIsPeer(ctx, m.Mirror)
 	}
 	return nil
 }

@@ -124,12 +124,12 @@ func (s *switchLeader) topicsDeletedOnSource(mirror string) (again map[string]bo
 // undoneGates warns of clients' topic changes on the destination that a switch back to the source may undo. peer is true if a second
 // Lockstep runs in front of the source. That Lockstep's own gates cover the topics that it has mirrored.
 func (s *switchLeader) undoneGates(ctx context.Context, m *switchover.Mirror, peer bool) (gates []switchover.Gate) {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	warn := func(topics []string, text, remedy string) {
 		slices.Sort(topics)
 		if len(topics) > 0 {
-			gates = append(gates, switchover.Warn("changed topics", "topic "+switchover.Some(topics)+text, remedy))
+			gates = append(gates, switchover.Warn("changed topics", "topic "+switchover.FirstFew(topics)+text, remedy))
 		}
 	}
 	there, err := listTopics(ctx, m.Source, m)

@@ -95,9 +95,9 @@ func (a *switchFailover) markBusy(name string) {
 // firstUnreported returns a partition of an idle topic that the mirroring instance has not yet reported as completely copied, or nil. It
 // also calls markBusy for each topic that is no longer idle.
 func (a *switchFailover) firstUnreported() (first *ledger.Partition) {
-	reported := a.ownerReports.Homes()
+	reported := a.ownerReports.LedgerPartitions()
 	for name, t := range a.idle {
-		if a.ownerReports.Except(name) || a.s.View.TopicVersion(name) != t.version {
+		if a.ownerReports.HasException(name) || a.s.View.TopicVersion(name) != t.version {
 			a.markBusy(name)
 			continue
 		}

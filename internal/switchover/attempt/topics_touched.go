@@ -75,7 +75,7 @@ type preFenceEnds struct {
 // findIdleTopics builds a preFenceEnds from the source's log ends in there, by adding the destination's topics and the idle topics. It must
 // be called after the failover commands have been stored in advance.
 func (s *switchLeader) findIdleTopics(ctx context.Context, m *switchover.Mirror, st ledger.Switch, there ends.Cluster) *preFenceEnds {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	v := &preFenceEnds{ends: there, mirror: m.Mirror, seq: st.Seq, idle: map[string]*idleTopic{}}
 	var listing sync.WaitGroup
@@ -117,7 +117,7 @@ func (v *preFenceEnds) refreshDestTopics(ctx context.Context, m *switchover.Mirr
 // readPreFenceForPeer reads a preFenceEnds for a switch that a second Lockstep leads. If the reading fails, or if a different instance gets
 // the next request, all log ends are read in the state FENCED instead.
 func (s *switchLeader) readPreFenceForPeer(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w skippedPartitions) {
-	reading, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	reading, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	if there, err := s.newEndsReader(m, m.Source, w).get(reading); err == nil {
 		s.peerPreFence.Store(s.findIdleTopics(ctx, m, st, there))

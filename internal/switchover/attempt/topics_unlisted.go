@@ -25,7 +25,7 @@ type unlistedTopics struct {
 const unlistedCacheTime = 2 * time.Minute
 
 func findUnlisted(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDetails, wanted func(topic string) bool) unlistedTopics {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	names, err := ask.Hidden(ctx, m.Source, listed, func(topic string) bool { return !systopic.Is(topic, false) && wanted(topic) })
 	return unlistedTopics{names: names, exhaustive: err == nil, at: time.Now()}
@@ -41,10 +41,10 @@ func (s *switchLeader) unlistedForCheck(ctx context.Context, m *switchover.Mirro
 	s.mu.Lock()
 	found := s.unlisted[whole]
 	s.mu.Unlock()
-	if m.Regular && found.exhaustive && time.Since(found.at) < unlistedCacheTime {
+	if m.Periodic && found.exhaustive && time.Since(found.at) < unlistedCacheTime {
 		return found
 	}
-	found = findUnlisted(ctx, m, listed, m.Whole)
+	found = findUnlisted(ctx, m, listed, m.TopicOfAnyWave)
 	s.mu.Lock()
 	s.unlisted[whole] = found
 	s.mu.Unlock()

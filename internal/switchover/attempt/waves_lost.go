@@ -85,7 +85,7 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 	}
 	if left := a.formerWaves(); len(left) > 0 && r.Outcome == switchover.Switched {
 		r.Warnings = append(slices.Clip(r.Warnings),
-			"wave "+switchover.Some(left)+" has left the file, but not the ledger, so its topics and groups have not failed over: "+
+			"wave "+switchover.FirstFew(left)+" has left the file, but not the ledger, so its topics and groups have not failed over: "+
 				"put it back into the file, reload, and run the command again")
 	}
 	return r

@@ -80,7 +80,7 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 	case a == nil:
 		return got, nil
 	case a.req.Lost:
-		a.leader.awaitLostInputs(ctx, a.m, switchover.AskLimit)
+		a.leader.awaitLostInputs(ctx, a.m, switchover.RequestTimeout)
 		return got, nil
 	case a.leader.frontsLeader().Service != a.s:
 		// The fronts have acknowledged the state in one ledger, but have stored their latest reports in the other ledger.
@@ -149,7 +149,7 @@ func (a *siblingWaves) stayingMirrorOf(c *routing.Company, topic string) string 
 	of := c.Estate.Topics[topic]
 	sel := a.m.Waves
 	ownerUnknown := of == "" && sel != nil
-	if ownerUnknown && a.req.To == sites.Second && a.m.Whole(topic) {
+	if ownerUnknown && a.req.To == sites.Second && a.m.TopicOfAnyWave(topic) {
 		// The clients move to the destination (sites.Second). The mirror or one of its waves selects the topic, but the topic is not in the
 		// ledger yet. So take the topic's wave from the configuration. Otherwise the switch would not wait for the copy that the topic's
 		// consumers need.
@@ -183,7 +183,7 @@ func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.Company, offs
 		_, ok := c.Read[topic]
 		return ok
 	}
-	inputs := ends.Reading{Client: a.m.Source, Wanted: read, Stable: true}
+	inputs := ends.Reader{Client: a.m.Source, Wanted: read, Stable: true}
 	there, err := inputs.Read(ctx)
 	if err != nil {
 		return fmt.Errorf("the ends of the topics that the clients read can't be read: %w", err)
@@ -266,7 +266,7 @@ func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.Company, offs
 	}
 	slices.Sort(skipped)
 	if len(skipped) > 0 {
-		got.Warnings = append(got.Warnings, "the copy of "+switchover.Some(skipped)+" is behind its readers, which may reset")
+		got.Warnings = append(got.Warnings, "the copy of "+switchover.FirstFew(skipped)+" is behind its readers, which may reset")
 	}
 	return nil
 }

@@ -1,15 +1,16 @@
-// Package bypass looks for producers that write to a cluster past the fronts. It compares the growth of each topic with the records
-// that the instances have passed on.
+// Package bypass looks for producers that bypass the fronts and write directly to a cluster's brokers. It compares the growth of each topic
+// with the number of records that the instances have passed on.
 //
-// The order of the readings makes the counts an upper bound for what has come through the fronts:
+// The following order makes the counts an upper bound for the records that came through the fronts:
 //
-//  1. The instances count, and wait until the brokers have handled all that they have counted.
-//  2. The log ends are read. Together with those counts, they are the baseline.
+//  1. The instances count, and wait until the brokers have handled all counted records.
+//  2. The log ends are read. These log ends and the counts are the baseline.
 //  3. Later, the log ends are read again.
 //  4. The instances count again.
 //
-// Retries and refused writes only raise the bound. Markers and Lockstep's own records may exceed it, so a topic that has grown by
-// more is read before anybody is blamed (records.go). counter.go gathers the counts, and gate.go makes the gate.
+// Retries and refused writes only raise the bound. Transaction markers and Lockstep's own records can make a topic exceed the bound. So the
+// new batches of such a topic are read before a producer is reported (records.go). counter.go gathers the counts, and gate.go builds the
+// gate.
 package bypass
 
 import (
@@ -31,148 +32,152 @@ import (
 )
 
 const (
-	// leastWindow is the shortest time over which growth is judged.
-	leastWindow = time.Second
-	// atWorkWindow is how long a writer that was found gets to show that it is still at work.
-	atWorkWindow = 2 * time.Second
-	// baselineLife is when a baseline is replaced, so that the retries of long ago hide nothing.
+	// minInterval is the shortest time over which the growth of a topic is measured.
+	minInterval = time.Second
+	// recheckInterval is the length of a second measurement, which shows whether a producer that bypassed the fronts is still writing.
+	recheckInterval = 2 * time.Second
+	// baselineLife is the age at which a baseline is replaced. Otherwise the counts of old retries could hide new writes that bypass the
+	// fronts.
 	baselineLife = 30 * time.Second
-	// writerLife is how long a writer that has paused remains a warning.
+	// writerLife is how long the gate still warns of a producer that bypassed the fronts and has paused since.
 	writerLife = 5 * time.Minute
 )
 
-// Cluster is the one that clients are about to leave.
+// Cluster is the input of the search for producers that bypass the fronts. It gives access to the cluster that the clients are about to
+// leave, and to the instances' record counts for that cluster.
 type Cluster struct {
 	Client *kgo.Client
-	// Wanted selects the partitions that nothing but the fronts' clients should write to.
+	// Wanted selects the partitions that only the fronts' clients should write to.
 	Wanted func(partkey.Key) bool
 	// IDs returns further ids by which clients may name a topic.
 	IDs func(topic string) []ledger.ID
-	// Count asks all instances what they have passed on to this cluster.
+	// Count queries all instances for the number of records that they have passed on to this cluster.
 	Count func(context.Context) Counts
-	// FrontLeft returns when an instance has last ended, and taken its counts along.
-	FrontLeft func() time.Time
+	// LastFrontExit returns when an instance last shut down. The counts of that instance are lost.
+	LastFrontExit func() time.Time
 }
 
-// Watch keeps the baseline from one check to the next. The zero value is ready, and is safe for concurrent use.
-type Watch struct {
-	looking  turn.Turn
+// Detector finds producers that bypass the fronts and write directly to the brokers. It keeps log ends and record counts from one check to
+// the next, to measure the growth of topics. The zero value is ready for use, and is safe for concurrent use.
+type Detector struct {
+	checking turn.Turn
 	baseline *baseline
-	found    map[string]time.Time // when a writer past the fronts was last found, by topic
+	found    map[string]time.Time // for each topic, when a producer that bypasses the fronts was last found
 	last     switchover.Gate
 	lastAt   time.Time
 }
 
-// baseline is what growth is measured from.
+// baseline is a snapshot of the log ends and of the fronts' record counts. Later checks measure each topic's growth from this snapshot.
 type baseline struct {
-	reading
+	logEnds
 	counts  Counts
 	counted time.Time // when the counting began
 }
 
-// reading has the log ends of the wanted partitions.
-type reading struct {
+// logEnds is a snapshot of the log end offsets of the checked partitions, with the metadata that was used to read them.
+type logEnds struct {
 	topics *ask.Picture
 	ends   map[partkey.Key]int64
-	unread []string // the topics with a partition that has not told its end
+	unread []string // the topics with a partition whose log end could not be read
 }
 
-// stretch is the part of a log that is new since the baseline.
-type stretch struct {
+// offsetRange is the range of offsets that was appended to one partition between two readings of its log end.
+type offsetRange struct {
 	partkey.Key
 	from, to int64
 }
 
-// comparison is the result for the time since one baseline.
+// comparison is the result of comparing the topics' growth with the number of records that the fronts have passed on in the same time.
 type comparison struct {
-	window  time.Duration
-	writers []string            // the topics that have got records past the fronts
-	doubts  map[string][]string // the topics about which that can't be told, by the reason
+	interval     time.Duration
+	writers      []string            // the topics that have received records which bypassed the fronts
+	inconclusive map[string][]string // the topics that could not be checked, grouped by the reason
 }
 
-func (c *comparison) doubt(reason string, topics ...string) {
+func (c *comparison) addInconclusive(reason string, topics ...string) {
 	if len(topics) > 0 {
-		c.doubts[reason] = append(c.doubts[reason], topics...)
+		c.inconclusive[reason] = append(c.inconclusive[reason], topics...)
 	}
 }
 
-// Gate looks for writers past the fronts. If the last look has found nothing, and is younger than reuse, its result stands.
-func (w *Watch) Gate(ctx context.Context, c Cluster, reuse time.Duration) switchover.Gate {
-	err := w.looking.Take(ctx)
+// Gate looks for producers that bypass the fronts. If the previous check found nothing and is younger than reuse, Gate returns that result
+// again.
+func (w *Detector) Gate(ctx context.Context, c Cluster, reuse time.Duration) switchover.Gate {
+	err := w.checking.Take(ctx)
 	if err != nil {
 		return unknownGate(err)
 	}
-	defer w.looking.End()
+	defer w.checking.End()
 	if w.last.Level == switchover.OK && time.Since(w.lastAt) < reuse {
 		return w.last
 	}
-	w.last = w.look(ctx, c)
+	w.last = w.check(ctx, c)
 	w.lastAt = time.Now()
 	return w.last
 }
 
-func (w *Watch) look(ctx context.Context, c Cluster) switchover.Gate {
-	result, err := w.compare(ctx, c, leastWindow)
+func (w *Detector) check(ctx context.Context, c Cluster) switchover.Gate {
+	result, err := w.compare(ctx, c, minInterval)
 	if err != nil {
 		return unknownGate(err)
 	}
-	var atWork []string
+	var active []string
 	if len(result.writers) > 0 {
-		again, _ := w.compare(ctx, c, atWorkWindow) // without it, the first result is still a warning
-		atWork = again.writers
+		again, _ := w.compare(ctx, c, recheckInterval) // if this fails, the first result still causes a warning
+		active = again.writers
 	}
 	maps.DeleteFunc(w.found, func(_ string, at time.Time) bool { return time.Since(at) > writerLife })
-	return gateOf(result, atWork, w.found)
+	return gateOf(result, active, w.found)
 }
 
 var errRestarts = errors.New("instances have started or ended meanwhile")
 
-// compare judges the growth since the baseline, which it first lets reach some age.
-func (w *Watch) compare(ctx context.Context, c Cluster, window time.Duration) (comparison, error) {
-	result, err := w.compareOnce(ctx, c, window)
-	if errors.Is(err, errRestarts) { // that has left a new baseline
-		return w.compareOnce(ctx, c, window)
+// compare compares the topics' growth since the baseline with the counted records. It first waits until the baseline is minAge old.
+func (w *Detector) compare(ctx context.Context, c Cluster, minAge time.Duration) (comparison, error) {
+	result, err := w.compareOnce(ctx, c, minAge)
+	if errors.Is(err, errRestarts) { // the first try has taken a new baseline
+		return w.compareOnce(ctx, c, minAge)
 	}
 	return result, err
 }
 
-func (w *Watch) compareOnce(ctx context.Context, c Cluster, window time.Duration) (comparison, error) {
+func (w *Detector) compareOnce(ctx context.Context, c Cluster, minAge time.Duration) (comparison, error) {
 	if w.baseline == nil {
 		counted := time.Now()
 		w.baseline = takeBaseline(ctx, c, c.Count(ctx), counted)
 	}
 	was := w.baseline
 	if was != nil {
-		backoff.Sleep(ctx, window-time.Since(was.topics.Asked))
+		backoff.Sleep(ctx, minAge-time.Since(was.topics.Asked))
 	}
-	now, err := read(ctx, c)
+	now, err := readLogEnds(ctx, c)
 	if err != nil {
 		return comparison{}, err
 	}
 	if was == nil {
 		return comparison{}, errors.New("the cluster has not answered every time")
 	}
-	result := comparison{window: now.topics.Asked.Sub(was.topics.Asked), doubts: map[string][]string{}}
-	result.doubt(noEnd, now.unread...)
-	grown, comparable := now.since(was.reading)
+	result := comparison{interval: now.topics.Asked.Sub(was.topics.Asked), inconclusive: map[string][]string{}}
+	result.addInconclusive(noEnd, now.unread...)
+	grown, comparable := now.growthSince(was.logEnds)
 	if len(grown) == 0 && comparable {
 		return result, nil
 	}
 	counted := time.Now()
 	counts := c.Count(ctx)
-	if !counts.continues(was.counts) || c.FrontLeft().After(was.counted) {
+	if !counts.continues(was.counts) || c.LastFrontExit().After(was.counted) {
 		w.baseline = takeBaseline(ctx, c, counts, counted)
 		return comparison{}, errRestarts
 	}
-	result.judge(ctx, c, was.counts, counts, now.topics, grown)
+	result.findWriters(ctx, c, was.counts, counts, now.topics, grown)
 	w.remember(result.writers)
-	if len(result.writers)+len(result.doubts) > 0 || !comparable || result.window > baselineLife {
+	if len(result.writers)+len(result.inconclusive) > 0 || !comparable || result.interval > baselineLife {
 		w.baseline = takeBaseline(ctx, c, counts, counted)
 	}
 	return result, nil
 }
 
-func (w *Watch) remember(topics []string) {
+func (w *Detector) remember(topics []string) {
 	if w.found == nil {
 		w.found = map[string]time.Time{}
 	}
@@ -181,35 +186,35 @@ func (w *Watch) remember(topics []string) {
 	}
 }
 
-// takeBaseline completes counts that have just been taken. It returns nil if the cluster does not answer.
+// takeBaseline reads the log ends, and combines them with counts that have just been taken. It returns nil if the cluster does not respond.
 func takeBaseline(ctx context.Context, c Cluster, counts Counts, counted time.Time) *baseline {
-	r, err := read(ctx, c)
+	r, err := readLogEnds(ctx, c)
 	if err != nil || ctx.Err() != nil {
 		return nil
 	}
-	return &baseline{reading: r, counts: counts, counted: counted}
+	return &baseline{logEnds: r, counts: counts, counted: counted}
 }
 
-func read(ctx context.Context, c Cluster) (reading, error) {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+func readLogEnds(ctx context.Context, c Cluster) (logEnds, error) {
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	all, err := ask.All(ctx, c.Client)
 	if err != nil {
-		return reading{}, err
+		return logEnds{}, err
 	}
 	keys := slices.DeleteFunc(all.Keys(all.Topics.Names()...), func(k partkey.Key) bool { return !c.Wanted(k) })
 	ends := all.Fenced().Offsets(ctx, logread.LogEnd, keys)
-	r := reading{topics: all, ends: maps.Collect(ends.Known())}
+	r := logEnds{topics: all, ends: maps.Collect(ends.Known())}
 	for _, k := range ends.Failed() {
 		r.unread = append(r.unread, k.Topic)
 	}
 	return r, nil
 }
 
-// since returns the new stretches by topic, and whether every log could be compared. A log that has had an election can't, because it
-// may have lost records and got them again.
-func (r reading) since(was reading) (grown map[string][]stretch, all bool) {
-	grown = map[string][]stretch{}
+// growthSince returns the offset ranges that were appended since was, by topic, and whether every partition could be compared. A partition
+// that has had a leader election can't be compared, because it may have lost records and received them again.
+func (r logEnds) growthSince(was logEnds) (grown map[string][]offsetRange, all bool) {
+	grown = map[string][]offsetRange{}
 	all = true
 	for k, end := range r.ends {
 		before, known := was.ends[k]
@@ -219,34 +224,35 @@ func (r reading) since(was reading) (grown map[string][]stretch, all bool) {
 		case !known || now.ID != then.ID || now.Partitions[k.Partition].LeaderEpoch != then.Partitions[k.Partition].LeaderEpoch:
 			all = false
 		case end > before:
-			grown[k.Topic] = append(grown[k.Topic], stretch{k, before, end})
+			grown[k.Topic] = append(grown[k.Topic], offsetRange{k, before, end})
 		}
 	}
 	return grown, all
 }
 
-// judge looks at each topic that has grown by more than the instances have counted between before and after.
-func (c *comparison) judge(ctx context.Context, cluster Cluster, before, after Counts, topics *ask.Picture, grown map[string][]stretch) {
+// findWriters examines each topic that has grown by more offsets than the instances have counted between before and after. It adds the
+// topic to c.writers if the surplus consists of producers' records.
+func (c *comparison) findWriters(ctx context.Context, cluster Cluster, before, after Counts, topics *ask.Picture, grown map[string][]offsetRange) {
 	ctx, cancel := context.WithTimeout(ctx, readLimit)
 	defer cancel()
-	logs := newReader(cluster.Client, topics)
+	logs := newRecordCounter(cluster.Client, topics)
 	for _, topic := range slices.Sorted(maps.Keys(grown)) {
 		names := namesOf(topic, append(cluster.IDs(topic), ledger.ID(topics.Topics[topic].ID)))
-		was := before.of(names)
-		now := after.of(names)
+		was := before.sum(names)
+		now := after.sum(names)
 		passed := now.Offsets - was.Offsets
 		switch {
 		case length(grown[topic]) <= passed:
 		case len(after.silent()) > 0:
-			c.doubt(untold(after.silent()), topic)
+			c.addInconclusive(unreportedReason(after.silent()), topic)
 		case now.Uncounted > was.Uncounted:
-			c.doubt(oldFormat, topic)
+			c.addInconclusive(oldFormat, topic)
 		case before.unsettled(names):
-			c.doubt(slowBrokers, topic)
+			c.addInconclusive(slowBrokers, topic)
 		default:
 			more, err := logs.haveMoreThan(ctx, grown[topic], passed)
 			if err != nil {
-				c.doubt(unreadRecords, topic)
+				c.addInconclusive(unreadRecords, topic)
 			} else if more {
 				c.writers = append(c.writers, topic)
 			}
@@ -254,14 +260,14 @@ func (c *comparison) judge(ctx context.Context, cluster Cluster, before, after C
 	}
 }
 
-func length(stretches []stretch) (offsets int64) {
+func length(stretches []offsetRange) (offsets int64) {
 	for _, s := range stretches {
 		offsets += s.to - s.from
 	}
 	return offsets
 }
 
-// namesOf returns all that stands for a topic in the counts.
+// namesOf returns the hashes under which a topic can appear in the counts: the hash of its name, and the hashes of its ids.
 func namesOf(topic string, ids []ledger.ID) []ledger.TopicHash {
 	names := []ledger.TopicHash{ledger.HashTopic([]byte(topic))}
 	for _, id := range ids {

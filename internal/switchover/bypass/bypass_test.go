@@ -45,10 +45,10 @@ func (r *rig) count(instance string, name []byte, c ledger.RecordCount) {
 
 func (r *rig) cluster() Cluster {
 	return Cluster{
-		Client:    fakekafka.Client(r.t, r.Cluster),
-		Wanted:    func(partkey.Key) bool { return true },
-		IDs:       func(string) []ledger.ID { return nil },
-		FrontLeft: func() time.Time { return r.left },
+		Client:        fakekafka.Client(r.t, r.Cluster),
+		Wanted:        func(partkey.Key) bool { return true },
+		IDs:           func(string) []ledger.ID { return nil },
+		LastFrontExit: func() time.Time { return r.left },
 		Count: func(context.Context) Counts {
 			counts := maps.Clone(r.counts)
 			for id, passed := range counts {
@@ -108,7 +108,7 @@ func TestOnlyRecordsThatNoFrontHasPassedOnAreBlamed(t *testing.T) {
 			if c.before != nil {
 				c.before(r)
 			}
-			var w Watch
+			var w Detector
 			cluster := r.cluster()
 			require.Equal(t, switchover.OK, w.Gate(t.Context(), cluster, 0).Level)
 			c.then(r)

@@ -18,14 +18,15 @@ import (
 const (
 	// handledWait is how long an instance waits for the brokers to handle the records that it has counted.
 	handledWait = time.Second
-	// answerWait is how long the other instances get. One of release 0.6 or older never answers.
-	answerWait = 3 * time.Second
+	// responseWait is the time that the other instances get to report their counts. An instance of release 0.6 or older never responds.
+	responseWait = 3 * time.Second
 )
 
-// Counts has what each instance has passed on, or nil for one that has not told that.
+// Counts maps each instance's id to the numbers of records that the instance has passed on to a cluster. The value is nil if the instance
+// has not reported its numbers.
 type Counts map[string]*ledger.Passed
 
-// silent returns the instances that have not told, sorted.
+// silent returns the sorted ids of the instances that have not reported their counts.
 func (c Counts) silent() (ids []string) {
 	for id, passed := range c {
 		if passed == nil {
@@ -36,7 +37,7 @@ func (c Counts) silent() (ids []string) {
 	return ids
 }
 
-// continues reports whether the same processes have counted without a break since earlier counts.
+// continues reports whether c and earlier come from the same processes, and no process has reset its counts in between.
 func (c Counts) continues(earlier Counts) bool {
 	return maps.EqualFunc(c, earlier, func(now, was *ledger.Passed) bool {
 		if now == nil || was == nil {
@@ -46,8 +47,8 @@ func (c Counts) continues(earlier Counts) bool {
 	})
 }
 
-// of adds up a topic's counts under all its names.
-func (c Counts) of(names []ledger.TopicHash) (sum ledger.RecordCount) {
+// sum adds up the counts of all instances for one topic. names has the hashes of the topic's name and ids.
+func (c Counts) sum(names []ledger.TopicHash) (sum ledger.RecordCount) {
 	for _, passed := range c {
 		if passed == nil {
 			continue
@@ -59,7 +60,7 @@ func (c Counts) of(names []ledger.TopicHash) (sum ledger.RecordCount) {
 	return sum
 }
 
-// unsettled reports whether counted records of a topic may have reached the log only later.
+// unsettled reports whether the brokers may have appended some counted records of a topic only after the count.
 func (c Counts) unsettled(names []ledger.TopicHash) bool {
 	for _, passed := range c {
 		if passed == nil {
@@ -73,22 +74,24 @@ func (c Counts) unsettled(names []ledger.TopicHash) bool {
 	return false
 }
 
-// Counter exchanges the instances' counts through one ledger. An answer is counted after its question was asked, so no clocks
-// need to agree. It is safe for concurrent use.
+// Counter collects from all instances how many records they have passed on to a cluster, and reports this instance's numbers to the others.
+// Queries and responses go through one ledger. An instance counts only after it has read the query, so no clocks need to agree. Counter is
+// safe for concurrent use.
 type Counter struct {
-	h   *switchover.Half
-	own func(context.Context, epoch.Side) (ledger.Passed, error)
+	h          *switchover.ClusterPart
+	countLocal func(context.Context, epoch.Side) (ledger.Passed, error)
 
-	asking turn.Turn // keeps the questions in order
-	last   ledger.QueryID
+	querying turn.Turn // keeps the queries in order
+	last     ledger.QueryID
 }
 
-// NewCounter takes the function that counts for this instance.
-func NewCounter(h *switchover.Half, own func(context.Context, epoch.Side) (ledger.Passed, error)) *Counter {
-	return &Counter{h: h, own: own, last: ledger.QueryID{Process: rand.Text()}}
+// NewCounter returns a Counter that calls own to get this instance's counts.
+func NewCounter(h *switchover.ClusterPart, own func(context.Context, epoch.Side) (ledger.Passed, error)) *Counter {
+	return &Counter{h: h, countLocal: own, last: ledger.QueryID{Process: rand.Text()}}
 }
 
-// Count asks some instances what they have passed on to a side. It writes nothing to the ledger if this one is the only one.
+// Count queries the given instances for the records that they have passed on to a cluster. If this instance is the only one, Count writes
+// nothing to the ledger.
 func (c *Counter) Count(ctx context.Context, side epoch.Side, instances []string) Counts {
 	var own *ledger.Passed
 	var counting sync.WaitGroup
@@ -110,27 +113,27 @@ func (c *Counter) Count(ctx context.Context, side epoch.Side, instances []string
 func (c *Counter) countOwn(ctx context.Context, side epoch.Side) *ledger.Passed {
 	ctx, cancel := context.WithTimeout(ctx, handledWait)
 	defer cancel()
-	passed, err := c.own(ctx, side)
+	passed, err := c.countLocal(ctx, side)
 	if err != nil {
 		return nil
 	}
 	return &passed
 }
 
-// countOthers fills in the answers that come in time.
+// countOthers queries the other instances, and stores in counts the responses that arrive in time.
 func (c *Counter) countOthers(ctx context.Context, side epoch.Side, counts Counts) {
-	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	ctx, cancel := context.WithTimeout(ctx, responseWait)
 	defer cancel()
-	question, err := c.ask(ctx, side)
+	query, err := c.sendQuery(ctx, side)
 	if err != nil {
 		return
 	}
 	open := maps.Clone(counts)
 	c.h.View.UntilSwitch(ctx, func() bool {
 		for id := range open {
-			answer := c.h.View.PassedReport(side, id)
-			if answer.Queries[c.h.ID].Covers(question) {
-				counts[id] = answer.Passed
+			report := c.h.View.PassedReport(side, id)
+			if report.Queries[c.h.ID].Covers(query) {
+				counts[id] = report.Passed
 				delete(open, id)
 			}
 		}
@@ -138,30 +141,30 @@ func (c *Counter) countOthers(ctx context.Context, side epoch.Side, counts Count
 	})
 }
 
-func (c *Counter) ask(ctx context.Context, side epoch.Side) (ledger.QueryID, error) {
-	err := c.asking.Take(ctx)
+func (c *Counter) sendQuery(ctx context.Context, side epoch.Side) (ledger.QueryID, error) {
+	err := c.querying.Take(ctx)
 	if err != nil {
 		return ledger.QueryID{}, err
 	}
-	defer c.asking.End()
+	defer c.querying.End()
 	c.last.Number++
 	return c.last, c.h.Writer.PutNotes(ctx, ledger.PassedQuery{Instance: c.h.ID, Query: c.last}.Note(side))
 }
 
-// Answer answers the other instances' questions until ctx ends.
-func (c *Counter) Answer(ctx context.Context) {
-	var answered [2]map[string]ledger.QueryID
+// Serve responds to the other instances' queries until ctx ends.
+func (c *Counter) Serve(ctx context.Context) {
+	var served [2]map[string]ledger.QueryID
 	for ctx.Err() == nil {
 		changed := c.h.View.SwitchChanged()
 		failed := false
 		for _, side := range []epoch.Side{epoch.SideSource, epoch.SideDestination} {
-			asked := c.h.View.PassedQueries(side)
-			delete(asked, c.h.ID)
-			if len(asked) == 0 || maps.Equal(asked, answered[side]) {
+			queries := c.h.View.PassedQueries(side)
+			delete(queries, c.h.ID)
+			if len(queries) == 0 || maps.Equal(queries, served[side]) {
 				continue
 			}
-			if c.answer(ctx, side, asked) == nil {
-				answered[side] = asked
+			if c.respond(ctx, side, queries) == nil {
+				served[side] = queries
 			} else {
 				failed = true
 			}
@@ -174,9 +177,9 @@ func (c *Counter) Answer(ctx context.Context) {
 	}
 }
 
-func (c *Counter) answer(ctx context.Context, side epoch.Side, asked map[string]ledger.QueryID) error {
-	answer := ledger.PassedReport{Queries: asked, Passed: c.countOwn(ctx, side)}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+func (c *Counter) respond(ctx context.Context, side epoch.Side, queries map[string]ledger.QueryID) error {
+	report := ledger.PassedReport{Queries: queries, Passed: c.countOwn(ctx, side)}
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	return c.h.Writer.PutNotes(ctx, answer.Note(side, c.h.ID))
+	return c.h.Writer.PutNotes(ctx, report.Note(side, c.h.ID))
 }

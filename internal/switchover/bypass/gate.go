@@ -10,10 +10,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// GateName names the gate.
+// GateName is the name of the gate that looks for producers which bypass the fronts.
 const GateName = "writers"
 
-// These are the reasons for a doubt.
+// These are the reasons why a topic could not be checked.
 const (
 	noEnd         = "a leader has not told the end of its log"
 	oldFormat     = "a client writes in a format from before Kafka 0.11, whose records the front can't count"
@@ -21,8 +21,8 @@ const (
 	unreadRecords = "more was written than the front has passed on, and Lockstep could not read enough of it to rule out transactions' markers"
 )
 
-func untold(instances []string) string {
-	return "instance " + switchover.Some(instances) + " has not told what it has passed on, which release 0.6 and older can't"
+func unreportedReason(instances []string) string {
+	return "instance " + switchover.FirstFew(instances) + " has not told what it has passed on, which release 0.6 and older can't"
 }
 
 const (
@@ -36,20 +36,21 @@ func unknownGate(err error) switchover.Gate {
 	return switchover.NotKnown(GateName, unknownWriters, err, checkAgain)
 }
 
-// gateOf says no only to a writer that is still at work. found has all recent ones.
-func gateOf(c comparison, atWork []string, found map[string]time.Time) switchover.Gate {
+// gateOf builds the gate from a comparison. The gate refuses the switch only for the topics in active, where a producer is still bypassing
+// the fronts. It warns of the other topics in found, where such a producer was found recently.
+func gateOf(c comparison, active []string, found map[string]time.Time) switchover.Gate {
 	var problems []problem.Problem
-	if len(atWork) > 0 {
+	if len(active) > 0 {
 		problems = append(problems, problem.Problem{
 			Kind: GateName, Blocks: true,
-			Cause:  "somebody writes to " + topics(atWork) + " past the front",
+			Cause:  "somebody writes to " + topics(active) + " past the front",
 			Remedy: useTheFront + ", or add --force to leave its further records behind",
 		})
 	}
 	var paused []string
 	var latest time.Time
 	for topic, at := range found {
-		if slices.Contains(atWork, topic) {
+		if slices.Contains(active, topic) {
 			continue
 		}
 		paused = append(paused, topic)
@@ -65,11 +66,11 @@ func gateOf(c comparison, atWork []string, found map[string]time.Time) switchove
 			Remedy: "unless it has moved or ended, " + useTheFront + ", because what it writes after the switch stays behind",
 		})
 	}
-	for _, reason := range slices.Sorted(maps.Keys(c.doubts)) {
+	for _, reason := range slices.Sorted(maps.Keys(c.inconclusive)) {
 		problems = append(problems, problem.Problem{
 			Kind:    GateName,
 			Unknown: unknownWriters,
-			Cause:   "it is not known whether somebody writes to " + topics(c.doubts[reason]) + " past the front, because " + reason,
+			Cause:   "it is not known whether somebody writes to " + topics(c.inconclusive[reason]) + " past the front, because " + reason,
 			Remedy:  checkAgain,
 		})
 	}
@@ -79,7 +80,7 @@ func gateOf(c comparison, atWork []string, found map[string]time.Time) switchove
 	return switchover.Gate{
 		Name:  GateName,
 		Level: switchover.OK,
-		Text:  "in " + duration(c.window) + ", no topic has got more records than the front has passed on",
+		Text:  "in " + duration(c.interval) + ", no topic has got more records than the front has passed on",
 	}
 }
 

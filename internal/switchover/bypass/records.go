@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// These bound the reading for one comparison.
+// These constants limit how much of the logs one comparison reads.
 const (
 	readLimit  = 2 * time.Second
 	readBytes  = 16 << 20
@@ -27,25 +27,26 @@ var (
 	errTooMuch = errors.New("there is too much to read")
 )
 
-// reader tells producers' records from the other things that take offsets.
-type reader struct {
-	cl     *kgo.Client
-	topics *ask.Picture
-	bytes  int            // that it may still read
-	own    map[int64]bool // whether a transactional producer is Lockstep's
+// recordCounter reads a partition's new batches and counts the records that clients have produced. It leaves out transaction markers and
+// Lockstep's own records, which also use up offsets.
+type recordCounter struct {
+	cl        *kgo.Client
+	topics    *ask.Picture
+	bytesLeft int            // how many more bytes may be read
+	own       map[int64]bool // by producer id, whether a transactional producer is Lockstep's own
 }
 
-func newReader(cl *kgo.Client, topics *ask.Picture) *reader {
-	return &reader{cl: cl, topics: topics, bytes: readBytes, own: map[int64]bool{}}
+func newRecordCounter(cl *kgo.Client, topics *ask.Picture) *recordCounter {
+	return &recordCounter{cl: cl, topics: topics, bytesLeft: readBytes, own: map[int64]bool{}}
 }
 
-// haveMoreThan reports whether some stretches have more than a number of producers' records. It reads only until that is certain.
-func (r *reader) haveMoreThan(ctx context.Context, stretches []stretch, passed int64) (bool, error) {
+// haveMoreThan reports whether the ranges contain more than passed records of clients. It reads only until the result is certain.
+func (r *recordCounter) haveMoreThan(ctx context.Context, ranges []offsetRange, passed int64) (bool, error) {
 	least := int64(0)
-	most := length(stretches)
-	for _, s := range stretches {
+	most := length(ranges)
+	for _, s := range ranges {
 		counted := s.from
-		err := r.each(ctx, s, func(b protocol.Batch) error {
+		err := r.eachBatch(ctx, s, func(b protocol.Batch) error {
 			records, err := r.producersRecords(ctx, b)
 			if err != nil {
 				return err
@@ -70,28 +71,29 @@ func (r *reader) haveMoreThan(ctx context.Context, stretches []stretch, passed i
 	return least > passed, nil
 }
 
-// each reads a stretch. Its last records may not be replicated yet, and can be fetched only then.
-func (r *reader) each(ctx context.Context, s stretch, f func(protocol.Batch) error) error {
+// eachBatch calls f for each batch in a range. It retries, because the last records can be fetched only after they have been replicated.
+func (r *recordCounter) eachBatch(ctx context.Context, s offsetRange, f func(protocol.Batch) error) error {
 	leader, target, err := r.topics.Leader(s.Topic, s.Partition)
 	if err != nil {
 		return err
 	}
 	next := func(from int64) (chunk logread.Chunk, err error) {
-		if r.bytes <= 0 {
+		if r.bytesLeft <= 0 {
 			return chunk, errTooMuch
 		}
 		err = ask.Persist(ctx, func() (err error) {
 			chunk, err = logread.Read(ctx, leader, logread.Query{Target: target, MaxBytes: chunkBytes}, from, s.to)
 			return err
 		})
-		r.bytes -= len(chunk.Records)
+		r.bytesLeft -= len(chunk.Records)
 		return chunk, err
 	}
 	return logread.Each(s.from, s.to, next, func(b protocol.Batch, _ bool) error { return f(b) })
 }
 
-// producersRecords is 0 for a marker, and for what `lockstep late append` and `lockstep diverged import` write to the brokers.
-func (r *reader) producersRecords(ctx context.Context, b protocol.Batch) (int64, error) {
+// producersRecords returns the number of clients' records in a batch. The number is 0 for a transaction marker, and for the batches that
+// `lockstep late append` and `lockstep diverged import` write to the brokers.
+func (r *recordCounter) producersRecords(ctx context.Context, b protocol.Batch) (int64, error) {
 	if b.IsControl() {
 		return 0, nil
 	}
@@ -104,9 +106,9 @@ func (r *reader) producersRecords(ctx context.Context, b protocol.Batch) (int64,
 	return int64(b.NumRecords()), nil
 }
 
-// isOwn reports whether a producer id belongs to one of Lockstep's own transactional ids, whose records must not be taken for those of a
-// client that bypasses the fronts. Lockstep's user has the right to describe its own ids, so the brokers list them.
-func (r *reader) isOwn(ctx context.Context, producer int64) (bool, error) {
+// isOwn reports whether a producer id belongs to one of Lockstep's own transactional ids. Such a producer must not be mistaken for a client
+// that bypasses the fronts. Lockstep's user may describe its own transactional ids, so ListTransactions returns them.
+func (r *recordCounter) isOwn(ctx context.Context, producer int64) (bool, error) {
 	own, known := r.own[producer]
 	if known {
 		return own, nil

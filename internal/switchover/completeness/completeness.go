@@ -1,7 +1,8 @@
-// Package completeness decides whether nothing is missing when clients leave a cluster. It does no I/O.
+// Package completeness decides whether any records are missing when clients leave a cluster. It does no I/O.
 //
-// [Judge] goes through every topic and partition of that cluster. Each needs a proof that its copy is whole, or a reason why it
-// stays behind. The zero value of each type proves nothing, so whatever a caller has not looked at takes the assurance away.
+// [Judge] goes through every topic and partition of that cluster. Each needs evidence that its copy is complete, or a reason why it stays
+// behind. The zero value of each type is no evidence. So if a caller has not examined something, the result never says that nothing is
+// missing.
 package completeness
 
 import (
@@ -10,127 +11,135 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Evidence is what is known of the cluster that clients leave, and of its copies.
+// Evidence is the input of [Judge], which decides whether a switch loses records. It describes the topics of the cluster that the clients
+// leave, and their copies on the other cluster.
 type Evidence struct {
-	// Listed says that Topics has all that the cluster has just listed.
+	// Listed means that the cluster has just listed its topics, and that Topics contains all of them.
 	Listed bool
 	Topics []Topic
-	// Partly says that the brokers have not proved the list, so they may hide further topics from Lockstep's user.
-	Partly bool
+	// MayHideTopics means that the list of topics was not confirmed by the brokers' log directories. The cluster may have further topics
+	// that Lockstep's user may not describe.
+	MayHideTopics bool
 	// Hidden counts the topics that clients have written to, and that the cluster doesn't list for Lockstep's user.
 	Hidden int
 }
 
-// Place says what becomes of a topic.
-type Place uint8
+// Disposition says what a switch does with a topic of the cluster that the clients leave, such as moving it now, moving it later, or
+// leaving it behind.
+type Disposition uint8
 
-// These are the places.
+// These are the dispositions.
 const (
-	Moves      Place = iota // it goes with these clients
-	Moved                   // it belongs to a wave or a mirror whose clients are on the other cluster already
-	Later                   // it has another turn: with a wave that stays, or at a later step of this switch
-	Unwanted                // it is the cluster's own, or its clients have deleted it on the other one
-	Unselected              // the configuration leaves it out
+	Moves      Disposition = iota // the topic moves with this switch
+	Moved                         // the topic belongs to a wave or a mirror whose clients are on the other cluster already
+	MovesLater                    // the topic moves with a wave that stays for now, or at a later step of this switch
+	Unwanted                      // the topic is internal to the cluster, or its clients have deleted it on the other cluster
+	Unselected                    // the configuration doesn't select the topic
 )
 
-// Topic is a topic of that cluster. Only one that Moves or has Moved needs more than its name.
+// Topic is what is known about one topic of the cluster that the clients leave, as input for the check that no records are missing. Unless
+// the Disposition is Moves or Moved, no further field but Name is needed.
 type Topic struct {
-	Name       string
-	Place      Place
-	Partitions []Partition // by number; none if the cluster could not describe the topic
-	Gone       bool        // it has a copy, but the cluster doesn't list it
-	Denied     bool        // it is in the brokers' log directories, but Lockstep's user may not describe it
-	New        bool        // it was created while the clients were held back
-	// Replaced says that the copy is of an earlier topic of this name, and Foretold that the operator has been warned of that.
-	Replaced, Foretold bool
+	Name        string
+	Disposition Disposition
+	Partitions  []Partition // indexed by partition number; empty if the cluster could not describe the topic
+	Gone        bool        // the topic has a copy, but the cluster doesn't list the original
+	Denied      bool        // the topic is in the brokers' log directories, but Lockstep's user may not describe it
+	New         bool        // the topic was created while the switch made clients wait
+	// Replaced means that the copy is of an earlier topic with the same name. Warned means that the operator has been warned of that.
+	Replaced, Warned bool
 }
 
-// Partition is one of its partitions.
+// Partition is what is known about one partition of the cluster that the clients leave, and about its copy, as input for the check that no
+// records are missing.
 type Partition struct {
-	Read       bool  // the next three fields are known
-	Start, End int64 // of the log; Start may be too low
-	Grown      int64 // the offsets that it has got since the fronts passed their last write on
-	Echo       bool  // it is itself a copy of the partition that the clients will find
-	Waived     bool  // a forced switch goes on without it
-	Copy       Copy
+	Read          bool  // Start, End and Grown are known
+	Start, End    int64 // the log's start and end offsets; Start may be too low
+	Grown         int64 // the number of offsets appended since the fronts passed their last write on
+	IsReverseCopy bool  // the partition is itself mirrored from the cluster that the clients move to
+	Waived        bool  // a forced switch continues without this partition
+	Copy          Copy
 }
 
-// Copy is what the other cluster has of a partition.
+// Copy describes a partition's copy on the cluster that the clients move to: where the copy ends, and which records it may be missing.
 type Copy struct {
-	Exists bool
-	End    int64 // the first offset that it lacks
-	Torn   bool  // it may lack a part of a transaction, or values of keys
-	Open   bool  // transactions without a marker were left out
-	Oldest Oldest
-	Begun  bool // it was told to leave out the oldest records
+	Exists      bool
+	End         int64 // the first offset that is not copied
+	Torn        bool  // the copy may be missing a part of a transaction, or the values of some keys
+	Open        bool  // transactions without a marker were left out
+	Oldest      Oldest
+	SkipsOldest bool // the mirror was configured to skip the oldest records (topics.begin_at)
 }
 
-// Oldest says whether a copy has the oldest records that its original keeps.
+// Oldest is the result of comparing the beginning of a partition with the beginning of its copy. It says whether the copy has the oldest
+// records that the source still keeps.
 type Oldest uint8
 
-// These are the answers.
+// These are the results of the comparison.
 const (
-	OldestUnknown Oldest = iota // the comparison has failed, or nothing but a setting would explain the difference
-	OldestKept                  // it lacks none, or only records that are proved to be past the original's retention
+	OldestUnknown Oldest = iota // the comparison has failed, or a difference has no other evidence than a retention setting
+	OldestKept                  // the copy is missing no records, or only records that are known to be past the source's retention
 	OldestLost
 )
 
-// Kind says why a topic or a partition is not proved whole.
+// Kind is the reason why the copy of a topic or a partition is incomplete, or can't be shown to be complete, at a switch.
 type Kind uint8
 
-// These are the kinds, the gravest first.
+// These are the kinds, the most serious first.
 const (
-	whole    Kind = iota
-	Differs       // the copy ends elsewhere than the original
-	Written       // the original has grown behind the fence
-	Uncopied      // it has no copy
-	Stranded      // it has records without a copy, and its wave has moved
-	Late          // the same, but a copy has the earlier records
-	Replaced      // see [Topic]
-	Torn          // see [Copy]
-	Unread        // its end is not known
-	Unlisted      // the cluster has not listed its topics
+	complete         Kind = iota
+	Differs               // the copy and the original end at different offsets
+	WrittenInFence        // the original has grown while the fronts made requests wait
+	Uncopied              // the partition has no copy
+	Stranded              // the partition's wave has moved already, but the partition has records and no copy
+	MovedThenWritten      // the partition's wave has moved already, and the copy is missing the newest records
+	Replaced              // the copy is of an earlier topic with the same name
+	Torn                  // the copy may be missing a part of a transaction, or the values of some keys
+	Unread                // the original's log end could not be read
+	Unlisted              // the cluster has not listed its topics
 
-	// A later attempt would do no better with these, or they cost no record.
+	// Waived and the following kinds don't block a switch, because a later attempt would do no better, or because no record is lost.
 	Waived
-	Denied     // see [Topic]
-	Outlived   // Replaced and Foretold
-	Trimmed    // see [OldestLost]
-	Uncompared // see [OldestUnknown]
+	Denied              // Lockstep's user may not describe the topic
+	ReplacedWithWarning // like Replaced, but the operator has been warned
+	Trimmed             // the copy is missing old records that the source still keeps
+	Uncompared          // it is not known whether the copy has the source's oldest records
 	Hidden
 	Gone
-	Empty // a New topic without records and without a copy
+	Empty // a topic that was created during the switch, and has neither records nor a copy
 	Open
 
-	// The configuration and the rights ask for these, so they only narrow the assurance.
+	// LeftOut and the following kinds result from the configuration and from Lockstep's rights. The report still says that nothing is
+	// missing, and names them as exceptions.
 	LeftOut
-	Begun
-	Unseen // see [Evidence.Partly]
+	OldestSkipped
+	MaybeHidden // the cluster may have topics that Lockstep's user may not describe
 	kinds
 )
 
-// Blocks reports whether a switch that has not decided yet must not go on.
+// Blocks reports whether a finding of this kind must keep a switch from moving the clients.
 func (k Kind) Blocks() bool { return k < Waived }
 
-// Result is what [Judge] has found.
+// Result lists the topics and partitions whose copies [Judge] could not confirm as complete, grouped by the reason. A switch uses it to
+// decide whether it may report that nothing is missing.
 type Result struct {
 	judged bool
 	found  [kinds][]partkey.Key // sorted; the partition is -1 for a whole topic
 }
 
-// Judge gives the assurance, or names all that stands against it.
+// Judge checks whether every partition in e is completely copied, and returns each topic or partition for which that is not shown.
 func Judge(e Evidence) Result {
 	r := Result{judged: true}
 	add := func(k Kind, topic string, partition int) {
-		if k != whole {
+		if k != complete {
 			r.found[k] = append(r.found[k], partkey.Of(topic, int32(partition)))
 		}
 	}
 	if !e.Listed {
 		add(Unlisted, "", -1)
 	}
-	if e.Partly {
-		add(Unseen, "", -1)
+	if e.MayHideTopics {
+		add(MaybeHidden, "", -1)
 	}
 	for range e.Hidden {
 		add(Hidden, "", -1)
@@ -139,7 +148,7 @@ func Judge(e Evidence) Result {
 		k, settled := t.judge()
 		add(k, t.Name, -1)
 		for n := 0; !settled && n < len(t.Partitions); n++ {
-			if t.Place == Moved {
+			if t.Disposition == Moved {
 				add(t.Partitions[n].judgeMoved(), t.Name, n)
 			} else {
 				add(t.Partitions[n].judge(), t.Name, n)
@@ -152,19 +161,19 @@ func Judge(e Evidence) Result {
 	return r
 }
 
-// judge leaves a topic to its partitions unless settled is true.
+// judge returns the finding for the topic as a whole. If settled is false, the caller must check each partition.
 func (t Topic) judge() (_ Kind, settled bool) {
 	switch {
-	case t.Place == Later, t.Place == Unwanted:
-		return whole, true
-	case t.Place == Unselected:
+	case t.Disposition == MovesLater, t.Disposition == Unwanted:
+		return complete, true
+	case t.Disposition == Unselected:
 		return LeftOut, true
 	case t.Denied:
 		return Denied, true
 	case t.Gone:
 		return Gone, true
-	case t.Replaced && t.Foretold:
-		return Outlived, true
+	case t.Replaced && t.Warned:
+		return ReplacedWithWarning, true
 	case t.Replaced:
 		return Replaced, true
 	case len(t.Partitions) == 0:
@@ -173,20 +182,21 @@ func (t Topic) judge() (_ Kind, settled bool) {
 		// The topic was created during the switch and has no records to lose, so its missing copy must not block the switch.
 		return Empty, true
 	}
-	return whole, false
+	return complete, false
 }
 
-// needsJudging reports whether a partition of a new topic is anything but empty and without a copy.
+// needsJudging reports whether a partition of a new topic must be checked. Only a partition that is known to be empty, and exists on one
+// cluster only, needs no check.
 func (p Partition) needsJudging() bool {
 	mayHaveRecords := !p.Read || p.End > 0
-	onBothClusters := p.Echo || p.Copy.Exists
+	onBothClusters := p.IsReverseCopy || p.Copy.Exists
 	return mayHaveRecords || onBothClusters
 }
 
 func (p Partition) judge() Kind {
 	switch c := p.Copy; {
-	case p.Echo:
-		return whole
+	case p.IsReverseCopy:
+		return complete
 	case p.Waived:
 		return Waived
 	case !c.Exists:
@@ -195,8 +205,8 @@ func (p Partition) judge() Kind {
 		return Unread
 	case c.End < p.End-p.Grown || c.End > p.End:
 		return Differs
-	case p.Grown > 0: // even if the copy has those records, their producer goes on
-		return Written
+	case p.Grown > 0: // even if the copy has the new records, their producer will go on writing to the original
+		return WrittenInFence
 	case c.Torn:
 		return Torn
 	case c.Oldest == OldestLost:
@@ -205,23 +215,24 @@ func (p Partition) judge() Kind {
 		return Uncompared
 	case c.Open:
 		return Open
-	case c.Begun:
-		return Begun
+	case c.SkipsOldest:
+		return OldestSkipped
 	}
-	return whole
+	return complete
 }
 
-// judgeMoved asks only for records that the other cluster lacks. The switch of that wave has judged the copy itself.
+// judgeMoved checks a partition whose wave has moved already. It looks only for records that the other cluster doesn't have, because that
+// wave's switch has checked the copy.
 func (p Partition) judgeMoved() Kind {
 	switch {
-	case p.Echo:
-		return whole
+	case p.IsReverseCopy:
+		return complete
 	case !p.Read:
 		return Unread
 	case p.End <= p.Start, p.Copy.Exists && p.End <= p.Copy.End:
-		return whole
+		return complete
 	case p.Copy.Exists:
-		return Late
+		return MovedThenWritten
 	}
 	return Stranded
 }
@@ -229,7 +240,7 @@ func (p Partition) judgeMoved() Kind {
 // Of returns the partitions that have a finding of a kind, sorted.
 func (r Result) Of(k Kind) []partkey.Key { return r.found[k] }
 
-// Topics returns the topics that have a finding of some kinds, sorted.
+// Topics returns the sorted names of the topics that have a finding of any of the given kinds.
 func (r Result) Topics(of ...Kind) (names []string) {
 	for _, k := range of {
 		for _, key := range r.found[k] {
@@ -240,7 +251,7 @@ func (r Result) Topics(of ...Kind) (names []string) {
 	return slices.Compact(names)
 }
 
-// Whole reports whether nothing is missing of what the configuration selects.
-func (r Result) Whole() bool {
+// Complete reports whether everything that the configuration selects is completely copied.
+func (r Result) Complete() bool {
 	return r.judged && !slices.ContainsFunc(r.found[:LeftOut], func(keys []partkey.Key) bool { return len(keys) > 0 })
 }

@@ -7,23 +7,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// named bounds the topics or partitions in one sentence.
-const named = 3
+// maxNamed is the highest number of topics or partitions that one sentence names.
+const maxNamed = 3
 
-// Assurance returns the sentence that says that nothing is missing. It is empty unless that is proved.
+// Assurance returns the report's sentence that nothing is missing, with any exceptions. It returns "" unless the copy is known to be
+// complete.
 func (r Result) Assurance() string {
 	var left []string
 	if topics := r.Topics(LeftOut); len(topics) > 0 {
-		left = append(left, "topic "+problem.Some(topics, named))
+		left = append(left, "topic "+problem.Some(topics, maxNamed))
 	}
-	if topics := r.Topics(Begun); len(topics) > 0 {
-		left = append(left, "the records of "+problem.Some(topics, named)+" from before topics.begin_at")
+	if topics := r.Topics(OldestSkipped); len(topics) > 0 {
+		left = append(left, "the records of "+problem.Some(topics, maxNamed)+" from before topics.begin_at")
 	}
-	if len(r.found[Unseen]) > 0 {
+	if len(r.found[MaybeHidden]) > 0 {
 		left = append(left, "any topic that Lockstep's user may not describe")
 	}
 	switch {
-	case !r.Whole():
+	case !r.Complete():
 		return ""
 	case len(left) > 0:
 		return "Nothing is missing but what the mirror leaves out: " + strings.Join(left, ", and ") + "."
@@ -31,24 +32,26 @@ func (r Result) Assurance() string {
 	return "Nothing is missing."
 }
 
-// Finding is all that was found of one kind, in words.
+// Finding is a message for the operator about one reason why a switch may miss records. It names the affected topics or partitions, and
+// suggests remedies.
 type Finding struct {
 	Kind  Kind
 	Cause string
-	// Before is the remedy while the clients have not moved. After is the one once they have, and may be empty.
+	// Before is the remedy while the clients have not moved yet. After is the remedy once they have moved, and may be empty.
 	Before, After string
-	Commands      problem.Commands // those that Before and After name
+	Commands      problem.Commands // the commands that Before and After suggest
 }
 
-// Warning returns the finding as the report of a switch has it.
+// Warning formats the finding as a warning for the report of a switch.
 func (f Finding) Warning() string { return strings.TrimSuffix(f.Cause+": "+f.After, ": ") }
 
-// Findings returns what takes the assurance away, the gravest first. It leaves out open transactions, which a report counts.
+// Findings returns the reasons why records may be missing, the most serious first. It leaves out open transactions, because the report of a
+// switch counts those separately.
 func (r Result) Findings() (all []Finding) {
 	for k := Differs; k < Open; k++ {
 		if len(r.found[k]) > 0 {
 			f := Finding{Kind: k}
-			f.Cause, f.Before, f.After = r.words(k, &f.Commands)
+			f.Cause, f.Before, f.After = r.describe(k, &f.Commands)
 			f.Commands = f.Commands.In(f.Before + f.After)
 			all = append(all, f)
 		}
@@ -56,7 +59,7 @@ func (r Result) Findings() (all []Finding) {
 	return all
 }
 
-func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after string) {
+func (r Result) describe(k Kind, commands *problem.Commands) (cause, before, after string) {
 	var names []string
 	for _, key := range r.found[k] {
 		if key.Partition < 0 {
@@ -65,11 +68,11 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 			names = append(names, key.String())
 		}
 	}
-	topics := problem.Some(r.Topics(k), named)
-	parts := problem.Some(names, named)
+	topics := problem.Some(r.Topics(k), maxNamed)
+	parts := problem.Some(names, maxNamed)
 	first := r.found[k][0].Topic
 	state := commands.Sprintf("%s shows its state", problem.Run("describe --topic", first))
-	watch := commands.Sprintf("%s names records that have stayed behind", problem.Run("status"))
+	seeStatus := commands.Sprintf("%s names records that have stayed behind", problem.Run("status"))
 	const (
 		again  = "switch again when the mirror has taken it in"
 		byHand = "save its records from the brokers of the cluster that the clients have left"
@@ -77,7 +80,7 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 	switch k {
 	case Differs:
 		return "the copy of " + parts + " does not end where its original does", state, state
-	case Written:
+	case WrittenInFence:
 		return "somebody writes to " + topics + " past the front", "give that producer the front's address", "those records stay behind"
 	case Uncopied:
 		return "topic " + topics + " is not mirrored with all its partitions, because " + parts + " has no copy", again, byHand
@@ -85,7 +88,7 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 		const save = "save those records, and delete the topic at the brokers of the cluster that the clients leave"
 		return "topic " + topics + " belongs to clients that have moved, " +
 			"but the cluster that they have left has a topic of that name whose records have no copy", save, byHand
-	case Late:
+	case MovedThenWritten:
 		fetch := commands.Sprintf("%s brings those records over", problem.Run("late append --topic", first))
 		return "topic " + topics + " was written to past the front after it had moved", fetch, fetch
 	case Replaced:
@@ -95,10 +98,10 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 		return parts + " may lack a part of a transaction, or values of keys", state, ""
 	case Unread:
 		return "it is not known whether the copy of " + parts + " is whole, because the end of its original could not be read",
-			"try again", watch
+			"try again", seeStatus
 	case Unlisted:
 		return "it is not known whether every topic has a copy, because the cluster that the clients leave did not list its topics",
-			"try again", watch
+			"try again", seeStatus
 	case Waived:
 		return "partition " + parts + " may lack records, and may take no writes",
 			"", commands.Sprintf("%s shows its state, and %s the records", problem.Run("describe"), problem.Run("late list"))
@@ -107,7 +110,7 @@ func (r Result) words(k Kind, commands *problem.Commands) (cause, before, after 
 	case Uncompared:
 		return "it is not known whether the copy of " + parts + " has the oldest records that its original keeps", "",
 			"compare the first offsets on both clusters, and " + byHand + " if you need them"
-	case Outlived:
+	case ReplacedWithWarning:
 		return "topic " + topics + " was deleted and created again", "", "clients get the old one, and the new one's records stay behind"
 	case Trimmed:
 		return "retention has deleted old records from the copy of " + topics + " that its original still keeps",

@@ -1,5 +1,6 @@
-// Package completenote has the two notes by which a switch learns that a copy is complete, without waiting for its stop.
-// The attempt says where the source's logs end, and each owner answers for its partitions.
+// Package completenote defines the two ledger notes by which a switch learns that a copy is complete, without waiting for the failover of
+// each partition. The instance that runs the switch writes the source's log ends in one note. Each instance that mirrors partitions
+// responds with a note that reports its partitions as complete.
 package completenote
 
 import (
@@ -12,58 +13,63 @@ import (
 )
 
 var (
-	// DrainedNote holds where the source's logs end behind the fence of the newest attempt.
-	DrainedNote = ledger.Declare[Drained]("switch-drained", ledger.PerMirror, "14f2fcff")
-	// CompleteNote holds which partitions of one owner are complete. Its subject ends in that owner's lowest ledger partition.
+	// SourceEndsNote holds the source's log ends in the state FENCED of the newest switch.
+	SourceEndsNote = ledger.Declare[SourceEnds]("switch-drained", ledger.PerMirror, "14f2fcff")
+	// CompleteNote holds which partitions one instance has completely copied. The note's subject ends in the number of the lowest ledger
+	// partition that the instance owns.
 	CompleteNote = ledger.Declare[Complete]("switch-complete.*", ledger.PerMirror, "14f2fcff")
 )
 
-// Drained lets the owners act on an attempt's prepared stops.
-type Drained struct {
-	Seq int64     `json:"seq"` // of the state behind the fence
-	At  time.Time `json:"at"`  // of the commands
-	// Read is when the ends were asked for. It is zero if the source is lost.
+// SourceEnds is the ledger note in which a switch publishes the source's log end offsets while clients wait. It tells the instances that
+// mirror the partitions how far to copy, and lets them act on the failover commands that the switch has stored in advance.
+type SourceEnds struct {
+	Seq int64     `json:"seq"` // the sequence number of the switch's state FENCED
+	At  time.Time `json:"at"`  // the time of the switch's failover commands
+	// Read is when the log ends were requested. It is zero if the source is lost.
 	Read time.Time `json:"read,omitzero"`
-	// Ends has the partitions whose checkpoints did not stand at the source's end.
+	// Ends has the source's log end for each partition whose checkpoint in the ledger was not at that end.
 	Ends map[string]map[int32]int64 `json:"ends,omitempty"`
-	// AllFirst says that those were too many for a note, so all partitions stop before the decision.
+	// AllFirst means that Ends was too large for a note. All partitions then fail over before the switch moves the clients.
 	AllFirst bool `json:"allFirst,omitempty"`
-	// Surveyed says that the attempt has read the source before the fence. Busy then has the sorted topics that are not quiet.
-	Surveyed bool     `json:"surveyed,omitempty"`
-	Busy     []string `json:"busy,omitempty"`
+	// ReadBeforeFence means that the switch also read the source's log ends before the state FENCED. Busy then lists, sorted, the topics
+	// that are not idle.
+	ReadBeforeFence bool     `json:"surveyed,omitempty"`
+	Busy            []string `json:"busy,omitempty"`
 }
 
-// StopsFirst stands in [Drained].Ends for a partition that must stop before the decision.
-const StopsFirst = -1
+// FailsOverFirst is the value in [SourceEnds].Ends for a partition that must fail over before the switch moves the clients.
+const FailsOverFirst = -1
 
-// Of returns the note for a mirror's commands of one time, or nil. One that can't be read only makes the attempt wait.
-func Of(v ledger.Notes, mirror string, at time.Time) *Drained {
-	if d, _ := DrainedNote.Shared(v, mirror); d != nil && d.At.Equal(at) {
+// Of returns the note that belongs to a mirror's failover commands of the time at, or nil. An unreadable note is ignored, which only makes
+// the switch wait.
+func Of(v ledger.Notes, mirror string, at time.Time) *SourceEnds {
+	if d, _ := SourceEndsNote.Shared(v, mirror); d != nil && d.At.Equal(at) {
 		return d
 	}
 	return nil
 }
 
-// Lost reports whether the attempt expects no answer from the source.
-func (d *Drained) Lost() bool { return d.Read.IsZero() }
+// Lost reports whether the source was declared lost, so that the switch expects no response from it.
+func (d *SourceEnds) Lost() bool { return d.Read.IsZero() }
 
-// End returns what the note says of a partition. If it is not listed, it is quiet: it ends where its checkpoint stands.
-func (d *Drained) End(topic string, partition int32) (end int64, listed bool) {
+// End returns the source's log end of a partition. If listed is false, the partition's log ends at its checkpoint in the ledger.
+func (d *SourceEnds) End(topic string, partition int32) (end int64, listed bool) {
 	if d.AllFirst {
-		return StopsFirst, true
+		return FailsOverFirst, true
 	}
 	end, listed = d.Ends[topic][partition]
 	return end, listed
 }
 
-// Quiet reports whether all of a topic's logs start and end where the ledger says, and no client has touched it.
-func (d *Drained) Quiet(topic string) bool {
+// Idle reports whether all partitions of a topic start and end at the offsets that the ledger has, and no client has changed the topic
+// during the switch.
+func (d *SourceEnds) Idle(topic string) bool {
 	_, busy := slices.BinarySearch(d.Busy, topic)
-	return d.Surveyed && !busy
+	return d.ReadBeforeFence && !busy
 }
 
-// List adds a partition's end.
-func (d *Drained) List(topic string, partition int32, end int64) {
+// SetEnd stores the source's log end of a partition in d.
+func (d *SourceEnds) SetEnd(topic string, partition int32, end int64) {
 	if d.Ends == nil {
 		d.Ends = map[string]map[int32]int64{}
 	}
@@ -73,67 +79,71 @@ func (d *Drained) List(topic string, partition int32, end int64) {
 	d.Ends[topic][partition] = end
 }
 
-// Note makes the note, without the ends if they don't fit.
-func (d *Drained) Note(mirror string) *ledger.Note {
-	if n := DrainedNote.New(mirror, *d); len(n.Value) <= ledger.MaxNoteBytes {
+// Note encodes d as a ledger note. If the log ends don't fit, Note removes them from d and sets AllFirst.
+func (d *SourceEnds) Note(mirror string) *ledger.Note {
+	if n := SourceEndsNote.New(mirror, *d); len(n.Value) <= ledger.MaxNoteBytes {
 		return n
 	}
-	*d = Drained{Seq: d.Seq, At: d.At, Read: d.Read, AllFirst: true}
-	return DrainedNote.New(mirror, *d)
+	*d = SourceEnds{Seq: d.Seq, At: d.At, Read: d.Read, AllFirst: true}
+	return SourceEndsNote.New(mirror, *d)
 }
 
-// Complete says that partitions copy nothing more, and that their groups' offsets and their configs are in step. Any
-// instance may write a note, so it proves nothing about records: the checkpoints do, which only the owner can write (W34).
+// Complete is the ledger note in which an instance reports to a switch that its partitions have finished copying, and that their groups'
+// offsets and their configs are in sync. Any instance can write a note, so Complete is no evidence that the records are copied. The
+// evidence is the checkpoints in the ledger, which only the instance that mirrors a partition can write (W34).
 type Complete struct {
-	At     time.Time          `json:"at"`               // of the commands
-	Homes  []int32            `json:"homes"`            // the ledger partitions that it is about, sorted
-	Except map[string][]int32 `json:"except,omitempty"` // their partitions that stop before the decision, sorted
-	// Groups sums up the last sync. It is nil if the mirror syncs no groups.
+	At               time.Time `json:"at"`    // the time of the switch's failover commands
+	LedgerPartitions []int32   `json:"homes"` // the ledger partitions whose mirrored partitions the note covers, sorted
+	// the partitions that are excepted, because they fail over before the clients move; sorted
+	Except map[string][]int32 `json:"except,omitempty"`
+	// Groups summarises the last copy of the groups' offsets. It is nil if the mirror copies no groups.
 	Groups *groupreport.Report `json:"groups,omitempty"`
 }
 
-// Note makes the note. Homes must not be empty.
+// Note encodes c as a ledger note. LedgerPartitions must not be empty.
 func (c *Complete) Note(mirror string) *ledger.Note {
-	return CompleteNote.With(strconv.Itoa(int(c.Homes[0]))).New(mirror, *c)
+	return CompleteNote.With(strconv.Itoa(int(c.LedgerPartitions[0]))).New(mirror, *c)
 }
 
-// Answers are the notes of all owners.
-type Answers []*Complete
+// Reports is the list of ledger notes in which the instances have reported their partitions as completely copied, for one attempt to
+// switch.
+type Reports []*Complete
 
-// Answers returns those that are about d's commands.
-func (d *Drained) Answers(v ledger.Notes, mirror string) (all Answers) {
+// Reports returns the [Complete] notes that belong to the same failover commands as d.
+func (d *SourceEnds) Reports(v ledger.Notes, mirror string) (all Reports) {
 	for n := range ledger.Partitions {
-		if c, _ := CompleteNote.With(strconv.Itoa(n)).Shared(v, mirror); c != nil && c.At.Equal(d.At) { // as in Of
+		if c, _ := CompleteNote.With(strconv.Itoa(n)).Shared(v, mirror); c != nil && c.At.Equal(d.At) {
+			// an unreadable note only makes the switch wait
 			all = append(all, c)
 		}
 	}
 	return all
 }
 
-// Has reports whether an owner has called a partition complete.
-func (all Answers) Has(p *ledger.Partition) bool {
+// IsComplete reports whether an instance has reported the partition as completely copied.
+func (all Reports) IsComplete(p *ledger.Partition) bool {
 	return slices.ContainsFunc(all, func(c *Complete) bool {
-		_, covered := slices.BinarySearch(c.Homes, p.LedgerPartition)
+		_, covered := slices.BinarySearch(c.LedgerPartitions, p.LedgerPartition)
 		_, excepted := slices.BinarySearch(c.Except[p.Topic], p.Partition)
 		return covered && !excepted
 	})
 }
 
-// Homes says which ledger partitions they are about.
-func (all Answers) Homes() (answered [ledger.Partitions]bool) {
-	for n := range answered {
-		answered[n] = slices.ContainsFunc(all, func(c *Complete) bool { return slices.Contains(c.Homes, int32(n)) })
+// LedgerPartitions returns, for each ledger partition, whether a report covers it.
+func (all Reports) LedgerPartitions() (reported [ledger.Partitions]bool) {
+	for n := range reported {
+		reported[n] = slices.ContainsFunc(all, func(c *Complete) bool { return slices.Contains(c.LedgerPartitions, int32(n)) })
 	}
-	return answered
+	return reported
 }
 
-// Except reports whether an owner stops a partition of a topic before the decision.
-func (all Answers) Except(topic string) bool {
+// HasException reports whether any partition of the topic fails over before the switch moves the clients.
+func (all Reports) HasException(topic string) bool {
 	return slices.ContainsFunc(all, func(c *Complete) bool { return len(c.Except[topic]) > 0 })
 }
 
-// Groups returns the owners' reports on the groups.
-func (all Answers) Groups() (reports []*groupreport.Report) {
+// Groups returns the instances' reports on the copying of the groups' offsets.
+func (all Reports) Groups() (reports []*groupreport.Report) {
 	for _, c := range all {
 		if c.Groups != nil {
 			reports = append(reports, c.Groups)

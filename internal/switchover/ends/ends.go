@@ -1,4 +1,4 @@
-// Package ends reads where the logs of a cluster end.
+// Package ends reads the log end offsets of a cluster's partitions.
 package ends
 
 import (
@@ -16,21 +16,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// End describes the end of a partition's log.
+// End has the offsets at the end of one partition's log: the log end offset, the high watermark and the last stable offset.
 type End struct {
-	// Log is the leader's log end. Records with acks=1 are acknowledged before the high watermark reaches them.
+	// Log is the leader's log end offset, High the high watermark, and Stable the last stable offset. Log matters because records with
+	// acks=1 are acknowledged before the high watermark reaches them.
 	Log, High, Stable int64
-	Epoch             int32 // of the leader
+	Epoch             int32 // the leader epoch
 }
 
-// Cluster is one reading of a cluster.
+// Cluster is a snapshot of a cluster's log ends and topic metadata. A switch uses it to check that the copy is complete.
 type Cluster struct {
 	At     time.Time
 	Of     map[partkey.Key]*End
-	Topics *ask.Picture // all of the cluster's
+	Topics *ask.Picture // the metadata of all topics of the cluster
 }
 
-// Unsettled reports whether a log had records that were not replicated, or not stable, or has grown during the reading.
+// Unsettled reports whether any partition's last stable offset differs from its log end. The partition then had unreplicated records or an
+// open transaction, or has grown while it was read.
 func (e Cluster) Unsettled() bool {
 	for _, x := range e.Of {
 		if x.Stable != x.Log {
@@ -40,29 +42,30 @@ func (e Cluster) Unsettled() bool {
 	return false
 }
 
-// Reading says what to read of a cluster.
-type Reading struct {
+// Reader reads the log ends of selected partitions from a cluster. Its fields choose the partitions, and the kinds of offsets to read.
+type Reader struct {
 	Client  *kgo.Client
 	Wanted  func(topic string, internal bool) bool
-	Without func(partkey.Key) bool // it may be nil
-	// Stable asks for high watermarks and last stable offsets too. Otherwise they are 0.
+	Without func(partkey.Key) bool // excludes single partitions; may be nil
+	// Stable requests the high watermarks and last stable offsets too. Otherwise both are 0 in the result.
 	Stable bool
-	// Known may be nil. It reports whether a log with this end is known to be stable, which spares the question.
-	Known func(k partkey.Key, end int64) bool
+	// KnownStable reports whether a partition is already known to be stable up to end, which saves the request for its last stable offset.
+	// It may be nil.
+	KnownStable func(k partkey.Key, end int64) bool
 }
 
 // Read reads the log ends of the wanted topics.
 func Read(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (Cluster, error) {
-	return Reading{Client: cl, Wanted: wanted}.Read(ctx)
+	return Reader{Client: cl, Wanted: wanted}.Read(ctx)
 }
 
-// Read waits for leaders that are being elected (W13).
-func (r Reading) Read(ctx context.Context) (Cluster, error) {
+// Read reads the log ends. If a partition's leader is being elected, Read waits for the election (W13).
+func (r Reader) Read(ctx context.Context) (Cluster, error) {
 	return r.ReadAfter(ctx, func() {})
 }
 
-// ReadAfter is Read, but asks for the log ends only when wait has returned.
-func (r Reading) ReadAfter(ctx context.Context, wait func()) (e Cluster, err error) {
+// ReadAfter is like Read, but calls wait between reading the metadata and requesting the log ends.
+func (r Reader) ReadAfter(ctx context.Context, wait func()) (e Cluster, err error) {
 	err = ask.Persist(ctx, func() (err error) {
 		e, err = r.try(ctx, wait)
 		return err
@@ -70,8 +73,9 @@ func (r Reading) ReadAfter(ctx context.Context, wait func()) (e Cluster, err err
 	return e, err
 }
 
-// try asks for the last stable offsets after the log ends. Where both are the same, so was the high watermark between them.
-func (r Reading) try(ctx context.Context, wait func()) (Cluster, error) {
+// try reads the log ends first, and the last stable offsets afterwards. If the two offsets of a partition are equal, the high watermark
+// must be equal too, and is not requested.
+func (r Reader) try(ctx context.Context, wait func()) (Cluster, error) {
 	p, topics, err := Topics(ctx, r.Client, r.Wanted)
 	out := Cluster{At: p.Asked, Of: map[partkey.Key]*End{}, Topics: p}
 	if err != nil {
@@ -90,13 +94,14 @@ func (r Reading) try(ctx context.Context, wait func()) (Cluster, error) {
 		x := out.Of[k]
 		x.Stable = x.Log
 		x.High = x.Log
-		return r.Known != nil && r.Known(k, x.Log)
+		return r.KnownStable != nil && r.KnownStable(k, x.Log)
 	})
-	return out, out.takeStable(ctx, keys, p.Fenced().Offsets(ctx, logread.Stable, keys))
+	return out, out.applyStable(ctx, keys, p.Fenced().Offsets(ctx, logread.Stable, keys))
 }
 
-// takeStable asks for the high watermarks of the logs that are not stable up to their ends.
-func (e Cluster) takeStable(ctx context.Context, keys []partkey.Key, stable ask.Listed) error {
+// applyStable stores the last stable offsets in e. It then requests the high watermarks of the partitions that are not stable up to their
+// log ends.
+func (e Cluster) applyStable(ctx context.Context, keys []partkey.Key, stable ask.Listed) error {
 	if err := stable.Err(); err != nil {
 		return err
 	}
@@ -116,32 +121,33 @@ func (e Cluster) takeStable(ctx context.Context, keys []partkey.Key, stable ask.
 	return high.Err()
 }
 
-// Refresh returns a copy of an earlier result in which the ends of some partitions are newer. If one of those has another leader, it
+// Refresh returns a copy of the snapshot was, with new log ends for the given partitions. If that fails, as after a leader change, Refresh
 // reads the whole cluster again.
-func (r Reading) Refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+func (r Reader) Refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
 	if now, err := r.refresh(ctx, was, keys); err == nil {
 		return now, nil
 	}
 	return r.Read(ctx)
 }
 
-func (r Reading) refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+func (r Reader) refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
 	var stable ask.Listed
-	var asking sync.WaitGroup
+	var listing sync.WaitGroup
 	if r.Stable {
-		asking.Go(func() { stable = was.Topics.Fenced().Offsets(ctx, logread.Stable, keys) })
+		listing.Go(func() { stable = was.Topics.Fenced().Offsets(ctx, logread.Stable, keys) })
 	}
 	now := Cluster{At: time.Now(), Of: maps.Clone(was.Of), Topics: was.Topics}
 	err := now.readLogs(ctx, keys)
-	asking.Wait()
+	listing.Wait()
 	if err == nil && r.Stable {
-		err = now.takeStable(ctx, keys, stable)
+		err = now.applyStable(ctx, keys, stable)
 	}
 	return now, err
 }
 
-// Renew is Refresh with a new list of all topics. It also reads the whole cluster again if a wanted topic has come, gone or grown.
-func (r Reading) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+// Renew is like Refresh, but also lists all topics again. It reads the whole cluster again if a wanted topic was created or deleted, or has
+// got more partitions.
+func (r Reader) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
 	var all *ask.Picture
 	var unlisted error
 	var listing sync.WaitGroup
@@ -155,10 +161,10 @@ func (r Reading) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cl
 	return now, nil
 }
 
-func (r Reading) changed(was, now *ask.Picture) bool {
+func (r Reader) changed(was, now *ask.Picture) bool {
 	for _, p := range []*ask.Picture{was, now} {
 		for name, t := range p.Topics {
-			if !Alike(was, now, name) && r.Wanted(name, t.IsInternal) {
+			if !SameTopic(was, now, name) && r.Wanted(name, t.IsInternal) {
 				return true
 			}
 		}
@@ -166,9 +172,9 @@ func (r Reading) changed(was, now *ask.Picture) bool {
 	return false
 }
 
-// Alike reports whether two Metadata responses have the same topic under a name, with as many partitions. If not, the log ends that were
-// read with the first one no longer describe the topic.
-func Alike(was, now *ask.Picture, name string) bool {
+// SameTopic reports whether two Metadata responses have the named topic with the same id and the same number of partitions. If not, the log
+// ends that were read with the first response no longer describe the topic.
+func SameTopic(was, now *ask.Picture, name string) bool {
 	a := was.Topic(name)
 	b := now.Topic(name)
 	bothListed := a.Err == nil && b.Err == nil
@@ -188,7 +194,7 @@ func (e Cluster) readLogs(ctx context.Context, keys []partkey.Key) error {
 	return nil
 }
 
-// Topics lists a cluster's topics, and names the wanted ones.
+// Topics returns the metadata of all topics of a cluster, and the names of the wanted topics.
 func Topics(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (*ask.Picture, []string, error) {
 	p, err := ask.All(ctx, cl)
 	if err != nil {

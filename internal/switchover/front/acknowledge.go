@@ -13,23 +13,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// acknowledge registers the front in a half's ledger, and tells there what it has put into effect.
+// acknowledge registers the front in one cluster's ledger. Until ctx ends, it then writes to that ledger which state of the switch the
+// front has put into effect.
 func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	c := h.Cluster
 	d.register(ctx, h)
-	d.awaitBirth(ctx, h)
-	if d.front != nil && h == cmp.Or(d.halves[:]...) { // a front on the first cluster obeys this ledger
-		d.meetSiblings(ctx, h)
+	d.awaitWaveState(ctx, h)
+	if d.front != nil && h == cmp.Or(d.halves[:]...) {
+		// this is the ledger that a front obeys while the clients are on the first cluster
+		d.registerWithSiblings(ctx, h)
 	}
-	d.listed[c].Store(ctx.Err() == nil)
-	d.vouchers.Delete(d.mirror)
+	d.registered[c].Store(ctx.Err() == nil)
+	d.sourceOverrides.Delete(d.mirror)
 	d.wake()
 
 	ack := ledger.SwitchAck{Front: d.front != nil}
-	var call rollCall
+	var lastReport lastMemberReport
 	for more := ctx.Err() == nil; more; {
-		wait := d.await(ctx, d.news[c])
-		e := d.effect.Load()
+		wait := d.changeWaiter(ctx, d.wakeUps[c])
+		e := d.applied.Load()
 		st := d.Stored(d.mirror, c)
 		switch {
 		case d.refuses(st):
@@ -38,41 +40,41 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 				Front: true,
 				Error: "it serves both clusters: give the command to such an instance, once all are",
 			}
-		case e.Shut != "" || e.Vouched:
+		case e.Shut != "" || e.WithoutLedger:
 			// The front obeys no ledger, so it has nothing new to acknowledge.
 		case e.By == c:
 			ack = e.ack // The front obeys this ledger.
 		case st.Settled() && e.Step == epoch.SwitchSettled && e.At == d.inUse():
-			// The front obeys the other ledger. No attempt is under way, and the front shows the cluster in use, so this ledger's
-			// state is in effect too.
+			// The front obeys the other ledger. But no switch is under way, and the front passes clients to the cluster in use, so this
+			// ledger's state is in effect too.
 			ack = e.ack
 			ack.Seq = st.Seq
 		}
 
-		// A fence is the state FENCED, which a front acknowledges only when the brokers have handled all writes that it has passed on.
-		// Holdup names a client whose writes delay that, so that the operator learns whom a switch waits for, or would wait for. Seq
-		// numbers the switch's states, so a lower one in ack means that the fence is not complete yet. Settled means that no switch is
-		// under way. An Error that ack has already says why the instance can't take part, and must not be overwritten.
-		told := ack
+		// A front acknowledges FENCED only when the brokers have handled all writes that it has passed on. Holdup names a client whose
+		// writes delay that acknowledgement, so that the operator learns which client a switch waits for, or would wait for. An existing
+		// Error in ack says why the instance can't take part, and must not be overwritten.
+		toStore := ack
 		fencing := st.Step == epoch.SwitchFenced && ack.Seq < st.Seq
 		takesPart := d.front != nil && ack.Error == ""
 		if takesPart && (fencing || st.Settled()) {
-			told.Error = d.front.Holdup()
+			toStore.Error = d.front.Holdup()
 		}
 
 		var with []*ledger.Note
 		if e.touched != nil && e.By == c {
 			with = append(with, e.touched.Note(d.mirror, d.ID))
 		}
-		heard, answered := d.answer(call, c, ack.Seq)
-		if heard != nil {
-			with = append(with, heard)
+		members, nextReport := d.memberReport(lastReport, c, ack.Seq)
+		if members != nil {
+			with = append(with, members)
 		}
 
-		// No attempt waits for an acknowledgement of HELD. Comparing with the ledger also mends a note that a late write has replaced.
-		if st.Step != epoch.SwitchHeld && (heard != nil || h.View.SwitchAcks(d.mirror)[d.ID] != told) {
-			if store(ctx, h, d.mirror, told, with...) == nil {
-				call = answered
+		// No switch waits for an acknowledgement of HELD, so none is written. The acknowledgement is compared with the ledger's, so that it
+		// is written again if a delayed write has replaced it.
+		if st.Step != epoch.SwitchHeld && (members != nil || h.View.SwitchAcks(d.mirror)[d.ID] != toStore) {
+			if storeAck(ctx, h, d.mirror, toStore, with...) == nil {
+				lastReport = nextReport
 			} else {
 				backoff.Sleep(ctx, switchover.RetryPause)
 			}
@@ -81,18 +83,18 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	}
 }
 
-func store(ctx context.Context, h *routing.Service, mirror string, ack ledger.SwitchAck, with ...*ledger.Note) error {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+func storeAck(ctx context.Context, h *routing.Service, mirror string, ack ledger.SwitchAck, with ...*ledger.Note) error {
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	return h.Writer.PutSwitchAck(ctx, mirror, h.ID, ack, with...)
 }
 
-// register announces a front before it opens. An attempt that missed the note was stored before it, so this instance
-// has seen that attempt when it has read the note back (W6).
+// register announces a front in the ledger before the front opens. A switch that has missed the registration must have been stored before
+// it. So when this instance has read its registration back, it has also read that switch (W6).
 func (d *driver) register(ctx context.Context, h *routing.Service) {
 	h.View.Until(ctx, func() bool { return h.View.Instance(d.ID) != nil }) // `lockstep forget` finds only instances that have an entry
 	for d.front != nil {
-		err := store(ctx, h, d.mirror, ledger.SwitchAck{Front: true})
+		err := storeAck(ctx, h, d.mirror, ledger.SwitchAck{Front: true})
 		if err == nil || !backoff.Sleep(ctx, switchover.RetryPause) {
 			return
 		}
@@ -100,20 +102,22 @@ func (d *driver) register(ctx context.Context, h *routing.Service) {
 	}
 }
 
-// awaitBirth gives a new wave the state of its mirror, whose clients it takes over.
-func (d *driver) awaitBirth(ctx context.Context, h *routing.Service) {
+// awaitWaveState waits until a new wave has a switch state of its own in the ledger. The wave begins with the state of its mirror, because
+// it takes over some of the mirror's clients.
+func (d *driver) awaitWaveState(ctx context.Context, h *routing.Service) {
 	sel := h.Selection(d.mirror)
-	// The wave's note shares a ledger partition with the acknowledgement, so a view that has that one would have it too.
-	for met := d.front != nil; h.IsWave(d.mirror) && ctx.Err() == nil; backoff.Sleep(ctx, switchover.RetryPause/10) {
-		met = met || store(ctx, h, d.mirror, ledger.SwitchAck{}) == nil
-		if !met {
+	// The wave's note and this instance's acknowledgement are in the same ledger partition. So once the instance has read its
+	// acknowledgement back, it has also read the wave's note, if one exists.
+	for registered := d.front != nil; h.IsWave(d.mirror) && ctx.Err() == nil; backoff.Sleep(ctx, switchover.RetryPause/10) {
+		registered = registered || storeAck(ctx, h, d.mirror, ledger.SwitchAck{}) == nil
+		if !registered {
 			continue
 		}
 		if wavenote.WaveNote.Find(h.View, d.mirror) != nil {
 			return
 		}
-		try, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
-		err := d.cutOut(try, h, d.mirror, sel.Mirror())
+		try, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
+		err := d.splitOffWave(try, h, d.mirror, sel.Mirror())
 		cancel()
 		if err != nil && ctx.Err() == nil && !errors.Is(err, ledger.ErrOvertaken) {
 			h.Logger.Warn("a wave is not cut out of its mirror yet", "wave", d.mirror, "err", err)
@@ -122,13 +126,13 @@ func (d *driver) awaitBirth(ctx context.Context, h *routing.Service) {
 	}
 }
 
-// meetSiblings returns when a front that is about to open knows the states of its siblings. An attempt that does not wait for
-// this instance was stored before the note that it reads back here (W6).
-func (d *driver) meetSiblings(ctx context.Context, h *routing.Service) {
+// registerWithSiblings registers this instance for the switches of the source's other mirrors and waves, so that the front has their states
+// before it opens. A switch that doesn't wait for this instance was stored before the registration, and is read together with it (W6).
+func (d *driver) registerWithSiblings(ctx context.Context, h *routing.Service) {
 	for _, name := range h.Siblings(d.mirror) {
-		for _, met := h.View.SwitchAcks(name)[d.ID]; !met && ctx.Err() == nil; {
-			met = store(ctx, h, name, ledger.SwitchAck{Front: h.Front(name) != nil}) == nil
-			if !met {
+		for _, registered := h.View.SwitchAcks(name)[d.ID]; !registered && ctx.Err() == nil; {
+			registered = storeAck(ctx, h, name, ledger.SwitchAck{Front: h.Front(name) != nil}) == nil
+			if !registered {
 				backoff.Sleep(ctx, switchover.RetryPause)
 			}
 		}

@@ -20,47 +20,51 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// driver steers the front of a mirror or a wave, which has a switch of its own in each ledger.
+// driver opens, shuts and redirects this instance's front of one mirror or wave, according to the state of its switch in the ledgers. It
+// also acknowledges each state.
 type driver struct {
 	*Service
 	mirror string
-	front  switchover.Front // nil if this instance has none
+	front  switchover.Front // nil if this instance has no front of the mirror
 	wave   bool
-	end    func() // nil until it runs; only Run uses it
+	end    func() // ends the driver; nil until the driver runs, and used only by Run
 
-	effect atomic.Pointer[effect]
-	open   atomic.Bool
-	listed [2]atomic.Bool   // the front is registered in the cluster's ledger
-	news   [3]chan struct{} // for each cluster's acknowledge, and for steer
+	applied    atomic.Pointer[appliedDecision]
+	open       atomic.Bool
+	registered [2]atomic.Bool   // for each cluster, whether the front is registered in its ledger
+	wakeUps    [3]chan struct{} // one channel for each cluster's acknowledge loop, and one for followLedgers
 
-	// Only the one goroutine that runs enter uses these.
-	at            sites.Cluster
-	shown, fenced bool
-	figures       switchover.Clients
-	watch         watch
+	// Only the goroutine that runs openOrShut uses the following fields.
+	at                 sites.Cluster
+	everOpened, fenced bool
+	clientStats        switchover.ClientStats
+	writes             writeTracker
 }
 
-// effect is a course that the front follows, with its acknowledgement.
-type effect struct {
-	sites.Course
-	ack     ledger.SwitchAck
-	touched *ledger.Touched // nil unless a watch has ended at this fence
-	shown   bool            // the front has been open, last to At
+// appliedDecision is the behaviour that a front has put into effect for the current state of a switch, such as passing clients to one
+// cluster or making them wait. It includes the acknowledgement to store in the ledger.
+type appliedDecision struct {
+	sites.Decision
+	ack        ledger.SwitchAck
+	touched    *ledger.Touched // the topics written to since ARMED; nil unless their tracking has ended at this FENCED
+	everOpened bool            // the front has been open, most recently to the cluster At
 }
 
-func (e *effect) shows(c sites.Cluster) bool { return e.shown && e.Shut == "" && e.At == c }
+func (e *appliedDecision) serves(c sites.Cluster) bool {
+	return e.everOpened && e.Shut == "" && e.At == c
+}
 
 func newDriver(s *Service, mirror string, front switchover.Front, wave bool) *driver {
 	d := &driver{Service: s, mirror: mirror, front: front, wave: wave}
-	d.effect.Store(&effect{Course: sites.Course{Shut: sites.Unread}})
-	for i := range d.news {
-		d.news[i] = make(chan struct{}, 1)
+	d.applied.Store(&appliedDecision{Decision: sites.Decision{Shut: sites.Unread}})
+	for i := range d.wakeUps {
+		d.wakeUps[i] = make(chan struct{}, 1)
 	}
 	return d
 }
 
 func (d *driver) wake() {
-	for _, c := range d.news {
+	for _, c := range d.wakeUps {
 		turn.Wake(c)
 	}
 }
@@ -68,101 +72,104 @@ func (d *driver) wake() {
 func (d *driver) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	all, cancel := context.WithTimeout(ctx, unreadWait)
+	all, cancel := context.WithTimeout(ctx, ledgerWait)
 	defer cancel()
 	for h := range d.Ledgers {
 		wg.Go(func() {
-			if h.Await(ctx) {
+			if h.AwaitLedger(ctx) {
 				d.wake()
 				d.attend(ctx, d, d.halves[h.Cluster])
 			}
 		})
 	}
-	for h := range d.Ledgers { // the ledger that is read first may lack a decision that the other holds
+	for h := range d.Ledgers {
+		// Wait for both ledgers, because the ledger that is read first may be missing a decision that the other has.
 		_ = h.View.WaitReady(all)
 	}
-	d.steer(ctx)
+	d.followLedgers(ctx)
 }
 
-// facts reads the ledgers. worked is when the front last showed each cluster and could read its ledger.
+// facts gathers the input for the front's decision from the ledgers. For each cluster, worked is the last time at which the front passed
+// clients to it and could read its ledger. facts updates worked.
 func (d *driver) facts(worked *[2]time.Time) sites.Facts {
-	f := sites.Facts{Voucher: d.voucher(d.mirror)}
+	f := sites.Facts{SourceOverride: d.sourceOverride(d.mirror)}
 	for h := range d.Ledgers {
 		c := h.Cluster
-		// Each of these is asked before the state is read, which is then at least as new.
-		site := sites.Site{
-			Listed: d.listed[c].Load(),
-			Ready:  h.View.Ready(),
-			Fresh:  h.View.Fresh(),
-			Shown:  d.effect.Load().shows(c),
-			Near:   d.Site == d.Names[c],
+		// These values are read before the switch's state, so that the state is at least as new as they are.
+		site := sites.ClusterFacts{
+			Registered: d.registered[c].Load(),
+			Ready:      h.View.Ready(),
+			Fresh:      h.View.Fresh(),
+			Serving:    d.applied.Load().serves(c),
+			Local:      d.Site == d.Names[c],
 		}
 		st := d.Stored(d.mirror, c)
-		if site.Shown && site.Fresh {
+		if site.Serving && site.Fresh {
 			worked[c] = time.Now()
 		}
-		site.Ready = site.Ready && (c == sites.Second || !d.blind())
+		site.Ready = site.Ready && (c == sites.Second || !d.needsSecondLedger())
 		site.Unreadable = st.Err != nil
 		site.UsedLately = d.usedLately(c, worked[c], st)
 		f.States[c] = st.Switch
-		f.Sites[c] = site
+		f.Clusters[c] = site
 	}
 	return f
 }
 
-// usedLately reports whether a cluster has had clients without a long break. If not, a front that can't read the other cluster's ledger
-// stays shut, because it may have missed a failover and would draw the clients back to old data (W24). st is the switch's state in the
-// cluster's own ledger.
+// usedLately reports whether cluster c has had clients recently. If not, a front that can't read the other cluster's ledger stays shut,
+// because it may have missed a failover and would send the clients back to old data (W24). st is the switch's state in c's own ledger.
 func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch) bool {
 	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.InUseFor }
 	switch {
 	case recent(worked):
-		return true // This front has lately passed clients to the cluster, and could read its ledger then.
-	case recent(d.served(c)):
-		return true // Some front has lately written to the cluster's ledger that it passes clients there.
+		return true // This front has recently passed clients to the cluster, and could read its ledger then.
+	case recent(d.lastServed(c)):
+		return true // Some front has recently stored in the cluster's ledger that it passes clients to the cluster.
 	}
 
-	// A switch may have just brought the clients, before any front could write that. A ledger calls its own cluster the destination.
+	// A switch may have just moved the clients to c, before any front could store that. In a ledger's states, the destination is the
+	// ledger's own cluster.
 	return st.Side == epoch.SideDestination && recent(st.At)
 }
 
-// blind reports whether something has left the first cluster, and only the second one's ledger could say what to close for that.
-func (d *driver) blind() bool {
+// needsSecondLedger reports whether the front must wait for the second cluster's ledger to be read. That is so if another wave or the
+// mirror has left the first cluster, or is leaving it. Only the second ledger says which topics and groups the front must then refuse.
+func (d *driver) needsSecondLedger() bool {
 	return !d.second.View.Ready() && slices.ContainsFunc(d.Halves[sites.First].View.SwitchedMirrors(), func(name string) bool {
-		return name != d.mirror && d.Born(name, sites.First) && waves.Leaving(d.Where(name))
+		return name != d.mirror && d.HasOwnState(name, sites.First) && waves.Leaving(d.EffectiveState(name))
 	})
 }
 
-// steer makes the front follow the ledgers.
-func (d *driver) steer(ctx context.Context) {
+// followLedgers recomputes the front's decision whenever the ledgers change, and applies each new decision.
+func (d *driver) followLedgers(ctx context.Context) {
 	var worked [2]time.Time
 	var following sync.WaitGroup
-	var last sites.Course
+	var last sites.Decision
 	stop := context.CancelFunc(func() {})
 	defer func() {
 		stop()
 		following.Wait()
-		d.watch.close()
+		d.writes.close()
 	}()
 
-	// Each new course first ends the one before it, so that only one goroutine at a time opens or shuts the front.
+	// The goroutine of the previous decision is ended first, so that only one goroutine at a time opens or shuts the front.
 	for first, more := true, true; more; first = false {
-		wait := d.await(ctx, d.news[2])
+		wait := d.changeWaiter(ctx, d.wakeUps[2])
 		if c := d.decide(d.facts(&worked)); c != last || first {
 			stop()
 			following.Wait()
 			during, cancel := context.WithCancel(ctx)
 			last, stop = c, cancel
-			following.Go(func() { d.follow(during, c) })
+			following.Go(func() { d.apply(during, c) })
 		}
 		more = wait()
 	}
 }
 
-// follow puts a course into effect. ctx ends with that course.
-func (d *driver) follow(ctx context.Context, c sites.Course) {
-	provable := false
-	if c.Shut == "" && !c.Vouched {
+// apply puts a decision into effect, and prepares its acknowledgement. ctx is cancelled when the decision is replaced.
+func (d *driver) apply(ctx context.Context, c sites.Decision) {
+	keepsRestartFile := false
+	if c.Shut == "" && !c.WithoutLedger {
 		if st := d.Stored(d.mirror, c.By); st.Err != nil {
 			d.o.Logger.Error("the switch's state can't be read, so the front stays shut: run the release that wrote it",
 				"mirror", d.mirror, "err", st.Err)
@@ -170,52 +177,52 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 			d.o.Logger.Info("switch", "mirror", d.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", d.Name(c.At))
 		}
 
-		// This must precede the acknowledgement. Otherwise an old file could open the front to the source after a restart, although
-		// the clients have moved.
-		provable = d.voidProofs(ctx, c)
+		// Outdated restart files must be removed before the acknowledgement. Otherwise such a file could open the front to the source after
+		// a restart, although the clients have moved.
+		keepsRestartFile = d.removeOutdatedFiles(ctx, c)
 		d.second.SetRules()
 	}
 
-	err := d.enter(ctx, c)
+	err := d.openOrShut(ctx, c)
 	if ctx.Err() != nil {
-		return // The course has ended and may not be in effect, so it must not be acknowledged.
+		return // The decision was replaced and may not be in effect, so it must not be acknowledged.
 	}
 
 	if c.Step == epoch.SwitchArmed {
-		d.figures = switchover.Clients{}
+		d.clientStats = switchover.ClientStats{}
 	}
-	n := d.figures
+	n := d.clientStats
 	ack := ledger.SwitchAck{
 		Seq:         c.Seq,
 		Front:       d.front != nil,
 		Connections: n.Connections,
 		Moved:       n.Moved,
-		Unread:      n.Unread,
+		Unread:      n.UnreadResponses,
 		WaitMillis:  n.LongestWaitMillis,
 	}
 	if err != nil {
 		ack.Error = err.Error()
 	}
-	d.effect.Store(&effect{c, ack, d.watch.follow(c, d.o.WatchWrites), d.shown && d.at == c.At})
+	d.applied.Store(&appliedDecision{c, ack, d.writes.update(c, d.o.WatchWrites), d.everOpened && d.at == c.At})
 	d.wake()
 
 	d.warnIfShut(ctx, d.mirror, c)
-	for ; provable; provable = backoff.Sleep(ctx, timing.ProofRenewal) {
-		d.prove(ctx, d.mirror, c.Raise)
+	for ; keepsRestartFile; keepsRestartFile = backoff.Sleep(ctx, timing.ProofRenewal) {
+		d.renewIfNoSiblingMoved(ctx, d.mirror, c.Raise)
 	}
 }
 
-// enter opens or shuts the front. Its error says why this instance can't take part.
-func (d *driver) enter(ctx context.Context, c sites.Course) error {
-	if !d.shown && !d.fenced {
+// openOrShut opens or shuts the front as the decision requires. An error says why this instance can't take part in the switch.
+func (d *driver) openOrShut(ctx context.Context, c sites.Decision) error {
+	if !d.everOpened && !d.fenced {
 		d.at = c.At
 	}
 	switch {
 	case c.Shut != "":
-		d.abandon(ctx) // The front may show neither cluster.
+		d.abandon(ctx) // The front must not pass clients to either cluster.
 		return nil
 	case c.Step >= epoch.SwitchFenced && c.Lost:
-		d.abandon(ctx) // The cluster is lost, so a fence can't wait for its responses.
+		d.abandon(ctx) // The cluster is lost, so the front can't wait for its responses.
 		return nil
 	case c.Step >= epoch.SwitchFenced:
 		return d.fence(ctx, c)
@@ -223,15 +230,15 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 
 	armed := c.Step == epoch.SwitchArmed && !c.Lost
 	if d.at != c.At && d.front != nil {
-		// The clients have moved to the other cluster, and this front may have missed the fence.
+		// The clients have moved to the other cluster, and this front may have missed the state FENCED.
 		d.abandon(ctx)
-		d.awaitStopped(ctx, d.Halves[c.At])
+		d.awaitFailover(ctx, d.Halves[c.At])
 	}
 
-	// ReadAhead opens the connections that the switch will need, and finds the topics that are completely copied already. That comes before
-	// transactions are held back and ARMED is acknowledged, so that no client waits for it. A front that is shut skips it, because its
-	// clients are waiting already. to serves the cluster that clients go to, and is nil if that has no ledger.
-	shut := d.fenced || (d.front != nil && !d.shown)
+	// ReadAhead opens the connections that the switch will need, and finds the topics that are completely copied already. It runs before
+	// new transactions have to wait and before ARMED is acknowledged, so that it delays no client. A shut front skips ReadAhead, because
+	// its clients are waiting already. The variable to is nil if the cluster that the clients move to has no ledger.
+	shut := d.fenced || (d.front != nil && !d.everOpened)
 	if to := d.Halves[c.At.Other()]; armed && to != nil && !shut {
 		to.Copier().ReadAhead(ctx, d.mirror)
 	}
@@ -244,30 +251,31 @@ func (d *driver) enter(ctx context.Context, c sites.Course) error {
 	d.open.Store(true)
 	d.front.Open(c.At.Side(), c.Raise)
 	if armed {
-		// A transaction that begins later than that is found behind the fence.
+		// If a transaction still begins after this timeout, the switch finds it in the state FENCED.
 		holding, cancel := context.WithTimeout(ctx, time.Second)
 		d.front.HoldTransactions(holding)
 		cancel()
 	}
 
 	if d.fenced {
-		d.figures = d.front.Clients()
+		d.clientStats = d.front.Clients()
 	}
 	d.at = c.At
-	d.shown = true
+	d.everOpened = true
 	d.fenced = false
 	if armed && c.At == sites.Second && d.second.State(d.mirror).Peer {
-		return d.second.LeadsToPeer(ctx, d.mirror) // each instance has a configuration of its own
+		return d.second.CheckSourceIsPeer(ctx, d.mirror) // checked on every instance, because each has its own configuration
 	}
 	return nil
 }
 
-// fence returns nil when nothing that this instance has passed on can change the cluster that clients leave.
-func (d *driver) fence(ctx context.Context, c sites.Course) error {
+// fence makes the clients' requests wait. It returns nil when no request that this instance has passed on can still change the cluster that
+// the clients leave.
+func (d *driver) fence(ctx context.Context, c sites.Decision) error {
 	d.open.Store(false)
 	d.fenced = true
 
-	// A write that is still on its way could land after the attempt has read the log ends, and would stay behind (W7).
+	// A write that is still in flight could be appended after the switch has read the log ends, and would not be copied (W7).
 	if d.front != nil {
 		if err := d.front.Fence(ctx); err != nil {
 			return err
@@ -277,7 +285,7 @@ func (d *driver) fence(ctx context.Context, c sites.Course) error {
 	// The fronts of the source's other mirrors and waves stay open, so they must refuse the topics and groups that move (W30).
 	if len(d.halves[c.By].Siblings(d.mirror)) > 0 {
 		seq := d.Stored(d.mirror, sites.First).LeaderSeq
-		if c.By == sites.First { // the rules follow from the second ledger
+		if c.By == sites.First { // the rules for refusing requests are derived from the second cluster's ledger
 			d.second.View.UntilSwitch(ctx, func() bool { return d.Stored(d.mirror, sites.Second).Seq >= seq })
 			d.second.SetRules()
 		}
@@ -286,18 +294,19 @@ func (d *driver) fence(ctx context.Context, c sites.Course) error {
 		}
 	}
 
-	// The instance's other listeners may have passed writes to mirror topics on too.
+	// The instance's other listeners may also have passed on writes to mirrored topics, so wait for those writes too.
 	return d.Halves[c.By].Drain(ctx)
 }
 
-// abandon shuts a front whose cluster may never answer.
+// abandon shuts a front whose cluster may never respond. It waits briefly for outstanding responses, and then closes the broker
+// connections.
 func (d *driver) abandon(ctx context.Context) {
 	d.open.Store(false)
-	if !d.shown {
+	if !d.everOpened {
 		return // The front has never been open, so it has passed nothing on.
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, switchover.LostAnswers)
+	ctx, cancel := context.WithTimeout(ctx, switchover.LostSourceWait)
 	defer cancel()
 	d.fenced = true
 	if d.front.Fence(ctx) != nil {
@@ -305,9 +314,10 @@ func (d *driver) abandon(ctx context.Context) {
 	}
 }
 
-// awaitStopped gives a half, which may be nil, a moment to read the partitions' records and checkpoints. They lie in other ledger partitions
-// than the decision, and clients that came earlier would have to retry.
-func (d *driver) awaitStopped(ctx context.Context, h *switchover.Half) {
+// awaitFailover waits up to a second until this instance has read the partitions' states and checkpoints that result from the switch. These
+// entries are in other ledger partitions than the switch's decision, so they can arrive later. Clients that were let through earlier would
+// have to retry. h may be nil.
+func (d *driver) awaitFailover(ctx context.Context, h *switchover.ClusterPart) {
 	if h == nil {
 		return
 	}
@@ -315,22 +325,22 @@ func (d *driver) awaitStopped(ctx context.Context, h *switchover.Half) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	h.View.Until(ctx, func() bool {
-		drained, _ := completenote.DrainedNote.Shared(h.View, d.mirror) // without it, the moment passes
+		sourceEnds, _ := completenote.SourceEndsNote.Shared(h.View, d.mirror) // without the note, the wait at worst lasts until its timeout
 		topics := maps.Keys(h.View.Topics())
-		if drained != nil && drained.Surveyed && drained.Seq+2 >= h.State(d.mirror).Seq {
-			// The ledger entry drained has the source's log ends from the state FENCED. Seq numbers the states, and only HELD and POINTED
-			// follow FENCED, so the entry is from this switch. Surveyed says that the ends were also read before clients had to wait. The
-			// topics that are not in Busy were completely copied by then, and need no wait.
-			topics = slices.Values(drained.Busy)
+		if sourceEnds != nil && sourceEnds.ReadBeforeFence && sourceEnds.Seq+2 >= h.State(d.mirror).Seq {
+			// sourceEnds was written in the state FENCED. Only HELD and POINTED follow FENCED, so a sequence number within 2 shows that the
+			// note belongs to this switch. The topics that are not in Busy were completely copied before clients had to wait, so there is
+			// no need to wait for them.
+			topics = slices.Values(sourceEnds.Busy)
 		}
 
 		return !slices.ContainsFunc(h.PartitionsOf(d.mirror, topics), func(p *ledger.Partition) bool {
-			if drained == nil || !h.View.FailoverDue(p) {
+			if sourceEnds == nil || !h.View.FailoverDue(p) {
 				return !p.Stopped()
 			}
 
-			// The partition stops after the decision, so only its last checkpoint is awaited.
-			end, _ := drained.End(p.Topic, p.Partition)
+			// The partition fails over only after the clients have moved, so wait only for its last checkpoint.
+			end, _ := sourceEnds.End(p.Topic, p.Partition)
 			return p.Position() < end
 		})
 	})

@@ -15,70 +15,72 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
-// With one ledger, an instance that starts while the destination is down can't read where the clients are. Nothing at the source
-// proves it either, not even a peer, which a switch from a lost source doesn't wait for. So its fronts open by its predecessor's
-// word (restart_file.go), or else by an operator's.
+// With one ledger, an instance that starts while the destination is down can't read which cluster the clients use. The source can't tell
+// either. Even a Lockstep in front of the source can't, because a switch from a lost source doesn't wait for that Lockstep. So a front
+// opens only if the instance's previous process has left a restart file (restart_file.go), or if an operator orders it.
 
-// oneLedger are the rules if the source is only read.
+// oneLedger implements the fronts' rules for an installation in which only the destination has a ledger, because Lockstep only reads from
+// the source.
 type oneLedger struct{ s *Service }
 
-// WithOneLedger returns a service for such a source, which does nothing until Run.
+// WithOneLedger returns a service for an installation whose source has no ledger. The service does nothing until Run is called.
 func WithOneLedger(halves [2]*routing.Service, o Options) *Service {
 	return newService(halves, o, func(s *Service) rules { return oneLedger{s} })
 }
 
-// Driven includes the switches of which this instance has no front, because its other listeners may pass writes on.
-func (r oneLedger) Driven() []string                               { return r.s.second.Joined() }
-func (oneLedger) decide(f sites.Facts) sites.Course                { return sites.DecideAlone(f) }
-func (oneLedger) refuses(ledger.Switch) bool                       { return false }
-func (oneLedger) warnIfShut(context.Context, string, sites.Course) {} // doWithoutLedger and attend name the cause
+// Driven also returns the mirrors and waves for which this instance has no front, because the instance's other listeners may pass on writes
+// to their topics.
+func (r oneLedger) Driven() []string                                 { return r.s.second.Joined() }
+func (oneLedger) decide(f sites.Facts) sites.Decision                { return sites.DecideAlone(f) }
+func (oneLedger) refuses(ledger.Switch) bool                         { return false }
+func (oneLedger) warnIfShut(context.Context, string, sites.Decision) {} // doWithoutLedger and attend log the cause instead
 
-func (oneLedger) cutOut(ctx context.Context, h *routing.Service, wave, mirror string) error {
+func (oneLedger) splitOffWave(ctx context.Context, h *routing.Service, wave, mirror string) error {
 	return h.CutOut(ctx, wave, mirror)
 }
 
-// unreadWait is how long a ledger gets before a front does without it.
-const unreadWait = timing.ProofRenewal
+// ledgerWait is how long a front waits for a ledger to be read before it decides without that ledger.
+const ledgerWait = timing.ProofRenewal
 
-func (s *Service) voucher(mirror string) *int32 {
-	found, _ := s.vouchers.Load(mirror)
+func (s *Service) sourceOverride(mirror string) *int32 {
+	found, _ := s.sourceOverrides.Load(mirror)
 	raise, _ := found.(*int32)
 	return raise
 }
 
-func (s *Service) vouch(mirror string, raise int32) {
-	s.vouchers.LoadOrStore(mirror, &raise)
+func (s *Service) overrideToSource(mirror string, raise int32) {
+	s.sourceOverrides.LoadOrStore(mirror, &raise)
 	if d := s.driver(mirror); d != nil {
 		d.wake()
 	}
 }
 
-// doWithoutLedger returns when the ledger has been read. Meanwhile it opens the fronts that are proven to show the source, and
-// says how to open the others.
+// doWithoutLedger returns when the ledger has been read. Until then, it opens each front whose restart file shows that the clients are on
+// the source. For the other fronts, it logs the command that opens them.
 func (r oneLedger) doWithoutLedger(ctx context.Context) {
 	s := r.s
-	proven := map[string]proof{}
+	files := map[string]restartFile{}
 	for mirror := range s.second.AllFronts() {
-		if p, ok := s.readProof(mirror); ok {
-			proven[mirror] = p
+		if p, ok := s.readRestartFile(mirror); ok {
+			files[mirror] = p
 		}
 	}
 	for first := true; ctx.Err() == nil; first = false {
-		soon, cancel := context.WithTimeout(ctx, unreadWait)
+		soon, cancel := context.WithTimeout(ctx, ledgerWait)
 		err := s.second.View.WaitReady(soon)
 		cancel()
-		if err == nil || s.proving.Take(ctx) != nil {
+		if err == nil || s.restartFileLock.Take(ctx) != nil {
 			return
 		}
 		for mirror := range s.second.AllFronts() {
-			p, ok := proven[mirror]
+			p, ok := files[mirror]
 			if ok && !s.second.View.Ready() {
-				s.renewProof(mirror, p.Raise)
+				s.writeRestartFile(mirror, p.Raise)
 			}
 			switch {
 			case !first || ctx.Err() != nil:
 			case ok:
-				s.vouch(mirror, p.Raise)
+				s.overrideToSource(mirror, p.Raise)
 				s.o.Logger.Warn("the front shows the source without the ledger, because no switch can have been made without this instance",
 					"mirror", mirror)
 			default:
@@ -86,12 +88,13 @@ func (r oneLedger) doWithoutLedger(ctx context.Context) {
 					"mirror", mirror, "command", s.second.Towards(mirror, sites.First).With("--lost").String())
 			}
 		}
-		s.proving.End()
+		s.restartFileLock.End()
 	}
 }
 
-// OpenUnread opens this instance's front to the source, on the operator's word that the clients are there.
-func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchover.Report, error) {
+// OpenWithoutLedger opens this instance's front to the source although the ledger has not been read. It relies on the operator's statement
+// that the clients are on the source.
+func (s *Service) OpenWithoutLedger(ctx context.Context, r switchover.Move) (*switchover.Report, error) {
 	if s.second.Front(r.Mirror) == nil {
 		return nil, &control.Error{
 			Kind:   control.Refused,
@@ -105,11 +108,11 @@ func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchove
 				Kind: control.Refused, Cause: "this instance has read the ledger, so it knows where the clients are",
 			}.Advise("look at %s; if a switch was under way, see docs/how-to/switch.md, \"The front stays shut\"", problem.Run("status"))
 		}
-		s.vouch(r.Mirror, 0)
+		s.overrideToSource(r.Mirror, 0)
 	}
 	s.o.Logger.Warn("the front shows the source without the ledger's word, until that is read", "mirror", r.Mirror, "by", r.By)
 	return &switchover.Report{
-		Mirror: r.Mirror, State: "FREE", Back: true, Way: s.second.Way(), By: r.By, At: time.Now().UTC(), Outcome: switchover.Switched,
+		Mirror: r.Mirror, State: "FREE", Back: true, Direction: s.second.Way(), By: r.By, At: time.Now().UTC(), Outcome: switchover.Switched,
 		Warnings: []string{
 			"this holds for instance " + s.ID +
 				" alone, until it can read the ledger; restart the clients that have ever been on the destination",
@@ -117,17 +120,17 @@ func (s *Service) OpenUnread(ctx context.Context, r switchover.Move) (*switchove
 	}, nil
 }
 
-// attend first waits while a lost ledger leaves it unknown where the front's clients are,
-// because the front would send clients that were switched back to the source.
+// attend acknowledges the switch's states. If the ledger was lost, attend first waits until it is known again which cluster the clients
+// use. Otherwise the front would send clients that have already moved back to the source.
 func (oneLedger) attend(ctx context.Context, d *driver, h *routing.Service) {
 	view := d.second.View
-	if d.voucher(d.mirror) != nil && d.second.State(d.mirror).State() != "FREE" {
+	if d.sourceOverride(d.mirror) != nil && d.second.State(d.mirror).State() != "FREE" {
 		d.o.Logger.Error("the front was opened to the source, but the clients had been switched; "+
 			"what they wrote there since is not on the destination",
 			"mirror", d.mirror, "command", problem.Run("late list --mirror", d.mirror).String())
 	}
 	known := func() bool {
-		return d.front == nil || view.ClientLocation(d.mirror).Known || !slices.ContainsFunc(view.All(), lost)
+		return d.front == nil || view.ClientLocation(d.mirror).Known || !slices.ContainsFunc(view.All(), entriesLost)
 	}
 	if !known() {
 		d.o.Logger.Error("the front stays shut until the ledger is imported or rebuilt, "+
@@ -138,4 +141,4 @@ func (oneLedger) attend(ctx context.Context, d *driver, h *routing.Service) {
 	}
 }
 
-func lost(p *ledger.Partition) bool { return p.Lost() != nil }
+func entriesLost(p *ledger.Partition) bool { return p.Lost() != nil }

@@ -18,85 +18,92 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// No switch gets past ARMED without the acknowledgement of every registered front (W6). So an instance knows without the
-// ledger that the clients are on the source, if it is still registered and has acknowledged nothing since they were. A file
-// carries that knowledge over a restart. It is removed before an acknowledgement, and before the instance deregisters.
+// No switch gets past ARMED without the acknowledgement of every registered front (W6). Suppose that an instance is still registered, and
+// has acknowledged no switch since the clients were on the source. The instance then knows without the ledger that they are still there. A
+// restart file keeps that knowledge over a restart. The instance removes the file before it acknowledges a switch, and before it
+// deregisters.
 //
-// `lockstep forget` ends a registration too, once the operator has made sure that the instance has ended. So the file
-// counts only for a process that follows the last one within [timing.ProofLife].
+// `lockstep forget` also ends a registration, once the operator has made sure that the instance has ended. So the file is valid only for a
+// process that starts within [timing.ProofLife] after the previous process.
 
-type proof struct {
-	Raise int32     `json:"raise"` // see epoch.Switch
+// restartFile is the content of a local file which records that a mirror's clients are on the source. The file lets a restarted instance
+// open its front while the ledger can't be read.
+type restartFile struct {
+	Raise int32     `json:"raise"` // what the front adds to the source's leader epochs, as in epoch.Switch
 	At    time.Time `json:"at"`
 }
 
-// proofFile is "" if the instance keeps none. An instance without a fixed id never finds its predecessor's.
-func (s *Service) proofFile(mirror string) string {
+// restartFilePath returns the path of a mirror's restart file, or "" if the instance keeps none. The path depends on the instance's id, so
+// an instance without a fixed id never finds the file of its previous process.
+func (s *Service) restartFilePath(mirror string) string {
 	if s.o.Dir == "" || s.second.Front(mirror) == nil {
 		return ""
 	}
 	return filepath.Join(s.o.Dir, fmt.Sprintf("front-%.16x", sha256.Sum256([]byte(s.ID+"/"+mirror))))
 }
 
-// voidProofs returns when no file claims more than c allows, which is what the front is about to do. It reports whether the front could do
-// that after a restart without the ledger.
-func (d *driver) voidProofs(ctx context.Context, c sites.Course) (provable bool) {
+// removeOutdatedFiles removes the restart files that contradict the decision c, which the front is about to apply. It retries until they
+// are gone. It reports whether c allows a restart file, so that the front could apply c after a restart without the ledger.
+func (d *driver) removeOutdatedFiles(ctx context.Context, c sites.Decision) (keep bool) {
 	if d.o.Dir == "" {
 		return false
 	}
-	stay, err := d.second.Book(d.mirror).Stay(epoch.SideSource)
+	stay, err := d.second.TxnNotes(d.mirror).Stay(epoch.SideSource)
 	// A file can only say that no switch is under way, and that the clients are on the source, which is sites.First.
 	atRestOnSource := c.Step == epoch.SwitchSettled && c.At == sites.First
-	provable = err == nil && d.front != nil && atRestOnSource
-	// stay lists the transactional ids of a switch back to the source. A producer that has come back (Client) needs that ledger entry.
+	keep = err == nil && d.front != nil && atRestOnSource
+	// stay lists the transactional ids of a switch back to the source. If one of these producers has come back (Client), the front needs
+	// that ledger entry, and must not open without the ledger.
 	if stay != nil {
 		for _, p := range stay.IDs {
-			provable = provable && p.Client == nil
+			keep = keep && p.Client == nil
 		}
 	}
 	for ctx.Err() == nil {
-		err = d.dropProofs(ctx, d.mirror, provable)
+		err = d.removeRestartFiles(ctx, d.mirror, keep)
 		if err == nil {
 			break
 		}
 		d.o.Logger.Error("this instance takes no part in the switch until a file can be removed", "mirror", d.mirror, "err", err)
-		backoff.Sleep(ctx, switchover.AskLimit)
+		backoff.Sleep(ctx, switchover.RequestTimeout)
 	}
-	return provable
+	return keep
 }
 
-// prove renews a front's file, unless the front must know what has left its source with a sibling.
-func (s *Service) prove(ctx context.Context, mirror string, raise int32) {
-	if s.proving.Take(ctx) != nil {
+// renewIfNoSiblingMoved renews a front's restart file, unless another mirror or wave has left the same source, or is about to. The front
+// then needs the ledger to know which topics and groups have moved.
+func (s *Service) renewIfNoSiblingMoved(ctx context.Context, mirror string, raise int32) {
+	if s.restartFileLock.Take(ctx) != nil {
 		return
 	}
-	defer s.proving.End()
+	defer s.restartFileLock.End()
 	if s.second.AtRest(mirror) {
-		s.renewProof(mirror, raise)
+		s.writeRestartFile(mirror, raise)
 	}
 }
 
-// dropProofs removes the files that a mirror's new state has voided. own says that its own still holds.
-func (s *Service) dropProofs(ctx context.Context, mirror string, own bool) (err error) {
-	if err := s.proving.Take(ctx); err != nil {
+// removeRestartFiles removes the restart files that a mirror's new switch state has made invalid. keepOwn means that the state doesn't
+// invalidate the mirror's own file.
+func (s *Service) removeRestartFiles(ctx context.Context, mirror string, keepOwn bool) (err error) {
+	if err := s.restartFileLock.Take(ctx); err != nil {
 		return err
 	}
-	defer s.proving.End()
+	defer s.restartFileLock.End()
 	for _, name := range append(s.second.Siblings(mirror), mirror) {
-		// Siblings are the other mirrors and waves of the same source. AtRest is false once one of name's siblings leaves the source.
-		// name's front must then refuse the topics and groups that have moved, and only the ledger says which those are.
-		ownIsVoid := name == mirror && !own
+		// Siblings are the other mirrors and waves of the same source. AtRest is false once a sibling of name leaves the source. The front
+		// of name must then refuse the topics and groups that have moved, and only the ledger lists them.
+		ownIsVoid := name == mirror && !keepOwn
 		if ownIsVoid || !s.second.AtRest(name) {
-			err = errors.Join(err, s.dropProof(name))
+			err = errors.Join(err, s.removeRestartFile(name))
 		}
 	}
 	return err
 }
 
-// renewProof needs no sync, because a file that is lost only keeps the front shut.
-func (s *Service) renewProof(mirror string, raise int32) {
-	file := s.proofFile(mirror)
-	text, err := json.Marshal(proof{raise, time.Now()})
+// writeRestartFile writes a mirror's restart file with the current time. It needs no fsync, because a lost file only keeps the front shut.
+func (s *Service) writeRestartFile(mirror string, raise int32) {
+	file := s.restartFilePath(mirror)
+	text, err := json.Marshal(restartFile{raise, time.Now()})
 	if err == nil {
 		err = os.WriteFile(file+".new", text, 0o600)
 	}
@@ -108,8 +115,8 @@ func (s *Service) renewProof(mirror string, raise int32) {
 	}
 }
 
-func (s *Service) readProof(mirror string) (p proof, ok bool) {
-	text, err := os.ReadFile(s.proofFile(mirror))
+func (s *Service) readRestartFile(mirror string) (p restartFile, ok bool) {
+	text, err := os.ReadFile(s.restartFilePath(mirror))
 	if err != nil || json.Unmarshal(text, &p) != nil {
 		return p, false
 	}
@@ -117,9 +124,9 @@ func (s *Service) readProof(mirror string) (p proof, ok bool) {
 	return p, age >= 0 && age < timing.ProofLife
 }
 
-// dropProof returns nil when no later process can find the file.
-func (s *Service) dropProof(mirror string) error {
-	file := s.proofFile(mirror)
+// removeRestartFile removes a mirror's restart file. It returns nil only when the removal is durable.
+func (s *Service) removeRestartFile(mirror string) error {
+	file := s.restartFilePath(mirror)
 	if _, err := os.Lstat(file); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -133,11 +140,12 @@ func (s *Service) dropProof(mirror string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// leaveProofs runs at the instance's end. Without the ledger it keeps them, and the registration that they rest on.
-func (s *Service) leaveProofs() {
+// closeRestartFiles removes the restart files when the instance shuts down. If the ledger can't be read, the files are kept. The instance
+// then also stays registered, because the files are valid only while it is registered.
+func (s *Service) closeRestartFiles() {
 	keep := !s.second.View.Fresh()
 	for mirror := range s.second.AllFronts() {
-		if _, ok := s.readProof(mirror); ok && (keep || s.dropProof(mirror) != nil) {
+		if _, ok := s.readRestartFile(mirror); ok && (keep || s.removeRestartFile(mirror) != nil) {
 			s.o.StayRegistered()
 		}
 	}

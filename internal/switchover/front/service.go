@@ -17,66 +17,72 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Options configures a [Service].
+// Options configures a [Service], which opens and shuts an instance's fronts during switches.
 type Options struct {
 	Logger *slog.Logger
-	// Dir is a folder that outlasts the process, or ""; see restart_file.go. With it, StayRegistered must keep the instance from
-	// deregistering at its end.
+	// Dir is a folder that outlasts the process, for the restart files (restart_file.go). It may be "". If Dir is set, a call of
+	// StayRegistered must keep the instance from deregistering when it shuts down.
 	Dir            string
 	StayRegistered func()
-	// WatchWrites collects what this instance's clients change on a side, until its result is called. It may be nil.
+	// WatchWrites begins to collect the topics that this instance's clients change on a cluster. The function that it returns ends the
+	// collection and returns the topics. WatchWrites may be nil.
 	WatchWrites func(epoch.Side) func() ledger.Touched
-	// Passed counts what this instance's clients have sent to a side. Without it, no check looks for writers past the fronts.
+	// Passed counts the records that this instance's clients have sent to a cluster. If it is nil, no check looks for producers that bypass
+	// the fronts.
 	Passed func(context.Context, epoch.Side) (ledger.Passed, error)
 }
 
-// rules is what differs between one ledger and two.
+// rules is the part of the fronts' behaviour that differs between an installation with one ledger and an installation with two.
 type rules interface {
 	// Driven returns the mirrors and waves that need a driver, sorted.
 	Driven() []string
-	decide(sites.Facts) sites.Course
-	// attend does a driver's work in a ledger that has been read, and refuses says which attempts there it takes no part in.
+	decide(sites.Facts) sites.Decision
+	// attend does a driver's work in one ledger, once that ledger has been read. refuses reports whether the instance declines to take part
+	// in the switch that has the given state.
 	attend(context.Context, *driver, *routing.Service)
 	refuses(ledger.Switch) bool
-	cutOut(ctx context.Context, h *routing.Service, wave, mirror string) error
-	// doWithoutLedger runs from the instance's start on, and warnIfShut for as long as a course lasts.
+	splitOffWave(ctx context.Context, h *routing.Service, wave, mirror string) error
+	// doWithoutLedger is called once, when the instance starts. warnIfShut is called for each decision, with a context that ends when the
+	// decision is replaced.
 	doWithoutLedger(context.Context)
-	warnIfShut(ctx context.Context, mirror string, c sites.Course)
+	warnIfShut(ctx context.Context, mirror string, c sites.Decision)
 }
 
-// Service runs the drivers. It is safe for concurrent use.
+// Service opens and shuts all fronts of this instance according to the switch states in the ledgers. It runs one driver for each mirror or
+// wave, and is safe for concurrent use.
 type Service struct {
-	*switchover.Pair
+	*switchover.ClusterPair
 	rules
 	o      Options
 	halves [2]*routing.Service
 	second *routing.Service
 
-	drivers atomic.Pointer[[]*driver] // the whole mirror's first; only Run replaces them
-	// named has their names, and those of the waves that only a ledger knows. Where clients are must not depend on one file.
-	named    atomic.Pointer[[]string]
-	read     bool      // the second ledger had been read when they were last arranged
-	vouchers sync.Map  // a mirror's name to its [sites.Facts].Voucher
-	proving  turn.Turn // orders the changes of the proofs
+	drivers atomic.Pointer[[]*driver] // the whole mirror's driver comes first; only Run replaces the list
+	// allNames has the names of the drivers, and of the waves that only a ledger lists. Those waves are included because the clients'
+	// location must not depend on one instance's configuration file.
+	allNames        atomic.Pointer[[]string]
+	ledgerWasRead   bool      // the second cluster's ledger had been read at the last updateDrivers
+	sourceOverrides sync.Map  // maps a mirror's name to its [sites.Facts].SourceOverride
+	restartFileLock turn.Turn // serialises the changes of the restart files
 }
 
 func newService(halves [2]*routing.Service, o Options, under func(*Service) rules) *Service {
-	s := &Service{Pair: halves[sites.Second].Pair, o: o, halves: halves, second: halves[sites.Second]}
+	s := &Service{ClusterPair: halves[sites.Second].ClusterPair, o: o, halves: halves, second: halves[sites.Second]}
 	s.rules = under(s)
 	s.drivers.Store(new([]*driver))
-	s.arrange()
+	s.updateDrivers()
 	return s
 }
 
-// Run takes part in the switches until ctx ends. It needs no ledger to be ready.
+// Run takes part in the switches until ctx ends. It may be called before any ledger has been read.
 func (s *Service) Run(ctx context.Context) {
-	defer s.leaveProofs()
+	defer s.closeRestartFiles()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.doWithoutLedger(ctx) })
 	for more := true; more; {
-		wait := s.await(ctx, s.second.Arranged())
-		for _, d := range s.arrange() {
+		wait := s.changeWaiter(ctx, s.second.Arranged())
+		for _, d := range s.updateDrivers() {
 			if d.end == nil {
 				running, stop := context.WithCancel(ctx)
 				ended := make(chan struct{})
@@ -94,17 +100,19 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// arrange makes the drivers fit the layout, and ends those that don't.
-func (s *Service) arrange() (all []*driver) {
+// updateDrivers creates a driver for each current mirror and wave that needs one, and ends the drivers that are outdated. It returns the
+// current drivers.
+func (s *Service) updateDrivers() (all []*driver) {
 	fronts := s.second.AllFronts()
-	read := s.read
-	s.read = s.second.View.Ready()
+	read := s.ledgerWasRead
+	s.ledgerWasRead = s.second.View.Ready()
 	names := s.Driven()
 	for _, name := range names {
 		d := s.driver(name)
 		if isWave := s.second.IsWave(name); d == nil || d.front != fronts[name] || d.wave != isWave {
 			d = newDriver(s, name, fronts[name], isWave)
-			d.watch.settled = read && d.front == nil && s.driver(name) == nil // the ledger had no state then
+			// the ledger had no state for this switch at the previous update
+			d.writes.sawNoSwitch = read && d.front == nil && s.driver(name) == nil
 		}
 		all = append(all, d)
 		if name == s.Whole {
@@ -122,11 +130,11 @@ func (s *Service) arrange() (all []*driver) {
 			names = append(names, n.ID)
 		}
 	}
-	s.named.Store(new(slices.Compact(slices.Sorted(slices.Values(names)))))
+	s.allNames.Store(new(slices.Compact(slices.Sorted(slices.Values(names)))))
 	return all
 }
 
-// driver returns that of a mirror or a wave, or nil.
+// driver returns the driver of a mirror or a wave, or nil.
 func (s *Service) driver(name string) *driver {
 	for _, d := range *s.drivers.Load() {
 		if d.mirror == name {
@@ -142,9 +150,9 @@ func (s *Service) IsOpen(name string) bool {
 	return d != nil && d.open.Load()
 }
 
-// await returns a function that waits until a switch has changed since, until who has news, or for a pause. That
-// function returns false if ctx has ended.
-func (s *Service) await(ctx context.Context, who <-chan struct{}) func() bool {
+// changeWaiter returns a function that waits until the state of any switch has changed since the call of changeWaiter, until wakeUp fires,
+// or until RetryPause has passed. That function returns false if ctx has ended.
+func (s *Service) changeWaiter(ctx context.Context, wakeUp <-chan struct{}) func() bool {
 	var changed [2]<-chan struct{}
 	for h := range s.Ledgers {
 		changed[h.Cluster] = h.View.SwitchChanged()
@@ -153,7 +161,7 @@ func (s *Service) await(ctx context.Context, who <-chan struct{}) func() bool {
 		select {
 		case <-changed[sites.First]:
 		case <-changed[sites.Second]:
-		case <-who:
+		case <-wakeUp:
 		case <-time.After(switchover.RetryPause):
 		case <-ctx.Done():
 		}

@@ -11,24 +11,24 @@ import (
 )
 
 func TestW36OnlyAWatchOfAllThatTimeCounts(t *testing.T) {
-	free := sites.Course{}
-	armed := sites.Course{Step: epoch.SwitchArmed, Seq: 1}
-	fenced := sites.Course{Step: epoch.SwitchFenced, Seq: 2}
+	free := sites.Decision{}
+	armed := sites.Decision{Step: epoch.SwitchArmed, Seq: 1}
+	fenced := sites.Decision{Step: epoch.SwitchFenced, Seq: 2}
 	for name, row := range map[string]struct {
-		courses []sites.Course
+		courses []sites.Decision
 		counts  bool
 	}{
-		"all states":              {[]sites.Course{free, armed, fenced}, true},
-		"a start while armed":     {[]sites.Course{{Shut: sites.Unread}, {Vouched: true}, armed, fenced}, false},
-		"a missed state":          {[]sites.Course{free, fenced}, false},
-		"an interruption":         {[]sites.Course{free, armed, {Shut: sites.Unread}, armed, fenced}, false},
-		"another attempt's fence": {[]sites.Course{free, armed, {Step: epoch.SwitchFenced, Seq: 4}}, false},
+		"all states":              {[]sites.Decision{free, armed, fenced}, true},
+		"a start while armed":     {[]sites.Decision{{Shut: sites.Unread}, {WithoutLedger: true}, armed, fenced}, false},
+		"a missed state":          {[]sites.Decision{free, fenced}, false},
+		"an interruption":         {[]sites.Decision{free, armed, {Shut: sites.Unread}, armed, fenced}, false},
+		"another attempt's fence": {[]sites.Decision{free, armed, {Step: epoch.SwitchFenced, Seq: 4}}, false},
 	} {
-		var w watch
+		var w writeTracker
 		var last *ledger.Touched
 		running := 0
 		for _, c := range row.courses {
-			last = w.follow(c, func(epoch.Side) func() ledger.Touched {
+			last = w.update(c, func(epoch.Side) func() ledger.Touched {
 				running++
 				return func() ledger.Touched { running--; return ledger.Touched{} }
 			})

@@ -18,44 +18,46 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// twoLedgers are the rules at two sites.
+// twoLedgers implements the fronts' rules for an installation at two sites, in which each cluster has a ledger.
 type twoLedgers struct{ s *Service }
 
-// WithTwoLedgers returns a service for two sites, which does nothing until Run.
+// WithTwoLedgers returns a service for an installation at two sites. The service does nothing until Run is called.
 func WithTwoLedgers(halves [2]*routing.Service, o Options) *Service {
-	o.Dir = "" // a front reads the ledger of the cluster that it shows, so it needs no proof
+	o.Dir = "" // a front reads the ledger of the cluster that it serves, so it needs no restart file
 	return newService(halves, o, func(s *Service) rules { return twoLedgers{s} })
 }
 
-func (r twoLedgers) Driven() []string                { return slices.Sorted(maps.Keys(r.s.second.AllFronts())) }
-func (twoLedgers) decide(f sites.Facts) sites.Course { return sites.Decide(f) }
-func (twoLedgers) doWithoutLedger(context.Context)   {}
+func (r twoLedgers) Driven() []string                  { return slices.Sorted(maps.Keys(r.s.second.AllFronts())) }
+func (twoLedgers) decide(f sites.Facts) sites.Decision { return sites.Decide(f) }
+func (twoLedgers) doWithoutLedger(context.Context)     {}
 
-func (r twoLedgers) warnIfShut(ctx context.Context, mirror string, c sites.Course) {
-	if c.Shut != "" && backoff.Sleep(ctx, 2*time.Second) { // a start passes through such states
+func (r twoLedgers) warnIfShut(ctx context.Context, mirror string, c sites.Decision) {
+	if c.Shut != "" && backoff.Sleep(ctx, 2*time.Second) { // the front is shut briefly whenever the instance starts
 		r.s.o.Logger.Warn("the front is shut: `lockstep status` says what to do",
 			"mirror", mirror, "why", c.Shut, "cluster", r.s.Names[c.At])
 	}
 }
 
-// refuses is true for a planned attempt that this ledger leads. One of this installation asks only the other ledger, and one that
-// asks here would not reach the front.
+// refuses is true for a planned switch whose state is an original in this ledger, and not a copy. A switch of this installation waits for
+// acknowledgements only in the ledger that has the copies. A switch that waits for them in this ledger could not control the front.
 func (twoLedgers) refuses(st ledger.Switch) bool { return !st.Settled() && !st.Lost && st.Leader == "" }
 
 func (twoLedgers) attend(ctx context.Context, d *driver, h *routing.Service) {
 	var agreeing sync.WaitGroup
 	defer agreeing.Wait()
-	agreeing.Go(func() { d.agree(ctx, h.Cluster) })
+	agreeing.Go(func() { d.copyDecisions(ctx, h.Cluster) })
 	d.acknowledge(ctx, h)
 }
 
-// cutOut first reads the other ledger, or an instance that has just started would take a wave for new that has moved already.
-func (twoLedgers) cutOut(ctx context.Context, h *routing.Service, wave, mirror string) error {
+// splitOffWave gives a new wave a switch state of its own. It first waits for the other cluster's ledger. Otherwise an instance that has
+// just started could treat a wave as new although the wave has already moved.
+func (twoLedgers) splitOffWave(ctx context.Context, h *routing.Service, wave, mirror string) error {
 	brief, cancel := context.WithTimeout(ctx, timing.UnheardAfter)
-	_ = h.Halves[h.Cluster.Other()].View.WaitReady(brief) // a wave can begin while the other site is away
+	// a timeout is ignored, so that a wave can be added while the other site is down
+	_ = h.Halves[h.Cluster.Other()].View.WaitReady(brief)
 	cancel()
 	switch {
-	case !h.Inherits(wave, h.Cluster): // the other ledger's decision counts
+	case !h.Inherits(wave, h.Cluster): // the wave's state in the other ledger applies
 		return h.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 	case h.State(mirror).Seq == 0:
 		return ledger.ErrOvertaken // the mirror's first state is about to be stored
@@ -63,24 +65,26 @@ func (twoLedgers) cutOut(ctx context.Context, h *routing.Service, wave, mirror s
 	return h.CutOut(ctx, wave, mirror)
 }
 
-// agree copies the other ledger's decisions into c's. Every instance does so, because any of them may be the only one
-// that has heard of a decision before its site was lost. It also notes there when the front shows c.
-func (d *driver) agree(ctx context.Context, c sites.Cluster) {
-	var doubted time.Time
+// copyDecisions copies the outcome of each switch from the other cluster's ledger into the ledger of cluster c. Every instance does so,
+// because any instance may be the only one that read the outcome before the other site was lost. copyDecisions also stores in c's ledger
+// when the front last passed clients to c.
+func (d *driver) copyDecisions(ctx context.Context, c sites.Cluster) {
+	var suspectedAt time.Time
 	for more := true; more; {
-		wait := d.await(ctx, nil)
-		_, here := d.Halves[c].View.SyncedSince(doubted) // due reads plain views, as the usual case must, so it has to come after these
-		_, there := d.Halves[c.Other()].View.SyncedSince(doubted)
-		next, due, unusual := d.due(c)
+		wait := d.changeWaiter(ctx, nil)
+		// stateToCopy doesn't wait for the ledgers to be read to their ends, so it must come after these two calls
+		_, ownRead := d.Halves[c].View.SyncedSince(suspectedAt)
+		_, otherRead := d.Halves[c.Other()].View.SyncedSince(suspectedAt)
+		next, due, seemsLost := d.stateToCopy(c)
 		switch {
 		case !due || !d.Halves[c].View.Fresh():
-			doubted = time.Time{} // There is nothing to copy, or this ledger has not been read lately.
-		case unusual && doubted.IsZero():
-			doubted = time.Now() // This ledger seems to have lost states, but its view may only be lagging.
-		case unusual && (!here || !there):
-			// Both ledgers must first have been read to their ends since then.
+			suspectedAt = time.Time{} // There is nothing to copy, or this ledger has not been read recently.
+		case seemsLost && suspectedAt.IsZero():
+			suspectedAt = time.Now() // This ledger seems to have lost states, but the instance's copy of it may only be lagging.
+		case seemsLost && (!ownRead || !otherRead):
+			// Wait until both ledgers have been read to their ends since the suspicion arose.
 		default:
-			try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+			try, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 			err := d.Halves[c].Store(try, d.mirror, next)
 			cancel()
 			if err != nil && ctx.Err() == nil && !errors.Is(err, ledger.ErrOvertaken) {
@@ -89,8 +93,8 @@ func (d *driver) agree(ctx context.Context, c sites.Cluster) {
 			}
 		}
 
-		// The note tells a front that can't read the other ledger that this cluster has been in use lately (W24).
-		if e := d.effect.Load(); e.shows(c) && e.Step == epoch.SwitchSettled && time.Since(d.served(c)) > timing.ServedEvery {
+		// This note shows a front that can't read the other ledger that this cluster has been in use recently (W24).
+		if e := d.applied.Load(); e.serves(c) && e.Step == epoch.SwitchSettled && time.Since(d.lastServed(c)) > timing.ServedEvery {
 			try, cancel := context.WithTimeout(ctx, time.Second)
 			_ = d.Halves[c].Writer.PutNotes(try, servedNote.New(d.Whole, time.Now().UTC())) // the next round tries again
 			cancel()
@@ -99,9 +103,10 @@ func (d *driver) agree(ctx context.Context, c sites.Cluster) {
 	}
 }
 
-// due returns the switch's state that cluster c's ledger lacks, and whether there is one to store. unusual says that this ledger seems to
-// have lost states. That rests on an entry's absence, which only a full read proves.
-func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
+// stateToCopy returns the switch state that is missing in cluster c's ledger, and whether there is such a state. seemsLost means that c's
+// ledger seems to have lost states. That conclusion rests on a missing entry, so the caller must confirm it by reading the ledgers to their
+// ends.
+func (d *driver) stateToCopy(c sites.Cluster) (next ledger.Switch, due, seemsLost bool) {
 	own := d.Stored(d.mirror, c)
 	theirs := d.Stored(d.mirror, c.Other())
 	var s sites.States
@@ -111,16 +116,19 @@ func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 	case own.Err != nil || theirs.Err != nil:
 		return next, false, false // A state can't be read.
 	case !theirs.Settled():
-		return next, false, false // The other ledger has a switch under way, which copies its own states. Only the outcome is copied here.
-	case !d.Born(d.mirror, c):
-		return next, false, false // This ledger doesn't know the wave yet. The wave must first inherit its mirror's state there.
+		// A switch is under way in the other ledger, and copies its states itself. Only the outcome is copied by this function.
+		return next, false, false
+	case !d.HasOwnState(d.mirror, c):
+		// This ledger has no note of the wave yet. The wave must first inherit its mirror's state in this ledger.
+		return next, false, false
 	case own.Seq == 0 && theirs.Seq == 0:
-		// Neither ledger has a state. The first state says that the clients are on the cluster that is first in the configuration, and goes
-		// into its ledger. Only the mirror (Whole) gets it, because waves inherit theirs. It would draw clients back to old data if they
-		// had moved, so the second ledger must have been read lately, and nothing may suggest a move.
-		next.Switch = sites.Start()
+		// Neither ledger has a state. The initial state says that the clients are on the first cluster of the configuration, and goes into
+		// that cluster's ledger. Only the whole mirror gets this state, because waves inherit theirs. If the clients had already moved, the
+		// initial state would send them back to old data. So the second ledger must have been read recently, and there must be no sign of a
+		// move.
+		next.Switch = sites.InitialState()
 		getsFirstState := d.mirror == d.Whole && c == sites.First
-		return next, getsFirstState && d.Halves[sites.Second].View.Fresh() && d.untouched(), false
+		return next, getsFirstState && d.Halves[sites.Second].View.Fresh() && d.noSignOfMove(), false
 	}
 	next.Switch, due = s.Copy(c, d.Names[c.Other()])
 	next.By = theirs.By
@@ -128,15 +136,16 @@ func (d *driver) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 	return next, due, s.Behind(c)
 }
 
-// untouched reports whether nothing suggests that the clients have left the first cluster without a trace in a switch.
-func (d *driver) untouched() bool {
+// noSignOfMove reports whether the clients can be assumed to be on the first cluster. It returns false if they may have left that cluster
+// although neither ledger has a switch state.
+func (d *driver) noSignOfMove() bool {
 	var copies []*ledger.Partition
-	for _, name := range *d.named.Load() {
+	for _, name := range *d.allNames.Load() {
 		copies = append(copies, d.Halves[sites.Second].Partitions(name)...)
 	}
 
 	switch {
-	case slices.ContainsFunc(d.Halves[sites.First].View.All(), lost), slices.ContainsFunc(d.Halves[sites.Second].View.All(), lost):
+	case slices.ContainsFunc(d.Halves[sites.First].View.All(), entriesLost), slices.ContainsFunc(d.Halves[sites.Second].View.All(), entriesLost):
 		return false // A ledger has lost a partition's entries, and may have lost a switch's state with them.
 	case len(copies) == 0:
 		return true // Nothing is mirrored yet.

@@ -22,8 +22,8 @@ const (
 	orExclude     = ", or list principals that don't move in acls.exclude_principals"
 )
 
-// rules returns the set of a cluster's ACLs, which is nil if it has no authorizer.
-func (c *cluster) rules(ctx context.Context) (rules map[string]bool, err error) {
+// readACLs returns the set of a cluster's ACLs, or nil if the cluster has no authorizer.
+func (c *cluster) readACLs(ctx context.Context) (rules map[string]bool, err error) {
 	c.offer.Rights, err = offer.Rights(ctx, c.cl)
 	if err != nil || !c.offer.Rights.Checked {
 		return nil, err
@@ -35,7 +35,8 @@ func (c *cluster) rules(ctx context.Context) (rules map[string]bool, err error) 
 			Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.Permission.String(),
 		}
 		rules[rule.String()] = true
-		// The mirror splits such a rule, because it holds the rights to write back.
+		// An ACL for the operation All also counts as one ACL for each operation. The mirror splits such an ACL when it copies it, because
+		// it withholds the rights to write.
 		for op := kmsg.ACLOperationRead; a.Operation == kadm.OpAll && op <= kmsg.ACLOperationDescribeTokens; op++ {
 			rule.Operation = op.String()
 			rules[rule.String()] = true
@@ -44,35 +45,36 @@ func (c *cluster) rules(ctx context.Context) (rules map[string]bool, err error) 
 	return rules, nil
 }
 
-func (s *survey) rights(ctx context.Context, f *findings) {
-	here, errHere := s.dst.rules(ctx)
-	there, err := s.src.rules(ctx)
-	err = cmp.Or(errHere, err)
+func (s *checker) checkRights(ctx context.Context, f *findings) {
+	dstACLs, dstErr := s.dst.readACLs(ctx)
+	srcACLs, err := s.src.readACLs(ctx)
+	err = cmp.Or(dstErr, err)
 	switch {
 	case err != nil:
-	case here == nil && there == nil:
-		f.well = "neither cluster checks rights"
-	case here == nil:
-		err = s.withoutAuthorizer(ctx, f)
-	case there == nil:
+	case dstACLs == nil && srcACLs == nil:
+		f.okText = "neither cluster checks rights"
+	case dstACLs == nil:
+		err = s.checkWithoutAuthorizer(ctx, f)
+	case srcACLs == nil:
 		f.notKnown(needs.UnknownRights,
 			"only the destination checks rights, so it is not known whether clients that no front has seen have theirs",
 			"make sure that its ACLs cover every client")
 	default:
-		err = s.missingRules(ctx, f, here)
+		err = s.checkMissingACLs(ctx, f, dstACLs)
 	}
-	s.offers.Gains = slices.DeleteFunc(slices.Clone(f.noes), func(p problem.Problem) bool { return p.Kind != needs.KindGain })
+	s.offers.Gains = slices.DeleteFunc(slices.Clone(f.refusals), func(p problem.Problem) bool { return p.Kind != needs.KindGain })
 	if err != nil {
-		f.unknown("whether the destination has the source's ACLs", err, grantDescribe)
-		s.offers.Gains = s.known.Gains // a slow answer must not end a warning
+		f.requestFailed("whether the destination has the source's ACLs", err, grantDescribe)
+		s.offers.Gains = s.known.Gains // keep the earlier result, so that a timeout doesn't make a warning disappear
 	}
 }
 
-// withoutAuthorizer only warns if the source refuses nothing that the mirror selects.
-func (s *survey) withoutAuthorizer(ctx context.Context, f *findings) error {
-	gains, err := s.Parity.Gains(ctx, topicsOf(s.parts))
+// checkWithoutAuthorizer handles a destination that has no authorizer. If the source's ACLs forbid nothing on the resources that the mirror
+// selects, the gate only warns.
+func (s *checker) checkWithoutAuthorizer(ctx context.Context, f *findings) error {
+	gains, err := s.Comparer.Gains(ctx, topicsOf(s.parts))
 	f.addRights(gains)
-	if len(f.noes) == 0 {
+	if len(f.refusals) == 0 {
 		f.warn("the destination has no authorizer, so every client may do everything there", "set authorizer.class.name on its brokers")
 	}
 	return err
@@ -90,52 +92,53 @@ func topicsOf(parts []*ledger.Partition) (topics []string) {
 func (f *findings) addRights(found []problem.Problem) {
 	for _, p := range found {
 		if p.Blocks {
-			f.noes = append(f.noes, p)
+			f.refusals = append(f.refusals, p)
 		} else {
 			f.warnings = append(f.warnings, p)
 		}
 	}
 }
 
-// RightsOnReturn is the gate of a way back that no mirror has prepared. gains compares the clusters for the mirrored topics.
+// RightsOnReturn returns the gate that checks whether users would gain rights if the clients switched back to the source without a mirror
+// in that direction. gains compares the clusters' ACLs for the mirrored topics.
 func RightsOnReturn(
 	ctx context.Context,
 	parts []*ledger.Partition,
 	gains func(context.Context, []string) ([]problem.Problem, error),
 ) switchover.Gate {
-	look := func(ctx context.Context, f *findings) {
-		f.well = "the source allows no more than the destination"
+	run := func(ctx context.Context, f *findings) {
+		f.okText = "the source allows no more than the destination"
 		found, err := gains(ctx, topicsOf(parts))
 		f.addRights(found)
 		if err != nil {
-			f.unknown("whether the source allows more than the destination", err, grantDescribe)
+			f.requestFailed("whether the source allows more than the destination", err, grantDescribe)
 		}
 	}
-	return together(ctx, []check{{needs.GateRights, look}})[0].gate()
+	return runConcurrently(ctx, []check{{needs.GateRights, run}})[0].gate()
 }
 
-// missingRules also counts the rules that are held back until a stop. They would arrive after the first producers, for
-// which a refusal is final.
-func (s *survey) missingRules(ctx context.Context, f *findings, here map[string]bool) error {
+// checkMissingACLs reports the source's ACLs that are missing on the destination. That includes the ACLs that the mirror withholds until a
+// failover. Those ACLs would arrive after the first producers, and an authorization error is fatal for a producer.
+func (s *checker) checkMissingACLs(ctx context.Context, f *findings, dstACLs map[string]bool) error {
 	diff, err := s.ACLs(ctx, s.Mirror)
 	if err != nil {
 		return err
 	}
 	var missing []string
 	for _, rule := range slices.Concat(diff.Add, diff.HeldBack) {
-		if !here[rule] {
+		if !dstACLs[rule] {
 			missing = append(missing, quoted(rule))
 		}
 	}
-	f.well = "the destination has all of the source's ACLs that the mirror selects, and allows no more"
+	f.okText = "the destination has all of the source's ACLs that the mirror selects, and allows no more"
 	f.addRights(diff.Problems)
 	if len(missing) > 0 {
-		no := f.no
+		no := f.refuse
 		remedy := "set acls.enabled and acls.writes_at_once to true" + orExclude
 		if c := s.Config.ACLs; c.DryRun {
 			remedy = "set acls.dry_run to false"
 		} else if c.Enabled && c.WritesAtOnce {
-			no = f.notYet // a new topic often comes with new rules
+			no = f.refuseForNow // the lack is probably temporary, because a new topic often comes with new ACLs
 			remedy = fmt.Sprintf("wait up to %v for the copy, and then look for the reason in Lockstep's log", s.Config.MetadataRefresh)
 		}
 		no("the destination lacks "+some("ACL", missing), remedy)

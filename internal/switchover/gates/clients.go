@@ -13,19 +13,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 )
 
-// Several gates each read a part of what the clusters offer. When all have, package needs holds the clients against that.
+// Several gates each read a part of what the clusters support, such as API versions and broker configs. When all these gates have finished,
+// package needs compares the clients' needs with the result.
 
-// Clients knows what the fronts have seen, and keeps the offers for the verdict.
-type Clients interface {
+// ClientNeeds gives the gates what the fronts have observed about the clients' needs, such as API versions and logins. It also stores what
+// the gates have read about both clusters, for later use in the verdict.
+type ClientNeeds interface {
 	Case(mirror string) needs.Case
 	Keep(mirror string, o needs.Offers)
 }
 
-func (s *survey) versions(_ context.Context, f *findings) {
-	f.well = "the destination has the source's versions of Produce, Fetch and Metadata, and all that clients were seen to need"
+func (s *checker) checkVersions(_ context.Context, f *findings) {
+	f.okText = "the destination has the source's versions of Produce, Fetch and Metadata, and all that clients were seen to need"
 }
 
-// setting returns the values that the brokers have for one of [needs.SettingKeys]. It is "" if they don't know the key.
+// setting returns the values that the brokers have for one of [needs.SettingKeys]. If the brokers don't know the key, the only value is "".
 func (c *cluster) setting(ctx context.Context, key string) ([]string, error) {
 	all, err := c.settings(ctx)
 	if err == nil && all[key].Values == nil {
@@ -38,41 +40,42 @@ func (c *cluster) settings(ctx context.Context) (map[string]needs.Setting, error
 	return c.configs.Get(ctx, func() (map[string]needs.Setting, error) { return offer.Settings(ctx, c.cl, c.meta.Brokers) })
 }
 
-func (s *survey) settings(ctx context.Context, f *findings) {
+func (s *checker) checkSettings(ctx context.Context, f *findings) {
 	for _, c := range []*cluster{s.dst, s.src} {
 		var err error
 		c.offer.Settings, err = c.settings(ctx)
 		if err != nil {
-			f.unknown("which limits the brokers of the "+c.name+" set for clients", err, s.Parity.GrantSettings(c.name))
+			f.requestFailed("which limits the brokers of the "+c.name+" set for clients", err, s.Comparer.GrantSettings(c.name))
 		}
 	}
-	f.well = s.offers.Compared()
+	f.okText = s.offers.Compared()
 }
 
-// keepingEach is how long a reading of the topics' configs serves for each topic, so that the regular checks stay cheap. An
-// operator may just have changed one, so any other check reads them again.
-const keepingEach = 30 * time.Millisecond
+// configReusePerTopic, multiplied by the number of topics, is how long periodic checks reuse the topics' configs, so that these checks stay
+// cheap. A check that an operator requests always reads the configs again, because the operator may just have changed one.
+const configReusePerTopic = 30 * time.Millisecond
 
-func (s *survey) safety(ctx context.Context, f *findings) {
-	f.well = "the destination keeps the records as safely as the source does"
-	// Keeping has the topic configs that decide how safely a cluster keeps records. s.known has them from an earlier check, or nil.
+func (s *checker) checkSafety(ctx context.Context, f *findings) {
+	f.okText = "the destination keeps the records as safely as the source does"
+	// k has the topic configs that decide how safely the destination keeps records, as an earlier check has read them. It is nil if no
+	// check has read them yet.
 	k := s.known.Destination.Keeping
 	readBefore := k != nil && s.known.Source.Keeping != nil
-	if s.Regular && readBefore && time.Since(k.At) < keepingEach*time.Duration(len(k.Topics)) {
-		return // A periodic check reuses a recent reading, because describing every topic's configs is costly.
+	if s.Periodic && readBefore && time.Since(k.At) < configReusePerTopic*time.Duration(len(k.Topics)) {
+		return // A periodic check reuses recent configs, because describing every topic's configs is costly.
 	}
 
 	for _, c := range []*cluster{s.src, s.dst} {
 		var err error
 		c.offer.Keeping, err = offer.Keeping(ctx, c.cl, c.meta.Topics, s.Topic)
 		if err != nil {
-			f.unknown("how safely the "+c.name+" keeps its topics", err, f.askCheck())
+			f.requestFailed("how safely the "+c.name+" keeps its topics", err, f.suggestCheck())
 		}
 	}
 }
 
-// countMembers adds the groups that the source's coordinators list, because no front knows their sizes.
-func (s *survey) countMembers(groups []groupmove.Group) {
+// countMembers records the size of each group as the source's coordinators report it, because no single front knows a group's size.
+func (s *checker) countMembers(groups []groupmove.Group) {
 	heartbeats := map[groupmove.Kind]kmsg.Key{
 		groupmove.Consumer: kmsg.ConsumerGroupHeartbeat,
 		groupmove.Streams:  kmsg.StreamsGroupHeartbeat,
@@ -90,8 +93,9 @@ func (s *survey) countMembers(groups []groupmove.Group) {
 	}
 }
 
-// judgeClients gives each gate its findings.
-func (s *survey) judgeClients(gates []*findings) {
+// checkClientNeeds compares the clients' needs with what the clusters support, and adds each problem to the findings of the gate that it
+// belongs to.
+func (s *checker) checkClientNeeds(gates []*findings) {
 	c := s.known
 	s.offers.Source.Complete(c.Source)
 	s.offers.Destination.Complete(c.Destination)
@@ -101,11 +105,12 @@ func (s *survey) judgeClients(gates []*findings) {
 		f := gates[slices.IndexFunc(gates, func(f *findings) bool { return f.name == found.Gate })]
 		switch {
 		case !found.Blocks:
-			f.notKnown(found.Unknown, found.Cause, f.named.Keep(found.ToDo()))
-		case found.Passing, found.Gate == needs.GateRights && f.passing > 0: // or the mirror is about to copy ACLs
-			f.notYet(found.Cause, f.named.Keep(found.ToDo()))
+			f.notKnown(found.Unknown, found.Cause, f.commands.Keep(found.ToDo()))
+		case found.Passing, found.Gate == needs.GateRights && f.transient > 0:
+			// a missing right is temporary too if the mirror is about to copy ACLs
+			f.refuseForNow(found.Cause, f.commands.Keep(found.ToDo()))
 		default:
-			f.no(found.Cause, f.named.Keep(found.ToDo()))
+			f.refuse(found.Cause, f.commands.Keep(found.ToDo()))
 		}
 	}
 }

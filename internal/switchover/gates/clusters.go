@@ -19,62 +19,62 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// cluster holds one side's answers.
+// cluster holds the Kafka clients for the source or the destination, and caches that cluster's responses during one run of the gates.
 type cluster struct {
 	name string
 	cl   *kgo.Client
 	adm  *kadm.Client
 
-	// The first round sets these.
+	// The first round of gates, which probes both clusters, sets these fields.
 	meta  kadm.Metadata
-	offer *needs.Offer // each of its further parts is set by one gate
+	offer *needs.Offer // what the cluster supports; later gates fill in the rest, each field by only one gate
 
-	configs  turn.Once[map[string]needs.Setting]
-	occupied turn.Once[[]groupmove.Group]
-	stable   turn.Once[ask.Listed]
+	configs      turn.Once[map[string]needs.Setting]
+	activeGroups turn.Once[[]groupmove.Group]
+	stable       turn.Once[ask.Listed]
 }
 
-func (s *survey) source(ctx context.Context, f *findings) {
-	if err := s.greet(ctx, s.src, f); err != nil {
-		f.never(err.Error(), f.askCheck()+"; if the source is gone for good, fail over with "+s.command(f, "switch --source-lost"))
+func (s *checker) checkSource(ctx context.Context, f *findings) {
+	if err := s.probeCluster(ctx, s.src, f); err != nil {
+		f.refuseEvenForced(err.Error(), f.suggestCheck()+"; if the source is gone for good, fail over with "+s.command(f, "switch --source-lost"))
 		return
 	}
 	for _, p := range s.parts {
 		if r := p.Record; r != nil && r.SourceCluster != "" && r.SourceCluster != s.src.meta.Cluster {
-			f.never(fmt.Sprintf("the source is cluster %s, but topic %s was mirrored from cluster %s",
+			f.refuseEvenForced(fmt.Sprintf("the source is cluster %s, but topic %s was mirrored from cluster %s",
 				s.src.meta.Cluster, p.Topic, r.SourceCluster), "correct source.bootstrap")
 			return
 		}
 	}
 }
 
-func (s *survey) destination(ctx context.Context, f *findings) {
-	if err := s.greet(ctx, s.dst, f); err != nil {
-		f.never(err.Error(), f.askCheck())
+func (s *checker) checkDestination(ctx context.Context, f *findings) {
+	if err := s.probeCluster(ctx, s.dst, f); err != nil {
+		f.refuseEvenForced(err.Error(), f.suggestCheck())
 		return
 	}
 	if !s.Ledger.Fresh() {
-		f.never("this instance has not read the ledger lately", f.askCheck())
+		f.refuseEvenForced("this instance has not read the ledger lately", f.suggestCheck())
 	}
-	var thin []string
+	var underReplicated []string
 	s.dst.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
 		if len(p.ISR) < len(p.Replicas) && s.Topic(p.Topic) {
-			thin = append(thin, partitionName(p.Topic, p.Partition))
+			underReplicated = append(underReplicated, partitionName(p.Topic, p.Partition))
 		}
 	})
-	if len(thin) > 0 {
-		f.warn("replicas of "+some("partition", thin)+" are out of sync", "let the destination recover first")
+	if len(underReplicated) > 0 {
+		f.warn("replicas of "+some("partition", underReplicated)+" are out of sync", "let the destination recover first")
 	}
 }
 
-// greet reads a cluster's metadata and asks each broker for its versions.
-func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
+// probeCluster reads a cluster's metadata, and sends an ApiVersions request to each broker.
+func (s *checker) probeCluster(ctx context.Context, c *cluster, f *findings) error {
 	p, err := ask.All(ctx, c.cl)
 	c.meta = p.Metadata
 	if err != nil {
 		return fmt.Errorf("the %s does not answer (%w)", c.name, err)
 	}
-	f.well = fmt.Sprintf("cluster %s answers with %s", c.meta.Cluster, plural.Of(len(c.meta.Brokers), "broker"))
+	f.okText = fmt.Sprintf("cluster %s answers with %s", c.meta.Cluster, plural.Of(len(c.meta.Brokers), "broker"))
 	var silent, leaderless []string
 	var apis []*kmsg.ApiVersionsResponse
 	var mu sync.Mutex
@@ -92,27 +92,27 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) error {
 		})
 	}
 	wg.Wait()
-	*c.offer = s.Parity.Offer(c.name, c.meta, apis)
+	*c.offer = s.Comparer.Offer(c.name, c.meta, apis)
 	if len(apis) == 0 {
 		return fmt.Errorf("the %s does not answer at the addresses that it advertises", c.name)
 	}
 	f.RoundTripMicros = c.roundTrip(ctx).Microseconds()
 	if len(silent) > 0 {
-		f.no("there is no answer from "+some("broker", silent)+" of the "+c.name, f.askCheck())
+		f.refuse("there is no answer from "+some("broker", silent)+" of the "+c.name, f.suggestCheck())
 	}
 	c.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
-		if p.Leader < 0 && s.Topic(p.Topic) && !s.arriving(p.Topic, p.Partition) {
+		if p.Leader < 0 && s.Topic(p.Topic) && !s.isNewPartition(p.Topic, p.Partition) {
 			leaderless = append(leaderless, partitionName(p.Topic, p.Partition))
 		}
 	})
 	if len(leaderless) > 0 {
-		f.no("the "+c.name+" has no leader for "+some("partition", leaderless), "bring its brokers back, or "+withoutThem)
-		f.bad = leaderless
+		f.refuse("the "+c.name+" has no leader for "+some("partition", leaderless), "bring its brokers back, or "+forceRemedy)
+		f.broken = leaderless
 	}
 	return nil
 }
 
-// roundTrip measures a request on a connection that is open by now. It is 0 if that fails.
+// roundTrip measures the duration of a request on a connection that is already open. It returns 0 if the request fails.
 func (c *cluster) roundTrip(ctx context.Context) time.Duration {
 	p, err := ask.Topics(ctx, c.cl)
 	if err != nil {
@@ -123,13 +123,14 @@ func (c *cluster) roundTrip(ctx context.Context) time.Duration {
 
 const grantConfigs = "grant Lockstep's user DescribeConfigs on the destination cluster"
 
-func (s *survey) ports(_ context.Context, f *findings) {
-	f.well = "every broker of both clusters has an address at this instance's fronts"
+func (s *checker) checkPorts(_ context.Context, f *findings) {
+	f.okText = "every broker of both clusters has an address at this instance's fronts"
 	for i, l := range s.Listeners {
 		if l.Cutover != s.Config.Whole() || l.SNI != (config.SNI{}) {
 			continue
 		}
-		for _, c := range []*cluster{s.dst, s.src} { // clients can't reach such a broker of the source now, nor on the way back
+		for _, c := range []*cluster{s.dst, s.src} {
+			// The source is checked too, because clients can't reach a broker without a port now, nor after a switch back.
 			var without []string
 			for _, b := range c.meta.Brokers {
 				if _, ok := l.BrokerPorts.Port(b.NodeID); !ok {
@@ -137,27 +138,27 @@ func (s *survey) ports(_ context.Context, f *findings) {
 				}
 			}
 			if len(without) > 0 {
-				f.no(fmt.Sprintf("the front %s has no port for %s of the %s", l.Address, some("broker", without), c.name),
+				f.refuse(fmt.Sprintf("the front %s has no port for %s of the %s", l.Address, some("broker", without), c.name),
 					fmt.Sprintf("widen listeners[%d].broker_ports and restart Lockstep, and add the ports to its load balancer", i))
 			}
 		}
 	}
 }
 
-// rebalance looks at the time for which a coordinator holds back the first members of an empty classic group.
-func (s *survey) rebalance(ctx context.Context, f *findings) {
+// checkRebalanceDelay checks how long the destination's coordinators delay the first rebalance of an empty classic group.
+func (s *checker) checkRebalanceDelay(ctx context.Context, f *findings) {
 	const key, what = "group.initial.rebalance.delay.ms", "how long the destination lets a new group wait"
 	const remedy = "set " + key + "=0 on the destination's brokers, which needs their restart"
-	if s.Paired {
+	if s.TwoSites {
 		defer func() {
-			f.well = "any delay for new groups passes before clients are held back"
+			f.okText = "any delay for new groups passes before clients are held back"
 			f.warnings = nil
 		}()
 	}
-	f.well = "the destination starts a group without delay"
+	f.okText = "the destination starts a group without delay"
 	values, err := s.dst.setting(ctx, key)
 	if err != nil {
-		f.unknown(what, err, grantConfigs)
+		f.requestFailed(what, err, grantConfigs)
 	}
 	longest := 0
 	for _, v := range values {

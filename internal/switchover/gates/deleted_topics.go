@@ -9,8 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// setOrphansAside takes the topics that the source has deleted out of the mirror's selection.
-func (s *survey) setOrphansAside() {
+// excludeDeletedTopics removes the topics that the source has deleted from the selection that the gates check, and remembers them in
+// s.orphans.
+func (s *checker) excludeDeletedTopics() {
 	if s.Orphan == nil {
 		return
 	}
@@ -26,14 +27,16 @@ func (s *survey) setOrphansAside() {
 	s.Topic = func(topic string) bool { return selected(topic) && s.orphans[topic] == nil }
 }
 
-// createdAgain reports whether the source lists another topic under a deleted one's name. The mirror notes that at its next sync.
-func (s *survey) createdAgain(deleted *deletenote.Deletion) bool {
+// createdAgain reports whether the source lists a new topic under the name of a deleted topic. The mirror records that in the ledger only
+// when it next syncs the topics.
+func (s *checker) createdAgain(deleted *deletenote.Deletion) bool {
 	id := ledger.ID(s.src.meta.Topics[deleted.Topic].ID)
 	return !id.IsZero() && !deleted.SourceID.IsZero() && id != deleted.SourceID
 }
 
-// deletedTopics names the topics that the source has deleted, and says no if a new one would stay behind. The other gates leave those out.
-func (s *survey) deletedTopics(f *findings) {
+// checkDeletedTopics warns of the topics that the source has deleted. It refuses the switch if the source has a new topic of the same name
+// whose records would stay behind. The other gates skip deleted topics.
+func (s *checker) checkDeletedTopics(f *findings) {
 	type kind struct{ again, follows, lost bool }
 	by := map[kind][]string{}
 	var unnoted []string
@@ -45,9 +48,9 @@ func (s *survey) deletedTopics(f *findings) {
 		after := s.Config.Topics.DeleteAfter.Std()
 		k := kind{again: o.Recreated, lost: o.Cause == deletenote.Disaster}
 
-		// follows says that the switch deletes the copy too, which needs topics.delete_after. It does so when that delay is over, or at
-		// once if a client has deleted the topic through a front. If the source has lost many topics at once (lost), that may be an
-		// accident, and the copy stays because it may be the last.
+		// follows means that the switch deletes the copy too, which requires topics.delete_after. The switch does so if that delay is over,
+		// or if a client has deleted the topic through a front. If the source has lost many topics at once (lost), that may be an accident,
+		// so the copy is kept because it may be the last one.
 		mayFollow := after > 0 && !k.lost
 		k.follows = mayFollow && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
 		by[k] = append(by[k], topic)
@@ -55,8 +58,8 @@ func (s *survey) deletedTopics(f *findings) {
 			f.replaced = append(f.replaced, topic)
 		}
 	}
-	if len(unnoted) > 0 { // the switch would find that out only behind its fence
-		f.notYet("the source has just created "+some("topic", unnoted)+" again", "check again in a moment")
+	if len(unnoted) > 0 { // the switch would otherwise notice the new topic only while clients wait
+		f.refuseForNow("the source has just created "+some("topic", unnoted)+" again", "check again in a moment")
 	}
 	for _, k := range []kind{{lost: true}, {lost: true, again: true}, {}, {again: true}, {follows: true}, {follows: true, again: true}} {
 		topics := by[k]
@@ -65,21 +68,21 @@ func (s *survey) deletedTopics(f *findings) {
 		}
 		name := some("topic", topics)
 		first := slices.Min(topics)
-		keep := f.named.Sprintf("%s keeps it", problem.Run("failover --topic", first))
-		drop := f.named.Sprintf("%s", problem.Run("delete --topic", first))
+		keep := f.commands.Sprintf("%s keeps it", problem.Run("failover --topic", first))
+		drop := f.commands.Sprintf("%s", problem.Run("delete --topic", first))
 		switch {
 		case k.lost && k.again:
-			f.no("the source has lost "+name+" and uses the name again, so clients would get the old records and lose the new ones",
+			f.refuse("the source has lost "+name+" and uses the name again, so clients would get the old records and lose the new ones",
 				"save the new records if you need them, and then --force goes on with the old ones")
 		case k.lost:
 			f.warn("the source has lost "+name+", and the switch brings clients to the records that are kept here",
-				f.named.Sprintf("%s says more", problem.Run("status")))
+				f.commands.Sprintf("%s says more", problem.Run("status")))
 		case k.follows && k.again:
 			f.warn(name+" was deleted and created again on the source, so the switch deletes the copy and makes a new one, while clients wait", keep)
 		case k.follows:
 			f.warn(name+" was deleted on the source, so the switch deletes it here too", keep)
 		case k.again:
-			f.no(name+" was deleted and created again on the source, so clients would get the old one and lose the new one's records",
+			f.refuse(name+" was deleted and created again on the source, so clients would get the old one and lose the new one's records",
 				drop+" mirrors the new one instead, and --force goes on with the old one")
 		default:
 			f.warn(name+" was deleted on the source, and would be back with its old records", drop+" drops it, and "+keep)

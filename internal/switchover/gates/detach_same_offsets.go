@@ -12,11 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// shortFill is how long fills may take on idle brokers, if a switch is to wait for them.
+// shortFill is the longest estimated duration of the fills, on idle brokers, for which a switch waits instead of being refused.
 const shortFill = 2 * time.Minute
 
-// SameOffsets says whether the topics of a mirror with same_offsets can later be detached with their offsets. Until the
-// switch, one that can't may still be mirrored anew.
+// SameOffsets returns the gate that checks whether the topics of a mirror with same_offsets can later be detached without a change of their
+// offsets. Before the switch, a topic that fails the check can still be copied again.
 func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	var filling, unfilled, mending, behind, tight []string
 	var left, most int64
@@ -26,7 +26,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 			continue
 		}
 		if p.Log.Open() == nil && deletenote.Orphan(view, p.Topic) != nil {
-			continue // its fill has ended with the source's topic, of which another gate warns
+			continue // the source has deleted the topic, which ended the fill; another gate warns of that
 		}
 		note := view.Fill(p.Topic, p.Partition)
 		switch lead, known := p.Lead(); {
@@ -35,14 +35,14 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 			left = left + note.Target - note.Reached
 			most = max(most, note.Target-note.Reached)
 		case note == nil && p.Log.Open() == nil && p.Record.State == epoch.StateLogAlignment:
-			filling = append(filling, p.Topic) // its fill may turn out too long for the clients' pause
+			filling = append(filling, p.Topic) // the partition's fill may turn out too long for the time that clients wait
 		case !known:
 		case !view.FilledForDetach(p.Topic):
 			unfilled = append(unfilled, p.Topic)
 		case note.AwaitsRoom(p.Log.Open(), lead):
 			mending = append(mending, p.Topic)
 		case lead < 0 && deletenote.Of(view, p.Topic).CopyGone():
-			filling = append(filling, p.Topic) // the operator has just had it copied again
+			filling = append(filling, p.Topic) // the operator has just ordered a new copy of the topic
 		case lead < 0:
 			behind = append(behind, p.Topic)
 			if note != nil && note.NoRecopyReason != "" {
@@ -54,39 +54,39 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	}
 	f := findings{name: "same offsets"}
 	recopy := func(topics []string) string {
-		return f.named.Sprintf("%s", problem.Run("recopy").Each("--topic", slices.Compact(slices.Sorted(slices.Values(topics)))...))
+		return f.commands.Sprintf("%s", problem.Run("recopy").Each("--topic", slices.Compact(slices.Sorted(slices.Values(topics)))...))
 	}
 	if len(behind) > 0 {
-		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets",
+		f.refuse(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets",
 			recopy(behind)+" makes a new copy with room"+kept)
 	}
 	if len(mending) > 0 {
-		f.notYet("Lockstep has yet to make room for the first holes in "+some("topic", mending),
+		f.refuseForNow("Lockstep has yet to make room for the first holes in "+some("topic", mending),
 			"a switch waits for that; if it lasts, run "+recopy(mending))
 	}
 	if len(filling) > 0 {
-		progress := f.named.Sprintf("%s shows the progress, or why there is none", problem.Run("status"))
-		text := someThat("topic", filling, "is", "are") + " still being filled"
+		progress := f.commands.Sprintf("%s shows the progress, or why there is none", problem.Run("status"))
+		text := someWithVerb("topic", filling, "is", "are") + " still being filled"
 		if fill.Usual(fill.AtOnce).Takes(left, most) <= shortFill {
-			f.notYet(text, "a switch waits for that; "+progress)
+			f.refuseForNow(text, "a switch waits for that; "+progress)
 		} else {
-			f.no(text, progress)
+			f.refuse(text, progress)
 		}
 	}
 	if len(unfilled) > 0 {
-		f.warn(someThat("topic", unfilled, "was", "were")+" mirrored without same_offsets, so a detach would change the offsets",
-			f.named.Sprintf("copy each again, as with %s", problem.Run("recopy --topic", slices.Min(unfilled))))
+		f.warn(someWithVerb("topic", unfilled, "was", "were")+" mirrored without same_offsets, so a detach would change the offsets",
+			f.commands.Sprintf("copy each again, as with %s", problem.Run("recopy --topic", slices.Min(unfilled))))
 	}
 	if len(tight) > 0 {
-		f.warn(someThat("topic", tight, "has", "have")+" little room for holes left", "switch soon, because none is used up afterwards")
+		f.warn(someWithVerb("topic", tight, "has", "have")+" little room for holes left", "switch soon, because none is used up afterwards")
 	}
-	f.shifted(view, mirror)
-	f.well = "all topics can be detached without stopping their clients"
+	f.warnOfShiftedOffsets(view, mirror)
+	f.okText = "all topics can be detached without stopping their clients"
 	return f.gate()
 }
 
-// someThat is like some, and adds the form of a verb that fits. names must not be empty.
-func someThat(noun string, names []string, one, several string) string {
+// someWithVerb is like some, but appends the singular or the plural form of a verb. names must not be empty.
+func someWithVerb(noun string, names []string, one, several string) string {
 	if slices.Min(names) == slices.Max(names) {
 		return some(noun, names) + " " + one
 	}

@@ -5,9 +5,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// shifted warns of the partitions that have lost the source's offsets at the brokers. It is no reason to refuse, because
-// a switch changes no offset, and a detach adjusts those of groups.
-func (f *findings) shifted(view *ledger.View, mirror string) {
+// warnOfShiftedOffsets warns of the partitions whose offsets in the destination's brokers no longer equal the source's offsets. That is no
+// reason to refuse the switch, because a switch changes no offset that clients see, and a detach adjusts the groups' offsets.
+func (f *findings) warnOfShiftedOffsets(view *ledger.View, mirror string) {
 	var names []string
 	for _, p := range view.All() {
 		if p.Record != nil && p.Record.Mirror == mirror && view.Fill(p.Topic, p.Partition).Shifted(p) {
@@ -17,7 +17,7 @@ func (f *findings) shifted(view *ledger.View, mirror string) {
 	if len(names) > 0 {
 		f.warn("after a detach an old offset would name another record in "+some("partition", names)+
 			", because of a repeated batch, a cut or a write past Lockstep",
-			f.named.Sprintf("if offsets are stored outside of groups, bring them back before the switch with %s",
+			f.commands.Sprintf("if offsets are stored outside of groups, bring them back before the switch with %s",
 				problem.Run("recopy --mirror", mirror, "--shifted")))
 	}
 }

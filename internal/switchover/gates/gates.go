@@ -1,9 +1,8 @@
-// Package gates answers one question: can clients move from a mirror's source to
-// its destination now?
+// Package gates checks whether clients can move from a mirror's source to its destination now.
 //
-// A gate says no only if the move would lose data, strand clients or can't finish.
-// What can't be found out is never ok. The gates ask the clusters and the ledger,
-// so that they also cover the partitions that other instances mirror.
+// A gate refuses a switch only if the move would lose data, would leave clients unable to work, or could not finish. A gate that can't find
+// something out never reports OK. The gates query the clusters and the ledger, so they also cover the partitions that other instances
+// mirror.
 package gates
 
 import (
@@ -32,7 +31,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// Ledger is the part of a [ledger.View] that the gates read.
+// Ledger is the read-only access to the destination's ledger that the gates need. [ledger.View] implements it.
 type Ledger interface {
 	ledger.Notes
 	Fresh() bool
@@ -40,58 +39,59 @@ type Ledger interface {
 	TopicIDs(topic string) ledger.TopicIDs
 }
 
-// Options holds what the gates look at. All fields but Orphan, Unfenced, Paired and Seats are required.
+// Options is the input for one run of the gates: the mirror's clusters, its configuration and its current status. All fields but Orphan,
+// Unfenced, TwoSites and Seats are required.
 type Options struct {
 	switchover.Clusters
 	Config    *config.Mirror
 	Listeners []config.Listener
 	Ledger    Ledger
-	Clients   Clients
-	Parity    Parity
-	// Orphan returns the note of a topic that the source has deleted, or nil. It may be nil itself.
+	Clients   ClientNeeds
+	Comparer  Comparer
+	// Orphan returns the ledger note about a topic that the source has deleted, or nil for any other topic. The field may be nil.
 	Orphan func(topic string) *deletenote.Deletion
-	// Unfenced says that the clients have left the destination without a fence, so its topics may need an operator's failback.
+	// Unfenced means that the clients have left the destination without a planned switch, so its topics may need an operator's failback.
 	Unfenced bool
-	// Paired says that the installation is at two sites, where members move to the destination's Seats.
-	Paired bool
-	Seats  seatnote.Book
+	// TwoSites means that the installation is at two sites. Group members then take over seats on the destination, which Seats lists.
+	TwoSites bool
+	Seats    seatnote.Book
 	// ACLs compares the mirror's ACLs on both clusters.
 	ACLs func(ctx context.Context, mirror string) (*control.ACLs, error)
-	// Topics are those that this instance knows not to be mirrored.
+	// Topics lists the topics that, as far as this instance knows, are not being mirrored.
 	Topics []control.Topic
-	// Groups returns the state of the offsets that this instance syncs.
+	// Groups returns the status of the groups' offsets that this instance copies.
 	Groups func(keep func(mirror, group, topic string) bool) []control.Group
 }
 
-// askLimit bounds each of the two rounds of questions.
-const askLimit = 5 * time.Second
+// roundTimeout limits each of the two rounds in which the gates run: first the probes of the clusters, and then all other gates.
+const roundTimeout = 5 * time.Second
 
-// survey is one run of the gates.
-type survey struct {
+// checker runs all gates of a mirror once. It holds the data that the gates share during that run, and has a method for each gate.
+type checker struct {
 	Options
 	src, dst *cluster
 	offers   needs.Offers
-	known    needs.Case // before this run
+	known    needs.Case // the clients' needs and what the clusters support, as known before this run
 	progress verdict.Progress
-	parts    []*ledger.Partition // those of the mirror's selected topics
+	parts    []*ledger.Partition // the partitions of the topics that the mirror selects
 	orphans  map[string]*deletenote.Deletion
-	entries  map[string]*ledger.Partition // the same, by name
-	refused  map[string]string            // why the mirror refuses a topic
-	retired  map[string]bool              // those among them that were deleted here after a failover
-	retried  map[string]bool              // the topics that the mirror could not look at for a reason that passes
+	entries  map[string]*ledger.Partition // the elements of parts, by partition name
+	refused  map[string]string            // for each topic that the mirror refuses, the reason
+	retired  map[string]bool              // the refused topics that were deleted on the destination after a failover
+	retried  map[string]bool              // the topics that the mirror could not examine because of a temporary error
 }
 
-// Run returns the gates in a fixed order. If a cluster does not answer, it returns
-// only the gates about the clusters themselves.
+// Run runs the gates, and returns their results in a fixed order. If a cluster does not respond, Run returns only the two gates that probe
+// the clusters.
 func Run(ctx context.Context, o Options) []switchover.Gate {
-	s := &survey{
+	s := &checker{
 		Options: o,
 		src:     &cluster{name: "source", cl: o.Source, adm: kadm.NewClient(o.Source)},
 		dst:     &cluster{name: "destination", cl: o.Destination, adm: kadm.NewClient(o.Destination)},
 	}
 	s.src.offer = &s.offers.Source
 	s.dst.offer = &s.offers.Destination
-	s.setOrphansAside()
+	s.excludeDeletedTopics()
 	for _, p := range o.Ledger.All() {
 		if s.Topic(p.Topic) && (p.Record == nil || p.Record.Mirror == o.Mirror) {
 			s.parts = append(s.parts, p)
@@ -99,47 +99,48 @@ func Run(ctx context.Context, o Options) []switchover.Gate {
 	}
 	s.index()
 	s.progress = o.Progress()
-	first := gatesOf(together(ctx, []check{{"source", s.source}, {"destination", s.destination}}))
-	if slices.ContainsFunc(first, func(g switchover.Gate) bool { return g.Firm }) {
+	first := gatesOf(runConcurrently(ctx, []check{{"source", s.checkSource}, {"destination", s.checkDestination}}))
+	if slices.ContainsFunc(first, func(g switchover.Gate) bool { return g.Unforceable }) {
 		return first
 	}
 	s.known = o.Clients.Case(o.Mirror)
-	rest := together(ctx, []check{
-		{needs.GateVersions, s.versions},
-		{"partitions", s.partitions},
-		{"lag", s.lag},
-		{needs.GateTopics, s.otherTopics},
-		{"topic ids", s.topicIDs},
-		{"ports", s.ports},
-		{"groups", s.groups},
-		{needs.GateMembers, s.members},
-		{"rebalance", s.rebalance},
-		{"transactions", s.transactions},
-		{needs.GateRights, s.rights},
-		{needs.GateUsers, s.users},
-		{"group configs", s.groupConfigs},
-		{"quotas", s.quotas},
-		{"tiered topics", s.tiering},
-		{needs.GateSettings, s.settings},
-		{needs.GateSafety, s.safety},
+	rest := runConcurrently(ctx, []check{
+		{needs.GateVersions, s.checkVersions},
+		{"partitions", s.checkPartitions},
+		{"lag", s.checkLag},
+		{needs.GateTopics, s.checkOtherTopics},
+		{"topic ids", s.checkTopicIDs},
+		{"ports", s.checkPorts},
+		{"groups", s.checkGroups},
+		{needs.GateMembers, s.checkMembers},
+		{"rebalance", s.checkRebalanceDelay},
+		{"transactions", s.checkTransactions},
+		{needs.GateRights, s.checkRights},
+		{needs.GateUsers, s.checkUsers},
+		{"group configs", s.checkGroupConfigs},
+		{"quotas", s.checkQuotas},
+		{"tiered topics", s.checkTiering},
+		{needs.GateSettings, s.checkSettings},
+		{needs.GateSafety, s.checkSafety},
 	})
-	s.judgeClients(rest)
+	s.checkClientNeeds(rest)
 	return append(first, gatesOf(rest)...)
 }
 
+// check is the definition of one gate: its name, and the function that runs it.
 type check struct {
 	name string
-	look func(context.Context, *findings)
+	run  func(context.Context, *findings)
 }
 
-func together(ctx context.Context, gates []check) []*findings {
-	ctx, cancel := transit.WithTimeout(ctx, askLimit)
+func runConcurrently(ctx context.Context, gates []check) []*findings {
+	ctx, cancel := transit.WithTimeout(ctx, roundTimeout)
 	defer cancel()
 	out := make([]*findings, len(gates))
 	var wg sync.WaitGroup
 	for i, g := range gates {
-		out[i] = &findings{name: g.name, late: func() bool { return ctx.Err() != nil }}
-		wg.Go(func() { g.look(ctx, out[i]) })
+		out[i] = &findings{name: g.name, timedOut: func() bool { return ctx.Err() != nil }}
+		wg.Go(func() { g.run(ctx, out[i]) })
 	}
 	wg.Wait()
 	return out
@@ -152,67 +153,68 @@ func gatesOf(all []*findings) (gates []switchover.Gate) {
 	return gates
 }
 
-// findings collects what one gate finds.
+// findings collects the refusals, warnings and measurements of one gate while the gate runs. It is then turned into the gate's result.
 type findings struct {
-	switchover.Measures
-	name           string
-	late           func() bool // whether the time for questions is over
-	well           string      // what the gate says if it finds nothing
-	noes, warnings []problem.Problem
-	named          problem.Commands // those that their sentences may name
-	firm           bool
-	passing        int      // how many of the noes end by themselves
-	bad            []string // the partitions without which a forced switch goes on
-	replaced       []string // see [switchover.Gate]
+	switchover.Measurements
+	name               string
+	timedOut           func() bool // reports whether the round's time limit has passed
+	okText             string      // the gate's text if there is no refusal and no warning
+	refusals, warnings []problem.Problem
+	commands           problem.Commands // the commands that the refusals and warnings may suggest
+	unforceable        bool
+	transient          int      // the number of refusals whose cause ends by itself
+	broken             []string // the partitions that a forced switch doesn't wait for
+	replaced           []string // the re-created topics that the gate warns of
 }
 
-func (f *findings) no(cause, remedy string) {
-	f.noes = append(f.noes, problem.Problem{Blocks: true, Cause: cause, Remedy: remedy})
+func (f *findings) refuse(cause, remedy string) {
+	f.refusals = append(f.refusals, problem.Problem{Blocks: true, Cause: cause, Remedy: remedy})
 }
 
-// notYet is a no that ends by itself.
-func (f *findings) notYet(cause, remedy string) {
-	f.no(cause, remedy)
-	f.passing++
+// refuseForNow adds a refusal whose cause ends by itself.
+func (f *findings) refuseForNow(cause, remedy string) {
+	f.refuse(cause, remedy)
+	f.transient++
 }
 
-// never is a no that --force does not pass.
-func (f *findings) never(text, remedy string) {
-	f.no(text, remedy)
-	f.firm = true
+// refuseEvenForced adds a refusal that --force does not override.
+func (f *findings) refuseEvenForced(text, remedy string) {
+	f.refuse(text, remedy)
+	f.unforceable = true
 }
 
 func (f *findings) warn(cause, remedy string) {
 	f.warnings = append(f.warnings, problem.Problem{Cause: cause, Remedy: remedy})
 }
 
-// unknown warns of a question that got no answer. Its remedy is for a refusal: a right can't mend a timeout.
-func (f *findings) unknown(what string, err error, remedy string) {
-	if f.late() || kconn.Name(err) == "timeout" || errors.Is(err, kerr.RequestTimedOut) {
-		f.notKnown(what, fmt.Sprintf("it is not known %s, because the brokers did not answer within %v", what, askLimit),
+// requestFailed adds a warning that something is unknown because a request has failed. remedy is used only if the broker has refused the
+// request, because granting a right doesn't help against a timeout or a failed connection.
+func (f *findings) requestFailed(what string, err error, remedy string) {
+	if f.timedOut() || kconn.Name(err) == "timeout" || errors.Is(err, kerr.RequestTimedOut) {
+		f.notKnown(what, fmt.Sprintf("it is not known %s, because the brokers did not answer within %v", what, roundTimeout),
 			"check again when they are less busy")
 		return
 	}
 	if kconn.Name(err) != "other" { // a connection has failed
-		remedy = f.askCheck()
+		remedy = f.suggestCheck()
 	}
 	f.notKnown(what, fmt.Sprintf("it is not known %s (%v)", what, err), remedy)
 }
 
-// gate tells all findings, the gravest first.
+// gate turns the findings into the gate's result, with the refusals before the warnings.
 func (f *findings) gate() switchover.Gate {
-	found := slices.Concat(f.noes, f.warnings)
+	found := slices.Concat(f.refusals, f.warnings)
 	if len(found) == 0 {
-		return switchover.Gate{Name: f.name, Level: switchover.OK, Text: f.well, Measures: f.Measures}
+		return switchover.Gate{Name: f.name, Level: switchover.OK, Text: f.okText, Measurements: f.Measurements}
 	}
 	g := switchover.GateOf(found...)
 	g.Name = f.name
 	g.Text = plain.Cause(g.Text)
-	g.Firm = f.firm
-	g.Broken = f.bad
-	g.Measures = f.Measures
-	g.Commands.Add(f.named.In(g.Text + g.Remedy)...)
-	g.Passing = f.passing > 0 && f.passing == len(f.noes)
+	g.Unforceable = f.unforceable
+	g.Broken = f.broken
+	g.Measurements = f.Measurements
+	g.Commands.Add(f.commands.In(g.Text + g.Remedy)...)
+	g.Transient = f.transient > 0 && f.transient == len(f.refusals)
 	g.Replaced = slices.Sorted(slices.Values(f.replaced))
 	return g
 }
@@ -226,11 +228,11 @@ func partitionName(topic string, partition int32) string {
 	return partkey.Of(topic, partition).String()
 }
 
-// command suggests a verb for this mirror.
-func (s *survey) command(f *findings, verb string, topics ...string) string {
-	return f.named.Sprintf("%s", problem.Run(verb).Each("--topic", topics...).With("--mirror", s.Mirror))
+// command formats a Lockstep command for this mirror, to be suggested in a remedy.
+func (s *checker) command(f *findings, verb string, topics ...string) string {
+	return f.commands.Sprintf("%s", problem.Run(verb).Each("--topic", topics...).With("--mirror", s.Mirror))
 }
 
-func (f *findings) askCheck() string {
-	return f.named.Sprintf("run %s, which tests addresses, logins and rights", problem.Run("check"))
+func (f *findings) suggestCheck() string {
+	return f.commands.Sprintf("run %s, which tests addresses, logins and rights", problem.Run("check"))
 }

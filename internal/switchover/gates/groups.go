@@ -19,19 +19,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
-// GroupsCompared keeps a check short on a cluster with very many groups. The switch itself compares all.
+// GroupsCompared is the highest number of groups whose offsets a check compares. It keeps the check short on a cluster with very many
+// groups. The switch itself compares all groups.
 const GroupsCompared = 1000
 
-// occupied returns the groups whose members read the mirror's topics in a cluster, whether selected or not.
-func (s *survey) occupied(ctx context.Context, c *cluster) ([]groupmove.Group, error) {
-	return c.occupied.Get(ctx, func() ([]groupmove.Group, error) {
+// activeGroups returns the groups whose members read the mirror's topics on a cluster. It includes groups that the mirror doesn't select.
+func (s *checker) activeGroups(ctx context.Context, c *cluster) ([]groupmove.Group, error) {
+	return c.activeGroups.Get(ctx, func() ([]groupmove.Group, error) {
 		return groupmove.ActiveReaders(ctx, c.cl, func(name string) bool {
 			return name != ledger.Group && (c == s.src || !s.Seats.Vacant(name))
 		}, s.Topic)
 	})
 }
 
-func (s *survey) carries(group string) bool {
+func (s *checker) copiesGroup(group string) bool {
 	return s.Group != nil && group != ledger.Group && s.Group(group)
 }
 
@@ -44,16 +45,16 @@ func namesOf(groups []groupmove.Group, keep func(groupmove.Group) bool) (names [
 	return names
 }
 
-func (s *survey) groups(ctx context.Context, f *findings) {
-	reading, err := s.occupied(ctx, s.src)
+func (s *checker) checkGroups(ctx context.Context, f *findings) {
+	reading, err := s.activeGroups(ctx, s.src)
 	if err != nil {
-		f.unknown("which groups read on the source", err, f.askCheck())
+		f.requestFailed("which groups read on the source", err, f.suggestCheck())
 	}
-	left := namesOf(reading, func(g groupmove.Group) bool { return !s.carries(g.Name) })
+	left := namesOf(reading, func(g groupmove.Group) bool { return !s.copiesGroup(g.Name) })
 	startOver := "the consumers of " + some("group", left) + " would lose their offsets"
 	switch {
 	case s.Group == nil && len(left) > 0:
-		f.no(startOver, "set groups.enabled to true")
+		f.refuse(startOver, "set groups.enabled to true")
 		return
 	case s.Group == nil:
 		f.warn("the mirror carries no group's offsets over", "set groups.enabled to true")
@@ -63,11 +64,11 @@ func (s *survey) groups(ctx context.Context, f *findings) {
 	}
 	listed, err := s.src.adm.ListGroups(ctx)
 	if err != nil {
-		f.no(fmt.Sprintf("the source does not list its groups (%v)", err), f.askCheck())
+		f.refuse(fmt.Sprintf("the source does not list its groups (%v)", err), f.suggestCheck())
 		return
 	}
-	names := slices.DeleteFunc(listed.Groups(), func(name string) bool { return !s.carries(name) })
-	s.hiddenGroups(ctx, f, len(names))
+	names := slices.DeleteFunc(listed.Groups(), func(name string) bool { return !s.copiesGroup(name) })
+	s.checkHiddenGroups(ctx, f, len(names))
 	if len(names) > GroupsCompared {
 		f.warn(fmt.Sprintf("only %d of %d groups were compared", GroupsCompared, len(names)),
 			"run "+s.command(f, "groups sync --all")+", which compares all")
@@ -78,34 +79,34 @@ func (s *survey) groups(ctx context.Context, f *findings) {
 		return found
 	}
 	s.compareOffsets(ctx, f, compared, groupmove.ShareGroups(listed, compared), reading)
-	s.refusedOffsets(f, compared)
+	s.checkRefusedOffsets(f, compared)
 }
 
-func (s *survey) hiddenGroups(ctx context.Context, f *findings, visible int) {
+func (s *checker) checkHiddenGroups(ctx context.Context, f *findings, visible int) {
 	const remedy = "grant the source's user Describe on the groups, or narrow groups.include to what its ACLs cover"
 	switch hidden, err := grouprights.Probe(ctx, s.Source, s.Config.Groups.Include); {
 	case err != nil:
-		f.unknown("whether the source hides groups", err, f.askCheck())
+		f.requestFailed("whether the source hides groups", err, f.suggestCheck())
 	case len(hidden) > 0 && visible == 0:
-		f.no("the source hides its groups from Lockstep, so consumers would lose their offsets", remedy)
+		f.refuse("the source hides its groups from Lockstep, so consumers would lose their offsets", remedy)
 	case len(hidden) > 0:
 		f.notKnown("whether Lockstep sees all groups",
 			"the source may hide some groups from Lockstep, whose consumers would lose their offsets", remedy)
 	}
 }
 
-// skips sums up what groups would skip.
-type skips struct {
+// skippedRecords adds up the records that consumer groups would skip after a switch, and lists those groups for a gate's message.
+type skippedRecords struct {
 	groups  []string
 	records int64
 }
 
-func (k *skips) add(group string, records int64) {
+func (k *skippedRecords) add(group string, records int64) {
 	k.groups = append(k.groups, group)
 	k.records += records
 }
 
-func (k *skips) String() string {
+func (k *skippedRecords) String() string {
 	names := make([]string, len(k.groups))
 	for i, name := range k.groups {
 		names[i] = quoted(name)
@@ -113,25 +114,27 @@ func (k *skips) String() string {
 	return some("group", names) + " " + groupreport.WouldSkip(k.records)
 }
 
-// compareOffsets finds groups that the last sync would not put right. It is normal that a group is a little behind.
-func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(string) bool, shares []string, reading []groupmove.Group) {
-	// The destination comes first, so that a commit between the two reads can't make it look ahead.
-	here, errHere := groupmove.Committed(ctx, s.Destination, group, s.Topic)
-	there, err := groupmove.Committed(ctx, s.Source, group, s.Topic)
-	err = cmp.Or(errHere, err)
+// compareOffsets finds the groups whose offsets on the destination would still be wrong after the switch has copied the offsets a last
+// time. It is normal that a group's offsets on the destination are a little behind.
+func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(string) bool, shares []string, reading []groupmove.Group) {
+	// The destination is read first, so that a commit between the two reads can't make the destination appear to be ahead.
+	dstOffsets, dstErr := groupmove.Committed(ctx, s.Destination, group, s.Topic)
+	srcOffsets, err := groupmove.Committed(ctx, s.Source, group, s.Topic)
+	err = cmp.Or(dstErr, err)
 	if err != nil {
-		f.no(fmt.Sprintf("the groups can't be compared (%v)", err), f.askCheck())
+		f.refuse(fmt.Sprintf("the groups can't be compared (%v)", err), f.suggestCheck())
 		return
 	}
-	var starts kadm.Offsets // the sync raises an offset to the log's start
+	var starts kadm.Offsets // the copies' log start offsets; the mirror raises a lower committed offset to the log start
 	for _, p := range s.parts {
 		if p.Record != nil {
 			starts.AddOffset(p.Topic, p.Partition, p.Record.Log.Start, -1)
 		}
 	}
-	moved, _ := s.occupied(ctx, s.dst) // the gate about members reports the error
+	moved, _ := s.activeGroups(ctx, s.dst) // checkMembers reports the error
 	copies := map[partkey.Key]*groupreport.Copies{}
-	copied := func(name string, o kadm.Offset) bool { // the last sync sets Lockstep's own copy back
+	copied := func(name string, o kadm.Offset) bool {
+		// Reports whether Lockstep itself has committed the offset. The switch can set such an offset back.
 		k := partkey.Of(o.Topic, o.Partition)
 		if _, read := copies[k]; !read {
 			copies[k] = groupreport.ReadCopies(s.Ledger, o.Topic, o.Partition)
@@ -139,11 +142,11 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 		return copies[k].Has(name) && !groupmove.ContainsGroup(moved, name)
 	}
 	sharesHere, sharesThere := s.shareStarts(ctx, f, shares, copied)
-	maps.Copy(here, sharesHere)
-	maps.Copy(there, sharesThere)
+	maps.Copy(dstOffsets, sharesHere)
+	maps.Copy(srcOffsets, sharesThere)
 	var absent, blocked []string
-	var skipping, ahead, early skips
-	for name, offsets := range there {
+	var skipping, ahead, early skippedRecords
+	for name, offsets := range srcOffsets {
 		lacks := false
 		behind := false
 		skipped := int64(0)
@@ -154,22 +157,23 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			if start := starts[o.Topic][o.Partition].At; 0 <= o.At && o.At < start && start == point.Offset(o.Partition) {
 				missed += start - o.At
 			}
-			h, committedHere := here[name].Lookup(o.Topic, o.Partition)
+			h, committedHere := dstOffsets[name].Lookup(o.Topic, o.Partition)
 			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
-			_, mirrored := starts.Lookup(o.Topic, o.Partition) // no sync could set the group back in any other partition
+			// in a partition that is not mirrored, Lockstep never sets the group's offset back
+			_, mirrored := starts.Lookup(o.Topic, o.Partition)
 
-			// The destination has no offset for the group, or a lower one than the source, so the switch has yet to commit one there. The
-			// brokers refuse that while the group has members there.
+			// The destination has no offset for the group, or a lower offset than the source, so the switch must still commit one. The
+			// destination's brokers refuse that commit while the group has members on the destination.
 			lowerHere := !committedHere || n < 0
 			if mirrored && o.At >= 0 && lowerHere {
 				behind = true
 			}
 
 			// A partition that the mirror has yet to set up can't have an offset on the destination.
-			lacks = lacks || (!committedHere && !s.arriving(o.Topic, o.Partition))
+			lacks = lacks || (!committedHere && !s.isNewPartition(o.Topic, o.Partition))
 
-			// After a switch, consumers would skip the records between the source's offset and a higher one on the destination. That
-			// doesn't apply to an offset that Lockstep has itself committed there (copied), because the switch sets it back.
+			// If the destination's offset is higher than the source's, consumers would skip the records in between after a switch. That
+			// doesn't apply to an offset that Lockstep itself has committed (copied), because the switch sets it back.
 			higherHere := committedHere && n > 0
 			if higherHere && mirrored && !copied(name, o) {
 				skipped += n
@@ -183,31 +187,33 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			ahead.add(name, skipped)
 		case skipped > 0:
 			skipping.add(name, skipped)
-		case behind && groupmove.ContainsGroup(moved, name) && !groupmove.ContainsGroup(reading, name): // the gate about members names those on both clusters
+		case behind && groupmove.ContainsGroup(moved, name) && !groupmove.ContainsGroup(reading, name):
+			// checkMembers reports the groups that have members on both clusters
 			blocked = append(blocked, quoted(name))
 		case lacks:
 			absent = append(absent, quoted(name))
 		}
 	}
-	f.well = "the offsets of " + plural.Of(len(there), "group") + " are on the destination"
+	f.okText = "the offsets of " + plural.Of(len(srcOffsets), "group") + " are on the destination"
 	if skipping.records > 0 {
 		first := ""
-		if slices.ContainsFunc(skipping.groups, func(name string) bool { return groupmove.ContainsGroup(moved, name) }) { // the brokers refuse a rewind until then
+		if slices.ContainsFunc(skipping.groups, func(name string) bool { return groupmove.ContainsGroup(moved, name) }) {
+			// the brokers refuse to rewind a group that has members
 			first = "end its members on the destination, and then "
 		}
-		f.no(skipping.String()+", since a client has committed further on the destination",
-			f.named.Sprintf("%srun %s, or list groups that have moved for good in groups.exclude",
+		f.refuse(skipping.String()+", since a client has committed further on the destination",
+			f.commands.Sprintf("%srun %s, or list groups that have moved for good in groups.exclude",
 				first, groupreport.RewindCommand(s.Mirror, skipping.groups)))
 	}
 	if err != nil {
-		f.no(fmt.Sprintf("it is not known whether groups stand before topics.begin_at (%v)", err), "ask an instance of the newest release")
+		f.refuse(fmt.Sprintf("it is not known whether groups stand before topics.begin_at (%v)", err), "ask an instance of the newest release")
 	}
 	if len(blocked) > 0 {
-		f.no("the destination has members of "+some("group", blocked)+", so it can't take the source's newer offsets",
+		f.refuse("the destination has members of "+some("group", blocked)+", so it can't take the source's newer offsets",
 			"end those members, or list groups that have moved for good in groups.exclude; killed members stay until their session timeout")
 	}
 	if early.records > 0 {
-		f.no(early.String()+" before topics.begin_at",
+		f.refuse(early.String()+" before topics.begin_at",
 			"run its consumers on the source until they have read them, or list it in groups.exclude")
 	}
 	if ahead.records > 0 {
@@ -220,7 +226,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	}
 }
 
-func (s *survey) refusedOffsets(f *findings, group func(string) bool) {
+func (s *checker) checkRefusedOffsets(f *findings, group func(string) bool) {
 	var refused []string
 	for _, g := range s.Groups(func(m, name, _ string) bool { return m == s.Mirror && group(name) }) {
 		if g.State == control.GroupDeniedHere || g.State == control.GroupRefused {
@@ -228,27 +234,31 @@ func (s *survey) refusedOffsets(f *findings, group func(string) bool) {
 		}
 	}
 	if len(refused) > 0 {
-		f.no("the destination refuses the offsets of "+some("group", refused), "ask "+s.command(f, "describe --groups")+" why")
+		f.refuse("the destination refuses the offsets of "+some("group", refused), "ask "+s.command(f, "describe --groups")+" why")
 	}
 }
 
-func (s *survey) members(ctx context.Context, f *findings) {
-	here, errHere := s.occupied(ctx, s.dst)
-	there, err := s.occupied(ctx, s.src)
-	err = cmp.Or(errHere, err)
+func (s *checker) checkMembers(ctx context.Context, f *findings) {
+	dstGroups, dstErr := s.activeGroups(ctx, s.dst)
+	srcGroups, err := s.activeGroups(ctx, s.src)
+	err = cmp.Or(dstErr, err)
 	if err != nil {
-		f.unknown("which groups have members", err, f.askCheck())
+		f.requestFailed("which groups have members", err, f.suggestCheck())
 	}
-	f.well = "no group has members on both clusters"
-	if both := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && groupmove.ContainsGroup(there, g.Name) }); len(both) > 0 {
-		f.no("both clusters have members of "+some("group", both)+", so the last offsets can't be written",
+	f.okText = "no group has members on both clusters"
+	if both := namesOf(dstGroups, func(g groupmove.Group) bool {
+		return s.copiesGroup(g.Name) && groupmove.ContainsGroup(srcGroups, g.Name)
+	}); len(both) > 0 {
+		f.refuse("both clusters have members of "+some("group", both)+", so the last offsets can't be written",
 			"end the destination's members; killed ones stay until their session timeout")
 	}
-	if only := namesOf(here, func(g groupmove.Group) bool { return s.carries(g.Name) && !groupmove.ContainsGroup(there, g.Name) }); len(only) > 0 {
+	if only := namesOf(dstGroups, func(g groupmove.Group) bool {
+		return s.copiesGroup(g.Name) && !groupmove.ContainsGroup(srcGroups, g.Name)
+	}); len(only) > 0 {
 		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source",
 			"list groups that have moved for good in groups.exclude")
 	}
 	if err == nil {
-		s.countMembers(there)
+		s.countMembers(srcGroups)
 	}
 }

@@ -18,12 +18,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// longOpen is the age from which a transaction is worth a warning. A switch waits for every open one.
+// longOpen is the age from which an open transaction causes a warning. A switch waits for every open transaction.
 const longOpen = 10 * time.Second
 
-func (s *survey) transactions(ctx context.Context, f *findings) {
+func (s *checker) checkTransactions(ctx context.Context, f *findings) {
 	const what = "which transactions are open on the source"
-	f.well = fmt.Sprintf("no transaction has been open for %v", longOpen)
+	f.okText = fmt.Sprintf("no transaction has been open for %v", longOpen)
 	if !s.src.offer.Has(kmsg.ListTransactions) {
 		f.notKnown(what, "it is not known "+what+", because brokers before Kafka 3.0 don't tell",
 			"end transactional producers for the switch")
@@ -32,7 +32,7 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 	for _, c := range []*cluster{s.src, s.dst} {
 		switch hidden, err := grouprights.ProbeTransactions(ctx, c.cl); {
 		case err != nil:
-			f.unknown("whether the "+c.name+" hides transactions", err, f.askCheck())
+			f.requestFailed("whether the "+c.name+" hides transactions", err, f.suggestCheck())
 		case hidden:
 			f.notKnown("whether Lockstep sees all transactions",
 				"the "+c.name+" may hide transactions from Lockstep, so transactional producers may need a restart",
@@ -45,17 +45,17 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 			return strings.HasPrefix(id, ledger.TransactionalIDPrefix)
 		})
 		f.TransactionalIDs = int64(len(listed))
-		err = cmp.Or(s.longTransactions(ctx, f, listed), s.hangingTransactions(ctx, f, listed))
+		err = cmp.Or(s.warnOfLongTxns(ctx, f, listed), s.warnOfHangingTxns(ctx, f, listed))
 	}
 	if err != nil {
-		f.unknown(what, err, f.askCheck())
+		f.requestFailed(what, err, f.suggestCheck())
 	}
 	if len(listed) == 0 {
 		return
 	}
 	values, err := s.dst.setting(ctx, "transaction.partition.verification.enable")
 	if err != nil {
-		f.unknown("whether the destination verifies transactions", err, grantConfigs)
+		f.requestFailed("whether the destination verifies transactions", err, grantConfigs)
 	} else if slices.ContainsFunc(values, func(v string) bool { return v != "true" }) {
 		f.warn("the destination does not verify transactions, as Kafka does since 3.6", "end transactional producers for the switch")
 	}
@@ -63,14 +63,14 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 
 const ongoing = "Ongoing"
 
-func (s *survey) longTransactions(ctx context.Context, f *findings, listed kadm.ListedTransactions) error {
+func (s *checker) warnOfLongTxns(ctx context.Context, f *findings, listed kadm.ListedTransactions) error {
 	open := slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool { return listed[id].State != ongoing })
 	if len(open) == 0 {
 		return nil
 	}
 	described, err := s.src.adm.DescribeTransactions(ctx, open...)
 	var long []string
-	var left time.Duration // until the last of them times out
+	var left time.Duration // the time until the last of the long transactions times out
 	for id, t := range described {
 		err = cmp.Or(err, t.Err)
 		if t.State != ongoing || !slices.ContainsFunc(t.Topics.Topics(), s.Topic) {
@@ -94,34 +94,34 @@ func (s *survey) longTransactions(ctx context.Context, f *findings, listed kadm.
 	return err
 }
 
-// hangingTransactions asks the partitions' leaders for old transactions that no coordinator has listed as open.
-func (s *survey) hangingTransactions(ctx context.Context, f *findings, listed kadm.ListedTransactions) error {
+// warnOfHangingTxns queries the partitions' leaders for old open transactions that no coordinator lists as open, and warns of them.
+func (s *checker) warnOfHangingTxns(ctx context.Context, f *findings, listed kadm.ListedTransactions) error {
 	stable, err := s.stableEnds(ctx)
 	if err != nil {
 		return err
 	}
 	ends, _ := ask.Offsets(ctx, s.src.cl, logread.HighWatermark, stable.Topics()...)
-	var held kadm.TopicsSet
+	var unstable kadm.TopicsSet
 	for k, at := range stable.Known() {
 		if end := ends.Of(k.Topic, k.Partition); end.Err != nil {
 			return fmt.Errorf("%v: %w", k, end.Err)
 		} else if end.Offset > at {
-			held.Add(k.Topic, k.Partition)
+			unstable.Add(k.Topic, k.Partition)
 		}
 	}
-	if len(held) == 0 {
+	if len(unstable) == 0 {
 		return nil
 	}
 	coordinated := map[int64]bool{}
 	for _, t := range listed {
 		coordinated[t.ProducerID] = t.State == ongoing
 	}
-	described, err := s.src.adm.DescribeProducers(ctx, held)
+	described, err := s.src.adm.DescribeProducers(ctx, unstable)
 	described.EachPartition(func(p kadm.DescribedProducersPartition) { err = cmp.Or(err, p.Err) })
 	var hanging []string
 	described.EachProducer(func(p kadm.DescribedProducer) {
-		holds := p.CurrentTxnStartOffset == stable.Of(p.Topic, p.Partition).Offset
-		if holds && !coordinated[p.ProducerID] && time.Since(time.UnixMilli(p.LastTimestamp)) >= longOpen {
+		blocksStable := p.CurrentTxnStartOffset == stable.Of(p.Topic, p.Partition).Offset
+		if blocksStable && !coordinated[p.ProducerID] && time.Since(time.UnixMilli(p.LastTimestamp)) >= longOpen {
 			hanging = append(hanging, partitionName(p.Topic, p.Partition))
 		}
 	})

@@ -1,5 +1,5 @@
-// Package returnnote keeps where a cluster's logs ended when clients came back to it from a lost cluster that it had not
-// followed. Its brokers have no leader epoch that begins there, so they can't tell a consumer how far to go back (W11).
+// Package returnnote stores a cluster's log ends at the moment when clients return to it from a lost cluster, if it had not been mirroring
+// the lost cluster. No leader epoch begins at those offsets, so the brokers can't tell a consumer to which offset it must go back (W11).
 package returnnote
 
 import (
@@ -8,11 +8,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// note holds the ends of the logs that had not followed a lost cluster. It has the mirror's name as its id, so a front that
-// has read the switch's decision has read it.
+// note holds the ends of the logs that had not mirrored a lost cluster. The note's id is the mirror's name, so a front that has read the
+// switch's decision has also read this note.
 var note = ledger.Declare[Ends]("return-ends", ledger.PerMirror, "7815ee7b")
 
-// Ends has each topic's offsets, in the order of its partitions.
+// Ends has a cluster's log end offsets at the moment when clients returned to it from a lost cluster. It maps each topic to its offsets,
+// indexed by partition. Consumers that had read further on the lost cluster must go back to these offsets.
 type Ends map[string][]int64
 
 // Of returns the end of a partition, if it is known.
@@ -23,15 +24,16 @@ func (e Ends) Of(topic string, partition int32) (offset int64, ok bool) {
 	return e[topic][partition], true
 }
 
-// Get returns the ends of the clients' last return. It takes no lock, and nobody may change the result.
+// Get returns the log ends that were stored when the clients last returned, or nil. It takes no lock, and the caller must not change the
+// result.
 func Get(v *ledger.View, mirror string) Ends {
-	if e, _ := note.Shared(v, mirror); e != nil { // without it, the broker's answer is all that there is
+	if e, _ := note.Shared(v, mirror); e != nil { // without the note, clients get the broker's own response
 		return *e
 	}
 	return nil
 }
 
-// Put replaces the ends of an earlier return. It writes nothing if there are none on either side.
+// Put stores e in place of the log ends of an earlier return. It writes nothing if e is empty and the ledger has no earlier log ends.
 func Put(ctx context.Context, v *ledger.View, w *ledger.Writer, mirror string, e Ends) error {
 	switch {
 	case len(e) > 0:

@@ -2,129 +2,134 @@ package sites
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// A front obeys the ledger of the cluster that it shows, unless the other one holds a later decision. So a planned switch
-// can't pass a front that is registered there (W6), and the loss of the other site stops no client.
+// A front obeys the ledger of the cluster to which it passes clients, unless the other ledger has a later decision. The front is registered
+// in the ledger that it obeys, so a planned switch must wait for it (W6). The loss of the other site doesn't affect the clients.
 //
-// A front can't tell a lost site from a cut link, behind which the clients may have failed over. So it does without the
-// other ledger only while its cluster has been in use without a break. Otherwise a site whose power returns before its link
+// A front can't distinguish a lost site from a broken link, and behind a broken link the clients may have failed over. So a front opens
+// without the other ledger only if its own cluster has been in use without a break. Otherwise a site whose power returns before its link
 // would draw the clients back to old data (W24).
 
-// Shut says why a front shows neither cluster.
-type Shut string
+// ShutReason is the message that explains why a front passes clients to neither cluster.
+type ShutReason string
 
 // These are the reasons.
 const (
-	Unread     Shut = "the ledger of the cluster with the clients has not been read yet"
-	Undecided  Shut = "the ledgers don't agree on a cluster for the clients"
-	Unreadable Shut = "the switch's state can't be read: run the release that wrote it"
-	Disputed   Shut = "each cluster was put in use without the other's knowledge"
-	CutOff     Shut = "the other site does not answer, and the clients may have moved there while this cluster was out of use"
-	Unlisted   Shut = "the front is not registered in the ledger yet"
+	Unread       ShutReason = "the ledger of the cluster with the clients has not been read yet"
+	Undecided    ShutReason = "the ledgers don't agree on a cluster for the clients"
+	Unreadable   ShutReason = "the switch's state can't be read: run the release that wrote it"
+	Disputed     ShutReason = "each cluster was put in use without the other's knowledge"
+	CutOff       ShutReason = "the other site does not answer, and the clients may have moved there while this cluster was out of use"
+	Unregistered ShutReason = "the front is not registered in the ledger yet"
 )
 
-// Site is what a front knows of one cluster.
-type Site struct {
-	Ready      bool // its ledger has been read, and so has all else that is needed to show it
-	Fresh      bool // that ledger was read within the lease
-	Unreadable bool // the state there is of a later release
-	Listed     bool // the front is registered there
-	UsedLately bool // it has had clients without a long break
-	Shown      bool // the front shows it now
-	Near       bool // it is at the instance's own site
+// ClusterFacts is what an instance knows about one cluster and its ledger when it decides to which cluster a front passes clients.
+type ClusterFacts struct {
+	Ready      bool // the cluster's ledger has been read, and so has everything else that the front needs to serve the cluster
+	Fresh      bool // the cluster's ledger was read recently enough for the instance's lease
+	Unreadable bool // the switch state in the cluster's ledger was written by a later release
+	Registered bool // the front is registered in the cluster's ledger
+	UsedLately bool // the cluster has had clients recently
+	Serving    bool // the front passes clients to the cluster now
+	Local      bool // the cluster is at the instance's own site
 }
 
-// Facts are all that decides what a front does.
+// Facts is the input for deciding to which cluster a front passes clients: the switch states in both ledgers, and what the instance knows
+// about each cluster.
 type Facts struct {
-	States States
-	Sites  [2]Site
-	// Voucher is set if the word of an operator or of the instance's predecessor stands in for the only ledger: the clients are on the
-	// first cluster, with this raise.
-	Voucher *int32
+	States   States
+	Clusters [2]ClusterFacts
+	// SourceOverride is set if an operator, or a file from the instance's previous process, has stated that the clients are on the first
+	// cluster. The statement replaces the installation's only ledger until that ledger has been read. The value is what the front adds to
+	// the leader epochs.
+	SourceOverride *int32
 }
 
-// Course is what a front does.
-type Course struct {
-	At    Cluster // where the clients are
-	Shut  Shut    // if it is set, so is nothing below
+// Decision says what a front must do at the moment: pass clients to one cluster, make their requests wait for a switch, or stay shut.
+type Decision struct {
+	At    Cluster    // the cluster that the clients use
+	Shut  ShutReason // if this is set, the following fields are zero
 	Step  epoch.SwitchStep
-	Lost  bool // a fence expects no answers
+	Lost  bool // the clients' cluster was declared lost, so the front doesn't wait for its responses
 	Raise int32
-	// By is the ledger that the front obeys, and Seq its state. That is the other cluster's while it claims the clients.
-	By      Cluster
-	Seq     int64
-	Vouched bool // it obeys none
+	// By is the cluster whose ledger the front obeys, and Seq is the sequence number of the state in that ledger. By differs from At while
+	// a `switch --lost` moves the clients to By.
+	By            Cluster
+	Seq           int64
+	WithoutLedger bool // the front obeys no ledger, and is open because of SourceOverride
 }
 
-// Decide returns the course of a front if both clusters have a ledger.
-func Decide(f Facts) Course {
+// Decide returns what a front must do if both clusters have a ledger.
+func Decide(f Facts) Decision {
 	s := f.States
 	by, ok := s.Later()
 	if !ok {
-		by, ok = f.inDispute()
+		by, ok = f.chooseInDispute()
 	}
-	at := s.Says(by)
-	switch here := f.Sites[at]; {
-	case f.Sites[First].Unreadable || f.Sites[Second].Unreadable:
-		return Course{At: at, Shut: Unreadable}
+	at := s.ClientsPer(by)
+	switch cluster := f.Clusters[at]; {
+	case f.Clusters[First].Unreadable || f.Clusters[Second].Unreadable:
+		return Decision{At: at, Shut: Unreadable}
 	case !ok:
-		return Course{At: at, Shut: Disputed}
+		return Decision{At: at, Shut: Disputed}
 	case s[by].Lost:
-		// An operator has declared the clients' cluster lost, and the attempt that moves them is under way.
-		return Course{At: at, Step: epoch.SwitchFenced, Lost: true, By: by, Seq: s[by].Seq}
-	case !here.Ready:
-		return Course{At: at, Shut: Unread}
+		// An operator has declared the clients' cluster lost, and the switch that moves them is under way.
+		return Decision{At: at, Step: epoch.SwitchFenced, Lost: true, By: by, Seq: s[by].Seq}
+	case !cluster.Ready:
+		return Decision{At: at, Shut: Unread}
 	case s[at].Side != epoch.SideDestination:
-		// Only the other ledger has the clients on this cluster, so nothing shows that its topics are prepared for them.
-		return Course{At: at, Shut: Undecided}
-	case !here.Listed:
+		// Only the other cluster's ledger says that the clients are on this cluster, so nothing shows that this cluster's topics are
+		// prepared for them.
+		return Decision{At: at, Shut: Undecided}
+	case !cluster.Registered:
 		// A planned switch would not wait for this front, and both clusters could take writes (W6).
-		return Course{At: at, Shut: Unlisted}
-	case !f.Sites[at.Other()].Fresh && !here.UsedLately:
+		return Decision{At: at, Shut: Unregistered}
+	case !f.Clusters[at.Other()].Fresh && !cluster.UsedLately:
 		// The clients may have failed over meanwhile, and would be drawn back to old data (W24).
-		return Course{At: at, Shut: CutOff}
+		return Decision{At: at, Shut: CutOff}
 	}
 	return f.obey(at, s.Raise(at))
 }
 
-// DecideAlone returns the course of a front if only the second cluster has a ledger, which then speaks for both.
-func DecideAlone(f Facts) Course {
-	switch at, site := f.States.Says(Second), f.Sites[Second]; {
-	case site.Ready && site.Listed:
+// DecideAlone returns what a front must do if only the second cluster has a ledger. That ledger then decides for both clusters.
+func DecideAlone(f Facts) Decision {
+	switch at, site := f.States.ClientsPer(Second), f.Clusters[Second]; {
+	case site.Ready && site.Registered:
 		return f.obey(Second, f.States[Second].Raise)
-	case f.Voucher != nil && at == First && f.States[Second].Settled():
-		// The front can't obey the ledger yet, and nothing that it has read there contradicts the voucher.
-		return Course{At: First, Raise: *f.Voucher, Vouched: true}
+	case f.SourceOverride != nil && at == First && f.States[Second].Settled():
+		// The front can't obey the ledger yet, and nothing that it has read in the ledger contradicts SourceOverride.
+		return Decision{At: First, Raise: *f.SourceOverride, WithoutLedger: true}
 	case site.Ready:
-		return Course{At: at, Shut: Unlisted}
+		return Decision{At: at, Shut: Unregistered}
 	default:
-		return Course{At: at, Shut: Unread}
+		return Decision{At: at, Shut: Unread}
 	}
 }
 
-// obey returns the course that the state in one ledger asks for.
-func (f Facts) obey(by Cluster, raise int32) Course {
+// obey returns the decision that follows from the switch state in the ledger of cluster by.
+func (f Facts) obey(by Cluster, raise int32) Decision {
 	st := f.States[by]
-	c := Course{At: f.States.Says(by), Step: st.Step, Lost: st.Lost, Raise: raise, By: by, Seq: st.Seq}
-	if !st.Passes(f.Sites[by].Fresh) {
-		// A front also shuts if it has read ARMED and then loses its lease, because the fence may be up by now.
+	c := Decision{At: f.States.ClientsPer(by), Step: st.Step, Lost: st.Lost, Raise: raise, By: by, Seq: st.Seq}
+	if !st.Passes(f.Clusters[by].Fresh) {
+		// A front also makes requests wait if it has read ARMED and then loses its lease, because the switch may have reached FENCED by
+		// now.
 		c.Step = max(c.Step, epoch.SwitchFenced)
 	}
 	return c
 }
 
-// inDispute chooses the ledger to obey while neither is the later one. Nobody moves, unless only one can be read: the
-// operator has then spoken for that one.
-func (f Facts) inDispute() (c Cluster, ok bool) {
-	for _, decides := range []func(own, other Site) bool{
+// chooseInDispute chooses the ledger to obey while neither ledger has the later state. The rules keep the clients where they are. The
+// exception is that only one ledger can be read: the front then follows the operator's `switch --lost` in that ledger.
+func (f Facts) chooseInDispute() (c Cluster, ok bool) {
+	for _, decides := range []func(own, other ClusterFacts) bool{
 		// Only this cluster's ledger can be read.
-		func(own, other Site) bool { return own.Fresh && !other.Fresh },
-		// The front stays with the cluster that it shows.
-		func(own, _ Site) bool { return own.Shown },
-		// It takes the cluster that was in use lately, or the one at its own site if both were.
-		func(own, other Site) bool { return own.UsedLately && (!other.UsedLately || own.Near) },
+		func(own, other ClusterFacts) bool { return own.Fresh && !other.Fresh },
+		// The front stays with the cluster to which it passes clients now.
+		func(own, _ ClusterFacts) bool { return own.Serving },
+		// The front chooses the cluster that was in use recently. If both clusters were, it chooses the one at its own site.
+		func(own, other ClusterFacts) bool { return own.UsedLately && (!other.UsedLately || own.Local) },
 	} {
 		for _, c := range []Cluster{Second, First} {
-			if decides(f.Sites[c], f.Sites[c.Other()]) {
+			if decides(f.Clusters[c], f.Clusters[c.Other()]) {
 				return c, true
 			}
 		}

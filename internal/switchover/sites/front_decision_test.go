@@ -9,43 +9,43 @@ import (
 )
 
 func TestAFrontsCourse(t *testing.T) {
-	well := Site{Ready: true, Fresh: true, Listed: true}
-	stale := Site{Ready: true, Listed: true}
+	well := ClusterFacts{Ready: true, Fresh: true, Registered: true}
+	stale := ClusterFacts{Ready: true, Registered: true}
 	used := well
 	shown := well
-	used.UsedLately, shown.Shown = true, true
+	used.UsedLately, shown.Serving = true, true
 	free := epoch.Switch{}
 	armed := epoch.Switch{}.Next()
 	pointed := epoch.Switch{}.Next().Next().Next().Next()
-	oneWay := func(st epoch.Switch, s Site, voucher *int32) Course {
-		return DecideAlone(Facts{States: States{Second: st}, Sites: [2]Site{Second: s}, Voucher: voucher})
+	oneWay := func(st epoch.Switch, s ClusterFacts, voucher *int32) Decision {
+		return DecideAlone(Facts{States: States{Second: st}, Clusters: [2]ClusterFacts{Second: s}, SourceOverride: voucher})
 	}
-	agreed := States{First: Start()}
+	agreed := States{First: InitialState()}
 	agreed[Second], _ = agreed.Copy(Second, "first")
 	claimed := States{agreed[First], agreed.Claim(Second, 1)}
 	disputed := States{agreed.Claim(First, 1), claimed[Second].Next().Next().Next()}
-	for name, c := range map[string]struct{ got, want Course }{
-		"unread":                  {oneWay(free, Site{}, nil), Course{Shut: Unread}},
-		"unread, but vouched for": {oneWay(free, Site{}, new(int32(7))), Course{Raise: 7, Vouched: true}},
-		"vouched for by mistake":  {oneWay(pointed, Site{Ready: true}, new(int32(7))), Course{At: Second, Shut: Unlisted}},
-		"free without a lease":    {oneWay(free, stale, nil), Course{By: Second}},
-		"armed":                   {oneWay(armed, well, nil), Course{Step: epoch.SwitchArmed, By: Second, Seq: 1}},
-		"armed without a lease":   {oneWay(armed, stale, nil), Course{Step: epoch.SwitchFenced, By: Second, Seq: 1}},
-		"pointed":                 {oneWay(pointed, well, nil), Course{At: Second, By: Second, Seq: 4}},
-		"agreed":                  {Decide(Facts{States: agreed, Sites: [2]Site{well, well}}), Course{Seq: 1}},
-		"not listed":              {Decide(Facts{States: agreed, Sites: [2]Site{{Ready: true}, well}}), Course{Shut: Unlisted}},
-		"the other site is lost":  {Decide(Facts{States: agreed, Sites: [2]Site{used, stale}}), Course{Seq: 1}},
-		"back before its link":    {Decide(Facts{States: agreed, Sites: [2]Site{well, stale}}), Course{Shut: CutOff}},
+	for name, c := range map[string]struct{ got, want Decision }{
+		"unread":                  {oneWay(free, ClusterFacts{}, nil), Decision{Shut: Unread}},
+		"unread, but vouched for": {oneWay(free, ClusterFacts{}, new(int32(7))), Decision{Raise: 7, WithoutLedger: true}},
+		"vouched for by mistake":  {oneWay(pointed, ClusterFacts{Ready: true}, new(int32(7))), Decision{At: Second, Shut: Unregistered}},
+		"free without a lease":    {oneWay(free, stale, nil), Decision{By: Second}},
+		"armed":                   {oneWay(armed, well, nil), Decision{Step: epoch.SwitchArmed, By: Second, Seq: 1}},
+		"armed without a lease":   {oneWay(armed, stale, nil), Decision{Step: epoch.SwitchFenced, By: Second, Seq: 1}},
+		"pointed":                 {oneWay(pointed, well, nil), Decision{At: Second, By: Second, Seq: 4}},
+		"agreed":                  {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{well, well}}), Decision{Seq: 1}},
+		"not listed":              {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{{Ready: true}, well}}), Decision{Shut: Unregistered}},
+		"the other site is lost":  {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{used, stale}}), Decision{Seq: 1}},
+		"back before its link":    {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{well, stale}}), Decision{Shut: CutOff}},
 		"claimed": {
-			Decide(Facts{States: claimed, Sites: [2]Site{well, well}}), Course{
+			Decide(Facts{States: claimed, Clusters: [2]ClusterFacts{well, well}}), Decision{
 				Step: epoch.SwitchFenced,
 				Lost: true,
 				By:   Second,
 				Seq:  claimed[Second].Seq,
 			},
 		},
-		"disputed":                 {Decide(Facts{States: disputed, Sites: [2]Site{well, well}}), Course{Shut: Disputed}},
-		"a dispute moves no front": {Decide(Facts{States: disputed, Sites: [2]Site{shown, used}}), Course{Seq: disputed[First].Seq}},
+		"disputed":                 {Decide(Facts{States: disputed, Clusters: [2]ClusterFacts{well, well}}), Decision{Shut: Disputed}},
+		"a dispute moves no front": {Decide(Facts{States: disputed, Clusters: [2]ClusterFacts{shown, used}}), Decision{Seq: disputed[First].Seq}},
 	} {
 		require.Equal(t, c.want, c.got, name)
 	}

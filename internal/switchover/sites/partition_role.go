@@ -2,149 +2,158 @@ package sites
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// Role is what a mirror's switch makes of a partition that is STOPPED, or is about to be. To stop a partition is to fail it over, and
-// "here" is the destination. The fence is the states FENCED and HELD, in which clients wait. A switch is decided when it moves them.
+// Role classifies a partition of the destination that has failed over, or is about to, by its relation to the mirror's switch. The role
+// determines whether clients may write to the partition, whether its failover can be undone, and whether it fails back automatically.
 type Role uint8
 
-// These are the roles. A switch numbers its states (Seq), and puts that number on each command that it gives a partition. This is the
-// command's mark, and the mark of the newest command decides the role.
+// These are the roles. A switch numbers its states, and puts the current sequence number on each command that it gives a partition. The
+// sequence number of the partition's newest command determines the role.
 const (
-	Own      Role = iota // no switch has marked it, so only an operator's commands count
-	InUse                // a switch has brought the clients to it
-	Standby              // the clients are on the source, and have left nothing here that the source lacks
-	LeftOpen             // the clients have left it without a fence, so it may have records that the source lacks
-	Unknown              // its mark is newer than the state that was read
+	Manual          Role = iota // the newest command is not from a switch, so only an operator's commands apply
+	InUse                       // a switch has moved the clients to the partition
+	Standby                     // the clients are on the source, and the partition has no diverged records
+	MayHaveDiverged             // the clients have left without a planned switch, so the partition may have diverged records
+	Unknown                     // the newest command is from a switch state that this instance has not read yet
 )
 
-// rights is a row of the table of roles.
-type rights struct {
-	written bool // clients may write to it, unless a fence is up
-	final   bool // its stop can't be undone any more
-	returns bool // it follows the source again without an operator, once the clients are there
+// roleRules says what is allowed for a failed-over partition with a given [Role]: clients' writes, undoing the failover, and an automatic
+// failback.
+type roleRules struct {
+	writable  bool // clients may write to the partition, unless the switch is FENCED or HELD
+	final     bool // the failover can't be undone any more
+	failsBack bool // the partition fails back without an operator once the clients are on the source
 }
 
-func (r Role) rights() rights {
-	return [...]rights{
-		Own:      {written: true, final: true},
-		InUse:    {written: true, final: true},
-		Standby:  {returns: true},
-		LeftOpen: {final: true},
-		Unknown:  {returns: true},
+func (r Role) rules() roleRules {
+	return [...]roleRules{
+		Manual:          {writable: true, final: true},
+		InUse:           {writable: true, final: true},
+		Standby:         {failsBack: true},
+		MayHaveDiverged: {final: true},
+		Unknown:         {failsBack: true},
 	}[r]
 }
 
-// Partition is all that one ledger says about who may write a partition, who may cut it, and whom it follows.
+// Partition combines a partition's state and newest command with the state of its mirror's switch, all from one ledger. Its methods decide
+// who may write to the partition, whether it may be truncated, and whether it copies from the source.
 type Partition struct {
-	State   epoch.State // empty without a record
-	Mark    int64       // of its newest command, or 0 if that is an operator's
-	Asked   epoch.State // by that command
-	Pending bool        // its owner has not obeyed that yet
-	// Prepared says that the command is a stop which a switch need not wait for before it decides.
-	Prepared bool
-	under    epoch.Switch
+	State     epoch.State // empty if the ledger has no state for the partition
+	SwitchSeq int64       // the switch sequence number of the newest command, or 0 if an operator gave that command
+	Requested epoch.State // the state that the newest command requests
+	Pending   bool        // the instance that mirrors the partition has not carried that command out yet
+	// Prepared means that the command is a failover which may happen after the switch has moved the clients.
+	Prepared    bool
+	switchState epoch.Switch
 }
 
-// Under returns a partition with a mark, whose mirror's switch has a state.
-func Under(st epoch.Switch, mark int64) Partition { return Partition{Mark: mark, under: st} }
+// NewPartition returns a Partition whose mirror's switch is in the state st, and whose newest command has the given switch sequence number.
+func NewPartition(st epoch.Switch, switchSeq int64) Partition {
+	return Partition{SwitchSeq: switchSeq, switchState: st}
+}
 
-// Role is right even if the switch's state is older than the partition's entries.
+// Role returns the partition's role. The result is right even if the switch's state is older than the partition's ledger entries.
 func (p Partition) Role() Role {
 	switch {
-	case p.Mark == 0:
-		return Own
-	case p.Mark > p.under.Seq:
+	case p.SwitchSeq == 0:
+		return Manual
+	case p.SwitchSeq > p.switchState.Seq:
 		return Unknown
-	case p.here():
+	case p.clientsOnDestination():
 		return InUse
-	case p.Mark <= p.under.Keep:
-		return LeftOpen
+	case p.SwitchSeq <= p.switchState.Keep:
+		return MayHaveDiverged
 	}
 	return Standby
 }
 
-func (p Partition) here() bool   { return p.under.Side == epoch.SideDestination }
-func (p Partition) fenced() bool { return p.under.Step >= epoch.SwitchFenced }
+func (p Partition) clientsOnDestination() bool { return p.switchState.Side == epoch.SideDestination }
+func (p Partition) fenced() bool               { return p.switchState.Step >= epoch.SwitchFenced }
 
-// Held reports whether it is STOPPED, but the switch keeps clients from writing to it.
-func (p Partition) Held() bool {
-	return p.State == epoch.StateStopped && (p.fenced() || !p.Role().rights().written)
+// WritesBlocked reports whether the partition is STOPPED, but the switch keeps clients from writing to it.
+func (p Partition) WritesBlocked() bool {
+	return p.State == epoch.StateStopped && (p.fenced() || !p.Role().rules().writable)
 }
 
-// Awaited reports whether a switch has brought clients who want to write to it now, whatever its state.
-func (p Partition) Awaited() bool { return p.Role() == InUse && !p.fenced() }
+// HasClients reports whether a switch has moved clients to the partition who want to write to it now. The result doesn't depend on the
+// partition's state.
+func (p Partition) HasClients() bool { return p.Role() == InUse && !p.fenced() }
 
-// Due reports whether a switch has been decided, and only the partition's stop is left to do. The source steers it no more.
-func (p Partition) Due() bool {
+// FailoverDue reports whether a switch has moved the clients, and the partition has yet to fail over. Changes on the source no longer
+// affect such a partition.
+func (p Partition) FailoverDue() bool {
 	return p.Prepared && p.State != epoch.StateStopped && !p.Undecided()
 }
 
-// Opening reports whether a partition that takes no writes may do so in a moment, so that a write should wait instead of failing.
-func (p Partition) Opening() bool {
+// WritableSoon reports whether a partition that accepts no writes may accept them in a moment. A write should then wait instead of failing.
+func (p Partition) WritableSoon() bool {
 	switch {
 	case p.fenced():
 		return true // Clients wait for a switch, which may move them or be given up at any moment.
 	case p.Role() == Unknown:
-		return true // Its newest command is from a state of the switch that is not read yet, and that may have brought the clients.
-	case !p.here():
+		// The newest command is from a switch state that is not read yet, and that state may have moved the clients to the destination.
+		return true
+	case !p.clientsOnDestination():
 		return false // The clients are on the source.
 	}
 
-	// The clients are here, so the partition takes their writes once it has failed over.
-	switchAskedToStop := p.Mark > 0 && p.Asked == epoch.StateStopped && p.Pending
-	return p.State == epoch.StateStopping || p.State == epoch.StateStopped || switchAskedToStop
+	// The clients are on the destination, so the partition accepts their writes once it has failed over.
+	failoverPending := p.SwitchSeq > 0 && p.Requested == epoch.StateStopped && p.Pending
+	return p.State == epoch.StateStopping || p.State == epoch.StateStopped || failoverPending
 }
 
-// Leaving reports whether its clients are behind the fence of a switch to the source.
-func (p Partition) Leaving() bool { return p.here() && p.fenced() }
+// Leaving reports whether the partition's clients are waiting for a switch to the source, in the state FENCED or HELD.
+func (p Partition) Leaving() bool { return p.clientsOnDestination() && p.fenced() }
 
-// Draining reports whether it still takes the writes that passed a front just before a switch to the source reached FENCED. The fronts wait
-// for the responses to those writes, so they must not be held back.
+// Draining reports whether the partition still accepts the writes that a front passed on just before a switch to the source reached FENCED.
+// The fronts wait for the responses to those writes, so the writes must not be delayed.
 func (p Partition) Draining() bool {
-	// Only FENCED of a planned switch waits for responses. A switch from a lost cluster expects none, and in HELD all have come.
-	fenceWaits := p.here() && p.under.Step == epoch.SwitchFenced && !p.under.Lost
-	return fenceWaits && p.State.Writable() && p.Role().rights().written
+	// Only FENCED of a planned switch waits for responses. A switch from a lost cluster expects no responses, and in HELD all responses
+	// have arrived.
+	fenceWaits := p.clientsOnDestination() && p.switchState.Step == epoch.SwitchFenced && !p.switchState.Lost
+	return fenceWaits && p.State.Writable() && p.Role().rules().writable
 }
 
-// Undecided reports whether a switch that may still be given up has stopped it.
-func (p Partition) Undecided() bool { return !p.Role().rights().final }
+// Undecided reports whether the partition's failover comes from a switch that may still be given up.
+func (p Partition) Undecided() bool { return !p.Role().rules().final }
 
-// Completing reports whether its command is that of the attempt which now waits for the copies behind its fence.
-func (p Partition) Completing() bool { return p.Mark == p.under.Seq && p.fenced() }
+// Completing reports whether the partition's newest command comes from the switch that is now making clients wait until the copy is
+// complete.
+func (p Partition) Completing() bool { return p.SwitchSeq == p.switchState.Seq && p.fenced() }
 
-// SourceLost reports whether its command is that of the attempt which is now leaving a lost source.
-func (p Partition) SourceLost() bool { return p.under.Lost && p.Mark == p.under.Seq }
+// SourceLost reports whether the partition's newest command comes from the switch that is now moving the clients away from a lost source.
+func (p Partition) SourceLost() bool { return p.switchState.Lost && p.SwitchSeq == p.switchState.Seq }
 
-// Restarts reports whether any instance starts it again now.
-func (p Partition) Restarts() bool { return p.Role() == Standby && p.under.Settled() }
+// Restarts reports whether any instance may now fail the partition back without an operator's command.
+func (p Partition) Restarts() bool { return p.Role() == Standby && p.switchState.Settled() }
 
-// Kept reports whether it stays STOPPED until an operator asks for a failback.
-func (p Partition) Kept() bool {
-	return p.State == epoch.StateStopped && p.Role() == LeftOpen && p.under.Settled()
+// AwaitsFailback reports whether the partition stays STOPPED until an operator requests a failback.
+func (p Partition) AwaitsFailback() bool {
+	return p.State == epoch.StateStopped && p.Role() == MayHaveDiverged && p.switchState.Settled()
 }
 
-// Follows reports whether it is a copy of the source's partition, or will be one again.
+// Follows reports whether the partition is a copy of the source's partition, or will become a copy again.
 func (p Partition) Follows() bool {
 	switch {
-	case p.State != epoch.StateStopped && !p.Due():
-		return true // It has not failed over, and no switch has moved the clients to it with its failover still to come.
-	case p.here():
-		return false // It has failed over or is about to, and the clients use it.
-	case p.Role().rights().returns:
-		return true // The clients are on the source, so Lockstep starts its failback without an operator.
+	case p.State != epoch.StateStopped && !p.FailoverDue():
+		return true // The partition has not failed over, and is not about to fail over for a switch that has moved the clients.
+	case p.clientsOnDestination():
+		return false // The partition has failed over or is about to, and the clients use it.
+	case p.Role().rules().failsBack:
+		return true // The clients are on the source, so Lockstep fails the partition back without an operator.
 	}
 
-	// Otherwise it follows only if its newest command is a failback, and comes from a switch (Mark > 0).
-	return p.Mark > 0 && p.Asked == epoch.StateMirroring
+	// Otherwise the partition follows the source only if its newest command is a failback that comes from a switch.
+	return p.SwitchSeq > 0 && p.Requested == epoch.StateMirroring
 }
 
-// MayCut reports whether a log that was never mirrored into may be cut to what the source has. If the clients have left it without a
-// planned switch (Unfenced), only an operator's failback allows that.
-func (p Partition) MayCut() bool {
-	leftWithoutFence := p.under.Unfenced && !p.here()
+// MayTruncate reports whether a log that was never mirrored into may be truncated to the records that the source has. If the clients have
+// left the log's cluster without a planned switch (Unfenced), only an operator's failback allows that.
+func (p Partition) MayTruncate() bool {
+	leftWithoutFence := p.switchState.Unfenced && !p.clientsOnDestination()
 	if !leftWithoutFence {
 		return true
 	}
 
-	// The cut may hide records that the source lacks, so the newest command must be an operator's failback.
-	return p.Role() == Own && p.Asked == epoch.StateMirroring
+	// The truncation may hide diverged records, so the newest command must be an operator's failback.
+	return p.Role() == Manual && p.Requested == epoch.StateMirroring
 }

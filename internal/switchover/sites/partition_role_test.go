@@ -23,8 +23,8 @@ func eachPartition(yield func(Partition) bool) {
 			Unfenced: next(2) == 1,
 			Keep:     int64(next(4)),
 		}
-		p := Under(st, int64(next(5)))
-		p.State, p.Asked, p.Pending = states[next(5)], []epoch.State{"", epoch.StateMirroring, epoch.StateStopped}[next(3)], next(2) == 1
+		p := NewPartition(st, int64(next(5)))
+		p.State, p.Requested, p.Pending = states[next(5)], []epoch.State{"", epoch.StateMirroring, epoch.StateStopped}[next(3)], next(2) == 1
 		if !yield(p) {
 			return
 		}
@@ -34,27 +34,27 @@ func eachPartition(yield func(Partition) bool) {
 // Instances of the releases work these out from the switch's fields, and run beside this one during an upgrade.
 func TestRolesAgreeWithTheReleases(t *testing.T) {
 	for p := range eachPartition {
-		st := p.under
-		mark := p.Mark
+		st := p.switchState
+		mark := p.SwitchSeq
 		stopped := p.State == epoch.StateStopped
 		here, armed := st.Side == epoch.SideDestination, st
 		armed.Step = epoch.SwitchArmed
-		startOrdered := mark > 0 && p.Asked == epoch.StateMirroring
+		startOrdered := mark > 0 && p.Requested == epoch.StateMirroring
 		startsAgain := !here && (mark > st.Keep || startOrdered)
-		operatorStarts := p.Asked == epoch.StateMirroring && mark == 0
-		stopOrdered := mark > 0 && p.Asked == epoch.StateStopped && p.Pending
+		operatorStarts := p.Requested == epoch.StateMirroring && mark == 0
+		stopOrdered := mark > 0 && p.Requested == epoch.StateStopped && p.Pending
 		stops := stopOrdered || stopped || p.State == epoch.StateStopping
 		stopsForClients := here && stops
 		for name, both := range map[string][2]bool{
-			"held":      {p.Held(), stopped && !st.Writable(mark)},
-			"awaited":   {p.Awaited(), mark > 0 && st.Writable(mark)},
+			"held":      {p.WritesBlocked(), stopped && !st.Writable(mark)},
+			"awaited":   {p.HasClients(), mark > 0 && st.Writable(mark)},
 			"draining":  {p.Draining(), here && st.Step == epoch.SwitchFenced && !st.Lost && stopped && armed.Writable(mark)},
 			"undecided": {p.Undecided(), mark > st.Keep && (!here || st.Seq < mark)},
 			"restarts":  {p.Restarts(), st.Restarts(mark)},
-			"kept":      {p.Kept(), stopped && !st.Writable(mark) && st.Settled() && mark <= st.Keep},
+			"kept":      {p.AwaitsFailback(), stopped && !st.Writable(mark) && st.Settled() && mark <= st.Keep},
 			"follows":   {p.Follows(), !stopped || startsAgain},
-			"may cut":   {p.MayCut(), !st.Unfenced || here || operatorStarts},
-			"opening":   {p.Opening(), st.Step >= epoch.SwitchFenced || mark > st.Seq || stopsForClients},
+			"may cut":   {p.MayTruncate(), !st.Unfenced || here || operatorStarts},
+			"opening":   {p.WritableSoon(), st.Step >= epoch.SwitchFenced || mark > st.Seq || stopsForClients},
 		} {
 			if both[0] != both[1] {
 				t.Fatalf("%s is %v for %+v", name, both[0], p)
@@ -65,14 +65,14 @@ func TestRolesAgreeWithTheReleases(t *testing.T) {
 
 func TestNoPartitionIsBothWrittenAndCut(t *testing.T) {
 	for p := range eachPartition {
-		open := p.State == epoch.StateStopped && !p.Held()
+		open := p.State == epoch.StateStopped && !p.WritesBlocked()
 		written := open || p.Draining()
 		switch {
 		case written && (p.Restarts() || p.Follows()):
 			t.Fatalf("%+v", p) // The mirror would cut what clients write.
-		case written && (p.Undecided() || p.Kept()):
+		case written && (p.Undecided() || p.AwaitsFailback()):
 			t.Fatalf("%+v", p) // Clients would write although the stop may be undone, or although they have left.
-		case p.Kept() && p.Restarts():
+		case p.AwaitsFailback() && p.Restarts():
 			t.Fatalf("%+v", p) // It would start without the operator for whom it is kept.
 		}
 	}
@@ -81,8 +81,8 @@ func TestNoPartitionIsBothWrittenAndCut(t *testing.T) {
 func TestADuePartitionFollowsNobodyAndTakesNoWritesW35(t *testing.T) {
 	found := 0
 	for p := range eachPartition {
-		p.Prepared = p.Mark > 0 && p.Asked == epoch.StateStopped
-		if !p.Due() {
+		p.Prepared = p.SwitchSeq > 0 && p.Requested == epoch.StateStopped
+		if !p.FailoverDue() {
 			continue
 		}
 		found++
@@ -93,7 +93,7 @@ func TestADuePartitionFollowsNobodyAndTakesNoWritesW35(t *testing.T) {
 			t.Fatalf("%+v", p) // It would take writes before its stop.
 		case p.Role() == Unknown:
 			t.Fatalf("%+v", p) // It would be due under a state that is not read yet.
-		case p.here() && p.Pending && !p.Opening():
+		case p.clientsOnDestination() && p.Pending && !p.WritableSoon():
 			t.Fatalf("%+v", p) // Its clients would not know that it is about to take writes.
 		}
 	}

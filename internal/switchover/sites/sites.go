@@ -1,16 +1,17 @@
-// Package sites decides where the clients of an installation at two sites are. It does no I/O.
+// Package sites decides which cluster the clients use in an installation at two sites. It does no I/O.
 //
-// Each of the two clusters has a ledger with an [epoch.Switch], in which that cluster is the destination. The ledger of the
-// cluster that clients go to leads an attempt, and the other one stores copies of its states. A planned attempt can't go
-// on without those copies. A claim is an attempt that does without them, because the other cluster is said to be lost.
+// Each of the two clusters has a ledger with an [epoch.Switch], in which that cluster is the destination. A switch stores each state first
+// in the ledger of the cluster that the clients move to, and then copies the state to the other ledger. A planned switch can't continue
+// without those copies. A `switch --lost` continues without them. The code calls it a claim, because the operator declares that the other
+// cluster is lost.
 //
-// Each state names the newest Seq of the other ledger that its writer knew (LeaderSeq). So two states always tell which
-// is the later one, however old either reading is. Only two claims that knew nothing of each other have no order.
+// Each state contains the newest sequence number of the other ledger that its writer had read (LeaderSeq). So two states always show which
+// of them is later, however long ago they were read. The only exception is two claims that were made without knowledge of each other.
 package sites
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// Cluster is 0 for the cluster on which the clients begin, and 1 for the other.
+// Cluster identifies one of an installation's two clusters: 0 is the cluster on which the clients begin, and 1 is the other cluster.
 type Cluster int
 
 // These are the clusters, in the order of the configuration.
@@ -22,42 +23,46 @@ const (
 // Other returns the opposite cluster.
 func (c Cluster) Other() Cluster { return 1 - c }
 
-// Side returns the cluster's name at the front, which is that of the second cluster's mirror.
+// Side returns the value by which a front refers to the cluster: the first cluster is the source, and the second is the destination.
 func (c Cluster) Side() epoch.Side { return epoch.Side(c) }
 
-// States holds what was last read from each cluster's ledger. A ledger that has not been read counts as empty.
+// States holds the state of one mirror's switch as it was last read from each cluster's ledger. Its methods work out which cluster the
+// clients use, and which state to store next. A ledger that has not been read counts as empty.
 type States [2]epoch.Switch
 
-// knows reports whether c's state was written in the knowledge of the other one.
-func (s States) knows(c Cluster) bool { return s[c].LeaderSeq >= s[c.Other()].Seq }
+// hasSeenOther reports whether the writer of the state in c's ledger had read the other ledger's state.
+func (s States) hasSeenOther(c Cluster) bool { return s[c].LeaderSeq >= s[c.Other()].Seq }
 
-// claims reports whether c's ledger holds a claim of which the other one knows nothing.
-func (s States) claims(c Cluster) bool { return s[c].Claim > s[c.Other()].LeaderSeq }
+// hasUnseenClaim reports whether c's ledger has a `switch --lost` that the other ledger has not recorded.
+func (s States) hasUnseenClaim(c Cluster) bool { return s[c].Claim > s[c.Other()].LeaderSeq }
 
-// Behind reports whether the other ledger knows of a later state in c's than was read. Unless the reading is old, c's
-// ledger has been lost.
+// Behind reports whether the other ledger refers to a later state of c's ledger than the state that was read. Then either the read is
+// outdated, or c's ledger has been lost.
 func (s States) Behind(c Cluster) bool { return s[c].Seq < s[c.Other()].LeaderSeq }
 
-// Says returns the cluster on which the clients are according to c's ledger alone.
-func (s States) Says(c Cluster) Cluster {
+// ClientsPer returns the cluster that the clients use according to c's ledger alone.
+func (s States) ClientsPer(c Cluster) Cluster {
 	if s[c].Side == epoch.SideDestination {
 		return c
 	}
 	return c.Other()
 }
 
-// Later returns the cluster whose ledger counts. ok is false if the two disagree and neither is the later one.
+// Later returns the cluster whose ledger has the later state, which is the state that applies. ok is false if the ledgers disagree and
+// neither state is later.
 func (s States) Later() (c Cluster, ok bool) {
 	// The first rule that fits one of the clusters decides (W25).
 	for _, later := range []func(Cluster) bool{
-		// Its state was written in the knowledge of the other one.
-		s.knows,
-		// It has led its state itself, and the other state is only a copy.
+		// The writer of c's state had read the other ledger's state.
+		s.hasSeenOther,
+		// c's state is an original, and the other ledger's state is only a copy.
 		func(c Cluster) bool { return s[c].Leader == "" && s[c.Other()].Leader != "" },
-		// It alone holds a claim that the other ledger does not know.
-		func(c Cluster) bool { return s.claims(c) && !s.claims(c.Other()) },
-		// Both ledgers have the clients on it, and the other one is not about to take them with a claim.
-		func(c Cluster) bool { return s.Says(c) == c && s.Says(c.Other()) == c && !s[c.Other()].Lost },
+		// Only c's ledger has a `switch --lost` that the other ledger has not recorded.
+		func(c Cluster) bool { return s.hasUnseenClaim(c) && !s.hasUnseenClaim(c.Other()) },
+		// Both ledgers say that the clients are on c, and no `switch --lost` is about to move them to the other cluster.
+		func(c Cluster) bool {
+			return s.ClientsPer(c) == c && s.ClientsPer(c.Other()) == c && !s[c.Other()].Lost
+		},
 	} {
 		for _, c := range []Cluster{Second, First} {
 			if later(c) {
@@ -68,45 +73,48 @@ func (s States) Later() (c Cluster, ok bool) {
 	return 0, false
 }
 
-// MayHave reports whether clients may be on c: its own ledger says so, and the other ledger is not known to be the later one.
-func (s States) MayHave(c Cluster) bool {
+// MayHaveClients reports whether clients may be on cluster c. That is so if c's own ledger says so, and the other ledger is not known to
+// have a later state.
+func (s States) MayHaveClients(c Cluster) bool {
 	later, ordered := s.Later()
-	if s[c].Seq <= 0 || s.Says(c) != c {
-		return false // c's ledger has no state (Seq counts from 1), or has the clients on the other cluster.
+	if s[c].Seq <= 0 || s.ClientsPer(c) != c {
+		return false // c's ledger has no state (Seq counts from 1), or says that the clients are on the other cluster.
 	}
 	return !ordered || later == c
 }
 
-// Covers reports whether the mirror's state in one ledger also stands for a wave that is cut out only in the other ledger. mirror
-// and wave are the states there. If they are apart, the wave has moved by itself, and the first ledger has lost that. But a claim
-// takes all waves along, and the other ledger copies it for the mirror and for the wave one after the other.
+// Covers reports whether own, the mirror's state in one ledger, also applies to a wave that only the other ledger has split off. mirror and
+// wave are the states in the other ledger. If these two have the clients on different clusters, the wave was switched separately, and the
+// first ledger has lost that switch. The exception is a `switch --lost`, which moves all waves. The other ledger copies such a switch for
+// the mirror and for the wave in separate writes, so the two states can differ for a moment.
 func Covers(own, mirror, wave epoch.Switch) bool {
 	return wave.Side == mirror.Side || own.Claim > min(mirror.LeaderSeq, wave.LeaderSeq)
 }
 
-// Start returns the first state of the first cluster's ledger. Once the second has copied it, an empty ledger shows that
-// its cluster has been replaced.
-func Start() epoch.Switch { return epoch.Switch{Seq: 1, Side: epoch.SideDestination} }
+// InitialState returns the first state of the first cluster's ledger. Once the second ledger has a copy of this state, an empty ledger
+// shows that its cluster has been replaced.
+func InitialState() epoch.Switch { return epoch.Switch{Seq: 1, Side: epoch.SideDestination} }
 
-// Agreed reports whether both ledgers have the clients on c, and are settled, which means that no switch is under way.
+// Agreed reports whether both ledgers say that the clients are on c, and that no switch is under way.
 func (s States) Agreed(c Cluster) bool {
 	if _, ordered := s.Later(); !ordered {
-		return false // Neither ledger is the later one, so the clients' place is in dispute.
+		return false // Neither ledger has the later state, so the clients' location is in dispute.
 	}
 
 	settled := s[c].Settled() && s[c.Other()].Settled()
-	return settled && s.Says(c) == c && s.Says(c.Other()) == c
+	return settled && s.ClientsPer(c) == c && s.ClientsPer(c.Other()) == c
 }
 
-// Arm begins a planned attempt in the ledger of to. The ledgers must have agreed on the other cluster.
+// Arm returns the first state of a planned switch to the cluster to, for that cluster's ledger. Both ledgers must agree that the clients
+// are on the other cluster.
 func (s States) Arm(to Cluster) epoch.Switch { return s.lead(to, s[to].Next()) }
 
-// Claim begins an attempt in the ledger of to that needs no other cluster. It is settled at once if that ledger has the
-// clients already. now is the time in milliseconds.
+// Claim returns the first state of a `switch --lost` to the cluster to, for that cluster's ledger. If that ledger already has the clients
+// on its own cluster, the state also ends the switch. now is the time in milliseconds.
 func (s States) Claim(to Cluster, now int64) epoch.Switch {
 	next := s.lead(to, s[to].SourceLost())
 	if s[to].Seq == 0 {
-		next.Seq = max(next.Seq, now) // the other ledger may know states of a lost predecessor
+		next.Seq = max(next.Seq, now) // the other ledger may refer to states of an earlier ledger that was lost
 	}
 	next.Claim = next.Seq
 	next.Raise = s.Raise(to)
@@ -126,34 +134,36 @@ func (s States) lead(c Cluster, next epoch.Switch) epoch.Switch {
 	return next
 }
 
-// Copy returns the state with which c's ledger follows the other one, whose cluster is named leader. It returns false
-// if there is nothing to follow. A copy never brings clients to a cluster, because only an attempt prepares its topics.
+// Copy returns the state that c's ledger must store to follow the other ledger. leader is the other cluster's name. Copy returns false if
+// there is nothing to copy. A copied state never moves clients to c, because only a switch prepares c's topics for them.
 func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 	own := s[c]
 	theirs := s[c.Other()]
 	side := theirs.Side.Other()
 	switch later, ordered := s.Later(); {
 	case !ordered:
-		return own, false // Neither ledger is the later one, which only an operator can settle (W25).
+		return own, false // Neither ledger has the later state, which only an operator can resolve (W25).
 	case later == c:
 		return own, false // This ledger has the later state.
 	case theirs.Seq == 0:
 		return own, false // The other ledger is empty.
 	case theirs.Leader != "" && !s.Behind(c):
-		return own, false // Only a copy has a Leader. The other state is a copy of one of this ledger's, which has not been lost.
+		// The other state has a Leader, so it is itself a copy of a state in c's ledger, and c's ledger has not lost that state.
+		return own, false
 	}
 
-	// The clients begin on the first cluster, so an empty ledger there has them too.
+	// The clients begin on the first cluster, so an empty ledger on that cluster means that they are still there.
 	initial := c == First && own.Seq == 0
-	here := own.Side == epoch.SideDestination || initial
-	if side == epoch.SideDestination && (!here || s.Behind(c)) {
-		return own, false // The copy would bring the clients here, or this ledger lacks states and can't tell.
+	hasClients := own.Side == epoch.SideDestination || initial
+	if side == epoch.SideDestination && (!hasClients || s.Behind(c)) {
+		// The copy would move the clients to c, or c's ledger has lost states and doesn't show where the clients were.
+		return own, false
 	}
 
-	// The copy takes the clients away from c. Unless c's ledger has reached HELD, in which the other cluster has everything, c may have
-	// records that the other one lacks (Unfenced). Keep then makes the partitions that were failed over up to this state stay STOPPED until
-	// an operator asks for a failback, which cuts those records.
-	if here && side == epoch.SideSource {
+	// The copied state moves the clients away from c. Unless c's ledger has reached HELD, in which the other cluster has all records, c may
+	// have diverged records (Unfenced). Keep then makes the partitions that were failed over up to this state stay STOPPED until an
+	// operator requests a failback, which truncates those records.
+	if hasClients && side == epoch.SideSource {
 		own.Unfenced = own.Step != epoch.SwitchHeld
 		if own.Unfenced {
 			own.Keep = own.Seq
@@ -171,21 +181,22 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 	return own, true
 }
 
-// Raise returns what, by c's ledger, a front adds to the leader epochs of the cluster with the clients. Clients would ignore metadata with
-// lower epochs than they have seen on the other cluster (W11). The exceptions are for states from the older form of the configuration, with
-// a separate Lockstep for each cluster. There, only the first cluster's epochs were ever raised.
+// Raise returns what a front adds to the leader epochs of the cluster in use, according to c's ledger. Clients would ignore metadata with
+// lower epochs than they have seen on the other cluster (W11). The special cases are for states from the older form of the configuration,
+// which has a separate Lockstep for each cluster. That form only ever raised the first cluster's epochs.
 func (s States) Raise(c Cluster) int32 {
 	own := s[c]
 	theirs := s[c.Other()]
-	// The older form made no claims. Leader is empty in a state that this ledger has led, and set in a copy.
+	// The older form never set Claim. Leader is empty in an original state, and set in a copy.
 	ledWithoutClaim := own.Leader == "" && own.Claim == 0
 	copyOrEmpty := own.Leader != "" || own.Seq == 0
 	switch {
 	case c == Second && own.Side == epoch.SideDestination && ledWithoutClaim:
-		// The clients are on the second cluster. The older form may have stored this state, and meant its raise for the first cluster.
+		// The clients are on the second cluster. The older form may have stored this state, and then its Raise is meant for the first
+		// cluster.
 		return 0
 	case c == First && theirs.Side == epoch.SideSource && copyOrEmpty:
-		// The second ledger has sent the clients back to the first cluster. In the older form, it may be the only one that has the raise.
+		// The second ledger has sent the clients back to the first cluster. In the older form, only the second ledger may have the Raise.
 		return max(own.Raise, theirs.Raise)
 	default:
 		return own.Raise

@@ -25,7 +25,7 @@ type model struct {
 
 func started() *model {
 	m := &model{log: [2][]version{{{}}, {{}}}}
-	m.store(First, Start(), version{}, true)
+	m.store(First, InitialState(), version{}, true)
 	m.copy(Second, m.last(First))
 	return m
 }
@@ -128,7 +128,7 @@ func TestW25TwoLedgers(t *testing.T) {
 			for _, c := range []Cluster{First, Second} {
 				own, theirs := m.last(c), m.last(c.Other())
 				if later, ok := now.Later(); ok && later != c && own.claim > 0 && !theirs.knew[own.claim] {
-					require.Equal(t, c, now.Says(later), "a claim is overruled only by somebody who knew of it")
+					require.Equal(t, c, now.ClientsPer(later), "a claim is overruled only by somebody who knew of it")
 				}
 			}
 		}

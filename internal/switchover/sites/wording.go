@@ -8,39 +8,45 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Way names the clusters of one half of an installation. Its messages call From the source, and To the
-// destination. Both are empty if the configuration doesn't name the clusters.
-type Way struct {
+// Direction has the names of the two clusters for one direction of mirroring: From is the source, and To is the destination. It is used to
+// rewrite messages with the clusters' real names. Both names are empty if the configuration doesn't name the clusters.
+type Direction struct {
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
-	// Whole is the mirror's name if it has waves. A command keeps any other name.
+	// Whole is the mirror's name if the mirror has waves. A rewritten command keeps its --mirror flag only if the flag has another name,
+	// which is then a wave's.
 	Whole string `json:"whole,omitempty"`
 }
 
-// roles matches a cluster's role after an article, or in a title. The second group is set for a key, such as source.bootstrap.
+// roles matches "source" or "destination" after "the", or in a title. The second group matches if the word begins a configuration key, such
+// as source.bootstrap.
 var roles = regexp.MustCompile(`\b[Tt]he (source|destination)(?: cluster\b)?([-_.]?\w)?|\b((?i:source|destination))( unreachable| can't| not reached| takes)`)
 
-// keys matches the keys that a file with clusters has in each of those instead.
+// keys matches the keys under source and destination that a configuration with named clusters has under each cluster instead.
 var keys = regexp.MustCompile(`\b(source|destination)\.(bootstrap|ledger_replication_factor)\b`)
 
-// ForLog is Wording for only the commands and the keys. A log's sentences stay the same, so that they can be searched for.
-func (w Way) ForLog() problem.Wording { return problem.Wording{Command: w.command, Prose: w.keys} }
+// ForLog is like Wording, but rewrites only commands and configuration keys. The sentences of a log stay the same, so that operators can
+// search for them.
+func (w Direction) ForLog() problem.Wording {
+	return problem.Wording{Command: w.rewriteCommand, Prose: w.rewriteKeys}
+}
 
-func (w Way) keys(text string) string {
+func (w Direction) rewriteKeys(text string) string {
 	return keys.ReplaceAllStringFunc(text,
 		strings.NewReplacer("source.", "cluster "+w.From+"'s ", "destination.", "cluster "+w.To+"'s ").Replace)
 }
 
-// Wording puts the half's messages in the clusters' names, and its commands in the form that such an installation takes.
-func (w Way) Wording() problem.Wording {
-	if w == (Way{}) {
+// Wording returns the functions that replace "source" and "destination" in messages with the clusters' names. The functions also rewrite
+// suggested commands into the form for an installation with named clusters.
+func (w Direction) Wording() problem.Wording {
+	if w == (Direction{}) {
 		return problem.Wording{Command: func(c problem.Command) problem.Command { return c }}
 	}
-	return problem.Wording{Command: w.command, Prose: w.prose}
+	return problem.Wording{Command: w.rewriteCommand, Prose: w.rewriteProse}
 }
 
-func (w Way) prose(text string) string {
-	return roles.ReplaceAllStringFunc(w.keys(text), func(found string) string {
+func (w Direction) rewriteProse(text string) string {
+	return roles.ReplaceAllStringFunc(w.rewriteKeys(text), func(found string) string {
 		m := roles.FindStringSubmatch(found)
 		role := m[1] + m[3]
 		word := "cluster "
@@ -58,7 +64,7 @@ func (w Way) prose(text string) string {
 	})
 }
 
-func (w Way) command(c problem.Command) problem.Command {
+func (w Direction) rewriteCommand(c problem.Command) problem.Command {
 	brokers := map[string]string{"SOURCE:9092": w.From, "DESTINATION:9092": w.To}
 	switch {
 	case len(c) > 2 && c[1] == "--bootstrap-server" && brokers[c[2]] != "":
@@ -77,8 +83,8 @@ func (w Way) command(c problem.Command) problem.Command {
 		case "--mirror":
 			i++
 
-			// An installation that names its clusters has only one mirror, so --mirror is needed only to name a wave. It is dropped even
-			// then if the source is lost, because such a switch moves all waves.
+			// An installation that names its clusters has only one mirror, so --mirror is needed only to name a wave. If the source is
+			// lost, the flag is dropped even for a wave, because such a switch moves all waves.
 			namesWave := w.Whole != "" && i < len(c) && c[i] != w.Whole
 			if namesWave && !slices.Contains(c, "--source-lost") {
 				rest = append(rest, "--mirror", c[i])

@@ -9,7 +9,7 @@ import (
 )
 
 func TestWording(t *testing.T) {
-	w := Way{From: "fra", To: "source-2"}.Wording()
+	w := Direction{From: "fra", To: "source-2"}.Wording()
 	named := problem.Commands{
 		problem.Run("switch --mirror dc1 --source-lost"), problem.Run("switch --mirror dc1 --check --back"),
 		problem.Run("ledger rebuild"), problem.Run("status"),
@@ -26,7 +26,7 @@ func TestWording(t *testing.T) {
 	} {
 		require.Equal(t, want, w.Text(text, named...))
 		require.Equal(t, want, w.Text(want, w.Commands(named)...), "an instance and the command line both word it")
-		require.Equal(t, text, Way{}.Wording().Text(text, named...))
+		require.Equal(t, text, Direction{}.Wording().Text(text, named...))
 	}
 	require.Equal(t, "x.sh --bootstrap-server FRA-BROKER:9092 abort",
 		w.Command(problem.Tool("x.sh --bootstrap-server SOURCE:9092 abort")).String())

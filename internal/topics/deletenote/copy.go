@@ -58,7 +58,7 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		// Awaited means that a switch has already moved the clients to this cluster. Pending means that the mirroring instance has not yet
 		// carried out the partition's newest command. If both hold and copying never began, the topic is treated as lost with the source,
 		// and clients may create it again.
-		c.Overtaken = c.Overtaken || (role.Awaited() && role.Pending)
+		c.Overtaken = c.Overtaken || (role.HasClients() && role.Pending)
 		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.By.Mark == 0 {
 			c.Stop = cmd.At
 		}

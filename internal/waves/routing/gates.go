@@ -40,13 +40,13 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 		return nil
 	}
 	notYet := func(cause, remedy string) []switchover.Gate {
-		g := switchover.Never(name, cause, remedy)
-		g.Passing = true
+		g := switchover.RefuseEvenForced(name, cause, remedy)
+		g.Transient = true
 		return []switchover.Gate{g}
 	}
 	if ids := slices.DeleteFunc(wavenote.Dissenters(view, sel, time.Now()), func(id string) bool { return id == s.ID }); len(ids) > 0 {
 		return []switchover.Gate{
-			switchover.Never(name, "instance "+switchover.Some(ids)+" has other waves in mirror "+sel.Mirror(),
+			switchover.RefuseEvenForced(name, "instance "+switchover.FirstFew(ids)+" has other waves in mirror "+sel.Mirror(),
 				"give all instances the same file"),
 		}
 	}
@@ -54,7 +54,7 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	if ending := slices.DeleteFunc(slices.Clone(view.SwitchedMirrors()), func(wave string) bool {
 		return wavenote.Whole(view, wave) != m.Mirror || !s.removed(wave) || len(s.Partitions(wave)) > 0
 	}); len(ending) > 0 {
-		return notYet("wave "+switchover.Some(ending)+" has left the file, and is still being removed from the ledger",
+		return notYet("wave "+switchover.FirstFew(ending)+" has left the file, and is still being removed from the ledger",
 			"check again in a moment")
 	}
 	if len(sel.Waves()) == 0 && len(s.Siblings(m.Mirror)) == 0 {
@@ -81,12 +81,12 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	})
 	switch {
 	case len(coming) > 0:
-		return notYet("topic "+switchover.Some(slices.Sorted(maps.Keys(coming)))+" is still being assigned to its wave",
+		return notYet("topic "+switchover.FirstFew(slices.Sorted(maps.Keys(coming)))+" is still being assigned to its wave",
 			"check again in a moment")
 	case len(stuck) > 0:
 		return []switchover.Gate{
-			switchover.Object(name,
-				"topic "+switchover.Some(slices.Sorted(maps.Keys(stuck)))+" is STOPPED, and has not been assigned to its new wave",
+			switchover.Refuse(name,
+				"topic "+switchover.FirstFew(slices.Sorted(maps.Keys(stuck)))+" is STOPPED, and has not been assigned to its new wave",
 				"check again in a moment, or give it its former wave"),
 		}
 	}
@@ -99,7 +99,7 @@ func (s *Service) WavesLeft(r switchover.Move) []string {
 	if r.To == sites.First || r.Lost || s.IsWave(r.Mirror) {
 		return nil
 	}
-	return slices.DeleteFunc(s.Selection(r.Mirror).Waves(), func(wave string) bool { return !s.Stays(wave) })
+	return slices.DeleteFunc(s.Selection(r.Mirror).Waves(), func(wave string) bool { return !s.OnFirstCluster(wave) })
 }
 
 // conflictsNamed bounds the clients that one gate names.
@@ -159,7 +159,7 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	staysSilent := len(silent) > 0 && !starting
 	lasts := len(recent) > 0 || staysSilent || !coming
 	g.Name = "order"
-	g.Passing = g.Level == switchover.No && !lasts
+	g.Transient = g.Level == switchover.No && !lasts
 	return []switchover.Gate{g}
 }
 
@@ -186,7 +186,7 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 			case !wavenote.Watches(s.View, i):
 				// It has stored no report since its start, so a conflict among its clients would go unnoticed.
 				ids[id] = true
-				starting = starting && time.Since(i.Started) < switchover.ArmLimit
+				starting = starting && time.Since(i.Started) < switchover.ArmTimeout
 			}
 		}
 	}
@@ -194,7 +194,7 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 		return nil, false
 	}
 	return []problem.Problem{{
-		Blocks: true, Cause: "instance " + switchover.Some(slices.Sorted(maps.Keys(ids))) + " has not told what its clients write and read",
+		Blocks: true, Cause: "instance " + switchover.FirstFew(slices.Sorted(maps.Keys(ids))) + " has not told what its clients write and read",
 		Remedy: "check again in a moment, and upgrade it if it runs an earlier release",
 	}}, starting
 }
@@ -282,7 +282,7 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []pro
 	if len(stuck) > 0 {
 		p := problem.Problem{
 			Blocks: true,
-			Cause:  "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now",
+			Cause:  "the clients read " + switchover.FirstFew(stuck) + ", which another mirror is not copying now",
 		}
 		p.Advise("ask %s why", problem.Run("describe"))
 		found = append(found, p)

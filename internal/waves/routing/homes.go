@@ -30,7 +30,7 @@ func (h homes) of(mirror string) waves.Home {
 	if !slices.Contains(h.siblings, mirror) {
 		return waves.Home{}
 	}
-	return waves.HomeOf(mirror, h.s.Where(mirror))
+	return waves.HomeOf(mirror, h.s.EffectiveState(mirror))
 }
 
 // Name implements [waves.Homes].
@@ -76,7 +76,7 @@ func (s *Service) selects(mirror, topic string) bool {
 // Group goes by the groups that have moved, and by the wave that names it. Any other may be new, or one that stays.
 func (h homes) Group(name string) (_ waves.Home, sure bool) {
 	for _, mirror := range append([]string{h.mirror}, h.siblings...) {
-		if _, found := slices.BinarySearch(h.s.Along(mirror).Groups, name); found && waves.Leaving(h.s.Where(mirror)) {
+		if _, found := slices.BinarySearch(h.s.Along(mirror).Groups, name); found && waves.Leaving(h.s.EffectiveState(mirror)) {
 			return h.of(mirror), true
 		}
 	}
@@ -84,7 +84,7 @@ func (h homes) Group(name string) (_ waves.Home, sure bool) {
 	if sel != nil && sel.OfGroup(name) != "" {
 		return h.of(sel.OfGroup(name)), true
 	}
-	return waves.Home{}, !h.s.IsWave(h.mirror) || h.s.Stays(h.mirror) || !h.s.Stays(sel.Mirror())
+	return waves.Home{}, !h.s.IsWave(h.mirror) || h.s.OnFirstCluster(h.mirror) || !h.s.OnFirstCluster(sel.Mirror())
 }
 
 // Find gives the groups that the source has to the mirror that the waves are cut out of. So it does with those that its clients have used.
@@ -93,7 +93,7 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	there, err := groupmove.Exist(ctx, m.Source, groups)
 	found := map[string]waves.Home{}
@@ -122,7 +122,7 @@ func (h homes) Anchors(ctx context.Context, groups []string) (map[string]string,
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	return groupmove.AnyTopic(ctx, m.Source, groups, func(topic string) bool { return h.Topic(topic, [16]byte{}).Away(epoch.SideSource) })
 }
@@ -133,7 +133,7 @@ func (h homes) Ask(ctx context.Context, side epoch.Side, req kmsg.Request) (kmsg
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	return m.Client(side).Request(ctx, req)
 }

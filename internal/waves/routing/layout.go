@@ -58,7 +58,7 @@ func (s *Service) arrange() {
 		return
 	}
 	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(wanted)), maps.Keys(was.selections)) {
-		if was.selections != nil && !s.Where(name).Settled() {
+		if was.selections != nil && !s.EffectiveState(name).Settled() {
 			return
 		}
 	}
@@ -79,12 +79,12 @@ func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
 	if !whole.Settled() {
 		return fmt.Errorf("mirror %s is being switched", mirror)
 	}
-	if err := s.Book(mirror).CopyTo(ctx, s.Book(wave), whole.Side); err != nil {
+	if err := s.TxnNotes(mirror).CopyTo(ctx, s.TxnNotes(wave), whole.Side); err != nil {
 		return err
 	}
 	// A ledger that was made anew meets a wave that has counted its own states in the other one. If it named a later state than
 	// that has, the other ledger would pass for lost, and follow no switch any more.
-	if other := s.Cluster.Other(); s.Born(wave, other) && s.States(wave).Says(other) == other {
+	if other := s.Cluster.Other(); s.HasOwnState(wave, other) && s.States(wave).ClientsPer(other) == other {
 		whole.LeaderSeq = min(whole.LeaderSeq, s.Stored(wave, other).Seq)
 	}
 	if next, differs := waves.Inherit(own.Switch, whole.Switch); differs {

@@ -63,7 +63,7 @@ func (s *Service) Moves(mirror string) func(group string) bool {
 	e := s.estate(s.families(), mirror, s.seen().Uses)
 	used := Company{Along: wavenote.Along{Groups: e.Groups(mirror)}}
 	noted := Company{}
-	if waves.Leaving(s.Where(mirror)) {
+	if waves.Leaving(s.EffectiveState(mirror)) {
 		noted.Along = *s.Along(mirror)
 	}
 	return func(group string) bool {

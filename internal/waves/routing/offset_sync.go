@@ -23,7 +23,7 @@ func (s *Service) KeepInputs(ctx context.Context, mirror string) {
 	var carried groupmove.Snapshot
 	for failing := false; backoff.Sleep(ctx, inputsPace); {
 		c := Company{Along: *second.Along(mirror)}
-		if len(c.Groups) == 0 || !s.comesFirst() || !slices.ContainsFunc(second.Siblings(mirror), second.Stays) {
+		if len(c.Groups) == 0 || !s.comesFirst() || !slices.ContainsFunc(second.Siblings(mirror), second.OnFirstCluster) {
 			continue
 		}
 		m, err := second.Mirror(mirror)
@@ -64,7 +64,7 @@ func (s *Service) awaitOutput(ctx context.Context, mirror string) error {
 		return err
 	}
 	e := s.Forward().estate(s.Forward().families(), mirror, nil)
-	there, err := ends.Reading{
+	there, err := ends.Reader{
 		Client: m.Source,
 		Wanted: func(topic string, _ bool) bool { return e.Moved[e.Topics[topic]] },
 		Stable: true,

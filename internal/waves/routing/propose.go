@@ -48,7 +48,7 @@ func (s *Service) wholes(name string) ([]string, error) {
 }
 
 // Watch begins or ends a watch. Its end makes the fronts forget what they have seen.
-func (s *Service) Watch(ctx context.Context, w switchover.Watch) (*switchover.Proposals, error) {
+func (s *Service) Watch(ctx context.Context, w switchover.WatchRequest) (*switchover.Proposals, error) {
 	mirrors, err := s.wholes(w.Mirror)
 	if err != nil {
 		return nil, err
@@ -124,7 +124,7 @@ func (s *Service) sleepers(ctx context.Context, mirror string, e *waves.Estate) 
 	if time.Since(found.at) < waves.Renewal || err != nil || m.Group == nil {
 		return found
 	}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	offsets, err := groupmove.Committed(ctx, m.Source, s.Apart(m).Group, func(topic string) bool { return e.Staying("", topic) })
 	found = sleepers{map[string][]string{}, err, time.Now()}

@@ -26,7 +26,7 @@ type Options struct {
 // Service keeps the mirrors of one source apart, for one half. At two sites, waves move from the first cluster to the second, and
 // go back in reverse order. So the second half has their fronts' rules, and its ledger has what the fronts have seen.
 type Service struct {
-	*switchover.Half
+	*switchover.ClusterPart
 	o      Options
 	halves *[2]*Service
 
@@ -41,10 +41,10 @@ type Service struct {
 }
 
 // New returns a service for each half that the pair has. They do nothing until Run.
-func New(p *switchover.Pair, o Options) [2]*Service {
+func New(p *switchover.ClusterPair, o Options) [2]*Service {
 	var halves [2]*Service
 	for h := range p.Ledgers {
-		s := &Service{Half: h, halves: &halves, asleep: map[string]sleepers{}, outcomes: map[outcome]time.Time{}}
+		s := &Service{ClusterPart: h, halves: &halves, asleep: map[string]sleepers{}, outcomes: map[outcome]time.Time{}}
 		if h.Cluster == sites.Second {
 			s.o = o
 		}
@@ -59,7 +59,7 @@ func (s *Service) Forward() *Service { return s.halves[sites.Second] }
 
 // SetMirrors replaces the half's mirrors, and puts their waves into effect.
 func (s *Service) SetMirrors(mirrors map[string]*switchover.Mirror) {
-	s.Half.SetMirrors(mirrors)
+	s.ClusterPart.SetMirrors(mirrors)
 	s.ruling.Lock()
 	defer s.ruling.Unlock()
 	s.arrange()
@@ -67,7 +67,7 @@ func (s *Service) SetMirrors(mirrors map[string]*switchover.Mirror) {
 
 // Run keeps the fronts' rules and the notes about their clients current until ctx ends.
 func (s *Service) Run(ctx context.Context) {
-	if s.Await(ctx) {
+	if s.AwaitLedger(ctx) {
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		wg.Go(func() { s.keepRules(ctx) })
@@ -76,8 +76,8 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 // Way names the clusters of a half, and is empty unless the configuration names them.
-func (s *Service) Way() sites.Way {
-	w := sites.Way{From: s.Names[s.Cluster.Other()], To: s.Names[s.Cluster]}
+func (s *Service) Way() sites.Direction {
+	w := sites.Direction{From: s.Names[s.Cluster.Other()], To: s.Names[s.Cluster]}
 	if len(s.Selection(s.Whole).Waves()) > 0 {
 		w.Whole = s.Whole
 	}

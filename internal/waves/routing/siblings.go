@@ -94,7 +94,7 @@ func (s *Service) SetRules() (ruled bool) {
 	}
 	topics := map[string][]waves.Topic{}
 	for _, name := range f.names {
-		if waves.Leaving(s.Where(name)) {
+		if waves.Leaving(s.EffectiveState(name)) {
 			topics[name] = slices.Concat(f.topics[name], s.deletedSince(name))
 		} else {
 			topics[name] = f.topics[name]
@@ -110,10 +110,10 @@ func (s *Service) SetRules() (ruled bool) {
 			r = &waves.Rules{}
 		}
 		for _, name := range siblings {
-			if own, home := s.Where(mirror), waves.HomeOf(name, s.Where(name)); home.Away(own.Side) || !own.Settled() {
+			if own, home := s.EffectiveState(mirror), waves.HomeOf(name, s.EffectiveState(name)); home.Away(own.Side) || !own.Settled() {
 				r.Homes = s.Homes(mirror, siblings)
 			}
-			r.Close(name, s.Where(name), topics[name], s.Along(name).Groups)
+			r.Close(name, s.EffectiveState(name), topics[name], s.Along(name).Groups)
 		}
 		front.SetRules(r)
 		ruled = ruled || r != nil
@@ -145,7 +145,7 @@ func (s *Service) keepRules(ctx context.Context) {
 
 // CloseSource does this instance's part of a mirror's fence beyond that mirror's own front. The rules are in effect already.
 func (s *Service) CloseSource(ctx context.Context, mirror string, st ledger.Switch) error {
-	if err := s.agrees(mirror); err != nil && !s.Foreign(st) {
+	if err := s.agrees(mirror); err != nil && !s.IsForeign(st) {
 		return err
 	}
 	for _, name := range s.Siblings(mirror) {
@@ -178,7 +178,7 @@ func (s *Service) AtRest(mirror string) bool {
 func (s *Service) Apart(m *switchover.Mirror) *switchover.Mirror {
 	var gone Company
 	for _, name := range s.Siblings(m.Mirror) {
-		if waves.Leaving(s.Where(name)) {
+		if waves.Leaving(s.EffectiveState(name)) {
 			gone.Groups = append(gone.Groups, s.Along(name).Groups...)
 		}
 	}

@@ -68,12 +68,12 @@ func (h homes) contested() bool {
 		// A second Lockstep runs in front of the source, and would not hear that a wave has adopted a topic. So such topics always belong
 		// to the mirror.
 		return false
-	case !s.Stays(sel.Mirror()):
+	case !s.OnFirstCluster(sel.Mirror()):
 		// The clients that belong to no wave have left the source too, so such topics live with them on the destination.
 		return false
 	}
 	// Clients can create a topic on both clusters only if some wave has left the source, or is leaving it.
-	return slices.ContainsFunc(sel.Waves(), func(wave string) bool { return waves.Leaving(s.Where(wave)) })
+	return slices.ContainsFunc(sel.Waves(), func(wave string) bool { return waves.Leaving(s.EffectiveState(wave)) })
 }
 
 // Birthplace lets a moved wave without topics create none, because a console creates topics for others.
@@ -83,7 +83,7 @@ func (h homes) Birthplace(name string) (_ waves.Home, sure bool) {
 		return h.Topic(name, [16]byte{}), true
 	}
 	home := h.of(sel.Mirror())
-	if h.s.Stays(h.mirror) {
+	if h.s.OnFirstCluster(h.mirror) {
 		return home, home.Moving || !h.contested()
 	}
 	return home, !sel.Writes(h.mirror) || !h.contested()
@@ -108,12 +108,12 @@ func (h homes) Claim(ctx context.Context, side epoch.Side, topics []string, unas
 	switch {
 	case err != nil:
 		return nil, err
-	case sel == nil || h.s.Where(h.mirror).Side != side:
+	case sel == nil || h.s.EffectiveState(h.mirror).Side != side:
 		return nil, errors.New("the client is being switched")
 	case !h.s.View.Fresh(): // the client's other requests wait behind this one
 		return nil, errors.New("the destination's ledger can't be read")
 	}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	c := &claim{s: h.s, m: m, sel: sel, side: side, open: slices.Clone(topics), homes: map[string]waves.Home{}}
 	switch {
@@ -158,7 +158,7 @@ func (c *claim) give(mirror string, side epoch.Side, has func(topic string) bool
 // heedAdoptions reads the notes themselves, because the selection may lag behind them.
 func (c *claim) heedAdoptions() {
 	for _, wave := range c.sel.Waves() {
-		if c.give(wave, c.s.Where(wave).Side, func(topic string) bool { return wavenote.HasAdopted(c.s.View, wave, topic) }) {
+		if c.give(wave, c.s.EffectiveState(wave).Side, func(topic string) bool { return wavenote.HasAdopted(c.s.View, wave, topic) }) {
 			c.s.SetRules()
 		}
 	}

@@ -79,7 +79,7 @@ func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Est
 		e.Named = sel.OfGroup
 	}
 	for _, name := range append(f.siblings(mirror), mirror) {
-		e.Moved[name] = !s.Stays(name)
+		e.Moved[name] = !s.OnFirstCluster(name)
 		for _, t := range f.topics[name] {
 			e.Topics[t.Name] = name
 		}
@@ -118,7 +118,7 @@ func (w *watcher) run(ctx context.Context) {
 		if !s.View.Fresh() || s.View.Instance(s.ID) == nil {
 			continue
 		}
-		try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+		try, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 		if err := w.note(try); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("the other instances don't know yet what this one's clients write and read", "err", err)
 		}
@@ -219,7 +219,7 @@ func (w *watcher) inherit(now time.Time) (taken []*ledger.Note) {
 func (s *Service) adoptGroups(ctx context.Context) error {
 	f := s.families()
 	for _, mirror := range f.names {
-		if s.Where(mirror).State() != "POINTED" || len(f.siblings(mirror)) == 0 {
+		if s.EffectiveState(mirror).State() != "POINTED" || len(f.siblings(mirror)) == 0 {
 			continue
 		}
 		if _, err := s.NoteAlong(ctx, mirror, true); err != nil {

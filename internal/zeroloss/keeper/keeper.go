@@ -48,7 +48,7 @@ const Key = "zero_loss"
 type Options struct {
 	ID, Mirror string
 	Cluster    sites.Cluster // the source
-	Way        sites.Way
+	Way        sites.Direction
 	// States yields the switches of the mirror and of each of its waves. It must not block.
 	States iter.Seq[sites.States]
 	// Source and Destination are the views of the two ledgers. Writer and Client are the source's.
@@ -189,7 +189,7 @@ func (k *Keeper) leaving() (leaving bool, claim int64) {
 		if ok && by != here && s[by].Lost {
 			return true, s[by].Claim
 		}
-		leaving = leaving && ok && s.Says(by) != here
+		leaving = leaving && ok && s.ClientsPer(by) != here
 	}
 	return leaving, 0
 }

@@ -207,7 +207,7 @@ func (k *Keeper) standing() LiftedCluster {
 func (k *Keeper) cutOff() bool { return time.Since(k.o.Destination.FreshAt()) > timing.UnheardAfter }
 
 // MayHaveFailedOver is the warning for the operator of a site that doesn't reach the other one.
-func MayHaveFailedOver(w sites.Way) string {
+func MayHaveFailedOver(w sites.Direction) string {
 	return "Cluster " + w.To +
 		" does not answer. If only the link is cut, somebody may have failed over to it, and a failback would then cut " +
 		"what clients write to " + w.From + " after a lift."

@@ -16,7 +16,7 @@ func (k *Keeper) apart() bool {
 		return false
 	}
 	for s := range k.o.States {
-		if by, ok := s.Later(); ok && s.Says(by) != k.o.Cluster {
+		if by, ok := s.Later(); ok && s.ClientsPer(by) != k.o.Cluster {
 			return true
 		}
 	}

@@ -94,7 +94,7 @@ func (p *Partition) commandMustWait(cmd *ledger.Command) bool {
 		return false // The partition belongs to another mirror, so this engine copies nothing for it.
 	case r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
 		return false // An earlier command has failed the partition over, or is doing so now.
-	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).RoleForSeq(cmd.By.Mark).Awaited():
+	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).RoleForSeq(cmd.By.Mark).HasClients():
 		// A switch has already moved the clients to this cluster, and mirroring of the partition has not begun. The failover doesn't wait,
 		// because these clients would otherwise have to wait for the copy if the source came back.
 		return false

@@ -43,7 +43,7 @@ func (p *caughtUp) next() job {
 //
 // done reports that the partition was halted. If done is false, soon reports whether a later call may succeed. A partition that never
 // becomes caughtUp fails over before the switch moves the clients.
-func (p *Partition) HaltIfCaughtUp(d *completenote.Drained, v failover.Permit) (done, soon bool) {
+func (p *Partition) HaltIfCaughtUp(d *completenote.SourceEnds, v failover.Permit) (done, soon bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.syncState()
@@ -71,7 +71,7 @@ func (p *Partition) HaltIfCaughtUp(d *completenote.Drained, v failover.Permit) (
 
 	// Waiting for a partition that is not ready yet helps only if the source is still available.
 	switch {
-	case end == completenote.StopsFirst:
+	case end == completenote.FailsOverFirst:
 		return false, false // The switch requires this partition to fail over before the clients move.
 	case s.Tail.Position > end:
 		return false, false // The copy reaches beyond the end that the switch has found on the source.
@@ -100,7 +100,7 @@ func (p *Partition) HaltIfCaughtUp(d *completenote.Drained, v failover.Permit) (
 	p.state = &caughtUp{p, v.Seq, time.Now()}
 	p.probe.permit = v
 	p.lastAudit = auditSnapshot{}
-	if !d.Quiet(p.topic) || p.isPending() {
+	if !d.Idle(p.topic) || p.isPending() {
 		p.updatePending()
 	}
 	return true, false
@@ -143,9 +143,9 @@ func (p *Partition) ReadyForSwitch() bool {
 	return p.failoverEpochRaise(false) == 0
 }
 
-// drainedEnd returns the end offset that the source's log has while the switch makes clients' requests wait, or [completenote.StopsFirst].
-// The caller holds mu.
-func (p *Partition) drainedEnd(d *completenote.Drained) int64 {
+// drainedEnd returns the end offset that the source's log has while the switch makes clients' requests wait, or
+// [completenote.FailsOverFirst]. The caller holds mu.
+func (p *Partition) drainedEnd(d *completenote.SourceEnds) int64 {
 	if end, listed := d.End(p.topic, p.partition); listed {
 		return end
 	}
@@ -216,7 +216,7 @@ func (p *Partition) preparedMustWait(cmd *ledger.Command) bool {
 // mu.
 func (p *Partition) failoverDue() bool {
 	e := p.eng.Store.Partition(p.topic, p.partition)
-	return e.Prepared() && p.eng.store.Clients(p.rec.Mirror).RoleOf(e).Due()
+	return e.Prepared() && p.eng.store.Clients(p.rec.Mirror).RoleOf(e).FailoverDue()
 }
 
 // permitDueFailover releases a prepared failover after the switch has moved the clients, and collects the source's end offset for the
@@ -233,7 +233,7 @@ func (p *Partition) permitDueFailover() {
 	saysNothing := !v.SourceResponded && v.Why == ""
 	if v.Seq != cmd.Seq || saysNothing {
 		p.probe.permit = failover.Permit{Seq: cmd.Seq}
-		if d := completenote.Of(p.eng.store, p.rec.Mirror, cmd.At); d != nil && !d.Lost() && p.drainedEnd(d) != completenote.StopsFirst {
+		if d := completenote.Of(p.eng.store, p.rec.Mirror, cmd.At); d != nil && !d.Lost() && p.drainedEnd(d) != completenote.FailsOverFirst {
 			p.probe.high = probedEnd{offset: p.drainedEnd(d), at: d.Read}
 			p.probe.permit.SourceResponded = true
 		}

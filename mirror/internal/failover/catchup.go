@@ -59,7 +59,7 @@ func (s *Mirror) watchFailovers(ctx context.Context) {
 			for _, p := range s.Host.Partitions() {
 				check(p)
 			}
-			if d, _ := completenote.DrainedNote.Shared(s.co.View, s.Name); d != nil && s.switchUndecided(d) {
+			if d, _ := completenote.SourceEndsNote.Shared(s.co.View, s.Name); d != nil && s.switchUndecided(d) {
 				// Host.Partitions omits idle partitions, so a switch that has only idle partitions must be found by its ledger note.
 				start(d.At, d.Seq, true)
 			}
@@ -88,7 +88,7 @@ type catchUp struct {
 	configSync finalConfigSync
 	// drained holds the source's final end offsets, for which a switch's commands wait. It is nil unless a switch has given the commands in
 	// advance.
-	drained        *completenote.Drained
+	drained        *completenote.SourceEnds
 	idle           *idleTopics // may be nil
 	reported       bool
 	reporting      sync.WaitGroup // waits for reportComplete
@@ -115,7 +115,7 @@ func (c *catchUp) run(ctx context.Context) {
 	defer cancel()
 	if c.drained != nil {
 		c.idle = c.s.idleTopics.Swap(nil)
-		c.pruneIdle(func(topic string) bool { return !c.drained.Quiet(topic) })
+		c.pruneIdle(func(topic string) bool { return !c.drained.Idle(topic) })
 	}
 	if c.plan.Fenced {
 		// The source doesn't change while a switch makes requests wait, so the configs can be synced in parallel with the catching up.

@@ -160,7 +160,7 @@ type Partition interface {
 	SetPermit(Permit)
 	// HaltIfCaughtUp halts the mirroring of a partition that has a switch's failover command, if the partition is copied up to the source's
 	// final end offset. Otherwise soon reports whether the partition may still get there.
-	HaltIfCaughtUp(*completenote.Drained, Permit) (done, soon bool)
+	HaltIfCaughtUp(*completenote.SourceEnds, Permit) (done, soon bool)
 	SwitchProgress() SwitchProgress
 	// ReadyForSwitch reports whether the partition is fully copied and its position is stored in the ledger, provided that the source's log
 	// ends at that position.

@@ -156,9 +156,9 @@ func (*rig) CompleteGroups(context.Context, []Partition, map[string]bool) (*grou
 func (*rig) UnsyncedTopics() map[string]bool { return nil }
 func (*part) ReadyForSwitch() bool           { return false }
 
-func (*part) HaltIfCaughtUp(*completenote.Drained, Permit) (done, soon bool) { return false, false }
-func (*part) SwitchProgress() SwitchProgress                                 { return NotComplete }
-func (*part) Stop()                                                          {}
+func (*part) HaltIfCaughtUp(*completenote.SourceEnds, Permit) (done, soon bool) { return false, false }
+func (*part) SwitchProgress() SwitchProgress                                    { return NotComplete }
+func (*part) Stop()                                                             {}
 
 func (*rig) AllTopics(context.Context, time.Duration) (*ask.Picture, error) {
 	return nil, errors.New("it lists nothing")

@@ -60,7 +60,7 @@ func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, switchSeq int64
 	return drained
 }
 
-func (s *Mirror) switchUndecided(d *completenote.Drained) bool {
+func (s *Mirror) switchUndecided(d *completenote.SourceEnds) bool {
 	return s.co.View.ClientLocation(s.Name).RoleForSeq(d.Seq).Completing()
 }
 
@@ -199,7 +199,7 @@ func (c *catchUp) completeNote(synced *groups.SwitchSyncResult) *ledger.Note {
 	}
 	for n, owned := range mine {
 		if owned && scanned[n] {
-			out.Homes = append(out.Homes, int32(n))
+			out.LedgerPartitions = append(out.LedgerPartitions, int32(n))
 		}
 	}
 	c.eachBusy(func(e *ledger.Partition) {
@@ -216,7 +216,7 @@ func (c *catchUp) completeNote(synced *groups.SwitchSyncResult) *ledger.Note {
 	for _, numbers := range out.Except {
 		slices.Sort(numbers)
 	}
-	if len(out.Homes) == 0 {
+	if len(out.LedgerPartitions) == 0 {
 		return nil
 	}
 	if n := out.Note(c.s.Name); len(n.Value) <= ledger.MaxNoteBytes {

@@ -44,7 +44,7 @@ func (s *Mirror) watchDue(ctx context.Context) {
 func (s *Mirror) failOverDue(ctx context.Context) {
 	view := s.co.View
 	mine := s.co.Owned.Mine()
-	drained, _ := completenote.DrainedNote.Value(view, s.Name) // An error is ignored, because the note only decides the order.
+	drained, _ := completenote.SourceEndsNote.Value(view, s.Name) // An error is ignored, because the note only decides the order.
 	due := func(written bool) (parts []*ledger.Partition) {
 		for topic := range view.Topics() {
 			if written != (drained.Ends[topic] != nil) {

@@ -147,10 +147,10 @@ func (s *Syncer) currentLedger(ctx context.Context, since time.Time) (ledger.Syn
 func (s *Syncer) mayTruncate(now ledger.SyncedView, topic string, p int32) bool {
 	role := now.ClientLocation(s.o.Name).RoleForSeq(0)
 	if c := now.Command(topic, p); c != nil {
-		role.Mark = c.By.Mark
-		role.Asked = c.Desired
+		role.SwitchSeq = c.By.Mark
+		role.Requested = c.Desired
 	}
-	return role.MayCut()
+	return role.MayTruncate()
 }
 
 // frontUsesLocal reports whether a front passes the topic's clients to this cluster. Those clients still write to this cluster after an

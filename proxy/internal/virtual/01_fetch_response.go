@@ -569,7 +569,7 @@ func (f *fetch) detectOpenTxn(p *fetchPart, raw protocol.FetchPartition) {
 	if i := l.SpanAtP(raw.LastStableOffset); i < 0 || l.Spans[i].Kind != epoch.Mirrored {
 		return
 	}
-	if f.h.clientsOf(p.log).RoleOf(p.log).Due() {
+	if f.h.clientsOf(p.log).RoleOf(p.log).FailoverDue() {
 		// A switch to this cluster is decided. Another instance may already have read the failover from the ledger, and then lets clients
 		// write.
 		return

@@ -84,7 +84,7 @@ func (h *Handlers) awaitsLastCheckpoint(p *ledger.Partition) bool {
 	// Due means that the switch is decided, and only the partition's failover is left to do. Complete means that this instance has also
 	// read the last checkpoint, which lies in another ledger partition. If the source is lost, the copy's end is known only after the
 	// failover (W35).
-	return h.clientsOf(p).RoleOf(p).Due() && !h.switches.CopyComplete(p)
+	return h.clientsOf(p).RoleOf(p).FailoverDue() && !h.switches.CopyComplete(p)
 }
 
 func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest) {

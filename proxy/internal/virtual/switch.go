@@ -44,10 +44,10 @@ func (h *Handlers) writable(p *ledger.Partition) bool {
 func (h *Handlers) mayBecomeWritable(p *ledger.Partition, asked time.Time) bool {
 	c := h.clientsOf(p)
 	role := c.RoleOf(p)
-	if role.Due() {
+	if role.FailoverDue() {
 		h.switches.MarkAwaited(p)
 	}
-	if role.Opening() {
+	if role.WritableSoon() {
 		// Opening covers three cases. A switch is making requests wait, and may end at any moment. Or the partition's failover was
 		// requested by a switch that this instance has not read from the ledger yet. Or the clients are on this cluster, and the failover
 		// is under way.
@@ -69,7 +69,7 @@ func (h *Handlers) failoversPending() (due bool) {
 	h.view.Each(func(p *ledger.Partition) {
 		if !due && p.Prepared() {
 			c := h.clientsOf(p)
-			due = c.RoleOf(p).Due() && h.switches.ReadersMustWait(p) && h.now().Sub(c.Since) < failoverWait
+			due = c.RoleOf(p).FailoverDue() && h.switches.ReadersMustWait(p) && h.now().Sub(c.Since) < failoverWait
 		}
 	})
 	return due
@@ -114,7 +114,7 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 			if f.mayBecomeWritable(p) && !role.Leaving() {
 				waits = true // A switch is about to make the partition writable, so a short wait spares the producer an error.
 			}
-			if waited == 0 && role.Due() && !f.h.switches.ReadersMustWait(p) {
+			if waited == 0 && role.FailoverDue() && !f.h.switches.ReadersMustWait(p) {
 				due = append(due, partkey.Of(name, p.Partition))
 			}
 		}

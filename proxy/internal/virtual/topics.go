@@ -40,7 +40,7 @@ func (h *Handlers) requireFailedOver(topic, what string) (code int16, message st
 		case p.Err != nil || p.Record == nil:
 			return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s belongs to a mirror whose state can't be read: %s is refused",
 				topic, what)
-		case p.Record.State != epoch.StateStopped && !h.clientsOf(p).RoleOf(p).Due():
+		case p.Record.State != epoch.StateStopped && !h.clientsOf(p).RoleOf(p).FailoverDue():
 			return kerr.PolicyViolation.Code,
 				fmt.Sprintf("topic %s is mirrored by mirror %q, its partition %d is %s: %s is refused until it is failed over",
 					topic, p.Record.Mirror, p.Partition, p.Record.State, what)

@@ -215,7 +215,7 @@ func TestW12W13SwitchWithFaults(t *testing.T) {
 				require.NoError(t, api.Post(ctx, switchover.PathSwitch, req, &began))
 			}
 			await(func() bool { return len(last.Steps) >= steps })
-			at := last.State + " " + last.Doing
+			at := last.State + " " + last.CurrentStep
 			fault.run()
 			ended()
 			t.Logf("fault: %s at %s (to %s): %s %s", fault.name, at, last.To, last.Outcome, last.Why)

@@ -25,9 +25,9 @@ func TestOnlyARegularCheckReusesTheConfigsOfTopics(t *testing.T) {
 		require.Equal(t, switchover.OK, r.gateNamed(needs.GateSafety).Level)
 		_, err := r.src.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "min.insync.replicas", Value: new("2")}}, "orders")
 		require.NoError(t, err)
-		r.Regular, r.offers.Destination.Keeping.At = true, time.Now()
+		r.Periodic, r.offers.Destination.Keeping.At = true, time.Now()
 		require.Equal(t, switchover.OK, r.gateNamed(needs.GateSafety).Level)
-		r.Regular = false
+		r.Periodic = false
 		require.Contains(t, r.gateNamed(needs.GateSafety).Text, "min.insync.replicas")
 	})
 }
@@ -52,7 +52,7 @@ func TestASwitchWaitsOnlyForAnACLThatWillBeCopied(t *testing.T) {
 			g := r.gateNamed(needs.GateRights)
 			require.Equal(t, switchover.No, g.Level)
 			require.Contains(t, g.Text, `client "shop"`)
-			require.Equal(t, c.passing, g.Passing, g.Text)
+			require.Equal(t, c.passing, g.Transient, g.Text)
 		}
 	})
 }

@@ -194,13 +194,13 @@ func newRig(t testing.TB, partitions int32) *rig {
 	mirror.Name, mirror.Source.Bootstrap = "dc1", []string{"old:9092"}
 	r.Options = gates.Options{
 		Clusters: switchover.Clusters{
-			Mirror:      "dc1",
-			Source:      r.src.client(),
-			Destination: r.dst.client(),
-			Topic:       func(name string) bool { return strings.HasPrefix(name, "orders") },
-			Group:       func(name string) bool { return name == "g" },
-			Whole:       func(name string) bool { return r.Topic(name) },
-			Others: func(context.Context, kadm.TopicDetails) completeness.Result {
+			Mirror:         "dc1",
+			Source:         r.src.client(),
+			Destination:    r.dst.client(),
+			Topic:          func(name string) bool { return strings.HasPrefix(name, "orders") },
+			Group:          func(name string) bool { return name == "g" },
+			TopicOfAnyWave: func(name string) bool { return r.Topic(name) },
+			CheckOtherTopics: func(context.Context, kadm.TopicDetails) completeness.Result {
 				return completeness.Judge(completeness.Evidence{Listed: true, Topics: r.others})
 			},
 			Progress: func() verdict.Progress { return r.progress },
@@ -219,7 +219,7 @@ func newRig(t testing.TB, partitions int32) *rig {
 }
 
 func (r *rig) run() []switchover.Gate {
-	r.Parity = parity.Clusters{
+	r.Comparer = parity.Clusters{
 		Config:      r.Config,
 		Login:       r.login,
 		Source:      r.Source,
@@ -371,12 +371,12 @@ func TestGates(t *testing.T) {
 		{"partitions", no, "in LOG_ALIGNMENT: nothing has moved for 60 s", aligning(time.Minute)},
 		{
 			"other topics", warning, "leaves topic audit behind", func(r *rig) {
-				r.others = []completeness.Topic{{Name: "audit", Place: completeness.Unselected}}
+				r.others = []completeness.Topic{{Name: "audit", Disposition: completeness.Unselected}}
 			},
 		},
 		{
 			"other topics", no, "not known whether the copy of audit is whole", func(r *rig) {
-				r.others = []completeness.Topic{{Name: "audit", Place: completeness.Moved}}
+				r.others = []completeness.Topic{{Name: "audit", Disposition: completeness.Moved}}
 			},
 		},
 		{"topic ids", no, "another id for topic orders", func(r *rig) { r.ids.Shown = ledger.ID{} }},
@@ -490,7 +490,7 @@ func TestGates(t *testing.T) {
 			c.spoil(r)
 			gates := r.run()
 			got := gates[slices.IndexFunc(gates, func(g switchover.Gate) bool { return g.Name == c.gate })]
-			if got.Firm && got.Level == no {
+			if got.Unforceable && got.Level == no {
 				got.Level = firm
 			}
 			require.Equal(t, c.level, got.Level, got)

@@ -47,8 +47,8 @@ func TestOnlyWhatEndsByItselfIsPassing(t *testing.T) {
 				}
 			}
 			require.Contains(t, text, says)
-			require.Equal(t, c.passing, check.Passing(false), text)
-			require.False(t, check.Passing(true), "a forced switch waits for none of these")
+			require.Equal(t, c.passing, check.RefusedTransiently(false), text)
+			require.False(t, check.RefusedTransiently(true), "a forced switch waits for none of these")
 		})
 	}
 }

@@ -42,9 +42,9 @@ func TestGatesMeasure(t *testing.T) {
 		r := newRig(t, 1)
 		r.src.produce(3)
 		r.src.produce(1, kgo.TransactionalID("app"))
-		got := map[string]switchover.Measures{}
+		got := map[string]switchover.Measurements{}
 		for _, g := range r.run() {
-			got[g.Name] = g.Measures
+			got[g.Name] = g.Measurements
 		}
 		require.Positive(t, got["source"].RoundTripMicros)
 		require.Positive(t, got["destination"].RoundTripMicros)

@@ -37,7 +37,7 @@ func TestALiftIsNotAFailover(t *testing.T) {
 		require.Regexp(s, "^Lifted: the clients on primary go on without standby.*Protection returns by itself.*"+mayHave, said)
 		require.NotRegexp(s, "Switched|failback --all|did not answer", said)
 		s.arrives(done, 10*time.Second)
-		require.Zero(s, s.standing(primary).Clusters[0].Claimed)
+		require.Zero(s, s.standing(primary).Clusters[0].ForcedInUseAt)
 		require.NotContains(s, s.says(primary, "status --wide"), "without word")
 
 		s.link(false)

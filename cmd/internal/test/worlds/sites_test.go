@@ -335,7 +335,7 @@ func TestASiteDiesInASwitch(t *testing.T) {
 						var r switchover.Report
 						err := s.get(standby, switchover.PathSwitch, &r)
 						isStep := func(x switchover.Step) bool { return x.Name == step }
-						reached := err == nil && (r.Doing == step || slices.ContainsFunc(r.Steps, isStep))
+						reached := err == nil && (r.CurrentStep == step || slices.ContainsFunc(r.Steps, isStep))
 						if !reached {
 							return fmt.Errorf("%+v: %w", r, err)
 						}

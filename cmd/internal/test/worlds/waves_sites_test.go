@@ -165,7 +165,7 @@ func TestAFailoverTakesAWaveThatOnlyTheLostSiteHas(t *testing.T) {
 		require.NoError(s, s.instances[standby].Kill())
 		s.start(standby)
 		time.Sleep(20 * time.Second)
-		require.Empty(s, s.standing(standby).Apart)
+		require.Empty(s, s.standing(standby).WavesElsewhere)
 		s.write(s.client(standby, kgo.ClientID("shop")), "in the wave")
 		require.Equal(s, s.written, s.read(standby))
 	})

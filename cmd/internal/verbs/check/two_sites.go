@@ -35,7 +35,7 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	}
 	states := ledger.SwitchStates(c.Mirrors[0].Name, views)
 	by, agreed := states.Later()
-	inUse := states.Says(by)
+	inUse := states.ClientsPer(by)
 	k := into[inUse.Other()]
 	src := found[inUse]
 	dst := found[inUse.Other()]

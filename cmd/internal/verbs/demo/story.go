@@ -180,7 +180,7 @@ func (d *demo) move(ctx context.Context, to int, lost bool) (string, error) {
 			err = d.site.api.Post(ctx, switchover.PathSwitch, r, &report)
 		}
 		if err == nil && report.Outcome != switchover.Switched {
-			return fmt.Errorf("the switch is %s: %s%s", report.Outcome, report.Why, report.Doing)
+			return fmt.Errorf("the switch is %s: %s%s", report.Outcome, report.Why, report.CurrentStep)
 		}
 		return err
 	}); err != nil {
