@@ -22,7 +22,7 @@ type Transactions = reporter.Transactions
 func (m *Manager) Protect(j *journal.Journal, protects func(topic string) bool, txns Transactions) {
 	for _, s := range m.mirrors {
 		s.safeReporter = reporter.New(reporter.Options{
-			Journal: j, Protects: protects, Transactions: txns, Source: s.clients, Look: s.topics.RequestSync, Logger: s.log,
+			Journal: j, Protects: protects, Transactions: txns, Source: s.clients, Discover: s.topics.RequestSync, Logger: s.log,
 			Known: func(k partkey.Key) bool { return m.opts.View.Partition(k.Topic, k.Partition) != nil },
 		})
 		s.engine.Journal = s.safeReporter

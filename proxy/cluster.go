@@ -31,7 +31,7 @@ type cluster struct {
 type route struct {
 	*cluster
 	handler requestHandler
-	policy  zeroloss.Gate // decides which responses zero loss holds; nil if none is ever held
+	policy  zeroloss.ReleasePolicy // decides which responses zero loss holds; nil if none is ever held
 	// If through is set, each session connects to a second session of this proxy instead of a broker. The second session uses this route.
 	through     *route
 	plain       bool        // the handler has no state that belongs to one front

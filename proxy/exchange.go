@@ -31,11 +31,11 @@ type exchange struct {
 	guarded bool       // package guard must check the request first
 	amend   moved.Edit // edits the response, for example to add the guard's refusals; may be nil
 
-	decider     zeroloss.Decider // nil unless the request must be written to the zero-loss journal
-	skipHandler bool             // no handler needs to see the request
+	decider     zeroloss.TxnRecorder // nil unless the request must be written to the zero-loss journal
+	skipHandler bool                 // no handler needs to see the request
 
 	withheld func(held.Withheld) // the function that was passed to OnWithheld
-	headers  []held.Header       // the batch headers of a Produce, which zero loss needs to hold the response
+	headers  []held.BatchHeader  // the batch headers of a Produce, which zero loss needs to hold the response
 
 	// endedNormally is set if the exchange ended without a close of the connection. Responses that arrive afterwards are discarded.
 	endedNormally bool

@@ -70,10 +70,10 @@ type Front struct {
 
 	mu          sync.Mutex // serialises changes of routing and source; event loops never take it
 	endSource   context.CancelFunc
-	otherTxnIDs *switched.TxnIDSnapshot // the transactional ids that the other cluster had when the switch's last fence began
-	dropped     bool                    // Drop was called since the last Open
-	writer      *ledger.Writer          // set by UseLedger
-	policies    [2]zeroloss.Gate        // by side; set by Protect
+	otherTxnIDs *switched.TxnIDSnapshot   // the transactional ids that the other cluster had when the switch's last fence began
+	dropped     bool                      // Drop was called since the last Open
+	writer      *ledger.Writer            // set by UseLedger
+	policies    [2]zeroloss.ReleasePolicy // by side; set by Protect
 }
 
 // routing is an immutable snapshot of a front's state. It says to which cluster the front's clients go, and which of their requests may

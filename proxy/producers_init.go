@@ -123,7 +123,7 @@ func (t *initExchange) Reply(body [][]byte) {
 		n.Started = &txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}
 	}
 	stored := t.recorder.store(n)
-	d, ok := x.s.route.policy.(zeroloss.Decider)
+	d, ok := x.s.route.policy.(zeroloss.TxnRecorder)
 	if n.Started == nil || !ok || !d.Decides() {
 		x.Reply([][]byte{response})
 		return

@@ -18,14 +18,14 @@ import (
 
 // Protect turns on zero loss for the clients of one side. g decides when their held responses are released. Protect must be called before
 // the first Open.
-func (f *Front) Protect(side epoch.Side, g zeroloss.Gate) {
+func (f *Front) Protect(side epoch.Side, g zeroloss.ReleasePolicy) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.policies[side] = g
 	if f.ledgerOf(side).handlers != nil {
 		f.ledgerOf(side).handlers.Protect(g)
 	}
-	if d, ok := g.(zeroloss.Decider); ok {
+	if d, ok := g.(zeroloss.TxnRecorder); ok {
 		f.ledgerOf(side.Other()).handlers.UseDecider(d)
 	}
 }
@@ -55,7 +55,7 @@ type heldResponses struct {
 // heldResponse is one broker response that a front holds for zero loss until the other cluster has its records, together with its deadline
 // and the later responses that wait behind it.
 type heldResponse struct {
-	held.Answer
+	held.Response
 	request      requestHead
 	arrivedAt    time.Time
 	firstAt, due time.Time // when the response became the first in the queue, and its deadline; both are zero until then
@@ -81,7 +81,7 @@ func (s *session) mayHold(key int16) bool {
 		return false
 	}
 	// Only responses that acknowledge or show offsets can be held, and only while zero_loss is turned on.
-	return held.Concerns(key) && s.route.policy.Active()
+	return held.MayHold(key) && s.route.policy.Active()
 }
 
 // respond sends a whole response to the client, or holds it for zero loss. pieces[0] has the response's size and header. respond keeps no
@@ -92,7 +92,7 @@ func (s *session) respond(h requestHead, q held.Request, pieces [][]byte) {
 		return
 	}
 
-	a := held.Answer{Gate: s.route.policy, Key: h.key, Version: h.version, Request: q}
+	a := held.Response{Policy: s.route.policy, Key: h.key, Version: h.version, Request: q}
 	body := pieces[len(pieces)-1]
 	own := len(pieces) != 2
 	if own {
@@ -117,7 +117,7 @@ func (s *session) respond(h requestHead, q held.Request, pieces [][]byte) {
 	if !own {
 		body = slices.Clone(body)
 	}
-	s.held.list = append(s.held.list, &heldResponse{Answer: a, request: h, arrivedAt: time.Now(), head: slices.Clone(pieces[0]), body: body})
+	s.held.list = append(s.held.list, &heldResponse{Response: a, request: h, arrivedAt: time.Now(), head: slices.Clone(pieces[0]), body: body})
 	s.countHeld(len(pieces[0]) + len(body))
 	s.l.holding[s] = struct{}{}
 	s.scheduleRelease()
@@ -125,8 +125,8 @@ func (s *session) respond(h requestHead, q held.Request, pieces [][]byte) {
 
 // safeResponse returns a response as the client may get it now, without the parts that the other cluster doesn't have yet. It returns nil
 // if it has closed the session.
-func (s *session) safeResponse(a *held.Answer, head, body []byte) [][]byte {
-	pieces, err := a.Safe(body)
+func (s *session) safeResponse(a *held.Response, head, body []byte) [][]byte {
+	pieces, err := a.ReleasableBody(body)
 	if err != nil {
 		s.close(ReasonInternal, err)
 		return nil
@@ -186,7 +186,7 @@ func (q *heldResponses) due() time.Time {
 	}
 	// The time that a ListOffsets may be held shrinks when the log's end offsets become known, so its deadline is computed anew each time.
 	if a.due.IsZero() || a.Key == protocol.KeyListOffsets {
-		a.due = a.firstAt.Add(a.Patience())
+		a.due = a.firstAt.Add(a.MaxWait())
 	}
 	return a.due
 }
@@ -197,7 +197,7 @@ func (q *heldResponses) hasTimeLeft() bool {
 	a := q.list[0]
 	due := q.due()
 	if now := time.Now(); !due.After(now) && a.Key == protocol.KeyProduce && !a.extended {
-		a.due = now.Add(a.Gate.Grace())
+		a.due = now.Add(a.Policy.Grace())
 		a.extended = true
 	}
 	return a.due.After(time.Now())
@@ -206,7 +206,7 @@ func (q *heldResponses) hasTimeLeft() bool {
 // reportOverdue reports all writes in the queue to the release policy, because their producers may time out on them.
 func (q *heldResponses) reportOverdue() {
 	for _, a := range q.list {
-		a.Overdue(a.body)
+		a.MarkOverdue(a.body)
 	}
 }
 
@@ -250,7 +250,7 @@ func (s *session) releaseHeld() {
 		}
 
 		// If the response has run out of time, safeResponse removes the parts that the other cluster doesn't have yet.
-		pieces := s.safeResponse(&a.Answer, a.head, a.body)
+		pieces := s.safeResponse(&a.Response, a.head, a.body)
 		if pieces == nil {
 			return
 		}

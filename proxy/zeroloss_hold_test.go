@@ -23,14 +23,14 @@ type slowCopy struct{ safe, grace atomic.Int64 }
 
 func (g *slowCopy) Grace() time.Duration { return time.Duration(g.grace.Load()) }
 
-func (*slowCopy) Overdue() *overdue.Table          { return overdue.New() }
-func (*slowCopy) Active() bool                     { return true }
-func (*slowCopy) Position() int64                  { return 0 }
-func (*slowCopy) Stalled() bool                    { return false }
-func (*slowCopy) Lag(*zeroloss.Need) time.Duration { return 0 }
-func (*slowCopy) End(*zeroloss.Need) zeroloss.End  { return zeroloss.End{} }
-func (*slowCopy) SawAcks0(string, *zeroloss.Need)  {}
-func (g *slowCopy) Passes(n *zeroloss.Need) bool   { return n.Safe <= g.safe.Load() }
+func (*slowCopy) Overdue() *overdue.Table                { return overdue.New() }
+func (*slowCopy) Active() bool                           { return true }
+func (*slowCopy) Position() int64                        { return 0 }
+func (*slowCopy) Stalled() bool                          { return false }
+func (*slowCopy) Lag(*zeroloss.Need) time.Duration       { return 0 }
+func (*slowCopy) End(*zeroloss.Need) zeroloss.VisibleEnd { return zeroloss.VisibleEnd{} }
+func (*slowCopy) SawAcks0(string, *zeroloss.Need)        {}
+func (g *slowCopy) Passes(n *zeroloss.Need) bool         { return n.Safe <= g.safe.Load() }
 
 // heldFront stands before a broker whose answer to the request n tells of the offset n. asked counts those requests.
 func heldFront(t testing.TB, limits func(*Limits), record string) (f *Front, gate *slowCopy, asked *atomic.Int64) {

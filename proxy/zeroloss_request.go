@@ -22,12 +22,12 @@ func (s *session) neededByZeroLoss(key int16) bool {
 		// (Z16).
 		return s.mayHold(protocol.KeyProduce) && !s.route.policy.Overdue().Empty()
 	}
-	return held.Reads(key) && s.mayHold(key)
+	return held.NeedsRequestBody(key) && s.mayHold(key)
 }
 
 // holdRequest returns the parts of the exchange's request that zero loss needs to decide whether to hold the response.
 func (x *exchange) holdRequest(since int64) held.Request {
-	q := held.Request{Since: since, Withheld: x.withheld}
+	q := held.Request{Since: since, OnWithheld: x.withheld}
 	switch key := x.hdr.Key; {
 	case x.s.route == nil || x.s.route.policy == nil:
 	case key == protocol.KeyProduce:
@@ -84,7 +84,7 @@ func (x *exchange) readHeaders() {
 // for too long.
 func (x *exchange) reportTxnEnd() {
 	if x.hdr.Key == protocol.KeyEndTxn && x.s.neededByZeroLoss(x.hdr.Key) {
-		x.amend = x.amend.Then(held.Ending(x.s.route.policy, x.hdr.Version, x.frame[x.hdr.HeaderLen:]))
+		x.amend = x.amend.Then(held.ObserveEndTxn(x.s.route.policy, x.hdr.Version, x.frame[x.hdr.HeaderLen:]))
 	}
 }
 

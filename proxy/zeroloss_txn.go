@@ -22,11 +22,11 @@ import (
 // put the brokers' producer id into it.
 
 // decider returns the writer of the zero-loss journal if a request with this key must be written to the journal, and otherwise nil.
-func (s *session) decider(key int16) zeroloss.Decider {
+func (s *session) decider(key int16) zeroloss.TxnRecorder {
 	if key != protocol.KeyEndTxn && key != protocol.KeyTxnOffsetCommit {
 		return nil
 	}
-	if d, ok := s.route.policy.(zeroloss.Decider); ok && d.Decides() {
+	if d, ok := s.route.policy.(zeroloss.TxnRecorder); ok && d.Decides() {
 		return d
 	}
 	return nil
@@ -60,7 +60,7 @@ type journalledRequest struct {
 
 	end     *kmsg.EndTxnRequest // exactly one of end and offsets is set
 	offsets *kmsg.TxnOffsetCommitRequest
-	step    zeroloss.Step // the fields that all of the request's journal entries have in common
+	step    zeroloss.TxnStep // the fields that all of the request's journal entries have in common
 }
 
 // sendJournalled sends the exchange's request to the broker, and writes the result to the zero-loss journal. done gets the broker's
@@ -77,10 +77,10 @@ func (x *exchange) sendJournalled(version int16, bufs [][]byte, asked bool, done
 	switch q := q.(type) {
 	case *kmsg.EndTxnRequest:
 		r.end = q
-		r.step = zeroloss.Step{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
+		r.step = zeroloss.TxnStep{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
 	case *kmsg.TxnOffsetCommitRequest:
 		r.offsets = q
-		r.step = zeroloss.Step{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
+		r.step = zeroloss.TxnStep{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
 	}
 	r.try()
 }
@@ -207,7 +207,7 @@ func (r *journalledRequest) send() {
 }
 
 // addAccepted adds to the journal entry step the outcome or the offsets that the broker has accepted.
-func (r *journalledRequest) addAccepted(step *zeroloss.Step, response []byte) error {
+func (r *journalledRequest) addAccepted(step *zeroloss.TxnStep, response []byte) error {
 	a := kmsg.ResponseForKey(r.x.hdr.Key)
 	if err := protocol.DecodeBody(r.version, response, a); err != nil {
 		return err
@@ -227,7 +227,7 @@ func (r *journalledRequest) addAccepted(step *zeroloss.Step, response []byte) er
 
 // acceptedOffsets returns the request's last offset for each partition that the response does not refuse.
 // +accepted/place place identifies one partition in a TxnOffsetCommit, to match the request's partitions with those of the response.
-func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (offsets []zeroloss.Offset) {
+func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (offsets []zeroloss.GroupOffset) {
 	type place struct {
 		topic     string
 		id        [16]byte
@@ -242,7 +242,7 @@ func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResp
 	for _, t := range slices.Backward(q.Topics) {
 		for _, p := range slices.Backward(t.Partitions) {
 			if at := (place{t.Topic, t.TopicID, p.Partition}); !done[at] {
-				o := zeroloss.Offset{Group: q.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition, Offset: p.Offset}
+				o := zeroloss.GroupOffset{Group: q.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition, Offset: p.Offset}
 				if p.Metadata != nil {
 					o.Metadata = *p.Metadata
 				}
@@ -256,7 +256,7 @@ func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResp
 
 // writeStep writes step to the zero-loss journal. It calls then on the event loop once the journal has the step, or the hold is lifted. If
 // neither happens, writeStep tries the request again while there is time.
-func (r *journalledRequest) writeStep(step zeroloss.Step, then func()) {
+func (r *journalledRequest) writeStep(step zeroloss.TxnStep, then func()) {
 	x, d := r.x, r.x.decider
 	started := x.s.p.background(func(ctx context.Context) {
 		ctx, cancel := context.WithDeadline(ctx, r.arrivedAt.Add(journalLimit))
@@ -264,7 +264,7 @@ func (r *journalledRequest) writeStep(step zeroloss.Step, then func()) {
 		switch {
 		case d.Record(ctx, step):
 			x.Post(then)
-		case r.offsets != nil && r.mayBeOvertaken() && d.WentOn(step):
+		case r.offsets != nil && r.mayBeOvertaken() && d.HasNewerIntent(step):
 			// The producer has begun to end its transaction. If the offsets were sent again, they could become part of its next transaction
 			// (Z12).
 			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) })

@@ -6,23 +6,27 @@ import (
 	"strings"
 )
 
-// A front of release 0.4 answers acks=1 at once, and keeps no account of it. So the weakest front decides what is protected.
+// A front of release 0.4 responds to writes with acks=1 at once, and doesn't remember these responses. So no topic counts as protected
+// while a single such front runs.
 
-// HoldsAcks1 ends the [Word].Process of a front that holds those answers. A field would be lost in an earlier release's snapshot.
-const HoldsAcks1 = "+acks1"
+// HoldsAcks1Suffix is appended to [FrontStatus].Process by a front that holds the responses to writes with acks=1. A separate field would
+// be lost when an earlier release writes a snapshot of the journal.
+const HoldsAcks1Suffix = "+acks1"
 
-func (w *Word) holdsAcks1() bool { return strings.HasSuffix(w.Process, HoldsAcks1) }
+func (w *FrontStatus) holdsAcks1() bool { return strings.HasSuffix(w.Process, HoldsAcks1Suffix) }
 
-// Weakest returns a front that is not known to hold the answers to acks=1, or "". earlier has the instances whose releases don't
-// say that in their words, each with whether it holds them.
-func (s *State) Weakest(earlier map[string]bool) string {
+// FrontWithoutAcks1Hold returns the id of a front that is not known to hold the responses to writes with acks=1, or "" if there is none.
+// Instances of earlier releases don't report this in the journal. The map earlier lists those instances, each with whether it holds such
+// responses.
+func (s *State) FrontWithoutAcks1Hold(earlier map[string]bool) string {
 	ids := slices.AppendSeq(slices.Collect(maps.Keys(earlier)), maps.Keys(s.Fronts))
 	slices.Sort(ids)
 	for _, id := range ids {
 		holds, known := earlier[id]
 		w := s.Fronts[id]
 		if !known {
-			holds = w.holdsAcks1() || w.Process == "" // a front that has given no word has another cause
+			// A front that has not reported yet is left out here, because it makes topics unprotected for another reason.
+			holds = w.holdsAcks1() || w.Process == ""
 		}
 		if !holds {
 			return id
@@ -31,15 +35,18 @@ func (s *State) Weakest(earlier map[string]bool) string {
 	return ""
 }
 
-// lose notes that a front's process has ended or another has begun, so that nobody knows any more what it has acknowledged. was is the
-// front's last report in the journal (its word), or nil. s.At is the present position in the journal, the topic in which instances share
-// their progress. No partition counts as protected until its copy has been compared with the source after s.Weak.
-func (s *State) lose(was *Word) {
-	s.Forgot = s.At
+// recordProcessChange records that a front's process has ended or that a new process has started. No running process then knows what the
+// front has acknowledged before. was is the front's last status in the journal, or nil.
+//
+// No partition counts as protected until its copy has been compared with the source after the journal position s.Acks1GapAt.
+func (s *State) recordProcessChange(was *FrontStatus) {
+	s.ForgotAt = s.At
 	switch {
-	case s.Weak == 0:
-		s.Weak = s.At // Earlier releases store no Weak. So a 0 in a snapshot of this state is read as Forgot, and must not stay.
+	case s.Acks1GapAt == 0:
+		// Earlier releases don't store Acks1GapAt, so Restore replaces a 0 in a snapshot with ForgotAt. The field must therefore not stay
+		// 0.
+		s.Acks1GapAt = s.At
 	case was != nil && !was.holdsAcks1():
-		s.Weak = s.At // The former process may have acknowledged writes with acks=1 before they were copied.
+		s.Acks1GapAt = s.At // The former process may have acknowledged writes with acks=1 before they were copied.
 	}
 }

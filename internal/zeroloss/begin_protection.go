@@ -5,126 +5,135 @@ import (
 	"slices"
 )
 
-// Upkeep is what an instance knows that has lately read the journal and both ledgers. The journal is a topic on the destination, which has
-// the zero_loss settings in force (the terms) and each copy's progress. The promise repeats the terms in the source's ledger, for fronts
-// that can't read the journal. Every instance keeps both in order, so each of its steps may be taken twice.
-type Upkeep struct {
-	Front
-	// Agreed are the terms in every living instance's file. It is nil while they differ, so one changed file changes nothing.
-	Agreed *Terms
-	// InUse says that clients are on the source. Otherwise only a planned switch can bring them there without a lift, and
-	// that leaves nothing behind.
-	InUse bool
-	// Registered has the fronts of both ledgers, each with whether its file has the key.
+// UpkeepPlanner decides which writes are needed to put changed zero_loss settings into force, to end a lift, and to keep the list of fronts
+// up to date. It consists of what one instance has recently read from both ledgers and from the zero-loss journal, a topic on the
+// destination. Every instance makes these writes, so each write may happen twice.
+type UpkeepPlanner struct {
+	FrontState
+	// AgreedSettings are the zero_loss settings that all running instances have in their configuration files. The field is nil while the
+	// files differ, so changing a single file has no effect.
+	AgreedSettings *Settings
+	// ClientsOnSource says that clients use the source. If they don't, they can get there without a lift only by a planned switch, which
+	// leaves no records uncopied.
+	ClientsOnSource bool
+	// Registered maps the id of each front in either ledger to whether the front's configuration has zero_loss.
 	Registered map[string]bool
-	// Lasting is the [Lift].Auto of a lift that an operator wants to go on for now, or 0.
-	Lasting int64
+	// LastingLift is the number ([Lift].Auto) of a lift that must not end yet, because an operator has ordered a duration for it. It is 0
+	// if there is no such lift.
+	LastingLift int64
 }
 
-func (u Upkeep) terms() Terms {
-	if u.Agreed != nil {
-		return *u.Agreed
+func (u UpkeepPlanner) wantedSettings() Settings {
+	if u.AgreedSettings != nil {
+		return *u.AgreedSettings
 	}
-	return u.Journal.Terms
+	return u.Journal.Settings
 }
 
-// lifts returns those that may end. It includes those that only a front has told of, because the ledger may keep the lower of
-// two that are stored at once. No lift lasts once the clients have left, or they would come back to it unawares (Z7).
-func (u Upkeep) lifts() Lift {
-	ended := u.Journal.Ended
-	if u.Promise != nil {
-		ended = ended.Join(u.Promise.Ended)
+// liftsToEnd returns the lifts that may be ended. The result includes lifts that only a front has reported in the journal, because the
+// ledger may keep the lower number if two lifts are stored at once.
+//
+// Once the clients have left the source, even a lift with a duration may end. Otherwise the clients would be unprotected without notice
+// when they return (Z7).
+func (u UpkeepPlanner) liftsToEnd() Lift {
+	ended := u.Journal.EndedLifts
+	if u.LedgerSettings != nil {
+		ended = ended.Join(u.LedgerSettings.EndedLifts)
 	}
-	if u.InUse && u.Lasting > ended.Auto {
+	if u.ClientsOnSource && u.LastingLift > ended.Auto {
 		return ended
 	}
-	return u.Lift.Join(u.Journal.Heard)
+	return u.Lift.Join(u.Journal.ReportedLifts)
 }
 
-// Due returns the promise that the source's ledger must have, which may be nil. Only when it has that may [Upkeep.Begin] follow.
-func (u Upkeep) Due() *Promise {
-	var terms []Terms
-	if u.Agreed == nil && u.Promise != nil { // it may be ahead of the journal
-		terms = slices.Clone(u.Promise.Terms)
+// DueLedgerSettings returns the zero_loss settings that the source's ledger must contain, or nil if it must contain none. They must be
+// stored before the entry of [UpkeepPlanner.DueActivation] is written.
+func (u UpkeepPlanner) DueLedgerSettings() *LedgerSettings {
+	var settings []Settings
+	if u.AgreedSettings == nil && u.LedgerSettings != nil { // Keep the ledger's settings, which may be newer than the journal's.
+		settings = slices.Clone(u.LedgerSettings.Settings)
 	}
-	for _, t := range []Terms{u.Journal.Terms, u.terms()} {
-		if !t.None() && !slices.ContainsFunc(terms, t.Equal) {
-			terms = append(terms, t)
+	for _, t := range []Settings{u.Journal.Settings, u.wantedSettings()} {
+		if !t.None() && !slices.ContainsFunc(settings, t.Equal) {
+			settings = append(settings, t)
 		}
 	}
-	ended := u.lifts().Join(u.Journal.Ended)
+	ended := u.liftsToEnd().Join(u.Journal.EndedLifts)
 	switch {
-	case len(terms) == 0:
+	case len(settings) == 0:
 		return nil
-	case u.Promise.Equal(&Promise{Terms: terms, Ended: ended}):
-		return u.Promise
+	case u.LedgerSettings.Equal(&LedgerSettings{Settings: settings, EndedLifts: ended}):
+		return u.LedgerSettings
 	}
-	return NewPromise(ended, terms...)
+	return NewLedgerSettings(ended, settings...)
 }
 
-// Begin returns the journal entry that puts terms into force or ends a lift, or nil if none is due. If clients use the source, the caller
-// must fill in Behind with the partitions that must catch up before they are held. Anew starts the hold over for all topics.
-func (u Upkeep) Begin() *Begin {
+// DueActivation returns the journal entry that puts zero_loss settings into force or ends a lift, or nil if no such entry is needed. If
+// clients use the source, the caller must set the entry's field Behind to the partitions that must catch up before they are held.
+func (u UpkeepPlanner) DueActivation() *Activation {
 	s := u.Journal
-	b := &Begin{
-		After:  s.Begun,
-		Terms:  u.terms(),
-		Lift:   u.lifts(),
-		Anew:   u.lifts().After(s.Ended),
-		Fronts: slices.Sorted(maps.Keys(u.Registered)),
+	b := &Activation{
+		Replaces:  s.ActivatedAt,
+		Settings:  u.wantedSettings(),
+		Lift:      u.liftsToEnd(),
+		AllTopics: u.liftsToEnd().After(s.EndedLifts),
+		Fronts:    slices.Sorted(maps.Keys(u.Registered)),
 	}
-	termsUnknown := u.Agreed == nil && s.Terms.None()
-	if termsUnknown && u.Promise != nil && len(u.Promise.Terms) > 0 {
-		// The instances' configurations differ, and the journal has no terms, as after its loss. Without the promise's terms, the topics
-		// would lose their protection.
-		b.Terms = u.Promise.Terms[0]
+	settingsUnknown := u.AgreedSettings == nil && s.Settings.None()
+	if settingsUnknown && u.LedgerSettings != nil && len(u.LedgerSettings.Settings) > 0 {
+		// The instances' configurations differ, and the journal has no settings, for example because it was lost. Use the settings in the
+		// source's ledger, or else the topics would lose their protection.
+		b.Settings = u.LedgerSettings.Settings[0]
 	}
 
-	// The hold begins when the first partition has caught up, and s.From is 0 until then. None will if the clients have left, or if all
-	// were deleted. A new entry without partitions in Behind then lets the hold begin at once.
-	if !u.InUse || s.From == 0 {
+	// The hold begins when the first partition has caught up, and s.HoldFrom is 0 until then. No partition will ever catch up if the
+	// clients have left the source, or if all partitions were deleted. A new entry that lists no partitions as behind then starts the hold
+	// at once.
+	if !u.ClientsOnSource || s.HoldFrom == 0 {
 		behind := false
 		for _, p := range s.Each {
 			behind = behind || p.Behind
 		}
 		switch {
-		case behind && !u.InUse:
-			b.Anew = true // The clients have left, so the partitions that are behind would never catch up.
-		case !behind && s.From == 0:
-			b.Anew = true // The hold has not begun, and no partition is left that could begin it by catching up.
+		case behind && !u.ClientsOnSource:
+			b.AllTopics = true // The clients have left the source, so the partitions that are behind would never catch up.
+		case !behind && s.HoldFrom == 0:
+			b.AllTopics = true // The hold has not begun, and no partition is left that could begin it by catching up.
 		}
 	}
 
 	switch {
-	case !u.Promise.Equal(u.Due()):
-		return nil // The promise must be stored first. A front that goes by it must never hold less than the journal asks for (Z5).
-	case !b.Terms.Equal(s.Terms):
-		return b // The terms change.
-	case b.Anew && !s.Terms.None():
-		return b // The terms stay, but their hold begins anew, as it does after a lift.
+	case !u.LedgerSettings.Equal(u.DueLedgerSettings()):
+		// The source's ledger must be updated first. A front that follows the ledger's settings must never hold less than the journal
+		// requires (Z5).
+		return nil
+	case !b.Settings.Equal(s.Settings):
+		return b // The zero_loss settings change.
+	case b.AllTopics && !s.Settings.None():
+		return b // The settings stay the same, but the hold starts over, for example after a lift.
 	}
 	return nil
 }
 
-// Roll returns the journal entries about fronts that can't report for themselves. A front's report is called its word. loose is for fronts
-// whose configuration lacks zero_loss, and gone for those that have left.
-func (u Upkeep) Roll() (loose, gone []Entry) {
+// DueFrontEntries returns the journal entries about fronts that can't report their own status. withoutKey has the entries for fronts whose
+// configuration lacks zero_loss. gone has the entries for fronts that are no longer registered in a ledger.
+func (u UpkeepPlanner) DueFrontEntries() (withoutKey, gone []Entry) {
 	s := u.Journal
 	for _, id := range slices.Sorted(maps.Keys(u.Registered)) {
 		switch w := s.Fronts[id]; {
 		case u.Registered[id]:
 			// The front's configuration has zero_loss, so the front reports for itself.
-		case s.Terms.None():
+		case s.Settings.None():
 			// No topic is protected, so it doesn't matter that the front holds nothing.
-		case w == nil || !w.Loose:
-			// The journal doesn't say yet that this front may hold nothing (Loose). Until it does, topics could pass for protected.
-			loose = append(loose, Entry{Word: &Word{Front: id, Loose: true}})
+		case w == nil || !w.WithoutKey:
+			// The journal doesn't show yet that this front runs without zero_loss. Until it does, topics could wrongly count as protected.
+			withoutKey = append(withoutKey, Entry{Status: &FrontStatus{Front: id, WithoutKey: true}})
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Fronts)) {
 		if _, ok := u.Registered[id]; !ok {
-			gone = append(gone, Entry{Gone: &Word{Front: id, Process: s.Fronts[id].Process}})
+			gone = append(gone, Entry{Gone: &FrontStatus{Front: id, Process: s.Fronts[id].Process}})
 		}
 	}
-	return loose, gone
+	return withoutKey, gone
 }

@@ -1,11 +1,12 @@
 package zeroloss
 
-// These causes are about the copy itself, of which the journal knows too little.
+// These causes concern the state and configs of a topic's copy on the destination. The zero-loss journal doesn't contain these facts.
 const (
-	NotMirrored Cause = "not_mirrored" // it has failed or failed over, or the source has a new topic of its name
-	Unclean     Cause = "unclean"      // the destination may elect a leader that lacks what it has confirmed
-	Undescribed Cause = "undescribed"  // the destination has not told whether it may
+	// mirroring has failed, the topic has failed over, or the source has a new topic of the same name
+	NotMirrored Cause = "not_mirrored"
+	Unclean     Cause = "unclean"     // the destination may elect a leader that lacks acknowledged records
+	Undescribed Cause = "undescribed" // it is not known whether the destination allows unclean leader elections for the topic
 )
 
-// OfCopy reports whether c is one of those.
-func (c Cause) OfCopy() bool { return c == NotMirrored || c == Unclean || c == Undescribed }
+// ConcernsCopy reports whether c is NotMirrored, Unclean or Undescribed.
+func (c Cause) ConcernsCopy() bool { return c == NotMirrored || c == Unclean || c == Undescribed }

@@ -2,82 +2,96 @@ package zeroloss
 
 import "github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 
-// Entry is one message of the journal. Its writer sets one field, and perhaps Drop. Any entry may land late or twice.
+// Entry is one message in the zero-loss journal, the topic through which instances share how far the protected topics are copied. The
+// writer sets one field, and may set Drop in addition. Any entry may be appended late or twice.
 type Entry struct {
-	Marks []Mark `json:"marks,omitempty"`
-	Claim *Claim `json:"claim,omitempty"`
-	// Asks want the owners of some partitions to compare them with the source again, and to look for those that are new.
-	Asks  []partkey.Key `json:"asks,omitempty"`
-	Word  *Word         `json:"word,omitempty"`
-	Gone  *Word         `json:"gone,omitempty"` // the last word of a front that is no longer registered
-	Begin *Begin        `json:"begin,omitempty"`
-	// Drop names topics that neither cluster has any more, or that have left the source with a wave.
+	Progress []Progress `json:"marks,omitempty"`
+	Takeover *Takeover  `json:"claim,omitempty"`
+	// CompareRequests lists partitions whose copy must be compared with the source again. If a listed partition is not mirrored yet, the
+	// mirror looks for new partitions.
+	CompareRequests []partkey.Key `json:"asks,omitempty"`
+	Status          *FrontStatus  `json:"word,omitempty"`
+	Gone            *FrontStatus  `json:"gone,omitempty"` // the last status of a front that is no longer registered in a ledger
+	Activation      *Activation   `json:"begin,omitempty"`
+	// Drop lists topics that are to be removed from the journal's state. They exist on neither cluster any more, or their wave has left the
+	// source.
 	Drop []string `json:"drop,omitempty"`
-	// Close voids all claims, so that no front releases anything more after a failover's report was made.
+	// Close invalidates every [Takeover], so that all later progress reports are ignored. Fronts then release no further records after a
+	// failover's report was made.
 	Close bool `json:"close,omitempty"`
 
-	// These protect transactions.
-	Step   *Step   `json:"step,omitempty"`
-	Forget *Forget `json:"forget,omitempty"`
-	Seal   *Seal   `json:"seal,omitempty"`
-	// Open ends the seals of earlier states of the destination's ledger than this one.
-	Open int64 `json:"open,omitempty"`
-	// Exact is a position at which all fronts held all topics. The transactions that were open then have ended, and the
-	// destination has their markers and offsets.
-	Exact int64 `json:"exact,omitempty"`
+	// The following fields are for zero_loss.transactions.
+	Step   *TxnStep `json:"step,omitempty"`
+	Forget *Forget  `json:"forget,omitempty"`
+	Seal   *Seal    `json:"seal,omitempty"`
+	// Unseal makes the journal accept entries about transactions again after a failover. The value is a switch sequence number from the
+	// destination's ledger, and ends every [Seal] with a lower number.
+	Unseal int64 `json:"open,omitempty"`
+	// TxnsProtectedFrom is a journal position at which all fronts held all topics. The transactions that were open at that position have
+	// ended, and the destination has their markers and offsets.
+	TxnsProtectedFrom int64 `json:"exact,omitempty"`
 }
 
-// Claim voids the later marks of a partition's earlier owners. An owner claims before it reads the end of the log. Otherwise
-// a predecessor that was only frozen could vouch for a batch behind that end, which the new generation hides.
-type Claim struct {
+// Takeover is the zero-loss journal entry by which an instance announces that it mirrors a partition from now on. Fronts ignore all later
+// progress reports of the instances that mirrored the partition before.
+//
+// The instance writes its Takeover before it reads where the copy ends. Otherwise a predecessor that was only frozen could append a batch
+// after that end and report it as copied, although the batch is hidden from clients.
+type Takeover struct {
 	Topic     string `json:"t"`
 	Partition int32  `json:"p"`
 	Token     uint64 `json:"token"` // random, and never 0
-	// History changes when the log is cut or begun anew. What was safe before says nothing about it then.
+	// History is the id of the log's history, and changes when the copy is truncated or started over. Progress that was reported under
+	// another History no longer applies.
 	History string `json:"history"`
 }
 
-// Mark says how far a partition would survive the loss of its source and its owner.
-type Mark struct {
+// Progress is a report of how far one partition is copied, which means how much of it would survive the loss of the source and of the
+// instance that mirrors it. That instance writes the report to the zero-loss journal, and fronts read it to decide which held responses
+// they may release.
+type Progress struct {
 	Topic     string `json:"t"`
 	Partition int32  `json:"p"`
 	Token     uint64 `json:"token"`
-	// Safe is the offset below which everything is in the destination's log or in its spool.
+	// Safe is the offset below which all records are in the destination's log or in its spool.
 	Safe int64 `json:"safe"`
-	// Stable is the offset below which every transaction also has its marker below Safe.
+	// Stable is the offset below which every transaction has its commit or abort marker copied too, at an offset below Safe.
 	Stable int64 `json:"stable"`
-	// Upto is a position that the owner had read before it asked the source for its end, which Safe has reached since.
-	Upto int64 `json:"upto,omitempty"`
-	// Headers come in a mark of their own, which says nothing to a release that doesn't know them.
+	// ComparedAt is the journal position that the instance had read before it requested the source's end offset. The copy has reached that
+	// end offset since.
+	ComparedAt int64 `json:"upto,omitempty"`
+	// Headers are sent in a separate Progress without offsets, which has no effect on releases that don't know the field.
 	Headers *Headers `json:"headers,omitempty"`
 }
 
-// Word is what a front says about itself.
-type Word struct {
+// FrontStatus is a front's report about itself in the zero-loss journal: how far the front has read the journal, and which uncopied records
+// it has released. Instances use these reports to decide whether topics are protected, and what a failover has lost.
+type FrontStatus struct {
 	Front string `json:"front"` // the instance's id
-	// Process changes whenever the front forgets what it has released. It is empty in a word that another instance has
-	// written for the front.
+	// Process is an id that changes whenever the front forgets which records it has released. Process is empty if another instance has
+	// written the status on the front's behalf.
 	Process string `json:"process,omitempty"`
-	// Seen is a position from which on the front holds all that the journal asks for.
+	// Seen is how far the front has read the journal. From this position on, the front holds all responses that the journal requires it to
+	// hold.
 	Seen int64 `json:"seen,omitempty"`
-	Lift Lift  `json:"lift,omitzero"` // what it knows of
-	// Owes says that it has released something that is not safe yet.
-	Owes bool `json:"owes,omitempty"`
-	// Loose says that it may hold nothing, because its configuration lacks the key.
-	Loose bool `json:"loose,omitempty"`
-	// Acks0 names clients that have lately written through it without waiting for an answer, sorted. No rule depends on it.
-	Acks0 []Acks0 `json:"acks0,omitempty"`
+	Lift Lift  `json:"lift,omitzero"` // the lifts that the front has read
+	// ReleasedUncopied says that the front has acknowledged or shown records that are not copied yet.
+	ReleasedUncopied bool `json:"owes,omitempty"`
+	// WithoutKey says that the front's configuration lacks zero_loss, so the front may hold no responses at all.
+	WithoutKey bool `json:"loose,omitempty"`
+	// Acks0 lists the clients that have recently written through the front with acks=0, sorted. The list is only for information.
+	Acks0 []Acks0Client `json:"acks0,omitempty"`
 
-	// Final is the claim of a failover that the front has followed. It releases nothing unsafe any more, and the fields
-	// below are complete.
-	Final int64 `json:"final,omitempty"`
-	// Released is how far it has told clients of offsets that were not safe.
+	// FailoverClaim identifies the `switch --lost` that the front has followed, by its switch sequence number. If it is set, the front
+	// releases no more uncopied records, and the fields below are complete.
+	FailoverClaim int64 `json:"final,omitempty"`
+	// Released has, for each partition, the offset up to which the front has acknowledged or shown records before they were copied.
 	Released Offsets `json:"released,omitempty"`
-	// Knows names the fronts that it has seen in the source's ledger, which the destination's may lack.
-	Knows []string `json:"knows,omitempty"`
+	// KnownFronts lists the fronts that this front has found in the source's ledger. The destination's ledger may lack some of them.
+	KnownFronts []string `json:"knows,omitempty"`
 }
 
-// Offsets holds an offset for some partitions, by topic.
+// Offsets maps a topic and a partition number to an offset, such as the offset up to which a front has released records.
 type Offsets map[string]map[int32]int64
 
 // Raise makes a partition's offset at least n.
@@ -88,15 +102,18 @@ func (o Offsets) Raise(k partkey.Key, n int64) {
 	o[k.Topic][k.Partition] = max(o[k.Topic][k.Partition], n)
 }
 
-// Begin puts terms into force, or ends a lift.
-type Begin struct {
-	After int64 `json:"after"` // it counts only if it replaces the Begin at this position
-	Terms Terms `json:"terms"`
-	Lift  Lift  `json:"lift,omitzero"`
-	// Anew makes Behind count for all topics. Otherwise it counts only for those that the earlier terms left out.
-	Anew bool `json:"anew,omitempty"`
-	// Behind has the number of partitions of each topic that clients may have written without a hold. Such a partition is
-	// held only when it has caught up, or its producers would stand still until then. Any other is held at once.
+// Activation is the zero-loss journal entry that puts zero_loss settings into force, or ends a lift. It also lists the partitions that must
+// catch up before fronts hold their responses.
+type Activation struct {
+	// Replaces is the journal position of the previous Activation. The entry is ignored unless that one is still in force.
+	Replaces int64    `json:"after"`
+	Settings Settings `json:"terms"`
+	Lift     Lift     `json:"lift,omitzero"`
+	// AllTopics starts the hold over, so that Behind applies to all topics. Otherwise Behind applies only to the topics that the previous
+	// settings didn't protect.
+	AllTopics bool `json:"anew,omitempty"`
+	// Behind has the number of partitions of each topic that clients may have written to without a hold. Such a partition is held only once
+	// its copy has caught up, because its producers would otherwise be blocked until then. All other partitions are held at once.
 	Behind map[string]int32 `json:"behind,omitempty"`
-	Fronts []string         `json:"fronts,omitempty"` // those that may have served meanwhile
+	Fronts []string         `json:"fronts,omitempty"` // the fronts that may have served clients while the hold was not in force
 }

@@ -2,58 +2,64 @@ package zeroloss
 
 import "github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 
-// The journal is a topic on the destination that has marks, which say how far each partition is copied. All records below a mark's Safe are
-// copied, and all transactions below its Stable have their markers copied too. Each front reads the journal by itself, so the fronts know
-// different marks when it falls silent. They still share the source.
+// Each front reads by itself from the zero-loss journal how far the partitions are copied. So when the destination, which has the journal,
+// becomes unreachable, the fronts know different offsets. They can still reach the source, and use its ledger to agree on each log's end
+// offset.
 
-// Bound is a front's promise in the source's ledger: it has shown nothing by the journal's later entries, and won't while the
-// promise stands.
-type Bound struct {
-	At int64 `json:"at"` // a position
-	// Marks are the ends that it knows there, by topic. They are for the fronts that have read less, and may be left out.
-	Marks map[string]map[int32]BoundMark `json:"marks,omitempty"`
+// FrontBound is a front's declaration of how far it has read the zero-loss journal, the topic that reports the copies' progress. The front
+// has shown clients nothing on the basis of later journal entries, and won't do so until it removes the bound. Fronts store bounds in the
+// source's ledger, so that they can agree on a log's end offset while the journal is unreachable.
+type FrontBound struct {
+	At int64 `json:"at"` // the journal position up to which the front has read
+	// Progress says how far each partition was copied at position At, by topic and partition. It serves the fronts that have read less of
+	// the journal, and may be omitted.
+	Progress map[string]map[int32]BoundProgress `json:"marks,omitempty"`
 }
 
-// BoundMark is a [Mark] in short.
-type BoundMark struct {
+// BoundProgress says how far one partition is copied, as far as one front has read. It is the short form of a [Progress] that the front
+// stores in the source's ledger, for fronts that can't read the zero-loss journal.
+type BoundProgress struct {
 	Token  uint64 `json:"t"`
 	Safe   int64  `json:"s"`
 	Stable int64  `json:"l"`
 }
 
-// Bound returns the front's position with its marks.
-func (f Front) Bound() Bound {
-	b := Bound{At: f.Journal.At, Marks: map[string]map[int32]BoundMark{}}
+// Bound returns how far the front has read the journal, together with the partitions' progress at that position.
+func (f FrontState) Bound() FrontBound {
+	b := FrontBound{At: f.Journal.At, Progress: map[string]map[int32]BoundProgress{}}
 	for k, p := range f.Journal.Each {
 		if !f.End(k).Known {
 			continue
 		}
-		if b.Marks[k.Topic] == nil {
-			b.Marks[k.Topic] = map[int32]BoundMark{}
+		if b.Progress[k.Topic] == nil {
+			b.Progress[k.Topic] = map[int32]BoundProgress{}
 		}
-		b.Marks[k.Topic][k.Partition] = BoundMark{p.Token, p.Safe, p.Stable}
+		b.Progress[k.Topic][k.Partition] = BoundProgress{p.Token, p.Safe, p.Stable}
 	}
 	return b
 }
 
-// Bounds are those of all other fronts, with nil for each that has none.
-type Bounds []*Bound
+// FrontBounds lists, for each other front, its declaration of how far it has read the copies' progress, or nil if it has stored none. A
+// front uses the list to find the highest end offset that any front may have shown to consumers.
+type FrontBounds []*FrontBound
 
-// Highest returns the highest marks that any front is known to have read. It is Known if none can have shown more.
-func (all Bounds) Highest(s *State, k partkey.Key) End {
+// Highest returns the highest copied offsets of a partition that any front is known to have read. The result's field Known is set if no
+// front can have shown higher offsets.
+func (all FrontBounds) Highest(s *State, k partkey.Key) VisibleEnd {
 	p := s.Part(k)
-	end := End{p.Safe, p.Stable, true}
+	end := VisibleEnd{p.Safe, p.Stable, true}
 	for _, b := range all {
 		switch {
 		case b == nil:
-			end.Known = false // A front without a bound may have shown any end.
+			end.Known = false // A front that has stored no bound may have shown any end offset.
 		case b.At <= s.At:
-			// That front has shown nothing by entries that this one lacks.
-		case p.Token == 0 || b.Marks[k.Topic][k.Partition].Token != p.Token:
-			// That front has read further, and names no marks of the claim that this one knows. Another may be about another log.
+			// The other front has used only journal entries that this front has read too.
+		case p.Token == 0 || b.Progress[k.Topic][k.Partition].Token != p.Token:
+			// The other front has read further, but its bound has no progress under the takeover that this front has read. Progress under
+			// another takeover may be about a different log.
 			end.Known = false
 		default:
-			m := b.Marks[k.Topic][k.Partition]
+			m := b.Progress[k.Topic][k.Partition]
 			end.Safe = max(end.Safe, m.Safe)
 			end.Stable = max(end.Stable, m.Stable)
 		}
@@ -61,18 +67,23 @@ func (all Bounds) Highest(s *State, k partkey.Key) End {
 	return end
 }
 
-// Meet reports whether a response may pass by the marks that another front has read, so that consumers can reach the end that they are
-// told. n has the offsets that must be copied for the response, and n.End is the source's log end that it shows, or -1. Nobody can say
-// whether such a mark is older than the request, so it covers no response in which the source has less (Z4).
-func (all Bounds) Meet(s *State, n *Need) bool {
+// Satisfies reports whether a response may be released because of progress that another front has read. Without this, consumers couldn't
+// fetch up to the end offset that they are shown.
+//
+// It is unknown whether the other front's progress was reported before the client's request. So that progress doesn't apply to a response
+// which shows a shorter log on the source (Z4).
+func (all FrontBounds) Satisfies(s *State, n *Need) bool {
 	end := all.Highest(s, n.Key)
 	switch {
 	case n.Blind:
-		return false // The response acknowledges records without their offset, so no mark can cover it.
+		return false // The response acknowledges records without giving their offset, so it can't be compared with any progress.
 	case n.Ask != nil:
-		return false // The response waits for the copying instance to compare its copy with the source, and a bound can't tell the result.
+		// The response waits until the copy is compared with the source again, and a bound doesn't contain the result of that comparison.
+		return false
 	case n.End >= 0 && n.End < end.Safe:
-		return false // The source's log ends below the mark, so the mark may be about an earlier topic of that name, or lost records (Z4).
+		// The source's log ends below the copied offset. So the progress may be about an earlier topic of the same name, or about records
+		// that the source has lost (Z4).
+		return false
 	}
 	return n.Safe <= end.Safe && n.Stable <= end.Stable
 }

@@ -9,52 +9,56 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 )
 
-// Need is what must be copied before a client may get one partition's part of a response. The instance that copies a partition, its owner,
-// reports its progress as marks in the journal, a topic on the destination whose entries are numbered by position. All records below a
-// mark's Safe are copied, and all transactions below its Stable have their markers copied too.
+// Need is the condition for releasing one partition's part of a held response: the offsets up to which the partition must be copied to the
+// destination. A front compares the Need with the copy's reported progress before the client gets the response.
 type Need struct {
-	partkey.Key          // Topic is empty if the answer has only the id
-	ID          [16]byte // as clients see it
-	// Safe and Stable are the least marks that cover it.
+	partkey.Key          // Topic is empty if the response has only the topic id
+	ID          [16]byte // the topic id that clients see
+	// Safe is the offset below which all records must be copied. Stable is the offset below which all transactions must have their commit
+	// or abort markers copied too.
 	Safe, Stable int64
-	// End is where the answer says that the source's log has ended at some time since the request, or -1.
+	// End is an end offset that the source's log has had at some time since the request, according to the response. It is -1 if the
+	// response shows none.
 	End int64
-	// Since is the position that the front had read when the request came.
+	// Since is how far the front had read the zero-loss journal when the request arrived.
 	Since int64
-	// Timeout is how long the answer may wait without being offered again, or 0 if that is short.
+	// Timeout is how long the response may wait without being checked again, or 0 if that time is short.
 	Timeout time.Duration
-	// Asked is set if the client wants to know the log's end. That must cover all that any front had shown by this time.
+	// Asked is set to a time if the client has requested the log's end offset. The offset that the client gets must include all records
+	// that any front had shown by that time.
 	Asked time.Time
-	// Blind says that the answer acknowledges records without their offset.
+	// Blind says that the response acknowledges records without giving their offset.
 	Blind bool
-	// Unsure says that the answer doesn't tell whether its transactions have ended. They may stay open for long, so instead of
-	// Stable it is enough that the copy has all that the source had after the answer.
+	// Unsure says that the response doesn't show whether its records' transactions have ended. They may stay open for a long time. So the
+	// copy need not reach Stable, if it has reached an end offset that the source had after the response.
 	Unsure bool
-	// Ask gets the position of the entry that asks the owner about the partition. It is nil unless the need is [Doubtful] or Unsure.
+	// Ask receives the position of the journal entry that requests a new comparison of the copy with the source. Ask is nil unless Unsure
+	// is set or [State.NeedsComparison] is true.
 	Ask *atomic.Int64
 }
 
-// Doubtful reports whether the marks may be about other records than the response. That is so if the response shows a shorter log than a
-// mark from before the request. The source has then responded to a retry, has lost records, or has a new topic of that name. Only the owner
-// can tell, by comparing its copy with the source.
-func (s *State) Doubtful(n *Need) bool {
+// NeedsComparison reports whether the progress in the journal may be about other records than the response. That is the case if the
+// response shows a shorter log than was reported as copied before the request. The source has then responded to a retry, has lost records,
+// or has a new topic of the same name. Only the instance that mirrors the partition can find out which, by comparing its copy with the
+// source.
+func (s *State) NeedsComparison(n *Need) bool {
 	p := s.Part(n.Key)
 	if n.Blind {
-		return true // The response has no offset that could be compared with the marks.
+		return true // The response has no offset that could be compared with the copy's progress.
 	}
 	sourceHadLess := n.End >= 0 && n.End < p.Safe
-	// Moved is the position at which Safe last rose. A mark from after the request may simply be ahead of the response.
-	markIsOlder := p.Moved <= n.Since
-	return sourceHadLess && markIsOlder
+	// Progress that was reported after the request arrived is no reason for doubt, because it may simply be newer than the response.
+	progressIsOlder := p.SafeChangedAt <= n.Since
+	return sourceHadLess && progressIsOlder
 }
 
-// Meets reports whether the destination has what an answer tells of.
-func (s *State) Meets(n *Need) bool {
+// Satisfies reports whether the destination has all records that a response acknowledges or shows, as described by n.
+func (s *State) Satisfies(n *Need) bool {
 	p := s.Part(n.Key)
 	compared := s.Compared(n.Key, n.Ask)
 	if n.Unsure {
-		// A transaction may stay open for long. So instead of its marker, it is enough that the copy has all that the source had after the
-		// response.
+		// A transaction may stay open for a long time. So its marker need not be copied, if the copy has reached an end offset that the
+		// source had after the response.
 		return p.Safe >= n.Safe && (p.Stable >= n.Stable || compared)
 	}
 
@@ -62,160 +66,175 @@ func (s *State) Meets(n *Need) bool {
 	case p.Safe < n.Safe || p.Stable < n.Stable:
 		return false // The copy has not come far enough.
 	case compared:
-		return true // The owner has compared its copy with the source since the ask, so the marks are about these records.
+		// The copy has been compared with the source as requested, so the reported progress is about the response's records.
+		return true
 	case n.Ask != nil:
-		return false // The owner has been asked, and its comparison is still to come.
+		return false // A comparison of the copy with the source has been requested, and is not finished yet.
 	}
-	return !s.Doubtful(n)
+	return !s.NeedsComparison(n)
 }
 
-// Compared reports whether a partition's copy has reached an end that the source had after an ask, which may be nil.
-func (s *State) Compared(k partkey.Key, ask *atomic.Int64) bool {
-	return ask != nil && ask.Load() > 0 && s.Part(k).Upto >= ask.Load()
+// Compared reports whether a partition's copy has reached an end offset that the source had after a comparison was requested. requestedAt
+// has the journal position of that request, and may be nil.
+func (s *State) Compared(k partkey.Key, requestedAt *atomic.Int64) bool {
+	return requestedAt != nil && requestedAt.Load() > 0 && s.Part(k).ComparedAt >= requestedAt.Load()
 }
 
-// Front is what one front knows. The zero_loss settings are called terms. The journal has those in force. The promise repeats them in the
-// source's ledger, for a front that can't read the journal. A front's word is its own report in the journal, which says how far it has
-// read, and thus what it holds.
-type Front struct {
-	ID, Process string
-	Journal     *State   // as far as it has read; empty if it has not
-	Promise     *Promise // nil if the source's ledger has none
-	Lift        Lift     // by that ledger
-	Acks0       []Acks0  // as in [Word]
+// FrontState is the data from which one front decides whether to hold a response until its records are copied. It combines the zero_loss
+// settings and the lifts in the source's ledger with the content of the zero-loss journal, the topic on the destination that reports each
+// copy's progress.
+type FrontState struct {
+	ID, Process    string
+	Journal        *State          // as far as the front has read the journal; empty if it has read nothing
+	LedgerSettings *LedgerSettings // the zero_loss settings in the source's ledger, or nil
+	Lift           Lift            // the lifts in the source's ledger
+	Acks0          []Acks0Client   // the clients that have recently written through this front with acks=0
 }
 
-// Vouched reports whether the journal has this process's word, so that others wait for it to catch on.
-func (f Front) Vouched() bool {
+// HasReported reports whether the journal contains a status from the front's current process. If so, other instances count a partition as
+// protected only after this front has confirmed that it holds the partition.
+func (f FrontState) HasReported() bool {
 	w := f.Journal.Fronts[f.ID]
 	return w != nil && w.Process == f.Process
 }
 
-// goesByJournal reports whether the front may release what the promise covers, if the journal doesn't ask to hold it, as for a partition
-// that must catch up first. It may if the journal has terms and this process's word, because such a partition then counts as protected only
-// once this front has confirmed that it holds it again.
-func (f Front) goesByJournal() bool { return !f.Journal.Terms.None() && f.Vouched() }
-
-// Holds reports whether the front must hold a partition's answers until they are safe.
+// followsJournal reports whether the front decides by the journal alone, and ignores the settings in the source's ledger. The front may
+// then release responses that the journal exempts from the hold, as for a partition that must catch up first.
 //
-// A front that nobody waits for must not rely on the journal's exceptions, because it might never hear of their end.
-func (f Front) Holds(k partkey.Key) bool {
+// This requires that the journal has zero_loss settings and a status from this process. An exempt partition then counts as protected only
+// after this front has confirmed that it holds the partition again.
+func (f FrontState) followsJournal() bool { return !f.Journal.Settings.None() && f.HasReported() }
+
+// Holds reports whether the front must hold a partition's responses until their records are copied.
+//
+// A front that has not reported in the journal must not use the journal's exemptions from the hold. No instance waits for such a front's
+// confirmation, and the front might never read that an exemption has ended.
+func (f FrontState) Holds(k partkey.Key) bool {
 	s := f.Journal
-	// f.Lift has the lifts that were ordered, and Ended those that are over, so After means that the hold is lifted now.
-	inForce := s.Covers(k.Topic) && !f.Lift.After(s.Ended)
-	holdBegun := s.From > 0 // It begins when the first partition has caught up.
+	// The hold is lifted now if f.Lift, the lifts that were ordered, has one that is not among those that have ended.
+	inForce := s.Covers(k.Topic) && !f.Lift.After(s.EndedLifts)
+	holdBegun := s.HoldFrom > 0 // The hold begins when the first partition has caught up.
 	if inForce && holdBegun && !s.Part(k).Behind {
 		return true // The journal protects the topic, its hold has begun, and the partition doesn't have to catch up first.
 	}
-	if f.goesByJournal() {
+	if f.followsJournal() {
 		return false
 	}
-	// Otherwise the front goes by the promise, unless the hold is lifted. Without this, a front that starts while the destination is away
-	// would acknowledge records that are not copied (Z5).
-	return f.Promise.Covers(k.Topic) && !f.Lift.After(f.Promise.Ended)
+	// Otherwise the front follows the settings in the source's ledger, unless the hold is lifted. Without this rule, a front that starts
+	// while the destination is unreachable would acknowledge records that are not copied (Z5).
+	return f.LedgerSettings.Covers(k.Topic) && !f.Lift.After(f.LedgerSettings.EndedLifts)
 }
 
-// End is where a partition's log ends for readers while its copy lags.
-type End struct {
+// VisibleEnd is the high watermark and the last stable offset that a front shows to consumers while a partition's copy lags behind the
+// source. The front shows them in place of the broker's offsets, so that consumers see only what both clusters have.
+type VisibleEnd struct {
 	Safe, Stable int64
-	// Known is false if clients may have been told of later offsets, or need not wait at all.
+	// Known is false if the offsets must not be shown as the log's end: clients may already have seen higher offsets, or the partition is
+	// not held at all.
 	Known bool
 }
 
-// End returns the marks as the log's end for consumers. They count as Known only if no front can have shown a later offset without reading
-// further in the journal, because a log's end must never go back (Z17).
-func (f Front) End(k partkey.Key) End {
+// End returns the offsets up to which a partition is copied, as the log's end for consumers. A log's end must never go back (Z17). So the
+// result is Known only if another front can't have shown a higher offset, unless that front has read more of the journal.
+func (f FrontState) End(k partkey.Key) VisibleEnd {
 	s := f.Journal
 	p := s.Part(k)
 
 	held := s.Covers(k.Topic) && f.Holds(k) && !p.Behind
-	// The copy has reached an end that the source had after the position Upto, which is 0 if it never has. s.Need and p.Need are the
-	// positions at which a front last began to hold. With a lower Upto, the copy may lack what that front had released before.
-	compared := p.Upto >= max(s.Need, p.Need, 1)
-	// A new owner's marks begin at 0, and clients may have seen the higher ones of an earlier owner (MostSafe, MostStable).
-	highest := p.Safe >= p.MostSafe && p.Stable >= p.MostStable
+	// The copy must have caught up with the source after a front last began to hold the partition (CatchUpAfter). Otherwise the copy may
+	// lack records that this front had released before. ComparedAt is 0 if the copy has never caught up.
+	compared := p.ComparedAt >= max(s.CatchUpAfter, p.CatchUpAfter, 1)
+	// When another instance takes the partition over, Safe and Stable start again at 0. Clients may have seen the higher offsets that the
+	// previous instance had reported (MaxSafe, MaxStable).
+	highest := p.Safe >= p.MaxSafe && p.Stable >= p.MaxStable
 	known := held && compared && highest
 	for _, w := range s.Fronts {
-		// A front may show offsets beyond the marks if it runs without zero_loss (Loose). It also may until it has confirmed the position
-		// at which the hold began (From).
-		known = known && !w.Loose && w.Seen >= max(s.From, p.From)
+		// A front may show offsets beyond the copy if it runs without zero_loss, or if it has not yet confirmed the journal position at
+		// which the hold began (HoldFrom).
+		known = known && !w.WithoutKey && w.Seen >= max(s.HoldFrom, p.HoldFrom)
 	}
-	return End{p.Safe, p.Stable, known}
+	return VisibleEnd{p.Safe, p.Stable, known}
 }
 
-// GoesOn reports whether the front may lift the hold by itself.
-func (f Front) GoesOn() bool {
-	if f.Promise == nil {
+// MayLiftHold reports whether the setting go_on allows the front to lift the hold by itself.
+func (f FrontState) MayLiftHold() bool {
+	if f.LedgerSettings == nil {
 		return false
 	}
-	for _, t := range f.Promise.Terms {
+	for _, t := range f.LedgerSettings.Settings {
 		if !t.GoOn {
 			return false
 		}
 	}
-	return f.Journal.Terms.None() || f.Journal.Terms.GoOn
+	return f.Journal.Settings.None() || f.Journal.Settings.GoOn
 }
 
-// Word returns the word that the front has to write to the journal now, if any. released has the offsets that it has let pass before they
-// were copied. final identifies the failover that the front has followed, and is 0 if there is none.
-func (f Front) Word(released Offsets, final int64, knows []string) (w Word, due bool) {
+// DueStatus returns the status that the front must write to the journal now, and whether a write is needed. released has the offsets that
+// the front has released before they were copied. failoverClaim identifies the `switch --lost` that the front has followed, and is 0 if
+// there is none.
+func (f FrontState) DueStatus(released Offsets, failoverClaim int64, knownFronts []string) (w FrontStatus, due bool) {
 	s, was := f.Journal, f.Journal.Fronts[f.ID]
-	if f.Vouched() && !f.hasNews(was, final) {
-		return w, false // The journal has this process's word, and that is up to date.
+	if f.HasReported() && !f.statusOutdated(was, failoverClaim) {
+		return w, false // The journal already has an up-to-date status from this process.
 	}
 
-	w = Word{Front: f.ID, Process: f.Process, Seen: s.At, Lift: f.Lift, Acks0: f.Acks0}
+	w = FrontStatus{Front: f.ID, Process: f.Process, Seen: s.At, Lift: f.Lift, Acks0: f.Acks0}
 	owed := Offsets{}
 	for topic, parts := range released {
 		for n, offset := range parts {
 			owed.Raise(partkey.Of(topic, n), offset)
-			w.Owes = w.Owes || offset > s.Part(partkey.Of(topic, n)).Stable
+			w.ReleasedUncopied = w.ReleasedUncopied || offset > s.Part(partkey.Of(topic, n)).Stable
 		}
 	}
-	if final > 0 {
-		w.Final = final
+	if failoverClaim > 0 {
+		w.FailoverClaim = failoverClaim
 		w.Released = owed
-		w.Knows = knows
+		w.KnownFronts = knownFronts
 	}
 	return w, true
 }
 
-// hasNews reports whether the front has something to say that its last word lacks.
-func (f Front) hasNews(was *Word, final int64) bool {
+// statusOutdated reports whether the front has something to report that its last status, was, doesn't contain.
+func (f FrontState) statusOutdated(was *FrontStatus, failoverClaim int64) bool {
 	switch {
-	case was.Seen < f.Journal.Changed:
-		return true // The journal has asked fronts to hold more since the last word. That counts as protected only once all confirm it.
+	case was.Seen < f.Journal.HoldExtendedAt:
+		// Since the last status, the journal has required fronts to hold more partitions. These count as protected only once all fronts
+		// have confirmed that.
+		return true
 	case f.Lift.After(was.Lift):
-		return true // The front has learned of another lift, of which the destination must know in case the source is lost.
-	case final > was.Final:
-		return true // The front has followed a failover, whose report needs to know what the front has released.
+		return true // The front has read a new lift. The lift must be stored on the destination too, in case the source is lost.
+	case failoverClaim > was.FailoverClaim:
+		return true // The front has followed a failover. The failover's report needs the offsets that the front has released.
 	}
 	return !slices.Equal(was.Acks0, f.Acks0) // The list of clients that write with acks=0 has changed.
 }
 
 const (
-	// LagsAfter is the [Gate].Lag from which readers no longer wait for a copy.
+	// LagsAfter is how long a copy may make no progress ([ReleasePolicy].Lag) before consumers' requests no longer wait for it.
 	LagsAfter = time.Second
 )
 
-// Gate decides for a front which answers may pass. Its methods don't block, and are safe for concurrent use.
-type Gate interface {
-	// Active reports whether any answer may have to wait.
+// ReleasePolicy decides for a front which responses may be sent to clients now, and which must be held until the other cluster has their
+// records. Its methods don't block, and are safe for concurrent use.
+type ReleasePolicy interface {
+	// Active reports whether any response may have to wait.
 	Active() bool
-	// Position is for [Need].Since.
+	// Position returns how far the front has read the zero-loss journal. The caller stores it in [Need].Since.
 	Position() int64
-	// Passes reports whether a client may be told. The gate may change n, and must get the same one again.
+	// Passes reports whether the part of a response that n describes may be sent to the client. Passes may change n, so later calls for
+	// that part must get the same n.
 	Passes(n *Need) bool
-	// Lag returns for how long the copy of a need's partition is known to have stood still.
+	// Lag returns for how long the copy of n's partition is known to have made no progress.
 	Lag(n *Need) time.Duration
-	// Stalled reports whether writes to a partition with a lag of [timing.StandsAfter] are to be refused. It is cheap.
+	// Stalled reports whether the front must refuse writes to partitions whose Lag has reached [timing.StandsAfter]. The call is cheap.
 	Stalled() bool
-	// Grace returns for how much longer no write is to fail, because the other cluster has just come back.
+	// Grace returns for how much longer the front must fail no write, because the other cluster has only just become reachable again.
 	Grace() time.Duration
-	// End returns that of a need's partition. Answers are offered again when it may have become known.
-	End(n *Need) End
-	// SawAcks0 hears that a client writes to a need's topic with acks=0.
+	// End returns the end offsets that consumers may be shown for n's partition. If they are not known yet, held responses are checked
+	// again when that may have changed.
+	End(n *Need) VisibleEnd
+	// SawAcks0 records that a client has written to n's topic with acks=0.
 	SawAcks0(client string, n *Need)
-	// Overdue returns the appended batches that their producers may take for failed.
+	// Overdue returns the table of batches that the broker has appended, but that their producers may believe to have failed.
 	Overdue() *overdue.Table
 }

@@ -19,13 +19,13 @@ import (
 type model struct {
 	*rand.Rand
 	without string // the rule that is left out
-	terms   Terms
+	terms   Settings
 
 	log     [][]Entry
 	journal *State
 	flying  []Entry
 
-	promise *Promise // the source's ledger
+	promise *LedgerSettings // the source's ledger
 	lift    Lift
 	lasting int64
 	ordered Lift // the operator's among those
@@ -39,7 +39,7 @@ type model struct {
 }
 
 type modelFront struct {
-	Front
+	FrontState
 	dead     bool
 	released Offsets
 	waiting  []Need
@@ -58,13 +58,13 @@ func newModel(seed uint64, without string) *model {
 		Rand: rand.New(rand.NewPCG(seed, 0)), without: without, journal: &State{},
 		end: map[partkey.Key]int64{}, copied: map[partkey.Key]int64{}, live: map[partkey.Key]*modelOwner{}, told: map[partkey.Key]int64{},
 	}
-	m.terms = Terms{Topics: []string{".*"}, Include: []string{".*"}, GoOn: m.IntN(4) == 0}
+	m.terms = Settings{Topics: []string{".*"}, Include: []string{".*"}, GoOn: m.IntN(4) == 0}
 	for _, topic := range []string{"a", "b"} {
 		m.end[partkey.Of(topic, 0)] = 0
 		m.takeOver(partkey.Of(topic, 0))
 	}
 	for _, id := range []string{"one", "two"} {
-		m.fronts = append(m.fronts, &modelFront{Front: Front{ID: id}})
+		m.fronts = append(m.fronts, &modelFront{FrontState: FrontState{ID: id}})
 		m.restart(m.fronts[len(m.fronts)-1])
 	}
 	return m
@@ -86,11 +86,11 @@ func (m *model) send(e Entry) {
 func (m *model) restart(f *modelFront) {
 	m.made++
 	*f = modelFront{
-		Front:    Front{ID: f.ID, Process: fmt.Sprint(m.made), Journal: &State{}, Promise: m.promise, Lift: m.lift},
-		released: Offsets{},
+		FrontState: FrontState{ID: f.ID, Process: fmt.Sprint(m.made), Journal: &State{}, LedgerSettings: m.promise, Lift: m.lift},
+		released:   Offsets{},
 	}
 	if m.without == "the promise" {
-		f.Promise = nil
+		f.LedgerSettings = nil
 	}
 }
 
@@ -100,23 +100,23 @@ func (m *model) takeOver(k partkey.Key) {
 	if m.without == "claims" {
 		o.token = 1
 	}
-	m.append(Entry{Claim: &Claim{Topic: k.Topic, Partition: k.Partition, Token: o.token, History: "h"}})
+	m.append(Entry{Takeover: &Takeover{Topic: k.Topic, Partition: k.Partition, Token: o.token, History: "h"}})
 	m.owners, m.live[k] = append(m.owners[max(len(m.owners)-3, 0):], o), o
 }
 
 func (m *model) mirror(o *modelOwner) {
-	if m.journal.Wanted(o.key) && m.IntN(2) == 0 {
+	if m.journal.ComparisonDue(o.key) && m.IntN(2) == 0 {
 		o.probe.at, o.probe.end = m.journal.At, m.end[o.key]
 	}
 	o.end += m.Int64N(m.end[o.key] - o.end + 1)
 	if m.live[o.key] == o {
 		m.copied[o.key] = o.end
 	}
-	mark := Mark{Topic: o.key.Topic, Token: o.token, Safe: o.end, Stable: o.end}
+	mark := Progress{Topic: o.key.Topic, Token: o.token, Safe: o.end, Stable: o.end}
 	if o.end >= o.probe.end || m.without == "the source's end" {
-		mark.Upto = o.probe.at
+		mark.ComparedAt = o.probe.at
 	}
-	m.send(Entry{Marks: []Mark{mark}})
+	m.send(Entry{Progress: []Progress{mark}})
 }
 
 func (m *model) read(f *modelFront) {
@@ -135,7 +135,7 @@ func (m *model) registered() map[string]bool {
 
 func (m *model) release(f *modelFront) {
 	f.waiting = slices.DeleteFunc(f.waiting, func(n Need) bool {
-		if !f.Journal.Meets(&n) {
+		if !f.Journal.Satisfies(&n) {
 			if f.Holds(n.Key) {
 				return false
 			}
@@ -147,30 +147,30 @@ func (m *model) release(f *modelFront) {
 }
 
 func (m *model) giveWord(f *modelFront, final int64) {
-	if w, due := f.Word(f.released, final, nil); due && f.Journal.At > 0 {
+	if w, due := f.DueStatus(f.released, final, nil); due && f.Journal.At > 0 {
 		if m.without == "words" {
 			w.Seen = 1 << 40
 		}
-		m.send(Entry{Word: &w})
+		m.send(Entry{Status: &w})
 	}
 }
 
 func (m *model) upkeep(f *modelFront) {
 	m.read(f)
-	f.Promise, f.Lift = m.promise, m.lift
-	u := Upkeep{Front: f.Front, Agreed: &m.terms, InUse: true, Registered: m.registered(), Lasting: m.lasting}
+	f.LedgerSettings, f.Lift = m.promise, m.lift
+	u := UpkeepPlanner{FrontState: f.FrontState, AgreedSettings: &m.terms, ClientsOnSource: true, Registered: m.registered(), LastingLift: m.lasting}
 	if m.without == "words" {
 		u.Registered = nil
 	}
-	m.promise = u.Due()
-	if b := u.Begin(); b != nil {
+	m.promise = u.DueLedgerSettings()
+	if b := u.DueActivation(); b != nil {
 		b.Behind = map[string]int32{}
 		for k := range m.end {
 			b.Behind[k.Topic] = 1
 		}
-		m.send(Entry{Begin: b})
+		m.send(Entry{Activation: b})
 	}
-	_, gone := u.Roll()
+	_, gone := u.DueFrontEntries()
 	for _, e := range gone {
 		m.send(e)
 	}
@@ -222,12 +222,12 @@ func (m *model) step() {
 	case n < 260:
 		m.read(f)
 	case n < 280:
-		f.Promise, f.Lift = m.promise, m.lift
+		f.LedgerSettings, f.Lift = m.promise, m.lift
 	case n < 350:
 		m.giveWord(f, 0)
 	case n < 398:
 		m.upkeep(f)
-	case f.GoesOn() && len(f.waiting) > 0:
+	case f.MayLiftHold() && len(f.waiting) > 0:
 		m.lift.Auto++
 	}
 	if !f.dead {
@@ -237,7 +237,7 @@ func (m *model) step() {
 
 // lose returns what is false in the status before the loss, or in the report after it.
 func (m *model) lose() (r *Report, err error) {
-	for _, t := range m.journal.Topics(Others{Lift: m.lift, Registered: m.registered()}) {
+	for _, t := range m.journal.Topics(LedgerFacts{Lift: m.lift, Registered: m.registered()}) {
 		if k := partkey.Of(t.Name, 0); t.Protected && m.told[k] > m.copied[k] {
 			return nil, fmt.Errorf("%s is called protected", t.Name)
 		}
@@ -257,10 +257,10 @@ func (m *model) lose() (r *Report, err error) {
 		}
 	}
 	m.append(Entry{Close: true})
-	r = m.journal.Report(Others{Lift: heard, Registered: m.registered()}, claim, func(k partkey.Key) *Kept {
-		return &Kept{End: m.copied[k]}
+	r = m.journal.Report(LedgerFacts{Lift: heard, Registered: m.registered()}, claim, func(k partkey.Key) *KeptPartition {
+		return &KeptPartition{End: m.copied[k]}
 	})
-	unheard := m.ordered.After(heard.Join(m.journal.Heard).Join(m.journal.Ended))
+	unheard := m.ordered.After(heard.Join(m.journal.ReportedLifts).Join(m.journal.EndedLifts))
 	for _, topic := range r.Whole {
 		if k := partkey.Of(topic, 0); m.told[k] > m.copied[k] && (!r.Conditional || !unheard) {
 			return r, fmt.Errorf("%s is called whole", topic)
@@ -344,11 +344,11 @@ func TestALiftThatLastsHoldsNothingUntilItEnds(t *testing.T) {
 		for _, f := range m.fronts {
 			require.False(t, f.Holds(partkey.Of("a", 0)), "seed %d", seed)
 		}
-		for _, topic := range m.journal.Topics(Others{Lift: m.lift, Registered: m.registered()}) {
+		for _, topic := range m.journal.Topics(LedgerFacts{Lift: m.lift, Registered: m.registered()}) {
 			require.Equal(t, Lifted, topic.Cause, "seed %d", seed)
 		}
-		left := Upkeep{Front: m.fronts[0].Front, Agreed: &m.terms, Lasting: m.lasting}
-		require.Equal(t, m.lift, left.Due().Ended, "it ends when the clients have left")
+		left := UpkeepPlanner{FrontState: m.fronts[0].FrontState, AgreedSettings: &m.terms, LastingLift: m.lasting}
+		require.Equal(t, m.lift, left.DueLedgerSettings().EndedLifts, "it ends when the clients have left")
 	}
 }
 
@@ -361,7 +361,7 @@ func TestProtectionReturnsByItself(t *testing.T) {
 		}
 		m.lasting = 0
 		m.calm()
-		topics := m.journal.Topics(Others{Lift: m.lift, Registered: m.registered()})
+		topics := m.journal.Topics(LedgerFacts{Lift: m.lift, Registered: m.registered()})
 		require.Len(t, topics, len(m.end))
 		for _, topic := range topics {
 			require.True(t, topic.Protected, "seed %d: %+v", seed, topic)

@@ -9,99 +9,107 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// A batch may be in the log while its answer is held. Its producer sends it again after a failover, so the journal keeps the
-// headers of each producer's last batches for whoever owns the partition then (W3).
+// A batch may already be in the destination's log while its response is still held. After a failover, the producer sends that batch again.
+// So the journal keeps the headers of each producer's last batches, and the instance that then mirrors the partition can use them to
+// recognise the retry (W3).
 
-// Headers are sent before their batches.
+// Headers contains the headers of idempotent producers' batches for one partition. They are written to the zero-loss journal before the
+// batches are copied, so that a producer's retry can be recognised after a failover.
 type Headers struct {
-	History string `json:"history"` // as in a [Claim]
+	History string `json:"history"` // the id of the log's history, as in a [Takeover]
 	producers.Headers
 }
 
-// Writers has those headers for one partition, in a [State].
-type Writers struct {
+// RecentProducers contains the headers of the last batches that each idempotent producer has written to one partition. The zero-loss
+// journal's [State] keeps them, so that a retry of such a batch can be recognised after a failover.
+type RecentProducers struct {
 	Producers producers.Set   `json:"producers"`
-	Heard     map[int64]int64 `json:"heard"` // when each has last written
+	LastWrite map[int64]int64 `json:"heard"` // the journal position of each producer's latest headers, by producer id
 }
 
-// Sound reports whether writers that were decoded from a snapshot can be used. A missing map would make a later update panic. w is nil for
-// a partition without saved headers, which is fine.
-func (w *Writers) Sound() bool {
+// Valid reports whether w, which was decoded from a snapshot, can be used. A missing map would make a later update panic. A nil w is valid,
+// and stands for a partition without saved headers.
+func (w *RecentProducers) Valid() bool {
 	if w == nil {
 		return true
 	}
-	return w.Producers != nil && w.Heard != nil && w.Producers.Check() == nil
+	return w.Producers != nil && w.LastWrite != nil && w.Producers.Check() == nil
 }
 
 const (
-	// mostWriters bounds a snapshot. Those whose last batch may still be held come on top.
-	mostWriters = 5000
-	// thinEvery is the number of positions between two counts.
-	thinEvery = 1000
+	// maxRecentProducers limits the number of producers that the state keeps, and so the size of a snapshot. Producers whose last batch may
+	// still be held are kept in addition.
+	maxRecentProducers = 5000
+	// pruneEvery is the number of journal positions between two checks of that number against maxRecentProducers.
+	pruneEvery = 1000
 )
 
-// Written returns a copy of what the owners of one history have saved ahead.
-func (s *State) Written(k partkey.Key, history string) producers.Set {
+// SavedHeaders returns a copy of the batch headers that the journal has for a partition. The result is empty unless the headers belong to
+// the given history of the log.
+func (s *State) SavedHeaders(k partkey.Key, history string) producers.Set {
 	all := producers.Set{}
-	if p := s.Part(k); p.History == history && p.Writers != nil {
-		all.Add(p.Writers.Producers)
+	if p := s.Part(k); p.History == history && p.RecentProducers != nil {
+		all.Add(p.RecentProducers.Producers)
 	}
 	return all
 }
 
-// headers also takes those of a former owner, whose batch may land before its successor reads the log. They replace nothing.
-func (s *State) headers(p *Part, m Mark) {
+// applyHeaders stores the batch headers of m in p. It also accepts headers from an instance that no longer mirrors the partition, because
+// that instance's batch may be appended before its successor reads the log. Such headers never replace stored ones.
+func (s *State) applyHeaders(p *CopyState, m Progress) {
 	h := m.Headers
 	if h.History != p.History || h.Producers.Check() != nil {
 		return
 	}
-	if p.Writers == nil {
-		p.Writers = &Writers{producers.Set{}, map[int64]int64{}}
+	if p.RecentProducers == nil {
+		p.RecentProducers = &RecentProducers{producers.Set{}, map[int64]int64{}}
 	}
-	w := p.Writers
+	w := p.RecentProducers
 	if m.Token == p.Token {
 		w.Producers.Apply(&h.Headers)
 	} else {
 		w.Producers.Add(h.Producers)
 	}
 	for id := range h.Producers {
-		w.Heard[id] = s.At
+		w.LastWrite[id] = s.At
 	}
-	if s.At-s.Thinned >= thinEvery {
-		s.thin()
+	if s.At-s.PrunedAt >= pruneEvery {
+		s.pruneProducers()
 	}
 }
 
-// thin forgets the writers that are too many, and begins with those that have most surely got their answers.
-func (s *State) thin() {
+// pruneProducers removes the producers that exceed maxRecentProducers. It first removes those that have been idle longest, because they
+// have most surely received their responses.
+func (s *State) pruneProducers() {
 	type writer struct {
-		of        *Writers
+		of        *RecentProducers
 		id, heard int64
 	}
-	var answered []writer
+	var acknowledged []writer
 	for _, parts := range s.Parts {
 		for _, p := range parts {
-			w := p.Writers
+			w := p.RecentProducers
 			if w == nil {
 				continue
 			}
-			maps.DeleteFunc(w.Heard, func(id, _ int64) bool { return w.Producers[id] == nil })
+			maps.DeleteFunc(w.LastWrite, func(id, _ int64) bool { return w.Producers[id] == nil })
 			for id, who := range w.Producers {
-				if who.Batches[len(who.Batches)-1].Offset < p.MostSafe {
-					answered = append(answered, writer{w, id, w.Heard[id]})
+				if who.Batches[len(who.Batches)-1].Offset < p.MaxSafe {
+					acknowledged = append(acknowledged, writer{w, id, w.LastWrite[id]})
 				}
 			}
 		}
 	}
-	s.Thinned = s.At
-	if len(answered) <= mostWriters {
+	s.PrunedAt = s.At
+	if len(acknowledged) <= maxRecentProducers {
 		return
 	}
-	slices.SortFunc(answered, func(a, b writer) int { return cmp.Compare(b.heard, a.heard) })
-	for _, w := range answered {
-		if w.heard <= answered[mostWriters].heard { // all of one position, so that every reader forgets the same
+	slices.SortFunc(acknowledged, func(a, b writer) int { return cmp.Compare(b.heard, a.heard) })
+	for _, w := range acknowledged {
+		if w.heard <= acknowledged[maxRecentProducers].heard {
+			// Producers with the same position are removed together, so that every reader of the journal removes the same ones.
 			delete(w.of.Producers, w.id)
-			delete(w.of.Heard, w.id)
+			delete(w.of.LastWrite, w.id)
 		}
 	}
 }

@@ -10,159 +10,170 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 )
 
-// Cause says why a topic is not protected, or why its loss is not known.
+// Cause is a code for the reason why zero_loss doesn't protect a topic, or why a failover's report can't say whether the topic has lost
+// records.
 type Cause string
 
-// These are the causes.
+// These causes apply to topics.
 const (
-	Lifted      Cause = "lifted"       // the hold is lifted
-	Behind      Cause = "behind"       // it has not caught up since the hold began
-	NoKey       Cause = "no_key"       // a front's file lacks the key
-	Unconfirmed Cause = "unconfirmed"  // a front has not said that it holds the topic
-	Acks1       Cause = "acks_1"       // a front is not known to hold the answers to acks=1
-	Garbled     Cause = "garbled"      // an entry that may be a lift can't be read
-	Unread      Cause = "unread"       // the journal can't be read
-	Unheard     Cause = "unheard"      // the source's ledger, which would have a lift, can't be read
-	NotBegun    Cause = "not_begun"    // the terms are not in force
-	MayGoOn     Cause = "may_go_on"    // a front that did not answer may have gone on without the destination
-	NotKept     Cause = "not_complete" // the partition has not failed over, or lacks older records
+	Lifted            Cause = "lifted"       // the hold is lifted
+	Behind            Cause = "behind"       // the copy has not caught up since the hold began
+	NoKey             Cause = "no_key"       // a front's configuration lacks zero_loss
+	Unconfirmed       Cause = "unconfirmed"  // a front has not confirmed that it holds the topic's responses
+	Acks1             Cause = "acks_1"       // a front is not known to hold the responses to writes with acks=1
+	LiftUnreadable    Cause = "garbled"      // a ledger entry that may contain a lift can't be read
+	JournalUnreadable Cause = "unread"       // the zero-loss journal can't be read
+	SourceUnreadable  Cause = "unheard"      // the source's ledger can't be read, so a lift may have been missed
+	NotBegun          Cause = "not_begun"    // the zero_loss settings are not in force yet
+	MayGoOn           Cause = "may_go_on"    // a front that has not reported may have lifted the hold by itself (go_on)
+	NotKept           Cause = "not_complete" // the partition has not failed over, or its copy lacks older records
 )
 
-// Topic says whether a topic is protected. It is if Cause is empty.
-type Topic struct {
+// TopicProtection says whether zero_loss protects one topic, and if not, why not. It appears in the status and in a failover's report. The
+// topic is protected if Cause is empty.
+type TopicProtection struct {
 	Name      string `json:"topic"`
 	Protected bool   `json:"protected"`
 	Cause     Cause  `json:"cause,omitempty"`
-	Front     string `json:"instance,omitempty"` // that the cause is about
+	Front     string `json:"instance,omitempty"` // the id of the front that the cause is about, if any
 }
 
-// Others is what a judge knows beside the journal.
-type Others struct {
-	Lift       Lift            // by the source's ledger, as last read
-	Registered map[string]bool // as in [Upkeep]
-	Garbled    bool            // an entry of that ledger that may be a lift can't be read
-	Weak       string          // see [State.Weakest]
-	// Listed has the number of partitions of each topic that a report must speak of, whether or not the journal knows them.
-	Listed map[string]int32
+// LedgerFacts is the data from the two clusters' ledgers that is needed, in addition to the zero-loss journal, to decide whether topics are
+// protected. It includes the lifts and the registered fronts.
+type LedgerFacts struct {
+	Lift             Lift            // the lifts in the source's ledger, as last read
+	Registered       map[string]bool // for each front's id, whether its configuration has zero_loss
+	LiftUnreadable   bool            // an entry of the source's ledger that may contain a lift can't be read
+	WithoutAcks1Hold string          // the id of a front that may not hold the responses to acks=1, or ""
+	// PartitionCounts has the number of partitions of each topic that a failover's report must mention, even if the journal has nothing
+	// about the topic.
+	PartitionCounts map[string]int32
 }
 
-// judge answers whether all that fronts have released of a partition is safe, provided that they know of no further lift.
-type judge struct {
+// protectionCheck decides for each partition whether it is protected, which means that the destination has all records that fronts have
+// acknowledged or shown. It contains the facts that are the same for all partitions, and assumes that no front follows a lift that this
+// instance hasn't read.
+type protectionCheck struct {
 	*State
-	all  Topic  // a cause that applies to all
-	last string // the front that has seen least
-	seen int64
-	weak string
+	common           TopicProtection // a cause that applies to all partitions, if there is one
+	slowestFront     string          // the front that has confirmed the lowest journal position
+	minSeen          int64
+	withoutAcks1Hold string
 }
 
-func (s *State) judge(o Others) judge {
-	j := judge{State: s, seen: s.At, weak: o.Weak}
-	if o.Garbled {
-		j.all = Topic{Cause: Garbled}
+func (s *State) newProtectionCheck(o LedgerFacts) protectionCheck {
+	j := protectionCheck{State: s, minSeen: s.At, withoutAcks1Hold: o.WithoutAcks1Hold}
+	if o.LiftUnreadable {
+		j.common = TopicProtection{Cause: LiftUnreadable}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Fronts)) {
-		if w := s.Fronts[id]; w.Loose {
-			j.all = Topic{Cause: NoKey, Front: id}
-		} else if w.Seen < j.seen {
-			j.last = id
-			j.seen = w.Seen
+		if w := s.Fronts[id]; w.WithoutKey {
+			j.common = TopicProtection{Cause: NoKey, Front: id}
+		} else if w.Seen < j.minSeen {
+			j.slowestFront = id
+			j.minSeen = w.Seen
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(o.Registered)) {
 		if !o.Registered[id] {
-			j.all = Topic{Cause: NoKey, Front: id}
+			j.common = TopicProtection{Cause: NoKey, Front: id}
 		}
 	}
-	if o.Lift.Join(s.Heard).After(s.Ended) {
-		j.all = Topic{Cause: Lifted}
+	if o.Lift.Join(s.ReportedLifts).After(s.EndedLifts) {
+		j.common = TopicProtection{Cause: Lifted}
 	}
 	return j
 }
 
-func (j judge) of(p *Part) Topic {
+func (j protectionCheck) checkPartition(p *CopyState) TopicProtection {
 	switch {
-	case j.all.Cause != "":
-		return j.all
-	case p.Behind || j.From == 0:
-		return Topic{Cause: Behind} // Fronts don't hold the partition yet.
-	case j.seen < max(j.From, p.From):
-		return Topic{Cause: Unconfirmed, Front: j.last} // A slow front may still acknowledge records that the copy lacks.
-	case p.Upto < max(j.Need, p.Need, j.Weak, 1):
-		return Topic{Cause: Behind} // The copy may still lack what fronts have released without the hold (Z6).
-	case j.weak != "":
-		return Topic{Cause: Acks1, Front: j.weak}
+	case j.common.Cause != "":
+		return j.common
+	case p.Behind || j.HoldFrom == 0:
+		return TopicProtection{Cause: Behind} // Fronts don't hold the partition yet.
+	case j.minSeen < max(j.HoldFrom, p.HoldFrom):
+		return TopicProtection{Cause: Unconfirmed, Front: j.slowestFront} // A slow front may still acknowledge records that the copy lacks.
+	case p.ComparedAt < max(j.CatchUpAfter, p.CatchUpAfter, j.Acks1GapAt, 1):
+		return TopicProtection{Cause: Behind} // The copy may still lack what fronts have released without the hold (Z6).
+	case j.withoutAcks1Hold != "":
+		return TopicProtection{Cause: Acks1, Front: j.withoutAcks1Hold}
 	}
-	return Topic{Protected: true}
+	return TopicProtection{Protected: true}
 }
 
-// Topics returns the topics that the terms cover and the journal knows of, sorted.
-func (s *State) Topics(o Others) []Topic {
-	j := s.judge(o)
-	by := map[string]Topic{}
+// Topics returns the protection of each topic that the zero_loss settings select and that has a partition in the journal, sorted by name.
+func (s *State) Topics(o LedgerFacts) []TopicProtection {
+	j := s.newProtectionCheck(o)
+	by := map[string]TopicProtection{}
 	for k, p := range s.Each {
-		t := j.of(p)
+		t := j.checkPartition(p)
 		if was, ok := by[k.Topic]; !ok || t.Cause > was.Cause {
 			t.Name = k.Topic
 			by[k.Topic] = t
 		}
 	}
-	return slices.SortedFunc(maps.Values(by), func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
+	return slices.SortedFunc(maps.Values(by), func(a, b TopicProtection) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// Kept is what a failover has kept of a partition.
-type Kept struct {
-	End  int64       // the first offset that is not there
+// KeptPartition describes what the destination has of one partition after a failover: where the copy ends, and which transactions were left
+// out. The failover's report compares this with what fronts have acknowledged or shown.
+type KeptPartition struct {
+	End  int64       // the first offset that the copy lacks
 	Open []epoch.Txn // the transactions that were left out
-	Torn bool        // a further transaction may be there only in part
+	Torn bool        // another transaction may have been kept only in part
 }
 
-// Loss names a partition that lacks records of which clients were told.
+// Loss is a range of offsets in one partition that a failover has lost, although fronts had acknowledged or shown the records. It is part
+// of a failover's [Report].
 type Loss struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	From      int64  `json:"from"` // the first offset that is missing
-	// To is the last one that is known to be missing. The rest of its batch is missing too.
+	// To is the last offset that is known to be missing. The rest of that record's batch is missing too.
 	To int64 `json:"to"`
 }
 
-// Report says what a failover has lost of the topics that are to be protected. Each is Whole, or else Lost or Unknown or both.
+// Report tells the operator what a failover has lost of the topics that zero_loss should protect. Each topic is either listed in Whole, or
+// in one or both of Lost and Unknown.
 type Report struct {
-	// Whole are the topics of which the destination has all that fronts have acknowledged or shown.
+	// Whole lists the topics of which the destination has all records that fronts have acknowledged or shown.
 	Whole []string `json:"whole"`
-	// Conditional says that this holds unless the hold was lifted and the destination has not heard of it.
+	// Conditional says that Whole may be wrong if the hold was lifted on the source and the lift never reached the destination.
 	Conditional bool `json:"conditional"`
-	// Undecided are those among them that had transactions without a marker. A commit is not held, so it may have been
-	// acknowledged.
-	Undecided []string `json:"undecided,omitempty"`
-	Lost      []Loss   `json:"lost,omitempty"`
-	Unknown   []Topic  `json:"unknown,omitempty"`
-	// Acks0 are clients that were told nothing, so their last records may be missing even from a whole topic.
-	Acks0 []Acks0 `json:"acks0,omitempty"`
-	// Transactions is nil unless they were to be protected.
+	// Undecided lists the topics in Whole that had transactions whose marker was not copied. Fronts don't hold the response to a commit, so
+	// such a transaction's commit may have been acknowledged.
+	Undecided []string          `json:"undecided,omitempty"`
+	Lost      []Loss            `json:"lost,omitempty"`
+	Unknown   []TopicProtection `json:"unknown,omitempty"`
+	// Acks0 lists the clients that wrote with acks=0. Their last records may be missing even from a topic in Whole.
+	Acks0 []Acks0Client `json:"acks0,omitempty"`
+	// Transactions is nil unless zero_loss.transactions was set.
 	Transactions *TxnReport `json:"transactions,omitempty"`
 }
 
-// Answered reports whether every front has given its final word for a failover's claim.
-func (s *State) Answered(o Others, claim int64) bool {
+// AllFrontsReported reports whether every front has written its final status for a failover, which lists the offsets that the front has
+// released. claim identifies the failover.
+func (s *State) AllFrontsReported(o LedgerFacts, claim int64) bool {
 	ids := slices.AppendSeq(slices.Collect(maps.Keys(o.Registered)), maps.Keys(s.Fronts))
 	for _, w := range s.Fronts {
-		ids = append(ids, w.Knows...)
+		ids = append(ids, w.KnownFronts...)
 	}
-	return len(ids) > 0 && !slices.ContainsFunc(ids, func(id string) bool { return s.Fronts[id] == nil || s.Fronts[id].Final != claim })
+	return len(ids) > 0 && !slices.ContainsFunc(ids, func(id string) bool { return s.Fronts[id] == nil || s.Fronts[id].FailoverClaim != claim })
 }
 
-// Report judges the failover with a claim, after an entry that has closed the journal. kept returns nil for a partition that
-// has not failed over, or of which nobody can say what it has.
-func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Report {
+// Report determines what the failover that claim identifies has lost. The journal must already contain an entry with Close set, so that
+// fronts release nothing more. kept must return nil for a partition that has not failed over, or whose content is unknown.
+func (s *State) Report(o LedgerFacts, claim int64, kept func(partkey.Key) *KeptPartition) *Report {
 	r := &Report{Whole: []string{}}
-	j := s.judge(o)
-	answered := s.Answered(o, claim)
-	told := s.told(o, claim)
-	for _, topic := range slices.Sorted(maps.Keys(told)) {
-		// The source can't be asked. So a log counts as ending where clients were told, and as read if the fronts vouch for that.
-		numbers := slices.Sorted(maps.Keys(told[topic]))
+	j := s.newProtectionCheck(o)
+	allReported := s.AllFrontsReported(o, claim)
+	released := s.releasedOffsets(o, claim)
+	for _, topic := range slices.Sorted(maps.Keys(released)) {
+		// The source can't be queried. So for the completeness check, each source log ends at the highest offset that fronts have released.
+		// The log counts as read only if the fronts can't have released more.
+		numbers := slices.Sorted(maps.Keys(released[topic]))
 		parts := make([]completeness.Partition, len(numbers))
-		unknown := Topic{}
+		unknown := TopicProtection{}
 		conditional := false
 		undecided := false
 		for i, n := range numbers {
@@ -170,31 +181,31 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			x := &parts[i]
 			p := s.Part(k)
 			has := kept(k)
-			x.End = told[topic][n]
+			x.End = released[topic][n]
 			if has != nil {
 				x.Copy = completeness.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
 			}
-			x.Copy.Oldest = completeness.OldestKept // a copy that is known to lack them is not Kept
+			x.Copy.Oldest = completeness.OldestKept // For a copy that is known to lack the oldest records, kept returns nil.
 
-			switch t := j.of(&p); {
+			switch t := j.checkPartition(&p); {
 			case !s.Covers(topic):
-				unknown = Topic{Cause: NotBegun}
-			case has == nil && p.History == "" && x.End > 0: // the mirror has never got to it
+				unknown = TopicProtection{Cause: NotBegun}
+			case has == nil && p.History == "" && x.End > 0: // The mirror has never begun to copy the partition.
 				x.Read = true
 				x.Copy.Exists = true
 			case has == nil:
-				unknown = Topic{Cause: NotKept}
+				unknown = TopicProtection{Cause: NotKept}
 			case x.Copy.End < x.End:
-				x.Read = true // The copy ends below what clients were told, so the loss is certain.
-			case answered && o.Weak == "" && p.Upto >= max(s.Forgot, 1):
-				// Every front has told what it has released, and none has forgotten any of that since the copy was last complete.
+				x.Read = true // The copy ends below what fronts have acknowledged or shown, so the loss is certain.
+			case allReported && o.WithoutAcks1Hold == "" && p.ComparedAt >= max(s.ForgotAt, 1):
+				// Every front has reported what it has released, and no front has forgotten any of that since the copy last caught up.
 				x.Read = true
 			case !t.Protected:
 				unknown = t
-			case s.Terms.GoOn:
-				unknown = Topic{Cause: MayGoOn}
+			case s.Settings.GoOn:
+				unknown = TopicProtection{Cause: MayGoOn}
 			default:
-				// The partition is protected, so it is whole unless somebody has stored a lift that this instance has not read.
+				// The partition is protected. So it has lost nothing, unless a lift was stored that this instance has not read.
 				x.Read = true
 				conditional = true
 			}
@@ -211,7 +222,7 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			r.Lost = append(r.Lost, Loss{topic, numbers[k.Partition], parts[k.Partition].Copy.End, parts[k.Partition].End - 1})
 		}
 		unknown.Name = topic
-		if unknown.Cause != "" { // also beside a known loss, which may not be all
+		if unknown.Cause != "" { // This is reported even together with a known loss, because more may be lost.
 			r.Unknown = append(r.Unknown, unknown)
 		}
 		if found.Complete() {
@@ -225,35 +236,37 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 	return r
 }
 
-// told returns how far clients may have been told of each partition, as far as that is known.
-func (s *State) told(o Others, claim int64) Offsets {
-	told := Offsets{}
-	for topic, count := range o.Listed {
+// releasedOffsets returns, for each partition, the offset up to which fronts may have acknowledged or shown records, as far as the journal
+// shows that.
+func (s *State) releasedOffsets(o LedgerFacts, claim int64) Offsets {
+	released := Offsets{}
+	for topic, count := range o.PartitionCounts {
 		for n := range count {
-			told.Raise(partkey.Of(topic, n), 0)
+			released.Raise(partkey.Of(topic, n), 0)
 		}
 	}
 	for k, p := range s.Each {
-		told.Raise(k, p.MostSafe)
+		released.Raise(k, p.MaxSafe)
 	}
 	for _, w := range s.Fronts {
 		for topic, parts := range w.Released {
 			for n, offset := range parts {
-				if w.Final == claim && s.Covers(topic) {
-					told.Raise(partkey.Of(topic, n), offset)
+				if w.FailoverClaim == claim && s.Covers(topic) {
+					released.Raise(partkey.Of(topic, n), offset)
 				}
 			}
 		}
 	}
-	return told
+	return released
 }
 
-// firstMissing counts a transaction as lost that was left out although a mark had promised its marker, or whose marker may be
-// among the missing offsets that clients were told of.
-func (k *Kept) firstMissing(p *Part, told int64) int64 {
+// firstMissing returns the first offset that counts as lost. A transaction that the failover has left out counts as lost in two cases.
+// Either its marker had been reported as copied, or the copy ends below the offset that fronts have released, so that the marker may be
+// among the missing records.
+func (k *KeptPartition) firstMissing(p *CopyState, released int64) int64 {
 	first := k.End
 	for _, t := range k.Open {
-		if t.First < p.MostStable || k.End < told {
+		if t.First < p.MaxStable || k.End < released {
 			first = min(first, t.First)
 		}
 	}

@@ -7,87 +7,103 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// State is what a journal says up to a position. Its zero value is an empty journal. All its numbers but offsets are positions.
+// State is the result of applying the entries of the zero-loss journal, a topic on the destination, in order. It contains the zero_loss
+// settings in force, each partition's copy progress, the fronts' reports and the recorded transactions. Fronts and mirrors decide by it
+// what to hold and what counts as protected.
+//
+// The zero value stands for an empty journal. A position is an offset of the journal plus one, and State uses positions in place of times.
 type State struct {
-	At    int64 `json:"at"`
-	Begun int64 `json:"begun,omitempty"` // of the Begin that is in force
-	Terms Terms `json:"terms"`
-	Ended Lift  `json:"ended,omitzero"` // by that Begin
-	Heard Lift  `json:"heard,omitzero"` // of which fronts have told
-	// From is since when fronts hold the partitions that are not behind. It is 0 until one has caught up, because new topics
-	// must not wait for a mirror that doesn't run.
-	From int64 `json:"from,omitempty"`
-	// Changed is when fronts last had to hold more.
-	Changed int64 `json:"changed,omitempty"`
-	// Need is when a front last began to hold all partitions. What it had released lies below any end that is read later.
-	Need int64 `json:"need,omitempty"`
-	// Forgot is when a witness was last lost: no living process knows all that was released before.
-	Forgot int64 `json:"forgot,omitempty"`
-	// Weak is when that last was a front which may have answered acks=1 at once. It is never above Forgot, so the owners of any
-	// release compare their copies after it.
-	Weak int64 `json:"weak,omitempty"`
-	// Stirred is when owners last got something to do other than mirroring.
-	Stirred int64 `json:"stirred,omitempty"`
+	At            int64    `json:"at"`
+	ActivatedAt   int64    `json:"begun,omitempty"` // the position of the Activation that is in force
+	Settings      Settings `json:"terms"`
+	EndedLifts    Lift     `json:"ended,omitzero"` // the lifts that an Activation has ended
+	ReportedLifts Lift     `json:"heard,omitzero"` // the lifts that fronts have reported
+	// HoldFrom is the journal position from which fronts hold all partitions that don't have to catch up first. It is 0 until one partition
+	// has caught up, because writes to new topics must not wait for a mirror that isn't running.
+	HoldFrom int64 `json:"from,omitempty"`
+	// HoldExtendedAt is the journal position at which fronts were last required to hold more partitions.
+	HoldExtendedAt int64 `json:"changed,omitempty"`
+	// CatchUpAfter is the journal position at which a front last began to hold all partitions. Any end offset that is read from the source
+	// after this position includes the records that the front had released without the hold.
+	CatchUpAfter int64 `json:"need,omitempty"`
+	// ForgotAt is the last journal position at which knowledge of released records was lost, as when a front restarts. No running process
+	// knows everything that fronts released before this position.
+	ForgotAt int64 `json:"forgot,omitempty"`
+	// Acks1GapAt is like ForgotAt, but only for fronts that may have responded to writes with acks=1 without holding them. It is never
+	// above ForgotAt, so instances of every release compare their copies with the source after this position.
+	Acks1GapAt int64 `json:"weak,omitempty"`
+	// ControlEntryAt is the position of the last entry that was neither a progress report nor a step of a transaction. Such an entry may
+	// give the mirroring instances work other than copying.
+	ControlEntryAt int64 `json:"stirred,omitempty"`
 
-	// Thinned is when the writers of all partitions were last counted.
-	Thinned int64 `json:"thinned,omitempty"`
+	// PrunedAt is the journal position at which the recent producers of all partitions were last counted and pruned.
+	PrunedAt int64 `json:"thinned,omitempty"`
 
-	Parts  map[string]map[int32]*Part `json:"parts,omitempty"`
-	Fronts map[string]*Word           `json:"fronts,omitempty"`
+	Parts  map[string]map[int32]*CopyState `json:"parts,omitempty"`
+	Fronts map[string]*FrontStatus         `json:"fronts,omitempty"`
 
-	Producers map[string]*Producer `json:"producers,omitempty"` // by transactional id
-	Groups    map[string][]Offset  `json:"groups,omitempty"`    // as committed transactions have left them
-	Forgotten int64                `json:"forgotten,omitempty"` // when a producer that is gone had last changed
-	Exact     int64                `json:"exact,omitempty"`     // see [Entry]
-	// Sealed is the [Seal].Seq of the failover that has ended the decisions, or 0. Opened is that of the newest [Entry].Open.
-	Sealed int64 `json:"sealed,omitempty"`
-	Opened int64 `json:"opened,omitempty"`
-	// Trusted says that transactions were protected at the seal. Otherwise the failover goes by their markers.
-	Trusted bool `json:"trusted,omitempty"`
+	Producers map[string]*ProducerTxns `json:"producers,omitempty"` // by transactional id
+	Groups    map[string][]GroupOffset `json:"groups,omitempty"`    // the offsets that transactions have committed, by group
+	// the journal position of the latest change to any producer that has been removed since
+	Forgotten int64 `json:"forgotten,omitempty"`
+	// the journal position from which transactions are protected; see [Entry]
+	TxnsProtectedFrom int64 `json:"exact,omitempty"`
+	// Sealed is the switch sequence number of the failover since which entries about transactions are ignored, or 0. Unsealed is the switch
+	// sequence number with which a seal was last ended.
+	Sealed   int64 `json:"sealed,omitempty"`
+	Unsealed int64 `json:"opened,omitempty"`
+	// ProtectedAtSeal says that transactions were protected when a failover sealed the journal. If they were not, the failover decides by
+	// the transactions' markers instead of the journal.
+	ProtectedAtSeal bool `json:"trusted,omitempty"`
 
 	selection *Selection
 }
 
-// Part is a partition's share of a [State].
-type Part struct {
-	Token   uint64 `json:"token,omitempty"` // of the claim that counts
+// CopyState is what the zero-loss journal says about one partition's copy: how far it has come, which instance's reports are valid, and
+// whether it must still catch up. Fronts use it to decide which of the partition's responses they may release.
+type CopyState struct {
+	Token   uint64 `json:"token,omitempty"` // the token of the valid Takeover, or 0
 	History string `json:"history,omitempty"`
-	// Safe and Stable are those of the present owner, and the two others the highest of any owner in this history.
-	Safe       int64 `json:"safe,omitempty"`
-	Stable     int64 `json:"stable,omitempty"`
-	MostSafe   int64 `json:"mostSafe,omitempty"`
-	MostStable int64 `json:"mostStable,omitempty"`
-	Upto       int64 `json:"upto,omitempty"`
-	Moved      int64 `json:"moved,omitempty"` // when Safe last changed
-	Asked      int64 `json:"asked,omitempty"`
+	// Safe and Stable are the offsets reported by the instance that mirrors the partition now. MaxSafe and MaxStable are the highest that
+	// any instance has reported under the same History.
+	Safe      int64 `json:"safe,omitempty"`
+	Stable    int64 `json:"stable,omitempty"`
+	MaxSafe   int64 `json:"mostSafe,omitempty"`
+	MaxStable int64 `json:"mostStable,omitempty"`
+	// ComparedAt is a journal position, or 0. The copy has reached an end offset that the source had after this position.
+	ComparedAt         int64 `json:"upto,omitempty"`
+	SafeChangedAt      int64 `json:"moved,omitempty"` // the journal position at which Safe last changed
+	CompareRequestedAt int64 `json:"asked,omitempty"`
 
-	Writers *Writers `json:"writers,omitempty"` // in this history
+	RecentProducers *RecentProducers `json:"writers,omitempty"` // the batch headers that were saved under the current History
 
-	Behind bool `json:"behind,omitempty"` // see [Begin]
-	// From and Need are like those of the state, for a partition that has caught up later than the first.
-	From int64 `json:"from,omitempty"`
-	Need int64 `json:"need,omitempty"`
+	Behind bool `json:"behind,omitempty"` // the copy must catch up before fronts hold the partition
+	// HoldFrom and CatchUpAfter mean the same as in [State], but only for this partition. They matter if it has caught up later than the
+	// first partition.
+	HoldFrom     int64 `json:"from,omitempty"`
+	CatchUpAfter int64 `json:"need,omitempty"`
 }
 
-// Restore makes a state usable that was decoded. An earlier release's snapshot lacks Weak.
+// Restore prepares a State for use after it was decoded from a snapshot. It also fills in Acks1GapAt, which the snapshots of earlier
+// releases lack.
 func (s *State) Restore() {
-	s.selection = Select(s.Terms)
-	s.Weak = cmp.Or(s.Weak, s.Forgot)
+	s.selection = Select(s.Settings)
+	s.Acks1GapAt = cmp.Or(s.Acks1GapAt, s.ForgotAt)
 }
 
-// Covers reports whether the terms in force are about a topic.
+// Covers reports whether the zero_loss settings in force select a topic.
 func (s *State) Covers(topic string) bool { return s.selection.Covers(topic) }
 
-// Part returns what is known of a partition. It is empty if nothing is.
-func (s *State) Part(k partkey.Key) Part {
+// Part returns the state of a partition's copy, or the zero value if the journal has nothing about the partition.
+func (s *State) Part(k partkey.Key) CopyState {
 	if p := s.Parts[k.Topic][k.Partition]; p != nil {
 		return *p
 	}
-	return Part{}
+	return CopyState{}
 }
 
-// Each yields the known partitions of the topics that the terms cover, in no order.
-func (s *State) Each(yield func(partkey.Key, *Part) bool) {
+// Each yields the journal's partitions of all topics that the zero_loss settings select, in no particular order.
+func (s *State) Each(yield func(partkey.Key, *CopyState) bool) {
 	for topic, parts := range s.Parts {
 		if !s.Covers(topic) {
 			continue
@@ -100,60 +116,61 @@ func (s *State) Each(yield func(partkey.Key, *Part) bool) {
 	}
 }
 
-// Wanted reports whether a partition's owner must compare it with the source's end, and tell that in [Mark].Upto.
-func (s *State) Wanted(k partkey.Key) bool {
+// ComparisonDue reports whether the instance that mirrors a partition must compare its copy with the source's end offset, and report the
+// result in [Progress].ComparedAt.
+func (s *State) ComparisonDue(k partkey.Key) bool {
 	p := s.Part(k)
-	return p.Upto < max(s.Begun, s.Need, s.Forgot, p.Need, p.Asked, 1)
+	return p.ComparedAt < max(s.ActivatedAt, s.CatchUpAfter, s.ForgotAt, p.CatchUpAfter, p.CompareRequestedAt, 1)
 }
 
-// Apply takes in the entries at the next position.
+// Apply applies the entries of the journal's next record, whose position is at.
 func (s *State) Apply(at int64, entries ...Entry) {
 	s.At = at
 	if s.Parts == nil {
-		s.Parts = map[string]map[int32]*Part{}
+		s.Parts = map[string]map[int32]*CopyState{}
 	}
 	for i := range entries {
 		e := &entries[i]
-		for _, m := range e.Marks {
-			s.mark(m)
+		for _, m := range e.Progress {
+			s.applyProgress(m)
 		}
 		if e.Step != nil {
-			s.step(e.Step)
-		} else if len(e.Marks) == 0 {
-			s.Stirred = at
-			s.rare(e)
+			s.applyStep(e.Step)
+		} else if len(e.Progress) == 0 {
+			s.ControlEntryAt = at
+			s.applyControlEntry(e)
 		}
 	}
 }
 
-func (s *State) rare(e *Entry) {
-	for _, k := range e.Asks {
-		s.part(k).Asked = s.At
+func (s *State) applyControlEntry(e *Entry) {
+	for _, k := range e.CompareRequests {
+		s.ensurePart(k).CompareRequestedAt = s.At
 	}
 	for _, topic := range e.Drop {
 		delete(s.Parts, topic)
 	}
 	switch {
-	case e.Claim != nil:
-		s.claim(e.Claim)
-	case e.Word != nil:
-		s.word(*e.Word)
+	case e.Takeover != nil:
+		s.applyTakeover(e.Takeover)
+	case e.Status != nil:
+		s.applyStatus(*e.Status)
 	case e.Gone != nil:
 		if was := s.Fronts[e.Gone.Front]; was != nil && was.Process == e.Gone.Process {
-			s.caughtOn(was, math.MaxInt64)
-			s.lose(was)
+			s.requireCatchUp(was, math.MaxInt64)
+			s.recordProcessChange(was)
 			delete(s.Fronts, was.Front)
 		}
-	case e.Begin != nil && e.Begin.After == s.Begun:
-		s.begin(e.Begin)
+	case e.Activation != nil && e.Activation.Replaces == s.ActivatedAt:
+		s.applyActivation(e.Activation)
 	case e.Forget != nil:
-		s.forget(e.Forget)
+		s.applyForget(e.Forget)
 	case e.Seal != nil:
-		s.seal(e.Seal)
-	case e.Open > 0:
-		s.open(e.Open)
-	case e.Exact > 0 && e.Exact < s.At:
-		s.Exact = max(s.Exact, e.Exact)
+		s.applySeal(e.Seal)
+	case e.Unseal > 0:
+		s.applyUnseal(e.Unseal)
+	case e.TxnsProtectedFrom > 0 && e.TxnsProtectedFrom < s.At:
+		s.TxnsProtectedFrom = max(s.TxnsProtectedFrom, e.TxnsProtectedFrom)
 	case e.Close:
 		for _, parts := range s.Parts {
 			for _, p := range parts {
@@ -163,148 +180,155 @@ func (s *State) rare(e *Entry) {
 	}
 }
 
-func (s *State) part(k partkey.Key) *Part {
+func (s *State) ensurePart(k partkey.Key) *CopyState {
 	if s.Parts[k.Topic] == nil {
-		s.Parts[k.Topic] = map[int32]*Part{}
+		s.Parts[k.Topic] = map[int32]*CopyState{}
 	}
 	p := s.Parts[k.Topic][k.Partition]
 	if p == nil {
-		p = &Part{Behind: s.From == 0}
+		p = &CopyState{Behind: s.HoldFrom == 0}
 		s.Parts[k.Topic][k.Partition] = p
 	}
 	return p
 }
 
-func (s *State) claim(c *Claim) {
-	p := s.part(partkey.Of(c.Topic, c.Partition))
+func (s *State) applyTakeover(c *Takeover) {
+	p := s.ensurePart(partkey.Of(c.Topic, c.Partition))
 	if p.History != c.History {
-		// The log was cut or begun anew, so what was safe before says nothing about it.
+		// The copy was truncated or started over, so the earlier progress no longer applies.
 		p.History = c.History
-		p.MostSafe = 0
-		p.MostStable = 0
-		p.Upto = 0
-		p.Writers = nil
+		p.MaxSafe = 0
+		p.MaxStable = 0
+		p.ComparedAt = 0
+		p.RecentProducers = nil
 	}
 	if p.Token != c.Token {
-		// A new owner vouches for nothing until its first mark. A claim that merely lands twice changes nothing.
+		// After a takeover, nothing counts as copied until the new instance reports its progress. If the same Takeover is appended twice,
+		// nothing changes.
 		p.Token = c.Token
 		p.Safe = 0
 		p.Stable = 0
-		p.Moved = s.At
+		p.SafeChangedAt = s.At
 	}
 }
 
-func (s *State) mark(m Mark) {
+func (s *State) applyProgress(m Progress) {
 	p := s.Parts[m.Topic][m.Partition]
 	if p != nil && m.Headers != nil {
-		s.headers(p, m)
+		s.applyHeaders(p, m)
 	}
 
 	switch {
 	case p == nil:
-		return // The partition was never claimed, or has been dropped.
+		return // No instance has taken the partition over, or the partition has been dropped.
 	case p.Token != m.Token:
-		return // The mark's claim is void, so the mark could vouch for batches that a new owner hides (Z2).
+		// The report comes from an instance whose takeover is no longer valid. It could include batches that are hidden from clients (Z2).
+		return
 	case m.Token == 0:
-		return // No claim has this token. It only matches a partition that has no valid claim.
+		return // No Takeover has the token 0, so the tokens match only because the partition has no valid takeover.
 	}
 
 	if m.Safe > p.Safe {
 		p.Safe = m.Safe
-		p.Moved = s.At
+		p.SafeChangedAt = s.At
 	}
 	p.Stable = max(p.Stable, m.Stable)
-	p.Upto = max(p.Upto, m.Upto)
-	p.MostSafe = max(p.MostSafe, p.Safe)
-	p.MostStable = max(p.MostStable, p.Stable)
+	p.ComparedAt = max(p.ComparedAt, m.ComparedAt)
+	p.MaxSafe = max(p.MaxSafe, p.Safe)
+	p.MaxStable = max(p.MaxStable, p.Stable)
 
-	if p.Behind && p.Upto >= s.Begun && s.Covers(m.Topic) {
-		// The copy has reached an end that the source had after the Begin, so fronts must hold the partition from now on (Z6).
+	if p.Behind && p.ComparedAt >= s.ActivatedAt && s.Covers(m.Topic) {
+		// The copy has reached an end offset that the source had after the settings were put into force. So fronts must hold the partition
+		// from now on (Z6).
 		p.Behind = false
-		p.From = s.At
-		s.Changed = s.At
-		if s.From == 0 {
-			s.From = s.At
+		p.HoldFrom = s.At
+		s.HoldExtendedAt = s.At
+		if s.HoldFrom == 0 {
+			s.HoldFrom = s.At
 		}
 	}
 }
 
-func (s *State) word(w Word) {
+func (s *State) applyStatus(w FrontStatus) {
 	was := s.Fronts[w.Front]
 	if was == nil || was.Process != w.Process {
-		s.lose(was)
-		if w.Owes {
-			s.Need = s.At // The front has released records that are not safe yet, so the copies must catch up with those (Z6).
+		s.recordProcessChange(was)
+		if w.ReleasedUncopied {
+			// The front has released records that are not copied yet, so the copies must catch up again before they count as protected
+			// (Z6).
+			s.CatchUpAfter = s.At
 		}
 	}
 	if was != nil {
-		s.caughtOn(was, w.Seen)
+		s.requireCatchUp(was, w.Seen)
 	}
-	s.Heard = s.Heard.Join(w.Lift)
+	s.ReportedLifts = s.ReportedLifts.Join(w.Lift)
 	if s.Fronts == nil {
-		s.Fronts = map[string]*Word{}
+		s.Fronts = map[string]*FrontStatus{}
 	}
 	s.Fronts[w.Front] = &w
 }
 
-// caughtOn notes the partitions that a front holds now, and may have let pass when it gave its last word.
-func (s *State) caughtOn(was *Word, seen int64) {
-	news := func(at int64) bool { return was.Seen < at && at <= seen }
-	if was.Loose || news(s.From) {
-		s.Need = s.At
+// requireCatchUp makes partitions catch up with the source again, if a front has begun to hold them only since its previous status, was.
+// The front may have released uncopied records of these partitions. seen is how far the front has read the journal now.
+func (s *State) requireCatchUp(was *FrontStatus, seen int64) {
+	newlyRead := func(at int64) bool { return was.Seen < at && at <= seen }
+	if was.WithoutKey || newlyRead(s.HoldFrom) {
+		s.CatchUpAfter = s.At
 	}
-	if was.Seen >= s.Changed {
+	if was.Seen >= s.HoldExtendedAt {
 		return
 	}
 	for _, p := range s.Each {
-		if news(p.From) {
-			p.Need = s.At
+		if newlyRead(p.HoldFrom) {
+			p.CatchUpAfter = s.At
 		}
 	}
 }
 
-func (s *State) begin(b *Begin) {
+func (s *State) applyActivation(b *Activation) {
 	before := s.selection
-	anew := b.Anew || s.Terms.None()
-	if !b.Terms.Equal(s.Terms) {
-		s.Forgot = s.At
+	allTopics := b.AllTopics || s.Settings.None()
+	if !b.Settings.Equal(s.Settings) {
+		s.ForgotAt = s.At
 	}
-	s.Begun = s.At
-	s.Changed = s.At
-	s.Terms = b.Terms
-	s.Ended = s.Ended.Join(b.Lift)
-	s.beginTxns()
+	s.ActivatedAt = s.At
+	s.HoldExtendedAt = s.At
+	s.Settings = b.Settings
+	s.EndedLifts = s.EndedLifts.Join(b.Lift)
+	s.dropUndecidedTxns()
 	s.Restore()
 
-	if b.Terms.None() {
-		s.From = 0
-		s.Parts = map[string]map[int32]*Part{}
+	if b.Settings.None() {
+		s.HoldFrom = 0
+		s.Parts = map[string]map[int32]*CopyState{}
 		s.Fronts = nil
 		return
 	}
 
-	// For a topic whose hold begins here, only this entry says which partitions must catch up first.
+	// If a topic's hold begins with this entry, only this entry decides which of its partitions must catch up first.
 	for k, p := range s.Each {
-		if anew || !before.Covers(k.Topic) {
+		if allTopics || !before.Covers(k.Topic) {
 			p.Behind = false
 		}
 	}
-	if anew || s.From > 0 {
-		s.From = s.At
+	if allTopics || s.HoldFrom > 0 {
+		s.HoldFrom = s.At
 	}
 	for topic, n := range b.Behind {
-		for i := int32(0); i < n && (anew || !before.Covers(topic)); i++ {
-			s.part(partkey.Of(topic, i)).Behind = true
-			if anew {
-				s.From = 0
+		for i := int32(0); i < n && (allTopics || !before.Covers(topic)); i++ {
+			s.ensurePart(partkey.Of(topic, i)).Behind = true
+			if allTopics {
+				s.HoldFrom = 0
 			}
 		}
 	}
 
-	// A front that has given no word gets an empty one, so that no partition counts as protected before that front confirms.
+	// A front that has not reported yet gets an empty status, so that no partition counts as protected before that front has confirmed the
+	// hold.
 	for _, id := range b.Fronts {
 		if s.Fronts[id] == nil {
-			s.word(Word{Front: id})
+			s.applyStatus(FrontStatus{Front: id})
 		}
 	}
 }

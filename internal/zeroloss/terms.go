@@ -8,39 +8,41 @@ import (
 	"sync"
 )
 
-// Terms are the zero_loss settings, which say which topics are protected, and how. The zero value protects none.
-type Terms struct {
-	// Topics, Include and Exclude are RE2 expressions for whole names. The last two are the mirror's, because nobody would
-	// ever release an answer about a topic that is not mirrored.
+// Settings is a mirror's zero_loss configuration, which says which topics are protected, and how. The zero value protects no topic.
+type Settings struct {
+	// Topics, Include and Exclude are RE2 expressions that must match a whole topic name. Include and Exclude repeat the mirror's topic
+	// filter, because a response for a topic that is not mirrored would be held for ever.
 	Topics  []string `json:"topics,omitempty"`
 	Include []string `json:"include,omitempty"`
 	Exclude []string `json:"exclude,omitempty"`
-	// GoOn lets a front lift the hold by itself when answers have waited for long.
+	// GoOn lets a front lift the hold by itself when responses have waited for a long time.
 	GoOn bool `json:"goOn,omitempty"`
-	// Transactions keeps each one whole with its offsets. Topics must then cover all.
+	// Transactions makes a failover keep each transaction completely, with its consumer offsets, or not at all. Topics must then select all
+	// topics.
 	Transactions bool `json:"transactions,omitempty"`
 }
 
-// None reports whether the terms ask for nothing.
-func (t Terms) None() bool { return len(t.Topics) == 0 }
+// None reports whether the settings protect no topic.
+func (t Settings) None() bool { return len(t.Topics) == 0 }
 
-// Equal reports whether two terms say the same.
-func (t Terms) Equal(o Terms) bool {
+// Equal reports whether t and o have the same effect.
+func (t Settings) Equal(o Settings) bool {
 	if t.None() && o.None() {
-		return true // Terms without topics ask for nothing, whatever their other fields say.
+		return true // Settings without topics protect nothing, whatever their other fields contain.
 	}
 	return slices.Equal(t.Topics, o.Topics) && slices.Equal(t.Include, o.Include) && slices.Equal(t.Exclude, o.Exclude) &&
 		t.GoOn == o.GoOn && t.Transactions == o.Transactions
 }
 
-// Selection answers which topics some terms cover. It is safe for concurrent use, and nil covers none.
+// Selection is a matcher for topic names, compiled from one or more zero_loss [Settings]. It reports whether the settings select a topic
+// for protection. It is safe for concurrent use, and a nil Selection selects no topic.
 type Selection struct {
 	each  [][3][]*regexp.Regexp
-	known sync.Map // answers by topic
+	cache sync.Map // earlier results, by topic
 }
 
-// Select returns the topics that any of the terms covers. An expression that can't be compiled matches nothing.
-func Select(all ...Terms) *Selection {
+// Select returns a matcher for the topics that any of the given settings select. An expression that can't be compiled matches nothing.
+func Select(all ...Settings) *Selection {
 	s := &Selection{}
 	for _, t := range all {
 		var compiled [3][]*regexp.Regexp
@@ -56,8 +58,9 @@ func Select(all ...Terms) *Selection {
 	return s
 }
 
-// Coverable reports whether any terms can cover a topic. It leaves out more than the topics of Kafka and Lockstep, because
-// all releases must read the same from stored terms. Otherwise a report would vouch for answers that an older front never held.
+// Coverable reports whether zero_loss settings can select a topic at all. It excludes every name that begins with "__", and not only the
+// internal topics of Kafka and Lockstep, because all releases must interpret stored settings alike. Otherwise a report could call a topic
+// protected whose responses an older front never held.
 func Coverable(topic string) bool { return !strings.HasPrefix(topic, "__") }
 
 // Covers reports whether a topic is selected.
@@ -65,7 +68,7 @@ func (s *Selection) Covers(topic string) bool {
 	if s == nil {
 		return false
 	}
-	if covered, ok := s.known.Load(topic); ok {
+	if covered, ok := s.cache.Load(topic); ok {
 		return covered.(bool)
 	}
 	matches := func(list []*regexp.Regexp) bool {
@@ -74,53 +77,55 @@ func (s *Selection) Covers(topic string) bool {
 	covered := Coverable(topic) && slices.ContainsFunc(s.each, func(t [3][]*regexp.Regexp) bool {
 		return matches(t[0]) && matches(t[1]) && !matches(t[2])
 	})
-	s.known.Store(topic, covered)
+	s.cache.Store(topic, covered)
 	return covered
 }
 
-// Lift counts the occasions on which the hold was lifted for the clients of one cluster. Both numbers only grow.
+// Lift is a pair of counters that identify the latest lifts of the hold for one cluster's clients. Comparing the lifts that were ordered
+// with those that have ended shows whether the hold is suspended now. Both counters only grow.
 type Lift struct {
-	// Claim is the state of the switch in which an operator last declared the other cluster lost.
+	// Claim is the switch sequence number at which an operator last declared the other cluster lost, with `switch --lost`.
 	Claim int64 `json:"claim,omitempty"`
-	// Auto grows with each lift that claims nothing: an operator's, or that of a front which gives up waiting, as [Terms].GoOn allows.
+	// Auto grows with every other lift: one by `lockstep lift`, or one by a front that stops waiting, as [Settings].GoOn allows.
 	Auto int64 `json:"auto,omitempty"`
 }
 
-// After reports whether l has a lift that o lacks.
+// After reports whether l includes a lift that o doesn't include.
 func (l Lift) After(o Lift) bool { return l.Claim > o.Claim || l.Auto > o.Auto }
 
-// Join returns the lifts of both.
+// Join returns a Lift that includes the lifts of both l and o.
 func (l Lift) Join(o Lift) Lift { return Lift{max(l.Claim, o.Claim), max(l.Auto, o.Auto)} }
 
-// Promise stands in the source's ledger, for fronts that start while the journal can't be read. It always asks for as much
-// as the journal does, or for more.
-type Promise struct {
-	Terms []Terms `json:"terms"` // two while they are being changed
-	Ended Lift    `json:"ended"` // the lifts that are over
+// LedgerSettings is the copy of the zero_loss settings, and of the ended lifts, that is stored in the source's ledger. A front that starts
+// while the destination is unreachable uses it to decide which responses to hold. It always protects at least as much as the settings in
+// the destination's zero-loss journal.
+type LedgerSettings struct {
+	Settings   []Settings `json:"terms"` // both the old and the new settings while they are being changed
+	EndedLifts Lift       `json:"ended"`
 
 	selection *Selection
 }
 
-// UnmarshalJSON also compiles the terms.
-func (p *Promise) UnmarshalJSON(text []byte) error {
-	type plain Promise
+// UnmarshalJSON decodes p, and compiles the topic expressions of its settings.
+func (p *LedgerSettings) UnmarshalJSON(text []byte) error {
+	type plain LedgerSettings
 	err := json.Unmarshal(text, (*plain)(p))
-	p.selection = Select(p.Terms...)
+	p.selection = Select(p.Settings...)
 	return err
 }
 
-// NewPromise returns a promise of some terms.
-func NewPromise(ended Lift, terms ...Terms) *Promise {
-	return &Promise{Terms: terms, Ended: ended, selection: Select(terms...)}
+// NewLedgerSettings returns a LedgerSettings that protects every topic which any of the given settings select.
+func NewLedgerSettings(ended Lift, settings ...Settings) *LedgerSettings {
+	return &LedgerSettings{Settings: settings, EndedLifts: ended, selection: Select(settings...)}
 }
 
-// Covers reports whether the promise is about a topic. It accepts nil.
-func (p *Promise) Covers(topic string) bool { return p != nil && p.selection.Covers(topic) }
+// Covers reports whether any of p's settings select a topic. p may be nil.
+func (p *LedgerSettings) Covers(topic string) bool { return p != nil && p.selection.Covers(topic) }
 
-// Equal reports whether two promises say the same. It accepts nil.
-func (p *Promise) Equal(o *Promise) bool {
+// Equal reports whether p and o have the same settings and ended lifts. Both may be nil.
+func (p *LedgerSettings) Equal(o *LedgerSettings) bool {
 	if p == nil || o == nil {
 		return p == o
 	}
-	return p.Ended == o.Ended && slices.EqualFunc(p.Terms, o.Terms, Terms.Equal)
+	return p.EndedLifts == o.EndedLifts && slices.EqualFunc(p.Settings, o.Settings, Settings.Equal)
 }

@@ -60,7 +60,7 @@ type modelLog struct {
 }
 
 type modelRun struct {
-	Run
+	LoggedTxn
 	txn  *modelTxn
 	free bool
 }
@@ -87,7 +87,7 @@ type worker struct {
 
 // request is on its way through a front.
 type request struct {
-	step    Step
+	step    TxnStep
 	at      int64 // of the step, once it is written
 	waiting bool  // for that
 	sent    bool  // to the source
@@ -106,13 +106,13 @@ func newTxnModel(seed uint64, without string) *txnModel {
 		journal:  &State{},
 		logs:     map[partkey.Key]*modelLog{},
 	}
-	m.append(Entry{Begin: &Begin{Terms: Terms{Topics: []string{".*"}, Include: []string{".*"}, Transactions: true}}})
+	m.append(Entry{Activation: &Activation{Settings: Settings{Topics: []string{".*"}, Include: []string{".*"}, Transactions: true}}})
 	for _, k := range slices.Concat(middle, output) {
 		m.logs[k] = &modelLog{}
-		m.append(Entry{Claim: &Claim{Topic: k.Topic, Partition: k.Partition, Token: 1, History: "h"}})
-		m.append(Entry{Marks: []Mark{{Topic: k.Topic, Partition: k.Partition, Token: 1, Upto: m.journal.At}}})
+		m.append(Entry{Takeover: &Takeover{Topic: k.Topic, Partition: k.Partition, Token: 1, History: "h"}})
+		m.append(Entry{Progress: []Progress{{Topic: k.Topic, Partition: k.Partition, Token: 1, ComparedAt: m.journal.At}}})
 	}
-	m.append(Entry{Exact: m.journal.At})
+	m.append(Entry{TxnsProtectedFrom: m.journal.At})
 	for stage := range m.workers {
 		m.offsets[stage], m.synced[stage] = map[partkey.Key]int64{}, map[partkey.Key]int64{}
 		m.replace(stage)
@@ -168,7 +168,7 @@ func (m *txnModel) writeMarker(c *coordinator) {
 		r := &l.runs[slices.IndexFunc(l.runs, func(r modelRun) bool { return r.txn == c.txn })]
 		r.Marker = int64(len(l.values))
 		r.Commit = c.txn.outcome == Committed
-		r.Raises = c.raises
+		r.RaisesEpoch = c.raises
 		l.values, l.txns = append(l.values, -1), append(l.txns, c.txn)
 		return
 	}
@@ -222,7 +222,7 @@ func (m *txnModel) transform(w *worker) {
 		l := m.logs[k]
 		if written[k] == 0 {
 			t.partitions = append(t.partitions, k)
-			l.runs = append(l.runs, modelRun{Run: Run{Identity: w.who, First: int64(len(l.values)), Marker: NoMarker}, txn: t})
+			l.runs = append(l.runs, modelRun{LoggedTxn: LoggedTxn{Identity: w.who, First: int64(len(l.values)), Marker: NoMarker}, txn: t})
 		}
 		l.values, l.txns = append(l.values, value), append(l.txns, t)
 		written[k] = int64(len(l.values))
@@ -258,7 +258,7 @@ func (m *txnModel) poll(w *worker, k partkey.Key) int {
 
 // serve lets a front take the next step with a worker's request. It has read the journal a little late.
 func (m *txnModel) serve(w *worker) {
-	step := Step{ID: w.id, Identity: w.who, Since: m.journal.At - int64(m.IntN(4)/3)}
+	step := TxnStep{ID: w.id, Identity: w.who, Since: m.journal.At - int64(m.IntN(4)/3)}
 	q := w.request
 	switch {
 	case q == nil && !w.offsets && w.wants == Undecided && m.IntN(12) > 0:
@@ -272,7 +272,7 @@ func (m *txnModel) serve(w *worker) {
 			if m.without == "wait for earlier commits" { // the journal then sees no offsets in common
 				group += "/" + w.id
 			}
-			step.Offsets = append(step.Offsets, Offset{Group: group, Topic: k.Topic, Partition: k.Partition, Offset: w.position[k]})
+			step.Offsets = append(step.Offsets, GroupOffset{Group: group, Topic: k.Topic, Partition: k.Partition, Offset: w.position[k]})
 		}
 		w.request = &request{step: step, waiting: true, sent: true}
 	case q == nil:
@@ -293,7 +293,7 @@ func (m *txnModel) serve(w *worker) {
 		}
 	case q.waiting:
 		q.waiting = false
-		if !m.journal.Has(&q.step, q.at) {
+		if !m.journal.HasStep(&q.step, q.at) {
 			w.request = nil
 		}
 	case !q.sent:
@@ -320,7 +320,7 @@ func (m *txnModel) skips(q *request) bool {
 	return q.step.Outcome != Undecided && m.without == "the outcome"
 }
 
-func (m *txnModel) endTxn(w *worker, step Step) {
+func (m *txnModel) endTxn(w *worker, step TxnStep) {
 	if w.ongoing() && w.who == w.Identity {
 		w.end(w.wants, m.ownEpoch)
 	}
@@ -350,12 +350,12 @@ func (m *txnModel) mirror(k partkey.Key) {
 	case 1:
 		l.safe = l.fetched
 		stable := l.stable(l.safe, func(r modelRun) bool { return !r.free })
-		m.append(Entry{Marks: []Mark{{Topic: k.Topic, Partition: k.Partition, Token: 1, Safe: l.safe, Stable: stable}}})
+		m.append(Entry{Progress: []Progress{{Topic: k.Topic, Partition: k.Partition, Token: 1, Safe: l.safe, Stable: stable}}})
 	}
 	for i := range l.runs {
 		if r := &l.runs[i]; !r.free && r.Marker < l.fetched {
-			var step *Step
-			r.free, step = m.journal.Index().Release(k, r.Run, true)
+			var step *TxnStep
+			r.free, step = m.journal.Index().Release(k, r.LoggedTxn, true)
 			if m.without == "release after the outcome" {
 				r.free = true
 			}
@@ -443,7 +443,7 @@ func (m *txnModel) fault() {
 			l.runs[i].free = l.runs[i].Marker < l.shown
 		}
 	case 4:
-		idle := m.journal.Idle(m.journal.At - 100)
+		idle := m.journal.IdleProducers(m.journal.At - 100)
 		idle = slices.DeleteFunc(idle, func(id string) bool {
 			return slices.ContainsFunc(m.coordinators, func(c *coordinator) bool {
 				return c.id == id && (c.ongoing() || len(c.markers) > 0)
@@ -471,7 +471,7 @@ func (m *txnModel) kept(
 		}
 		switch {
 		case r.First >= l.fetched:
-		case r.free || index.Keeps(k, r.Run, l.fetched):
+		case r.free || index.Keeps(k, r.LoggedTxn, l.fetched):
 			keeps[r.txn] = r.Commit || r.Marker == NoMarker
 		default:
 			if leftOut[r.Identity] == nil {
@@ -533,13 +533,13 @@ func (m *txnModel) judge() error {
 // judgeFates lets each worker that waits for its commit ask again.
 func (m *txnModel) judgeFates(there map[*modelTxn]bool, leftOut map[Identity]map[partkey.Key][]int64) error {
 	sealed := *m.journal
-	sealed.seal(&Seal{Seq: 1})
+	sealed.applySeal(&Seal{Seq: 1})
 	for _, w := range m.workers {
 		if w.txn == nil || w.wants != Committed {
 			continue
 		}
-		fate := sealed.Fate(w.id, w.who, m.ownEpoch, leftOut[w.who])
-		if fate != FateUntold && fate != map[bool]Fate{true: FateWhole, false: FateAbsent}[there[w.txn]] {
+		fate := sealed.FailoverOutcome(w.id, w.who, m.ownEpoch, leftOut[w.who])
+		if fate != TxnNotRecorded && fate != map[bool]FailoverOutcome{true: TxnKept, false: TxnAbsent}[there[w.txn]] {
 			return fmt.Errorf("a producer is told the fate %d of %+v", fate, w.txn)
 		}
 	}

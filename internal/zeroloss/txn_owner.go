@@ -7,106 +7,116 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Run is a transaction as one partition's log shows it to its owner, the instance that copies the partition. The journal, a topic on the
-// destination, knows a transaction by its intent: the entry that a front writes before it passes the EndTxn on. The intent has a [Cover]
-// for each partition, which says how far that was copied then.
-type Run struct {
+// LoggedTxn is one transaction as it appears in a single partition's log: its producer, its first offset and its marker. The instance that
+// mirrors the partition looks it up in the zero-loss journal, to decide when consumers may see its records and whether a failover keeps
+// them.
+type LoggedTxn struct {
 	Identity
-	First  int64 // the first record that the owner has seen
-	Marker int64 // [NoMarker] while it is open
-	Commit bool
-	Raises bool // the marker has a higher epoch than the records
+	First       int64 // the offset of the transaction's first record that the mirror has fetched
+	Marker      int64 // the offset of the marker, or [NoMarker] while the transaction is open
+	Commit      bool
+	RaisesEpoch bool // the marker has a higher producer epoch than the records
 }
 
-// NoMarker is the offset of a marker that has not come.
+// NoMarker stands in for the offset of a transaction marker that has not been fetched yet.
 const NoMarker = math.MaxInt64
 
-// Index finds the transactions that runs belong to. It is valid only as long as its state does not change.
-type Index struct {
+// TxnIndex is an index of the zero-loss journal's transactions by producer id and epoch. The mirror uses it to find the recorded outcome of
+// a transaction that it has fetched from a partition. The index is valid only as long as its [State] doesn't change.
+type TxnIndex struct {
 	s  *State
-	by map[Identity][]named
+	by map[Identity][]txnWithID
 }
 
-type named struct {
+// txnWithID is a transaction from the zero-loss journal together with its transactional id. It is an element of a [TxnIndex].
+type txnWithID struct {
 	id string
 	*Txn
 }
 
-// Index returns an index of the present transactions.
-func (s *State) Index() Index {
-	x := Index{s, map[Identity][]named{}}
+// Index returns an index of the transactions that the state contains now.
+func (s *State) Index() TxnIndex {
+	x := TxnIndex{s, map[Identity][]txnWithID{}}
 	for id, t := range s.txns {
-		x.by[t.Identity] = append(x.by[t.Identity], named{id, t})
+		x.by[t.Identity] = append(x.by[t.Identity], txnWithID{id, t})
 	}
 	return x
 }
 
-// find takes the oldest that fits. A later one covers it too if that has put no record into the partition.
-func (x Index) find(k partkey.Key, r Run) (named, bool) {
+// find returns the journal's entry for r. If several transactions match, find returns the oldest. A later transaction matches too if it has
+// written no record to the partition.
+func (x TxnIndex) find(k partkey.Key, r LoggedTxn) (txnWithID, bool) {
 	for _, t := range x.by[r.Identity] {
-		for _, c := range t.Covers {
+		for _, c := range t.Locations {
 			if c.Key() == k && r.First < c.End && c.End <= r.Marker {
 				return t, true
 			}
 		}
 	}
-	return named{}, false
+	return txnWithID{}, false
 }
 
-// Release says what an owner must do about a run whose marker it has. It may let readers see the run only if free is set.
-// Otherwise it appends the step, if there is one, and asks again. Then no partition shows a transaction that a failover would
-// leave out of another (Z11).
+// Release decides whether consumers of the copy may see r, a transaction whose marker the mirror has fetched. They may only if free is
+// true. Otherwise the caller must append step to the journal, unless it is nil, and call Release again. So no partition shows a transaction
+// that a failover would leave out of another partition (Z11).
 //
-// fresh says that the journal has been read to its end since the marker came. Only that proves that there is no intent.
-func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step) {
+// fresh says that the journal has been read to its end since the marker was fetched. Only then is it certain that no front has announced an
+// EndTxn for a transaction that the index lacks.
+func (x TxnIndex) Release(k partkey.Key, r LoggedTxn, fresh bool) (free bool, step *TxnStep) {
 	t, found := x.find(k, r)
 	// A coordinator raises the epoch when it aborts a transaction by itself, as after a timeout.
-	abortRaisesEpoch := !r.Commit && r.Raises
+	abortRaisesEpoch := !r.Commit && r.RaisesEpoch
 	switch all := x.by[r.Identity]; {
 	case found && t.Outcome != Undecided:
 		return true, nil
 	case found && r.Commit:
-		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Committed}
+		return false, &TxnStep{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Committed}
 	case found:
-		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted}
+		return false, &TxnStep{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted}
 	case abortRaisesEpoch && len(all) > 0 && all[len(all)-1].Outcome == Committed:
-		// The transaction has timed out before any EndTxn, so the journal doesn't know it. There, the last one of this producer id and
-		// epoch has committed. Without an entry for the abort, a producer that sends its commit after a failover would be told that this
-		// one has committed (see State.Fate).
-		return false, &Step{ID: all[0].id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted, Fenced: true}
+		// The transaction has timed out before any EndTxn, so the journal has no entry for it. The journal's last transaction with this
+		// producer id and epoch has committed. So record the abort. Otherwise, if the producer sent its commit after a failover, the front
+		// would report success (see State.FailoverOutcome).
+		return false, &TxnStep{ID: all[0].id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted, Fenced: true}
 	}
 	return fresh, nil
 }
 
-// Keeps says whether a failover keeps a run that has not been released, or leaves it out. To keep one with an abort marker is to
-// keep a hole. end is where the partition's copy ends, and the journal must be sealed and trusted. A commit without an intent has
-// not passed a front, and its marker decides.
-func (x Index) Keeps(k partkey.Key, r Run, end int64) bool {
-	if r.Marker != NoMarker && r.First < x.s.Part(k).MostStable {
-		return true // An earlier owner has released it, and the journal may have forgotten it since.
+// Keeps reports whether a failover keeps r, a transaction that consumers of the copy have not seen yet, or leaves it out. Keeping an
+// aborted transaction means keeping its offsets as a hole. If no front has announced an EndTxn for a committed transaction, the commit has
+// bypassed the fronts, and the marker decides.
+//
+// end is the offset at which the partition's copy ends. The journal must be sealed, with ProtectedAtSeal set.
+func (x TxnIndex) Keeps(k partkey.Key, r LoggedTxn, end int64) bool {
+	if r.Marker != NoMarker && r.First < x.s.Part(k).MaxStable {
+		// The instance that mirrored the partition before has already shown the transaction, and the journal may have forgotten it since.
+		return true
 	}
 
 	t, found := x.find(k, r)
 	if !found {
-		return r.Commit || x.succeeded(k, r)
+		return r.Commit || x.hasLaterTxn(k, r)
 	}
-	for _, c := range t.Covers {
+	for _, c := range t.Locations {
 		if c.Key() == k && c.End > end {
-			return false // The copy ends below what was safe at the intent, so it may have only a part of the run.
+			// The copy ends below the offset that it had reached when the EndTxn was announced, so it may have only a part of the
+			// transaction.
+			return false
 		}
 	}
 	if t.Outcome == Committed {
-		return true // The journal decides for all partitions alike, even if this one's marker has not come.
+		return true // The journal's outcome applies to all partitions alike, even if this partition's marker has not been fetched.
 	}
-	// An aborted run whose marker has come is kept as a hole: its offsets stay, without records. Any other run is left out.
+	// An aborted transaction whose marker has been fetched is kept as a hole: its offsets stay, without records. Any other transaction is
+	// left out.
 	return t.Outcome == Aborted && r.Marker != NoMarker
 }
 
-// succeeded reports whether a run's producer has a later transaction in the partition. An aborted run must not count as left out
-// then, because that would stand for all its producer's records from there on.
-func (x Index) succeeded(k partkey.Key, r Run) bool {
+// hasLaterTxn reports whether r's producer has a later transaction in the partition. If so, an aborted r must not count as left out,
+// because that would leave out all later records of the producer too.
+func (x TxnIndex) hasLaterTxn(k partkey.Key, r LoggedTxn) bool {
 	for _, t := range x.s.txns {
-		if t.Producer == r.Producer && slices.ContainsFunc(t.Covers, func(c Cover) bool { return c.Key() == k && c.End > r.Marker }) {
+		if t.Producer == r.Producer && slices.ContainsFunc(t.Locations, func(c TxnLocation) bool { return c.Key() == k && c.End > r.Marker }) {
 			return true
 		}
 	}

@@ -8,149 +8,157 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// These are further causes, which concern only transactions.
+// These causes apply only to transactions.
 const (
-	Earlier   Cause = "earlier"    // some that began before the hold may not have arrived with their offsets
-	NotWhole  Cause = "not_whole"  // not every topic is known to be whole
-	Differs   Cause = "differs"    // a partition has not failed over as the journal says
-	NoOffsets Cause = "no_offsets" // a group lacks the offsets of its last transaction
+	EarlierTxns     Cause = "earlier"    // the destination may still lack transactions that began before the hold, or their offsets
+	NotWhole        Cause = "not_whole"  // some topic has lost records, or may have
+	FailoverDiffers Cause = "differs"    // the transactions that a partition has kept in the failover differ from the journal's outcomes
+	NoOffsets       Cause = "no_offsets" // a group lacks the offsets of its last transaction
 )
 
-// Seal ends the decisions, so that all partitions of a failover go by the same ones.
+// Seal is the entry that a failover writes to the zero-loss journal so that all later entries about transactions are ignored. All
+// partitions of the failover then agree on which transactions have committed.
 type Seal struct {
-	Seq  int64 `json:"seq"`           // the failover's state in the destination's ledger
-	Lift Lift  `json:"lift,omitzero"` // what the writer knows of
+	Seq  int64 `json:"seq"`           // the failover's switch sequence number in the destination's ledger
+	Lift Lift  `json:"lift,omitzero"` // the lifts that the entry's writer has read
 }
 
-func (s *State) seal(e *Seal) {
-	if e.Seq <= s.Opened {
+func (s *State) applySeal(e *Seal) {
+	if e.Seq <= s.Unsealed {
 		return
 	}
 	if s.Sealed == 0 {
-		s.Trusted = s.Transactions(Others{Lift: e.Lift}).Protected
+		s.ProtectedAtSeal = s.Transactions(LedgerFacts{Lift: e.Lift}).Protected
 	}
 	s.Sealed = max(s.Sealed, e.Seq)
 }
 
-// open lets decisions go on, because the clients are on the source in a later state of the destination's ledger.
-func (s *State) open(seq int64) {
+// applyUnseal makes the journal accept entries about transactions again, because the clients are back on the source. seq is the switch
+// sequence number in the destination's ledger, and must be higher than the seal's.
+func (s *State) applyUnseal(seq int64) {
 	if seq > s.Sealed {
 		s.Sealed = 0
-		s.Trusted = false
-		s.Opened = max(s.Opened, seq)
+		s.ProtectedAtSeal = false
+		s.Unsealed = max(s.Unsealed, seq)
 	}
 }
 
-// TxnProtection says whether transactions are protected. They are if Cause is empty.
+// TxnProtection says, for the status, whether zero_loss protects transactions, and if not, why not. Protected means that a failover would
+// keep each transaction completely or not at all. Transactions are protected if Cause is empty.
 type TxnProtection struct {
 	Protected bool   `json:"protected"`
 	Cause     Cause  `json:"cause,omitempty"`
-	Front     string `json:"instance,omitempty"` // that the cause is about
+	Front     string `json:"instance,omitempty"` // the id of the front that the cause is about, if any
 }
 
-// Transactions says whether a failover would leave each transaction whole or absent, provided that no further lift is known to
-// a front.
-func (s *State) Transactions(o Others) TxnProtection {
-	switch j := s.judge(o); {
-	case !s.Terms.Transactions:
+// Transactions returns whether a failover would keep each transaction completely or not at all. It assumes that no front follows a lift
+// that is neither in o nor in the journal.
+func (s *State) Transactions(o LedgerFacts) TxnProtection {
+	switch j := s.newProtectionCheck(o); {
+	case !s.Settings.Transactions:
 		return TxnProtection{Cause: NotBegun}
-	case j.all.Cause != "":
-		return TxnProtection{Cause: j.all.Cause, Front: j.all.Front}
-	case s.Exact < max(s.Begun, s.Need):
-		return TxnProtection{Cause: Earlier}
+	case j.common.Cause != "":
+		return TxnProtection{Cause: j.common.Cause, Front: j.common.Front}
+	case s.TxnsProtectedFrom < max(s.ActivatedAt, s.CatchUpAfter):
+		return TxnProtection{Cause: EarlierTxns}
 	}
 	return TxnProtection{Protected: true}
 }
 
-// ExactDue reports whether somebody must make sure that the transactions and offsets of before have arrived.
-func (s *State) ExactDue() bool {
-	return s.Terms.Transactions && s.Exact < max(s.Begun, s.Need, s.Forgot)
+// TxnProtectionDue reports whether an entry with TxnsProtectedFrom is needed. Before an instance writes that entry, it must check that the
+// destination has the transactions and offsets from before the hold.
+func (s *State) TxnProtectionDue() bool {
+	return s.Settings.Transactions && s.TxnsProtectedFrom < max(s.ActivatedAt, s.CatchUpAfter, s.ForgotAt)
 }
 
-// AllHeld reports whether every front holds every topic, and all that they have released before is safe. A topic that the
-// source has deleted doesn't count, because its copy can never catch up.
-func (s *State) AllHeld(o Others, deleted func(topic string) bool) bool {
-	j := s.judge(o)
+// AllHeld reports whether every front holds every topic, and the destination has all records that fronts have released earlier. A topic
+// that the source has deleted is ignored, because its copy can never catch up.
+func (s *State) AllHeld(o LedgerFacts, deleted func(topic string) bool) bool {
+	j := s.newProtectionCheck(o)
 	for k, p := range s.Each {
-		if !j.of(p).Protected && !deleted(k.Topic) {
+		if !j.checkPartition(p).Protected && !deleted(k.Topic) {
 			return false
 		}
 	}
-	return j.all.Cause == "" && s.From > 0 && j.seen >= s.From
+	return j.common.Cause == "" && s.HoldFrom > 0 && j.minSeen >= s.HoldFrom
 }
 
-// HoldsTransactions reports whether the front must record transactions in the journal, the topic on the destination by which a failover
-// keeps each one whole. The zero_loss settings (Terms) are in the journal. The promise repeats them in the source's ledger, for a front
-// that can't read the journal. Lift.After(Ended) means that the hold is lifted now.
-func (f Front) HoldsTransactions() bool {
+// HoldsTransactions reports whether the front must record transactions in the zero-loss journal before it responds. That is so if
+// zero_loss.transactions is in force and the hold is not lifted. A front that can't use the journal's settings follows those in the
+// source's ledger.
+func (f FrontState) HoldsTransactions() bool {
 	s := f.Journal
-	if s.Terms.Transactions && !f.Lift.After(s.Ended) {
+	if s.Settings.Transactions && !f.Lift.After(s.EndedLifts) {
 		return true
 	}
 	switch {
-	case f.goesByJournal():
-		return false // The journal has settings and knows this front, so it overrules the promise. It doesn't ask for this now.
-	case f.Promise == nil || f.Lift.After(f.Promise.Ended):
+	case f.followsJournal():
+		// The journal has settings and a status from this front, so it overrides the source's ledger. The journal doesn't require recording
+		// now.
+		return false
+	case f.LedgerSettings == nil || f.Lift.After(f.LedgerSettings.EndedLifts):
 		return false // The source's ledger has no zero_loss settings, or the hold is lifted.
 	}
-	return slices.ContainsFunc(f.Promise.Terms, func(t Terms) bool { return t.Transactions })
+	return slices.ContainsFunc(f.LedgerSettings.Settings, func(t Settings) bool { return t.Transactions })
 }
 
-// TxnReport says what a failover has made of transactions.
+// TxnReport is the part of a failover's report that tells the operator whether every transaction was kept completely or not at all.
 type TxnReport struct {
-	// Whole says that each is whole with its offsets, or is absent and was never acknowledged. Otherwise Cause says why
-	// that is not known.
+	// Whole says that each transaction is either complete on the destination, with its consumer offsets, or is absent and was never
+	// acknowledged as committed. If Whole is false, Cause says why this is not certain.
 	Whole bool `json:"whole"`
-	// Conditional is as in [Report].
+	// Conditional says that Whole may be wrong if the hold was lifted on the source and the lift never reached the destination.
 	Conditional bool     `json:"conditional"`
 	Cause       Cause    `json:"cause,omitempty"`
 	Front       string   `json:"instance,omitempty"`
-	Groups      []string `json:"groups,omitempty"` // for NoOffsets
+	Groups      []string `json:"groups,omitempty"` // the groups that lack offsets, if Cause is NoOffsets
 }
 
-// ReportTransactions adds to the result of [State.Report], after the seal. It takes nothing on trust that the partitions and
-// the groups' sync were to do. stands reports whether the destination has a group at or after an offset.
-func (s *State) ReportTransactions(r *Report, o Others, claim int64, kept func(partkey.Key) *Kept, stands func(Offset) bool) {
+// ReportTransactions adds the part about transactions to r, the result of [State.Report]. The journal must be sealed. ReportTransactions
+// checks that the partitions and the groups' offsets really match the journal, instead of assuming it. groupReached reports whether a
+// group's committed offset on the destination is at least the given one.
+func (s *State) ReportTransactions(r *Report, o LedgerFacts, claim int64, kept func(partkey.Key) *KeptPartition, groupReached func(GroupOffset) bool) {
 	t := &TxnReport{}
-	standing := s.Transactions(o)
-	witnessed := s.Answered(o, claim) && s.Forgot <= s.Exact
+	protection := s.Transactions(o)
+	fullyReported := s.AllFrontsReported(o, claim) && s.ForgotAt <= s.TxnsProtectedFrom
 	for _, group := range slices.Sorted(maps.Keys(s.Groups)) {
-		if s.Trusted && slices.ContainsFunc(s.Groups[group], func(o Offset) bool { return s.Covers(o.Topic) && !stands(o) }) {
+		if s.ProtectedAtSeal && slices.ContainsFunc(s.Groups[group], func(o GroupOffset) bool { return s.Covers(o.Topic) && !groupReached(o) }) {
 			t.Groups = append(t.Groups, group)
 		}
 	}
 	r.Transactions = t
 	switch {
-	case !standing.Protected:
-		t.Cause = standing.Cause
-		t.Front = standing.Front
-	case !s.Trusted:
-		t.Cause = Earlier
-	case !witnessed && s.Terms.GoOn:
+	case !protection.Protected:
+		t.Cause = protection.Cause
+		t.Front = protection.Front
+	case !s.ProtectedAtSeal:
+		t.Cause = EarlierTxns
+	case !fullyReported && s.Settings.GoOn:
 		t.Cause = MayGoOn
 	case len(r.Lost)+len(r.Unknown) > 0:
 		t.Cause = NotWhole
-	case !s.followed(kept):
-		t.Cause = Differs
+	case !s.matchesFailover(kept):
+		t.Cause = FailoverDiffers
 	case len(t.Groups) > 0:
 		t.Cause = NoOffsets
 	default:
 		t.Whole = true
-		t.Conditional = !witnessed || r.Conditional
+		t.Conditional = !fullyReported || r.Conditional
 		r.Undecided = nil
 	}
 }
 
-// followed reports whether the partitions have all that is committed, and nothing that is undecided.
-func (s *State) followed(kept func(partkey.Key) *Kept) bool {
+// matchesFailover reports whether the failed-over partitions contain all transactions that the journal lists as committed, and none that it
+// lists as undecided.
+func (s *State) matchesFailover(kept func(partkey.Key) *KeptPartition) bool {
 	for k := range s.Each {
 		if has := kept(k); has == nil || has.Torn {
 			return false
 		}
 	}
 	for _, t := range s.txns {
-		for _, c := range t.Covers {
-			if t.Outcome == Aborted || !s.awaits(t, c) {
+		for _, c := range t.Locations {
+			if t.Outcome == Aborted || !s.awaitsMarker(t, c) {
 				continue
 			}
 			has := kept(c.Key())
@@ -166,23 +174,25 @@ func (s *State) followed(kept func(partkey.Key) *Kept) bool {
 	return true
 }
 
-// Fate is what a producer may be told when it sends a commit again after a failover.
-type Fate uint8
+// FailoverOutcome says whether a failover has kept a producer's last transaction. A front uses it to respond when the producer repeats its
+// commit after the failover.
+type FailoverOutcome uint8
 
-// These are the fates.
+// These are the values of a FailoverOutcome.
 const (
-	FateUntold  Fate = iota // the journal has nothing to say
-	FateWhole               // the transaction is here
-	FateAbsent              // nothing of it is here
-	FateUnknown             // it may be either
-	FateUnread              // the journal has not been read yet
+	TxnNotRecorded   FailoverOutcome = iota // the journal has no usable entry for the transaction
+	TxnKept                                 // the destination has the whole transaction
+	TxnAbsent                               // the destination has nothing of the transaction
+	TxnUncertain                            // the transaction may have been kept or left out
+	TxnJournalUnread                        // the journal has not been read yet
 )
 
-// Fate judges a producer's last transaction. ownEpoch says that it is the only one of its identity (KIP-890). leftOut has the
-// first offsets of the identity's runs that the failover has left out.
-func (s *State) Fate(id string, who Identity, ownEpoch bool, leftOut map[partkey.Key][]int64) Fate {
-	if s.Sealed == 0 || !s.Trusted {
-		return FateUntold
+// FailoverOutcome returns what the failover has done with a producer's last transaction. ownEpoch says that no other transaction has the
+// same producer id and epoch (KIP-890). leftOut has, by partition, the first offsets of the transactions with this producer id and epoch
+// that the failover has left out.
+func (s *State) FailoverOutcome(id string, who Identity, ownEpoch bool, leftOut map[partkey.Key][]int64) FailoverOutcome {
+	if s.Sealed == 0 || !s.ProtectedAtSeal {
+		return TxnNotRecorded
 	}
 	var all []Txn
 	if p := s.Producers[id]; p != nil {
@@ -196,26 +206,26 @@ func (s *State) Fate(id string, who Identity, ownEpoch bool, leftOut map[partkey
 	}
 	switch {
 	case last == nil && len(leftOut) == 0:
-		return FateUntold
+		return TxnNotRecorded
 	case last == nil, last.Outcome != Committed:
-		return FateAbsent
+		return TxnAbsent
 	}
-	fate := FateWhole
-	if !ownEpoch && s.Terms.GoOn { // a later one may have left no trace
-		fate = FateUnknown
+	outcome := TxnKept
+	if !ownEpoch && s.Settings.GoOn { // With go_on, a later transaction may have passed without any journal entry.
+		outcome = TxnUncertain
 	}
 	for k, firsts := range leftOut {
 		for _, first := range firsts {
 			i := slices.IndexFunc(all, func(t Txn) bool {
-				return slices.ContainsFunc(t.Covers, func(c Cover) bool { return c.Key() == k && first < c.End })
+				return slices.ContainsFunc(t.Locations, func(c TxnLocation) bool { return c.Key() == k && first < c.End })
 			})
-			if i < 0 && !ownEpoch { // it has begun the next one
-				return FateAbsent
+			if i < 0 && !ownEpoch { // The producer has begun its next transaction, and that one was left out.
+				return TxnAbsent
 			}
 			if i >= 0 && all[i].Outcome == Committed {
-				fate = FateUnknown
+				outcome = TxnUncertain
 			}
 		}
 	}
-	return fate
+	return outcome
 }

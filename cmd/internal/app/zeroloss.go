@@ -26,13 +26,13 @@ func (h *half) newKeeper(c *config.Config) {
 		ID:                h.id,
 		Mirror:            name,
 		Cluster:           cluster,
-		Way:               sites.Direction{From: from.name, To: h.name},
+		Direction:         sites.Direction{From: from.name, To: h.name},
 		States:            func(yield func(sites.States) bool) { h.fronts.EachStates(yield) },
 		Source:            from.view,
 		Destination:       h.view,
 		Writer:            from.urgent,
 		Client:            from.client,
-		GroupsCarried:     func() time.Time { return h.monitor.GroupsCarried() },
+		GroupsCopiedUntil: func() time.Time { return h.monitor.GroupsCarried() },
 		DestinationClient: h.client,
 		JournalClient:     h.opts,
 		Replicas:          h.rf,
@@ -49,11 +49,11 @@ func (h *half) setTerms(c *config.Config) {
 		return
 	}
 	m := &c.Mirrors[0]
-	terms := zeroloss.Terms{
+	terms := zeroloss.Settings{
 		Topics: m.ZeroLoss.Covered(), Include: m.Topics.Include, Exclude: m.Topics.Exclude,
 		GoOn: m.ZeroLoss.WithoutStandby == config.GoOn, Transactions: m.ZeroLoss.Transactions,
 	}
-	h.keeper.SetTerms(terms, m.Fingerprint())
+	h.keeper.SetSettings(terms, m.Fingerprint())
 }
 
 // protect connects mirrors that don't run yet with the keeper.

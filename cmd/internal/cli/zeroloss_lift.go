@@ -84,15 +84,15 @@ func sayLifted(a *answer, c keeper.LiftedCluster) {
 	case !c.Until.IsZero():
 		a.say("Protection returns after %s, when %s has caught up. %s brings it back earlier.",
 			utc(c.Until), c.Other, problem.Run("lift --end"))
-	case c.OtherAnswers:
+	case c.OtherResponds:
 		a.entry(markWarning, a.commands.Sprintf("Cluster %s answers, "+
 			"so the lift ends within seconds for each partition whose copy goes on. Before maintenance, run %s",
 			c.Other, problem.Run("lift --for 2h")))
 	default:
 		a.say("Protection returns by itself when %s has caught up.", c.Other)
 	}
-	if !c.OtherAnswers {
-		a.entry(markWarning, keeper.MayHaveFailedOver(sites.Direction{From: c.Name, To: c.Other})+
+	if !c.OtherResponds {
+		a.entry(markWarning, keeper.FailoverWarning(sites.Direction{From: c.Name, To: c.Other})+
 			" In that case, take this site out of the clients' address")
 	}
 }

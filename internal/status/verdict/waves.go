@@ -51,10 +51,10 @@ func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 		Topics:       append(z.Topics, other.Topics...),
 		Transactions: z.Transactions,
 	}
-	slices.SortFunc(all.Topics, func(a, b zeroloss.Topic) int {
+	slices.SortFunc(all.Topics, func(a, b zeroloss.TopicProtection) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(b.Cause, a.Cause))
 	})
-	all.Topics = slices.CompactFunc(all.Topics, func(a, b zeroloss.Topic) bool { return a.Name == b.Name })
+	all.Topics = slices.CompactFunc(all.Topics, func(a, b zeroloss.TopicProtection) bool { return a.Name == b.Name })
 	if t := other.Transactions; t != nil && !t.Protected {
 		all.Transactions = t
 	}

@@ -15,12 +15,12 @@ const (
 
 // ZeroLoss says which topics a lost source would leave whole.
 type ZeroLoss struct {
-	Text   string           `json:"text"`
-	Topics []zeroloss.Topic `json:"topics"`
+	Text   string                     `json:"text"`
+	Topics []zeroloss.TopicProtection `json:"topics"`
 	// Transactions is nil unless they are to be protected.
 	Transactions *zeroloss.TxnProtection `json:"transactions,omitempty"`
 	// Acks0 are clients whose writes no front can hold.
-	Acks0 []zeroloss.Acks0 `json:"acks0,omitempty"`
+	Acks0 []zeroloss.Acks0Client `json:"acks0,omitempty"`
 	// LiftedUntil is set while an operator keeps the hold lifted.
 	LiftedUntil time.Time `json:"lifted_until,omitzero"`
 }

@@ -10,14 +10,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// These are the first versions of Fetch with an isolation level, and without a replica id before it.
+// withIsolation is the first version of Fetch that has an isolation level. withoutReplicaID is the first version whose body doesn't begin
+// with a replica id.
 const (
 	withIsolation    = 4
 	withoutReplicaID = 15
 )
 
 func (q *Request) readFetch(version int16, body []byte) {
-	at := 12 // the longest wait, the least bytes and the most
+	at := 12 // skips the fields MaxWaitMs, MinBytes and MaxBytes
 	if version < withoutReplicaID {
 		at += 4
 	}
@@ -26,7 +27,7 @@ func (q *Request) readFetch(version int16, body []byte) {
 	q.uncommitted = version < withIsolation || (len(body) > at && body[at] == 0)
 }
 
-func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {
+func (a *Response) walkFetch(r *protocol.FetchResponse, f needVisitor, last bool) {
 	number := 0
 	for _, t := range r.Topics {
 		for i := range t.Partitions {
@@ -37,7 +38,8 @@ func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {
 			}
 
 			n := zeroloss.Need{Key: partkey.Of(t.Name, p.Partition), ID: t.ID, End: p.HighWatermark}
-			// reader is the consumer's position after this response. One that gets nothing stands at its end of the log.
+			// reader is the consumer's position after this response. A consumer that gets no records is at the end of the log, as its
+			// isolation level defines it.
 			reader := p.LastStableOffset
 			if a.uncommitted {
 				reader = p.HighWatermark
@@ -52,28 +54,29 @@ func (a *Answer) fetch(r *protocol.FetchResponse, f visit, last bool) {
 				start := startOf(p.Records[0])
 				end := n.Safe
 				if unmet := f(number, n); unmet != nil {
-					p.Records[0] = a.safePart(p.Records[0], *unmet)
+					p.Records[0] = a.releasableBatches(p.Records[0], *unmet)
 				}
-				a.gives = a.gives || len(p.Records[0]) > 0
-				if last { // until then, all of them may become safe
+				a.hasReleasable = a.hasReleasable || len(p.Records[0]) > 0
+				if last { // Before the last pass, all of the records may still be copied in time.
 					end = endOf(p.Records[0], p.HighWatermark)
 				}
 				reader = max(start, end)
 			}
-			a.lower(p, &n, reader)
+			a.lowerEndOffsets(p, &n, reader)
 		}
 	}
 }
 
-// lower ends a partition's log at the safe offset, but not before the reader, which another front may have taken further. kafka-go
-// takes an answer without records below the high watermark for a broken connection.
-func (a *Answer) lower(p *protocol.FetchPartition, n *zeroloss.Need, reader int64) {
+// lowerEndOffsets lowers a partition's high watermark and last stable offset to where the copy ends. It doesn't go below reader, the
+// consumer's position, because another front may have served the consumer beyond the copy's end. The offsets must be lowered because
+// kafka-go treats a response without records as a broken connection, if the high watermark is above its position.
+func (a *Response) lowerEndOffsets(p *protocol.FetchPartition, n *zeroloss.Need, reader int64) {
 	if reader >= p.HighWatermark {
 		return
 	}
-	end := a.Gate.End(n)
+	end := a.Policy.End(n)
 	if !end.Known {
-		return // Clients may have been told of later offsets, and a log's end must never go back (Z17).
+		return // Clients may already have seen higher offsets, and a log's end must never go back (Z17).
 	}
 
 	if !a.uncommitted {
@@ -83,11 +86,11 @@ func (a *Answer) lower(p *protocol.FetchPartition, n *zeroloss.Need, reader int6
 	if stable := min(p.LastStableOffset, end.Stable, high); high != p.HighWatermark || stable != p.LastStableOffset {
 		p.HighWatermark = high
 		p.LastStableOffset = stable
-		a.beyond = true
+		a.endLowered = true
 	}
 }
 
-// startOf returns the offset with which batches of any format begin.
+// startOf returns the base offset of the first batch in records, which may have any message format.
 func startOf(records []byte) int64 {
 	if len(records) < 8 {
 		return 0
@@ -95,7 +98,8 @@ func startOf(records []byte) int64 {
 	return int64(binary.BigEndian.Uint64(records))
 }
 
-// endOf returns the offset after the whole batches. Of messages in an old format, only the high watermark tells.
+// endOf returns the offset that follows the last complete batch in records. For messages in an old format, it returns the high watermark
+// instead.
 func endOf(records []byte, high int64) (end int64) {
 	for {
 		b, rest, err := protocol.NextBatch(records)
@@ -110,8 +114,8 @@ func endOf(records []byte, high int64) (end int64) {
 	}
 }
 
-// safePart returns the first batches that may pass, so that a reader who is behind gets on.
-func (a *Answer) safePart(records []byte, whole zeroloss.Need) []byte {
+// releasableBatches returns the leading batches of records that may already be released, so that a consumer that is behind makes progress.
+func (a *Response) releasableBatches(records []byte, whole zeroloss.Need) []byte {
 	for rest := records; ; {
 		b, after, err := protocol.NextBatch(rest)
 		n := whole
@@ -119,7 +123,7 @@ func (a *Answer) safePart(records []byte, whole zeroloss.Need) []byte {
 			n.Safe = b.NextOffset()
 			n.Stable = min(b.NextOffset(), whole.Stable)
 		}
-		if err != nil || !a.Gate.Passes(&n) {
+		if err != nil || !a.Policy.Passes(&n) {
 			return records[:len(records)-len(rest)]
 		}
 		rest = after

@@ -1,12 +1,13 @@
-// Package held makes the other cluster look to clients like a follower of each partition. It reads which offsets an answer tells
-// of, and takes out those that are not safe there, as a leader does whose follower lags. Client libraries are tested against
-// nothing else. It sees answers as clients get them, so it needs to know nothing of mirror topics.
+// Package held makes the other cluster appear to clients like a follower of each partition. It finds the offsets that a response
+// acknowledges or shows, and removes those that the other cluster lacks, as a leader does whose follower lags. Client libraries are tested
+// only against that behaviour. The package works on responses as clients get them, so it needs no knowledge of how mirrored topics are
+// stored.
 //
-//   - held.go says how long an answer waits.
-//   - produce.go has the errors of writes, and refuses those to a partition that stands still.
-//   - overdue.go acknowledges no other records under the sequence numbers of a write that was held.
-//   - fetch.go and list_offsets.go end the log at the safe offset.
-//   - share_fetch.go takes acquired records out.
+//   - held.go decides how long a response waits.
+//   - produce.go has the errors for writes, and refuses writes to a partition whose copy makes no progress.
+//   - overdue.go prevents the acknowledgement of different records under the sequence numbers of a held write.
+//   - fetch.go and list_offsets.go show the end of the copy as the end of the log.
+//   - share_fetch.go removes acquired records that are not copied yet.
 package held
 
 import (
@@ -20,27 +21,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Concerns reports whether the answers of an API may have to wait.
-func Concerns(key int16) bool {
+// MayHold reports whether a front may have to hold the responses of the API with the given key.
+func MayHold(key int16) bool {
 	return key == protocol.KeyProduce || key == protocol.KeyFetch || key == protocol.KeyListOffsets || key == protocol.KeyShareFetch
 }
 
-// Request is what the hold of an answer depends on. With the zero value, an answer shows the least.
+// Request contains the details of a client's request that decide how its response is held for zero_loss, such as the timeout and the
+// isolation level. The zero value is the strictest case, in which the response shows the least.
 type Request struct {
-	Since   int64         // see [zeroloss.Need]
-	Timeout time.Duration // of a Produce
-	Headers []Header      // of its idempotent batches
-	// Withheld hears of the records that a ShareFetch goes without. It may be nil.
-	Withheld func(Withheld)
+	Since   int64         // how far the front had read the zero-loss journal when the request arrived
+	Timeout time.Duration // the timeout of a Produce request
+	Headers []BatchHeader // the headers of a Produce request's idempotent batches
+	// OnWithheld is called with the records that are removed from a ShareFetch response. It may be nil.
+	OnWithheld func(Withheld)
 
-	uncommitted bool                  // the reader doesn't ask what has become of transactions
-	timestamps  map[partkey.Key]int64 // for which a ListOffsets asks
+	uncommitted bool                  // the isolation level is read_uncommitted
+	timestamps  map[partkey.Key]int64 // the timestamp that a ListOffsets request has for each partition
 }
 
-// Reads reports whether [Request.Read] needs the requests of an API.
-func Reads(key int16) bool { return key == protocol.KeyFetch || key == protocol.KeyListOffsets }
+// NeedsRequestBody reports whether requests of the API with the given key must be passed to [Request.Read].
+func NeedsRequestBody(key int16) bool {
+	return key == protocol.KeyFetch || key == protocol.KeyListOffsets
+}
 
-// Read takes in a request's body. One that it can't read is the broker's to refuse.
+// Read fills q from a request's body. It ignores a body that it can't decode, because the broker will refuse that request.
 func (q *Request) Read(key, version int16, body []byte) {
 	switch key {
 	case protocol.KeyFetch:
@@ -50,84 +54,90 @@ func (q *Request) Read(key, version int16, body []byte) {
 	}
 }
 
-// Answer is one of an API that [Concerns] names.
-type Answer struct {
+// Response tracks one Produce, Fetch, ListOffsets or ShareFetch response that a front holds until the other cluster has its records. It
+// decides when the response may be released, and what the client gets if the records are not copied in time.
+type Response struct {
 	Request
-	Gate         zeroloss.Gate
+	Policy       zeroloss.ReleasePolicy
 	Key, Version int16
 
-	unmet  []place
-	gives  bool // it has records that need not wait
-	beyond bool // it shows an end beyond the safe offset
+	unmet         []partitionNeed
+	hasReleasable bool // the response has records that need not wait
+	endLowered    bool // the broker's end offsets lie beyond the copy, and must be lowered
 
-	failed  bool // a write has an error from the start
-	refused bool // it may be that of [Refuse]
-	overdue bool // see [Answer.Overdue]
+	failed        bool // the broker's response already has an error for a partition
+	refused       bool // a partition has the error that [Refuse] gives
+	markedOverdue bool // the request's batches have been added to the table of overdue batches
 }
 
-// place is a need of the partition that has a number in the answer's order.
-type place struct {
+// partitionNeed says how far one partition of a held response must be copied before its part can be released. It also has the partition's
+// number in the order of the response, by which that part is found again.
+type partitionNeed struct {
 	number int
 	zeroloss.Need
 }
 
-// Read finds out what a body must wait for.
-func (a *Answer) Read(body []byte) error {
+// Read decodes the response's body, and remembers the partitions whose records are not copied yet.
+func (a *Response) Read(body []byte) error {
 	_, err := a.walk(body, false, func(number int, n zeroloss.Need) *zeroloss.Need {
 		n.Since = a.Since
 		n.Timeout = a.Timeout
-		if a.Gate.Passes(&n) {
+		if a.Policy.Passes(&n) {
 			return nil
 		}
-		a.unmet = append(a.unmet, place{number, n})
+		a.unmet = append(a.unmet, partitionNeed{number, n})
 		return &a.unmet[len(a.unmet)-1].Need
 	})
 	return err
 }
 
-// Passes reports whether the client may get all records and acknowledgements of the answer now.
-func (a *Answer) Passes() bool {
-	for len(a.unmet) > 0 && a.Gate.Passes(&a.unmet[0].Need) {
+// Passes reports whether the client may now get all records and acknowledgements of the response.
+func (a *Response) Passes() bool {
+	for len(a.unmet) > 0 && a.Policy.Passes(&a.unmet[0].Need) {
 		a.unmet = a.unmet[1:]
 	}
 	return len(a.unmet) == 0
 }
 
 const (
-	// usualTimeout stands in for a timeout of 0, which means nothing to a broker beside acks=1.
-	usualTimeout = 30 * time.Second
-	// readPatience is short, because a reader's other partitions and its heartbeats wait too, and it asks again at once.
-	readPatience = 500 * time.Millisecond
-	// errorPatience is for an end of which nothing can be said yet, such as that of a new topic. It outlasts the time in which
-	// the fronts notice a silent journal and store their bounds.
-	errorPatience = 4 * time.Second
-	// sharePatience is long, because records that a ShareFetch goes without cost one of their few deliveries.
-	sharePatience = 5 * time.Second
+	// defaultProduceTimeout replaces a timeout of 0 in a Produce request. Clients can send 0 with acks=1, because a broker ignores the
+	// timeout then.
+	defaultProduceTimeout = 30 * time.Second
+	// maxReadWait limits the hold of a Fetch or ListOffsets response. It is short, because the consumer's other partitions and its
+	// heartbeats wait too, and because the consumer repeats its request at once.
+	maxReadWait = 500 * time.Millisecond
+	// maxUnknownEndWait limits the hold of a ListOffsets response while the end offset to show is unknown, as for a new topic. It is longer
+	// than fronts need to notice that the zero-loss journal is unreachable, and to share their progress through the source's ledger.
+	maxUnknownEndWait = 4 * time.Second
+	// maxShareFetchWait limits the hold of a ShareFetch response. It is long, because each removal from a response uses up one of a
+	// record's few delivery attempts.
+	maxShareFetchWait = 5 * time.Second
 )
 
-// Patience returns how long the answer may wait. A reader doesn't wait for a copy that is known to lag, unless it would get
-// nothing and ask again at once. The patience of a ListOffsets shrinks when its ends become known.
-func (a *Answer) Patience() time.Duration {
-	keepsUp := func(p place) bool { return a.Gate.Lag(&p.Need) < zeroloss.LagsAfter }
+// MaxWait returns how long the response may be held. A consumer doesn't wait for a copy that is known to lag, unless it would get no
+// records and repeat its request at once. For ListOffsets, the result shrinks when the end offsets become known.
+func (a *Response) MaxWait() time.Duration {
+	keepsUp := func(p partitionNeed) bool { return a.Policy.Lag(&p.Need) < zeroloss.LagsAfter }
 	switch {
 	case a.Key == protocol.KeyProduce && a.Timeout > 0:
-		return a.Timeout // An earlier error than a broker's could make the client reuse its sequence numbers (Z16).
+		return a.Timeout // If the client got an error sooner than from a broker, it might reuse its sequence numbers (Z16).
 	case a.Key == protocol.KeyProduce:
-		return usualTimeout
-	case a.Key == protocol.KeyListOffsets && slices.ContainsFunc(a.unmet, func(p place) bool { return !a.Gate.End(&p.Need).Known }):
-		return errorPatience // Without a known end, the client would get an error instead of a lower offset.
-	case (a.gives || a.Key == protocol.KeyListOffsets) && !slices.ContainsFunc(a.unmet, keepsUp):
+		return defaultProduceTimeout
+	case a.Key == protocol.KeyListOffsets && slices.ContainsFunc(a.unmet, func(p partitionNeed) bool { return !a.Policy.End(&p.Need).Known }):
+		return maxUnknownEndWait // Without a known end, the client would get an error instead of a lower offset.
+	case (a.hasReleasable || a.Key == protocol.KeyListOffsets) && !slices.ContainsFunc(a.unmet, keepsUp):
 		return 0 // Every copy that the response waits for lags, and the client can be given records or offsets now.
 	case a.Key == protocol.KeyShareFetch:
-		return sharePatience
+		return maxShareFetchWait
 	}
-	return readPatience
+	return maxReadWait
 }
 
-// Safe returns a body without what is not safe now, in pieces that may alias it. It returns nil if the body can stay as it is.
-func (a *Answer) Safe(body []byte) ([][]byte, error) {
-	if again := a.settle(body); !again && len(a.unmet) == 0 && !a.beyond {
-		return nil, nil // No sequence number may have been reused, no need is unmet, and no log end has to be lowered.
+// ReleasableBody returns the response's body without the records and offsets that are not copied yet. The returned pieces may share memory
+// with body. The result is nil if the body needs no change.
+func (a *Response) ReleasableBody(body []byte) ([][]byte, error) {
+	if reused := a.updateOverdue(body); !reused && len(a.unmet) == 0 && !a.endLowered {
+		return nil, nil // No sequence number can have been reused, all records are copied, and no end offset has to be lowered.
 	}
 
 	return a.walk(body, true, func(number int, _ zeroloss.Need) *zeroloss.Need {
@@ -136,24 +146,26 @@ func (a *Answer) Safe(body []byte) ([][]byte, error) {
 		}
 		n := &a.unmet[0].Need
 		a.unmet = a.unmet[1:]
-		if a.Gate.Passes(n) {
+		if a.Policy.Passes(n) {
 			return nil
 		}
 		return n
 	})
 }
 
-// visit sees the need of each partition that has one, and returns it if it is not met.
-type visit func(number int, n zeroloss.Need) (unmet *zeroloss.Need)
+// needVisitor is a callback for each partition of a held response. It receives the offsets up to which the partition must be copied. It
+// returns them if the copy has not reached them yet, and otherwise nil.
+type needVisitor func(number int, n zeroloss.Need) (unmet *zeroloss.Need)
 
-// walk returns the changed body if it is the last one, after which the client gets the answer.
-func (a *Answer) walk(body []byte, last bool, f visit) ([][]byte, error) {
+// walk decodes body, and calls f for each partition that may have to wait. last marks the final pass, after which the client gets the
+// response. Only that pass returns the changed body.
+func (a *Response) walk(body []byte, last bool, f needVisitor) ([][]byte, error) {
 	if a.Key == protocol.KeyFetch {
 		var r protocol.FetchResponse
 		if err := r.Decode(a.Version, body); err != nil {
 			return nil, err
 		}
-		a.fetch(&r, f, last)
+		a.walkFetch(&r, f, last)
 		if !last {
 			return nil, nil
 		}
@@ -167,14 +179,14 @@ func (a *Answer) walk(body []byte, last bool, f visit) ([][]byte, error) {
 	}
 	switch r := r.(type) {
 	case *kmsg.ProduceResponse:
-		a.produce(r, f)
+		a.walkProduce(r, f)
 		if last {
 			a.failDropped(r)
 		}
 	case *kmsg.ListOffsetsResponse:
-		a.listOffsets(r, f)
+		a.walkListOffsets(r, f)
 	case *kmsg.ShareFetchResponse:
-		a.shareFetch(r, f, last)
+		a.walkShareFetch(r, f, last)
 	}
 	if !last {
 		return nil, nil

@@ -38,8 +38,8 @@ func (m *marks) Lag(n *zeroloss.Need) time.Duration {
 	return m.lag
 }
 
-func (m *marks) End(n *zeroloss.Need) zeroloss.End {
-	return zeroloss.End{Safe: m.safe, Stable: m.stable, Known: n.Partition == 0 && !m.unknown}
+func (m *marks) End(n *zeroloss.Need) zeroloss.VisibleEnd {
+	return zeroloss.VisibleEnd{Safe: m.safe, Stable: m.stable, Known: n.Partition == 0 && !m.unknown}
 }
 
 func (m *marks) Passes(n *zeroloss.Need) bool {
@@ -52,12 +52,12 @@ func (m *marks) Passes(n *zeroloss.Need) bool {
 // hold replaces an answer with what the client gets while the marks stand still, and returns how long that takes.
 func hold(t *testing.T, gate *marks, q Request, r kmsg.Response) (waited time.Duration) {
 	t.Helper()
-	a, body := &Answer{Request: q, Gate: gate, Key: r.Key(), Version: r.GetVersion()}, r.AppendTo(nil)
+	a, body := &Response{Request: q, Policy: gate, Key: r.Key(), Version: r.GetVersion()}, r.AppendTo(nil)
 	require.NoError(t, a.Read(body))
 	if !a.Passes() {
-		waited = a.Patience()
+		waited = a.MaxWait()
 	}
-	pieces, err := a.Safe(body)
+	pieces, err := a.ReleasableBody(body)
 	require.NoError(t, err)
 	if pieces != nil {
 		require.NoError(t, r.ReadFrom(bytes.Join(pieces, nil)))
@@ -133,16 +133,16 @@ func TestAFetchShowsALogThatEndsAtTheSafeOffset(t *testing.T) {
 		showsHigh, showsTo int64
 		waits              time.Duration
 	}{
-		"at the safe offset":       {marks{safe: 10, stable: 10}, 1, 50, 0, 10, 10, readPatience},
-		"there, and it lags":       {marks{safe: 10, stable: 10, lag: time.Second}, 0, 50, 0, 10, 10, readPatience},
-		"ahead of this front":      {marks{safe: 5, stable: 5}, 1, 50, 0, 10, 10, readPatience},
-		"behind":                   {marks{safe: 30, stable: 30}, 1, 50, 2, 30, 30, readPatience},
+		"at the safe offset":       {marks{safe: 10, stable: 10}, 1, 50, 0, 10, 10, maxReadWait},
+		"there, and it lags":       {marks{safe: 10, stable: 10, lag: time.Second}, 0, 50, 0, 10, 10, maxReadWait},
+		"ahead of this front":      {marks{safe: 5, stable: 5}, 1, 50, 0, 10, 10, maxReadWait},
+		"behind":                   {marks{safe: 30, stable: 30}, 1, 50, 2, 30, 30, maxReadWait},
 		"behind, and it lags":      {marks{safe: 30, stable: 30, lag: time.Second}, 1, 50, 2, 30, 30, 0},
 		"far behind":               {marks{safe: 45, stable: 45}, 1, 50, 3, 45, 45, 0},
-		"a marker is not safe":     {marks{safe: 40, stable: 20}, 1, 50, 1, 40, 20, readPatience},
+		"a marker is not safe":     {marks{safe: 40, stable: 20}, 1, 50, 1, 40, 20, maxReadWait},
 		"a reader that needs none": {marks{safe: 40, stable: 20}, 0, 50, 3, 40, 20, 0},
-		"an open transaction":      {marks{safe: 30, stable: 15}, 0, 15, 2, 30, 15, readPatience},
-		"no end is known":          {marks{unknown: true}, 1, 50, 0, 50, 50, readPatience},
+		"an open transaction":      {marks{safe: 30, stable: 15}, 0, 15, 2, 30, 15, maxReadWait},
+		"no end is known":          {marks{unknown: true}, 1, 50, 0, 50, 50, maxReadWait},
 	} {
 		for version := int16(4); version <= protocol.MaxVersion(protocol.KeyFetch); version++ {
 			part := kmsg.FetchResponseTopicPartition{HighWatermark: 50, LastStableOffset: c.stable, RecordBatches: records}
@@ -197,12 +197,12 @@ func TestListOffsetsAnswersAsIfTheLogEndedAtTheSafeOffset(t *testing.T) {
 	}{
 		"a safe end":           {lagging, 0, latest, 10, 10, 0},
 		"the high watermark":   {lagging, 0, latest, 20, 10, 0},
-		"a copy that keeps up": {marks{safe: 10}, 0, latest, 20, 10, readPatience},
+		"a copy that keeps up": {marks{safe: 10}, 0, latest, 20, 10, maxReadWait},
 		"the stable offset":    {lagging, 1, latest, 10, 7, 0},
 		"the start":            {lagging, 1, earliest, 9, 9, 0},
 		"a safe record":        {lagging, 0, 1000, 9, 9, 0},
 		"a later record":       {lagging, 0, 1000, 10, -1, 0},
-		"no end is known":      {marks{unknown: true}, 0, latest, 20, fails, errorPatience},
+		"no end is known":      {marks{unknown: true}, 0, latest, 20, fails, maxUnknownEndWait},
 	} {
 		for version := int16(2); version <= protocol.MaxVersion(protocol.KeyListOffsets); version++ {
 			q := read(&kmsg.ListOffsetsRequest{Version: version, IsolationLevel: c.committed, Topics: []kmsg.ListOffsetsRequestTopic{{
@@ -270,8 +270,8 @@ func TestAShareFetchAcquiresOnlyWhatIsSafe(t *testing.T) {
 				Topics:  []kmsg.ShareFetchResponseTopic{{Partitions: []kmsg.ShareFetchResponseTopicPartition{part, other}}},
 			}
 			var withheld []acquired
-			require.Equal(t, sharePatience, hold(t, &c.gate, Request{
-				Withheld: func(w Withheld) { withheld = append(withheld, w.Ranges...) },
+			require.Equal(t, maxShareFetchWait, hold(t, &c.gate, Request{
+				OnWithheld: func(w Withheld) { withheld = append(withheld, w.Ranges...) },
 			}, r))
 			require.Equal(t, c.rest, withheld)
 			got := r.Topics[0].Partitions

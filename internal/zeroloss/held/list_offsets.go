@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// These timestamps ask for a partition's end, and for its record with the largest timestamp.
+	// In a ListOffsets request, these special timestamps select a partition's end offset, and the record with the largest timestamp.
 	latest  = -1
 	largest = -3
-	// withOffsetNotAvailable is the first version of ListOffsets whose clients know that error (KIP-207).
+	// withOffsetNotAvailable is the first version of ListOffsets whose clients understand the error OFFSET_NOT_AVAILABLE (KIP-207).
 	withOffsetNotAvailable = 5
 )
 
@@ -33,8 +33,9 @@ func (q *Request) readListOffsets(version int16, body []byte) {
 	}
 }
 
-// listOffsets waits too, because Spark and others store its answers.
-func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
+// walkListOffsets calls f for each offset in a ListOffsets response, and lowers the offsets that are not copied yet. These responses are
+// held too, because Spark and other applications store the offsets.
+func (a *Response) walkListOffsets(r *kmsg.ListOffsetsResponse, f needVisitor) {
 	number := 0
 	now := time.Now()
 	for _, t := range r.Topics {
@@ -45,18 +46,18 @@ func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
 				n.Safe = max(n.Safe, old)
 			}
 
-			asked, known := a.timestamps[n.Key]
-			isLatest := asked == latest
-			byTimestamp := asked >= 0 || asked == largest
+			timestamp, known := a.timestamps[n.Key]
+			isLatest := timestamp == latest
+			byTimestamp := timestamp >= 0 || timestamp == largest
 			// A search by timestamp finds a record, except in version 0, which returns the offsets of segments.
 			found := known && a.Version > 0 && byTimestamp
 			if found {
-				// Safe is the offset below which all must be copied before the response passes. Here that includes the record found.
+				// Everything below n.Safe must be copied before the response is released. That must include the record that was found.
 				n.Safe++
 			}
 			if !a.uncommitted && (isLatest || found) {
-				// A read_committed client takes all transactions below this offset for ended. Stable makes the response wait until their
-				// markers are copied too.
+				// A read_committed client assumes that all transactions below this offset have ended. Setting Stable makes the response
+				// wait until their markers are copied too.
 				n.Stable = n.Safe
 			}
 
@@ -65,14 +66,15 @@ func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
 				continue
 			}
 			if unmet := f(number, n); unmet != nil {
-				a.lowerOffset(p, a.Gate.End(unmet), isLatest, found)
+				a.lowerOffset(p, a.Policy.End(unmet), isLatest, found)
 			}
 		}
 	}
 }
 
-// lowerOffset answers as if the log ended at the safe offset. Where that is not known, it answers as a new leader does.
-func (a *Answer) lowerOffset(p *kmsg.ListOffsetsResponseTopicPartition, end zeroloss.End, isLatest, found bool) {
+// lowerOffset changes a partition's result as if the log ended where the copy ends. If that end is not known, the partition gets the error
+// that a newly elected leader returns.
+func (a *Response) lowerOffset(p *kmsg.ListOffsetsResponseTopicPartition, end zeroloss.VisibleEnd, isLatest, found bool) {
 	if !a.uncommitted {
 		end.Safe = min(end.Safe, end.Stable)
 	}
@@ -90,7 +92,7 @@ func (a *Answer) lowerOffset(p *kmsg.ListOffsetsResponseTopicPartition, end zero
 	p.OldStyleOffsets = nil
 	switch {
 	case end.Known && found:
-		// The record lies beyond the safe end, so the client hears that no record has such a timestamp.
+		// The record lies beyond the end of the copy, so the response says that no record has such a timestamp.
 	case a.Version < withOffsetNotAvailable:
 		p.ErrorCode = kerr.LeaderNotAvailable.Code
 	default:

@@ -15,53 +15,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-const reused = "zero_loss: an earlier write under this sequence number was appended, although its answer was late or an error; " +
+const sequenceReusedMessage = "zero_loss: an earlier write under this sequence number was appended, although its answer was late or an error; " +
 	"these records were not, so send them with a new producer"
 
-// Header is that of a partition's batch in a Produce. Brokers take only one batch for each partition.
-type Header struct {
-	Topic     ledger.TopicHash // of the name or id
+// BatchHeader is the header of one idempotent batch in a Produce request, with its topic and partition. A front keeps it while the response
+// is held, to detect a producer that reuses a sequence number. Brokers accept only one batch per partition in a request.
+type BatchHeader struct {
+	Topic     ledger.TopicHash // a hash of the topic's name or id
 	Partition int32
-	Owner     overdue.Owner
+	Owner     overdue.TxnIDHash
 	Bytes     [protocol.BatchHeaderSize]byte
 }
 
 // Batch returns the header as a batch, of which only the header's fields may be read.
-func (h *Header) Batch() protocol.Batch { return h.Bytes[:] }
+func (h *BatchHeader) Batch() protocol.Batch { return h.Bytes[:] }
 
-// Overdue notes the appended batches of a Produce, because its client may give up on the answer. kafkajs then turns back the
-// sequences of all partitions in the request, so those count too that need not wait.
-func (a *Answer) Overdue(body []byte) {
-	if a.overdue || len(a.Headers) == 0 {
+// MarkOverdue remembers the batches that the broker has appended for a Produce request, because the client may stop waiting for the
+// response. kafkajs then resets the sequence numbers of all partitions in the request. So MarkOverdue also remembers the batches that need
+// not be held.
+func (a *Response) MarkOverdue(body []byte) {
+	if a.markedOverdue || len(a.Headers) == 0 {
 		return
 	}
-	a.overdue = true
-	if r := kmsg.NewPtrProduceResponse(); protocol.DecodeBody(a.Version, body, r) == nil { // Read has reported the error
-		a.eachAcknowledged(r, func(_ *kmsg.ProduceResponseTopicPartition, b overdue.Batch) { a.Gate.Overdue().Add(b) })
+	a.markedOverdue = true
+	if r := kmsg.NewPtrProduceResponse(); protocol.DecodeBody(a.Version, body, r) == nil {
+		// Read has already reported any decoding error.
+		a.eachAcknowledged(r, func(_ *kmsg.ProduceResponseTopicPartition, b overdue.Batch) { a.Policy.Overdue().Add(b) })
 	}
 }
 
-// settle runs before a Produce's response is checked for the last time. A batch is overdue if the broker has appended it, but its producer
-// may take it for failed, because the response was late or an error. settle reports whether a batch of this request has the sequence number
-// of an overdue one. The broker may then have dropped other records as a duplicate.
-func (a *Answer) settle(body []byte) (again bool) {
+// updateOverdue updates the table of overdue batches before a Produce response is checked for the last time. A batch is overdue if the
+// broker has appended it, but its producer may believe that it has failed, because the response was late or an error.
+//
+// updateOverdue reports whether a batch of this request has the sequence number of an overdue batch. The broker may then have dropped
+// different records as a duplicate.
+func (a *Response) updateOverdue(body []byte) (reused bool) {
 	if len(a.Headers) == 0 {
 		return false
 	}
-	table := a.Gate.Overdue()
-	again = !table.Empty() && slices.ContainsFunc(a.Headers, func(h Header) bool {
+	table := a.Policy.Overdue()
+	reused = !table.Empty() && slices.ContainsFunc(a.Headers, func(h BatchHeader) bool {
 		return table.Has(streamOf(&h), h.Batch().ProducerEpoch(), h.Batch().BaseSequence())
 	})
-	if again || a.refused || len(a.unmet) > 0 {
-		// The client may get an error: for a reused sequence number (again), for a write that was refused because the copy stands still
-		// (refused), or for records that are not copied in time (unmet). It may then reuse the sequence numbers of all batches in the
-		// request, so all count as overdue (Z16).
-		a.Overdue(body)
+	if reused || a.refused || len(a.unmet) > 0 {
+		// The client may get an error: for a reused sequence number, for a write that was refused because the copy makes no progress, or
+		// for records that are not copied in time. The client may then reuse the sequence numbers of all batches in the request, so all of
+		// them count as overdue (Z16).
+		a.MarkOverdue(body)
 	}
 
 	for i := 0; i < len(a.Headers); i++ {
-		if a.overdue || a.failed {
-			break // Passed forgets a producer's earlier overdue batches. After a late or failed response, it may still reuse their numbers.
+		if a.markedOverdue || a.failed {
+			// Passed would forget the producer's earlier overdue batches. But after a late or failed response, the producer may still reuse
+			// their sequence numbers.
+			break
 		}
 		if table.Empty() {
 			break // No overdue batch is left to forget.
@@ -69,24 +76,25 @@ func (a *Answer) settle(body []byte) (again bool) {
 		h := &a.Headers[i]
 		table.Passed(streamOf(h), h.Owner, h.Batch().ProducerEpoch(), h.Batch().BaseSequence())
 	}
-	return again
+	return reused
 }
 
-// failDropped gives a batch that the broker has mistaken for a duplicate the error which it has for one with another count of records.
-func (a *Answer) failDropped(r *kmsg.ProduceResponse) {
+// failDropped sets the error OUT_OF_ORDER_SEQUENCE_NUMBER for each batch that the broker has mistaken for a duplicate. The broker itself
+// returns this error if the batch that reuses a sequence number has a different number of records.
+func (a *Response) failDropped(r *kmsg.ProduceResponse) {
 	a.eachAcknowledged(r, func(p *kmsg.ProduceResponseTopicPartition, b overdue.Batch) {
-		if a.Gate.Overdue().Dropped(b) {
-			fail(p, kerr.OutOfOrderSequenceNumber, reused)
+		if a.Policy.Overdue().Dropped(b) {
+			fail(p, kerr.OutOfOrderSequenceNumber, sequenceReusedMessage)
 		}
 	})
 }
 
-func (a *Answer) eachAcknowledged(r *kmsg.ProduceResponse, f func(*kmsg.ProduceResponseTopicPartition, overdue.Batch)) {
+func (a *Response) eachAcknowledged(r *kmsg.ProduceResponse, f func(*kmsg.ProduceResponseTopicPartition, overdue.Batch)) {
 	type place struct {
 		topic     ledger.TopicHash
 		partition int32
 	}
-	sent := make(map[place]*Header, len(a.Headers))
+	sent := make(map[place]*BatchHeader, len(a.Headers))
 	for i, h := range a.Headers {
 		sent[place{h.Topic, h.Partition}] = &a.Headers[i]
 	}
@@ -108,7 +116,7 @@ func (a *Answer) eachAcknowledged(r *kmsg.ProduceResponse, f func(*kmsg.ProduceR
 	}
 }
 
-func streamOf(h *Header) overdue.Stream {
+func streamOf(h *BatchHeader) overdue.Stream {
 	return overdue.Stream{Producer: h.Batch().ProducerID(), Topic: uint64(h.Topic), Partition: h.Partition}
 }
 
@@ -120,9 +128,11 @@ func hashOf(version int16, name string, id [16]byte) ledger.TopicHash {
 	return ledger.HashTopic([]byte(name))
 }
 
-// sumOf returns the size and a checksum of the records behind a header. The batch's own CRC, which the broker has verified, also
-// covers the header's times, and kafkajs sets those anew for each retry. But a CRC is linear, so that of the same header before
-// zeros takes the header out. Thus no record has to be read, decompressed or kept.
+// sumOf returns the size and a checksum of a batch's records, computed from the header alone. So no record has to be read, decompressed or
+// kept.
+//
+// The batch's own CRC, which the broker has verified, is not usable as it is: it includes the header's timestamps, which kafkajs changes
+// with each retry. But a CRC is linear. So an XOR with the CRC of the same header followed by zeros removes the header's part.
 func sumOf(header protocol.Batch) uint64 {
 	const checkedFrom = 21
 	table := crc32.MakeTable(crc32.Castagnoli)
@@ -135,19 +145,22 @@ func sumOf(header protocol.Batch) uint64 {
 	return uint64(size)<<32 | uint64(sum^header.CRC())
 }
 
-// Ending returns what tells a gate that an EndTxn has succeeded. It changes no answer. Without KIP-890, the next transaction
-// has the same epoch, and the broker would take its first batch for a duplicate of an aborted one.
-func Ending(g zeroloss.Gate, version int16, body []byte) moved.Edit {
+// ObserveEndTxn returns a hook for the response to an EndTxn request. If the request has succeeded, the hook marks the transaction's
+// overdue batches as ended. The hook doesn't change the response.
+//
+// Without KIP-890, the next transaction has the same producer epoch, so the broker could mistake its first batch for a duplicate of an
+// aborted batch.
+func ObserveEndTxn(g zeroloss.ReleasePolicy, version int16, body []byte) moved.Edit {
 	q := kmsg.NewPtrEndTxnRequest()
-	came := time.Now()
-	if protocol.DecodeBody(version, body, q) != nil { // the broker refuses it
+	arrivedAt := time.Now()
+	if protocol.DecodeBody(version, body, q) != nil { // The broker will refuse this request.
 		return nil
 	}
 	return func(body []byte) ([]byte, error) {
 		a := kmsg.NewPtrEndTxnResponse()
 		err := protocol.DecodeBody(version, body, a)
 		if err == nil && a.ErrorCode == 0 {
-			g.Overdue().End(overdue.Anonymous.With([]byte(q.TransactionalID)), q.ProducerID, q.ProducerEpoch, came)
+			g.Overdue().End(overdue.Anonymous.With([]byte(q.TransactionalID)), q.ProducerID, q.ProducerEpoch, arrivedAt)
 		}
 		return body, err
 	}

@@ -23,7 +23,7 @@ func TestAllPartitionsOfAFailedRequestAreOverdueUntilTheProducerGoesOn(t *testin
 				Topic: "t", Partitions: append(others, kmsg.ProduceResponseTopicPartition{Partition: 1, BaseOffset: offset}),
 			}}}
 			hold(t, gate, Request{
-				Headers: []Header{{Topic: ledger.HashTopic([]byte("t")), Partition: 1, Bytes: [protocol.BatchHeaderSize]byte(b)}},
+				Headers: []BatchHeader{{Topic: ledger.HashTopic([]byte("t")), Partition: 1, Bytes: [protocol.BatchHeaderSize]byte(b)}},
 			}, r)
 			return kerr.ErrorForCode(r.Topics[0].Partitions[len(others)].ErrorCode)
 		}

@@ -13,15 +13,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A write gets the two errors that a leader has for a follower that lags, and no other (Z16). After any error, some libraries give
-// a batch's sequence numbers to other records, which the broker then takes for duplicates. So none may come sooner than a broker's.
+// These are the messages for the two errors that a held write can get. They are the errors that a leader returns when a follower lags
+// (Z16). After any error, some client libraries reuse a batch's sequence numbers for other records, which the broker then mistakes for
+// duplicates. So a front must not return an error sooner than a broker would.
 const (
-	notCopied   = "zero_loss: the other cluster does not have these records yet; lockstep status says why"
-	standsStill = "zero_loss: the partition's copy on the other cluster stands still; lockstep status says why"
+	notCopiedMessage   = "zero_loss: the other cluster does not have these records yet; lockstep status says why"
+	copyStalledMessage = "zero_loss: the partition's copy on the other cluster stands still; lockstep status says why"
 )
 
-// produce waits for a batch's first offset, because batches are mirrored whole.
-func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
+// walkProduce calls f for each acknowledged partition of a Produce response, and fails those that are not copied yet. It is enough to wait
+// for a batch's first offset, because the mirror copies whole batches.
+func (a *Response) walkProduce(r *kmsg.ProduceResponse, f needVisitor) {
 	number := 0
 	for _, t := range r.Topics {
 		for i := range t.Partitions {
@@ -31,8 +33,8 @@ func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
 			duplicate := p.ErrorCode == kerr.DuplicateSequenceNumber.Code
 			withoutOffset := p.ErrorCode == 0 && p.BaseOffset < 0
 			if duplicate || withoutOffset {
-				// Clients take both for a success, but the response doesn't say at which offset the records are. Blind makes it wait until
-				// the copy has reached the source's present end, instead of a certain offset.
+				// Clients treat both cases as a success, but the response doesn't contain the records' offset. Setting Blind makes the
+				// response wait until the copy has reached the source's current end instead.
 				n.Safe = 0
 				n.End = -1
 				n.Blind = true
@@ -42,7 +44,7 @@ func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
 				continue
 			}
 			if f(number, n) != nil {
-				fail(p, kerr.RequestTimedOut, notCopied)
+				fail(p, kerr.RequestTimedOut, notCopiedMessage)
 			}
 		}
 	}
@@ -56,21 +58,24 @@ func fail(p *kmsg.ProduceResponseTopicPartition, err *kerr.Error, message string
 	p.LogAppendTime = -1
 }
 
-// Refuse takes the records out of a Produce whose partitions stand still, so that retries don't pile up. It returns the new body
-// and the change to its answer, or nil if there are none. The partitions stay in the request, so that the broker still refuses
-// a client that may not write them. To any other it says that the records are missing, and appends nothing.
+// Refuse removes a Produce request's records for partitions whose copy makes no progress, so that retries don't pile up in the source's
+// log. It returns the new request body and a function that edits the response, or nil for both if no partition is refused.
 //
-// Refusals use up a library's few retries within seconds, after which it takes an appended batch for failed. So the retry of such
-// a batch waits again, and the broker drops it. A transaction's writes wait too, because its timeout ends them.
-func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
+// The partitions stay in the request, so that the broker still rejects a client that may not write to them. For an authorised client, the
+// broker reports that the records are missing, and appends nothing.
+//
+// Two kinds of writes are held instead of being refused. The first is the retry of a batch that the broker has already appended, and will
+// drop as a duplicate. Refusals would use up a library's few retries within seconds, and the library would then report the appended batch
+// as failed. The second is a transactional write, because the transaction's timeout ends its wait.
+func Refuse(g zeroloss.ReleasePolicy, version int16, body []byte) ([]byte, moved.Edit) {
 	q := kmsg.NewPtrProduceRequest()
 	switch {
 	case protocol.DecodeBody(version, body, q) != nil:
-		return nil, nil // A request that can't be read is the broker's to refuse.
+		return nil, nil // The broker will refuse a request that can't be decoded.
 	case q.Acks == 0:
-		return nil, nil // A broker needs no follower for acks=0.
+		return nil, nil // A broker doesn't wait for followers with acks=0 either.
 	case q.TransactionID != nil:
-		return nil, nil // A transaction's writes wait instead.
+		return nil, nil // Transactional writes are held instead of being refused.
 	}
 
 	type place struct {
@@ -81,11 +86,11 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 	for _, t := range q.Topics {
 		for i, p := range t.Partitions {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
-			stands := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter
-			// A partition stands still if its copy has made no progress for StandsAfter. It then takes only the retry of a batch that the
-			// broker has already appended. If the request names a refused partition a second time, those records are taken out too, because
-			// the client gets an error for the partition.
-			if refused[at] || (stands && !appended(g, hashOf(version, t.Topic, t.TopicID), p)) {
+			stalled := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter
+			// A partition is stalled if its copy has made no progress for StandsAfter. It then accepts only the retry of a batch that the
+			// broker has already appended. If the request contains a refused partition a second time, those records are removed too,
+			// because the client gets an error for the partition.
+			if refused[at] || (stalled && !alreadyAppended(g, hashOf(version, t.Topic, t.TopicID), p)) {
 				t.Partitions[i].Records = []byte{}
 				refused[at] = true
 			}
@@ -105,7 +110,7 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 				switch p.ErrorCode {
 				case 0, kerr.InvalidRecord.Code, kerr.CorruptMessage.Code:
 					if refused[place{partkey.Of(t.Topic, p.Partition), t.TopicID}] {
-						fail(&t.Partitions[i], kerr.NotEnoughReplicas, standsStill)
+						fail(&t.Partitions[i], kerr.NotEnoughReplicas, copyStalledMessage)
 					}
 				}
 			}
@@ -114,8 +119,8 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 	}
 }
 
-// appended reports whether the broker has a batch under the sequence number of a partition's records.
-func appended(g zeroloss.Gate, topic ledger.TopicHash, p kmsg.ProduceRequestTopicPartition) bool {
+// alreadyAppended reports whether the broker is known to have appended a batch with the same producer and sequence number as p's records.
+func alreadyAppended(g zeroloss.ReleasePolicy, topic ledger.TopicHash, p kmsg.ProduceRequestTopicPartition) bool {
 	b, _, err := protocol.NextBatch(p.Records)
 	return err == nil && g.Overdue().Has(overdue.Stream{
 		Producer:  b.ProducerID(),

@@ -8,16 +8,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
+// acquired is a range of offsets in a ShareFetch response that the broker has locked for the member. It is a short name for kmsg's type.
 type acquired = kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 
-// Withheld are the records of one partition that the broker has acquired for a member, and that the member doesn't get.
+// Withheld describes the records of one partition that a front has removed from a ShareFetch response, because the other cluster lacks
+// them. The broker has already acquired them for the member, so the front must later release them for a new delivery.
 type Withheld struct {
-	zeroloss.Need // of all of them
+	zeroloss.Need // how far the partition must be copied for all of these records
 	Ranges        []acquired
 }
 
-// shareFetch can't see whether the group reads only committed records, because the broker keeps that setting.
-func (a *Answer) shareFetch(r *kmsg.ShareFetchResponse, f visit, last bool) {
+// walkShareFetch calls f for each partition with acquired records, and removes the records that are not copied yet. It can't know whether
+// the share group reads only committed records, because that setting is stored at the broker.
+func (a *Response) walkShareFetch(r *kmsg.ShareFetchResponse, f needVisitor, last bool) {
 	number := 0
 	for _, t := range r.Topics {
 		for i := range t.Partitions {
@@ -35,18 +38,18 @@ func (a *Answer) shareFetch(r *kmsg.ShareFetchResponse, f visit, last bool) {
 			}
 			if unmet := f(number, n); unmet != nil {
 				w := Withheld{Need: *unmet}
-				p.Records = a.safePart(p.Records, *unmet)
+				p.Records = a.releasableBatches(p.Records, *unmet)
 				p.AcquiredRecords, w.Ranges = split(p.AcquiredRecords, endOf(p.Records, 0))
-				if last && a.Withheld != nil {
-					a.Withheld(w)
+				if last && a.OnWithheld != nil {
+					a.OnWithheld(w)
 				}
 			}
-			a.gives = a.gives || len(p.AcquiredRecords) > 0
+			a.hasReleasable = a.hasReleasable || len(p.AcquiredRecords) > 0
 		}
 	}
 }
 
-// split returns the offsets below end, and the others.
+// split divides offset ranges into the parts below end and the remaining parts.
 func split(all []acquired, end int64) (below, rest []acquired) {
 	for _, r := range all {
 		if r.FirstOffset < end {

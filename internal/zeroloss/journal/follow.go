@@ -19,98 +19,101 @@ import (
 )
 
 const (
-	// poll is how long a broker may hold a Fetch, and requestLimit how much longer any request may take.
-	poll         = time.Second
-	requestLimit = 3 * time.Second
-	// passing is how many failures in a row a new topic or an election may cause.
-	passing = 8
+	// fetchMaxWait is how long a broker may wait before it responds to a Fetch. requestTimeout is the time that any request may take apart
+	// from that wait.
+	fetchMaxWait   = time.Second
+	requestTimeout = 3 * time.Second
+	// failuresBeforeWarning is how many consecutive failures are not logged, because a new topic or a leader election may cause that many.
+	failuresBeforeWarning = 8
 )
 
-// leader is the broker that has the journal.
+// leader is a handle for the broker that leads the only partition of the zero-loss journal topic. Reads and writes of the journal are sent
+// through it.
 type leader struct {
-	broker kmsg.Requestor
-	target logread.Target
-	trip   shortest // of a Fetch
+	broker    kmsg.Requestor
+	target    logread.Target
+	roundTrip minDuration // the shortest duration of a Fetch so far
 }
 
-// follower reads the topic into the journal's state.
+// follower is the consumer of the zero-loss journal topic. It fetches the topic's records, and applies them to the state that a [Journal]
+// keeps in memory.
 type follower struct {
 	j  *Journal
 	cl *kgo.Client
 
-	id   [16]byte        // of the topic that is read
-	next int64           // the offset to read
-	load *zeroloss.State // the state that is being loaded; nil once it is the journal's
-	seek int64           // above 0 while a snapshot at or after this position is looked for
-	read bool            // next is set
+	id         [16]byte        // the id of the topic that is being read
+	next       int64           // the next offset to fetch
+	loading    *zeroloss.State // the state that is being loaded; nil once it has become the Journal's state
+	seek       int64           // if above 0, the follower is searching for a snapshot at or after this position
+	positioned bool            // next has been set
 }
 
 func (f *follower) run(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; failures++ {
-		err := f.step(ctx)
+		err := f.fetchOnce(ctx)
 		if err == nil {
 			failures = -1
 			continue
 		}
 		f.j.leader.Store(nil)
-		f.j.followed.Store(nil)
+		f.j.prefetchTarget.Store(nil)
 		f.j.mu.Lock()
 		f.j.err = err
 		f.j.mu.Unlock()
-		if failures == passing && ctx.Err() == nil {
+		if failures == failuresBeforeWarning && ctx.Err() == nil {
 			f.j.o.Logger.Warn("the journal of zero_loss can't be read", "topic", Topic, "err", err)
 		}
-		backoff.Sleep(ctx, backoff.Doubled(failures, 10*time.Millisecond, poll/4))
+		backoff.Sleep(ctx, backoff.Doubled(failures, 10*time.Millisecond, fetchMaxWait/4))
 	}
 }
 
-// step reads once.
-func (f *follower) step(ctx context.Context) (err error) {
-	ctx, cancel := transit.WithTimeout(ctx, poll+requestLimit)
+// fetchOnce sends one Fetch request and applies the response. It first looks up the leader and the start offset, if needed.
+func (f *follower) fetchOnce(ctx context.Context) (err error) {
+	ctx, cancel := transit.WithTimeout(ctx, fetchMaxWait+requestTimeout)
 	defer cancel()
 	l := f.j.leader.Load()
 	if l == nil {
-		l, err = f.find(ctx)
+		l, err = f.findLeader(ctx)
 		if err != nil {
 			return err
 		}
 		f.j.leader.Store(l)
 	}
-	if !f.read || f.id != l.target.TopicID {
+	if !f.positioned || f.id != l.target.TopicID {
 		start, err := logread.OffsetOf(ctx, l.broker, logread.Start, l.target)
 		if err != nil {
 			return err
 		}
 		f.id = l.target.TopicID
 		f.next = start
-		f.load = &zeroloss.State{}
+		f.loading = &zeroloss.State{}
 		f.seek = start
-		f.read = true
+		f.positioned = true
 		f.j.publish(func() {
 			f.j.state = &zeroloss.State{}
 			f.j.readAt = time.Time{}
-			f.j.snapshot = 0
-		}) // its marks may be of a lost log
+			f.j.snapshotAt = 0
+		}) // The old state is discarded, because its progress reports may be about a log that was lost.
 	}
 	q := logread.Query{Target: l.target, MaxBytes: 4 << 20}
-	asked := time.Now()
-	if f.load == nil {
-		q.MaxWait = poll
+	sentAt := time.Now()
+	if f.loading == nil {
+		q.MaxWait = fetchMaxWait
 	}
 	a, err := logread.Fetch(ctx, l.broker, q, f.next)
 	if err != nil {
-		f.read = f.read && !errors.Is(err, kerr.OffsetOutOfRange)
+		f.positioned = f.positioned && !errors.Is(err, kerr.OffsetOutOfRange)
 		return err
 	}
-	l.trip.note(asked)
-	err = f.take(a, asked)
-	if err == nil && f.load == nil {
-		f.j.followed.Store(&followed{l, f.j.state})
+	l.roundTrip.observe(sentAt)
+	err = f.applyResponse(a, sentAt)
+	if err == nil && f.loading == nil {
+		f.j.prefetchTarget.Store(&prefetchTarget{l, f.j.state})
 	}
 	return err
 }
 
-func (f *follower) find(ctx context.Context) (*leader, error) {
+func (f *follower) findLeader(ctx context.Context) (*leader, error) {
 	p, err := ask.Topics(ctx, f.cl, Topic)
 	if err != nil {
 		return nil, err
@@ -125,14 +128,15 @@ func (f *follower) find(ctx context.Context) (*leader, error) {
 	return &leader{broker: broker, target: target}, err
 }
 
-// placed is a record with its position.
-type placed struct {
+// positionedRecord is a decoded record of the zero-loss journal together with its position, which is its offset plus one. The position lets
+// a reader skip the records that it has already applied.
+type positionedRecord struct {
 	record
 	at int64
 }
 
-// take applies an answer.
-func (f *follower) take(a *kmsg.FetchResponseTopicPartition, asked time.Time) error {
+// applyResponse applies the records of a Fetch response. inflightBase is when the request was sent.
+func (f *follower) applyResponse(a *kmsg.FetchResponseTopicPartition, sentAt time.Time) error {
 	records, err := decodeFrom(a.RecordBatches, f.next)
 	if err != nil {
 		return err
@@ -146,46 +150,47 @@ func (f *follower) take(a *kmsg.FetchResponseTopicPartition, asked time.Time) er
 		f.next = max(f.next, s.At)
 	}
 	j.publish(func() {
-		if f.load == nil {
+		if f.loading == nil {
 			apply(j.state)
 		} else {
-			apply(f.load)
+			apply(f.loading)
 			if f.next >= a.HighWatermark {
 				// The state that was being loaded has reached the journal's end, so readers may use it.
-				j.state = f.load
-				f.load = nil
+				j.state = f.loading
+				f.loading = nil
 			}
 		}
-		if f.load == nil && f.next >= a.HighWatermark {
-			j.readAt = asked
+		if f.loading == nil && f.next >= a.HighWatermark {
+			j.readAt = sentAt
 			j.err = nil
 		}
 	})
 	return nil
 }
 
-// apply takes in the records that a state lacks. They must begin no later than it ends. mu is held.
-func (j *Journal) apply(s *zeroloss.State, records []placed) {
+// apply applies to s the records that it doesn't contain yet. There must be no gap between s and the first record. The caller must hold mu.
+func (j *Journal) apply(s *zeroloss.State, records []positionedRecord) {
 	for _, r := range records {
 		if r.at <= s.At {
 			continue
 		}
 		s.Apply(r.at, r.Entries...)
 		if r.State != nil && r.State.At < r.at {
-			j.snapshot = r.State.At
-			j.snapped = time.Now()
+			j.snapshotAt = r.State.At
+			j.snapshotReadAt = time.Now()
 		}
 	}
 }
 
 var errNoSnapshot = errors.New("somebody has deleted its first records: delete the topic, and Lockstep begins a new one")
 
-// lookForSnapshot goes back to the position of the first snapshot from which all records are still there.
-func (f *follower) lookForSnapshot(records []placed, end int64) error {
+// lookForSnapshot searches records for the first snapshot after whose position no record has been deleted. If it finds one, the follower
+// starts from the snapshot's state, and continues fetching at the snapshot's position.
+func (f *follower) lookForSnapshot(records []positionedRecord, end int64) error {
 	for _, r := range records {
 		if r.State != nil && r.State.At >= f.seek && r.State.At < r.at {
 			r.State.Restore()
-			f.load = r.State
+			f.loading = r.State
 			f.next = r.State.At
 			f.seek = 0
 			return nil
@@ -193,19 +198,19 @@ func (f *follower) lookForSnapshot(records []placed, end int64) error {
 		f.next = r.at
 	}
 	if f.next >= end {
-		f.read = false
+		f.positioned = false
 		return errNoSnapshot
 	}
 	return nil
 }
 
-// decodeFrom returns the records from an offset on.
-func decodeFrom(batches []byte, next int64) (records []placed, _ error) {
+// decodeFrom decodes the journal's records in batches, beginning at offset next.
+func decodeFrom(batches []byte, next int64) (records []positionedRecord, _ error) {
 	for {
 		b, rest, err := protocol.NextBatch(batches)
 		if err != nil {
 			if len(records) > 0 || len(batches) == 0 {
-				err = nil // an answer may end inside a batch
+				err = nil // A Fetch response may end in the middle of a batch.
 			}
 			return records, err
 		}
@@ -213,8 +218,9 @@ func decodeFrom(batches []byte, next int64) (records []placed, _ error) {
 		if b.NextOffset() <= next {
 			continue
 		}
-		r := placed{at: b.NextOffset()}
-		if b.NumRecords() == 1 && !b.IsControl() { // no other batch is Lockstep's
+		r := positionedRecord{at: b.NextOffset()}
+		if b.NumRecords() == 1 && !b.IsControl() {
+			// Lockstep writes only batches with one record, so other batches are treated as empty.
 			var newer error
 			err = protocol.Records(b, func(v protocol.RecordView) bool {
 				r.record, newer = decode(v.Value)

@@ -14,64 +14,69 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// The follower has one Fetch under way, so a record that is written just behind an answer waits a whole round trip for the
-// next one. While clients wait, an instance that is far from the journal therefore sends further ones in between.
+// The follower has only one Fetch in flight. So a record that is written just after a response would wait a whole round trip for the next
+// Fetch. While clients are waiting, an instance that is far from the journal's broker therefore sends extra Fetch requests in between.
 
 const (
-	// readsPerTrip divides that wait, but no two Fetches are closer than leastStep.
-	readsPerTrip = 8
-	leastStep    = 2 * time.Millisecond
-	// hurriedReads last two round trips. An owner's Fetch has brought a record by then, and its mark has been written.
-	hurriedReads = 2 * readsPerTrip
+	// readsPerTrip is the number of extra Fetch requests in each round trip. minFetchInterval is the least time between two of them.
+	readsPerTrip     = 8
+	minFetchInterval = 2 * time.Millisecond
+	// prefetchReads is the number of extra Fetch requests after a call of Prefetch, enough for two round trips. In that time, the mirror
+	// has fetched the client's record and reported it as copied.
+	prefetchReads = 2 * readsPerTrip
 )
 
-// followed is a state, and the leader from which the follower has just continued it.
-type followed struct {
+// prefetchTarget contains what extra Fetch requests for the zero-loss journal need: the broker from which the regular reader has just
+// fetched successfully, and the state to which the fetched records are applied.
+type prefetchTarget struct {
 	*leader
 	state *zeroloss.State
 }
 
-// shortest is the least time that something has taken, or 0.
-type shortest struct{ atomic.Int64 }
+// minDuration is the shortest of a series of measured durations, or 0 before the first. It is used to estimate the round-trip time to a
+// broker.
+type minDuration struct{ atomic.Int64 }
 
-func (s *shortest) note(began time.Time) {
+func (s *minDuration) observe(began time.Time) {
 	if took, was := int64(time.Since(began)), s.Load(); was == 0 || took < was {
 		s.CompareAndSwap(was, max(took, 1))
 	}
 }
 
-// Hurry says that a client waits for an entry. It neither blocks nor takes a lock.
-func (j *Journal) Hurry() { turn.Wake(j.hurried) }
+// Prefetch starts extra Fetch requests, because a client is waiting for a journal entry. Prefetch doesn't block and takes no lock.
+func (j *Journal) Prefetch() { turn.Wake(j.prefetchWake) }
 
-// hurry sends those Fetches until ctx ends.
-func (j *Journal) hurry(ctx context.Context) {
+// prefetchLoop sends the extra Fetch requests after each call of Prefetch, until ctx ends.
+func (j *Journal) prefetchLoop(ctx context.Context) {
 	var reads errgroup.Group
 	defer func() { _ = reads.Wait() }()
-	reads.SetLimit(hurriedReads) // a broker answers them only after the follower's, which it may hold
+	// The limit is needed because a broker responds to these requests only after the follower's Fetch, which may be waiting for records.
+	reads.SetLimit(prefetchReads)
 	for left := 0; ; left-- {
-		if left == 0 || len(j.hurried) > 0 {
+		if left == 0 || len(j.prefetchWake) > 0 {
 			select {
-			case <-j.hurried:
-				left = hurriedReads
+			case <-j.prefetchWake:
+				left = prefetchReads
 			case <-ctx.Done():
 				return
 			}
 		}
-		f := j.followed.Load()
-		if f == nil || time.Duration(f.trip.Load()) < 2*leastStep {
+		f := j.prefetchTarget.Load()
+		if f == nil || time.Duration(f.roundTrip.Load()) < 2*minFetchInterval {
 			left = 1
 			continue
 		}
 		reads.TryGo(func() error { return j.readAhead(ctx, f) })
-		if !backoff.Sleep(ctx, max(time.Duration(f.trip.Load())/readsPerTrip, leastStep)) {
+		if !backoff.Sleep(ctx, max(time.Duration(f.roundTrip.Load())/readsPerTrip, minFetchInterval)) {
 			return
 		}
 	}
 }
 
-// readAhead takes in what the leader has now. The follower deals with any error, because it gets the same one.
-func (j *Journal) readAhead(ctx context.Context, f *followed) error {
-	ctx, cancel := transit.WithTimeout(ctx, poll+requestLimit)
+// readAhead fetches and applies the records that the leader has now, without waiting for new ones. Its errors need no handling, because the
+// follower will get the same error.
+func (j *Journal) readAhead(ctx context.Context, f *prefetchTarget) error {
+	ctx, cancel := transit.WithTimeout(ctx, fetchMaxWait+requestTimeout)
 	defer cancel()
 	position := func() int64 {
 		j.mu.RLock()
@@ -79,13 +84,13 @@ func (j *Journal) readAhead(ctx context.Context, f *followed) error {
 		return f.state.At
 	}
 	from := position()
-	asked := time.Now()
+	sentAt := time.Now()
 	a, err := logread.Fetch(ctx, f.broker, logread.Query{Target: f.target, MaxBytes: 64 << 10}, from)
 	if err != nil {
 		return err
 	}
-	f.trip.note(asked)
-	records, err := decodeFrom(a.RecordBatches, position()) // other answers have brought most of them
+	f.roundTrip.observe(sentAt)
+	records, err := decodeFrom(a.RecordBatches, position()) // Other responses have delivered most of these records in the meantime.
 	if len(records) > 0 {
 		j.publish(func() {
 			if j.state == f.state {

@@ -1,7 +1,9 @@
-// Package journal reads and writes the topic in which owners and fronts tell each other what is safe. The ledger would be too
-// slow for that, because each of its writes is a transaction. Package zeroloss has the entries and what they mean.
+// Package journal reads and writes the zero-loss journal, the topic through which mirrors and fronts share how far the protected topics are
+// copied. The ledger would be too slow for this, because each ledger write is a transaction. Package zeroloss defines the entries and their
+// meaning.
 //
-// Each record holds some entries. Now and then one holds the whole state instead, and the records before it are deleted.
+// Each record contains some entries. From time to time, a record contains a snapshot of the whole state instead, and older records are
+// deleted.
 package journal
 
 import (
@@ -23,60 +25,62 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Topic has the spool's prefix, so the rights on that cover it, and every release keeps clients from changing it. No spool
-// has a dash there.
+// Topic is the name of the journal's topic. It begins with the prefix of the spool topics, so the ACLs for that prefix apply to it, and
+// every release prevents clients from changing it. No spool topic has a dash after the prefix.
 const Topic = ledger.SpoolPrefix + "-journal"
 
-// Options configures a [Journal].
+// Options configures a [Journal], an instance's reader and writer of the zero-loss journal topic. It says how to reach the cluster and how
+// to create the topic.
 type Options struct {
-	Client   []kgo.Opt // for the cluster that has it
-	Replicas int       // as for the ledger
+	Client   []kgo.Opt // the client options for the cluster that has the journal
+	Replicas int       // the topic's replication factor, interpreted as for the ledger
 	Logger   *slog.Logger
 	// Changed is called after each change of the state. It must not block.
 	Changed func()
-	// ReadOnly is for a command that only watches. It neither creates nor shortens the topic.
+	// ReadOnly is for a command that only reads the journal. The Journal then neither creates the topic nor deletes records from it.
 	ReadOnly bool
-	// SnapshotEvery is the number of records between two snapshots. The default suits all but tests.
+	// SnapshotEvery is the number of records between two snapshots. Only tests need to change the default.
 	SnapshotEvery int64
 }
 
-// Journal is one instance's access. It is safe for concurrent use.
+// Journal is one instance's reader and writer of the zero-loss journal, the topic through which instances share how far the protected
+// topics are copied. It appends entries, and keeps the state that results from all entries in memory. It is safe for concurrent use.
 type Journal struct {
 	o      Options
-	writes chan *write
+	writes chan *pendingWrite
 	at     atomic.Int64
-	leader atomic.Pointer[leader] // nil while it is not known
-	// followed is nil unless the follower's last step has succeeded, and the state is loaded.
-	followed atomic.Pointer[followed]
-	hurried  chan struct{}
+	leader atomic.Pointer[leader] // nil while the leader is not known
+	// prefetchTarget is nil unless the follower's last Fetch has succeeded and the state is loaded.
+	prefetchTarget atomic.Pointer[prefetchTarget]
+	prefetchWake   chan struct{}
 
-	mu      sync.RWMutex
-	state   *zeroloss.State
-	readAt  time.Time // when a request was sent whose answer reached the end; zero until the state is loaded
-	err     error     // why it could not be read since
-	moved   chan struct{}
-	stirred chan struct{}
-	// snapshot is the position of the newest one, and snapped is when this instance read it.
-	snapshot int64
-	snapped  time.Time
+	mu             sync.RWMutex
+	state          *zeroloss.State
+	readAt         time.Time // when the last Fetch that reached the journal's end was sent; zero until the state is loaded
+	err            error     // why the journal could not be read since readAt
+	changed        chan struct{}
+	controlChanged chan struct{}
+	// snapshotAt is the position of the newest snapshot, and snapshotReadAt is when this instance read that snapshot.
+	snapshotAt     int64
+	snapshotReadAt time.Time
 }
 
-// New returns a journal, which is empty until Run has read it.
+// New returns a Journal whose state is empty until Run has read the topic.
 func New(o Options) *Journal {
 	if o.SnapshotEvery == 0 {
 		o.SnapshotEvery = 10_000
 	}
 	return &Journal{
-		o:       o,
-		writes:  make(chan *write),
-		hurried: make(chan struct{}, 1),
-		state:   &zeroloss.State{},
-		moved:   make(chan struct{}),
-		stirred: make(chan struct{}),
+		o:              o,
+		writes:         make(chan *pendingWrite),
+		prefetchWake:   make(chan struct{}, 1),
+		state:          &zeroloss.State{},
+		changed:        make(chan struct{}),
+		controlChanged: make(chan struct{}),
 	}
 }
 
-// Run creates the topic if it is missing, and follows it until ctx ends. It may be called again after that.
+// Run creates the topic if it is missing, and reads it until ctx ends. Run may be called again after it has returned.
 func (j *Journal) Run(ctx context.Context) error {
 	cl, err := kgo.NewClient(append(slices.Clone(j.o.Client), kgo.ClientID(clientid.Journal), kgo.RequestRetries(2))...)
 	if err != nil {
@@ -89,36 +93,36 @@ func (j *Journal) Run(ctx context.Context) error {
 		j.err = nil
 	})
 	defer j.leader.Store(nil)
-	defer j.followed.Store(nil)
+	defer j.prefetchTarget.Store(nil)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { j.hurry(ctx) })
+	wg.Go(func() { j.prefetchLoop(ctx) })
 	if !j.o.ReadOnly {
-		wg.Go(func() { j.send(ctx) })
-		wg.Go(func() { j.shorten(ctx, cl) })
+		wg.Go(func() { j.writeLoop(ctx) })
+		wg.Go(func() { j.snapshotLoop(ctx, cl) })
 	}
 	(&follower{j: j, cl: cl}).run(ctx)
 	return nil
 }
 
-// publish changes the guarded fields, and tells those who wait.
+// publish calls change while it holds mu, and then wakes the goroutines that wait for a change of the state.
 func (j *Journal) publish(change func()) {
 	j.mu.Lock()
-	was, stirred := j.state, j.state.Stirred
+	was, controlAt := j.state, j.state.ControlEntryAt
 	change()
 	j.at.Store(j.state.At)
-	close(j.moved)
-	j.moved = make(chan struct{})
-	if j.state != was || j.state.Stirred != stirred {
-		close(j.stirred)
-		j.stirred = make(chan struct{})
+	close(j.changed)
+	j.changed = make(chan struct{})
+	if j.state != was || j.state.ControlEntryAt != controlAt {
+		close(j.controlChanged)
+		j.controlChanged = make(chan struct{})
 	}
 	j.mu.Unlock()
 	j.o.Changed()
 }
 
-// Read calls f with the state, of which it must neither change nor keep anything. The state is empty unless Read reports that
-// it was loaded. It stays as it was while the cluster is away.
+// Read calls f with the journal's state, and reports whether the state has been loaded. Until then, the state is empty. f must not change
+// the state or keep a reference into it. While the cluster is unreachable, the state stays as it was last read.
 func (j *Journal) Read(f func(*zeroloss.State)) (loaded bool) {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
@@ -126,43 +130,45 @@ func (j *Journal) Read(f func(*zeroloss.State)) (loaded bool) {
 	return !j.readAt.IsZero()
 }
 
-// Position returns how far the state has been read. It takes no lock.
+// Position returns the position up to which the journal has been read. It takes no lock.
 func (j *Journal) Position() int64 { return j.at.Load() }
 
-// Stirred returns a channel that is closed at the next entry that is no mark.
-func (j *Journal) Stirred() <-chan struct{} {
+// ControlChanged returns a channel that is closed at the next entry that is neither a progress report nor a step of a transaction. The
+// channel is also closed when the whole state is replaced.
+func (j *Journal) ControlChanged() <-chan struct{} {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
-	return j.stirred
+	return j.controlChanged
 }
 
-var errSilent = errors.New("its broker does not answer")
+var errNoResponse = errors.New("its broker does not answer")
 
-// Err returns nil if the journal has been read to its end within the last seconds, and otherwise the cause.
+// Err returns nil if the journal has been read to its end within the last few seconds. Otherwise it returns the reason why not.
 func (j *Journal) Err() error {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
 	switch {
-	case time.Since(j.readAt) < 2*poll+requestLimit:
+	case time.Since(j.readAt) < 2*fetchMaxWait+requestTimeout:
 		return nil
 	case j.err != nil:
 		return j.err
 	}
-	return errSilent
+	return errNoResponse
 }
 
-// Quiet reports whether a poll's answer is overdue. That comes seconds before [Journal.Err], and may mean nothing.
-func (j *Journal) Quiet() bool {
+// FetchOverdue reports whether the response to the journal's regular Fetch is overdue. It becomes true some seconds before [Journal.Err]
+// returns an error, and may be a false alarm.
+func (j *Journal) FetchOverdue() bool {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
-	return time.Since(j.readAt) > 2*poll+poll/2
+	return time.Since(j.readAt) > 2*fetchMaxWait+fetchMaxWait/2
 }
 
-// Sync returns nil when the state has all that any reader could see before the call.
+// Sync waits until the state contains every entry that any reader could have read before the call.
 func (j *Journal) Sync(ctx context.Context) error {
 	l := j.leader.Load()
 	if l == nil {
-		return errSilent
+		return errNoResponse
 	}
 	end, err := logread.OffsetOf(ctx, l.broker, logread.HighWatermark, l.target)
 	if err != nil {
@@ -171,24 +177,24 @@ func (j *Journal) Sync(ctx context.Context) error {
 	return j.Await(ctx, func(s *zeroloss.State) bool { return s.At >= end })
 }
 
-// Await waits until done returns true for a state that is loaded.
+// Await waits until the state is loaded and done returns true for it.
 func (j *Journal) Await(ctx context.Context, done func(*zeroloss.State) bool) error {
 	for {
 		j.mu.RLock()
 		ok := !j.readAt.IsZero() && done(j.state)
-		moved := j.moved
+		changed := j.changed
 		cause := j.err
 		j.mu.RUnlock()
 		if ok {
 			return nil
 		}
-		if !turn.Wait(ctx, moved) {
+		if !turn.Wait(ctx, changed) {
 			return fmt.Errorf("read the topic %s: %w", Topic, errors.Join(cause, context.Cause(ctx)))
 		}
 	}
 }
 
-// Append is [Journal.Write], and returns when the state shows the entries.
+// Append writes entries like [Journal.Write], and then waits until they have been applied to the state.
 func (j *Journal) Append(ctx context.Context, entries ...zeroloss.Entry) error {
 	at, err := j.Write(ctx, entries...)
 	if err != nil {

@@ -46,11 +46,11 @@ func awaitSafe(t *bubble.T, j *Journal, safe int64) {
 }
 
 func claim() zeroloss.Entry {
-	return zeroloss.Entry{Claim: &zeroloss.Claim{Topic: "a", Token: 1, History: "h"}}
+	return zeroloss.Entry{Takeover: &zeroloss.Takeover{Topic: "a", Token: 1, History: "h"}}
 }
 
 func mark(safe int64) zeroloss.Entry {
-	return zeroloss.Entry{Marks: []zeroloss.Mark{{Topic: "a", Token: 1, Safe: safe}}}
+	return zeroloss.Entry{Progress: []zeroloss.Progress{{Topic: "a", Token: 1, Safe: safe}}}
 }
 
 func TestALateReaderBeginsAtASnapshot(t *testing.T) {
@@ -59,7 +59,7 @@ func TestALateReaderBeginsAtASnapshot(t *testing.T) {
 		j := open(t, c)
 		var many []zeroloss.Entry // so that the snapshot is compressed
 		for n := range 2000 {
-			many = append(many, zeroloss.Entry{Claim: &zeroloss.Claim{Topic: fmt.Sprint("topic-", n), Token: 1, History: "h"}})
+			many = append(many, zeroloss.Entry{Takeover: &zeroloss.Takeover{Topic: fmt.Sprint("topic-", n), Token: 1, History: "h"}})
 		}
 		require.NoError(t, j.Append(t.Context(), append(many, claim())...))
 		for n := range int64(100) {
@@ -107,7 +107,7 @@ func TestAHurriedReaderWaitsForNoFurtherRoundTrip(t *testing.T) {
 			for safe := int64(4); safe < 10; safe += 2 {
 				time.Sleep(10 * way)
 				if hurries {
-					far.Hurry()
+					far.Prefetch()
 				}
 				time.Sleep(way)
 				require.NoError(t, near.Append(t.Context(), mark(safe-1)))
@@ -138,7 +138,7 @@ func TestGarbageIsSkippedAndALaterFormatIsNot(t *testing.T) {
 func FuzzRecord(f *testing.F) {
 	seed, err := record{
 		Entries: []zeroloss.Entry{
-			claim(), mark(5), {Begin: &zeroloss.Begin{Terms: zeroloss.Terms{Topics: []string{"("}}, Behind: map[string]int32{"a": 2}}},
+			claim(), mark(5), {Activation: &zeroloss.Activation{Settings: zeroloss.Settings{Topics: []string{"("}}, Behind: map[string]int32{"a": 2}}},
 		},
 	}.encode()
 	require.NoError(f, err)
@@ -152,6 +152,6 @@ func FuzzRecord(f *testing.F) {
 		}
 		s.Restore()
 		s.Apply(s.At+1, r.Entries...)
-		s.Report(zeroloss.Others{}, 1, func(partkey.Key) *zeroloss.Kept { return nil })
+		s.Report(zeroloss.LedgerFacts{}, 1, func(partkey.Key) *zeroloss.KeptPartition { return nil })
 	})
 }

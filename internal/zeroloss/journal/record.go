@@ -15,27 +15,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// record is the value of one of the topic's records, in JSON. A large one is compressed with gzip.
+// record is the value of one Kafka record in the zero-loss journal topic: either a list of entries, or a snapshot of the whole state. It is
+// stored as JSON, and compressed with gzip if it is large.
 type record struct {
 	V       int              `json:"v"`
 	Entries []zeroloss.Entry `json:"entries,omitempty"`
-	// State is the state at an earlier position, which its field At names.
+	// State is a snapshot of the state at an earlier position, State.At.
 	State *zeroloss.State `json:"state,omitempty"`
 }
 
 const (
 	format = 1
-	// large is the size from which a record is compressed, and largest bounds what one may unpack to.
-	large   = 64 << 10
-	largest = 256 << 20
-	// mostPartitions is far above what a topic can have, and keeps a garbled entry from filling the memory.
-	mostPartitions = 1 << 20
+	// compressFrom is the size from which a record is compressed. maxUncompressed limits a record's size after decompression.
+	compressFrom    = 64 << 10
+	maxUncompressed = 256 << 20
+	// maxPartitions limits the number of partitions in an entry, so that a corrupt entry can't fill the memory. It is far above what a
+	// topic can have.
+	maxPartitions = 1 << 20
 )
 
 func (r record) encode() ([]byte, error) {
 	r.V = format
 	text, err := json.Marshal(r)
-	if err != nil || len(text) < large {
+	if err != nil || len(text) < compressFrom {
 		return text, err
 	}
 	var packed bytes.Buffer
@@ -47,12 +49,13 @@ func (r record) encode() ([]byte, error) {
 	return packed.Bytes(), err
 }
 
-// decode returns an empty record for a value that no Lockstep has written, as every other reader does. It fails for a later
-// format, whose entries might forbid what the earlier ones allow.
+// decode decodes a record's value. For a value that Lockstep has not written, decode returns an empty record, so that all readers skip it
+// alike. decode fails for a newer format, whose entries might forbid what the earlier entries allow.
 func decode(value []byte) (record, error) {
 	if !bytes.HasPrefix(value, []byte("{")) {
 		if packed, err := gzip.NewReader(bytes.NewReader(value)); err == nil {
-			value, _ = io.ReadAll(io.LimitReader(packed, largest)) // what is cut off is no JSON
+			// After an error, the incomplete value is rejected below as invalid JSON.
+			value, _ = io.ReadAll(io.LimitReader(packed, maxUncompressed))
 		}
 	}
 	var r record
@@ -60,19 +63,19 @@ func decode(value []byte) (record, error) {
 	if r.V > format {
 		return record{}, fmt.Errorf("a record has the format %d, which a later release has written: upgrade this instance", r.V)
 	}
-	if err != nil || r.V != format || !r.sound() {
+	if err != nil || r.V != format || !r.valid() {
 		r = record{}
 	}
 	return r, nil
 }
 
-func (r record) sound() bool {
+func (r record) valid() bool {
 	for _, e := range r.Entries {
-		if e.Begin == nil {
+		if e.Activation == nil {
 			continue
 		}
-		for _, n := range e.Begin.Behind {
-			if n > mostPartitions {
+		for _, n := range e.Activation.Behind {
+			if n > maxPartitions {
 				return false
 			}
 		}
@@ -82,7 +85,7 @@ func (r record) sound() bool {
 	}
 	for _, parts := range r.State.Parts {
 		for _, p := range parts {
-			if p == nil || !p.Writers.Sound() {
+			if p == nil || !p.RecentProducers.Valid() {
 				return false
 			}
 		}
@@ -104,7 +107,7 @@ func (r record) sound() bool {
 func batchOf(value []byte) []byte {
 	one := kmsg.Record{Value: value}
 	now := time.Now().UnixMilli()
-	one.Length = int32(len(one.AppendTo(nil)) - 1) // a length of 0 takes one byte
+	one.Length = int32(len(one.AppendTo(nil)) - 1) // The subtracted byte is the length field itself, which is still 0.
 	b := kmsg.RecordBatch{
 		PartitionLeaderEpoch: -1, Magic: 2, FirstTimestamp: now, MaxTimestamp: now, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
 		NumRecords: 1, Records: one.AppendTo(nil),

@@ -27,12 +27,12 @@ func TestAJournalIsWrittenAndReadOverASlowLink(t *testing.T) {
 		j := open(t, c, brokerlogin.Options(t.Net.Host("far", "front"), c.ListenAddrs(), brokerlogin.Security{})...)
 		many := []zeroloss.Entry{claim(), mark(7)}
 		for range 5000 {
-			many = append(many, zeroloss.Entry{Claim: &zeroloss.Claim{Topic: rand.Text(), Token: 1, History: "h"}})
+			many = append(many, zeroloss.Entry{Takeover: &zeroloss.Takeover{Topic: rand.Text(), Token: 1, History: "h"}})
 		}
 		began := time.Now()
 		_, err := j.Write(t.Context(), many...)
 		require.NoError(t, err)
-		require.Greater(t, time.Since(began), poll+requestLimit)
+		require.Greater(t, time.Since(began), fetchMaxWait+requestTimeout)
 		awaitSafe(t, j, 7)
 	})
 }

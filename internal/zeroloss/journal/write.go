@@ -20,21 +20,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// write is one call of [Journal.Write].
-type write struct {
+// pendingWrite is one call of [Journal.Write] that waits for its entries to be appended to the zero-loss journal. It carries the entries to
+// the writing goroutine, and the result back.
+type pendingWrite struct {
 	entries []zeroloss.Entry
 	done    chan struct{} // closed when at and err are set
 	at      int64
 	err     error
 }
 
-// mostWrites bounds the calls that share a record.
-const mostWrites = 2000
+// maxWritesPerRecord limits how many calls of Write are combined into one record.
+const maxWritesPerRecord = 2000
 
-// Write appends entries, and returns their position. Calls that wait together share one record. After an error the entries
-// may still land.
+// Write appends entries to the journal, and returns their position. Concurrent calls are combined into one record. After an error, the
+// entries may still be appended.
 func (j *Journal) Write(ctx context.Context, entries ...zeroloss.Entry) (at int64, _ error) {
-	w := &write{entries: entries, done: make(chan struct{})}
+	w := &pendingWrite{entries: entries, done: make(chan struct{})}
 	select {
 	case j.writes <- w:
 		select {
@@ -47,17 +48,17 @@ func (j *Journal) Write(ctx context.Context, entries ...zeroloss.Entry) (at int6
 	return 0, fmt.Errorf("write to the topic %s: %w", Topic, context.Cause(ctx))
 }
 
-// send carries the writes out.
-func (j *Journal) send(ctx context.Context) {
+// writeLoop appends the entries of all waiting calls of Write, one record at a time, until ctx ends.
+func (j *Journal) writeLoop(ctx context.Context) {
 	for {
-		var all []*write
+		var all []*pendingWrite
 		select {
 		case w := <-j.writes:
 			all = append(all, w)
 		case <-ctx.Done():
 			return
 		}
-		for more := true; more && len(all) < mostWrites; {
+		for more := true; more && len(all) < maxWritesPerRecord; {
 			select {
 			case w := <-j.writes:
 				all = append(all, w)
@@ -88,7 +89,7 @@ func (j *Journal) produce(ctx context.Context, value []byte) (at int64, err erro
 	return j.leader.Load().produce(ctx, value)
 }
 
-// produce fails if l is nil.
+// produce appends one record to the journal, and returns its position. It fails if l is nil.
 func (l *leader) produce(ctx context.Context, value []byte) (at int64, err error) {
 	defer func() {
 		if err != nil {
@@ -98,11 +99,11 @@ func (l *leader) produce(ctx context.Context, value []byte) (at int64, err error
 	if l == nil {
 		return 0, errNoLeader
 	}
-	ctx, cancel := transit.WithTimeout(ctx, requestLimit)
+	ctx, cancel := transit.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = -1
-	req.TimeoutMillis = int32(requestLimit.Milliseconds())
+	req.TimeoutMillis = int32(requestTimeout.Milliseconds())
 	req.Topics = []kmsg.ProduceRequestTopic{
 		{Topic: Topic, TopicID: l.target.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batchOf(value)}}},
 	}
@@ -117,20 +118,20 @@ func (l *leader) produce(ctx context.Context, value []byte) (at int64, err error
 	return a.BaseOffset + 1, kerr.ErrorForCode(a.ErrorCode)
 }
 
-// snapshotAge is below any retention that a cluster's policy may force on the topic.
-const snapshotAge = time.Hour
+// maxSnapshotAge is the age at which a snapshot is renewed. It is below any retention time that a cluster's policy may force on the topic.
+const maxSnapshotAge = time.Hour
 
-// shorten writes snapshots, so that an instance that starts has little to read. Each instance waits for another number of
-// records, so that one is mostly first.
-func (j *Journal) shorten(ctx context.Context, cl *kgo.Client) {
+// snapshotLoop writes snapshots and deletes old records, so that an instance has little to read when it starts. Each instance waits for a
+// random number of records, so that usually only one instance writes the snapshot.
+func (j *Journal) snapshotLoop(ctx context.Context, cl *kgo.Client) {
 	every := j.o.SnapshotEvery + rand.N(j.o.SnapshotEvery/2+1)
 	started := time.Now()
 	for backoff.Sleep(ctx, 5*time.Second) {
 		var value []byte
 		var err error
 		j.mu.RLock()
-		older, since := j.snapshot, j.state.At-j.snapshot
-		// since counts the records after the last snapshot. Without any, a new snapshot would only repeat that one.
+		older, since := j.snapshotAt, j.state.At-j.snapshotAt
+		// since counts the records after the last snapshot. If there are none, a new snapshot would only repeat the last one.
 		if since >= every || (since > 0 && j.snapshotAged(started)) {
 			value, err = record{State: j.state}.encode()
 		}
@@ -138,10 +139,10 @@ func (j *Journal) shorten(ctx context.Context, cl *kgo.Client) {
 		if value == nil || err != nil || j.Err() != nil {
 			continue
 		}
-		// The records since the older snapshot stay, for a reader that is a little behind.
+		// The records after the previous snapshot are kept, for readers that are a little behind.
 		_, err = j.produce(ctx, value)
 		if err == nil && older > 0 {
-			err = trim(ctx, cl, older)
+			err = deleteRecords(ctx, cl, older)
 		}
 		if err != nil && ctx.Err() == nil {
 			j.o.Logger.Warn("the journal of zero_loss is not shortened", "topic", Topic, "err", err)
@@ -149,14 +150,14 @@ func (j *Journal) shorten(ctx context.Context, cl *kgo.Client) {
 	}
 }
 
-// snapshotAged reports whether a snapshot is due even after few records, because retention might delete the last one. A journal
-// that was started less than snapshotAge ago waits. mu is held.
+// snapshotAged reports whether a snapshot is due even after few records, because retention might delete the last snapshot. It returns false
+// during the first maxSnapshotAge after started. The caller must hold mu.
 func (j *Journal) snapshotAged(started time.Time) bool {
-	return time.Since(j.snapped) > snapshotAge && time.Since(started) > snapshotAge
+	return time.Since(j.snapshotReadAt) > maxSnapshotAge && time.Since(started) > maxSnapshotAge
 }
 
-func trim(ctx context.Context, cl *kgo.Client, below int64) error {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+func deleteRecords(ctx context.Context, cl *kgo.Client, below int64) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var offsets kadm.Offsets
 	offsets.AddOffset(Topic, 0, below, -1)
@@ -164,7 +165,7 @@ func trim(ctx context.Context, cl *kgo.Client, below int64) error {
 	return errors.Join(err, done.Error())
 }
 
-// create makes the topic. If the cluster's policy refuses the best configs, it tries with those that it can't do without.
+// create creates the journal's topic. If the cluster refuses the preferred configs, create tries again with only the essential ones.
 func create(ctx context.Context, cl *kgo.Client, replicas, brokers int) (err error) {
 	replicas = ledger.Replicas(replicas, brokers)
 	inSync := strconv.Itoa(replicas/3 + 1)

@@ -13,28 +13,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Ahead writes entries that must be stored before something else is written. It has its own connection, so that they neither wait
-// for a mark nor delay one. It is not safe for concurrent use.
-type Ahead struct {
+// AheadWriter is a second writer of the zero-loss journal, for entries that must be stored before a batch may be copied, such as the
+// batch's header. It has its own connection, so that these entries and the progress reports don't delay each other. It is not safe for
+// concurrent use.
+type AheadWriter struct {
 	cl     *kgo.Client
-	leader *leader // nil until it is looked up
+	leader *leader // nil until the leader has been looked up
 }
 
-// NewAhead connects at the first write. The caller must close the result.
-func (j *Journal) NewAhead() (*Ahead, error) {
+// NewAheadWriter returns a writer that connects at its first write. The caller must close the writer.
+func (j *Journal) NewAheadWriter() (*AheadWriter, error) {
 	cl, err := transit.NewClient(append(slices.Clone(j.o.Client), kgo.ClientID(clientid.Journal), kgo.RequestRetries(0))...)
 	if err != nil {
 		return nil, fmt.Errorf("client for the journal: %w", err)
 	}
-	return &Ahead{cl: cl}, nil
+	return &AheadWriter{cl: cl}, nil
 }
 
 // Close ends the connection.
-func (a *Ahead) Close() { a.cl.Close() }
+func (a *AheadWriter) Close() { a.cl.Close() }
 
-// Write returns when the broker has answered.
-func (a *Ahead) Write(ctx context.Context, entries ...zeroloss.Entry) error {
-	ctx, cancel := transit.WithTimeout(ctx, requestLimit)
+// Write appends entries to the journal, and returns when the broker has responded.
+func (a *AheadWriter) Write(ctx context.Context, entries ...zeroloss.Entry) error {
+	ctx, cancel := transit.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	value, err := record{Entries: entries}.encode()
 	if err != nil {

@@ -11,13 +11,13 @@ import (
 )
 
 func TestWritersWithoutAcksAreBoundedAndForgotten(t *testing.T) {
-	var a acks0
-	began, first := time.Unix(1e9, 0), zeroloss.Acks0{Client: "0", Topic: "t"}
-	for n := range 2 * mostAcks0 {
-		a.note(zeroloss.Acks0{Client: fmt.Sprint(n), Topic: "t"}, began)
+	var a acks0Tracker
+	began, first := time.Unix(1e9, 0), zeroloss.Acks0Client{Client: "0", Topic: "t"}
+	for n := range 2 * maxAcks0Clients {
+		a.add(zeroloss.Acks0Client{Client: fmt.Sprint(n), Topic: "t"}, began)
 	}
-	require.Len(t, a.at(began.Add(acks0For)), mostAcks0)
-	a.note(first, began.Add(time.Minute))
-	require.Equal(t, []zeroloss.Acks0{first}, a.at(began.Add(acks0For+time.Second)))
-	require.Empty(t, a.at(began.Add(2*acks0For)))
+	require.Len(t, a.recent(began.Add(acks0Retention)), maxAcks0Clients)
+	a.add(first, began.Add(time.Minute))
+	require.Equal(t, []zeroloss.Acks0Client{first}, a.recent(began.Add(acks0Retention+time.Second)))
+	require.Empty(t, a.recent(began.Add(2*acks0Retention)))
 }

@@ -17,26 +17,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/replication"
 )
 
-// The journal, a topic on the destination, says how far each copy has once come. This file judges whether that copy still follows its
-// topic, and keeps its records.
+// The zero-loss journal only says how far each copy has come. This file checks whether the topic is still being mirrored, and whether the
+// destination's configs ensure that the copy keeps its records.
 
 const (
-	// settingsEvery is how soon a changed config is noticed.
-	settingsEvery = 15 * time.Second
-	// settingsRetry spaces the questions about a topic that the destination has not described.
-	settingsRetry = time.Second
+	// configsEvery is how often the topics' configs are read, and so how soon a change is noticed.
+	configsEvery = 15 * time.Second
+	// configsRetry is the pause between two requests for the configs of a topic that the destination has not described yet.
+	configsRetry = time.Second
 )
 
-// settings are those of the covered topics, as last read. They never change.
-type settings struct {
+// topicConfigs is a snapshot of the replication configs of the zero_loss topics on both clusters. The status uses it to warn of configs
+// with which a cluster could lose acknowledged records. A snapshot is never modified.
+type topicConfigs struct {
 	copies, originals map[string]replication.Settings
 }
 
-// watchSettings reads them while the source has clients, until ctx ends.
-func (k *Keeper) watchSettings(ctx context.Context) {
-	var known settings
-	for asked := (time.Time{}); ctx.Err() == nil; backoff.Sleep(ctx, pace) {
-		if leaving, _ := k.leaving(); leaving || time.Since(asked) < settingsRetry {
+// watchTopicConfigs regularly reads the protected topics' replication configs while clients use the source, until ctx ends.
+func (k *Keeper) watchTopicConfigs(ctx context.Context) {
+	var known topicConfigs
+	for readAt := (time.Time{}); ctx.Err() == nil; backoff.Sleep(ctx, pollInterval) {
+		if leaving, _ := k.clientsLeaving(); leaving || time.Since(readAt) < configsRetry {
 			continue
 		}
 		var topics []string
@@ -48,25 +49,27 @@ func (k *Keeper) watchSettings(ctx context.Context) {
 			return !ok && k.o.Destination.HasTopic(topic)
 		}
 		if len(topics) == 0 {
-			continue // zero_loss covers no topic whose copy has reported.
+			continue // The journal has no topic that zero_loss selects.
 		}
-		if time.Since(asked) < settingsEvery && !slices.ContainsFunc(topics, unknown) {
-			continue // The topic configs were read lately, and no new copy lacks them, so the brokers need not be asked again.
+		if time.Since(readAt) < configsEvery && !slices.ContainsFunc(topics, unknown) {
+			continue // The configs were read recently, and are known for every copy, so no new request is needed.
 		}
 
-		asked = time.Now()
-		known.copies = reread(ctx, k.o.DestinationClient, topics, known.copies)
-		k.settings.Store(new(known)) // a source that is away must not delay this
-		known.originals = reread(ctx, k.o.Client, topics, known.originals)
-		k.settings.Store(new(known))
+		readAt = time.Now()
+		known.copies = rereadConfigs(ctx, k.o.DestinationClient, topics, known.copies)
+		// The destination's configs are published first, so that an unreachable source doesn't delay them.
+		k.topicConfigs.Store(new(known))
+		known.originals = rereadConfigs(ctx, k.o.Client, topics, known.originals)
+		k.topicConfigs.Store(new(known))
 	}
 }
 
-// reread keeps the earlier settings of a topic that can't be described now.
-func reread(ctx context.Context, cl *kgo.Client, topics []string, was map[string]replication.Settings) map[string]replication.Settings {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+// rereadConfigs reads the replication configs of topics. A topic that can't be described now keeps its configs from was.
+func rereadConfigs(ctx context.Context, cl *kgo.Client, topics []string, was map[string]replication.Settings) map[string]replication.Settings {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	now, _ := replication.OfTopics(ctx, cl, topics) // status names a topic that was never described
+	// The error is ignored, because the status reports any topic that was never described.
+	now, _ := replication.OfTopics(ctx, cl, topics)
 	for _, topic := range topics {
 		if _, read := now[topic]; !read {
 			if s, ok := was[topic]; ok {
@@ -77,62 +80,62 @@ func reread(ctx context.Context, cl *kgo.Client, topics []string, was map[string
 	return now
 }
 
-// deleted reports whether the source has no topic of that name any more, so that there is nothing to protect.
-func (k *Keeper) deleted(topic string) bool {
+// deletedOnSource reports whether the source no longer has a topic of the given name, so that there is nothing to protect.
+func (k *Keeper) deletedOnSource(topic string) bool {
 	f := deletenote.Orphan(k.o.Destination, topic)
 	return f != nil && !f.Recreated
 }
 
-// judgeCopy returns why a topic that the journal calls protected is not, or "".
-func (k *Keeper) judgeCopy(topic string) zeroloss.Cause {
+// checkCopy returns why a topic is unprotected although the journal shows it as protected, or "" if the topic really is protected.
+func (k *Keeper) checkCopy(topic string) zeroloss.Cause {
 	// The destination's ledger must have the topic, and must not say that the source has deleted its original (Orphan).
 	follows := k.o.Destination.HasTopic(topic) && deletenote.Orphan(k.o.Destination, topic) == nil
 	k.o.Destination.EachOf(topic, func(p *ledger.Partition) {
 		follows = follows && followsSource(p)
 	})
-	switch s, read := k.settings.Load().copies[topic]; {
+	switch s, read := k.topicConfigs.Load().copies[topic]; {
 	case !follows:
 		return zeroloss.NotMirrored
 	case !read:
 		return zeroloss.Undescribed
-	case s.Truncates():
+	case s.MayLoseRecords():
 		return zeroloss.Unclean
 	}
 	return ""
 }
 
-// followsSource reports whether a partition is known to be mirrored still: its ledger entry can be read, and it has neither
-// failed nor been failed over.
+// followsSource reports whether a partition is known to be still mirrored: its ledger entry can be read, and its state is neither FAILED
+// nor STOPPED.
 func followsSource(p *ledger.Partition) bool {
 	return p.Record != nil && p.Record.State != epoch.StateFailed && p.Record.State != epoch.StateStopped
 }
 
-// warnOfSettings names what weakens a topic's protection without ending it. A copy with one replica counts as protected, so
-// one that may come to rest on one broker does too.
-func (k *Keeper) warnOfSettings(t zeroloss.Topic, found *verdict.Findings) {
-	known := k.settings.Load()
+// warnOfConfigs adds warnings about configs that weaken a topic's protection without ending it. A copy with a single replica counts as
+// protected. So a copy with min.insync.replicas=1, whose records may be on only one broker, counts as protected too.
+func (k *Keeper) warnOfConfigs(t zeroloss.TopicProtection, found *verdict.Findings) {
+	known := k.topicConfigs.Load()
 	for _, c := range []struct {
 		name string
 		replication.Settings
-	}{{k.o.Way.To, known.copies[t.Name]}, {k.o.Way.From, known.originals[t.Name]}} {
-		if c.Unclean && (c.name != k.o.Way.To || t.Cause != zeroloss.Unclean) {
+	}{{k.o.Direction.To, known.copies[t.Name]}, {k.o.Direction.From, known.originals[t.Name]}} {
+		if c.Unclean && (c.name != k.o.Direction.To || t.Cause != zeroloss.Unclean) {
 			found.Add("topic", t.Name, verdict.Trouble{
 				Kind: verdict.KindReplicas, Title: "with unclean leader elections on " + c.name,
 				Cause:  "if such a topic has several replicas, one that lacks acknowledged records may become the leader",
-				Remedy: forbidUnclean(c.name),
+				Remedy: uncleanRemedy(c.name),
 			})
 		}
 	}
-	if known.copies[t.Name].OneSuffices() {
+	if known.copies[t.Name].LeaderAcksAlone() {
 		found.Add("topic", t.Name, verdict.Trouble{
-			Kind: verdict.KindReplicas, Title: "with " + replication.MinInSyncKey + "=1 on " + k.o.Way.To,
+			Kind: verdict.KindReplicas, Title: "with " + replication.MinInSyncKey + "=1 on " + k.o.Direction.To,
 			Cause:  "while its followers lag, one broker confirms the copy alone, and would take those records along if it were lost too",
 			Remedy: "Give the topics three replicas and " + replication.MinInSyncKey + "=2 on both clusters.",
 		})
 	}
 }
 
-func forbidUnclean(cluster string) string {
+func uncleanRemedy(cluster string) string {
 	return "Set " + replication.UncleanKey + "=false on cluster " + cluster +
 		", as the brokers' default and for any topic that has its own value."
 }

@@ -11,43 +11,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// boundNote holds the position in the journal beyond which a front shows nothing. The journal is a topic on the destination whose marks
-// say how far each partition is copied. Fronts that can't read it need each other's bounds, in the source's ledger, to agree on where a
-// log ends.
-var boundNote = ledger.Declare[zeroloss.Bound]("zero-loss-bound", ledger.PerInstance, "5678b828")
+// boundNote holds the position in the journal beyond which a front shows nothing. The zero-loss journal, on the destination, says how far
+// each partition is copied. Fronts that can't read the journal use each other's bounds, in the source's ledger, to agree on a log's end
+// offset.
+var boundNote = ledger.Declare[zeroloss.FrontBound]("zero-loss-bound", ledger.PerInstance, "5678b828")
 
-// idleAfter is how long a front has had no protected answer when it stores a bound. One at the destination's site can store none
-// once that site is lost or cut off, and the others would then never know the end.
+// idleAfter is how long a front must have served no protected topic before it stores its journal position (its bound) in advance. A front
+// at the destination's site can't store a bound once that site is lost or disconnected. The other fronts could then never determine a log's
+// end offset.
 const idleAfter = 10 * time.Second
 
-// ownBound is what this front knows of its bound beside the note.
+// ownBound is a front's in-memory state for maintaining its bound, the entry in the source's ledger that tells other fronts how much of the
+// copies' progress it has read. It tracks unconfirmed writes of that entry, and whether the front is idle.
 type ownBound struct {
-	pending atomic.Int64 // the lowest position of one that may be stored although the view lacks it, or 0
-	used    atomic.Bool  // an answer has needed the marks
+	// pending is the lowest journal position of a bound that may be stored in the ledger, although this instance has not read it back. It
+	// is 0 if there is no such bound.
+	pending atomic.Int64
+	used    atomic.Bool // a response has depended on the journal since the last check
 	wake    chan struct{}
 }
 
-// mayShow reports whether the front's bound lets it go by a state's marks. Otherwise it has that bound taken back.
-func (k *Keeper) mayShow(s *zeroloss.State) bool {
+// boundAllows reports whether the front may use the progress in s. It may not if s is beyond the front's bound, the journal position that
+// the front has declared in the source's ledger. In that case, boundAllows triggers the removal of the bound.
+func (k *Keeper) boundAllows(s *zeroloss.State) bool {
 	if !k.bound.used.Load() {
 		k.bound.used.Store(true)
 	}
-	pending := k.bound.pending.Load()                    // first, because it is cleared when the view has the note
-	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // nobody relies on one that can't be read
-	// s.At is how far the front has read the journal. A bound binds it as soon as its write has begun (pending).
+	// Load pending first, because it is cleared once the note can be read from the ledger.
+	pending := k.bound.pending.Load()
+	// The error is ignored, because no front relies on a bound that can't be decoded.
+	stored, _ := boundNote.Shared(k.o.Source, k.ownNoteID)
+	// s.At is how far the front has read the journal. The front must respect a bound as soon as the write of the bound has begun.
 	beyondPending := pending > 0 && s.At > pending
 	if beyondPending || (stored != nil && s.At > stored.At) {
-		// The front has read beyond its bound. Other fronts rely on that bound for the log's end, so it must be taken back first (Z17).
+		// The front has read the journal beyond its bound. Other fronts rely on that bound for the log's end offset, so it must be removed
+		// first (Z17).
 		wake(k.bound.wake)
 		return false
 	}
 	return true
 }
 
-// keepBound stores a bound while the front is idle or hears nothing from the journal, until ctx ends.
-func (k *Keeper) keepBound(ctx context.Context) {
+// maintainBound keeps the front's journal position (its bound) in the source's ledger while the front is idle or can't read the journal,
+// and removes it otherwise. It runs until ctx ends.
+func (k *Keeper) maintainBound(ctx context.Context) {
 	var failing bool
-	for used := time.Now(); backoff.SleepOrWake(ctx, pace, k.bound.wake); {
+	for used := time.Now(); backoff.SleepOrWake(ctx, pollInterval, k.bound.wake); {
 		if k.bound.used.Swap(false) {
 			used = time.Now()
 		}
@@ -56,9 +65,9 @@ func (k *Keeper) keepBound(ctx context.Context) {
 			continue
 		}
 		err := k.putNotes(ctx, note)
-		leaving, _ := k.leaving()
+		leaving, _ := k.clientsLeaving()
 		firstFailure := err != nil && !failing
-		// A note without a value is a tombstone, which takes the bound back. Responses wait for that, so its failure is worth one warning,
+		// A note without a value is a tombstone, which removes the bound. Responses wait for this removal, so its first failure is logged,
 		// unless the clients are leaving the source anyway.
 		clientsBeginToWait := firstFailure && !leaving && note.Value == nil
 		if clientsBeginToWait && ctx.Err() == nil {
@@ -66,7 +75,7 @@ func (k *Keeper) keepBound(ctx context.Context) {
 		}
 		failing = err != nil
 		if failing {
-			backoff.Sleep(ctx, pace)
+			backoff.Sleep(ctx, pollInterval)
 			continue
 		}
 		k.bound.pending.Store(0)
@@ -74,53 +83,55 @@ func (k *Keeper) keepBound(ctx context.Context) {
 	}
 }
 
-// dueBound returns the note to write, or nil. A front that has never read the journal leaves its predecessor's as it is.
+// dueBound returns the ledger note that stores or removes the front's bound, or nil if no write is needed. A front that has never read the
+// journal doesn't replace the bound that its previous process has stored.
 func (k *Keeper) dueBound(idle bool) *ledger.Note {
-	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // one that can't be read is replaced
-	// unsure says that a write of a bound may have landed unseen. quiet says that a response from the journal is overdue.
+	stored, _ := boundNote.Shared(k.o.Source, k.ownNoteID) // A bound that can't be decoded is replaced.
+	// unsure says that an earlier write of a bound may have succeeded without being read back.
 	unsure := k.bound.pending.Load() > 0
-	quiet := k.journal.Quiet()
-	needed := idle || quiet
-	if leaving, _ := k.leaving(); leaving || !needed {
-		// A busy front that hears from the journal needs no bound. A front whose clients have left keeps none either, because
+	fetchOverdue := k.journal.FetchOverdue()
+	needed := idle || fetchOverdue
+	if leaving, _ := k.clientsLeaving(); leaving || !needed {
+		// A busy front that can read the journal needs no bound. A front whose clients have left the source keeps no bound either, because
 		// clients that a switch brings back would have to wait for its removal.
 		if stored != nil || unsure {
-			return boundNote.Tombstone(k.ownNote)
+			return boundNote.Tombstone(k.ownNoteID)
 		}
 		return nil
 	}
-	var b zeroloss.Bound
+	var b zeroloss.FrontBound
 	k.journal.Read(func(s *zeroloss.State) {
 		if s.At == 0 {
 			return // The front has never read the journal.
 		}
 		surelyStored := stored != nil && !unsure
 		if surelyStored && (idle || stored.At == s.At) {
-			// An idle front keeps the bound that it has. A busy one needs another only when it has read further, or its responses would
-			// wait.
+			// An idle front keeps its stored bound. A busy front needs a new bound only if it has read more of the journal, because its
+			// responses would otherwise have to wait.
 			return
 		}
-		// The state can't move on during this call, so no answer passes by a later one.
+		// The journal's state can't change during this callback. So no response is released by a later state before pending is set.
 		k.bound.pending.CompareAndSwap(0, s.At)
 		b.At = s.At
-		if quiet {
-			b = k.front(s).Bound()
+		if fetchOverdue {
+			b = k.frontState(s).Bound()
 		}
 	})
 	if b.At == 0 {
 		return nil
 	}
-	if note := boundNote.New(k.ownNote, b); len(note.Value) <= ledger.MaxNoteBytes {
+	if note := boundNote.New(k.ownNoteID, b); len(note.Value) <= ledger.MaxNoteBytes {
 		return note
 	}
-	return boundNote.New(k.ownNote, zeroloss.Bound{At: b.At})
+	return boundNote.New(k.ownNoteID, zeroloss.FrontBound{At: b.At})
 }
 
-// dropBounds removes those of the fronts that have left. That is always safe, because a missing bound promises nothing.
-func (u *upkeep) dropBounds(ctx context.Context) error {
+// dropStaleBounds removes from the source's ledger the bounds of fronts that are no longer registered. That is always safe, because no
+// front relies on a missing bound.
+func (u *journalUpkeep) dropStaleBounds(ctx context.Context) error {
 	var gone []*ledger.Note
 	if all := boundNote.All(u.o.Source); len(all) > 0 {
-		u.judge(func(known zeroloss.Upkeep) {
+		u.withPlanner(func(known zeroloss.UpkeepPlanner) {
 			for _, n := range all {
 				id, ours := strings.CutPrefix(n.ID, u.noteID(""))
 				if _, registered := known.Registered[id]; ours && !registered && known.Journal.Fronts[id] == nil {

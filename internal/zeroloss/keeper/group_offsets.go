@@ -11,45 +11,50 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// owed returns the least offset that a group must have after a failover. A protected transaction has read only what the destination
-// has, so its offset also holds where no stop has noted an end.
-func (k *Keeper) owed(o zeroloss.Offset, claim int64) int64 {
-	if has := k.kept(o.Key()); has != nil && k.stopped(o.Key(), claim) != nil {
+// requiredOffset returns the lowest offset that a group may have after a failover, given that a transaction has committed o. If this
+// failover has stored where the partition's copy ends, that end limits the result. Otherwise o is valid as it is, because a protected
+// transaction has read only records that the destination has.
+func (k *Keeper) requiredOffset(o zeroloss.GroupOffset, claim int64) int64 {
+	if has := k.keptPartition(o.Key()); has != nil && k.failedOverState(o.Key(), claim) != nil {
 		return min(o.Offset, has.End)
 	}
 	return o.Offset
 }
 
-// stopped returns a partition's record if the failover with a claim has stopped it, and otherwise nil.
-func (k *Keeper) stopped(key partkey.Key, claim int64) *ledger.PartitionState {
+// failedOverState returns a partition's state in the destination's ledger, if the failover that claim identifies has failed the partition
+// over. Otherwise it returns nil.
+func (k *Keeper) failedOverState(key partkey.Key, claim int64) *ledger.PartitionState {
 	if p := k.o.Destination.Partition(key.Topic, key.Partition); p != nil && p.Mark() > claim {
 		return p.Record
 	}
 	return nil
 }
 
-// syncedAtStop reports whether the failover with a claim has run the groups' last sync for a partition.
-func (k *Keeper) syncedAtStop(key partkey.Key, claim int64) bool {
-	r := k.stopped(key, claim)
+// syncedAtFailover reports whether the failover that claim identifies has made its final copy of the groups' offsets for a partition.
+func (k *Keeper) syncedAtFailover(key partkey.Key, claim int64) bool {
+	r := k.failedOverState(key, claim)
 	return r != nil && groupreport.Read(k.o.Destination, key.Topic, key.Partition).OfLastFailover(r.Work())
 }
 
-// raiseOffsets gives groups the offsets of their last transactions wherever no last sync has. That is so for a topic that was written
-// on the destination all along, and for one that had left it just before, so that nothing was mirrored back yet. Each wave calls it
-// before its clients can commit, and once it has succeeded for a claim, it leaves their offsets alone.
-func (k *Keeper) raiseOffsets(ctx context.Context, claim int64, journalled []zeroloss.Offset) {
+// raiseOffsets commits the offsets of the groups' last transactions on the destination, for the partitions whose offsets the failover has
+// not copied. These belong to topics that clients wrote on the destination all along, or that had moved to the source so recently that
+// nothing was mirrored back yet.
+//
+// Each wave calls raiseOffsets before its clients can commit offsets. Once a call has succeeded for the failover that claim identifies,
+// later calls change nothing.
+func (k *Keeper) raiseOffsets(ctx context.Context, claim int64, journalled []zeroloss.GroupOffset) {
 	if k.raising.Take(ctx) != nil {
 		return
 	}
 	defer k.raising.End()
-	if k.raised == claim {
+	if k.raisedClaim == claim {
 		return
 	}
-	var offsets []zeroloss.Offset
+	var offsets []zeroloss.GroupOffset
 	k.journal.Read(func(s *zeroloss.State) {
 		for _, o := range journalled {
-			if s.Trusted && s.Covers(o.Topic) && !k.syncedAtStop(o.Key(), claim) {
-				o.Offset = k.owed(o, claim)
+			if s.ProtectedAtSeal && s.Covers(o.Topic) && !k.syncedAtFailover(o.Key(), claim) {
+				o.Offset = k.requiredOffset(o, claim)
 				offsets = append(offsets, o)
 			}
 		}
@@ -57,9 +62,9 @@ func (k *Keeper) raiseOffsets(ctx context.Context, claim int64, journalled []zer
 	adm := kadm.NewClient(k.o.DestinationClient)
 	due := map[string]kadm.Offsets{}
 	done := true
-	here := fetchOffsets(ctx, adm, offsets)
+	onDestination := fetchOffsets(ctx, adm, offsets)
 	for _, o := range offsets {
-		at, known := here(o)
+		at, known := onDestination(o)
 		done = done && known
 		if known && at < o.Offset {
 			own := due[o.Group]
@@ -68,9 +73,10 @@ func (k *Keeper) raiseOffsets(ctx context.Context, claim int64, journalled []zer
 		}
 	}
 	for group, own := range due {
-		done = adm.CommitAllOffsets(ctx, group, own) == nil && done // the report names a group that lacks them
+		// The error is dropped, because the failover's report names any group that lacks its offsets.
+		done = adm.CommitAllOffsets(ctx, group, own) == nil && done
 	}
 	if done {
-		k.raised = claim
+		k.raisedClaim = claim
 	}
 }

@@ -13,83 +13,88 @@ import (
 )
 
 const (
-	// requestLimit bounds what is tried again anyway.
-	requestLimit = 3 * time.Second
+	// requestTimeout limits operations that are retried anyway.
+	requestTimeout = 3 * time.Second
 	// dropEvery is how often the journal is searched for deleted topics.
 	dropEvery = 10 * time.Second
 )
 
-// upkeep belongs to the goroutine of [Keeper.keepJournal].
-type upkeep struct {
+// journalUpkeep is the state of the goroutine that maintains the zero-loss journal, the topic on the destination that fronts decide by. The
+// goroutine reports this front's status, puts zero_loss settings into force, and removes fronts and topics that no longer exist.
+type journalUpkeep struct {
 	*Keeper
-	missed  map[string]time.Time // since when the ledgers lack a front that has given its word
-	dropped time.Time
+	missingSince  map[string]time.Time // for each front that has a status in the journal but is in neither ledger, since when that is so
+	lastDropCheck time.Time
 }
 
-// keepJournal takes the steps that need the destination, until ctx ends.
-func (k *Keeper) keepJournal(ctx context.Context) {
-	u := &upkeep{Keeper: k, dropped: time.Now()}
+// maintainJournal repeats the maintenance steps that need the destination, until ctx ends.
+func (k *Keeper) maintainJournal(ctx context.Context) {
+	u := &journalUpkeep{Keeper: k, lastDropCheck: time.Now()}
 	for ctx.Err() == nil {
-		stirred := k.journal.Stirred()
-		there := k.o.Destination.SwitchChanged()
+		controlChanged := k.journal.ControlChanged()
+		destinationChanged := k.o.Destination.SwitchChanged()
 		for _, step := range []func(context.Context) error{
-			u.giveWord, u.promiseAndBegin, u.callRoll, u.dropCopied, u.dropDeleted, u.dropBounds,
+			u.reportStatus, u.activateSettings, u.reportForOtherFronts, u.dropMovedTopics, u.dropDeleted, u.dropStaleBounds,
 		} {
 			if k.journal.Err() != nil {
 				break
 			}
-			limit, cancel := context.WithTimeout(ctx, requestLimit)
+			limit, cancel := context.WithTimeout(ctx, requestTimeout)
 			err := step(limit)
 			cancel()
 			if err != nil {
 				k.o.Logger.Debug("a step of zero_loss will be tried again", "err", err)
-				stirred = nil
+				controlChanged = nil
 				break
 			}
 		}
 		select {
-		case <-stirred:
-		case <-there:
-		case <-time.After(pace):
+		case <-controlChanged:
+		case <-destinationChanged:
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
 		}
 	}
 }
 
-// giveWord waits until the front is registered, because others remove the word of one that is not.
-func (u *upkeep) giveWord(ctx context.Context) error {
-	switch _, member := u.o.Destination.SwitchAcks(u.o.Mirror)[u.o.ID]; {
-	case !member:
+// reportStatus writes this front's status to the journal if the status has changed. It writes nothing until the front is registered in the
+// ledger, because other instances remove the status of an unregistered front.
+func (u *journalUpkeep) reportStatus(ctx context.Context) error {
+	switch _, listed := u.o.Destination.SwitchAcks(u.o.Mirror)[u.o.ID]; {
+	case !listed:
 		return nil // The destination's ledger doesn't list this front yet.
-	case u.file.Load().terms.None():
-		return nil // A front whose file lacks zero_loss gives no word. Other instances tell the journal that it may hold nothing.
+	case u.config.Load().settings.None():
+		// A front whose configuration lacks zero_loss reports no status. Other instances record in the journal that it may hold nothing.
+		return nil
 	case !u.registered()[u.o.ID]:
-		return nil // The ledgers don't say yet that its file has zero_loss, so other instances would overrule its word.
+		// The ledgers don't show yet that this front's configuration has zero_loss, so other instances would overwrite its status.
+		return nil
 	}
 
-	var w zeroloss.Word
+	var w zeroloss.FrontStatus
 	var due bool
 	acks0 := u.ownAcks0()
 	u.journal.Read(func(s *zeroloss.State) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		_, final := u.leaving()
-		if u.blind {
-			final = 0 // The front has released records without knowing their offsets, so it can't give a complete account.
+		_, final := u.clientsLeaving()
+		if u.releasedUnknown {
+			final = 0 // The front has released records without knowing their offsets, so it can't give a failover a complete list.
 		}
-		f := u.front(s)
+		f := u.frontState(s)
 		f.Acks0 = acks0
-		w, due = f.Word(u.released, final, slices.Sorted(maps.Keys(u.knows)))
+		w, due = f.DueStatus(u.released, final, slices.Sorted(maps.Keys(u.knownFronts)))
 	})
 	if !due {
 		return nil
 	}
-	return u.journal.Append(ctx, zeroloss.Entry{Word: &w})
+	return u.journal.Append(ctx, zeroloss.Entry{Status: &w})
 }
 
-// agreed returns the file's terms if every living instance has the same, and otherwise nil.
-func (k *Keeper) agreed() *zeroloss.Terms {
-	f := k.file.Load()
+// agreedSettings returns the zero_loss settings of this instance's configuration if every running instance has the same ones, and otherwise
+// nil.
+func (k *Keeper) agreedSettings() *zeroloss.Settings {
+	f := k.config.Load()
 	for _, i := range slices.Concat(k.o.Source.Instances(), k.o.Destination.Instances()) {
 		for _, key := range []string{Key, "topics.include", "topics.exclude"} {
 			if time.Now().Before(i.Lease) && i.Mirrors[k.o.Mirror][key] != f.digest[key] {
@@ -97,78 +102,79 @@ func (k *Keeper) agreed() *zeroloss.Terms {
 			}
 		}
 	}
-	return &f.terms
+	return &f.settings
 }
 
-// judge calls f with all that the instance knows, unless that may be old, or a switch is under way. Callers change the zero_loss settings
-// in force by it, or end lifts, which they must not do on outdated facts.
-func (u *upkeep) judge(f func(zeroloss.Upkeep)) {
+// withPlanner calls f with the instance's current knowledge of the journal and both ledgers. It doesn't call f if that knowledge may be
+// outdated, or if a switch is under way. Callers change the zero_loss settings in force or end lifts, which they must not do on outdated
+// facts.
+func (u *journalUpkeep) withPlanner(f func(zeroloss.UpkeepPlanner)) {
 	st := u.o.Source.Switch(u.o.Mirror)
 	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() {
-		return // One of the ledgers has not lately been read to its end, so a lift or a switch may be missing.
+		return // One of the ledgers has not been read to its end recently, so a lift or a switch may have been missed.
 	}
 	if st.Seq == 0 || st.Err != nil {
-		return // The source's ledger doesn't say yet where the clients are (Seq counts from 1), or that entry can't be read.
+		return // The source's ledger doesn't say yet which cluster the clients use (Seq counts from 1), or that entry can't be read.
 	}
 
-	known := zeroloss.Upkeep{Agreed: u.agreed(), Registered: u.registered()}
+	known := zeroloss.UpkeepPlanner{AgreedSettings: u.agreedSettings(), Registered: u.registered()}
 	for s := range u.o.States {
 		own := s[u.o.Cluster]
-		known.InUse = known.InUse || own.Side == epoch.SideDestination
+		known.ClientsOnSource = known.ClientsOnSource || own.Side == epoch.SideDestination
 		if !own.Settled() {
 			return
 		}
 	}
 	u.journal.Read(func(s *zeroloss.State) {
-		known.Front = u.front(s)
-		// The claims differ if the other cluster has been declared lost since the switch was read above.
+		known.FrontState = u.frontState(s)
+		// The two values differ if an operator has declared the other cluster lost since st was read above.
 		if known.Lift.Claim == st.Claim {
-			if l := u.lasts(); l != nil {
-				known.Lasting = l.Lift
+			if l := u.activeTimedLift(); l != nil {
+				known.LastingLift = l.Lift
 			}
 			f(known)
 		}
 	})
 }
 
-// promiseAndBegin puts terms into force, and ends lifts.
-func (u *upkeep) promiseAndBegin(ctx context.Context) error {
+// activateSettings puts changed zero_loss settings into force, and ends lifts. It updates the source's ledger first, and then the journal.
+func (u *journalUpkeep) activateSettings(ctx context.Context) error {
 	var note *ledger.Note
-	var b *zeroloss.Begin
+	var b *zeroloss.Activation
 	var inUse bool
-	u.judge(func(known zeroloss.Upkeep) {
-		switch due := known.Due(); {
-		case due.Equal(known.Promise):
-			b = known.Begin()
-			inUse = known.InUse
+	u.withPlanner(func(known zeroloss.UpkeepPlanner) {
+		switch due := known.DueLedgerSettings(); {
+		case due.Equal(known.LedgerSettings):
+			b = known.DueActivation()
+			inUse = known.ClientsOnSource
 		case due == nil:
-			note = promiseNote.Tombstone(u.o.Mirror)
+			note = settingsNote.Tombstone(u.o.Mirror)
 		default:
-			note = promiseNote.New(u.o.Mirror, *due)
+			note = settingsNote.New(u.o.Mirror, *due)
 		}
 	})
 	if note != nil {
 		if err := u.o.Writer.PutNotes(ctx, note); err != nil {
 			return err
 		}
-		return u.promiseAndBegin(ctx)
+		return u.activateSettings(ctx)
 	}
 	if b == nil {
 		return nil
 	}
 	if inUse {
 		var err error
-		covered := zeroloss.Select(b.Terms)
-		b.Behind, err = u.list(ctx, func(topic string) bool { return covered.Covers(topic) && !u.copied(topic) })
+		covered := zeroloss.Select(b.Settings)
+		b.Behind, err = u.partitionCounts(ctx, func(topic string) bool { return covered.Covers(topic) && !u.movedToDestination(topic) })
 		if err != nil {
 			return err
 		}
 	}
-	return u.journal.Append(ctx, zeroloss.Entry{Begin: b})
+	return u.journal.Append(ctx, zeroloss.Entry{Activation: b})
 }
 
-// list returns the number of partitions of some of the source's topics.
-func (k *Keeper) list(ctx context.Context, wanted func(topic string) bool) (map[string]int32, error) {
+// partitionCounts returns the number of partitions of each source topic for which wanted returns true.
+func (k *Keeper) partitionCounts(ctx context.Context, wanted func(topic string) bool) (map[string]int32, error) {
 	p, err := ask.All(ctx, k.o.Client)
 	if err != nil {
 		return nil, err
@@ -182,42 +188,45 @@ func (k *Keeper) list(ctx context.Context, wanted func(topic string) bool) (map[
 	return found, nil
 }
 
-// callRoll speaks for the fronts that can't. One has left only if both ledgers have been read since it was first missed.
-func (u *upkeep) callRoll(ctx context.Context) error {
+// reportForOtherFronts writes the journal entries for fronts that can't report their own status, because they run without zero_loss or are
+// gone. A front counts as gone only if both ledgers have been read to their ends since it was first found missing.
+func (u *journalUpkeep) reportForOtherFronts(ctx context.Context) error {
 	var entries, gone []zeroloss.Entry
-	u.judge(func(known zeroloss.Upkeep) { entries, gone = known.Roll() })
+	u.withPlanner(func(known zeroloss.UpkeepPlanner) { entries, gone = known.DueFrontEntries() })
 	missed := map[string]time.Time{}
 	for _, e := range gone {
-		since, ok := u.missed[e.Gone.Front]
+		since, ok := u.missingSince[e.Gone.Front]
 		if !ok {
 			since = time.Now()
 		}
-		source, there := u.o.Source.SyncedSince(since)
-		destination, here := u.o.Destination.SyncedSince(since)
+		source, sourceRead := u.o.Source.SyncedSince(since)
+		destination, destinationRead := u.o.Destination.SyncedSince(since)
 		missed[e.Gone.Front] = since
-		if there && here && u.hasLeft(source, destination, e.Gone.Front) {
+		if sourceRead && destinationRead && u.isUnregistered(source, destination, e.Gone.Front) {
 			entries = append(entries, e)
 		}
 	}
-	u.missed = missed
+	u.missingSince = missed
 	if len(entries) == 0 {
 		return nil
 	}
 	return u.journal.Append(ctx, entries...)
 }
 
-// hasLeft looks again, because a front's registration may have been read since the roll was made.
-func (k *Keeper) hasLeft(source, destination ledger.SyncedView, front string) bool {
+// isUnregistered reports whether a front is in neither ledger. This second check is needed because the front's registration may have been
+// read since the front was found missing.
+func (k *Keeper) isUnregistered(source, destination ledger.SyncedView, front string) bool {
 	_, registered := k.registeredIn(source.View(), destination.View())[front]
 	return !registered
 }
 
-// dropCopied removes the topics that have left with a wave, because no owner would vouch for them again.
-func (u *upkeep) dropCopied(ctx context.Context) error {
+// dropMovedTopics removes from the journal the topics that have moved to the destination with a wave, because no instance would report
+// progress for them again.
+func (u *journalUpkeep) dropMovedTopics(ctx context.Context) error {
 	var topics []string
-	if u.apart() {
-		u.judge(func(known zeroloss.Upkeep) {
-			topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), func(topic string) bool { return !u.copied(topic) })
+	if u.bothHaveClients() {
+		u.withPlanner(func(known zeroloss.UpkeepPlanner) {
+			topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), func(topic string) bool { return !u.movedToDestination(topic) })
 		})
 	}
 	if len(topics) == 0 {
@@ -226,20 +235,20 @@ func (u *upkeep) dropCopied(ctx context.Context) error {
 	return u.journal.Append(ctx, zeroloss.Entry{Drop: topics})
 }
 
-// dropDeleted removes the topics that the source lacks, and of which the destination has no copy.
-func (u *upkeep) dropDeleted(ctx context.Context) error {
-	if time.Since(u.dropped) < dropEvery {
+// dropDeleted removes from the journal the topics that the source no longer has, and of which the destination has no copy.
+func (u *journalUpkeep) dropDeleted(ctx context.Context) error {
+	if time.Since(u.lastDropCheck) < dropEvery {
 		return nil
 	}
-	u.dropped = time.Now()
+	u.lastDropCheck = time.Now()
 	var topics []string
-	u.judge(func(known zeroloss.Upkeep) {
+	u.withPlanner(func(known zeroloss.UpkeepPlanner) {
 		topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), u.o.Destination.HasTopic)
 	})
 	if len(topics) == 0 {
 		return nil
 	}
-	found, err := u.list(ctx, func(string) bool { return true })
+	found, err := u.partitionCounts(ctx, func(string) bool { return true })
 	topics = slices.DeleteFunc(topics, func(name string) bool {
 		_, ok := found[name]
 		return ok
@@ -247,15 +256,16 @@ func (u *upkeep) dropDeleted(ctx context.Context) error {
 	if err != nil || len(topics) == 0 {
 		return err
 	}
-	topics, err = u.uncopied(ctx, topics)
+	topics, err = u.topicsWithoutCopy(ctx, topics)
 	if err != nil || len(topics) == 0 {
 		return err
 	}
 	return u.journal.Append(ctx, zeroloss.Entry{Drop: topics})
 }
 
-// uncopied returns the topics of which the destination has no copy now. The records of a short-lived topic may be unread still.
-func (k *Keeper) uncopied(ctx context.Context, topics []string) ([]string, error) {
+// topicsWithoutCopy returns those of the given topics of which the destination has no copy now. It first reads the destination's ledger to
+// its end, because the entries of a short-lived topic may not have been read yet.
+func (k *Keeper) topicsWithoutCopy(ctx context.Context, topics []string) ([]string, error) {
 	now, err := k.o.Destination.Sync(ctx, time.Now())
 	if err != nil {
 		return nil, err

@@ -46,12 +46,12 @@ func TestTheJournalKeepsWhatACurrentViewHas(t *testing.T) {
 		running.Go(func() { time.Sleep(time.Second); _ = view.Run(ctx) }) // it has read nothing when the keeper asks
 		k := &Keeper{o: Options{Mirror: "m", Source: view, Destination: view}}
 
-		topics, err := k.uncopied(ctx, []string{"copied", "deleted"})
+		topics, err := k.topicsWithoutCopy(ctx, []string{"copied", "deleted"})
 		require.NoError(t, err)
 		require.Equal(t, []string{"deleted"}, topics)
 		now, err := view.Sync(ctx, time.Now())
 		require.NoError(t, err)
-		require.False(t, k.hasLeft(now, now, "back"))
-		require.True(t, k.hasLeft(now, now, "gone"))
+		require.False(t, k.isUnregistered(now, now, "back"))
+		require.True(t, k.isUnregistered(now, now, "gone"))
 	})
 }

@@ -1,15 +1,17 @@
-// Package keeper carries out zero_loss for the clients of one of two clusters, which is called the source here. Package
-// zeroloss has the rules.
+// Package keeper carries out zero_loss for the clients of one of two clusters, which this package calls the source. Package zeroloss has
+// the rules.
 //
-//   - hold.go decides which answers the front releases, and topic_names.go finds the topics that they are about.
-//   - lag.go says how far a copy is behind, and acks0.go who writes without waiting for it.
-//   - log_ends.go says where a log ends for readers, and front_bound.go promises the other fronts to show no more.
-//   - overdue.go tells the other fronts of the writes whose answers have waited for long.
-//   - journal_loop.go keeps the source's ledger and the destination's journal in step.
+//   - hold.go decides which responses the front releases, and topic_names.go finds the names of their topics.
+//   - lag.go measures how long a copy has made no progress, and acks0.go tracks the clients that write with acks=0.
+//   - log_ends.go finds the end offsets that consumers are shown. front_bound.go declares to the other fronts that this front shows no
+//     higher ones.
+//   - overdue.go shares with the other fronts the writes whose responses have been held for a long time.
+//   - journal_loop.go keeps the source's ledger and the destination's journal consistent.
 //   - lift.go stores an operator's lifts.
-//   - status.go says what is protected, and report.go what a failover has lost. copy_health.go judges the copies for the status.
-//   - transactions_decide.go records transactions, transactions.go is their upkeep, and transactions_report.go words their standing.
-//   - waves.go has what differs while both clusters have clients.
+//   - status.go reports what is protected, and report.go what a failover has lost. copy_health.go checks the copies for the status.
+//   - transactions_decide.go records transactions in the journal, and transactions.go maintains those entries. transactions_report.go
+//     describes transactions in the status and in a failover's report.
+//   - waves.go has the rules that apply while both clusters have clients.
 package keeper
 
 import (
@@ -35,166 +37,177 @@ import (
 )
 
 var (
-	// promiseNote holds which topics the fronts hold while they show this cluster.
-	promiseNote = ledger.Declare[zeroloss.Promise]("zero-loss", ledger.PerMirror, "acd489f8")
+	// settingsNote holds which topics the fronts hold while clients use this cluster.
+	settingsNote = ledger.Declare[zeroloss.LedgerSettings]("zero-loss", ledger.PerMirror, "acd489f8")
 	// liftNote holds when a front or an operator has last let clients go on without the other cluster.
 	liftNote = ledger.Declare[int64]("zero-loss-lift", ledger.PerMirror, "acd489f8")
 )
 
-// Key is the name of the setting, in files and among an instance's digests.
+// Key is the name of the setting, both in configuration files and in the digests of its configuration that an instance stores in the
+// ledger.
 const Key = "zero_loss"
 
-// Options configures a [Keeper]. All fields are required.
+// Options configures a [Keeper], which carries out zero_loss for one cluster's clients. It provides the identity of the instance and the
+// mirror, and the access to both clusters and their ledgers. All fields are required.
 type Options struct {
 	ID, Mirror string
 	Cluster    sites.Cluster // the source
-	Way        sites.Direction
-	// States yields the switches of the mirror and of each of its waves. It must not block.
+	Direction  sites.Direction
+	// States yields the switch states of the mirror and of each of its waves. It must not block.
 	States iter.Seq[sites.States]
-	// Source and Destination are the views of the two ledgers. Writer and Client are the source's.
+	// Source and Destination are the instance's copies of the two ledgers. Writer and Client are for the source.
 	Source, Destination *ledger.View
 	Writer              *ledger.Writer
 	Client              *kgo.Client
-	// GroupsCarried returns the time before which all commits of groups are on the destination, or zero.
-	GroupsCarried func() time.Time
+	// GroupsCopiedUntil returns a time such that all earlier offset commits of groups have been copied to the destination, or the zero
+	// time.
+	GroupsCopiedUntil func() time.Time
 	// DestinationClient, JournalClient and Replicas are for the destination.
 	DestinationClient *kgo.Client
 	JournalClient     []kgo.Opt
 	Replicas          int
-	// Recheck has the front offer its held answers again. It must not block.
+	// Recheck makes the front check its held responses again. It must not block.
 	Recheck func()
 	Logger  *slog.Logger
 }
 
-// Keeper is one instance's part. It is safe for concurrent use.
+// Keeper carries out zero_loss in one instance, for the clients of one cluster. It decides when the front may release a held response,
+// maintains the zero-loss journal on the other cluster, and reports which topics are protected. It is safe for concurrent use.
 type Keeper struct {
-	o        Options
-	journal  *journal.Journal
-	file     atomic.Pointer[file]
-	process  atomic.Pointer[string] // as in a zeroloss.Word
-	names    names
-	acks0    acks0
-	ends     ends
-	bound    ownBound
-	overdue  *overdue.Table
-	ownNote  string // the id of this front's notes
-	settings atomic.Pointer[settings]
-	stalls   atomic.Bool               // see Stalled
-	silent   atomic.Pointer[time.Time] // since when the journal can't be read, or nil
-	back     atomic.Pointer[time.Time] // when it could last be read again, or nil
-	asked    chan struct{}
-	raising  turn.Turn
-	raised   int64 // the claim for which raiseOffsets has succeeded, under that turn
+	o               Options
+	journal         *journal.Journal
+	config          atomic.Pointer[localConfig]
+	process         atomic.Pointer[string] // an id that changes whenever the front forgets which records it has released
+	names           topicNameCache
+	acks0           acks0Tracker
+	ends            endSync
+	bound           ownBound
+	overdue         *overdue.Table
+	ownNoteID       string // the id of this front's notes in the source's ledger
+	topicConfigs    atomic.Pointer[topicConfigs]
+	stalls          atomic.Bool               // responses have waited for a long time, or the journal can't be read
+	unreadableSince atomic.Pointer[time.Time] // since when the journal can't be read, or nil
+	readableAgainAt atomic.Pointer[time.Time] // when the journal last became readable again, or nil
+	compareWake     chan struct{}
+	raising         turn.Turn
+	raisedClaim     int64 // identifies the failover for which raiseOffsets has succeeded; guarded by raising
 
-	mu       sync.Mutex       // may be taken while the journal is read, and not the other way round
-	released zeroloss.Offsets // without a mark
-	blind    bool             // and something whose offset is not known
-	knows    map[string]bool  // as in a zeroloss.Word
-	waits    map[partkey.Key]*wait
-	asks     map[partkey.Key]bool
-	askedAt  *atomic.Int64 // gets the position of those asks
+	mu                sync.Mutex       // mu may be locked inside journal.Read, but journal.Read must not be called while mu is locked.
+	released          zeroloss.Offsets // the offsets that the front has released before they were reported as copied
+	releasedUnknown   bool             // the front has also released uncopied records whose offsets it doesn't know
+	knownFronts       map[string]bool  // the ids of the fronts that were found in the source's ledger
+	waits             map[partkey.Key]*partitionWait
+	compareRequests   map[partkey.Key]bool
+	compareRequestsAt *atomic.Int64 // receives the journal position at which compareRequests are written
 }
 
-// file is what this instance's configuration says.
-type file struct {
-	terms  zeroloss.Terms
-	covers *zeroloss.Selection
-	digest map[string]string // of the mirror
-	// instead stands in for a promise that can't be read. Nothing lifts it, and it differs from any that is due.
-	instead *zeroloss.Promise
+// localConfig contains the zero_loss settings from this instance's own configuration file. They may differ from the settings in force,
+// which change only when all instances have the same ones.
+type localConfig struct {
+	settings  zeroloss.Settings
+	selection *zeroloss.Selection
+	digest    map[string]string // the digests of the mirror's configuration, by key
+	// fallback is used in place of the settings in the source's ledger if those can't be decoded. No lift suspends it. It differs from any
+	// value that the ledger should have, so the ledger's entry gets replaced.
+	fallback *zeroloss.LedgerSettings
 }
 
-// New returns a keeper without terms.
+// New returns a Keeper without zero_loss settings.
 func New(o Options) *Keeper {
 	k := &Keeper{
-		o: o, asked: make(chan struct{}, 1), released: zeroloss.Offsets{}, knows: map[string]bool{}, waits: map[partkey.Key]*wait{},
-		asks: map[partkey.Key]bool{}, askedAt: new(atomic.Int64),
+		o: o, compareWake: make(chan struct{}, 1), released: zeroloss.Offsets{}, knownFronts: map[string]bool{}, waits: map[partkey.Key]*partitionWait{},
+		compareRequests: map[partkey.Key]bool{}, compareRequestsAt: new(atomic.Int64),
 	}
 	k.overdue = overdue.New()
-	k.ownNote = k.noteID(o.ID)
+	k.ownNoteID = k.noteID(o.ID)
 	k.names.wake = make(chan struct{}, 1)
 	k.bound.wake = make(chan struct{}, 1)
 	k.ends.init()
 	k.journal = journal.New(journal.Options{Client: o.JournalClient, Replicas: o.Replicas, Logger: o.Logger, Changed: o.Recheck})
 	k.newProcess()
-	k.settings.Store(&settings{})
-	k.SetTerms(zeroloss.Terms{}, nil)
+	k.topicConfigs.Store(&topicConfigs{})
+	k.SetSettings(zeroloss.Settings{}, nil)
 	return k
 }
 
-func (k *Keeper) newProcess() { k.process.Store(new(rand.Text()[:13] + zeroloss.HoldsAcks1)) }
+func (k *Keeper) newProcess() { k.process.Store(new(rand.Text()[:13] + zeroloss.HoldsAcks1Suffix)) }
 
-// SetTerms takes what the configuration says, and the digests of its mirror. The terms come into force when all instances have them.
-func (k *Keeper) SetTerms(t zeroloss.Terms, digest map[string]string) {
-	k.file.Store(&file{t, zeroloss.Select(t), digest, zeroloss.NewPromise(zeroloss.Lift{Claim: math.MaxInt64, Auto: math.MaxInt64}, t)})
+// SetSettings passes in the zero_loss settings of this instance's configuration, and the digests of the mirror's configuration. The
+// settings come into force when all instances have the same ones.
+func (k *Keeper) SetSettings(t zeroloss.Settings, digest map[string]string) {
+	k.config.Store(&localConfig{t, zeroloss.Select(t), digest, zeroloss.NewLedgerSettings(zeroloss.Lift{Claim: math.MaxInt64, Auto: math.MaxInt64}, t)})
 }
 
-// Journal is for the mirror into the destination. It is read only while the keeper is active.
+// Journal returns the zero-loss journal, for use by the mirror into the destination. The journal's topic is read only while the keeper is
+// active.
 func (k *Keeper) Journal() *journal.Journal { return k.journal }
 
-// Active reports whether this instance's file or the source's ledger asks for anything.
+// Active reports whether this instance's configuration or the source's ledger has zero_loss settings.
 func (k *Keeper) Active() bool {
-	return !k.file.Load().terms.None() || promiseNote.Find(k.o.Source, k.o.Mirror) != nil
+	return !k.config.Load().settings.None() || settingsNote.Find(k.o.Source, k.o.Mirror) != nil
 }
 
-// Protects reports whether any front may hold a topic, or whether a drill rehearses that with it.
+// Protects reports whether any front may hold a topic's responses. It is also true for the stand-in topic of a drill that rehearses the
+// hold.
 func (k *Keeper) Protects(topic string) (covered bool) {
 	if !k.Active() {
 		return false
 	}
 	loaded := k.journal.Read(func(s *zeroloss.State) {
-		// The journal, a topic on the destination, has the zero_loss settings in force (Terms). No setting names a drill's stand-in topic,
-		// so that counts as soon as any topic is protected.
-		covered = s.Covers(topic) || (ledger.IsDrillTopic(topic) && !s.Terms.None())
+		// The journal has the zero_loss settings in force. They never select a drill's stand-in topic, so that topic counts as protected as
+		// soon as any topic is.
+		covered = s.Covers(topic) || (ledger.IsDrillTopic(topic) && !s.Settings.None())
 	})
-	// The promise repeats the settings in the source's ledger, and a front that can't read the journal holds by it.
-	if covered || k.promise().Covers(topic) {
+	// The source's ledger has a copy of the settings, which a front follows if it can't read the journal.
+	if covered || k.ledgerSettings().Covers(topic) {
 		return true
 	}
-	// Until the journal has been read, this instance's configuration stands in for it.
-	return !loaded && k.file.Load().covers.Covers(topic)
+	// Until the journal has been read, this instance's configuration is used in its place.
+	return !loaded && k.config.Load().selection.Covers(topic)
 }
 
-func (k *Keeper) lift() zeroloss.Lift {
+func (k *Keeper) storedLifts() zeroloss.Lift {
 	l := zeroloss.Lift{Claim: k.o.Source.Switch(k.o.Mirror).Claim}
-	if auto, _ := liftNote.Shared(k.o.Source, k.o.Mirror); auto != nil { // one that can't be read lifts nothing
+	if auto, _ := liftNote.Shared(k.o.Source, k.o.Mirror); auto != nil { // A note that can't be decoded doesn't lift the hold.
 		l.Auto = *auto
 	}
-	// An instance that has hung may store its lift after a higher one has ended. The number must not fall with that.
-	if p, _ := promiseNote.Shared(k.o.Source, k.o.Mirror); p != nil {
-		l.Auto = max(l.Auto, p.Ended.Auto)
+	// An instance that was frozen may store its lift after a lift with a higher number has ended. That must not lower the number.
+	if p, _ := settingsNote.Shared(k.o.Source, k.o.Mirror); p != nil {
+		l.Auto = max(l.Auto, p.EndedLifts.Auto)
 	}
 	return l
 }
 
-// promise returns nil if there is none. One that can't be read holds what the file asks for.
-func (k *Keeper) promise() *zeroloss.Promise {
-	p, err := promiseNote.Shared(k.o.Source, k.o.Mirror)
+// ledgerSettings returns the zero_loss settings that are stored in the source's ledger, or nil if there are none. If they can't be decoded,
+// it returns the settings of this instance's configuration.
+func (k *Keeper) ledgerSettings() *zeroloss.LedgerSettings {
+	p, err := settingsNote.Shared(k.o.Source, k.o.Mirror)
 	if err != nil {
-		return k.file.Load().instead
+		return k.config.Load().fallback
 	}
 	return p
 }
 
-func (k *Keeper) front(s *zeroloss.State) zeroloss.Front {
-	return zeroloss.Front{ID: k.o.ID, Process: *k.process.Load(), Journal: s, Promise: k.promise(), Lift: k.lift()}
+func (k *Keeper) frontState(s *zeroloss.State) zeroloss.FrontState {
+	return zeroloss.FrontState{ID: k.o.ID, Process: *k.process.Load(), Journal: s, LedgerSettings: k.ledgerSettings(), Lift: k.storedLifts()}
 }
 
-// leaving reports whether all clients have left the source, or a failover is taking them away. claim is that failover's.
-func (k *Keeper) leaving() (leaving bool, claim int64) {
-	here := k.o.Cluster
+// clientsLeaving reports whether all clients have left the source, or whether a `switch --lost` is moving them away. In the second case,
+// claim is the switch sequence number that identifies this failover.
+func (k *Keeper) clientsLeaving() (leaving bool, claim int64) {
+	source := k.o.Cluster
 	leaving = true
 	for s := range k.o.States {
 		by, ok := s.Later()
-		if ok && by != here && s[by].Lost {
+		if ok && by != source && s[by].Lost {
 			return true, s[by].Claim
 		}
-		leaving = leaving && ok && s.ClientsPer(by) != here
+		leaving = leaving && ok && s.ClientsPer(by) != source
 	}
 	return leaving, 0
 }
 
-// registered returns the fronts of both ledgers, each with whether its file has the key.
+// registered maps the id of each front in either ledger to whether the front's configuration has zero_loss.
 func (k *Keeper) registered() map[string]bool { return k.registeredIn(k.o.Source, k.o.Destination) }
 
 func (k *Keeper) registeredIn(views ...*ledger.View) map[string]bool {
@@ -216,10 +229,10 @@ func (k *Keeper) registeredIn(views ...*ledger.View) map[string]bool {
 	return all
 }
 
-// idlePause is how often a keeper that is not active looks whether it has become so.
+// idlePause is how often an inactive keeper checks whether it has become active.
 const idlePause = time.Second
 
-// Run works until ctx ends. It connects to nothing while the keeper is not active.
+// Run does the keeper's background work until ctx ends. It opens no connections while the keeper is not active.
 func (k *Keeper) Run(ctx context.Context) (err error) {
 	for ; ctx.Err() == nil && err == nil; backoff.Sleep(ctx, idlePause) {
 		if !k.Active() {
@@ -232,12 +245,12 @@ func (k *Keeper) Run(ctx context.Context) (err error) {
 			err = k.journal.Run(during)
 		})
 		for _, f := range []func(context.Context){
-			k.sendAsks, k.findNames, k.keepJournal, k.keepTransactions, k.watchSettings, k.tellOverdue, k.hearOverdue,
-			k.keepBound, k.followBounds, k.syncJournal, k.syncLedger,
+			k.sendCompareRequests, k.lookUpNames, k.maintainJournal, k.maintainTransactions, k.watchTopicConfigs, k.publishOverdue, k.followOverdue,
+			k.maintainBound, k.followBounds, k.syncJournal, k.syncLedger,
 		} {
 			wg.Go(func() { f(during) })
 		}
-		k.watch(during)
+		k.monitorHold(during)
 		cancel()
 		wg.Wait()
 		k.o.Recheck()

@@ -12,10 +12,10 @@ import (
 
 func TestZ17MarksOfAnEarlierStayAreNoEnd(t *testing.T) {
 	stopped := &ledger.Partition{Record: &ledger.PartitionState{State: epoch.StateStopped, Left: &ledger.Left{Offset: 100}}}
-	require.False(t, outdated(zeroloss.End{Safe: 25, Stable: 25}, nil), "it has never been a copy")
-	require.False(t, outdated(zeroloss.End{Safe: 100, Stable: 100}, stopped))
-	require.True(t, outdated(zeroloss.End{Safe: 100, Stable: 90}, stopped))
+	require.False(t, predatesFailover(zeroloss.VisibleEnd{Safe: 25, Stable: 25}, nil), "it has never been a copy")
+	require.False(t, predatesFailover(zeroloss.VisibleEnd{Safe: 100, Stable: 100}, stopped))
+	require.True(t, predatesFailover(zeroloss.VisibleEnd{Safe: 100, Stable: 90}, stopped))
 	for _, state := range []epoch.State{epoch.StateMirroring, epoch.StateStopping} {
-		require.True(t, outdated(zeroloss.End{Safe: 25, Stable: 25}, &ledger.Partition{Record: &ledger.PartitionState{State: state}}), state)
+		require.True(t, predatesFailover(zeroloss.VisibleEnd{Safe: 25, Stable: 25}, &ledger.Partition{Record: &ledger.PartitionState{State: state}}), state)
 	}
 }

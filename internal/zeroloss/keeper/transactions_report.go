@@ -15,73 +15,76 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// statusOfTransactions adds to what Status has found about the topics. missing is the cause if the journal has no such terms.
-func (k *Keeper) statusOfTransactions(
+// addTxnStatus adds to z and troubles whether transactions are protected. z must already contain the topics. missing is the cause to report
+// if zero_loss.transactions is not in force in the journal.
+func (k *Keeper) addTxnStatus(
 	z *verdict.ZeroLoss,
 	troubles *verdict.Findings,
-	others zeroloss.Others,
+	facts zeroloss.LedgerFacts,
 	missing zeroloss.Cause,
-	unheard bool,
+	sourceUnreadable bool,
 ) {
-	standing := zeroloss.TxnProtection{Cause: missing}
-	asked := k.file.Load().terms.Transactions
+	protection := zeroloss.TxnProtection{Cause: missing}
+	configured := k.config.Load().settings.Transactions
 	k.journal.Read(func(s *zeroloss.State) {
-		if s.Terms.Transactions {
-			standing = s.Transactions(others)
-			asked = true
+		if s.Settings.Transactions {
+			protection = s.Transactions(facts)
+			configured = true
 		}
 	})
-	if !asked {
+	if !configured {
 		return
 	}
-	if i := slices.IndexFunc(z.Topics, func(t zeroloss.Topic) bool { return t.Cause.OfCopy() }); i >= 0 && standing.Protected {
-		standing = zeroloss.TxnProtection{Cause: z.Topics[i].Cause} // a transaction may span all topics
+	if i := slices.IndexFunc(z.Topics, func(t zeroloss.TopicProtection) bool { return t.Cause.ConcernsCopy() }); i >= 0 && protection.Protected {
+		// One unprotected copy is enough, because a transaction may include any topic.
+		protection = zeroloss.TxnProtection{Cause: z.Topics[i].Cause}
 	}
-	z.Transactions = &standing
-	if standing.Protected && unheard { // the topics have that trouble too
-		standing = zeroloss.TxnProtection{Cause: zeroloss.Unheard}
+	z.Transactions = &protection
+	if protection.Protected && sourceUnreadable { // No trouble is added, because the topics already have the same one.
+		protection = zeroloss.TxnProtection{Cause: zeroloss.SourceUnreadable}
 		z.Text += " So are transactions."
 		return
 	}
-	if standing.Protected {
-		z.Text += " Transactions are protected" + k.uncovered() + "."
+	if protection.Protected {
+		z.Text += " Transactions are protected" + k.uncoverableClause() + "."
 		return
 	}
-	t := k.unprotected(zeroloss.Topic{Cause: standing.Cause, Front: standing.Front})
+	t := k.unprotectedTrouble(zeroloss.TopicProtection{Cause: protection.Cause, Front: protection.Front})
 	t.Title = "transactions are not protected"
-	if standing.Cause == zeroloss.Earlier {
+	if protection.Cause == zeroloss.EarlierTxns {
 		t.Remedy = "Protection begins by itself when all topics are protected, those transactions have ended, and the groups are in step."
 	}
 	z.Text += " Transactions are not protected now."
 	troubles.Add("", "", t)
 }
 
-// reportTransactions adds to a failover's report, if the terms are about transactions.
-func (k *Keeper) reportTransactions(ctx context.Context, r *zeroloss.Report, others zeroloss.Others, claim int64) {
-	var asked bool
-	var offsets []zeroloss.Offset
+// reportTransactions adds the part about transactions to a failover's report, if zero_loss.transactions is set.
+func (k *Keeper) reportTransactions(ctx context.Context, r *zeroloss.Report, facts zeroloss.LedgerFacts, claim int64) {
+	var due bool
+	var offsets []zeroloss.GroupOffset
 	k.journal.Read(func(s *zeroloss.State) {
-		asked = s.Terms.Transactions || k.file.Load().terms.Transactions
+		due = s.Settings.Transactions || k.config.Load().settings.Transactions
 		for _, list := range s.Groups {
 			offsets = append(offsets, list...)
 		}
 	})
-	// A coordinator may need a moment, and a group that had members here gets its offsets late.
-	for asked {
+	// Retry while groups lack their offsets. A coordinator may need a moment, and a group that had members on the destination gets its
+	// offsets only after a delay.
+	for due {
 		k.raiseOffsets(ctx, claim, offsets)
-		here := fetchOffsets(ctx, kadm.NewClient(k.o.DestinationClient), offsets)
+		onDestination := fetchOffsets(ctx, kadm.NewClient(k.o.DestinationClient), offsets)
 		k.journal.Read(func(s *zeroloss.State) {
-			s.ReportTransactions(r, others, claim, k.kept, func(o zeroloss.Offset) bool {
-				at, known := here(o)
-				return known && at >= k.owed(o, claim)
+			s.ReportTransactions(r, facts, claim, k.keptPartition, func(o zeroloss.GroupOffset) bool {
+				at, known := onDestination(o)
+				return known && at >= k.requiredOffset(o, claim)
 			})
 		})
-		asked = r.Transactions.Cause == zeroloss.NoOffsets && backoff.Sleep(ctx, pace)
+		due = r.Transactions.Cause == zeroloss.NoOffsets && backoff.Sleep(ctx, pollInterval)
 	}
 }
 
-// uncovered returns a clause that names the mirrored topics which no terms can cover, or "" if there are none.
-func (k *Keeper) uncovered() string {
+// uncoverableClause returns a clause that names the mirrored topics which zero_loss can never protect, or "" if there are none.
+func (k *Keeper) uncoverableClause() string {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(k.o.Destination.Topics())), func(topic string) bool {
 		return zeroloss.Coverable(topic) || ledger.IsDrillTopic(topic)
 	})
@@ -89,11 +92,11 @@ func (k *Keeper) uncovered() string {
 	if len(names) == 0 {
 		return ""
 	}
-	return ", except in " + some(names)
+	return ", except in " + listNames(names)
 }
 
-// txnWords returns a sentence without its full stop.
-func txnWords(r *zeroloss.Report, heard time.Time, except string) string {
+// txnReportText returns the sentence about transactions for a failover's report, without its full stop.
+func txnReportText(r *zeroloss.Report, sourceReadAt time.Time, except string) string {
 	t := r.Transactions
 	switch {
 	case t.Cause == zeroloss.NoOffsets:
@@ -101,9 +104,9 @@ func txnWords(r *zeroloss.Report, heard time.Time, except string) string {
 		for i, g := range t.Groups {
 			groups[i] = problem.Name(g, 200)
 		}
-		return "Transactions are not exact, because group " + some(groups) + " lacks the offsets of its last one, and may repeat output"
+		return "Transactions are not exact, because group " + listNames(groups) + " lacks the offsets of its last one, and may repeat output"
 	case !t.Whole:
-		return "Transactions may be torn, because " + why(zeroloss.Topic{Cause: t.Cause, Front: t.Front})
+		return "Transactions may be torn, because " + causeText(zeroloss.TopicProtection{Cause: t.Cause, Front: t.Front})
 	}
 	whole := "In the mirrored topics" + except +
 		", every transaction that passed a front is whole with its offsets, or absent and never acknowledged"
@@ -113,5 +116,5 @@ func txnWords(r *zeroloss.Report, heard time.Time, except string) string {
 	case r.Conditional && len(r.Whole) > 0:
 		return whole + ", on the same condition"
 	}
-	return whole + unlessLifted(heard)
+	return whole + unlessLifted(sourceReadAt)
 }

@@ -1,7 +1,8 @@
-// Package overdue remembers the batches that a broker has appended, and whose producers may take them for failed because of a hold.
+// Package overdue remembers overdue batches. A batch is overdue if a broker has appended it, but its producer may believe that it has
+// failed, because a front has held the response.
 //
-// kafkajs, and franz-go before 1.20.7, give such a batch's sequence numbers to other records. A broker compares only those numbers,
-// so it drops the records and acknowledges them at the first batch's offset. A front must not pass that on.
+// kafkajs, and franz-go before 1.20.7, reuse such a batch's sequence numbers for other records. A broker compares only the sequence
+// numbers, so it drops the new records and acknowledges them with the first batch's offset. A front must not forward that acknowledgement.
 package overdue
 
 import (
@@ -17,69 +18,84 @@ import (
 )
 
 const (
-	// After is how long an answer is held before its client may give up on it. Some do so without closing the connection.
+	// After is how long a response can be held before its client may stop waiting for it. Some clients do so without closing the
+	// connection.
 	After = 500 * time.Millisecond
-	// KeptFor is how long brokers remember a silent producer by default (producer.id.expiration.ms).
+	// KeptFor is how long a batch is remembered. It equals the time for which brokers remember an idle producer by default
+	// (producer.id.expiration.ms).
 	KeptFor = 24 * time.Hour
-	// renewAfter spaces the renewals of a batch whose producer goes on trying.
+	// renewAfter is the least time between two renewals of a remembered batch whose producer keeps retrying.
 	renewAfter = time.Hour
-	// perStream is how many batches a broker remembers (ProducerStateEntry.NUM_BATCHES_TO_RETAIN).
-	perStream = 5
-	// mostStreams bounds the memory.
-	mostStreams = 100_000
+	// batchesPerStream is how many batches are remembered for each producer and partition. A broker remembers as many
+	// (ProducerStateEntry.NUM_BATCHES_TO_RETAIN).
+	batchesPerStream = 5
+	// maxStreams limits the table's memory use.
+	maxStreams = 100_000
 )
 
-// Stream is what one producer writes to one partition.
+// Stream identifies one producer's writes to one partition, which is the scope in which Kafka counts sequence numbers. It is the key under
+// which a [Table] remembers batches.
 type Stream struct {
 	Producer  int64  `json:"id"`
-	Topic     uint64 `json:"t"` // a hash of the name or id in the request
+	Topic     uint64 `json:"t"` // a hash of the topic name or id in the request
 	Partition int32  `json:"p"`
 }
 
-// Owner is a checksum of a transactional id. Both clusters count producer ids from 0, so a producer that has moved may share
-// its id with one that has started here. The zero value is an unknown owner, and matches any.
-type Owner uint32
+// TxnIDHash is a checksum of a transactional id, which distinguishes two producers that have the same producer id. Both clusters count
+// producer ids from 0, so a producer that has moved may share its id with one that has started on the new cluster. The zero value stands
+// for an unknown transactional id, and matches any.
+type TxnIDHash uint32
 
-// Anonymous is the owner of batches without a transactional id.
-const Anonymous Owner = 1
+// Anonymous is the TxnIDHash of batches without a transactional id.
+const Anonymous TxnIDHash = 1
 
-// With returns the owner whose transactional id is that of o followed by some bytes.
-func (o Owner) With(id []byte) Owner { return Owner(crc32.Update(uint32(o), crc32.IEEETable, id)) }
-
-func (o Owner) mayBe(other Owner) bool { return o == other || o == 0 || other == 0 }
-
-// Batch is one that a broker has acknowledged.
-type Batch struct {
-	Stream
-	Owner    Owner  `json:"o,omitempty"`
-	Epoch    int16  `json:"epoch"`
-	Sequence int32  `json:"seq"`
-	Offset   int64  `json:"offset"` // -1 if the broker has not said it
-	Sum      uint64 `json:"sum"`    // of its records
-	// Ended says that its transaction is over. Even the same records are then no retry, but belong to the next transaction.
-	Ended bool  `json:"ended,omitempty"`
-	At    int64 `json:"at"` // when it was noted, in seconds
-
-	heard time.Time // when this table first had it
+// With returns the hash of o's transactional id with the bytes of id appended.
+func (o TxnIDHash) With(id []byte) TxnIDHash {
+	return TxnIDHash(crc32.Update(uint32(o), crc32.IEEETable, id))
 }
 
-// precedes reports whether the batch was sent before a request that came at a time. A later one can't have become overdue yet.
-func (b Batch) precedes(came time.Time) bool { return b.heard.Sub(came) <= After || b.At < came.Unix() }
+func (o TxnIDHash) matches(other TxnIDHash) bool { return o == other || o == 0 || other == 0 }
 
-// Expired reports whether the brokers have forgotten the batch's producer, unless that has gone on.
+// Batch describes a producer's batch that a broker has acknowledged, by its sequence number, its offset and a checksum of its records. A
+// front remembers it if the producer may believe that the write has failed, to detect a reuse of the sequence number for different records.
+type Batch struct {
+	Stream
+	Owner    TxnIDHash `json:"o,omitempty"`
+	Epoch    int16     `json:"epoch"`
+	Sequence int32     `json:"seq"`
+	Offset   int64     `json:"offset"` // -1 if the broker's response had no offset
+	Sum      uint64    `json:"sum"`    // the size and a checksum of the batch's records
+	// Ended says that the batch's transaction has ended. A later batch with the same sequence number is then not a retry, even if it has
+	// the same records, but belongs to the next transaction.
+	Ended bool  `json:"ended,omitempty"`
+	At    int64 `json:"at"` // when a front stored or last renewed the batch, in Unix seconds
+
+	addedAt time.Time // when the batch was first added to this table
+}
+
+// precedes reports whether the batch was sent before a request that arrived at the given time. A batch that was sent after the request
+// can't have become overdue within the duration After.
+func (b Batch) precedes(arrivedAt time.Time) bool {
+	return b.addedAt.Sub(arrivedAt) <= After || b.At < arrivedAt.Unix()
+}
+
+// Expired reports whether the batch is so old that the brokers have forgotten its producer, unless the producer has written again since.
 func (b Batch) Expired() bool { return time.Since(time.Unix(b.At, 0)) > KeptFor }
 
-// samePlace reports whether the broker has taken two batches of a stream for one.
-func (b Batch) samePlace(o Batch) bool {
-	sameSequence := b.Owner.mayBe(o.Owner) && b.Epoch == o.Epoch && b.Sequence == o.Sequence
-	// The broker acknowledges a duplicate at the first batch's offset. If its response had no offset (-1), the sequence must suffice.
+// sameSequence reports whether the broker has treated two batches of one stream as the same batch.
+func (b Batch) sameSequence(o Batch) bool {
+	sameSequence := b.Owner.matches(o.Owner) && b.Epoch == o.Epoch && b.Sequence == o.Sequence
+	// The broker acknowledges a duplicate with the first batch's offset. If a response had no offset (-1), the sequence numbers alone
+	// decide.
 	return sameSequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
 }
 
-// Table has the batches of one cluster's fronts. It is safe for concurrent use, and no method blocks.
+// Table is the set of batches that one cluster's brokers have appended, but whose producers may believe them to have failed because a front
+// held the response. A front uses it to detect a producer that reuses a sequence number for different records. It is safe for concurrent
+// use, and no method blocks.
 type Table struct {
-	used    atomic.Bool
-	changed chan struct{}
+	nonEmpty atomic.Bool
+	changed  chan struct{}
 
 	mu          sync.Mutex
 	own, others map[Stream][]Batch
@@ -88,24 +104,25 @@ type Table struct {
 // New returns an empty table.
 func New() *Table { return &Table{changed: make(chan struct{}, 1), own: map[Stream][]Batch{}} }
 
-// Empty takes no lock.
-func (t *Table) Empty() bool { return !t.used.Load() }
+// Empty reports whether the table has no batches. It takes no lock.
+func (t *Table) Empty() bool { return !t.nonEmpty.Load() }
 
-// Changed signals to one reader that [Table.Own] has changed.
+// Changed returns a channel that receives a value when the result of [Table.Own] has changed. Only one goroutine may read the channel.
 func (t *Table) Changed() <-chan struct{} { return t.changed }
 
 func (t *Table) unlock() {
-	t.used.Store(len(t.own)+len(t.others) > 0)
+	t.nonEmpty.Store(len(t.own)+len(t.others) > 0)
 	t.mu.Unlock()
 }
 
-// Add notes batches, but none that the broker has taken for a known one.
+// Add remembers batches. It skips a batch that the broker has treated as a duplicate of a remembered one, unless the new batch has Ended
+// set.
 func (t *Table) Add(batches ...Batch) {
 	t.mu.Lock()
 	defer t.unlock()
 	for _, b := range batches {
 		b.At = cmp.Or(b.At, time.Now().Unix())
-		b.heard = time.Now()
+		b.addedAt = time.Now()
 		if b.Ended || len(t.find(b)) == 0 {
 			t.put(b)
 		}
@@ -113,9 +130,9 @@ func (t *Table) Add(batches ...Batch) {
 }
 
 func (t *Table) put(b Batch) {
-	list := append(slices.DeleteFunc(t.own[b.Stream], b.samePlace), b)
-	t.own[b.Stream] = list[max(len(list)-perStream, 0):]
-	if len(t.own) > mostStreams {
+	list := append(slices.DeleteFunc(t.own[b.Stream], b.sameSequence), b)
+	t.own[b.Stream] = list[max(len(list)-batchesPerStream, 0):]
+	if len(t.own) > maxStreams {
 		all := t.sorted()
 		for _, old := range all[:len(all)/4] {
 			delete(t.own, old.Stream)
@@ -125,17 +142,18 @@ func (t *Table) put(b Batch) {
 }
 
 func (t *Table) find(b Batch) []Batch {
-	return slices.DeleteFunc(slices.Concat(t.own[b.Stream], t.others[b.Stream]), func(o Batch) bool { return !b.samePlace(o) })
+	return slices.DeleteFunc(slices.Concat(t.own[b.Stream], t.others[b.Stream]), func(o Batch) bool { return !b.sameSequence(o) })
 }
 
-// Has reports whether a batch was appended under a sequence number. The broker then appends no other under it.
+// Has reports whether the table has a batch with the given epoch and sequence number. If so, the broker will append no other batch under
+// that number.
 func (t *Table) Has(s Stream, epoch int16, sequence int32) bool {
 	t.mu.Lock()
 	defer t.unlock()
 	return len(t.find(Batch{Stream: s, Epoch: epoch, Sequence: sequence, Offset: -1})) > 0
 }
 
-// Dropped reports whether the broker has acknowledged b, but has another write in its place.
+// Dropped reports whether the broker has acknowledged b without appending it, because it mistook b for a duplicate of a different write.
 func (t *Table) Dropped(b Batch) bool {
 	t.mu.Lock()
 	defer t.unlock()
@@ -151,11 +169,13 @@ func (t *Table) Dropped(b Batch) bool {
 	return false
 }
 
-// Passed hears of a batch that was acknowledged in time. Its producer has left the earlier ones behind.
-func (t *Table) Passed(s Stream, o Owner, epoch int16, sequence int32) {
+// Passed records that a batch was acknowledged in time. The table forgets the producer's earlier batches in that stream, because the
+// producer has moved past their sequence numbers.
+func (t *Table) Passed(s Stream, o TxnIDHash, epoch int16, sequence int32) {
 	t.mu.Lock()
 	defer t.unlock()
-	t.remove(s, func(b Batch) bool { return b.Owner.mayBe(o) && (b.Epoch != epoch || (sequence-b.Sequence)<<1 > 0) }) // sequences wrap at 2^31
+	// Sequence numbers wrap around at 2^31.
+	t.remove(s, func(b Batch) bool { return b.Owner.matches(o) && (b.Epoch != epoch || (sequence-b.Sequence)<<1 > 0) })
 }
 
 func (t *Table) remove(s Stream, over func(Batch) bool) {
@@ -169,9 +189,10 @@ func (t *Table) remove(s Stream, over func(Batch) bool) {
 	turn.Wake(t.changed)
 }
 
-// End hears that a producer's transaction has ended, by a request that came at a time. While its answer waited, the producer may have
-// sent the request again through another front, and begun the next transaction under the same epoch. That one's batches stay open.
-func (t *Table) End(owner Owner, producer int64, epoch int16, came time.Time) {
+// End marks the batches of a producer's transaction as ended. arrivedAt is when the EndTxn request arrived, and batches that were sent
+// later are not marked. Such batches can exist: while the response was held, the producer may have repeated the request through another
+// front, and begun its next transaction with the same epoch.
+func (t *Table) End(owner TxnIDHash, producer int64, epoch int16, arrivedAt time.Time) {
 	t.mu.Lock()
 	defer t.unlock()
 	var all []Batch
@@ -183,7 +204,7 @@ func (t *Table) End(owner Owner, producer int64, epoch int16, came time.Time) {
 		}
 	}
 	for _, b := range all {
-		concerned := b.Owner.mayBe(owner) && b.Epoch == epoch && b.precedes(came)
+		concerned := b.Owner.matches(owner) && b.Epoch == epoch && b.precedes(arrivedAt)
 		b.Ended = true
 		if concerned && !slices.ContainsFunc(t.find(b), func(o Batch) bool { return o.Ended }) {
 			t.put(b)
@@ -191,7 +212,7 @@ func (t *Table) End(owner Owner, producer int64, epoch int16, came time.Time) {
 	}
 }
 
-// Own returns what this front has noted and has not expired, the oldest first.
+// Own returns the unexpired batches that this front has added, the oldest first.
 func (t *Table) Own() []Batch {
 	t.mu.Lock()
 	defer t.unlock()
@@ -200,7 +221,7 @@ func (t *Table) Own() []Batch {
 	}
 	all := t.sorted()
 	for i := range all {
-		all[i].heard = time.Time{} // so that they equal the stored ones
+		all[i].addedAt = time.Time{} // Clear the field, so that the batches equal those that are stored in the ledger.
 	}
 	return all
 }
@@ -214,17 +235,17 @@ func (t *Table) sorted() []Batch {
 	return all
 }
 
-// SetOthers takes all that the other fronts have noted, because a producer's next connection may lead to any of them.
+// SetOthers replaces the batches that the other fronts have remembered. A front needs them because a producer may reconnect to any front.
 func (t *Table) SetOthers(batches []Batch) {
 	t.mu.Lock()
-	was := t.others // which is replaced, but never changed
+	was := t.others // This map is only ever replaced, never modified, so it can be read without the lock.
 	t.mu.Unlock()
 	others := map[Stream][]Batch{}
 	now := time.Now()
 	for _, b := range batches {
-		b.heard = now
-		if i := slices.IndexFunc(was[b.Stream], b.samePlace); i >= 0 {
-			b.heard = was[b.Stream][i].heard
+		b.addedAt = now
+		if i := slices.IndexFunc(was[b.Stream], b.sameSequence); i >= 0 {
+			b.addedAt = was[b.Stream][i].addedAt
 		}
 		others[b.Stream] = append(others[b.Stream], b)
 	}

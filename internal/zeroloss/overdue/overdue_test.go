@@ -11,7 +11,7 @@ import (
 
 func TestAProducerWithTheSameIDChangesNothing(t *testing.T) {
 	moved, local := Anonymous.With([]byte("moved")), Anonymous.With([]byte("local"))
-	for _, owner := range []Owner{moved, Anonymous} {
+	for _, owner := range []TxnIDHash{moved, Anonymous} {
 		table, b := New(), Batch{Stream: Stream{Producer: 7}, Owner: owner, Sequence: 60}
 		table.Add(b)
 		table.End(local, 7, 0, time.Now())
@@ -23,7 +23,7 @@ func TestAProducerWithTheSameIDChangesNothing(t *testing.T) {
 
 func TestATransactionEndsAlsoInANoteWithoutOwners(t *testing.T) {
 	owner := Anonymous.With([]byte("app"))
-	for _, stored := range []Owner{owner, 0} {
+	for _, stored := range []TxnIDHash{owner, 0} {
 		table, s := New(), Stream{Producer: 7}
 		table.SetOthers([]Batch{{Stream: s, Owner: stored}})
 		table.End(owner, 7, 0, time.Now())

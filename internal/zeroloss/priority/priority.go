@@ -1,19 +1,20 @@
 // Package priority keeps the topics that zero_loss protects apart from Lockstep's other work.
 //
-// The rule is that work waits only for work of its own priority. Whatever is scarce exists once for each priority, from its
-// first use on: connections, memory, and the turns at look-ups and fills. Without zero_loss, all work is [Ordinary].
+// The rule is that work waits only for work of the same priority. Each scarce resource exists once for each priority, and is created at its
+// first use: connections, memory, and the locks for look-ups and fills. Without zero_loss, all work is [Ordinary].
 package priority
 
 import "context"
 
-// Level is the priority of a partition, and of all that is done for it.
+// Level is the priority of a mirrored partition and of all work for it. Each level has its own connections and memory, so that the copy of
+// a zero_loss topic never waits behind another topic's backlog.
 type Level uint8
 
 const (
-	// Ordinary is for partitions that are not protected, and for all that belongs to no partition.
+	// Ordinary is for partitions that are not protected, and for work that belongs to no partition.
 	Ordinary Level = iota
-	// CatchingUp is for a protected partition that copies old records, as in its first copy, in a rebuild or after a lift. It
-	// must neither wait for the other topics nor hold up the protected ones that have caught up.
+	// CatchingUp is for a protected partition that copies old records, as in its first copy, in a rebuild or after a lift. Such a partition
+	// must neither wait for unprotected topics, nor delay the protected partitions that have caught up.
 	CatchingUp
 	// Protected is for a partition whose clients wait for the copy of each new record.
 	Protected
@@ -22,9 +23,10 @@ const (
 	Levels
 )
 
+// key is the context key under which the priority of a piece of work is stored.
 type key struct{}
 
-// With returns a context for work of a priority.
+// With returns a context for work of priority l.
 func With(ctx context.Context, l Level) context.Context {
 	if Of(ctx) == l {
 		return ctx

@@ -1,4 +1,4 @@
-// Package replication reads the settings that decide whether a cluster keeps the records that it has confirmed.
+// Package replication reads the configs that decide whether a cluster keeps the records that it has acknowledged.
 package replication
 
 import (
@@ -19,20 +19,21 @@ const (
 	MinInSyncKey = "min.insync.replicas"
 )
 
-// Settings are those in effect for a topic, whether they are its own or the brokers' defaults. An unknown number is 0.
+// Settings contains a topic's replication factor, min.insync.replicas and unclean.leader.election.enable, whether they are set on the topic
+// or are the brokers' defaults. They show whether the cluster could lose acknowledged records. A number that is unknown is 0.
 type Settings struct {
 	Replicas, MinInSync int
-	OwnMinInSync        bool // the topic sets it
+	OwnMinInSync        bool // min.insync.replicas is set on the topic itself
 	Unclean             bool
 }
 
-// Truncates reports whether a replica that lacks confirmed records may become the leader.
-func (s Settings) Truncates() bool { return s.Unclean && s.Replicas != 1 }
+// MayLoseRecords reports whether a replica that lacks acknowledged records may become the leader.
+func (s Settings) MayLoseRecords() bool { return s.Unclean && s.Replicas != 1 }
 
-// OneSuffices reports whether the leader may confirm records alone, although there are other replicas.
-func (s Settings) OneSuffices() bool { return s.MinInSync == 1 && s.Replicas > 1 }
+// LeaderAcksAlone reports whether the leader may acknowledge records that no other replica has, although the topic has several replicas.
+func (s Settings) LeaderAcksAlone() bool { return s.MinInSync == 1 && s.Replicas > 1 }
 
-// OfTopics leaves out the topics that are absent, or that can't be described now.
+// OfTopics returns the settings of the given topics, by name. It leaves out the topics that don't exist or can't be described now.
 func OfTopics(ctx context.Context, cl *kgo.Client, topics []string) (map[string]Settings, error) {
 	found := map[string]Settings{}
 	if len(topics) == 0 {
@@ -67,7 +68,7 @@ func OfTopics(ctx context.Context, cl *kgo.Client, topics []string) (map[string]
 		}
 		for _, c := range r.Configs {
 			if c.Value != nil {
-				s.take(c.Name, *c.Value)
+				s.applyConfig(c.Name, *c.Value)
 			}
 			setByTopic := c.Name == MinInSyncKey && c.Source == kmsg.ConfigSourceDynamicTopicConfig
 			s.OwnMinInSync = s.OwnMinInSync || setByTopic
@@ -77,19 +78,19 @@ func OfTopics(ctx context.Context, cl *kgo.Client, topics []string) (map[string]
 	return found, nil
 }
 
-// Defaults returns what a new topic gets. Where brokers differ, the less safe value counts.
+// Defaults returns the settings that a new topic would get. If the brokers' defaults differ, it returns the less safe value.
 func Defaults(ctx context.Context, cl *kgo.Client, brokers []int32) (s Settings, _ error) {
 	described, err := ask.BrokerConfigs(ctx, cl, brokers...)
 	for _, b := range described {
 		for key, value := range b.Values {
-			s.take(key, value)
+			s.applyConfig(key, value)
 		}
 	}
 	return s, err
 }
 
-func (s *Settings) take(key, value string) {
-	n, _ := strconv.Atoi(value) // anything else is unknown
+func (s *Settings) applyConfig(key, value string) {
+	n, _ := strconv.Atoi(value) // A value that is not a number becomes 0, which means unknown.
 	switch key {
 	case UncleanKey:
 		s.Unclean = s.Unclean || strings.EqualFold(value, "true")

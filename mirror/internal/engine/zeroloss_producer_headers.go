@@ -18,14 +18,14 @@ type ProducerJournal interface {
 
 // UnsentHeaders returns a journal entry with the producers' batch headers that are not in the journal yet. The entry has no safe offset.
 // The batches are not written to the destination until [Partition.HeadersStored] is called.
-func (p *Partition) UnsentHeaders() (m zeroloss.Mark, ok bool) {
+func (p *Partition) UnsentHeaders() (m zeroloss.Progress, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h := p.producers.Unsent()
 	if h == nil {
 		return m, false
 	}
-	return zeroloss.Mark{
+	return zeroloss.Progress{
 		Topic:     p.topic,
 		Partition: p.partition,
 		Token:     p.takeover.token,
@@ -41,7 +41,7 @@ func (p *Partition) HeadersStored() {
 
 // HeadersFailed tells the partition that the headers in m could not be written to the journal, so they count as unsent again. If waive is
 // set, batches don't wait for the journal until HeadersStored is next called.
-func (p *Partition) HeadersFailed(m zeroloss.Mark, waive bool) {
+func (p *Partition) HeadersFailed(m zeroloss.Progress, waive bool) {
 	p.producers.Failed(&m.Headers.Headers, waive)
 	p.pipe.Proceed()
 }

@@ -20,14 +20,14 @@ type TxnJournal interface {
 	Seal(ctx context.Context, seq int64) error
 	// Keeps returns a function that reports whether a failover keeps a transaction of the partition. It returns nil if the transaction
 	// markers decide that.
-	Keeps(partkey.Key) func(r zeroloss.Run, end int64) bool
+	Keeps(partkey.Key) func(r zeroloss.LoggedTxn, end int64) bool
 }
 
 // Ended returns the transactions that have ended on the source, and wait for [Partition.Release].
-func (p *Partition) Ended() []zeroloss.Run { return p.pipe.EndedTxns() }
+func (p *Partition) Ended() []zeroloss.LoggedTxn { return p.pipe.EndedTxns() }
 
 // Release allows the given transactions to be written to the destination's log.
-func (p *Partition) Release(runs []zeroloss.Run) { p.pipe.Release(runs) }
+func (p *Partition) Release(runs []zeroloss.LoggedTxn) { p.pipe.Release(runs) }
 
 // sealTimeout is how long a failover waits for the zero-loss journal. A failover must stay possible without the journal. Its report then
 // says that the journal was missing.

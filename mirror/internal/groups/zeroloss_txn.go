@@ -19,7 +19,7 @@ type TxnJournal interface {
 	// applies to offsets that were read before the call.
 	PendingGroups(ctx context.Context, read []string) (map[string]bool, error)
 	// Committed returns the offsets that a failover must give the groups.
-	Committed() []zeroloss.Offset
+	Committed() []zeroloss.GroupOffset
 }
 
 var errPending = errors.New("a transaction that moves its offsets has no outcome on the destination yet")

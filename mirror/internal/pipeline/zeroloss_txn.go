@@ -18,14 +18,14 @@ func (p *Pipeline) notifyTxnsEnded() {
 }
 
 // EndedTxns returns the transactions that have ended on the source and wait for [Pipeline.Release].
-func (p *Pipeline) EndedTxns() []zeroloss.Run {
+func (p *Pipeline) EndedTxns() []zeroloss.LoggedTxn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.txns.buffer.Unreleased()
 }
 
 // Release allows the given transactions to leave the transaction buffer, and to be written to the destination's log.
-func (p *Pipeline) Release(runs []zeroloss.Run) {
+func (p *Pipeline) Release(runs []zeroloss.LoggedTxn) {
 	defer p.wakeWorkers()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -37,7 +37,7 @@ func (p *Pipeline) Release(runs []zeroloss.Run) {
 
 // SettleLeftover decides which of the unreleased transactions in the [Leftover] are kept, by calling keeps for them. It then updates l.
 // keeps must not call the pipeline.
-func (p *Pipeline) SettleLeftover(l *Leftover, keeps func(r zeroloss.Run, end int64) bool) {
+func (p *Pipeline) SettleLeftover(l *Leftover, keeps func(r zeroloss.LoggedTxn, end int64) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	w := p.txns.buffer

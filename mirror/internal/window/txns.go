@@ -18,9 +18,9 @@ type txnTracker struct {
 	open    map[int64]openTxn
 	aborted map[int64][]offsetRange // the aborted offsets of each producer, in log order
 
-	needsRelease bool           // an ended transaction waits for TxnBuffer.Release (zeroloss_txn.go)
-	unreleased   []zeroloss.Run // ended transactions that wait for TxnBuffer.Release
-	dropped      []epoch.Txn    // unreleased transactions that a failover has discarded
+	needsRelease bool                 // an ended transaction waits for TxnBuffer.Release (zeroloss_txn.go)
+	unreleased   []zeroloss.LoggedTxn // ended transactions that wait for TxnBuffer.Release
+	dropped      []epoch.Txn          // unreleased transactions that a failover has discarded
 }
 
 // openTxn is a transaction on the source whose commit or abort marker the mirror has not fetched yet. It determines the offset from which
@@ -65,12 +65,12 @@ func (x *txnTracker) observe(b protocol.Batch, committed bool) {
 		}
 		if begun && x.needsRelease && !t.forced {
 			who := zeroloss.Identity{Producer: id, Epoch: t.epoch}
-			x.unreleased = append(x.unreleased, zeroloss.Run{
-				Identity: who,
-				First:    t.first,
-				Marker:   base,
-				Commit:   b.IsCommitMarker(),
-				Raises:   b.ProducerEpoch() > t.epoch,
+			x.unreleased = append(x.unreleased, zeroloss.LoggedTxn{
+				Identity:    who,
+				First:       t.first,
+				Marker:      base,
+				Commit:      b.IsCommitMarker(),
+				RaisesEpoch: b.ProducerEpoch() > t.epoch,
 			})
 		}
 		delete(x.open, id)

@@ -13,7 +13,7 @@ import (
 // (Z11).
 
 // Unreleased returns the transactions that have ended, and wait only for [TxnBuffer.Release]. w may be nil.
-func (w *TxnBuffer) Unreleased() []zeroloss.Run {
+func (w *TxnBuffer) Unreleased() []zeroloss.LoggedTxn {
 	if w == nil {
 		return nil
 	}
@@ -24,20 +24,20 @@ func (w *TxnBuffer) Unreleased() []zeroloss.Run {
 func (w *TxnBuffer) HasUnreleased() bool { return w != nil && len(w.txns.unreleased) > 0 }
 
 // Release allows consumers to see the given transactions, which [TxnBuffer.Unreleased] has returned.
-func (w *TxnBuffer) Release(runs []zeroloss.Run) {
-	free := make(map[zeroloss.Run]bool, len(runs))
+func (w *TxnBuffer) Release(runs []zeroloss.LoggedTxn) {
+	free := make(map[zeroloss.LoggedTxn]bool, len(runs))
 	for _, r := range runs {
 		free[r] = true
 	}
-	w.txns.unreleased = slices.DeleteFunc(w.txns.unreleased, func(r zeroloss.Run) bool { return free[r] })
+	w.txns.unreleased = slices.DeleteFunc(w.txns.unreleased, func(r zeroloss.LoggedTxn) bool { return free[r] })
 }
 
 // ResolveTxns decides, for a failover, about each transaction that is still open or unreleased. The transaction is kept if keeps returns
 // true, and is otherwise discarded. No response may be added to the buffer afterwards.
-func (w *TxnBuffer) ResolveTxns(keeps func(r zeroloss.Run, end int64) bool) {
+func (w *TxnBuffer) ResolveTxns(keeps func(r zeroloss.LoggedTxn, end int64) bool) {
 	x := &w.txns
 	for id, t := range x.open {
-		run := zeroloss.Run{Identity: zeroloss.Identity{Producer: id, Epoch: t.epoch}, First: t.first, Marker: zeroloss.NoMarker}
+		run := zeroloss.LoggedTxn{Identity: zeroloss.Identity{Producer: id, Epoch: t.epoch}, First: t.first, Marker: zeroloss.NoMarker}
 		if keeps(run, w.end) {
 			delete(x.open, id)
 		}

@@ -47,7 +47,7 @@ func TestAMarkerReleasesNothingBeforeTheJournalDoes(t *testing.T) {
 
 func TestAFailoverGoesByTheJournalAndNotByMarkers(t *testing.T) {
 	w := gated(t)
-	w.ResolveTxns(func(r zeroloss.Run, _ int64) bool { return r.Producer%2 == 1 })
+	w.ResolveTxns(func(r zeroloss.LoggedTxn, _ int64) bool { return r.Producer%2 == 1 })
 	offsets, _ := read(w, nil, 0, w.End())
 	require.Equal(t, []int64{0, 4, 5}, offsets)
 	require.Equal(t, []epoch.Txn{{Producer: 2, First: 2}, {Producer: 4, First: 6}}, w.Open())

@@ -10,10 +10,10 @@ import (
 // The proxy uses them to track producers' sequence numbers. Unlike [ProduceScanner], it changes no byte.
 type HeaderScanner struct {
 	scanner ProduceScanner
-	next    held.Header
+	next    held.BatchHeader
 	size    int // size of the partition's records that begin with the header next
 	missing int // bytes of the header next that have not been read yet
-	found   []held.Header
+	found   []held.BatchHeader
 }
 
 // maxHeaders bounds the memory for one request. It is far above the number of partitions that a broker leads.
@@ -91,7 +91,7 @@ func (h *HeaderScanner) readHeader(b []byte) {
 }
 
 // End finishes the request, and returns the headers that were collected.
-func (h *HeaderScanner) End() (found []held.Header) {
+func (h *HeaderScanner) End() (found []held.BatchHeader) {
 	found = h.found
 	h.found = nil
 	h.missing = 0

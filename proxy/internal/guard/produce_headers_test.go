@@ -19,7 +19,7 @@ func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {
 	for version := int16(transactionalVersion); version <= protocol.MaxVersion(protocol.KeyProduce); version++ {
 		q := &kmsg.ProduceRequest{Version: version, TransactionID: new("app")}
 		records := []memlog.Record{{Value: "v"}}
-		var want []held.Header
+		var want []held.BatchHeader
 		for n, name := range []string{"first", "second"} {
 			id, batch := [16]byte{byte(n + 1)}, memlog.Batch{Records: records, Idempotent: true, Producer: 7, Sequence: int32(n)}.Bytes()
 			q.Topics = append(q.Topics, kmsg.ProduceRequestTopic{Topic: name, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{
@@ -31,7 +31,7 @@ func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {
 			if version >= ProduceByIDVersion {
 				name = string(id[:])
 			}
-			want = append(want, held.Header{
+			want = append(want, held.BatchHeader{
 				Topic:     ledger.HashTopic([]byte(name)),
 				Partition: 70_000,
 				Owner:     overdue.Anonymous.With([]byte("app")),

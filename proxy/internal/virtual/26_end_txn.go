@@ -34,9 +34,9 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		_, sink := producers.SinkOf(q.TransactionalID) // sink is set if the transactional id has the form that a Flink sink uses.
 		sinkCommits := q.Commit && sink
 		// The transaction's records are on this cluster, but zero_loss doesn't confirm that the transaction is complete.
-		onlyMirrored := history.Outcome == producers.Committed && outcome != zeroloss.FateWhole
+		onlyMirrored := history.Outcome == producers.Committed && outcome != zeroloss.TxnKept
 		switch {
-		case outcome == zeroloss.FateUnread:
+		case outcome == zeroloss.TxnJournalUnread:
 			r.ErrorCode = kerr.CoordinatorLoadInProgress.Code
 		case sinkCommits && onlyMirrored && h.mayHaveReadLostInput(x, q.TransactionalID, history):
 			// The Flink job may have read input that was never mirrored. After a successful commit, the job would continue after that

@@ -6,7 +6,7 @@ import (
 )
 
 // UseDecider sets where the handlers look up the outcomes of transactions that zero_loss protected on the clients' previous cluster.
-func (h *Handlers) UseDecider(d zeroloss.Decider) { h.decider.Store(&d) }
+func (h *Handlers) UseDecider(d zeroloss.TxnRecorder) { h.decider.Store(&d) }
 
 // TxnHistory returns what this cluster has of a transaction that began at the source. ok is false while that is not known yet.
 func (h *Handlers) TxnHistory(t producers.Txn) (history producers.History, ok bool) {
@@ -14,27 +14,27 @@ func (h *Handlers) TxnHistory(t producers.Txn) (history producers.History, ok bo
 		return history, true
 	}
 	history, outcome := h.txnHistory(t)
-	return history, outcome != zeroloss.FateUnread
+	return history, outcome != zeroloss.TxnJournalUnread
 }
 
 // txnHistory returns the history and the zero-loss outcome of a transaction that began at the source. The zero-loss journal takes
 // precedence over the transaction markers, because the failover also followed the journal.
-func (h *Handlers) txnHistory(t producers.Txn) (producers.History, zeroloss.Fate) {
+func (h *Handlers) txnHistory(t producers.Txn) (producers.History, zeroloss.FailoverOutcome) {
 	if h.failoversPending() {
-		return producers.History{}, zeroloss.FateUnread
+		return producers.History{}, zeroloss.TxnJournalUnread
 	}
 	history := producers.Recall(h.moves.EachFailoverProducers, t)
-	outcome := zeroloss.FateUntold
+	outcome := zeroloss.TxnNotRecorded
 	if d := h.decider.Load(); d != nil {
-		outcome = (*d).Fate(t.TransactionalID, zeroloss.Identity{Producer: producers.Owned(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
+		outcome = (*d).FailoverOutcome(t.TransactionalID, zeroloss.Identity{Producer: producers.Owned(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
 	}
 	switch {
 	case history.Fenced:
-	case outcome == zeroloss.FateWhole:
+	case outcome == zeroloss.TxnKept:
 		history.Outcome = producers.Committed
-	case outcome == zeroloss.FateAbsent:
+	case outcome == zeroloss.TxnAbsent:
 		history.Outcome = producers.Absent
-	case outcome == zeroloss.FateUnknown:
+	case outcome == zeroloss.TxnUncertain:
 		history.Outcome = producers.Unknown
 		history.Lacking = false
 	}

@@ -24,10 +24,10 @@ import (
 // So the broker's authorisation applies.
 type Handlers struct {
 	view             View
-	moves            movesView                        // view as a movesView, or nil if it doesn't implement that
-	switches         switchView                       // view as a switchView, or nil if it doesn't implement that
-	notes            ledger.Notes                     // view as ledger.Notes, or nil if it doesn't implement that
-	decider          atomic.Pointer[zeroloss.Decider] // see UseDecider
+	moves            movesView                            // view as a movesView, or nil if it doesn't implement that
+	switches         switchView                           // view as a switchView, or nil if it doesn't implement that
+	notes            ledger.Notes                         // view as ledger.Notes, or nil if it doesn't implement that
+	decider          atomic.Pointer[zeroloss.TxnRecorder] // see UseDecider
 	putTrim          PutTrim
 	members          moved.Members
 	refusals         refusalLog

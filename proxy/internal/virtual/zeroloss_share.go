@@ -28,7 +28,7 @@ type Withholder interface {
 // the front may pass on, and it remembers in which partitions each group has reached withheld records. In the zero value, nothing is
 // withheld.
 type shareHold struct {
-	policy     zeroloss.Gate
+	policy     zeroloss.ReleasePolicy
 	everActive atomic.Bool // the policy has been active at some time
 
 	mu       sync.Mutex
@@ -52,13 +52,13 @@ type withheldRecords struct {
 
 // stillUnsafe reports whether the records must still be withheld because the other cluster doesn't have them. It returns false after twice
 // the duration of a lock; from then on, only the partition's lag decides whether it is fetched.
-func (w *withheldRecords) stillUnsafe(g zeroloss.Gate, now time.Time) bool {
+func (w *withheldRecords) stillUnsafe(g zeroloss.ReleasePolicy, now time.Time) bool {
 	return now.Sub(w.at) < 2*parkedFor && !g.Passes(&w.Need)
 }
 
 // Protect sets the zero-loss policy that decides which records share groups may get. It must be called before any client's request is
 // handled.
-func (h *Handlers) Protect(g zeroloss.Gate) { h.shareHold.policy = g }
+func (h *Handlers) Protect(g zeroloss.ReleasePolicy) { h.shareHold.policy = g }
 
 // used reports whether the zero-loss hold has ever been active, in which case the proxy keeps all share sessions. The result never becomes
 // false again, because the proxy must add the partitions back that it has removed from the broker's sessions.

@@ -96,7 +96,7 @@ func (m *mortal) protectsTransactions() {
 			return err
 		}
 		z := v.ZeroLoss
-		all := z != nil && !slices.ContainsFunc(z.Topics, func(t zeroloss.Topic) bool { return !t.Protected })
+		all := z != nil && !slices.ContainsFunc(z.Topics, func(t zeroloss.TopicProtection) bool { return !t.Protected })
 		return await.Unless(all && z.Transactions != nil && z.Transactions.Protected, "%+v %+v", z, v.Troubles)
 	}))
 }

@@ -70,7 +70,7 @@ func (s *Site) FailOver(lost string) string {
 		var v verdict.Result
 		out, _ := s.Run("status --json")
 		require.NoError(s, json.NewDecoder(strings.NewReader(out)).Decode(&struct{ Verdict *verdict.Result }{&v}), out)
-		if z := v.ZeroLoss; z != nil && z.Transactions.Protected && !slices.ContainsFunc(z.Topics, func(t zeroloss.Topic) bool { return !t.Protected }) {
+		if z := v.ZeroLoss; z != nil && z.Transactions.Protected && !slices.ContainsFunc(z.Topics, func(t zeroloss.TopicProtection) bool { return !t.Protected }) {
 			break
 		}
 		require.True(s, time.Now().Before(end), out)

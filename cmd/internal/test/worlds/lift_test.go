@@ -53,7 +53,7 @@ func TestALiftLastsThroughMaintenance(t *testing.T) {
 		require.NoError(s, json.Unmarshal([]byte(s.run(standby, "lift --for 1h --json")), &r))
 		until := r.Clusters[0].Until
 		require.Equal(s, []keeper.LiftedCluster{
-			{Name: primary, Lifted: true, Until: until, Other: standby, OtherAnswers: true},
+			{Name: primary, Lifted: true, Until: until, Other: standby, OtherResponds: true},
 		}, r.Clusters)
 		require.WithinDuration(s, time.Now().Add(time.Hour), until, time.Second)
 		require.Contains(s, s.says(primary, "lift"),

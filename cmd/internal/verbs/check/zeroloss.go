@@ -18,7 +18,7 @@ import (
 func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side, selected kadm.TopicDetails) {
 	const what = "zero_loss"
 	covered := func(expressions ...string) []string {
-		s := zeroloss.Select(zeroloss.Terms{Topics: expressions, Include: []string{".*"}})
+		s := zeroloss.Select(zeroloss.Settings{Topics: expressions, Include: []string{".*"}})
 		return slices.DeleteFunc(selected.Names(), func(name string) bool { return !s.Covers(name) })
 	}
 	for _, x := range m.ZeroLoss.Covered() {

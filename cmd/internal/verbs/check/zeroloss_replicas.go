@@ -35,7 +35,7 @@ func (k *checker) keepsRecords(ctx context.Context, m *config.Mirror, src, dst *
 			if t.Unclean {
 				unclean = append(unclean, name)
 			}
-			if t.OneSuffices() {
+			if t.LeaderAcksAlone() {
 				alone = append(alone, name)
 			}
 		}
@@ -53,7 +53,7 @@ func (k *checker) keepsRecords(ctx context.Context, m *config.Mirror, src, dst *
 		switch {
 		case len(alone) > 0:
 			k.add(Warn, s.where, what, rests+"%v, "+raise, alone)
-		case len(names) == 0 && defaults.OneSuffices() && len(s.meta.Brokers) > 1:
+		case len(names) == 0 && defaults.LeaderAcksAlone() && len(s.meta.Brokers) > 1:
 			k.add(Warn, s.where, what, rests+"new topics, "+raise+" on the brokers")
 		}
 	}

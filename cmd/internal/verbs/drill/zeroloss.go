@@ -19,12 +19,12 @@ import (
 const protectedWrites = 21
 
 func (d *drill) protect(ctx context.Context) (string, error) {
-	var topics []zeroloss.Topic
+	var topics []zeroloss.TopicProtection
 	err := until(ctx, func() error {
-		if !d.Journal.Read(func(s *zeroloss.State) { topics = s.Topics(zeroloss.Others{}) }) {
+		if !d.Journal.Read(func(s *zeroloss.State) { topics = s.Topics(zeroloss.LedgerFacts{}) }) {
 			return fmt.Errorf("the journal of zero_loss can't be read: %w", d.Journal.Err())
 		}
-		if i := slices.IndexFunc(topics, func(t zeroloss.Topic) bool { return !t.Protected }); i >= 0 {
+		if i := slices.IndexFunc(topics, func(t zeroloss.TopicProtection) bool { return !t.Protected }); i >= 0 {
 			return problem.Errorf("topic %s is not protected: %s says why", topics[i].Name, problem.Run("status"))
 		}
 		if len(topics) == 0 {
@@ -39,7 +39,7 @@ func (d *drill) protect(ctx context.Context) (string, error) {
 			break
 		}
 		acknowledged := time.Now()
-		d.Journal.Hurry() // as a front does
+		d.Journal.Prefetch() // as a front does
 		err = d.Journal.Await(ctx, func(s *zeroloss.State) bool {
 			return !slices.ContainsFunc(d.logs, func(l *log) bool { return s.Part(partkey.Of(l.topic, l.partition)).Safe < l.end })
 		})
@@ -56,7 +56,7 @@ func (d *drill) protect(ctx context.Context) (string, error) {
 // released returns how far a front could have acknowledged a stand-in's records under zero_loss.
 func (d *drill) released(l *log) (end int64) {
 	if d.Journal != nil {
-		d.Journal.Read(func(s *zeroloss.State) { end = s.Part(partkey.Of(l.topic, l.partition)).MostSafe })
+		d.Journal.Read(func(s *zeroloss.State) { end = s.Part(partkey.Of(l.topic, l.partition)).MaxSafe })
 	}
 	return end
 }

@@ -13,66 +13,68 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 )
 
-// dispatch gives each partition that has moved to the lane of its leader, so that a broker that hangs delays no other.
-func (r *Reporter) dispatch(ctx context.Context, lanes *sync.WaitGroup) {
+// dispatch adds each partition whose copy has advanced to the queue for its leader on the destination. Each broker's queue has its own
+// goroutine, so that a broker that hangs doesn't delay the others.
+func (r *Reporter) dispatch(ctx context.Context, wg *sync.WaitGroup) {
 	r.mu.Lock()
 	moved := r.moved
-	r.moved = set{}
+	r.moved = partitionSet{}
 	r.mu.Unlock()
 	by := map[string][]*engine.Partition{}
 	for p := range moved {
-		if _, reach, news := r.markOf(p); news {
+		if _, reach, isNew := r.progressOf(p); isNew {
 			by[reach.Leader.Addr] = append(by[reach.Leader.Addr], p)
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for addr, parts := range by {
-		if r.lanes[addr] == nil {
-			r.lanes[addr] = set{}
-			lanes.Go(func() { r.lane(ctx, addr) })
+		if r.queues[addr] == nil {
+			r.queues[addr] = partitionSet{}
+			wg.Go(func() { r.drainQueue(ctx, addr) })
 		}
 		for _, p := range parts {
-			r.lanes[addr][p] = struct{}{}
+			r.queues[addr][p] = struct{}{}
 		}
 	}
 }
 
-// markOf returns a partition's mark, which says how far it would survive the loss of the source. Fronts read the marks from the journal, a
-// topic on the destination, and hold their clients' responses until then. news says that the mark is worth writing.
-func (r *Reporter) markOf(p *engine.Partition) (m zeroloss.Mark, reach engine.SafeProgress, news bool) {
+// progressOf returns a report of how far a partition is copied, for the zero-loss journal. Fronts hold their clients' responses until such
+// a report includes the records. isNew says that the report is valid, and shows more progress than the journal has.
+func (r *Reporter) progressOf(p *engine.Partition) (m zeroloss.Progress, reach engine.SafeProgress, isNew bool) {
 	reach, ok := p.Reach()
 	k := p.Key()
-	m = zeroloss.Mark{
-		Topic:     k.Topic,
-		Partition: k.Partition,
-		Token:     reach.Token,
-		Safe:      reach.Safe,
-		Stable:    reach.Stable,
-		Upto:      r.upto(k, reach),
+	m = zeroloss.Progress{
+		Topic:      k.Topic,
+		Partition:  k.Partition,
+		Token:      reach.Token,
+		Safe:       reach.Safe,
+		Stable:     reach.Stable,
+		ComparedAt: r.comparedAt(k, reach),
 	}
 	was, _ := r.part(k)
-	// An instance that takes a partition over writes a random token to the journal. Marks with another token are ignored, because
-	// they come from an instance that has lost the partition.
+	// An instance that takes a partition over writes a random token to the journal. Reports with another token are ignored, because they
+	// come from an instance that no longer mirrors the partition.
 	counts := ok && was.Token == m.Token
-	// More records are safe, more transactions are complete, or the copy has caught up with a newer reading of the source's end.
-	further := m.Safe > was.Safe || m.Stable > was.Stable || m.Upto > was.Upto
+	// More records are copied, more transactions are complete, or the copy has reached an end offset that was read from the source more
+	// recently.
+	further := m.Safe > was.Safe || m.Stable > was.Stable || m.ComparedAt > was.ComparedAt
 	return m, reach, counts && further
 }
 
-// lane writes marks until it has no partition left.
-func (r *Reporter) lane(ctx context.Context, addr string) {
+// drainQueue writes progress reports for the partitions in the queue of the broker at addr, until the queue is empty.
+func (r *Reporter) drainQueue(ctx context.Context, addr string) {
 	for {
 		r.mu.Lock()
-		parts := r.lanes[addr]
-		r.lanes[addr] = (set{})
+		parts := r.queues[addr]
+		r.queues[addr] = (partitionSet{})
 		if len(parts) == 0 || ctx.Err() != nil {
-			delete(r.lanes, addr)
+			delete(r.queues, addr)
 			r.mu.Unlock()
 			return
 		}
 		r.mu.Unlock()
-		if again := r.write(ctx, addr, parts); len(again) > 0 {
+		if again := r.writeProgress(ctx, addr, parts); len(again) > 0 {
 			backoff.Sleep(ctx, sweepPause)
 			for _, p := range again {
 				r.Moved(p)
@@ -81,46 +83,48 @@ func (r *Reporter) lane(ctx context.Context, addr string) {
 	}
 }
 
-// write asks the leader whether it still has the epoch under which the batches count, and then tells the journal (Z1). It
-// returns the partitions that are worth another try at once.
-func (r *Reporter) write(ctx context.Context, addr string, parts set) (again []*engine.Partition) {
-	var asked []*engine.Partition
-	var marks, proven []zeroloss.Mark
+// writeProgress reports the progress of parts in the journal. It first checks with the broker at addr that each partition's leader epoch is
+// unchanged, because batches that were written under a later epoch are hidden from clients (Z1). It returns the partitions that should be
+// retried at once.
+func (r *Reporter) writeProgress(ctx context.Context, addr string, parts partitionSet) (again []*engine.Partition) {
+	var checked []*engine.Partition
+	var reports, confirmed []zeroloss.Progress
 	var targets []conns.Target
 	var ends []int64
 	for p := range parts {
-		switch m, reach, news := r.markOf(p); {
-		case news && reach.Leader.Addr != addr:
+		switch m, reach, isNew := r.progressOf(p); {
+		case isNew && reach.Leader.Addr != addr:
 			again = append(again, p)
-		case news:
-			asked = append(asked, p)
-			marks = append(marks, m)
+		case isNew:
+			checked = append(checked, p)
+			reports = append(reports, m)
 			targets = append(targets, reach.Leader.Target(m.Topic, m.Partition))
 			ends = append(ends, reach.P)
 		}
 	}
-	limit, cancel := context.WithTimeout(ctx, requestLimit)
+	limit, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	unanswered := false
+	noResponse := false
 	for i, end := range r.engine.DestPool().HighWatermarks(limit, addr, targets) {
 		if end.Err == nil && end.Offset >= ends[i] {
-			proven = append(proven, marks[i])
+			confirmed = append(confirmed, reports[i])
 		} else {
-			r.engine.RefreshDest() // a new leader makes the partition recover, and move again
+			r.engine.RefreshDest() // If the leader has changed, the partition recovers, and then reports its progress again.
 			_, refused := errors.AsType[*kerr.Error](end.Err)
-			unanswered = end.Err != nil && !refused
+			noResponse = end.Err != nil && !refused
 		}
 	}
-	if len(proven) == 0 {
-		if unanswered { // each sweep and each batch would otherwise dial a broker that is in trouble
-			backoff.Sleep(ctx, againAfter)
+	if len(confirmed) == 0 {
+		if noResponse {
+			// Pause, or else each periodic check and each batch would open a new connection to a broker that is in trouble.
+			backoff.Sleep(ctx, retryPause)
 		}
 		return again
 	}
-	if _, err := r.o.Journal.Write(limit, zeroloss.Entry{Marks: proven}); err != nil {
+	if _, err := r.o.Journal.Write(limit, zeroloss.Entry{Progress: confirmed}); err != nil {
 		r.o.Logger.Debug("the journal has not taken what is safe", "err", err)
-		backoff.Sleep(ctx, againAfter)
-		return append(again, asked...)
+		backoff.Sleep(ctx, retryPause)
+		return append(again, checked...)
 	}
 	return again
 }

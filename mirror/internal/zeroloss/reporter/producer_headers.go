@@ -14,10 +14,11 @@ import (
 )
 
 const (
-	// headersEach is about the most producers in one write.
-	headersEach = 1000
-	// headersPatience outlasts the election of the journal's leader. After it, mirroring without the headers is safer than none.
-	headersPatience = 15 * time.Second
+	// maxProducersPerWrite is the approximate limit on the number of producers whose batch headers go into one journal write.
+	maxProducersPerWrite = 1000
+	// headersTimeout is how long batches wait while their headers can't be written to the journal. It is longer than an election of the
+	// journal's leader takes. After this time, mirroring without the headers is safer than not mirroring at all.
+	headersTimeout = 15 * time.Second
 )
 
 // Observed implements [engine.Journal].
@@ -30,25 +31,26 @@ func (r *Reporter) Observed(p *engine.Partition) {
 
 // Written implements [engine.Journal].
 func (r *Reporter) Written(k partkey.Key, history string) (all producers.Set) {
-	r.o.Journal.Read(func(s *zeroloss.State) { all = s.Written(k, history) })
+	r.o.Journal.Read(func(s *zeroloss.State) { all = s.SavedHeaders(k, history) })
 	return all
 }
 
-// sendHeaders lets batches go on once the journal has their headers, until ctx ends.
+// sendHeaders writes the headers of idempotent producers' batches to the journal, and then lets the mirror copy the batches. It runs until
+// ctx ends.
 func (r *Reporter) sendHeaders(ctx context.Context) {
-	var ahead *journal.Ahead
+	var ahead *journal.AheadWriter
 	for turn.Wait(ctx, r.observedWake) {
-		parts, marks := r.unsent()
+		parts, reports := r.unsentHeaders()
 		var err error
 		if ahead == nil {
-			ahead, err = r.o.Journal.NewAhead()
+			ahead, err = r.o.Journal.NewAheadWriter()
 		}
-		if err == nil && len(marks) > 0 {
-			err = ahead.Write(ctx, zeroloss.Entry{Marks: marks})
+		if err == nil && len(reports) > 0 {
+			err = ahead.Write(ctx, zeroloss.Entry{Progress: reports})
 		}
-		r.wroteHeaders(parts, marks, err)
+		r.finishHeadersWrite(parts, reports, err)
 		if err != nil {
-			backoff.Sleep(ctx, againAfter)
+			backoff.Sleep(ctx, retryPause)
 		}
 	}
 	if ahead != nil {
@@ -56,40 +58,40 @@ func (r *Reporter) sendHeaders(ctx context.Context) {
 	}
 }
 
-// unsent returns the next write.
-func (r *Reporter) unsent() (parts []*engine.Partition, marks []zeroloss.Mark) {
+// unsentHeaders returns the batch headers for the next journal write, and the partitions that they belong to.
+func (r *Reporter) unsentHeaders() (parts []*engine.Partition, reports []zeroloss.Progress) {
 	r.mu.Lock()
 	due := r.observed
-	r.observed = set{}
+	r.observed = partitionSet{}
 	r.mu.Unlock()
 	size := 0
 	for p := range due {
-		if size >= headersEach {
+		if size >= maxProducersPerWrite {
 			r.Observed(p)
 		} else if m, ok := p.UnsentHeaders(); ok {
 			parts = append(parts, p)
-			marks = append(marks, m)
+			reports = append(reports, m)
 			size = size + 1 + len(m.Headers.Producers)
 		}
 	}
-	return parts, marks
+	return parts, reports
 }
 
-func (r *Reporter) wroteHeaders(parts []*engine.Partition, marks []zeroloss.Mark, err error) {
+func (r *Reporter) finishHeadersWrite(parts []*engine.Partition, reports []zeroloss.Progress, err error) {
 	r.mu.Lock()
 	if err == nil && len(parts) > 0 {
-		r.headersFail = time.Time{}
-	} else if err != nil && r.headersFail.IsZero() {
-		r.headersFail = time.Now()
+		r.headersFailingSince = time.Time{}
+	} else if err != nil && r.headersFailingSince.IsZero() {
+		r.headersFailingSince = time.Now()
 		r.o.Logger.Debug("the journal has not taken the headers of batches", "err", err)
 	}
-	waive := time.Since(r.headersFail) > headersPatience
+	waive := time.Since(r.headersFailingSince) > headersTimeout
 	r.mu.Unlock()
 	for i, p := range parts {
 		if err == nil {
 			p.HeadersStored()
 		} else {
-			p.HeadersFailed(marks[i], waive)
+			p.HeadersFailed(reports[i], waive)
 		}
 	}
 }

@@ -1,9 +1,10 @@
-// Package reporter tells the journal how far the protected partitions of one engine would survive the loss of their source. The journal is
-// a topic on the destination that fronts read and write too. Fronts hold their clients' responses until the records are safe, so nothing
-// here waits for more than it must.
+// Package reporter writes to the zero-loss journal how far the protected partitions of one mirror's engine are copied. The journal is a
+// topic on the destination that fronts read and write too. Fronts hold their clients' responses until the records are reported as copied,
+// so this package avoids every unnecessary wait.
 //
-// reporter.go has the claims, marks.go writes the marks, and source_ends.go compares partitions with the source when the journal asks.
-// txn_outcomes.go tells it how transactions have ended, and producer_headers.go who has written the last batches.
+// reporter.go announces takeovers of partitions, and progress.go writes the progress reports. source_ends.go compares partitions with the
+// source when the journal requires it. txn_outcomes.go records how transactions have ended, and producer_headers.go records the headers of
+// the producers' last batches.
 package reporter
 
 import (
@@ -26,20 +27,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 )
 
-// Options configures a [Reporter]. All fields are required.
+// Options configures a [Reporter], which reports how far the zero_loss topics are copied. It provides the journal to write to, the clients
+// for the source, and callbacks into the mirror. All fields are required.
 type Options struct {
 	Journal *journal.Journal
-	// Protects reports whether fronts may hold a topic. It must not block.
+	// Protects reports whether fronts may hold a topic's responses. It must not block.
 	Protects     func(topic string) bool
 	Transactions Transactions
 	Source       *conns.Clients
-	// Known reports whether the ledger has a partition, and Look has the mirror look for new ones. Neither may block.
-	Known  func(partkey.Key) bool
-	Look   func()
-	Logger *slog.Logger
+	// Known reports whether the ledger has a partition. Discover makes the mirror search the source for new partitions. Neither function
+	// may block.
+	Known    func(partkey.Key) bool
+	Discover func()
+	Logger   *slog.Logger
 }
 
-// Reporter is an [engine.Journal].
+// Reporter writes to the zero-loss journal, a topic that all fronts read, how far each protected partition that this instance mirrors is
+// copied. Fronts wait for these reports before they release held responses. Reporter implements [engine.Journal].
 type Reporter struct {
 	o         Options
 	engine    *engine.Engine
@@ -48,25 +52,27 @@ type Reporter struct {
 
 	observedWake jobs.WakeChan
 
-	mu     sync.Mutex // no other lock is taken under it
-	moved  set
-	ended  map[partkey.Key]bool
-	lanes  map[string]set // by the address of a broker of the destination; it has a goroutine while it is here
-	probes map[partkey.Key]probe
+	mu    sync.Mutex // No other lock is taken while mu is held.
+	moved partitionSet
+	ended map[partkey.Key]bool
+	// The partitions with progress to report, by the address of their leader on the destination. Each entry has its own goroutine.
+	queues     map[string]partitionSet
+	sourceEnds map[partkey.Key]sourceEnd
 
-	observed    set
-	headersFail time.Time // since when their writes do
+	observed            partitionSet
+	headersFailingSince time.Time // since when the writes of batch headers have been failing, or zero
 }
 
-type set = map[*engine.Partition]struct{}
+// partitionSet is a set of mirrored partitions. The Reporter uses such sets to collect the partitions for which it has something to write.
+type partitionSet = map[*engine.Partition]struct{}
 
 var _ engine.Journal = (*Reporter)(nil)
 
-// New returns a reporter, which writes no mark until Run.
+// New returns a Reporter. It reports no progress until Run is called.
 func New(o Options) *Reporter {
 	return &Reporter{
-		o: o, wake: make(jobs.WakeChan, 1), endedWake: make(jobs.WakeChan, 1), moved: set{}, ended: map[partkey.Key]bool{}, lanes: map[string]set{},
-		probes: map[partkey.Key]probe{}, observed: set{}, observedWake: make(jobs.WakeChan, 1),
+		o: o, wake: make(jobs.WakeChan, 1), endedWake: make(jobs.WakeChan, 1), moved: partitionSet{}, ended: map[partkey.Key]bool{}, queues: map[string]partitionSet{},
+		sourceEnds: map[partkey.Key]sourceEnd{}, observed: partitionSet{}, observedWake: make(jobs.WakeChan, 1),
 	}
 }
 
@@ -76,33 +82,35 @@ func (r *Reporter) Protects(topic string) bool { return r.o.Protects(topic) }
 // Excepts implements [engine.Journal].
 func (r *Reporter) Excepts(k partkey.Key) (excepted bool) {
 	r.o.Journal.Read(func(s *zeroloss.State) {
-		excepted = s.Covers(k.Topic) && !zeroloss.Front{Journal: s, Lift: s.Heard}.Holds(k)
+		excepted = s.Covers(k.Topic) && !zeroloss.FrontState{Journal: s, Lift: s.ReportedLifts}.Holds(k)
 	})
 	return excepted
 }
 
-// requestLimit bounds what is tried again anyway. A partition obeys no command while it claims.
-const requestLimit = 2 * time.Second
+// requestTimeout limits operations that are retried anyway. It is short, because a partition handles no operator's command while it writes
+// its takeover to the journal.
+const requestTimeout = 2 * time.Second
 
 var errOvertaken = errors.New("another instance has claimed the partition in the journal")
 
 // Claim implements [engine.Journal].
-func (r *Reporter) Claim(ctx context.Context, k partkey.Key, history string) (token uint64, promised int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+func (r *Reporter) Claim(ctx context.Context, k partkey.Key, history string) (token uint64, reportedSafe int64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	token = 1 + rand.Uint64N(1<<53)
-	claim := &zeroloss.Claim{Topic: k.Topic, Partition: k.Partition, Token: token, History: history}
-	if err := r.o.Journal.Append(ctx, zeroloss.Entry{Claim: claim}); err != nil {
-		return 0, 0, errors.New(err.Error()) // a missing right on the journal must not fail the partition
+	takeover := &zeroloss.Takeover{Topic: k.Topic, Partition: k.Partition, Token: token, History: history}
+	if err := r.o.Journal.Append(ctx, zeroloss.Entry{Takeover: takeover}); err != nil {
+		// The error's type is dropped, because a missing ACL for the journal must not put the partition into the state FAILED.
+		return 0, 0, errors.New(err.Error())
 	}
 	p, _ := r.part(k)
 	if p.Token != token {
 		return 0, 0, errOvertaken
 	}
-	return token, p.MostSafe, nil
+	return token, p.MaxSafe, nil
 }
 
-func (r *Reporter) part(k partkey.Key) (p zeroloss.Part, loaded bool) {
+func (r *Reporter) part(k partkey.Key) (p zeroloss.CopyState, loaded bool) {
 	loaded = r.o.Journal.Read(func(s *zeroloss.State) { p = s.Part(k) })
 	return p, loaded
 }
@@ -121,13 +129,13 @@ func (r *Reporter) Moved(p *engine.Partition) {
 	r.wake.Wake()
 }
 
-// Run reports on the partitions of the engine that has r as its journal, until ctx ends.
+// Run reports the progress of e's partitions until ctx ends. e must have been created with r as its journal.
 func (r *Reporter) Run(ctx context.Context, e *engine.Engine) {
 	r.engine = e
 	ctx = priority.With(ctx, priority.Protected)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { r.follow(ctx) })
+	wg.Go(func() { r.followJournal(ctx) })
 	wg.Go(func() { r.releaseEnded(ctx) })
 	wg.Go(func() { r.sendHeaders(ctx) })
 	for {
@@ -141,47 +149,52 @@ func (r *Reporter) Run(ctx context.Context, e *engine.Engine) {
 }
 
 const (
-	// sweepEvery is for what no entry and no pipeline announces, such as a checkpoint or a mark that was not written.
+	// sweepEvery is how often all protected partitions are checked. The check finds changes that come without a notification, such as a new
+	// checkpoint in the ledger or a progress report whose write has failed.
 	sweepEvery = time.Second
-	// sweepPause lets one sweep serve many entries, and againAfter is the pause while the journal still wants something.
+	// sweepPause is the least time between two checks of all partitions, so that one check serves many journal entries. retryPause is the
+	// pause before unfinished work for the journal is tried again.
 	sweepPause = 10 * time.Millisecond
-	againAfter = 100 * time.Millisecond
+	retryPause = 100 * time.Millisecond
 )
 
-// follow does what the journal's entries ask of the owners. While the journal is not read, it only waits.
-func (r *Reporter) follow(ctx context.Context) {
+// followJournal does the work that the journal's entries require of the mirror, such as comparing copies with the source. While the journal
+// is not being read, followJournal only waits.
+func (r *Reporter) followJournal(ctx context.Context) {
 	var looked int64
 	var parts []*engine.Partition
 	for swept := (<-chan struct{})(nil); ctx.Err() == nil; {
-		stirred := r.o.Journal.Stirred()
+		controlChanged := r.o.Journal.ControlChanged()
 		if r.o.Journal.Position() == 0 && len(parts) == 0 {
-			turn.Wait(ctx, stirred)
+			turn.Wait(ctx, controlChanged)
 			continue
 		}
-		looked = r.lookForNew(looked)
+		looked = r.discoverRequested(looked)
 		protecting := false
-		r.o.Journal.Read(func(s *zeroloss.State) { protecting = !s.Terms.None() })
+		r.o.Journal.Read(func(s *zeroloss.State) { protecting = !s.Settings.None() })
 		r.engine.Workers().SetAnyProtected(protecting)
-		if stirred != swept { // no other partition becomes protected without an entry, such as its own claim
+		if controlChanged != swept {
+			// The list of partitions is reloaded only after a journal entry, because a partition can't become protected without one, such
+			// as its own takeover.
 			parts = r.engine.All()
-			swept = stirred
+			swept = controlChanged
 		}
 		parts = slices.DeleteFunc(parts, func(p *engine.Partition) bool { return !p.FollowJournal() })
 		pause := sweepEvery
-		if r.probe(ctx, r.sweep(parts)) {
-			pause = againAfter
+		if r.readSourceEnds(ctx, r.sweep(parts)) {
+			pause = retryPause
 		}
-		backoff.SleepOrWake(ctx, pause, stirred)
+		backoff.SleepOrWake(ctx, pause, controlChanged)
 		backoff.Sleep(ctx, sweepPause)
 	}
 }
 
-// sweep returns the partitions that must be compared with the source.
+// sweep schedules a progress report for each of the protected partitions. It returns the partitions that must be compared with the source.
 func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partition) {
 	for _, p := range protected {
 		r.Moved(p)
 		r.o.Journal.Read(func(s *zeroloss.State) {
-			if s.Wanted(p.Key()) {
+			if s.ComparisonDue(p.Key()) {
 				wanted = append(wanted, p)
 			}
 		})
@@ -189,24 +202,25 @@ func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partit
 	return wanted
 }
 
-// lookForNew has the mirror look for new partitions if a front waits for one that the ledger lacks. Its clients would otherwise wait until
-// the next regular sync. It considers what fronts have asked for after the journal's position after, and returns the position up to which
-// that is done.
-func (r *Reporter) lookForNew(after int64) (at int64) {
+// discoverRequested makes the mirror search for new partitions, if a front is waiting for a partition that the ledger lacks. The front's
+// clients would otherwise wait until the next regular search. discoverRequested handles the fronts' requests that follow the journal
+// position after, and returns the position up to which it has handled them.
+func (r *Reporter) discoverRequested(after int64) (at int64) {
 	found := false
 	r.o.Journal.Read(func(s *zeroloss.State) {
 		at = s.At
-		if s.Stirred <= after {
+		if s.ControlEntryAt <= after {
 			return
 		}
 		for k, p := range s.Each {
-			// A front has newly asked for the partition, and no instance has told the journal that it mirrors it, which would set Token.
-			awaitsOwner := p.Asked > after && p.Token == 0
+			// A front has newly requested a comparison for the partition, and no instance has taken the partition over in the journal,
+			// which would set Token.
+			awaitsOwner := p.CompareRequestedAt > after && p.Token == 0
 			found = found || (awaitsOwner && !r.o.Known(k))
 		}
 	})
 	if found {
-		r.o.Look()
+		r.o.Discover()
 	}
 	return at
 }

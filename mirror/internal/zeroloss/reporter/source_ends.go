@@ -11,33 +11,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 )
 
-// probe is the source's end, as it was after the journal had reached a position.
-type probe struct {
+// sourceEnd is a partition's high watermark on the source, together with the position that the zero-loss journal had reached before it was
+// read. It is the target that the copy must reach, before a deadline, to count as caught up.
+type sourceEnd struct {
 	token   uint64
 	at, end int64
 	until   time.Time
 }
 
-// near is how soon a partition must reach that end. One that takes longer has not caught up, and its clients must not begin
-// to wait for it.
-const near = 2 * time.Second
+// catchUpWithin is how soon a copy must reach an end offset that was read from the source. A copy that takes longer has not caught up, and
+// its clients must not begin to wait for it.
+const catchUpWithin = 2 * time.Second
 
-// upto returns the position up to which a partition has all that the source had, or 0.
-func (r *Reporter) upto(k partkey.Key, reach engine.SafeProgress) int64 {
+// comparedAt returns a journal position such that the copy has all records that the source had at that position. It returns 0 if the copy
+// has not reached a recently read end offset of the source.
+func (r *Reporter) comparedAt(k partkey.Key, reach engine.SafeProgress) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if p := r.probes[k]; p.token == reach.Token && reach.Safe >= p.end && time.Now().Before(p.until) {
+	if p := r.sourceEnds[k]; p.token == reach.Token && reach.Safe >= p.end && time.Now().Before(p.until) {
 		return p.at
 	}
 	return 0
 }
 
-// probe asks the source for the ends of the partitions that are not on their way to one. A copy that reaches such an end in time counts as
-// caught up, and fronts may begin to hold its clients' responses. probe reports whether any of the partitions is being copied.
-func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows bool) {
+// readSourceEnds reads the source's end offsets for the wanted partitions, except for those that are still working towards an earlier
+// reading. A copy that reaches such an end in time counts as caught up, and fronts may then begin to hold its responses. readSourceEnds
+// reports whether any of the partitions is being copied.
+func (r *Reporter) readSourceEnds(ctx context.Context, wanted []*engine.Partition) (copying bool) {
 	r.mu.Lock()
-	maps.DeleteFunc(r.probes, func(_ partkey.Key, p probe) bool { return time.Now().After(p.until) })
-	pending := maps.Clone(r.probes)
+	maps.DeleteFunc(r.sourceEnds, func(_ partkey.Key, p sourceEnd) bool { return time.Now().After(p.until) })
+	pending := maps.Clone(r.sourceEnds)
 	r.mu.Unlock()
 	var keys []partkey.Key
 	var topics []string
@@ -45,25 +48,25 @@ func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows
 	before := map[*engine.Partition]engine.SafeProgress{}
 	for _, p := range wanted {
 		reach, ok := p.Reach()
-		told, _ := r.part(p.Key())
-		if was := pending[p.Key()]; ok && (was.token != reach.Token || was.at <= told.Upto) {
+		reported, _ := r.part(p.Key())
+		if was := pending[p.Key()]; ok && (was.token != reach.Token || was.at <= reported.ComparedAt) {
 			keys = append(keys, p.Key())
 			topics = append(topics, p.Key().Topic)
 			before[p] = reach
 		}
-		flows = flows || ok
+		copying = copying || ok
 	}
 	if len(keys) == 0 {
-		return flows
+		return copying
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	picture, err := ask.Topics(ctx, r.o.Source.For(ctx), topics...)
 	if err != nil {
 		return false
 	}
 	ends := picture.Fenced().Offsets(ctx, logread.HighWatermark, keys)
-	answered := false
+	gotEnd := false
 	for p, reach := range before {
 		k := p.Key()
 		end := ends.Of(k.Topic, k.Partition)
@@ -71,17 +74,17 @@ func (r *Reporter) probe(ctx context.Context, wanted []*engine.Partition) (flows
 		case end.Err != nil:
 			continue
 		case end.Offset < reach.Safe:
-			// The source's end is below what is copied (Safe), as on a new leader that lags. The copy would wrongly count as caught up.
+			// The source's end is below what is already copied, as on a new leader that lags. The copy would wrongly count as caught up.
 			continue
 		case !reach.SourceID.IsZero() && [16]byte(reach.SourceID) != picture.Topic(k.Topic).ID:
 			continue // The source has another topic of that name, whose end says nothing about the copy.
 		}
 
 		r.mu.Lock()
-		r.probes[k] = probe{reach.Token, at, end.Offset, time.Now().Add(near)}
-		answered = true
+		r.sourceEnds[k] = sourceEnd{reach.Token, at, end.Offset, time.Now().Add(catchUpWithin)}
+		gotEnd = true
 		r.mu.Unlock()
 		r.Moved(p)
 	}
-	return answered
+	return gotEnd
 }

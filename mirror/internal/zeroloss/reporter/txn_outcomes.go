@@ -10,11 +10,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Transactions is what a reporter must know to protect those. Only Seal may block.
+// Transactions is the interface through which a [Reporter] learns whether zero_loss protects transactions, and freezes their recorded
+// outcomes at a failover. Only Seal may block.
 type Transactions interface {
 	// Decides reports whether fronts may be recording transactions in the journal.
 	Decides() bool
-	// Seal ends the decisions for the failover in a state of the switch, if the journal makes any.
+	// Seal makes the journal ignore later entries about transactions, if it records transactions at all. seq is the failover's switch
+	// sequence number.
 	Seal(ctx context.Context, seq int64) error
 }
 
@@ -33,29 +35,30 @@ func (r *Reporter) Ended(k partkey.Key) {
 }
 
 // Keeps implements [engine.TxnJournal].
-func (r *Reporter) Keeps(k partkey.Key) func(zeroloss.Run, int64) bool {
+func (r *Reporter) Keeps(k partkey.Key) func(zeroloss.LoggedTxn, int64) bool {
 	var trusted bool
-	r.o.Journal.Read(func(s *zeroloss.State) { trusted = s.Trusted })
+	r.o.Journal.Read(func(s *zeroloss.State) { trusted = s.ProtectedAtSeal })
 	if !trusted {
 		return nil
 	}
-	return func(run zeroloss.Run, end int64) (keeps bool) {
+	return func(run zeroloss.LoggedTxn, end int64) (keeps bool) {
 		r.o.Journal.Read(func(s *zeroloss.State) { keeps = s.Index().Keeps(k, run, end) })
 		return keeps
 	}
 }
 
-// waiting are the transactions that have their markers and are not released, by partition.
-type waiting map[partkey.Key][]zeroloss.Run
+// unreleasedTxns lists, by partition, the transactions whose markers the mirror has fetched, but whose records it may not write to the
+// destination's log yet. They wait until the zero-loss journal has their outcomes.
+type unreleasedTxns map[partkey.Key][]zeroloss.LoggedTxn
 
-// releaseEnded lets transactions into the destination's logs once the journal has their outcome, until ctx ends. The journal is the topic
-// in which fronts record the transactions under zero_loss, so that a failover keeps each in all its partitions or in none.
+// releaseEnded lets the mirror write ended transactions to the destination's logs, once the zero-loss journal has their outcomes. So a
+// failover can keep each transaction in all of its partitions or in none. releaseEnded runs until ctx ends.
 func (r *Reporter) releaseEnded(ctx context.Context) {
-	var left waiting
+	var left unreleasedTxns
 	for ctx.Err() == nil {
 		pause := time.Hour
 		if len(left) > 0 {
-			pause = againAfter
+			pause = retryPause
 		}
 		backoff.SleepOrWake(ctx, pause, r.endedWake)
 		r.mu.Lock()
@@ -65,62 +68,66 @@ func (r *Reporter) releaseEnded(ctx context.Context) {
 		for k := range left {
 			keys[k] = true
 		}
-		left = waiting{}
+		left = unreleasedTxns{}
 		for k := range keys {
 			if p := r.engine.Partition(k.Topic, k.Partition); p != nil {
 				left[k] = p.Ended()
 			}
 		}
-		r.settle(ctx, left)
+		r.recordAndRelease(ctx, left)
 	}
 }
 
-// settle removes from w what it has released. A front has mostly written the outcome already. Otherwise one write tells it, or
-// shows that the transaction has no intent. A second one is for an intent that had not been read before.
-func (r *Reporter) settle(ctx context.Context, w waiting) {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+// recordAndRelease releases the transactions in w whose outcomes are in the journal, and removes them from w. Usually a front has written
+// the outcome already.
+//
+// Otherwise recordAndRelease writes to the journal up to twice. The first write records the missing outcomes, and reading it back shows
+// which transactions no front has announced. The second write records the outcomes of transactions whose announcement was only read then.
+func (r *Reporter) recordAndRelease(ctx context.Context, w unreleasedTxns) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for writes := 0; ; writes++ {
-		entries, useful := r.release(w, writes > 0)
+		entries, useful := r.releaseDecided(w, writes > 0)
 		if !useful || writes == 2 {
 			return
 		}
 		if err := r.o.Journal.Append(ctx, entries...); err != nil {
 			r.o.Logger.Debug("the journal has not taken the outcomes of transactions", "err", err)
-			backoff.Sleep(ctx, againAfter)
+			backoff.Sleep(ctx, retryPause)
 			return
 		}
 	}
 }
 
-// release returns what the journal has to be told about the rest, and whether a write could release more.
-func (r *Reporter) release(w waiting, fresh bool) (entries []zeroloss.Entry, useful bool) {
-	free := waiting{}
+// releaseDecided releases the transactions in w that need not wait, and removes them from w. It returns the journal entries with the
+// outcomes of the remaining transactions, and whether a write to the journal could release more.
+func (r *Reporter) releaseDecided(w unreleasedTxns, fresh bool) (entries []zeroloss.Entry, useful bool) {
+	free := unreleasedTxns{}
 	decides := r.Decides()
 	r.o.Journal.Read(func(s *zeroloss.State) {
 		index := s.Index()
-		told := map[zeroloss.Identity]bool{}
+		recorded := map[zeroloss.Identity]bool{}
 		for k, runs := range w {
 			w[k] = nil
 			for _, run := range runs {
 				ok, step := index.Release(k, run, fresh)
-				// ok means that the journal has the outcome, or is known to lack the transaction. While fronts record no transactions
-				// (decides is false), there is no outcome to wait for. But once a failover has closed the journal to new outcomes (Sealed),
-				// only those that it has may count.
+				// ok means that the journal has the outcome, or is known to have no entry for the transaction. While fronts don't record
+				// transactions, there is no outcome to wait for. But once a failover has sealed the journal against new outcomes, only the
+				// outcomes that it already has may be used.
 				if ok || (!decides && s.Sealed == 0) {
 					free[k] = append(free[k], run)
 					continue
 				}
 				w[k] = append(w[k], run)
 				useful = useful || step == nil || s.Sealed == 0
-				if step != nil && !told[run.Identity] {
+				if step != nil && !recorded[run.Identity] {
 					entries = append(entries, zeroloss.Entry{Step: step})
-					told[run.Identity] = true
+					recorded[run.Identity] = true
 				}
 			}
 		}
 	})
-	maps.DeleteFunc(w, func(_ partkey.Key, runs []zeroloss.Run) bool { return len(runs) == 0 })
+	maps.DeleteFunc(w, func(_ partkey.Key, runs []zeroloss.LoggedTxn) bool { return len(runs) == 0 })
 	for k, runs := range free {
 		if p := r.engine.Partition(k.Topic, k.Partition); p != nil {
 			p.Release(runs)
@@ -129,15 +136,17 @@ func (r *Reporter) release(w waiting, fresh bool) (entries []zeroloss.Entry, use
 	return entries, useful
 }
 
-// pendingWait is how long the groups' sync waits for outcomes. A commit needs much less, unless its front has died.
+// pendingWait is how long the copying of the groups' offsets waits for the outcomes of transactions. A commit takes much less time, unless
+// its front has died.
 const pendingWait = 500 * time.Millisecond
 
-// PendingGroups returns the groups whose offsets, as they were read from the source before the call, may come from a transaction
-// that a failover would leave out.
+// PendingGroups returns those of the groups in read whose offsets may come from a transaction that a failover would leave out. The caller
+// must have read the offsets from the source before the call.
 func (r *Reporter) PendingGroups(ctx context.Context, read []string) (pending map[string]bool, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	at, err := r.o.Journal.Write(ctx) // each such transaction has its intent before this position
+	// An empty write finds the journal's end. The EndTxn of every such transaction was announced before this position.
+	at, err := r.o.Journal.Write(ctx)
 	if err == nil {
 		err = r.o.Journal.Await(ctx, func(s *zeroloss.State) bool { return s.At >= at })
 	}
@@ -162,11 +171,12 @@ func (r *Reporter) PendingGroups(ctx context.Context, read []string) (pending ma
 	return pending, nil
 }
 
-// Committed returns the offsets that a failover must give the groups.
-func (r *Reporter) Committed() (offsets []zeroloss.Offset) {
+// Committed returns the offsets that transactions have committed, and that a failover must give the groups. It returns none unless
+// transactions were protected when the journal was sealed.
+func (r *Reporter) Committed() (offsets []zeroloss.GroupOffset) {
 	r.o.Journal.Read(func(s *zeroloss.State) {
 		for _, list := range s.Groups {
-			if s.Trusted {
+			if s.ProtectedAtSeal {
 				offsets = append(offsets, list...)
 			}
 		}
