@@ -31,7 +31,7 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 	o.FailedBack = s.failedBack
 	o.FencedProgress = func() map[partkey.Key]groups.CopyProgress { return s.collectProgress(true) }
 	o.MovedGroups = s.departedGroups
-	o.Seats = seatnote.Book{View: m.opts.View}
+	o.Seats = seatnote.Reader{View: m.opts.View}
 	o.Warn = func(found []groups.Warning) {
 		list := make([]problem.Problem, len(found))
 		for i, w := range found {

@@ -19,8 +19,8 @@ type cluster struct {
 	bootstrap []string
 	topology  *topology
 	nextSeed  atomic.Uint32
-	seats     seatnote.Book // zero unless the cluster has a ledger
-	members   seats.Roll
+	seats     seatnote.Reader // zero unless the cluster has a ledger
+	members   seats.MemberTable
 
 	tls         func(addr string) *tls.Config            // settings for the broker connections of clients; nil means plaintext
 	listenerTLS map[string]func(addr string) *tls.Config // replaces tls for the clients of single listeners, by Listener.Address

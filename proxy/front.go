@@ -201,7 +201,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 			r.handler = switched.NewReturnHandler(raise, moving, r.cluster).WithEnds(returnnote.Get(at.view, f.mirror))
 			r.through = &route{cluster: r.cluster, handler: at.handlers}
 		}
-		book, noted = txnnote.OfCluster(book, f.ledgerOf(side.Other()).book(f.mirror))
+		book, noted = txnnote.FindSnapshot(book, f.ledgerOf(side.Other()).book(f.mirror))
 	case side == epoch.SideSource:
 		r.handler = noHandler{}
 		if moving || raise > 0 {
@@ -215,12 +215,12 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	inits := f.newInitRecorder(side, stay)
 	f.storeMove(side, stay)
 	if stay != nil {
-		if len(stay.IDs) > 0 || stay.Blind {
+		if len(stay.IDs) > 0 || stay.RemoteUnknown {
 			if !ok {
 				inner = switched.NewReturnHandler(raise, moving, r.cluster)
 			}
 			carried := switched.NewProducerAdopter(inner, f.coordinators(side), book, stay)
-			carried.OnAdoption = func(t txnnote.Taking) { inits.store(t) }
+			carried.OnAdoption = func(t txnnote.ProducerInit) { inits.store(t) }
 			if as == epoch.SideDestination && at.handlers != nil {
 				carried.TxnHistory = at.handlers.TxnHistory
 			}
@@ -254,11 +254,11 @@ func (f *Front) UseLedger(w *ledger.Writer) {
 // movedProducers returns the ledger note that lists the transactional ids that a switch has moved to a side, or nil. Their producers need
 // the note to continue without an error. moving says that the clients are moving to that side right now. Earlier releases of Lockstep don't
 // store the note.
-func (f *Front) movedProducers(book txnnote.Book, side epoch.Side, moving bool) *txnnote.Stay {
+func (f *Front) movedProducers(book txnnote.Store, side epoch.Side, moving bool) *txnnote.Snapshot {
 	if book.View == nil || book.Writer == nil {
 		return nil
 	}
-	stay, err := book.Stay(side)
+	stay, err := book.Snapshot(side)
 	if err != nil {
 		f.p.log.Error("transactional producers that have come with a switch get an error: restart them", "mirror", f.mirror, "err", err)
 	}

@@ -39,7 +39,7 @@ type frontState struct {
 	sentHeartbeat, sentOther bool
 	// newcomerTimer says that the timer for newcomerWait runs, and newcomerWaited that it has fired. nextRoute sets both.
 	newcomerTimer, newcomerWaited bool
-	evicted                       seats.Connection
+	evicted                       seats.ConnState
 	loggedDrops                   bool // the log already says that this client's commits are dropped
 	moveState
 }

@@ -41,6 +41,6 @@ func (f *Front) DrainSource(ctx context.Context) error {
 	return f.sourceLedger.handlers.DrainWrites(ctx)
 }
 
-func (t clusterLedger) book(mirror string) txnnote.Book {
-	return txnnote.Book{View: t.view, Writer: t.writer, Mirror: mirror}
+func (t clusterLedger) book(mirror string) txnnote.Store {
+	return txnnote.Store{View: t.view, Writer: t.writer, Mirror: mirror}
 }

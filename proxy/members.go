@@ -16,11 +16,11 @@ import (
 // The request still goes over the client's own connection, so the broker applies that client's ACLs.
 
 // Members returns the table of the group members that the proxy has seen on one side.
-func (f *Front) Members(side epoch.Side) *seats.Roll { return &f.clusterOn(side).members }
+func (f *Front) Members(side epoch.Side) *seats.MemberTable { return &f.clusterOn(side).members }
 
 // Issued implements [moved.Members]. It reports whether the member id is known on this cluster, from a response or as a seat.
 func (c *cluster) Issued(group, member string) bool {
-	return c.members.Has(group, member) || c.seats.Chart(group).Seat(member) != nil
+	return c.members.Has(group, member) || c.seats.Seats(group).Seat(member) != nil
 }
 
 // Seated implements [moved.Members]. It reports whether the last switch has moved the group's members to seats on this cluster, so that no
@@ -54,12 +54,12 @@ func (s *session) needsMember(h requestHead) bool {
 		return true
 	case h.key == protocol.KeyStreamsGroupHeartbeat:
 		return s.expectsEvictedStreams()
-	case !seats.NamesMember(h.key, h.version), s.listener.inProcess != nil:
+	case !seats.HasMemberID(h.key, h.version), s.listener.inProcess != nil:
 		return false
-	case s.movesMembers() && seats.KeepsMember(h.key):
+	case s.movesMembers() && seats.ConfirmsMembership(h.key):
 		return true
 	}
-	return s.route.seats.Any() || s.expectsEvicted()
+	return s.route.seats.HasGroups() || s.expectsEvicted()
 }
 
 // translateMember replaces the member id in a buffered request with the id of the member's seat. It also has the member's state in the
@@ -74,19 +74,19 @@ func (s *session) translateMember(x *exchange) {
 		s.protectStreams(x, body)
 		return
 	}
-	q := seats.Read(x.hdr.Key, x.hdr.Version, body)
+	q := seats.ParseRequest(x.hdr.Key, x.hdr.Version, body)
 	if q == nil || s.listener.inProcess != nil {
 		return
 	}
-	if translated := q.Translate(r.seats.Chart(q.Group), body); translated != nil {
+	if translated := q.Translate(r.seats.Seats(q.Group), body); translated != nil {
 		x.replace(translated)
 	}
-	if q.NeedsAnswer() {
+	if q.NeedsResponse() {
 		x.amend = x.amend.Then(func(response []byte) ([]byte, error) {
-			response, member := q.Answer(response, s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
+			response, member := q.TranslateResponse(response, s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
 			if member != nil {
 				r.members.Note(*member, time.Now())
-				s.frontState.evicted.Accepted(member)
+				s.frontState.evicted.MarkAccepted(member)
 			}
 			return response, nil
 		})
@@ -122,6 +122,6 @@ func (p *Proxy) readSeats(r *route) {
 // awaitsSeats reports whether the frame at the start of b must wait until readSeats has read the ledger.
 func (s *session) awaitsSeats(b []byte) bool {
 	const at = protocol.FrameSizeLen
-	return s.route.seatsUnread.Load() && (len(b) < at+4 || seats.NamesMember(int16(binary.BigEndian.Uint16(b[at:])),
+	return s.route.seatsUnread.Load() && (len(b) < at+4 || seats.HasMemberID(int16(binary.BigEndian.Uint16(b[at:])),
 		int16(binary.BigEndian.Uint16(b[at+2:]))))
 }

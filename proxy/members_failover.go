@@ -50,7 +50,7 @@ func (s *session) protectEvicted(x *exchange, q *seats.Request, body []byte) {
 		x.replace(changed)
 	}
 	x.amend = x.amend.Then(func(response []byte) ([]byte, error) {
-		response, dropped := evicted.Answer(response)
+		response, dropped := evicted.RewriteResponse(response)
 		if dropped {
 			s.countDroppedCommit(r, q.Group)
 		}
@@ -74,7 +74,7 @@ func (s *session) protectStreams(x *exchange, body []byte) {
 	}
 	heartbeat, joined := seats.ReadStreamsHeartbeat(&s.frontState.evicted, x.hdr.Version, body)
 	if joined {
-		x.amend = x.amend.Then(func(response []byte) ([]byte, error) { return heartbeat.Answer(response), nil })
+		x.amend = x.amend.Then(func(response []byte) ([]byte, error) { return heartbeat.RewriteResponse(response), nil })
 	}
 }
 

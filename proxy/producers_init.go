@@ -22,13 +22,13 @@ import (
 // transaction timeouts survive a failover. It covers the time since the clients last moved to their cluster. A nil initRecorder stores
 // nothing.
 type initRecorder struct {
-	writer  *txnnote.Scribe
+	writer  *txnnote.InitWriter
 	movedAt time.Time
 }
 
 // newInitRecorder returns the recorder for the InitProducerId requests of the clients on a side. It returns nil if clients can't fail over
 // from that side. stay describes the clients' move to that side, and may be nil.
-func (f *Front) newInitRecorder(side epoch.Side, stay *txnnote.Stay) *initRecorder {
+func (f *Front) newInitRecorder(side epoch.Side, stay *txnnote.Snapshot) *initRecorder {
 	other := f.ledgerOf(side.Other())
 	if f.sourceLedger == nil && side != epoch.SideSource {
 		// The source has no ledger, and clients on the destination can't fail over to such a source.
@@ -40,25 +40,25 @@ func (f *Front) newInitRecorder(side epoch.Side, stay *txnnote.Stay) *initRecord
 	}
 
 	// All waves share these ledger notes, because they share the transaction coordinators.
-	t := &initRecorder{writer: &txnnote.Scribe{Book: other.book(f.root().mirror), Go: f.p.background, Log: f.p.log}}
+	t := &initRecorder{writer: &txnnote.InitWriter{Book: other.book(f.root().mirror), Go: f.p.background, Log: f.p.log}}
 	if stay != nil {
 		t.movedAt = stay.At
 	}
 	return t
 }
 
-func (t *initRecorder) store(entry txnnote.Taking) (stored <-chan struct{}) {
+func (t *initRecorder) store(entry txnnote.ProducerInit) (stored <-chan struct{}) {
 	if t == nil {
 		return nil
 	}
 	entry.At = time.Now().UTC()
-	entry.Stay = t.movedAt
-	return t.writer.Note(entry)
+	entry.SwitchedAt = t.movedAt
+	return t.writer.Enqueue(entry)
 }
 
 // storeMove stores in both clusters' ledgers when the clients have moved to a side. Only the other cluster's ledger also needs the
 // transactional ids. The caller holds f.mu, and is about to open a route to that side.
-func (f *Front) storeMove(side epoch.Side, stay *txnnote.Stay) {
+func (f *Front) storeMove(side epoch.Side, stay *txnnote.Snapshot) {
 	if f.sourceLedger == nil || stay == nil {
 		return
 	}
@@ -67,9 +67,9 @@ func (f *Front) storeMove(side epoch.Side, stay *txnnote.Stay) {
 		defer f.mu.Unlock()
 		return f.routing.Load().route.side == side
 	}
-	for to, s := range map[epoch.Side]txnnote.Stay{side: {At: stay.At}, side.Other(): *stay} {
+	for to, s := range map[epoch.Side]txnnote.Snapshot{side: {At: stay.At}, side.Other(): *stay} {
 		if book := f.ledgerOf(to).book(f.mirror); book.View != nil && book.Writer != nil {
-			f.p.background(func(ctx context.Context) { book.PutLatest(ctx, f.p.log, s, current) })
+			f.p.background(func(ctx context.Context) { book.PutLatestSnapshot(ctx, f.p.log, s, current) })
 		}
 	}
 }
@@ -118,7 +118,7 @@ func (t *initExchange) Reply(body [][]byte) {
 		x.Reply([][]byte{response})
 		return
 	}
-	n := txnnote.Taking{ID: *t.q.TransactionalID, TimeoutMillis: t.q.TransactionTimeoutMillis}
+	n := txnnote.ProducerInit{ID: *t.q.TransactionalID, TimeoutMillis: t.q.TransactionTimeoutMillis}
 	if t.q.ProducerID < 0 {
 		n.Started = &txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}
 	}

@@ -21,15 +21,15 @@ type MemberReport struct {
 	// Seq is the sequence number of the switch state that the report responds to, in the ledger that leads the switch.
 	Seq     int64 `json:"seq"`
 	Partial bool  `json:"partial,omitempty"`
-	// Members is a list of [seats.Sighting] in JSON, compressed with gzip.
+	// Members is a list of [seats.AcceptedMember] in JSON, compressed with gzip.
 	Members []byte `json:"members,omitempty"`
 }
 
-// maxUnpackedBytes limits the size of a decompressed list of group members. The limit is far above what a [seats.Roll] holds.
+// maxUnpackedBytes limits the size of a decompressed list of group members. The limit is far above what a [seats.MemberTable] holds.
 const maxUnpackedBytes = 64 << 20
 
 // Note returns the report as an instance's ledger note, with as many of the group members in news as fit into a note.
-func (h MemberReport) Note(mirror, instance string, news seats.News) *Note {
+func (h MemberReport) Note(mirror, instance string, news seats.MemberChanges) *Note {
 	h.Partial = news.Partial
 	for all := news.Sightings; ; all, h.Partial = all[:len(all)*3/4], true {
 		var packed bytes.Buffer
@@ -54,7 +54,7 @@ func (v *View) MemberReport(mirror, instance string) MemberReport {
 }
 
 // UnpackMembers decompresses and decodes the report's list of group members.
-func (h MemberReport) UnpackMembers() (all []seats.Sighting, _ error) {
+func (h MemberReport) UnpackMembers() (all []seats.AcceptedMember, _ error) {
 	if len(h.Members) == 0 {
 		return nil, nil
 	}

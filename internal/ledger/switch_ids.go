@@ -14,7 +14,7 @@ var (
 	// TopicIDNote holds the topic id that clients see.
 	TopicIDNote = Declare[ID]("topic-id", PerTopic, "9fd705b")
 	// ProducersNote holds the state of the source's producers at a failover.
-	ProducersNote = Declare[producers.Stop]("producers", PerPartition, "9fd705b")
+	ProducersNote = Declare[producers.FailoverState]("producers", PerPartition, "9fd705b")
 )
 
 // noteCache holds, in decoded form, the ledger notes that the proxy needs for clients' requests: the topic ids that clients see, the
@@ -77,7 +77,7 @@ func (m *noteCache) applyProducers(key string, n *Note) error {
 	if err != nil {
 		return err
 	}
-	if err := s.Producers.Check(); err != nil {
+	if err := s.Producers.Validate(); err != nil {
 		return err
 	}
 	if IsDrillTopic(key) {
@@ -126,9 +126,9 @@ func (v *View) TopicByAlias(id [16]byte) (string, bool) {
 
 // FailoverProducers returns the producers' states that were stored in the ledger at the latest failover of r's partition. It returns nil if
 // that note is missing or belongs to an earlier failover.
-func (v *View) FailoverProducers(r *PartitionState) *producers.Stop {
+func (v *View) FailoverProducers(r *PartitionState) *producers.FailoverState {
 	found, _ := v.index.notes.failoverProducers.Load(r.Key())
-	s, _ := found.(*producers.Stop)
+	s, _ := found.(*producers.FailoverState)
 	if s == nil || s.Lineage != r.Lineage || s.Generation != r.Log.LastGen {
 		return nil
 	}
@@ -136,7 +136,7 @@ func (v *View) FailoverProducers(r *PartitionState) *producers.Stop {
 }
 
 // EachFailoverProducers yields the result of [View.FailoverProducers] for every partition where it is not nil.
-func (v *View) EachFailoverProducers(yield func(*producers.Stop) bool) {
+func (v *View) EachFailoverProducers(yield func(*producers.FailoverState) bool) {
 	more := true
 	v.Each(func(p *Partition) {
 		if more && p.Record != nil {

@@ -8,28 +8,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Retention is how long a Stop keeps its producers. It equals the brokers'
-// default producer.id.expiration.ms.
+// Retention is how long a FailoverState keeps its producers. It equals the brokers' default producer.id.expiration.ms.
 const Retention = 24 * time.Hour
 
-// Stop is what a partition's newest failover, or stop, noted about the source's producers.
-// Readers share it and must not change it.
-type Stop struct {
-	At         time.Time `json:"at"`
-	Home       Home      `json:"home"`
-	Lineage    string    `json:"lineage"`
-	Generation int16     `json:"generation"` // the last one that was mirrored
-	End        int64     `json:"end"`        // the first source offset that is not here
-	// Returned are the ids, sorted, that this cluster gave and that wrote to the
-	// source. The broker here may still expect their sequences of before.
+// FailoverState is the state of the source's producers at a partition's latest failover, as stored in the ledger. It holds the headers of
+// each producer's last batches, by which the proxy recognises a retry of a batch that is already mirrored. Readers share it and must not
+// change it.
+type FailoverState struct {
+	At         time.Time  `json:"at"`
+	Cluster    ClusterTag `json:"home"`
+	Lineage    string     `json:"lineage"`
+	Generation int16      `json:"generation"` // the number of the last span (range of the log) that was mirrored
+	End        int64      `json:"end"`        // the first source offset that was not mirrored
+	// Returned lists, in sorted order, the producer ids that this cluster issued and that later wrote to the source. This cluster's broker
+	// may still expect the sequence numbers that those producers had before they left.
 	Returned []int64 `json:"returned,omitempty"`
-	// Producers may have batches at or above End. The set is removed after
-	// [Retention]. The other fields stay, as IDFor must not change its answers.
+	// Producers may include batches at or above End, which were not mirrored. The set is removed after [Retention]. The other fields are
+	// kept, because the results of IDFor must never change.
 	Producers Set `json:"producers,omitempty"`
 }
 
-// Check tells whether a set that was read from the ledger can be used.
-func (s Set) Check() error {
+// Validate returns an error if a set that was read from the ledger is malformed.
+func (s Set) Validate() error {
 	for id, p := range s {
 		if p == nil || len(p.Batches) == 0 {
 			return fmt.Errorf("producer %d has no batches", id)
@@ -38,43 +38,41 @@ func (s Set) Check() error {
 	return nil
 }
 
-// IDFor returns the id under which a producer without transactions writes to the
-// partition. A producer that comes from elsewhere gets an id that the broker has
-// never seen, and a broker takes any first sequence from such an id.
-func (s *Stop) IDFor(id int64) int64 {
-	if _, returned := slices.BinarySearch(s.Returned, id); s.Home.gave(id) && !returned {
+// IDFor returns the producer id under which a non-transactional producer writes to the partition after the failover. A producer that has
+// moved from the other cluster gets an id that the broker has never seen. A broker accepts any first sequence number from such an id.
+func (s *FailoverState) IDFor(id int64) int64 {
+	if _, returned := slices.BinarySearch(s.Returned, id); s.Cluster.issued(id) && !returned {
 		return id
 	}
-	return s.Visitor(id)
+	return s.MovedID(id)
 }
 
-// Visitor is IDFor after a switch, where every producer comes from elsewhere. Returned can't tell that, because it lacks
-// those that did not write to this partition while they were last away.
-func (s *Stop) Visitor(id int64) int64 { return visiting(id, s.Generation) }
+// MovedID replaces IDFor after a switch, when every producer is known to come from the other cluster. IDFor would miss some of them,
+// because Returned lacks the producers that didn't write to this partition while they were on the other cluster.
+func (s *FailoverState) MovedID(id int64) int64 { return movedID(id, s.Generation) }
 
-// Written returns the offset of a client's batch if the source had written it
-// and it was mirrored (W3).
+// MirroredOffset returns the offset of a client's batch if the source has already written the batch and the batch was mirrored (W3).
 //
-// The timestamp has to match as well as what a broker compares. Unlike a broker's
-// state, this one stands still, so a sequence that has wrapped around, or another
-// cluster's producer of the same id, would else lose a batch.
-func (s *Stop) Written(b protocol.Batch) (offset int64, ok bool) {
-	p := s.Producers[ofClient(b.ProducerID())]
+// The batch's timestamp must match too, besides the fields that a broker compares. The reason is that a FailoverState, unlike a broker's
+// producer state, is never updated. Without the timestamp, a new batch could be dropped as a duplicate after the sequence number has
+// wrapped around, or if another cluster's producer has the same id.
+func (s *FailoverState) MirroredOffset(b protocol.Batch) (offset int64, ok bool) {
+	p := s.Producers[clientID(b.ProducerID())]
 	switch {
 	case p == nil || b.ProducerID() < 0:
-		return -1, false // None of the producer's batches on the source is known, or the batch has no producer id to recognise it by.
+		return -1, false // No batch of this producer is known from the source, or the batch has no producer id.
 	case b.IsTransactional() || b.IsControl():
-		return -1, false // A transaction is judged as a whole, by Recall.
+		return -1, false // A transaction is judged as a whole, by ReconstructTxn.
 	}
 
 	sent := batchOf(b)
 	for _, had := range p.Batches {
 		sent.Offset = had.Offset
-		if sent == had && s.has(had) {
+		if sent == had && s.isMirrored(had) {
 			return had.Offset, true
 		}
 	}
 	return -1, false
 }
 
-func (s *Stop) has(b Batch) bool { return b.Offset+int64(b.Count) <= s.End }
+func (s *FailoverState) isMirrored(b Batch) bool { return b.Offset+int64(b.Count) <= s.End }

@@ -5,24 +5,25 @@ import (
 	"strings"
 )
 
-// Sink is a transactional id as Flink builds it: PREFIX-SUBTASK-NUMBER (TransactionalIdFactory). Such a sink takes an id
-// for each transaction, and commits those of all subtasks when a checkpoint is complete. It can't repeat one.
+// FlinkID is a transactional id in the format of Flink's Kafka sink, PREFIX-SUBTASK-NUMBER (TransactionalIdFactory), parsed into its parts.
+// Such a sink needs special treatment in a switch, because it can't repeat a transaction. It uses one id for each transaction, and commits
+// the transactions of all subtasks when a Flink checkpoint is complete.
 //
-// Any producer may have such an id. So the name may only let a transaction begin, or make a refusal final.
-type Sink struct {
+// Any producer may have an id of this format. So the format may only be used to let a transaction begin, or to make a refusal final.
+type FlinkID struct {
 	Prefix  string
 	Subtask uint64
-	// Number is that of the checkpoint. If the sink uses its ids again (POOLING), it is a place in the subtask's pool.
+	// Number is the number of the Flink checkpoint. If the sink reuses its ids (POOLING), it is an index into the subtask's pool of ids.
 	Number uint64
 }
 
-// SinkOf reports whether an id has that form.
-func SinkOf(id string) (s Sink, ok bool) {
+// ParseFlinkID parses a transactional id. ok is false if the id doesn't have Flink's format.
+func ParseFlinkID(id string) (s FlinkID, ok bool) {
 	for _, field := range []*uint64{&s.Number, &s.Subtask} {
 		at := strings.LastIndexByte(id, '-')
 		n, err := strconv.ParseUint(id[at+1:], 10, 63)
 		if at <= 0 || err != nil {
-			return Sink{}, false
+			return FlinkID{}, false
 		}
 		*field = n
 		id = id[:at]
@@ -31,29 +32,31 @@ func SinkOf(id string) (s Sink, ok bool) {
 	return s, true
 }
 
-// Need says whether an open transaction waits for one that has not begun.
-type Need uint8
+// Dependency says whether an open transaction of a Flink job can end only after a certain new transaction has begun. Before a switch,
+// fronts make new transactions wait while the open ones end, so such a new transaction must be let through.
+type Dependency uint8
 
-// These are the answers.
+// These values say whether an open transaction needs the new transaction.
 const (
-	Unneeded Need = iota
-	// Likely becomes certain if it lasts, because all subtasks commit within a moment.
+	Unneeded Dependency = iota
+	// Likely means that the new transaction is probably needed. That becomes certain if the result persists, because all subtasks commit
+	// within a moment.
 	Likely
 	Needed
 )
 
-// NeededBy tells whether one of the open transactions can end only after the sink's has begun (W18). The first record of
-// a quiet subtask may come at any time, and no checkpoint is complete before it is written. epoch is the id's.
-func (s Sink) NeededBy(open []string, epoch int16) Need {
+// NeededBy reports whether one of the open transactions can end only after the transaction with id s has begun (W18). An idle subtask may
+// get its first record at any time, and no Flink checkpoint completes before that record is written. epoch is the producer epoch of s.
+func (s FlinkID) NeededBy(open []string, epoch int16) Dependency {
 	var sibling, own bool
 	for _, id := range open {
-		o, ok := SinkOf(id)
+		o, ok := ParseFlinkID(id)
 		if !ok {
 			continue
 		}
 
-		// At producer epoch 0 the transactional id is used for the first time, so its Number is a checkpoint's, which all sinks of a job
-		// share. A switch that made a needed transaction wait would wait in vain for the open one to end.
+		// At producer epoch 0, the transactional id is in use for the first time. Its Number is then a Flink checkpoint's number, which all
+		// sinks of a job share. If the switch made a needed transaction wait, the open transaction would never end.
 		if epoch == 0 {
 			switch {
 			case o.Number == s.Number:

@@ -8,17 +8,17 @@ import (
 )
 
 func TestW18WhichTransactionsACheckpointNeeds(t *testing.T) {
-	s, ok := SinkOf("my-job-1-70")
+	s, ok := ParseFlinkID("my-job-1-70")
 	require.True(t, ok)
-	require.Equal(t, Sink{"my-job", 1, 70}, s)
+	require.Equal(t, FlinkID{"my-job", 1, 70}, s)
 	for _, id := range []string{"", "job", "job-1", "-1-2", "1-2", "job-x-2", "job-1-", "job-1-+2"} {
-		_, ok := SinkOf(id)
+		_, ok := ParseFlinkID(id)
 		require.False(t, ok, id)
 	}
 	for _, c := range []struct {
 		open  string
 		epoch int16
-		want  Need
+		want  Dependency
 	}{
 		{"", 0, Unneeded},
 		{"my-job-0-70", 0, Needed},

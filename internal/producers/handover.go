@@ -1,15 +1,16 @@
 package producers
 
-// Holder is what a coordinator says about a transactional id. A nil Holder stands for an id that it doesn't know.
+// Holder describes the producer that currently has a transactional id, as a transaction coordinator reports it in DescribeTransactions. It
+// is used to tell that producer from its fenced predecessors. A nil Holder means that the coordinator doesn't know the id.
 type Holder struct {
 	ProducerID    int64
 	Epoch         int16
 	State         string // as in DescribeTransactions
-	StartMillis   int64  // when its newest transaction began, or -1 if none has since InitProducerId
+	StartMillis   int64  // when the latest transaction began, or -1 if none has begun since InitProducerId
 	TimeoutMillis int32
 }
 
-// Open reports whether a transaction is under way.
+// Open reports whether the producer has an open transaction. h may be nil.
 func (h *Holder) Open() bool { return h != nil && h.State == "Ongoing" }
 
 func (h *Holder) committed() bool { return h.State == "PrepareCommit" || h.State == "CompleteCommit" }
@@ -18,102 +19,106 @@ func (h *Holder) aborted() bool {
 	return h.State == "PrepareAbort" || h.State == "CompleteAbort" || h.State == "PrepareEpochFence"
 }
 
-// vacant reports whether Lockstep has taken the id to end its transaction, and no producer has taken it since.
-func (h *Holder) vacant() bool { return h.TimeoutMillis == FenceTimeoutMillis }
+// fencedByLockstep reports whether Lockstep has called InitProducerId for the transactional id in order to end its transaction, and no
+// producer has done so since.
+func (h *Holder) fencedByLockstep() bool { return h.TimeoutMillis == FenceTimeoutMillis }
 
-// numbers reports whether the coordinator has t's producer id for the transactional id, under any epoch.
-func (h *Holder) numbers(t Txn) bool { return h != nil && h.ProducerID == t.ProducerID }
+// hasProducerID reports whether the coordinator has t's producer id for the transactional id, with any epoch.
+func (h *Holder) hasProducerID(t Txn) bool { return h != nil && h.ProducerID == t.ProducerID }
 
-// is reports whether t's producer is the one to which the coordinator last gave the transactional id, and not a zombie. The end of a
-// transaction may have raised the epoch without the producer's knowledge.
-func (h *Holder) is(t Txn) bool {
+// isCurrent reports whether t's producer is the last producer that the coordinator gave the transactional id to, and so is no zombie. The
+// epochs need not be equal, because the end of a transaction may have raised the epoch without the producer's knowledge.
+func (h *Holder) isCurrent(t Txn) bool {
 	switch {
-	case !h.numbers(t) || h.Epoch < t.Epoch:
+	case !h.hasProducerID(t) || h.Epoch < t.Epoch:
 		return false // This coordinator has not given the producer its id and epoch.
 	case h.Epoch == t.Epoch:
 		return true
-	case h.vacant():
-		return true // Lockstep has raised the epoch to end a transaction, and no successor has come since.
+	case h.fencedByLockstep():
+		return true // Lockstep has raised the epoch to end a transaction, and no new producer has started since.
 	case h.Epoch-t.Epoch != 1:
-		return false // The end of one transaction doesn't explain such an epoch.
+		return false // The end of one transaction can't have raised the epoch by more than one.
 	}
 	// An abort may raise the epoch by one. A commit does so only if each transaction has its own epoch (KIP-890).
 	return h.aborted() || (h.committed() && t.OwnEpoch)
 }
 
-// Handover holds what both clusters said about one transactional id when clients were switched (W5).
+// Handover holds the state of one transactional id at the coordinators of both clusters, at the time of a switch. The proxy uses it to
+// decide whether a producer with that id has moved from the old cluster, is a zombie, or needs no help (W5).
 //
-// The coordinator here can't judge a producer that comes from there. It takes its own memory of an earlier stay for a
-// successor. And as both clusters count from 0, it may accept the producer's id and epoch as its own, and commit the
-// second half of a transaction.
+// The new cluster's coordinator can't decide that. If the clients have used the new cluster before, the coordinator mistakes its old state
+// of the id for a successor's. And because both clusters count producer ids from 0, it may accept a moved producer's id and epoch as its
+// own, and commit the second half of a transaction.
 type Handover struct {
-	Here, There *Holder // by the coordinators of the cluster that clients came to, and of the one that they left
-	Blind       bool    // the cluster that clients left did not answer
+	Local, Remote *Holder // Local is from the cluster that the clients moved to, and Remote is from the cluster that they left.
+	RemoteUnknown bool    // the cluster that the clients left did not respond
 }
 
-// Ruling says what becomes of a producer while nobody has taken its transactional id here.
-type Ruling uint8
+// Treatment says how the proxy handles a transactional producer after a switch: it passes the request on, makes the producer abort and get
+// a new producer id, or fences it as a zombie. It applies until some producer has used the transactional id on the new cluster.
+type Treatment uint8
 
-// These are the verdicts.
+// These are the possible treatments of a producer.
 const (
-	Stays  Ruling = iota // the coordinator's answer is right
-	Moves                // it aborts its transaction and gets a new id
-	Zombie               // a successor has replaced it
+	PassThrough  Treatment = iota // the coordinator's own response is correct
+	Reinitialise                  // the producer aborts its transaction and gets a new producer id
+	Zombie                        // a successor has replaced the producer
 )
 
-// Judge returns the verdict on a request's producer.
-func (o Handover) Judge(t Txn) Ruling {
+// TreatmentOf decides how to treat the producer of a request.
+func (o Handover) TreatmentOf(t Txn) Treatment {
 	switch {
 	case t.ProducerID < 0:
-		return Stays
-	case o.There.is(t), o.Blind && o.Here.numbers(t):
-		return Moves
-	case !o.Here.is(t):
-		// Neither coordinator is known to take the producer for the present holder. If it has had a successor, it must stay fenced.
+		return PassThrough
+	case o.Remote.isCurrent(t), o.RemoteUnknown && o.Local.hasProducerID(t):
+		return Reinitialise
+	case !o.Local.isCurrent(t):
+		// The producer is not known to be the current holder at either coordinator. If it has a successor, it must stay fenced.
 		switch {
-		case o.Here.numbers(t):
-			return Zombie // The coordinator here has the same producer id, under an epoch that is not this producer's.
-		case o.There.numbers(t) && o.There.Epoch > t.Epoch:
-			return Zombie // The other cluster has given the producer id to a successor, with a later epoch.
+		case o.Local.hasProducerID(t):
+			return Zombie // The new cluster's coordinator has the same producer id, but with an epoch that is not this producer's.
+		case o.Remote.hasProducerID(t) && o.Remote.Epoch > t.Epoch:
+			return Zombie // The old cluster has given the producer id to a successor, with a later epoch.
 		}
-		return Stays
-	case o.There != nil && o.Here.StartMillis > 0 && o.There.StartMillis > o.Here.StartMillis:
-		return Zombie // it slept while its successor worked there
-	case o.Here.Open(), o.Here.vacant(), o.Here.Epoch != t.Epoch:
-		return Moves // it got no id there, but may have been told that its transaction is aborted
+		return PassThrough
+	case o.Remote != nil && o.Local.StartMillis > 0 && o.Remote.StartMillis > o.Local.StartMillis:
+		return Zombie // The producer was idle while its successor ran transactions on the old cluster.
+	case o.Local.Open(), o.Local.fencedByLockstep(), o.Local.Epoch != t.Epoch:
+		return Reinitialise // The producer got no id on the old cluster, but may have been told that its transaction is aborted.
 	}
-	return Stays
+	return PassThrough
 }
 
-// Taken reports whether a producer has used the id here since the switch. now is the coordinator's present answer.
-func (o Handover) Taken(now *Holder) bool {
-	was := o.Here
+// UsedSinceSwitch reports whether a producer has used the transactional id on the new cluster since the switch. now is the id's current
+// state at that cluster's coordinator.
+func (o Handover) UsedSinceSwitch(now *Holder) bool {
+	was := o.Local
 	switch {
-	case now == nil, now.vacant():
+	case now == nil, now.fencedByLockstep():
 		return false
 	case was == nil, now.ProducerID != was.ProducerID, now.StartMillis != was.StartMillis:
 		return true
 	}
-	// The abort of a transaction that was left behind raises the epoch too.
+	// A changed epoch means a new producer, unless the abort of a transaction that was open at the switch has raised it.
 	return now.Epoch != was.Epoch && (!was.Open() || !now.aborted())
 }
 
-// own returns the entry that describes a producer that moves.
-func (o Handover) own(t Txn) *Holder {
-	if o.There.is(t) {
-		return o.There
+// holderOf returns the coordinator's entry, Remote or Local, that describes a moved producer.
+func (o Handover) holderOf(t Txn) *Holder {
+	if o.Remote.isCurrent(t) {
+		return o.Remote
 	}
-	return o.Here
+	return o.Local
 }
 
-// Uncommitted reports whether the transaction of a producer that moves has certainly not been committed.
+// Uncommitted reports whether a moved producer's transaction has certainly not been committed.
 func (o Handover) Uncommitted(t Txn) bool {
-	h := o.own(t)
+	h := o.holderOf(t)
 	switch {
-	case o.Blind:
-		return false // The cluster that clients left could not be asked, and may have committed it.
+	case o.RemoteUnknown:
+		return false // The old cluster could not be queried, and may have committed the transaction.
 	case !h.committed():
-		return true // By its coordinator, the producer's newest transaction is open, aborted or not begun.
+		return true // According to its coordinator, the producer's latest transaction is open, aborted or not begun.
 	}
 	// With KIP-890 a commit raises the epoch. So if the producer has the holder's epoch, the commit was an earlier transaction's.
 	return t.OwnEpoch && h.Epoch == t.Epoch
@@ -121,8 +126,8 @@ func (o Handover) Uncommitted(t Txn) bool {
 
 // TimeoutMillis returns the producer's transaction timeout, or 0 if it is not known.
 func (o Handover) TimeoutMillis() int32 {
-	for _, h := range [...]*Holder{o.There, o.Here} {
-		if h != nil && !h.vacant() && h.TimeoutMillis > 0 {
+	for _, h := range [...]*Holder{o.Remote, o.Local} {
+		if h != nil && !h.fencedByLockstep() && h.TimeoutMillis > 0 {
 			return h.TimeoutMillis
 		}
 	}

@@ -5,55 +5,61 @@ import (
 	"sync/atomic"
 )
 
-// A mirrored batch no longer names its producer. So an owner that dies takes along what it knew of its last batches, and their
-// retries would be written again (W3). Where clients wait for the copy, it therefore stores each header before the batch.
+// A mirrored batch no longer contains its producer id. So if the instance that mirrors a partition dies, the producer ids and sequence
+// numbers of its last batches are lost. After a failover, retries of those batches would be written again (W3). With zero_loss, the
+// instance therefore saves each batch's header in the zero-loss journal before it writes the batch. This is called saving ahead.
 
-// AheadProducers bounds what is saved ahead for one partition.
-const AheadProducers = 256
+// MaxAheadProducers limits the number of producers whose batch headers are saved ahead for one partition.
+const MaxAheadProducers = 256
 
-// Headers is a change of a table. It replaces what was known from an offset on, and has no producers with transactions.
-type Headers struct {
+// HeaderUpdate lists the headers of the batches that a source partition's producers have written from a given offset on. With zero_loss, it
+// is stored before the batches are mirrored, so that retries are recognised even after the mirroring instance has died. It replaces all
+// headers known from that offset on, and omits transactional producers.
+type HeaderUpdate struct {
 	From      int64 `json:"from"`
 	Producers Set   `json:"producers,omitempty"`
 }
 
-// ahead is a table's part in that. Each offset is stored plus one, so that 0 stands for none.
-type ahead struct {
+// writeAhead is the part of a [Table] that tracks which batch headers have not been saved durably yet. With zero_loss, the mirror uses it
+// to delay each batch until the batch's header is saved. Each offset in it is stored plus one, so that 0 means none.
+type writeAhead struct {
 	wake    func() // nil unless headers are saved ahead
-	unsent  int64  // from where the table has changed since Unsent
-	sending int64  // the same for what Unsent has returned
-	waived  bool
-	gate    atomic.Int64 // the lower of the two
+	unsent  int64  // the lowest offset at which the table has changed since the last TakeUnsent
+	sending int64  // the lowest offset of the changes that TakeUnsent has returned and that are not stored yet
+	// waived means that storing has failed, and that batches need not wait until it succeeds again.
+	waived   bool
+	waitFrom atomic.Int64 // the lower of unsent and sending, or 0 if no batch must wait
 }
 
-func lower(a, b int64) int64 {
+func minNonZero(a, b int64) int64 {
 	if a == 0 || b == 0 {
 		return a + b
 	}
 	return min(a, b)
 }
 
-func (a *ahead) publish() {
+func (a *writeAhead) publish() {
 	if a.wake == nil || a.waived {
-		a.gate.Store(0)
+		a.waitFrom.Store(0)
 	} else {
-		a.gate.Store(lower(a.unsent, a.sending))
+		a.waitFrom.Store(minNonZero(a.unsent, a.sending))
 	}
 }
 
-func (a *ahead) changed(from int64) {
+func (a *writeAhead) markChanged(from int64) {
 	if a.wake == nil {
 		return
 	}
-	news := a.unsent == 0
-	a.unsent = lower(a.unsent, from+1)
+	wasClean := a.unsent == 0
+	a.unsent = minNonZero(a.unsent, from+1)
 	a.publish()
-	if news {
+	if wasClean {
 		a.wake()
 	}
 }
 
-// SaveAhead makes the table call wake whenever Unsent has something new. wake must not block or call the table, and nil ends this.
+// SaveAhead makes the table call wake whenever TakeUnsent has new headers to return. wake must not block or call the table. A nil wake
+// turns saving ahead off.
 func (t *Table) SaveAhead(wake func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -61,52 +67,53 @@ func (t *Table) SaveAhead(wake func()) {
 	t.ahead.unsent = 0
 	t.ahead.publish()
 	if t.next > 0 {
-		t.ahead.changed(t.first)
+		t.ahead.markChanged(t.first)
 	}
 }
 
-// Holds reports whether a batch that ends at an offset must wait for Stored. It takes no lock.
-func (t *Table) Holds(end int64) bool {
-	gate := t.ahead.gate.Load()
-	return gate > 0 && gate <= end
+// MustWait reports whether the batch that ends at the given offset must wait until its header is stored. It takes no lock.
+func (t *Table) MustWait(end int64) bool {
+	waitFrom := t.ahead.waitFrom.Load()
+	return waitFrom > 0 && waitFrom <= end
 }
 
-// Unsent returns what has changed since the last call, or nil. Its batches wait until Stored.
-func (t *Table) Unsent() *Headers {
+// TakeUnsent returns the headers that have changed since the last call, or nil. Their batches must wait until StoreSucceeded is called.
+func (t *Table) TakeUnsent() *HeaderUpdate {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	a := &t.ahead
 	if a.unsent == 0 {
 		return nil
 	}
-	h := &Headers{From: a.unsent - 1, Producers: Set{}}
+	h := &HeaderUpdate{From: a.unsent - 1, Producers: Set{}}
 	for id, p := range t.set {
-		if i := slices.IndexFunc(p.Batches, func(b Batch) bool { return b.Offset >= h.From }); i >= 0 && !p.InTransactions() {
+		if i := slices.IndexFunc(p.Batches, func(b Batch) bool { return b.Offset >= h.From }); i >= 0 && !p.IsTransactional() {
 			h.Producers[id] = &Producer{Batches: slices.Clone(p.Batches[i:])}
 		}
 	}
-	if len(h.Producers) > AheadProducers {
-		h.Producers.Keep(AheadProducers)
+	if len(h.Producers) > MaxAheadProducers {
+		h.Producers.KeepNewest(MaxAheadProducers)
 	}
-	a.sending = lower(a.sending, a.unsent)
+	a.sending = minNonZero(a.sending, a.unsent)
 	a.unsent = 0
 	return h
 }
 
-// Failed takes headers back that have not been stored. If waive is set, no batch waits until Stored is called.
-func (t *Table) Failed(h *Headers, waive bool) {
+// StoreFailed marks headers that could not be stored as unsent again. If waive is set, batches no longer have to wait, until the next call
+// of StoreSucceeded.
+func (t *Table) StoreFailed(h *HeaderUpdate, waive bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.ahead.waived = waive
 	t.ahead.sending = 0
 	if t.next > 0 {
-		t.ahead.changed(max(h.From, t.first))
+		t.ahead.markChanged(max(h.From, t.first))
 	}
 	t.ahead.publish()
 }
 
-// Stored lets the batches go that Unsent has returned, and ends a waiver.
-func (t *Table) Stored() {
+// StoreSucceeded releases the batches whose headers TakeUnsent has returned. It also ends a waiver by StoreFailed.
+func (t *Table) StoreSucceeded() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.ahead.waived = false
@@ -114,12 +121,13 @@ func (t *Table) Stored() {
 	t.ahead.publish()
 }
 
-// Learn adds what earlier owners have saved ahead, as far as it precedes all that the table has observed. It uses up earlier.
-func (t *Table) Learn(earlier Set) {
+// AddEarlier adds the headers that were saved ahead by the instances that mirrored the partition before. It adds only the batches that
+// precede everything the table has observed. It modifies earlier, which the caller must not use again.
+func (t *Table) AddEarlier(earlier Set) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.next > 0 {
-		earlier.cut(t.first)
+		earlier.truncate(t.first)
 	}
 	if t.set == nil {
 		t.set = Set{}
@@ -127,8 +135,8 @@ func (t *Table) Learn(earlier Set) {
 	t.set.Add(earlier)
 }
 
-// Apply makes a change to a set that follows a table.
-func (s Set) Apply(h *Headers) {
-	s.cut(h.From)
+// Apply applies a table's update to s, which is a copy of that table's producers.
+func (s Set) Apply(h *HeaderUpdate) {
+	s.truncate(h.From)
 	s.Add(h.Producers)
 }

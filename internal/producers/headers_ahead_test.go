@@ -27,18 +27,18 @@ func TestW3NoBatchGoesBeforeItsHeader(t *testing.T) {
 	table.Observe(oneRecord(0, 7, 0))
 	table.Observe(oneRecord(1, 7, 1))
 	require.Equal(t, 1, wakes)
-	first := table.Unsent()
-	require.True(t, table.Holds(1))
+	first := table.TakeUnsent()
+	require.True(t, table.MustWait(1))
 
 	table.Observe(oneRecord(2, -1, -1))
 	table.Observe(oneRecord(3, 7, 2))
-	table.Stored()
-	require.False(t, table.Holds(3), "a batch without a producer needs no header")
-	require.True(t, table.Holds(4))
+	table.StoreSucceeded()
+	require.False(t, table.MustWait(3), "a batch without a producer needs no header")
+	require.True(t, table.MustWait(4))
 
-	table.Failed(first, true)
-	require.False(t, table.Holds(4))
-	require.Len(t, table.Unsent().Producers[7].Batches, 3)
+	table.StoreFailed(first, true)
+	require.False(t, table.MustWait(4))
+	require.Len(t, table.TakeUnsent().Producers[7].Batches, 3)
 }
 
 func TestW3TheNextOwnerLearnsOnlyWhatTheSourceStillHas(t *testing.T) {
@@ -48,15 +48,15 @@ func TestW3TheNextOwnerLearnsOnlyWhatTheSourceStillHas(t *testing.T) {
 	for n := range int32(3) {
 		first.Observe(oneRecord(int64(n), 7, n))
 	}
-	saved.Apply(first.Unsent())
+	saved.Apply(first.TakeUnsent())
 	first.Observe(oneRecord(2, -1, -1)) // the source has lost its last batch
-	saved.Apply(first.Unsent())
+	saved.Apply(first.TakeUnsent())
 
 	second.Observe(oneRecord(3, 8, 0))
-	second.Learn(saved)
-	stop := second.Stop(1, 4)
+	second.AddEarlier(saved)
+	stop := second.FailoverState(1, 4)
 	for sequence, want := range []bool{true, true, false} {
-		_, written := stop.Written(oneRecord(0, 7, int32(sequence)))
+		_, written := stop.MirroredOffset(oneRecord(0, 7, int32(sequence)))
 		require.Equal(t, want, written, sequence)
 	}
 }

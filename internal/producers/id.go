@@ -5,72 +5,75 @@ import (
 	"hash/crc32"
 )
 
-// Every cluster counts producer ids from 0, and a broker takes any id that is
-// not negative. Lockstep uses the high bits to keep producers apart (M24):
+// Every cluster counts producer ids from 0, and a broker accepts any id that is not negative. Lockstep uses the high bits to keep producers
+// apart (M24):
 //
-//	bits  0-35  the number that a broker gave, see Spread
-//	bits 36-52  the Home of the cluster, if the id was given through Lockstep
-//	bits 53-61  the visit: which stop of the partition the producer moved in at
-//	bit  62     set on a batch that Lockstep writes again (H8)
+//   - Bits 0-35 hold the number that a broker issued, as shifted by ShiftID.
+//   - Bits 36-52 hold the cluster's ClusterTag, if the id was issued through Lockstep.
+//   - Bits 53-61 say at which failover of the partition the producer moved to this cluster.
+//   - Bit 62 is set on a batch that Lockstep writes again (H8).
 //
 // A client only ever gets bits 0-52, which a JavaScript number can hold.
 const (
-	numberBits = 36
-	clientBits = 53
-	maxHome    = 1<<(clientBits-numberBits) - 1
-	maxVisit   = 1<<9 - 1
-	againBit   = 1 << 62
+	numberBits    = 36
+	clientBits    = 53
+	maxClusterTag = 1<<(clientBits-numberBits) - 1
+	maxMoveNumber = 1<<9 - 1
+	rewriteBit    = 1 << 62
 )
 
-// Home is the number that stands for a cluster in producer ids. It is never 0.
-type Home int64
+// ClusterTag is a number that is derived from a cluster's id, and put into the high bits of the producer ids that the cluster issues. It
+// keeps the producer ids of two clusters from colliding. It is never 0.
+type ClusterTag int64
 
-// HomeOf derives a cluster's number from its id.
-func HomeOf(cluster string) Home {
-	return Home(crc32.ChecksumIEEE([]byte(cluster))%maxHome + 1)
+// TagOf derives a cluster's tag from the cluster's id.
+func TagOf(cluster string) ClusterTag {
+	return ClusterTag(crc32.ChecksumIEEE([]byte(cluster))%maxClusterTag + 1)
 }
 
-// Spread makes a cluster's numbers count from a place that follows from the id of its ledger's topic. A cluster that has lost
-// its disks keeps its id and counts from 0 again, while producers still use the numbers of before. But its ledger is new.
-func Spread(id int64, ledger [16]byte) int64 {
+// ShiftID adds to a broker's producer id a number that is derived from the topic id of the cluster's ledger. A cluster that has lost its
+// disks keeps its cluster id and counts producer ids from 0 again, while running producers still use the old ids. But such a cluster has a
+// new ledger topic, so its shifted ids differ from the old ids.
+func ShiftID(id int64, ledger [16]byte) int64 {
 	if id>>numberBits != 0 {
 		return id
 	}
 	return (id + int64(binary.BigEndian.Uint64(ledger[8:]))) & (1<<numberBits - 1) // the last bits of a UUID are random
 }
 
-// Mark returns the id that a client gets for one that a broker gave. An id that
-// has no room for the mark stays as it is.
-func (h Home) Mark(id int64) int64 {
+// TagID adds the tag to a producer id that a broker has issued, and returns the id that the client gets. An id that is too large to take
+// the tag is returned unchanged.
+func (h ClusterTag) TagID(id int64) int64 {
 	if id>>numberBits != 0 {
 		return id
 	}
 	return id | int64(h)<<numberBits
 }
 
-func (h Home) gave(id int64) bool { return id>>numberBits == int64(h) }
+func (h ClusterTag) issued(id int64) bool { return id>>numberBits == int64(h) }
 
-// ofClient returns the id that the client knows for an id in a log.
-func ofClient(id int64) int64 { return id & (1<<clientBits - 1) }
+// clientID converts a producer id in a broker's log to the id that the client uses.
+func clientID(id int64) int64 { return id & (1<<clientBits - 1) }
 
-// Sender returns the id by which a batch's producer knows itself. It is the same in the logs of both clusters.
-func Sender(logged int64) int64 { return ofClient(logged) }
+// ClientProducerID converts the producer id of a batch in a broker's log to the id that the producer itself uses. The result is the same
+// for the logs of both clusters.
+func ClientProducerID(logged int64) int64 { return clientID(logged) }
 
-func visiting(id int64, generation int16) int64 {
-	return ofClient(id) | (int64(uint16(generation))%maxVisit+1)<<clientBits
+func movedID(id int64, generation int16) int64 {
+	return clientID(id) | (int64(uint16(generation))%maxMoveNumber+1)<<clientBits
 }
 
-// Again returns the id under which a batch is written again after the broker
-// took it for a duplicate of a batch that was cut. generation is the partition's
-// newest. The result is the same for each retry, so the broker recognises those.
-func Again(id int64, generation int16) int64 { return visiting(id, generation) | againBit }
+// RewriteID returns the producer id under which a batch is written again, after the broker has mistaken it for a duplicate of a truncated
+// batch. generation is the number of the partition's newest span (range of the log). The result is the same for each retry, so the broker
+// still recognises retries.
+func RewriteID(id int64, generation int16) int64 { return movedID(id, generation) | rewriteBit }
 
-// Returning returns the id under which a producer without transactions writes to a source without Lockstep after it
-// was switched back. raise is that of the source's leader epochs, which grows with each return.
-func Returning(id int64, raise int32) int64 { return visiting(id, int16(raise%maxVisit)) }
+// SwitchedBackID returns the producer id under which a non-transactional producer writes after it was switched back to a source that has no
+// Lockstep. raise is what the proxy adds to that source's leader epochs, which grows with each switch back.
+func SwitchedBackID(id int64, raise int32) int64 { return movedID(id, int16(raise%maxMoveNumber)) }
 
-// Disowned returns an id that no coordinator knows, and that [Recall] takes for id.
-func Disowned(id int64) int64 { return id | againBit }
+// DisguiseID returns a producer id that no coordinator knows, but that [ReconstructTxn] treats as id.
+func DisguiseID(id int64) int64 { return id | rewriteBit }
 
-// Owned undoes Disowned.
-func Owned(id int64) int64 { return ofClient(id) }
+// UndisguiseID reverses DisguiseID.
+func UndisguiseID(id int64) int64 { return clientID(id) }

@@ -9,145 +9,154 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Clients rely on the broker to refuse a batch that has overtaken an earlier one. That happens when a connection closes
-// or a leader changes, and a move brings both. But a broker takes any first sequence from a producer that it doesn't
-// know (W17). Java then writes the earlier batch late, and librdkafka reports it as written and never sends it
-// (rd_kafka_dr_implicit_ack in rdkafka_request.c).
+// Clients rely on the broker to refuse a batch that has overtaken an earlier batch. Batches overtake each other when a connection closes or
+// a leader changes, and both happen when a producer moves to the other cluster. But a broker accepts any first sequence number from a
+// producer that it doesn't know (W17). Java then writes the earlier batch out of order. librdkafka reports the earlier batch as written,
+// and never sends it (rd_kafka_dr_implicit_ack in rdkafka_request.c).
 //
-// A gap can't be refused for good, because the source may have died with the missing batches. So a batch that is not
-// known to be next is refused once. After a retriable error, clients go on with their oldest unanswered batch. If the
-// same one returns and no earlier one has come in between, it is the oldest.
+// The proxy can't refuse a gap in the sequence numbers permanently, because the missing batches may have been lost with the source. So it
+// refuses a batch once, unless the batch is known to be the next in sequence. After a retriable error, clients resend their oldest
+// unacknowledged batch first. So if the same batch arrives again, and no earlier batch has arrived in between, that batch is the oldest.
 
 const (
-	// maxArrivals bounds an Order's memory. Further producers pass unguarded.
-	maxArrivals = 500_000
-	// maxTopicName is Kafka's own limit, so the broker refuses what is longer.
+	// maxGuardedProducers limits an OrderGuard's memory. The batches of further producers are not checked.
+	maxGuardedProducers = 500_000
+	// maxTopicName is Kafka's own limit on the length of a topic name, so the broker refuses longer names.
 	maxTopicName = 249
 )
 
-// Arrival names a producer's stay at a partition.
-type Arrival struct {
+// PartitionProducer identifies one moved producer on one partition, by topic, partition and producer id. It is the key under which an
+// [OrderGuard] tracks the order of that producer's first batches.
+type PartitionProducer struct {
 	Topic     string
 	Partition int32
-	ID        int64 // as the broker sees it
+	ID        int64 // the producer id that the broker sees
 }
 
-// Order guards the first batches of moved producers, until the broker knows them. Its zero value is ready, and it is
-// safe for concurrent use.
-type Order struct {
-	mu    sync.Mutex
-	of    map[Arrival]arrival
-	swept time.Time
+// OrderGuard makes sure that the first batch which a moved producer writes to a partition of the new cluster is the producer's oldest
+// unacknowledged batch. The broker can check the order of batches only after that first write. The zero value is ready for use. It is safe
+// for concurrent use.
+type OrderGuard struct {
+	mu     sync.Mutex
+	states map[PartitionProducer]orderState
+	swept  time.Time
 }
 
-type arrival struct {
-	refused []int32 // first sequences, ascending; none has been followed by a lower one
-	since   int64   // Unix seconds
-	lowest  int32   // first sequence of all that have come
+// orderState is what an [OrderGuard] remembers about one producer on one partition: which batches were refused, and whether the broker has
+// accepted a batch yet. It is used to recognise the producer's oldest unacknowledged batch.
+type orderState struct {
+	// refused holds the first sequence numbers of the refused batches, in ascending order. An entry is dropped when a batch with a lower
+	// number arrives.
+	refused []int32
+	since   int64 // when the entry was created, in Unix seconds
+	lowest  int32 // the lowest first sequence number of all batches seen
 	epoch   int16
-	known   bool // to the broker
+	known   bool // the broker has accepted a batch of the producer
 }
 
-// Admits reports whether a batch may go to the broker. Otherwise the client must get a retriable error. next says that
-// the batch is known to follow the producer's last one.
-func (o *Order) Admits(who Arrival, b protocol.Batch, next bool, now time.Time) bool {
+// Admit reports whether a batch may be sent to the broker. If not, the client must get a retriable error. next means that the batch is
+// known to follow the producer's last batch directly.
+func (o *OrderGuard) Admit(who PartitionProducer, b protocol.Batch, next bool, now time.Time) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	a, ok := o.of[who]
+	a, ok := o.states[who]
 	switch {
 	case a.known:
 		return true // The broker knows the producer, and checks the order itself.
 	case len(who.Topic) > maxTopicName:
-		return true // The broker refuses such a name, so it must take up no memory here.
+		return true // The broker will refuse the topic name, so no memory is spent on it.
 	case !ok && !o.hasRoom(now):
-		return true // No further producer can be remembered. If its batch were refused, so would every retry be.
+		return true // There is no room to remember this producer. If its batch were refused, every retry would be refused too.
 	}
 
 	if !ok || a.epoch != b.ProducerEpoch() {
-		a = arrival{epoch: b.ProducerEpoch(), since: now.Unix(), lowest: b.BaseSequence()}
+		a = orderState{epoch: b.ProducerEpoch(), since: now.Unix(), lowest: b.BaseSequence()}
 	}
 	first := b.BaseSequence()
-	if later(a.lowest, first) {
+	if sequenceAfter(a.lowest, first) {
 		a.lowest = first
 	}
-	a.refused = slices.DeleteFunc(a.refused, func(s int32) bool { return later(s, first) })
+	a.refused = slices.DeleteFunc(a.refused, func(s int32) bool { return sequenceAfter(s, first) })
 	admitted := isOldest(first, next, a.refused)
 	if !admitted {
 		a.refused = append(a.refused[max(len(a.refused)-2*keptBatches, 0):], first)
 	}
-	o.of[who] = a
+	o.states[who] = a
 	return admitted
 }
 
-// isOldest reports whether a batch with the given first sequence is its producer's oldest unanswered one. next is as for
-// [Order.Admits], and refused holds the first sequences of the refused batches that are not later than this one.
+// isOldest reports whether the batch with the given first sequence number is its producer's oldest unacknowledged batch. next means that
+// the batch directly follows the producer's last mirrored batch. refused holds the first sequence numbers of the batches up to this batch
+// that have been refused.
 func isOldest(first int32, next bool, refused []int32) bool {
 	switch {
 	case next && len(refused) == 0:
-		return true // It follows the last batch that was mirrored, and no batch up to this one has been refused.
+		return true // The batch follows the last mirrored batch, and neither it nor an earlier batch has been refused.
 	case first == 0:
-		return true // It is the first batch of the producer's epoch.
+		return true // This is the first batch of the producer's epoch.
 	}
-	// It has returned after a refusal, and no earlier batch has come in between.
+	// The batch is the oldest if it is a retry after a refusal, and no earlier batch has arrived in between.
 	return slices.Contains(refused, first)
 }
 
-// later compares sequences, which wrap at 2^31.
-func later(s, than int32) bool { return (s-than)<<1 > 0 }
+// sequenceAfter reports whether sequence number s comes after than. Sequence numbers wrap at 2^31.
+func sequenceAfter(s, than int32) bool { return (s-than)<<1 > 0 }
 
-// Follows reports whether Admits has seen an earlier batch of the producer.
-func (o *Order) Follows(who Arrival, b protocol.Batch) bool {
+// SawEarlierBatch reports whether Admit has been called with an earlier batch of the same producer and epoch.
+func (o *OrderGuard) SawEarlierBatch(who PartitionProducer, b protocol.Batch) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	a, ok := o.of[who]
-	return ok && a.epoch == b.ProducerEpoch() && later(b.BaseSequence(), a.lowest)
+	a, ok := o.states[who]
+	return ok && a.epoch == b.ProducerEpoch() && sequenceAfter(b.BaseSequence(), a.lowest)
 }
 
-func (o *Order) hasRoom(now time.Time) bool {
-	if o.of == nil {
-		o.of = map[Arrival]arrival{}
+func (o *OrderGuard) hasRoom(now time.Time) bool {
+	if o.states == nil {
+		o.states = map[PartitionProducer]orderState{}
 	}
 	if now.Sub(o.swept) >= time.Hour {
 		o.swept = now
-		for who, a := range o.of {
+		for who, a := range o.states {
 			if now.Sub(time.Unix(a.since, 0)) > Retention {
-				delete(o.of, who)
+				delete(o.states, who)
 			}
 		}
 	}
-	return len(o.of) < maxArrivals
+	return len(o.states) < maxGuardedProducers
 }
 
-// Written notes that the broker has taken a batch that Admits has seen, and checks the later ones itself.
-func (o *Order) Written(who Arrival) {
+// MarkWritten remembers that the broker has accepted a batch that Admit let through. From then on, the broker itself checks the order of
+// the producer's batches.
+func (o *OrderGuard) MarkWritten(who PartitionProducer) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if a, ok := o.of[who]; ok && !a.known {
+	if a, ok := o.states[who]; ok && !a.known {
 		a.known = true
 		a.refused = nil
-		o.of[who] = a
+		o.states[who] = a
 	}
 }
 
-// Known reports whether Written was called for a producer.
-func (o *Order) Known(who Arrival) bool {
+// HasWritten reports whether MarkWritten was called for a producer.
+func (o *OrderGuard) HasWritten(who PartitionProducer) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.of[who].known
+	return o.states[who].known
 }
 
-// Whole reports whether the stop knows as many batches of a producer as a client leaves unanswered.
-func (s *Stop) Whole(b protocol.Batch) bool {
-	p := s.Producers[ofClient(b.ProducerID())]
+// CoversAllRetries reports whether s holds as many batches of b's producer as a client can have unacknowledged. If so, s has every batch
+// that the producer may retry.
+func (s *FailoverState) CoversAllRetries(b protocol.Batch) bool {
+	p := s.Producers[clientID(b.ProducerID())]
 	return p != nil && len(p.Batches) >= keptBatches
 }
 
-// Next reports whether a client's batch directly follows the last one of its producer that was mirrored.
-func (s *Stop) Next(b protocol.Batch) bool {
-	if p := s.Producers[ofClient(b.ProducerID())]; p != nil {
+// IsNextBatch reports whether a client's batch directly follows its producer's last mirrored batch.
+func (s *FailoverState) IsNextBatch(b protocol.Batch) bool {
+	if p := s.Producers[clientID(b.ProducerID())]; p != nil {
 		for _, had := range slices.Backward(p.Batches) {
-			if s.has(had) {
+			if s.isMirrored(had) {
 				return had.Epoch == b.ProducerEpoch() && (had.Sequence+had.Count)&math.MaxInt32 == b.BaseSequence()
 			}
 		}

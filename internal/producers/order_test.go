@@ -13,10 +13,10 @@ import (
 // oldest. The broker would take whichever comes first.
 func TestW17FirstBatchAtTheBrokerIsTheOldest(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var instances [3]Order
+		var instances [3]OrderGuard
 		last := rapid.SampledFrom([]int32{10, math.MaxInt32 - 24}).Draw(t, "last sequence here")
 		lost := rapid.Int32Range(0, 2).Draw(t, "batches lost with the source")
-		stop := &Stop{End: 10}
+		stop := &FailoverState{End: 10}
 		if rapid.Bool().Draw(t, "noted") {
 			stop.Producers = Set{7: {Batches: []Batch{{Sequence: last, Count: 10}, {Offset: 10, Sequence: last + 10, Count: 10}}}}
 		}
@@ -26,7 +26,7 @@ func TestW17FirstBatchAtTheBrokerIsTheOldest(t *testing.T) {
 			o := &instances[rapid.IntRange(0, len(instances)-1).Draw(t, "instance")]
 			for _, n := range sends {
 				b := wire(7, Batch{Sequence: (last + 10*(1+lost+n)) & math.MaxInt32, Count: 10})
-				if o.Admits(Arrival{ID: 7}, b, stop.Next(b), time.Now()) {
+				if o.Admit(PartitionProducer{ID: 7}, b, stop.IsNextBatch(b), time.Now()) {
 					require.Zero(t, n, "try %d", try)
 					return
 				}
@@ -39,18 +39,18 @@ func TestW17FirstBatchAtTheBrokerIsTheOldest(t *testing.T) {
 }
 
 func TestW17OrderLeavesKnownProducersToTheBroker(t *testing.T) {
-	var o Order
-	now, who := time.Now(), Arrival{ID: 7}
+	var o OrderGuard
+	now, who := time.Now(), PartitionProducer{ID: 7}
 	admits := func(sequence int32, epoch int16) bool {
-		return o.Admits(who, wire(7, Batch{Sequence: sequence, Count: 1, Epoch: epoch}), false, now)
+		return o.Admit(who, wire(7, Batch{Sequence: sequence, Count: 1, Epoch: epoch}), false, now)
 	}
 	require.False(t, admits(5, 0))
 	require.False(t, admits(5, 1), "it is another batch")
 	require.True(t, admits(0, 1))
 	require.False(t, admits(1, 1), "the broker may have refused the first one")
-	o.Written(who)
+	o.MarkWritten(who)
 	require.True(t, admits(9, 1))
-	now, who = now.Add(Retention+time.Hour), Arrival{ID: 8}
+	now, who = now.Add(Retention+time.Hour), PartitionProducer{ID: 8}
 	require.True(t, admits(0, 0))
-	require.Len(t, o.of, 1)
+	require.Len(t, o.states, 1)
 }

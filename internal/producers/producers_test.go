@@ -28,40 +28,40 @@ func wire(id int64, h Batch) protocol.Batch {
 }
 
 func TestM24IDsNeverMeet(t *testing.T) {
-	here, there := HomeOf("here"), HomeOf("there")
+	here, there := TagOf("here"), TagOf("there")
 	var table Table
-	table.Observe(wire(visiting(here.Mark(8), 3), Batch{})) // it left, and wrote at the other site
-	seen := map[int64]bool{7: true, here.Mark(7): true, here.Mark(8): true}
+	table.Observe(wire(movedID(here.TagID(8), 3), Batch{})) // it left, and wrote at the other site
+	seen := map[int64]bool{7: true, here.TagID(7): true, here.TagID(8): true}
 	for generation := range int16(20) {
-		s := table.Stop(here, 1)
+		s := table.FailoverState(here, 1)
 		s.Generation, s.Producers = generation, nil
-		require.Equal(t, here.Mark(7), s.IDFor(here.Mark(7)))
+		require.Equal(t, here.TagID(7), s.IDFor(here.TagID(7)))
 		for _, id := range []int64{
-			s.IDFor(7), s.IDFor(there.Mark(7)), s.IDFor(here.Mark(8)), Again(7, generation), Again(here.Mark(7), generation),
+			s.IDFor(7), s.IDFor(there.TagID(7)), s.IDFor(here.TagID(8)), RewriteID(7, generation), RewriteID(here.TagID(7), generation),
 		} {
 			require.Positive(t, id)
 			require.False(t, seen[id])
 			seen[id] = true
 		}
 	}
-	require.Less(t, Home(maxHome).Mark(1<<numberBits-1), int64(1)<<53)
-	require.Equal(t, there.Mark(7), here.Mark(there.Mark(7)))
-	require.EqualValues(t, -1, here.Mark(-1))
+	require.Less(t, ClusterTag(maxClusterTag).TagID(1<<numberBits-1), int64(1)<<53)
+	require.Equal(t, there.TagID(7), here.TagID(there.TagID(7)))
+	require.EqualValues(t, -1, here.TagID(-1))
 }
 
 func TestM24AClusterThatCountsAnewGivesOtherIDs(t *testing.T) {
-	home, seen := HomeOf("here"), map[int64]bool{}
+	home, seen := TagOf("here"), map[int64]bool{}
 	wraps := [16]byte{8: 0xbf, 11: 0xff, 12: 0xff, 13: 0xff, 14: 0xff, 15: 0xf0}
 	for _, ledger := range [][16]byte{{8: 0x80, 11: 3}, {8: 0x80, 12: 7}, wraps} {
 		for number := range int64(1000) {
-			id := home.Mark(Spread(number, ledger))
-			require.True(t, home.gave(id))
-			require.Equal(t, id, Spread(id, ledger), "a Lockstep in front of another leaves the id alone")
+			id := home.TagID(ShiftID(number, ledger))
+			require.True(t, home.issued(id))
+			require.Equal(t, id, ShiftID(id, ledger), "a Lockstep in front of another leaves the id alone")
 			seen[id] = true
 		}
 	}
 	require.Len(t, seen, 3000)
-	require.EqualValues(t, -1, Spread(-1, wraps))
+	require.EqualValues(t, -1, ShiftID(-1, wraps))
 }
 
 func TestW3Written(t *testing.T) {
@@ -70,7 +70,7 @@ func TestW3Written(t *testing.T) {
 		table.Observe(wire(1, Batch{Offset: 100 + int64(i), Sequence: i}))
 	}
 	offset := func(id int64, h Batch) int64 {
-		v, _ := table.Stop(1, 106).Written(wire(id, h))
+		v, _ := table.FailoverState(1, 106).MirroredOffset(wire(id, h))
 		return v
 	}
 	for sequence, want := range []int64{-1, -1, 102, 103, 104, 105, -1, -1} {
@@ -94,9 +94,9 @@ func TestW3TableOfAnEarlierOwner(t *testing.T) {
 	earlier.Observe(wire(1, Batch{Offset: 12, Sequence: 1}))
 	for first, batches := range map[int64]int{12: 2, 13: 3, 14: 3} {
 		var table Table
-		require.Equal(t, first <= 13, table.After(earlier.Save(), first).set[2] != nil)
+		require.Equal(t, first <= 13, table.MergedWith(earlier.Save(), first).set[2] != nil)
 		table.Observe(wire(1, Batch{Offset: first, Sequence: 2}))
-		both := table.After(earlier.Save(), 20).set
+		both := table.MergedWith(earlier.Save(), 20).set
 		require.Len(t, both[1].Batches, batches)
 		require.Equal(t, first <= 13, both[2] != nil, "a transaction counts only without a gap")
 	}
@@ -113,7 +113,7 @@ func TestTableIsBounded(t *testing.T) {
 		}
 		require.Len(t, table.set[0].Batches, keptBatches)
 		for id := range int64(2) {
-			time.Sleep(KeptFor)
+			time.Sleep(IdleRetention)
 			write(1 + id)
 		}
 		require.Len(t, table.set, 2)
@@ -125,14 +125,14 @@ func TestTableIsBounded(t *testing.T) {
 func TestW5Recall(t *testing.T) {
 	data := func(e int16) Batch { return Batch{Kind: Transactional, Epoch: e} }
 	commit := func(e int16) Batch { return Batch{Kind: Commit, Epoch: e, Time: 50} }
-	said := func(committed bool, start int64) *Coordinator {
-		return &Coordinator{TransactionalID: "t", Committed: committed, StartMillis: start}
+	said := func(committed bool, start int64) *CoordinatorState {
+		return &CoordinatorState{TransactionalID: "t", Committed: committed, StartMillis: start}
 	}
 	// The transaction has epoch 5, and each partition stops behind its third batch.
 	for name, c := range map[string]struct {
 		own  bool
 		logs [][]Batch
-		said *Coordinator
+		said *CoordinatorState
 		want Outcome
 	}{
 		"committed":                   {true, [][]Batch{{data(5), commit(6)}, {data(4), commit(5)}}, nil, Committed},
@@ -143,7 +143,7 @@ func TestW5Recall(t *testing.T) {
 		"half of it":                  {true, [][]Batch{{data(5), commit(6)}, {data(5)}}, nil, Unknown},
 		"zombie":                      {true, [][]Batch{{commit(6), data(6)}}, nil, Unknown},
 		"never seen":                  {true, nil, nil, Unknown},
-		"another source's producer":   {true, [][]Batch{{data(5), commit(6)}}, &Coordinator{TransactionalID: "u"}, Unknown},
+		"another source's producer":   {true, [][]Batch{{data(5), commit(6)}}, &CoordinatorState{TransactionalID: "u"}, Unknown},
 		"resumed: committed":          {false, [][]Batch{{data(5), commit(6)}}, nil, Committed},
 		"resumed: half of it":         {false, [][]Batch{{data(5)}, {data(5), commit(6)}}, nil, Unknown},
 		"shared: confirmed":           {false, [][]Batch{{data(5), commit(5)}}, said(true, 40), Committed},
@@ -152,21 +152,21 @@ func TestW5Recall(t *testing.T) {
 		"shared: a later one is open": {false, [][]Batch{{data(5), commit(5)}}, said(false, 60), Absent},
 		"shared: open":                {false, [][]Batch{{commit(5), data(5)}}, nil, Absent},
 	} {
-		var stops []*Stop
+		var stops []*FailoverState
 		for _, log := range c.logs {
 			var table Table
 			for i, b := range log {
 				b.Offset = int64(i)
 				table.Observe(wire(1, b))
 			}
-			s := table.Stop(1, 3)
+			s := table.FailoverState(1, 3)
 			s.Producers[1].Coordinator = c.said
 			stops = append(stops, s)
 		}
-		h := Recall(slices.Values(stops), Txn{"t", 1, 5, c.own})
+		h := ReconstructTxn(slices.Values(stops), Txn{"t", 1, 5, c.own})
 		require.Equal(t, c.want, h.Outcome, name)
 		if h.Outcome == Unknown && !h.Fenced {
-			require.Equal(t, strings.HasSuffix(name, "half of it"), h.Lacking, name)
+			require.Equal(t, strings.HasSuffix(name, "half of it"), h.CommitMissing, name)
 		}
 		require.Equal(t, name == "zombie", h.Fenced, name)
 		if h.Outcome == Committed {
@@ -184,13 +184,13 @@ func FuzzStoredStop(f *testing.F) {
 	f.Add(`{"producers":{"1":null}}`)
 	f.Add(`{"producers":{"1":{}}}`)
 	f.Fuzz(func(t *testing.T, text string) {
-		var s Stop
-		if json.Unmarshal([]byte(text), &s) != nil || s.Producers.Check() != nil {
+		var s FailoverState
+		if json.Unmarshal([]byte(text), &s) != nil || s.Producers.Validate() != nil {
 			require.NotEqual(t, stored, text)
 			return
 		}
-		s.Written(wire(1, Batch{}))
-		Recall(slices.Values([]*Stop{&s}), Txn{ProducerID: 1})
+		s.MirroredOffset(wire(1, Batch{}))
+		ReconstructTxn(slices.Values([]*FailoverState{&s}), Txn{ProducerID: 1})
 		require.Positive(t, s.IDFor(1))
 		again, _ := json.Marshal(s)
 		if text == stored {

@@ -11,36 +11,37 @@ import (
 )
 
 const (
-	// keptBatches is how many batches of a producer a broker recognises, and so
-	// how many a client leaves unanswered.
+	// keptBatches is the number of a producer's latest batches for which a broker recognises duplicates. It is therefore also the most
+	// batches that a client has unacknowledged.
 	keptBatches = 5
-	// maxProducers bounds a table. A full table forgets the quarter that wrote
-	// least recently.
+	// maxProducers limits the size of a table. A full table drops the quarter of its producers that wrote least recently.
 	maxProducers = 2048
-	// KeptFor is the least time for which a table that is not full keeps a silent
-	// producer. Clients give a batch up after 2 to 5 minutes by default.
-	KeptFor = 30 * time.Minute
+	// IdleRetention is the least time for which a table that is not full keeps an idle producer. By default, clients stop retrying a batch
+	// after 2 to 5 minutes.
+	IdleRetention = 30 * time.Minute
 )
 
-// Kind says what a batch is.
-type Kind uint8
+// BatchKind says whether a source batch holds plain records, transactional records, a commit marker or an abort marker. It is stored with
+// the batch's header, so that a transaction's outcome can be worked out after a failover.
+type BatchKind uint8
 
-// The kinds. Their numbers are stored in the ledger.
+// These are the kinds of batches. Their numbers are stored in the ledger.
 const (
-	Plain Kind = iota
+	Plain BatchKind = iota
 	Transactional
 	Commit
 	Abort
 )
 
-// Batch is what is kept of a source batch's header.
+// Batch holds the header fields of one batch on the source, such as its offset, sequence number and timestamp. They are kept to recognise a
+// producer's retry of the batch after a failover.
 type Batch struct {
-	Offset   int64 `json:"o"`
-	Time     int64 `json:"t"` // the base timestamp, in ms
-	Sequence int32 `json:"s"`
-	Count    int32 `json:"n"`
-	Epoch    int16 `json:"e,omitempty"`
-	Kind     Kind  `json:"k,omitempty"`
+	Offset   int64     `json:"o"`
+	Time     int64     `json:"t"` // the base timestamp, in ms
+	Sequence int32     `json:"s"`
+	Count    int32     `json:"n"`
+	Epoch    int16     `json:"e,omitempty"`
+	Kind     BatchKind `json:"k,omitempty"`
 }
 
 func batchOf(b protocol.Batch) Batch {
@@ -62,31 +63,32 @@ func batchOf(b protocol.Batch) Batch {
 	return h
 }
 
-// Producer is what one producer last wrote to a source partition.
+// Producer holds the headers of the last five batches that one producer wrote to a source partition. After a failover, they are used to
+// recognise the producer's retries, and to find the outcome of its last transaction.
 type Producer struct {
 	Batches []Batch `json:"batches"` // oldest first, never empty
-	// Coordinator is nil if the producer has no transactions or the source did not
-	// answer at the stop.
-	Coordinator *Coordinator `json:"coordinator,omitempty"`
+	// Coordinator is nil if the producer is not transactional, or if the source did not respond at the failover.
+	Coordinator *CoordinatorState `json:"coordinator,omitempty"`
 }
 
 func (p *Producer) last() Batch { return p.Batches[len(p.Batches)-1] }
 
-// InTransactions tells whether the producer is a transactional one.
-func (p *Producer) InTransactions() bool { return p.last().Kind != Plain }
+// IsTransactional reports whether the producer uses transactions.
+func (p *Producer) IsTransactional() bool { return p.last().Kind != Plain }
 
-// Set holds producers by the id that their clients know.
+// Set holds the last batch headers of each producer of one source partition, by the producer id that the client uses. It is the data from
+// which retries are recognised after a failover.
 type Set map[int64]*Producer
 
-// Keep forgets all but the n producers that wrote last.
-func (s Set) Keep(n int) {
+// KeepNewest drops all but the n producers that wrote most recently.
+func (s Set) KeepNewest(n int) {
 	ids := slices.SortedFunc(maps.Keys(s), func(a, b int64) int { return cmp.Compare(s[b].last().Offset, s[a].last().Offset) })
 	for _, id := range ids[min(n, len(ids)):] {
 		delete(s, id)
 	}
 }
 
-// Add copies in the batches of another set that describes the same log.
+// Add merges in the batches of another set that describes the same log.
 func (s Set) Add(other Set) {
 	for id, p := range other {
 		all := slices.Clone(p.Batches)
@@ -99,8 +101,8 @@ func (s Set) Add(other Set) {
 	}
 }
 
-// cut forgets the batches that do not end below an offset.
-func (s Set) cut(end int64) {
+// truncate drops the batches that contain an offset at or above end.
+func (s Set) truncate(end int64) {
 	for id, p := range s {
 		p.Batches = slices.DeleteFunc(p.Batches, func(b Batch) bool { return b.Offset+int64(b.Count) > end })
 		if len(p.Batches) == 0 {
@@ -109,35 +111,36 @@ func (s Set) cut(end int64) {
 	}
 }
 
-// Table follows the producers of one source partition. Its zero value is ready,
-// and it is safe for concurrent use.
+// Table tracks the last batches of each producer of one source partition, from the headers of the batches that the mirror fetches. Its
+// content is stored at a failover, so that the proxy can recognise retries of batches that are already mirrored. The zero value is ready
+// for use. It is safe for concurrent use.
 type Table struct {
 	mu      sync.Mutex
 	set     Set
 	first   int64 // the lowest offset observed
-	next    int64 // the offset behind the last batch observed
+	next    int64 // the offset after the last batch observed
 	swept   time.Time
-	sweptAt int64 // next at that time
-	ahead   ahead
+	sweptAt int64 // the value of next at the last sweep
+	ahead   writeAhead
 }
 
-// Observe takes in the next source batch, before it is stamped. It needs markers
-// and batches without a producer too. A batch that begins below the end of the
-// one before replaces all that was observed from there on.
+// Observe adds the next batch from the source. It must be called before the mirror overwrites the producer's fields in the batch's header,
+// and also for transaction markers and for batches without a producer id. If a batch begins below the end of the previous batch, the table
+// first drops everything from that offset on.
 func (t *Table) Observe(b protocol.Batch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	// t.ahead tracks which batch headers have yet to be saved ahead of a failover, after which they tell a producer's retry from a new
-	// batch. They change if an idempotent producer without transactions has written the batch. They also change if the batch replaces
-	// what was known from its offset on, as the table's first one does (t.next is 0).
+	// t.ahead tracks the batch headers that must still be saved, so that retries can be recognised after a failover. A batch needs saving
+	// if an idempotent, non-transactional producer wrote it. It also needs saving if it replaces what was known from its offset on, as the
+	// table's first batch does (t.next is 0).
 	replaces := t.next == 0 || b.BaseOffset() < t.next
 	if replaces || (b.ProducerID() >= 0 && !b.IsTransactional()) {
-		t.ahead.changed(b.BaseOffset())
+		t.ahead.markChanged(b.BaseOffset())
 	}
 
 	if base := b.BaseOffset(); base < t.next {
-		t.set.cut(base)
+		t.set.truncate(base)
 		t.sweptAt = min(t.sweptAt, base)
 	}
 	if t.next == 0 || b.BaseOffset() < t.first {
@@ -147,7 +150,7 @@ func (t *Table) Observe(b protocol.Batch) {
 	if b.ProducerID() < 0 || b.NumRecords() == 0 {
 		return
 	}
-	id := ofClient(b.ProducerID())
+	id := clientID(b.ProducerID())
 	p := t.set[id]
 	if p == nil {
 		t.makeRoom(b.BaseOffset())
@@ -164,17 +167,17 @@ func (t *Table) makeRoom(offset int64) {
 	if t.set == nil {
 		t.set = Set{}
 	}
-	if time.Since(t.swept) >= KeptFor {
+	if time.Since(t.swept) >= IdleRetention {
 		maps.DeleteFunc(t.set, func(_ int64, p *Producer) bool { return p.last().Offset < t.sweptAt })
 		t.swept = time.Now()
 		t.sweptAt = offset
 	}
 	if len(t.set) >= maxProducers {
-		t.set.Keep(maxProducers * 3 / 4)
+		t.set.KeepNewest(maxProducers * 3 / 4)
 	}
 }
 
-// Reset forgets everything. The next source may be another log.
+// Reset empties the table, because the next batches may come from a different log.
 func (t *Table) Reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -185,12 +188,12 @@ func (t *Table) Reset() {
 	t.ahead.publish()
 }
 
-// Stop returns what is to be stored for a partition that stops at the source
-// offset end, in the cluster home. It shares nothing with the table.
-func (t *Table) Stop(home Home, end int64) *Stop {
-	s := &Stop{At: time.Now().UTC(), Home: home, End: end, Producers: t.Save().Producers}
+// FailoverState returns the state to store for a partition that fails over at source offset end. cluster is the tag of the cluster that
+// takes the partition over. The result shares no memory with the table.
+func (t *Table) FailoverState(cluster ClusterTag, end int64) *FailoverState {
+	s := &FailoverState{At: time.Now().UTC(), Cluster: cluster, End: end, Producers: t.Save().Producers}
 	for id := range s.Producers {
-		if home.gave(id) {
+		if cluster.issued(id) {
 			s.Returned = append(s.Returned, id)
 		}
 	}

@@ -5,13 +5,14 @@ import (
 	"slices"
 )
 
-// Saved is a table as one owner of a partition leaves it for the next.
-type Saved struct {
-	Next      int64 `json:"next"` // the offset behind the last batch observed
+// SavedTable is a stored copy of a [Table], with the last batch headers of a source partition's producers. The instance that mirrors the
+// partition saves it, so that the next instance to mirror the partition can still recognise those producers' retries.
+type SavedTable struct {
+	Next      int64 `json:"next"` // the offset after the last batch observed
 	Producers Set   `json:"producers"`
 }
 
-// Next returns the offset behind the last batch observed, or 0.
+// Next returns the offset after the last batch observed, or 0 if there is none.
 func (t *Table) Next() int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -19,13 +20,13 @@ func (t *Table) Next() int64 {
 }
 
 // Save returns a copy of the table.
-func (t *Table) Save() Saved {
+func (t *Table) Save() SavedTable {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return Saved{Next: t.next, Producers: t.set.clone()}
+	return SavedTable{Next: t.next, Producers: t.set.clone()}
 }
 
-// clone copies the producers' batches.
+// clone returns a copy of the set that holds only the producers' batches.
 func (s Set) clone() Set {
 	out := make(Set, len(s))
 	for id, p := range s {
@@ -34,12 +35,12 @@ func (s Set) clone() Set {
 	return out
 }
 
-// After returns a new table that also has what an earlier owner saw of the same log
-// before this one began. end is up to where the log is mirrored.
+// MergedWith returns a new table that combines t with the table that an earlier instance saved for the same log. Only the earlier batches
+// that precede t's first batch are added. end is the offset up to which the log is mirrored.
 //
-// If nobody observed the batches between the two, transactions may have ended there,
-// so the earlier ones are left out.
-func (t *Table) After(earlier Saved, end int64) *Table {
+// If there is a gap between the two tables, transactions may have ended in the gap unobserved. The earlier table's transactional producers
+// are then left out.
+func (t *Table) MergedWith(earlier SavedTable, end int64) *Table {
 	own := t.Save()
 	t.mu.Lock()
 	first := t.first
@@ -48,8 +49,8 @@ func (t *Table) After(earlier Saved, end int64) *Table {
 		first = max(end, earlier.Next)
 	}
 	earlier.Producers = earlier.Producers.clone()
-	earlier.Producers.cut(first)
-	maps.DeleteFunc(earlier.Producers, func(_ int64, p *Producer) bool { return p.InTransactions() && earlier.Next < first })
+	earlier.Producers.truncate(first)
+	maps.DeleteFunc(earlier.Producers, func(_ int64, p *Producer) bool { return p.IsTransactional() && earlier.Next < first })
 	own.Producers.Add(earlier.Producers)
 	return &Table{set: own.Producers, next: own.Next}
 }

@@ -5,75 +5,78 @@ import (
 	"slices"
 )
 
-// Coordinator is what the source's coordinator said about a producer at a stop.
-type Coordinator struct {
+// CoordinatorState is what the source's transaction coordinator reported about a transactional producer at a failover. It is stored with
+// the producer's last batches, to help decide later whether its last transaction was committed.
+type CoordinatorState struct {
 	TransactionalID string `json:"id"`
 	TimeoutMillis   int32  `json:"timeoutMs"`
-	Committed       bool   `json:"committed,omitempty"` // its newest transaction was
-	StartMillis     int64  `json:"startMs"`             // when that one began
+	Committed       bool   `json:"committed,omitempty"` // the producer's latest transaction was committed
+	StartMillis     int64  `json:"startMs"`             // when the latest transaction began
 }
 
-// FenceTimeoutMillis is the timeout with which Lockstep takes a transactional id over
-// to end its transaction. The odd number tells that from a successor's start.
+// FenceTimeoutMillis is the transaction timeout that Lockstep sends when it calls InitProducerId for a transactional id in order to end the
+// id's transaction. The unusual value distinguishes that call from the start of a new producer.
 const FenceTimeoutMillis = 9973
 
-// Txn names the transaction of a request.
+// Txn identifies the transaction that a client's request belongs to, by its transactional id, producer id and epoch. It is used to look up
+// what is known about the transaction after a switch or a failover.
 type Txn struct {
 	TransactionalID string
 	ProducerID      int64
 	Epoch           int16
-	// OwnEpoch says that each of the client's transactions has an epoch of its own,
-	// and its markers the next one (KIP-890).
+	// OwnEpoch means that each of the client's transactions has its own producer epoch, and that the transaction's markers have the next
+	// epoch (KIP-890).
 	OwnEpoch bool
 }
 
-// Outcome says what this cluster holds of a transaction that began at the source.
+// Outcome says whether a transaction that began on the source reached this cluster before a failover: completely, not at all, or to an
+// unknown extent. It decides whether the producer's commit is acknowledged or the producer must abort.
 type Outcome uint8
 
-// The outcomes.
+// These are the outcomes of a transaction.
 const (
-	Unknown   Outcome = iota // it can't be told, or a part is here
-	Committed                // its records are here
-	Absent                   // none of its records is here
+	Unknown   Outcome = iota // the outcome can't be determined, or only a part of the transaction was mirrored
+	Committed                // the transaction was committed, and its records were mirrored
+	Absent                   // none of the transaction's records was mirrored
 )
 
-// History is what the stops know about a transactional producer (W5).
-type History struct {
+// TxnHistory summarises what a transactional producer did on the source before a failover, such as whether its last transaction was
+// mirrored and whether it was fenced. The proxy uses it to respond to the producer when the new coordinator doesn't know the producer (W5).
+type TxnHistory struct {
 	Outcome Outcome
-	// Lacking says that some partition has records of the transaction without their commit.
-	Lacking bool
-	// Fenced says that a later epoch of the producer wrote to the source.
+	// CommitMissing means that the transaction wrote to some partition for which no commit marker was mirrored.
+	CommitMissing bool
+	// Fenced means that a batch with the same producer id and a later epoch was written to the source.
 	Fenced bool
-	// CommitMillis is when the source's brokers committed the transaction, or 0 if no commit is here.
+	// CommitMillis is when the source's brokers committed the transaction, or 0 if no commit marker was mirrored.
 	CommitMillis int64
 	// TimeoutMillis is the producer's transaction timeout, or 0 if it is not known.
 	TimeoutMillis int32
-	// ActiveMillis is the last known time at which the source's brokers served the
-	// producer, or 0.
+	// ActiveMillis is the last known time at which the source's brokers served the producer, or 0 if none is known.
 	ActiveMillis int64
 }
 
-// Succeeds tells whether the producer is a later holder of its transactional id than
-// the one that this cluster's coordinator describes.
-func (h History) Succeeds(startMillis int64, timeoutMillis int32) bool {
+// IsSuccessorOf reports whether the producer got its transactional id later than the id's holder on this cluster. The arguments are that
+// holder's transaction start time and timeout, as this cluster's coordinator reports them.
+func (h TxnHistory) IsSuccessorOf(startMillis int64, timeoutMillis int32) bool {
 	if h.Fenced || h.ActiveMillis == 0 {
 		return false
 	}
-	if startMillis <= 0 { // nothing has begun since the id was taken
+	if startMillis <= 0 { // no transaction has begun since the last InitProducerId
 		return timeoutMillis == FenceTimeoutMillis
 	}
 	return startMillis < h.ActiveMillis
 }
 
-// Recall puts together what the stops of all partitions know about a transaction. A stop is what a partition's failover noted about the
-// source's producers: their last batches, and what the source's coordinator said about them.
-func Recall(stops iter.Seq[*Stop], t Txn) History {
-	var h History
-	t.OwnEpoch = t.OwnEpoch || t.raisedByItsCommit(stops)
-	var seen, here, missing, confirmed, denied bool
-	for s := range stops {
-		p := s.Producers[ofClient(t.ProducerID)]
-		if p == nil || !p.InTransactions() {
+// ReconstructTxn works out what happened to a transaction on the source, from the states that all partitions stored at their failover. Each
+// state holds the producers' last batches, and what the source's coordinator reported about the producers.
+func ReconstructTxn(states iter.Seq[*FailoverState], t Txn) TxnHistory {
+	var h TxnHistory
+	t.OwnEpoch = t.OwnEpoch || t.commitRaisedEpoch(states)
+	var seen, commitMirrored, missing, confirmed, denied bool
+	for s := range states {
+		p := s.Producers[clientID(t.ProducerID)]
+		if p == nil || !p.IsTransactional() {
 			continue
 		}
 		if c := p.Coordinator; c != nil {
@@ -98,11 +101,12 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 		switch {
 		case !wrote && !t.endedBy(last):
 			// The transaction did not write to this partition.
-		case last.Kind == Commit && t.endedBy(last) && s.has(last):
-			here = true
+		case last.Kind == Commit && t.endedBy(last) && s.isMirrored(last):
+			commitMirrored = true
 			h.CommitMillis = max(h.CommitMillis, last.Time)
-			// Without KIP-890, a producer's transactions share one epoch, so the marker may be an earlier transaction's. It is confirmed
-			// as the newest one's only if the coordinator has committed that one, and began it no later than the marker.
+			// Without KIP-890, a producer's transactions share one epoch, so the marker may belong to an earlier transaction. The marker is
+			// known to belong to the latest transaction only if the coordinator has committed that transaction, and the transaction began
+			// no later than the marker.
 			if c := p.Coordinator; c != nil && c.Committed && last.Time >= c.StartMillis {
 				confirmed = true
 			}
@@ -110,15 +114,14 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 			missing = true
 		}
 	}
-	h.Lacking = missing
+	h.CommitMissing = missing
 	switch {
 	case !seen || h.Fenced:
 		h.Outcome = Unknown
-	case !here, !t.OwnEpoch && denied && !confirmed:
+	case !commitMirrored, !t.OwnEpoch && denied && !confirmed:
 		h.Outcome = Absent
 	case missing, !t.OwnEpoch && (denied || !confirmed):
-		// With a shared epoch only the coordinator can tell that no later transaction
-		// was begun and not mirrored.
+		// When transactions share an epoch, only the coordinator can rule out a later transaction that began but was not mirrored.
 		h.Outcome = Unknown
 	default:
 		h.Outcome = Committed
@@ -126,16 +129,16 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 	return h
 }
 
-// raisedByItsCommit tells whether a log proves that the transaction had an epoch of its
-// own. A sink that commits it once more after a restore does so without KIP-890.
-func (t Txn) raisedByItsCommit(stops iter.Seq[*Stop]) bool {
-	for s := range stops {
-		if p := s.Producers[ofClient(t.ProducerID)]; p != nil && len(p.Batches) > 1 {
+// commitRaisedEpoch reports whether some partition's batches show that the transaction had its own epoch (KIP-890). The request alone may
+// not show that, because a sink that repeats the commit after a restore does so without KIP-890.
+func (t Txn) commitRaisedEpoch(states iter.Seq[*FailoverState]) bool {
+	for s := range states {
+		if p := s.Producers[clientID(t.ProducerID)]; p != nil && len(p.Batches) > 1 {
 			data := p.Batches[len(p.Batches)-2]
 			marker := p.last()
 			ownData := data.Kind == Transactional && data.Epoch == t.Epoch
 			if ownData && marker.Kind == Commit && marker.Epoch == t.Epoch+1 {
-				// The marker that commits the transaction's batch has the next epoch, as only KIP-890 writes it.
+				// The commit marker has the epoch after that of the transaction's batch, which happens only with KIP-890.
 				return true
 			}
 		}
@@ -143,7 +146,7 @@ func (t Txn) raisedByItsCommit(stops iter.Seq[*Stop]) bool {
 	return false
 }
 
-// endedBy tells whether b is a marker with the epoch that the transaction's has.
+// endedBy reports whether b is a marker with the epoch that this transaction's markers have.
 func (t Txn) endedBy(b Batch) bool {
 	want := t.Epoch
 	if t.OwnEpoch {

@@ -139,6 +139,6 @@ func (s *ClusterPart) Fronts(mirror string) map[string]ledger.SwitchAck {
 func (s *ClusterPart) HasFront(mirror string) bool { return len(s.Fronts(mirror)) > 0 }
 
 // TxnNotes gives access to the ledger notes about a mirror's transactional producers.
-func (s *ClusterPart) TxnNotes(mirror string) txnnote.Book {
-	return txnnote.Book{View: s.View, Writer: s.Writer, Mirror: mirror}
+func (s *ClusterPart) TxnNotes(mirror string) txnnote.Store {
+	return txnnote.Store{View: s.View, Writer: s.Writer, Mirror: mirror}
 }

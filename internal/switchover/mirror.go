@@ -113,7 +113,7 @@ type Front interface {
 	// Clients returns the figures about the clients since the last call of Fence began.
 	Clients() ClientStats
 	// Members returns the group members whose requests to the given cluster this instance has sampled.
-	Members(side epoch.Side) *seats.Roll
+	Members(side epoch.Side) *seats.MemberTable
 	// SetRules sets which requests to the source the front refuses. It doesn't block, and the rules may be nil.
 	SetRules(*waves.Rules)
 	// Settle waits for the writes that the front passed on before the call, and that may affect what the rules now refuse. It returns nil

@@ -17,7 +17,7 @@ import (
 // batches are copied, so that a producer's retry can be recognised after a failover.
 type Headers struct {
 	History string `json:"history"` // the id of the log's history, as in a [Takeover]
-	producers.Headers
+	producers.HeaderUpdate
 }
 
 // RecentProducers contains the headers of the last batches that each idempotent producer has written to one partition. The zero-loss
@@ -33,7 +33,7 @@ func (w *RecentProducers) Valid() bool {
 	if w == nil {
 		return true
 	}
-	return w.Producers != nil && w.LastWrite != nil && w.Producers.Check() == nil
+	return w.Producers != nil && w.LastWrite != nil && w.Producers.Validate() == nil
 }
 
 const (
@@ -58,7 +58,7 @@ func (s *State) SavedHeaders(k partkey.Key, history string) producers.Set {
 // that instance's batch may be appended before its successor reads the log. Such headers never replace stored ones.
 func (s *State) applyHeaders(p *CopyState, m Progress) {
 	h := m.Headers
-	if h.History != p.History || h.Producers.Check() != nil {
+	if h.History != p.History || h.Producers.Validate() != nil {
 		return
 	}
 	if p.RecentProducers == nil {
@@ -66,7 +66,7 @@ func (s *State) applyHeaders(p *CopyState, m Progress) {
 	}
 	w := p.RecentProducers
 	if m.Token == p.Token {
-		w.Producers.Apply(&h.Headers)
+		w.Producers.Apply(&h.HeaderUpdate)
 	} else {
 		w.Producers.Add(h.Producers)
 	}

@@ -117,8 +117,8 @@ func TestH19WhatWasSentAgainIsSkipped(t *testing.T) {
 		}
 		file, old := s.asCut(), s.asCut(`,"producer":\{[^}]*\}`, "")
 		for _, topic := range topics {
-			s.dst.send(topic, (&producers.Stop{}).Visitor(7), 2, 3)
-			s.dst.send(topic, (&producers.Stop{}).Visitor(7), 5, 4)
+			s.dst.send(topic, (&producers.FailoverState{}).MovedID(7), 2, 3)
+			s.dst.send(topic, (&producers.FailoverState{}).MovedID(7), 5, 4)
 		}
 		s.says("late list --topic t-appended", 0, "has 2 records.*Skipped 3 records that producers have sent again")
 		s.says("late append --topic t-appended --json", 0, `"records": 2,.*"sent_again": 3`)
@@ -192,7 +192,7 @@ func TestH19ARetryThatTheMirrorHasBrought(t *testing.T) {
 	onSite(t, func(t *world.World, s *site) {
 		s.src.create("t-1", 3)
 		s.src.ShufflePartitionLeaders() // raises the leader epoch
-		s.src.send("t-1", (&producers.Stop{}).Visitor(7), 1, 1)
+		s.src.send("t-1", (&producers.FailoverState{}).MovedID(7), 1, 1)
 		s.failedOver(1)
 		const line = `{"topic":"t-1","partition":0,"offset":%d,"epoch":0,"timestamp":1000,"key":"aw==","value":"c2FtZQ==","producer":{"id":7,"epoch":0,"sequence":%d}}` + "\n"
 		file := filepath.Join(t.TempDir(), "cut.jsonl")

@@ -99,7 +99,7 @@ func Errors(s Stops, members Members, hdr protocol.RequestHeader, body []byte) E
 	// A static member that has moved here may meet its own member id from an earlier stay on this cluster, and be fenced by it.
 	// groupErrors lets such a member recover, but only soon after a failover. With unmoved, the member gets the error as it is,
 	// because it has a real rival. q has the request's group and member id.
-	if q := seats.Read(hdr.Key, hdr.Version, body); q != nil && members != nil {
+	if q := seats.ParseRequest(hdr.Key, hdr.Version, body); q != nil && members != nil {
 		switch {
 		case members.Seated(q.Group):
 			s = unmoved{} // The last switch has created the group's members here anew, so none is left from an earlier stay.

@@ -12,22 +12,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// seatsAtOnce bounds the connections on which seats wait for their coordinators. A larger group goes alone.
-const seatsAtOnce = 256
+// maxConcurrentSeats limits the number of connections on which seats wait for their coordinators. A group with more seats than this is
+// processed alone.
+const maxConcurrentSeats = 256
 
-// crew works on many groups at once.
-type crew struct {
+// groupRunner is a pool of goroutines that work on the seats of many consumer groups concurrently. It limits the total number of seats in
+// progress.
+type groupRunner struct {
 	all  errgroup.Group
 	room *semaphore.Weighted
 }
 
-func newCrew() *crew { return &crew{room: semaphore.NewWeighted(seatsAtOnce)} }
+func newGroupRunner() *groupRunner {
+	return &groupRunner{room: semaphore.NewWeighted(maxConcurrentSeats)}
+}
 
-// start waits until there is room for the seats of a plan, which may be nil.
-func (c *crew) start(ctx context.Context, group string, p *seats.Plan, f func() error) {
+// start runs f in a goroutine, after waiting until the plan's seats fit within maxConcurrentSeats. p may be nil.
+func (c *groupRunner) start(ctx context.Context, group string, p *seats.Plan, f func() error) {
 	weight := int64(1)
 	if p != nil {
-		weight = min(int64(len(p.Members)), seatsAtOnce)
+		weight = min(int64(len(p.Members)), maxConcurrentSeats)
 	}
 	if c.room.Acquire(ctx, weight) != nil {
 		return
@@ -41,4 +45,4 @@ func (c *crew) start(ctx context.Context, group string, p *seats.Plan, f func() 
 	})
 }
 
-func (c *crew) wait(ctx context.Context) error { return cmp.Or(c.all.Wait(), ctx.Err()) }
+func (c *groupRunner) wait(ctx context.Context) error { return cmp.Or(c.all.Wait(), ctx.Err()) }

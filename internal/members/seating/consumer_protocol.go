@@ -23,43 +23,46 @@ var (
 	errReassigned = errors.New("the other cluster has assigned their partitions anew")
 )
 
-// refusesUpgrades asks one broker. If that doesn't tell, the switch finds out.
-func (c Cluster) refusesUpgrades(ctx context.Context) bool {
+// refusesUpgrades reports whether the cluster's migration policy forbids upgrading a classic group to the consumer protocol. It queries one
+// broker. If the query fails, the result is false, and the switch itself detects a refusal.
+func (c Destination) refusesUpgrades(ctx context.Context) bool {
 	policy := strings.ToLower(ask.BrokerSetting(ctx, c.Client, policyKey))
 	return policy == "downgrade" || policy == "disabled"
 }
 
-// upgradeAll gives the groups of the consumer protocol that protocol. Their seats can't follow a change afterwards.
-func (m *Move) upgradeAll(ctx context.Context) error {
+// upgradeAll upgrades the seats to the consumer protocol, in the groups whose clients use that protocol. After the upgrade, the seats can
+// no longer be adapted to changes in their group.
+func (m *Mover) upgradeAll(ctx context.Context) error {
 	var topics []string
-	for _, s := range m.all() {
+	for _, s := range m.allGroups() {
 		if s != nil && s.plan.Upgrade != nil {
 			topics = append(topics, s.plan.Upgrade.Topics()...)
 		}
 	}
-	each := func(f func(*seated) error) error {
-		return m.eachSeated(ctx, func(p *seats.Plan) bool { return p.Upgrade != nil }, func(s *seated) error {
+	each := func(f func(*seatedGroup) error) error {
+		return m.eachSeated(ctx, func(p *seats.Plan) bool { return p.Upgrade != nil }, func(s *seatedGroup) error {
 			err := f(s)
-			if why := forGood(err); why != nil {
-				return m.unseat(ctx, s.plan.Group, s.ids, why)
+			if why := permanentError(err); why != nil {
+				return m.removeSeats(ctx, s.plan.Group, s.ids, why)
 			}
 			return err
 		})
 	}
-	if err := each(func(s *seated) error { return m.upgrade(ctx, s) }); err != nil || len(topics) == 0 {
+	if err := each(func(s *seatedGroup) error { return m.upgrade(ctx, s) }); err != nil || len(topics) == 0 {
 		return err
 	}
-	// A coordinator notices by itself the partitions that are added after the upgrade.
+	// The partitions are counted after the upgrade. The coordinator itself detects any partitions that are added later.
 	var now *ask.Picture
-	if err := persist(ctx, func(ctx context.Context) (err error) {
+	if err := retry(ctx, func(ctx context.Context) (err error) {
 		now, err = ask.Topics(ctx, m.To.Client, slices.Compact(slices.Sorted(slices.Values(topics)))...)
 		return err
 	}); err != nil {
 		return err
 	}
-	return each(func(s *seated) error {
-		for _, q := range s.plan.Last(s.ids, func(topic string) int { return len(now.Topics[topic].Partitions) }) {
-			if _, err := m.to.heartbeat(ctx, clientid.Main, q); err != nil && !errors.Is(err, kerr.UnknownMemberID) { // it has left twice
+	return each(func(s *seatedGroup) error {
+		for _, q := range s.plan.FinalHeartbeats(s.ids, func(topic string) int { return len(now.Topics[topic].Partitions) }) {
+			if _, err := m.to.heartbeat(ctx, clientid.Main, q); err != nil && !errors.Is(err, kerr.UnknownMemberID) {
+				// UNKNOWN_MEMBER_ID means that a heartbeat that leaves the group was sent twice.
 				return err
 			}
 		}
@@ -67,46 +70,47 @@ func (m *Move) upgradeAll(ctx context.Context) error {
 	})
 }
 
-func (m *Move) upgrade(ctx context.Context, s *seated) error {
+func (m *Mover) upgrade(ctx context.Context, s *seatedGroup) error {
 	var all errgroup.Group
-	var unsure atomic.Bool
+	var maybeReassigned atomic.Bool
 	for i, member := range s.plan.Members {
 		all.Go(func() error {
-			epoch, err := m.to.heartbeat(ctx, member.Client, s.plan.Replace(i, s.ids[i]))
+			epoch, err := m.to.heartbeat(ctx, member.Client, s.plan.UpgradeHeartbeat(i, s.ids[i]))
 			switch {
 			case errors.Is(err, kerr.GroupIDNotFound):
 				return errNoUpgrade
-			case err != nil && !errors.Is(err, kerr.UnreleasedInstanceID): // that follows an answer that was lost
+			case err != nil && !errors.Is(err, kerr.UnreleasedInstanceID):
+				// UNRELEASED_INSTANCE_ID occurs when the heartbeat is retried after a lost response.
 				return err
 			case epoch != s.generation: // Kafka 4.0 runs its assignor at an upgrade
-				unsure.Store(true)
+				maybeReassigned.Store(true)
 			}
 			return nil
 		})
 	}
-	if err := all.Wait(); err != nil || !unsure.Load() {
+	if err := all.Wait(); err != nil || !maybeReassigned.Load() {
 		return err
 	}
 	var g seats.ConsumerGroup
-	if err := persist(ctx, func(ctx context.Context) (err error) {
+	if err := retry(ctx, func(ctx context.Context) (err error) {
 		g, err = m.to.describeUpgraded(ctx, s.plan.Group)
 		return err
 	}); err != nil {
 		return err
 	}
-	chart, kept := s.plan.Kept(s.ids, g)
+	mapping, kept := s.plan.VerifyUpgrade(s.ids, g)
 	if !kept {
 		return errReassigned
 	}
-	n := m.note(s.plan.Group)
-	n.Chart = chart
+	n := m.newGroupNote(s.plan.Group)
+	n.Mapping = mapping
 	n.Sealed = true
 	return m.To.Writer.PutNotes(ctx, n.Note())
 }
 
-// heartbeat repeats one until the coordinator has decided.
-func (c *coordinators) heartbeat(ctx context.Context, client string, q *kmsg.ConsumerGroupHeartbeatRequest) (epoch int32, err error) {
-	err = persist(ctx, func(ctx context.Context) error {
+// heartbeat sends a ConsumerGroupHeartbeat, and retries until the coordinator accepts or finally refuses it.
+func (c *coordinatorClient) heartbeat(ctx context.Context, client string, q *kmsg.ConsumerGroupHeartbeatRequest) (epoch int32, err error) {
+	err = retry(ctx, func(ctx context.Context) error {
 		a, err := request(ctx, c, q.Group, client, q, func(a *kmsg.ConsumerGroupHeartbeatResponse) int16 { return a.ErrorCode })
 		if err == nil {
 			epoch = a.MemberEpoch
@@ -116,8 +120,8 @@ func (c *coordinators) heartbeat(ctx context.Context, client string, q *kmsg.Con
 	return epoch, err
 }
 
-// describeUpgraded returns no members for a group that doesn't have the consumer protocol.
-func (c *coordinators) describeUpgraded(ctx context.Context, group string) (g seats.ConsumerGroup, _ error) {
+// describeUpgraded sends ConsumerGroupDescribe for a group. The result has no members if the group doesn't use the consumer protocol.
+func (c *coordinatorClient) describeUpgraded(ctx context.Context, group string) (g seats.ConsumerGroup, _ error) {
 	_, err := request(ctx, c, group, clientid.Main, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{group}},
 		func(a *kmsg.ConsumerGroupDescribeResponse) int16 {
 			if len(a.Groups) != 1 {
@@ -132,7 +136,7 @@ func (c *coordinators) describeUpgraded(ctx context.Context, group string) (g se
 	return g, err
 }
 
-func (c *coordinators) upgradedMembers(ctx context.Context, group string) (ids []string, _ error) {
+func (c *coordinatorClient) upgradedMembers(ctx context.Context, group string) (ids []string, _ error) {
 	g, err := c.describeUpgraded(ctx, group)
 	for _, m := range g.Members {
 		ids = append(ids, m.MemberID)

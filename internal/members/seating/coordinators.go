@@ -15,35 +15,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
-// coordinators sends requests to groups' coordinators. kgo won't do, because a JoinGroup occupies its connection while it waits,
-// because each seat has its client's id, and because no request may be repeated unseen. It is safe for concurrent use.
-type coordinators struct {
+// coordinatorClient is a small Kafka client that sends the seats' requests to group coordinators. It is safe for concurrent use.
+//
+// It is used instead of kgo for three reasons. A JoinGroup request occupies its connection while it waits. Each seat must send the client
+// id of its consumer. And no request may be retried without the caller's knowledge.
+type coordinatorClient struct {
 	client *kgo.Client
 	dialer *kconn.Dialer
 
-	mu   sync.Mutex
-	of   map[string]string        // addresses, by group
-	idle map[string][]*kconn.Conn // by address
+	mu    sync.Mutex
+	addrs map[string]string        // the coordinators' addresses, by group
+	idle  map[string][]*kconn.Conn // idle connections, by address
 }
 
 // find looks up the coordinators of groups.
-func (c *coordinators) find(ctx context.Context, groups ...string) error {
+func (c *coordinatorClient) find(ctx context.Context, groups ...string) error {
 	found := kadm.NewClient(c.client).FindGroupCoordinators(ctx, groups...)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for group, at := range found {
 		if at.Err == nil {
-			c.of[group] = net.JoinHostPort(at.Host, strconv.Itoa(int(at.Port)))
+			c.addrs[group] = net.JoinHostPort(at.Host, strconv.Itoa(int(at.Port)))
 		}
 	}
 	return found.Error()
 }
 
-// take returns an idle connection to a group's coordinator or nil, and its address or "".
-func (c *coordinators) take(group string) (conn *kconn.Conn, addr string) {
+// takeIdle removes an idle connection to a group's coordinator from the pool, and returns it with the coordinator's address. conn is nil if
+// no connection is idle, and addr is "" if the coordinator is unknown.
+func (c *coordinatorClient) takeIdle(group string) (conn *kconn.Conn, addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	addr = c.of[group]
+	addr = c.addrs[group]
 	if idle := c.idle[addr]; len(idle) > 0 {
 		conn = idle[len(idle)-1]
 		c.idle[addr] = idle[:len(idle)-1]
@@ -51,13 +54,13 @@ func (c *coordinators) take(group string) (conn *kconn.Conn, addr string) {
 	return conn, addr
 }
 
-func (c *coordinators) connect(ctx context.Context, group string) (*kconn.Conn, error) {
-	conn, addr := c.take(group)
+func (c *coordinatorClient) connect(ctx context.Context, group string) (*kconn.Conn, error) {
+	conn, addr := c.takeIdle(group)
 	if addr == "" {
 		if err := c.find(ctx, group); err != nil {
 			return nil, err
 		}
-		conn, addr = c.take(group)
+		conn, addr = c.takeIdle(group)
 	}
 	if conn != nil {
 		return conn, nil
@@ -65,45 +68,46 @@ func (c *coordinators) connect(ctx context.Context, group string) (*kconn.Conn, 
 	return c.dialer.Dial(ctx, addr)
 }
 
-// request sends a request once, under a client id. The error includes the answer's code.
+// request sends q to the group's coordinator with the given client id, and doesn't retry. An error code in the response is returned as an
+// error.
 func request[A kmsg.Response](
 	ctx context.Context,
-	c *coordinators,
+	c *coordinatorClient,
 	group, client string,
 	q kmsg.Request,
 	code func(A) int16,
-) (answer A, _ error) {
+) (resp A, _ error) {
 	conn, err := c.connect(ctx, group)
 	if err == nil {
 		var a kmsg.Response
 		a, err = conn.RequestAs(ctx, client, q)
 		if err == nil {
-			answer = a.(A)
-			err = kerr.ErrorForCode(code(answer))
+			resp = a.(A)
+			err = kerr.ErrorForCode(code(resp))
 		}
 	}
-	if conn != nil && conn.Closed() && ctx.Err() == nil { // a broker that has restarted has closed the idle ones too
+	if conn != nil && conn.Closed() && ctx.Err() == nil { // If the broker has restarted, the idle connections to it are broken too.
 		c.close(conn.Addr())
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err != nil && !refused(err) {
-		delete(c.of, group)
+	if err != nil && !isFinalRefusal(err) {
+		delete(c.addrs, group)
 	}
 	if conn != nil && !conn.Closed() {
 		c.idle[conn.Addr()] = append(c.idle[conn.Addr()], conn)
 	}
-	return answer, err
+	return resp, err
 }
 
-// refused reports whether an error is a coordinator's last word.
-func refused(err error) bool {
+// isFinalRefusal reports whether err is a Kafka error that is not retriable.
+func isFinalRefusal(err error) bool {
 	e, ok := errors.AsType[*kerr.Error](err)
 	return ok && !e.Retriable
 }
 
-// close closes the idle connections to an address, or all if that is empty.
-func (c *coordinators) close(addr string) {
+// close closes the idle connections to addr, or all idle connections if addr is empty.
+func (c *coordinatorClient) close(addr string) {
 	var all []*kconn.Conn
 	c.mu.Lock()
 	for to, idle := range c.idle {

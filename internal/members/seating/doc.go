@@ -1,9 +1,10 @@
-// Package seating builds the running groups of one cluster on the other, by the rules of package seats.
+// Package seating recreates the running consumer groups of one cluster on the other cluster, by the rules of package seats.
 //
-//   - move.go keeps an attempt's seats like the groups, until the clients take them. join.go makes those of one group, and
-//     keep_alive.go keeps them alive and commits through them. consumer_protocol.go gives them the consumer protocol, where their clients
-//     have it.
+//   - move.go keeps the seats of a switch attempt in line with the running groups, until the clients take the seats over. join.go creates
+//     the seats of one group. keep_alive.go sends the seats' heartbeats, and commits offsets as a seat. consumer_protocol.go upgrades seats
+//     to the consumer protocol, if their clients use that protocol.
 //   - forecast.go finds the groups that would move without their members.
-//   - clear.go removes seats and notes that nobody needs any more.
-//   - timeouts.go stores the groups' long timeouts, which their seats need after a restart of all instances.
+//   - clear.go removes the seats and ledger notes that are no longer needed.
+//   - timeouts.go stores the groups' long timeouts in the ledger, so that seats get the right timeouts even after a restart of all
+//     instances.
 package seating

@@ -14,28 +14,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// Source is the cluster that the groups leave.
+// Source gives access to the cluster that the consumer groups leave in a switch. It is used to describe the running groups, and to find out
+// which of them can get seats.
 type Source struct {
 	Client *kgo.Client
-	Book   seatnote.Book
-	// Topic and Group report whether the other cluster has a copy of a topic, or of a group's offsets.
-	Topic, Group func(name string) bool
-	// Unable says why no group can get seats. It is empty if they can.
-	Unable string
+	Notes  seatnote.Reader
+	// CopiesTopic reports whether the other cluster has a copy of a topic. CopiesGroup reports whether it has a copy of a group's offsets.
+	CopiesTopic, CopiesGroup func(name string) bool
+	// NoSeatsReason says why no group at all can get seats. It is empty if seats are possible.
+	NoSeatsReason string
 }
 
-func ofClients(group string) bool { return group != ledger.Group && !ledger.IsDrillTopic(group) }
+func isClientGroup(group string) bool { return group != ledger.Group && !ledger.IsDrillTopic(group) }
 
-// matters reports whether a group is taken for one of the fronts' clients, even if no front has heard of it.
-func (s Source) matters(g groupmove.Group) bool {
-	return s.Group(g.Name) && (!g.Consumes() || g.MayRead(s.Topic))
+// isAffected reports whether a group is assumed to connect through the fronts, even if no front has seen its members. That is so if the
+// group's offsets are copied, and the group either may read a mirrored topic or is not a group of consumers.
+func (s Source) isAffected(g groupmove.Group) bool {
+	return s.CopiesGroup(g.Name) && (!g.Consumes() || g.MayRead(s.CopiesTopic))
 }
 
-// occupied reports whether a group on the other cluster has members of its own. Those that have moved here may still be listed there.
-func (s Source) occupied(there groupmove.Group, seated []string) bool {
-	came := s.Book.Chart(there.Name)
-	return there.Denied() || slices.ContainsFunc(there.Members, func(id string) bool {
-		return !came.Replaces(id) && !slices.Contains(seated, id)
+// hasOtherMembers reports whether a group on the destination has members other than the seats in seated, or can't be described. It ignores
+// members that an earlier switch moved to the source, because the destination may still list them.
+func (s Source) hasOtherMembers(onDestination groupmove.Group, seated []string) bool {
+	localSeats := s.Notes.Seats(onDestination.Name)
+	return onDestination.Denied() || slices.ContainsFunc(onDestination.Members, func(id string) bool {
+		return !localSeats.HasSeatFor(id) && !slices.Contains(seated, id)
 	})
 }
 
@@ -45,47 +48,47 @@ func seatable(g groupmove.Group) bool {
 	case groupmove.Classic:
 		return true
 	case groupmove.Consumer:
-		// The group has group.protocol=consumer. Denied means that the brokers tell nothing about it, as when Lockstep may not describe a
-		// topic that it reads. Unfit names what else rules seats out, such as a mix with classic members.
-		return !g.Denied() && seats.Unfit(g.Consumer) == ""
+		// The group has group.protocol=consumer. Denied means that the brokers refuse to describe the group, for example because Lockstep
+		// may not describe a topic that the group reads. NoSeatsReason checks the other obstacles, such as a mix with classic members.
+		return !g.Denied() && seats.NoSeatsReason(g.Consumer) == ""
 	}
 	return false
 }
 
-// why says why a group's members will join again in any case, or is empty.
-func (s Source) why(g groupmove.Group) string {
+// rejoinReason returns the reason why a group's members will have to join again after any switch, or "" if there is none.
+func (s Source) rejoinReason(g groupmove.Group) string {
 	if g.Denied() {
-		return seats.Denied
+		return seats.ReasonDenied
 	}
 	switch g.Kind {
 	case groupmove.Classic:
-		if s.Unable == "" && seats.RejoinsByHabit(g.Classic) {
-			return seats.ByHabit
+		if s.NoSeatsReason == "" && seats.AlwaysRejoins(g.Classic) {
+			return seats.ReasonAlwaysRejoins
 		}
-		return s.Unable
+		return s.NoSeatsReason
 	case groupmove.Consumer:
-		return cmp.Or(s.Unable, seats.Unfit(g.Consumer))
+		return cmp.Or(s.NoSeatsReason, seats.NoSeatsReason(g.Consumer))
 	case groupmove.Share:
 		return "no share consumer can"
 	}
 	return "they have group.protocol=" + string(g.Kind)
 }
 
-// fates says what would happen to some groups without their members.
-func (s Source) fates(ctx context.Context, groups []groupmove.Group) (map[string]seats.Fate, error) {
+// evictionEffects returns, for each group, what would happen to its members if the switch evicted them.
+func (s Source) evictionEffects(ctx context.Context, groups []groupmove.Group) (map[string]seats.Effect, error) {
 	var lacking map[string]bool
-	err := persist(ctx, func(ctx context.Context) (err error) {
-		lacking, err = groupmove.LackOffsets(ctx, s.Client, groups, s.Topic)
+	err := retry(ctx, func(ctx context.Context) (err error) {
+		lacking, err = groupmove.LackOffsets(ctx, s.Client, groups, s.CopiesTopic)
 		return err
 	})
-	fates := map[string]seats.Fate{}
+	effects := map[string]seats.Effect{}
 	for _, g := range groups {
-		fates[g.Name] = fateOf(g, lacking[g.Name])
+		effects[g.Name] = evictionEffect(g, lacking[g.Name])
 	}
-	return fates, err
+	return effects, err
 }
 
-func fateOf(g groupmove.Group, lacksOffset bool) seats.Fate {
+func evictionEffect(g groupmove.Group, lacksOffset bool) seats.Effect {
 	switch {
 	case g.Kind == groupmove.Share:
 		return seats.Redelivers
@@ -93,78 +96,79 @@ func fateOf(g groupmove.Group, lacksOffset bool) seats.Fate {
 		return seats.Rejoins
 	case !lacksOffset:
 		return seats.Repeats
-	case g.Kind == groupmove.Streams, seats.OfStreams(g.Classic):
+	case g.Kind == groupmove.Streams, seats.IsStreamsGroup(g.Classic):
 		return seats.Rewinds
 	}
 	return seats.Skips
 }
 
-// Forecast says what a switch would do to the running groups.
+// Forecast is a prediction of what a switch would do to the running consumer groups: how many keep their members, and which are evicted.
 type Forecast struct {
-	Moving    int // groups that take their members along
+	Moving    int // the number of groups whose members keep their partitions
 	Evictions []seats.Eviction
-	Skipping  []string // the sorted groups that may skip records at a failover, where all are evicted
+	Skipping  []string // Skipping lists, in sorted order, the groups that may skip records at a failover, which evicts all members.
 }
 
-// Forecast changes nothing on either cluster.
-func (s Source) Forecast(ctx context.Context, to Cluster, moves func(group string) bool) (f Forecast, _ error) {
-	groups, err := groupmove.ActiveGroups(ctx, s.Client, func(name string) bool { return ofClients(name) && s.Group(name) && moves(name) })
+// Forecast predicts what a switch would do to the groups that moves selects. It changes nothing on either cluster.
+func (s Source) Forecast(ctx context.Context, to Destination, moves func(group string) bool) (f Forecast, _ error) {
+	groups, err := groupmove.ActiveGroups(ctx, s.Client, func(name string) bool { return isClientGroup(name) && s.CopiesGroup(name) && moves(name) })
 	if err != nil {
 		return f, err
 	}
-	groups = slices.DeleteFunc(groups, func(g groupmove.Group) bool { return !s.matters(g) })
-	fates, err := s.fates(ctx, groups)
-	upgraded := func(g groupmove.Group) bool { return g.Kind == groupmove.Consumer && s.why(g) == "" }
+	groups = slices.DeleteFunc(groups, func(g groupmove.Group) bool { return !s.isAffected(g) })
+	effects, err := s.evictionEffects(ctx, groups)
+	upgraded := func(g groupmove.Group) bool { return g.Kind == groupmove.Consumer && s.rejoinReason(g) == "" }
 	refuses := slices.ContainsFunc(groups, upgraded) && to.refusesUpgrades(ctx)
 	for _, g := range groups {
-		why := s.why(g)
+		why := s.rejoinReason(g)
 		if refuses && upgraded(g) {
 			why = errNoUpgrade.Error()
 		}
 		if why != "" {
-			f.Evictions = append(f.Evictions, seats.Eviction{Group: g.Name, Why: why, Fate: fates[g.Name]})
+			f.Evictions = append(f.Evictions, seats.Eviction{Group: g.Name, Reason: why, Effect: effects[g.Name]})
 		} else {
 			f.Moving++
 		}
-		if fates[g.Name] == seats.Skips && !g.Denied() {
+		if effects[g.Name] == seats.Skips && !g.Denied() {
 			f.Skipping = append(f.Skipping, g.Name)
 		}
 	}
 	return f, err
 }
 
-// Evictions returns the groups of a look whose members will join again. Those of which no front has heard are apart, because their members
-// have ended or use the brokers' own address.
-func (m *Move) Evictions(
+// Evictions returns the groups in l whose members will have to join again after the switch. Groups whose members no front has seen are
+// returned separately, in unseen. Such members have either shut down or connect directly to the brokers.
+func (m *Mover) Evictions(
 	ctx context.Context,
-	l *Look,
+	l *GroupSnapshot,
 	moves func(group string) bool,
-) (evicted []seats.Eviction, unheard []string, _ error) {
+) (evicted []seats.Eviction, unseen []string, _ error) {
 	var groups []groupmove.Group
 	for _, g := range l.from {
-		e := seats.Eviction{Group: g.Name, Why: m.From.why(g)}
+		e := seats.Eviction{Group: g.Name, Reason: m.From.rejoinReason(g)}
 		failure := m.failed[g.Name]
 		switch {
 		case !moves(g.Name):
 			continue // The group's clients stay where they are, so the switch evicts none of them.
-		case m.Has(g.Name) && e.Why == "":
-			continue // Its members have seats, and keep their partitions.
-		case !m.From.matters(g):
+		case m.Has(g.Name) && e.Reason == "":
+			continue // The group's members have seats, and keep their partitions.
+		case !m.From.isAffected(g):
 			continue // The mirror doesn't select the group, or the group reads none of the mirror's topics.
-		case errors.Is(failure, seats.ErrUnheard) && !m.partial:
-			if g.Kind == groupmove.Consumer || seats.Stable(g.Classic) { // otherwise it is just starting, and its members join the other cluster instead
-				unheard = append(unheard, g.Name)
+		case errors.Is(failure, seats.ErrMembersUnseen) && !m.partial:
+			if g.Kind == groupmove.Consumer || seats.Stable(g.Classic) {
+				// A classic group that is not stable is just starting, and its members will join on the other cluster instead.
+				unseen = append(unseen, g.Name)
 			}
 			continue
 		case failure != nil:
-			e.Why = failure.Error()
+			e.Reason = failure.Error()
 		}
 		groups = append(groups, g)
 		evicted = append(evicted, e)
 	}
-	fates, err := m.From.fates(ctx, groups)
+	effects, err := m.From.evictionEffects(ctx, groups)
 	for i := range evicted {
-		evicted[i].Fate = fates[evicted[i].Group]
+		evicted[i].Effect = effects[evicted[i].Group]
 	}
-	return evicted, unheard, err
+	return evicted, unseen, err
 }

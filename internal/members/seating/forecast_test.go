@@ -13,7 +13,7 @@ import (
 func TestAnIdlePartitionOfKafkaStreamsRefusesNoSwitch(t *testing.T) {
 	classic := func(clientID string) groupmove.Group {
 		members := []kmsg.DescribeGroupsResponseGroupMember{{ClientID: clientID}}
-		return groupmove.Group{Kind: groupmove.Classic, Classic: seats.Group{ProtocolType: "consumer", Members: members}}
+		return groupmove.Group{Kind: groupmove.Classic, Classic: seats.ClassicGroup{ProtocolType: "consumer", Members: members}}
 	}
 	for _, x := range []struct {
 		group  groupmove.Group
@@ -24,7 +24,7 @@ func TestAnIdlePartitionOfKafkaStreamsRefusesNoSwitch(t *testing.T) {
 		{classic("consumer-app-1"), true},
 		{groupmove.Group{Kind: groupmove.Consumer}, true},
 	} {
-		found := seats.Tell([]seats.Eviction{{Group: "g", Why: "why", Fate: fateOf(x.group, true)}})
+		found := seats.EvictionProblems([]seats.Eviction{{Group: "g", Reason: "why", Effect: evictionEffect(x.group, true)}})
 		require.Len(t, found, 1)
 		require.Equal(t, x.blocks, found[0].Blocks, x.group)
 		require.Contains(t, found[0].Cause, "may skip records")

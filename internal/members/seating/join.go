@@ -15,24 +15,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// seated is a group whose seats have joined. It doesn't change after [coordinators.seat].
-type seated struct {
+// seatedGroup describes a consumer group whose seats have joined on the destination: the plan, the seats' member ids and the group
+// generation. It is used to send requests as those seats, and doesn't change after [coordinatorClient.createSeats] has returned.
+type seatedGroup struct {
 	plan       *seats.Plan
-	ids        []string // for each member of the plan
+	ids        []string // the seats' member ids, in the order of the plan's members
 	generation int32
 }
 
-// seat replaces a group's members by the seats of a plan. old are their ids.
+// createSeats replaces a group's members, whose ids are in old, by the seats of a plan.
 //
-// It spends some time on reaching the plan's generation, because a sticky assignor trusts the member that names the highest one.
-// Any other generation serves as well, unless a member then misses the first rebalance.
-func (c *coordinators) seat(ctx context.Context, p *seats.Plan, old []string, counting time.Duration) (*seated, error) {
-	s := &seated{plan: p, ids: make([]string, len(p.Members))}
-	if err := c.lead(ctx, s, old); err != nil {
+// It spends up to raiseFor on raising the group generation to the plan's, because a sticky assignor trusts the member that reports the
+// highest generation. A different generation does no harm, unless a member then misses the first rebalance.
+func (c *coordinatorClient) createSeats(ctx context.Context, p *seats.Plan, old []string, raiseFor time.Duration) (*seatedGroup, error) {
+	s := &seatedGroup{plan: p, ids: make([]string, len(p.Members))}
+	if err := c.joinLeader(ctx, s, old); err != nil {
 		return nil, err
 	}
-	for end := time.Now().Add(counting); s.generation < p.Generation-1 && time.Now().Before(end); {
-		if err := c.rejoin(ctx, s, s.generation, 1); err != nil {
+	for end := time.Now().Add(raiseFor); s.generation < p.Generation-1 && time.Now().Before(end); {
+		if err := c.rejoinLeader(ctx, s, s.generation, 1); err != nil {
 			return nil, err
 		}
 	}
@@ -43,21 +44,22 @@ func (c *coordinators) seat(ctx context.Context, p *seats.Plan, old []string, co
 			return err
 		})
 	}
-	all.Go(func() error { // the round lasts until the leader has joined again
+	all.Go(func() error { // the rebalance lasts until the leader has joined again
 		if n := len(p.Members); n > 1 {
-			if err := c.await(round, p.Group, func(ids []string) bool { return len(ids) >= n }); err != nil {
+			if err := c.awaitMembers(round, p.Group, func(ids []string) bool { return len(ids) >= n }); err != nil {
 				return err
 			}
 		}
-		return c.rejoin(round, s, 0, len(p.Members))
+		return c.rejoinLeader(round, s, 0, len(p.Members))
 	})
 	if err := all.Wait(); err != nil {
 		return nil, err
 	}
 	all, round = errgroup.WithContext(ctx)
-	for i, m := range p.Members { // a coordinator removes a member that doesn't ask for its assignment
+	for i, m := range p.Members {
+		// Every seat sends SyncGroup, because a coordinator removes a member that doesn't request its assignment.
 		all.Go(func() error {
-			_, err := request(round, c, p.Group, m.Client, p.Sync(i, s.ids, s.generation),
+			_, err := request(round, c, p.Group, m.Client, p.SyncRequest(i, s.ids, s.generation),
 				func(a *kmsg.SyncGroupResponse) int16 { return a.ErrorCode })
 			return err
 		})
@@ -65,9 +67,9 @@ func (c *coordinators) seat(ctx context.Context, p *seats.Plan, old []string, co
 	return s, all.Wait()
 }
 
-// lead makes the first seat the group's only member, and so its leader. The old members leave only once it is in, because an
-// empty group would let it wait for group.initial.rebalance.delay.ms.
-func (c *coordinators) lead(ctx context.Context, s *seated, old []string) error {
+// joinLeader makes the first seat the group's only member, and therefore its leader. The old members are removed only after the seat has
+// joined, because an empty group would make the seat wait for group.initial.rebalance.delay.ms.
+func (c *coordinatorClient) joinLeader(ctx context.Context, s *seatedGroup, old []string) error {
 	both, ctx := errgroup.WithContext(ctx)
 	both.Go(func() error {
 		a, err := c.join(ctx, s, 0, -1)
@@ -79,7 +81,7 @@ func (c *coordinators) lead(ctx context.Context, s *seated, old []string) error 
 	if len(old) > 0 {
 		both.Go(func() error {
 			isNew := func(id string) bool { return !slices.Contains(old, id) }
-			if err := c.await(ctx, s.plan.Group, func(ids []string) bool { return slices.ContainsFunc(ids, isNew) }); err != nil {
+			if err := c.awaitMembers(ctx, s.plan.Group, func(ids []string) bool { return slices.ContainsFunc(ids, isNew) }); err != nil {
 				return err
 			}
 			return c.remove(ctx, s.plan.Group, old)
@@ -88,8 +90,8 @@ func (c *coordinators) lead(ctx context.Context, s *seated, old []string) error 
 	return both.Wait()
 }
 
-func (c *coordinators) join(ctx context.Context, s *seated, member int, round int32) (*kmsg.JoinGroupResponse, error) {
-	q := s.plan.Join(member, s.ids[member], round)
+func (c *coordinatorClient) join(ctx context.Context, s *seatedGroup, member int, round int32) (*kmsg.JoinGroupResponse, error) {
+	q := s.plan.JoinRequest(member, s.ids[member], round)
 	a, err := request(ctx, c, q.Group, s.plan.Members[member].Client, q, func(a *kmsg.JoinGroupResponse) int16 { return a.ErrorCode })
 	if err == nil {
 		s.ids[member] = a.MemberID
@@ -97,8 +99,9 @@ func (c *coordinators) join(ctx context.Context, s *seated, member int, round in
 	return a, err
 }
 
-// rejoin has the first seat end a round, in which it must lead so many members.
-func (c *coordinators) rejoin(ctx context.Context, s *seated, round int32, members int) error {
+// rejoinLeader completes a rebalance by sending JoinGroup for the first seat. It returns errOccupied unless that seat is then the leader,
+// and the group has the given number of members.
+func (c *coordinatorClient) rejoinLeader(ctx context.Context, s *seatedGroup, round int32, members int) error {
 	a, err := c.join(ctx, s, 0, round)
 	if err != nil {
 		return err
@@ -110,7 +113,7 @@ func (c *coordinators) rejoin(ctx context.Context, s *seated, round int32, membe
 	return nil
 }
 
-func (c *coordinators) describe(ctx context.Context, group string) (g seats.Group, _ error) {
+func (c *coordinatorClient) describe(ctx context.Context, group string) (g seats.ClassicGroup, _ error) {
 	q := &kmsg.DescribeGroupsRequest{Version: 4, Groups: []string{group}}
 	_, err := request(ctx, c, group, clientid.Main, q, func(a *kmsg.DescribeGroupsResponse) int16 {
 		if len(a.Groups) != 1 {
@@ -123,7 +126,7 @@ func (c *coordinators) describe(ctx context.Context, group string) (g seats.Grou
 }
 
 // members returns the ids of a classic group's members.
-func (c *coordinators) members(ctx context.Context, group string) (ids []string, _ error) {
+func (c *coordinatorClient) members(ctx context.Context, group string) (ids []string, _ error) {
 	g, err := c.describe(ctx, group)
 	for _, m := range g.Members {
 		ids = append(ids, m.MemberID)
@@ -131,7 +134,7 @@ func (c *coordinators) members(ctx context.Context, group string) (ids []string,
 	return ids, err
 }
 
-func (c *coordinators) await(ctx context.Context, group string, done func(ids []string) bool) error {
+func (c *coordinatorClient) awaitMembers(ctx context.Context, group string, done func(ids []string) bool) error {
 	for pauses := backoff.New(2*time.Millisecond, 100*time.Millisecond); pauses.Sleep(ctx); {
 		if ids, err := c.members(ctx, group); err != nil || done(ids) {
 			return err
@@ -140,8 +143,8 @@ func (c *coordinators) await(ctx context.Context, group string, done func(ids []
 	return ctx.Err()
 }
 
-// remove takes members out of a group. It is no error that one has gone already.
-func (c *coordinators) remove(ctx context.Context, group string, ids []string) error {
+// remove removes members from a group. A member that has already left causes no error.
+func (c *coordinatorClient) remove(ctx context.Context, group string, ids []string) error {
 	if len(ids) == 0 {
 		return nil
 	}
@@ -156,14 +159,14 @@ func (c *coordinators) remove(ctx context.Context, group string, ids []string) e
 	return err
 }
 
-// forGood says why another try would fail too, or returns nil. A seat can be removed while it joins, by an instance that is still
-// cleaning up after the clients' last stay.
-func forGood(err error) error {
+// permanentError returns the reason why a retry would fail too, or nil if a retry may succeed. For example, a seat can be removed while it
+// joins, by an instance that is still removing the members that an earlier switch left on this cluster.
+func permanentError(err error) error {
 	e, _ := errors.AsType[*kerr.Error](err)
 	switch {
 	case errors.Is(err, errOccupied), errors.Is(err, errNoUpgrade), errors.Is(err, errReassigned):
 		return err
-	case !refused(err):
+	case !isFinalRefusal(err):
 		return nil
 	case errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.RebalanceInProgress), errors.Is(err, kerr.IllegalGeneration):
 		return nil // The group has changed while the seats joined, so another try may work.

@@ -20,46 +20,52 @@ import (
 )
 
 const (
-	requestsAtOnce = 16
-	// beatsASession leaves a client most of its session to find its new coordinator.
-	beatsASession = 5
-	// arrivalLimit is how long a seat waits for its client at least. Several libraries have sessions of 10 s, and must make two
-	// logins in a row while all other clients log in too. The price is that a member which dies just then is noticed later.
-	arrivalLimit = 30 * time.Second
+	maxConcurrentRequests = 16
+	// heartbeatsPerSession is the number of heartbeats that a seat sends per session timeout. With this many, a client that takes the seat
+	// over has most of the session left to find its new coordinator.
+	heartbeatsPerSession = 5
+	// minClientWait is how long a seat stays in its group after the switch, at least, while it waits for its client. Several libraries have
+	// sessions of 10 s, and must log in twice in a row while all other clients log in too. The price is that the group takes longer to
+	// notice a member that dies during the switch.
+	minClientWait = 30 * time.Second
 )
 
-// Keep sends the seats' heartbeats until ctx ends.
-func (m *Move) Keep(ctx context.Context) { m.keep(ctx, func(time.Duration) bool { return true }) }
-
-// AwaitClients follows Keep once the clients have moved. It goes on with the seats that would expire within arrivalLimit. A heartbeat does no
-// harm to a seat that its client has taken, and the coordinator refuses it after a rebalance.
-func (m *Move) AwaitClients(ctx context.Context) {
-	end := time.Now().Add(arrivalLimit)
-	ctx, cancel := context.WithDeadline(ctx, end)
-	defer cancel()
-	m.keep(ctx, func(left time.Duration) bool { return left < time.Until(end) })
+// KeepAlive sends the seats' heartbeats until ctx ends.
+func (m *Mover) KeepAlive(ctx context.Context) {
+	m.sendHeartbeats(ctx, func(time.Duration) bool { return true })
 }
 
-// keep asks needed with the time that a seat has left.
-func (m *Move) keep(ctx context.Context, needed func(left time.Duration) bool) {
+// AwaitClients takes over from KeepAlive once the clients have moved. It sends heartbeats for the seats that would otherwise expire within
+// minClientWait. Such a heartbeat is harmless if the client has already taken the seat over, and the coordinator refuses it after a
+// rebalance.
+func (m *Mover) AwaitClients(ctx context.Context) {
+	end := time.Now().Add(minClientWait)
+	ctx, cancel := context.WithDeadline(ctx, end)
+	defer cancel()
+	m.sendHeartbeats(ctx, func(left time.Duration) bool { return left < time.Until(end) })
+}
+
+// sendHeartbeats sends the seats' heartbeats until ctx ends. Before each heartbeat, it calls needed with the time that is left of the
+// seat's session, and skips the heartbeat if needed returns false.
+func (m *Mover) sendHeartbeats(ctx context.Context, needed func(left time.Duration) bool) {
 	var all errgroup.Group
-	all.SetLimit(requestsAtOnce)
+	all.SetLimit(maxConcurrentRequests)
 	for backoff.Sleep(ctx, switchover.RetryPause) {
-		for name, s := range m.all() {
+		for name, s := range m.allGroups() {
 			for i := 0; s != nil && i < len(s.ids); i++ {
 				member := s.plan.Members[i]
-				beaten := m.beaten[s.ids[i]]
+				last := m.lastHeartbeat[s.ids[i]]
 				session := time.Duration(member.SessionMillis) * time.Millisecond
-				if age := time.Since(beaten); age < session/beatsASession || !needed(session-age) {
+				if age := time.Since(last); age < session/heartbeatsPerSession || !needed(session-age) {
 					continue
 				}
-				m.beaten[s.ids[i]] = time.Now()
-				if beaten.IsZero() { // it has just joined
+				m.lastHeartbeat[s.ids[i]] = time.Now()
+				if last.IsZero() { // the seat has just joined
 					continue
 				}
 				all.Go(func() error {
 					q := &kmsg.HeartbeatRequest{Version: 3, Group: name, MemberID: s.ids[i], Generation: s.generation}
-					return persist(ctx, func(ctx context.Context) error {
+					return retry(ctx, func(ctx context.Context) error {
 						_, err := request(ctx, m.to, name, member.Client, q, func(a *kmsg.HeartbeatResponse) int16 { return a.ErrorCode })
 						return err
 					})
@@ -67,14 +73,16 @@ func (m *Move) keep(ctx context.Context, needed func(left time.Duration) bool) {
 			}
 		}
 	}
-	_ = all.Wait() // the look behind the fence finds a group that has lost a seat
+	// Errors are ignored. The groups are described again during the switch's fence, which reveals any group that has lost a seat.
+	_ = all.Wait()
 }
 
 // Has reports whether a group has seats. m may be nil.
-func (m *Move) Has(group string) bool { return m != nil && m.seatsOf(group) != nil }
+func (m *Mover) Has(group string) bool { return m != nil && m.seatsOf(group) != nil }
 
-// Commit commits offsets for such a group. It must precede [Move.Finish].
-func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) error {
+// Commit commits a group's offsets with the member id of its first seat. The group must have seats, and Commit must be called before
+// [Mover.Finish].
+func (m *Mover) Commit(ctx context.Context, group string, offsets kadm.Offsets) error {
 	s := m.seatsOf(group)
 	q := &kmsg.OffsetCommitRequest{Version: 7, Group: group, MemberID: s.ids[0], Generation: s.generation}
 	for topic, partitions := range offsets {
@@ -89,7 +97,7 @@ func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) e
 		}
 		q.Topics = append(q.Topics, t)
 	}
-	return persist(ctx, func(ctx context.Context) error {
+	return retry(ctx, func(ctx context.Context) error {
 		_, err := request(ctx, m.to, group, clientid.Main, q, func(a *kmsg.OffsetCommitResponse) (code int16) {
 			for _, t := range a.Topics {
 				for _, p := range t.Partitions {
@@ -98,43 +106,47 @@ func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) e
 			}
 			return code
 		})
-		if _, answered := errors.AsType[*kerr.Error](err); err != nil && !answered {
-			m.doubt.Store(true)
+		if _, responded := errors.AsType[*kerr.Error](err); err != nil && !responded {
+			m.commitUnconfirmed.Store(true)
 		}
 		return err
 	})
 }
 
-// mayCommitLate reports whether an OffsetCommit with a copied offset may still be on its way, and could overwrite a moved client's commit
-// (W43). The seats must then be replaced, so that the coordinator refuses it.
+// mayCommitLate reports whether an OffsetCommit with a copied offset may still be in flight, and could overwrite a moved client's commit
+// (W43). The seats must then be replaced, so that the coordinator refuses the delayed commit.
 //
-// Such commits are sent in a seat's name, by [Move.Commit] and by the owners, which are the instances that mirror the partitions. An
-// owner that gets no response stores a DoubtNote in the ledger before it reports that its partitions have caught up.
-func (m *Move) mayCommitLate(ctx context.Context) bool {
+// Such commits carry a seat's member id. They are sent by [Mover.Commit] and by the owners, which are the instances that mirror the
+// partitions. An owner that gets no response stores an UnconfirmedCommitNote in the ledger before it reports that its partitions have
+// caught up.
+func (m *Mover) mayCommitLate(ctx context.Context) bool {
 	var reading errgroup.Group
 	var now ledger.SyncedView
 	reading.Go(func() (err error) {
-		now, err = m.To.Book.View.Sync(ctx, time.Now())
+		now, err = m.To.Notes.View.Sync(ctx, time.Now())
 		return err
 	})
 	owners, err := m.readOwners(ctx)
 	switch {
 	case cmp.Or(reading.Wait(), err) != nil:
-		return true // The ledger or the owners could not be read, so nothing rules it out.
-	case m.doubt.Load():
-		return true // A request of [Move.Commit] has had no response, and may still land.
+		return true // The ledger or the owners could not be read, so a delayed commit can't be ruled out.
+	case m.commitUnconfirmed.Load():
+		return true // A request of [Mover.Commit] got no response, and may still reach the coordinator.
 	case !maps.Equal(owners, m.owners):
-		return true // Partitions have changed hands since the seats were made, and a former owner's DoubtNote can't be relied on.
+		// Partitions have moved to other instances since the seats were created. Their former owner may have failed to store an
+		// UnconfirmedCommitNote.
+		return true
 	}
 
-	// With a DoubtNote, an owner's commit has had no response.
-	return seatnote.DoubtNote.Find(now, m.Attempt.ID()) != nil
+	// An instance stores this ledger note when one of its commits gets no response.
+	return seatnote.UnconfirmedCommitNote.Find(now, m.Attempt.ID()) != nil
 }
 
-// readOwners returns the assignments of the instances, by their member ids.
-func (m *Move) readOwners(ctx context.Context) (map[string]string, error) {
+// readOwners returns the assignments in the instances' own consumer group, by member id. They determine which instance mirrors which
+// partition.
+func (m *Mover) readOwners(ctx context.Context) (map[string]string, error) {
 	owners := map[string]string{}
-	return owners, persist(ctx, func(ctx context.Context) error {
+	return owners, retry(ctx, func(ctx context.Context) error {
 		g, err := m.to.describe(ctx, ledger.Group)
 		for _, member := range g.Members {
 			owners[member.MemberID] = string(member.MemberAssignment)

@@ -23,133 +23,142 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// groupLimit bounds the time for the seats of one group, and countLimit the part of it that raises their generation.
-const groupLimit, countLimit = 30 * time.Second, time.Second
+// groupTimeout limits the time for creating the seats of one group. raiseGenerationLimit limits how much of that time is spent on raising
+// the group generation.
+const groupTimeout, raiseGenerationLimit = 30 * time.Second, time.Second
 
-// Cluster is the one that gets the seats.
-type Cluster struct {
+// Destination gives access to the brokers and the ledger of the cluster that consumer groups move to in a switch. Seats are created on this
+// cluster, and its methods remove the seats and ledger notes that are no longer needed.
+type Destination struct {
 	Client *kgo.Client
-	Book   seatnote.Book
+	Notes  seatnote.Reader
 	Writer *ledger.Writer
 }
 
-// Options describe a [Move]. All are required.
+// Options configure a [Mover]: the switch attempt that it works for, and the two clusters between which it moves the consumer groups. All
+// fields are required.
 type Options struct {
 	Attempt seatnote.Attempt
 	From    Source
-	To      Cluster
-	Dialer  *kconn.Dialer // for To
+	To      Destination
+	Dialer  *kconn.Dialer // connects to the brokers of To
 }
 
-// Move has the seats of one attempt. Only [Move.Keep], [Move.Look] and [Move.Commit] may run beside other methods.
-type Move struct {
+// Mover creates and maintains the seats for one attempt at a switch, so that running consumers keep their partitions on the destination.
+// Only [Mover.KeepAlive], [Mover.DescribeGroups] and [Mover.Commit] may run concurrently with other methods.
+type Mover struct {
 	Options
-	to *coordinators
+	to *coordinatorClient
 
-	heard   seats.Heard
-	partial bool                 // a front has heard more members than it can tell
-	owners  map[string]string    // of the partitions, before the first seat was made; see [Move.mayCommitLate]
-	beaten  map[string]time.Time // when each seat last had a heartbeat; keep owns it
+	known   seats.KnownMembers
+	partial bool // a front has seen more members than it could report
+	// owners is the assignment of partitions to instances before the first seat was created. [Mover.mayCommitLate] checks whether it has
+	// changed.
+	owners        map[string]string
+	lastHeartbeat map[string]time.Time // by the seat's member id; only sendHeartbeats uses the map
 
 	mu     sync.Mutex
-	noted  map[string]*seated // the groups that have a note; nil while they have no seats
-	failed map[string]error   // why a group gets none
+	groups map[string]*seatedGroup // groups holds the groups that have a note in the ledger. A value is nil while its group has no seats.
+	failed map[string]error        // the reason why a group gets no seats, by group
 
-	doubt atomic.Bool // a commit of [Move.Commit] has had no answer
+	commitUnconfirmed atomic.Bool // a request of [Mover.Commit] got no response
 }
 
-// New returns a move that has made no seats yet. It must be closed.
-func New(o Options) *Move {
-	return &Move{
-		Options: o, heard: seats.Heard{}, beaten: map[string]time.Time{}, noted: map[string]*seated{}, failed: map[string]error{},
-		to: &coordinators{client: o.To.Client, dialer: o.Dialer, of: map[string]string{}, idle: map[string][]*kconn.Conn{}},
+// New returns a Mover that has not created any seats yet. The caller must close it.
+func New(o Options) *Mover {
+	return &Mover{
+		Options: o, known: seats.KnownMembers{}, lastHeartbeat: map[string]time.Time{}, groups: map[string]*seatedGroup{}, failed: map[string]error{},
+		to: &coordinatorClient{client: o.To.Client, dialer: o.Dialer, addrs: map[string]string{}, idle: map[string][]*kconn.Conn{}},
 	}
 }
 
-// Close closes the connections. The seats stay.
-func (m *Move) Close() { m.to.close("") }
+// Close closes the connections. The seats remain in their groups.
+func (m *Mover) Close() { m.to.close("") }
 
-// Hear takes in a front's answer.
-func (m *Move) Hear(h ledger.MemberReport) error {
+// AddMembers adds the group members that a front has reported in the ledger.
+func (m *Mover) AddMembers(h ledger.MemberReport) error {
 	all, err := h.UnpackMembers()
-	m.heard.Add(all...)
+	m.known.Add(all...)
 	m.partial = m.partial || h.Partial
 	return err
 }
 
-// Look has the running groups of both clusters.
-type Look struct {
+// GroupSnapshot describes the running consumer groups of both clusters at one moment. A [Mover] decides from it which seats to create,
+// replace or remove.
+type GroupSnapshot struct {
 	from []groupmove.Group
 	to   map[string]groupmove.Group
 }
 
-// Any reports whether a group that moves could get seats.
-func (l *Look) Any(moves func(group string) bool) bool {
+// AnySeatable reports whether any of the groups that moves selects could get seats.
+func (l *GroupSnapshot) AnySeatable(moves func(group string) bool) bool {
 	return slices.ContainsFunc(l.from, func(g groupmove.Group) bool { return seatable(g) && moves(g.Name) })
 }
 
-// Look describes the groups.
-func (m *Move) Look(ctx context.Context) (*Look, error) {
-	l := &Look{to: map[string]groupmove.Group{}}
-	return l, persist(ctx, func(ctx context.Context) (err error) {
-		l.from, err = groupmove.ActiveGroups(ctx, m.From.Client, ofClients)
+// DescribeGroups describes the clients' running groups on the source, and the groups with the same names on the destination.
+func (m *Mover) DescribeGroups(ctx context.Context) (*GroupSnapshot, error) {
+	l := &GroupSnapshot{to: map[string]groupmove.Group{}}
+	return l, retry(ctx, func(ctx context.Context) (err error) {
+		l.from, err = groupmove.ActiveGroups(ctx, m.From.Client, isClientGroup)
 		if err != nil || len(l.from) == 0 {
 			return err
 		}
-		there, err := groupmove.ActiveGroups(ctx, m.To.Client, func(name string) bool { return groupmove.ContainsGroup(l.from, name) })
+		onDestination, err := groupmove.ActiveGroups(ctx, m.To.Client, func(name string) bool { return groupmove.ContainsGroup(l.from, name) })
 		clear(l.to)
-		for _, g := range there {
+		for _, g := range onDestination {
 			l.to[g.Name] = g
 		}
 		return err
 	})
 }
 
-func persist(ctx context.Context, try func(context.Context) error) error {
+func retry(ctx context.Context, try func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	return ask.Persist(ctx, func() error { return try(ctx) })
 }
 
-// Prepare makes the seats while the clients still work. fresh says that it has taken up more groups, so others may have started
-// meanwhile. unheard says that one may get seats when its members next send a heartbeat.
-func (m *Move) Prepare(ctx context.Context, l *Look, moves func(group string) bool, until time.Time) (fresh, unheard bool, err error) {
+// Prepare creates the seats while the clients are still working. fresh reports that Prepare has planned seats for groups that had none, so
+// further groups may have started in the meantime. unseen reports that some group can't be planned yet, but may get seats after its
+// members' next heartbeats.
+func (m *Mover) Prepare(ctx context.Context, l *GroupSnapshot, moves func(group string) bool, until time.Time) (fresh, unseen bool, err error) {
 	if m.owners == nil {
 		m.owners, err = m.readOwners(ctx)
 		if err != nil {
 			return false, false, err
 		}
 	}
-	plans, unheard := m.plan(l, moves)
+	plans, unseen := m.planAll(l, moves)
 	for name := range plans {
 		fresh = fresh || m.seatsOf(name) == nil
 	}
-	return fresh, unheard, m.apply(ctx, l, plans, pass{until: until})
+	return fresh, unseen, m.apply(ctx, l, plans, applyOptions{deadline: until})
 }
 
-// Finish runs behind the fence, after the last offsets have been copied. It follows the changes since Prepare, so l must be from
-// behind the fence too. With unsure, the attempt has not waited for every copy.
-func (m *Move) Finish(ctx context.Context, l *Look, moves func(group string) bool, until time.Time, unsure bool) error {
-	// The mirror commits copied offsets in a seat's name. If such a commit may still be on its way, it could overwrite a later one of the
-	// moved client. All seats are then replaced, so that the coordinator refuses it (W43).
-	anew := unsure || (len(m.all()) > 0 && m.mayCommitLate(ctx))
-	x := pass{until: until, sealed: true, anew: anew}
-	plans, _ := m.plan(l, moves)
+// Finish adapts the seats to the changes in the groups since Prepare. It runs during the switch's fence, after the last offsets have been
+// copied, and l must have been read during the fence too. skippedWait means that the switch has not waited for all copying to complete, so
+// all seats are replaced.
+func (m *Mover) Finish(ctx context.Context, l *GroupSnapshot, moves func(group string) bool, until time.Time, skippedWait bool) error {
+	// The mirror commits copied offsets with a seat's member id. If such a commit may still be in flight, it could overwrite a later commit
+	// of the moved client. All seats are then replaced, so that the coordinator refuses the delayed commit (W43).
+	replaceAll := skippedWait || (len(m.allGroups()) > 0 && m.mayCommitLate(ctx))
+	x := applyOptions{deadline: until, sealed: true, replaceAll: replaceAll}
+	plans, _ := m.planAll(l, moves)
 	if err := m.apply(ctx, l, plans, x); err != nil {
 		return err
 	}
 	if err := m.upgradeAll(ctx); err != nil {
 		return err
 	}
-	return m.eachSeated(ctx, func(p *seats.Plan) bool { return p.Rebalancing }, func(s *seated) error {
-		return persist(ctx, func(ctx context.Context) error { return m.to.remove(ctx, s.plan.Group, s.ids[len(s.ids)-1:]) })
+	return m.eachSeated(ctx, func(p *seats.Plan) bool { return p.Rebalancing }, func(s *seatedGroup) error {
+		return retry(ctx, func(ctx context.Context) error { return m.to.remove(ctx, s.plan.Group, s.ids[len(s.ids)-1:]) })
 	})
 }
 
-// eachSeated calls f for some of the groups that have seats.
-func (m *Move) eachSeated(ctx context.Context, selects func(*seats.Plan) bool, f func(*seated) error) error {
-	all := newCrew()
-	for name, s := range m.all() {
+// eachSeated calls f concurrently for each group that has seats and whose plan satisfies selects.
+func (m *Mover) eachSeated(ctx context.Context, selects func(*seats.Plan) bool, f func(*seatedGroup) error) error {
+	all := newGroupRunner()
+	for name, s := range m.allGroups() {
 		if s != nil && selects(s.plan) {
 			all.start(ctx, name, s.plan, func() error { return f(s) })
 		}
@@ -159,206 +168,215 @@ func (m *Move) eachSeated(ctx context.Context, selects func(*seats.Plan) bool, f
 
 var errOccupied = errors.New("the other cluster has members of the same group")
 
-// plan returns the plans for the groups that are to have seats, and notes why the others have none.
-func (m *Move) plan(l *Look, moves func(group string) bool) (_ map[string]*seats.Plan, unheard bool) {
+// planAll returns the plans of the groups that should have seats. If a group can't be planned, the reason is stored in m.failed.
+func (m *Mover) planAll(l *GroupSnapshot, moves func(group string) bool) (_ map[string]*seats.Plan, unseen bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	plans := map[string]*seats.Plan{}
-	// Some failures end by themselves, so they are forgotten and the group is tried again. The other cluster's members may have left
-	// (errOccupied), a front may have seen a heartbeat (ErrUnheard), or a rebalance may be over (the other two).
+	// Some failures are temporary, so they are forgotten and the group is planned again. The other cluster's members may have left
+	// (errOccupied), a front may have seen a heartbeat (ErrMembersUnseen), or a rebalance may have ended (ErrRebalancing and ErrRevoking).
 	maps.DeleteFunc(m.failed, func(_ string, err error) bool {
-		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrUnheard) ||
-			errors.Is(err, seats.ErrUnsettled) || errors.Is(err, seats.ErrRevoking)
+		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrMembersUnseen) ||
+			errors.Is(err, seats.ErrRebalancing) || errors.Is(err, seats.ErrRevoking)
 	})
 	for _, g := range l.from {
 		if !seatable(g) || !moves(g.Name) || m.failed[g.Name] != nil {
 			continue
 		}
-		own := cmp.Or(m.noted[g.Name], &seated{})
+		own := cmp.Or(m.groups[g.Name], &seatedGroup{})
 		p, err := m.planOf(g, own.plan)
 		switch {
 		case err != nil:
 			m.failed[g.Name] = err
-			if m.From.matters(g) {
-				unheard = true
+			if m.From.isAffected(g) {
+				unseen = true
 			}
-		case m.From.occupied(l.to[g.Name], own.ids) && (own.plan != nil || !m.To.Book.Vacant(g.Name)):
+		case m.From.hasOtherMembers(l.to[g.Name], own.ids) && (own.plan != nil || !m.To.Notes.Vacant(g.Name)):
 			m.failed[g.Name] = errOccupied
 		default:
 			plans[g.Name] = p
 		}
 	}
-	return plans, unheard
+	return plans, unseen
 }
 
-func (m *Move) planOf(g groupmove.Group, earlier *seats.Plan) (*seats.Plan, error) {
-	stored := m.From.Book.Timeouts(g.Name)
-	came := m.From.Book.Chart(g.Name)
+func (m *Mover) planOf(g groupmove.Group, earlier *seats.Plan) (*seats.Plan, error) {
+	stored := m.From.Notes.Timeouts(g.Name)
+	localSeats := m.From.Notes.Seats(g.Name)
 	if g.Kind == groupmove.Consumer {
-		return seats.NewConsumerPlan(g.Consumer, m.heard, stored, came, earlier)
+		return seats.NewConsumerPlan(g.Consumer, m.known, stored, localSeats, earlier)
 	}
-	return seats.NewPlan(g.Classic, m.heard, stored, came, earlier)
+	return seats.NewPlan(g.Classic, m.known, stored, localSeats, earlier)
 }
 
-// pass says how the seats follow the plans.
-type pass struct {
-	until  time.Time // a group that is not done by then gets no seats
-	sealed bool      // see [seatnote.Group]
-	anew   bool      // no seat may stay
+// applyOptions are the settings for one call of [Mover.apply], which creates, replaces and removes seats so that they match the groups'
+// plans.
+type applyOptions struct {
+	deadline   time.Time // a group whose seats are not ready by this time gets none
+	sealed     bool      // the last offsets have been copied, so only clients may commit as the new seats
+	replaceAll bool      // replace even the seats that still match their plan
 }
 
-// apply gives the groups the seats of their plans, and takes them from all others.
-func (m *Move) apply(ctx context.Context, l *Look, plans map[string]*seats.Plan, x pass) error {
-	if err := m.reserve(ctx, plans); err != nil {
+// apply creates or replaces seats so that each group in plans has the seats of its plan. It removes the seats of all other groups.
+func (m *Mover) apply(ctx context.Context, l *GroupSnapshot, plans map[string]*seats.Plan, x applyOptions) error {
+	if err := m.registerGroups(ctx, plans); err != nil {
 		return fmt.Errorf("store the groups in the ledger: %w", err)
 	}
-	timely, cancel := context.WithDeadline(ctx, x.until)
+	timely, cancel := context.WithDeadline(ctx, x.deadline)
 	defer cancel()
-	all := newCrew()
-	for name, s := range m.all() {
-		p, there := plans[name], l.to[name]
+	all := newGroupRunner()
+	for name, s := range m.allGroups() {
+		p, onDestination := plans[name], l.to[name]
 		// A client takes over its seat's partitions, so seats that no longer match the group must be replaced or removed.
-		if x.anew || !s.serves(p, there) {
-			all.start(ctx, name, p, func() error { return m.follow(ctx, timely, name, p, x) })
+		if x.replaceAll || !s.matches(p, onDestination) {
+			all.start(ctx, name, p, func() error { return m.updateSeats(ctx, timely, name, p, x) })
 		}
 	}
 	return all.wait(ctx)
 }
 
-// serves reports whether a group's seats can stay. p describes the seats that the group needs now, or is nil if it is to have none. there
-// is the group as its new coordinator describes it. s may be nil.
-func (s *seated) serves(p *seats.Plan, there groupmove.Group) bool {
+// matches reports whether a group's existing seats can be kept. p describes the seats that the group needs now, or is nil if the group
+// should have none. onDestination is the group as its new coordinator describes it. s may be nil.
+func (s *seatedGroup) matches(p *seats.Plan, onDestination groupmove.Group) bool {
 	switch {
 	case s == nil:
 		return false // The group has no seats yet.
 	case !s.plan.Equal(p):
-		return false // The group has changed on the cluster that it leaves, or is to have no seats any more.
+		return false // The group has changed on the source, or should no longer have seats.
 	}
 
-	// The seats can stay unless the new coordinator has removed one, taken in another member, or begun a rebalance.
-	return seats.Stable(there.Classic) && len(there.Members) == len(s.ids)
+	// The seats can be kept unless the new coordinator has removed a seat, added another member, or begun a rebalance.
+	return seats.Stable(onDestination.Classic) && len(onDestination.Members) == len(s.ids)
 }
 
-// reserve gives the new groups a note, in place of those of earlier attempts.
-func (m *Move) reserve(ctx context.Context, plans map[string]*seats.Plan) error {
+// registerGroups stores a ledger note without seats for each group that is new in plans. It deletes the notes that earlier switch attempts
+// stored for those groups.
+func (m *Mover) registerGroups(ctx context.Context, plans map[string]*seats.Plan) error {
 	notes := []*ledger.Note{seatnote.VacantNote.New(m.Attempt.ID(), m.Attempt)}
-	noted := m.all()
+	noted := m.allGroups()
 	var fresh []string
 	for name := range plans {
 		if _, has := noted[name]; has {
 			continue
 		}
-		for _, n := range seatnote.Of(name).All(m.To.Book.View) {
+		for _, n := range seatnote.GroupSubject(name).All(m.To.Notes.View) {
 			notes = append(notes, n.Tombstone())
 		}
 		fresh = append(fresh, name)
-		notes = append(notes, m.note(name).Note())
-		m.set(name, nil)
+		notes = append(notes, m.newGroupNote(name).Note())
+		m.setSeats(name, nil)
 	}
 	if len(fresh) == 0 {
 		return nil
 	}
-	_ = m.to.find(ctx, fresh...) // it only saves a question for each
+	_ = m.to.find(ctx, fresh...) // An error doesn't matter, because this call only saves a FindCoordinator request for each group.
 	return m.To.Writer.PutNotes(ctx, notes...)
 }
 
-func (m *Move) note(group string) seatnote.Group {
+func (m *Mover) newGroupNote(group string) seatnote.Group {
 	return seatnote.Group{Attempt: m.Attempt, Name: group, At: time.Now().UTC()}
 }
 
-// follow gives a group the seats of a plan, which may be nil. If that fails before timely ends, the group is left without any.
-func (m *Move) follow(ctx, timely context.Context, name string, p *seats.Plan, x pass) error {
-	if x.sealed && m.Has(name) { // replacing seats takes only moments, so a lack of time rather ends the attempt
+// updateSeats gives a group the seats of plan p, or removes the group's seats if p is nil. If the seats can't be created before the context
+// timely ends, the group is left without seats.
+func (m *Mover) updateSeats(ctx, timely context.Context, name string, p *seats.Plan, x applyOptions) error {
+	if x.sealed && m.Has(name) {
+		// Replacing existing seats is quick. So if the time runs out, the switch attempt fails, instead of moving the group without seats.
 		timely = ctx
 	}
 	var failure error
 	if p != nil {
-		var s *seated
-		s, failure = m.build(timely, p, x)
+		var s *seatedGroup
+		s, failure = m.createWithRetries(timely, p, x)
 		if failure == nil {
-			g := m.note(name)
-			g.Chart = p.Chart(s.ids, s.generation)
+			g := m.newGroupNote(name)
+			g.Mapping = p.Mapping(s.ids, s.generation)
 			g.Sealed = x.sealed
 			if n := g.Note(); len(n.Value) <= ledger.MaxNoteBytes {
-				m.set(name, s)
+				m.setSeats(name, s)
 				return m.To.Writer.PutNotes(ctx, n)
 			}
 			failure = errors.New("they are too many for the ledger")
 		}
 	}
 	if ctx.Err() != nil {
-		return errLate
+		return errSeatsTimedOut
 	}
 	if s := m.seatsOf(name); p == nil && s != nil {
-		return m.unseat(ctx, name, s.ids, nil)
+		return m.removeSeats(ctx, name, s.ids, nil)
 	}
-	return m.unseat(ctx, name, nil, failure) // a seat that was still joining has not told its id
+	// The seats' ids must be looked up, because a seat that was still joining has not received its id.
+	return m.removeSeats(ctx, name, nil, failure)
 }
 
-// unseat removes a group's note and seats, which it looks up if their ids are nil. failure may be nil.
-func (m *Move) unseat(ctx context.Context, name string, ids []string, failure error) error {
-	err := persist(ctx, func(ctx context.Context) (err error) {
+// removeSeats removes a group's seats and its ledger note. If ids is nil, it looks up the seats' member ids. failure is the reason why the
+// group gets no seats, and may be nil.
+func (m *Mover) removeSeats(ctx context.Context, name string, ids []string, failure error) error {
+	err := retry(ctx, func(ctx context.Context) (err error) {
 		if ids == nil {
-			ids, err = m.ownMembers(ctx, name, m.to.members)
+			ids, err = m.listSeats(ctx, name, m.to.members)
 		}
 		return cmp.Or(err, m.to.remove(ctx, name, ids))
 	})
-	if err != nil && !refused(err) { // without the right to remove seats, there was none to make them
+	if err != nil && !isFinalRefusal(err) {
+		// A final refusal is ignored. If Lockstep isn't authorised to remove seats, it wasn't authorised to create any.
 		return err
 	}
 	m.mu.Lock()
-	delete(m.noted, name)
+	delete(m.groups, name)
 	if failure != nil {
 		m.failed[name] = failure
 	}
 	m.mu.Unlock()
-	return m.To.Writer.PutNotes(ctx, m.note(name).Note().Tombstone())
+	return m.To.Writer.PutNotes(ctx, m.newGroupNote(name).Note().Tombstone())
 }
 
-var errLate = errors.New("the other cluster did not take the members in time")
+var errSeatsTimedOut = errors.New("the other cluster did not take the members in time")
 
-// build tries until the coordinator refuses the seats.
-func (m *Move) build(ctx context.Context, p *seats.Plan, x pass) (s *seated, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, groupLimit)
+// createWithRetries creates the seats of a plan. It retries until it succeeds, the coordinator finally refuses the seats, or the time is
+// up.
+func (m *Mover) createWithRetries(ctx context.Context, p *seats.Plan, x applyOptions) (s *seatedGroup, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, groupTimeout)
 	defer cancel()
-	counting := countLimit
-	if x.sealed { // clients wait, and a group that has had seats is nearly there
-		counting /= 20
+	raiseFor := raiseGenerationLimit
+	if x.sealed { // The clients are waiting, and a group that has had seats before has nearly reached the right generation.
+		raiseFor /= 20
 	}
 	for pauses := backoff.New(switchover.QuickPause, switchover.RetryPause); ctx.Err() == nil; pauses.Sleep(ctx) {
 		old, err := m.formerSeats(ctx, p)
 		if err == nil {
-			s, err = m.to.seat(ctx, p, old, counting)
+			s, err = m.to.createSeats(ctx, p, old, raiseFor)
 		}
 		if err == nil {
 			return s, nil
 		}
-		if why := forGood(err); why != nil {
+		if why := permanentError(err); why != nil {
 			return nil, why
 		}
 	}
-	return nil, errLate
+	return nil, errSeatsTimedOut
 }
 
-// formerSeats returns the members that the seats of a plan replace. It removes those of the consumer protocol at once, because a
-// group takes no classic leader beside them.
-func (m *Move) formerSeats(ctx context.Context, p *seats.Plan) ([]string, error) {
-	ids, err := m.ownMembers(ctx, p.Group, m.to.members)
+// formerSeats returns the ids of the members that the seats of a plan will replace. Members of the consumer protocol are removed at once
+// instead, because a group that has such members accepts no classic leader.
+func (m *Mover) formerSeats(ctx context.Context, p *seats.Plan) ([]string, error) {
+	ids, err := m.listSeats(ctx, p.Group, m.to.members)
 	if err != nil || len(ids) > 0 || p.Upgrade == nil {
 		return ids, err
 	}
-	ids, err = m.ownMembers(ctx, p.Group, m.to.upgradedMembers)
+	ids, err = m.listSeats(ctx, p.Group, m.to.upgradedMembers)
 	return nil, cmp.Or(err, m.to.remove(ctx, p.Group, ids))
 }
 
-// ownMembers returns the members of a group that has a note. This instance may have been frozen for long enough that they are
-// clients by now, so the ledger must say afterwards that the attempt still runs.
-func (m *Move) ownMembers(ctx context.Context, group string, list func(context.Context, string) ([]string, error)) ([]string, error) {
+// listSeats returns the ids of the members of a group that has a ledger note. This instance may have been frozen for so long that clients
+// have taken the seats over. So after listing the members, listSeats reads the ledger to its end, and fails unless the switch attempt is
+// still running.
+func (m *Mover) listSeats(ctx context.Context, group string, list func(context.Context, string) ([]string, error)) ([]string, error) {
 	ids, err := list(ctx, group)
 	if err != nil || len(ids) == 0 {
 		return nil, err
 	}
-	view, err := m.To.Book.View.Sync(ctx, time.Now())
+	view, err := m.To.Notes.View.Sync(ctx, time.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -368,20 +386,20 @@ func (m *Move) ownMembers(ctx context.Context, group string, list func(context.C
 	return ids, nil
 }
 
-func (m *Move) all() map[string]*seated {
+func (m *Mover) allGroups() map[string]*seatedGroup {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return maps.Clone(m.noted)
+	return maps.Clone(m.groups)
 }
 
-func (m *Move) seatsOf(group string) *seated {
+func (m *Mover) seatsOf(group string) *seatedGroup {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.noted[group]
+	return m.groups[group]
 }
 
-func (m *Move) set(group string, s *seated) {
+func (m *Mover) setSeats(group string, s *seatedGroup) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.noted[group] = s
+	m.groups[group] = s
 }

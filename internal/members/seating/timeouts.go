@@ -10,11 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// StoreTimeouts stores those that a front has heard, as far as they are longer than the stored ones.
-func (c Cluster) StoreTimeouts(ctx context.Context, heard map[string]seats.Timeouts) error {
+// StoreTimeouts stores in the ledger the groups' timeouts that a front has seen, if they are longer than the stored timeouts.
+func (c Destination) StoreTimeouts(ctx context.Context, seen map[string]seats.Timeouts) error {
 	var notes []*ledger.Note
-	for group, timeouts := range heard {
-		stored := c.Book.Timeouts(group)
+	for group, timeouts := range seen {
+		stored := c.Notes.Timeouts(group)
 		longest := stored.Max(timeouts)
 		if longest != stored {
 			notes = append(notes, seatnote.GroupTimeouts{Name: group, Timeouts: longest}.Note())
@@ -23,17 +23,17 @@ func (c Cluster) StoreTimeouts(ctx context.Context, heard map[string]seats.Timeo
 	return c.Writer.PutNotes(ctx, notes...)
 }
 
-// SweepTimeouts removes those of the groups that have no members.
-func (c Cluster) SweepTimeouts(ctx context.Context) error {
+// SweepTimeouts removes the stored timeouts of the groups that have no members.
+func (c Destination) SweepTimeouts(ctx context.Context) error {
 	var names []string
-	for _, n := range seatnote.TimeoutsNote.All(c.Book.View) {
-		g, _ := seatnote.TimeoutsNote.Read(n) // one that can't be read stays
+	for _, n := range seatnote.TimeoutsNote.All(c.Notes.View) {
+		g, _ := seatnote.TimeoutsNote.Read(n) // an unreadable note is kept
 		if g != nil {
 			names = append(names, g.Name)
 		}
 	}
 	members, err := groupmove.MembersOf(ctx, c.Client, names)
-	empty := seatnote.TimeoutsNote.Expired(c.Book.View, func(_ string, g *seatnote.GroupTimeouts) bool {
+	empty := seatnote.TimeoutsNote.Expired(c.Notes.View, func(_ string, g *seatnote.GroupTimeouts) bool {
 		ids, known := members[g.Name]
 		return known && len(ids) == 0
 	})

@@ -6,21 +6,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// FailoverNote holds when the failover began that has last brought a mirror's clients here. The next planned switch removes it.
+// FailoverNote holds the start time of the last failover that moved a mirror's clients to this cluster. The next planned switch removes the
+// note.
 var FailoverNote = ledger.Declare[Failover]("switch-failover", ledger.PerMirror, "699c58e9").Loose()
 
-// Failover is stored before the attempt's first state, and in the same ledger partition. So no front opens without knowing it.
+// Failover is the ledger note that says when a failover (switch --lost) began. Fronts need it to treat the consumers as evicted from their
+// groups. It is stored before the switch's first state and in the same ledger partition, so every front has read it before serving the
+// moved clients.
 type Failover struct {
 	At time.Time `json:"at"`
 }
 
-// FailedOver returns when the failover began that has evicted the members of a mirror's groups. ok is false unless one has
-// brought the clients here.
-func (b Book) FailedOver(mirror string) (at time.Time, ok bool) {
+// FailedOver returns the start time of the failover that evicted the members of a mirror's groups. ok is false unless a failover has moved
+// the clients to this cluster.
+func (b Reader) FailedOver(mirror string) (at time.Time, ok bool) {
 	if b.View == nil {
 		return at, false
 	}
-	f, _ := FailoverNote.Shared(b.View, mirror) // without it, members hear what the coordinator says
+	f, _ := FailoverNote.Shared(b.View, mirror) // If the note is unreadable, members get the coordinator's responses unchanged.
 	if f == nil || !b.View.ClientLocation(mirror).OnThisCluster {
 		return at, false
 	}

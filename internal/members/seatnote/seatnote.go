@@ -1,6 +1,7 @@
-// Package seatnote keeps in a cluster's ledger which members of its groups are seats, and for whom.
+// Package seatnote stores in a cluster's ledger which members of the cluster's groups are seats, and which client each seat is for.
 //
-// Each attempt has notes of its own, so that whoever cleans up after one can't hit the next, however late that write lands.
+// Each attempt at a switch has its own ledger notes. So the clean-up after one attempt can't delete the notes of the next attempt, however
+// long its write is delayed.
 package seatnote
 
 import (
@@ -15,61 +16,70 @@ import (
 )
 
 var (
-	// GroupNote holds the seats of one group, until none of them is a member any more. Its subject has a digest of the group's name.
+	// GroupNote holds the seats of one group, until none of them is a member any more. The note's subject contains a digest of the group's
+	// name.
 	GroupNote = ledger.Declare[Group]("seats.*", ledger.PerTask, "9952a59d").Loose()
-	// VacantNote holds an attempt whose seats no client has taken.
+	// VacantNote holds a switch attempt whose seats no client has taken over.
 	VacantNote = ledger.Declare[Attempt]("seats-vacant", ledger.PerTask, "9952a59d")
-	// DoubtNote holds an attempt in which a seat has committed a copied offset without an answer.
-	DoubtNote = ledger.Declare[Attempt]("seats-doubt", ledger.PerTask, "9952a59d")
-	// SkippingNote holds the running groups of the source that own a partition without an offset.
+	// UnconfirmedCommitNote holds a switch attempt in which the commit of a copied offset got no response. The commit carried a seat's
+	// member id.
+	UnconfirmedCommitNote = ledger.Declare[Attempt]("seats-doubt", ledger.PerTask, "9952a59d")
+	// SkippingNote holds the source's running groups that own a partition without a committed offset.
 	SkippingNote = ledger.Declare[[]string]("groups-skipping", ledger.PerMirror, "9952a59d")
 )
 
-// Attempt names one attempt of a switch.
+// Attempt identifies one try at a switch, by the mirror's name and the number of the try. The ledger notes about seats contain it, to show
+// which try created the seats.
 type Attempt struct {
 	Mirror string `json:"mirror"`
 	Number int64  `json:"attempt"`
 }
 
-// ID is that of all the attempt's notes. They therefore share a ledger partition, and are read in their order.
+// ID returns the id under which all ledger notes of the attempt are stored. Because of the common id, the notes share a ledger partition,
+// and are read in the order in which they were written.
 func (a Attempt) ID() string { return a.Mirror + "/" + strconv.FormatInt(a.Number, 10) }
 
-// Group is written without seats before the first one joins, so that those of a dead instance can be found.
+// Group is the ledger note that lists the seats created for one consumer group. The note is first stored empty, before any seat joins the
+// group. So if the instance dies, another instance can still find the group and remove its seats.
 type Group struct {
 	Attempt
 	Name string    `json:"group"`
 	At   time.Time `json:"at"`
-	seats.Chart
-	// Sealed says that the seats were made after the last offsets had been copied, so that only their clients may commit.
+	seats.Mapping
+	// Sealed means that the seats were created after the last offsets had been copied. Only the seats' clients may then commit, and the
+	// mirror may not.
 	Sealed bool `json:"sealed,omitempty"`
 }
 
-// Of returns the subject of a group's notes.
-func Of(group string) ledger.Subject[Group] { return GroupNote.With(digest(group)) }
+// GroupSubject returns the subject under which the ledger stores the notes about a group's seats.
+func GroupSubject(group string) ledger.Subject[Group] { return GroupNote.With(digest(group)) }
 
-// digest stands for a group in a note's key, because its name may be of any length.
+// digest returns a hash of a group's name. A note's key contains the hash, because the name may be of any length.
 func digest(group string) string {
 	sum := sha256.Sum256([]byte(group))
 	return hex.EncodeToString(sum[:16])
 }
 
-// Note makes the note.
-func (g Group) Note() *ledger.Note { return Of(g.Name).New(g.ID(), g) }
+// Note returns g as a ledger note.
+func (g Group) Note() *ledger.Note { return GroupSubject(g.Name).New(g.ID(), g) }
 
-// Book reads a cluster's notes. It takes no lock. Its zero value has none.
-type Book struct{ View *ledger.View }
+// Reader looks up seats and group timeouts in the instance's copy of one cluster's ledger. It takes no lock. The zero value behaves like an
+// empty ledger.
+type Reader struct{ View *ledger.View }
 
-// Any reports whether some group has a note.
-func (b Book) Any() bool { return b.View != nil && GroupNote.Any(b.View) }
+// HasGroups reports whether the ledger has a note about any group's seats.
+func (b Reader) HasGroups() bool { return b.View != nil && GroupNote.Any(b.View) }
 
-// Group returns a group's note, or nil. An attempt removes those of earlier ones, so there are two only after a late write.
-func (b Book) Group(name string) (newest *Group) {
-	if !b.Any() {
+// Group returns the newest ledger note about a group's seats, or nil. Each switch attempt removes the notes of earlier attempts, so a group
+// has two notes only after a delayed write.
+func (b Reader) Group(name string) (newest *Group) {
+	if !b.HasGroups() {
 		return nil
 	}
-	subject := Of(name)
+	subject := GroupSubject(name)
 	for _, n := range subject.All(b.View) {
-		switch g, _ := subject.Shared(b.View, n.ID); { // without it, the coordinator refuses the members, and they join again
+		switch g, _ := subject.Shared(b.View, n.ID); {
+		// An unreadable note is skipped. The coordinator then refuses the members, and they join again.
 		case g == nil:
 		case newest == nil, g.Mirror == newest.Mirror && g.Number > newest.Number, g.Mirror != newest.Mirror && g.At.After(newest.At):
 			newest = g
@@ -78,31 +88,32 @@ func (b Book) Group(name string) (newest *Group) {
 	return newest
 }
 
-// Chart returns a group's seats, or nil. Nobody may change them.
-func (b Book) Chart(group string) *seats.Chart {
+// Seats returns a group's seats, or nil. The caller must not change them.
+func (b Reader) Seats(group string) *seats.Mapping {
 	if g := b.Group(group); g != nil {
-		return &g.Chart
+		return &g.Mapping
 	}
 	return nil
 }
 
-// Vacant reports whether all members of a group are seats that no client has taken.
-func (b Book) Vacant(group string) bool {
+// Vacant reports whether all members of a group are seats that no client has taken over.
+func (b Reader) Vacant(group string) bool {
 	g := b.Group(group)
-	return g != nil && b.Untaken(g.Attempt)
+	return g != nil && b.HasVacantSeats(g.Attempt)
 }
 
-// Untaken reports whether an attempt has made seats, and no clients have come since.
-func (b Book) Untaken(a Attempt) bool {
+// HasVacantSeats reports whether a switch attempt has created seats, and no clients have moved to this cluster since.
+func (b Reader) HasVacantSeats(a Attempt) bool {
 	return VacantNote.Find(b.View, a.ID()) != nil && !b.View.ClientLocation(a.Mirror).OnThisCluster
 }
 
-// Committer returns the seat as which the source's offsets may be committed now, and its attempt. Brokers refuse a commit
-// without a member while a group has any. An attempt is one try of a switch, and last says that it waits for this commit's response.
+// Committer returns the seat as which the mirror may now commit a group's copied offsets, and the switch attempt that created the seat. A
+// seat is needed because brokers refuse a commit without a member id while the group has members. awaited means that the switch waits for
+// this commit's response.
 //
-// The client will commit as the same seat, so the coordinator can't refuse a copied offset that comes late and overwrites the client's
-// (W43). Once the switch is FENCED, the clients may move before this instance reads that in the ledger.
-func (b Book) Committer(group string, last bool) (seat seats.Name, of Attempt, ok bool) {
+// The client will later commit as the same seat, so the coordinator can't refuse a delayed commit that overwrites the client's offset
+// (W43). Once the switch is FENCED, the clients may move before this instance learns of the move from the ledger.
+func (b Reader) Committer(group string, awaited bool) (seat seats.Name, of Attempt, ok bool) {
 	g := b.Group(group)
 	if g == nil || g.Sealed || len(g.Seats) == 0 {
 		return seat, of, false
@@ -110,11 +121,11 @@ func (b Book) Committer(group string, last bool) (seat seats.Name, of Attempt, o
 	st := b.View.ClientLocation(g.Mirror)
 	switch {
 	case st.Attempt != g.Number:
-		// The attempt that made the seats is not the current one, so clients may be using them by now.
+		// The switch attempt that created the seats is not the current attempt, so clients may be using the seats by now.
 	case st.Step() == epoch.SwitchArmed:
 		ok = true // No client has moved yet.
 	case st.Step() == epoch.SwitchFenced:
-		ok = last // A commit that the attempt doesn't wait for could land after the client's own (W43).
+		ok = awaited // A commit that the switch doesn't wait for could arrive after the client's own commit (W43).
 	}
 	return seats.Name{ID: g.Seats[0].ID, Generation: g.Generation}, g.Attempt, ok
 }

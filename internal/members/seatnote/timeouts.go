@@ -5,21 +5,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// TimeoutsNote holds the timeouts of a group whose members have joined with long ones, until it has no members. Its id is a digest
-// of the group's name.
+// TimeoutsNote holds a group's unusually long timeouts, until the group has no members. The note's id is a digest of the group's name.
 var TimeoutsNote = ledger.Declare[GroupTimeouts]("group-timeouts", ledger.PerTask, "b7fabf3c").Loose()
 
-// GroupTimeouts lies in the ledger of the cluster on which the members have joined.
+// GroupTimeouts is the ledger note with the longest session and rebalance timeouts of a consumer group's members. It lets a switch give the
+// group's seats timeouts that are long enough, even after all instances have restarted. It is stored in the ledger of the cluster on which
+// the members joined.
 type GroupTimeouts struct {
 	Name string `json:"group"`
 	seats.Timeouts
 }
 
-// Note makes the note.
+// Note returns g as a ledger note.
 func (g GroupTimeouts) Note() *ledger.Note { return TimeoutsNote.New(digest(g.Name), g) }
 
-// Timeouts returns a group's stored timeouts, which are zero if it has none.
-func (b Book) Timeouts(group string) seats.Timeouts {
-	g, _ := TimeoutsNote.Value(b.View, digest(group)) // a note that can't be read is replaced at the next JoinGroup
+// Timeouts returns a group's stored timeouts, or zero if none are stored.
+func (b Reader) Timeouts(group string) seats.Timeouts {
+	g, _ := TimeoutsNote.Value(b.View, digest(group)) // an unreadable note is replaced at the next JoinGroup
 	return g.Timeouts
 }

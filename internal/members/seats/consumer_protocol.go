@@ -11,41 +11,47 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// With the consumer protocol (KIP-848) the coordinator assigns, and no request can tell it what. But it keeps the assignments of a
-// classic group whose static members are replaced by members of that protocol. So such a group gets static classic seats, which
-// are upgraded as the last step behind the fence.
+// With the consumer protocol (KIP-848), the coordinator assigns the partitions, and no request can set an assignment. But when members of
+// that protocol replace the static members of a classic group, the coordinator keeps their assignments. So the seats of such a group first
+// join as static classic members. They are upgraded in the last step of the switch's fence.
 
-// ConsumerGroup is a group of the consumer protocol as its coordinator describes it.
+// ConsumerGroup is a group that uses the consumer protocol (KIP-848), as a ConsumerGroupDescribe response describes it. The group's seats
+// are planned from this description.
 type ConsumerGroup = kmsg.ConsumerGroupDescribeResponseGroup
 
-type consumer = kmsg.ConsumerGroupDescribeResponseGroupMember
+// describedMember is one member of a group in a ConsumerGroupDescribe response. The alias only shortens kmsg's name.
+type describedMember = kmsg.ConsumerGroupDescribeResponseGroupMember
 
-// These are the epochs with which a member joins, leaves, and leaves for a restart.
-const joinEpoch, leaveEpoch, awayEpoch = 0, -1, -2
+// These are the member epochs with which a heartbeat joins a group, leaves it, and leaves it temporarily because a static member restarts.
+const joinEpoch, leaveEpoch, staticLeaveEpoch = 0, -1, -2
 
-// beforeUpgrade is the protocol of the seats while they are classic ones. Any name would do.
-const beforeUpgrade = "range"
+// preUpgradeProtocol is the protocol name that seats list while they are still classic members. Any name would work.
+const preUpgradeProtocol = "range"
 
-// Upgrade is the part of a [Plan] that only a group of the consumer protocol has.
+// Upgrade holds the data for converting a group's seats from classic members to members of the consumer protocol (KIP-848). It is part of a
+// [Plan] only if the group's clients use that protocol.
 type Upgrade struct {
-	base     int32 // see [Chart]
-	assignor string
-	settled  bool
-	members  []upgraded // for each member of the plan
+	epochBase int32 // the highest member epoch that a client may have on the old cluster
+	assignor  string
+	stable    bool
+	members   []upgradeMember // in the order of the plan's members
 }
 
-type upgraded struct {
-	topics []string
-	rack   *string
-	epoch  int32 // at the old coordinator
-	holds  partitions
-	awaits bool // it may get more partitions in that epoch
+// upgradeMember is the state of one member of a consumer protocol (KIP-848) group on the source: its subscription, rack, epoch and
+// partitions. It is used to upgrade the member's seat to that protocol, and to check that the seat has kept the partitions.
+type upgradeMember struct {
+	topics      []string
+	rack        *string
+	epoch       int32 // the member epoch at the old coordinator
+	owned       partitionSet
+	expectsMore bool // the member may get more partitions without a change of its epoch
 }
 
-type partitions map[partkey.Key]bool
+// partitionSet is a set of topic partitions, used to compare and encode the assignments of group members.
+type partitionSet map[partkey.Key]bool
 
-func partitionsOf(a kmsg.Assignment) partitions {
-	all := partitions{}
+func partitionsOf(a kmsg.Assignment) partitionSet {
+	all := partitionSet{}
 	for _, t := range a.TopicPartitions {
 		for _, p := range t.Partitions {
 			all[partkey.Of(t.Topic, p)] = true
@@ -54,7 +60,7 @@ func partitionsOf(a kmsg.Assignment) partitions {
 	return all
 }
 
-func (all partitions) include(some partitions) bool {
+func (all partitionSet) containsAll(some partitionSet) bool {
 	for p := range some {
 		if !all[p] {
 			return false
@@ -63,8 +69,8 @@ func (all partitions) include(some partitions) bool {
 	return true
 }
 
-// assignment returns them as a classic leader would write them.
-func (all partitions) assignment() []byte {
+// encodeAssignment encodes the partitions as the leader of a classic group encodes a member's assignment.
+func (all partitionSet) encodeAssignment() []byte {
 	byTopic := map[string][]int32{}
 	for p := range all {
 		byTopic[p.Topic] = append(byTopic[p.Topic], p.Partition)
@@ -77,8 +83,8 @@ func (all partitions) assignment() []byte {
 	return a.AppendTo(nil)
 }
 
-// Unfit says why a group can get no seats, or is empty.
-func Unfit(g ConsumerGroup) string {
+// NoSeatsReason returns the reason why a group of the consumer protocol can't get seats, or "" if it can.
+func NoSeatsReason(g ConsumerGroup) string {
 	const unknownType, classicType = -1, 0
 	for _, m := range g.Members {
 		switch {
@@ -86,110 +92,116 @@ func Unfit(g ConsumerGroup) string {
 			return "they use group.protocol=consumer on a cluster older than Kafka 4.0"
 		case m.MemberType == classicType:
 			return "only some of them have group.protocol=consumer"
-		case m.SubscribedTopicRegex != nil && *m.SubscribedTopicRegex != "": // a coordinator revokes all partitions until it has resolved one
+		case m.SubscribedTopicRegex != nil && *m.SubscribedTopicRegex != "":
+			// The new coordinator would revoke all of a seat's partitions until it has resolved the regular expression.
 			return "they subscribe by a regular expression that the brokers evaluate"
 		}
 	}
 	return ""
 }
 
-// ErrRevoking says that a group has no plan until its members have sent their next heartbeats.
+// ErrRevoking means that a group's seats can't be planned until its members have sent their next heartbeats.
 var ErrRevoking = errors.New("it is rebalancing, and it is not known who still reads some of its partitions")
 
-// NewConsumerPlan is like [NewPlan], for a group that is not [Unfit].
-func NewConsumerPlan(g ConsumerGroup, heard Heard, stored Timeouts, came *Chart, earlier *Plan) (*Plan, error) {
-	if !slices.ContainsFunc(g.Members, func(m consumer) bool {
-		_, sighted := heard[memberKey{g.Group, m.MemberID}]
-		return sighted || came.Seat(m.MemberID) != nil
+// NewConsumerPlan is like [NewPlan], for a group of the consumer protocol. [NoSeatsReason] must return "" for the group.
+func NewConsumerPlan(g ConsumerGroup, known KnownMembers, stored Timeouts, localSeats *Mapping, earlier *Plan) (*Plan, error) {
+	if !slices.ContainsFunc(g.Members, func(m describedMember) bool {
+		_, seen := known[memberKey{g.Group, m.MemberID}]
+		return seen || localSeats.Seat(m.MemberID) != nil
 	}) {
-		return nil, ErrUnheard
+		return nil, ErrMembersUnseen
 	}
-	g.Members = slices.SortedFunc(slices.Values(g.Members), func(a, b consumer) int { return cmp.Compare(a.MemberID, b.MemberID) })
-	holds, err := holdings(g, earlier)
+	g.Members = slices.SortedFunc(slices.Values(g.Members), func(a, b describedMember) int { return cmp.Compare(a.MemberID, b.MemberID) })
+	owned, err := ownedPartitions(g, earlier)
 	if err != nil {
 		return nil, err
 	}
-	u := &Upgrade{assignor: g.AssignorName, settled: g.State == "Stable"}
-	p := &Plan{Group: g.Group, Type: "consumer", Protocol: beforeUpgrade, Upgrade: u}
+	u := &Upgrade{assignor: g.AssignorName, stable: g.State == "Stable"}
+	p := &Plan{Group: g.Group, Type: "consumer", Protocol: preUpgradeProtocol, Upgrade: u}
 	for i, m := range g.Members {
-		names, shown := consumerNames(m, came)
-		u.base = max(u.base, shown)
-		terms := heard[memberKey{g.Group, m.MemberID}].Terms
-		if seat := came.Seat(m.MemberID); seat != nil {
+		names, shown := consumerNames(m, localSeats)
+		u.epochBase = max(u.epochBase, shown)
+		terms := known[memberKey{g.Group, m.MemberID}].Terms
+		if seat := localSeats.Seat(m.MemberID); seat != nil {
 			if terms.Protocols == nil {
 				terms = seat.Terms
 			}
-			u.settled = u.settled && (!came.Unsettled || m.MemberEpoch != came.Generation) // its client may not have heard yet
+			// The client may not have received its whole assignment since the previous switch.
+			u.stable = u.stable && (!localSeats.AssignmentMayDiffer || m.MemberEpoch != localSeats.Generation)
 		}
-		u.members = append(u.members, upgraded{
-			topics: slices.Sorted(slices.Values(m.SubscribedTopics)), rack: m.RackID, epoch: m.MemberEpoch, holds: holds[i],
-			awaits: m.MemberEpoch == g.AssignmentEpoch && !holds[i].include(partitionsOf(m.TargetAssignment)),
+		u.members = append(u.members, upgradeMember{
+			topics: slices.Sorted(slices.Values(m.SubscribedTopics)), rack: m.RackID, epoch: m.MemberEpoch, owned: owned[i],
+			expectsMore: m.MemberEpoch == g.AssignmentEpoch && !owned[i].containsAll(partitionsOf(m.TargetAssignment)),
 		})
 		p.Members = append(p.Members, Member{
-			// A made-up instance id keeps the members' order, by which the range assignor deals.
-			Names: names, Terms: terms, Client: m.ClientID, Instance: cmp.Or(m.InstanceID, new(marker+m.MemberID)),
-			Metadata: (&kmsg.ConsumerMemberMetadata{Topics: u.members[i].topics}).AppendTo(nil), Assignment: holds[i].assignment(),
+			// A member without an instance id gets a made-up id that sorts like its member id. This keeps the members' order, by which the
+			// range assignor distributes partitions.
+			Names: names, Terms: terms, Client: m.ClientID, Instance: cmp.Or(m.InstanceID, new(madeUpPrefix+m.MemberID)),
+			Metadata: (&kmsg.ConsumerMemberMetadata{Topics: u.members[i].topics}).AppendTo(nil), Assignment: owned[i].encodeAssignment(),
 		})
 	}
-	p.fillTerms(stored)
+	p.defaultJoinSettings(stored)
 	return p, nil
 }
 
-// consumerNames returns the names for a member's seat, and the highest epoch that its client may have.
-func consumerNames(m consumer, came *Chart) (names []Name, shown int32) {
+// consumerNames returns the member ids and epochs that the proxy must translate to a member's seat. It also returns the highest epoch that
+// the member's client may have.
+func consumerNames(m describedMember, localSeats *Mapping) (names []Name, shown int32) {
 	names = []Name{{m.MemberID, max(m.MemberEpoch, 1)}}
-	seat := came.Seat(m.MemberID)
+	seat := localSeats.Seat(m.MemberID)
 	if seat == nil || len(seat.Names) == 0 {
 		return names, names[0].Generation
 	}
 	client := seat.Names[len(seat.Names)-1]
-	shown = came.Base + names[0].Generation
-	if m.MemberEpoch != came.Generation { // otherwise the client may not have sent a heartbeat since it came
+	shown = localSeats.EpochBase + names[0].Generation
+	if m.MemberEpoch != localSeats.Generation {
+		// If the epochs are equal, the client may not have sent a heartbeat since the previous switch, and may still use its old epoch.
 		client.Generation = shown
 	}
 	return append(names, client), shown
 }
 
-// holdings returns the partitions that each member may still read.
+// ownedPartitions returns the partitions that each member may still be reading.
 //
-// Before Kafka 4.3, a coordinator doesn't tell those that a member has been asked to give up (W45). Such a member is behind the
-// group's epoch, and has kept its own since it last had them.
-func holdings(g ConsumerGroup, earlier *Plan) (holds []partitions, _ error) {
-	assigned := partitions{}
-	wanted := partitions{}
+// Before Kafka 4.3, ConsumerGroupDescribe omits the partitions that a member has been told to revoke (W45). Such a member's epoch is behind
+// the group's, and has not changed since those partitions were assigned to the member. So they are taken from the earlier plan, if the
+// member has the same epoch in that plan.
+func ownedPartitions(g ConsumerGroup, earlier *Plan) (owned []partitionSet, _ error) {
+	assigned := partitionSet{}
+	wanted := partitionSet{}
 	for i, m := range g.Members {
-		holds = append(holds, partitionsOf(m.Assignment))
-		maps.Copy(assigned, holds[i])
+		owned = append(owned, partitionsOf(m.Assignment))
+		maps.Copy(assigned, owned[i])
 		maps.Copy(wanted, partitionsOf(m.TargetAssignment))
 	}
-	if g.Epoch == g.AssignmentEpoch && assigned.include(wanted) {
-		return holds, nil
+	if g.Epoch == g.AssignmentEpoch && assigned.containsAll(wanted) {
+		return owned, nil
 	}
-	before := map[string]upgraded{}
+	before := map[string]upgradeMember{}
 	for i := 0; earlier != nil && earlier.Upgrade != nil && i < len(earlier.Members); i++ {
 		before[earlier.Members[i].Names[0].ID] = earlier.Upgrade.members[i]
 	}
 	for i, m := range g.Members {
-		if m.MemberEpoch == g.AssignmentEpoch || m.MemberEpoch == awayEpoch {
+		if m.MemberEpoch == g.AssignmentEpoch || m.MemberEpoch == staticLeaveEpoch {
 			continue
 		}
 		was, known := before[m.MemberID]
-		if !known || was.epoch != m.MemberEpoch || was.awaits {
+		if !known || was.epoch != m.MemberEpoch || was.expectsMore {
 			return nil, ErrRevoking
 		}
-		for p := range was.holds {
+		for p := range was.owned {
 			if !assigned[p] {
-				holds[i][p] = true
+				owned[i][p] = true
 			}
 		}
 	}
-	return holds, nil
+	return owned, nil
 }
 
-// Replace returns the heartbeat that upgrades a member's seat, which keeps its id.
-func (p *Plan) Replace(member int, id string) *kmsg.ConsumerGroupHeartbeatRequest {
+// UpgradeHeartbeat returns the heartbeat that upgrades a member's seat to the consumer protocol. The seat keeps its member id.
+func (p *Plan) UpgradeHeartbeat(member int, id string) *kmsg.ConsumerGroupHeartbeatRequest {
 	m := p.Upgrade.members[member]
-	q := p.enter(id, m.topics)
+	q := p.joinHeartbeat(id, m.topics)
 	q.RebalanceTimeoutMillis = p.Members[member].RebalanceMillis
 	q.InstanceID = p.Members[member].Instance
 	q.RackID = m.rack
@@ -199,29 +211,29 @@ func (p *Plan) Replace(member int, id string) *kmsg.ConsumerGroupHeartbeatReques
 	return q
 }
 
-func (p *Plan) enter(id string, topics []string) *kmsg.ConsumerGroupHeartbeatRequest {
+func (p *Plan) joinHeartbeat(id string, topics []string) *kmsg.ConsumerGroupHeartbeatRequest {
 	return &kmsg.ConsumerGroupHeartbeatRequest{
-		Group: p.Group, MemberID: id, MemberEpoch: joinEpoch, RebalanceTimeoutMillis: usualRebalanceMillis,
+		Group: p.Group, MemberID: id, MemberEpoch: joinEpoch, RebalanceTimeoutMillis: defaultRebalanceMillis,
 		SubscribedTopicNames: append([]string{}, topics...), Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
 }
 
-// Kept returns the chart of upgraded seats that their coordinator may have assigned anew. It fails unless they all have the group's
-// epoch, and whatever their clients may read.
-func (p *Plan) Kept(ids []string, g ConsumerGroup) (c Chart, ok bool) {
-	c = p.Chart(ids, g.Epoch)
+// VerifyUpgrade checks the seats after an upgrade in which the coordinator may have reassigned partitions, and returns their mapping. ok is
+// false unless every seat has the group's epoch, and all the partitions that its client may be reading.
+func (p *Plan) VerifyUpgrade(ids []string, g ConsumerGroup) (c Mapping, ok bool) {
+	c = p.Mapping(ids, g.Epoch)
 	for _, m := range g.Members {
 		i := slices.Index(ids, m.MemberID)
 		has := partitionsOf(m.Assignment)
-		if i < 0 || m.MemberEpoch != g.Epoch || !has.include(p.Upgrade.members[i].holds) {
+		if i < 0 || m.MemberEpoch != g.Epoch || !has.containsAll(p.Upgrade.members[i].owned) {
 			return c, false
 		}
-		c.Unsettled = c.Unsettled || len(has) > len(p.Upgrade.members[i].holds)
+		c.AssignmentMayDiffer = c.AssignmentMayDiffer || len(has) > len(p.Upgrade.members[i].owned)
 	}
 	return c, len(g.Members) == len(ids)
 }
 
-// Topics returns those that the members subscribe to.
+// Topics returns the topics that the members subscribe to.
 func (u *Upgrade) Topics() (all []string) {
 	for _, m := range u.members {
 		all = append(all, m.topics...)
@@ -230,28 +242,30 @@ func (u *Upgrade) Topics() (all []string) {
 	return slices.Compact(all)
 }
 
-// Last returns the heartbeats that follow the upgrade, in their order. size counts a topic's partitions on the new cluster.
+// FinalHeartbeats returns the heartbeats to send after the upgrade, in order. size returns a topic's number of partitions on the new
+// cluster.
 //
-// The seat of a static member that is restarting leaves as that member has. And the new coordinator takes the seats' assignment for
-// final, so a member joins and leaves if the old one had not finished, or had not yet noticed new partitions.
-func (p *Plan) Last(ids []string, size func(topic string) int) (all []*kmsg.ConsumerGroupHeartbeatRequest) {
-	held := map[string]int{}
+// If a static member has left temporarily for a restart, its seat leaves in the same way. Also, the new coordinator treats the seats'
+// assignment as final. So an extra member joins and leaves to cause a rebalance, if the old coordinator was still rebalancing or had not
+// yet noticed new partitions.
+func (p *Plan) FinalHeartbeats(ids []string, size func(topic string) int) (all []*kmsg.ConsumerGroupHeartbeatRequest) {
+	owned := map[string]int{}
 	for i, m := range p.Upgrade.members {
-		for of := range m.holds {
-			held[of.Topic]++
+		for of := range m.owned {
+			owned[of.Topic]++
 		}
-		if m.epoch == awayEpoch {
+		if m.epoch == staticLeaveEpoch {
 			all = append(all, &kmsg.ConsumerGroupHeartbeatRequest{
 				Group:       p.Group,
 				MemberID:    ids[i],
-				MemberEpoch: awayEpoch,
+				MemberEpoch: staticLeaveEpoch,
 				InstanceID:  p.Members[i].Instance,
 			})
 		}
 	}
-	if !p.Upgrade.settled || slices.ContainsFunc(p.Upgrade.Topics(), func(topic string) bool { return held[topic] < size(topic) }) {
-		const id = marker + "rebalance"
-		all = append(all, p.enter(id, nil), &kmsg.ConsumerGroupHeartbeatRequest{Group: p.Group, MemberID: id, MemberEpoch: leaveEpoch})
+	if !p.Upgrade.stable || slices.ContainsFunc(p.Upgrade.Topics(), func(topic string) bool { return owned[topic] < size(topic) }) {
+		const id = madeUpPrefix + "rebalance"
+		all = append(all, p.joinHeartbeat(id, nil), &kmsg.ConsumerGroupHeartbeatRequest{Group: p.Group, MemberID: id, MemberEpoch: leaveEpoch})
 	}
 	return all
 }

@@ -7,14 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// A member of the consumer protocol keeps its id for life, so the answers to its heartbeats are translated too.
+// A member of the consumer protocol keeps its member id for as long as it runs, so the responses to its heartbeats are translated too.
 //
-// Its heartbeats leave out what has not changed. But in a group that was rebalancing, its seat may have a partition that the client
-// has just given up, which nobody would then read (W45). So the new coordinator must first get a full heartbeat, which it answers with the
-// whole assignment. Any other goes there with an epoch that is refused, and the client hears NOT_COORDINATOR, on which it sends a full one.
-// Other groups are spared that, because franz-go aborts a transaction after it.
+// Heartbeats omit the fields that have not changed. But if the group was rebalancing at the switch, a seat may have a partition that its
+// client has just given up, and nobody would read that partition (W45). So the new coordinator must first get a full heartbeat, to which it
+// responds with the whole assignment.
+//
+// To force a full heartbeat, the proxy forwards a partial heartbeat with an epoch that the coordinator refuses. The client gets
+// NOT_COORDINATOR, and then sends a full heartbeat. This is not done for groups that were stable, because franz-go aborts a transaction
+// after that error.
 
-// readHeartbeat reads on behind the epoch.
+// readHeartbeat reads the fields of a ConsumerGroupHeartbeat request that follow the member epoch.
 func (q *Request) readHeartbeat(r *reader) {
 	r.text() // the instance id
 	r.text() // the rack
@@ -32,12 +35,12 @@ func (q *Request) readHeartbeat(r *reader) {
 	noSubscription := topics < 0 && !regex
 	q.partial = timeout == -1 || noSubscription || q.owned < 0
 	if timeout > 0 {
-		q.terms = Terms{SessionMillis: usualSessionMillis, RebalanceMillis: timeout, Protocols: []string{beforeUpgrade}}
+		q.terms = Terms{SessionMillis: defaultSessionMillis, RebalanceMillis: timeout, Protocols: []string{preUpgradeProtocol}}
 	}
 }
 
-func (q *Request) answerHeartbeat(body []byte) ([]byte, *Sighting) {
-	const codeAt = 4 // behind the throttle time
+func (q *Request) translateHeartbeatResponse(body []byte) ([]byte, *AcceptedMember) {
+	const codeAt = 4 // the error code follows the throttle time
 	r := &reader{kbin.Reader{Src: body}, true}
 	r.Span(codeAt)
 	code := r.Int16()
@@ -48,18 +51,19 @@ func (q *Request) answerHeartbeat(body []byte) ([]byte, *Sighting) {
 	switch {
 	case !r.Ok():
 		return body, nil
-	case q.repeat && code == kerr.FencedMemberEpoch.Code:
-		// Clients log the message, and the coordinator's says that the member must abandon its partitions, which it doesn't.
+	case q.needsFullHeartbeat && code == kerr.FencedMemberEpoch.Code:
+		// The error message is replaced too, because clients log it. The coordinator's message says that the member must abandon its
+		// partitions, which would be misleading.
 		out := kbin.AppendInt16(slices.Clone(body[:codeAt]), kerr.NotCoordinator.Code)
 		out = kbin.AppendCompactString(out, kerr.NotCoordinator.Description)
 		return append(out, body[idAt:]...), nil
 	case code != 0:
 		return body, nil
 	}
-	var s *Sighting
+	var s *AcceptedMember
 	if epoch > 0 {
-		s = &Sighting{Group: q.Group, Name: Name{id, epoch}, Terms: q.terms}
-		epoch += q.base
+		s = &AcceptedMember{Group: q.Group, Name: Name{id, epoch}, Terms: q.terms}
+		epoch += q.epochBase
 	}
 	if q.seat.ID == q.Client.ID {
 		return body, s

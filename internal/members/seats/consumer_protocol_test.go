@@ -11,7 +11,7 @@ import (
 )
 
 // consumerOf makes a member that has some partitions of the topic t, and is to get others. Each digit is one.
-func consumerOf(id string, epoch int32, has, target string) consumer {
+func consumerOf(id string, epoch int32, has, target string) describedMember {
 	assignment := func(digits string) kmsg.Assignment {
 		t := kmsg.AssignmentTopicPartition{Topic: "t"}
 		for _, d := range digits {
@@ -19,7 +19,7 @@ func consumerOf(id string, epoch int32, has, target string) consumer {
 		}
 		return kmsg.Assignment{TopicPartitions: []kmsg.AssignmentTopicPartition{t}}
 	}
-	return consumer{
+	return describedMember{
 		MemberID:         id,
 		MemberType:       1,
 		MemberEpoch:      epoch,
@@ -29,13 +29,13 @@ func consumerOf(id string, epoch int32, has, target string) consumer {
 	}
 }
 
-func groupAt(state string, epoch int32, members ...consumer) ConsumerGroup {
+func groupAt(state string, epoch int32, members ...describedMember) ConsumerGroup {
 	return ConsumerGroup{Group: "g", State: state, Epoch: epoch, AssignmentEpoch: epoch, Members: members}
 }
 
-func heardOfA() Heard { return Heard{{"g", "a"}: {}} }
+func heardOfA() KnownMembers { return KnownMembers{{"g", "a"}: {}} }
 
-func planFor(t *testing.T, g ConsumerGroup, came *Chart, earlier *Plan) *Plan {
+func planFor(t *testing.T, g ConsumerGroup, came *Mapping, earlier *Plan) *Plan {
 	t.Helper()
 	p, err := NewConsumerPlan(g, heardOfA(), Timeouts{}, came, earlier)
 	require.NoError(t, err)
@@ -59,12 +59,12 @@ func TestW45ASeatHasWhatItsClientMayStillRead(t *testing.T) {
 		}
 	}
 	released := groupAt("Reconciling", 5, consumerOf("a", 5, "01", "01"), consumerOf("b", 5, "", "2"))
-	require.Len(t, planFor(t, released, nil, before).Upgrade.members[0].holds, 2)
+	require.Len(t, planFor(t, released, nil, before).Upgrade.members[0].owned, 2)
 }
 
 func TestTheNewCoordinatorAssignsWhatIsLeft(t *testing.T) {
-	epochs := func(state string, size int, m consumer) (all []int32) {
-		for _, q := range planFor(t, groupAt(state, 4, m), nil, nil).Last([]string{"seat"}, func(string) int { return size }) {
+	epochs := func(state string, size int, m describedMember) (all []int32) {
+		for _, q := range planFor(t, groupAt(state, 4, m), nil, nil).FinalHeartbeats([]string{"seat"}, func(string) int { return size }) {
 			all = append(all, q.MemberEpoch)
 		}
 		return all
@@ -77,9 +77,9 @@ func TestTheNewCoordinatorAssignsWhatIsLeft(t *testing.T) {
 func TestAnUpgradeMustKeepThePartitions(t *testing.T) {
 	p := planFor(t, groupAt("Stable", 4, consumerOf("a", 4, "0", "0"), consumerOf("b", 4, "1", "1")), nil, nil)
 	ids := []string{"x", "y"}
-	keptAndUnsettled := func(members ...consumer) [2]bool {
-		c, ok := p.Kept(ids, groupAt("Stable", 3, members...))
-		return [2]bool{ok, c.Unsettled}
+	keptAndUnsettled := func(members ...describedMember) [2]bool {
+		c, ok := p.VerifyUpgrade(ids, groupAt("Stable", 3, members...))
+		return [2]bool{ok, c.AssignmentMayDiffer}
 	}
 	require.Equal(t, [2]bool{true, false}, keptAndUnsettled(consumerOf("y", 3, "1", "1"), consumerOf("x", 3, "0", "0")))
 	require.Equal(t, [2]bool{true, true}, keptAndUnsettled(consumerOf("y", 3, "12", "12"), consumerOf("x", 3, "0", "0")))
@@ -90,14 +90,14 @@ func TestAnUpgradeMustKeepThePartitions(t *testing.T) {
 func TestASettledMemberKeepsItsTimeoutAndGetsNoError(t *testing.T) {
 	beat := fullBeat(Name{"a", 7})
 	q, _ := pass(nil, beat)
-	_, s := q.Answer((&kmsg.ConsumerGroupHeartbeatResponse{MemberID: new("a"), MemberEpoch: 7}).AppendTo(nil), false)
-	heard := Heard{}
+	_, s := q.TranslateResponse((&kmsg.ConsumerGroupHeartbeatResponse{MemberID: new("a"), MemberEpoch: 7}).AppendTo(nil), false)
+	heard := KnownMembers{}
 	heard.Add(*s)
 	p, err := NewConsumerPlan(groupAt("Stable", 7, consumerOf("a", 7, "0", "0")), heard, Timeouts{}, nil, nil)
 	require.NoError(t, err)
-	c := p.Chart([]string{"x"}, 2)
+	c := p.Mapping([]string{"x"}, 2)
 	for _, plan := range []*Plan{p, planFor(t, groupAt("Stable", 2, consumerOf("x", 2, "0", "0")), &c, nil)} {
-		require.Equal(t, beat.RebalanceTimeoutMillis, plan.Replace(0, "x").RebalanceTimeoutMillis)
+		require.Equal(t, beat.RebalanceTimeoutMillis, plan.UpgradeHeartbeat(0, "x").RebalanceTimeoutMillis)
 	}
 	beat.Topics = nil
 	_, body := pass(&c, beat)
@@ -118,19 +118,19 @@ func consumerRequestsOf(n Name) []kmsg.Request {
 }
 
 func TestEpochsAreTranslatedThroughTwoSwitches(t *testing.T) {
-	first := planFor(t, groupAt("Stable", 7, consumerOf("a", 7, "0", "0")), nil, nil).Chart([]string{"x"}, 2)
-	straightBack := planFor(t, groupAt("Stable", 2, consumerOf("x", 2, "0", "0")), &first, nil).Chart([]string{"y"}, 3)
-	later := planFor(t, groupAt("Stable", 4, consumerOf("x", 4, "0", "0")), &first, nil).Chart([]string{"y"}, 3)
-	for c, epochs := range map[*Chart]map[int32]int32{
-		&first:        {-2: -2, -1: -1, 0: 0, 2: fenced, 6: fenced, 7: 2, 8: 1, 9: 2, 10: 3},
-		&straightBack: {6: fenced, 7: 3, 9: 3, 12: 3, 13: 4},
-		&later:        {7: fenced, 10: fenced, 11: 3, 14: 3},
+	first := planFor(t, groupAt("Stable", 7, consumerOf("a", 7, "0", "0")), nil, nil).Mapping([]string{"x"}, 2)
+	straightBack := planFor(t, groupAt("Stable", 2, consumerOf("x", 2, "0", "0")), &first, nil).Mapping([]string{"y"}, 3)
+	later := planFor(t, groupAt("Stable", 4, consumerOf("x", 4, "0", "0")), &first, nil).Mapping([]string{"y"}, 3)
+	for c, epochs := range map[*Mapping]map[int32]int32{
+		&first:        {-2: -2, -1: -1, 0: 0, 2: fencedGeneration, 6: fencedGeneration, 7: 2, 8: 1, 9: 2, 10: 3},
+		&straightBack: {6: fencedGeneration, 7: 3, 9: 3, 12: 3, 13: 4},
+		&later:        {7: fencedGeneration, 10: fencedGeneration, 11: 3, 14: 3},
 	} {
 		for client, seat := range epochs {
 			for i, q := range consumerRequestsOf(Name{"a", client}) {
 				eachVersion(q, func(v int16) {
 					want := consumerRequestsOf(Name{c.Seats[0].ID, seat})[i]
-					if seat == fenced && q.Key() != protocol.KeyTxnOffsetCommit { // the client has only missed an answer
+					if seat == fencedGeneration && q.Key() != protocol.KeyTxnOffsetCommit { // the client has only missed an answer
 						want = consumerRequestsOf(Name{c.Seats[0].ID, c.Generation})[i]
 					}
 					want.SetVersion(v)
@@ -143,7 +143,7 @@ func TestEpochsAreTranslatedThroughTwoSwitches(t *testing.T) {
 }
 
 func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
-	c := &Chart{Generation: 2, Base: 7, Seats: []Seat{{ID: "the-seat", Names: []Name{{"a", 7}}}}}
+	c := &Mapping{Generation: 2, EpochBase: 7, Seats: []Seat{{ID: "the-seat", Names: []Name{{"a", 7}}}}}
 	assigned := &kmsg.ConsumerGroupHeartbeatResponseAssignment{
 		Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{{Partitions: []int32{1}}},
 	}
@@ -161,7 +161,7 @@ func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
 		{6, false, false, again}, // it has missed the answer that raised its epoch
 		{6, true, false, accepted},
 	} {
-		c.Unsettled = x.unsettled
+		c.AssignmentMayDiffer = x.unsettled
 		beat := fullBeat(Name{"a", x.epoch})
 		if !x.full {
 			beat.Topics = nil
@@ -172,7 +172,7 @@ func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
 		if beat.MemberEpoch == 2 {
 			a = kmsg.ConsumerGroupHeartbeatResponse{MemberID: &beat.MemberID, MemberEpoch: 2, Assignment: assigned}
 		}
-		got, s := q.Answer(a.AppendTo(nil), false)
+		got, s := q.TranslateResponse(a.AppendTo(nil), false)
 		require.Equal(t, x.want.AppendTo(nil), got, x)
 		require.Equal(t, a.ErrorCode == 0, s != nil)
 	}

@@ -10,25 +10,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Fate is what happens to the members of a group that the other cluster doesn't know.
-type Fate uint8
+// Effect is the consequence for a group's members when a switch evicts them, such as skipping records or reading records again. It
+// determines the message that the operator gets, and whether the switch is refused.
+type Effect uint8
 
-// These are the fates, the gravest first.
+// These are the effects of an eviction, the most serious first.
 const (
-	// Skips is for a group that owns a partition without an offset, where auto.offset.reset decides.
+	// Skips applies to a group that owns a partition without a committed offset. auto.offset.reset then decides where the group resumes, so
+	// it may skip records.
 	//
-	// Lockstep invents no offset for it. The log's end would skip a slow reader's backlog, and the position of its last Fetch
-	// would skip its buffer. Either would also change where a reader with `earliest` begins after a restart.
-	Skips Fate = iota
-	// Rewinds is for such a group of Kafka Streams. It commits no offset for a partition that has never had a record, whatever
-	// its operator does, and by default it begins at the earliest record.
+	// Lockstep doesn't make up an offset for such a partition. The log's end would skip a slow consumer's backlog, and the position of the
+	// consumer's last Fetch would skip its buffered records. Either offset would also change where a consumer with `earliest` begins after
+	// a restart.
+	Skips Effect = iota
+	// Rewinds applies instead of Skips if the group belongs to Kafka Streams, which by default resumes at the earliest record. Kafka
+	// Streams never commits an offset for a partition that has never had a record, and its operator can't change that.
 	Rewinds
+	// Repeats applies to a group that has committed offsets for all its partitions. Its members read the uncommitted records again.
 	Repeats
-	Redelivers // a share group
+	Redelivers // a share group, whose members may get records again
 	Rejoins    // a group that reads no partitions, such as Connect's workers
 )
 
-func (f Fate) String() string {
+func (f Effect) String() string {
 	return [...]string{
 		Skips: "join again, and may skip records in the partitions for which they have committed no offset",
 		Rewinds: "join again, and read again what they have not committed; " +
@@ -39,63 +43,67 @@ func (f Fate) String() string {
 	}[f]
 }
 
-// Eviction is a running group that moves without its members.
+// Eviction describes a running consumer group whose members will have to join again after a switch, with the reason and the effect on them.
+// It is used to warn the operator.
 type Eviction struct {
-	Group string
-	Why   string // a clause
-	Fate  Fate
+	Group  string
+	Reason string // a clause that is inserted into the message for the operator
+	Effect Effect
 }
 
-// ByHabit is the cause for a group whose members join again although they have seats. Any election does the same to them, so it
-// refuses no switch.
-const ByHabit = "their library takes a new coordinator for a rebalance"
+// ReasonAlwaysRejoins is the eviction reason for a group whose members join again although they have seats. Any change of coordinator has
+// the same effect on these members, so this reason never blocks a switch.
+const ReasonAlwaysRejoins = "their library takes a new coordinator for a rebalance"
 
-// Denied is the cause for a group that can't be described. It refuses no switch either, because such a group mostly belongs to an
-// application that the mirror leaves out.
-const Denied = "they read a topic that Lockstep's user may not describe"
+// ReasonDenied is the eviction reason for a group that Lockstep isn't authorised to describe. This reason never blocks a switch, because
+// such a group usually belongs to an application that the mirror excludes.
+const ReasonDenied = "they read a topic that Lockstep's user may not describe"
 
-// RejoinsByHabit recognises kafkajs by its assignor, and kafka-go by its default client id.
-func RejoinsByHabit(g Group) bool {
+// AlwaysRejoins reports whether a group's client library joins again whenever its coordinator changes. It recognises kafkajs by its
+// assignor, and kafka-go by its default client id.
+func AlwaysRejoins(g ClassicGroup) bool {
 	return g.Protocol == "RoundRobinAssigner" || slices.ContainsFunc(g.Members, func(m kmsg.DescribeGroupsResponseGroupMember) bool {
 		return strings.Contains(m.ClientID, "segmentio/kafka-go")
 	})
 }
 
-// StreamsClient is the word that Kafka Streams adds to any client id that it is given.
+// StreamsClient is the text that Kafka Streams adds to any client id that it is given.
 const StreamsClient = "-StreamThread-"
 
-// OfStreams recognises a classic group of Kafka Streams. It goes by the client ids, because a rebalancing group names no assignor.
-func OfStreams(g Group) bool {
+// IsStreamsGroup reports whether a classic group belongs to Kafka Streams. It checks the client ids, because the description of a
+// rebalancing group contains no assignor.
+func IsStreamsGroup(g ClassicGroup) bool {
 	return slices.ContainsFunc(g.Members, func(m kmsg.DescribeGroupsResponseGroupMember) bool {
 		return strings.Contains(m.ClientID, StreamsClient)
 	})
 }
 
-// SkipRemedy keeps a group from skipping.
+// SkipRemedy is the advice to the operator on how to keep a group from skipping records.
 const SkipRemedy = "let them commit an offset for each of their partitions"
 
-// Tell returns one problem for the groups that share a fate and its cause. Those that block come first.
-func Tell(all []Eviction) []problem.Problem {
+// EvictionProblems turns evictions into problems for the operator. Groups with the same effect and reason share one problem. The problems
+// that block a switch come first.
+func EvictionProblems(all []Eviction) []problem.Problem {
 	var blocking, warnings []problem.Problem
 	var groups [Rejoins + 1]map[string][]string
 	for _, e := range all {
-		if groups[e.Fate] == nil {
-			groups[e.Fate] = map[string][]string{}
+		if groups[e.Effect] == nil {
+			groups[e.Effect] = map[string][]string{}
 		}
-		groups[e.Fate][e.Why] = append(groups[e.Fate][e.Why], e.Group)
+		groups[e.Effect][e.Reason] = append(groups[e.Effect][e.Reason], e.Group)
 	}
-	for fate, byCause := range groups {
+	for effect, byCause := range groups {
 		for _, why := range slices.Sorted(maps.Keys(byCause)) {
 			p := problem.Problem{
-				Cause:  "the members of " + Some(byCause[why]) + " can't move along (" + why + "), so they " + Fate(fate).String(),
+				Cause:  "the members of " + FormatGroups(byCause[why]) + " can't move along (" + why + "), so they " + Effect(effect).String(),
 				Remedy: "stop them for the switch if that would do harm",
 			}
-			if why == Denied {
+			if why == ReasonDenied {
 				p.Remedy = "grant Describe on their topics, or put them into groups.exclude if they don't use the front"
-			} else if Fate(fate) == Skips {
+			} else if Effect(effect) == Skips {
 				p.Remedy = SkipRemedy
 			}
-			if Fate(fate) != Skips || why == ByHabit || why == Denied {
+			if Effect(effect) != Skips || why == ReasonAlwaysRejoins || why == ReasonDenied {
 				warnings = append(warnings, p)
 				continue
 			}
@@ -107,11 +115,11 @@ func Tell(all []Eviction) []problem.Problem {
 	return append(blocking, warnings...)
 }
 
-// namedAtMost keeps a message readable.
-const namedAtMost = 20
+// maxGroupsInMessage limits how many groups a message lists, to keep the message readable.
+const maxGroupsInMessage = 20
 
-// Some names groups for a message.
-func Some(groups []string) string {
+// FormatGroups formats a list of group names for a message.
+func FormatGroups(groups []string) string {
 	names := slices.Sorted(slices.Values(groups))
 	for i, name := range names {
 		names[i] = problem.Name(name, 200)
@@ -119,5 +127,5 @@ func Some(groups []string) string {
 	if len(names) == 1 {
 		return "group " + names[0]
 	}
-	return "the groups " + problem.Some(names, namedAtMost)
+	return "the groups " + problem.Some(names, maxGroupsInMessage)
 }

@@ -11,69 +11,77 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A failover makes no seats, so it evicts every member. That is wanted: a member that joins again goes back to the copied offsets,
-// and writes the output again that the failover has lost. But the coordinator's refusals end many applications. So the eviction is
-// made to look like a rebalance that takes all partitions away, and the commits until then are acknowledged and not stored.
+// A failover creates no seats, so it evicts every group member. That is intended: a member that joins again goes back to the copied
+// offsets, and rewrites the output that was lost in the failover. But the coordinator's errors would terminate many applications. So the
+// front makes the eviction look like a rebalance that revokes all partitions. Until that rebalance, the member's commits are acknowledged
+// but not stored.
 //
-// Each request still goes to the coordinator, and only its refusals of an unknown member are replaced. It has authorised the client by then.
+// Each request still goes to the coordinator, and the front replaces only the errors that mean an unknown member. The coordinator returns
+// these errors only after it has authorised the client.
 
-// Connection is what the rules must remember of a client's connection. Its zero value is that of a new one.
-type Connection struct {
-	group string // in which the coordinator has refused an evicted member, and accepted none since
-	// revoking says that this member has been sent an empty assignment in a heartbeat's answer.
+// ConnState is what a front remembers about one client connection while it guides an evicted group member through a rebalance, as after a
+// failover. The zero value is the state of a new connection.
+type ConnState struct {
+	// refusedGroup is the group whose coordinator has refused an evicted member on this connection, and has accepted no member on it since.
+	refusedGroup string
+	// revoking means that the evicted member has been sent an empty assignment in a heartbeat response.
 	revoking bool
 }
 
-// Accepted takes a sighting on the connection.
-func (c *Connection) Accepted(s *Sighting) {
-	if s.Group == c.group {
-		*c = Connection{}
+// MarkAccepted resets the state when the coordinator accepts a member, on this connection, into the group that it had refused.
+func (c *ConnState) MarkAccepted(s *AcceptedMember) {
+	if s.Group == c.refusedGroup {
+		*c = ConnState{}
 	}
 }
 
-// Evicted is a request of a member that the cluster has not accepted since a failover.
-type Evicted struct {
+// EvictedRequest is a request from a group member that the new cluster's coordinator has not accepted since a failover. The front keeps it
+// until the response arrives, in order to replace errors that would terminate the application.
+type EvictedRequest struct {
 	q          *Request
 	library    Library
-	connection *Connection
-	// replacement is the answer to a JoinGroup or SyncGroup that the coordinator refuses, or nil if its own will do.
+	connection *ConnState
+	// replacement is the response that the client gets if the coordinator refuses its JoinGroup or SyncGroup. If it is nil, the client gets
+	// the coordinator's response.
 	replacement kmsg.Response
 }
 
-// SeatID returns the member's id as the coordinator gets it. [Request.Translate] must have been called.
+// SeatID returns the member id that is sent to the coordinator. [Request.Translate] must have been called.
 func (q *Request) SeatID() string { return q.seat.ID }
 
-// Evict applies the rules to a request, after [Request.Translate] has seen the same body. It also returns the body that the
-// coordinator gets instead, or nil. ok is false if no rule applies.
-func (q *Request) Evict(library Library, c *Connection, body []byte) (e Evicted, changed []byte, ok bool) {
-	e = Evicted{q: q, library: library, connection: c}
-	// A group that has no members yet stores any commit without a generation, as it would that of a tool.
+// Evict applies the rules for evicted members to a request. [Request.Translate] must have been called with the same body. changed is the
+// body to send to the coordinator instead, or nil. ok is false if no rule applies.
+func (q *Request) Evict(library Library, c *ConnState, body []byte) (e EvictedRequest, changed []byte, ok bool) {
+	e = EvictedRequest{q: q, library: library, connection: c}
+	// A group without members stores any commit that has no generation, as it does for admin tools. So an evicted member's commit gets a
+	// generation that the coordinator refuses.
 	if q.key == protocol.KeyOffsetCommit && q.Client.Generation < 0 {
 		if !e.lostItsGeneration() {
 			return e, nil, false
 		}
-		q.seat.Generation = fenced
+		q.seat.Generation = fencedGeneration
 		return e, q.rewrite(body), true
 	}
 	if q.Client.ID == "" {
 		return e, nil, false
 	}
-	if !library.rebalances() || len(body) > mostDecoded {
+	if !library.getsRebalance() || len(body) > maxDecodedBytes {
 		return e, nil, true
 	}
 	switch q.key {
 	case protocol.KeyJoinGroup:
-		e.replacement = e.joinAnswer(body)
+		e.replacement = e.joinResponse(body)
 	case protocol.KeySyncGroup:
-		e.replacement = e.syncAnswer(body)
+		e.replacement = e.syncResponse(body)
 	case protocol.KeyOffsetFetch:
-		// An application asks for its offsets after it has aborted a transaction, and joins again only when it has got them.
+		// After aborting a transaction, an application fetches its offsets, and joins again only once it has them. So the OffsetFetch must
+		// succeed, and is sent without the member id.
 		changed = q.withoutMember(body)
 	}
 	return e, changed, true
 }
 
-// withoutMember returns an OffsetFetch as a tool would send it.
+// withoutMember returns the body of an OffsetFetch request without the member id and epoch, as an admin tool would send it.
 func (q *Request) withoutMember(body []byte) []byte {
 	const noEpoch = -1
 	out := kbin.AppendCompactNullableString(slices.Clone(body[:q.from]), nil)
@@ -81,25 +89,28 @@ func (q *Request) withoutMember(body []byte) []byte {
 	return append(out, body[q.to:]...)
 }
 
-// lostItsGeneration tells an evicted member's commit without a generation from that of a consumer which assigns its own partitions.
-func (e Evicted) lostItsGeneration() bool {
-	if e.q.Group == e.connection.group { // aiokafka forgets its id too, and then commits once more
+// lostItsGeneration reports whether a commit without a generation comes from an evicted member, rather than from a consumer that assigns
+// its own partitions.
+func (e EvictedRequest) lostItsGeneration() bool {
+	if e.q.Group == e.connection.refusedGroup { // aiokafka drops its member id along with its generation, and then commits once more.
 		return true
 	}
-	// Java keeps its id with the consumer protocol, and has none unless it has subscribed. librdkafka has one in any case.
+	// With the consumer protocol, an evicted Java client keeps its member id, and a Java client that has not subscribed has no member id.
+	// librdkafka always has a member id, so the id proves nothing for that library.
 	return e.q.Client.ID != "" && (e.library == Java || e.library == Streams)
 }
 
-// revokedID is the member id of a classic member in the generation that takes its partitions away. No coordinator knows it, so any
-// front can tell how far the member has come.
-const revokedID = marker + "evicted"
+// revokedID is the member id that an evicted classic member gets in the made-up rebalance that revokes its partitions. No coordinator has a
+// member with this id, so any front can see from the id that the member has reached this step.
+const revokedID = madeUpPrefix + "evicted"
 
-func (e Evicted) joinAnswer(body []byte) kmsg.Response {
+func (e EvictedRequest) joinResponse(body []byte) kmsg.Response {
 	join := kmsg.NewPtrJoinGroupRequest()
 	if protocol.DecodeBody(e.q.version, body, join) != nil {
 		return nil
 	}
-	if join.ProtocolType != "consumer" || len(join.Protocols) == 0 { // Connect's workers, for example, have no positions
+	if join.ProtocolType != "consumer" || len(join.Protocols) == 0 {
+		// Other group types, such as Connect's workers, have no positions in partitions.
 		return nil
 	}
 	a := kmsg.NewPtrJoinGroupResponse()
@@ -110,11 +121,12 @@ func (e Evicted) joinAnswer(body []byte) kmsg.Response {
 		a.Generation = 1
 		a.ProtocolType = &join.ProtocolType
 		a.Protocol = &join.Protocols[0].Name
-		a.LeaderID = marker + "leader"
+		a.LeaderID = madeUpPrefix + "leader"
 		a.MemberID = revokedID
 		return a
 	}
-	// After UNKNOWN_MEMBER_ID, Java would fail each commit until its next poll. This makes it join without an id too.
+	// After UNKNOWN_MEMBER_ID, Java would fail each commit until its next poll. MEMBER_ID_REQUIRED without an id avoids that, and also
+	// makes Java join as a new member.
 	const knowsMemberIDRequired = 4
 	if e.library == Java && join.Version >= knowsMemberIDRequired {
 		a.ErrorCode = kerr.MemberIDRequired.Code
@@ -124,7 +136,7 @@ func (e Evicted) joinAnswer(body []byte) kmsg.Response {
 	return nil
 }
 
-// ownsPartitions reports whether a consumer keeps partitions while it joins, as a cooperative one does.
+// ownsPartitions reports whether a consumer keeps partitions while it joins, as a cooperative consumer does.
 func ownsPartitions(join *kmsg.JoinGroupRequest) bool {
 	return slices.ContainsFunc(join.Protocols, func(p kmsg.JoinGroupRequestProtocol) bool {
 		var m kmsg.ConsumerMemberMetadata
@@ -132,7 +144,7 @@ func ownsPartitions(join *kmsg.JoinGroupRequest) bool {
 	})
 }
 
-func (e Evicted) syncAnswer(body []byte) kmsg.Response {
+func (e EvictedRequest) syncResponse(body []byte) kmsg.Response {
 	sync := kmsg.NewPtrSyncGroupRequest()
 	if protocol.DecodeBody(e.q.version, body, sync) != nil {
 		return nil
@@ -149,45 +161,45 @@ func (e Evicted) syncAnswer(body []byte) kmsg.Response {
 	}
 }
 
-// Answer takes the result of [Request.Answer], and returns the body that the client gets. dropped says that it acknowledges a commit
-// which was not stored.
-func (e Evicted) Answer(body []byte) (_ []byte, dropped bool) {
+// RewriteResponse returns the response body that the client gets. body is the result of [Request.TranslateResponse]. dropped reports that
+// the response acknowledges a commit that was not stored.
+func (e EvictedRequest) RewriteResponse(body []byte) (_ []byte, dropped bool) {
 	if e.q.key == protocol.KeyOffsetCommit {
-		return e.answerCommit(body)
+		return e.commitResponse(body)
 	}
-	if !KeepsMember(e.q.key) || !unknownMember(e.errorCode(body)) {
+	if !ConfirmsMembership(e.q.key) || !isUnknownMember(e.errorCode(body)) {
 		return body, false
 	}
-	e.noteRefusal()
+	e.rememberRefusal()
 	switch {
-	case !e.library.rebalances():
+	case !e.library.getsRebalance():
 		return body, false
 	case e.q.key == protocol.KeyHeartbeat:
 		// After UNKNOWN_MEMBER_ID, the library would fail each commit without sending it.
 		return (&kmsg.HeartbeatResponse{Version: e.q.version, ErrorCode: kerr.RebalanceInProgress.Code}).AppendTo(nil), false
 	case e.q.key == protocol.KeyConsumerGroupHeartbeat:
-		return e.answerHeartbeat(body), false
+		return e.heartbeatResponse(body), false
 	case e.replacement != nil:
 		return e.replacement.AppendTo(nil), false
 	}
 	return body, false
 }
 
-func (e Evicted) noteRefusal() {
-	if e.connection.group != e.q.Group {
-		*e.connection = Connection{group: e.q.Group}
+func (e EvictedRequest) rememberRefusal() {
+	if e.connection.refusedGroup != e.q.Group {
+		*e.connection = ConnState{refusedGroup: e.q.Group}
 	}
 }
 
-// errorCode returns that of an answer which has only one.
-func (e Evicted) errorCode(body []byte) int16 {
+// errorCode returns the error code of a response that has a single error code.
+func (e EvictedRequest) errorCode(body []byte) int16 {
 	if e.q.hasThrottleTime() {
 		return codeAt(body, 4)
 	}
 	return codeAt(body, 0)
 }
 
-// codeAt returns 0 for a body that is cut short.
+// codeAt returns the error code at byte position at, or 0 if the body is too short.
 func codeAt(body []byte, at int) int16 {
 	if len(body) < at+2 {
 		return 0
@@ -195,8 +207,9 @@ func codeAt(body []byte, at int) int16 {
 	return int16(binary.BigEndian.Uint16(body[at:]))
 }
 
-// unknownMember reports whether a coordinator has refused a request only because of the member that has sent it.
-func unknownMember(code int16) bool {
+// isUnknownMember reports whether an error code means that the coordinator refused a request only because it doesn't recognise the member,
+// or the member's generation or epoch.
+func isUnknownMember(code int16) bool {
 	switch code {
 	case kerr.UnknownMemberID.Code, kerr.IllegalGeneration.Code, kerr.GroupIDNotFound.Code,
 		kerr.StaleMemberEpoch.Code, kerr.FencedMemberEpoch.Code:
@@ -205,45 +218,48 @@ func unknownMember(code int16) bool {
 	return false
 }
 
-// step is what a refused heartbeat is answered with, in the protocols in which the coordinator assigns.
-type step uint8
+// heartbeatAction is the kind of response that a front gives an evicted member after the coordinator has refused its heartbeat. It applies
+// to the consumer and streams protocols, and makes the member give up its partitions before it sees the error.
+type heartbeatAction uint8
 
 const (
-	askWhatItOwns step = iota // NOT_COORDINATOR, after which a client sends a full heartbeat
-	revoke                    // an empty assignment
-	refuse                    // the coordinator's error
+	requestFullHeartbeat heartbeatAction = iota // respond with NOT_COORDINATOR, after which the client sends a full heartbeat
+	revoke                                      // respond with an empty assignment
+	refuse                                      // pass the coordinator's error on
 )
 
-// revokingHeartbeatMillis is the interval that a member is given while it gives up its partitions.
+// revokingHeartbeatMillis is the heartbeat interval that a member is given while it gives up its partitions.
 const revokingHeartbeatMillis = 1000
 
-// nextStep takes the length of a heartbeat's list of what the member owns, or -1 if it leaves that list out.
-func (c *Connection) nextStep(owned int) step {
+// nextAction decides how to respond to a refused heartbeat. owned is the length of the heartbeat's list of owned topics or tasks, or -1 if
+// the heartbeat omits the list.
+func (c *ConnState) nextAction(owned int) heartbeatAction {
 	switch {
 	case owned == 0:
 		c.revoking = false
 		return refuse
-	case owned < 0 && !c.revoking: // a member that owned nothing would never confirm an empty assignment
-		return askWhatItOwns
+	case owned < 0 && !c.revoking:
+		// The list is needed first, because a member that owns nothing would never confirm an empty assignment.
+		return requestFullHeartbeat
 	}
 	c.revoking = true
 	return revoke
 }
 
-// answerHeartbeat lets a member of the consumer protocol hear that it is unknown only when it owns no partitions. Java would otherwise
-// join in the background, and its application could commit its old position with the new epoch, also in a transaction. But it gives
-// partitions up only during a poll.
-func (e Evicted) answerHeartbeat(refusal []byte) []byte {
+// heartbeatResponse returns the response to a refused ConsumerGroupHeartbeat. The member gets the coordinator's error only once it owns no
+// partitions. Otherwise Java would join again in the background, and the application could commit its old position with the new epoch, even
+// in a transaction. Revoking the partitions first prevents that, because Java gives partitions up only during a poll.
+func (e EvictedRequest) heartbeatResponse(refusal []byte) []byte {
 	q := e.q
 	if q.Client.Generation <= joinEpoch {
 		return refusal
 	}
 	a := kmsg.NewPtrConsumerGroupHeartbeatResponse()
 	a.Version = q.version
-	switch e.connection.nextStep(int(q.owned)) {
+	switch e.connection.nextAction(int(q.owned)) {
 	case refuse:
 		return refusal
-	case askWhatItOwns:
+	case requestFullHeartbeat:
 		a.ErrorCode = kerr.NotCoordinator.Code
 		a.ErrorMessage = &kerr.NotCoordinator.Description
 	case revoke:
@@ -255,8 +271,9 @@ func (e Evicted) answerHeartbeat(refusal []byte) []byte {
 	return a.AppendTo(nil)
 }
 
-// answerCommit acknowledges a commit that the coordinator has refused. It shares the fate of the lost cluster's last commits.
-func (e Evicted) answerCommit(body []byte) (_ []byte, dropped bool) {
+// commitResponse turns the coordinator's refusal of an evicted member's commit into an acknowledgement. The commit is lost, just like the
+// last commits on the lost cluster.
+func (e EvictedRequest) commitResponse(body []byte) (_ []byte, dropped bool) {
 	a := kmsg.NewPtrOffsetCommitResponse()
 	if protocol.DecodeBody(e.q.version, body, a) != nil {
 		return body, false
@@ -264,7 +281,7 @@ func (e Evicted) answerCommit(body []byte) (_ []byte, dropped bool) {
 	refused := false
 	for _, t := range a.Topics {
 		for i, p := range t.Partitions {
-			if unknownMember(p.ErrorCode) {
+			if isUnknownMember(p.ErrorCode) {
 				t.Partitions[i].ErrorCode = 0
 				refused = true
 			}
@@ -273,7 +290,7 @@ func (e Evicted) answerCommit(body []byte) (_ []byte, dropped bool) {
 	if !refused {
 		return body, false
 	}
-	e.noteRefusal()
+	e.rememberRefusal()
 	if !e.library.dropsCommits() {
 		return body, false
 	}

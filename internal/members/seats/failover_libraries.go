@@ -6,26 +6,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Library says which of the rules for a failover apply to a client. A library is spared the coordinator's refusals only if
-// TestAFailoverIsNoWorseThanAnOutage has shown that its pipelines need that, and lose no output by it.
+// Library identifies a client's Kafka library, which determines how a front treats the client's group member after a failover has evicted
+// it. The coordinator's errors are replaced for a library only if TestAFailoverIsNoWorseThanAnOutage has shown that its applications need
+// this, and lose no output because of it.
 type Library uint8
 
-// These are the libraries.
+// These are the client libraries that a front distinguishes.
 const (
 	Other Library = iota
-	// Streams must hear that a commit has failed, because it deletes the records that it has committed in a repartition topic.
+	// Streams must get the error of a failed commit, because Kafka Streams deletes a repartition topic's records once it has committed
+	// their offsets.
 	Streams
 	Java
 	Librdkafka
 	FranzGo
 	// KafkaPython keeps its positions while it joins, even with an eager assignor.
 	KafkaPython
-	// Unnamed stands for aiokafka, kafka-go and kafkajs, which give no name. They join again by themselves after any refusal.
+	// Unnamed covers aiokafka, kafka-go and kafkajs, which send no software name in ApiVersions. They join again by themselves after any
+	// refusal.
 	Unnamed
 )
 
-// LibraryOf takes the name and the version that a client has given in ApiVersions, with a space between them, and the header of
-// its request. streams says that its client id is one of Kafka Streams.
+// LibraryOf identifies a client's library. software is the name and version from the client's ApiVersions request, separated by a space.
+// request is the header of the current request. streams means that the client id belongs to Kafka Streams.
 func LibraryOf(software string, request protocol.RequestHeader, streams bool) Library {
 	name, _, _ := strings.Cut(software, " ")
 	api, known := protocol.LookupAPI(request.Key)
@@ -34,14 +37,15 @@ func LibraryOf(software string, request protocol.RequestHeader, streams bool) Li
 	case streams:
 		return Streams
 	case name == "" && flexible:
-		// When its ApiVersions is reset twice, as while a cluster dies, franz-go falls back to version 0, which has no name.
-		// The libraries that never give one send a member's requests in older versions.
+		// If its connection is reset twice during ApiVersions, as when a cluster dies, franz-go falls back to version 0, which has no
+		// software name. The libraries that never send a name use older, non-flexible versions of the group requests.
 		return FranzGo
 	case name == "":
 		return Unnamed
 	case name == "apache-kafka-java":
 		return Java
-	case strings.Contains(software, "rdkafka"), strings.HasPrefix(name, "confluent-kafka-"): // each binding gives its own name
+	case strings.Contains(software, "rdkafka"), strings.HasPrefix(name, "confluent-kafka-"):
+		// each binding of librdkafka sends its own name
 		return Librdkafka
 	case name == "kgo":
 		return FranzGo
@@ -51,8 +55,8 @@ func LibraryOf(software string, request protocol.RequestHeader, streams bool) Li
 	return Other
 }
 
-// dropsCommits reports whether an evicted member's commits are acknowledged.
+// dropsCommits reports whether an evicted member's commits are acknowledged although they are not stored.
 func (l Library) dropsCommits() bool { return l != Other && l != Streams }
 
-// rebalances reports whether an evicted member is taken through a rebalance.
-func (l Library) rebalances() bool { return l.dropsCommits() && l != Unnamed }
+// getsRebalance reports whether the front makes an eviction look like a rebalance for this library.
+func (l Library) getsRebalance() bool { return l.dropsCommits() && l != Unnamed }

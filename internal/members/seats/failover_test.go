@@ -14,7 +14,7 @@ import (
 type evictedClient struct {
 	t          *testing.T
 	library    Library
-	connection Connection
+	connection ConnState
 }
 
 // send changes a request into what the coordinator gets, and the coordinator's answer into what the client gets.
@@ -28,7 +28,7 @@ func (c *evictedClient) send(request kmsg.Request, answer kmsg.Response) (droppe
 	answer.SetVersion(version)
 	body = answer.AppendTo(nil)
 	if applies {
-		body, dropped = evicted.Answer(body)
+		body, dropped = evicted.RewriteResponse(body)
 	}
 	require.NoError(c.t, protocol.DecodeBody(version, body, answer))
 	return dropped
@@ -103,7 +103,7 @@ func TestAnEvictedMembersCommitIsDroppedOnlyIfItIsAuthorised(t *testing.T) {
 }
 
 func TestACommitWithoutAGenerationIsStoredOnlyIfItIsNotAnEvictedMembers(t *testing.T) {
-	for library, want := range map[Library]int32{Java: fenced, Streams: fenced, Librdkafka: -1, Other: -1} {
+	for library, want := range map[Library]int32{Java: fencedGeneration, Streams: fencedGeneration, Librdkafka: -1, Other: -1} {
 		c := &evictedClient{t: t, library: library}
 		generation, _ := c.commit(Name{"old", -1}, 0)
 		require.Equal(t, want, generation, "with an id, library %d", library)
@@ -112,9 +112,9 @@ func TestACommitWithoutAGenerationIsStoredOnlyIfItIsNotAnEvictedMembers(t *testi
 
 		c.send(requestsOf(Name{"old", 7})[0], &kmsg.HeartbeatResponse{ErrorCode: kerr.UnknownMemberID.Code})
 		generation, _ = c.commit(Name{"", -1}, kerr.UnknownMemberID.Code)
-		require.EqualValues(t, fenced, generation, "after a refusal, library %d", library)
+		require.EqualValues(t, fencedGeneration, generation, "after a refusal, library %d", library)
 
-		c.connection.Accepted(&Sighting{Group: "g"})
+		c.connection.MarkAccepted(&AcceptedMember{Group: "g"})
 		generation, _ = c.commit(Name{"", -1}, 0)
 		require.EqualValues(t, -1, generation, "after it has joined again, library %d", library)
 	}
@@ -203,7 +203,7 @@ func TestAnEvictedMemberCanReadItsOffsets(t *testing.T) {
 }
 
 func TestAMemberOfAStreamsGroupIsRefusedOnlyWhenItHasNoTasks(t *testing.T) {
-	var connection Connection
+	var connection ConnState
 	some := []kmsg.TaskIDs{{SubtopologyID: "0", Partitions: []int32{0}}}
 	for i, step := range []struct {
 		epoch int32
@@ -221,7 +221,7 @@ func TestAMemberOfAStreamsGroupIsRefusedOnlyWhenItHasNoTasks(t *testing.T) {
 		answer := kmsg.StreamsGroupHeartbeatResponse{ErrorCode: kerr.UnknownMemberID.Code}
 		heartbeat, joined := ReadStreamsHeartbeat(&connection, 0, request.AppendTo(nil))
 		if joined {
-			require.NoError(t, answer.ReadFrom(heartbeat.Answer(answer.AppendTo(nil))))
+			require.NoError(t, answer.ReadFrom(heartbeat.RewriteResponse(answer.AppendTo(nil))))
 		}
 		require.Equal(t, step.want, kerr.ErrorForCode(answer.ErrorCode), i)
 		if step.want == nil {

@@ -7,33 +7,36 @@ import (
 	"time"
 )
 
-// Sighting is a member's request that its coordinator has accepted. It has the name that the coordinator knows.
-type Sighting struct {
+// AcceptedMember is what a front learns about a group member when the coordinator accepts one of its requests, such as its member id, group
+// generation and timeouts. A switch needs these details to create the member's seat. The id and generation are the coordinator's, not the
+// client's.
+type AcceptedMember struct {
 	Group string `json:"group"`
 	Name
-	// As is the id that the client has used instead, if a proxy has translated it.
+	// As is the member id that the client sent, if the proxy translated that id to a seat's id.
 	As string `json:"as,omitempty"`
-	// Only a JoinGroup tells these, and some heartbeats of the consumer protocol tell the first.
+	// Terms and Leader are learnt from a JoinGroup. Some heartbeats of the consumer protocol also supply Terms.
 	Terms
 	Leader string `json:"leader,omitempty"`
 }
 
+// memberKey identifies a group member in a map, by its group and its member id.
 type memberKey struct{ group, id string }
 
-// merge adds another sighting of the same member, which may be older.
-func (s Sighting) merge(o Sighting) Sighting {
+// merge combines s with another observation of the same member, which may be older.
+func (s AcceptedMember) merge(o AcceptedMember) AcceptedMember {
 	if o.Protocols != nil && (s.Protocols == nil || o.Generation >= s.Generation) {
 		s.Terms = o.Terms
 		s.Leader = o.Leader
 	}
-	if o.As == "" { // a client that has learnt its seat's id keeps it
+	if o.As == "" { // a client that has learnt its seat's member id keeps using that id
 		s.As = ""
 	}
 	s.Generation = max(s.Generation, o.Generation)
 	return s
 }
 
-func (s Sighting) size() int {
+func (s AcceptedMember) size() int {
 	n := 64 + len(s.Group) + len(s.ID) + len(s.As) + len(s.Leader)
 	for _, name := range s.Protocols {
 		n += len(name)
@@ -41,11 +44,12 @@ func (s Sighting) size() int {
 	return n
 }
 
-// Heard joins the sightings of all fronts.
-type Heard map[memberKey]Sighting
+// KnownMembers holds the group members that the fronts of all instances have reported, merged into one entry for each member. A switch
+// plans the seats from it.
+type KnownMembers map[memberKey]AcceptedMember
 
-// Add takes sightings in any order.
-func (h Heard) Add(all ...Sighting) {
+// Add merges members into the set. They may be added in any order.
+func (h KnownMembers) Add(all ...AcceptedMember) {
 	for _, s := range all {
 		k := memberKey{s.Group, s.ID}
 		if was, known := h[k]; known {
@@ -56,31 +60,35 @@ func (h Heard) Add(all ...Sighting) {
 }
 
 const (
-	// rollBytes has room for about 20,000 members with usual names.
-	rollBytes = 4 << 20
-	// A member that has gone on at another instance is kept for a while, because only this one has seen its JoinGroup. If the roll
-	// is full, it keeps only those that still send heartbeats.
-	keptSilent, keptWhenFull = time.Hour, time.Minute
+	// maxTableBytes limits the size of a MemberTable. It is enough for about 20,000 members with names of usual length.
+	maxTableBytes = 4 << 20
+	// A member that sends no more requests is kept for idleRetention. It may have reconnected to another instance, and only this instance
+	// has seen its JoinGroup. A table that is more than half full uses idleRetentionWhenFull, and so keeps only the members that still send
+	// heartbeats.
+	idleRetention, idleRetentionWhenFull = time.Hour, time.Minute
 )
 
-// Roll has the members that a proxy has heard on one cluster. Its zero value is empty, and it is safe for concurrent use.
-type Roll struct {
-	mu      sync.Mutex
-	members map[memberKey]*rolled
-	bytes   int   // the sum of their sizes, at most rollBytes
-	version int64 // rises with each change of a sighting
-	swept   time.Time
-	refused time.Time // when a sighting last found no room
+// MemberTable is a proxy's in-memory table of the group members whose requests one cluster has accepted. It supplies the details that a
+// switch needs to create seats, and that DescribeGroups omits. The zero value is an empty table. It is safe for concurrent use.
+type MemberTable struct {
+	mu         sync.Mutex
+	members    map[memberKey]*memberEntry
+	bytes      int   // the sum of the members' sizes, at most maxTableBytes
+	version    int64 // rises whenever a member is added or changed
+	swept      time.Time
+	overflowed time.Time // when a member was last dropped because the table was full
 }
 
-type rolled struct {
-	Sighting
-	heard   time.Time
-	version int64
+// memberEntry is one group member in a [MemberTable]. It adds the time of the member's last request, by which idle members expire, and the
+// table's version at the member's last change.
+type memberEntry struct {
+	AcceptedMember
+	lastSeen time.Time
+	version  int64
 }
 
-// Note takes a sighting.
-func (r *Roll) Note(s Sighting, now time.Time) {
+// Note adds a member whose request the coordinator has accepted, or updates the member's entry.
+func (r *MemberTable) Note(s AcceptedMember, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sweep(now)
@@ -90,72 +98,73 @@ func (r *Roll) Note(s Sighting, now time.Time) {
 	if was := r.members[k]; was != nil {
 		s = was.merge(s)
 		freed = was.size()
-		was.heard = now
+		was.lastSeen = now
 		if !joined && s.Generation == was.Generation && s.As == was.As {
 			return
 		}
 	}
-	if r.bytes+s.size()-freed > rollBytes {
-		r.refused = now
+	if r.bytes+s.size()-freed > maxTableBytes {
+		r.overflowed = now
 		return
 	}
 	if r.members == nil {
-		r.members = map[memberKey]*rolled{}
+		r.members = map[memberKey]*memberEntry{}
 	}
 	r.bytes += s.size() - freed
 	r.version++
-	r.members[k] = &rolled{s, now, r.version}
+	r.members[k] = &memberEntry{s, now, r.version}
 }
 
-func (r *Roll) sweep(now time.Time) {
-	if now.Sub(r.swept) < keptWhenFull {
+func (r *MemberTable) sweep(now time.Time) {
+	if now.Sub(r.swept) < idleRetentionWhenFull {
 		return
 	}
-	kept := keptSilent
+	kept := idleRetention
 	r.swept = now
-	if r.bytes > rollBytes/2 {
-		kept = keptWhenFull
+	if r.bytes > maxTableBytes/2 {
+		kept = idleRetentionWhenFull
 	}
 	for k, m := range r.members {
-		if now.Sub(m.heard) > kept {
+		if now.Sub(m.lastSeen) > kept {
 			r.bytes -= m.size()
 			delete(r.members, k)
 		}
 	}
 }
 
-// Has reports whether the cluster has accepted a member.
-func (r *Roll) Has(group, id string) bool {
+// Has reports whether the table contains a member, which means that the cluster has accepted the member.
+func (r *MemberTable) Has(group, id string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.members[memberKey{group, id}] != nil
 }
 
-// HeardSince reports whether the cluster has accepted a member after some time.
-func (r *Roll) HeardSince(group, id string, since time.Time) bool {
+// HeardSince reports whether the cluster has accepted a request of the member at or after since.
+func (r *MemberTable) HeardSince(group, id string, since time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	m := r.members[memberKey{group, id}]
-	return m != nil && !m.heard.Before(since)
+	return m != nil && !m.lastSeen.Before(since)
 }
 
-// News is what a roll has heard since some version.
-type News struct {
-	Sightings []Sighting // sorted
+// MemberChanges lists the group members that were added to or changed in a [MemberTable] after a given version of the table. A front uses
+// it to report only the changes since its last report.
+type MemberChanges struct {
+	Sightings []AcceptedMember // sorted by group and member id
 	Version   int64
-	Partial   bool // running members are missing, because there are too many
+	Partial   bool // some running members are missing, because the table is full
 }
 
-// Since returns the sightings that have changed after a version. Those are all for version 0.
-func (r *Roll) Since(version int64, now time.Time) News {
+// Since returns the members that were added or changed after the given version of the table. For version 0, it returns all members.
+func (r *MemberTable) Since(version int64, now time.Time) MemberChanges {
 	r.mu.Lock()
-	n := News{Version: r.version, Partial: now.Sub(r.refused) < keptWhenFull}
+	n := MemberChanges{Version: r.version, Partial: now.Sub(r.overflowed) < idleRetentionWhenFull}
 	for _, m := range r.members {
 		if m.version > version {
-			n.Sightings = append(n.Sightings, m.Sighting)
+			n.Sightings = append(n.Sightings, m.AcceptedMember)
 		}
 	}
 	r.mu.Unlock()
-	slices.SortFunc(n.Sightings, func(a, b Sighting) int { return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(n.Sightings, func(a, b AcceptedMember) int { return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.ID, b.ID)) })
 	return n
 }

@@ -10,25 +10,30 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Group is a classic group as its coordinator describes it.
-type Group = kmsg.DescribeGroupsResponseGroup
+// ClassicGroup is a group that uses the classic protocol, as a DescribeGroups response describes it. The group's seats are planned from
+// this description.
+type ClassicGroup = kmsg.DescribeGroupsResponseGroup
 
-// Stable reports whether a group is not rebalancing. Otherwise it tells neither protocol, subscriptions nor assignments.
-func Stable(g Group) bool { return g.State == "Stable" }
+// Stable reports whether a group is not rebalancing. The description of a rebalancing group contains no protocol, subscriptions or
+// assignments.
+func Stable(g ClassicGroup) bool { return g.State == "Stable" }
 
-// Plan describes the seats that a group needs.
+// Plan describes the seats to create on the destination for one running consumer group: a seat for each member, with the member's
+// subscription and assignment. The seats' JoinGroup and SyncGroup requests are built from it.
 type Plan struct {
 	Group, Type string
-	Protocol    string // the one that the seats are to elect
-	Generation  int32  // that the group has reached, at least
+	Protocol    string // the protocol (assignor) that the seats must elect
+	Generation  int32  // the group has reached at least this generation on the source
 	Members     []Member
-	Leaderless  bool // see [Chart]
-	// Rebalancing says that the last of Members stands for no client. When it leaves, the rebalance goes on at the new coordinator.
+	Leaderless  bool // the group's leader is unknown, so the first of Members may not be the leader
+	// Rebalancing means that the group is rebalancing on the source. The last of Members is then an extra seat without a client. When that
+	// seat leaves, the rebalance continues at the new coordinator.
 	Rebalancing bool
 	Upgrade     *Upgrade // nil for a classic group
 }
 
-// Member is a client in a [Plan]. The first one leads.
+// Member describes one seat in a [Plan], by the details of the group member that will take the seat over, such as its ids, subscription and
+// assignment. The first Member of a plan becomes the group's leader.
 type Member struct {
 	Names []Name
 	Terms
@@ -37,85 +42,89 @@ type Member struct {
 	Metadata, Assignment []byte
 }
 
-// These errors say why a group has no plan yet.
+// These errors say why a group's seats can't be planned yet.
 var (
-	ErrUnheard   = errors.New("no front has heard of its members")
-	ErrUnsettled = errors.New("it is rebalancing, and no front has seen its members join")
+	ErrMembersUnseen = errors.New("no front has heard of its members")
+	ErrRebalancing   = errors.New("it is rebalancing, and no front has seen its members join")
 )
 
-// marker begins the name of a made-up protocol, which each seat lists last. A coordinator rebalances if a member joins with other
-// protocols than before. So a client's JoinGroup is never answered with its seat's generation, whether or not that seat leads.
-const marker = "lockstep-"
+// madeUpPrefix begins the names that Lockstep makes up, such as that of the extra protocol which each seat lists last. A coordinator
+// rebalances when a member joins with a changed list of protocols. So a client's JoinGroup always starts a new generation, whether or not
+// its seat is the leader.
+const madeUpPrefix = "lockstep-"
 
-// NewPlan gives each member a seat. So does a new coordinator after an election, at which a dead member gets another session too.
+// NewPlan plans a seat for each member of a classic group, even for a member that may be dead. A newly elected coordinator does the same:
+// it gives a dead member another session too.
 //
-// came has the seats that the group has got on its present cluster, and earlier is its previous plan. Both may be nil.
-func NewPlan(g Group, heard Heard, stored Timeouts, came *Chart, earlier *Plan) (*Plan, error) {
+// localSeats holds the seats that an earlier switch created for the group on its present cluster. earlier is the group's previous plan.
+// Both may be nil.
+func NewPlan(g ClassicGroup, known KnownMembers, stored Timeouts, localSeats *Mapping, earlier *Plan) (*Plan, error) {
 	p := &Plan{Group: g.Group, Type: g.ProtocolType, Protocol: g.Protocol, Rebalancing: !Stable(g)}
 	members := slices.SortedFunc(slices.Values(g.Members), func(a, b kmsg.DescribeGroupsResponseGroupMember) int {
 		return cmp.Compare(a.MemberID, b.MemberID)
 	})
-	leaders := map[string]int32{} // the newest generation that each is known to have led
-	if came != nil && len(came.Seats) > 0 && !came.Leaderless {
-		leaders[came.Seats[0].ID] = came.Generation
+	leaders := map[string]int32{} // by member id, the newest generation in which the member is known to have been the leader
+	if localSeats != nil && len(localSeats.Seats) > 0 && !localSeats.Leaderless {
+		leaders[localSeats.Seats[0].ID] = localSeats.Generation
 	}
 	for _, m := range members {
-		s := heard[memberKey{g.Group, m.MemberID}]
+		s := known[memberKey{g.Group, m.MemberID}]
 		p.Generation = max(p.Generation, s.Generation)
 		leaders[s.Leader] = max(leaders[s.Leader], s.Generation)
-		if came.Seat(m.MemberID) != nil { // its client may not have sent anything since it came
-			p.Generation = max(p.Generation, came.Generation)
+		if localSeats.Seat(m.MemberID) != nil {
+			// The member is a seat from the previous switch, and its client may not have sent a request since.
+			p.Generation = max(p.Generation, localSeats.Generation)
 		}
 	}
 	if p.Generation == 0 {
-		return nil, ErrUnheard
+		return nil, ErrMembersUnseen
 	}
 	slices.SortStableFunc(members, func(a, b kmsg.DescribeGroupsResponseGroupMember) int {
 		return cmp.Compare(leaders[b.MemberID], leaders[a.MemberID])
 	})
 	p.Leaderless = len(members) > 1 && leaders[members[0].MemberID] == 0
 	for _, m := range members {
-		p.Members = append(p.Members, p.member(m, heard, came))
+		p.Members = append(p.Members, p.planMember(m, known, localSeats))
 	}
-	p.fillTerms(stored)
+	p.defaultJoinSettings(stored)
 	if p.Rebalancing {
-		if err := p.fillHidden(earlier); err != nil {
+		if err := p.completeRebalancing(earlier); err != nil {
 			return nil, err
 		}
 	}
 	return p, nil
 }
 
-func (p *Plan) member(d kmsg.DescribeGroupsResponseGroupMember, heard Heard, came *Chart) Member {
-	s, sighted := heard[memberKey{p.Group, d.MemberID}]
+func (p *Plan) planMember(d kmsg.DescribeGroupsResponseGroupMember, known KnownMembers, localSeats *Mapping) Member {
+	s, seen := known[memberKey{p.Group, d.MemberID}]
 	m := Member{
 		Names: []Name{{d.MemberID, p.Generation}}, Terms: s.Terms,
 		Client: d.ClientID, Instance: d.InstanceID, Metadata: d.ProtocolMetadata, Assignment: d.MemberAssignment,
 	}
-	seat := came.Seat(d.MemberID)
+	seat := localSeats.Seat(d.MemberID)
 	if seat == nil || len(seat.Names) == 0 {
 		return m
 	}
 	if m.Protocols == nil {
 		m.Terms = seat.Terms
 	}
-	if !sighted || s.As != "" {
+	if !seen || s.As != "" {
 		old := seat.Names[len(seat.Names)-1]
 		if s.As == seat.Names[0].ID {
 			old = seat.Names[0]
 		}
-		if p.Generation > came.Generation { // it has missed a rebalance, so it may only join again
-			old.Generation = fenced
+		if p.Generation > localSeats.Generation { // The client has missed a rebalance, so the only thing it may do is join again.
+			old.Generation = fencedGeneration
 		}
 		m.Names = append(m.Names, old)
 	}
 	return m
 }
 
-// fillTerms gives the members whose JoinGroup is not known the terms of another, because most groups run one program. Their
-// timeouts are at least the group's stored ones.
-func (p *Plan) fillTerms(stored Timeouts) {
-	usual := Terms{SessionMillis: usualSessionMillis, RebalanceMillis: usualRebalanceMillis}
+// defaultJoinSettings sets the timeouts and protocols of the members whose JoinGroup no front has seen. It copies them from another member
+// if possible, because the members of most groups run the same program. The timeouts are at least as long as the group's stored timeouts.
+func (p *Plan) defaultJoinSettings(stored Timeouts) {
+	usual := Terms{SessionMillis: defaultSessionMillis, RebalanceMillis: defaultRebalanceMillis}
 	if i := slices.IndexFunc(p.Members, func(m Member) bool { return m.Protocols != nil }); i >= 0 {
 		usual = p.Members[i].Terms
 	} else if p.Protocol != "" {
@@ -130,8 +139,9 @@ func (p *Plan) fillTerms(stored Timeouts) {
 	}
 }
 
-// fillHidden makes up what a rebalancing group doesn't tell. Every client will join again, and replace it.
-func (p *Plan) fillHidden(earlier *Plan) error {
+// completeRebalancing supplies the protocol and subscriptions that the description of a rebalancing group omits, and adds the extra seat.
+// Made-up values are enough, because every client will join again and replace them.
+func (p *Plan) completeRebalancing(earlier *Plan) error {
 	metadata := map[string][]byte{}
 	if earlier != nil {
 		p.Protocol = earlier.Protocol
@@ -143,7 +153,7 @@ func (p *Plan) fillHidden(earlier *Plan) error {
 		p.Protocol = known[0]
 	}
 	if p.Protocol == "" { // a client that shares no protocol with the seats would get a fatal error
-		return ErrUnsettled
+		return ErrRebalancing
 	}
 	nothing := new(kmsg.ConsumerMemberMetadata).AppendTo(nil)
 	for i := range p.Members {
@@ -151,12 +161,14 @@ func (p *Plan) fillHidden(earlier *Plan) error {
 		m.Metadata = metadata[m.Names[0].ID]
 		if m.Metadata == nil || slices.Equal(m.Metadata, nothing) {
 			m.Metadata = nothing
-			if m.Instance != nil { // an absent static member outlasts a rebalance, but no assignor may see this subscription
+			if m.Instance != nil {
+				// A static member stays in the group even if it misses a rebalance, and no assignor may see this made-up empty
+				// subscription. So the rebalance must outlast the seat's session.
 				m.RebalanceMillis = max(m.RebalanceMillis, 2*m.SessionMillis)
 			}
 		}
 	}
-	p.Members = append(p.Members, Member{Client: marker + "rebalance", Terms: p.Members[0].Terms, Metadata: nothing})
+	p.Members = append(p.Members, Member{Client: madeUpPrefix + "rebalance", Terms: p.Members[0].Terms, Metadata: nothing})
 	return nil
 }
 
@@ -167,14 +179,15 @@ func (p *Plan) clients() []Member {
 	return p.Members
 }
 
-// Equal reports whether the seats of one plan serve the other. Either may be nil.
+// Equal reports whether two plans describe the same seats. Either plan may be nil.
 func (p *Plan) Equal(o *Plan) bool { return reflect.DeepEqual(p, o) }
 
-// Join returns the JoinGroup for a member's seat, whose id is empty at first. Each round of a seat begins a new generation.
-func (p *Plan) Join(member int, id string, round int32) *kmsg.JoinGroupRequest {
+// JoinRequest returns the JoinGroup request for a member's seat. id is empty when the seat first joins. Joining again with a different
+// value of round starts a new group generation.
+func (p *Plan) JoinRequest(member int, id string, round int32) *kmsg.JoinGroupRequest {
 	m := p.Members[member]
-	// From version 4 on, a dynamic member first gets only its id. If Lockstep died then, the group would wait for a member that
-	// nobody can list or remove.
+	// Version 3 is used because from version 4 on, a dynamic member's first JoinGroup only returns a member id. If Lockstep died at that
+	// point, the group would wait for a member that nobody can list or remove.
 	q := &kmsg.JoinGroupRequest{
 		Version: 3, Group: p.Group, MemberID: id, InstanceID: m.Instance, ProtocolType: p.Type,
 		SessionTimeoutMillis: m.SessionMillis, RebalanceTimeoutMillis: m.RebalanceMillis,
@@ -186,12 +199,12 @@ func (p *Plan) Join(member int, id string, round int32) *kmsg.JoinGroupRequest {
 	for _, name := range slices.Concat([]string{p.Protocol}, others) {
 		q.Protocols = append(q.Protocols, kmsg.JoinGroupRequestProtocol{Name: name, Metadata: m.Metadata})
 	}
-	q.Protocols = append(q.Protocols, kmsg.JoinGroupRequestProtocol{Name: marker + strconv.Itoa(int(round))})
+	q.Protocols = append(q.Protocols, kmsg.JoinGroupRequestProtocol{Name: madeUpPrefix + strconv.Itoa(int(round))})
 	return q
 }
 
-// Sync returns the SyncGroup for a member's seat. ids has those of all seats.
-func (p *Plan) Sync(member int, ids []string, generation int32) *kmsg.SyncGroupRequest {
+// SyncRequest returns the SyncGroup request for a member's seat. ids holds the member ids of all seats.
+func (p *Plan) SyncRequest(member int, ids []string, generation int32) *kmsg.SyncGroupRequest {
 	q := &kmsg.SyncGroupRequest{
 		Version:    3,
 		Group:      p.Group,
@@ -208,12 +221,12 @@ func (p *Plan) Sync(member int, ids []string, generation int32) *kmsg.SyncGroupR
 	return q
 }
 
-// Chart returns the result of a plan.
-func (p *Plan) Chart(ids []string, generation int32) Chart {
-	c := Chart{Generation: generation, Leaderless: p.Leaderless}
+// Mapping returns the mapping from the plan's clients to their seats, which have joined with the given member ids and group generation.
+func (p *Plan) Mapping(ids []string, generation int32) Mapping {
+	c := Mapping{Generation: generation, Leaderless: p.Leaderless}
 	if p.Upgrade != nil {
-		c.Base = p.Upgrade.base
-		c.Unsettled = !p.Upgrade.settled
+		c.EpochBase = p.Upgrade.epochBase
+		c.AssignmentMayDiffer = !p.Upgrade.stable
 	}
 	for i, m := range p.clients() {
 		c.Seats = append(c.Seats, Seat{ID: ids[i], Names: m.Names, Terms: m.Terms})

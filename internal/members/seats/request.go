@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// NamesMember reports whether the requests of an API name a member of a classic group, or of one with the consumer protocol.
-func NamesMember(key, version int16) bool {
+// HasMemberID reports whether requests of this API and version contain the id of a member of a classic group or a consumer protocol group.
+func HasMemberID(key, version int16) bool {
 	switch kmsg.Key(key) {
 	case kmsg.OffsetCommit:
 		return version >= 1
@@ -21,12 +21,12 @@ func NamesMember(key, version int16) bool {
 	case kmsg.OffsetFetch:
 		return version >= 9
 	}
-	return KeepsMember(key) || kmsg.Key(key) == kmsg.LeaveGroup
+	return ConfirmsMembership(key) || kmsg.Key(key) == kmsg.LeaveGroup
 }
 
-// KeepsMember reports whether the responses of an API tell a member that it is in its group. A front reads those to learn which members
-// its clients are, so that a switch can make seats for them.
-func KeepsMember(key int16) bool {
+// ConfirmsMembership reports whether the responses of an API confirm to a member that it is in its group. A front reads these responses to
+// learn which members its clients are, so that a switch can create seats for them.
+func ConfirmsMembership(key int16) bool {
 	switch key {
 	case protocol.KeyHeartbeat, protocol.KeyJoinGroup, protocol.KeySyncGroup, protocol.KeyConsumerGroupHeartbeat:
 		return true
@@ -35,37 +35,41 @@ func KeepsMember(key int16) bool {
 }
 
 const (
-	// mostProtocols bounds those that are noted for a member. Clients list up to three.
-	mostProtocols = 16
-	// mostDecoded bounds a request that is decoded as a whole, because it grows by that.
-	mostDecoded = 1 << 20
+	// maxProtocols limits how many protocols are remembered for a member. Real clients list up to three.
+	maxProtocols = 16
+	// maxDecodedBytes limits the size of a request that is fully decoded, because the decoded form takes more memory.
+	maxDecodedBytes = 1 << 20
 )
 
-// Request is a member's request.
+// Request is a group member's request, such as a Heartbeat or an OffsetCommit, parsed just far enough to find its member id and generation.
+// The proxy uses it to replace these with the id and generation of the member's seat, and to translate the response back.
 type Request struct {
 	Group  string
-	Client Name // as the client has sent it
+	Client Name // the member id and generation that the client sent
 
-	key, version int16
-	flexible     bool
-	from, to     int // where Client stands in the body
-	terms        Terms
-	static       bool
-	partial      bool              // it is a ConsumerGroupHeartbeat that leaves something out
-	repeat       bool              // the client must send a full one instead
-	owned        int32             // the topics in which such a heartbeat names partitions, or -1 if it leaves that out
-	base         int32             // see [Chart]
-	seat         Name              // as the coordinator gets it
-	rejoin       bool              // the client must not get its seat's assignment
-	leaving      map[string]string // the clients' ids, by their seats'
+	key, version       int16
+	flexible           bool
+	from, to           int // the range of bytes in the body that holds Client
+	terms              Terms
+	static             bool
+	partial            bool // the request is a ConsumerGroupHeartbeat that omits unchanged fields
+	needsFullHeartbeat bool // the client must send a full heartbeat instead of this partial one
+	// owned is the number of topics in a ConsumerGroupHeartbeat's list of owned partitions, or -1 if the list is omitted.
+	owned      int32
+	epochBase  int32             // what the proxy adds to the member epoch in the response
+	seat       Name              // the member id and generation that are sent to the coordinator
+	mustRejoin bool              // the client must join again instead of getting its seat's assignment
+	leaving    map[string]string // for a LeaveGroup: the member ids that the client sent, by their seats' ids
 }
 
+// reader decodes the fields of a Kafka request or response body one by one. It reads strings in the compact encoding if the message has a
+// flexible version.
 type reader struct {
 	kbin.Reader
 	flexible bool
 }
 
-// text returns "" for null.
+// text reads a nullable string. It returns "" for null.
 func (r *reader) text() string {
 	if r.flexible {
 		return string(r.CompactNullableBytes())
@@ -73,20 +77,21 @@ func (r *reader) text() string {
 	return string(r.Span(max(int(r.Int16()), 0)))
 }
 
-// Read reads the first fields of a request's body. It returns nil if the request names no member, or can't be read.
-func Read(key, version int16, body []byte) *Request {
-	if !NamesMember(key, version) {
+// ParseRequest reads the first fields of a request's body. It returns nil if this kind of request has no member id, or if the body is
+// malformed.
+func ParseRequest(key, version int16, body []byte) *Request {
+	if !HasMemberID(key, version) {
 		return nil
 	}
 	api, _ := protocol.LookupAPI(key)
 	q := &Request{key: key, version: version, flexible: api.Flexible(version)}
 	r := &reader{kbin.Reader{Src: body}, q.flexible}
-	if key == protocol.KeyOffsetFetch && r.CompactArrayLen() != 1 { // a member asks only about its own group
+	if key == protocol.KeyOffsetFetch && r.CompactArrayLen() != 1 { // a member fetches only its own group's offsets
 		return nil
 	}
 	q.Group = r.text()
 	switch kmsg.Key(key) {
-	case kmsg.TxnOffsetCommit: // that was the transactional id
+	case kmsg.TxnOffsetCommit: // the first string was the transactional id
 		q.Group = r.text()
 		r.Span(8 + 2) // the producer's id and epoch
 	case kmsg.JoinGroup:
@@ -132,7 +137,7 @@ func (q *Request) listsMembers() bool { return kmsg.Key(q.key) == kmsg.LeaveGrou
 
 func (q *Request) readProtocols(r *reader) {
 	q.static = q.version >= 5 && r.text() != ""
-	r.text() // their type
+	r.text() // the protocol type
 	count := r.ArrayLen
 	skip := func() { r.Bytes() }
 	if q.flexible {
@@ -145,50 +150,49 @@ func (q *Request) readProtocols(r *reader) {
 			}
 		}
 	}
-	for range min(count(), mostProtocols) {
+	for range min(count(), maxProtocols) {
 		q.terms.Protocols = append(q.terms.Protocols, r.text())
 		skip()
 	}
 }
 
-// Translate returns the body that the coordinator gets, in which the member id and generation of the client's seat replace its own. It
-// returns nil if the body stays as it is. c has the group's seats, or is nil.
-func (q *Request) Translate(c *Chart, body []byte) []byte {
+// Translate returns the body to send to the coordinator, in which the client's member id and generation are replaced by those of its seat.
+// It returns nil if the body needs no change. c holds the group's seats, or is nil.
+func (q *Request) Translate(c *Mapping, body []byte) []byte {
 	if c == nil {
 		return nil
 	}
 	if q.listsMembers() {
 		return q.translateLeaving(c, body)
 	}
-	var at standing
+	var at generationOrder
 	q.seat, at = c.translate(q.Client)
 	if q.seat == q.Client {
-		return q.findLeader(c, body)
+		return q.rebalanceIfLeaderless(c, body)
 	}
-	q.rejoin = at == ahead
-	q.base = c.Base
-	// c.Base is 0 for a classic group. In the consumer protocol, it is the highest member epoch that a client may have brought along from
-	// the other cluster, and an id has only one client. So a client with a lower epoch than its seat was made for (behind) has just
-	// missed a response, which coordinators allow for. But a TxnOffsetCommit with such an epoch may be for a partition that the client
-	// has given up since.
-	missedAnswer := at == behind && c.Base > 0 && q.key != protocol.KeyTxnOffsetCommit
-	if missedAnswer {
+	q.mustRejoin = at == aheadOfSeat
+	q.epochBase = c.EpochBase
+	// A positive c.EpochBase means that the group uses the consumer protocol, in which only one client ever uses a member id. So a client
+	// whose epoch is behind the epoch that its seat was created for is no zombie. The client has only missed a response, which coordinators
+	// tolerate. TxnOffsetCommit is the exception, because it may commit for a partition that the client has given up since that epoch.
+	missedResponse := at == behindSeat && c.EpochBase > 0 && q.key != protocol.KeyTxnOffsetCommit
+	if missedResponse {
 		q.seat.Generation = c.Generation
 	}
 
-	// A client that has just come may have other partitions than its seat, if its group was rebalancing at the switch (Unsettled) or it
-	// has missed a response. A partition could then have two consumers or none. Only a full heartbeat gets the client its whole
-	// assignment, so a partial one goes to the coordinator with an epoch that is refused (W45).
-	justCome := q.Client.Generation <= c.Base && q.seat.Generation == c.Generation
-	mayDiffer := c.Unsettled || missedAnswer
-	if q.partial && justCome && mayDiffer {
-		q.seat.Generation = fenced
-		q.repeat = true
+	// A client that has just moved may have different partitions from its seat, if its group was rebalancing at the switch or if the client
+	// has missed a response. A partition could then have two consumers or none. The client gets its whole assignment only in response to a
+	// full heartbeat. So a partial heartbeat is forwarded with an epoch that the coordinator refuses (W45).
+	justMoved := q.Client.Generation <= c.EpochBase && q.seat.Generation == c.Generation
+	mayDiffer := c.AssignmentMayDiffer || missedResponse
+	if q.partial && justMoved && mayDiffer {
+		q.seat.Generation = fencedGeneration
+		q.needsFullHeartbeat = true
 	}
 	return q.rewrite(body)
 }
 
-// rewrite returns the body with the name that the coordinator is to get.
+// rewrite returns a copy of the body that contains the member id and generation of q.seat.
 func (q *Request) rewrite(body []byte) []byte {
 	out := slices.Clone(body[:q.from])
 	if q.generationFirst() {
@@ -205,9 +209,9 @@ func (q *Request) rewrite(body []byte) []byte {
 	return append(out, body[q.to:]...)
 }
 
-func (q *Request) translateLeaving(c *Chart, body []byte) []byte {
+func (q *Request) translateLeaving(c *Mapping, body []byte) []byte {
 	leave := kmsg.NewPtrLeaveGroupRequest()
-	if len(body) > mostDecoded || protocol.DecodeBody(q.version, body, leave) != nil {
+	if len(body) > maxDecodedBytes || protocol.DecodeBody(q.version, body, leave) != nil {
 		return nil
 	}
 	seatOf := map[string]string{}
@@ -226,42 +230,44 @@ func (q *Request) translateLeaving(c *Chart, body []byte) []byte {
 	return leave.AppendTo(nil)
 }
 
-// findLeader has a leaderless group rebalance when a static member restarts. A group is leaderless if the switch did not know which
-// client led it, so that the coordinator may take another one for the leader. The member that restarts may have been the real leader,
-// which alone watched for new partitions, and would now be told that it follows. So it joins with a made-up protocol, and is asked to
-// join again.
-func (q *Request) findLeader(c *Chart, body []byte) []byte {
-	q.rejoin = c.Leaderless && q.Client.Generation == c.Generation
+// rebalanceIfLeaderless makes a leaderless group rebalance when a static member restarts. A group is leaderless if the switch didn't know
+// which client was its leader, so the new coordinator may have a different leader.
+//
+// The restarting member may have been the real leader, the only client that watched for new partitions. Without a rebalance, it would come
+// back as a follower. So a made-up protocol is added to its JoinGroup, and it is told to join again.
+func (q *Request) rebalanceIfLeaderless(c *Mapping, body []byte) []byte {
+	q.mustRejoin = c.Leaderless && q.Client.Generation == c.Generation
 	staticRestart := q.static && q.Client.ID == ""
 	switch {
 	case !c.Leaderless || !staticRestart:
-		return nil // The group's leader is known, or this is no static member's first JoinGroup.
-	case len(body) > mostDecoded:
-		return nil // Decoding it would take too much memory.
+		return nil // The group's leader is known, or the request is not a static member's first JoinGroup.
+	case len(body) > maxDecodedBytes:
+		return nil // Decoding the request would take too much memory.
 	}
 
 	join := kmsg.NewPtrJoinGroupRequest()
 	if protocol.DecodeBody(q.version, body, join) != nil || len(join.Protocols) == 0 {
 		return nil
 	}
-	join.Protocols = append(join.Protocols, kmsg.JoinGroupRequestProtocol{Name: marker + *join.InstanceID})
+	join.Protocols = append(join.Protocols, kmsg.JoinGroupRequestProtocol{Name: madeUpPrefix + *join.InstanceID})
 	return join.AppendTo(nil)
 }
 
-// NeedsAnswer reports whether [Request.Answer] must be called.
-func (q *Request) NeedsAnswer() bool { return KeepsMember(q.key) || len(q.leaving) > 0 }
+// NeedsResponse reports whether the response must be passed to [Request.TranslateResponse].
+func (q *Request) NeedsResponse() bool { return ConfirmsMembership(q.key) || len(q.leaving) > 0 }
 
-// Answer returns the body that the client gets, which may be the coordinator's own after a change in place. The sighting is nil
-// unless the coordinator has accepted the member.
+// TranslateResponse returns the response body that the client gets. It may change body in place. It also returns the member's details if
+// the coordinator has accepted the member, and otherwise nil.
 //
-// left says that a switch may have moved the clients away from the responding cluster. Lockstep then removes their members there, which
-// must not evict a client whose front has yet to learn of the move.
-func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
+// movedRefusal means that a switch may have moved the clients away from the responding cluster. Lockstep then removes the clients' members
+// from that cluster's groups. The resulting errors must not evict a client whose front has not yet learnt of the switch.
+func (q *Request) TranslateResponse(body []byte, movedAway bool) ([]byte, *AcceptedMember) {
 	if len(q.leaving) > 0 {
-		return q.answerLeaving(body), nil
+		return q.translateLeaveResponse(body), nil
 	}
-	if q.key == protocol.KeyConsumerGroupHeartbeat { // a front holds those back from its fence on
-		return q.answerHeartbeat(body)
+	if q.key == protocol.KeyConsumerGroupHeartbeat {
+		// movedRefusal doesn't matter for these heartbeats, because a front makes them wait once the switch's fence has begun.
+		return q.translateHeartbeatResponse(body)
 	}
 	r := &reader{kbin.Reader{Src: body}, q.flexible}
 	if q.hasThrottleTime() {
@@ -270,31 +276,33 @@ func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
 	codeAt := r.Src
 	switch code := r.Int16(); {
 	case !r.Ok():
-	case left && evicts(code):
-		// The member would drop its partitions. With NOT_COORDINATOR, it only looks for its coordinator (W44).
+	case movedAway && evicts(code):
+		// The original error would make the member drop its partitions. With NOT_COORDINATOR, the member only looks up its coordinator
+		// again (W44).
 		binary.BigEndian.PutUint16(codeAt, uint16(kerr.NotCoordinator.Code))
 	case code == 0 && q.key == protocol.KeyJoinGroup:
-		return body, q.joined(r)
-	case code == 0 && q.key == protocol.KeySyncGroup && q.rejoin:
+		return body, q.readJoinResponse(r)
+	case code == 0 && q.key == protocol.KeySyncGroup && q.mustRejoin:
 		return (&kmsg.SyncGroupResponse{Version: q.version, ErrorCode: kerr.RebalanceInProgress.Code}).AppendTo(nil), nil
 	case code == 0, code == kerr.RebalanceInProgress.Code && q.key == protocol.KeyHeartbeat:
-		s := &Sighting{Group: q.Group, Name: q.seat}
+		s := &AcceptedMember{Group: q.Group, Name: q.seat}
 		if q.seat.ID != q.Client.ID {
 			s.As = q.Client.ID
 		}
-		if s.Generation != fenced { // a coordinator that is loading accepts any heartbeat
+		if s.Generation != fencedGeneration { // A coordinator that is still loading accepts any heartbeat, even a zombie's.
 			return body, s
 		}
 	}
 	return body, nil
 }
 
-// evicts reports whether an error tells a member of a classic group that it has lost its place there.
+// evicts reports whether an error code tells a member of a classic group that it is no longer in the group.
 func evicts(code int16) bool {
 	return code == kerr.UnknownMemberID.Code || code == kerr.IllegalGeneration.Code || code == kerr.FencedInstanceID.Code
 }
 
-// hasThrottleTime reports whether the answer to a request that [KeepsMember] begins with one.
+// hasThrottleTime reports whether the response begins with a throttle time. It is valid only for the APIs for which [ConfirmsMembership] is
+// true.
 func (q *Request) hasThrottleTime() bool {
 	switch q.key {
 	case protocol.KeyConsumerGroupHeartbeat:
@@ -305,13 +313,13 @@ func (q *Request) hasThrottleTime() bool {
 	return q.version >= 1
 }
 
-func (q *Request) joined(r *reader) *Sighting {
-	s := &Sighting{Group: q.Group, Terms: q.terms}
+func (q *Request) readJoinResponse(r *reader) *AcceptedMember {
+	s := &AcceptedMember{Group: q.Group, Terms: q.terms}
 	s.Generation = r.Int32()
 	if q.version >= 7 {
-		r.text() // the protocol's type
+		r.text() // the protocol type
 	}
-	r.text() // its name
+	r.text() // the protocol name
 	s.Leader = r.text()
 	if q.version >= 9 {
 		r.Bool() // whether to skip the assignment
@@ -323,7 +331,7 @@ func (q *Request) joined(r *reader) *Sighting {
 	return s
 }
 
-func (q *Request) answerLeaving(body []byte) []byte {
+func (q *Request) translateLeaveResponse(body []byte) []byte {
 	a := kmsg.NewPtrLeaveGroupResponse()
 	if protocol.DecodeBody(q.version, body, a) != nil {
 		return body

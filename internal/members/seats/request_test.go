@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-func someChart() *Chart {
-	return &Chart{Generation: 4, Seats: []Seat{{ID: "the-seat", Names: []Name{{"old", 7}, {"older", 2}}}}}
+func someChart() *Mapping {
+	return &Mapping{Generation: 4, Seats: []Seat{{ID: "the-seat", Names: []Name{{"old", 7}, {"older", 2}}}}}
 }
 
 func requestsOf(n Name) []kmsg.Request {
@@ -52,9 +52,9 @@ func eachVersion(q kmsg.Request, f func(version int16)) {
 }
 
 // pass returns a request as it was read, and the body that the coordinator gets.
-func pass(c *Chart, q kmsg.Request) (*Request, []byte) {
+func pass(c *Mapping, q kmsg.Request) (*Request, []byte) {
 	body := q.AppendTo(nil)
-	read := Read(q.Key(), q.GetVersion(), body)
+	read := ParseRequest(q.Key(), q.GetVersion(), body)
 	if read != nil {
 		if translated := read.Translate(c, body); translated != nil {
 			return read, translated
@@ -66,7 +66,7 @@ func pass(c *Chart, q kmsg.Request) (*Request, []byte) {
 func TestEveryVersionIsTranslatedAsKmsgWouldWriteIt(t *testing.T) {
 	for client, seat := range map[Name]Name{
 		{"old", 7}: {"the-seat", 4}, {"older", 2}: {"the-seat", 4}, {"old", 8}: {"the-seat", 4},
-		{"old", 6}: {"the-seat", fenced}, {"old", 4}: {"the-seat", fenced}, {"old", -1}: {"the-seat", fenced},
+		{"old", 6}: {"the-seat", fencedGeneration}, {"old", 4}: {"the-seat", fencedGeneration}, {"old", -1}: {"the-seat", fencedGeneration},
 		{"stranger", 7}: {"stranger", 7}, {"the-seat", 5}: {"the-seat", 5}, {"", -1}: {"", -1},
 	} {
 		for i, q := range requestsOf(client) {
@@ -92,23 +92,23 @@ func TestAnAcceptedMemberIsSighted(t *testing.T) {
 			LeaderID:     "boss",
 			MemberID:     "the-seat",
 		}
-		_, s := q.Answer(a.AppendTo(nil), false)
-		require.Equal(t, &Sighting{
+		_, s := q.TranslateResponse(a.AppendTo(nil), false)
+		require.Equal(t, &AcceptedMember{
 			Group:  "g",
 			Name:   Name{"the-seat", 5},
 			Leader: "boss",
 			Terms:  Terms{6000, 6000, []string{"range", "sticky"}},
 		}, s, v)
 		a.ErrorCode = kerr.GroupAuthorizationFailed.Code
-		_, s = q.Answer(a.AppendTo(nil), false)
+		_, s = q.TranslateResponse(a.AppendTo(nil), false)
 		require.Nil(t, s)
 	})
 	beat := requestsOf(Name{"old", 7})[0]
 	eachVersion(beat, func(v int16) {
 		q, _ := pass(someChart(), beat)
 		for _, code := range []int16{0, kerr.RebalanceInProgress.Code} {
-			_, s := q.Answer((&kmsg.HeartbeatResponse{Version: v, ErrorCode: code}).AppendTo(nil), false)
-			require.Equal(t, &Sighting{Group: "g", Name: Name{"the-seat", 4}, As: "old"}, s, v)
+			_, s := q.TranslateResponse((&kmsg.HeartbeatResponse{Version: v, ErrorCode: code}).AppendTo(nil), false)
+			require.Equal(t, &AcceptedMember{Group: "g", Name: Name{"the-seat", 4}, As: "old"}, s, v)
 		}
 	})
 }
@@ -118,16 +118,16 @@ func TestW44TheClusterThatWasLeftEvictsNobody(t *testing.T) {
 	eachVersion(beat, func(v int16) {
 		for left, want := range map[bool]*kerr.Error{true: kerr.NotCoordinator, false: kerr.UnknownMemberID} {
 			q, _ := pass(nil, beat)
-			got, _ := q.Answer((&kmsg.HeartbeatResponse{Version: v, ErrorCode: kerr.UnknownMemberID.Code}).AppendTo(nil), left)
+			got, _ := q.TranslateResponse((&kmsg.HeartbeatResponse{Version: v, ErrorCode: kerr.UnknownMemberID.Code}).AppendTo(nil), left)
 			require.Equal(t, (&kmsg.HeartbeatResponse{Version: v, ErrorCode: want.Code}).AppendTo(nil), got)
 		}
 	})
 }
 
-func syncs(t *testing.T, c *Chart, n Name) error {
+func syncs(t *testing.T, c *Mapping, n Name) error {
 	q, _ := pass(c, requestsOf(n)[1])
 	a := &kmsg.SyncGroupResponse{MemberAssignment: []byte("mine")}
-	body, _ := q.Answer(a.AppendTo(nil), false)
+	body, _ := q.TranslateResponse(a.AppendTo(nil), false)
 	require.NoError(t, a.ReadFrom(body))
 	return kerr.ErrorForCode(a.ErrorCode)
 }
@@ -159,8 +159,8 @@ func TestAMemberThatLeavesGetsItsOwnIDBack(t *testing.T) {
 	leave := requestsOf(Name{ID: "old"})[4]
 	leave.SetVersion(5)
 	q, _ := pass(someChart(), leave)
-	require.True(t, q.NeedsAnswer())
-	got, _ := q.Answer(answer("the-seat"), false)
+	require.True(t, q.NeedsResponse())
+	got, _ := q.TranslateResponse(answer("the-seat"), false)
 	require.Equal(t, answer("old"), got)
 }
 
@@ -173,20 +173,20 @@ func FuzzRequest(f *testing.F) {
 		})
 	}
 	f.Fuzz(func(t *testing.T, key, version int16, body, answer []byte) {
-		q, c := Read(key, version, body), someChart()
+		q, c := ParseRequest(key, version, body), someChart()
 		if q == nil {
 			return
 		}
-		c.Leaderless, c.Base = true, int32(len(answer)%2*7)
+		c.Leaderless, c.EpochBase = true, int32(len(answer)%2*7)
 		if translated := q.Translate(c, body); translated != nil {
-			again := Read(key, version, translated)
+			again := ParseRequest(key, version, translated)
 			require.NotNil(t, again)
 			require.Equal(t, fmt.Sprint(q.Group, q.seat.ID), fmt.Sprint(again.Group, again.Client.ID))
 		}
-		evicted, _, _ := q.Evict(Java, &Connection{}, body)
-		if q.NeedsAnswer() {
-			answer, _ = q.Answer(answer, true)
+		evicted, _, _ := q.Evict(Java, &ConnState{}, body)
+		if q.NeedsResponse() {
+			answer, _ = q.TranslateResponse(answer, true)
 		}
-		evicted.Answer(answer)
+		evicted.RewriteResponse(answer)
 	})
 }

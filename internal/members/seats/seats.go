@@ -1,17 +1,18 @@
-// Package seats has the rules by which the members of a group move to another cluster. It does no I/O.
+// Package seats has the rules by which the members of a consumer group move to another cluster. It does no I/O.
 //
-// A coordinator chooses its members' ids and the group's generation, so the other cluster can't be told the old ones. Before a
-// planned switch, Lockstep joins the group there once for each member, and gives each such seat that member's assignment. From then
-// on, proxies put the seat's id and generation into the member's requests. A classic member learns that id at its next rebalance.
+// A coordinator chooses its members' ids and the group generation, so the old values can't be set on the other cluster. Before a planned
+// switch, Lockstep therefore joins the group on the other cluster once for each member, and gives each such seat the member's assignment.
+// After the switch, proxies put the seat's id and generation into the member's requests. A classic member learns the seat's id at its next
+// rebalance.
 //
-//   - member_table.go keeps what fronts hear of the members, because DescribeGroups tells too little. timeouts.go picks what of that is
-//     stored.
+//   - member_table.go keeps what fronts learn from the members' requests, because DescribeGroups omits some details. timeouts.go selects
+//     the timeouts that are stored in the ledger.
 //   - plan.go decides which seats a classic group needs, and consumer_protocol.go does so for the consumer protocol (KIP-848).
-//   - seats.go says which seat a request is for, and request.go changes the request. consumer_protocol_heartbeat.go adds what that protocol
-//     needs.
-//   - eviction.go tells what happens to a group that gets no seats.
+//   - seats.go finds the seat that a request is for, and request.go rewrites the request. consumer_protocol_heartbeat.go translates the
+//     heartbeats of the consumer protocol.
+//   - eviction.go describes what happens to a group that gets no seats.
 //   - failover.go has the rules for the members that a failover evicts, and failover_libraries.go says to which clients they apply.
-//     streams.go has one for Kafka Streams, whose members every move evicts.
+//     streams.go has a rule for groups with group.protocol=streams, whose members are evicted by every switch.
 package seats
 
 import (
@@ -19,45 +20,52 @@ import (
 	"slices"
 )
 
-// Name is how a request names a member.
+// Name is the member id and group generation by which a request identifies a group member. The proxy translates a moved client's Name to
+// the Name of its seat. With the consumer protocol, Generation is the member epoch.
 type Name struct {
 	ID         string `json:"id"`
 	Generation int32  `json:"generation"`
 }
 
-// Terms are the parts of a member's JoinGroup that DescribeGroups omits. They are zero if they are not known.
+// Terms are the settings in a group member's JoinGroup request that DescribeGroups omits: the timeouts and the supported protocols
+// (assignors). The member's seat joins with the same settings. They are zero if unknown.
 type Terms struct {
 	SessionMillis   int32    `json:"session_ms,omitempty"`
 	RebalanceMillis int32    `json:"rebalance_ms,omitempty"`
 	Protocols       []string `json:"protocols,omitempty"`
 }
 
-// Seat is a member that Lockstep has made for a client.
+// Seat is a group member that Lockstep has created on the destination before a switch, for one consumer to take over. It pairs the seat's
+// member id with the old ids under which the consumer may send requests.
 type Seat struct {
 	ID string `json:"id"`
-	// Names has the member's name on the cluster that it has left. If that was a seat too, the name that the client still uses follows.
+	// Names begins with the member's id and generation on the cluster that it has left. If that member was itself a seat, a second entry
+	// holds the id and generation that the client still sends.
 	Names []Name `json:"names"`
 	Terms
 }
 
-// Chart has the seats of one group.
-type Chart struct {
+// Mapping lists the seats of one consumer group, each with the old member id and generation of its consumer. After a switch, the proxy uses
+// it to translate the consumers' requests for the new coordinator.
+type Mapping struct {
 	Generation int32  `json:"generation,omitempty"`
-	Seats      []Seat `json:"seats,omitempty"` // the first one leads the group
-	// Leaderless says that the first seat may not be that of the client which takes itself for the leader.
+	Seats      []Seat `json:"seats,omitempty"` // the first seat is the group's leader
+	// Leaderless means that the switch didn't know which client was the group's leader. So the first seat may not belong to that client.
 	Leaderless bool `json:"leaderless,omitempty"`
-	// Base is 0 for a classic group. With the consumer protocol, it is the highest epoch that a client may have brought along. Clients
-	// see their seats' epochs raised by it, so that no new epoch equals an old one.
-	Base int32 `json:"base,omitempty"`
-	// Unsettled says that such a client may have other partitions than its seat, so that it must hear its whole assignment.
-	Unsettled bool `json:"unsettled,omitempty"`
+	// EpochBase is 0 for a classic group. With the consumer protocol, it is the highest member epoch that a client may have had on the old
+	// cluster. The proxy adds it to the epochs that clients see, so that no new epoch equals an old epoch.
+	EpochBase int32 `json:"base,omitempty"`
+	// AssignmentMayDiffer means that a client of the consumer protocol may have different partitions from its seat. The client must then be
+	// sent its whole assignment.
+	AssignmentMayDiffer bool `json:"unsettled,omitempty"`
 }
 
-// fenced is a generation that no group reaches. A zombie's own might equal that of the seats by chance.
-const fenced = math.MaxInt32
+// fencedGeneration is a group generation that no group reaches, so coordinators refuse it. It replaces a zombie's generation, which might
+// by chance equal the seats' generation.
+const fencedGeneration = math.MaxInt32
 
-// Seat returns the seat with an id, or nil. c may be nil.
-func (c *Chart) Seat(id string) *Seat {
+// Seat returns the seat with the given member id, or nil. c may be nil.
+func (c *Mapping) Seat(id string) *Seat {
 	for i := 0; c != nil && i < len(c.Seats); i++ {
 		if c.Seats[i].ID == id {
 			return &c.Seats[i]
@@ -66,40 +74,42 @@ func (c *Chart) Seat(id string) *Seat {
 	return nil
 }
 
-// Replaces reports whether a member of the other cluster has got a seat. c may be nil.
-func (c *Chart) Replaces(id string) bool {
+// HasSeatFor reports whether a seat was created for the member that has the given id on the other cluster. c may be nil.
+func (c *Mapping) HasSeatFor(id string) bool {
 	return c != nil && slices.ContainsFunc(c.Seats, func(s Seat) bool { return len(s.Names) > 0 && s.Names[0].ID == id })
 }
 
-// standing compares a client's generation with the one for which its seat was made.
-type standing uint8
+// generationOrder says whether the group generation in a client's request is equal to, behind or ahead of the generation that the client's
+// seat was created for. The proxy uses it to tell current members from zombies and from members that must join again.
+type generationOrder uint8
 
 const (
-	level standing = iota
-	behind
-	// A client may be ahead of its seat, because a JoinGroup that has passed before the fence can be answered at any time. It is no
-	// zombie then, so it may commit. But the seat lacks the assignment of that generation.
-	ahead
+	sameGeneration generationOrder = iota
+	behindSeat
+	// aheadOfSeat is possible because a JoinGroup that was forwarded before the switch's fence can get its response at any time. Such a
+	// client is no zombie, so it may commit. But its seat doesn't have the assignment of the newer generation.
+	aheadOfSeat
 )
 
-// translate returns the name under which the coordinator knows a client.
-func (c *Chart) translate(client Name) (Name, standing) {
+// translate returns the member id and generation that the new coordinator has for a client, and how the client's generation compares with
+// the generation that its seat was created for.
+func (c *Mapping) translate(client Name) (Name, generationOrder) {
 	for i := range c.Seats {
 		for _, known := range c.Seats[i].Names {
 			switch {
 			case known.ID != client.ID:
-			case c.Base > 0 && client.Generation <= joinEpoch:
-				return Name{c.Seats[i].ID, client.Generation}, level
-			case c.Base > 0 && client.Generation > c.Base:
-				return Name{c.Seats[i].ID, client.Generation - c.Base}, level
+			case c.EpochBase > 0 && client.Generation <= joinEpoch:
+				return Name{c.Seats[i].ID, client.Generation}, sameGeneration
+			case c.EpochBase > 0 && client.Generation > c.EpochBase:
+				return Name{c.Seats[i].ID, client.Generation - c.EpochBase}, sameGeneration
 			case client.Generation < known.Generation:
-				return Name{c.Seats[i].ID, fenced}, behind
+				return Name{c.Seats[i].ID, fencedGeneration}, behindSeat
 			case client.Generation > known.Generation:
-				return Name{c.Seats[i].ID, c.Generation}, ahead
+				return Name{c.Seats[i].ID, c.Generation}, aheadOfSeat
 			default:
-				return Name{c.Seats[i].ID, c.Generation}, level
+				return Name{c.Seats[i].ID, c.Generation}, sameGeneration
 			}
 		}
 	}
-	return client, level
+	return client, sameGeneration
 }

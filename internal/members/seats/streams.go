@@ -7,21 +7,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A group with group.protocol=streams gets no seats, so a planned switch evicts its members too. When a commit fails, a thread of
-// Kafka Streams unsubscribes and subscribes again. If a heartbeat is refused while it gives up its tasks for that, it ends up without
-// a subscription, and the application shuts down (StreamsMembershipManager.onFenced in 4.3.1). So such a member, too, hears that it is
-// unknown only when it owns nothing.
+// A group with group.protocol=streams gets no seats, so even a planned switch evicts its members. When a commit fails, a thread of Kafka
+// Streams unsubscribes and subscribes again. If a heartbeat is refused while the thread is giving up its tasks, the thread ends up without
+// a subscription, and the application shuts down (StreamsMembershipManager.onFenced in 4.3.1). So the member gets the coordinator's error
+// only once it owns no tasks.
 
-// StreamsHeartbeat is a heartbeat of a member that has joined, perhaps on the other cluster.
+// StreamsHeartbeat is a StreamsGroupHeartbeat request from a member that has already joined its group, perhaps on the other cluster. A
+// front keeps it until the response arrives, so that an evicted member can be made to give up its tasks before it sees the coordinator's
+// error.
 type StreamsHeartbeat struct {
 	request    *kmsg.StreamsGroupHeartbeatRequest
-	connection *Connection
+	connection *ConnState
 }
 
-// ReadStreamsHeartbeat returns false for a request that joins or leaves, or can't be read.
-func ReadStreamsHeartbeat(c *Connection, version int16, body []byte) (StreamsHeartbeat, bool) {
+// ReadStreamsHeartbeat decodes a StreamsGroupHeartbeat request. It returns false if the request joins or leaves the group, or can't be
+// decoded.
+func ReadStreamsHeartbeat(c *ConnState, version int16, body []byte) (StreamsHeartbeat, bool) {
 	q := kmsg.NewPtrStreamsGroupHeartbeatRequest()
-	if len(body) > mostDecoded || protocol.DecodeBody(version, body, q) != nil {
+	if len(body) > maxDecodedBytes || protocol.DecodeBody(version, body, q) != nil {
 		return StreamsHeartbeat{}, false
 	}
 	if q.MemberEpoch <= joinEpoch {
@@ -31,11 +34,11 @@ func ReadStreamsHeartbeat(c *Connection, version int16, body []byte) (StreamsHea
 	return StreamsHeartbeat{request: q, connection: c}, true
 }
 
-// Answer returns the body that the client gets.
-func (h StreamsHeartbeat) Answer(body []byte) []byte {
+// RewriteResponse takes the coordinator's response body, and returns the body that the client gets.
+func (h StreamsHeartbeat) RewriteResponse(body []byte) []byte {
 	q := h.request
 	const throttleTime = 4
-	if !unknownMember(codeAt(body, throttleTime)) {
+	if !isUnknownMember(codeAt(body, throttleTime)) {
 		return body
 	}
 	owned := len(q.ActiveTasks)
@@ -44,10 +47,10 @@ func (h StreamsHeartbeat) Answer(body []byte) []byte {
 	}
 	a := kmsg.NewPtrStreamsGroupHeartbeatResponse()
 	a.Version = q.Version
-	switch h.connection.nextStep(owned) {
+	switch h.connection.nextAction(owned) {
 	case refuse:
 		return body
-	case askWhatItOwns:
+	case requestFullHeartbeat:
 		a.ErrorCode = kerr.NotCoordinator.Code
 		a.ErrorMessage = &kerr.NotCoordinator.Description
 	case revoke:

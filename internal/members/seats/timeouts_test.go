@@ -8,10 +8,10 @@ import (
 )
 
 func TestOnlyLongTimeoutsOfRunningMembersAreStored(t *testing.T) {
-	var roll Roll
+	var roll MemberTable
 	now := time.Now()
 	join := func(group, id string, session, rebalance int32, at time.Time) {
-		roll.Note(Sighting{Group: group, Name: Name{id, 1}, Terms: Terms{session, rebalance, []string{"range"}}}, at)
+		roll.Note(AcceptedMember{Group: group, Name: Name{id, 1}, Terms: Terms{session, rebalance, []string{"range"}}}, at)
 	}
 	join("gone", "a", 360_000, 300_000, now.Add(-7*time.Minute))
 	join("usual", "a", 45_000, 300_000, now)
@@ -22,10 +22,10 @@ func TestOnlyLongTimeoutsOfRunningMembersAreStored(t *testing.T) {
 }
 
 func TestASeatGetsTheStoredTimeoutsIfNoFrontHasSeenItsMemberJoin(t *testing.T) {
-	heard := Heard{}
+	heard := KnownMembers{}
 	heard.Add(
-		Sighting{Group: "g", Name: Name{"a", 3}, Terms: Terms{10_000, 60_000, []string{"range"}}},
-		Sighting{Group: "g", Name: Name{"b", 3}},
+		AcceptedMember{Group: "g", Name: Name{"a", 3}, Terms: Terms{10_000, 60_000, []string{"range"}}},
+		AcceptedMember{Group: "g", Name: Name{"b", 3}},
 	)
 	p, err := NewPlan(groupOf("Stable", "a", "b"), heard, Timeouts{SessionMillis: 360_000}, nil, nil)
 	require.NoError(t, err)

@@ -2,19 +2,21 @@ package txnnote
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// OfCluster finds the newest stay on a cluster that has a ledger of its own. A stay describes the transactional ids as they were when a
-// switch brought the clients there, so an older one would misjudge their producers.
+// FindSnapshot finds the snapshot of the latest switch to a cluster that has its own ledger. It returns the store that has the snapshot,
+// and the cluster's side in that store. An older snapshot would misjudge the producers, because it describes the transactional ids at an
+// earlier switch.
 //
-// own reads that cluster's ledger, in which the cluster is the destination. other reads the other cluster's ledger, in which it is the
-// source. An installation with a separate Lockstep for each cluster has stored the stays on both clusters in the other ledger. OfCluster
-// returns the book that has the stay, and the cluster's side in it.
-func OfCluster(own, other Book) (Book, epoch.Side) {
-	earlier, _ := other.Stay(epoch.SideSource) // whoever asks own for its stay hears of an error that matters
-	switch later, err := own.Stay(epoch.SideDestination); {
+// own reads the cluster's own ledger, in which the cluster is the destination. other reads the other cluster's ledger, in which the cluster
+// is the source. Both must be searched, because an installation that ran a separate Lockstep for each cluster has stored the snapshots for
+// both clusters in the other ledger.
+func FindSnapshot(own, other Store) (Store, epoch.Side) {
+	// The error is ignored. An error that matters is reported when the caller reads the snapshot from own.
+	earlier, _ := other.Snapshot(epoch.SideSource)
+	switch later, err := own.Snapshot(epoch.SideDestination); {
 	case earlier == nil || err != nil:
-		// The other ledger has no stay on this cluster, or the stay in own can't be read to compare the two. So own counts.
+		// The other ledger has no snapshot for this cluster, or the snapshot in own is unreadable and can't be compared. So own is used.
 	case later == nil || later.Attempt < earlier.Attempt:
-		return other, epoch.SideSource // The other ledger has the only stay, or that of the later switch.
+		return other, epoch.SideSource // The other ledger has the only snapshot, or the snapshot of the later switch.
 	}
 	return own, epoch.SideDestination
 }

@@ -8,39 +8,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// copiesAtOnce lets the writes of many ids share their round trips.
-const copiesAtOnce = 32
+// maxConcurrentCopies is the number of transactional ids that are copied concurrently, so that their writes share round trips.
+const maxConcurrentCopies = 32
 
-// CopyTo gives another book the stay on a side, with all that was noted during it. The stay comes last, so it is whole once
-// it is there.
-func (b Book) CopyTo(ctx context.Context, to Book, side epoch.Side) error {
-	stay, err := b.Stay(side)
-	if stay == nil {
+// CopyTo copies the snapshot of the latest switch to a side into another store, together with the adoptions and first sequence numbers that
+// belong to the snapshot. The snapshot is written last, so its presence shows that the copy is complete.
+func (b Store) CopyTo(ctx context.Context, to Store, side epoch.Side) error {
+	snapshot, err := b.Snapshot(side)
+	if snapshot == nil {
 		return err
 	}
 	var all errgroup.Group
-	all.SetLimit(copiesAtOnce)
-	for id, p := range stay.IDs {
+	all.SetLimit(maxConcurrentCopies)
+	for id, p := range snapshot.IDs {
 		all.Go(func() error {
-			a, err := b.Adoption(stay, id)
+			a, err := b.Adoption(snapshot, id)
 			if a == nil {
 				return err
 			}
-			if p.After(*a).Partial {
-				first, err := b.AllFirst(stay, id)
+			if p.AfterAdoption(*a).Partial {
+				first, err := b.FirstSequences(snapshot, id)
 				if err == nil {
-					err = to.PutFirst(ctx, stay, id, first)
+					err = to.PutFirstSequences(ctx, snapshot, id, first)
 				}
 				if err != nil {
 					return err
 				}
 			}
-			return to.PutAdoption(ctx, stay, id, *a)
+			return to.PutAdoption(ctx, snapshot, id, *a)
 		})
 	}
 	if err := all.Wait(); err != nil {
 		return err
 	}
-	_, err = to.PutStay(ctx, side, stay)
+	_, err = to.PutSnapshot(ctx, side, snapshot)
 	return err
 }

@@ -12,28 +12,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// A lost cluster can't say who held its transactional ids. So the fronts tell the other cluster's ledger beforehand (W32).
+// A lost cluster can't report which producers held its transactional ids. So the fronts store that in the other cluster's ledger beforehand
+// (W32).
 
 var (
-	// takingNote holds that a transactional id was taken on the other cluster.
-	takingNote = ledger.Declare[Taking]("txn-taking.*", ledger.PerMirror, "14f2fcff")
-	// latestNote holds the newest stay that clients have begun on either cluster.
-	latestNote = ledger.Declare[latest]("txn-latest", ledger.PerMirror, "14f2fcff")
+	// producerInitNote holds a successful InitProducerId for a transactional id on the other cluster.
+	producerInitNote = ledger.Declare[ProducerInit]("txn-taking.*", ledger.PerMirror, "14f2fcff")
+	// latestSnapshotNote holds the snapshot of transactional ids from the latest switch to either cluster.
+	latestSnapshotNote = ledger.Declare[latestSnapshot]("txn-latest", ledger.PerMirror, "14f2fcff")
 )
 
-// Taking describes an InitProducerId that has succeeded. If it has neither Started nor Adoption, a producer has raised its own epoch.
-type Taking struct {
-	ID            string    `json:"id"`
-	At            time.Time `json:"at"`
-	Stay          time.Time `json:"stay,omitzero"` // the At of the stay, if a switch has begun it
+// ProducerInit is the ledger note about one successful InitProducerId request for a transactional id. A front stores it on the cluster that
+// is not in use, so that a fenced producer stays fenced after a failover. If it has neither Started nor Adoption, a running producer has
+// raised its own epoch.
+type ProducerInit struct {
+	ID string    `json:"id"`
+	At time.Time `json:"at"`
+	// SwitchedAt is the time of the snapshot of the switch that moved the clients to the cluster, or zero if no switch did.
+	SwitchedAt    time.Time `json:"stay,omitzero"`
 	TimeoutMillis int32     `json:"timeoutMs"`
-	// Started is what a new producer was told. It has fenced all before it.
+	// Started is the identity that a newly started producer received. That producer has fenced all earlier producers with the transactional
+	// id.
 	Started  *Identity `json:"started,omitempty"`
 	Adoption *Adoption `json:"adoption,omitempty"`
 }
 
-// kind names the takings of one id that replace each other.
-func (t *Taking) kind() string {
+// kind classifies the InitProducerId. For one transactional id, a later note replaces an earlier note of the same kind.
+func (t *ProducerInit) kind() string {
 	switch {
 	case t.Started != nil:
 		return "start"
@@ -43,43 +48,45 @@ func (t *Taking) kind() string {
 	return "raise"
 }
 
-// note gives each start its own key. Two instances may note one each, and the earlier one may land last.
-func (t *Taking) note(mirror string) *ledger.Note {
+// note returns t as a ledger note. Each start of a producer gets its own key, because two instances may each store a start, and the earlier
+// start may be written last.
+func (t *ProducerInit) note(mirror string) *ledger.Note {
 	hash := sha256.Sum256([]byte(t.ID))
 	part := fmt.Sprintf("%x.%s", hash[:16], t.kind())
 	if s := t.Started; s != nil {
 		part += fmt.Sprintf(".%d.%d", s.ID, s.Epoch)
 	}
-	return takingNote.With(part).New(mirror, *t)
+	return producerInitNote.With(part).New(mirror, *t)
 }
 
-// compare orders two takings of one id. It trusts the coordinator's epochs more than the instances' clocks.
-func (t *Taking) compare(o *Taking) int {
+// compare orders two InitProducerId calls for one transactional id by age. It prefers the coordinator's epochs to the instances' clocks.
+func (t *ProducerInit) compare(o *ProducerInit) int {
 	byEpoch := 0
-	if t.Started != nil && o.Started != nil && t.Started.Real().ID == o.Started.Real().ID {
+	if t.Started != nil && o.Started != nil && t.Started.WithoutAlias().ID == o.Started.WithoutAlias().ID {
 		byEpoch = cmp.Compare(t.Started.Epoch, o.Started.Epoch)
 	}
-	return cmp.Or(t.Stay.Compare(o.Stay), byEpoch, t.At.Compare(o.At))
+	return cmp.Or(t.SwitchedAt.Compare(o.SwitchedAt), byEpoch, t.At.Compare(o.At))
 }
 
-// Takings are those of one transactional id, oldest first.
-type Takings []*Taking
+// ProducerInits lists the successful InitProducerId requests that fronts have stored in the ledger for one transactional id, oldest first.
+// After a failover, the list shows which producer last held the id on the lost cluster.
+type ProducerInits []*ProducerInit
 
-// Takings returns what the fronts have noted, by transactional id. It leaves out a note that can't be read. That producer then
-// fares as one that has never passed a front.
-func (b Book) Takings() map[string]Takings {
-	all := map[string]Takings{}
-	prefix := takingNote.With("").Name()
+// ProducerInits returns the InitProducerId calls that the fronts have stored, by transactional id. An unreadable note is skipped, so its
+// producer is treated as if it had never connected through a front.
+func (b Store) ProducerInits() map[string]ProducerInits {
+	all := map[string]ProducerInits{}
+	prefix := producerInitNote.With("").Name()
 	for n := range b.View.EachNote {
 		if n.ID != b.Mirror || !strings.HasPrefix(n.Subject, prefix) {
 			continue
 		}
-		if t, err := takingNote.Read(n); err == nil {
+		if t, err := producerInitNote.Read(n); err == nil {
 			all[t.ID] = append(all[t.ID], t)
 		}
 	}
 	for _, some := range all {
-		slices.SortFunc(some, (*Taking).compare)
+		slices.SortFunc(some, (*ProducerInit).compare)
 	}
 	return all
 }
@@ -87,32 +94,32 @@ func (b Book) Takings() map[string]Takings {
 // idExpiry is the brokers' default transactional.id.expiration.ms.
 const idExpiry = 7 * 24 * time.Hour
 
-// Recent reports whether the id was taken so lately that a coordinator with its defaults would still know it.
-func (all Takings) Recent(now time.Time) bool {
-	return slices.ContainsFunc(all, func(t *Taking) bool { return now.Sub(t.At) < idExpiry })
+// Recent reports whether any of the calls is so recent that a coordinator with default settings would still know the transactional id.
+func (all ProducerInits) Recent(now time.Time) bool {
+	return slices.ContainsFunc(all, func(t *ProducerInit) bool { return now.Sub(t.At) < idExpiry })
 }
 
-// mostTaken bounds the ids that have takings. A stay has no room for more.
-const mostTaken = 3000
+// maxInitIDs limits the number of transactional ids whose InitProducerId calls are stored. A Snapshot has no room for more ids.
+const maxInitIDs = 3000
 
-// needless returns the takings that later ones have replaced, and those of the ids that are too many. A sink may take an id for
-// each transaction, so its ids go first.
-func needless(all map[string]Takings) (gone Takings) {
-	var newest Takings
+// obsoleteInits returns the notes to delete: those that later notes have replaced, and all notes of the transactional ids beyond
+// maxInitIDs. The ids of Flink sinks are dropped first, because a sink may use a new id for each transaction.
+func obsoleteInits(all map[string]ProducerInits) (gone ProducerInits) {
+	var newest ProducerInits
 	for _, some := range all {
 		newest = append(newest, some[len(some)-1])
 	}
-	rank := func(t *Taking) int {
-		if _, sink := producers.SinkOf(t.ID); sink {
+	rank := func(t *ProducerInit) int {
+		if _, sink := producers.ParseFlinkID(t.ID); sink {
 			return 1
 		}
 		return 0
 	}
-	slices.SortFunc(newest, func(a, b *Taking) int { return cmp.Or(cmp.Compare(rank(a), rank(b)), b.At.Compare(a.At)) })
+	slices.SortFunc(newest, func(a, b *ProducerInit) int { return cmp.Or(cmp.Compare(rank(a), rank(b)), b.At.Compare(a.At)) })
 	for n, last := range newest {
 		some := all[last.ID]
 		for i, t := range some {
-			if n >= mostTaken || slices.ContainsFunc(some[i+1:], func(later *Taking) bool { return later.kind() == t.kind() }) {
+			if n >= maxInitIDs || slices.ContainsFunc(some[i+1:], func(later *ProducerInit) bool { return later.kind() == t.kind() }) {
 				gone = append(gone, t)
 			}
 		}
@@ -120,30 +127,34 @@ func needless(all map[string]Takings) (gone Takings) {
 	return gone
 }
 
-// latest has the whole stay if that is on the other cluster, and otherwise only its time.
-type latest struct {
-	Stay Stay `json:"stay"`
+// latestSnapshot is the ledger note that keeps a copy of the latest switch's [Snapshot] of transactional ids, for a failover that can't
+// read the lost cluster's ledger. If that switch moved the clients to this cluster, the note holds only the snapshot's time.
+type latestSnapshot struct {
+	Snapshot Snapshot `json:"stay"`
 }
 
-// Latest returns the newest stay on the other cluster, as far as it is known without that cluster. seen is the one that was last
-// read from its ledger, or nil. If the clients have been here since the newest one that is known, the result has no ids.
-func (b Book) Latest(seen *Stay) *Stay {
-	if l, _ := latestNote.Get(b.View, b.Mirror); l != nil && (seen == nil || seen.At.Before(l.Stay.At)) { // it only adds knowledge
-		return &l.Stay
+// LatestSnapshot returns the snapshot of the latest switch to the other cluster, without needing that cluster. seen is the snapshot that
+// was last read from the other cluster's ledger, or nil. If the latest known switch moved the clients to this cluster instead, the result
+// has no ids.
+func (b Store) LatestSnapshot(seen *Snapshot) *Snapshot {
+	if l, _ := latestSnapshotNote.Get(b.View, b.Mirror); l != nil && (seen == nil || seen.At.Before(l.Snapshot.At)) {
+		// An unreadable note is ignored, because it would only add information.
+		return &l.Snapshot
 	}
 	return seen
 }
 
-// Recollect adds what the fronts have noted about an id on a cluster that is lost. since is when the stay began that l describes.
-func (l *Leaving) Recollect(all Takings, since time.Time) {
+// ApplyInits updates l with the InitProducerId calls that the fronts stored for a transactional id on a cluster that is now lost. since is
+// the time of the switch that l describes.
+func (l *OldClusterState) ApplyInits(all ProducerInits, since time.Time) {
 	for _, t := range all {
-		if t.Stay.After(since) { // l is about an earlier stay
-			*l = Leaving{Lost: true}
-			since = t.Stay
+		if t.SwitchedAt.After(since) { // The call was made after a later switch, so the content of l is outdated.
+			*l = OldClusterState{Lost: true}
+			since = t.SwitchedAt
 		}
 	}
 	for _, t := range all {
-		if t.Stay.Before(since) {
+		if t.SwitchedAt.Before(since) {
 			l.earlierTimeout = t.TimeoutMillis
 			continue
 		}

@@ -11,38 +11,42 @@ import (
 )
 
 const (
-	// writeLimit bounds one try, and writePause lies between two.
-	writeLimit = 5 * time.Second
-	writePause = 200 * time.Millisecond
-	// tidyEvery spaces a look at all notes, unless a tenth of mostTaken has been written.
-	tidyEvery = time.Minute
+	// writeTimeout limits one try at writing to the ledger. retryPause is the pause between two tries.
+	writeTimeout = 5 * time.Second
+	retryPause   = 200 * time.Millisecond
+	// pruneInterval is the least time between two searches for obsolete notes, unless more than a tenth of maxInitIDs notes have been
+	// written since the last search.
+	pruneInterval = time.Minute
 )
 
-// Scribe stores takings in the background, and outlasts a ledger that is away. It is safe for concurrent use.
-type Scribe struct {
-	Book Book
-	Go   func(func(context.Context)) bool // runs a function on a goroutine that has an owner
+// InitWriter writes the ledger notes about producers' InitProducerId requests ([ProducerInit]) in the background, and deletes obsolete
+// notes. It retries while the ledger is unavailable. It is safe for concurrent use.
+type InitWriter struct {
+	Book Store
+	Go   func(func(context.Context)) bool // runs a function on a goroutine whose lifetime the caller manages
 	Log  *slog.Logger
 
 	mu      sync.Mutex
-	waiting []waiting
+	waiting []queuedNote
 	writing bool
 
-	// These belong to the goroutine that is writing.
-	tidied time.Time
-	untidy int
+	// Only the goroutine that is writing uses these fields.
+	prunedAt          time.Time
+	writtenSincePrune int
 }
 
-type waiting struct {
+// queuedNote is a ledger note that waits in an [InitWriter]'s queue, with the channel that is closed once the note is stored.
+type queuedNote struct {
 	note   *ledger.Note
 	stored chan struct{}
 }
 
-// Note returns at once. The channel is closed when the view shows the taking. It stays open if too many later ones are waiting.
-func (s *Scribe) Note(t Taking) (stored <-chan struct{}) {
-	w := waiting{t.note(s.Book.Mirror), make(chan struct{})}
+// Enqueue queues t for writing, and returns at once. The channel is closed when the instance's copy of the ledger contains t. If the queue
+// overflows, the oldest notes are dropped, and their channels are never closed.
+func (s *InitWriter) Enqueue(t ProducerInit) (stored <-chan struct{}) {
+	w := queuedNote{t.note(s.Book.Mirror), make(chan struct{})}
 	s.mu.Lock()
-	s.waiting = append(s.waiting[max(len(s.waiting)-mostTaken, 0):], w)
+	s.waiting = append(s.waiting[max(len(s.waiting)-maxInitIDs, 0):], w)
 	idle := !s.writing
 	s.writing = true
 	s.mu.Unlock()
@@ -52,7 +56,7 @@ func (s *Scribe) Note(t Taking) (stored <-chan struct{}) {
 	return w.stored
 }
 
-func (s *Scribe) write(ctx context.Context) {
+func (s *InitWriter) write(ctx context.Context) {
 	for {
 		s.mu.Lock()
 		due := s.waiting
@@ -66,38 +70,39 @@ func (s *Scribe) write(ctx context.Context) {
 		for i, w := range due {
 			notes[i] = w.note
 		}
-		for !s.Book.tryNotes(ctx, s.Log, notes...) {
-			if !backoff.Sleep(ctx, writePause) {
+		for !s.Book.tryPutNotes(ctx, s.Log, notes...) {
+			if !backoff.Sleep(ctx, retryPause) {
 				return
 			}
 		}
 		for _, w := range due {
 			close(w.stored)
 		}
-		s.untidy += len(due)
-		if s.untidy > mostTaken/10 || time.Since(s.tidied) > tidyEvery {
-			s.tidy(ctx)
+		s.writtenSincePrune += len(due)
+		if s.writtenSincePrune > maxInitIDs/10 || time.Since(s.prunedAt) > pruneInterval {
+			s.prune(ctx)
 		}
 	}
 }
 
-func (s *Scribe) tidy(ctx context.Context) {
+func (s *InitWriter) prune(ctx context.Context) {
 	var gone []*ledger.Note
-	for _, t := range needless(s.Book.Takings()) {
+	for _, t := range obsoleteInits(s.Book.ProducerInits()) {
 		gone = append(gone, t.note(s.Book.Mirror).Tombstone())
 	}
-	if s.Book.tryNotes(ctx, s.Log, gone...) {
-		s.tidied = time.Now()
-		s.untidy = 0
+	if s.Book.tryPutNotes(ctx, s.Log, gone...) {
+		s.prunedAt = time.Now()
+		s.writtenSincePrune = 0
 	}
 }
 
-// tryNotes writes nothing to a ledger that is not being read, because that may be one that was deleted.
-func (b Book) tryNotes(ctx context.Context, log *slog.Logger, notes ...*ledger.Note) (stored bool) {
+// tryPutNotes tries once to store notes, and reports whether it succeeded. It writes nothing while the instance's copy of the ledger is
+// outdated, because the ledger may have been deleted.
+func (b Store) tryPutNotes(ctx context.Context, log *slog.Logger, notes ...*ledger.Note) (stored bool) {
 	if !b.View.Fresh() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, writeLimit)
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	err := b.Writer.PutNotes(ctx, notes...)
 	if err != nil {
@@ -106,17 +111,17 @@ func (b Book) tryNotes(ctx context.Context, log *slog.Logger, notes ...*ledger.N
 	return err == nil
 }
 
-// PutLatest stores a stay for [Book.Latest], unless the ledger has it. A stay describes the transactional ids as they were when a switch
-// moved the clients, which a failover must know even if their cluster is lost. It tries for as long as current returns true.
-func (b Book) PutLatest(ctx context.Context, log *slog.Logger, s Stay, current func() bool) {
-	for ; ctx.Err() == nil && current(); backoff.Sleep(ctx, writePause) {
+// PutLatestSnapshot stores a snapshot for [Store.LatestSnapshot], unless the ledger already has it. A failover needs the snapshot even if
+// the cluster that the clients were using is lost. PutLatestSnapshot retries for as long as current returns true.
+func (b Store) PutLatestSnapshot(ctx context.Context, log *slog.Logger, s Snapshot, current func() bool) {
+	for ; ctx.Err() == nil && current(); backoff.Sleep(ctx, retryPause) {
 		if !b.View.Fresh() {
 			continue
 		}
-		if had := b.Latest(nil); had != nil && !had.At.Before(s.At) {
-			return // The ledger has this stay already, or that of a later switch, which must not be overwritten.
+		if had := b.LatestSnapshot(nil); had != nil && !had.At.Before(s.At) {
+			return // The ledger already has this snapshot, or the snapshot of a later switch, which must not be overwritten.
 		}
-		if b.tryNotes(ctx, log, latestNote.New(b.Mirror, latest{s})) {
+		if b.tryPutNotes(ctx, log, latestSnapshotNote.New(b.Mirror, latestSnapshot{s})) {
 			return
 		}
 	}

@@ -14,55 +14,57 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Book reads and writes the notes of one mirror. They have its name as their id, like the switch's own notes. So an
-// instance that has read a decision, or an acknowledgement, has read the notes that were written before it.
-type Book struct {
+// Store reads and writes the ledger notes about one mirror's transactional producers, which let those producers continue after a switch.
+//
+// The notes use the mirror's name as their id, like the notes of the switch itself, and so share a ledger partition with them. An instance
+// that has read a switch's decision or acknowledgement has therefore also read the notes that were written before it.
+type Store struct {
 	View   *ledger.View
 	Writer *ledger.Writer
 	Mirror string
 }
 
 var (
-	// stayNote holds the transactional ids at a switch. Its subject names the side that the clients went to.
-	stayNote = ledger.Declare[Stay]("txn-stay.*", ledger.PerMirror, "b025eb1")
+	// snapshotNote holds the state of the transactional ids at a switch. The note's subject contains the side that the clients moved to.
+	snapshotNote = ledger.Declare[Snapshot]("txn-stay.*", ledger.PerMirror, "b025eb1")
 	// adoptionNote holds a transactional producer's identity after a switch.
 	adoptionNote = ledger.Declare[Adoption]("txn-adoption.*", ledger.PerMirror, "b025eb1")
-	// firstNote holds the sequence of an adopted producer's first batch. Each partition has its own, because several
-	// instances may write them at once.
-	firstNote = ledger.Declare[first]("txn-adoption.*.first", ledger.AfterTopic, "0c3f3e6")
+	// firstSequenceNote holds the sequence number of a moved transactional producer's first batch to a partition. Each partition has its
+	// own note, because several instances may write these notes concurrently.
+	firstSequenceNote = ledger.Declare[firstSequence]("txn-adoption.*.first", ledger.AfterTopic, "0c3f3e6")
 )
 
-// In returns the book that reads through now.
-func (b Book) In(now ledger.SyncedView) Book {
+// In returns a store that reads from now, an up-to-date copy of the ledger.
+func (b Store) In(now ledger.SyncedView) Store {
 	b.View = now.View()
 	return b
 }
 
-// during names a transactional id during a stay, in a subject.
-func during(s *Stay, id string) string {
+// snapshotKey returns the part of a note's subject that identifies a transactional id within one switch's snapshot.
+func snapshotKey(s *Snapshot, id string) string {
 	hash := sha256.Sum256([]byte(id))
 	return fmt.Sprintf("%d.%x", s.Attempt, hash[:16])
 }
 
-// Stay returns the note of the newest attempt that led towards a side, or nil.
-func (b Book) Stay(side epoch.Side) (*Stay, error) {
-	return stayNote.With(side.String()).Get(b.View, b.Mirror)
+// Snapshot returns the snapshot of the latest switch attempt towards a side, or nil.
+func (b Store) Snapshot(side epoch.Side) (*Snapshot, error) {
+	return snapshotNote.With(side.String()).Get(b.View, b.Mirror)
 }
 
-// PutStay stores a stay. It first takes out the ids that don't fit into a note, and returns how many those are.
-func (b Book) PutStay(ctx context.Context, side epoch.Side, s *Stay) (dropped int, err error) {
+// PutSnapshot stores a snapshot. It first removes the transactional ids that don't fit into a ledger note, and returns how many it removed.
+func (b Store) PutSnapshot(ctx context.Context, side epoch.Side, s *Snapshot) (dropped int, err error) {
 	dropped, err = s.trim(ledger.MaxNoteBytes - 1024)
 	if err != nil {
 		return 0, err
 	}
-	return dropped, b.Writer.PutNotes(ctx, stayNote.With(side.String()).New(b.Mirror, *s))
+	return dropped, b.Writer.PutNotes(ctx, snapshotNote.With(side.String()).New(b.Mirror, *s))
 }
 
-// trim keeps the ids that were used last.
-func (s *Stay) trim(room int) (dropped int, err error) {
+// trim removes transactional ids until the snapshot fits into room bytes. It keeps the most recently used ids.
+func (s *Snapshot) trim(room int) (dropped int, err error) {
 	used := s.lastUses()
 	for _, id := range slices.SortedFunc(maps.Keys(s.IDs), func(a, b string) int { return cmp.Compare(used[b], used[a]) }) {
-		text, err := json.Marshal(map[string]Passage{id: s.IDs[id]})
+		text, err := json.Marshal(map[string]IDState{id: s.IDs[id]})
 		if err != nil {
 			return 0, err
 		}
@@ -76,59 +78,64 @@ func (s *Stay) trim(room int) (dropped int, err error) {
 	return dropped, nil
 }
 
-// lastUses returns when each id was last used on the cluster that clients leave. Coordinators tell that only of an id that
-// has begun a transaction. But a sink has just taken the one that it will use next, among thousands that it never uses
-// again. Brokers give producer ids in ascending blocks, so such an id counts as a little newer than the one before it.
-func (s *Stay) lastUses() map[string]int64 {
-	ids := slices.DeleteFunc(slices.Collect(maps.Keys(s.IDs)), func(id string) bool { return s.IDs[id].There == nil })
-	slices.SortFunc(ids, func(a, b string) int { return cmp.Compare(s.IDs[a].There.ProducerID, s.IDs[b].There.ProducerID) })
+// lastUses estimates when each transactional id was last used on the cluster that the clients leave. A coordinator reports a time only for
+// an id that has begun a transaction. But a sink has also just initialised the id that it will use next, and that id must be told apart
+// from thousands that the sink never uses again. Brokers issue producer ids in ascending blocks. So an id without a time counts as slightly
+// newer than the id with the next lower producer id.
+func (s *Snapshot) lastUses() map[string]int64 {
+	ids := slices.DeleteFunc(slices.Collect(maps.Keys(s.IDs)), func(id string) bool { return s.IDs[id].Newest == nil })
+	slices.SortFunc(ids, func(a, b string) int { return cmp.Compare(s.IDs[a].Newest.ProducerID, s.IDs[b].Newest.ProducerID) })
 	used := map[string]int64{}
 	last := int64(0)
 	for _, id := range ids {
 		last++
-		if s.IDs[id].There.StartMillis > 0 {
-			last = s.IDs[id].There.StartMillis
+		if s.IDs[id].Newest.StartMillis > 0 {
+			last = s.IDs[id].Newest.StartMillis
 		}
 		used[id] = last
 	}
-	used[""] = math.MaxInt64 // see SetUnseen
+	used[""] = math.MaxInt64 // The empty id is the flag of SetLocalUnknown, and must never be removed.
 	return used
 }
 
-// Adoption returns a transactional id's adoption during a stay, or nil. It takes no lock. Nobody may change the result.
-func (b Book) Adoption(s *Stay, id string) (*Adoption, error) {
-	return adoptionNote.With(during(s, id)).Shared(b.View, b.Mirror)
+// Adoption returns the adoption of a transactional id after the switch that s describes, or nil. It takes no lock. The caller must not
+// change the result.
+func (b Store) Adoption(s *Snapshot, id string) (*Adoption, error) {
+	return adoptionNote.With(snapshotKey(s, id)).Shared(b.View, b.Mirror)
 }
 
-// PutAdoption returns when the view shows the adoption.
-func (b Book) PutAdoption(ctx context.Context, s *Stay, id string, a Adoption) error {
-	return b.Writer.PutNotes(ctx, adoptionNote.With(during(s, id)).New(b.Mirror, a))
+// PutAdoption stores an adoption. It returns when the instance's copy of the ledger contains the adoption.
+func (b Store) PutAdoption(ctx context.Context, s *Snapshot, id string, a Adoption) error {
+	return b.Writer.PutNotes(ctx, adoptionNote.With(snapshotKey(s, id)).New(b.Mirror, a))
 }
 
-func (b Book) firsts(s *Stay, id string) ledger.Subject[first] {
-	return firstNote.With(during(s, b.Mirror+"/"+id))
+func (b Store) firstSequenceSubject(s *Snapshot, id string) ledger.Subject[firstSequence] {
+	return firstSequenceNote.With(snapshotKey(s, b.Mirror+"/"+id))
 }
 
-type first struct {
+// firstSequence is the ledger note with the sequence number of the first batch that a moved transactional producer sent to one partition of
+// the new cluster. The broker expects that producer to begin at 0, so the proxy shifts the producer's sequence numbers by this number.
+type firstSequence struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Sequence  int32  `json:"sequence"`
 }
 
-// First returns the sequence of an adopted producer's first batch to a partition, if it was stored. It takes no lock.
-func (b Book) First(s *Stay, id, topic string, partition int32) (sequence int32, ok bool) {
-	f, _ := b.firsts(s, id).Shared(b.View, ledger.PartitionKey(topic, partition)) // PutFirst refuses what can't be read
+// FirstSequence returns the sequence number of a moved producer's first batch to a partition, if that number was stored. It takes no lock.
+func (b Store) FirstSequence(s *Snapshot, id, topic string, partition int32) (sequence int32, ok bool) {
+	// An unreadable note counts as missing. That is safe, because PutFirstSequences refuses to replace such a note.
+	f, _ := b.firstSequenceSubject(s, id).Shared(b.View, ledger.PartitionKey(topic, partition))
 	if f == nil {
 		return 0, false
 	}
 	return f.Sequence, true
 }
 
-// AllFirst returns [Book.First] of all partitions.
-func (b Book) AllFirst(s *Stay, id string) (Sequences, error) {
+// FirstSequences returns the result of [Store.FirstSequence] for all partitions.
+func (b Store) FirstSequences(s *Snapshot, id string) (Sequences, error) {
 	all := Sequences{}
-	for _, n := range b.firsts(s, id).All(b.View) {
-		f, err := firstNote.Read(n)
+	for _, n := range b.firstSequenceSubject(s, id).All(b.View) {
+		f, err := firstSequenceNote.Read(n)
 		if err != nil {
 			return nil, err
 		}
@@ -137,29 +144,31 @@ func (b Book) AllFirst(s *Stay, id string) (Sequences, error) {
 	return all, nil
 }
 
-// PutFirst returns when the view shows the sequences. It replaces none that can't be read, because the broker would take
-// the later batch for a duplicate of the first.
-func (b Book) PutFirst(ctx context.Context, s *Stay, id string, all Sequences) error {
+// PutFirstSequences stores the sequence numbers of a moved producer's first batches, and returns when the instance's copy of the ledger
+// contains them. It refuses to replace an unreadable note, because the broker would then mistake the later batch for a duplicate of the
+// first batch.
+func (b Store) PutFirstSequences(ctx context.Context, s *Snapshot, id string, all Sequences) error {
 	var notes []*ledger.Note
 	for topic, partitions := range all {
 		for partition, sequence := range partitions {
 			key := ledger.PartitionKey(topic, partition)
-			if _, err := b.firsts(s, id).Get(b.View, key); err != nil {
+			if _, err := b.firstSequenceSubject(s, id).Get(b.View, key); err != nil {
 				return err
 			}
-			notes = append(notes, b.firsts(s, id).New(key, first{topic, partition, sequence}))
+			notes = append(notes, b.firstSequenceSubject(s, id).New(key, firstSequence{topic, partition, sequence}))
 		}
 	}
 	return b.Writer.PutNotes(ctx, notes...)
 }
 
-// Forget removes the notes about some ids' adoptions during a stay that has ended.
-func (b Book) Forget(ctx context.Context, s *Stay, ids []string) error {
+// DeleteAdoptions deletes the adoptions and first sequence numbers of the given transactional ids. s is the snapshot of an earlier switch,
+// whose cluster the clients have left again.
+func (b Store) DeleteAdoptions(ctx context.Context, s *Snapshot, ids []string) error {
 	var gone []*ledger.Note
 	firsts := map[string]bool{}
 	for _, id := range ids {
-		gone = append(gone, adoptionNote.With(during(s, id)).Tombstone(b.Mirror))
-		firsts[b.firsts(s, id).Name()] = true
+		gone = append(gone, adoptionNote.With(snapshotKey(s, id)).Tombstone(b.Mirror))
+		firsts[b.firstSequenceSubject(s, id).Name()] = true
 	}
 	for n := range b.View.EachNote {
 		if firsts[n.Subject] {

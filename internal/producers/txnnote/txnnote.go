@@ -1,9 +1,11 @@
-// Package txnnote has the ledger's notes by which transactional producers go on after a switch (W5).
+// Package txnnote has the ledger notes that let transactional producers continue after a switch (W5).
 //
-// The instance that drives a switch stores a [Stay] before the decision. A front that meets one of its producers takes
-// the transactional id on the new cluster, and stores an [Adoption]. From then on every instance puts the adopted id
-// into that producer's requests. txnnote.go has the rules, and store.go reads and writes the notes. producer_init.go and
-// producer_init_writer.go keep what a failover must know on the cluster that would survive.
+// The instance that runs a switch stores a [Snapshot] of the transactional ids before the switch is decided. The first front that gets a
+// request from a moved producer calls InitProducerId for its transactional id on the new cluster, and stores the result as an [Adoption].
+// From then on, every instance puts the new producer id and epoch into that producer's requests.
+//
+// txnnote.go has the rules, and store.go reads and writes the notes. producer_init.go and producer_init_writer.go store what a failover
+// needs on the cluster that would survive.
 package txnnote
 
 import (
@@ -14,33 +16,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// Identity is a producer id with its epoch.
+// Identity is a producer id with its producer epoch. After a switch, a transactional producer keeps using its old Identity, and the proxy
+// translates it to the Identity that the new cluster has issued.
 type Identity struct {
 	ID    int64 `json:"id"`
 	Epoch int16 `json:"epoch"`
 }
 
-// Of returns a holder's identity.
-func Of(h *producers.Holder) Identity { return Identity{h.ProducerID, h.Epoch} }
+// IdentityOf returns the producer id and epoch of a transactional id's holder.
+func IdentityOf(h *producers.Holder) Identity { return Identity{h.ProducerID, h.Epoch} }
 
-// These bits lie above the ids that brokers give, and within what a JavaScript number can hold.
+// These bits turn a producer id into an alias, which a client gets if the real id could be confused with a moved producer's id. They lie
+// above the ids that brokers issue, and within what a JavaScript number can hold.
 const (
 	aliasBit       = 1 << 52
-	secondAliasBit = 1 << 51 // is set only beside aliasBit
+	secondAliasBit = 1 << 51 // is set only together with aliasBit
 )
 
-// Real undoes [Passage.Shown].
-func (i Identity) Real() Identity {
+// WithoutAlias returns the identity that the broker issued. It reverses [IDState.ClientIdentity].
+func (i Identity) WithoutAlias() Identity {
 	if i.ID&aliasBit != 0 {
 		i.ID &^= aliasBit | secondAliasBit
 	}
 	return i
 }
 
-// Sequences holds a sequence number for each topic and partition. Those that it lacks are 0.
+// Sequences holds one producer's sequence number for each topic and partition. It is used to translate a moved producer's sequence numbers
+// to those that the new cluster expects. A missing entry means 0.
 type Sequences map[string]map[int32]int32
 
-// Add raises a partition's number. Sequences wrap at 2^31.
+// Add adds n to a partition's sequence number. Sequence numbers wrap at 2^31.
 func (s Sequences) Add(topic string, partition, n int32) {
 	if s[topic] == nil {
 		s[topic] = map[int32]int32{}
@@ -48,63 +53,69 @@ func (s Sequences) Add(topic string, partition, n int32) {
 	s[topic][partition] = (s[topic][partition] + n) & math.MaxInt32
 }
 
-// Stay describes the transactional ids at the moment at which clients came to a cluster.
-type Stay struct {
+// Snapshot is the ledger note with the state of the transactional ids at the moment when a switch moved the clients to a cluster. Fronts
+// use it to let moved transactional producers continue, and to keep their predecessors fenced.
+type Snapshot struct {
 	Attempt int64     `json:"attempt"`
 	At      time.Time `json:"at"`
-	// Blind says that the cluster that they left did not describe its ids.
-	Blind bool               `json:"blind,omitempty"`
-	IDs   map[string]Passage `json:"ids,omitempty"`
+	// RemoteUnknown means that the cluster that the clients left did not describe its transactional ids.
+	RemoteUnknown bool               `json:"blind,omitempty"`
+	IDs           map[string]IDState `json:"ids,omitempty"`
 }
 
-// SetUnseen says that the cluster that clients come to did not describe its ids either, so no passage has a Here. It uses the
-// empty id, which brokers refuse, because earlier releases could not read a further field.
-func (s *Stay) SetUnseen() { s.IDs[""] = Passage{} }
+// SetLocalUnknown marks that the cluster that the clients move to did not describe its transactional ids either, so no [IDState] has a
+// Local holder. The flag is stored as an entry for the empty id, which brokers refuse, because earlier releases could not read a new field.
+func (s *Snapshot) SetLocalUnknown() { s.IDs[""] = IDState{} }
 
-// unseenSlack allows for the clocks of Lockstep and the brokers.
-const unseenSlack = 2 * time.Second
+// maxClockSkew allows for the difference between the clocks of Lockstep and the brokers.
+const maxClockSkew = 2 * time.Second
 
-// HeldBefore reports whether the producer that holds a transactional id now already held it before the switch, because its last
-// transaction is older than that. It then stands in for a [Passage.Here] that the cluster did not describe.
-func (s *Stay) HeldBefore(now *producers.Holder) bool {
+// HeldBeforeSwitch reports whether now, the current holder of a transactional id, already held the id before the switch. That is so if its
+// last transaction began before the switch. The caller then uses now in place of the [IDState.Local] that the cluster did not describe.
+func (s *Snapshot) HeldBeforeSwitch(now *producers.Holder) bool {
 	if _, unseen := s.IDs[""]; !unseen || now == nil {
-		// Without the empty id of [Stay.SetUnseen], the holders at the switch are known. With a nil now, the id has no holder.
+		// Either the holders at the switch are known, because [Snapshot.SetLocalUnknown] was not called, or the id has no holder now.
 		return false
 	}
 	// StartMillis is when the holder's last transaction began. It is not positive if there was none.
-	return now.StartMillis > 0 && now.StartMillis < s.At.Add(-unseenSlack).UnixMilli()
+	return now.StartMillis > 0 && now.StartMillis < s.At.Add(-maxClockSkew).UnixMilli()
 }
 
-// Passage describes one transactional id.
-type Passage struct {
-	// Here is its holder on this cluster before the switch. There is its newest holder on any cluster.
-	Here  *producers.Holder `json:"here,omitempty"`
-	There *producers.Holder `json:"there,omitempty"`
-	// Client is what the producer calls itself. It is nil if no producer is known to come.
+// IDState is the state of one transactional id at a switch: which producers held the id on the two clusters, and the producer id, epoch and
+// sequence numbers that the moving producer uses. The proxy needs it to let that producer continue on the new cluster, and to fence its
+// predecessors.
+type IDState struct {
+	// Local is the id's holder on this cluster before the switch. Newest is the id's latest holder on any cluster.
+	Local  *producers.Holder `json:"here,omitempty"`
+	Newest *producers.Holder `json:"there,omitempty"`
+	// Client is the identity that the moving producer sends in its requests. It is nil if no producer is known to be moving.
 	Client *Identity `json:"client,omitempty"`
-	// Next has the producer's next sequences. The broker here expects 0 in their place.
+	// Next holds the producer's next sequence number for each partition. This cluster's brokers expect 0 instead of these numbers.
 	Next Sequences `json:"next,omitempty"`
-	// Partial says that a partition which Next lacks may not be at 0. The producer's first batch to it tells.
+	// Partial means that the sequence number of a partition that is missing from Next may not be 0. The number is then learnt from the
+	// producer's first batch to that partition.
 	Partial bool `json:"partial,omitempty"`
-	// Broken says that the producer's transaction was left open, or may have been. It must abort.
-	Broken bool `json:"broken,omitempty"`
-	// Replaced says that the producer is a later one than Here.
-	Replaced bool `json:"replaced,omitempty"`
+	// MustAbort means that the producer's transaction was left open at the switch, or may have been. The producer must abort it.
+	MustAbort bool `json:"broken,omitempty"`
+	// ReplacesLocal means that the moving producer is a successor of the producer in Local.
+	ReplacesLocal bool `json:"replaced,omitempty"`
 
-	expected *Identity // the Client that an adoption has replaced
+	formerClient *Identity // the value of Client before an adoption replaced it
 }
 
-// Adoption says under which identity a cluster knows a producer that has come from the other one.
+// Adoption is the ledger note that pairs a moved transactional producer's old producer id and epoch with those that the new cluster has
+// issued for its transactional id. Every instance uses it to translate the producer's requests.
 type Adoption struct {
 	Client Identity `json:"client"`
 	Broker Identity `json:"broker"`
-	// Aborted says that the producer has had to abort. Clients differ in how they count the batches that fail.
+	// Aborted means that the producer had to abort its transaction. Its next sequence numbers are then unknown, because clients differ in
+	// how they count failed batches.
 	Aborted bool `json:"aborted,omitempty"`
 }
 
-// After returns the passage of a producer that has been adopted.
-func (p Passage) After(a Adoption) Passage {
-	p.expected = p.Client
+// AfterAdoption returns the state of the transactional id after the adoption a.
+func (p IDState) AfterAdoption(a Adoption) IDState {
+	p.formerClient = p.Client
 	p.Client = &a.Client
 	if a.Aborted {
 		p.Next = nil
@@ -113,146 +124,151 @@ func (p Passage) After(a Adoption) Passage {
 	return p
 }
 
-// claimed reports whether the producer that has come, or one of its predecessors, may call itself so.
-func (p Passage) claimed(i Identity) bool {
+// mayBeInUse reports whether the moved producer, or one of its predecessors, may send identity i in its requests.
+func (p IDState) mayBeInUse(i Identity) bool {
 	covers := func(c *Identity) bool { return c != nil && i.ID == c.ID && i.Epoch <= c.Epoch }
-	return covers(p.Client) || covers(p.expected)
+	return covers(p.Client) || covers(p.formerClient)
 }
 
-// Shown returns what a producer is told when the coordinator here gives it an identity. Both clusters count ids from 0,
-// so one that could be taken for the producer that has come gets an alias. Otherwise no successor could fence it.
-func (p Passage) Shown(given Identity) Identity {
-	if p.claimed(given) {
+// ClientIdentity returns the identity to send to a producer when this cluster's coordinator has issued the identity given. Both clusters
+// count producer ids from 0, so given could be mistaken for the moved producer's identity. In that case the producer id gets an alias bit,
+// because otherwise no successor could fence the moved producer.
+func (p IDState) ClientIdentity(given Identity) Identity {
+	if p.mayBeInUse(given) {
 		given.ID |= aliasBit
 	}
-	if p.claimed(given) { // it has had both names, and this cluster has come back empty and counts its epochs anew
+	if p.mayBeInUse(given) {
+		// The moved producer has used both the id and its alias, and this cluster has lost its data and counts epochs from 0 again.
 		given.ID |= secondAliasBit
 	}
 	return given
 }
 
-// Outdated reports whether an identity belongs to a predecessor of the producer that has come with the switch, and so must be fenced. The
-// coordinator here can't tell, and may even know that identity as the valid one.
-func (p Passage) Outdated(i Identity) bool {
+// Outdated reports whether an identity belongs to a predecessor of the producer that moved in the switch, and so must be fenced. This
+// cluster's coordinator can't detect that, and may even consider the identity valid.
+func (p IDState) Outdated(i Identity) bool {
 	if p.Client == nil || i == *p.Client {
 		return false
 	}
 
-	at := i.Real()
+	at := i.WithoutAlias()
 	switch {
 	case at != i && i.ID == p.Client.ID:
-		return p.claimed(i) // The id has an alias bit (see [Passage.Shown]), so it is not that of the earlier holder on this cluster.
-	case p.claimed(i):
-		return true // It has an id of the producer that has come, and no later epoch.
-	case !p.Replaced || p.Here == nil:
-		return false // No earlier producer on this cluster has lost the transactional id to the one that has come.
+		// The id has an alias bit (see [IDState.ClientIdentity]), so it doesn't belong to the earlier holder on this cluster.
+		return p.mayBeInUse(i)
+	case p.mayBeInUse(i):
+		return true // The identity has one of the moved producer's ids, and its epoch is not later than that producer's.
+	case !p.ReplacesLocal || p.Local == nil:
+		return false // The moved producer has not replaced an earlier holder of the transactional id on this cluster.
 	}
 	// The producer that held the transactional id on this cluster before the switch is outdated, as are its earlier epochs.
-	return at.ID == p.Here.ProducerID && at.Epoch <= p.Here.Epoch
+	return at.ID == p.Local.ProducerID && at.Epoch <= p.Local.Epoch
 }
 
-// Superseded reports whether the cluster that clients have left gave a later epoch of an identity to the producer that has come.
-// That producer may still call itself by the id of an earlier stay, so [Passage.Outdated] doesn't know these predecessors. The answer
-// holds only while nobody has taken the transactional id here, because this cluster may give out the same producer id.
-func (p Passage) Superseded(i Identity) bool {
-	return p.There != nil && i.Real().ID == p.There.ProducerID && i.Epoch < p.There.Epoch
+// Superseded reports whether the old cluster gave the moved producer the same producer id as i, with a later epoch. [IDState.Outdated] can
+// miss such predecessors, because the moved producer may still send an id from before an earlier switch. The result is valid only until a
+// producer initialises the transactional id on this cluster, because this cluster may issue the same producer id.
+func (p IDState) Superseded(i Identity) bool {
+	return p.Newest != nil && i.WithoutAlias().ID == p.Newest.ProducerID && i.Epoch < p.Newest.Epoch
 }
 
-// Leaving is what is known about a transactional id on the cluster that clients leave.
-type Leaving struct {
-	Holder   *producers.Holder // nil if that cluster doesn't know the id, or is lost
+// OldClusterState collects what is known about one transactional id on the cluster that the clients leave in a switch. The switch computes
+// from it the [IDState] with which the id's producer continues on the new cluster.
+type OldClusterState struct {
+	Holder   *producers.Holder // nil if the old cluster doesn't know the id, or is lost
 	Lost     bool
-	Written  Sequences // how many records the holder has written under its epoch
-	Before   Passage   // from the switch that brought the clients there
+	Written  Sequences // how many records the holder has written to each partition under its current epoch
+	Before   IDState   // the id's state at the earlier switch that moved the clients to the old cluster
 	Adoption *Adoption
-	First    Sequences // those that were learned from the adopted producer's first batches
+	First    Sequences // the sequence numbers that were learnt from the producer's first batches after its adoption
 
-	// These come from [Leaving.Recollect].
+	// [OldClusterState.ApplyInits] sets these fields.
 	started                 *Identity
 	timeout, earlierTimeout int32
 }
 
-// nobody is a producer id that no broker gives.
-const nobody = math.MaxInt64
+// noProducerID is a producer id that no broker issues.
+const noProducerID = math.MaxInt64
 
-// fromLost returns the passage from a cluster that is lost. The producer may have raised its epoch since, so Client is only the
-// least that it calls itself.
-func (l Leaving) fromLost(here *producers.Holder) Passage {
+// newStateAfterLoss is NewState for an old cluster that is lost. The producer may have raised its epoch since the last ledger note, so the
+// epoch in the result's Client is only a lower bound.
+func (l OldClusterState) newStateAfterLoss(local *producers.Holder) IDState {
 	was := l.Before
-	p := Passage{Here: here, Client: was.Client}
-	there := Identity{ID: nobody}
+	p := IDState{Local: local, Client: was.Client}
+	remote := Identity{ID: noProducerID}
 	switch {
 	case l.started != nil:
 		p.Client = l.started
-		there = l.started.Real()
+		remote = l.started.WithoutAlias()
 	case l.Adoption != nil:
 		p.Client = &l.Adoption.Client
-		there = l.Adoption.Broker
+		remote = l.Adoption.Broker
 	}
-	timeout := cmp.Or(l.timeout, producers.Handover{Here: here, There: was.There}.TimeoutMillis(), l.earlierTimeout)
+	timeout := cmp.Or(l.timeout, producers.Handover{Local: local, Remote: was.Newest}.TimeoutMillis(), l.earlierTimeout)
 	if p.Client == nil && cmp.Or(l.timeout, l.earlierTimeout) == 0 {
 		return p
 	}
-	p.There = &producers.Holder{ProducerID: there.ID, Epoch: there.Epoch, TimeoutMillis: timeout}
-	p.Broken = p.Client != nil
+	p.Newest = &producers.Holder{ProducerID: remote.ID, Epoch: remote.Epoch, TimeoutMillis: timeout}
+	p.MustAbort = p.Client != nil
 	switch {
-	case here == nil, p.Client == nil:
-	case p.Client.Real().ID != here.ProducerID:
-		// The producer that comes is not the one that holds the transactional id on this cluster. It is the later of the two if it is
-		// known to have called InitProducerId on the lost cluster (started), or if the holder here has been idle since the clients left.
-		// The holder here must then be fenced.
-		p.Replaced = l.started != nil || was.idleSince(here)
-	case l.started != nil && *l.started != there: // both clusters have the same id, and only the alias tells the two producers apart
-		p.Replaced = was.Client != nil && *was.Client == Of(here)
+	case local == nil, p.Client == nil:
+	case p.Client.WithoutAlias().ID != local.ProducerID:
+		// The moving producer is not the local holder of the transactional id. It is the later of the two if it is known to have called
+		// InitProducerId on the lost cluster (started), or if the local holder has been idle since the clients left this cluster. The local
+		// holder must then be fenced.
+		p.ReplacesLocal = l.started != nil || was.idleSince(local)
+	case l.started != nil && *l.started != remote:
+		// Both clusters have issued the same producer id, and only the alias distinguishes the two producers.
+		p.ReplacesLocal = was.Client != nil && *was.Client == IdentityOf(local)
 	}
 	return p
 }
 
 // idleSince reports whether no transaction was left open at the switch that p describes, and the holder has begun none since.
-func (p Passage) idleSince(h *producers.Holder) bool {
-	return !p.Broken && p.There != nil && h.StartMillis <= p.There.StartMillis
+func (p IDState) idleSince(h *producers.Holder) bool {
+	return !p.MustAbort && p.Newest != nil && h.StartMillis <= p.Newest.StartMillis
 }
 
-// Arrive returns the id's passage to a cluster on which here holds it.
-func (l Leaving) Arrive(here *producers.Holder) Passage {
+// NewState returns the transactional id's state on the cluster that the clients move to. local is the id's holder on that cluster, or nil.
+func (l OldClusterState) NewState(local *producers.Holder) IDState {
 	was, h := l.Before, l.Holder
-	p := Passage{Here: here, There: h, Replaced: was.Client != nil}
+	p := IDState{Local: local, Newest: h, ReplacesLocal: was.Client != nil}
 	switch {
 	case l.Lost:
-		return l.fromLost(here)
-	case !(producers.Handover{Here: was.Here}).Taken(h): // no producer has used the id during the stay
-		p.There = was.There
+		return l.newStateAfterLoss(local)
+	case !(producers.Handover{Local: was.Local}).UsedSinceSwitch(h): // No producer has used the id on the old cluster since the previous switch.
+		p.Newest = was.Newest
 		p.Client = was.Client
-		p.Broken = was.Broken
-		p.Replaced = false
+		p.MustAbort = was.MustAbort
+		p.ReplacesLocal = false
 		p.Next = was.Next
 		p.Partial = was.Partial
-	case l.Adoption != nil && l.Adoption.Broker == Of(h):
-		was = was.After(*l.Adoption)
+	case l.Adoption != nil && l.Adoption.Broker == IdentityOf(h):
+		was = was.AfterAdoption(*l.Adoption)
 		p.Client = was.Client
-		p.Broken = h.Open()
-		p.Replaced = true
+		p.MustAbort = h.Open()
+		p.ReplacesLocal = true
 		p.Next = sum(was.Next, l.First, l.Written)
 		p.Partial = was.Partial
 	default:
 		if l.Adoption != nil {
-			was = was.After(*l.Adoption)
+			was = was.AfterAdoption(*l.Adoption)
 		}
-		p.Client = new(was.Shown(Of(h)))
+		p.Client = new(was.ClientIdentity(IdentityOf(h)))
 		p.Next = l.Written
-		p.Broken = h.Open()
+		p.MustAbort = h.Open()
 	}
-	if p.There == nil {
-		return Passage{Here: here}
+	if p.Newest == nil {
+		return IDState{Local: local}
 	}
-	if here != nil && !p.Replaced && p.There.StartMillis > 0 {
-		if here.StartMillis > p.There.StartMillis { // a later producer uses the id here, and must not be fenced
-			return Passage{Here: here, There: p.There}
+	if local != nil && !p.ReplacesLocal && p.Newest.StartMillis > 0 {
+		if local.StartMillis > p.Newest.StartMillis { // A later producer uses the id on the new cluster, and must not be fenced.
+			return IDState{Local: local, Newest: p.Newest}
 		}
-		p.Replaced = here.StartMillis < p.There.StartMillis
+		p.ReplacesLocal = local.StartMillis < p.Newest.StartMillis
 	}
-	if p.Broken {
-		// see Adoption.Aborted
+	if p.MustAbort {
+		// After the abort, the producer's sequence numbers are unknown, because clients differ in how they count failed batches.
 		p.Next = nil
 		p.Partial = false
 	}

@@ -19,56 +19,56 @@ func done(id int64, epoch int16, start int64) *producers.Holder {
 
 func TestOneProducerOverThreeSwitchesW5(t *testing.T) {
 	client := Identity{7, 3}
-	first := Leaving{Holder: done(7, 3, 100), Written: Sequences{"t": {0: 10, 1: 5}}}.Arrive(nil)
+	first := OldClusterState{Holder: done(7, 3, 100), Written: Sequences{"t": {0: 10, 1: 5}}}.NewState(nil)
 	require.Equal(t, &client, first.Client)
 
-	back := Leaving{
+	back := OldClusterState{
 		Holder:   done(0, 0, 200),
 		Written:  Sequences{"t": {0: math.MaxInt32}},
 		Before:   first,
 		Adoption: &Adoption{Client: client, Broker: Identity{0, 0}},
-	}.Arrive(done(7, 3, 100))
+	}.NewState(done(7, 3, 100))
 	require.Equal(t, &client, back.Client)
 	require.Equal(t, Sequences{"t": {0: 9, 1: 5}}, back.Next)
 
-	asleep := Leaving{Holder: done(7, 3, 100), Before: back}.Arrive(done(0, 0, 200))
+	asleep := OldClusterState{Holder: done(7, 3, 100), Before: back}.NewState(done(0, 0, 200))
 	require.Equal(t, &client, asleep.Client)
 	require.Equal(t, back.Next, asleep.Next)
 
-	successor := Leaving{
+	successor := OldClusterState{
 		Holder:   done(7, 5, 300),
 		Before:   back,
 		Adoption: &Adoption{Client: client, Broker: Identity{7, 4}},
-	}.Arrive(done(0, 0, 200))
+	}.NewState(done(0, 0, 200))
 	require.Equal(t, &Identity{7, 5}, successor.Client)
 	require.Empty(t, successor.Next)
 	require.True(t, successor.Outdated(client))
 	require.True(t, successor.Outdated(Identity{0, 0}), "the coordinator here would accept it")
 
-	lost := Leaving{Lost: true, Before: back, Adoption: &Adoption{Client: client, Broker: Identity{7, 4}}}.Arrive(done(0, 0, 200))
-	require.True(t, lost.Broken)
-	require.Equal(t, Identity{7, 4}, Of(lost.There))
+	lost := OldClusterState{Lost: true, Before: back, Adoption: &Adoption{Client: client, Broker: Identity{7, 4}}}.NewState(done(0, 0, 200))
+	require.True(t, lost.MustAbort)
+	require.Equal(t, Identity{7, 4}, IdentityOf(lost.Newest))
 }
 
 func TestSameProducerIDOnBothClustersW16(t *testing.T) {
-	p := Leaving{Holder: done(0, 2, 100)}.Arrive(nil)
+	p := OldClusterState{Holder: done(0, 2, 100)}.NewState(nil)
 	for epoch := range int16(5) {
 		given := Identity{0, epoch}
-		shown := p.Shown(given)
+		shown := p.ClientIdentity(given)
 		require.NotEqual(t, *p.Client, shown)
 		require.False(t, p.Outdated(shown))
-		require.Equal(t, given, shown.Real())
+		require.Equal(t, given, shown.WithoutAlias())
 		require.Equal(t, epoch < 2, p.Outdated(given))
 	}
-	require.Equal(t, p.Shown(Identity{0, 1}), *Leaving{Holder: done(0, 1, 200), Before: p}.Arrive(done(0, 2, 100)).Client)
+	require.Equal(t, p.ClientIdentity(Identity{0, 1}), *OldClusterState{Holder: done(0, 1, 200), Before: p}.NewState(done(0, 2, 100)).Client)
 }
 
 func TestLaterProducerOnTheNewClusterIsLeftAlone(t *testing.T) {
-	require.Nil(t, Leaving{Holder: done(1, 0, 100)}.Arrive(done(2, 0, 200)).Client)
+	require.Nil(t, OldClusterState{Holder: done(1, 0, 100)}.NewState(done(2, 0, 200)).Client)
 }
 
 func TestTrimKeepsWhatWasUsedLast(t *testing.T) {
-	s := Stay{IDs: map[string]Passage{"old": {There: done(1, 0, 100)}, "new": {There: done(2, 0, 200)}}}
+	s := Snapshot{IDs: map[string]IDState{"old": {Newest: done(1, 0, 100)}, "new": {Newest: done(2, 0, 200)}}}
 	dropped, err := s.trim(150)
 	require.NoError(t, err)
 	require.Equal(t, 1, dropped)
@@ -76,11 +76,11 @@ func TestTrimKeepsWhatWasUsedLast(t *testing.T) {
 }
 
 func TestTrimKeepsTheIDThatASinkUsesNext(t *testing.T) {
-	taken := func(id int64) Passage {
-		return Passage{There: &producers.Holder{ProducerID: id, State: "Empty", StartMillis: -1}}
+	taken := func(id int64) IDState {
+		return IDState{Newest: &producers.Holder{ProducerID: id, State: "Empty", StartMillis: -1}}
 	}
-	s := Stay{
-		IDs: map[string]Passage{"s-0-1": {There: done(1, 1, 100)}, "s-0-2": taken(2), "s-0-3": {There: done(3, 1, 200)}, "s-0-4": taken(4)},
+	s := Snapshot{
+		IDs: map[string]IDState{"s-0-1": {Newest: done(1, 1, 100)}, "s-0-2": taken(2), "s-0-3": {Newest: done(3, 1, 200)}, "s-0-4": taken(4)},
 	}
 	_, err := s.trim(250)
 	require.NoError(t, err)
@@ -89,30 +89,30 @@ func TestTrimKeepsTheIDThatASinkUsesNext(t *testing.T) {
 
 func TestLearnedSequencesGoOnToTheNextClusterW5(t *testing.T) {
 	adoption := &Adoption{Client: Identity{7, 3}, Broker: Identity{0, 0}, Aborted: true}
-	next := Leaving{
-		Holder: done(0, 0, 200), Before: Passage{Next: Sequences{"void": {0: 1}}}, Adoption: adoption,
+	next := OldClusterState{
+		Holder: done(0, 0, 200), Before: IDState{Next: Sequences{"void": {0: 1}}}, Adoption: adoption,
 		First: Sequences{"t": {0: 40}}, Written: Sequences{"t": {0: 2}},
-	}.Arrive(done(7, 3, 100))
+	}.NewState(done(7, 3, 100))
 	require.Equal(t, Sequences{"t": {0: 42}}, next.Next)
 	require.True(t, next.Partial, "the other partitions are still to be learned")
-	require.True(t, Leaving{Holder: done(7, 3, 100), Before: next}.Arrive(done(0, 0, 200)).Partial)
-	require.False(t, Leaving{Holder: done(7, 9, 300), Before: next}.Arrive(done(0, 0, 200)).Partial, "a successor counts from 0")
+	require.True(t, OldClusterState{Holder: done(7, 3, 100), Before: next}.NewState(done(0, 0, 200)).Partial)
+	require.False(t, OldClusterState{Holder: done(7, 9, 300), Before: next}.NewState(done(0, 0, 200)).Partial, "a successor counts from 0")
 }
 
 // Other releases read these notes.
 func TestNotesArePinned(t *testing.T) {
 	text, err := json.Marshal([]any{
-		Stay{Attempt: 2, At: time.Unix(0, 0).UTC(), Blind: true, IDs: map[string]Passage{"x": {
-			Here:     done(1, 2, 3),
-			There:    done(4, 5, 6),
-			Client:   &Identity{7, 8},
-			Next:     Sequences{"t": {0: 9}},
-			Partial:  true,
-			Broken:   true,
-			Replaced: true,
+		Snapshot{Attempt: 2, At: time.Unix(0, 0).UTC(), RemoteUnknown: true, IDs: map[string]IDState{"x": {
+			Local:         done(1, 2, 3),
+			Newest:        done(4, 5, 6),
+			Client:        &Identity{7, 8},
+			Next:          Sequences{"t": {0: 9}},
+			Partial:       true,
+			MustAbort:     true,
+			ReplacesLocal: true,
 		}}},
 		Adoption{Identity{1, 2}, Identity{3, 4}, true},
-		first{"t", 1, 2},
+		firstSequence{"t", 1, 2},
 	})
 	require.NoError(t, err)
 	require.JSONEq(t, `[{"attempt":2,"at":"1970-01-01T00:00:00Z","blind":true,"ids":{"x":{
@@ -127,9 +127,9 @@ func TestAProducerThatHasHadBothNamesGetsAThird(t *testing.T) {
 	plain := Identity{5, 9}
 	alias := Identity{5 | aliasBit, 7}
 	given := Identity{5, 1}
-	p := Passage{Client: &plain}.After(Adoption{Client: alias, Broker: Identity{5, 0}})
-	require.False(t, p.Outdated(p.Shown(given)))
-	require.Equal(t, given, p.Shown(given).Real())
+	p := IDState{Client: &plain}.AfterAdoption(Adoption{Client: alias, Broker: Identity{5, 0}})
+	require.False(t, p.Outdated(p.ClientIdentity(given)))
+	require.Equal(t, given, p.ClientIdentity(given).WithoutAlias())
 	require.True(t, p.Outdated(given))
 	require.True(t, p.Outdated(Identity{alias.ID, 1}))
 }

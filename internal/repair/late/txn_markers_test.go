@@ -111,7 +111,7 @@ func (w *failedOver) move(producer int64, repeats int) {
 		Sequence:   w.sequences[producer],
 	}
 	visitor := func(b memlog.Batch) protocol.Batch {
-		b.Producer = (&producers.Stop{}).Visitor(producer)
+		b.Producer = (&producers.FailoverState{}).MovedID(producer)
 		return b.Bytes()
 	}
 	for _, b := range own[max(len(own)-repeats, 0):] {

@@ -57,7 +57,7 @@ func Records(b protocol.Batch, commit int64, f func(Record) error) error {
 		}}
 		if b.ProducerID() >= 0 && b.BaseSequence() >= 0 {
 			r.Producer = &Producer{
-				ID:       producers.Sender(b.ProducerID()),
+				ID:       producers.ClientProducerID(b.ProducerID()),
 				Epoch:    b.ProducerEpoch(),
 				Sequence: sequenceAt(b, v.OffsetDelta),
 				Commit:   commit,

@@ -155,7 +155,7 @@ var errEnough = errors.New("every producer has gone on")
 func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource bool, counts func(protocol.Batch) bool) error {
 	beyond := map[sender]bool{}
 	err := in.Batches(ctx, from, to, func(b protocol.Batch) error {
-		who := sender{producers.Sender(b.ProducerID()), b.ProducerEpoch()}
+		who := sender{producers.ClientProducerID(b.ProducerID()), b.ProducerEpoch()}
 		switch {
 		case x.epochs[who.id] == nil || b.ProducerID() < 0:
 			return nil // The batch has no producer id, or its producer has written none of the records that Want has added.

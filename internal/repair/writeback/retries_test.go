@@ -21,7 +21,7 @@ func TestH19OnlyARetryIsARetry(t *testing.T) {
 		Producer:   7,
 		Sequence:   math.MaxInt32,
 	}
-	visitor := (&producers.Stop{}).Visitor
+	visitor := (&producers.FailoverState{}).MovedID
 	for name, c := range map[string]struct {
 		change func(*memlog.Batch)
 		cut    bool
@@ -66,7 +66,7 @@ func TestH19OnlyARetryIsARetry(t *testing.T) {
 
 func TestH19ARetryThatIsOnItsWayIsWaitedFor(t *testing.T) {
 	first := memlog.Batch{Records: []memlog.Record{{Key: "k", Value: "v"}}, Time: 1000, Idempotent: true, Producer: 7, Sequence: 5}
-	visitor := (&producers.Stop{}).Visitor
+	visitor := (&producers.FailoverState{}).MovedID
 	for name, c := range map[string]struct {
 		moved  time.Duration       // ago
 		change func(*memlog.Batch) // what arrives after 10 s

@@ -45,7 +45,7 @@ type attempt struct {
 	peerResult     failoverResult  // peerResult is the other cluster's response, if the clients move to that cluster.
 	siblingsResult failoverResult  // the result of the work for other mirrors and waves
 	membersResult  failoverResult  // the warnings about groups that move without their members
-	seats          *seating.Move   // nil unless the switch is planned and the installation has two sites
+	seats          *seating.Mover  // nil unless the switch is planned and the installation has two sites
 	unmirrored     unmirroredReturn
 	prefetched     *prefetchedProducers
 	armedWatch     trackedWrites
@@ -279,7 +279,7 @@ func (a *attempt) runSteps(ctx context.Context) (err error) {
 
 	// The four goroutines run concurrently. The first one to fail cancels the other three.
 	var got failoverResult
-	var groups *seating.Look
+	var groups *seating.GroupSnapshot
 	final := a.s.newEndsReader(a.m, a.from.client, a.copyRequest.Skipped)
 	final.reusePreFence(a.preFence, a.copyRequest.Touched, a.s.View)
 	all, shared := errgroup.WithContext(ctx)

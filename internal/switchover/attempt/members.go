@@ -47,7 +47,7 @@ func (a *attempt) storeEvictionNote(ctx context.Context) error {
 // for the consumers to take their seats over.
 func (a *attempt) keepSeats(ctx, undecided context.Context) {
 	defer a.seats.Close()
-	a.seats.Keep(undecided)
+	a.seats.KeepAlive(undecided)
 	if st := a.s.State(a.m.Mirror); st.Attempt == a.seats.Attempt.Number && outcome(st) == switchover.Switched {
 		a.seats.AwaitClients(ctx)
 	}
@@ -56,7 +56,7 @@ func (a *attempt) keepSeats(ctx, undecided context.Context) {
 // createSeats creates the seats on the destination for the groups that move.
 func (a *attempt) createSeats(ctx context.Context) error {
 	a.s.clearSeats(ctx)
-	if a.seats.From.Unable != "" {
+	if a.seats.From.NoSeatsReason != "" {
 		return nil
 	}
 	for began, rounds, done := time.Now(), 1, false; ; {
@@ -65,11 +65,11 @@ func (a *attempt) createSeats(ctx context.Context) error {
 			return err
 		}
 		moves := a.s.Forward().Moves(a.m.Mirror)
-		groups, err := a.seats.Look(ctx)
+		groups, err := a.seats.DescribeGroups(ctx)
 		if err != nil && !a.req.Force {
 			return fmt.Errorf("%s: %w", membersUnknown, err)
 		}
-		if known := err == nil; !known || !groups.Any(moves) { // describeGroups tries again in the state FENCED
+		if known := err == nil; !known || !groups.AnySeatable(moves) { // describeGroups tries again in the state FENCED
 			return nil
 		}
 		var fresh, unheard bool
@@ -141,7 +141,7 @@ func (a *attempt) collectFrontMembers(ctx context.Context) error {
 		}) {
 			return noResponseError([]string{id})
 		}
-		if err := a.seats.Hear(there.View.MemberReport(a.m.Mirror, id)); err != nil {
+		if err := a.seats.AddMembers(there.View.MemberReport(a.m.Mirror, id)); err != nil {
 			return fmt.Errorf("instance %s: %w", id, err)
 		}
 	}
@@ -150,18 +150,18 @@ func (a *attempt) collectFrontMembers(ctx context.Context) error {
 
 // describeGroups reads the current members of the groups, in the state FENCED. It returns nil if the switch creates no seats, or if the
 // groups can't be read.
-func (a *attempt) describeGroups(ctx context.Context) (*seating.Look, error) {
+func (a *attempt) describeGroups(ctx context.Context) (*seating.GroupSnapshot, error) {
 	if a.seats == nil {
 		return nil, nil
 	}
-	if a.seats.From.Unable == "" {
+	if a.seats.From.NoSeatsReason == "" {
 		if err := a.collectFrontMembers(ctx); err != nil {
 			return nil, err
 		}
 	}
 	ctx, cancel := context.WithDeadline(ctx, a.seatsDeadline())
 	defer cancel()
-	groups, err := a.seats.Look(ctx)
+	groups, err := a.seats.DescribeGroups(ctx)
 	if err != nil {
 		return nil, a.membersResult.failUnlessForced(a.req.Force, problem.Say("%s: %v", membersUnknown, err))
 	}
@@ -173,12 +173,12 @@ func (a *attempt) seatsDeadline() time.Time { return a.deadline.Add(-time.Until(
 
 // finishSeats brings the seats up to date, after the groups' offsets have been copied for the last time. groups is the result of
 // describeGroups.
-func (a *attempt) finishSeats(ctx context.Context, groups *seating.Look, got failoverResult) (err error) {
+func (a *attempt) finishSeats(ctx context.Context, groups *seating.GroupSnapshot, got failoverResult) (err error) {
 	moves := a.s.Forward().Moves(a.m.Mirror)
 	if groups == nil { // use an empty result, so that no group keeps seats that may be out of date
-		groups = &seating.Look{}
+		groups = &seating.GroupSnapshot{}
 	}
-	if a.seats.From.Unable == "" {
+	if a.seats.From.NoSeatsReason == "" {
 		unsure := a.req.Force && len(got.Warnings)+len(a.siblingsResult.Warnings)+len(a.copyRequest.Skipped) > 0
 		if err := a.seats.Finish(ctx, groups, moves, a.seatsDeadline(), unsure); err != nil {
 			return fmt.Errorf("the groups can't be built on the destination: %w", err)
@@ -191,19 +191,19 @@ func (a *attempt) finishSeats(ctx context.Context, groups *seating.Look, got fai
 
 // checkEvictions returns warnings about the groups that have no seats. It fails if such a group may skip records, unless the switch is
 // forced.
-func (a *attempt) checkEvictions(ctx context.Context, groups *seating.Look, moves func(string) bool) (warnings []string, _ error) {
+func (a *attempt) checkEvictions(ctx context.Context, groups *seating.GroupSnapshot, moves func(string) bool) (warnings []string, _ error) {
 	evicted, unheard, err := a.seats.Evictions(ctx, groups, moves)
 	if err != nil && !a.req.Force {
 		return nil, fmt.Errorf("it is not known whether consumers would skip records: %w", err)
 	}
-	for _, p := range seats.Tell(evicted) {
+	for _, p := range seats.EvictionProblems(evicted) {
 		warnings = append(warnings, p.Cause)
 		if p.Blocks && !a.req.Force {
 			return nil, fmt.Errorf("%s: %s", p.Cause, p.Remedy)
 		}
 	}
 	if len(unheard) > 0 {
-		warnings = append(warnings, "no front has heard a member of "+seats.Some(unheard)+
+		warnings = append(warnings, "no front has heard a member of "+seats.FormatGroups(unheard)+
 			": members that use the brokers' own address stay on the source, and any others "+seats.Skips.String())
 	}
 	return warnings, nil

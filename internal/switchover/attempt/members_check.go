@@ -24,16 +24,16 @@ const (
 	sweepEvery        = time.Minute
 )
 
-func (s *switchLeader) seatCluster() seating.Cluster {
-	return seating.Cluster{Client: s.Client, Book: seatnote.Book{View: s.View}, Writer: s.Writer}
+func (s *switchLeader) seatCluster() seating.Destination {
+	return seating.Destination{Client: s.Client, Notes: seatnote.Reader{View: s.View}, Writer: s.Writer}
 }
 
 // seatSource describes the cluster that the groups' members leave. It may be used only in an installation with two sites.
 func (s *switchLeader) seatSource(m *switchover.Mirror) seating.Source {
-	from := seating.Source{Client: m.Source, Book: seatnote.Book{View: s.frontsLeader().View}, Topic: m.TopicOfAnyWave}
-	from.Group = func(name string) bool { return m.Group != nil && m.Group(name) }
+	from := seating.Source{Client: m.Source, Notes: seatnote.Reader{View: s.frontsLeader().View}, CopiesTopic: m.TopicOfAnyWave}
+	from.CopiesGroup = func(name string) bool { return m.Group != nil && m.Group(name) }
 	if !ledger.AllSupportSeats(slices.Concat(s.View.Instances(), s.frontsLeader().View.Instances()), time.Now()) {
-		from.Unable = "an instance runs an earlier release"
+		from.NoSeatsReason = "an instance runs an earlier release"
 	}
 	return from
 }
@@ -48,7 +48,7 @@ func (s *switchLeader) checkConsumers(ctx context.Context, p *switchPlan) switch
 			err, "check again; the switch itself does so too")
 	}
 	p.forecast = &f
-	found := seats.Tell(f.Evictions)
+	found := seats.EvictionProblems(f.Evictions)
 	if len(found) == 0 {
 		return switchover.Gate{
 			Name:  consumersGate,
@@ -89,7 +89,7 @@ func (s *switchLeader) skippingWarnings(mirror string) []string {
 	case len(groups) == 0:
 		return nil
 	}
-	return []string{"the members of " + seats.Some(groups) + " " + seats.Skips.String()}
+	return []string{"the members of " + seats.FormatGroups(groups) + " " + seats.Skips.String()}
 }
 
 // clearSeats removes the seats that earlier switches have left behind. It has a short time limit, because seats also expire when their

@@ -26,8 +26,8 @@ import (
 type txnHandover struct {
 	aborted  []string // the transactions that were still open, and are reported as aborted
 	warnings []string
-	ending   *txnnote.Stay // the ledger entry about the transactional ids on the cluster that the clients leave
-	book     txnnote.Book  // the ledger entries that include ending
+	ending   *txnnote.Snapshot // the ledger entry about the transactional ids on the cluster that the clients leave
+	book     txnnote.Store     // the ledger entries that include ending
 	// adopted lists the transactional ids for which Lockstep had obtained a producer id on the cluster that the clients leave.
 	adopted []string
 }
@@ -64,16 +64,16 @@ func (a *attempt) handOverTxns(ctx context.Context, final *endsReader) (h txnHan
 	if err != nil && !a.req.Lost {
 		return h, fmt.Errorf("the cluster that clients go to did not describe its transactional ids: %w", err)
 	}
-	stay := &txnnote.Stay{Attempt: a.st.Attempt, At: time.Now().UTC()}
+	stay := &txnnote.Snapshot{Attempt: a.st.Attempt, At: time.Now().UTC()}
 	if targetLists {
 		stay.IDs = a.txnIDEntries(ctx, &h, final, here, there, !sourceLists)
-		stay.Blind = !sourceLists
+		stay.RemoteUnknown = !sourceLists
 	} else if err != nil { // a cluster that has just started may still be loading its transactional ids
-		stay.Blind = true
+		stay.RemoteUnknown = true
 		stay.IDs = a.txnIDEntries(ctx, &h, final, nil, nil, true)
-		stay.SetUnseen()
+		stay.SetLocalUnknown()
 	}
-	dropped, err := a.s.TxnNotes(a.m.Mirror).PutStay(ctx, a.to.side, stay)
+	dropped, err := a.s.TxnNotes(a.m.Mirror).PutSnapshot(ctx, a.to.side, stay)
 	if dropped > 0 {
 		h.warnings = append(h.warnings,
 			"the ledger has no room for the "+plural.Of(dropped, "transactional id")+
@@ -108,16 +108,16 @@ func (a *attempt) txnIDEntries(
 	final *endsReader,
 	here, there kadm.DescribedTransactions,
 	lost bool,
-) map[string]txnnote.Passage {
+) map[string]txnnote.IDState {
 	book, side := a.other.sourceTxnBook(a)
-	ending, unknown := book.Stay(side)
-	var inits map[string]txnnote.Takings
+	ending, unknown := book.Snapshot(side)
+	var inits map[string]txnnote.ProducerInits
 	if lost && a.to.side == epoch.SideDestination {
-		ending = a.s.TxnNotes(a.m.Mirror).Latest(ending)
-		inits = a.s.TxnNotes(wavenote.Whole(a.s.View, a.m.Mirror)).Takings()
+		ending = a.s.TxnNotes(a.m.Mirror).LatestSnapshot(ending)
+		inits = a.s.TxnNotes(wavenote.Whole(a.s.View, a.m.Mirror)).ProducerInits()
 	}
 	h.book = book
-	h.ending = cmp.Or(ending, &txnnote.Stay{})
+	h.ending = cmp.Or(ending, &txnnote.Snapshot{})
 	var written map[txnnote.Identity]txnnote.Sequences
 	if len(there) > 0 && unknown == nil {
 		written, unknown = a.readSequences(ctx, final)
@@ -130,28 +130,28 @@ func (a *attempt) txnIDEntries(
 		slices.Collect(maps.Keys(h.ending.IDs)), slices.Collect(maps.Keys(inits)))
 	ids = slices.DeleteFunc(ids, func(id string) bool { return a.unmovedTxnIDs[id] })
 	slices.Sort(ids)
-	out := map[string]txnnote.Passage{}
+	out := map[string]txnnote.IDState{}
 	recentlyUsed := a.recentlyInitialised()
 	for _, id := range slices.Compact(ids) {
-		l := txnnote.Leaving{Holder: txnHolder(there, id), Lost: lost, Before: h.ending.IDs[id]}
+		l := txnnote.OldClusterState{Holder: txnHolder(there, id), Lost: lost, Before: h.ending.IDs[id]}
 		var err error
 		l.Adoption, err = book.Adoption(h.ending, id)
 		if l.Adoption != nil {
 			h.adopted = append(h.adopted, id)
-			if l.Before.After(*l.Adoption).Partial {
-				l.First, err = book.AllFirst(h.ending, id)
+			if l.Before.AfterAdoption(*l.Adoption).Partial {
+				l.First, err = book.FirstSequences(h.ending, id)
 			}
 		}
 		if l.Holder != nil {
-			l.Written = written[txnnote.Of(l.Holder)]
+			l.Written = written[txnnote.IdentityOf(l.Holder)]
 		}
-		l.Recollect(inits[id], h.ending.At)
-		p := l.Arrive(txnHolder(here, id))
+		l.ApplyInits(inits[id], h.ending.At)
+		p := l.NewState(txnHolder(here, id))
 		if err != nil {
 			h.warnings = append(h.warnings, fmt.Sprintf("the producer of transactional id %s gets an error: %v", problem.Quoted(id), err))
 		}
 		if unknown != nil || err != nil {
-			p.Broken = true
+			p.MustAbort = true
 			p.Next = nil
 		}
 
@@ -160,9 +160,9 @@ func (a *attempt) txnIDEntries(
 		// p has three versions of the producer id and epoch, each of which may be nil. Here is the version on the cluster that the clients
 		// move to, There is the newest version on any cluster, and Client is the version that the producer uses.
 		switch {
-		case p.Here != nil:
+		case p.Local != nil:
 			out[id] = p // The cluster that the clients move to has the transactional id.
-		case (lost || l.Holder != nil) && p.There != nil:
+		case (lost || l.Holder != nil) && p.Newest != nil:
 			out[id] = p // The cluster that the clients leave has the transactional id, or can't list its ids.
 		case l.Adoption != nil:
 			// The producer had earlier moved to the cluster that the clients now leave, and Lockstep had obtained a producer id for it
@@ -181,8 +181,8 @@ func (a *attempt) txnIDEntries(
 // fronts store these requests in the ledgers. The function reads those entries only when needed, because clients are waiting.
 func (a *attempt) recentlyInitialised() func(id string) bool {
 	whole := wavenote.Whole(a.s.View, a.m.Mirror)
-	own := sync.OnceValue(a.s.TxnNotes(whole).Takings)
-	others := sync.OnceValue(a.s.frontsLeader().TxnNotes(whole).Takings)
+	own := sync.OnceValue(a.s.TxnNotes(whole).ProducerInits)
+	others := sync.OnceValue(a.s.frontsLeader().TxnNotes(whole).ProducerInits)
 	return func(id string) bool { return slices.Concat(own()[id], others()[id]).Recent(time.Now()) }
 }
 
@@ -198,7 +198,7 @@ func (h txnHandover) addTo(got *failoverResult) {
 // After the switch, these notes only take up space.
 func (a *attempt) forgetAdoptions(ctx context.Context) {
 	if h := a.handover; len(h.adopted) > 0 {
-		if err := h.book.Forget(ctx, h.ending, h.adopted); err != nil {
+		if err := h.book.DeleteAdoptions(ctx, h.ending, h.adopted); err != nil {
 			a.s.Logger.Warn("outdated notes about transactional producers stay in the ledger", "mirror", a.m.Mirror, "err", err)
 		}
 	}

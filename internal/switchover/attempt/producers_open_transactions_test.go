@@ -27,8 +27,8 @@ func (r *rig) flushed(c *kfake.Cluster, id string) *kgo.Client {
 	return cl
 }
 
-func (r *rig) passage(v *ledger.View, side epoch.Side, id string) txnnote.Passage {
-	stay, err := txnnote.Book{View: v, Mirror: testMirror}.Stay(side)
+func (r *rig) passage(v *ledger.View, side epoch.Side, id string) txnnote.IDState {
+	stay, err := txnnote.Store{View: v, Mirror: testMirror}.Snapshot(side)
 	require.NoError(r.t, err)
 	return stay.IDs[id]
 }
@@ -43,7 +43,7 @@ func TestUnreadableStayMakesProducersAbort(t *testing.T) {
 		require.NoError(t, r.other.Writer.PutNotes(t.Context(), garbled))
 		report := r.other.switches(switchover.Request{}, switchover.Switched)
 		require.Contains(t, strings.Join(report.Warnings, "\n"), garbled.Key())
-		require.True(t, r.passage(r.other.View, epoch.SideDestination, "sink").Broken)
+		require.True(t, r.passage(r.other.View, epoch.SideDestination, "sink").MustAbort)
 	})
 }
 
@@ -68,7 +68,7 @@ func TestW18SwitchWaitsForACommit(t *testing.T) {
 		require.NoError(t, err)
 		p := r.passage(r.owner.View, epoch.SideDestination, "sink")
 		require.Equal(t, &txnnote.Identity{ID: id, Epoch: e}, p.Client)
-		require.False(t, p.Broken)
+		require.False(t, p.MustAbort)
 
 		r.flushed(r.dst, "back")
 		require.Contains(t, r.other.switches(switchover.Request{
@@ -88,7 +88,7 @@ func TestW18AbortedTransactionIsNamed(t *testing.T) {
 		require.Equal(t, []string{`transaction "sink"`}, report.Aborted)
 		require.Contains(t, report.Data, `transaction "sink"`)
 		require.NotContains(t, report.Data, "Nothing is missing")
-		require.True(t, r.passage(r.other.View, epoch.SideDestination, "sink").Broken)
+		require.True(t, r.passage(r.other.View, epoch.SideDestination, "sink").MustAbort)
 	})
 }
 

@@ -348,4 +348,4 @@ func newService(id string, h *switchover.ClusterPart, fronts map[string]switchov
 	return New(routing.New(h.ClusterPair, routing.Options{Fronts: fronts}), front.Options{Logger: h.Logger})
 }
 
-func (*instance) Members(epoch.Side) *seats.Roll { return &seats.Roll{} }
+func (*instance) Members(epoch.Side) *seats.MemberTable { return &seats.MemberTable{} }

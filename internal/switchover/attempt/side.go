@@ -50,7 +50,7 @@ type otherCluster interface {
 	arm(context.Context, *attempt, *switchPlan) error
 	// sourceTxnBook returns the ledger entries about the transactional ids on the cluster that the clients leave, and the side under which
 	// the entries list that cluster.
-	sourceTxnBook(*attempt) (txnnote.Book, epoch.Side)
+	sourceTxnBook(*attempt) (txnnote.Store, epoch.Side)
 	// epochRaise returns the least that the fronts must add to the leader epochs after the clients have moved (W11).
 	epochRaise(context.Context, *attempt) int32
 	// afterSwitchText returns the report's text about what happens next to the cluster that the clients have left.

@@ -35,7 +35,7 @@ func (o singleLedger) needsLostSwitch(mirror string) bool {
 	return o.s.State(mirror).State() != "POINTED"
 }
 
-func (o singleLedger) sourceTxnBook(a *attempt) (txnnote.Book, epoch.Side) {
+func (o singleLedger) sourceTxnBook(a *attempt) (txnnote.Store, epoch.Side) {
 	return o.s.TxnNotes(a.m.Mirror), a.st.Side
 }
 

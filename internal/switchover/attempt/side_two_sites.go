@@ -183,8 +183,8 @@ func (otherSite) epochRaise(ctx context.Context, a *attempt) int32 {
 // have read to higher offsets on the source, and would skip new records on this cluster. So storeReturnEnds stores those topics' log ends
 // in the ledger, for the fronts.
 //
-// seq is the sequence number of the switch state in which the other topics were failed over. If fromLost is false, storeReturnEnds only
-// removes the log ends that an earlier return has stored. The result behind is true if there may be such topics.
+// seq is the sequence number of the switch state in which the other topics were failed over. If newStateAfterLoss is false, storeReturnEnds
+// only removes the log ends that an earlier return has stored. The result behind is true if there may be such topics.
 func (s *switchLeader) storeReturnEnds(ctx context.Context, m *switchover.Mirror, seq int64, fromLost bool) (warnings []string, behind bool) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
@@ -227,7 +227,7 @@ func (s *switchLeader) storeReturnEnds(ctx context.Context, m *switchover.Mirror
 
 // hadClients reports whether the mirror's clients have been on this cluster before, or may have been.
 func (s *switchLeader) hadClients(mirror string) bool {
-	stay, err := s.TxnNotes(mirror).Stay(epoch.SideDestination)
+	stay, err := s.TxnNotes(mirror).Snapshot(epoch.SideDestination)
 	switch {
 	case s.Cluster == sites.First:
 		return true // This cluster is the first in the configuration, on which all clients begin.
@@ -241,8 +241,8 @@ func (s *switchLeader) hadClients(mirror string) bool {
 	return mirror != s.Whole && s.hadClients(s.Whole)
 }
 
-func (o otherSite) sourceTxnBook(a *attempt) (txnnote.Book, epoch.Side) {
-	return txnnote.OfCluster(o.other.TxnNotes(a.m.Mirror), o.s.TxnNotes(a.m.Mirror))
+func (o otherSite) sourceTxnBook(a *attempt) (txnnote.Store, epoch.Side) {
+	return txnnote.FindSnapshot(o.other.TxnNotes(a.m.Mirror), o.s.TxnNotes(a.m.Mirror))
 }
 
 // sharedClaim holds the values that a mirror and all its waves must have in common when the operator switches them with --lost, such as the

@@ -33,9 +33,9 @@ type siblingWaves struct {
 	s      *routing.Service
 	m      *switchover.Mirror
 	req    switchover.Move
-	leader *switchLeader // the switchLeader that runs the attempt
-	raise  int32         // what the fronts add to the leader epochs while the clients are on the source
-	seats  *seating.Move // may be nil
+	leader *switchLeader  // the switchLeader that runs the attempt
+	raise  int32          // what the fronts add to the leader epochs while the clients are on the source
+	seats  *seating.Mover // may be nil
 	// slowErr explains why waiting for the other mirrors' topics has used most of the pause. It is nil if that has not happened.
 	slowErr error
 }

@@ -48,7 +48,7 @@ func (d *driver) removeOutdatedFiles(ctx context.Context, c sites.Decision) (kee
 	if d.o.Dir == "" {
 		return false
 	}
-	stay, err := d.second.TxnNotes(d.mirror).Stay(epoch.SideSource)
+	stay, err := d.second.TxnNotes(d.mirror).Snapshot(epoch.SideSource)
 	// A file can only say that no switch is under way, and that the clients are on the source, which is sites.First.
 	atRestOnSource := c.Step == epoch.SwitchSettled && c.At == sites.First
 	keep = err == nil && d.front != nil && atRestOnSource

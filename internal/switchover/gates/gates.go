@@ -54,7 +54,7 @@ type Options struct {
 	Unfenced bool
 	// TwoSites means that the installation is at two sites. Group members then take over seats on the destination, which Seats lists.
 	TwoSites bool
-	Seats    seatnote.Book
+	Seats    seatnote.Reader
 	// ACLs compares the mirror's ACLs on both clusters.
 	ACLs func(ctx context.Context, mirror string) (*control.ACLs, error)
 	// Topics lists the topics that, as far as this instance knows, are not being mirrored.

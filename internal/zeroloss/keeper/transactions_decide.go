@@ -179,7 +179,7 @@ func (k *Keeper) FailoverOutcome(id string, who zeroloss.Identity, ownEpoch bool
 
 // hasEarlierEpoch reports whether t, a transaction that the failover has left out, is known to have a producer epoch below than. stop has
 // the producers' state that the failover has stored, and may be nil.
-func hasEarlierEpoch(stop *producers.Stop, t epoch.Txn, than int16) bool {
+func hasEarlierEpoch(stop *producers.FailoverState, t epoch.Txn, than int16) bool {
 	if stop == nil || stop.Producers[t.Producer] == nil {
 		return false
 	}

@@ -21,7 +21,7 @@ type ProducerJournal interface {
 func (p *Partition) UnsentHeaders() (m zeroloss.Progress, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h := p.producers.Unsent()
+	h := p.producers.TakeUnsent()
 	if h == nil {
 		return m, false
 	}
@@ -29,20 +29,20 @@ func (p *Partition) UnsentHeaders() (m zeroloss.Progress, ok bool) {
 		Topic:     p.topic,
 		Partition: p.partition,
 		Token:     p.takeover.token,
-		Headers:   &zeroloss.Headers{History: historyOf(p.rec), Headers: *h},
+		Headers:   &zeroloss.Headers{History: historyOf(p.rec), HeaderUpdate: *h},
 	}, true
 }
 
 // HeadersStored tells the partition that the journal has the headers, so that their batches can be written to the destination.
 func (p *Partition) HeadersStored() {
-	p.producers.Stored()
+	p.producers.StoreSucceeded()
 	p.pipe.Proceed()
 }
 
 // HeadersFailed tells the partition that the headers in m could not be written to the journal, so they count as unsent again. If waive is
 // set, batches don't wait for the journal until HeadersStored is next called.
 func (p *Partition) HeadersFailed(m zeroloss.Progress, waive bool) {
-	p.producers.Failed(&m.Headers.Headers, waive)
+	p.producers.StoreFailed(&m.Headers.HeaderUpdate, waive)
 	p.pipe.Proceed()
 }
 
@@ -55,5 +55,5 @@ func (p *stopping) loadJournalHeaders() {
 	p.mu.Lock()
 	history := historyOf(p.rec)
 	p.mu.Unlock()
-	p.producers.Learn(p.eng.Journal.Written(p.Key(), history))
+	p.producers.AddEarlier(p.eng.Journal.Written(p.Key(), history))
 }

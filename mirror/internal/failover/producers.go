@@ -36,7 +36,7 @@ func (co *Coordinator) ProducerNotes(mirror string) ProducersNoteFunc {
 				"topic", k.Topic, "partition", k.Partition, "err", err)
 			return nil, nil // An unreadable ledger entry is never overwritten, and must not delay a failover.
 		}
-		stop := co.withSaved(k, t, end).Stop(producers.HomeOf(b.Self.Cluster), end)
+		stop := co.withSaved(k, t, end).FailoverState(producers.TagOf(b.Self.Cluster), end)
 		if was := view.FailoverProducers(next); was != nil && was.End == end && t.Next() == 0 {
 			return nil, nil // The instance that mirrored the partition before has already stored the note.
 		}
@@ -59,12 +59,12 @@ func fencingAttempt(view *ledger.View, mirror string, k partkey.Key) int64 {
 }
 
 // producersNote returns a ledger note with as many of the newest producers as fit.
-func producersNote(key string, stop *producers.Stop) *ledger.Note {
+func producersNote(key string, stop *producers.FailoverState) *ledger.Note {
 	for {
 		if n := ledger.ProducersNote.New(key, *stop); len(n.Value) <= ledger.MaxNoteBytes || len(stop.Producers) == 0 {
 			return n
 		}
-		stop.Producers.Keep(len(stop.Producers) * 3 / 4)
+		stop.Producers.KeepNewest(len(stop.Producers) * 3 / 4)
 	}
 }
 
@@ -83,12 +83,12 @@ type sourceTxnCache struct {
 	turn       turn.Turn // guards the fields below, also during the query
 	validUntil time.Time // found is valid for failovers up to this time
 	attempt    int64     // found is also valid for all failovers of this switch attempt, unless attempt is 0
-	found      map[int64]*producers.Coordinator
+	found      map[int64]*producers.CoordinatorState
 }
 
-func (c *sourceTxnCache) describe(ctx context.Context, stop *producers.Stop, attempt int64) {
+func (c *sourceTxnCache) describe(ctx context.Context, stop *producers.FailoverState, attempt int64) {
 	for id, p := range stop.Producers {
-		if c.s != nil && p.InTransactions() {
+		if c.s != nil && p.IsTransactional() {
 			p.Coordinator = c.get(ctx, stop.At, attempt)[id]
 		}
 	}
@@ -96,7 +96,7 @@ func (c *sourceTxnCache) describe(ctx context.Context, stop *producers.Stop, att
 
 // get returns the source's transactions by producer id, for a partition that failed over at the time at. attempt is the number of the
 // switch attempt that makes the source's clients wait, or 0 if there is none.
-func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) map[int64]*producers.Coordinator {
+func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) map[int64]*producers.CoordinatorState {
 	if c.turn.Take(ctx) != nil {
 		return nil
 	}
@@ -109,7 +109,7 @@ func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) m
 	}
 	c.validUntil = time.Now()
 	c.attempt = attempt
-	c.found = map[int64]*producers.Coordinator{}
+	c.found = map[int64]*producers.CoordinatorState{}
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
 	all, err := c.s.admin.DescribeTransactions(ctx)
@@ -122,7 +122,7 @@ func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) m
 	}
 	for _, t := range all {
 		if t.Err == nil {
-			c.found[t.ProducerID] = &producers.Coordinator{
+			c.found[t.ProducerID] = &producers.CoordinatorState{
 				TransactionalID: t.TxnID, TimeoutMillis: t.TimeoutMillis, StartMillis: t.StartTimestamp,
 				Committed: t.State == "CompleteCommit" || t.State == "PrepareCommit",
 			}

@@ -31,7 +31,7 @@ type savedProducerTable struct {
 	// valid.
 	Lineage string `json:"lineage"`
 	CutAt   int64  `json:"cutAt"`
-	producers.Saved
+	producers.SavedTable
 
 	copiedAfterLoss bool // copiedAfterLoss means that this instance had lost the partition at some time before At. The field is not stored.
 }
@@ -73,10 +73,10 @@ func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *
 	if u.describes(p) && !s.supersedes(u) {
 		s = u
 	}
-	if !s.describes(p) || s.Producers.Check() != nil {
+	if !s.describes(p) || s.Producers.Validate() != nil {
 		return t
 	}
-	return t.After(s.Saved, end)
+	return t.MergedWith(s.SavedTable, end)
 }
 
 // tableSaver saves each partition's table of the source's producers to the ledger, when the source is unreachable or the partition leaves
@@ -135,8 +135,8 @@ func (v *tableSaver) copy(t *mirrorTables, p Partition, afterLoss bool) {
 	}
 	t.copied[p] = next
 	s := &savedProducerTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt, copiedAfterLoss: afterLoss}
-	s.Saved = v.co.withSaved(p.Key(), table, next).Save()
-	s.Producers.Keep(maxSavedProducers)
+	s.SavedTable = v.co.withSaved(p.Key(), table, next).Save()
+	s.Producers.KeepNewest(maxSavedProducers)
 	if len(s.Producers) > 0 {
 		v.co.Unsaved.put(p.Key(), s)
 	}
@@ -153,7 +153,7 @@ func (v *tableSaver) save(ctx context.Context) {
 		if !understood || !s.describes(view.Partition(k.Topic, k.Partition)) || deletenote.Of(view, k.Topic).CopyGone() {
 			// The table is not saved now, for one because its note would outlive a deleted topic. It is kept in memory for a while, because
 			// an import of the ledger may still restore the partition.
-			if time.Since(s.At) >= producers.KeptFor {
+			if time.Since(s.At) >= producers.IdleRetention {
 				unsaved.forget(k)
 			}
 			continue

@@ -54,12 +54,12 @@ func (s *Sync) commitMaybeAsSeat(ctx context.Context, group string, list []parti
 func (s *Sync) saveDoubts(ctx context.Context) error {
 	s.mu.Lock()
 	s.doubts = slices.DeleteFunc(s.doubts, func(a seatnote.Attempt) bool {
-		return !s.o.Seats.Untaken(a) || seatnote.DoubtNote.Find(s.o.Notes, a.ID()) != nil
+		return !s.o.Seats.HasVacantSeats(a) || seatnote.UnconfirmedCommitNote.Find(s.o.Notes, a.ID()) != nil
 	})
 	unsaved := slices.Clone(s.doubts)
 	s.mu.Unlock()
 	for _, a := range unsaved {
-		if err := s.putNotes(ctx, seatnote.DoubtNote.New(a.ID(), a)); err != nil {
+		if err := s.putNotes(ctx, seatnote.UnconfirmedCommitNote.New(a.ID(), a)); err != nil {
 			return err
 		}
 	}

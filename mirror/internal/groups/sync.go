@@ -54,7 +54,7 @@ type Options struct {
 	// SourceID returns the mirrored cluster's id, or "" while it is unknown.
 	SourceID func() string
 	Notes    ledger.Notes
-	Seats    seatnote.Book
+	Seats    seatnote.Reader
 	PutNotes func(context.Context, ...*ledger.Note) error
 	// SourceNotes returns the notes in the source's own ledger, or nil if the source has no Lockstep ledger.
 	SourceNotes func(context.Context) (ledger.Notes, error)

@@ -267,7 +267,7 @@ func (p *Pipeline) takeBatch(broker int32, room int, now time.Time) (*queueItem,
 		return nil, conns.Leader{}, false // The batch doesn't fit into this request.
 	case !p.ensureEpochStored(it):
 		return nil, conns.Leader{}, false // A leader epoch must be stored in the ledger before its first batch is written.
-	case p.producers.Holds(it.vEnd):
+	case p.producers.MustWait(it.vEnd):
 		// With zero_loss, the batch's producer id and sequence are stored on the destination first. Otherwise a crash could lose them,
 		// and the producer's retry after a failover would be written twice (W3).
 		return nil, conns.Leader{}, false

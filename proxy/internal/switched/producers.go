@@ -23,18 +23,18 @@ type ProducerAdopter struct {
 	*TxnAborter
 	// TxnHistory is [virtual.Handlers.TxnHistory], which returns what the mirror has seen of a producer's transactions. OnAdoption is
 	// called for each adoption, and must not block. Either may be nil. Neither may be changed after the first request.
-	TxnHistory func(producers.Txn) (producers.History, bool)
-	OnAdoption func(txnnote.Taking)
+	TxnHistory func(producers.Txn) (producers.TxnHistory, bool)
+	OnAdoption func(txnnote.ProducerInit)
 
-	book txnnote.Book
-	stay *txnnote.Stay // what the switch has stored about the transactional ids
+	book txnnote.Store
+	stay *txnnote.Snapshot // what the switch has stored about the transactional ids
 	// adopting has the transactional ids that this instance is adopting. storing has the ids for which it is writing a note to the ledger.
 	adopting, storing sync.Map
 }
 
 // NewProducerAdopter wraps inner, the handler of the cluster to which the clients have moved.
-func NewProducerAdopter(inner Handler, of Coordinators, book txnnote.Book, stay *txnnote.Stay) *ProducerAdopter {
-	snapshot := func(holder func(txnnote.Passage) *producers.Holder) *TxnIDSnapshot {
+func NewProducerAdopter(inner Handler, of Coordinators, book txnnote.Store, stay *txnnote.Snapshot) *ProducerAdopter {
+	snapshot := func(holder func(txnnote.IDState) *producers.Holder) *TxnIDSnapshot {
 		c := &TxnIDSnapshot{coordinators: of, holders: map[string]*producers.Holder{}}
 		for id, p := range stay.IDs {
 			c.holders[id] = holder(p)
@@ -42,9 +42,9 @@ func NewProducerAdopter(inner Handler, of Coordinators, book txnnote.Book, stay 
 		c.done.Store(true)
 		return c
 	}
-	t := &TxnAborter{Handler: inner, since: stay.At, thisCluster: snapshot(func(p txnnote.Passage) *producers.Holder { return p.Here })}
-	if !stay.Blind {
-		t.otherCluster = snapshot(func(p txnnote.Passage) *producers.Holder { return p.There })
+	t := &TxnAborter{Handler: inner, since: stay.At, thisCluster: snapshot(func(p txnnote.IDState) *producers.Holder { return p.Local })}
+	if !stay.RemoteUnknown {
+		t.otherCluster = snapshot(func(p txnnote.IDState) *producers.Holder { return p.Newest })
 	}
 	return &ProducerAdopter{TxnAborter: t, book: book, stay: stay}
 }
@@ -87,7 +87,7 @@ func (c *ProducerAdopter) hasLocalIdentity(hdr protocol.RequestHeader, frame []b
 	case who == *p.Client:
 		// This is the producer that has moved, and it still uses its producer id and epoch from the other cluster.
 		return false
-	case who != who.Real():
+	case who != who.WithoutAlias():
 		// The proxy has given this producer an alias for its producer id, to distinguish it from the moved producer. The broker must get
 		// the real id.
 		return false
@@ -114,7 +114,7 @@ func (c *ProducerAdopter) mayHaveMoved(hdr protocol.RequestHeader, frame []byte)
 		return true
 	}
 	// An unknown producer may have been adopted already. Its producer id and epoch must then be replaced in every request.
-	return c.stay.Blind && c.mayBeAdopted(id)
+	return c.stay.RemoteUnknown && c.mayBeAdopted(id)
 }
 
 func (c *ProducerAdopter) mayBeAdopted(id string) bool {
@@ -126,7 +126,7 @@ func (c *ProducerAdopter) mayBeAdopted(id string) bool {
 // transactional id.
 func (c *ProducerAdopter) expectsUnknownProducer(hdr protocol.RequestHeader, id string) bool {
 	_, taken := c.taken.Load(id)
-	return c.stay.Blind && !taken && c.isRecentTxnRequest(hdr)
+	return c.stay.RemoteUnknown && !taken && c.isRecentTxnRequest(hdr)
 }
 
 // Handle serves one request.
@@ -141,7 +141,7 @@ func (c *ProducerAdopter) Handle(x virtual.Exchange) {
 		return
 	}
 	if key := x.Header().Key; key == protocol.KeyInitProducerID || key == protocol.KeyEndTxn {
-		x = &aliasingExchange{Exchange: x, Poster: x.(virtual.Poster), lookUpID: func() txnnote.Passage {
+		x = &aliasingExchange{Exchange: x, Poster: x.(virtual.Poster), lookUpID: func() txnnote.IDState {
 			p, _, _ := c.lookUpID(q.TransactionalID) // the error is ignored, because serve has already read the same entry
 			return p
 		}}
@@ -152,11 +152,11 @@ func (c *ProducerAdopter) Handle(x virtual.Exchange) {
 // lookUpID returns what the ledger has about a transactional id. In the first result, Client is the producer id and epoch that the moved
 // producer uses, or nil if they are unknown, and There is the coordinator's entry on the other cluster. The second result is nil until the
 // producer has been adopted.
-func (c *ProducerAdopter) lookUpID(id string) (txnnote.Passage, *txnnote.Adoption, error) {
+func (c *ProducerAdopter) lookUpID(id string) (txnnote.IDState, *txnnote.Adoption, error) {
 	p := c.stay.IDs[id]
 	a, err := c.book.Adoption(c.stay, id)
 	if a != nil {
-		p = p.After(*a)
+		p = p.AfterAdoption(*a)
 	}
 	return p, a, err
 }
@@ -189,19 +189,19 @@ func (c *ProducerAdopter) serve(x virtual.Exchange, q *txnRequest) {
 		// Nothing is known about this producer. It may have come from the lost cluster with an open transaction, whose records may be
 		// missing on this cluster. Setting Broken makes the producer abort, unless it turns out to have started on this cluster.
 		p.Client = &who
-		p.Broken = true
+		p.MustAbort = true
 		c.beginAdoption(&adoptionRequest{ProducerAdopter: c, x: x, q: q, p: p, unknown: true})
 	case p.Client == nil:
 		c.Handler.Handle(x)
 	case who == *p.Client:
 		c.beginAdoption(&adoptionRequest{ProducerAdopter: c, x: x, q: q, p: p})
 	case !p.Outdated(who):
-		if who == who.Real() || q.rewriteIdentity(x, who.Real(), nil) {
+		if who == who.WithoutAlias() || q.rewriteIdentity(x, who.WithoutAlias(), nil) {
 			c.TxnAborter.Handle(x)
 		}
 	case adopted == nil && missedEpochBump(q, p):
 		p.Client = &who
-		p.Broken = true
+		p.MustAbort = true
 		c.beginAdoption(&adoptionRequest{ProducerAdopter: c, x: x, q: q, p: p, missedBump: true})
 	default:
 		c.fenceProducer(x, q)
@@ -209,7 +209,7 @@ func (c *ProducerAdopter) serve(x virtual.Exchange, q *txnRequest) {
 }
 
 // unknownProducer reports whether who is neither the producer that the switch expects to move, nor one of that producer's predecessors.
-func unknownProducer(p *txnnote.Passage, who txnnote.Identity) bool {
+func unknownProducer(p *txnnote.IDState, who txnnote.Identity) bool {
 	expected := p.Client != nil && who == *p.Client
 	return !expected && !p.Outdated(who)
 }
@@ -217,9 +217,9 @@ func unknownProducer(p *txnnote.Passage, who txnnote.Identity) bool {
 // missedEpochBump reports whether a request with an old producer epoch comes from the moved producer itself, and not from a predecessor
 // that must be fenced. The end of a transaction can raise the epoch without the producer learning of it. This happens if the transaction
 // has timed out, or if the response to the commit was lost.
-func missedEpochBump(q *txnRequest, p txnnote.Passage) bool {
+func missedEpochBump(q *txnRequest, p txnnote.IDState) bool {
 	t := q.Txn
-	t.ProducerID = q.identity().Real().ID
+	t.ProducerID = q.identity().WithoutAlias().ID
 	if _, ok := q.decoded.(*kmsg.InitProducerIDRequest); ok { // InitProducerId doesn't show whether the producer uses KIP-890
 		t.OwnEpoch = true
 	}
@@ -230,21 +230,21 @@ func missedEpochBump(q *txnRequest, p txnnote.Passage) bool {
 	case q.ProducerID != p.Client.ID:
 		// The request's producer id differs from the moved producer's, which a raised epoch doesn't explain.
 		return false
-	case p.Client.Real() != txnnote.Of(p.There):
+	case p.Client.WithoutAlias() != txnnote.IdentityOf(p.Newest):
 		// The moved producer's identity differs from the entry of the other cluster's coordinator, so the two epochs can't be compared.
 		return false
 	}
 	// The producer has missed the bump if the coordinator's entry belongs to it, and the state of its last transaction explains the higher
 	// epoch.
-	return producers.Handover{There: p.There}.Judge(t) == producers.Moves
+	return producers.Handover{Remote: p.Newest}.TreatmentOf(t) == producers.Reinitialise
 }
 
 // aliasingExchange wraps an InitProducerId or EndTxn request after a switch, to rewrite the producer id in its response. The client gets an
-// alias if the real id could be confused with that of a producer from the other cluster ([txnnote.Passage.Shown]).
+// alias if the real id could be confused with that of a producer from the other cluster ([txnnote.IDState.ClientIdentity]).
 type aliasingExchange struct {
 	virtual.Exchange
 	virtual.Poster
-	lookUpID func() txnnote.Passage
+	lookUpID func() txnnote.IDState
 }
 
 func (s *aliasingExchange) Forward() { forwardAndReply(s) }
@@ -272,9 +272,9 @@ func (s *aliasingExchange) Reply(body [][]byte) {
 	}
 	switch a := r.(type) {
 	case *kmsg.InitProducerIDResponse:
-		a.ProducerID = s.lookUpID().Shown(txnnote.Identity{ID: a.ProducerID, Epoch: a.ProducerEpoch}).ID
+		a.ProducerID = s.lookUpID().ClientIdentity(txnnote.Identity{ID: a.ProducerID, Epoch: a.ProducerEpoch}).ID
 	case *kmsg.EndTxnResponse:
-		a.ProducerID = s.lookUpID().Shown(txnnote.Identity{ID: a.ProducerID, Epoch: a.ProducerEpoch}).ID
+		a.ProducerID = s.lookUpID().ClientIdentity(txnnote.Identity{ID: a.ProducerID, Epoch: a.ProducerEpoch}).ID
 	}
 	s.Exchange.Reply([][]byte{r.AppendTo(nil)})
 }

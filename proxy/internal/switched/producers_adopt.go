@@ -52,7 +52,7 @@ func takenByLockstep(h *producers.Holder) bool {
 // have adopted the producer, and got that very identity for it. The proxy must lower an adopted producer's sequence numbers, so that they
 // begin at 0. If it passed them on unchanged, the broker would mistake a later batch for a duplicate.
 func startedOnThisCluster(client txnnote.Identity, now *producers.Holder) bool {
-	return txnnote.Of(now) == client.Real() && !takenByLockstep(now)
+	return txnnote.IdentityOf(now) == client.WithoutAlias() && !takenByLockstep(now)
 }
 
 // adoptionRequest holds the state of one request from a transactional producer that has moved to this cluster, and has no producer id and
@@ -62,13 +62,13 @@ type adoptionRequest struct {
 	*ProducerAdopter
 	x virtual.Exchange
 	q *txnRequest
-	p txnnote.Passage
+	p txnnote.IDState
 
 	unknown    bool // the switch has no entry for the producer, which may also have started on this cluster
 	missedBump bool // the producer's epoch was raised without its knowledge; see missedEpochBump
 	resumed    bool // the ledger has lost the producer's earlier adoption; see resume
 	timeout    int32
-	history    producers.History // what the mirror has seen of the producer; see lookUpHistory
+	history    producers.TxnHistory // what the mirror has seen of the producer; see lookUpHistory
 }
 
 // beginAdoption starts to serve a request whose producer may need to be adopted. Requests with the same transactional id are served one at
@@ -88,8 +88,8 @@ func (c *ProducerAdopter) beginAdoption(a *adoptionRequest) {
 }
 
 // timeoutOf returns the transaction timeout of the moved producer.
-func timeoutOf(p txnnote.Passage) int32 {
-	return cmp.Or(producers.Handover{Here: p.Here, There: p.There}.TimeoutMillis(), unknownTimeoutMillis)
+func timeoutOf(p txnnote.IDState) int32 {
+	return cmp.Or(producers.Handover{Local: p.Local, Remote: p.Newest}.TimeoutMillis(), unknownTimeoutMillis)
 }
 
 // runOffLoop runs f on another goroutine, and then runs the function that f returns on the event loop.
@@ -108,10 +108,10 @@ func (a *adoptionRequest) queryCoordinator() {
 		// The coordinator's entry can't be read if Lockstep may not describe the id, or if the brokers lack DescribeTransactions. Retrying
 		// would then only stall the producer.
 		hidden := errors.Is(err, kerr.TransactionalIDAuthorizationFailed) || (err != nil && !describes)
-		if a.stay.HeldBefore(now) {
-			a.p.Here = now
+		if a.stay.HeldBeforeSwitch(now) {
+			a.p.Local = now
 		}
-		taken := producers.Handover{Here: a.p.Here}.Taken(now)
+		taken := producers.Handover{Local: a.p.Local}.UsedSinceSwitch(now)
 		history, recalled := a.lookUpHistory()
 		return func() {
 			a.history = history
@@ -131,7 +131,7 @@ func (a *adoptionRequest) queryCoordinator() {
 				a.q.respond(a.x, kerr.InvalidProducerEpoch.Code)
 			case taken:
 				a.awaitAdoption(now)
-			case a.p.Broken:
+			case a.p.MustAbort:
 				a.abort(!hidden)
 			default:
 				a.adopt(now)
@@ -142,13 +142,13 @@ func (a *adoptionRequest) queryCoordinator() {
 
 // lookUpHistory returns what the mirror has seen of the producer on the lost cluster. The history is empty if this cluster may have
 // assigned the producer id. Both clusters count producer ids from 0, so the history could then describe a different producer.
-func (a *adoptionRequest) lookUpHistory() (_ producers.History, ok bool) {
-	old := a.p.Client.Real()
+func (a *adoptionRequest) lookUpHistory() (_ producers.TxnHistory, ok bool) {
+	old := a.p.Client.WithoutAlias()
 	switch {
-	case !a.stay.Blind || a.TxnHistory == nil, a.unknown && a.p.Here != nil && a.p.Here.ProducerID == old.ID:
-		return producers.History{}, true
+	case !a.stay.RemoteUnknown || a.TxnHistory == nil, a.unknown && a.p.Local != nil && a.p.Local.ProducerID == old.ID:
+		return producers.TxnHistory{}, true
 	case !a.unknown:
-		old = txnnote.Of(a.p.There)
+		old = txnnote.IdentityOf(a.p.Newest)
 	}
 	return a.TxnHistory(producers.Txn{TransactionalID: a.q.TransactionalID, ProducerID: old.ID, Epoch: old.Epoch, OwnEpoch: a.q.OwnEpoch})
 }
@@ -156,7 +156,7 @@ func (a *adoptionRequest) lookUpHistory() (_ producers.History, ok bool) {
 // adopt takes the transactional id over from now, the producer that currently has it, and then serves the request.
 func (a *adoptionRequest) adopt(now *producers.Holder) {
 	switch {
-	case a.p.Broken:
+	case a.p.MustAbort:
 		a.abort(true)
 	case a.isRepeatedEndTxn():
 		a.q.respond(a.x, 0)
@@ -224,7 +224,7 @@ func (a *adoptionRequest) unused(now *producers.Holder) bool {
 		return true
 	}
 	// The id is unused if its newest transaction is still the one that the coordinator had before the switch.
-	return a.p.Here != nil && now.StartMillis == a.p.Here.StartMillis
+	return a.p.Local != nil && now.StartMillis == a.p.Local.StartMillis
 }
 
 // abandoned reports whether Lockstep has taken the transactional id over, and no producer has used the id since. The caller must know that
@@ -239,7 +239,7 @@ func (a *adoptionRequest) isRepeatedEndTxn() bool {
 	if !ok || a.q.OwnEpoch {
 		return false
 	}
-	state := a.p.There.State
+	state := a.p.Newest.State
 	if r.Commit {
 		return state == "PrepareCommit" || state == "CompleteCommit"
 	}
@@ -252,7 +252,7 @@ func (a *adoptionRequest) isRepeatedEndTxn() bool {
 func (a *adoptionRequest) takeOverID(now *producers.Holder, done, refused func()) {
 	expected := txnnote.Identity{ID: math.MaxInt64}
 	if now != nil {
-		expected = txnnote.Of(now)
+		expected = txnnote.IdentityOf(now)
 	}
 	a.init(expected, done, refused)
 }
@@ -320,7 +320,7 @@ func (a *adoptionRequest) init(expected txnnote.Identity, done, refused func()) 
 // nextTry returns a function that tries again to take the transactional id over. The function reads the coordinator's entry anew, because
 // the coordinator may have raised the epoch to end a leftover transaction.
 func (a *adoptionRequest) nextTry(done, refused func()) func() {
-	if !a.p.Broken {
+	if !a.p.MustAbort {
 		return a.queryCoordinator
 	}
 	return func() {
@@ -348,7 +348,7 @@ func (a *adoptionRequest) nextTry(done, refused func()) func() {
 // takenBySuccessor reports whether another producer has taken the transactional id on this cluster since the switch. Lockstep must not take
 // such an id back.
 func (a *adoptionRequest) takenBySuccessor(now *producers.Holder) bool {
-	taken := producers.Handover{Here: a.p.Here}.Taken(now)
+	taken := producers.Handover{Local: a.p.Local}.UsedSinceSwitch(now)
 	switch {
 	case !taken:
 		return false
@@ -369,13 +369,13 @@ func (a *adoptionRequest) storeAdoption(ctx context.Context, r *kmsg.InitProduce
 	id := a.q.TransactionalID
 	a.storing.Store(id, true)
 	defer a.storing.Delete(id)
-	note := txnnote.Adoption{Client: *a.p.Client, Broker: txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}, Aborted: a.p.Broken}
+	note := txnnote.Adoption{Client: *a.p.Client, Broker: txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}, Aborted: a.p.MustAbort}
 	if a.resumed { // delete the sequence numbers that were stored for the producer's earlier epoch
-		a.persist(ctx, id, func() error { return a.book.Forget(ctx, a.stay, []string{id}) })
+		a.persist(ctx, id, func() error { return a.book.DeleteAdoptions(ctx, a.stay, []string{id}) })
 	}
 	if a.persist(ctx, id, func() error { return a.book.PutAdoption(ctx, a.stay, id, note) }) {
 		if a.OnAdoption != nil {
-			a.OnAdoption(txnnote.Taking{ID: id, TimeoutMillis: a.timeout, Adoption: &note})
+			a.OnAdoption(txnnote.ProducerInit{ID: id, TimeoutMillis: a.timeout, Adoption: &note})
 		}
 		a.thisCluster.coordinators.Log.Info("a transactional producer goes on here",
 			"transactional_id", id, "producer_id", r.ProducerID, "epoch", r.ProducerEpoch)

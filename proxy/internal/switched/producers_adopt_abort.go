@@ -43,21 +43,21 @@ func (a *adoptionRequest) abort(adopt bool) {
 		x = &adoptOnAbortExchange{Exchange: x, Poster: x.(virtual.Poster), a: a}
 	}
 
-	old := a.p.Client.Real()
+	old := a.p.Client.WithoutAlias()
 	if !a.unknown && !a.missedBump {
-		old = txnnote.Of(a.p.There)
+		old = txnnote.IdentityOf(a.p.Newest)
 	}
 	initsOrEnds := key == protocol.KeyInitProducerID || key == protocol.KeyEndTxn
 	switch {
 	case !a.q.rewriteIdentity(x, old, nil):
 	case !a.unknown, // the switch has an entry for the producer
 		// this cluster's coordinator might mistake the producer for one of its own
-		a.p.Here != nil && a.p.Here.ProducerID == old.ID,
-		a.p.There != nil && a.p.There.ProducerID == old.ID: // the producer has raised its epoch on the other cluster
+		a.p.Local != nil && a.p.Local.ProducerID == old.ID,
+		a.p.Newest != nil && a.p.Newest.ProducerID == old.ID: // the producer has raised its epoch on the other cluster
 		a.serveMoved(x, a.q, a.handover(a.q.TransactionalID))
 	case key == protocol.KeyProduce:
 		a.q.respond(x, kerr.InvalidProducerIDMapping.Code)
-	case !adopt && a.p.Here != nil && initsOrEnds:
+	case !adopt && a.p.Local != nil && initsOrEnds:
 		// The switch has no entry for this producer. The coordinator still has an entry for the transactional id from an earlier time that
 		// the clients spent on this cluster (p.Here). It may mistake that entry for a successor, and fence the producer. falseFenceExchange
 		// catches this error, and treats the producer as moved.
@@ -86,7 +86,7 @@ func (a *adoptionRequest) renewIdentity() {
 
 // abortAdopted responds to the abort of an adopted producer that uses KIP-890. The producer has no transaction on this cluster, and expects
 // its next producer id and epoch in the response.
-func (c *ProducerAdopter) abortAdopted(x virtual.Exchange, q *kmsg.EndTxnRequest, p txnnote.Passage) {
+func (c *ProducerAdopter) abortAdopted(x virtual.Exchange, q *kmsg.EndTxnRequest, p txnnote.IDState) {
 	virtual.AbortWithNewID(x, q, timeoutOf(p), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 		virtual.SendRequest(x, next, done)
 	})
@@ -147,7 +147,7 @@ func (s *falseFenceExchange) Reply(body [][]byte) {
 // may be lost too, so the producer must abort, and is adopted again. now is the identity with which the producer has worked on this
 // cluster.
 func (a *adoptionRequest) resume(now *producers.Holder) {
-	a.p.Broken = true
+	a.p.MustAbort = true
 	a.resumed = true
 	switch r := a.q.decoded.(type) {
 	case *kmsg.EndTxnRequest:
@@ -160,7 +160,7 @@ func (a *adoptionRequest) resume(now *producers.Holder) {
 		}
 		// The transaction is committed, but the producer has missed the response. Forward the request, so that the coordinator repeats the
 		// response.
-		was := txnnote.Of(now)
+		was := txnnote.IdentityOf(now)
 		if a.q.OwnEpoch {
 			was.Epoch--
 		}

@@ -71,14 +71,14 @@ func (t *TxnAborter) undecided(hdr protocol.RequestHeader, frame []byte) bool {
 		return false
 	}
 	// If neither cluster knew the id at the switch, no producer is known to have moved with it.
-	return o.Here != nil || o.There != nil
+	return o.Local != nil || o.Remote != nil
 }
 
 func (t *TxnAborter) handover(id string) producers.Handover {
 	if !t.otherCluster.known() {
-		return producers.Handover{Here: t.thisCluster.holders[id], Blind: true}
+		return producers.Handover{Local: t.thisCluster.holders[id], RemoteUnknown: true}
 	}
-	return producers.Handover{Here: t.thisCluster.holders[id], There: t.otherCluster.holders[id]}
+	return producers.Handover{Local: t.thisCluster.holders[id], Remote: t.otherCluster.holders[id]}
 }
 
 // Handle serves one request.
@@ -124,11 +124,11 @@ func (t *TxnAborter) decide(x virtual.Exchange, q *txnRequest) {
 	t.thisCluster.coordinators.Go(func(ctx context.Context) {
 		now, err := t.thisCluster.coordinators.describe(ctx, id)
 		x.(virtual.Poster).Post(func() {
-			switch judgement := o.Judge(q.Txn); {
-			case errors.Is(err, kerr.TransactionalIDAuthorizationFailed), err == nil && o.Taken(now[id]):
+			switch judgement := o.TreatmentOf(q.Txn); {
+			case errors.Is(err, kerr.TransactionalIDAuthorizationFailed), err == nil && o.UsedSinceSwitch(now[id]):
 				t.taken.Store(id, true)
 				t.Handler.Handle(x)
-			case judgement == producers.Stays:
+			case judgement == producers.PassThrough:
 				t.Handler.Handle(x)
 			case err != nil: // the client retries after the connection closes
 				x.Close(virtual.FaultBrokerEOF, fmt.Errorf("describe transactional id %q: %w", id, err))
@@ -170,7 +170,7 @@ func (t *TxnAborter) endMovedTxn(x virtual.Exchange, q *txnRequest, r *kmsg.EndT
 	case r.Commit && !o.Uncommitted(q.Txn):
 		// Only the mirror knows whether the transaction's records have reached this cluster. The inner handler checks that when the
 		// coordinator rejects the producer id, so replace the id with one that the coordinator will reject.
-		r.ProducerID = producers.Disowned(r.ProducerID)
+		r.ProducerID = producers.DisguiseID(r.ProducerID)
 		body := x.Frame()[x.Header().HeaderLen:]
 		changed := r.AppendTo(nil)
 		if len(changed) != len(body) {

@@ -17,13 +17,13 @@ import (
 // returnedBatch is a batch in a Produce request of an idempotent producer that has moved back to the source. It holds the new producer id
 // that the proxy gives the batch.
 type returnedBatch struct {
-	who   producers.Arrival
+	who   producers.PartitionProducer
 	part  *protocol.ProducePartition
 	batch protocol.Batch
 }
 
-func partitionKey(topic string, id [16]byte, partition int32) producers.Arrival {
-	return producers.Arrival{Topic: cmp.Or(topic, string(id[:])), Partition: partition}
+func partitionKey(topic string, id [16]byte, partition int32) producers.PartitionProducer {
+	return producers.PartitionProducer{Topic: cmp.Or(topic, string(id[:])), Partition: partition}
 }
 
 func (r *ReturnHandler) batches(q *protocol.ProduceRequest) iter.Seq[returnedBatch] {
@@ -36,7 +36,7 @@ func (r *ReturnHandler) batches(q *protocol.ProduceRequest) iter.Seq[returnedBat
 					continue
 				}
 				who := partitionKey(t.Name, t.ID, p.Partition)
-				who.ID = producers.Returning(b.ProducerID(), r.epochShift)
+				who.ID = producers.SwitchedBackID(b.ProducerID(), r.epochShift)
 				if !yield(returnedBatch{who, p, b}) {
 					return
 				}
@@ -66,7 +66,7 @@ func (r *ReturnHandler) needsOrdering(hdr protocol.RequestHeader, frame []byte) 
 	q := &protocol.ProduceRequest{}
 	if q.Decode(hdr.Version, frame[hdr.HeaderLen:]) == nil && q.Acks != 0 {
 		for b := range r.batches(q) {
-			if !r.order.Known(b.who) {
+			if !r.order.HasWritten(b.who) {
 				return q
 			}
 		}
@@ -86,11 +86,11 @@ func (r *ReturnHandler) Handle(x virtual.Exchange) {
 		x.Forward()
 		return
 	}
-	sent := map[producers.Arrival]producers.Arrival{} // the producer of each forwarded batch, by partitionKey
+	sent := map[producers.PartitionProducer]producers.PartitionProducer{} // the producer of each forwarded batch, by partitionKey
 	for b := range r.batches(q) {
 		b.batch.SetProducerID(b.who.ID)
-		if r.order.Admits(b.who, b.batch, false, time.Now()) {
-			sent[producers.Arrival{Topic: b.who.Topic, Partition: b.who.Partition}] = b.who
+		if r.order.Admit(b.who, b.batch, false, time.Now()) {
+			sent[producers.PartitionProducer{Topic: b.who.Topic, Partition: b.who.Partition}] = b.who
 		} else {
 			b.part.Refuse(kerr.NotLeaderForPartition.Code, virtual.SendOldestFirst)
 		}
@@ -117,7 +117,7 @@ func (r *ReturnHandler) Handle(x virtual.Exchange) {
 }
 
 // completeResponse remembers which producers' batches the broker has written, and adds the refused partitions to the broker's response.
-func (r *ReturnHandler) completeResponse(q *protocol.ProduceRequest, sent map[producers.Arrival]producers.Arrival, body []byte) ([]byte, error) {
+func (r *ReturnHandler) completeResponse(q *protocol.ProduceRequest, sent map[producers.PartitionProducer]producers.PartitionProducer, body []byte) ([]byte, error) {
 	a := kmsg.NewPtrProduceResponse()
 	if err := protocol.DecodeBody(q.Version, body, a); err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func (r *ReturnHandler) completeResponse(q *protocol.ProduceRequest, sent map[pr
 	for _, t := range a.Topics {
 		for _, p := range t.Partitions {
 			if who, ok := sent[partitionKey(t.Topic, t.TopicID, p.Partition)]; ok && p.ErrorCode == 0 {
-				r.order.Written(who)
+				r.order.MarkWritten(who)
 			}
 		}
 	}

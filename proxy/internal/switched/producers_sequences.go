@@ -31,17 +31,17 @@ func (c *ProducerAdopter) topicOf(name string, id [16]byte) string {
 // sequenceShift returns by how much a producer's sequence numbers are lowered in a partition. known is false if the amount must still be
 // learnt from the producer's first batch. That applies even to a topic that is not in this ledger, because the producer may have written to
 // it on the other cluster without the topic being mirrored.
-func (c *ProducerAdopter) sequenceShift(book txnnote.Book, id string, p txnnote.Passage, topic string, partition int32) (by int32, known bool) {
+func (c *ProducerAdopter) sequenceShift(book txnnote.Store, id string, p txnnote.IDState, topic string, partition int32) (by int32, known bool) {
 	by, known = p.Next[topic][partition]
 	if known || !p.Partial || topic == "" {
 		return by, true
 	}
-	return book.First(c.stay, id, topic, partition)
+	return book.FirstSequence(c.stay, id, topic, partition)
 }
 
 // firstSequences returns the base sequences of a Produce request's batches, for the partitions in which the sequence shift is not known
 // yet.
-func (c *ProducerAdopter) firstSequences(book txnnote.Book, q *txnRequest, p txnnote.Passage) txnnote.Sequences {
+func (c *ProducerAdopter) firstSequences(book txnnote.Store, q *txnRequest, p txnnote.IDState) txnnote.Sequences {
 	if !p.Partial {
 		return nil
 	}
@@ -59,7 +59,7 @@ func (c *ProducerAdopter) firstSequences(book txnnote.Book, q *txnRequest, p txn
 }
 
 // storeFirstSequences stores the base sequences of a producer's first batches in the ledger, and then serves the Produce request.
-func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest, p txnnote.Passage) {
+func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest, p txnnote.IDState) {
 	id := q.TransactionalID
 	began := time.Now()
 	x.After(adoptionTimeout, func() {
@@ -81,7 +81,7 @@ func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest,
 		first := c.firstSequences(c.book.In(now), q, p)
 		c.thisCluster.coordinators.Go(func(ctx context.Context) {
 			defer c.storing.Delete(id)
-			if c.persist(ctx, id, func() error { return c.book.PutFirst(ctx, c.stay, id, first) }) {
+			if c.persist(ctx, id, func() error { return c.book.PutFirstSequences(ctx, c.stay, id, first) }) {
 				x.(virtual.Poster).Post(func() { c.serve(x, q) })
 			}
 		})

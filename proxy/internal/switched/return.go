@@ -31,7 +31,7 @@ type Handler interface {
 // partition's current leader epoch in responses, and lowers it in requests. The epochs of records are not changed. To a client, this looks
 // like a series of elections during which nothing was written.
 type ReturnHandler struct {
-	order      producers.Order
+	order      producers.OrderGuard
 	epochShift int32
 	members    moved.Members
 	ends       returnnote.Ends

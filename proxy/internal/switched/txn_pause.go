@@ -67,7 +67,7 @@ const (
 func (h *TxnPause) Await(ctx context.Context, id string) bool {
 	// Each subtask of a Flink sink has its own transactions. They are committed only when all subtasks have written their records for a
 	// checkpoint, so one transaction may have to begin before another can end.
-	sink, isSink := producers.SinkOf(id)
+	sink, isSink := producers.ParseFlinkID(id)
 	unneeded := time.Now()
 	for pauses := backoff.New(10*time.Millisecond, 500*time.Millisecond); ; {
 		all, err := h.describe(ctx, id)

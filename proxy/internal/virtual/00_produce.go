@@ -38,7 +38,7 @@ type stoppedPart struct {
 	p            *protocol.ProducePartition
 	noProducerID bool // the producer has no id, so the broker detects no duplicates
 
-	arrival producers.Arrival // set by checkOrder if the producer has moved from the other cluster
+	arrival producers.PartitionProducer // set by checkOrder if the producer has moved from the other cluster
 }
 
 func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
@@ -348,7 +348,7 @@ func (f *produce) translateResponse(r *kmsg.ProduceResponse, done func()) {
 				continue
 			}
 			if s.arrival.ID != 0 {
-				f.h.order.Written(s.arrival)
+				f.h.order.MarkWritten(s.arrival)
 			}
 			s.log = f.h.snapshot(s.key, s.id) // the ledger may have changed since the request (H10)
 			if s.log == nil {

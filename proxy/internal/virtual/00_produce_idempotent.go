@@ -52,8 +52,8 @@ func (f *produce) admit(s *stoppedPart) {
 // alreadyMirrored reports whether b is a retry of a batch that was mirrored, and returns that batch's offset v. The proxy then acknowledges
 // b without writing it twice. The parameter stop lists each producer's last mirrored batches at the failover. Earlier batches are missing
 // from the list if the instance that mirrored them was killed.
-func (f *produce) alreadyMirrored(s *stoppedPart, stop *producers.Stop, b protocol.Batch) (v int64, ok bool) {
-	v, ok = stop.Written(b)
+func (f *produce) alreadyMirrored(s *stoppedPart, stop *producers.FailoverState, b protocol.Batch) (v int64, ok bool) {
+	v, ok = stop.MirroredOffset(b)
 	switch {
 	case !ok:
 		return v, false // The batch is not among the producer's last mirrored batches, so it must be written.
@@ -61,24 +61,24 @@ func (f *produce) alreadyMirrored(s *stoppedPart, stop *producers.Stop, b protoc
 		return v, false // The producer gets no response, and so never retries a batch.
 	case !stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())):
 		return v, false // The destination has lost the batch since the failover, so it must be written again (H4).
-	case stop.Whole(b):
+	case stop.CoversAllRetries(b):
 		return v, true // The list of mirrored batches has every batch that the producer may retry.
 	}
 	// The producer may just have retried an earlier batch that is missing from the list, and that was therefore written again. Then b must
 	// be written too. Otherwise the sequence numbers would have a gap, and the broker would refuse later batches for good.
-	return v, !f.h.order.Follows(f.arrivalOf(s, stop, b), b)
+	return v, !f.h.order.SawEarlierBatch(f.arrivalOf(s, stop, b), b)
 }
 
-func (f *produce) arrivalOf(s *stoppedPart, stop *producers.Stop, b protocol.Batch) producers.Arrival {
-	return producers.Arrival{Topic: s.log.Topic, Partition: s.key.Partition, ID: f.localProducerID(s, stop, b)}
+func (f *produce) arrivalOf(s *stoppedPart, stop *producers.FailoverState, b protocol.Batch) producers.PartitionProducer {
+	return producers.PartitionProducer{Topic: s.log.Topic, Partition: s.key.Partition, ID: f.localProducerID(s, stop, b)}
 }
 
-// SendOldestFirst is the message for a batch that [producers.Order] refuses.
+// SendOldestFirst is the message for a batch that [producers.OrderGuard] refuses.
 const SendOldestFirst = "the producer has moved to this cluster: it must send its oldest unanswered batch first"
 
-func (f *produce) localProducerID(s *stoppedPart, stop *producers.Stop, b protocol.Batch) int64 {
+func (f *produce) localProducerID(s *stoppedPart, stop *producers.FailoverState, b protocol.Batch) int64 {
 	if f.h.clientsOf(s.log).OnThisCluster {
-		return stop.Visitor(b.ProducerID())
+		return stop.MovedID(b.ProducerID())
 	}
 	return stop.IDFor(b.ProducerID())
 }
@@ -101,7 +101,7 @@ func (f *produce) checkOrder(s *stoppedPart) bool {
 		return true
 	}
 	s.arrival = who
-	return f.h.order.Admits(s.arrival, b, stop.Next(b), now)
+	return f.h.order.Admit(s.arrival, b, stop.IsNextBatch(b), now)
 }
 
 // stillMirrored reports whether client-visible offset v lies in a mirrored range of the log. This can change: if the destination loses
@@ -119,7 +119,7 @@ func stillMirrored(l *epoch.Log, v int64) bool {
 // an error would not work, because the codes that make the Java client resend are fatal to librdkafka. The producer's next batch continues
 // the truncated batch's sequence, so the broker accepts it under the producer's own id.
 func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceResponseTopicPartition, done func()) {
-	b.SetProducerID(producers.Again(b.ProducerID(), s.log.Log.LastGen))
+	b.SetProducerID(producers.RewriteID(b.ProducerID(), s.log.Log.LastGen))
 	q := &kmsg.ProduceRequest{Version: f.q.Version, Acks: f.q.Acks, TimeoutMillis: f.q.TimeoutMillis, Topics: []kmsg.ProduceRequestTopic{{
 		Topic: s.key.Topic, TopicID: s.id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: s.key.Partition, Records: b}},
 	}}}

@@ -36,9 +36,9 @@ func (h *Handlers) markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 		sendRequest(x, q, func(r *kmsg.InitProducerIDResponse) {
 			if r.ErrorCode == 0 && m.ClusterID != nil {
 				if h.moves != nil {
-					r.ProducerID = producers.Spread(r.ProducerID, h.moves.TopicID())
+					r.ProducerID = producers.ShiftID(r.ProducerID, h.moves.TopicID())
 				}
-				r.ProducerID = producers.HomeOf(*m.ClusterID).Mark(r.ProducerID)
+				r.ProducerID = producers.TagOf(*m.ClusterID).TagID(r.ProducerID)
 			}
 			replyKmsg(x, r)
 		})
@@ -66,7 +66,7 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 		})
 		return
 	}
-	history := producers.Recall(h.moves.EachFailoverProducers, producers.Txn{
+	history := producers.ReconstructTxn(h.moves.EachFailoverProducers, producers.Txn{
 		TransactionalID: *q.TransactionalID,
 		ProducerID:      q.ProducerID,
 		Epoch:           q.ProducerEpoch,
@@ -79,7 +79,7 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 			}
 			sendRequest(x, d, func(a *kmsg.DescribeTransactionsResponse) {
 				for _, local := range a.TransactionStates {
-					if local.ErrorCode == 0 && local.ProducerID != q.ProducerID && history.Succeeds(local.StartTimestamp, local.TimeoutMillis) {
+					if local.ErrorCode == 0 && local.ProducerID != q.ProducerID && history.IsSuccessorOf(local.StartTimestamp, local.TimeoutMillis) {
 						anew := *q
 						anew.ProducerID = -1
 						anew.ProducerEpoch = -1

@@ -31,7 +31,7 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		history, outcome := h.txnHistory(producers.Txn{
 			TransactionalID: q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch, OwnEpoch: version >= endTxnWithID,
 		})
-		_, sink := producers.SinkOf(q.TransactionalID) // sink is set if the transactional id has the form that a Flink sink uses.
+		_, sink := producers.ParseFlinkID(q.TransactionalID) // sink is set if the transactional id has the form that a Flink sink uses.
 		sinkCommits := q.Commit && sink
 		// The transaction's records are on this cluster, but zero_loss doesn't confirm that the transaction is complete.
 		onlyMirrored := history.Outcome == producers.Committed && outcome != zeroloss.TxnKept
@@ -45,7 +45,7 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 			// The source committed the transaction, so the client gets the response that the source would have sent. The producer's next
 			// transaction will be aborted instead.
 			r.ErrorCode = 0
-			r.ProducerID = producers.Owned(q.ProducerID)
+			r.ProducerID = producers.UndisguiseID(q.ProducerID)
 			r.ProducerEpoch = q.ProducerEpoch + 1
 		case history.Fenced, moved.ReplacesProducer(x.Header()):
 		case q.Commit && sink:
@@ -55,7 +55,7 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 				"transactional_id", q.TransactionalID)
 		case q.Commit && history.Outcome == producers.Absent:
 			r.ErrorCode = kerr.UnknownProducerID.Code
-		case q.Commit && history.Lacking:
+		case q.Commit && history.CommitMissing:
 			x.Log().Warn("a producer must repeat a transaction that began at the source; its records may be here already in some partitions",
 				"transactional_id", q.TransactionalID)
 			r.ErrorCode = kerr.UnknownProducerID.Code

@@ -9,7 +9,7 @@ import (
 func (h *Handlers) UseDecider(d zeroloss.TxnRecorder) { h.decider.Store(&d) }
 
 // TxnHistory returns what this cluster has of a transaction that began at the source. ok is false while that is not known yet.
-func (h *Handlers) TxnHistory(t producers.Txn) (history producers.History, ok bool) {
+func (h *Handlers) TxnHistory(t producers.Txn) (history producers.TxnHistory, ok bool) {
 	if h.moves == nil {
 		return history, true
 	}
@@ -19,14 +19,14 @@ func (h *Handlers) TxnHistory(t producers.Txn) (history producers.History, ok bo
 
 // txnHistory returns the history and the zero-loss outcome of a transaction that began at the source. The zero-loss journal takes
 // precedence over the transaction markers, because the failover also followed the journal.
-func (h *Handlers) txnHistory(t producers.Txn) (producers.History, zeroloss.FailoverOutcome) {
+func (h *Handlers) txnHistory(t producers.Txn) (producers.TxnHistory, zeroloss.FailoverOutcome) {
 	if h.failoversPending() {
-		return producers.History{}, zeroloss.TxnJournalUnread
+		return producers.TxnHistory{}, zeroloss.TxnJournalUnread
 	}
-	history := producers.Recall(h.moves.EachFailoverProducers, t)
+	history := producers.ReconstructTxn(h.moves.EachFailoverProducers, t)
 	outcome := zeroloss.TxnNotRecorded
 	if d := h.decider.Load(); d != nil {
-		outcome = (*d).FailoverOutcome(t.TransactionalID, zeroloss.Identity{Producer: producers.Owned(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
+		outcome = (*d).FailoverOutcome(t.TransactionalID, zeroloss.Identity{Producer: producers.UndisguiseID(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
 	}
 	switch {
 	case history.Fenced:
@@ -36,7 +36,7 @@ func (h *Handlers) txnHistory(t producers.Txn) (producers.History, zeroloss.Fail
 		history.Outcome = producers.Absent
 	case outcome == zeroloss.TxnUncertain:
 		history.Outcome = producers.Unknown
-		history.Lacking = false
+		history.CommitMissing = false
 	}
 	return history, outcome
 }

@@ -18,7 +18,7 @@ const (
 	clockSlack = time.Second
 	// maxRestoreAge limits how old a checkpoint the proxy may require a Flink job to restore. Failovers don't keep older transactions, so
 	// the commits of an older checkpoint would be refused too.
-	maxRestoreAge = producers.KeptFor / 2
+	maxRestoreAge = producers.IdleRetention / 2
 )
 
 // possibleLoss identifies a failed-over partition that may be missing the records which the source acknowledged after a given time. The
@@ -57,7 +57,7 @@ func findPossibleLosses(view View, commit time.Time) (near, far *possibleLoss) {
 
 // mayHaveReadLostInput reports whether a Flink job may have read input that was never mirrored. Its sink's commit must then be refused,
 // although the transaction's records are on this cluster.
-func (h *Handlers) mayHaveReadLostInput(x Exchange, id string, history producers.History) bool {
+func (h *Handlers) mayHaveReadLostInput(x Exchange, id string, history producers.TxnHistory) bool {
 	near, far := findPossibleLosses(h.view, time.UnixMilli(history.CommitMillis))
 	if near != nil {
 		x.Log().Warn("a sink's job may have read records that are not here, and is refused so that it skips no input: "+

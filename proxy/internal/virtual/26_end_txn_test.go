@@ -17,11 +17,11 @@ import (
 // notedStop knows of a stop that has just happened, and of nothing else.
 type notedStop struct {
 	movesView
-	stop *producers.Stop
+	stop *producers.FailoverState
 }
 
-func (notedStop) StoppedWithin(time.Duration) bool                         { return true }
-func (o notedStop) EachFailoverProducers(yield func(*producers.Stop) bool) { yield(o.stop) }
+func (notedStop) StoppedWithin(time.Duration) bool                                  { return true }
+func (o notedStop) EachFailoverProducers(yield func(*producers.FailoverState) bool) { yield(o.stop) }
 
 func TestW5SinkThatOutranTheMirror(t *testing.T) {
 	commit := time.Unix(1_700_000_000, 0)
@@ -52,7 +52,7 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t)
-			b.h.moves = notedStop{stop: &producers.Stop{End: 2, Producers: producers.Set{1: {Batches: []producers.Batch{
+			b.h.moves = notedStop{stop: &producers.FailoverState{End: 2, Producers: producers.Set{1: {Batches: []producers.Batch{
 				{Kind: producers.Transactional, Count: 1},
 				{Kind: producers.Commit, Offset: 1, Count: 1, Epoch: 1, Time: commit.UnixMilli()},
 			}}}}}

@@ -14,8 +14,8 @@ type movesView interface {
 	TopicID() ledger.ID
 	TopicIDs(topic string) ledger.TopicIDs
 	TopicByAlias(id [16]byte) (string, bool)
-	FailoverProducers(r *ledger.PartitionState) *producers.Stop
-	EachFailoverProducers(yield func(*producers.Stop) bool)
+	FailoverProducers(r *ledger.PartitionState) *producers.FailoverState
+	EachFailoverProducers(yield func(*producers.FailoverState) bool)
 }
 
 var _ movesView = (*ledger.View)(nil)

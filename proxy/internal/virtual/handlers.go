@@ -39,7 +39,7 @@ type Handlers struct {
 	log              *slog.Logger
 	work             *workerPool
 	indexes          indexCache
-	order            producers.Order
+	order            producers.OrderGuard
 	fetchUpstreamMax int32 // the most bytes to request from a broker in one Fetch
 	now              func() time.Time
 	count            Counters

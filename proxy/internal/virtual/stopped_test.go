@@ -647,10 +647,10 @@ func TestProduceNamesAPartitionTwice(t *testing.T) {
 // stopAt knows one stop, and no other sign of clients that move.
 type stopAt struct {
 	movesView
-	stop *producers.Stop
+	stop *producers.FailoverState
 }
 
-func (o stopAt) FailoverProducers(*ledger.PartitionState) *producers.Stop { return o.stop }
+func (o stopAt) FailoverProducers(*ledger.PartitionState) *producers.FailoverState { return o.stop }
 
 // The owner that had mirrored the batch with the sequence 4 was killed, and its successor has seen only the next one.
 func TestW3ARetryBehindAForgottenOneLeavesNoGap(t *testing.T) {
@@ -663,9 +663,9 @@ func TestW3ARetryBehindAForgottenOneLeavesNoGap(t *testing.T) {
 	}
 	known := producers.Batch{Offset: 11, Time: batch(5).BaseTimestamp(), Sequence: 5, Count: 1}
 	b.h.moves = stopAt{
-		ledger.NewView(ledger.ViewOptions{}), &producers.Stop{
+		ledger.NewView(ledger.ViewOptions{}), &producers.FailoverState{
 			At:        b.now,
-			Home:      1,
+			Cluster:   1,
 			End:       12,
 			Producers: producers.Set{7: {Batches: []producers.Batch{known}}},
 		},

@@ -153,22 +153,22 @@ func TestProvisionalRecordsAreNotShownW15(t *testing.T) {
 
 type oneStop struct {
 	movesView
-	stop *producers.Stop
+	stop *producers.FailoverState
 }
 
-func (o oneStop) FailoverProducers(*ledger.PartitionState) *producers.Stop { return o.stop }
+func (o oneStop) FailoverProducers(*ledger.PartitionState) *producers.FailoverState { return o.stop }
 
 // A producer of this cluster gets a new id for each stay, even if it did not write here while it was away.
 func TestEachStayHasItsOwnProducerIDW16(t *testing.T) {
 	b, _ := stoppedBench(t)
 	b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
-	home := producers.HomeOf("here")
-	ids := map[int64]bool{home.Mark(7): true}
+	home := producers.TagOf("here")
+	ids := map[int64]bool{home.TagID(7): true}
 	b.Broker.Base = func(got protocol.Batch) int64 { ids[got.ProducerID()] = true; return -1 }
 	for stay := range int16(100) {
-		b.h.moves = oneStop{stop: &producers.Stop{Home: home, Generation: 3 * stay}}
+		b.h.moves = oneStop{stop: &producers.FailoverState{Cluster: home, Generation: 3 * stay}}
 		for first := range uint32(2) {
-			require.Zero(t, produceOne(b, sequenced(t, home.Mark(7), first)).ErrorCode)
+			require.Zero(t, produceOne(b, sequenced(t, home.TagID(7), first)).ErrorCode)
 		}
 	}
 	require.Len(t, ids, 101)
