@@ -69,7 +69,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 				last.othersMirror = true
 			}
 		}
-		out = append(out, s.sample(own, judged.Vouched{}, last.entry, now))
+		out = append(out, s.sample(own, judged.IdlePartitions{}, last.entry, now))
 		last.mu.Unlock()
 	}
 	return out
@@ -95,7 +95,7 @@ func (s *runningMirror) sampleChanges(mine [ledger.Partitions]bool, now time.Tim
 	last := &s.lastSample
 	last.mu.Lock()
 	defer last.mu.Unlock()
-	rest := judged.Vouched{Homes: last.perLedgerPartition}
+	rest := judged.IdlePartitions{Homes: last.perLedgerPartition}
 	rest.Safe, rest.Heard = s.engine.InactiveFetchTimes()
 	changed, _ := s.engine.Changed(&last.cursor)
 	if last.remeasure == nil || last.mine != mine || last.runningVersion != s.engine.RosterVersion() {
@@ -130,14 +130,14 @@ func compareEntry(e *ledger.Partition, k partkey.Key) int {
 }
 
 func (s *runningMirror) measures(e *ledger.Partition) bool {
-	return judged.Measured(e) && e.Record.Mirror == s.o.Name
+	return judged.NeedsMeasuring(e) && e.Record.Mirror == s.o.Name
 }
 
 // sample measures the sorted partitions in own, and remembers which of them Glance must measure again. The caller must hold
 // s.lastSample.mu.
-func (s *runningMirror) sample(own []*ledger.Partition, rest judged.Vouched, entry entryLookup, now time.Time) judged.Sample {
+func (s *runningMirror) sample(own []*ledger.Partition, rest judged.IdlePartitions, entry entryLookup, now time.Time) judged.Sample {
 	x := judged.Sample{
-		Mirror: s.o.Name, Quiet: probeTimeout + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.Groups{Off: true},
+		Mirror: s.o.Name, Quiet: probeTimeout + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.GroupSync{Off: true},
 		SourceQuota: s.engine.Workers().SourceQuota.Throttles(now), DestinationQuota: s.engine.Workers().DestQuota.Throttles(now),
 		Partitions: make([]judged.Reading, len(own)), Vouched: rest, Findings: s.findings(),
 	}

@@ -70,9 +70,9 @@ func (s *runningMirror) addUncopiedFindings(x *judged.Sample, lacking []uncopied
 	for _, u := range lacking {
 		switch {
 		case s.topics.DeletedAfterFailover(u.topic):
-			x.Findings.Add("topic", u.topic, judged.Retired(s.o.Name, u.topic))
+			x.Findings.Add("topic", u.topic, judged.DeletedAfterFailover(s.o.Name, u.topic))
 		case s.topics.HasNameConflict(u.topic):
-			x.Findings.Add("topic", u.topic, judged.Displaced(u.topic))
+			x.Findings.Add("topic", u.topic, judged.NameTaken(u.topic))
 		case u.trouble.Kind != "":
 			x.Findings.Add("topic", u.topic, u.trouble)
 		}

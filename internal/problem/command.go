@@ -8,10 +8,11 @@ import (
 	"strings"
 )
 
-// Command is a program, its verb and its arguments, one word each and unquoted. In JSON it is a line for a shell.
+// Command is a command line that Lockstep suggests to an operator. The program, its verb and each argument are one unquoted element each.
+// In JSON, a Command is a single string that is quoted for a shell.
 type Command []string
 
-// Tool returns a command of any program. words are our own and split at spaces; each of args stays one word.
+// Tool returns a command of any program. words is fixed text from Lockstep's code, and is split at spaces. Each of args stays one word.
 func Tool(words string, args ...string) Command { return append(strings.Fields(words), args...) }
 
 // Run returns a command of Lockstep, as in Run("late list --topic", topic).
@@ -20,7 +21,7 @@ func Run(words string, args ...string) Command { return Tool("lockstep "+words, 
 // With returns c with more arguments.
 func (c Command) With(args ...string) Command { return slices.Concat(c, args) }
 
-// Each returns c with a flag for each value.
+// Each returns c with the flag appended once for each value.
 func (c Command) Each(flag string, values ...string) Command {
 	for _, v := range values {
 		c = c.With(flag, v)
@@ -31,8 +32,8 @@ func (c Command) Each(flag string, values ...string) Command {
 // Ours reports whether c is a command of Lockstep.
 func (c Command) Ours() bool { return len(c) > 1 && c[0] == "lockstep" }
 
-// hint returns c as it stands inside a sentence.
-func (c Command) hint() string { return "`" + c.String() + "`" }
+// backticked returns c between backticks, which is how a command appears inside a sentence.
+func (c Command) backticked() string { return "`" + c.String() + "`" }
 
 // String returns c as a line for a shell.
 func (c Command) String() string {
@@ -46,37 +47,39 @@ func (c Command) String() string {
 // MarshalText implements [encoding.TextMarshaler].
 func (c Command) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
-// UnmarshalText implements [encoding.TextUnmarshaler]. It makes plain text of what a shell would interpret.
+// UnmarshalText implements [encoding.TextUnmarshaler]. Characters that a shell would interpret become literal text in the command's words.
 func (c *Command) UnmarshalText(line []byte) error {
-	*c = parse(string(line))
+	*c = parseCommand(string(line))
 	if *c == nil {
 		*c = append(*c, strings.Fields(string(line))...)
 	}
 	return nil
 }
 
-// piece is a part of a word, in one of the four forms that [Quote] writes.
-const piece = `[-\w./:@+=,]+|'[^']*'|\\'|\$'(?:\\x[0-9a-f]{2})+'`
+// wordPiece matches a part of a shell word, in any of the four forms that [Quote] writes.
+const wordPiece = `[-\w./:@+=,]+|'[^']*'|\\'|\$'(?:\\x[0-9a-f]{2})+'`
 
 var (
-	bare      = regexp.MustCompile(`^[-\w./:@+=,]+$`)
-	unsafe    = regexp.MustCompile("[`" + `\pC\p{Zl}\p{Zp}]+`)
-	pieces    = regexp.MustCompile(piece)
-	word      = regexp.MustCompile(`(?:` + piece + `)+`)
-	onlyWords = regexp.MustCompile(`^(?: |` + piece + `)*$`)
+	needsNoQuotes = regexp.MustCompile(`^[-\w./:@+=,]+$`)
+	needsEscape   = regexp.MustCompile("[`" + `\pC\p{Zl}\p{Zp}]+`)
+	pieces        = regexp.MustCompile(wordPiece)
+	word          = regexp.MustCompile(`(?:` + wordPiece + `)+`)
+	onlyWords     = regexp.MustCompile(`^(?: |` + wordPiece + `)*$`)
 )
 
-// Quote makes s one word for a shell. It spells out what would end a hint or steer a terminal.
+// Quote quotes s as one word for a shell. Quote escapes control characters, which could manipulate a terminal. It also escapes backticks,
+// which would mark the end of a command inside a sentence.
 func Quote(s string) string {
-	if bare.MatchString(s) {
+	if needsNoQuotes.MatchString(s) {
 		return s
 	}
-	return "'" + unsafe.ReplaceAllStringFunc(strings.ReplaceAll(s, "'", `'\''`), func(run string) string {
+	return "'" + needsEscape.ReplaceAllStringFunc(strings.ReplaceAll(s, "'", `'\''`), func(run string) string {
 		return `'$'\x` + strings.ReplaceAll(fmt.Sprintf("% x", run), " ", `\x`) + `''`
 	}) + "'"
 }
 
-// QuoteAlone is [Quote] for a command that stands in no hint. It keeps backticks, because not every sh reads $'\x60'.
+// QuoteAlone is like [Quote], but for a command that is not printed inside a sentence. QuoteAlone doesn't escape backticks, because not
+// every sh understands $'\x60'.
 func QuoteAlone(s string) string {
 	parts := strings.Split(s, "`")
 	for i, p := range parts {
@@ -85,8 +88,8 @@ func QuoteAlone(s string) string {
 	return strings.Join(parts, "'`'")
 }
 
-// parse undoes [Command.String]. It returns nil unless a shell takes line as one command with literal arguments.
-func parse(line string) (c Command) {
+// parseCommand reverses [Command.String]. It returns nil unless a shell would read line as one command with literal arguments.
+func parseCommand(line string) (c Command) {
 	if !onlyWords.MatchString(line) {
 		return nil
 	}
@@ -94,7 +97,7 @@ func parse(line string) (c Command) {
 		c = append(c, pieces.ReplaceAllStringFunc(w, func(p string) string {
 			switch p[0] {
 			case '$':
-				p, _ = strconv.Unquote(`"` + p[2:len(p)-1] + `"`) // the expression has checked it
+				p, _ = strconv.Unquote(`"` + p[2:len(p)-1] + `"`) // can't fail, because the regular expression has checked the syntax
 			case '\'':
 				p = p[1 : len(p)-1]
 			case '\\':

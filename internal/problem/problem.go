@@ -1,15 +1,18 @@
-// Package problem is the one form of what is wrong and what to do about it. It imports nothing of ours but plurals.
+// Package problem defines the single form in which Lockstep describes what is wrong and what to do about it. The only package of Lockstep
+// that it imports is plural.
 //
-// A [Problem] is made where the cause is known. Decisions read its Kind and Blocks, never its sentences. What programs
-// get, such as a switch's gates or the admin API's errors, is rendered from it.
+// A [Problem] is created by the code that knows the cause. Code that makes a decision reads the problem's Kind and Blocks, never its
+// sentences. Output for programs, such as a switch's gates or the admin API's errors, is rendered from problems.
 //
-// A [Command] is a list of words that Lockstep's code has put together, and only this package quotes it for a shell (command.go).
-// No function reads a command out of a sentence, because sentences hold names that clients have chosen. A command that a sentence
-// names therefore travels beside it: in a [Text], in an error of [Errorf], or in the [Commands] of a problem or an answer (text.go).
-// A [Wording] fits just those commands to their reader (wording.go). If code forgets to pass a command on, the reader gets it
-// without flags. If code forgets to quote a name with [Name], the name looks odd, but stays text.
+// A [Command] is a list of words that Lockstep's code has put together. Only this package quotes a command for a shell (command.go). No
+// function parses a command out of a sentence, because sentences contain names that clients have chosen. Instead, the commands in a
+// sentence are passed along beside the sentence: in a [Text], in an error from [Errorf], or in the [Commands] of a problem or a response
+// (text.go). A [Wording] adapts only those commands to the reader, for example by adding flags (wording.go).
 //
-// The ledger keeps sentences without their commands. The package stored derives those from the state that a sentence is about.
+// If code forgets to pass a command along, the reader gets the command without the added flags. If code forgets to quote a name with
+// [Name], the name looks odd, but is still treated as text.
+//
+// The ledger stores sentences without their commands. Package stored derives the commands again from the state that a sentence describes.
 package problem
 
 import (
@@ -17,26 +20,27 @@ import (
 	"strings"
 )
 
-// Problem is something that needs attention. Instances store it for each other, and earlier releases refuse a stored
-// field that they don't know.
+// Problem describes something that needs an operator's attention: what is wrong, the cause, and the remedy. Instances exchange problems
+// through the ledger. Take care when adding a stored field, because earlier releases reject fields that they don't know.
 type Problem struct {
 	Mirror  string   `json:"mirror,omitempty"`
-	Kind    string   `json:"kind"`   // the code for programs
-	Blocks  bool     `json:"blocks"` // it stands in the way; otherwise it is a warning
+	Kind    string   `json:"kind"`   // a machine-readable code
+	Blocks  bool     `json:"blocks"` // true for an obstacle, false for a warning
 	Title   string   `json:"title"`
-	Cause   string   `json:"cause"` // of the first one in Where
+	Cause   string   `json:"cause"` // the cause for the first entry of Where
 	Remedy  string   `json:"remedy,omitempty"`
-	Command Command  `json:"command,omitempty"` // carries out the remedy, or tells more
+	Command Command  `json:"command,omitempty"` // carries out the remedy, or shows details
 	Count   int      `json:"count,omitempty"`
-	Where   []string `json:"where,omitempty"` // the first few of Count partitions or topics
-	// Unknown is set for a warning about something that could not be found out, and that could stop clients. It ends the sentence
-	// "it is not known" in a few words. The first line of a yes names it.
+	Where   []string `json:"where,omitempty"` // the first few of the affected partitions or topics
+	// Unknown is set in a warning about something that Lockstep could not find out, and that could stop clients. The value is a few words
+	// that complete the sentence "it is not known". A positive result mentions these words in its first line.
 	Unknown string `json:"-"`
-	// Named are the commands inside its sentences. They are not stored, and an answer of the admin API lists them under "commands".
+	// Named lists the commands that appear in the problem's sentences. The list is not stored in the ledger. Responses of the admin API
+	// have it under "commands".
 	Named Commands `json:"-"`
 }
 
-// Advise sets a remedy that names commands. It formats as [Say] does.
+// Advise sets a remedy that contains commands. It formats its arguments as [Say] does.
 func (p *Problem) Advise(format string, args ...any) { p.Remedy = p.Named.Sprintf(format, args...) }
 
 // Suggested returns all commands of the problem.
@@ -46,7 +50,8 @@ func (p *Problem) Suggested() Commands {
 	return all
 }
 
-// ToDo returns the remedy and its command as the end of a sentence. It has the commands of the cause too, which always goes before it.
+// ToDo returns the remedy and its command, worded as the end of a sentence. The result also lists the commands that appear in the cause,
+// because callers always print the cause first.
 func (p *Problem) ToDo() Text {
 	s := strings.TrimRight(p.Remedy, ".:")
 	if s != "" && s != p.Remedy {
@@ -55,9 +60,9 @@ func (p *Problem) ToDo() Text {
 	switch {
 	case p.Command == nil:
 	case s == "":
-		s = "run " + p.Command.hint()
+		s = "run " + p.Command.backticked()
 	default:
-		s += " (" + p.Command.hint() + ")"
+		s += " (" + p.Command.backticked() + ")"
 	}
 	return Text{s, p.Suggested()}
 }

@@ -31,14 +31,14 @@ func FuzzCommandSurvivesText(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, name string) {
 		c := Run("groups sync --group", name, "--force")
-		require.Equal(t, c, parse(c.String()))
+		require.Equal(t, c, parseCommand(c.String()))
 		said := Say("group %s is ahead: run %s.", name, c) // the quotes are forgotten
 		require.Equal(t, Commands{c}, said.Commands)
 		worded := Wording{Command: func(got Command) Command {
 			require.Equal(t, c, got)
 			return got.With("--admin", "a")
 		}}.Apply(said)
-		require.True(t, strings.HasSuffix(worded.Words, c.With("--admin", "a").hint()+"."), worded.Words)
+		require.True(t, strings.HasSuffix(worded.Words, c.With("--admin", "a").backticked()+"."), worded.Words)
 		require.NotContains(t, Quoted(name), "`")
 	})
 }

@@ -6,27 +6,30 @@ import (
 	"strings"
 )
 
-// Text is a sentence with the commands that it names. Whatever else in its words looks like a command is none.
+// Text is a sentence for an operator, together with the list of commands that the sentence suggests. Only the listed commands are treated
+// as commands, even if other parts of the sentence look like one.
 type Text struct {
 	Words    string
 	Commands Commands
 }
 
-// String returns the words. Whoever gets only those can't fit the commands to a reader.
+// String returns the sentence without the list of commands. A caller that has only this string can't adapt the commands to a reader.
 func (t Text) String() string { return t.Words }
 
-// Say formats a sentence. An argument that is a [Command] stands between backticks. The sentence has the commands of all
-// arguments that are a Command, a [Text] or an error.
+// Say formats a sentence. A [Command] argument is printed between backticks. The result lists the commands of every argument that is a
+// Command, a [Text] or an error.
 func Say(format string, args ...any) Text {
 	var t Text
 	t.Words = t.Commands.Sprintf(format, args...)
 	return t
 }
 
-// Sentence lets a function take a sentence with commands, or one without.
+// Sentence is a type constraint for a message to an operator. It lets a function accept either a plain string or a [Text], which also lists
+// the commands that the message suggests.
 type Sentence interface{ string | Text }
 
-// Commands are the commands that some sentences name, each once.
+// Commands is a list, without duplicates, of the command lines that some messages suggest to an operator. The list is passed along with the
+// messages, so that the commands can be adapted to the reader without parsing the text.
 type Commands []Command
 
 // Add adds commands, and skips those that are nil.
@@ -34,7 +37,7 @@ func (cs *Commands) Add(more ...Command) {
 	for _, c := range more {
 		known := slices.ContainsFunc(*cs, func(have Command) bool { return slices.Equal(have, c) })
 		if c != nil && !known {
-			*cs = append(slices.Clip(*cs), c) // copies of a problem share the array
+			*cs = append(slices.Clip(*cs), c) // Clip, because copies of a problem share the array
 		}
 	}
 }
@@ -45,22 +48,22 @@ func (cs *Commands) Keep(t Text) string {
 	return t.Words
 }
 
-// Sprintf is [Say] for a sentence that goes into a string, beside cs.
+// Sprintf is like [Say], but returns the sentence as a string and adds its commands to cs.
 func (cs *Commands) Sprintf(format string, args ...any) string {
 	if false {
 		_ = fmt.Sprintf(format, args...) // this makes go vet check the callers' formats
 	}
-	return fmt.Sprintf(format, cs.take(args)...)
+	return fmt.Sprintf(format, cs.collectArgs(args)...)
 }
 
-// take adds the commands of some arguments, and returns the arguments for package fmt.
-func (cs *Commands) take(args []any) []any {
+// collectArgs adds the commands in args to cs, and returns the arguments to pass to package fmt.
+func (cs *Commands) collectArgs(args []any) []any {
 	args = slices.Clone(args)
 	for i, arg := range args {
 		switch arg := arg.(type) {
 		case Command:
 			cs.Add(arg)
-			args[i] = arg.hint()
+			args[i] = arg.backticked()
 		case Text:
 			cs.Add(arg.Commands...)
 		case error:
@@ -70,29 +73,30 @@ func (cs *Commands) take(args []any) []any {
 	return args
 }
 
-// In returns those of the commands that a sentence names.
+// In returns the commands of cs that appear in the sentence words.
 func (cs Commands) In(words string) (named Commands) {
-	if !strings.Contains(words, "`") { // most sentences name none
+	if !strings.Contains(words, "`") { // most sentences contain no command
 		return nil
 	}
 	for _, c := range cs {
-		if strings.Contains(words, c.hint()) {
+		if strings.Contains(words, c.backticked()) {
 			named.Add(c)
 		}
 	}
 	return named
 }
 
-// Errorf is [fmt.Errorf] for a message that names commands. It treats its arguments as [Say] does.
+// Errorf is like [fmt.Errorf], but for a message that contains commands. It treats its arguments as [Say] does.
 func Errorf(format string, args ...any) error {
 	if false {
 		_ = fmt.Errorf(format, args...) // this makes go vet check the callers' formats
 	}
 	e := &suggestingError{}
-	e.error = fmt.Errorf(format, e.commands.take(args)...)
+	e.error = fmt.Errorf(format, e.commands.collectArgs(args)...)
 	return e
 }
 
+// suggestingError is an error that also lists the command lines that its message suggests to the operator.
 type suggestingError struct {
 	error
 	commands Commands
@@ -101,7 +105,8 @@ type suggestingError struct {
 func (e *suggestingError) Unwrap() error       { return e.error }
 func (e *suggestingError) Suggested() Commands { return e.commands }
 
-// CommandsOf returns the commands of an error, and of all that it wraps. An error has them if it has the method Suggested.
+// CommandsOf returns the commands that err and all errors wrapped in it suggest. An error suggests commands by implementing the method
+// Suggested.
 func CommandsOf(err error) (all Commands) {
 	own, suggests := err.(interface{ Suggested() Commands })
 	if suggests {

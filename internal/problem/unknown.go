@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Unknowns returns the Unknown of each problem that has one.
+// Unknowns returns the values of the problems' Unknown fields that are not empty.
 func Unknowns(found []Problem) (unknowns []string) {
 	for _, p := range found {
 		if p.Unknown != "" {
@@ -15,7 +15,7 @@ func Unknowns(found []Problem) (unknowns []string) {
 	return unknowns
 }
 
-// Distinct returns each of some unknowns once, in their order.
+// Distinct returns unknowns without duplicates, in the original order.
 func Distinct(unknowns []string) (distinct []string) {
 	for _, u := range unknowns {
 		if !slices.Contains(distinct, u) {
@@ -25,13 +25,14 @@ func Distinct(unknowns []string) (distinct []string) {
 	return distinct
 }
 
-// NotKnown names each of some unknowns once. There must be at least one.
+// NotKnown returns the sentence "it is not known …", which lists each of unknowns once. unknowns must not be empty.
 func NotKnown(unknowns []string) string {
 	return "it is not known " + strings.Join(Distinct(unknowns), ", nor ")
 }
 
-// But returns what follows a yes in its first line, because that may be all that somebody reads. It is empty if nothing is unknown.
-func But(unknowns []string) string {
+// UnknownsSuffix returns ", but it is not known …", or "" if unknowns is empty. Callers append the suffix to the first line of a positive
+// result, because an operator may read only that line.
+func UnknownsSuffix(unknowns []string) string {
 	if len(unknowns) == 0 {
 		return ""
 	}

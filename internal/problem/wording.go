@@ -5,41 +5,43 @@ import (
 	"strings"
 )
 
-// Wording says how a text is put to its reader, who may need other flags or know the clusters by other names.
+// Wording is a pair of functions that adapt a message to its reader. One function rewrites the suggested commands, for example to add flags
+// that the reader needs. The other rewrites the prose, for example to call the clusters by their configured names.
 type Wording struct {
 	Command func(Command) Command
-	Prose   func(string) string // may be nil; it sees nothing that stands between backticks or quotes
+	Prose   func(string) string // Prose may be nil. Text between backticks or quotes is not passed to Prose.
 }
 
-// Text applies w to a sentence, and to the commands that have come with it. Nothing else in the sentence is treated as a command.
+// Text applies w to the sentence words and to the given commands within it. No other part of the sentence is treated as a command.
 func (w Wording) Text(words string, commands ...Command) string {
 	for i, c := range commands {
-		around := strings.Split(words, c.hint())
+		around := strings.Split(words, c.backticked())
 		if len(around) == 1 {
 			continue
 		}
 		for j := range around {
 			around[j] = w.Text(around[j], commands[i+1:]...)
 		}
-		return strings.Join(around, w.Command(c).hint())
+		return strings.Join(around, w.Command(c).backticked())
 	}
-	return parts.ReplaceAllStringFunc(words, w.part)
+	return sentenceParts.ReplaceAllStringFunc(words, w.rewordPart)
 }
 
-// parts splits a sentence into what stands between backticks, quoted names, and prose. A name may have lost its end when a message was cut.
-var parts = regexp.MustCompile("`[^`\n]*`|" + `"(?:[^"\\\n]|\\.)*"?|` + "[^`\"]+")
+// sentenceParts splits a sentence into text between backticks, quoted names, and prose. A quoted name may lack its closing quote if the
+// message was shortened.
+var sentenceParts = regexp.MustCompile("`[^`\n]*`|" + `"(?:[^"\\\n]|\\.)*"?|` + "[^`\"]+")
 
-func (w Wording) part(part string) string {
+func (w Wording) rewordPart(part string) string {
 	switch {
-	case part[0] == '"': // brokers and older releases leave backticks in the names that they quote
-		return inert(part)
+	case part[0] == '"': // brokers and older releases don't escape backticks in quoted names
+		return escapeBackticks(part)
 	case part[0] == '`', w.Prose == nil:
 		return part
 	}
 	return w.Prose(part)
 }
 
-// Commands applies w to the commands that go with sentences to which it is applied.
+// Commands applies w to each command. Call it for the commands of any sentence that w has rewritten.
 func (w Wording) Commands(commands Commands) (worded Commands) {
 	for _, c := range commands {
 		worded.Add(w.Command(c))
@@ -47,12 +49,12 @@ func (w Wording) Commands(commands Commands) (worded Commands) {
 	return worded
 }
 
-// Apply applies w to a sentence that another wording may follow.
+// Apply applies w to a sentence and to its list of commands, so that another Wording can be applied to the result.
 func (w Wording) Apply(t Text) Text {
 	return Text{w.Text(t.Words, t.Commands...), w.Commands(t.Commands)}
 }
 
-// Problem applies w to all that a problem says.
+// Problem applies w to all sentences and commands of a problem.
 func (w Wording) Problem(p Problem) Problem {
 	p.Title = w.Text(p.Title, p.Named...)
 	p.Cause = w.Text(p.Cause, p.Named...)

@@ -155,7 +155,7 @@ func Unknowns(gates []Gate) (unknowns []string) {
 
 // ReadySentence returns the first sentence of a check's Verdict when the gates allow the clients to move to the named cluster.
 func ReadySentence(to string, gates []Gate) string {
-	return "Ready to switch: yes, to " + to + problem.But(Unknowns(gates)) + "."
+	return "Ready to switch: yes, to " + to + problem.UnknownsSuffix(Unknowns(gates)) + "."
 }
 
 // RefusedTransiently reports whether the switch is refused, and every cause of the refusal ends by itself. c may be nil.
@@ -177,7 +177,7 @@ func Command(mirror string, flags ...string) problem.Command {
 func Quote(name string) string { return problem.Name(name, 100) }
 
 // FirstFew formats the first few names of a list for a message.
-func FirstFew(names []string) string { return problem.Some(names, 3) }
+func FirstFew(names []string) string { return problem.ListFirst(names, 3) }
 
 // Unavailable returns the error for a request that may succeed a moment later.
 func Unavailable(err error) error {

@@ -70,14 +70,14 @@ func (h *half) newMonitor(c *config.Config) {
 			}
 			return nil
 		},
-		Checks:   func() []switchover.Check { return h.attempts.Checks(h.cluster()) },
-		Own:      h.ownFindings,
-		Refusals: h.proxy.Refusals,
-		Clients:  h.clients.Troubles,
-		Unknowns: h.clients.Unknowns,
-		First:    h.cluster() == sites.First,
-		Way:      func() sites.Direction { return h.waves.Way() },
-		Swapped:  slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.Sides()[h.cluster().Side()]) }),
+		Checks:         func() []switchover.Check { return h.attempts.Checks(h.cluster()) },
+		OwnFindings:    h.ownFindings,
+		Refusals:       h.proxy.Refusals,
+		ClientTroubles: h.clients.Troubles,
+		Unknowns:       h.clients.Unknowns,
+		FirstSite:      h.cluster() == sites.First,
+		Direction:      func() sites.Direction { return h.waves.Way() },
+		Swapped:        slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.Sides()[h.cluster().Side()]) }),
 	})
 	h.reg.MustRegister(m.Collector())
 	h.monitor = m

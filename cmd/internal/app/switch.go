@@ -79,7 +79,7 @@ func (a *app) newSwitch(c *config.Config) {
 		a.closes = append(a.closes, func() { h.waves.SetMirrors(nil) })
 		h.waves.SetMirrors(h.mirrors.now.switchable)
 		if c.Paired() {
-			h.monitor.Join(monitor.Pair{
+			h.monitor.JoinSites(monitor.TwoSites{
 				Other:     h.other().monitor,
 				Sites:     a.fronts.Sites,
 				ZeroLoss:  h.keeper.Status,

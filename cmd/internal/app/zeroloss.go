@@ -32,7 +32,7 @@ func (h *half) newKeeper(c *config.Config) {
 		Destination:       h.view,
 		Writer:            from.urgent,
 		Client:            from.client,
-		GroupsCopiedUntil: func() time.Time { return h.monitor.GroupsCarried() },
+		GroupsCopiedUntil: func() time.Time { return h.monitor.GroupsSyncedUntil() },
 		DestinationClient: h.client,
 		JournalClient:     h.opts,
 		Replicas:          h.rf,

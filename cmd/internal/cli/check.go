@@ -79,7 +79,7 @@ func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) e
 		rows = append(rows, table.Row{f.Level, f.Where, f.What, f.Detail})
 		texts[f.Level] = append(texts[f.Level], fmt.Sprintf("%s, %s: %s", f.Where, f.What, f.Brief))
 	}
-	result := "Ready to serve: the configuration fits the clusters" + problem.But(unknowns)
+	result := "Ready to serve: the configuration fits the clusters" + problem.UnknownsSuffix(unknowns)
 	switch failed := len(texts[check.Fail]); {
 	case failed > 0:
 		result = "Not ready to serve: " + plural.Of(failed, "thing") + " must be changed first"

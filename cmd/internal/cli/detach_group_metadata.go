@@ -33,7 +33,7 @@ func (d *detachFlags) addGroupWaits(a *answer, reports []*detach.Report) {
 		case r.Keeps:
 			a.say("  Leave its consumers at the address that they use now, until it has finished a record from after the detach in %s, "+
 				"or commits without metadata.",
-				problem.Counted("partition", numbers(w.Partitions), mostEntries))
+				problem.ListCounted("partition", numbers(w.Partitions), mostEntries))
 		case r.State == ledger.Detached:
 			a.say("  Don't start its consumers yet. Run %s, let them finish their records through Lockstep, and detach again. "+
 				"Or remove the metadata, so that they repeat what they had finished beyond their offsets:",

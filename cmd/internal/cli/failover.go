@@ -132,7 +132,7 @@ func writing(w ledger.WriteActivity) string {
 }
 
 // someOf lists the first few names.
-func someOf(names []string) string { return problem.Some(names, 5) }
+func someOf(names []string) string { return problem.ListFirst(names, 5) }
 
 // utc is how all commands show a time.
 func utc(t time.Time) string { return t.UTC().Format(time.RFC3339) }

@@ -41,7 +41,7 @@ func unjudgedError(all []unjudged) error {
 	}
 	var lines []string
 	for _, cause := range causes[:min(len(causes), mostEntries)] {
-		lines = append(lines, fmt.Sprintf("%s can't be judged: %s", problem.Counted("partition", names[cause], 3), cause))
+		lines = append(lines, fmt.Sprintf("%s can't be judged: %s", problem.ListCounted("partition", names[cause], 3), cause))
 	}
 	return problem.Errorf("%s\nRun this command again when %s names no problem with them", strings.Join(lines, "\n"), problem.Run("status"))
 }

@@ -122,7 +122,7 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	case s.Disputed:
 		// Both clusters take writes, so neither can be named as the one with the clients.
 	case len(s.WavesElsewhere) > 0:
-		a.say("The clients of %s are on %s, and the others on %s.", problem.Some(s.WavesElsewhere, 5), s.Other(), s.InUse)
+		a.say("The clients of %s are on %s, and the others on %s.", problem.ListFirst(s.WavesElsewhere, 5), s.Other(), s.InUse)
 	case s.Shut != "" && v.Situation == verdict.IsStarting:
 		// The instance is starting, and its front leads to neither cluster yet; Shut says why. InUse may be wrong, because a
 		// ledger that the instance has yet to read may have a later switch.

@@ -102,9 +102,9 @@ func whoWasRefused(all []waves.Refusal) string {
 func couldMove(w monitor.Wave) string {
 	switch {
 	case w.CanMove == monitor.Yes && w.Moved:
-		return "yes, back to " + w.To + problem.But(w.Unknowns)
+		return "yes, back to " + w.To + problem.UnknownsSuffix(w.Unknowns)
 	case w.CanMove == monitor.Yes:
-		return "yes, to " + w.To + problem.But(w.Unknowns)
+		return "yes, to " + w.To + problem.UnknownsSuffix(w.Unknowns)
 	case w.CanMove == monitor.No:
 		return "no: " + w.Why
 	}
@@ -148,8 +148,8 @@ func (s *fullStatus) takeApart(ctx context.Context, c *admin.Client) error {
 		}
 	}
 	apart := s.Clusters.WavesElsewhere
-	s.Topics = monitor.Both(apart, s.Topics, other.Topics, func(t control.Topic) string { return t.Mirror })
-	s.Mirrors = monitor.Both(apart, s.Mirrors, other.Mirrors, func(m control.MirrorStatus) string { return m.Name })
-	s.Partitions = monitor.Both(apart, s.Partitions, other.Partitions, func(p control.Partition) string { return p.Mirror })
+	s.Topics = monitor.MergeRows(apart, s.Topics, other.Topics, func(t control.Topic) string { return t.Mirror })
+	s.Mirrors = monitor.MergeRows(apart, s.Mirrors, other.Mirrors, func(m control.MirrorStatus) string { return m.Name })
+	s.Partitions = monitor.MergeRows(apart, s.Partitions, other.Partitions, func(p control.Partition) string { return p.Mirror })
 	return nil
 }

@@ -107,7 +107,7 @@ func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 		comment(&head, "", "Warning: %s", withFullStop(text))
 	}
 	if len(p.Rest) > 0 {
-		comment(&head, "", "No front has seen a writer of %s, so that moves last, with the mirror itself.", problem.Some(p.Rest, 5))
+		comment(&head, "", "No front has seen a writer of %s, so that moves last, with the mirror itself.", problem.ListFirst(p.Rest, 5))
 	}
 	if proposed > 0 {
 		head.WriteString("waves:\n")

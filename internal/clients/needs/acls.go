@@ -236,7 +236,7 @@ func (j *judge) lacking(rows []Row) string {
 		need := rightFor(r.Kind)
 		all = append(all, holder+" "+need.verb+" on "+strings.ReplaceAll(need.flag, "-", " ")+" "+quoted(r.Name))
 	}
-	return problem.Some(sorted(all), examples)
+	return problem.ListFirst(sorted(all), examples)
 }
 
 // grant returns the command that allows a use, or nil if its principal is not known.

@@ -49,7 +49,7 @@ func versionsOf(rows []Row) string {
 	for _, r := range rows {
 		names = append(names, fmt.Sprintf("%s v%d", kmsg.NameForKey(r.API), r.Value))
 	}
-	return problem.Some(sorted(names), 5)
+	return problem.ListFirst(sorted(names), 5)
 }
 
 // judgedElsewhere reports whether clients do without an API that a broker lacks, or it belongs to a protocol of groups.

@@ -257,7 +257,7 @@ func listed(names []string) string {
 	return names[0]
 }
 
-func some(noun string, names []string) string { return problem.Counted(noun, names, 10) }
+func some(noun string, names []string) string { return problem.ListCounted(noun, names, 10) }
 
 func quoted(name string) string { return problem.Name(name, 100) }
 

@@ -94,7 +94,7 @@ func Arrived(c Case, moved time.Time) []Finding {
 			cause += ", for " + usersOf(users)
 		}
 		if named := where(rows, func(r Row) bool { return r.Name != "" }); len(named) > 0 {
-			cause += " (asked for " + problem.Some(sorted(namesOf(named)), examples) + ")"
+			cause += " (asked for " + problem.ListFirst(sorted(namesOf(named)), examples) + ")"
 		}
 		j.found = append(j.found, Finding{Last: c.Now, Problem: problem.Problem{
 			Kind:    KindRefused,

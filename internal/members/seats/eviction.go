@@ -127,5 +127,5 @@ func FormatGroups(groups []string) string {
 	if len(names) == 1 {
 		return "group " + names[0]
 	}
-	return "the groups " + problem.Some(names, maxGroupsInMessage)
+	return "the groups " + problem.ListFirst(names, maxGroupsInMessage)
 }

@@ -1,13 +1,13 @@
-// Package stored gives the commands back to sentences that have come without them. The ledger has no room for a sentence's commands,
-// and an older instance doesn't send them.
+// Package stored restores the list of suggested commands for a sentence that has arrived without that list. The ledger doesn't store a
+// sentence's commands, and older instances don't send them.
 //
-// Each function makes its commands from a state, such as a topic's reason, and returns those that the sentence names. So a sentence
-// can leave a command out, but can't add one.
+// Each function builds the possible commands from a state, such as the reason why a topic is not mirrored. The function then returns only
+// the commands that appear in the sentence. So the text of a sentence can never introduce a command.
 package stored
 
 import "github.com/lockstep-kafka/lockstep/internal/problem"
 
-// Topic is for the sentence that says why a topic is not mirrored. state and reason are those of the admin API.
+// Topic returns the commands in a sentence that says why a topic is not mirrored. state and reason have the values that the admin API uses.
 func Topic(words, mirror, topic, state, reason string) problem.Commands {
 	keep := problem.Run("failover --topic", topic)
 	drop := problem.Run("delete --topic", topic)
@@ -30,7 +30,8 @@ func Topic(words, mirror, topic, state, reason string) problem.Commands {
 	return fitting.In(words)
 }
 
-// Failure is for the sentence that says why a partition is FAILED, unreadable or kept STOPPED, or why a verb has failed for it.
+// Failure returns the commands in a sentence that says why a partition is FAILED, unreadable or kept STOPPED, or why a verb has failed for
+// the partition.
 func Failure(words, mirror, topic string) problem.Commands {
 	fitting := problem.Commands{
 		problem.Run("set --mirror", mirror, "--unclean-leader-election", "true"),
@@ -39,7 +40,8 @@ func Failure(words, mirror, topic string) problem.Commands {
 		problem.Run("ledger rebuild"),
 		problem.Run("detach --undo --topic", topic),
 	}
-	for _, verb := range []string{"failover", "failback", "recover", "stop", "start"} { // older releases say stop and start
+	for _, verb := range []string{"failover", "failback", "recover", "stop", "start"} {
+		// older releases call failover and failback "stop" and "start"
 		all := problem.Run(verb)
 		one := problem.Run(verb, "--topic", topic)
 		fitting = append(fitting, all, all.With("--discard-local"), one, one.With("--discard-local"))
@@ -47,7 +49,7 @@ func Failure(words, mirror, topic string) problem.Commands {
 	return fitting.In(words)
 }
 
-// Warning is for the sentence of a mirror's warning. These commands change nothing.
+// Warning returns the commands in the sentence of a mirror's warning. All of these commands are read-only.
 func Warning(words, mirror, kind string) problem.Commands {
 	fitting := map[string]problem.Command{
 		"acls":          problem.Run("acls --mirror", mirror),
@@ -58,7 +60,7 @@ func Warning(words, mirror, kind string) problem.Commands {
 	return problem.Commands{fitting[kind]}.In(words)
 }
 
-// Drill is for the sentence of a drill that has failed. These commands change nothing.
+// Drill returns the commands in a sentence that says why a drill has failed. All of these commands are read-only.
 func Drill(words, mirror string, topics []string) problem.Commands {
 	fitting := problem.Commands{problem.Run("status"), problem.Run("instances"), problem.Run("describe --groups")}
 	for _, topic := range topics {

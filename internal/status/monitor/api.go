@@ -13,13 +13,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// PathOverview answers a GET with the [Overview].
+// PathOverview is the path at which the admin API serves the [Overview].
 const PathOverview = "/v1/overview"
 
-// Overview is the verdict with everything else that the first screen shows.
+// Overview is the admin API's response for the first screen of the status page. It contains the verdict, the data for the charts, the
+// checks of switches, the drills, the recent events and the instances.
 type Overview struct {
 	Verdict     *verdict.Result       `json:"verdict"`
-	Instance    string                `json:"instance"` // the one that answers
+	Instance    string                `json:"instance"` // the instance that responds
 	Destination string                `json:"destination"`
 	Sources     map[string]string     `json:"sources"` // bootstrap addresses by mirror
 	History     map[string][]Point    `json:"history"` // by mirror
@@ -27,11 +28,12 @@ type Overview struct {
 	Drills      []*ledger.DrillResult `json:"drills"`
 	Events      []Event               `json:"events"` // newest first
 	Instances   []control.Instance    `json:"instances"`
-	Clusters    *switchover.Sites     `json:"clusters,omitempty"` // only at two sites
-	Way         sites.Direction       `json:"way,omitzero"`       // only with a read_only cluster, from which the copy always runs
-	// Verbs holds, by mirror, those of pause, resume, stop and start that would be accepted and get somewhere.
+	Clusters    *switchover.Sites     `json:"clusters,omitempty"` // set only in an installation at two sites
+	// Direction is set only if one cluster is read_only. That cluster is then always the source.
+	Direction sites.Direction `json:"way,omitzero"`
+	// Verbs lists for each mirror which of pause, resume, failover and failback would be accepted and have an effect.
 	Verbs map[string][]control.Verb `json:"verbs"`
-	Waves []Wave                    `json:"waves,omitempty"` // absent unless a mirror has some
+	Waves []Wave                    `json:"waves,omitempty"` // absent unless a mirror has waves
 }
 
 // Overview returns the overview.
@@ -45,32 +47,32 @@ func (m *Monitor) Overview() *Overview {
 		o.Sources[d.Name] = d.Source
 	}
 	o.Verbs = map[string][]control.Verb{}
-	if m.pair != nil {
-		m.pair.stand(o)
+	if m.twoSites != nil {
+		m.twoSites.addSites(o)
 	} else {
-		o.Way = m.o.Way()
+		o.Direction = m.o.Direction()
 	}
 	for _, x := range o.Verdict.Mirrors {
 		of := m
-		if s := o.Clusters; s != nil && len(s.WavesElsewhere) > 0 && s.ClusterOf(x.Name) != m.o.Way().From {
-			of = m.pair.Other
+		if s := o.Clusters; s != nil && len(s.WavesElsewhere) > 0 && s.ClusterOf(x.Name) != m.o.Direction().From {
+			of = m.twoSites.Other
 		}
-		withdraw(o.Switches, &x, o.Verdict.Troubles)
+		withdrawStaleYes(o.Switches, &x, o.Verdict.Troubles)
 		o.Verbs[x.Name] = of.o.Control.Offers(x.Name)
 		o.History[x.Name] = of.historyOf(x.Name)
 		if d := of.o.View.LastDrill(x.Name); d != nil {
 			o.Drills = append(o.Drills, d)
 		}
 	}
-	o.withdrawBeforeFailback()
-	if m.o.Way() != (sites.Direction{}) {
-		m.name(o)
+	o.withdrawStaleNo()
+	if m.o.Direction() != (sites.Direction{}) {
+		m.applyClusterNames(o)
 	}
 	m.addWaves(o)
-	o.setChecksAside()
+	o.reconcileChecks()
 	for i, t := range o.Verdict.Troubles {
-		// A verdict is under way if all that blocks a failover ends by itself, and it then tells the operator to wait. A remedy for a
-		// blocking trouble would contradict that, unless it speeds up a copy that lags or a fill.
+		// If everything that blocks a failover will end by itself, the verdict advises the operator to wait. A remedy for a blocking
+		// trouble would contradict that advice, so the remedy is removed. Remedies that speed up a lagging copy or a fill stay.
 		aboutSpeed := t.Kind == verdict.KindBehind || t.Kind == verdict.KindFill
 		if t.Blocks && o.Verdict.UnderWay() && !aboutSpeed {
 			o.Verdict.Troubles[i].Remedy = ""
@@ -80,8 +82,8 @@ func (m *Monitor) Overview() *Overview {
 	return o
 }
 
-// name puts the rest of an overview in the clusters' names.
-func (m *Monitor) name(o *Overview) {
+// applyClusterNames puts the clusters' configured names into the overview's checks, events and drills.
+func (m *Monitor) applyClusterNames(o *Overview) {
 	for i := range o.Switches {
 		c := &o.Switches[i]
 		w := c.Wording()
@@ -94,27 +96,28 @@ func (m *Monitor) name(o *Overview) {
 			g.Commands = w.Commands(g.Commands)
 		}
 	}
-	o.Events = worded(o.Events, m.o.Way())
-	if m.pair != nil {
-		o.Events = m.pair.events(o.Events)
+	o.Events = rewordEvents(o.Events, m.o.Direction())
+	if m.twoSites != nil {
+		o.Events = m.twoSites.events(o.Events)
 	}
-	w := m.o.Way().Wording()
+	w := m.o.Direction().Wording()
 	for i, d := range o.Drills {
 		o.Drills[i] = new(*d)
 		o.Drills[i].Text = w.Text(d.Text)
 	}
 }
 
-func worded(events []Event, way sites.Direction) []Event {
+func rewordEvents(events []Event, direction sites.Direction) []Event {
 	for i := range events {
-		events[i].Text = way.Wording().Text(events[i].Text)
+		events[i].Text = direction.Wording().Text(events[i].Text)
 	}
 	return events
 }
 
-// setChecksAside keeps the checks of a planned switch from contradicting the headline. At a start they take an unread cluster
-// for a lost one, and in a disaster their "no" would pass for the answer about a failover.
-func (o *Overview) setChecksAside() {
+// reconcileChecks rewords the failed checks of a planned switch that would contradict the verdict's headline. While the instance is
+// starting, a check mistakes a cluster that has not been read yet for a lost cluster. When the source is gone, an operator could mistake
+// the check's "no" for a "no" to a failover.
+func (o *Overview) reconcileChecks() {
 	for i := range o.Switches {
 		c := &o.Switches[i]
 		situation := o.Verdict.Situation
@@ -138,9 +141,9 @@ func (m *Monitor) historyOf(mirror string) []Point {
 	return slices.Clone(m.history[mirror])
 }
 
-// withdraw takes back a "Ready to switch: yes" that was stored before one of the mirror's clusters fell silent, or before some of its
-// partitions ceased to be mirrored. The overview would otherwise show it beside troubles that contradict it.
-func withdraw(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.Trouble) {
+// withdrawStaleYes resets a stored "Ready to switch: yes" if one of the mirror's clusters has since stopped responding, or if some of its
+// partitions are no longer mirrored. Otherwise the overview would show the "yes" beside troubles that contradict it.
+func withdrawStaleYes(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.Trouble) {
 	halting := []string{verdict.KindDestination, verdict.KindSource, verdict.KindFailed, verdict.KindPaused}
 	halted := slices.ContainsFunc(troubles, func(t verdict.Trouble) bool {
 		return t.Mirror == m.Name && t.Blocks && slices.Contains(halting, t.Kind)
@@ -148,19 +151,20 @@ func withdraw(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.T
 	for i := range checks {
 		switch c := &checks[i]; {
 		case c.Mirror != m.Name || !c.Ready:
-			// The check is no "yes" about this mirror.
+			// The check is about another mirror, or doesn't say "yes".
 		case halted && !c.Back:
-			// Some partitions are no longer copied. A switch to the destination needs a complete copy, unlike one back to the source.
-			forget(c)
+			// Some partitions are no longer copied, and a switch to the destination needs a complete copy. A switch back to the source
+			// doesn't.
+			resetCheck(c)
 		case m.State == verdict.SourceGone || m.State == verdict.Unknown:
-			// The source has fallen silent, or nothing is known about the mirror, so a "yes" holds for neither direction.
-			forget(c)
+			// The source has stopped responding, or nothing is known about the mirror. So a "yes" is invalid in both directions.
+			resetCheck(c)
 		}
 	}
 }
 
-// forget replaces a check that is out of date.
-func forget(c *switchover.Check) {
+// resetCheck replaces the result of an outdated check with "not known".
+func resetCheck(c *switchover.Check) {
 	c.Waits = switchover.WaitEstimate{}
 	c.Ready = false
 	c.Gates = []switchover.Gate{}

@@ -8,9 +8,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// deletedTopics adds a finding to its mirror's census for each topic that was deleted on one side only, and
-// its other losses. It returns the topics that the source has deleted, whose partitions the verdict leaves out.
-func (m *Monitor) deletedTopics(by map[string]*verdict.Census) map[string]bool {
+// addDeletedTopics adds a finding to a mirror's counts for each topic that was deleted on only one cluster. It also adds the other things
+// that the mirror's source has lost, such as groups and ACLs. It returns the topics that were deleted on the source, because the verdict
+// leaves their partitions out.
+func (m *Monitor) addDeletedTopics(by map[string]*verdict.LedgerCounts) map[string]bool {
 	orphans := map[string]bool{}
 	for _, f := range deletenote.All(m.o.View) {
 		switch c := by[f.Mirror]; {
@@ -18,9 +19,9 @@ func (m *Monitor) deletedTopics(by map[string]*verdict.Census) map[string]bool {
 		case deletenote.Orphan(m.o.View, f.Topic) != nil:
 			orphans[f.Topic] = true
 			c.Replaced = c.Replaced || f.Recreated
-			c.Findings.Add("topic", f.Topic, verdict.Orphaned(f, c.Name))
+			c.Findings.Add("topic", f.Topic, verdict.DeletedOnSource(f, c.Name))
 		case f.CopyMissing(m.o.View):
-			c.Findings.Add("topic", f.Topic, verdict.Lost(f))
+			c.Findings.Add("topic", f.Topic, verdict.DeletedOnDestination(f))
 		}
 	}
 	for name, c := range by {

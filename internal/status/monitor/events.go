@@ -13,69 +13,75 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// Event is something that has happened to one mirror or instance.
+// Event is an entry in the list of recent events that operators see on the status page, such as a mirror's failover or an instance that has
+// joined.
 type Event struct {
 	At         time.Time `json:"at"`
 	Kind       string    `json:"kind"`
 	Mirror     string    `json:"mirror,omitempty"`
 	Text       string    `json:"text"`
 	Partitions int       `json:"partitions,omitempty"`
-	Topics     []string  `json:"topics,omitempty"` // the first few
+	Topics     []string  `json:"topics,omitempty"` // the first few affected topics
 
-	counted map[*ledger.LocalState]bool // its partitions, while more may join
+	counted map[*ledger.LocalState]bool // the partitions counted so far; nil once the event is too old for more
 }
 
 const (
 	maxEvents = 50
-	// eventPeriod is the time within which the same thing in several partitions is one event.
+	// eventPeriod is the time within which the same change in several partitions is merged into one event.
 	eventPeriod = 30 * time.Second
-	// failurePeriod keeps the retries of a FAILED partition from pushing all other events out.
+	// failurePeriod is how long a partition must go without a failure before a new failure becomes an event. The limit keeps the retries of
+	// a FAILED partition from pushing all other events out of the list.
 	failurePeriod = 10 * time.Minute
-	// failbackPeriod is how old the command of a failback may be when it gives a partition its first record. An import of
-	// the ledger brings older ones.
+	// failbackPeriod is the maximum age of a failback command for which a partition's first ledger entry counts as a failback event. The
+	// limit is needed because an import of the ledger also adds entries, with older commands.
 	failbackPeriod = 5 * time.Minute
 
 	sourceUnreachable = "The source became unreachable"
 )
 
-// journal is the list of recent events that operators see. It finds them by comparing each look, which is a snapshot of the ledger and
-// the verdict, with the one before. Every instance sees the same ledger, and so keeps the same journal.
-type journal struct {
+// eventLog is the list of recent events that operators see, such as failovers and pauses. It detects events by comparing each snapshot of
+// the ledger and the verdict with the previous snapshot. All instances read the same ledger, so they keep the same list.
+type eventLog struct {
 	events  []Event // newest first
 	version int
 
-	looks      int
-	partitions map[*ledger.LocalState]*seen
-	mirrors    map[string]*seenMirror
+	snapshots  int
+	partitions map[*ledger.LocalState]*partitionMemo
+	mirrors    map[string]*mirrorMemo
 	live       []string
 }
 
-type seen struct {
-	look   int
-	record *ledger.PartitionState
-	failed time.Time // when it was last seen to fail
+// partitionMemo is a partition's ledger state at the previous status snapshot. The list of recent events compares the memo with the current
+// state, to detect events such as a failover.
+type partitionMemo struct {
+	snapshot   int
+	state      *ledger.PartitionState
+	lastFailed time.Time // when the partition was last seen to fail
 }
 
-type seenMirror struct {
-	owners [ledger.Partitions]string
-	gone   bool
-	sw     epoch.Switch // the last settled state
-	drill  string
+// mirrorMemo is a mirror's state at the previous status snapshot: its instances, whether its source was unreachable, and its latest switch
+// and drill. The list of recent events compares the memo with the current state, to detect new events.
+type mirrorMemo struct {
+	owners     [ledger.Partitions]string
+	sourceGone bool
+	sw         epoch.Switch // the state in which the last switch ended
+	drill      string
 }
 
 func (m *Monitor) events() (events []Event, version int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return append([]Event{}, m.journal.events...), m.journal.version
+	return append([]Event{}, m.eventLog.events...), m.eventLog.version
 }
 
-// repeats reports whether two observers have noted the same thing.
+// repeats reports whether e and o describe the same event, and were only detected separately.
 func (e Event) repeats(o Event) bool {
 	return o.Text == e.Text && o.Mirror == e.Mirror && o.At.Sub(e.At).Abs() < timing.ReportLife
 }
 
-// add notes an event, which concerns one partition unless p is nil.
-func (j *journal) add(e Event, p *ledger.Partition) {
+// add adds an event to the list. p is the partition that the event concerns, or nil if there is none.
+func (j *eventLog) add(e Event, p *ledger.Partition) {
 	if e.Kind == "instance" && slices.ContainsFunc(j.events, e.repeats) {
 		return
 	}
@@ -85,7 +91,8 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 			// The new event concerns no partition, or the earlier one no longer counts partitions, so they can't be merged.
 			return false
 		}
-		// The same thing in the same mirror at about the same time is one event. Otherwise many partitions would flood the list.
+		// Events with the same text, in the same mirror and at about the same time are merged. Otherwise many partitions would flood the
+		// list.
 		return o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventPeriod
 	})
 	if i < 0 {
@@ -105,15 +112,16 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 	j.events = j.events[:min(len(j.events), maxEvents)]
 }
 
-// observe compares a look with the one before. live are the running instances, and born is when this one has started.
-func (j *journal) observe(l *look, view *ledger.View, live []string, born time.Time) {
-	j.looks++
-	if j.looks == 1 {
-		j.partitions = map[*ledger.LocalState]*seen{}
-		j.mirrors = map[string]*seenMirror{}
+// observe compares a snapshot with the previous one, and adds an event for each change. live lists the running instances, and startedAt is
+// when this instance started.
+func (j *eventLog) observe(l *snapshot, view *ledger.View, live []string, startedAt time.Time) {
+	j.snapshots++
+	if j.snapshots == 1 {
+		j.partitions = map[*ledger.LocalState]*partitionMemo{}
+		j.mirrors = map[string]*mirrorMemo{}
 		j.live = live
-		j.events, _ = eventsNote.Value(view, eventsID) // the journal then begins anew
-		j.add(Event{At: born.UTC(), Kind: "instance", Text: "Instance " + l.own.Instance + " joined"}, nil)
+		j.events, _ = eventsNote.Value(view, eventsID) // if the stored events are unreadable, the list starts empty
+		j.add(Event{At: startedAt.UTC(), Kind: "instance", Text: "Instance " + l.own.Instance + " joined"}, nil)
 	}
 	for _, id := range slices.Concat(live, j.live) {
 		if !slices.Contains(j.live, id) {
@@ -123,32 +131,33 @@ func (j *journal) observe(l *look, view *ledger.View, live []string, born time.T
 		}
 	}
 	j.live = live
-	takers := map[string]map[int32]string{}
+	takeovers := map[string]map[int32]string{}
 	for i := range l.Mirrors {
-		takers[l.Mirrors[i].Name] = j.observeMirror(l, &l.Mirrors[i], view)
+		takeovers[l.Mirrors[i].Name] = j.observeMirror(l, &l.Mirrors[i], view)
 	}
 	for _, p := range l.entries {
 		if p.Record == nil || ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
-		if text := takers[p.Record.Mirror][p.LedgerPartition]; text != "" {
+		if text := takeovers[p.Record.Mirror][p.LedgerPartition]; text != "" {
 			j.add(Event{At: l.At, Kind: "take-over", Mirror: p.Record.Mirror, Text: text}, p)
 		}
 		s := j.partitions[p.Live]
 		if s == nil {
-			s = &seen{record: p.Record}
-			if j.looks > 1 && failsBack(p, l.At) { // the cluster that had the clients first has no record until then
-				s.record = &ledger.PartitionState{State: epoch.StateStopped}
+			s = &partitionMemo{state: p.Record}
+			if j.snapshots > 1 && hasRecentFailback(p, l.At) {
+				// on the original source, a partition has no ledger entry before its first failback
+				s.state = &ledger.PartitionState{State: epoch.StateStopped}
 			}
 			j.partitions[p.Live] = s
 		}
-		if s.record != p.Record {
-			j.changed(s, p, l.At)
+		if s.state != p.Record {
+			j.observePartition(s, p, l.At)
 		}
-		s.look = j.looks
-		s.record = p.Record
+		s.snapshot = j.snapshots
+		s.state = p.Record
 	}
-	maps.DeleteFunc(j.partitions, func(_ *ledger.LocalState, s *seen) bool { return s.look != j.looks })
+	maps.DeleteFunc(j.partitions, func(_ *ledger.LocalState, s *partitionMemo) bool { return s.snapshot != j.snapshots })
 	for i := range j.events {
 		if e := &j.events[i]; l.At.Sub(e.At) > 2*eventPeriod {
 			e.counted = nil
@@ -156,21 +165,21 @@ func (j *journal) observe(l *look, view *ledger.View, live []string, born time.T
 	}
 }
 
-func failsBack(p *ledger.Partition, now time.Time) bool {
+func hasRecentFailback(p *ledger.Partition, now time.Time) bool {
 	c := p.Command
 	return c != nil && c.By.Verb == string(control.Start) && now.Sub(c.At) < failbackPeriod
 }
 
-// leftUnreachable reports whether the last word about a mirror's source is that it was lost.
-func (j *journal) leftUnreachable(mirror string) bool {
+// lastLoggedUnreachable reports whether the newest event about a mirror's source says that the source became unreachable.
+func (j *eventLog) lastLoggedUnreachable(mirror string) bool {
 	i := slices.IndexFunc(j.events, func(e Event) bool { return e.Kind == "source" && e.Mirror == mirror })
 	return i >= 0 && j.events[i].Text == sourceUnreachable
 }
 
-// switchText words the state in which a switch has ended. was is the state in which the one before ended. The text is empty for a state
-// that is no news.
+// switchText returns the event's text for a switch that has ended in the state sw. was is the state in which the previous switch ended. The
+// text is empty if the change needs no event.
 func switchText(was epoch.Switch, sw ledger.Switch) string {
-	copied := sw.Leader != "" // The other cluster's ledger has led the switch, and this ledger only has a copy of its state.
+	copied := sw.Leader != "" // The switch was decided in the other cluster's ledger, and this ledger only has a copy of the state.
 	moved := sw.Side != was.Side
 	switch {
 	case sw.Attempt == 0:
@@ -182,22 +191,23 @@ func switchText(was epoch.Switch, sw ledger.Switch) string {
 	case sw.Claim > was.Claim:
 		return "Clients were failed over to the destination, and the source was declared lost"
 	case copied && !moved:
-		// The copy leaves the clients where they were, so "Clients were switched" would be false.
+		// The copied state leaves the clients on the same cluster, so "Clients were switched" would be false.
 		return ""
 	case copied && sw.Unfenced && sw.Side == epoch.SideSource:
-		// This ledger's cluster is back, and only now learns that a switch with --lost has taken its clients (Unfenced). That happened
-		// earlier, and is an event of the other ledger.
+		// This ledger's cluster is back, and the ledger shows only now that a switch with --lost has moved the clients away (Unfenced).
+		// That switch happened earlier, and its event is in the other cluster's ledger.
 		return ""
 	}
 	return "Clients were switched to the " + sw.Side.String()
 }
 
-// observeMirror returns the words for the ledger partitions that have changed hands.
-func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) map[int32]string {
+// observeMirror adds the events of a mirror's source, switches and drills. It returns an event text for each ledger partition that another
+// instance has taken over.
+func (j *eventLog) observeMirror(l *snapshot, m *verdict.Mirror, view *ledger.View) map[int32]string {
 	now := l.At
 	s, known := j.mirrors[m.Name]
 	if !known {
-		s = &seenMirror{gone: j.leftUnreachable(m.Name)}
+		s = &mirrorMemo{sourceGone: j.lastLoggedUnreachable(m.Name)}
 		j.mirrors[m.Name] = s
 	}
 	add := func(at time.Time, kind, text string) {
@@ -205,17 +215,19 @@ func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) m
 			j.add(Event{At: at, Kind: kind, Mirror: m.Name, Text: text}, nil)
 		}
 	}
-	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
+	silence := time.Duration(m.SourceSilentSeconds * float64(time.Second))
 	gone := m.State == verdict.SourceGone
-	justHeard := unheard >= 0 && unheard < 2*time.Second // a negative duration means "unknown"
-	// After a failover, no mirror asks the source. Then only the reading of its ledger (otherAnswers) shows that it is back.
-	responds := !gone && (l.otherAnswers || justHeard)
-	if gone && !s.gone {
-		s.gone = true
-		add(now.Add(-max(unheard, 0)), "source", sourceUnreachable)
-	} else if s.gone && responds && known {
-		// The source was noted as unreachable, and is back. The first look at a mirror adds no events, so it leaves this to the next.
-		s.gone = false
+	justResponded := silence >= 0 && silence < 2*time.Second // a negative duration means "unknown"
+	// After a failover, no mirror sends requests to the source. Then the only sign that the source is back is that its ledger can be read
+	// (otherResponds).
+	responds := !gone && (l.otherResponds || justResponded)
+	if gone && !s.sourceGone {
+		s.sourceGone = true
+		add(now.Add(-max(silence, 0)), "source", sourceUnreachable)
+	} else if s.sourceGone && responds && known {
+		// The source was logged as unreachable, and is back. The first snapshot of a mirror adds no events (known is false), so the second
+		// snapshot then adds this event.
+		s.sourceGone = false
 		add(now, "source", "The source answers again")
 	}
 	sw := view.Switch(m.Name)
@@ -231,71 +243,72 @@ func (j *journal) observeMirror(l *look, m *verdict.Mirror, view *ledger.View) m
 		add(d.At, "drill", fmt.Sprintf("%.200s", d.Text))
 	}
 	taken := map[int32]string{}
-	for home, owner := range m.Owners {
-		if was := s.owners[home]; was != "" && was != owner {
-			taken[home] = fmt.Sprintf("Instance %s took over from %s", owner, was)
+	for ledgerPartition, owner := range m.Owners {
+		if was := s.owners[ledgerPartition]; was != "" && was != owner {
+			taken[ledgerPartition] = fmt.Sprintf("Instance %s took over from %s", owner, was)
 		}
-		s.owners[home] = owner
+		s.owners[ledgerPartition] = owner
 	}
 	return taken
 }
 
-func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
-	was, r := s.record, p.Record
+func (j *eventLog) observePartition(s *partitionMemo, p *ledger.Partition, now time.Time) {
+	was, r := s.state, p.Record
 	add := func(at time.Time, kind, text string) {
 		j.add(Event{At: at, Kind: kind, Mirror: r.Mirror, Text: text}, p)
 	}
 	by := " by " + p.Command.Requester()
-	stopped := r.Left != nil && (was.Left == nil || !r.Left.At.Equal(was.Left.At))
+	failedOver := r.Left != nil && (was.Left == nil || !r.Left.At.Equal(was.Left.At))
 	bySwitch := p.Command != nil && p.Command.By.Verb == ledger.VerbSwitch
 	switch {
-	case stopped && bySwitch: // its own event says whether it was planned
+	case failedOver && bySwitch: // the switch has a separate event, which says whether it was planned
 		add(r.Left.At, "switch", "A switch opened the copy on the destination for writes")
-	case stopped:
+	case failedOver:
 		add(r.Left.At, "failover", "Failed over"+by)
 	}
-	// stopped says that a failover has happened since the last look, and started that a failback has. Both can lie between two looks, so
-	// the partition need not have been seen STOPPED.
-	wasStopped := stopped || was.State == epoch.StateStopped
-	started := wasStopped && r.State != epoch.StateStopped && r.State != epoch.StateStopping
+	// failedOver means that a failover has happened since the previous snapshot, and failedBack means that a failback has happened. Both
+	// can happen between two snapshots, so a failback is possible even if no snapshot showed STOPPED.
+	wasStopped := failedOver || was.State == epoch.StateStopped
+	failedBack := wasStopped && r.State != epoch.StateStopped && r.State != epoch.StateStopping
 	switch {
-	case started && bySwitch:
+	case failedBack && bySwitch:
 		add(now, "start", "The destination follows the source again after a switch")
-	case started:
+	case failedBack:
 		add(now, "start", "Mirroring began again after a failback"+by)
 	case r.State == epoch.StateFailed:
-		if now.Sub(s.failed) > failurePeriod {
+		if now.Sub(s.lastFailed) > failurePeriod {
 			add(now, "failure", "Mirroring failed")
 		}
-		s.failed = now
+		s.lastFailed = now
 	case r.State == epoch.StatePaused && was.State != epoch.StatePaused:
 		add(now, "pause", "Paused"+by)
 	case r.State == epoch.StateMirroring && was.State == epoch.StatePaused:
 		add(now, "resume", "Resumed"+by)
 	}
 	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) {
-		// The latest failback has cut the offsets [From, End), of which the source has those below Same. So it has cut some that the
-		// source lacks. That is news only if the last look has not seen this cut.
+		// The latest failback has truncated the offsets [From, End). The source has the offsets below Same, so some truncated records are
+		// missing on the source. Add an event unless the previous snapshot already showed this truncation.
 		if was.Cut == nil || *was.Cut != *c {
 			add(now, "cut", "Records that the source lacks were cut")
 		}
 	}
-	// a and b describe the newest stretch of the log, or span, at the two looks. They are nil while the log has none.
+	// a and b are the newest range of the log (span) in the previous and the current snapshot. Each is nil if the log had no span yet.
 	a := was.Log.Open()
 	b := r.Log.Open()
-	// The remaining events compare the log at two looks, which tells something only if it was being mirrored all the while.
+	// The remaining events come from comparing the log in the two snapshots. The comparison is valid only if the partition was mirrored the
+	// whole time.
 	switch {
-	case started:
+	case failedBack:
 		// The changes of the log belong to the failback, which has its own event.
 		return
 	case a == nil || b == nil:
-		// The log had not begun at one of the looks.
+		// The log had not begun in one of the snapshots.
 		return
 	case a.Kind != epoch.Mirrored || b.Kind != epoch.Mirrored:
-		// At one of the looks, the end of the log was written by clients, and not by the mirror.
+		// In one of the snapshots, the end of the log was written by clients, and not by the mirror.
 		return
 	case was.State == epoch.StateLogAlignment:
-		// LOG_ALIGNMENT cuts the log and opens a new span, which would pass for an election.
+		// LOG_ALIGNMENT truncates the log and begins a new range in it (span), which could be mistaken for a leader election.
 		return
 	}
 	if r.CutAt > was.CutAt {

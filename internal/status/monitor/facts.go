@@ -19,8 +19,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// facts gathers what the verdict rests on, and adds the reports to l. mu is held.
-func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
+// gatherFacts gathers the input for the verdict, and adds the instances' reports to l. The caller must hold mu.
+func (m *Monitor) gatherFacts(l *snapshot, mirrors Mirrors) *verdict.Facts {
 	f := &verdict.Facts{
 		Now:         l.now,
 		LedgerRead:  m.o.View.FreshAt(),
@@ -28,19 +28,19 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 		LedgerGone:  m.o.View.Gone(),
 		Swapped:     m.o.Swapped,
 	}
-	m.opened.CompareAndSwap(false, f.LedgerFresh)
-	f.Young = m.young(l.now)
-	f.Opening = !m.opened.Load()
-	m.sumUp(l)
+	m.ledgerOpened.CompareAndSwap(false, f.LedgerFresh)
+	f.RecentlyStarted = m.recentlyStarted(l.now)
+	f.Opening = !m.ledgerOpened.Load()
+	m.collectReports(l)
 	f.Reports = append(slices.Clone(l.others), l.own)
-	if !l.brief {
+	if !l.partial {
 		m.counted = verdict.Facts{LedgerFresh: f.LedgerFresh, Reports: f.Reports}
-		m.count(&m.counted, l, mirrors)
+		m.countPartitions(&m.counted, l, mirrors)
 	}
 	f.Mirrors = m.counted.Mirrors
 	f.Clients = m.counted.Clients
 	f.Findings = slices.Clone(m.counted.Findings)
-	l.censuses = f.Mirrors
+	l.ledgerCounts = f.Mirrors
 	for _, i := range l.instances {
 		if !l.now.Before(i.Lease) && i.ID != m.o.ID {
 			f.Findings.Add("instance", i.ID, verdict.Trouble{
@@ -51,9 +51,9 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 			})
 		}
 	}
-	warnings, _ := m.o.Control.Warnings(control.Selection{}) // the empty selection is valid
+	warnings, _ := m.o.Control.Warnings(control.Selection{}) // can't fail, because the empty selection is valid
 	for _, w := range warnings {
-		if w.Mirror == "" { // the others are in their owners' reports
+		if w.Mirror == "" { // warnings about a mirror arrive in the reports of the instances that run it
 			f.Findings.Add("", "", verdict.Trouble{Kind: w.Kind, Title: strings.ReplaceAll(w.Kind, "_", " "), Cause: w.Text})
 		}
 	}
@@ -62,48 +62,48 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 
 // Coverage compares a mirror's partitions with the newest list of the source's topics that any instance has.
 func (m *Monitor) Coverage(mirror string) verdict.Coverage {
-	l := m.look()
+	l := m.takeSnapshot()
 	return verdict.CoverageOf(append(l.others, l.own), mirror, l.now)
 }
 
-// silent reports whether the ledger's cluster has ceased to answer. Only the headline rests on that.
-func (m *Monitor) silent(now time.Time) bool {
+// ledgerSilent reports whether the ledger's cluster has stopped responding. The result affects only the verdict's headline.
+func (m *Monitor) ledgerSilent(now time.Time) bool {
 	return now.Sub(m.o.View.FreshAt()) >= verdict.SilentAfter
 }
 
-func (m *Monitor) sumUp(l *look) {
-	m.reports = m.reports.next(m.o.View, l.now)
+func (m *Monitor) collectReports(l *snapshot) {
+	m.reports = m.reports.refreshed(m.o.View, l.now)
 	for n, r := range m.reports {
 		if n.ID != m.o.ID {
 			l.others = append(l.others, r)
-		} else if m.former == nil {
-			m.former = r
+		} else if m.formerReport == nil {
+			m.formerReport = r
 		}
 	}
-	earlier := slices.DeleteFunc(append(slices.Clone(l.others), m.own, m.former), func(r *verdict.Report) bool { return r == nil })
-	l.own = &verdict.Report{Instance: m.o.ID, At: l.now, Shares: map[string]verdict.Share{}, Findings: m.o.Own()}
+	earlier := slices.DeleteFunc(append(slices.Clone(l.others), m.ownReport, m.formerReport), func(r *verdict.Report) bool { return r == nil })
+	l.own = &verdict.Report{Instance: m.o.ID, At: l.now, Shares: map[string]verdict.Share{}, Findings: m.o.OwnFindings()}
 	for i := range l.samples {
 		share := l.samples[i].Sum(m.o.ID, earlier, l.now)
 		l.own.Shares[l.samples[i].Mirror] = share
 		if share.Mirrored > 0 {
-			m.own = l.own
+			m.ownReport = l.own
 		}
 	}
 }
 
-// count takes the census of each mirror that is configured here or has partitions.
-func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
+// countPartitions sums up the ledger entries of each mirror that this instance has configured or that has partitions.
+func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors) {
 	view := m.o.View
-	by := map[string]*verdict.Census{}
+	by := map[string]*verdict.LedgerCounts{}
 	declared := m.o.Control.Declared()
 	for _, d := range declared {
 		if !wavenote.Deleted(view, d.Name) {
-			by[d.Name] = m.newCensus(d.Name, declared)
+			by[d.Name] = m.newLedgerCounts(d.Name, declared)
 		}
 	}
 	topic := ""
 	unselected := false
-	orphans := m.deletedTopics(by)
+	orphans := m.addDeletedTopics(by)
 	shown := map[string]string{}
 	for _, p := range l.entries {
 		r := p.Record
@@ -137,13 +137,13 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		}
 		mirror := cmp.Or(shown[r.Mirror], r.Mirror)
 		if by[mirror] == nil {
-			by[mirror] = m.newCensus(mirror, declared)
+			by[mirror] = m.newLedgerCounts(mirror, declared)
 		}
 		c := by[mirror]
-		e := verdict.Entry{Partition: p, Held: view.WritesBlocked(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
-		e.Kept = e.Held && view.Role(p).AwaitsFailback()
-		e.Restarts = e.Held && view.Role(p).Restarts()
-		if verdict.Measured(p) && p.Topic != topic {
+		e := verdict.PartitionFacts{Partition: p, WritesBlocked: view.WritesBlocked(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
+		e.NeedsFailback = e.WritesBlocked && view.Role(p).AwaitsFailback()
+		e.FailsBackSoon = e.WritesBlocked && view.Role(p).Restarts()
+		if verdict.NeedsMeasuring(p) && p.Topic != topic {
 			topic = p.Topic
 			unselected = mirrors != nil && mirrors.Unselected(r)
 			if unselected {
@@ -157,7 +157,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			}
 		}
 		d := view.Detachment(p.Topic)
-		e.Unselected = unselected && verdict.Measured(p)
+		e.Unselected = unselected && verdict.NeedsMeasuring(p)
 		e.Detach = d.Step
 		e.Levelling = d.KeepsOffsets() && d.Unfinished()
 		e.Fill = view.Fill(p.Topic, p.Partition)
@@ -165,13 +165,13 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			f.Clients = new(clientnote.All(view, l.now))
 		}
 		if n := latenote.CountOf(view, r); n != nil {
-			e.Late = n.Offsets
+			e.Diverged = n.Offsets
 		}
-		e.Orphaned = orphans[p.Topic]
-		if at, underWay := placeOf(p, e.Fill); underWay {
+		e.DeletedOnSource = orphans[p.Topic]
+		if at, underWay := progressPointOf(p, e.Fill); underWay {
 			name := partkey.Of(p.Topic, p.Partition).String()
-			e.Still = m.underWay.see(name, at, l.now)
-			l.still[name] = e.Still
+			e.StalledFor = m.transitions.observe(name, at, l.now)
+			l.stalledFor[name] = e.StalledFor
 		}
 		c.Count(e)
 		m.countUnwritable(c, e, declared, l.now)
@@ -179,67 +179,70 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 	m.dropEmptyWaves(f, l, by)
 	for _, name := range slices.Sorted(maps.Keys(by)) {
 		if m.fills[name] == nil {
-			m.fills[name] = &verdict.FillWatch{}
+			m.fills[name] = &verdict.FillMeter{}
 		}
-		if groups, _ := seatnote.SkippingNote.Shared(view, name); groups != nil && !view.ClientLocation(name).OnThisCluster { // the next check replaces an unreadable one
+		if groups, _ := seatnote.SkippingNote.Shared(view, name); groups != nil && !view.ClientLocation(name).OnThisCluster {
+			// if the ledger note is unreadable, the next check replaces it
 			by[name].CountUncommitted(*groups)
 		}
-		m.fills[name].Time(by[name], l.now)
-		by[name].Settling = m.first.see(name, place{first: by[name].First}, l.now) < verdict.StillAfter
+		m.fills[name].MeasurePace(by[name], l.now)
+		by[name].Progressing = m.firstCopies.observe(name, progressPoint{first: by[name].FirstCopy}, l.now) < verdict.StallAfter
 		f.Mirrors = append(f.Mirrors, by[name])
 		if by[name].Empty() && f.LedgerFresh {
-			by[name].Bare = m.bare.see(name, place{}, l.now)
+			by[name].EmptyFor = m.emptyMirrors.observe(name, progressPoint{}, l.now)
 		}
 	}
-	m.underWay.sweep(l.now)
-	m.bare.sweep(l.now)
-	m.first.sweep(l.now)
-	m.unopened.sweep(l.now)
+	m.transitions.sweep(l.now)
+	m.emptyMirrors.sweep(l.now)
+	m.firstCopies.sweep(l.now)
+	m.unwritable.sweep(l.now)
 }
 
-// dropEmptyWaves leaves out the waves that only read, and a mirror whose waves have all its topics. They have nothing to lose.
-// by holds the counted partitions of each mirror and wave that the verdict will cover. The Whole of a wave is the mirror that it is part
-// of, and that of a mirror is its own name.
-func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *look, by map[string]*verdict.Census) {
+// dropEmptyWaves removes from the verdict the waves whose clients only read, and any mirror whose topics all belong to its waves. A
+// failover can lose nothing of these. by holds the partition counts of each mirror and wave that the verdict will cover.
+//
+// The field Whole of a wave is the name of the wave's mirror. Whole of a mirror is the mirror's own name.
+func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *snapshot, by map[string]*verdict.LedgerCounts) {
 	declared := m.o.Control.Declared()
-	filled := map[string]bool{} // the mirrors that have partitions, themselves or in one of their waves
+	hasPartitions := map[string]bool{} // the mirrors that have partitions, themselves or in one of their waves
 	for _, d := range declared {
-		filled[d.Whole] = filled[d.Whole] || (by[d.Name] != nil && !by[d.Name].Empty())
+		hasPartitions[d.Whole] = hasPartitions[d.Whole] || (by[d.Name] != nil && !by[d.Name].Empty())
 	}
 	for _, d := range declared {
 		if verdict.CoverageOf(f.Reports, d.Name, l.now).Uncopied > 0 {
-			continue // the source has its first topic
+			continue // keep it: the source has a topic for it that is not copied yet
 		}
 		switch c := by[d.Name]; {
 		case c == nil || !c.Empty():
 			// The mirror or wave is not in the verdict anyway, or it has partitions and so must stay.
 		case d.Whole == "":
-			// Nothing says to which mirror it belongs, so it stays.
-		case d.Whole == d.Name && !filled[d.Whole]:
-			// It is a mirror without any partition, even in its waves. The verdict has to say that nothing is mirrored.
-		case m.pair.hasTopics(d.Name):
-			// The other cluster's ledger has topics of it, so it does write. It stays, because this cluster may have yet to copy them.
+			// The mirror that this name belongs to is unknown, so the name stays in the verdict.
+		case d.Whole == d.Name && !hasPartitions[d.Whole]:
+			// This mirror has no partition, not even in its waves. It stays, because the verdict must say that nothing is mirrored.
+		case m.twoSites.hasTopics(d.Name):
+			// The other cluster's ledger has topics of this mirror or wave, so its clients do write. It stays, because those topics may
+			// still have to be copied to this cluster.
 		default:
 			delete(by, d.Name)
-			for _, t := range m.o.Clients(d.Name) { // a failover moves their clients too
+			for _, t := range m.o.ClientTroubles(d.Name) { // keep the troubles of its clients, because a failover moves those clients too
 				f.Findings.Add("", "", t)
 			}
 		}
 	}
 }
 
-func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Census {
-	c := &verdict.Census{
-		Name:    name,
-		Paired:  m.pair != nil,
-		Deleted: wavenote.Deleted(m.o.View, name),
-		WaveOf:  control.WaveOf(m.o.View, declared, name),
+func (m *Monitor) newLedgerCounts(name string, declared []control.Mirror) *verdict.LedgerCounts {
+	c := &verdict.LedgerCounts{
+		Name:     name,
+		TwoSites: m.twoSites != nil,
+		Deleted:  wavenote.Deleted(m.o.View, name),
+		WaveOf:   control.WaveOf(m.o.View, declared, name),
 	}
 	c.Retired = len(declared) == 0 && m.o.View.ClientLocation(name).OnThisCluster
-	for _, member := range m.o.View.SwitchAcks(name) {
-		// Each member is an instance's entry for the mirror's switch. With c.Front, the verdict advises a switch in place of a failover.
-		// That helps only until the clients are here, on the destination.
-		c.Front = c.Front || (member.Front && !m.o.View.ClientLocation(name).OnThisCluster)
+	for _, ack := range m.o.View.SwitchAcks(name) {
+		// Each instance stores an acknowledgement for the mirror's switch, which says whether the instance has a front. If c.Front is set,
+		// the verdict advises a switch instead of a failover. That advice helps only while the clients are not yet on the destination.
+		c.Front = c.Front || (ack.Front && !m.o.View.ClientLocation(name).OnThisCluster)
 	}
 	differing := m.o.Control.Differing()[name]
 	for _, id := range slices.Sorted(maps.Keys(differing)) {
@@ -251,13 +254,13 @@ func (m *Monitor) newCensus(name string, declared []control.Mirror) *verdict.Cen
 			Command: problem.Run("list"),
 		})
 	}
-	for _, t := range m.o.Clients(name) {
+	for _, t := range m.o.ClientTroubles(name) {
 		c.Findings.Add("", "", t)
 	}
 	if d := m.o.View.LastDrill(name); d != nil && !d.Passed {
 		c.Findings.Add("", "", verdict.Trouble{
 			Kind: verdict.KindDrill, Title: "last drill failed", Cause: d.Text,
-			Remedy: "A real failover may fail in the same way. Mend the cause and rehearse again.", Command: c.Run("drill"),
+			Remedy: "A real failover may fail in the same way. Mend the cause and rehearse again.", Command: c.Command("drill"),
 		})
 	}
 	return c

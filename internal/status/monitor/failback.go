@@ -9,11 +9,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// The ledger knows of a failback at once. The instances' reports, the count of late records and the stored check of a switch
-// take some seconds, in which they would ask for what has just been done. This file leaves such advice out.
+// The ledger shows a failback at once. The instances' reports, the count of diverged records and the stored check of a switch are updated
+// only some seconds later. Until then, they would advise the failback that has just been done. This file removes such advice.
 
-// follows reports whether a partition's log is in step with the other cluster's, or is being brought there. p may be nil.
-func follows(p *ledger.Partition) bool {
+// isFollowing reports whether a partition is mirrored from the other cluster, or is being aligned with the other cluster's log. p may be
+// nil.
+func isFollowing(p *ledger.Partition) bool {
 	if p == nil || p.Record == nil || p.Record.State == epoch.StateStopped {
 		return false
 	}
@@ -24,15 +25,16 @@ func follows(p *ledger.Partition) bool {
 	return open != nil && open.Kind == epoch.Mirrored
 }
 
-// withoutDoneFailbacks returns the reports without their calls for a failback of topics that follow already.
+// withoutDoneFailbacks returns copies of the reports, without the findings that advise a failback of topics that are already mirrored
+// again.
 func (m *Monitor) withoutDoneFailbacks(reports []*verdict.Report) []*verdict.Report {
 	done := func(f verdict.Finding) bool {
-		waits := func(topic string) bool { return !follows(m.o.View.Partition(topic, 0)) }
+		waits := func(topic string) bool { return !isFollowing(m.o.View.Partition(topic, 0)) }
 		return verdict.AwaitsFailback(f.Trouble) && len(f.Where) > 0 && !slices.ContainsFunc(f.Where, waits)
 	}
 	out := make([]*verdict.Report, len(reports))
 	for i, r := range reports {
-		own := *r // others read the original
+		own := *r // a copy, because other code reads the original
 		own.Shares = make(map[string]verdict.Share, len(r.Shares))
 		for mirror, share := range r.Shares {
 			share.Findings = slices.DeleteFunc(slices.Clone(share.Findings), done)
@@ -43,11 +45,11 @@ func (m *Monitor) withoutDoneFailbacks(reports []*verdict.Report) []*verdict.Rep
 	return out
 }
 
-// hasLateRecords reports whether m's cluster still has records that the other half counts as late. A failback cuts those
-// of a partition that follows.
-func (p *Pair) hasLateRecords(m *Monitor) (has bool) {
+// hasLateRecords reports whether m's cluster still has diverged records, as counted in the other cluster's ledger. Partitions that are
+// mirrored again don't count, because their failback truncates the diverged records.
+func (p *TwoSites) hasLateRecords(m *Monitor) (has bool) {
 	p.Other.o.View.Each(func(there *ledger.Partition) {
-		if has || follows(m.o.View.Partition(there.Topic, there.Partition)) {
+		if has || isFollowing(m.o.View.Partition(there.Topic, there.Partition)) {
 			return
 		}
 		late := latenote.CountOf(p.Other.o.View, there.Record)
@@ -56,13 +58,13 @@ func (p *Pair) hasLateRecords(m *Monitor) (has bool) {
 	return has
 }
 
-// withdrawBeforeFailback takes back a "no" that was stored before the mirror began again.
-func (o *Overview) withdrawBeforeFailback() {
+// withdrawStaleNo resets each "Ready to switch: no" that was stored before a failback of its mirror.
+func (o *Overview) withdrawStaleNo() {
 	for i := range o.Switches {
 		c := &o.Switches[i]
 		since := func(e Event) bool { return e.Kind == "start" && e.Mirror == c.Mirror && e.At.After(c.At) }
 		if !c.Ready && slices.ContainsFunc(o.Events, since) {
-			forget(c)
+			resetCheck(c)
 		}
 	}
 }

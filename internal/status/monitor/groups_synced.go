@@ -2,11 +2,11 @@ package monitor
 
 import "time"
 
-// GroupsCarried returns the time before which all that groups have committed on the source is here, or zero if none is known.
-// The monitor must have joined a pair.
-func (m *Monitor) GroupsCarried() time.Time {
-	l := m.pair.look(m, m.pair.Sites())
-	if len(l.Mirrors) == 0 && l.current() { // the source has only waves that read
+// GroupsSyncedUntil returns a time such that all offsets that groups committed on the source before that time are on the destination. It
+// returns the zero time if no such time is known. [Monitor.JoinSites] must have been called.
+func (m *Monitor) GroupsSyncedUntil() time.Time {
+	l := m.twoSites.takeSnapshot(m, m.twoSites.Sites())
+	if len(l.Mirrors) == 0 && l.ledgerCurrent() { // the source has only waves whose clients don't write
 		return l.now
 	}
 	if l.GroupsBackSeconds < 0 || l.GroupsOff {

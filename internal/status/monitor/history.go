@@ -14,14 +14,16 @@ const (
 	historySeconds = 3600
 )
 
-// Point holds the highest figures of one step. A figure is -1 if it was never known during the step.
+// Point is one data point in the status page's charts. It holds a mirror's highest throughput, and its highest possible loss in a failover,
+// during one interval of historyStep seconds. A figure is -1 if it was unknown throughout the interval.
 type Point struct {
 	Unix           int64   `json:"t"`
 	BytesPerSecond float64 `json:"rate"`
 	LossSeconds    float64 `json:"loss"`
 }
 
-// history holds each mirror's points, oldest first.
+// history holds the last hour's data points for the status page's charts of throughput and possible loss. It maps a mirror's name to its
+// points, oldest first.
 type history map[string][]Point
 
 func (h history) add(r *verdict.Result) {

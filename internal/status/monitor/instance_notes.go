@@ -12,12 +12,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// Instances need not reach each other, so they exchange these notes.
+// Instances may be unable to connect to each other, so they exchange status data through these notes in the ledger.
 var (
-	// reportNote holds an instance's share of the verdict.
+	// reportNote holds an instance's measurements for the verdict.
 	reportNote = ledger.Declare[verdict.Report]("status-report", ledger.PerInstance, "9fd705b").Loose()
-	// detailsNote holds the rows of an instance's tables.
-	detailsNote = ledger.Declare[details]("status-details", ledger.PerInstance, "9fd705b").Loose()
+	// detailsNote holds an instance's figures for the status tables.
+	detailsNote = ledger.Declare[tableDetails]("status-details", ledger.PerInstance, "9fd705b").Loose()
 	// eventsNote holds the recent events.
 	eventsNote = ledger.Declare[[]Event]("status-events", ledger.PerCluster, "9fd705b").Loose()
 )
@@ -25,22 +25,26 @@ var (
 const eventsID = "recent"
 
 const (
-	// A single instance reports only for its successor: when something changes, and at this pace.
-	loneReports = 30 * time.Second
-	// Details, events and refusals are written at most this often.
-	detailsPace = 5 * time.Second
-	// detailsBudget bounds the bytes a second that an instance's details add to the ledger.
+	// soleReportInterval is how often an instance writes an unchanged report while no other instance is running. Only the instance that
+	// replaces it will need the report. A changed report doesn't wait for this interval.
+	soleReportInterval = 30 * time.Second
+	// detailsInterval is the minimum time between two writes of the tables' figures, of the events, or of the refused clients.
+	detailsInterval = 5 * time.Second
+	// detailsBudget limits the bytes per second that an instance writes to the ledger for the status tables.
 	detailsBudget = 2000
-	// keepReports is how long the notes of an instance that is gone stay for the new owners of its partitions.
-	keepReports = 10 * time.Minute
+	// reportRetention is how long the ledger keeps the status notes of an instance that is gone. The instances that take over its
+	// partitions need these notes.
+	reportRetention = 10 * time.Minute
 )
 
-// inbox holds the instances' reports, each as it was corrected when it arrived.
-type inbox map[*ledger.Note]*verdict.Report
+// reportCache holds the decoded status reports of all instances, keyed by the ledger note that contains each report. Each report is decoded
+// and corrected for clock skew only once, when it arrives.
+type reportCache map[*ledger.Note]*verdict.Report
 
-// next returns the present reports. It skips a note that it can't read, whose partitions then count as unmeasured.
-func (in inbox) next(v *ledger.View, now time.Time) inbox {
-	out := inbox{}
+// refreshed returns a cache of the reports that are in the ledger now. An unreadable report is skipped, so its partitions count as
+// unmeasured.
+func (in reportCache) refreshed(v *ledger.View, now time.Time) reportCache {
+	out := reportCache{}
 	for _, n := range reportNote.All(v) {
 		if r := in[n]; r != nil {
 			out[n] = r
@@ -52,15 +56,16 @@ func (in inbox) next(v *ledger.View, now time.Time) inbox {
 	return out
 }
 
-// outbox remembers what has been published. It belongs to Run.
-type outbox struct {
+// publisher writes this instance's status data to the ledger for the other instances: its report, the figures for the tables, the events
+// and the refused clients. It remembers what it last wrote, and when the next writes are due. Only [Monitor.Run] uses it.
+type publisher struct {
 	m                                 *Monitor
-	report, details, events, refusals time.Time // when each is due
-	outline                           string
-	journal                           int // the version that is stored
+	report, details, events, refusals time.Time // when the next write of each kind is due
+	fingerprint                       string
+	eventsVersion                     int // the version of the event list that was last written
 }
 
-func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
+func (o *publisher) publish(ctx context.Context, l *snapshot, shared bool) {
 	m, before := o.m, *o
 	var notes []*ledger.Note
 	add := func(n *ledger.Note) (size int) {
@@ -73,67 +78,70 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 		notes = append(notes, n)
 		return len(n.Value)
 	}
-	outline := outlineOf(l)
-	// A report holds what this instance has measured of its mirrors (samples), and its own troubles (Findings).
+	fingerprint := fingerprintOf(l)
+	// A report contains this instance's measurements of its mirrors (samples), and the instance's own troubles (Findings).
 	hasContent := len(l.samples)+len(l.own.Findings) > 0
-	if hasContent && o.reportDue(outline, shared, l.now) {
+	if hasContent && o.reportDue(fingerprint, shared, l.now) {
 		add(reportNote.New(m.o.ID, *l.own))
-		o.outline = outline
-		o.report = l.now.Add(loneReports)
+		o.fingerprint = fingerprint
+		o.report = l.now.Add(soleReportInterval)
 	}
-	// Details are the figures of each partition, which only other running instances need (shared), for their tables. If l is brief, only
-	// some partitions were measured, and the others would show as "not measured".
-	hasDetailsToShare := len(l.samples) > 0 && shared && !l.brief
+	// Details are the figures of each partition. They are needed only if other instances are running (shared), for those instances' tables.
+	// A partial snapshot has figures for only some partitions, so the remaining partitions would show as "not measured".
+	hasDetailsToShare := len(l.samples) > 0 && shared && !l.partial
 	if hasDetailsToShare && l.now.After(o.details) {
 		size := add(detailsNote.New(m.o.ID, *m.ownDetails(l)))
-		o.details = l.now.Add(max(detailsPace, time.Duration(size)*time.Second/detailsBudget))
+		o.details = l.now.Add(max(detailsInterval, time.Duration(size)*time.Second/detailsBudget))
 	}
-	if n := m.newRefusals(l.now); n != nil && l.now.After(o.refusals) {
+	if n := m.refusalsNote(l.now); n != nil && l.now.After(o.refusals) {
 		add(n)
-		o.refusals = l.now.Add(detailsPace)
+		o.refusals = l.now.Add(detailsInterval)
 	}
-	if live := liveIDs(l.instances, l.now); len(live) > 0 && live[0] == m.o.ID { // one instance does the chores
-		if events, version := m.events(); version != o.journal && l.now.After(o.events) {
+	if live := liveIDs(l.instances, l.now); len(live) > 0 && live[0] == m.o.ID {
+		// only one instance stores the events and deletes old notes
+		if events, version := m.events(); version != o.eventsVersion && l.now.After(o.events) {
 			add(eventsNote.New(eventsID, events))
-			o.journal = version
-			o.events = l.now.Add(detailsPace)
+			o.eventsVersion = version
+			o.events = l.now.Add(detailsInterval)
 		}
-		if !l.brief {
-			notes = slices.Concat(notes, outdated(l), m.oldRefusals(l.now))
+		if !l.partial {
+			notes = slices.Concat(notes, staleNoteTombstones(l), m.refusalTombstones(l.now))
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, timing.ReportLife/2)
 	defer cancel()
 	if err := m.o.Writer.PutNotes(ctx, notes...); err != nil {
 		m.o.Logger.Debug("this instance's report is not stored", "err", err)
-		o.outline = ""
-		o.journal = before.journal
+		o.fingerprint = ""
+		o.eventsVersion = before.eventsVersion
 	}
 }
 
 // reportDue reports whether this instance has to write its report now. shared says that other instances are running.
-func (o *outbox) reportDue(outline string, shared bool, now time.Time) bool {
+func (o *publisher) reportDue(fingerprint string, shared bool, now time.Time) bool {
 	if shared {
 		// The other instances need every report for their own verdicts.
 		return true
 	}
-	// A single instance reports only for the one that will replace it. It does so every loneReports, and when the outline has changed,
-	// which sums up each mirror's verdict and partitions.
-	return outline != o.outline || now.After(o.report)
+	// An instance that runs alone reports only for the instance that will replace it. It reports every soleReportInterval, and whenever the
+	// fingerprint of the mirrors' verdicts and partitions has changed.
+	return fingerprint != o.fingerprint || now.After(o.report)
 }
 
-// outlineOf changes whenever a successor would be misled by the report before.
-func outlineOf(l *look) (s string) {
+// fingerprintOf returns a string that summarises each mirror's verdict and partitions. The string changes whenever the previous report
+// would mislead an instance that replaces this one.
+func fingerprintOf(l *snapshot) (s string) {
 	for _, m := range l.Mirrors {
 		s += fmt.Sprint(m.Name, m.State, l.own.Shares[m.Name].Homes, m.Coverage.Uncopied)
 	}
 	return s
 }
 
-// outdated returns the deletions of notes that nobody needs. Ids may change with every start, so notes would pile up.
-func outdated(l *look) (notes []*ledger.Note) {
+// staleNoteTombstones returns tombstones for the status notes that no instance needs any more. An instance may get a new id at every start,
+// so its old notes would otherwise pile up in the ledger.
+func staleNoteTombstones(l *snapshot) (notes []*ledger.Note) {
 	for _, r := range l.others {
-		if l.now.Sub(r.At) > keepReports && !slices.ContainsFunc(l.Mirrors, func(m verdict.Mirror) bool {
+		if l.now.Sub(r.At) > reportRetention && !slices.ContainsFunc(l.Mirrors, func(m verdict.Mirror) bool {
 			return slices.Contains(slices.Collect(maps.Values(m.Owners)), r.Instance)
 		}) {
 			notes = append(notes, reportNote.Tombstone(r.Instance), detailsNote.Tombstone(r.Instance))

@@ -9,11 +9,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// collector judges at each scrape.
+// collector is the Prometheus collector for the verdict's metrics. It computes a new verdict at each scrape.
 type collector struct {
 	m                                              *Monitor
 	ready, state, troubles, drilled, drillOK       *prometheus.Desc
-	seconds, records, bytes, groups, sourceUnheard *prometheus.Desc
+	seconds, records, bytes, groups, sourceSilence *prometheus.Desc
 	protected, inUse, readable                     *prometheus.Desc
 }
 
@@ -30,7 +30,7 @@ func (m *Monitor) Collector() prometheus.Collector {
 		records:       desc("lockstep_failover_loss_records", "Offsets that the source has told of and that are not here. NaN if unknown."),
 		bytes:         desc("lockstep_failover_loss_bytes", "The estimated size of those offsets. NaN if unknown."),
 		groups:        desc("lockstep_failover_groups_back_seconds", "All that groups committed longer ago is here. NaN if unknown."),
-		sourceUnheard: desc("lockstep_failover_source_unheard_seconds", "Time since any instance last heard the source. NaN if unknown."),
+		sourceSilence: desc("lockstep_failover_source_unheard_seconds", "Time since any instance last heard the source. NaN if unknown."),
 		troubles:      desc("lockstep_failover_troubles", "Entries that need attention.", "kind", "severity"),
 		protected: desc("lockstep_zero_loss_protected",
 			"1 while a lost cluster would take no acknowledged record of a topic that zero_loss names, and otherwise 0.", "topic"),
@@ -48,7 +48,7 @@ func (m *Monitor) Collector() prometheus.Collector {
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records,
-		c.bytes, c.groups, c.sourceUnheard, c.protected, c.inUse, c.readable,
+		c.bytes, c.groups, c.sourceSilence, c.protected, c.inUse, c.readable,
 	} {
 		ch <- d
 	}
@@ -56,13 +56,13 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 
 func (c *collector) Collect(ch chan<- prometheus.Metric) { c.collect(ch, c.m.Verdict()) }
 
-// lastDrill returns the newest drill of either direction, so that a switch neither starts nor ends an alert about drills.
+// lastDrill returns the mirror's newest drill in either direction, so that a switch neither raises nor clears an alert about drills.
 func (m *Monitor) lastDrill(mirror string) *ledger.DrillResult {
 	own := m.o.View.LastDrill(mirror)
-	if m.pair == nil {
+	if m.twoSites == nil {
 		return own // Only an installation at two sites has a second ledger, with the drills of the opposite direction.
 	}
-	other := m.pair.Other.o.View.LastDrill(mirror)
+	other := m.twoSites.Other.o.View.LastDrill(mirror)
 	if own == nil {
 		return other
 	}
@@ -90,7 +90,7 @@ func (c *collector) collect(ch chan<- prometheus.Metric, r *verdict.Result) {
 		gauge(c.records, float64(m.LossRecords), m.Name)
 		gauge(c.bytes, float64(m.LossBytes), m.Name)
 		gauge(c.groups, m.GroupsBackSeconds, m.Name)
-		gauge(c.sourceUnheard, m.UnheardSeconds, m.Name)
+		gauge(c.sourceSilence, m.SourceSilentSeconds, m.Name)
 		if z := r.ZeroLoss; z != nil {
 			for _, t := range z.Topics {
 				gauge(c.protected, one[t.Protected], m.Name, t.Name)
@@ -101,8 +101,8 @@ func (c *collector) collect(ch chan<- prometheus.Metric, r *verdict.Result) {
 			gauge(c.drillOK, one[d.Passed], m.Name)
 		}
 	}
-	if c.m.pair != nil {
-		both := c.m.pair.Sites()
+	if c.m.twoSites != nil {
+		both := c.m.twoSites.Sites()
 		for _, site := range both.Clusters {
 			gauge(c.inUse, one[site.Name == both.InUse || both.Disputed || len(both.WavesElsewhere) > 0], site.Name)
 			gauge(c.readable, one[site.Readable], site.Name)

@@ -1,11 +1,18 @@
 // Package monitor keeps the verdict current, and serves it to the command line, the status page and Prometheus.
 //
-// It gathers the facts (facts.go), exchanges reports with the other instances through the ledger (instance_notes.go), and
-// remembers the last hour (history.go) and what has happened lately (events.go). tables.go lists topics, partitions and
-// groups, and progress.go notices what stands still. two_sites.go joins the verdicts of two sites. waves.go sums up each wave,
-// refused_clients.go shares who was refused, and waves_unwritable.go finds topics that clients who have moved can't write.
-// failback.go leaves out the advice that a failback has just outdated.
-// No request waits for a broker, so the answers come at once even when both clusters are gone.
+// No status request waits for a broker, so responses come at once even when both clusters are gone.
+//
+// The files:
+//   - facts.go gathers the input for the verdict.
+//   - instance_notes.go exchanges reports with the other instances through the ledger.
+//   - history.go keeps the last hour's figures, and events.go lists recent events.
+//   - tables.go lists topics, partitions and groups.
+//   - progress.go detects work that has stalled.
+//   - two_sites.go combines the verdicts of two sites.
+//   - waves.go sums up each wave.
+//   - refused_clients.go shares which clients the fronts have refused.
+//   - waves_unwritable.go finds topics that clients can't write to after a switch.
+//   - failback.go removes advice that a failback has just made obsolete.
 package monitor
 
 import (
@@ -25,165 +32,176 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Mirrors are the mirrors that run in this process.
+// Mirrors is the interface through which the monitor gets measurements for the verdict from the mirrors that run in this process.
 type Mirrors interface {
 	Measure(entries []*ledger.Partition) []verdict.Sample
-	// Glance is Measure at the cost of what has changed since then. It returns nil if Measure has to be called.
+	// Glance is a cheaper Measure, whose cost depends only on what has changed since the last call of Measure. Glance returns nil if
+	// Measure has to be called instead.
 	Glance() []verdict.Sample
 	GroupSums(mirror string) []verdict.Group
 	Unselected(r *ledger.PartitionState) bool
 }
 
-// Options configures a [Monitor]. All fields are required.
+// Options holds the settings and data sources of a [Monitor], which computes the verdict. All fields are required.
 type Options struct {
-	ID          string // of this instance
-	Destination string // its bootstrap addresses
+	ID          string // this instance's id
+	Destination string // the destination's bootstrap addresses
 	View        *ledger.View
 	Writer      *ledger.Writer
 	Control     *control.Service
-	Mirrors     func() Mirrors                        // returns nil while none run
-	Checks      func() []switchover.Check             // must not block
-	Own         func() verdict.Findings               // the troubles of this instance itself; must not block
-	Refusals    func() []waves.Refusal                // of this instance's fronts; must not block
-	Clients     func(mirror string) []verdict.Trouble // what stands between its clients and this cluster; must not block
-	Unknowns    func(mirror string) []string          // what could stop its clients at this cluster; must not block
-	Way         func() sites.Direction                // empty unless the clusters have names
-	First       bool                                  // the ledger is that of the first of two sites
-	Swapped     bool                                  // a listener swaps logins at its cluster
-	Logger      *slog.Logger
+	Mirrors     func() Mirrors            // returns nil while no mirror runs
+	Checks      func() []switchover.Check // returns the latest checks of planned switches; must not block
+	OwnFindings func() verdict.Findings   // the troubles of this instance itself; must not block
+	Refusals    func() []waves.Refusal    // returns the clients that this instance's fronts have refused; must not block
+	// ClientTroubles returns the troubles that keep a mirror's clients from using this cluster. It must not block.
+	ClientTroubles func(mirror string) []verdict.Trouble
+	// Unknowns describes what could not be checked, and could stop a mirror's clients on this cluster. It must not block.
+	Unknowns  func(mirror string) []string
+	Direction func() sites.Direction // returns the names of source and destination, or zero if they have no names
+	FirstSite bool                   // View is the ledger of the first of two sites
+	Swapped   bool                   // a listener swaps the logins of clients for this cluster
+	Logger    *slog.Logger
 }
 
-// Monitor judges one installation. It is safe for concurrent use.
+// Monitor computes the verdict of one installation, and keeps the charts, events and tables that the status page shows with it. A Monitor
+// is safe for concurrent use.
 type Monitor struct {
-	o      Options
-	pair   *Pair // nil unless it belongs to a half
-	recent recentLook
-	born   time.Time
-	opened atomic.Bool // the ledger has been fresh, or nobody waits for it any more
+	o            Options
+	twoSites     *TwoSites // nil unless the installation has two sites
+	recent       sharedSnapshot
+	startedAt    time.Time
+	ledgerOpened atomic.Bool // the ledger has been up to date once, or the instance no longer waits for that
 
 	mu      sync.Mutex
-	reports inbox
-	// own is this instance's newest report that covered a partition, and former the last one of an earlier process
-	// with its id.
-	own, former *verdict.Report
-	counted     verdict.Facts // what the last look has taken from the entries
-	history     history
-	journal     journal
-	// underWay holds the partitions that are between two states, bare the mirrors without partitions, and unopened the topics
-	// that a switch has left read-only.
-	underWay, bare, unopened standstills
-	first                    standstills                   // the first copies, by mirror
-	fills                    map[string]*verdict.FillWatch // by mirror
+	reports reportCache
+	// ownReport is this instance's newest report that covered a partition. formerReport is the last report of an earlier process with the
+	// same instance id.
+	ownReport, formerReport *verdict.Report
+	counted                 verdict.Facts // the counts from the ledger entries, as of the last full snapshot
+	history                 history
+	eventLog                eventLog
+	// transitions times how long each partition that is between two states has made no progress. emptyMirrors times how long each mirror
+	// has had no partitions. unwritable times how long each topic has stayed read-only after a switch.
+	transitions, emptyMirrors, unwritable stallTimers
+	firstCopies                           stallTimers                   // tracks the progress of each mirror's first copy
+	fills                                 map[string]*verdict.FillMeter // by mirror
 }
 
 // New returns a monitor. It starts no goroutine.
 func New(o Options) *Monitor {
 	return &Monitor{
-		o:        o,
-		born:     time.Now(),
-		first:    standstills{},
-		history:  history{},
-		underWay: standstills{},
-		bare:     standstills{},
-		unopened: standstills{},
-		fills:    map[string]*verdict.FillWatch{},
+		o:            o,
+		startedAt:    time.Now(),
+		firstCopies:  stallTimers{},
+		history:      history{},
+		transitions:  stallTimers{},
+		emptyMirrors: stallTimers{},
+		unwritable:   stallTimers{},
+		fills:        map[string]*verdict.FillMeter{},
 	}
 }
 
-// young reports whether the instance may still be starting. Whatever lasts longer needs a remedy.
-func (m *Monitor) young(now time.Time) bool { return now.Sub(m.born) < verdict.StillAfter }
-
-// look is everything that was known at one moment.
-type look struct {
-	*verdict.Result
-	brief     bool // it is a glance, which has no entries, and readings of only some partitions
-	now       time.Time
-	entries   []*ledger.Partition
-	instances []*ledger.Instance
-	samples   []verdict.Sample
-	censuses  []*verdict.Census
-	own       *verdict.Report
-	others    []*verdict.Report
-	still     map[string]time.Duration // of the partitions that are between two states
-	// otherAnswers says that the source's ledger is being read. After a failover, nothing else asks that cluster.
-	otherAnswers bool
+// recentlyStarted reports whether the instance may still be starting. A trouble that lasts beyond this period needs a remedy.
+func (m *Monitor) recentlyStarted(now time.Time) bool {
+	return now.Sub(m.startedAt) < verdict.StallAfter
 }
 
-// current reports whether the ledger was up to date.
-func (l *look) current() bool {
+// snapshot is the verdict at one moment, together with the data that it was computed from: the ledger's entries, this instance's
+// measurements and the other instances' reports. The status page's tables, charts and events are derived from snapshots.
+type snapshot struct {
+	*verdict.Result
+	partial      bool // the snapshot has no entries, and measurements of only some partitions
+	now          time.Time
+	entries      []*ledger.Partition
+	instances    []*ledger.Instance
+	samples      []verdict.Sample
+	ledgerCounts []*verdict.LedgerCounts
+	own          *verdict.Report
+	others       []*verdict.Report
+	stalledFor   map[string]time.Duration // for each partition between two states, the time without progress
+	// otherResponds is set if the source's ledger can be read. After a failover, no other requests go to that cluster.
+	otherResponds bool
+}
+
+// ledgerCurrent reports whether the instance's copy of the ledger was up to date when the snapshot was taken.
+func (l *snapshot) ledgerCurrent() bool {
 	return len(l.Troubles) == 0 || l.Troubles[0].Kind != verdict.KindLedger
 }
 
-// Verdict measures and judges now. A stored verdict could still say "ready" after the command that has ended that.
+// Verdict takes new measurements, and returns the verdict on them. The verdict is not cached, because a cached verdict could still say
+// "ready" after an operator's command has made that false.
 func (m *Monitor) Verdict() *verdict.Result {
-	if m.pair != nil {
-		res := m.pair.verdict(m)
-		res.Qualify(func(mirror string) []string { // the half whose cluster has the clients adds none
-			return slices.Concat(m.unknowns(mirror), m.pair.Other.unknowns(mirror))
+	if m.twoSites != nil {
+		res := m.twoSites.verdict(m)
+		res.AddUnknowns(func(mirror string) []string { // the monitor of the cluster in use returns no unknowns
+			return slices.Concat(m.unknowns(mirror), m.twoSites.Other.unknowns(mirror))
 		})
 		res.ListCommands()
 		return res
 	}
-	res := m.look().Result
-	if way := m.o.Way(); way != (sites.Direction{}) {
-		res.Word(way.Wording())
+	res := m.takeSnapshot().Result
+	if direction := m.o.Direction(); direction != (sites.Direction{}) {
+		res.Reword(direction.Wording())
 	}
-	res.Qualify(m.unknowns)
+	res.AddUnknowns(m.unknowns)
 	res.ListCommands()
 	return res
 }
 
-// unknowns returns those of a mirror's clients in the clusters' names.
+// unknowns describes what could not be checked, and could stop a mirror's clients. The texts use the clusters' configured names.
 func (m *Monitor) unknowns(mirror string) (worded []string) {
 	for _, unknown := range m.o.Unknowns(mirror) {
-		worded = append(worded, m.o.Way().Wording().Text(unknown))
+		worded = append(worded, m.o.Direction().Wording().Text(unknown))
 	}
 	return worded
 }
 
-func (m *Monitor) look() *look {
+func (m *Monitor) takeSnapshot() *snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	l := &look{entries: m.o.View.All(), instances: m.o.View.Instances(), still: map[string]time.Duration{}}
+	l := &snapshot{entries: m.o.View.All(), instances: m.o.View.Instances(), stalledFor: map[string]time.Duration{}}
 	mirrors := m.o.Mirrors()
 	if mirrors != nil {
 		l.samples = mirrors.Measure(l.entries)
 	}
 	l.now = time.Now()
 	l.Result = m.judge(l, mirrors)
-	l.otherAnswers = m.otherAnswers()
+	l.otherResponds = m.otherResponds()
 	m.history.add(l.Result)
-	if l.current() {
-		m.journal.observe(l, m.o.View, m.running(l), m.born)
+	if l.ledgerCurrent() {
+		m.eventLog.observe(l, m.o.View, m.runningInstances(l), m.startedAt)
 	}
 	return l
 }
 
-// judge gathers the facts, and returns the verdict on them. mu is held.
-func (m *Monitor) judge(l *look, mirrors Mirrors) *verdict.Result {
-	f := m.facts(l, mirrors)
+// judge gathers the facts, and returns the verdict on them. The caller must hold mu.
+func (m *Monitor) judge(l *snapshot, mirrors Mirrors) *verdict.Result {
+	f := m.gatherFacts(l, mirrors)
 	f.Reports = m.withoutDoneFailbacks(f.Reports)
 	return verdict.Judge(f)
 }
 
-// running returns the instances that are live in any ledger. One that registers with a cluster that is back has not joined then.
-func (m *Monitor) running(l *look) []string {
-	ids := append(liveIDs(l.instances, l.now), m.o.ID) // its renewal may not have been read back yet
-	if m.pair != nil {
-		ids = append(ids, liveIDs(m.pair.Other.o.View.Instances(), l.now)...)
+// runningInstances returns the instances that have a valid lease in either cluster's ledger. Both ledgers count, so that no "joined" event
+// appears when a running instance registers with a cluster that has come back.
+func (m *Monitor) runningInstances(l *snapshot) []string {
+	ids := append(liveIDs(l.instances, l.now), m.o.ID) // the renewal of this instance's lease may not have been read back yet
+	if m.twoSites != nil {
+		ids = append(ids, liveIDs(m.twoSites.Other.o.View.Instances(), l.now)...)
 	}
 	return slices.Compact(slices.Sorted(slices.Values(ids)))
 }
 
-// otherAnswers reports whether there is another half, and its ledger is being read.
-func (m *Monitor) otherAnswers() bool { return m.pair != nil && !m.pair.Other.silent(time.Now()) }
+// otherResponds reports whether the installation has two sites, and the other cluster's ledger can be read.
+func (m *Monitor) otherResponds() bool {
+	return m.twoSites != nil && !m.twoSites.Other.ledgerSilent(time.Now())
+}
 
-// glance is a look that doesn't go over all partitions, and takes the ledger's census from the last look. Its verdict
-// serves only the charts. It returns nil if a look is needed.
-func (m *Monitor) glance(ledgerChanged bool) *look {
+// takePartialSnapshot takes a cheap snapshot, which doesn't visit all partitions and reuses the ledger counts of the last full snapshot.
+// The verdict of a partial snapshot is used only for the charts. The result is nil if a full snapshot is needed.
+func (m *Monitor) takePartialSnapshot(ledgerChanged bool) *snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	l := &look{brief: true, instances: m.o.View.Instances()}
+	l := &snapshot{partial: true, instances: m.o.View.Instances()}
 	mirrors := m.o.Mirrors()
 	if mirrors != nil {
 		l.samples = mirrors.Glance()
@@ -199,23 +217,24 @@ func (m *Monitor) glance(ledgerChanged bool) *look {
 	return l
 }
 
-// Other instances need a report every second. A single instance measures only for its charts and events, unless
-// somebody asks.
+// These are the intervals between snapshots. If several instances run, each needs the others' reports every second. An instance that runs
+// alone measures less often, only for its charts and events. A status request takes its own snapshot.
 const (
-	sharedPace = time.Second
-	lonePace   = 5 * time.Second
+	sharedInterval = time.Second
+	soleInterval   = 5 * time.Second
 )
 
-// Mostly that is a glance. A look at all partitions follows a change in the ledger after changedEach for every one, and comes
-// anyway after steadyEach.
+// Most periodic snapshots are partial. These constants limit the age of the last full snapshot, and the limit grows with the number of
+// partitions. The first two apply after a change in the ledger, and the last two apply in any case.
 const (
-	changedEach, changedMost = 2 * time.Millisecond, historyStep * time.Second
-	steadyEach, steadyMost   = 12 * time.Millisecond, time.Minute
+	changedPerPartition, changedMax = 2 * time.Millisecond, historyStep * time.Second
+	steadyPerPartition, steadyMax   = 12 * time.Millisecond, time.Minute
 )
 
-// older reports whether a look is older than so much for each partition. That lies between lonePace and most.
-func (l *look) older(each, most time.Duration) bool {
-	return time.Since(l.now) >= min(max(each*time.Duration(len(l.entries)), lonePace), most)-sharedPace/2
+// olderThan reports whether the snapshot's age exceeds a limit that grows with the number of partitions. The argument each is the time
+// allowed per partition. The limit is at least soleInterval, and the argument most is its maximum.
+func (l *snapshot) olderThan(each, most time.Duration) bool {
+	return time.Since(l.now) >= min(max(each*time.Duration(len(l.entries)), soleInterval), most)-sharedInterval/2
 }
 
 // Run measures and publishes until ctx ends.
@@ -225,45 +244,45 @@ func (m *Monitor) Run(ctx context.Context) error {
 	}
 	feed := m.o.View.NewChangeFeed()
 	defer feed.Close()
-	tick := time.NewTicker(sharedPace)
+	tick := time.NewTicker(sharedInterval)
 	defer tick.Stop()
-	out := outbox{m: m}
-	var whole *look // the last one that was no glance, without its readings
+	out := publisher{m: m}
+	var full *snapshot // the last full snapshot, without its measurements
 	for last, changed := (time.Time{}), false; ; {
 		if !turn.Wait(ctx, tick.C) {
 			return nil
 		}
 		live := liveIDs(m.o.View.Instances(), time.Now())
 		shared := len(live) > 1
-		if !shared && time.Since(last) < lonePace-sharedPace/2 {
+		if !shared && time.Since(last) < soleInterval-sharedInterval/2 {
 			continue
 		}
 		feed.Take(func(string, int32, *ledger.Partition) { changed = true })
-		var l *look
+		var l *snapshot
 		switch {
-		case whole == nil, whole.older(steadyEach, steadyMost), changed && whole.older(changedEach, changedMost):
-		case whole.otherAnswers != m.otherAnswers():
-		case !slices.Equal(live, liveIDs(whole.instances, whole.now)), shared && len(whole.own.Shares) > 0 && time.Now().After(out.details):
+		case full == nil, full.olderThan(steadyPerPartition, steadyMax), changed && full.olderThan(changedPerPartition, changedMax):
+		case full.otherResponds != m.otherResponds():
+		case !slices.Equal(live, liveIDs(full.instances, full.now)), shared && len(full.own.Shares) > 0 && time.Now().After(out.details):
 		default:
-			l = m.glance(changed)
-			if l != nil && !changed && outlineOf(l) != outlineOf(whole) {
-				l = nil // the events need a look
+			l = m.takePartialSnapshot(changed)
+			if l != nil && !changed && fingerprintOf(l) != fingerprintOf(full) {
+				l = nil // something has changed, and only a full snapshot produces events
 			}
 		}
 		if l == nil {
-			l = m.look()
+			l = m.takeSnapshot()
 			changed = false
-			whole = &look{
-				Result:       l.Result,
-				now:          l.now,
-				entries:      l.entries,
-				instances:    l.instances,
-				own:          l.own,
-				otherAnswers: l.otherAnswers,
+			full = &snapshot{
+				Result:        l.Result,
+				now:           l.now,
+				entries:       l.entries,
+				instances:     l.instances,
+				own:           l.own,
+				otherResponds: l.otherResponds,
 			}
 		}
 		last = l.now
-		if l.current() {
+		if l.ledgerCurrent() {
 			out.publish(ctx, l, shared)
 		}
 	}

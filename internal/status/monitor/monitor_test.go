@@ -28,12 +28,12 @@ func TestHistoryKeepsTheWorstOfAnHour(t *testing.T) {
 func TestMetricsAreTheVerdictsNumbers(t *testing.T) {
 	c := New(Options{View: ledger.NewView(ledger.ViewOptions{})}).Collector().(*collector)
 	v := verdict.Verdict{
-		State:             verdict.NotNow,
-		LossSeconds:       0.4,
-		LossRecords:       12,
-		LossBytes:         3000,
-		GroupsBackSeconds: -1,
-		UnheardSeconds:    0.1,
+		State:               verdict.NotNow,
+		LossSeconds:         0.4,
+		LossRecords:         12,
+		LossBytes:           3000,
+		GroupsBackSeconds:   -1,
+		SourceSilentSeconds: 0.1,
 	}
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
@@ -54,23 +54,23 @@ func TestMetricsAreTheVerdictsNumbers(t *testing.T) {
 }
 
 func TestEventsOfAPartition(t *testing.T) {
-	s := &seen{
-		record: &ledger.PartitionState{
+	s := &partitionMemo{
+		state: &ledger.PartitionState{
 			State: epoch.StateMirroring,
 			Log:   epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored}}, Chain: epoch.Chain{{Epoch: 1}}},
 		},
 	}
 	step := func(change func(*ledger.PartitionState), want ...string) {
 		t.Helper()
-		var j journal
+		var j eventLog
 		p := &ledger.Partition{
 			Topic:   "t",
-			Record:  s.record.Next(),
+			Record:  s.state.Next(),
 			Command: &ledger.Command{By: ledger.Origin{Verb: "verb", Who: "ann@host"}},
 		}
 		change(p.Record)
-		j.changed(s, p, time.Now())
-		s.record = p.Record
+		j.observePartition(s, p, time.Now())
+		s.state = p.Record
 		var got []string
 		for _, e := range j.events {
 			got = append(got, e.Text)
@@ -92,15 +92,15 @@ func TestEventsOfAPartition(t *testing.T) {
 
 func TestOnlyUnneededReportsAreDeleted(t *testing.T) {
 	now := time.Now()
-	l := &look{
+	l := &snapshot{
 		Result: &verdict.Result{Mirrors: []verdict.Mirror{{Owners: map[int32]string{7: "not replaced"}}}}, now: now,
 		others: []*verdict.Report{{Instance: "recent", At: now.Add(-time.Minute)}, {Instance: "not replaced"}, {Instance: "old"}},
 	}
-	require.Equal(t, []*ledger.Note{reportNote.Tombstone("old"), detailsNote.Tombstone("old")}, outdated(l))
+	require.Equal(t, []*ledger.Note{reportNote.Tombstone("old"), detailsNote.Tombstone("old")}, staleNoteTombstones(l))
 }
 
 func TestAnEventCountsEachPartitionOnce(t *testing.T) {
-	var j journal
+	var j eventLog
 	a := &ledger.Partition{Topic: "a", Live: &ledger.LocalState{}}
 	b := &ledger.Partition{Topic: "b", Live: &ledger.LocalState{}}
 	for _, p := range []*ledger.Partition{a, b, a} {
@@ -113,8 +113,8 @@ func TestAnEventCountsEachPartitionOnce(t *testing.T) {
 
 func TestAStoredYesEndsWithTheSource(t *testing.T) {
 	checks := []switchover.Check{{Mirror: "dc1", Ready: true}, {Mirror: "dc2", Ready: true}}
-	withdraw(checks, &verdict.Mirror{Name: "dc1", Verdict: verdict.Verdict{State: verdict.SourceGone}}, nil)
+	withdrawStaleYes(checks, &verdict.Mirror{Name: "dc1", Verdict: verdict.Verdict{State: verdict.SourceGone}}, nil)
 	require.Equal(t, []bool{false, true}, []bool{checks[0].Ready, checks[1].Ready})
-	withdraw(checks, &verdict.Mirror{Name: "dc2"}, []verdict.Trouble{{Mirror: "dc2", Kind: verdict.KindPaused, Blocks: true}})
+	withdrawStaleYes(checks, &verdict.Mirror{Name: "dc2"}, []verdict.Trouble{{Mirror: "dc2", Kind: verdict.KindPaused, Blocks: true}})
 	require.False(t, checks[1].Ready, "or with a pause")
 }

@@ -11,46 +11,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// The ledger says where a partition is, but not since when. So each instance notes when it last saw one move on.
+// The ledger stores a partition's state, but not since when the partition has been in that state. So each instance remembers when it last
+// saw the partition make progress.
 
-// place is what changes when a partition that is between two states gets on. A retry changes none of it.
-type place struct {
+// progressPoint holds the values that change when a partition or a mirror makes progress, such as the state and the copied offset. Two
+// equal progressPoints at different times show that the work has stalled. A retry changes none of the values.
+type progressPoint struct {
 	state                   ledger.State
 	command, filled, copied int64
 	first                   verdict.FirstCopy
 }
 
-type sighting struct {
-	place
+// stallTimer holds the last observed progress of a partition, topic or mirror, and the time since which that progress has not changed. The
+// verdict uses the time to report work that has stalled.
+type stallTimer struct {
+	progressPoint
 	since, last time.Time
 }
 
-// standstills holds the sightings by a partition's name, or by that of a mirror that has no partitions yet.
-type standstills map[string]sighting
+// stallTimers maps the name of a partition, topic or mirror to a timer that measures how long it has made no progress. The verdict uses the
+// timers to report work that has stalled.
+type stallTimers map[string]stallTimer
 
-// see returns for how long something has been at a place.
-func (s standstills) see(name string, at place, now time.Time) time.Duration {
+// observe stores the current progress of name, and returns for how long that progress has been unchanged.
+func (s stallTimers) observe(name string, at progressPoint, now time.Time) time.Duration {
 	x, known := s[name]
-	if !known || x.place != at {
-		x = sighting{place: at, since: now}
+	if !known || x.progressPoint != at {
+		x = stallTimer{progressPoint: at, since: now}
 	}
 	x.last = now
 	s[name] = x
 	return now.Sub(x.since)
 }
 
-// sweep forgets what was not seen at now.
-func (s *standstills) sweep(now time.Time) {
-	maps.DeleteFunc(*s, func(_ string, x sighting) bool { return !x.last.Equal(now) })
+// sweep deletes the timers that were not observed at the time now.
+func (s *stallTimers) sweep(now time.Time) {
+	maps.DeleteFunc(*s, func(_ string, x stallTimer) bool { return !x.last.Equal(now) })
 	if len(*s) == 0 {
-		*s = standstills{} // a map keeps the memory of its largest size
+		*s = stallTimers{} // free the memory, because a Go map never shrinks
 	}
 }
 
-// placeOf returns false for a partition that is where it was told to be.
-func placeOf(p *ledger.Partition, fill *ledger.Fill) (at place, underWay bool) {
+// progressPointOf returns a partition's current progress. underWay is false if the partition has reached the state that was requested, and
+// has no work left.
+func progressPointOf(p *ledger.Partition, fill *ledger.Fill) (at progressPoint, underWay bool) {
 	r := p.Record
-	at = place{state: r.State, command: r.CommandSeq}
+	at = progressPoint{state: r.State, command: r.CommandSeq}
 	if fill != nil {
 		at.filled = fill.Reached
 	}
@@ -64,12 +70,12 @@ func placeOf(p *ledger.Partition, fill *ledger.Fill) (at place, underWay bool) {
 	return at, true
 }
 
-// hasWorkLeft reports whether a partition has unfinished work, although its state is one in which it could stay. Only then is a lack of
-// progress a standstill to tell the operator of. fill is nil if the partition has had none.
+// hasWorkLeft reports whether a partition in a stable state, such as MIRRORING, has unfinished work. Without such work, a lack of progress
+// is normal and is not reported. fill is nil if the partition has never been filled.
 func hasWorkLeft(p *ledger.Partition, fill *ledger.Fill) bool {
 	r := p.Record
 	if r.Shadow != nil {
-		// A compacted topic is being copied anew, into a shadow log that will replace the one that clients see.
+		// The records of a compacted topic are being written again. The new copy (Shadow) will replace the copy that clients see.
 		return true
 	}
 	filledAnew := r.State == epoch.StateMirroring && fill != nil && fill.Recopying
@@ -77,42 +83,45 @@ func hasWorkLeft(p *ledger.Partition, fill *ledger.Fill) bool {
 		// The partition is being filled a second time, and its copy can begin only after the fill's empty records.
 		return true
 	}
-	// The instance that mirrors the partition may have yet to obey a command, such as a pause or a failover.
+	// The instance that mirrors the partition may still have to carry out a command, such as a pause or a failover.
 	return p.Pending()
 }
 
-// Progress measures now how a mirror gets on.
-func (m *Monitor) Progress(mirror string) verdict.Progress { return m.look().progress(mirror) }
+// Progress takes a new snapshot, and returns a mirror's backlog, stalled partitions and troubles.
+func (m *Monitor) Progress(mirror string) verdict.Progress { return m.takeSnapshot().progress(mirror) }
 
-// recentLook is the look that the calls of [Monitor.ProgressSince] share. Its lock comes before all others.
-type recentLook struct {
-	mu    sync.Mutex
-	began time.Time
-	look  *look // only what [look.progress] needs
+// sharedSnapshot caches the latest measurement of all mirrors, so that several calls of [Monitor.ProgressSince] can share one measurement.
+// Its mutex must be locked before any other.
+type sharedSnapshot struct {
+	mu       sync.Mutex
+	began    time.Time
+	snapshot *snapshot // has only the fields that [snapshot.progress] needs
 }
 
-// ProgressSince is Progress as measured at a time or later. A look measures all mirrors, so the checks of many waves share one.
+// ProgressSince is like Progress, but may reuse a snapshot that was taken at the time since or later. A snapshot measures all mirrors, so
+// the checks of many waves can share one snapshot.
 func (m *Monitor) ProgressSince(mirror string, since time.Time) verdict.Progress {
 	r := &m.recent
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.began.Before(since) {
 		r.began = time.Now()
-		l := m.look()
-		r.look = &look{Result: l.Result, still: l.still}
+		l := m.takeSnapshot()
+		r.snapshot = &snapshot{Result: l.Result, stalledFor: l.stalledFor}
 	}
-	return r.look.progress(mirror)
+	return r.snapshot.progress(mirror)
 }
 
-func (l *look) progress(mirror string) (p verdict.Progress) {
-	p.Still = l.still
+func (l *snapshot) progress(mirror string) (p verdict.Progress) {
+	p.StalledFor = l.stalledFor
 	for i := range l.Mirrors {
 		if l.Mirrors[i].Name == mirror {
 			p.Backlog = l.Mirrors[i].Backlog
 		}
 	}
 	for _, t := range l.Troubles {
-		if t.Mirror == mirror && t.Kind != needs.KindUnmet && t.Kind != needs.KindRefused { // those hold no partition up
+		if t.Mirror == mirror && t.Kind != needs.KindUnmet && t.Kind != needs.KindRefused {
+			// troubles with clients don't delay any partition
 			p.Troubles = append(p.Troubles, t)
 		}
 	}

@@ -11,13 +11,13 @@ import (
 )
 
 func TestARetryIsNoProgress(t *testing.T) {
-	s, now := standstills{}, time.Unix(1e9, 0)
+	s, now := stallTimers{}, time.Unix(1e9, 0)
 	p := &ledger.Partition{Record: &ledger.PartitionState{State: epoch.StateLogAlignment}}
 	fill := &ledger.Fill{}
 	next := func() (still time.Duration) {
 		now = now.Add(time.Minute)
-		if at, underWay := placeOf(p, fill); underWay {
-			still = s.see("t-0", at, now)
+		if at, underWay := progressPointOf(p, fill); underWay {
+			still = s.observe("t-0", at, now)
 		}
 		s.sweep(now)
 		return still

@@ -11,32 +11,34 @@ import (
 // refusedNote holds the latest clients that an instance's fronts have refused for being on the wrong cluster.
 var refusedNote = ledger.Declare[[]waves.Refusal]("status-refused", ledger.PerInstance, "14f2fcff").Loose()
 
-// refusals returns those of all instances, by both ledgers.
+// refusals returns the clients that any instance has refused recently. At two sites, it reads both ledgers.
 func (m *Monitor) refusals(now time.Time) []waves.Refusal {
 	lists := [][]waves.Refusal{m.o.Refusals()}
 	views := []*ledger.View{m.o.View}
-	if m.pair != nil {
-		views = append(views, m.pair.Other.o.View)
+	if m.twoSites != nil {
+		views = append(views, m.twoSites.Other.o.View)
 	}
 	for _, v := range views {
 		for _, n := range refusedNote.All(v) {
-			lists = append(lists, noted(v, n.ID))
+			lists = append(lists, storedRefusals(v, n.ID))
 		}
 	}
 	return waves.Latest(now, lists...)
 }
 
-// noted returns nothing for a note that can't be read. The log of its instance has the same.
-func noted(v *ledger.View, instance string) []waves.Refusal {
+// storedRefusals returns the refused clients in an instance's ledger note, or nil if the note is unreadable. The refusals are also in that
+// instance's log.
+func storedRefusals(v *ledger.View, instance string) []waves.Refusal {
 	if list, _ := refusedNote.Shared(v, instance); list != nil {
 		return *list
 	}
 	return nil
 }
 
-// newRefusals returns this instance's note, or nil if the ledger has all of it. What its predecessor has noted stays.
-func (m *Monitor) newRefusals(now time.Time) *ledger.Note {
-	was := noted(m.o.View, m.o.ID)
+// refusalsNote returns the ledger note with this instance's refused clients, or nil if the ledger already has all of them. The note keeps
+// the entries that an earlier process with the same id has stored.
+func (m *Monitor) refusalsNote(now time.Time) *ledger.Note {
+	was := storedRefusals(m.o.View, m.o.ID)
 	all := waves.Latest(now, was, m.o.Refusals())
 	if len(all) == 0 || slices.EqualFunc(all, was, func(a, b waves.Refusal) bool { return a.Client == b.Client && a.At.Equal(b.At) }) {
 		return nil
@@ -44,10 +46,10 @@ func (m *Monitor) newRefusals(now time.Time) *ledger.Note {
 	return refusedNote.New(m.o.ID, all)
 }
 
-// oldRefusals returns the deletions of the notes in which everything is too old to be shown.
-func (m *Monitor) oldRefusals(now time.Time) (notes []*ledger.Note) {
+// refusalTombstones returns tombstones for the ledger notes whose refused clients are all too old to be shown.
+func (m *Monitor) refusalTombstones(now time.Time) (notes []*ledger.Note) {
 	for _, n := range refusedNote.All(m.o.View) {
-		if list := noted(m.o.View, n.ID); len(list) > 0 && len(waves.Latest(now, list)) == 0 {
+		if list := storedRefusals(m.o.View, n.ID); len(list) > 0 && len(waves.Latest(now, list)) == 0 {
 			notes = append(notes, n.Tombstone())
 		}
 	}

@@ -15,20 +15,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// details are an instance's figures for the tables. The verdict doesn't use them, so they may be older than a report.
-type details struct {
+// tableDetails holds one instance's figures for each partition and consumer group. Instances exchange these figures through the ledger, for
+// the status page's tables. The verdict doesn't use the figures, so they may be older than the instance's report for the verdict.
+type tableDetails struct {
 	At time.Time `json:"at"`
-	// Partitions holds the loss in seconds, the missing records, the bytes a second, and the number of its trouble, by
-	// topic and partition. Troubles count from 1. An earlier release neither writes nor reads that fourth figure.
+	// Partitions holds four figures for each topic and partition: the loss in seconds, the missing records, the bytes per second, and the
+	// number of the partition's trouble. The number is an index into Troubles that counts from 1. Earlier releases neither write nor read
+	// the fourth figure.
 	Partitions map[string]map[int32][4]float64 `json:"partitions"`
 	Troubles   []RowTrouble                    `json:"troubles,omitempty"`
 	Groups     map[string][]verdict.Group      `json:"groups"` // by mirror
 }
 
-func (m *Monitor) ownDetails(l *look) *details {
-	d := &details{At: l.now, Partitions: map[string]map[int32][4]float64{}, Groups: map[string][]verdict.Group{}}
+func (m *Monitor) ownDetails(l *snapshot) *tableDetails {
+	d := &tableDetails{At: l.now, Partitions: map[string]map[int32][4]float64{}, Groups: map[string][]verdict.Group{}}
 	for _, s := range l.samples {
-		marked := marks{}
+		marked := rowTroubles{}
 		marked.add(l.own.Shares[s.Mirror].Findings)
 		for i := range s.Partitions {
 			r := &s.Partitions[i]
@@ -36,7 +38,7 @@ func (m *Monitor) ownDetails(l *look) *details {
 				d.Partitions[r.Entry.Topic] = map[int32][4]float64{}
 			}
 			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [4]float64{
-				verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.number(marked.of(r.Entry))),
+				verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.troubleNumber(marked.of(r.Entry))),
 			}
 		}
 		if mirrors := m.o.Mirrors(); mirrors != nil {
@@ -46,8 +48,8 @@ func (m *Monitor) ownDetails(l *look) *details {
 	return d
 }
 
-// number returns a trouble's number, or 0 for none.
-func (d *details) number(row RowTrouble) int {
+// troubleNumber returns the position of row in d.Troubles, counted from 1, and appends row if it is new. It returns 0 for an empty trouble.
+func (d *tableDetails) troubleNumber(row RowTrouble) int {
 	if row.Title == "" {
 		return 0
 	}
@@ -57,14 +59,15 @@ func (d *details) number(row RowTrouble) int {
 	return slices.Index(d.Troubles, row) + 1
 }
 
-// RowTrouble says why a partition is not as well as its state sounds.
+// RowTrouble is the short form of a problem that the status page shows in a partition's table row. It points out what the partition's state
+// doesn't show, such as a MIRRORING partition that is behind.
 type RowTrouble struct {
 	Title  string `json:"title"`
 	Blocks bool   `json:"blocks"`
 }
 
-// worse returns the trouble that a row shows, because it has room for only one. A trouble that blocks a failover must not be hidden by a
-// warning. An empty Title stands for no trouble.
+// worse returns the more serious of two troubles, because a row has room for only one. A warning must not hide a trouble that blocks a
+// failover. An empty Title means that there is no trouble.
 func (t RowTrouble) worse(other RowTrouble) RowTrouble {
 	onlyOtherBlocks := other.Blocks && !t.Blocks
 	if t.Title == "" || onlyOtherBlocks {
@@ -73,10 +76,11 @@ func (t RowTrouble) worse(other RowTrouble) RowTrouble {
 	return t
 }
 
-// marks holds the worst finding by noun and name, so that no row is green beside an entry about it.
-type marks map[[2]string]RowTrouble
+// rowTroubles maps each partition or topic to its most serious problem, so that the status table never shows a row as healthy while the
+// verdict lists a problem for it. A key is "partition" or "topic", and the name.
+type rowTroubles map[[2]string]RowTrouble
 
-func (m marks) add(findings verdict.Findings) {
+func (m rowTroubles) add(findings verdict.Findings) {
 	for _, f := range findings {
 		for _, name := range f.Names() {
 			key := [2]string{f.Noun, name}
@@ -85,14 +89,15 @@ func (m marks) add(findings verdict.Findings) {
 	}
 }
 
-func (m marks) of(p *ledger.Partition) RowTrouble {
+func (m rowTroubles) of(p *ledger.Partition) RowTrouble {
 	if len(m) == 0 {
 		return RowTrouble{}
 	}
 	return m[[2]string{"partition", partkey.Of(p.Topic, p.Partition).String()}].worse(m[[2]string{"topic", p.Topic}])
 }
 
-// Tables lists the partitions and groups of all instances. Unknown numbers are -1.
+// Tables is the admin API's response for the status page's tables. It lists the partitions and consumer groups of all instances. Unknown
+// numbers are -1.
 type Tables struct {
 	Partitions []PartitionRow `json:"partitions"`
 	Groups     []GroupRow     `json:"groups"`
@@ -100,7 +105,8 @@ type Tables struct {
 	AgeSeconds float64 `json:"age_seconds"`
 }
 
-// PartitionRow is one partition.
+// PartitionRow is a row in the status page's table of partitions. It shows a partition's state, the instance that mirrors it, its
+// throughput, and what a failover would lose.
 type PartitionRow struct {
 	Mirror         string  `json:"mirror"`
 	Topic          string  `json:"topic"`
@@ -110,12 +116,13 @@ type PartitionRow struct {
 	LossSeconds    float64 `json:"loss_seconds"`
 	LossRecords    int64   `json:"loss_records"`
 	BytesPerSecond float64 `json:"bytes_per_second"`
-	// Trouble is absent for a partition that is mirrored well, and where the state tells it.
+	// Trouble is absent if the partition is healthy, or if State already shows what is wrong.
 	Trouble RowTrouble `json:"trouble,omitzero"`
 }
 
-// fill gives the row its owner's figures. Without them, nothing shows that the partition is well.
-func (row *PartitionRow) fill(d *details) {
+// setFigures copies into the row the figures from the instance that mirrors the partition. A MIRRORING partition without figures is marked
+// "not measured", because nothing shows that it is healthy.
+func (row *PartitionRow) setFigures(d *tableDetails) {
 	x := [4]float64{}
 	measured := false
 	if d != nil {
@@ -137,40 +144,42 @@ func (row *PartitionRow) fill(d *details) {
 	}
 }
 
-// GroupRow is one group.
+// GroupRow is a row in the status page's table of consumer groups. It shows how well a mirror has copied one group's offsets.
 type GroupRow struct {
 	Mirror string `json:"mirror"`
 	verdict.Group
 }
 
-// Tables returns the tables. While waves are on both clusters, each has the rows of the half that copies its topics.
+// Tables returns the tables of partitions and groups. While waves are on both clusters, each wave's rows come from the monitor of the
+// cluster that its topics are copied to.
 func (m *Monitor) Tables() *Tables {
 	t := m.ownTables()
-	if m.pair == nil {
+	if m.twoSites == nil {
 		return t
 	}
-	if s := m.pair.Sites(); len(s.WavesElsewhere) > 0 && s.InUse == m.o.Way().From {
-		other := m.pair.Other.ownTables()
-		t.Partitions = Both(s.WavesElsewhere, t.Partitions, other.Partitions, func(p PartitionRow) string { return p.Mirror })
-		t.Groups = Both(s.WavesElsewhere, t.Groups, other.Groups, func(g GroupRow) string { return g.Mirror })
+	if s := m.twoSites.Sites(); len(s.WavesElsewhere) > 0 && s.InUse == m.o.Direction().From {
+		other := m.twoSites.Other.ownTables()
+		t.Partitions = MergeRows(s.WavesElsewhere, t.Partitions, other.Partitions, func(p PartitionRow) string { return p.Mirror })
+		t.Groups = MergeRows(s.WavesElsewhere, t.Groups, other.Groups, func(g GroupRow) string { return g.Mirror })
 		t.AgeSeconds = max(t.AgeSeconds, other.AgeSeconds)
 		slices.SortStableFunc(t.Partitions, func(a, b PartitionRow) int { return strings.Compare(a.Topic, b.Topic) })
 	}
 	return t
 }
 
-// Both replaces those of a half's rows that are about the waves in apart with the other half's.
-func Both[Row any](apart []string, own, other []Row, wave func(Row) string) []Row {
+// MergeRows combines the rows for the two directions of mirroring. The argument apart lists the waves that are mirrored in the opposite
+// direction. The rows of these waves come from the slice other, and all remaining rows come from the slice own.
+func MergeRows[Row any](apart []string, own, other []Row, wave func(Row) string) []Row {
 	own = slices.DeleteFunc(own, func(r Row) bool { return slices.Contains(apart, wave(r)) })
 	return append(own, slices.DeleteFunc(other, func(r Row) bool { return !slices.Contains(apart, wave(r)) })...)
 }
 
 func (m *Monitor) ownTables() *Tables {
-	l := m.look()
+	l := m.takeSnapshot()
 	t := &Tables{Partitions: make([]PartitionRow, 0, len(l.entries)), Groups: []GroupRow{}}
-	all := map[string]*details{m.o.ID: m.ownDetails(l)}
+	all := map[string]*tableDetails{m.o.ID: m.ownDetails(l)}
 	for _, r := range l.others {
-		// Without details that can be read, an instance's figures show as unknown.
+		// If an instance's details are missing or unreadable, its figures show as unknown.
 		if d, _ := detailsNote.Shared(m.o.View, r.Instance); d != nil && l.now.Sub(r.At) <= timing.ReportLife {
 			all[r.Instance] = d
 			t.AgeSeconds = max(t.AgeSeconds, verdict.Age(d.At, l.now))
@@ -182,8 +191,8 @@ func (m *Monitor) ownTables() *Tables {
 		t.Groups = append(t.Groups, groupRows(&l.Mirrors[i], all)...)
 	}
 	mirrors := m.o.Mirrors()
-	marked := marks{}
-	for _, c := range l.censuses {
+	marked := rowTroubles{}
+	for _, c := range l.ledgerCounts {
 		marked.add(c.Findings)
 	}
 	for _, p := range l.entries {
@@ -200,15 +209,15 @@ func (m *Monitor) ownTables() *Tables {
 		}
 		if r := p.Record; r != nil {
 			row.Mirror = r.Mirror
-			row.State = verdict.Label(r.State, m.o.View.Detachment(p.Topic).Step)
+			row.State = verdict.StateLabel(r.State, m.o.View.Detachment(p.Topic).Step)
 		}
-		if mirrors != nil && verdict.Measured(p) && mirrors.Unselected(p.Record) {
+		if mirrors != nil && verdict.NeedsMeasuring(p) && mirrors.Unselected(p.Record) {
 			row.State = "UNSELECTED"
-		} else if verdict.Measured(p) {
+		} else if verdict.NeedsMeasuring(p) {
 			row.Instance = owners[row.Mirror][p.LedgerPartition]
 		}
-		row.fill(all[row.Instance])
-		if verdict.Measured(p) && deletenote.Orphan(m.o.View, p.Topic) != nil {
+		row.setFigures(all[row.Instance])
+		if verdict.NeedsMeasuring(p) && deletenote.Orphan(m.o.View, p.Topic) != nil {
 			row.Trouble = RowTrouble{Title: "deleted on the source"}
 		} else if m.o.View.WritesBlocked(p) {
 			row.Trouble = RowTrouble{Title: "takes no writes"}
@@ -225,10 +234,10 @@ func (m *Monitor) ownTables() *Tables {
 	return t
 }
 
-// uncopiedRows returns the source's selected partitions that the ledger lacks. Without them, a table of only the others would
-// look as if all were well.
-func (m *Monitor) uncopiedRows(l *look) (rows []PartitionRow) {
-	if !m.o.View.Ready() { // an unread ledger seems to lack everything
+// uncopiedRows returns rows for the source's partitions that a mirror selects, but that are not in the ledger. Without these rows, the
+// table would look as if everything were copied.
+func (m *Monitor) uncopiedRows(l *snapshot) (rows []PartitionRow) {
+	if !m.o.View.Ready() { // until the ledger has been read, every partition would seem to be missing
 		return nil
 	}
 	for _, s := range l.samples {
@@ -251,8 +260,8 @@ func (m *Monitor) uncopiedRows(l *look) (rows []PartitionRow) {
 	return rows
 }
 
-// groupRows adds up what the instances know of each group.
-func groupRows(m *verdict.Mirror, all map[string]*details) (rows []GroupRow) {
+// groupRows returns a row for each group of a mirror, with the sums of all instances' figures.
+func groupRows(m *verdict.Mirror, all map[string]*tableDetails) (rows []GroupRow) {
 	partial := m.AtLeast
 	for _, owner := range m.Owners {
 		partial = partial || all[owner] == nil
@@ -266,8 +275,8 @@ func groupRows(m *verdict.Mirror, all map[string]*details) (rows []GroupRow) {
 			}
 			to := &rows[index[g.Name]]
 			to.Partitions += g.Partitions
-			to.Again = verdict.Add(to.Again, g.Again)
-			to.Lag = verdict.Add(to.Lag, g.Lag)
+			to.Again = verdict.AddKnown(to.Again, g.Again)
+			to.Lag = verdict.AddKnown(to.Lag, g.Lag)
 			if to.State == control.GroupSynced {
 				to.State = g.State
 			}

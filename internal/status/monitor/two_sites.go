@@ -14,53 +14,56 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// At two sites, an instance has a half for each cluster, with that cluster's ledger and the mirrors into it. The verdict is that of the
-// half whose cluster has no clients. This file adds what only both halves together know, and puts it in the clusters' names.
+// At two sites, an instance has one monitor for each cluster. Each monitor covers that cluster's ledger and the mirrors into that cluster.
+// The installation's verdict comes from the monitor whose cluster has no clients. This file adds the findings that need data from both
+// monitors, and puts the clusters' names into the texts.
 
-// Pair tells a monitor that it belongs to one half of an installation at two sites.
-type Pair struct {
+// TwoSites links the status monitor of one cluster to the monitor of the other cluster, in an installation at two sites. The link lets the
+// verdict cover the state of both clusters.
+type TwoSites struct {
 	Other *Monitor
 	Sites func() switchover.Sites // must not block
-	// Migration says that the clients are meant to leave Lockstep in the end, on the second cluster.
+	// Migration is set if the clients are meant to end up on the second cluster, and to stop using Lockstep there.
 	Migration bool
-	// ZeroLoss describes the protection of the other half's clients, or returns nil. It must not block.
+	// ZeroLoss describes how zero_loss protects the clients of the other cluster, or returns nil. It must not block.
 	ZeroLoss func() (*verdict.ZeroLoss, []verdict.Trouble)
 
-	way func() sites.Direction // the monitor's
+	direction func() sites.Direction // the monitor's Options.Direction
 }
 
-// Join must be called before the monitor is used.
-func (m *Monitor) Join(p Pair) {
-	p.way = m.o.Way
-	m.pair = &p
+// JoinSites links m to the other cluster's monitor. It must be called before m is used.
+func (m *Monitor) JoinSites(p TwoSites) {
+	p.direction = m.o.Direction
+	m.twoSites = &p
 }
 
-// own returns the standing of the half's own cluster.
-func (p *Pair) own(s switchover.Sites) switchover.Site {
-	if s.Clusters[0].Name == p.way().To {
+// ownSite returns the state of this monitor's cluster.
+func (p *TwoSites) ownSite(s switchover.Sites) switchover.Site {
+	if s.Clusters[0].Name == p.direction().To {
 		return s.Clusters[0]
 	}
 	return s.Clusters[1]
 }
 
-// verdict returns that of m, and of both halves while both clusters have clients.
-func (p *Pair) verdict(m *Monitor) *verdict.Result {
+// verdict returns m's verdict. While both clusters have clients, the result combines the verdicts of both monitors.
+func (p *TwoSites) verdict(m *Monitor) *verdict.Result {
 	s := p.Sites()
-	res := p.amend(m, s)
+	res := p.amendedVerdict(m, s)
 	if len(s.WavesElsewhere) == 0 {
 		return res
 	}
-	res.Join(p.Other.pair.amend(p.Other, s))
+	res.Join(p.Other.twoSites.amendedVerdict(p.Other, s))
 	for i, c := range s.Clusters {
 		if c.LedgerReplaced && c.Name == s.InUse {
-			res.Emptied(c.Name, s.Clusters[1-i].Name)
+			res.DescribeEmptied(c.Name, s.Clusters[1-i].Name)
 		}
 	}
 	return res
 }
 
-// hasTopics reports whether the other half's ledger has topics of a mirror or a wave, which this half may have yet to follow. p may be nil.
-func (p *Pair) hasTopics(mirror string) (has bool) {
+// hasTopics reports whether the other cluster's ledger has topics of a mirror or a wave. Such topics may still have to be copied to this
+// cluster. p may be nil.
+func (p *TwoSites) hasTopics(mirror string) (has bool) {
 	if p != nil {
 		p.Other.o.View.Each(func(x *ledger.Partition) {
 			has = has || (x.Record != nil && x.Record.Mirror == mirror) // Without a readable entry, the partition's mirror is unknown.
@@ -69,71 +72,72 @@ func (p *Pair) hasTopics(mirror string) (has bool) {
 	return has
 }
 
-// follows reports whether the other half's cluster has clients.
-func (p *Pair) follows(s switchover.Sites) bool {
-	return s.InUse == p.way().From || len(s.WavesElsewhere) > 0
+// otherHasClients reports whether the other cluster has clients, so that this cluster should copy from it.
+func (p *TwoSites) otherHasClients(s switchover.Sites) bool {
+	return s.InUse == p.direction().From || len(s.WavesElsewhere) > 0
 }
 
-// look leaves out the waves whose topics the other half copies.
-func (p *Pair) look(m *Monitor, s switchover.Sites) *look {
-	l := m.look()
+// takeSnapshot takes a snapshot of m, without the waves that are mirrored in the opposite direction.
+func (p *TwoSites) takeSnapshot(m *Monitor, s switchover.Sites) *snapshot {
+	l := m.takeSnapshot()
 	if len(s.WavesElsewhere) > 0 {
-		l.Only(func(mirror string) bool { return s.ClusterOf(mirror) == p.way().From })
+		l.KeepMirrors(func(mirror string) bool { return s.ClusterOf(mirror) == p.direction().From })
 	}
 	return l
 }
 
-// amend adds to the half's own verdict.
-func (p *Pair) amend(m *Monitor, s switchover.Sites) *verdict.Result {
-	own := p.own(s)
-	other := p.Other.pair.own(s)
-	m.opened.CompareAndSwap(false, other.ForcedInUseAt.After(m.born))
-	l := p.look(m, s)
+// amendedVerdict returns m's verdict, completed with the findings that need data from both clusters.
+func (p *TwoSites) amendedVerdict(m *Monitor, s switchover.Sites) *verdict.Result {
+	own := p.ownSite(s)
+	other := p.Other.twoSites.ownSite(s)
+	m.ledgerOpened.CompareAndSwap(false, other.ForcedInUseAt.After(m.startedAt))
+	l := p.takeSnapshot(m, s)
 	res := l.Result
-	all := p.follows(s) && len(s.WavesElsewhere) == 0 // The other cluster has the clients of all waves.
-	// A switch with --lost has taken the clients from this half's cluster. Either this cluster's ledger knows that and waits for a
-	// failback (Unfenced), or the other cluster's ledger says that it got them all in that way.
+	all := p.otherHasClients(s) && len(s.WavesElsewhere) == 0 // The other cluster has the clients of all waves.
+	// failedOver means that a switch with --lost has moved the clients away from this monitor's cluster. Either ledger can show this. This
+	// cluster's ledger shows that it waits for a failback (Unfenced). The other cluster's ledger shows that all clients arrived by such a
+	// switch.
 	failedOver := own.Unfenced || (all && other.FailedOver)
-	at := &verdict.Sites{
-		From:         other.Name,
-		To:           own.Name,
-		Follows:      p.follows(s),
-		Apart:        len(s.WavesElsewhere) > 0,
-		Disputed:     s.Disputed,
-		Migration:    p.Migration,
-		Moved:        all && m.o.First,
-		FailedOver:   failedOver,
-		Read:         l.current(),
-		Unfenced:     own.Unfenced,
-		FromReadable: other.Readable,
-		FromEmptied:  other.LedgerReplaced,
-		FromSilent:   p.Other.silent(l.now),
-		Troubles:     p.disagreements(s),
+	at := &verdict.SiteFacts{
+		From:             other.Name,
+		To:               own.Name,
+		FromHasClients:   p.otherHasClients(s),
+		WavesApart:       len(s.WavesElsewhere) > 0,
+		Disputed:         s.Disputed,
+		Migration:        p.Migration,
+		Moved:            all && m.o.FirstSite,
+		FailedOver:       failedOver,
+		Read:             l.ledgerCurrent(),
+		ToAwaitsFailback: own.Unfenced,
+		FromReadable:     other.Readable,
+		FromEmptied:      other.LedgerReplaced,
+		FromSilent:       p.Other.ledgerSilent(l.now),
+		Troubles:         p.splitBrainTroubles(s),
 	}
 	for _, x := range res.Mirrors {
-		at.Lately = at.Lately || l.now.Sub(p.Other.o.View.Switch(x.Name).At) < verdict.StillAfter
+		at.JustMoved = at.JustMoved || l.now.Sub(p.Other.o.View.Switch(x.Name).At) < verdict.StallAfter
 	}
-	p.absences(m, l, s, at)
-	if at.Follows {
+	p.addAvailabilityTroubles(m, l, s, at)
+	if at.FromHasClients {
 		z, troubles := p.ZeroLoss()
 		res.ZeroLoss = z
-		at.Troubles = slices.Concat(at.Troubles, p.othersTroubles(m, s), troubles)
+		at.Troubles = slices.Concat(at.Troubles, p.inUseTroubles(m, s), troubles)
 	}
 	// The clients have failed over, and only the ledger of the cluster that they have left can't be read.
 	lostClusterAway := at.FailedOver && !at.Read && other.Readable
 	if lostClusterAway && !m.o.View.Gone() && res.Situation != verdict.IsStarting {
-		// The first trouble says that this ledger can't be read, and the failover explains that better. It doesn't if the ledger was
-		// deleted (Gone), or if this instance is only starting.
+		// The first trouble says that this ledger can't be read. Give the failover as the cause, unless the ledger was deleted (Gone) or
+		// this instance is still starting.
 		t := &res.Troubles[0]
 		t.Cause = "it was given up as lost, so " + other.Name + " has the only copy of new records"
 		t.Remedy = "Start its brokers and the instances at its site. If they are running, test the way there."
 	}
-	res.Place(at)
-	res.Word(p.way().Wording())
+	res.ApplySites(at)
+	res.Reword(p.direction().Wording())
 	return res
 }
 
-func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
+func (p *TwoSites) splitBrainTroubles(s switchover.Sites) (found []verdict.Trouble) {
 	if s.Disputed {
 		var claims []string
 		for _, c := range s.Clusters {
@@ -164,14 +168,14 @@ func (p *Pair) disagreements(s switchover.Sites) (found []verdict.Trouble) {
 	return found
 }
 
-func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sites) {
+func (p *TwoSites) addAvailabilityTroubles(m *Monitor, l *snapshot, s switchover.Sites, at *verdict.SiteFacts) {
 	owns := func(i *ledger.Instance) bool {
 		site, _ := i.Site()
-		return (site == "" || site == p.way().To) && l.now.Before(i.Lease)
+		return (site == "" || site == p.direction().To) && l.now.Before(i.Lease)
 	}
 	switch listed := slices.Contains(liveIDs(l.instances, l.now), m.o.ID); {
-	case !l.current() || slices.ContainsFunc(l.instances, owns):
-	case !listed && m.young(l.now): // this may be the one
+	case !l.ledgerCurrent() || slices.ContainsFunc(l.instances, owns):
+	case !listed && m.recentlyStarted(l.now): // this instance may be the one that is missing at the site
 		at.Starting = append(at.Starting, verdict.Trouble{
 			Kind:   verdict.KindSite,
 			Blocks: true,
@@ -180,52 +184,54 @@ func (p *Pair) absences(m *Monitor, l *look, s switchover.Sites, at *verdict.Sit
 		})
 	default:
 		at.Troubles = append(at.Troubles, verdict.Trouble{
-			Kind: verdict.KindSite, Blocks: true, Title: "no instance runs at the site of " + p.way().To,
+			Kind: verdict.KindSite, Blocks: true, Title: "no instance runs at the site of " + p.direction().To,
 			Cause:  "only the instances next to a cluster write its copy, so mirroring stands still",
-			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.way().To + ".",
+			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.direction().To + ".",
 		})
 	}
-	if p.Other.pair.own(s).LedgerReplaced && p.follows(s) {
+	if p.Other.twoSites.ownSite(s).LedgerReplaced && p.otherHasClients(s) {
 		t := verdict.Trouble{
-			Kind: verdict.KindFront, Blocks: true, Title: "cluster " + p.way().From + " has come back without its ledger",
+			Kind: verdict.KindFront, Blocks: true, Title: "cluster " + p.direction().From + " has come back without its ledger",
 			Cause:   "it may have lost its topics too, so the fronts show it to no client",
-			Command: problem.Run("switch --to", p.way().To, "--lost"),
+			Command: problem.Run("switch --to", p.direction().To, "--lost"),
 		}
 		t.Advise("If it has its topics, import its ledger with %s. If it is empty, move the clients to the copy.",
-			problem.Run("ledger import --input", "ledger."+p.way().From+".json", "--cluster", p.way().From))
+			problem.Run("ledger import --input", "ledger."+p.direction().From+".json", "--cluster", p.direction().From))
 		at.Troubles = append(at.Troubles, t)
 	} else if p.shutFrontNeedsAdvice(s) {
 		t := verdict.Trouble{Kind: verdict.KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut}
-		if m.young(l.now) && s.Shut != string(sites.Unreadable) && l.State != verdict.SourceGone {
+		if m.recentlyStarted(l.now) && s.Shut != string(sites.Unreadable) && l.State != verdict.SourceGone {
 			t.Title = "the front of instance " + m.o.ID + " is not open yet"
 			t.Cause = verdict.JustStarted + ", and reads the ledgers of both clusters first"
 			at.Starting = append(at.Starting, t)
 			return
 		}
-		t.Remedy, t.Command = toOpen(s)
+		t.Remedy, t.Command = shutFrontRemedy(s)
 		at.Troubles = append(at.Troubles, t)
 	}
 }
 
-// shutFrontNeedsAdvice reports whether this instance's front is shut, so that it passes clients to neither cluster, and this half is to
-// say how to open it.
-func (p *Pair) shutFrontNeedsAdvice(s switchover.Sites) bool {
+// shutFrontNeedsAdvice reports whether this monitor should advise how to open this instance's front. A front is shut when it passes clients
+// to neither cluster.
+func (p *TwoSites) shutFrontNeedsAdvice(s switchover.Sites) bool {
 	switch {
 	case s.Shut == "":
-		// The front is open, because Shut would say why it is not.
+		// The front is open. For a shut front, Shut contains the reason.
 		return false
 	case s.Disputed:
-		// Each cluster was put in use without the other's knowledge. Only an operator's choice helps, which another trouble asks for.
+		// Each cluster was put in use independently of the other. The operator must choose one of them, and another trouble says so.
 		return false
-	case p.own(s).LedgerReplaced && s.InUse == p.way().To:
-		// This half's cluster is in use, but has come back without its ledger. It may be empty, so no advice may send clients there.
+	case p.ownSite(s).LedgerReplaced && s.InUse == p.direction().To:
+		// This monitor's cluster is in use, but has come back without its ledger. The cluster may be empty, so no advice may send clients
+		// to it.
 		return false
 	}
 	return true
 }
 
-// toOpen says what opens a shut front. Declaring the other cluster lost helps only if the one with the clients answers.
-func toOpen(s switchover.Sites) (string, problem.Command) {
+// shutFrontRemedy returns the advice and the command for opening a shut front. Declaring the other cluster lost helps only if the cluster
+// in use responds.
+func shutFrontRemedy(s switchover.Sites) (string, problem.Command) {
 	used := s.Clusters[slices.IndexFunc(s.Clusters[:], func(c switchover.Site) bool { return c.Name == s.InUse })]
 	switch {
 	case s.Shut == string(sites.Unreadable):
@@ -238,52 +244,54 @@ func toOpen(s switchover.Sites) (string, problem.Command) {
 		problem.Run("switch --to", s.InUse, "--lost")
 }
 
-// othersTroubles returns what is wrong with the cluster that has the clients.
-func (p *Pair) othersTroubles(m *Monitor, s switchover.Sites) (found []verdict.Trouble) {
-	l := p.Other.look()
-	if !l.current() && !p.Other.o.View.Gone() {
-		return nil // this half says that its source is unreachable
+// inUseTroubles returns the troubles of the cluster that has the clients.
+func (p *TwoSites) inUseTroubles(m *Monitor, s switchover.Sites) (found []verdict.Trouble) {
+	l := p.Other.takeSnapshot()
+	if !l.ledgerCurrent() && !p.Other.o.View.Gone() {
+		return nil // this monitor already reports that its source is unreachable
 	}
-	w := p.Other.o.Way().Wording()
+	w := p.Other.o.Direction().Wording()
 	for _, t := range l.Troubles {
-		if !verdict.OfClusterInUse(t) {
+		if !verdict.AffectsClusterInUse(t) {
 			continue
 		}
 		if t.Kind == verdict.KindLate && m.o.View.Fresh() && !p.hasLateRecords(m) {
 			continue
 		}
 		t = w.Problem(t)
-		// Without --cluster, most verbs act on the cluster that has no clients, but this trouble is about the cluster in use. The
-		// commands for late records, for a detach and for refused clients don't need the flag, and only Lockstep's own (Ours) know it.
+		// This trouble is about the cluster in use, but most verbs act on the other cluster by default. So add --cluster to Lockstep's own
+		// commands. The commands for diverged records, for a detach and for refused clients don't need the flag.
 		needsNoCluster := t.Kind == verdict.KindLate || t.Kind == verdict.KindDetach || t.Kind == needs.KindRefused
 		if t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && !needsNoCluster {
-			t.Command = t.Command.With("--cluster", p.way().From)
+			t.Command = t.Command.With("--cluster", p.direction().From)
 		}
-		if t.Kind == verdict.KindLate && p.own(s).Unfenced {
+		if t.Kind == verdict.KindLate && p.ownSite(s).Unfenced {
 			t.Kind = verdict.KindDisputed
 			t.Blocks = true
 			t.Command = problem.Run("failback --all")
-			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.way().To + " wrote them afterwards"
+			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.direction().To + " wrote them afterwards"
 			t.Advise("A failback cuts these records, and lets %s follow. %s then saves them.",
-				p.way().To, problem.Run("diverged export --all --output cut.jsonl"))
+				p.direction().To, problem.Run("diverged export --all --output cut.jsonl"))
 		}
 		found = append(found, t)
 	}
 	return found
 }
 
-// events adds the other half's events, because those that led up to the latest switch are there.
-func (p *Pair) events(own []Event) []Event {
+// events merges the other monitor's events into own. The events that led up to the latest switch are in the other monitor's list.
+func (p *TwoSites) events(own []Event) []Event {
 	others, _ := p.Other.events()
-	all := append(own, slices.DeleteFunc(worded(others, p.Other.o.Way()), func(e Event) bool { // both note instances and switches
+	all := append(own, slices.DeleteFunc(rewordEvents(others, p.Other.o.Direction()), func(e Event) bool {
+		// both monitors log the events of instances and switches
 		return slices.ContainsFunc(own, e.repeats)
 	})...)
 	slices.SortStableFunc(all, func(a, b Event) int { return b.At.Compare(a.At) })
 	return all[:min(len(all), maxEvents)]
 }
 
-// stand adds the standing to an overview, and the checks of the waves that would switch in the other direction.
-func (p *Pair) stand(o *Overview) {
+// addSites adds the state of both clusters to an overview. It also adds the checks of the waves that would switch in the opposite
+// direction.
+func (p *TwoSites) addSites(o *Overview) {
 	s := p.Sites()
 	o.Clusters = &s
 	if len(s.WavesElsewhere) > 0 {

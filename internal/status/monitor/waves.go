@@ -12,53 +12,57 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Wave is one line about a move in waves. The clients that no wave names have a line too, under the mirror's own name.
+// Wave is one wave's row in the status overview. It shows which cluster the wave's clients use, what a failover would lose, and whether the
+// wave can switch. The clients that belong to no wave have a row too, under the mirror's name.
 type Wave struct {
 	Name   string `json:"name"`
 	Mirror string `json:"mirror"`
-	// On is the cluster that has its clients, and To the other one. Without names they are "source" and "destination". Both are
-	// absent while that is not known.
+	// On is the cluster that the wave's clients use, and To is the other cluster. Clusters without names are called "source" and
+	// "destination". Both fields are absent while the cluster in use is unknown.
 	On    string `json:"on,omitempty"`
 	To    string `json:"to,omitempty"`
-	Moved bool   `json:"moved"` // it is on the second cluster
-	// Copy says whether the two figures apply. They are those of the verdict, and -1 if they are unknown.
-	Copy        Copy    `json:"copy"`
-	LossSeconds float64 `json:"loss_seconds"`
-	LossRecords int64   `json:"loss_records"`
-	AtLeast     bool    `json:"at_least"`
-	// CanMove is what the newest check of a planned switch has found, and Why is its first obstacle.
-	CanMove Answer `json:"can_move"`
+	Moved bool   `json:"moved"` // the wave's clients use the second cluster
+	// Copy says whether the wave's topics are being copied. Only then do LossSeconds and LossRecords apply. Both figures come from the
+	// verdict, and are -1 if unknown.
+	Copy        CopyState `json:"copy"`
+	LossSeconds float64   `json:"loss_seconds"`
+	LossRecords int64     `json:"loss_records"`
+	AtLeast     bool      `json:"at_least"`
+	// CanMove is the result of the newest check of a planned switch. Why is the first obstacle that the check found.
+	CanMove YesNo  `json:"can_move"`
 	Why     string `json:"why,omitempty"`
-	// Unknowns go with a yes. Each ends the sentence "it is not known".
+	// Unknowns lists what the check could not find out, if CanMove is Yes. Each entry completes the sentence "it is not known".
 	Unknowns []string        `json:"unknowns,omitempty"`
 	Refused  []waves.Refusal `json:"refused"` // the newest first
 }
 
-// Copy says what becomes of a wave's topics.
-type Copy string
+// CopyState says whether a wave's topics are being mirrored, are no longer mirrored, or don't exist. The status overview shows it in the
+// wave's row.
+type CopyState string
 
-// These are the values of Copy.
+// These are the values of CopyState.
 const (
-	Copied    Copy = "copied"
-	NotCopied Copy = "not_copied" // they have moved, and nothing mirrors them back
-	NoTopics  Copy = "no_topics"  // its clients only read
+	Copied    CopyState = "copied"
+	NotCopied CopyState = "not_copied" // the topics have failed over, and nothing mirrors them back
+	NoTopics  CopyState = "no_topics"  // the wave's clients only read
 )
 
-// Answer is a yes or a no, unless nobody knows.
-type Answer string
+// YesNo is a three-valued result: yes, no or unknown. The status overview uses it to show whether a wave can switch.
+type YesNo string
 
-// These are the answers.
+// These are the values of YesNo.
 const (
-	Yes      Answer = "yes"
-	No       Answer = "no"
-	NotKnown Answer = "unknown"
+	Yes      YesNo = "yes"
+	No       YesNo = "no"
+	NotKnown YesNo = "unknown"
 )
 
-// checkLife is how long a check speaks for a wave. Each instance repeats it in the background, so a look costs none.
-const checkLife = time.Minute
+// maxCheckAge is how long a wave's row shows the result of a switch's check. Each instance repeats the check in the background, so a status
+// request doesn't have to run a check.
+const maxCheckAge = time.Minute
 
-// parts returns the waves of each mirror that has any in the order of the file, and then that mirror.
-func parts(declared []control.Mirror) (all []control.Mirror) {
+// wavesAndMirrors returns, for each mirror that has waves, the waves in the order of the configuration file and then the mirror itself.
+func wavesAndMirrors(declared []control.Mirror) (all []control.Mirror) {
 	for _, whole := range declared {
 		own := slices.DeleteFunc(slices.Clone(declared), func(d control.Mirror) bool {
 			return d.Whole != whole.Name || d.Name == whole.Name
@@ -70,11 +74,11 @@ func parts(declared []control.Mirror) (all []control.Mirror) {
 	return all
 }
 
-// addWaves completes an overview that is in the clusters' names.
+// addWaves adds a row for each wave to the overview. The overview's texts must already use the clusters' configured names.
 func (m *Monitor) addWaves(o *Overview) {
 	refused := m.refusals(o.Verdict.At)
 	unread := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool { return t.Kind == verdict.KindLedger })
-	for _, d := range parts(m.o.Control.Declared()) {
+	for _, d := range wavesAndMirrors(m.o.Control.Declared()) {
 		if wavenote.Deleted(m.o.View, d.Whole) {
 			o.Switches = slices.DeleteFunc(o.Switches, func(c switchover.Check) bool { return c.Mirror == d.Name && d.Name != d.Whole })
 			continue
@@ -85,34 +89,36 @@ func (m *Monitor) addWaves(o *Overview) {
 		})...)
 		switch s := o.Clusters; {
 		case s != nil && !s.Disputed:
-			w.place([2]string{s.Clusters[0].Name, s.Clusters[1].Name}, s.ClusterOf(d.Name) == s.Clusters[1].Name)
+			w.setClusters([2]string{s.Clusters[0].Name, s.Clusters[1].Name}, s.ClusterOf(d.Name) == s.Clusters[1].Name)
 		case s == nil && !unread:
-			w.place([2]string{cmp.Or(m.o.Way().From, "source"), cmp.Or(m.o.Way().To, "destination")}, m.o.View.ClientLocation(m.standsFor(d)).OnThisCluster)
+			w.setClusters([2]string{cmp.Or(m.o.Direction().From, "source"), cmp.Or(m.o.Direction().To, "destination")}, m.o.View.ClientLocation(m.switchNameOf(d)).OnThisCluster)
 		}
 		if i := slices.IndexFunc(o.Verdict.Mirrors, func(x verdict.Mirror) bool { return x.Name == d.Name }); i >= 0 {
-			w.measure(&o.Verdict.Mirrors[i])
+			w.setLoss(&o.Verdict.Mirrors[i])
 		} else if !unread {
 			w.Copy = NoTopics
 		}
-		if unread || o.Verdict.State == verdict.SourceGone { // every wave needs both clusters, whichever has noticed the silence
-			withdraw(o.Switches, &verdict.Mirror{Name: d.Name, Verdict: verdict.Verdict{State: verdict.Unknown}}, nil)
+		if unread || o.Verdict.State == verdict.SourceGone {
+			// every wave needs both clusters, no matter which mirror has lost contact
+			withdrawStaleYes(o.Switches, &verdict.Mirror{Name: d.Name, Verdict: verdict.Verdict{State: verdict.Unknown}}, nil)
 		}
 		if i := slices.IndexFunc(o.Switches, func(c switchover.Check) bool { return c.Mirror == d.Name }); i >= 0 {
-			w.judge(&o.Switches[i], o.Verdict.At)
+			w.setCanMove(&o.Switches[i], o.Verdict.At)
 		}
 		o.Waves = append(o.Waves, w)
 	}
 }
 
-// standsFor returns the name of the switch that says where a wave is. Until it is cut out, that is its mirror's.
-func (m *Monitor) standsFor(d control.Mirror) string {
+// switchNameOf returns the name of the switch whose state says which cluster a wave's clients use. Until the wave has been split off from
+// its mirror, this is the mirror's switch.
+func (m *Monitor) switchNameOf(d control.Mirror) string {
 	if wavenote.Whole(m.o.View, d.Name) == d.Name {
 		return d.Whole
 	}
 	return d.Name
 }
 
-func (w *Wave) place(clusters [2]string, moved bool) {
+func (w *Wave) setClusters(clusters [2]string, moved bool) {
 	w.On = clusters[0]
 	w.To = clusters[1]
 	w.Moved = moved
@@ -121,7 +127,7 @@ func (w *Wave) place(clusters [2]string, moved bool) {
 	}
 }
 
-func (w *Wave) measure(v *verdict.Mirror) {
+func (w *Wave) setLoss(v *verdict.Mirror) {
 	if v.State == verdict.FailedOver {
 		w.Copy = NotCopied
 		return
@@ -131,9 +137,9 @@ func (w *Wave) measure(v *verdict.Mirror) {
 	w.AtLeast = v.AtLeast
 }
 
-func (w *Wave) judge(c *switchover.Check, now time.Time) {
+func (w *Wave) setCanMove(c *switchover.Check, now time.Time) {
 	switch g := switchover.Obstacle(c.Gates, false); {
-	case now.Sub(c.At) > checkLife:
+	case now.Sub(c.At) > maxCheckAge:
 	case g != nil:
 		w.CanMove = No
 		w.Why = g.Text

@@ -9,28 +9,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// countUnwritable finds a topic that the source has got after the switch of the clients who would write it. It is copied like any
-// other, and so it is read-only where they are. mu is held.
-func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared []control.Mirror, now time.Time) {
+// countUnwritable adds a finding for a topic that was created on the source after its clients had switched to the destination. Such a topic
+// is mirrored like any other, so it is read-only on the cluster that the clients use. The caller must hold mu.
+func (m *Monitor) countUnwritable(c *verdict.LedgerCounts, e verdict.PartitionFacts, declared []control.Mirror, now time.Time) {
 	p, view := e.Partition, m.o.View
 	switch {
 	case p.Partition != 0:
-		// Partition 0 stands for its topic, which would otherwise be counted once for each partition.
+		// Check only partition 0, so that each topic is counted once.
 		return
-	case m.o.First:
-		// The ledger is that of the cluster on which the clients began. This check covers only the copies on the other one.
+	case m.o.FirstSite:
+		// This is the ledger of the cluster on which the clients began. The check covers only the copies on the second cluster.
 		return
-	case e.Orphaned || e.Unselected:
+	case e.DeletedOnSource || e.Unselected:
 		// The topic is no longer copied, because the source has deleted it or the configuration leaves it out.
 		return
 	case !p.Record.Begun():
 		// The destination doesn't have the topic yet.
 		return
 	case p.Mark() != 0:
-		// A switch marks the commands that it gives with a number above 0. So a switch has handled the topic, and has not missed it.
+		// The partition's command has a switch sequence number above 0. So a switch gave the command, and has not missed the topic.
 		return
 	case p.Desired() == epoch.StateStopped:
-		// The partition takes writes, or will when its failover is done.
+		// The partition accepts writes, or will accept them when its failover is done.
 		return
 	}
 	arrived := func(name string) bool {
@@ -45,12 +45,13 @@ func (m *Monitor) countUnwritable(c *verdict.Census, e verdict.Entry, declared [
 		if d.Whole == c.Name && d.Name != c.Name {
 			inWaves = true
 			if !arrived(d.Name) {
-				return // the clients of that wave may create and write topics that no wave names
+				return // this wave's clients are still on the source, and may create and write topics of no wave
 			}
 		}
 	}
-	// A switch's stops lie in other parts of the ledger than its state, and may be read later.
-	if m.unopened.see(p.Topic, place{command: view.ClientLocation(c.Name).Attempt}, now) >= timing.ReportLife {
+	// Wait before warning. A switch's failover commands are in other ledger partitions than the switch's state, so this instance may read
+	// the commands later.
+	if m.unwritable.observe(p.Topic, progressPoint{command: view.ClientLocation(c.Name).Attempt}, now) >= timing.ReportLife {
 		c.Findings.Add("topic", p.Topic, verdict.Unwritable(p.Topic, c, inWaves))
 	}
 }

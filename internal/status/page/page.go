@@ -1,5 +1,5 @@
-// Package page holds the status page. Its files tell nothing about the clusters, so they need no token. The script asks
-// the admin API for everything, with the token that the operator enters.
+// Package page holds the status page. Its files contain no data about the clusters, so they are served without a token. The page's script
+// gets all data from the admin API, with the token that the operator enters.
 package page
 
 import (
@@ -16,7 +16,7 @@ var assets embed.FS
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
-// Mount passes the page's routes to handle.
+// Mount registers the page's routes by calling handle.
 func Mount(handle func(pattern string, h http.Handler)) {
 	serve := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := w.Header()

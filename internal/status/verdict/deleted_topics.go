@@ -12,15 +12,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// These are the kinds of troubles with what one of the two clusters no longer has.
+// These are the kinds of troubles about data that one of the two clusters no longer has.
 const (
 	KindTopicDeleted = "topic_deleted"
-	KindSourceLoss   = "source_loss" // the source has lost much at once, and all of it is kept here
+	KindSourceLoss   = "source_loss" // the source has lost much at once, and the destination keeps all of it
 )
 
-// Orphaned describes a topic that the source has deleted. That blocks nothing, because the other topics can fail over,
-// unless the source has a new topic of its name.
-func Orphaned(f *deletenote.Deletion, mirror string) Trouble {
+// DeletedOnSource returns the trouble for a topic that was deleted on the source. Normally the trouble is only a warning, because the other
+// topics can still fail over. It blocks if the source has a new topic of the same name, or has lost many topics at once.
+func DeletedOnSource(f *deletenote.Deletion, mirror string) Trouble {
 	keep := problem.Run("failover --topic", f.Topic)
 	drop := problem.Run("delete --topic", f.Topic)
 	t := Trouble{
@@ -50,8 +50,8 @@ func Orphaned(f *deletenote.Deletion, mirror string) Trouble {
 	return t
 }
 
-// Displaced describes a topic of the source whose name a failed-over topic has here.
-func Displaced(topic string) Trouble {
+// NameTaken returns the trouble for a source topic that is not mirrored, because a failed-over topic on the destination has the same name.
+func NameTaken(topic string) Trouble {
 	return Trouble{
 		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored, because a failed-over topic has the name",
 		Cause: "the source's topic is not the one that was failed over, and a failover would lose all its records",
@@ -62,8 +62,8 @@ func Displaced(topic string) Trouble {
 	}
 }
 
-// Retired describes a topic of the source whose copy was deleted after its failover.
-func Retired(mirror, topic string) Trouble {
+// DeletedAfterFailover returns the trouble for a source topic whose copy was deleted after its failover.
+func DeletedAfterFailover(mirror, topic string) Trouble {
 	return Trouble{
 		Kind:    KindTopicDeleted,
 		Blocks:  true,
@@ -74,7 +74,7 @@ func Retired(mirror, topic string) Trouble {
 	}
 }
 
-// lostRecords describes a partition that is FAILED because it keeps records which its source has lost at once.
+// lostRecords returns the trouble for a partition that is FAILED because the source has suddenly lost records that the copy still has.
 func lostRecords(cause, mirror string) Trouble {
 	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause}
 	t.Advise("If that was meant, %s gives the records up. Otherwise bring the clients to the destination.",
@@ -82,7 +82,7 @@ func lostRecords(cause, mirror string) Trouble {
 	return t
 }
 
-// sourceLoss describes the groups, ACLs, group configs or quotas that a source has lost at once.
+// sourceLoss returns the trouble for groups, ACLs, group configs or quotas that the source has lost at once.
 func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
 	kept := "Their offsets are kept here"
 	accept := "ends this, and the offsets expire as those of any idle group do"
@@ -103,19 +103,19 @@ func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
 	return t
 }
 
-// toCopy returns the command that brings the clients to what the source has lost.
-func (c *Census) toCopy() problem.Command {
+// moveClientsCommand returns the command that moves the clients to the destination, which still has the data that the source has lost.
+func (c *LedgerCounts) moveClientsCommand() problem.Command {
 	switch {
 	case !c.Front:
-		return c.Run("failover", "--all")
-	case c.states[string(epoch.StateFailed)] > 0 || c.Replaced: // a switch's checks say no to those
-		return c.Run("switch", "--force")
+		return c.Command("failover", "--all")
+	case c.states[string(epoch.StateFailed)] > 0 || c.Replaced: // a switch's checks reject FAILED partitions and recreated topics
+		return c.Command("switch", "--force")
 	}
-	return c.Run("switch")
+	return c.Command("switch")
 }
 
-// Lost describes a topic whose copy was deleted on the destination while it was mirrored.
-func Lost(f *deletenote.Deletion) Trouble {
+// DeletedOnDestination returns the trouble for a topic whose copy was deleted on the destination while the topic was being mirrored.
+func DeletedOnDestination(f *deletenote.Deletion) Trouble {
 	return Trouble{
 		Kind:    KindTopicDeleted,
 		Blocks:  true,

@@ -12,17 +12,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// This file follows topics that are to leave Lockstep with their offsets, from their fill to their last client.
+// This file has the verdict's rules for topics that are to be detached with unchanged offsets. The rules cover the time from the fill until
+// the last client has stopped using Lockstep.
 
-// These are the kinds of their troubles.
+// These are the kinds of troubles about such topics.
 const (
 	KindFill    = "fill"
 	KindRoom    = "room"
 	KindClients = "clients"
 )
 
-// countRoom looks at what has become of the lead that a fill has left.
-func (c *Census) countRoom(e Entry) {
+// countRoom warns if a filled partition has little or no room left for holes. The fill leaves the broker's offsets ahead of the source's
+// offsets, and each hole in the source's log reduces that lead.
+func (c *LedgerCounts) countRoom(e PartitionFacts) {
 	if e.Fill == nil || e.Detach != "" || e.Fill.InProgress(e.Partition) {
 		return
 	}
@@ -36,7 +38,7 @@ func (c *Census) countRoom(e Entry) {
 		if e.Fill.AwaitsRoom(e.Log.Open(), lead) {
 			t.Remedy = "Lockstep is finding out whether it can mend that by itself. " + t.Remedy
 		}
-	case known && e.Fill.LowOnRoom(lead) && Measured(e.Partition):
+	case known && e.Fill.LowOnRoom(lead) && NeedsMeasuring(e.Partition):
 		t.Title = "with little room for holes left"
 		t.Cause = "there is room for " + plural.Of(lead, "more transaction marker") +
 			"; after that a detach would have to change the offsets"
@@ -44,18 +46,18 @@ func (c *Census) countRoom(e Entry) {
 	default:
 		return
 	}
-	if Measured(e.Partition) {
+	if NeedsMeasuring(e.Partition) {
 		t.Command = problem.Run("describe --topic", e.Topic)
 	}
 	c.Findings.Add("partition", nameOf(e.Partition), t)
 }
 
-// leave replaces the verdict once every topic is detached.
-func (res *Result) leave(f *Facts) {
+// applyDetached replaces the verdict once every topic is detached. The new verdict says whether clients still use Lockstep.
+func (res *Result) applyDetached(f *Facts) {
 	if f.Clients == nil || res.State != FailedOver {
 		return
 	}
-	detached := Label("", ledger.Detached)
+	detached := StateLabel("", ledger.Detached)
 	for _, m := range res.Mirrors {
 		for state, n := range m.States {
 			if state != detached && n > 0 {
@@ -75,8 +77,8 @@ func (res *Result) leave(f *Facts) {
 		caveat = " Swapped logins work only through Lockstep, so each client needs its login at this cluster."
 		login = " and their login at this cluster"
 	}
-	say := func(detail, next string) { res.say(IsMoved, "Detached", detail, Step{Text: next + caveat}) }
-	switch quiet := f.Now.Sub(c.Left); {
+	say := func(detail, next string) { res.setHeadline(IsMoved, "Detached", detail, Step{Text: next + caveat}) }
+	switch idle := f.Now.Sub(c.Left); {
 	case len(c.Clients) > 0:
 		say("Lockstep still has "+plural.Of(len(c.Clients), "client"), "Move the clients below to the brokers.")
 		res.Troubles = append(res.Troubles, Trouble{
@@ -90,17 +92,17 @@ func (res *Result) leave(f *Facts) {
 		})
 	case len(c.Silent) > 0 || c.Left.IsZero():
 		say("it is not known yet who comes through Lockstep", "Look again when all instances are running.")
-	case quiet < clientnote.Quiet:
+	case idle < clientnote.Quiet:
 		say(fmt.Sprintf("no client for %s; after %s without one, Lockstep can be switched off",
 			Duration(Age(c.Left, f.Now)), Duration(clientnote.Quiet.Seconds())), "Wait that long, and look again.")
 	default:
 		res.Dispensable = true
-		say("Lockstep can be switched off, because it has had no client for "+Duration(quiet.Round(time.Second).Seconds()),
+		say("Lockstep can be switched off, because it has had no client for "+Duration(idle.Round(time.Second).Seconds()),
 			"End all instances, unless a client that runs rarely still has their address.")
 	}
 }
 
-// clientList quotes the ids, which clients choose.
+// clientList formats the first few clients for a message. The client ids are quoted, because clients can choose any text as their id.
 func clientList(clients []clientnote.Client) string {
 	const most = 8
 	var names []string

@@ -8,15 +8,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// filling sums up the fills of a mirror, in offsets. Only a few partitions are filled at a time, so the finished ones count too.
-type filling struct {
+// fillTotals sums up the progress of all fills of one mirror, in offsets, so that the verdict can show the percentage done and the time
+// left. Finished partitions count too, because only a few partitions are filled at a time.
+type fillTotals struct {
 	done, left int64
-	most       int64 // that one partition has left
-	begun      int   // partitions that are begun and unfinished
+	maxLeft    int64 // the most offsets that any one partition has left
+	begun      int   // partitions whose fill has begun and is not finished
 	pace       fill.Pace
 }
 
-func (f *filling) count(e Entry) {
+func (f *fillTotals) count(e PartitionFacts) {
 	switch {
 	case e.Fill == nil:
 	case !e.Fill.InProgress(e.Partition):
@@ -25,18 +26,18 @@ func (f *filling) count(e Entry) {
 		left := max(e.Fill.Target-e.Fill.Reached, 0)
 		f.done += e.Fill.Reached
 		f.left += left
-		f.most = max(f.most, left)
+		f.maxLeft = max(f.maxLeft, left)
 		if e.Fill.Reached > 0 && left > 0 {
 			f.begun++
 		}
 	}
 }
 
-// withProgress gives the fill's trouble its cause, when all partitions are counted.
-func (f filling) withProgress(fs Findings) {
+// describeProgress writes the fills' progress into the cause of each finding about a fill. Call it after all partitions have been counted.
+func (f fillTotals) describeProgress(fs Findings) {
 	toGo := "how long that takes is not known yet"
 	if f.pace.Rate > 0 {
-		toGo = "that takes about " + Duration(f.pace.Takes(f.left, f.most).Seconds()) + " at the present rate"
+		toGo = "that takes about " + Duration(f.pace.Takes(f.left, f.maxLeft).Seconds()) + " at the present rate"
 	}
 	for i := range fs {
 		if fs[i].Kind == KindFill {
@@ -46,52 +47,56 @@ func (f filling) withProgress(fs Findings) {
 	}
 }
 
-// The notes of a fill come every few seconds. These times span several of them.
+// These durations are for measuring the speed of fills. A fill stores its progress in the ledger every few seconds, and each duration
+// covers several of those updates.
 const (
-	paceLeast  = 8 * time.Second
-	paceWindow = time.Minute
-	paceStill  = 20 * time.Second
+	paceMinPeriod  = 8 * time.Second
+	paceWindow     = time.Minute
+	paceStallAfter = 20 * time.Second
 )
 
-// FillWatch measures how fast the fills of one mirror get on. The zero value is ready to use.
-type FillWatch struct {
-	seen  bool
-	done  int64
-	steps []fillStep // at which done has grown
+// FillMeter measures how fast the fills of one mirror advance, so that the verdict can estimate the remaining time. The zero value is ready
+// to use.
+type FillMeter struct {
+	seen    bool
+	done    int64
+	samples []fillSample // one for each time that done has grown
 }
 
-type fillStep struct {
+// fillSample is the total progress of a mirror's fills at one moment. The speed of the fills is computed from a series of samples.
+type fillSample struct {
 	at    time.Time
 	done  int64
 	begun int
 }
 
-// Time gives a complete census the pace of its fills. Fills that stand still have none.
-func (w *FillWatch) Time(c *Census, now time.Time) {
-	f := &c.filling
+// MeasurePace stores the speed of the mirror's fills in c, which must have counted all partitions. No speed is stored if the fills have
+// stalled.
+func (w *FillMeter) MeasurePace(c *LedgerCounts, now time.Time) {
+	f := &c.fills
 	switch {
 	case f.left == 0 || f.done < w.done: // a topic was deleted
-		w.steps = nil
+		w.samples = nil
 	case w.seen && f.done > w.done:
-		w.steps = append(w.steps, fillStep{now, f.done, f.begun})
+		w.samples = append(w.samples, fillSample{now, f.done, f.begun})
 	}
 	w.seen = true
 	w.done = f.done
-	for len(w.steps) > 2 && now.Sub(w.steps[1].at) > paceWindow {
-		w.steps = w.steps[1:]
+	for len(w.samples) > 2 && now.Sub(w.samples[1].at) > paceWindow {
+		w.samples = w.samples[1:]
 	}
-	if len(w.steps) < 2 {
+	if len(w.samples) < 2 {
 		return
 	}
-	first, last := w.steps[0], w.steps[len(w.steps)-1]
-	span := last.at.Sub(first.at)
-	// Under a low limit, the steps themselves are far apart.
-	if span < paceLeast || now.Sub(last.at) > max(paceStill, 2*span/time.Duration(len(w.steps)-1)) {
+	first, last := w.samples[0], w.samples[len(w.samples)-1]
+	elapsed := last.at.Sub(first.at)
+	// Under a low rate limit, the samples are far apart anyway. So a stall also needs a gap of twice their average interval.
+	if elapsed < paceMinPeriod || now.Sub(last.at) > max(paceStallAfter, 2*elapsed/time.Duration(len(w.samples)-1)) {
 		return
 	}
 	begun := 0
-	for _, s := range w.steps {
+	for _, s := range w.samples {
 		begun += s.begun
 	}
-	f.pace = fill.Pace{Rate: float64(last.done-first.done) / span.Seconds(), Streams: (begun + len(w.steps)/2) / len(w.steps)}
+	f.pace = fill.Pace{Rate: float64(last.done-first.done) / elapsed.Seconds(), Streams: (begun + len(w.samples)/2) / len(w.samples)}
 }

@@ -13,10 +13,10 @@ import (
 // Four partitions are filled one after the other, at a million offsets a second.
 func TestAFillShowsItsTimeToGo(t *testing.T) {
 	const each, rate = 100_000_000, 1_000_000
-	var w FillWatch
+	var w FillMeter
 	began := time.Unix(1e9, 0)
 	cause := func(second, filled int64) string {
-		c := &Census{Name: "m"}
+		c := &LedgerCounts{Name: "m"}
 		for n := range int32(4) {
 			r := &ledger.PartitionState{State: epoch.StateLogAlignment}
 			note := &ledger.Fill{Target: each, Reached: min(max(filled*rate-int64(n)*each, 0), each)}
@@ -25,9 +25,9 @@ func TestAFillShowsItsTimeToGo(t *testing.T) {
 				r.Log.Spans = []epoch.Span{{PStart: each, VStart: each, PEnd: -1}}
 				note.Reached = each / 2
 			}
-			c.Count(Entry{Partition: &ledger.Partition{Topic: "t", Partition: n, Record: r, Log: &r.Log}, Fill: note})
+			c.Count(PartitionFacts{Partition: &ledger.Partition{Topic: "t", Partition: n, Record: r, Log: &r.Log}, Fill: note})
 		}
-		w.Time(c, began.Add(time.Duration(second)*time.Second))
+		w.MeasurePace(c, began.Add(time.Duration(second)*time.Second))
 		return c.findings()[0].Cause
 	}
 	require.Contains(t, cause(0, 0), "0% done, 400000000 offsets to go; how long that takes is not known yet")

@@ -5,12 +5,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// KindShifted is the kind of the trouble that partitions have lost the source's offsets at the brokers.
+// KindShifted is the kind of the warning that the brokers' offsets of some partitions no longer equal the source's offsets.
 const KindShifted = "shifted"
 
-// countShift warns until the detach. A batch can be repeated in the last moment before a failover, or by the failover itself,
-// and whoever stores offsets elsewhere must hear of that before planning the detach.
-func (c *Census) countShift(e Entry) {
+// countShift warns if the brokers' offsets of a partition differ from the source's. The warning stays after the failover, until the detach,
+// because a batch can be written twice just before a failover or by the failover itself. Users who store offsets outside of groups must
+// learn of the shift before they plan the detach.
+func (c *LedgerCounts) countShift(e PartitionFacts) {
 	if ledger.IsDrillTopic(e.Topic) || !e.Fill.Shifted(e.Partition) {
 		return
 	}
@@ -19,9 +20,9 @@ func (c *Census) countShift(e Entry) {
 		Cause: "a batch was written twice, records were cut, or somebody wrote past Lockstep. " +
 			"Clients of Lockstep see the right offsets, but after a detach an old offset would name another record",
 		Remedy:  "If offsets are stored outside of groups, copy these topics again before the failover.",
-		Command: c.Run("recopy", "--shifted"),
+		Command: c.Command("recopy", "--shifted"),
 	}
-	if !Measured(e.Partition) { // the source can no longer bring the offsets back
+	if !NeedsMeasuring(e.Partition) { // after the failover, a new copy can no longer restore the offsets
 		t.Remedy = "Groups are not affected. Clients that store offsets elsewhere must keep using Lockstep until this lets them move:"
 		t.Command = problem.Run("detach --check --topic", e.Topic)
 	}

@@ -11,9 +11,9 @@ import (
 
 func TestAShiftIsNamedUntilTheDetach(t *testing.T) {
 	advice := func(state ledger.State, last epoch.Span) string {
-		c := &Census{Name: "m"}
+		c := &LedgerCounts{Name: "m"}
 		r := &ledger.PartitionState{State: state, Log: epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1}, last}}}
-		c.Count(Entry{Partition: &ledger.Partition{Topic: "t", Record: r, Log: &r.Log}, Fill: &ledger.Fill{}})
+		c.Count(PartitionFacts{Partition: &ledger.Partition{Topic: "t", Record: r, Log: &r.Log}, Fill: &ledger.Fill{}})
 		for _, found := range c.findings() {
 			if found.Kind == KindShifted {
 				require.False(t, found.Blocks)

@@ -14,15 +14,15 @@ import (
 func TestWhenLockstepCanBeSwitchedOff(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	long := now.Add(-clientnote.Quiet)
-	judge := func(clients clientnote.Census, second Entry) *Result {
-		c := &Census{Name: "dc1"}
-		for topic, e := range map[string]Entry{"a": {Detach: ledger.Detached}, "b": second} {
+	judge := func(clients clientnote.Census, second PartitionFacts) *Result {
+		c := &LedgerCounts{Name: "dc1"}
+		for topic, e := range map[string]PartitionFacts{"a": {Detach: ledger.Detached}, "b": second} {
 			e.Partition = &ledger.Partition{Topic: topic, Record: &ledger.PartitionState{State: epoch.StateStopped}}
 			c.Count(e)
 		}
-		return Judge(&Facts{Now: now, LedgerRead: now, LedgerFresh: true, Mirrors: []*Census{c}, Clients: &clients})
+		return Judge(&Facts{Now: now, LedgerRead: now, LedgerFresh: true, Mirrors: []*LedgerCounts{c}, Clients: &clients})
 	}
-	detached := Entry{Detach: ledger.Detached}
+	detached := PartitionFacts{Detach: ledger.Detached}
 	res := judge(clientnote.Census{Left: long}, detached)
 	require.True(t, res.Dispensable)
 	require.NotContains(t, res.Next.Text, "login")
@@ -32,8 +32,8 @@ func TestWhenLockstepCanBeSwitchedOff(t *testing.T) {
 		"no client for 30 s; after 10 min": judge(clientnote.Census{Left: now.Add(-30 * time.Second)}, detached),
 		"still has 1 client":               judge(clientnote.Census{Clients: []clientnote.Client{{ID: "`x`", Host: "10.0.0.1"}}}, detached),
 		"not known yet":                    judge(clientnote.Census{Left: long, Silent: []string{"i2"}}, detached),
-		"Failed over":                      judge(clientnote.Census{Left: long}, Entry{}),
-		"Failed over: ":                    judge(clientnote.Census{Left: long}, Entry{Detach: ledger.Detached, Levelling: true}),
+		"Failed over":                      judge(clientnote.Census{Left: long}, PartitionFacts{}),
+		"Failed over: ":                    judge(clientnote.Census{Left: long}, PartitionFacts{Detach: ledger.Detached, Levelling: true}),
 	} {
 		require.Contains(t, res.Text, want)
 		require.False(t, res.Dispensable, want)

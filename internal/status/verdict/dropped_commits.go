@@ -5,7 +5,8 @@ import "time"
 // KindDroppedCommits is the kind of the warning that fronts have acknowledged commits without storing them.
 const KindDroppedCommits = "dropped_commits"
 
-// AddDroppedCommits counts those of one instance, for as long as they are recent. last is when the newest came.
+// AddDroppedCommits adds a warning about the offset commits that one instance has acknowledged without storing them. last is the time of
+// the newest such commit. Nothing is added once that commit is older than [IncidentLife].
 func (fs *Findings) AddDroppedCommits(count int, last, now time.Time) {
 	if count == 0 || now.Sub(last) >= IncidentLife {
 		return

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 )
 
-// Measured reports whether the instance that mirrors a partition, its owner, has to measure what a failover would lose of it.
-func Measured(p *ledger.Partition) bool {
+// NeedsMeasuring reports whether the instance that mirrors a partition has to measure what a failover would lose of the partition.
+func NeedsMeasuring(p *ledger.Partition) bool {
 	r := p.Record
 	switch {
 	case r == nil:
@@ -24,94 +24,103 @@ func Measured(p *ledger.Partition) bool {
 	return !ledger.IsDrillTopic(p.Topic)
 }
 
-// Reading is what its owner has measured of one partition. Unknown times are zero, and unknown numbers are -1.
+// Reading holds the measurements of one partition for the verdict, such as its lag, throughput and errors. The instance that mirrors the
+// partition takes the measurements. Unknown times are zero, and unknown numbers are -1.
 type Reading struct {
 	Entry      *ledger.Partition
 	Unselected bool
-	Unlisted   bool // the source no longer lists its topic
-	// Safe is a time before which the source acknowledged nothing that a stop would lose. Stored is the same without
-	// the records that only this process holds.
+	Unlisted   bool // the source no longer lists the partition's topic
+	// Safe is a time such that a failover would lose no record that the source acknowledged earlier. Stored is the same bound for the case
+	// that the records which are only in this process's memory are lost too.
 	Safe, Stored time.Time
-	// Heard is when the source last told its end, and Fetched is when it last did so in the answer to a fetch.
+	// Heard is when the source last reported the partition's end offset. Fetched is when the source last reported it in a Fetch response.
 	Heard, Fetched time.Time
-	Records, Bytes int64 // that are not here
+	Records, Bytes int64 // the amount that the destination lacks
 	Rate           float64
-	// Pace is the bytes a second since it fell behind, and Gain the offsets a second by which its lag shrinks. Both are 0
-	// while they are unknown. Still is for how long it has lacked records and got none.
+	// Pace is the bytes per second copied since the partition fell behind. Gain is the offsets per second by which the lag shrinks. Both
+	// are 0 while unknown. Still is how long the partition has been behind without receiving any record.
 	Pace, Gain float64
 	Still      time.Duration
-	// The errors are current ones, but may be over in a moment.
+	// These errors are current, but may be transient.
 	SourceError, DestinationError string
-	DestinationKind               string           // the kind of DestinationError, if that is a problem which names its own remedy
-	Queued                        bool             // fetched records wait for the destination
-	Limited                       bool             // the mirror's limit in bytes per second holds it back
-	Distant                       bool             // the way to the destination limits it, and not the brokers
-	Singly                        string           // why small batches are not merged, if their round trips hold it back
-	TCPWindow                     tcpwindow.Window // of the source's broker, if that limits it
-	Held                          *ledger.TxnStall
-	// Direct is when records were last found that somebody had written past the proxy. Removed is when the source was
-	// last found to have deleted records that were not mirrored yet.
+	DestinationKind               string // the kind of DestinationError, if that error includes its own remedy
+	Queued                        bool   // fetched records wait for the destination
+	Limited                       bool   // the mirror's limit in bytes per second slows the copy
+	Distant                       bool   // the round trips to the destination limit the copy, and not the brokers
+	// Singly says why small batches are not merged. It is set only if one round trip per batch slows the copy.
+	Singly    string
+	TCPWindow tcpwindow.Window // the source broker's TCP window, if that limits the copy
+	Held      *ledger.TxnStall
+	// Direct is when the mirror last found records that a producer had written directly to the destination's brokers. Removed is when the
+	// mirror last found that the source had deleted records before they were mirrored.
 	Direct, Removed time.Time
-	// Taken is when this process took the partition on, or now if it doesn't run yet. Aligned is when this process began the copy,
-	// or cut it for a failback. Created is a time at which the source did not have the partition yet.
+	// Taken is when this process began to mirror the partition, or the current time if it has not begun yet. Aligned is when this process
+	// began the copy, or truncated it for a failback. Created is a time at which the source did not have the partition yet.
 	Taken, Aligned, Created time.Time
 }
 
-// AwaitsGroups reports whether the groups were last found in step without this partition, or with an earlier copy of it.
-func (r *Reading) AwaitsGroups(g Groups) bool {
+// AwaitsGroups reports whether the groups' offsets were last confirmed as copied before this process took the partition over or began its
+// current copy. That confirmation then doesn't cover the partition.
+func (r *Reading) AwaitsGroups(g GroupSync) bool {
 	return !g.Off && latest(r.Taken, r.Aligned).After(g.Safe)
 }
 
-// Groups says how far the offsets of a mirror's groups are carried over.
-type Groups struct {
+// GroupSync says how up to date the consumer groups' offsets are that a mirror has copied to the destination. The verdict uses it to say
+// how far groups would go back after a failover.
+type GroupSync struct {
 	Off  bool      `json:"off,omitempty"`
-	Safe time.Time `json:"safe,omitzero"` // earlier commits are here
+	Safe time.Time `json:"safe,omitzero"` // all commits before this time are on the destination
 	Why  string    `json:"why,omitempty"` // what keeps Safe from advancing
 }
 
-// Group sums up one group's offsets. Unknown numbers are -1.
+// Group sums up how well one consumer group's offsets are copied to the destination, for the status page's table of groups. Unknown numbers
+// are -1.
 type Group struct {
 	Name       string `json:"name"`
-	State      string `json:"state"` // synced, or why one of its offsets is not
+	State      string `json:"state"` // "synced", or the reason why one of the group's offsets is not synced
 	Partitions int    `json:"partitions"`
-	Again      int64  `json:"again"` // offsets that it would read again after a failover
-	Lag        int64  `json:"lag"`   // offsets that it has yet to read here
+	Again      int64  `json:"again"` // offsets that the group would read again after a failover
+	Lag        int64  `json:"lag"`   // offsets that the group has yet to read on the destination
 }
 
-// Sample is what one instance has measured of one mirror.
+// Sample holds one instance's measurements of one mirror at one moment: the lag and errors of each partition, the state of the source, and
+// how far group offsets are copied. It is the instance's input for the verdict.
 type Sample struct {
 	Mirror string
-	// Quiet is the longest time without an answer that is still normal.
+	// Quiet is the longest time without a response from the source that is still normal.
 	Quiet time.Duration
-	// Away says why the source can't be asked. Alive reports that it is there nevertheless, as when it refuses a login.
+	// Away says why requests to the source fail. Alive is set if the source is running nevertheless, for example if it rejects a login.
 	Away                          string
 	Alive                         bool
-	SourceQuota, DestinationQuota bool // that cluster throttles the mirror
-	Groups                        Groups
+	SourceQuota, DestinationQuota bool // set if that cluster throttles the mirror
+	Groups                        GroupSync
 	Partitions                    []Reading
-	Vouched                       Vouched  // further partitions
-	Findings                      Findings // about whole topics and the mirror
-	Empty                         bool     // the source was looked at, and has no topic that can be mirrored
+	Vouched                       IdlePartitions // the idle partitions, which are not in Partitions
+	Findings                      Findings       // about whole topics and the mirror
+	Empty                         bool           // the source has listed its topics, and none of them can be mirrored
 	Coverage                      Coverage
-	Uncopied                      map[string]int32 // all topics that Coverage counts, with their partitions on the source
+	Uncopied                      map[string]int32 // the number of partitions on the source, for each topic that Coverage counts
 
-	gain float64 // of all partitions, which take turns
+	gain float64 // the sum of all partitions' Gain, because the partitions are copied in turns
 }
 
-// Vouched stands for partitions whose readings are alike: they have all records, no trouble and no traffic.
-type Vouched struct {
+// IdlePartitions summarises the partitions of a mirror that are fully copied, and have neither errors nor traffic. The summary saves
+// measuring each of these partitions for every verdict.
+type IdlePartitions struct {
 	Partitions int
-	Homes      [ledger.Partitions]int // as in [Share]
-	// Safe is the earliest of theirs, and Heard the latest. None has gone unheard for longer than is normal.
+	Homes      [ledger.Partitions]int // the number of idle partitions for each ledger partition
+	// Safe is the earliest [Reading.Safe] of these partitions, and Heard is the latest [Reading.Heard]. For all of them, the source has
+	// responded within the normal time.
 	Safe, Heard time.Time
 }
 
-// Plain reports whether a reading may be counted as [Vouched] for as long as its partition stays quiet. Such a partition is no longer
-// looked at by itself, so it must have no lag or trouble that the verdict would miss.
+// Plain reports whether the partition may be counted in [IdlePartitions] for as long as it stays idle. Such a partition is no longer
+// measured individually, so it must have no lag or trouble that the verdict would miss.
 func (r *Reading) Plain(now time.Time) bool {
 	switch {
-	case !flows(r.Entry.Record.State) || r.Unselected || r.Unlisted:
-		// The partition is not being copied. Its state is no mirroring one (flows), or the configuration or the source has dropped it.
+	case !isCopying(r.Entry.Record.State) || r.Unselected || r.Unlisted:
+		// The partition is not being copied. It is not in a mirroring state, the configuration no longer selects it, or the source no
+		// longer lists it.
 		return false
 	case r.Safe.IsZero() || r.Records != 0:
 		// The copy is not known to have all of the source's records.
@@ -125,36 +134,40 @@ func (r *Reading) Plain(now time.Time) bool {
 	case r.SourceError != "" || r.DestinationError != "":
 		return false
 	}
-	// A write past the proxy, or records that the source deleted before they were mirrored, remain a warning for IncidentLife.
+	// A direct write to the destination's brokers remains a warning for IncidentLife. So do records that the source deleted before they
+	// were mirrored.
 	return now.Sub(latest(r.Direct, r.Removed)) >= IncidentLife
 }
 
-// Share is the sum of a [Sample]. Its size doesn't depend on the number of partitions.
+// Share is one instance's contribution to a mirror's verdict: the totals of its measurements over the partitions that it mirrors. Instances
+// exchange shares through the ledger, so a share's size doesn't depend on the number of partitions.
 type Share struct {
-	// Homes counts the partitions by their ledger partition, which is the unit of ownership.
+	// Homes counts the mirrored partitions that belong to each ledger partition. Work is assigned to instances by ledger partition.
 	Homes [ledger.Partitions]int `json:"homes"`
-	// Mirrored counts the selected ones. Of those, Unheard have no current end of the source, and Uncounted have that
-	// or another reason why their missing records are unknown.
+	// Mirrored counts the partitions that the configuration selects. Unheard counts the selected partitions for which the source has not
+	// reported an end offset recently. Uncounted counts the selected partitions whose number of missing records is unknown, for that or any
+	// other reason.
 	Mirrored  int `json:"mirrored"`
 	Unheard   int `json:"unheard,omitempty"`
 	Uncounted int `json:"uncounted,omitempty"`
 
-	Safe     time.Time `json:"safe,omitzero"`   // the earliest
-	Stored   time.Time `json:"stored,omitzero"` // the earliest
-	Heard    time.Time `json:"heard,omitzero"`  // the latest
+	Safe     time.Time `json:"safe,omitzero"`   // the earliest of the partitions' Safe times
+	Stored   time.Time `json:"stored,omitzero"` // the earliest of the partitions' Stored times
+	Heard    time.Time `json:"heard,omitzero"`  // the latest of the partitions' Heard times
 	Records  int64     `json:"records"`
 	Bytes    int64     `json:"bytes"`
 	Rate     float64   `json:"rate"`
 	Away     string    `json:"away,omitempty"`
 	Alive    bool      `json:"alive,omitempty"`
-	Groups   Groups    `json:"groups"`
+	Groups   GroupSync `json:"groups"`
 	Findings Findings  `json:"findings,omitempty"`
 	Backlog  Backlog   `json:"backlog,omitzero"`
 	Empty    bool      `json:"empty,omitempty"`
-	Coverage Coverage  `json:"coverage,omitzero"` // an earlier release doesn't give it
+	Coverage Coverage  `json:"coverage,omitzero"` // absent in the reports of earlier releases
 }
 
-// Report holds an instance's shares by mirror. Instances exchange reports through the ledger.
+// Report holds one instance's summed measurements for each mirror, and the instance's own problems. Instances exchange reports through the
+// ledger, so that each instance can compute the verdict for the whole installation.
 type Report struct {
 	Instance string           `json:"instance"`
 	At       time.Time        `json:"at"`
@@ -162,7 +175,8 @@ type Report struct {
 	Findings Findings         `json:"findings,omitempty"` // about the instance itself
 }
 
-// Arrived corrects a report whose writer's clock is ahead. Its losses would otherwise look smaller than they are.
+// Arrived corrects the times in a report that has just arrived, if the clock of the instance that wrote it is ahead. The report's losses
+// would otherwise look smaller than they are.
 func (r *Report) Arrived(now time.Time) {
 	ahead := r.At.Sub(now)
 	if ahead <= 0 {
@@ -179,8 +193,8 @@ func (r *Report) Arrived(now time.Time) {
 	}
 }
 
-// Sum sums the sample up. What this process has not measured yet, it takes from earlier
-// reports. So the loss stays known if an instance dies together with the source.
+// Sum returns the totals of the sample. For partitions that this process has not measured yet, Sum takes the figures from earlier reports.
+// So the loss stays known if an instance dies together with the source.
 func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	sh := Share{
 		Safe:     now,
@@ -208,11 +222,11 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		s.gain += s.Partitions[i].Gain
 		sh.Homes[s.Partitions[i].Entry.LedgerPartition]++
 	}
-	if sh.Groups == (Groups{}) {
+	if sh.Groups == (GroupSync{}) {
 		sh.Groups.Safe = now
-		for home, n := range sh.Homes {
+		for ledgerPartition, n := range sh.Homes {
 			if n > 0 {
-				sh.Groups.Safe = earliest(sh.Groups.Safe, bestOf(earlier, s.Mirror, int32(home), n).Groups.Safe)
+				sh.Groups.Safe = earliest(sh.Groups.Safe, bestShare(earlier, s.Mirror, int32(ledgerPartition), n).Groups.Safe)
 			}
 		}
 	}
@@ -223,7 +237,7 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			continue
 		}
 		if r.Safe.IsZero() && caughtUpBefore(r.Entry) {
-			before := bestOf(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition])
+			before := bestShare(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition])
 			r.Safe = before.Stored
 			r.Stored = before.Stored
 			sh.Heard = latest(sh.Heard, before.Heard)
@@ -231,29 +245,29 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		}
 		switch {
 		case !r.AwaitsGroups(groups):
-		case r.Aligned.After(groups.Safe): // a recopy deletes the offsets with the topic, whatever was known before
+		case r.Aligned.After(groups.Safe): // a new copy deletes the topic and its groups' offsets, so earlier reports don't apply
 			sh.Groups.Safe = earliest(sh.Groups.Safe, r.Created)
 		default:
-			sh.Groups.Safe = earliest(sh.Groups.Safe, bestOf(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition]).Groups.Safe)
+			sh.Groups.Safe = earliest(sh.Groups.Safe, bestShare(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition]).Groups.Safe)
 		}
 		sh.Mirrored++
 		sh.Safe = earliest(sh.Safe, r.Safe)
 		sh.Stored = earliest(sh.Stored, r.Stored)
 		sh.Heard = latest(sh.Heard, r.Heard)
-		unheard := now.Sub(r.Heard) > s.Quiet
-		if unheard {
+		silent := now.Sub(r.Heard) > s.Quiet
+		if silent {
 			sh.Unheard++
 		}
-		if unheard || r.Records < 0 {
+		if silent || r.Records < 0 {
 			sh.Uncounted++
 		}
 		if r.Records > 0 {
 			sh.Records += r.Records
-			sh.Bytes = Add(sh.Bytes, r.Bytes)
-		} else if unheard {
+			sh.Bytes = AddKnown(sh.Bytes, r.Bytes)
+		} else if silent {
 			r.Records = -1
 		}
-		sh.Rate = Add(sh.Rate, r.Rate)
+		sh.Rate = AddKnown(sh.Rate, r.Rate)
 		t := s.diagnose(r, instance, now)
 		if t.Kind != "" {
 			sh.Findings.Add("partition", nameOf(r.Entry), t)
@@ -265,8 +279,8 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	return sh
 }
 
-// caughtUpBefore reports whether an earlier owner has reached the source's end with the log as it is now. Otherwise an earlier report
-// would understate the loss. It goes by the checkpoint, in which an owner stores its progress in the ledger.
+// caughtUpBefore reports whether an instance has already copied the partition's current log up to the source's end. If not, an earlier
+// report would understate the loss. The result is based on the partition's checkpoint in the ledger, which stores the copy's progress.
 func caughtUpBefore(p *ledger.Partition) bool {
 	c, r := p.Checkpoint, p.Record
 	switch {
@@ -274,21 +288,22 @@ func caughtUpBefore(p *ledger.Partition) bool {
 		// No checkpoint says that the copy has reached the source's end.
 		return false
 	case c.Lineage != r.Lineage:
-		// A lineage names one unbroken history of the log, so the checkpoint is about an earlier one.
+		// The checkpoint is about an earlier history of the log, which had a different id (Lineage).
 		return false
 	case c.StateEpoch < r.CutAt:
-		// Both numbers count the writes of the partition's ledger entry. The log was cut after the checkpoint, so the offsets that it
-		// reports may be gone.
+		// The log was truncated after the checkpoint, so the checkpoint's offsets may be gone. Both numbers are versions of the partition's
+		// ledger entry.
 		return false
 	}
-	// In LOG_ALIGNMENT, the log may be about to be cut.
+	// In LOG_ALIGNMENT, the log may be about to be truncated.
 	return r.State != epoch.StateLogAlignment
 }
 
-// bestOf returns the share that vouches for the most, among those that cover n partitions of a ledger partition.
-func bestOf(reports []*Report, mirror string, home int32, n int) (best Share) {
+// bestShare returns the mirror's share with the latest Stored time. It considers only shares that cover at least n partitions of the given
+// ledger partition.
+func bestShare(reports []*Report, mirror string, ledgerPartition int32, n int) (best Share) {
 	for _, r := range reports {
-		if s := r.Shares[mirror]; s.Homes[home] >= n && s.Mirrored > 0 && s.Stored.After(best.Stored) {
+		if s := r.Shares[mirror]; s.Homes[ledgerPartition] >= n && s.Mirrored > 0 && s.Stored.After(best.Stored) {
 			best = s
 		}
 	}
@@ -297,23 +312,23 @@ func bestOf(reports []*Report, mirror string, home int32, n int) (best Share) {
 
 func nameOf(p *ledger.Partition) string { return partkey.Of(p.Topic, p.Partition).String() }
 
-// Add adds two figures. The sum is unknown if either is.
-func Add[N int64 | float64](a, b N) N {
+// AddKnown returns a + b, or -1 (unknown) if either figure is unknown.
+func AddKnown[N int64 | float64](a, b N) N {
 	if a < 0 || b < 0 {
 		return -1
 	}
 	return a + b
 }
 
-// worst returns the greater of two figures. It is unknown if either is.
-func worst(a, b float64) float64 {
+// maxKnown returns the greater of two figures, or -1 (unknown) if either figure is unknown.
+func maxKnown(a, b float64) float64 {
 	if a < 0 || b < 0 {
 		return -1
 	}
 	return max(a, b)
 }
 
-// earliest is unknown if either time is, because the zero time comes before all others.
+// earliest returns the earlier of two times. If either time is unknown (zero), the result is zero too.
 func earliest(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b

@@ -12,19 +12,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// Facts is all that a verdict rests on.
+// Facts is the complete input from which the verdict is computed: the health of the ledger, the ledger's counts for each mirror, and the
+// measurements that the instances have reported.
 type Facts struct {
 	Now time.Time
-	// LedgerRead is when the ledger was last read to its end. LedgerFresh says that the instance may serve from it.
+	// LedgerRead is when the ledger was last read to its end. LedgerFresh is set if the instance's copy of the ledger is recent enough for
+	// serving clients.
 	LedgerRead  time.Time
 	LedgerFresh bool
-	LedgerGone  bool // its topic was deleted
-	// Young says that the instance has started less than [StillAfter] ago, and Opening that it has not had a fresh ledger yet.
-	Young, Opening bool
-	Mirrors        []*Census // sorted by name
-	Reports        []*Report // of all instances
-	Findings       Findings  // about no single mirror; one that blocks does so for all
-	// Clients is nil unless a topic that keeps its offsets is detached.
+	LedgerGone  bool // the ledger's topic was deleted
+	// RecentlyStarted is set if the instance started less than [StallAfter] ago. Opening is set if the instance's copy of the ledger has
+	// never been up to date.
+	RecentlyStarted, Opening bool
+	Mirrors                  []*LedgerCounts // sorted by name
+	Reports                  []*Report       // of all instances
+	Findings                 Findings        // findings about no single mirror; a blocking finding blocks all mirrors
+	// Clients lists who still connects through Lockstep. It is nil unless a topic is detached with unchanged offsets.
 	Clients *clientnote.Census
 	Swapped bool // Lockstep verifies the logins of this cluster's clients, so the brokers may not know them
 }
@@ -45,15 +48,15 @@ func Judge(f *Facts) *Result {
 	}
 	res.Troubles = general.troubles("")
 	for _, c := range f.Mirrors {
-		j := join(c, f.Reports, f.Now)
+		j := sumShares(c, f.Reports, f.Now)
 		troubles := j.findings.troubles(c.Name)
-		j.decide(slices.Concat(j.findings, general), f.Young)
+		j.decide(slices.Concat(j.findings, general), f.RecentlyStarted)
 		res.Mirrors = append(res.Mirrors, j.Mirror)
 		res.Troubles = append(res.Troubles, troubles...)
 	}
 	sortTroubles(res.Troubles)
 	res.sumUp()
-	res.leave(f)
+	res.applyDetached(f)
 	return res
 }
 
@@ -67,22 +70,23 @@ func (res *Result) sumUp() {
 	}
 }
 
-// byInstance sorts reports, so that every instance chooses the same examples.
+// byInstance returns the reports sorted by instance, so that every instance shows the same examples in its verdict.
 func byInstance(reports []*Report) []*Report {
 	return slices.SortedFunc(slices.Values(reports), func(a, b *Report) int { return cmp.Compare(a.Instance, b.Instance) })
 }
 
 // NotKnown returns the verdict for the case that nothing can be measured.
 func NotKnown(why string) Verdict {
-	v := Verdict{State: Unknown, AtLeast: true, LossSeconds: -1, LossRecords: -1, LossBytes: -1, GroupsBackSeconds: -1, UnheardSeconds: -1}
-	v.say(IsUnknown, "Not known", why, Step{})
+	v := Verdict{State: Unknown, AtLeast: true, LossSeconds: -1, LossRecords: -1, LossBytes: -1, GroupsBackSeconds: -1, SourceSilentSeconds: -1}
+	v.setHeadline(IsUnknown, "Not known", why, Step{})
 	return v
 }
 
-// JustStarted is the cause of the troubles that every start passes through.
+// JustStarted is the cause shown for troubles that are normal while an instance starts.
 const JustStarted = "this instance has only just started"
 
-// withoutLedger leaves all other troubles out, because the leases and reports in an old view only seem to have expired.
+// withoutLedger returns the verdict for an instance that can't use the ledger. The verdict has no other troubles, because the leases and
+// reports in an outdated copy of the ledger would wrongly appear to have expired.
 func withoutLedger(res *Result, f *Facts) *Result {
 	title := "destination not reached yet"
 	if !f.LedgerRead.IsZero() {
@@ -112,10 +116,10 @@ func withoutLedger(res *Result, f *Facts) *Result {
 	res.general = true
 	res.serious = slices.Clone(res.Troubles)
 	res.Next = Step{Text: mendFirst}
-	if f.Young && f.Opening && !f.LedgerGone {
+	if f.RecentlyStarted && f.Opening && !f.LedgerGone {
 		res.serious = nil
 		res.Troubles[0] = Trouble{Kind: KindLedger, Blocks: true, Title: "ledger of the destination not read yet", Cause: JustStarted}
-		res.say(IsStarting, "Starting", "this instance is connecting to the destination", Step{Text: waitStart})
+		res.setHeadline(IsStarting, "Starting", "this instance is connecting to the destination", Step{Text: waitStart})
 	}
 	for _, c := range f.Mirrors {
 		res.Mirrors = append(res.Mirrors, Mirror{Name: c.Name, WaveOf: c.WaveOf, Verdict: res.Verdict, BytesPerSecond: -1})
@@ -123,34 +127,36 @@ func withoutLedger(res *Result, f *Facts) *Result {
 	return res
 }
 
-// joined is a mirror's shares, added up.
-type joined struct {
+// mirrorTotals holds the sums of all instances' measurements of one mirror, together with the problems found. It is the working state from
+// which the mirror's verdict is decided.
+type mirrorTotals struct {
 	Mirror
-	census   *Census
+	counts   *LedgerCounts
 	findings Findings
 
-	safe, heard time.Time
-	groups      Groups
-	hearing     int // partitions whose source answers
-	away        string
-	alive       bool
-	empty       bool // an instance has found nothing to mirror
+	safe, lastResponse time.Time
+	groups             GroupSync
+	responding         int // the number of partitions for which the source responds
+	sourceError        string
+	sourceAlive        bool
+	empty              bool // an instance has found nothing to mirror
 }
 
-func join(c *Census, reports []*Report, now time.Time) *joined {
-	j := &joined{census: c, findings: c.findings(), safe: now, groups: Groups{Safe: now}}
+func sumShares(c *LedgerCounts, reports []*Report, now time.Time) *mirrorTotals {
+	j := &mirrorTotals{counts: c, findings: c.findings(), safe: now, groups: GroupSync{Safe: now}}
 	j.Mirror = Mirror{Name: c.Name, WaveOf: c.WaveOf, States: c.states, StoppedTopics: c.stoppedTopics.n, Owners: map[int32]string{}}
 	j.Topics = c.topics.n
 	j.Partitions = c.measured + c.stopping
-	// The newest report on a ledger partition is its owner's. What no report covers is unknown.
-	left := c.homes
+	// Each ledger partition is attributed to the instance with the newest report on it. The loss of a partition that no report covers is
+	// unknown.
+	uncovered := c.byLedgerPartition
 	for _, r := range slices.SortedFunc(slices.Values(reports), func(a, b *Report) int { return b.At.Compare(a.At) }) {
 		s, owns := r.Shares[c.Name], 0
-		for home, n := range s.Homes {
-			n = min(n, left[home])
-			if n > 0 && j.Owners[int32(home)] == "" {
-				j.Owners[int32(home)] = r.Instance
-				left[home] -= n
+		for ledgerPartition, n := range s.Homes {
+			n = min(n, uncovered[ledgerPartition])
+			if n > 0 && j.Owners[int32(ledgerPartition)] == "" {
+				j.Owners[int32(ledgerPartition)] = r.Instance
+				uncovered[ledgerPartition] -= n
 				owns += n
 			}
 		}
@@ -159,26 +165,26 @@ func join(c *Census, reports []*Report, now time.Time) *joined {
 	for _, r := range byInstance(reports) {
 		s := r.Shares[c.Name]
 		if now.Sub(r.At) <= timing.ReportLife {
-			j.away = cmp.Or(j.away, s.Away)
-			j.alive = j.alive || s.Alive
+			j.sourceError = cmp.Or(j.sourceError, s.Away)
+			j.sourceAlive = j.sourceAlive || s.Alive
 			j.empty = j.empty || s.Empty
 			for _, f := range s.Findings {
 				j.findings.join(f)
 			}
 		}
 	}
-	j.uncovered(left[:])
+	j.addUnmeasured(uncovered[:])
 	j.Coverage = CoverageOf(reports, c.Name, now)
-	j.figures(now)
+	j.computeFigures(now)
 	return j
 }
 
-func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
+func (j *mirrorTotals) add(r *Report, s *Share, owns int, now time.Time) {
 	if owns == 0 || s.Mirrored == 0 {
 		return
 	}
-	j.heard = latest(j.heard, s.Heard)
-	j.groups = Groups{
+	j.lastResponse = latest(j.lastResponse, s.Heard)
+	j.groups = GroupSync{
 		Off:  j.groups.Off || s.Groups.Off,
 		Safe: earliest(j.groups.Safe, s.Groups.Safe),
 		Why:  cmp.Or(j.groups.Why, s.Groups.Why),
@@ -195,21 +201,21 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 		})
 		return
 	}
-	if r.At.Before(now) { // its instance may have been killed since, with what it had in memory
+	if r.At.Before(now) { // the instance may have been killed since its report, and lost the records in its memory
 		j.safe = earliest(j.safe, latest(s.Stored, s.Safe.Add(-timing.InMemory)))
 	}
 	j.safe = earliest(j.safe, s.Safe)
 	j.AtLeast = j.AtLeast || s.Uncounted > 0
 	j.LossRecords += s.Records
-	j.LossBytes = Add(j.LossBytes, s.Bytes)
-	j.BytesPerSecond = Add(j.BytesPerSecond, s.Rate)
-	j.hearing += s.Mirrored - s.Unheard
+	j.LossBytes = AddKnown(j.LossBytes, s.Bytes)
+	j.BytesPerSecond = AddKnown(j.BytesPerSecond, s.Rate)
+	j.responding += s.Mirrored - s.Unheard
 	j.Backlog.join(s.Backlog)
 }
 
-func (j *joined) uncovered(left []int) {
+func (j *mirrorTotals) addUnmeasured(uncovered []int) {
 	n := 0
-	for _, k := range left {
+	for _, k := range uncovered {
 		n += k
 	}
 	if n == 0 {
@@ -225,28 +231,28 @@ func (j *joined) uncovered(left []int) {
 	}})
 }
 
-// figures turns the times into the verdict's numbers, and adds the troubles that only the sum shows.
-func (j *joined) figures(now time.Time) {
-	// No time bounds the loss of records that the destination has deleted again.
+// computeFigures converts the summed times into the verdict's figures. It also adds the troubles that show only in the totals.
+func (j *mirrorTotals) computeFigures(now time.Time) {
+	// If the destination's retention has deleted copied records, the loss has no bound in time.
 	trimmed := slices.ContainsFunc(j.findings, func(f Finding) bool { return f.Kind == KindRetention })
-	if j.census.measured == 0 || j.census.stopping > 0 || trimmed {
+	if j.counts.measured == 0 || j.counts.stopping > 0 || trimmed {
 		j.safe = time.Time{}
 		j.AtLeast = true
 	}
 	j.GroupsOff = j.groups.Off
-	j.UnheardSeconds = Age(j.heard, now)
-	j.unheard = !j.alive && j.UnheardSeconds >= SilentAfter.Seconds()
-	// The source is away if no partition hears from it, and an instance has given a reason why it can't be asked.
-	away := j.hearing == 0 && j.away != ""
-	// The mirror needs its source while some partitions have not begun to fail over (measured), and before it has any (States is empty).
-	// After a failover, a source that is away is no trouble.
-	needsSource := j.census.measured > 0 || len(j.States) == 0
+	j.SourceSilentSeconds = Age(j.lastResponse, now)
+	j.sourceSilent = !j.sourceAlive && j.SourceSilentSeconds >= SilentAfter.Seconds()
+	// The source is away if it responds for no partition, and an instance has reported why requests to it fail.
+	away := j.responding == 0 && j.sourceError != ""
+	// An unreachable source is a trouble only while the mirror needs the source. That is the case while some partitions have not begun to
+	// fail over (measured), and while the mirror has no partitions yet (States is empty).
+	needsSource := j.counts.measured > 0 || len(j.States) == 0
 	if away && needsSource {
-		j.sourceAway()
+		j.addSourceUnreachable()
 	}
-	// An offset can't stand beyond the records that are here.
+	// Group offsets can't be more up to date than the records on the destination.
 	j.groups.Safe = earliest(j.groups.Safe, j.safe)
-	if j.census.measured > 0 && !j.findings.blocks() {
+	if j.counts.measured > 0 && !j.findings.blocks() {
 		j.addBehind(now)
 	}
 	j.safe = earliest(j.safe, j.Coverage.Until())
@@ -255,8 +261,8 @@ func (j *joined) figures(now time.Time) {
 	j.GroupsBackSeconds = Age(j.groups.Safe, now)
 	uncounted := j.Coverage.Uncopied > 0 || j.Coverage.Listed.IsZero()
 	j.AtLeast = j.AtLeast || uncounted
-	// The loss is unknown (-1) if the source has topics that are not copied yet, or has never listed its topics (uncounted). So is a
-	// count of 0 that leaves some partitions out (AtLeast), because it would pass for "nothing is missing".
+	// The loss is unknown (-1) if the source has topics that are not copied yet, or has never listed its topics (uncounted). A count of 0
+	// that leaves some partitions out (AtLeast) is also shown as unknown, because it would be read as "nothing is missing".
 	partialZero := j.AtLeast && j.LossRecords == 0
 	if uncounted || partialZero {
 		j.LossRecords = -1
@@ -264,9 +270,10 @@ func (j *joined) figures(now time.Time) {
 	}
 }
 
-// addBehind names the first of the times that is too old.
-func (j *joined) addBehind(now time.Time) {
-	describe := j.census.Run("describe")
+// addBehind adds a trouble for the first of these that is too far behind: the copied records, the list of the source's topics, the topics
+// not copied yet, and the group offsets.
+func (j *mirrorTotals) addBehind(now time.Time) {
+	describe := j.counts.Command("describe")
 	back := now.Sub(j.groups.Safe)
 	switch c := j.Coverage; {
 	case now.Sub(j.safe) > MaxLoss:
@@ -288,7 +295,7 @@ func (j *joined) addBehind(now time.Time) {
 			Kind: KindUnmeasured, Blocks: true, Title: plural.Of(c.Uncopied, "topic") + " not copied", Command: describe,
 			Cause: "the mirror selects " + c.Topics() + ", but the copy has not begun",
 		})
-	case !j.GroupsOff && back > groupsWarned:
+	case !j.GroupsOff && back > groupsWarnAfter:
 		j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Cause == j.groups.Why })
 		j.findings.add("", "", j.groups.Why == "", Trouble{
 			Kind: KindGroups, Blocks: back > MaxGroupsBack, Title: "group offsets not in step", Command: describe.With("--groups"),
@@ -297,17 +304,17 @@ func (j *joined) addBehind(now time.Time) {
 	}
 }
 
-// sourceAway replaces the partitions' complaints with their common cause.
-func (j *joined) sourceAway() {
+// addSourceUnreachable replaces the partitions' source errors with one trouble that states their common cause.
+func (j *mirrorTotals) addSourceUnreachable() {
 	j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Kind == KindSource })
 	t := Trouble{
-		Kind: KindSourceGone, Blocks: true, Title: "source unreachable", Cause: j.away, Command: problem.Run("check"),
+		Kind: KindSourceGone, Blocks: true, Title: "source unreachable", Cause: j.sourceError, Command: problem.Run("check"),
 		Remedy: "If only the link is down, mend that: mirroring then goes on by itself.",
 	}
-	if j.UnheardSeconds >= 0 {
-		t.Title += " for " + Duration(j.UnheardSeconds)
+	if j.SourceSilentSeconds >= 0 {
+		t.Title += " for " + Duration(j.SourceSilentSeconds)
 	}
-	if j.alive {
+	if j.sourceAlive {
 		t.Kind = KindSource
 		t.Title = "source can't be used"
 		t.Remedy = "The source answers, so its clients may be well. Mend the login, the certificate or the address."
@@ -315,7 +322,7 @@ func (j *joined) sourceAway() {
 	j.findings.Add("", "", t)
 }
 
-// overall is the verdict of the mirror that needs attention most. Mirrors that are ready add up.
+// overall returns the verdict of the mirror that needs attention most. If that mirror is ready, the text covers all ready mirrors together.
 func overall(mirrors []Mirror) Verdict {
 	if len(mirrors) == 0 {
 		return NotKnown("no mirror is configured")
@@ -335,19 +342,19 @@ func overall(mirrors []Mirror) Verdict {
 			continue
 		}
 		meant = append(meant, m)
-		v.UnheardSeconds = worst(v.UnheardSeconds, m.UnheardSeconds)
-		v.Text = v.Headline + ": " + v.cost(v.Headline)
+		v.SourceSilentSeconds = maxKnown(v.SourceSilentSeconds, m.SourceSilentSeconds)
+		v.Text = v.Headline + ": " + v.lossText(v.Headline)
 		v.Advice = ""
 		v.Command = nil
-		if v.Next.Command.Ours() && v.Next.Command[1] == "switch" { // it would move only one of them
+		if v.Next.Command.Ours() && v.Next.Command[1] == "switch" { // the command would move only one of the mirrors or waves
 			v.Next = Step{Text: "The waves' lines below say which of them can move."}
 		}
 	}
 	if len(meant) < len(mirrors) && !v.general {
-		v.Text += " (" + named(meant) + ")"
+		v.Text += " (" + describeMirrors(meant) + ")"
 	}
 	for _, m := range mirrors {
-		v.despite(m.serious)
+		v.flagSerious(m.serious)
 	}
 	return v
 }
@@ -356,10 +363,10 @@ func overall(mirrors []Mirror) Verdict {
 func (v *Verdict) addLoss(other *Verdict) {
 	v.Topics += other.Topics
 	v.Partitions += other.Partitions
-	v.LossSeconds = worst(v.LossSeconds, other.LossSeconds)
-	v.LossRecords = Add(v.LossRecords, other.LossRecords)
-	v.LossBytes = Add(v.LossBytes, other.LossBytes)
+	v.LossSeconds = maxKnown(v.LossSeconds, other.LossSeconds)
+	v.LossRecords = AddKnown(v.LossRecords, other.LossRecords)
+	v.LossBytes = AddKnown(v.LossBytes, other.LossBytes)
 	v.AtLeast = v.AtLeast || other.AtLeast
-	v.GroupsBackSeconds = worst(v.GroupsBackSeconds, other.GroupsBackSeconds)
+	v.GroupsBackSeconds = maxKnown(v.GroupsBackSeconds, other.GroupsBackSeconds)
 	v.GroupsOff = v.GroupsOff && other.GroupsOff
 }

@@ -14,46 +14,51 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// Census is what the ledger says about one mirror. Every instance can take it.
-type Census struct {
+// LedgerCounts summarises the ledger's entries of one mirror for the verdict: how many partitions are in each state, and which problems the
+// entries show. Every instance can compute the summary from its own copy of the ledger.
+type LedgerCounts struct {
 	Name string
-	// WaveOf is the mirror, if this is one of its waves.
+	// WaveOf is the name of the wave's mirror, if these counts are for a wave.
 	WaveOf string
-	// Deleted says that a verb has ended it for good.
+	// Deleted is set if an operator has deleted the mirror for good.
 	Deleted bool
-	// Retired says that a switch has brought its clients here, and that the file has no mirror any more.
+	// Retired is set if a switch has moved the mirror's clients to the destination, and the configuration file no longer has any mirror.
 	Retired bool
 	// Front says that clients reach the source through Lockstep, so that a switch can move them.
 	Front bool
-	// Paired says that one installation stands at both sites, so there is no other Lockstep.
-	Paired   bool
+	// TwoSites is set if one installation runs at both sites, so that there is no separate Lockstep at the other site.
+	TwoSites bool
 	Findings Findings
 	// Losses are the groups and ACLs that the source has lost at once.
 	Losses []*lossnote.Loss
-	// Replaced says that the source has a new topic under the name of a copy that is kept.
+	// Replaced is set if the source has a new topic with the name of a deleted topic whose copy is still kept.
 	Replaced bool
-	// Bare is for how long the mirror has had no partition.
-	Bare time.Duration
-	// First is counted. Settling says that it has changed within [StillAfter], or that the instance is younger than that.
-	First    FirstCopy
-	Settling bool
+	// EmptyFor is how long the mirror has had no partition.
+	EmptyFor time.Duration
+	// FirstCopy is computed by Count. Progressing is set if FirstCopy has changed within [StallAfter], or if the instance started less than
+	// StallAfter ago.
+	FirstCopy   FirstCopy
+	Progressing bool
 
-	homes                 [ledger.Partitions]int
+	byLedgerPartition     [ledger.Partitions]int
 	states                map[string]int
 	measured, stopping    int
-	topics, stoppedTopics tally
-	late                  int64
-	filling               filling
-	fillStill             *time.Duration // the least of the partitions that are being filled, which take turns
+	topics, stoppedTopics distinctCounter
+	diverged              int64
+	fills                 fillTotals
+	// fillStalledFor is the shortest time without progress among the partitions that are being filled. The shortest time counts, because
+	// the partitions are filled in turns.
+	fillStalledFor *time.Duration
 }
 
-// FirstCopy sums up the partitions that have not reached the source's end yet. It changes whenever one of them gets on.
+// FirstCopy sums up the progress of a mirror's partitions that have never caught up with the source. The value changes whenever one of
+// these partitions advances, so an unchanged value shows that the initial copy has stalled.
 type FirstCopy struct {
 	Partitions int
 	offsets    int64
 }
 
-func (f *FirstCopy) count(e Entry) {
+func (f *FirstCopy) count(e PartitionFacts) {
 	if caughtUpBefore(e.Partition) {
 		return
 	}
@@ -66,53 +71,57 @@ func (f *FirstCopy) count(e Entry) {
 	}
 }
 
-// aligns reports whether a partition is on its way to being copied, and nothing holds it up.
-func (e Entry) aligns() bool {
-	if e.Record.Error != "" || e.Still >= StillAfter {
-		// The partition has met an error, or has not moved on for too long.
+// isAligning reports whether a partition is being prepared for copying, without an error or a stall.
+func (e PartitionFacts) isAligning() bool {
+	if e.Record.Error != "" || e.StalledFor >= StallAfter {
+		// The partition has an error, or has made no progress for too long.
 		return false
 	}
-	// It is in LOG_ALIGNMENT, or waits for its turn to begin that after a switch has moved the clients to the source (Restarts).
-	return e.Record.State == epoch.StateLogAlignment || e.Restarts
+	// The partition is in LOG_ALIGNMENT, or is waiting for its turn to enter that state after a switch has moved the clients to the source.
+	return e.Record.State == epoch.StateLogAlignment || e.FailsBackSoon
 }
 
-// tally counts the different names in a sorted list.
-type tally struct {
+// distinctCounter counts the distinct names in a sorted sequence, such as the topics in a sorted list of partitions.
+type distinctCounter struct {
 	n    int
 	last string
 }
 
-func (t *tally) add(name string) {
+func (t *distinctCounter) add(name string) {
 	if name != t.last {
 		t.n++
 		t.last = name
 	}
 }
 
-// Entry is a partition with what the rest of the ledger says about it.
-type Entry struct {
+// PartitionFacts is a partition's ledger entry, together with the related facts that the verdict needs, such as the state of the
+// partition's switch, fill and detach.
+type PartitionFacts struct {
 	*ledger.Partition
-	Unselected bool
-	Orphaned   bool     // the source has deleted its topic
-	Held       bool     // it is STOPPED, but a switch keeps clients from writing to it
-	Kept       bool     // it is Held, and only an operator starts it, because its clients left without a fence
-	Restarts   bool     // it is Held, and follows the other cluster as soon as it has its turn
-	Late       int64    // offsets that the source has beyond the stop
-	WaitingFor []string // instances
-	Detach     ledger.DetachStep
-	Levelling  bool // a detach that keeps the offsets is unfinished
-	Fill       *ledger.Fill
-	Still      time.Duration // for how long it has been between two states without moving on
+	Unselected      bool
+	DeletedOnSource bool // the partition's topic was deleted on the source
+	WritesBlocked   bool // the partition is STOPPED, but a switch keeps clients from writing to it
+	// NeedsFailback is set if writes are blocked, and only an operator can fail the partition back, because the clients left without the
+	// switch's fence.
+	NeedsFailback bool
+	// FailsBackSoon is set if writes are blocked, and the partition will fail back automatically when its turn comes.
+	FailsBackSoon bool
+	Diverged      int64    // the number of offsets that the source has beyond the point of the failover
+	WaitingFor    []string // the instances that the partition is waiting for
+	Detach        ledger.DetachStep
+	Levelling     bool // a detach that keeps the offsets is unfinished
+	Fill          *ledger.Fill
+	StalledFor    time.Duration // how long the partition has been between two states without progress
 }
 
-// Count adds a partition that has a record. Partitions must come sorted by topic.
-func (c *Census) Count(e Entry) {
+// Count adds a partition, whose ledger entry must be readable. Partitions must be added in the order of their topics.
+func (c *LedgerCounts) Count(e PartitionFacts) {
 	r := e.Record
 	if c.states == nil {
 		c.states = map[string]int{}
 	}
-	if Measured(e.Partition) {
-		c.homes[e.LedgerPartition]++
+	if NeedsMeasuring(e.Partition) {
+		c.byLedgerPartition[e.LedgerPartition]++
 	}
 	if e.Levelling {
 		c.Findings.Add("partition", nameOf(e.Partition), Trouble{
@@ -126,57 +135,58 @@ func (c *Census) Count(e Entry) {
 		})
 	}
 	switch {
-	case e.Orphaned:
+	case e.DeletedOnSource:
 		c.states["SOURCE_DELETED"]++
 		return
 	case e.Unselected:
 		c.states["UNSELECTED"]++
 		return
-	case r.State == epoch.StateStopped && !e.Held:
+	case r.State == epoch.StateStopped && !e.WritesBlocked:
 		c.stoppedTopics.add(e.Topic)
-		c.late += e.Late
-	case Measured(e.Partition):
+		c.diverged += e.Diverged
+	case NeedsMeasuring(e.Partition):
 		c.topics.add(e.Topic)
 		c.measured++
-		c.First.count(e)
+		c.FirstCopy.count(e)
 	default:
 		c.topics.add(e.Topic)
 		c.stopping++
-		if e.Restarts {
-			c.First.Partitions++
+		if e.FailsBackSoon {
+			c.FirstCopy.Partitions++
 		}
 	}
-	c.states[Label(r.State, e.Detach)]++
+	c.states[StateLabel(r.State, e.Detach)]++
 	c.countRoom(e)
-	c.filling.count(e)
+	c.fills.count(e)
 	t := c.diagnose(e)
 	if t.Kind == "" {
 		return
 	}
 	next := len(c.Findings)
 	name := nameOf(e.Partition)
-	// A fill, and an alignment that nothing holds up, are steps of a first copy, which end by themselves. For such a passing trouble, the
-	// verdict tells the operator to wait, and not to mend anything.
-	passing := t.Kind == KindFill || (t.Kind == KindWaiting && e.aligns())
-	c.Findings.add("partition", name, passing, t)
+	// A fill and an alignment that has not stalled are steps of a first copy, and end by themselves. For such a transient trouble, the
+	// verdict advises the operator to wait instead of mending anything.
+	transient := t.Kind == KindFill || (t.Kind == KindWaiting && e.isAligning())
+	c.Findings.add("partition", name, transient, t)
 	isFirst := len(c.Findings) > next // a finding keeps only the cause of its first partition
 	if isFirst && (r.State == epoch.StateFailed || r.State == epoch.StateStopped) {
 		c.Findings[next].Named.Add(stored.Failure(t.Cause, r.Mirror, e.Topic)...)
 	}
 }
 
-// Run returns a verb's command for the mirror.
-func (c *Census) Run(verb string, flags ...string) problem.Command {
+// Command returns the command line that runs a verb on the mirror.
+func (c *LedgerCounts) Command(verb string, flags ...string) problem.Command {
 	return problem.Run(verb+" --mirror", c.Name).With(flags...)
 }
 
 // Empty reports whether no partition was counted.
-func (c *Census) Empty() bool { return len(c.states) == 0 }
+func (c *LedgerCounts) Empty() bool { return len(c.states) == 0 }
 
-// findings returns a copy of the findings. A resume may select the whole mirror only if all of it is paused.
-func (c *Census) findings() Findings {
+// findings returns a copy of the findings, completed with the details that depend on all partitions. For example, "resume --all" is
+// suggested only if the whole mirror is paused.
+func (c *LedgerCounts) findings() Findings {
 	fs := slices.Clone(c.Findings)
-	c.filling.withProgress(fs)
+	c.fills.describeProgress(fs)
 	for _, l := range c.Losses {
 		if c.measured > 0 || c.stoppedTopics.n == 0 { // after a failover, the source no longer matters
 			fs.Add("", "", sourceLoss(l, c.Name))
@@ -184,63 +194,63 @@ func (c *Census) findings() Findings {
 	}
 	for i := range fs {
 		if fs[i].Kind == KindSourceLoss {
-			fs[i].Command = c.toCopy()
+			fs[i].Command = c.moveClientsCommand()
 		}
-		if fs[i].Kind == KindFill && c.fillStill != nil {
-			unlessStill(&fs[i].Trouble, *c.fillStill)
-			fs[i].passing = *c.fillStill < StillAfter
+		if fs[i].Kind == KindFill && c.fillStalledFor != nil {
+			markIfStalled(&fs[i].Trouble, *c.fillStalledFor)
+			fs[i].transient = *c.fillStalledFor < StallAfter
 		}
 		if fs[i].Kind == KindPaused && len(c.states) == 1 {
-			fs[i].Command = c.Run("resume", "--all")
+			fs[i].Command = c.Command("resume", "--all")
 		}
 	}
 	return fs
 }
 
-// diagnose returns what the operator must know about a partition. The empty Trouble says that all is well.
-func (c *Census) diagnose(e Entry) Trouble {
+// diagnose returns the trouble that a partition's ledger entry shows, or an empty Trouble if there is none.
+func (c *LedgerCounts) diagnose(e PartitionFacts) Trouble {
 	r := e.Record
-	if flows(r.State) && !e.Fill.InProgress(e.Partition) {
+	if isCopying(r.State) && !e.Fill.InProgress(e.Partition) {
 		// The partition is being copied, and waits for no fill.
 		return Trouble{}
 	}
-	if r.State == epoch.StateStopped && !e.Held && e.Late == 0 {
-		// The partition has failed over, no switch keeps clients from writing to it, and the source has no late records.
+	if r.State == epoch.StateStopped && !e.WritesBlocked && e.Diverged == 0 {
+		// The partition has failed over, no switch keeps clients from writing to it, and the source has no diverged records.
 		return Trouble{}
 	}
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}
 	switch {
-	case r.Causes.OwnRecords && (e.Held || r.State == epoch.StateFailed):
+	case r.Causes.OwnRecords && (e.WritesBlocked || r.State == epoch.StateFailed):
 		t.Kind = KindFailed
 		t.Title = "with local records"
 		t.Cause = "they were written on the destination, and nothing says that the source has them"
 		t.Remedy = "Unless clients need them there, cut them. They can be exported afterwards."
-		t.Command = c.Run("failback", "--topic", e.Topic, "--discard-local")
-	case e.Held && r.Error != "":
+		t.Command = c.Command("failback", "--topic", e.Topic, "--discard-local")
+	case e.WritesBlocked && r.Error != "":
 		t.Title = "can't follow the other cluster"
 		t.Cause = r.Error
-	case e.Kept:
+	case e.NeedsFailback:
 		t.Title = "STOPPED since the clients left"
 		t.Cause = "the destination was lost then, and may have records that the source lacks"
 		t.Remedy = "Append its late records at the other Lockstep, because a failback cuts them here. Then fail back."
-		t.Command = c.Run("failback", "--all")
-		if c.Paired {
+		t.Command = c.Command("failback", "--all")
+		if c.TwoSites {
 			t.Remedy = "A failback cuts those records, and they can be exported afterwards."
 		}
-	case e.Restarts:
+	case e.FailsBackSoon:
 		t.Title = "about to follow the source"
 		t.Cause = "the clients are there now, and the partitions begin to follow in turns"
-	case e.Held:
+	case e.WritesBlocked:
 		t.Title = "held by a switch"
 		t.Cause = "clients can't write to them until the switch is decided"
-		t.Command = c.Run("switch --check")
+		t.Command = c.Command("switch --check")
 	case r.State == epoch.StateStopped:
 		t = Trouble{
 			Kind:    KindLate,
 			Title:   "with late records on the source",
 			Cause:   "the failover left them behind, or somebody still writes to the source",
 			Remedy:  "Move any such producer to the destination. Then export or append the records.",
-			Command: c.Run("late list"),
+			Command: c.Command("late list"),
 		}
 	case r.State == epoch.StateFailed && r.Causes.LostRecords:
 		t = lostRecords(r.Error, c.Name)
@@ -249,7 +259,7 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Title = "FAILED"
 		t.Cause = r.Error
 		t.Remedy = "Mend the cause, then have them tried again at once."
-		t.Command = c.Run("recover", "--all")
+		t.Command = c.Command("recover", "--all")
 	case r.State == epoch.StatePaused || r.State == epoch.StatePausing:
 		t.Kind = KindPaused
 		t.Title = "PAUSED"
@@ -259,13 +269,13 @@ func (c *Census) diagnose(e Entry) Trouble {
 	case r.State == epoch.StateStopping:
 		t.Title = "STOPPING"
 		t.Cause = "the failover by " + e.Command.Requester() + " is under way"
-		unlessStill(&t, e.Still)
+		markIfStalled(&t, e.StalledFor)
 	case e.Fill.InProgress(e.Partition):
 		t.Kind = KindFill
 		t.Title = "being filled"
 		t.Remedy = "Each is mirrored as soon as its own fill is done."
-		if c.fillStill == nil || e.Still < *c.fillStill {
-			c.fillStill = new(e.Still)
+		if c.fillStalledFor == nil || e.StalledFor < *c.fillStalledFor {
+			c.fillStalledFor = new(e.StalledFor)
 		}
 	case len(e.WaitingFor) > 0:
 		t.Cause = fmt.Sprintf("they wait until instance %s has seen their cut", strings.Join(e.WaitingFor, ", "))
@@ -274,12 +284,13 @@ func (c *Census) diagnose(e Entry) Trouble {
 	default:
 		t.Cause = cmp.Or(r.Error, "their logs are being compared with the source's")
 		t.Remedy = "This ends by itself while both clusters answer."
-		unlessStill(&t, e.Still)
+		markIfStalled(&t, e.StalledFor)
 	}
 	return t
 }
 
-// Label is a partition's state, or the step of its topic's way out of Lockstep.
-func Label(s ledger.State, step ledger.DetachStep) string {
+// StateLabel returns the state to show for a partition. That is the step of the topic's detach if a detach has begun, and otherwise the
+// partition's state.
+func StateLabel(s ledger.State, step ledger.DetachStep) string {
 	return cmp.Or(strings.ToUpper(string(step)), string(s))
 }

@@ -7,17 +7,17 @@ import (
 )
 
 const (
-	// writerLife is how long a writer past the proxy counts as still at work.
-	writerLife = 5 * time.Minute
-	// IncidentLife is how long something that is over remains a warning. The alerts about it last as long.
+	// directWriterLife is how long after its last write a producer that bypasses the proxy counts as still active.
+	directWriterLife = 5 * time.Minute
+	// IncidentLife is how long a past incident remains a warning. The alerts about the incident last equally long.
 	IncidentLife = time.Hour
 )
 
-// addIncidents names records that are lost although the partition is mirrored well.
+// addIncidents adds findings for records that were lost although the partition is mirrored normally.
 func (fs *Findings) addIncidents(r *Reading, now time.Time) {
 	if age := now.Sub(r.Direct); age < IncidentLife {
 		fs.Add("partition", nameOf(r.Entry), Trouble{
-			Kind: KindDirectWrite, Blocks: age < writerLife, Title: "written to past the proxy",
+			Kind: KindDirectWrite, Blocks: age < directWriterLife, Title: "written to past the proxy",
 			Cause: "a producer has written to the destination's brokers directly. " +
 				"Its records were acknowledged, but no client of Lockstep sees them",
 			Remedy: "Give that producer the address that the source's other clients use, or deny it Write on the destination. " +

@@ -11,9 +11,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// diagnose names what is wrong with a partition that the ledger calls MIRRORING. The kind is empty if nothing is.
+// diagnose returns the trouble that the measurements of a MIRRORING partition show. The trouble's kind is empty if the partition is
+// healthy.
 func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
-	if !flows(r.Entry.Record.State) {
+	if !isCopying(r.Entry.Record.State) {
 		return Trouble{}
 	}
 	loss := now.Sub(r.Safe)
@@ -49,17 +50,18 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 			Command: problem.Run("check"),
 		}
 	case loss > s.Quiet && r.Records != 0:
-		return s.behind(r, loss)
+		return s.lagTrouble(r, loss)
 	case r.Held != nil:
-		return held(r, now)
+		return openTxnTrouble(r, now)
 	}
 	return Trouble{}
 }
 
-// flows reports whether a state copies records. EPOCH_FENCING lasts only for one write to the ledger.
-func flows(s epoch.State) bool { return s == epoch.StateMirroring || s == epoch.StateEpochFencing }
+// isCopying reports whether records are copied in the state s. EPOCH_FENCING counts too, because it lasts only for one write to the ledger.
+func isCopying(s epoch.State) bool { return s == epoch.StateMirroring || s == epoch.StateEpochFencing }
 
-// destinationRemedy goes by the name of Kafka's error code, which an error keeps on every way here.
+// destinationRemedy returns the remedy for a failed write to the destination. It searches the error's text for the name of Kafka's error
+// code, because the text keeps that name however the error was passed on.
 func destinationRemedy(r *Reading) string {
 	switch cause := r.DestinationError; {
 	case r.DestinationKind != "":
@@ -72,13 +74,13 @@ func destinationRemedy(r *Reading) string {
 	return "Look at the destination's brokers and their disks. Mirroring goes on by itself once they take writes."
 }
 
-func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
+func (s *Sample) lagTrouble(r *Reading, loss time.Duration) Trouble {
 	quotas := func(address string) problem.Command {
 		return problem.Tool("kafka-configs.sh --bootstrap-server", address, "--describe", "--entity-type", "clients")
 	}
 	t := Trouble{Kind: KindBehind, Blocks: loss > MaxLoss, Title: "behind", Command: problem.Run("describe --topic", r.Entry.Topic)}
-	stood := StoodStill(r.Still)
-	catchesUp := s.gain > 0 && stood == ""
+	stall := StallText(r.Still)
+	catchesUp := s.gain > 0 && stall == ""
 	switch {
 	case r.SourceError != "":
 		t.Cause = r.SourceError
@@ -97,11 +99,11 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 		t.Cause = "the destination throttles Lockstep, which is over its quota there"
 		t.Command = quotas("DESTINATION:9092")
 		t.Remedy = "Raise producer_byte_rate or request_percentage for Lockstep's user or client id."
-	case r.Singly != "" && stood == "":
+	case r.Singly != "" && stall == "":
 		t.Cause = "Lockstep takes a round trip to the destination for each small batch of a partition, and can't merge them because " +
 			r.Singly
 		t.Remedy = "Let the producers send larger batches, with a higher linger.ms, or spread them over more partitions."
-	case r.TCPWindow.Bytes > 0 && stood == "":
+	case r.TCPWindow.Bytes > 0 && stall == "":
 		t.Cause = "the source's TCP window is the limit, although Lockstep uses many connections: " + r.TCPWindow.String()
 		t.Remedy = r.TCPWindow.Remedy()
 		if catchesUp {
@@ -112,31 +114,32 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 		t.Remedy = "The lag shrinks. Wait until it has caught up."
 	case r.Safe.IsZero() && r.Gain == 0 && r.Still < s.Quiet:
 		t.Cause = "the copy has only just begun"
-	case r.Distant && stood == "":
+	case r.Distant && stall == "":
 		t.Cause = "Lockstep writes one batch of a partition in each round trip, " +
 			"and the round trips to the destination take too long for these records"
 		t.Remedy = "If this lasts, look at the machines' load and at their distance from the destination, or spread the records over more partitions."
 	case r.Queued:
 		t.Cause = "fetched records wait for the destination, which takes them too slowly"
 		t.Remedy = "Look at the load, the disks and the replicas of the destination's brokers."
-	case stood != "" && r.Held != nil:
+	case stall != "" && r.Held != nil:
 		t.Cause = "an open transaction on the source holds more records back than Lockstep can keep"
 		t.Remedy = "End that transaction."
-	case stood != "":
+	case stall != "":
 		t.Cause = "the source has more records, and hands none over"
 		t.Remedy = "Look at their leaders on the source, and at Lockstep's log."
 	default:
 		t.Cause = "records arrive too slowly: the link to the source, or the source itself, is the limit"
 		t.Remedy = "Look at the link's bandwidth. On a long link, raise limits.mirror_memory, or spread the records over more partitions."
 	}
-	if stood != "" {
-		t.Cause += "; " + stood
+	if stall != "" {
+		t.Cause += "; " + stall
 	}
 	return t
 }
 
-// held describes an open transaction. It blocks nothing, because a stop keeps what others have committed behind it.
-func held(r *Reading, now time.Time) Trouble {
+// openTxnTrouble returns the trouble for an open transaction on the source. The trouble is only a warning, because a failover keeps the
+// records that other producers have committed after the transaction began.
+func openTxnTrouble(r *Reading, now time.Time) Trouble {
 	h, p := r.Held, r.Entry
 	const tool = "kafka-transactions.sh --bootstrap-server SOURCE:9092"
 	where := []string{"--topic", p.Topic, "--partition", fmt.Sprint(p.Partition)}
@@ -160,7 +163,7 @@ func held(r *Reading, now time.Time) Trouble {
 		t.Remedy = "A failover leaves that transaction out and keeps the rest. " +
 			"No coordinator lists it: make sure that its producer is gone, then abort it."
 		t.Command = problem.Tool(tool, "abort").With(where...).With("--start-offset", fmt.Sprint(h.Transactions[0].FirstOffset))
-	} else if now.Sub(h.Since) < heldWarned {
+	} else if now.Sub(h.Since) < openTxnWarnAfter {
 		return Trouble{}
 	}
 	return t

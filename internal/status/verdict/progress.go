@@ -8,49 +8,53 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// This file holds the one rule for advice to wait: it is given only for something that was seen to move within
-// [StillAfter], or that ends within a time that the advice names. For anything else, the advice is what to mend.
+// This file has the rule for advising the operator to wait. That advice is given only for work that has made progress within [StallAfter],
+// or that ends within a time that the advice states. In all other cases, the advice says what to mend.
 
-// StillAfter is how long something may show no progress before it counts as standing still.
-const StillAfter = 30 * time.Second
+// StallAfter is how long work may show no progress before it counts as stalled.
+const StallAfter = 30 * time.Second
 
-// StoodStill words a standstill. It is empty while waiting may help.
-func StoodStill(still time.Duration) string {
-	if still < StillAfter {
+// StallText returns the phrase "nothing has moved for …". It returns "" if the time is below [StallAfter], because waiting may then still
+// help.
+func StallText(stalledFor time.Duration) string {
+	if stalledFor < StallAfter {
 		return ""
 	}
-	return "nothing has moved for " + Duration(still.Round(time.Second).Seconds())
+	return "nothing has moved for " + Duration(stalledFor.Round(time.Second).Seconds())
 }
 
-// unlessStill takes back a remedy that counts on progress, if there is none.
-func unlessStill(t *Trouble, still time.Duration) {
-	if stood := StoodStill(still); stood != "" {
-		t.Cause += "; " + stood
+// markIfStalled changes a trouble whose work has stalled. It adds the stall to the cause, and replaces the remedy, which assumes progress.
+func markIfStalled(t *Trouble, stalledFor time.Duration) {
+	if stall := StallText(stalledFor); stall != "" {
+		t.Cause += "; " + stall
 		t.Advise("Test connections and rights with %s, and look at the last error.", problem.Run("check"))
 	}
 }
 
 const (
-	// assumedRate is the bytes a second for a backlog whose own rate can't be measured. It is that of a modest link.
+	// assumedRate is the rate, in bytes per second, that is assumed for a backlog whose real rate can't be measured. It is the speed of a
+	// modest network link.
 	assumedRate = 20e6
-	// oneFetch is a backlog in bytes that even a throttled mirror gets at once.
+	// oneFetch is the size in bytes of a backlog that even a throttled mirror fetches at once.
 	oneFetch = 1 << 20
 )
 
-// Backlog says how long a mirror would need for what it lacks, if the source took no more writes.
+// Backlog is an estimate of how much data a mirror still has to copy, and how long the copying would take if the source received no more
+// writes.
 type Backlog struct {
-	Bytes int64 `json:"bytes,omitempty"` // as far as they are known
-	// Rate is the bytes a second that were measured for the partitions that stay behind, or 0.
+	Bytes int64 `json:"bytes,omitempty"` // the missing bytes, as far as they are known
+	// Rate is the measured bytes per second of the partitions that are lagging, or 0.
 	Rate float64 `json:"rate,omitempty"`
-	// Seconds is the time that it takes, or -1 if some of it does not move.
+	// Seconds is the time needed to catch up, or -1 if part of the backlog has stalled.
 	Seconds float64 `json:"seconds,omitempty"`
-	// Limited says that the mirror's own limit holds it back. A stop lifts that, so Seconds rests on an assumed rate.
+	// Limited is set if the mirror's own rate limit slows the copy. A failover ignores that limit, so Seconds is then based on an assumed
+	// rate.
 	Limited bool `json:"limited,omitempty"`
-	// Why is the trouble of the partition that is worst off. Its kind is empty if none is behind.
+	// Why is the trouble of the partition that is furthest behind. Its kind is empty if no partition is behind.
 	Why Trouble `json:"why,omitzero"`
 }
 
-// join adds another instance's backlog. The instances work side by side, so the slowest one counts.
+// join adds another instance's backlog. The instances copy in parallel, so the slowest instance determines the time.
 func (b *Backlog) join(o Backlog) {
 	bytes := b.Bytes + o.Bytes
 	rate := b.Rate + o.Rate
@@ -67,21 +71,23 @@ func (b *Backlog) join(o Backlog) {
 	b.Limited = limited
 }
 
-// load is a number of bytes with the rate at which they are being mirrored.
-type load struct{ bytes, rate float64 }
+// backlogPart is an amount of data that remains to be copied, in bytes, with the rate at which it is being copied. The two give an estimate
+// of the time to catch up.
+type backlogPart struct{ bytes, rate float64 }
 
-// backlogSum adds up one instance's partitions. They share links and quotas, and one that is done leaves its part to
-// the others, so their bytes and rates are added before they are divided.
+// backlogSum accumulates the uncopied bytes and the copy rates of one instance's partitions, to estimate the time to catch up. The
+// partitions share links and quotas, so a partition that finishes frees bandwidth for the others. Therefore the estimate divides the total
+// bytes by the total rate.
 type backlogSum struct {
 	Backlog
-	slow, quick load
-	worst       float64 // the bytes of the partition in Why; infinite if it does not move
+	slow, quick backlogPart
+	worst       float64 // the missing bytes of the partition in Why; infinite if that partition has stalled
 }
 
-// add counts a partition with its trouble, which may be none. Its missing bytes go to b.slow if they will take as long as their measured
-// pace suggests, and to b.quick if they can be expected at assumedRate at least.
+// add counts a partition. t is the partition's trouble, and may be empty. The missing bytes are added to b.slow if they will be copied at
+// the partition's measured rate. They are added to b.quick if at least assumedRate can be expected.
 func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
-	if r.Records <= 0 || !flows(r.Entry.Record.State) {
+	if r.Records <= 0 || !isCopying(r.Entry.Record.State) {
 		return
 	}
 	bytes := float64(max(r.Bytes, 0))
@@ -89,38 +95,38 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	loss := now.Sub(r.Safe)
 	weight := bytes
 	b.Bytes += int64(bytes)
-	// r.Safe is when the copy last had all of the source's records, and s.Quiet is the longest normal wait for the source. A partition is
-	// late if it has lagged for longer than that, or if a quota spreads its backlog over many fetches.
-	late := loss > s.Quiet || (throttled && bytes > oneFetch)
+	// r.Safe is when the copy last had all of the source's records, and s.Quiet is the longest normal wait for the source. A partition
+	// counts as lagging if it has been behind for longer than s.Quiet, or if a quota spreads its backlog over many fetches.
+	lagging := loss > s.Quiet || (throttled && bytes > oneFetch)
 	clusterTrouble := t.Kind == KindDestination || t.Kind == KindSource
 	// A partition is unhindered if no quota slows it down, and the time since records last arrived (r.Still) is normal.
 	unhindered := r.Still < s.Quiet && !throttled
 	switch {
 	case r.Limited && !clusterTrouble && !throttled:
-		// Only the mirror's own limit holds the partition back, and a failover lifts that.
+		// Only the mirror's own rate limit slows the partition, and a failover ignores that limit.
 		b.Limited = true
 		b.quick.bytes += bytes
-	case !late || r.Held != nil: // a switch deals with open transactions before it copies
-		b.quick = load{b.quick.bytes + bytes, b.quick.rate + max(r.Rate, 0)}
-	case r.Still >= StillAfter, r.Still >= s.Quiet && t.Kind != KindBehind:
+	case !lagging || r.Held != nil: // a switch deals with open transactions before it copies
+		b.quick = backlogPart{b.quick.bytes + bytes, b.quick.rate + max(r.Rate, 0)}
+	case r.Still >= StallAfter, r.Still >= s.Quiet && t.Kind != KindBehind:
 		weight = math.Inf(1)
 	case r.Pace == 0 && unhindered:
-		// The partition has only just begun to catch up, so it has no pace yet.
+		// The partition has only just begun to catch up, so it has no measured rate yet.
 		b.quick.bytes += bytes
 	case r.Safe.IsZero() && bytes <= oneFetch && unhindered:
-		// The copy has not been seen at the source's end yet, but lacks only one fetch. Its pace so far is only that of its producers,
-		// and would overstate the time.
+		// The copy has not been seen at the source's end yet, but lacks only one fetch. The rate measured so far is only the producers'
+		// rate, and would overstate the time.
 		b.quick.bytes += bytes
 	default:
-		b.slow = load{b.slow.bytes + max(bytes, 1), b.slow.rate + r.Pace}
+		b.slow = backlogPart{b.slow.bytes + max(bytes, 1), b.slow.rate + r.Pace}
 	}
 	if b.Why.Kind == "" || weight > b.worst {
 		if t.Kind == "" {
-			t = s.behind(r, loss)
+			t = s.lagTrouble(r, loss)
 		}
 		b.worst = weight
 		b.Why = t
-		b.Why.Cause = bounded(t.Cause)
+		b.Why.Cause = shortenCause(t.Cause)
 		b.Why.Where = []string{nameOf(r.Entry)}
 	}
 }
@@ -137,43 +143,46 @@ func (b *backlogSum) total() Backlog {
 	return b.Backlog
 }
 
-// Amount words the size of a backlog and the time that it needs. It is empty for one that does not move, because only
-// the records that arrive tell their size.
+// Amount formats the size of a backlog and the time needed to copy it. The result is empty for a stalled backlog, because the size is
+// estimated from the records that arrive.
 func (b *Backlog) Amount() string {
 	switch {
 	case b.Bytes <= 0 || b.Seconds < 0:
 		return ""
 	case b.Rate > 0:
-		return size(b.Bytes) + ", or about " + Duration(b.Seconds) + " at " + size(int64(b.Rate)) + "/s"
+		return formatBytes(b.Bytes) + ", or about " + Duration(b.Seconds) + " at " + formatBytes(int64(b.Rate)) + "/s"
 	case b.Seconds < 0.1:
-		return size(b.Bytes)
+		return formatBytes(b.Bytes)
 	}
-	return size(b.Bytes) + ", or about " + Duration(b.Seconds) + " at an assumed rate"
+	return formatBytes(b.Bytes) + ", or about " + Duration(b.Seconds) + " at an assumed rate"
 }
 
-// Progress is what a switch needs to know about how a mirror gets on, on all instances.
+// Progress describes how a mirror is advancing on all instances: its backlog, its stalled partitions and its problems. A switch uses it to
+// estimate how long catching up will take, and to explain delays.
 type Progress struct {
 	Backlog Backlog
-	// Still holds, by name, for how long the partitions that are between two states have not moved on.
-	Still map[string]time.Duration
-	// Troubles are the mirror's, the most urgent first.
+	// StalledFor maps the name of each partition that is between two states to its time without progress.
+	StalledFor map[string]time.Duration
+	// Troubles lists the mirror's troubles, the most urgent first.
 	Troubles []Trouble
 }
 
-// StoodStill words the standstill of some partitions. They may be taking turns, so it is empty if any of them moves.
-func (p *Progress) StoodStill(partitions []string) string {
+// StallText says how long the given partitions have all been stalled. The result is empty if any of them makes progress, because the
+// partitions may be taking turns.
+func (p *Progress) StallText(partitions []string) string {
 	least := time.Duration(0)
 	for i, name := range partitions {
-		if still := p.Still[name]; i == 0 || still < least {
+		if still := p.StalledFor[name]; i == 0 || still < least {
 			least = still
 		}
 	}
-	return StoodStill(least)
+	return StallText(least)
 }
 
-// Holds returns what holds a partition up: its own trouble, else that of the backlog, else any serious one, else nil.
-// The partitions of a stop wait for each other, so it also returns the one that is really behind.
-func (p *Progress) Holds(partition string) (behind string, _ *Trouble) {
+// Obstacle returns the trouble that delays a partition. It prefers the partition's own trouble, then the backlog's trouble, then any
+// blocking trouble, and returns nil if there is none. The partitions of a failover wait for each other, so Obstacle also returns the name
+// of the partition that is really behind.
+func (p *Progress) Obstacle(partition string) (behind string, _ *Trouble) {
 	find := func(f func(Trouble) bool) *Trouble {
 		if i := slices.IndexFunc(p.Troubles, f); i >= 0 {
 			return &p.Troubles[i]

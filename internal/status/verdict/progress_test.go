@@ -88,7 +88,7 @@ func TestThePartitionThatIsBehindIsBlamed(t *testing.T) {
 	lagging(&w.b.Partitions[1], 1000)
 	res := Judge(w.facts())
 	p := Progress{Backlog: res.Mirrors[0].Backlog, Troubles: res.Troubles}
-	behind, why := p.Holds("t0-0")
+	behind, why := p.Obstacle("t0-0")
 	require.Equal(t, "t1-1", behind)
 	require.Equal(t, KindBehind, why.Kind)
 }
@@ -119,10 +119,10 @@ func TestOnlyWhatMovesIsWaitedFor(t *testing.T) {
 	}
 
 	between := func(state ledger.State, fill *ledger.Fill, stills ...time.Duration) Trouble {
-		var c Census
+		var c LedgerCounts
 		for _, still := range stills {
 			r := &ledger.PartitionState{State: state}
-			c.Count(Entry{Partition: &ledger.Partition{Topic: "t", Record: r, Log: &r.Log}, Fill: fill, Still: still})
+			c.Count(PartitionFacts{Partition: &ledger.Partition{Topic: "t", Record: r, Log: &r.Log}, Fill: fill, StalledFor: still})
 		}
 		return c.findings()[0].Trouble
 	}

@@ -15,7 +15,7 @@ func TestOnlyAFirstCopyThatGetsOnIsCopying(t *testing.T) {
 		change func(*world)
 	}{
 		"it gets on":         {IsCopying, func(*world) {}},
-		"it stands still":    {IsNotReady, func(w *world) { w.b.Partitions[1].Still = StillAfter }},
+		"it stands still":    {IsNotReady, func(w *world) { w.b.Partitions[1].Still = StallAfter }},
 		"no checkpoints":     {IsNotReady, func(w *world) { w.after = func(*Facts) {} }},
 		"another one lags":   {IsNotReady, func(w *world) { w.a.Partitions[0].Safe = ago(40) }},
 		"something is amiss": {IsNotReady, func(w *world) { w.a.Partitions[0].Direct = ago(1) }},
@@ -25,7 +25,7 @@ func TestOnlyAFirstCopyThatGetsOnIsCopying(t *testing.T) {
 		r.Safe = time.Time{}
 		r.Entry.Checkpoint = nil
 		r.Pace = 100
-		w.after = func(f *Facts) { f.Mirrors[0].Settling = true }
+		w.after = func(f *Facts) { f.Mirrors[0].Progressing = true }
 		c.change(w)
 		got := Judge(w.facts())
 		require.Equal(t, c.want, got.Situation, name)
@@ -37,21 +37,21 @@ func TestRefusedClientsAreInTheHeadline(t *testing.T) {
 	refused := Trouble{Kind: needs.KindRefused, Blocks: true, Title: "2 clients refused"}
 	for _, c := range []struct {
 		headline string
-		Sites
+		SiteFacts
 	}{
-		{"Moved to b", Sites{Moved: true, Read: true}},
-		{"Failed over to b", Sites{FailedOver: true}},
-		{"Failed over to b", Sites{FailedOver: true, Read: true, Unfenced: true}},
+		{"Moved to b", SiteFacts{Moved: true, Read: true}},
+		{"Failed over to b", SiteFacts{FailedOver: true}},
+		{"Failed over to b", SiteFacts{FailedOver: true, Read: true, ToAwaitsFailback: true}},
 	} {
 		c.From = "b"
 		c.To = "a"
-		c.Follows = true
+		c.FromHasClients = true
 		c.FromReadable = true
 		judge := func(troubles ...Trouble) *Result {
 			f := newWorld().facts()
 			f.LedgerFresh, c.Troubles = c.Read, troubles
 			res := Judge(f)
-			res.Place(&c.Sites)
+			res.ApplySites(&c.SiteFacts)
 			return res
 		}
 		require.Equal(t, c.headline, judge().Headline)
@@ -69,13 +69,13 @@ func TestRefusedClientsAreNotSentToABrokenCopy(t *testing.T) {
 	w := newWorld()
 	w.a.Partitions[0].Direct = ago(1)
 	got := Judge(w.facts())
-	got.Place(&Sites{
-		From:         "a",
-		To:           "b",
-		Follows:      true,
-		Read:         true,
-		FromReadable: true,
-		Troubles:     []Trouble{{Kind: needs.KindRefused, Blocks: true}},
+	got.ApplySites(&SiteFacts{
+		From:           "a",
+		To:             "b",
+		FromHasClients: true,
+		Read:           true,
+		FromReadable:   true,
+		Troubles:       []Trouble{{Kind: needs.KindRefused, Blocks: true}},
 	})
 	require.Regexp(t, "^Clients are refused: .*; also 1 partition written to past the proxy$", got.Text)
 	require.Equal(t, Step{Text: mendFirst}, got.Next)
@@ -87,7 +87,7 @@ func TestASilentClusterIsGoneBeforeTheMirrorIsSure(t *testing.T) {
 		silence(&w.a, &w.b)
 		w.a.Away, w.b.Away = "", ""
 		got := Judge(w.facts())
-		got.Place(&Sites{From: "a", To: "b", Follows: true, Read: true, FromSilent: ledgerSilent})
+		got.ApplySites(&SiteFacts{From: "a", To: "b", FromHasClients: true, Read: true, FromSilent: ledgerSilent})
 		require.Equal(t, want, got.Situation)
 		require.Equal(t, NotNow, got.State)
 		require.Nil(t, got.Command, "scripts get the command only with the state")

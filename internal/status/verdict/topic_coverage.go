@@ -9,21 +9,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// A bound on the loss is about every topic that the mirror selects. The partitions' readings cover only those that the ledger
-// has, so each instance also compares the ledger with the source's list of topics.
+// The verdict's bound on the loss must hold for every topic that the mirror selects. The measurements cover only the partitions that are in
+// the ledger. So each instance also compares the ledger with the source's list of topics.
 
-// Coverage is the result of that comparison.
+// Coverage says which of the source's topics a mirror selects but doesn't copy yet. It results from comparing the source's list of topics
+// with the ledger. The verdict needs it because a failover would lose the records of such topics.
 type Coverage struct {
-	// Listed is when the list was asked for. It is zero if there is none. Nothing is known about topics that were created later.
+	// Listed is when the source's list of topics was requested, or zero if there is no list. Nothing is known about topics that were
+	// created later.
 	Listed time.Time `json:"listed,omitzero"`
-	// Uncopied counts the listed topics with a partition that nothing copies, and Names has the first few of them.
+	// Uncopied counts the listed topics that have a partition which is not being copied. Names has the first few of these topics.
 	Uncopied int      `json:"uncopied,omitempty"`
 	Names    []string `json:"names,omitempty"`
-	// Since is a time before which those partitions had no records. It is zero if that is not known of all of them.
+	// Since is a time before which the uncopied partitions had no records. It is zero unless such a time is known for all of them.
 	Since time.Time `json:"since,omitzero"`
 }
 
-// Add counts a topic whose uncopied partitions were created after since, which is zero if they may be of any age.
+// Add counts a topic whose uncopied partitions were created after since. since is zero if their age is unknown.
 func (c *Coverage) Add(topic string, since time.Time) {
 	if c.Uncopied == 0 || since.Before(c.Since) {
 		c.Since = since
@@ -43,16 +45,16 @@ func (c Coverage) Until() time.Time {
 	return earliest(c.Listed, c.Since)
 }
 
-// Topics words the uncopied topics.
+// Topics formats the uncopied topics for a message.
 func (c Coverage) Topics() string {
-	names := problem.Some(c.Names, maxWhere)
+	names := problem.ListFirst(c.Names, maxWhere)
 	if c.Uncopied > len(c.Names) {
 		return fmt.Sprintf("%s, such as %s", plural.Of(c.Uncopied, "topic"), names)
 	}
 	return "topic " + names
 }
 
-// newestCoverage returns the comparison with the newest list.
+// newestCoverage returns the mirror's Coverage from the report that is based on the newest list of topics.
 func newestCoverage(reports []*Report, mirror string) (newest Coverage) {
 	for _, r := range reports {
 		c := r.Shares[mirror].Coverage
@@ -63,8 +65,8 @@ func newestCoverage(reports []*Report, mirror string) (newest Coverage) {
 	return newest
 }
 
-// CoverageOf joins the instances' comparisons. The newest list tells the most, but its instance may have died, and the ledger may have
-// changed since. So a worse result of a living instance counts too.
+// CoverageOf combines the Coverage that the instances have reported for a mirror. It starts from the report with the newest list of topics.
+// That report's instance may have died, and the ledger may have changed since. So a worse result from a running instance takes precedence.
 func CoverageOf(reports []*Report, mirror string, now time.Time) Coverage {
 	joined := newestCoverage(reports, mirror)
 	for _, r := range byInstance(reports) {
@@ -80,7 +82,7 @@ func CoverageOf(reports []*Report, mirror string, now time.Time) Coverage {
 	return joined
 }
 
-// NotCopiedYet describes a topic of the source that the mirror is about to take on, and that is not new.
+// NotCopiedYet returns the trouble for a source topic that the mirror is about to begin copying, and that was not created just now.
 func NotCopiedYet() Trouble {
 	return Trouble{
 		Kind: KindUnmeasured, Blocks: true, Title: "not copied yet", Cause: "the source has them, and the mirror is still setting them up",
@@ -88,7 +90,7 @@ func NotCopiedYet() Trouble {
 	}
 }
 
-// LeftOnSource describes a topic that was failed over by itself, while a front passes its clients to the source.
+// LeftOnSource returns the trouble for a topic that was failed over individually, while a front still passes its clients to the source.
 func LeftOnSource(topic string) Trouble {
 	return Trouble{
 		Kind: KindSelection, Blocks: true, Title: "failed over without its clients",
@@ -97,7 +99,8 @@ func LeftOnSource(topic string) Trouble {
 	}
 }
 
-// HiddenTopic describes a selected topic that only the source's log directories name.
+// HiddenTopic returns the trouble for a selected topic that appears only in the source's log directories, because Lockstep's user may not
+// describe the topic.
 func HiddenTopic() Trouble {
 	return Trouble{
 		Kind:   KindSelection,

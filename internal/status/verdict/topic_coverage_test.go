@@ -74,7 +74,7 @@ func TestTheBoundOnGroupsCoversACopyThatHasJustBegun(t *testing.T) {
 	for created, want := range map[time.Time]float64{{}: -1, ago(2): 2} {
 		w := newWorld()
 		w.earlier = w.facts().Reports
-		w.a.Groups = Groups{}
+		w.a.Groups = GroupSync{}
 		w.a.Partitions[0].Aligned = ago(0.5)
 		w.a.Partitions[0].Created = created
 		require.InDelta(t, want, Judge(w.facts()).GroupsBackSeconds, 0.01)

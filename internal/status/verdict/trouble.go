@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 )
 
-// These are the kinds of troubles. A mirror's warnings bring further ones.
+// These are the kinds of troubles. A mirror's warnings have further kinds.
 const (
 	KindLedger       = "ledger"
 	KindSourceGone   = "source_gone"
@@ -48,8 +48,9 @@ const (
 	KindFront    = "front"
 )
 
-// OfClusterInUse reports whether a trouble matters in the half whose cluster has the clients. That its mirror stands still does not.
-func OfClusterInUse(t Trouble) bool {
+// AffectsClusterInUse reports whether a trouble is relevant when it is found on the cluster that has the clients. For example, it is not
+// relevant that nothing is mirrored into that cluster.
+func AffectsClusterInUse(t Trouble) bool {
 	return slices.Contains([]string{
 		KindLedger, KindLedgerConfig, KindFailed, KindLate, KindDetach, KindUnwritable, KindDroppedCommits, needs.KindRefused,
 	}, t.Kind)
@@ -60,10 +61,11 @@ func AwaitsFailback(t Trouble) bool {
 	return t.Kind == KindTopicFailed && t.Command.Ours() && t.Command[1] == "failback"
 }
 
-// Trouble is a problem that a verdict names. One that blocks keeps the verdict from being Ready.
+// Trouble is a problem that the verdict lists for the operator, with its cause and remedy. A trouble either blocks, which keeps the verdict
+// from being Ready, or is only a warning.
 type Trouble = problem.Problem
 
-// rank puts what blocks first, and causes before their effects.
+// rank returns a trouble's sort key. Blocking troubles come first, and causes come before their effects.
 func rank(t *Trouble) int {
 	order := []string{
 		KindLedger, KindSourceGone, needs.KindRefused, KindSourceLoss, KindDestination,
@@ -76,44 +78,47 @@ func rank(t *Trouble) int {
 	return slices.Index(order, t.Kind)
 }
 
-// Finding is a trouble that is still being counted. If Noun is set, the count and the noun will precede the title.
+// Finding is a problem for the verdict whose affected partitions or topics are still being counted. If Noun is set, the finished problem's
+// title will begin with the count and the noun, as in "5 partitions behind".
 type Finding struct {
 	Trouble
 	Noun string `json:"noun,omitempty"`
 
-	// Reports don't carry these, because earlier releases would refuse them.
-	passing bool     // it is a step of a first copy
-	names   []string // all that it was added for
+	// The following fields are not stored in reports, because earlier releases would reject them.
+	transient bool     // the finding is a normal step of a first copy
+	names     []string // all partitions or topics for which the finding was added
 }
 
-// Findings joins findings that are alike, so that 5,000 partitions with one fault make one entry.
+// Findings is a list that collects the problems for a verdict. It merges similar problems, so that 5,000 partitions with the same fault
+// make one entry.
 type Findings []Finding
 
-// These bound a list of findings.
+// These constants limit the size of a list of findings.
 const (
 	maxWhere  = 3
-	maxCauses = 3 // for one title
+	maxCauses = 3 // entries with the same title and different causes
 	maxText   = 600
 )
 
-// Add counts t for one partition or topic, which noun and name describe. Both are empty if t is about neither.
+// Add counts t for one partition or topic. noun is the kind of object, such as "topic", and name is its name. Both are empty if t is not
+// about a single object.
 func (fs *Findings) Add(noun, name string, t Trouble) { fs.add(noun, name, false, t) }
 
-func (fs *Findings) add(noun, name string, passing bool, t Trouble) {
+func (fs *Findings) add(noun, name string, transient bool, t Trouble) {
 	if noun != "" {
 		t.Count = 1
 		t.Where = []string{name}
 	}
-	t.Cause = bounded(t.Cause)
-	to := fs.join(Finding{Trouble: t, Noun: noun, passing: passing})
+	t.Cause = shortenCause(t.Cause)
+	to := fs.join(Finding{Trouble: t, Noun: noun, transient: transient})
 	to.names = append(to.names, t.Where...)
 }
 
 // Names returns all partitions or topics that this instance has counted for the finding.
 func (f *Finding) Names() []string { return f.names }
 
-// bounded makes a cause fit for a report.
-func bounded(cause string) string {
+// shortenCause rewords a cause in plain terms, and shortens it to fit into a report.
+func shortenCause(cause string) string {
 	cause = plain.Cause(cause)
 	if len(cause) > maxText {
 		return strings.ToValidUTF8(cause[:maxText], "") + "…"
@@ -129,19 +134,21 @@ func (fs *Findings) join(f Finding) *Finding {
 			continue
 		}
 		causes++
-		passing := to.passing && f.passing // the steps of what ends by itself need no entry each
-		mayStayApart := causes < maxCauses && !passing
-		if mayStayApart && to.Cause != f.Cause && to.gist() != f.gist() {
-			// The cause differs in more than numbers and names, and an entry shows only its first cause. So this one gets an entry of its
-			// own, up to maxCauses entries for a title.
+		transient := to.transient && f.transient // transient findings are merged even if their causes differ
+		mayStayApart := causes < maxCauses && !transient
+		if mayStayApart && to.Cause != f.Cause && to.normalisedCause() != f.normalisedCause() {
+			// The causes differ in more than numbers and names, and an entry shows only its first cause. So f gets an entry of its own, up
+			// to maxCauses entries for a title.
 			continue
 		}
-		if to.Cause == f.Cause && to.Remedy == f.Remedy { // only this instance's own report still has the commands
+		if to.Cause == f.Cause && to.Remedy == f.Remedy {
+			// reports that came through the ledger lack the commands, so add any that f has
 			to.Named.Add(f.Named...)
 		}
 		to.Blocks = to.Blocks || f.Blocks
-		to.passing = passing
-		if len(f.Where) > 0 && slices.Contains(to.Where, f.Where[0]) { // every instance reports the same topics
+		to.transient = transient
+		if len(f.Where) > 0 && slices.Contains(to.Where, f.Where[0]) {
+			// don't count twice, because every instance reports the same topics
 			to.Count = max(to.Count, f.Count)
 			return to
 		}
@@ -155,8 +162,8 @@ func (fs *Findings) join(f Finding) *Finding {
 	return &(*fs)[len(*fs)-1]
 }
 
-// gist is the cause without offsets, ports and the topic's name.
-func (f *Finding) gist() string {
+// normalisedCause returns the cause without offsets, ports and the topic's name, so that similar causes compare equal.
+func (f *Finding) normalisedCause() string {
 	cause := f.Cause
 	if len(f.Where) > 0 {
 		cause = strings.ReplaceAll(cause, f.Where[0], "")
@@ -168,7 +175,7 @@ func (fs *Findings) blocks() bool {
 	return slices.ContainsFunc(*fs, func(f Finding) bool { return f.Blocks })
 }
 
-// blockers returns those that block, joined by their titles, because a headline doesn't tell causes apart.
+// blockers returns the blocking findings as troubles. Findings with the same title are merged, because a headline doesn't show causes.
 func (fs *Findings) blockers() []Trouble {
 	var joined Findings
 	for _, f := range *fs {
@@ -181,7 +188,7 @@ func (fs *Findings) blockers() []Trouble {
 	return joined.troubles("")
 }
 
-func split(troubles []Trouble, kind string) (of, others []Trouble) {
+func splitByKind(troubles []Trouble, kind string) (of, others []Trouble) {
 	for _, t := range troubles {
 		if t.Kind == kind {
 			of = append(of, t)
@@ -192,15 +199,16 @@ func split(troubles []Trouble, kind string) (of, others []Trouble) {
 	return of, others
 }
 
-// recalled returns the commands inside the sentences of a trouble that has come through the ledger.
-func recalled(t Trouble) problem.Commands {
+// restoredCommands returns the commands that appear in a trouble's sentences. It is needed for troubles from the ledger, which doesn't
+// store the list of commands.
+func restoredCommands(t Trouble) problem.Commands {
 	if AwaitsFailback(t) {
 		return problem.Commands{problem.Run("diverged export --all --output cut.jsonl")}.In(t.Remedy)
 	}
 	return stored.Warning(t.Cause, t.Mirror, t.Kind)
 }
 
-// troubles ends the counting.
+// troubles converts the findings into a mirror's finished troubles, with the counts in their titles and the most urgent first.
 func (fs *Findings) troubles(mirror string) []Trouble {
 	out := make([]Trouble, 0, len(*fs))
 	for _, f := range *fs {
@@ -208,7 +216,7 @@ func (fs *Findings) troubles(mirror string) []Trouble {
 		if f.Noun != "" {
 			f.Title = plural.Of(f.Count, f.Noun) + " " + f.Title
 		}
-		f.Named.Add(recalled(f.Trouble)...)
+		f.Named.Add(restoredCommands(f.Trouble)...)
 		out = append(out, f.Trouble)
 	}
 	sortTroubles(out)

@@ -12,10 +12,10 @@ import (
 
 func TestPartitionsThatAlignShareOneEntryUntilTheyStandStill(t *testing.T) {
 	titles := func(still time.Duration) (all []string) {
-		var c Census
+		var c LedgerCounts
 		for i, waitingFor := range [][]string{nil, {"east"}, {"west"}} {
 			p := &ledger.Partition{Topic: "t", Partition: int32(i), Record: &ledger.PartitionState{State: epoch.StateLogAlignment}}
-			c.Count(Entry{Partition: p, WaitingFor: waitingFor, Still: still})
+			c.Count(PartitionFacts{Partition: p, WaitingFor: waitingFor, StalledFor: still})
 		}
 		for _, trouble := range c.Findings.troubles("") {
 			all = append(all, trouble.Title)
@@ -23,5 +23,5 @@ func TestPartitionsThatAlignShareOneEntryUntilTheyStandStill(t *testing.T) {
 		return all
 	}
 	require.Equal(t, []string{"3 partitions in LOG_ALIGNMENT"}, titles(time.Second))
-	require.Len(t, titles(StillAfter), 3, "each cause then needs its remedy")
+	require.Len(t, titles(StallAfter), 3, "each cause then needs its remedy")
 }

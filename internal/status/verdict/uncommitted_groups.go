@@ -5,11 +5,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// KindUncommitted is the kind of the trouble that running groups own partitions without an offset.
+// KindUncommitted is the kind of the warning that running consumers own partitions for which their group has committed no offset.
 const KindUncommitted = "uncommitted"
 
-// CountUncommitted only warns of such groups, because a restart of their consumers would skip records too.
-func (c *Census) CountUncommitted(groups []string) {
+// CountUncommitted adds a finding for each group whose consumers own partitions without a committed offset. The finding is only a warning,
+// because a restart of these consumers would skip records just as a failover would.
+func (c *LedgerCounts) CountUncommitted(groups []string) {
 	for _, name := range groups {
 		c.Findings.Add("group", problem.Name(name, 200), Trouble{
 			Kind: KindUncommitted, Title: "that may skip records at a failover",

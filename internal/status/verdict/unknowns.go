@@ -2,9 +2,10 @@ package verdict
 
 import "github.com/lockstep-kafka/lockstep/internal/problem"
 
-// Qualify lets each verdict that is Ready name what could stop its clients on the other cluster, and is not known. The state stays,
-// because scripts and alerts ask for the copy's. It must come last, after the mirrors' verdicts were summed up.
-func (res *Result) Qualify(unknownsOf func(mirror string) []string) {
+// AddUnknowns adds a caveat to each Ready verdict that advises a switch. The caveat lists what could not be checked, and could stop the
+// clients on the other cluster. The state stays Ready, because scripts and alerts use it to monitor the copy. Call AddUnknowns last, after
+// the mirrors' verdicts have been summed up.
+func (res *Result) AddUnknowns(unknownsOf func(mirror string) []string) {
 	var all []string
 	var check problem.Command
 	for i := range res.Mirrors {
@@ -15,15 +16,15 @@ func (res *Result) Qualify(unknownsOf func(mirror string) []string) {
 			continue
 		}
 		check = m.Command.With("--check")
-		m.qualify(unknowns, check)
+		m.appendUnknowns(unknowns, check)
 		all = append(all, unknowns...)
 	}
 	if res.State == Ready && len(all) > 0 {
-		res.qualify(all, check)
+		res.appendUnknowns(all, check)
 	}
 }
 
-func (v *Verdict) qualify(unknowns []string, check problem.Command) {
+func (v *Verdict) appendUnknowns(unknowns []string, check problem.Command) {
 	v.Text += "; " + problem.NotKnown(unknowns)
 	if v.Next.Text == nothingToDo {
 		v.Next = Step{"See which clients that concerns, and how to find out:", check}

@@ -20,7 +20,7 @@ func TestAReadyVerdictNamesEachUnknownOfItsClients(t *testing.T) {
 		{Name: "moved", Verdict: verdict(FailedOver, "switch --mirror moved")},
 	}}
 	unknowns := map[string][]string{"a": {"who"}, "b": {"who", "why"}, "without a front": {"when"}, "moved": {"where"}}
-	res.Qualify(func(mirror string) []string { return unknowns[mirror] })
+	res.AddUnknowns(func(mirror string) []string { return unknowns[mirror] })
 
 	require.Equal(t, "So it is; it is not known who, nor why", res.Text)
 	require.Equal(t, Ready, res.State)

@@ -1,10 +1,9 @@
-// Package verdict answers one question: can I fail over now, and what would it cost? It does no I/O and reads no clock.
+// Package verdict decides whether a failover is possible now, and what it would lose. The package does no I/O and reads no clock.
 //
-// Each instance measures the partitions that it owns, and sums its [Sample] up as a [Share] (instance_report.go, partition_causes.go,
-// progress.go).
-// [Judge] joins the shares of all instances with the ledger (judge.go, ledger_counts.go, topic_coverage.go), chooses the headline and the
-// next step (situation.go), and words the figures (words.go). The command line, the API, the metrics and the page all show that result as
-// it is.
+// Each instance measures the partitions that it mirrors, and sums up its [Sample] as a [Share] (instance_report.go, partition_causes.go,
+// progress.go). [Judge] combines the shares of all instances with the ledger (judge.go, ledger_counts.go, topic_coverage.go). It then
+// chooses the headline and the next step (situation.go), and formats the figures (format.go). The command line, the API, the metrics and
+// the status page all show that result unchanged.
 package verdict
 
 import (
@@ -14,72 +13,78 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// State is a verdict in one word.
+// State is the verdict as a one-word code for scripts and alerts, such as "ready" or "source_gone". It says whether a failover is possible
+// now.
 type State string
 
 // These are the states.
 const (
 	Ready      State = "ready"       // the loss is measured and small
 	NotNow     State = "not_now"     // a trouble blocks
-	SourceGone State = "source_gone" // no instance hears the source, so waiting makes the copy no better
-	FailedOver State = "failed_over" // every partition takes writes here
+	SourceGone State = "source_gone" // the source responds to no instance, so waiting won't improve the copy
+	FailedOver State = "failed_over" // every partition accepts writes on the destination
 	Unknown    State = "unknown"     // the ledger can't be read, or nothing is mirrored
 )
 
 // States lists the states, the most urgent first.
 func States() []State { return []State{SourceGone, NotNow, Unknown, Ready, FailedOver} }
 
-// These limits turn figures into troubles.
+// A figure that exceeds its limit below becomes a trouble.
 const (
-	// MaxLoss is the greatest loss with which a mirror is ready.
+	// MaxLoss is the greatest possible loss, as a time of writes, at which a mirror still counts as ready.
 	MaxLoss = 30 * time.Second
-	// MaxGroupsBack is the same for groups. It is higher, because they only read records again.
+	// MaxGroupsBack is how far the copied group offsets may lag while a mirror still counts as ready. It is higher than MaxLoss, because
+	// old offsets only make consumers read records again.
 	MaxGroupsBack = 5 * time.Minute
-	// SilentAfter is how long a cluster may be unheard before the headline says so.
+	// SilentAfter is how long a cluster may fail to respond before the headline says so.
 	SilentAfter = 3 * time.Second
 
-	groupsWarned = 30 * time.Second
-	heldWarned   = 10 * time.Second
+	groupsWarnAfter  = 30 * time.Second
+	openTxnWarnAfter = 10 * time.Second
 )
 
-// Verdict is the answer for one mirror, or for all. Unknown numbers are -1.
+// Verdict says whether one mirror, or all mirrors together, can fail over now, what a failover would lose, and what the operator should do
+// next. Unknown numbers are -1.
 type Verdict struct {
 	State State  `json:"state"`
 	Text  string `json:"text"`
-	// Headline is the beginning of Text. Serious says that something is wrong which neither ends by itself nor belongs to the
-	// situation. An earlier release gives none of these four.
+	// Headline is the beginning of Text. Serious is set if something is wrong that won't end by itself, and that is not normal in the
+	// situation. Earlier releases don't send Situation, Headline, Serious and Next.
 	Situation Situation `json:"situation"`
 	Headline  string    `json:"headline"`
 	Serious   bool      `json:"serious"`
 	Next      Step      `json:"next,omitzero"`
-	// Advice says what the state allows, such as a failover while it is Ready, and Command does it.
+	// Advice describes the action that the state allows, such as a failover in the state Ready. Command carries that action out.
 	Advice  string          `json:"advice,omitempty"`
 	Command problem.Command `json:"command,omitempty"`
 
 	// Topics and Partitions count what is not failed over yet.
 	Topics     int `json:"topics"`
 	Partitions int `json:"partitions"`
-	// LossSeconds is an upper bound: all that the source acknowledged longer ago is here, in every topic that the mirror selects.
+	// LossSeconds is an upper bound on the loss. Every record that the source acknowledged more than LossSeconds ago is on the destination,
+	// in every topic that the mirror selects.
 	LossSeconds float64 `json:"loss_seconds"`
-	// LossRecords counts the offsets that the source has told of and that are not here. LossBytes estimates their size.
+	// LossRecords counts the offsets that the source has reported and that the destination lacks. LossBytes estimates their size.
 	LossRecords int64 `json:"loss_records"`
 	LossBytes   int64 `json:"loss_bytes"`
 	// AtLeast says that some partitions are not measured now, so more records may be missing.
 	AtLeast bool `json:"at_least"`
-	// GroupsBackSeconds is an upper bound: all that groups committed longer ago is here.
-	GroupsBackSeconds float64 `json:"groups_back_seconds"`
-	GroupsOff         bool    `json:"groups_off,omitempty"`
-	UnheardSeconds    float64 `json:"source_unheard_seconds"`
+	// GroupsBackSeconds is an upper bound on the lag of group offsets. Every offset that a group committed longer ago is on the
+	// destination.
+	GroupsBackSeconds   float64 `json:"groups_back_seconds"`
+	GroupsOff           bool    `json:"groups_off,omitempty"`
+	SourceSilentSeconds float64 `json:"source_unheard_seconds"`
 
-	serious []Trouble // those that block and don't pass, by title
-	general bool      // the text is about no single mirror
-	unheard bool      // the source has fallen silent for all partitions
+	serious      []Trouble // the blocking troubles that won't end by themselves, merged by title
+	general      bool      // the text is about no single mirror
+	sourceSilent bool      // the source has stopped responding for all partitions
 }
 
-// Mirror is one mirror's verdict with the figures around it.
+// Mirror is the verdict for one mirror or wave, together with its statistics, such as its throughput and the number of partitions in each
+// state.
 type Mirror struct {
 	Name   string `json:"name"`
-	WaveOf string `json:"wave_of,omitempty"` // the mirror, if this is one of its waves
+	WaveOf string `json:"wave_of,omitempty"` // the name of the wave's mirror, if this is a wave
 	Verdict
 	States         map[string]int `json:"states"`
 	StoppedTopics  int            `json:"stopped_topics"`
@@ -90,16 +95,18 @@ type Mirror struct {
 	Coverage Coverage         `json:"-"`
 }
 
-// Result is the verdict on the whole installation.
+// Result is the verdict for the whole installation, as `lockstep status` shows it. It also contains each mirror's verdict and the list of
+// problems.
 type Result struct {
 	At time.Time `json:"at"`
 	Verdict
 	Mirrors  []Mirror  `json:"mirrors"`
 	Troubles []Trouble `json:"troubles"`            // the most urgent first
-	ZeroLoss *ZeroLoss `json:"zero_loss,omitempty"` // absent without that key
-	// Commands are those that its sentences name.
+	ZeroLoss *ZeroLoss `json:"zero_loss,omitempty"` // absent unless zero_loss is configured
+	// Commands lists the commands that appear in the result's sentences.
 	Commands problem.Commands `json:"commands,omitempty"`
-	// Clients still come through Lockstep although every topic is detached. Dispensable says that none has for a while.
+	// Clients lists the clients that still connect through Lockstep although every topic is detached. Dispensable is set if no client has
+	// connected for a while.
 	Clients     []clientnote.Client `json:"clients,omitempty"`
 	Dispensable bool                `json:"can_be_switched_off,omitempty"`
 }

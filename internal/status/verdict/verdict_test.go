@@ -28,7 +28,7 @@ type world struct {
 func newWorld() *world {
 	w := &world{after: func(*Facts) {}}
 	for i, s := range []*Sample{&w.a, &w.b} {
-		*s = Sample{Mirror: "dc1", Quiet: 4 * time.Second, Groups: Groups{Safe: ago(0.9)}, Coverage: Coverage{Listed: ago(0.2)}}
+		*s = Sample{Mirror: "dc1", Quiet: 4 * time.Second, Groups: GroupSync{Safe: ago(0.9)}, Coverage: Coverage{Listed: ago(0.2)}}
 		for p := range int32(2) {
 			s.Partitions = append(s.Partitions, Reading{
 				Entry: &ledger.Partition{
@@ -51,9 +51,9 @@ func (w *world) each(f func(*Reading)) {
 }
 
 func (w *world) facts() *Facts {
-	c := &Census{Name: "dc1", Front: w.front}
-	w.each(func(r *Reading) { c.Count(Entry{Partition: r.Entry}) })
-	f := &Facts{Now: ago(0), LedgerRead: ago(0), LedgerFresh: true, Mirrors: []*Census{c}}
+	c := &LedgerCounts{Name: "dc1", Front: w.front}
+	w.each(func(r *Reading) { c.Count(PartitionFacts{Partition: r.Entry}) })
+	f := &Facts{Now: ago(0), LedgerRead: ago(0), LedgerFresh: true, Mirrors: []*LedgerCounts{c}}
 	for i, s := range []*Sample{&w.a, &w.b} {
 		id := "ab"[i : i+1]
 		f.Reports = append(f.Reports, &Report{Instance: id, At: f.Now, Shares: map[string]Share{"dc1": s.Sum(id, w.earlier, f.Now)}})
@@ -81,7 +81,7 @@ func silence(samples ...*Sample) {
 func (w *world) restart() {
 	silence(&w.a, &w.b)
 	w.earlier = w.facts().Reports
-	w.a.Groups, w.b.Groups = Groups{}, Groups{}
+	w.a.Groups, w.b.Groups = GroupSync{}, GroupSync{}
 	w.a.Coverage, w.b.Coverage = Coverage{}, Coverage{}
 	w.each(func(r *Reading) { *r = Reading{Entry: r.Entry, Records: -1} })
 }
@@ -105,9 +105,9 @@ func TestWords(t *testing.T) {
 		})
 	}
 	check("well", Ready, well+"go back at most 0.9 s", func(*world) {})
-	check("groups off", Ready, well+"are not mirrored", func(w *world) { w.a.Groups, w.b.Groups = Groups{Off: true}, Groups{Off: true} })
+	check("groups off", Ready, well+"are not mirrored", func(w *world) { w.a.Groups, w.b.Groups = GroupSync{Off: true}, GroupSync{Off: true} })
 	check("groups unknown", NotNow, "Not ready to fail over: group offsets not in step"+cost+"0.4 s of writes",
-		func(w *world) { w.b.Groups = Groups{} })
+		func(w *world) { w.b.Groups = GroupSync{} })
 	check("failed", NotNow, "Not ready to fail over: 4 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
 		w.each(func(r *Reading) {
 			r.Entry.Record.State = epoch.StateFailed
@@ -197,7 +197,7 @@ func TestWords(t *testing.T) {
 	check("one that hangs", Unknown, "Not known: no partition is mirrored; the mirror is starting, but nothing has moved for 45 s",
 		func(w *world) {
 			w.a.Partitions, w.b.Partitions = nil, nil
-			w.after = func(f *Facts) { f.Mirrors[0].Bare = 45 * time.Second }
+			w.after = func(f *Facts) { f.Mirrors[0].EmptyFor = 45 * time.Second }
 		})
 	check("one without a source", Unknown, "Not known: no partition is mirrored; source unreachable", func(w *world) {
 		w.a.Partitions = nil
@@ -217,9 +217,9 @@ func TestAFrontIsSwitched(t *testing.T) {
 }
 
 func TestOnlyAnUnfinishedDetachNeedsAttention(t *testing.T) {
-	var c Census
+	var c LedgerCounts
 	for _, step := range []ledger.DetachStep{ledger.Detached, ledger.Rewriting} {
-		c.Count(Entry{Detach: step, Partition: &ledger.Partition{Topic: string(step), Record: &ledger.PartitionState{State: epoch.StateStopped}}})
+		c.Count(PartitionFacts{Detach: step, Partition: &ledger.Partition{Topic: string(step), Record: &ledger.PartitionState{State: epoch.StateStopped}}})
 	}
 	require.Equal(t, map[string]int{"DETACHED": 1, "REWRITING": 1}, c.states)
 	require.Len(t, c.Findings, 1)

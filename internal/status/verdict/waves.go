@@ -8,10 +8,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// While waves are on both clusters of an installation at two sites, each half judges those whose topics it copies.
+// In an installation at two sites, waves can be on both clusters at once. Each direction of mirroring then has its own verdict, for the
+// waves that it copies. This file combines the two verdicts.
 
-// Only leaves out the mirrors for which keep is false.
-func (res *Result) Only(keep func(mirror string) bool) {
+// KeepMirrors removes the mirrors for which keep returns false, and their troubles.
+func (res *Result) KeepMirrors(keep func(mirror string) bool) {
 	res.Mirrors = slices.DeleteFunc(res.Mirrors, func(m Mirror) bool { return !keep(m.Name) })
 	res.Troubles = slices.DeleteFunc(res.Troubles, func(t Trouble) bool { return t.Mirror != "" && !keep(t.Mirror) })
 	if len(res.Mirrors) > 0 {
@@ -19,7 +20,7 @@ func (res *Result) Only(keep func(mirror string) bool) {
 	}
 }
 
-// Join adds the other half's result.
+// Join merges the result for the opposite direction of mirroring into res.
 func (res *Result) Join(other *Result) {
 	for _, t := range other.Troubles {
 		same := func(own Trouble) bool { return own.Kind == t.Kind && own.Mirror == t.Mirror && own.Title == t.Title }
@@ -36,12 +37,12 @@ func (res *Result) Join(other *Result) {
 		res.State = NotNow
 		res.Advice = ""
 		res.Command = nil
-		res.say(IsNotReady, headNotReady, res.Troubles[i].Title, Step{Text: mendFirst})
+		res.setHeadline(IsNotReady, headNotReady, res.Troubles[i].Title, Step{Text: mendFirst})
 	}
 	res.ZeroLoss = res.ZeroLoss.join(other.ZeroLoss)
 }
 
-// join accepts nil. Where both have a topic, the worse word counts.
+// join merges two descriptions, either of which may be nil. If both list the same topic, the entry with the worse protection is kept.
 func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 	if z == nil || other == nil {
 		return cmp.Or(z, other)
@@ -61,22 +62,23 @@ func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 	return all
 }
 
-// KindUnwritable is the kind of [Unwritable].
+// KindUnwritable is the kind of the trouble that [Unwritable] returns.
 const KindUnwritable = "unwritable"
 
-// Unwritable describes a topic that is still copied although its mirror's clients have moved. In a move in waves all writers
-// come through the fronts, so that is serious. Otherwise they may be using the source's brokers.
-func Unwritable(topic string, c *Census, inWaves bool) Trouble {
+// Unwritable returns the trouble for a topic that is still mirrored, and so read-only, although its mirror's clients have moved to the
+// destination. With waves, the trouble blocks, because all producers connect through the fronts. Without waves, it is only a warning,
+// because the topic's producers may be using the source's brokers directly.
+func Unwritable(topic string, c *LedgerCounts, inWaves bool) Trouble {
 	return Trouble{
 		Kind: KindUnwritable, Blocks: inWaves, Title: "read-only for the clients that have moved",
 		Cause:   "the source got it after the switch, so the destination has only a copy, and refuses its writers",
 		Remedy:  "Stop any writer that it has on the source. Then open it on the destination, with all its records.",
-		Command: c.Run("failover", "--topic", topic),
+		Command: c.Command("failover", "--topic", topic),
 	}
 }
 
-// named says which of the mirrors and waves a verdict is about.
-func named(some []Mirror) string {
+// describeMirrors lists the names of the mirrors and waves that a verdict is about.
+func describeMirrors(some []Mirror) string {
 	var mirrors, waves, parts []string
 	for _, m := range some {
 		if m.WaveOf == "" {
@@ -86,10 +88,10 @@ func named(some []Mirror) string {
 		}
 	}
 	if len(mirrors) > 0 {
-		parts = append(parts, "mirror "+listed(mirrors))
+		parts = append(parts, "mirror "+shortList(mirrors))
 	}
 	if len(waves) > 0 {
-		parts = append(parts, "wave "+listed(waves))
+		parts = append(parts, "wave "+shortList(waves))
 	}
 	return strings.Join(parts, "; ")
 }

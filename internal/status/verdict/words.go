@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Age returns the seconds from t to now, or -1 if either is unknown. It rounds up as [Span] does, so that a bound stays
-// a bound and the words have the same number as the metric.
+// Age returns the seconds from t to now, or -1 if either time is unknown. Age rounds up, as [Duration] does. So an upper bound stays an
+// upper bound, and the text shows the same number as the metric.
 func Age(t, now time.Time) float64 {
 	if t.IsZero() || now.IsZero() {
 		return -1
@@ -24,7 +24,7 @@ func Age(t, now time.Time) float64 {
 	return s
 }
 
-// Duration words the seconds that [Age] returns.
+// Duration formats the seconds that [Age] returns.
 func Duration(seconds float64) string {
 	switch {
 	case seconds < 10:
@@ -37,7 +37,7 @@ func Duration(seconds float64) string {
 	return fmt.Sprintf("%.0f h", math.Ceil(seconds/3600))
 }
 
-func size(bytes int64) string {
+func formatBytes(bytes int64) string {
 	n := float64(bytes)
 	units := []string{"B", "KB", "MB", "GB", "TB"}
 	for ; n >= 999.5 && len(units) > 1; n /= 1000 {
@@ -49,8 +49,8 @@ func size(bytes int64) string {
 	return fmt.Sprintf("%.0f %s", n, units[0])
 }
 
-// amount words the missing records in brackets. It is empty if they are unknown.
-func (v *Verdict) amount() string {
+// lossAmountText formats the number and size of the missing records, in brackets. It returns "" if the number is unknown.
+func (v *Verdict) lossAmountText() string {
 	if v.LossRecords < 0 {
 		return ""
 	}
@@ -59,12 +59,12 @@ func (v *Verdict) amount() string {
 		s = "at least " + s
 	}
 	if v.LossBytes > 0 {
-		s += ", " + size(v.LossBytes)
+		s += ", " + formatBytes(v.LossBytes)
 	}
 	return " (" + s + ")"
 }
 
-func (v *Verdict) groupsBack(seconds float64, format string) string {
+func (v *Verdict) groupsBackText(seconds float64, format string) string {
 	switch {
 	case v.GroupsOff:
 		return "groups are not mirrored"
@@ -74,25 +74,25 @@ func (v *Verdict) groupsBack(seconds float64, format string) string {
 	return fmt.Sprintf(format, Duration(seconds))
 }
 
-// cost words the figures of a ready mirror, to follow a headline.
-func (v *Verdict) cost(headline string) string {
+// lossText says what a failover of a ready mirror would lose, in a form that can follow the given headline.
+func (v *Verdict) lossText(headline string) string {
 	s := fmt.Sprintf("loses at most %s%s of %s; %s",
-		Duration(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, "groups go back at most %s"))
+		Duration(v.LossSeconds), v.lossAmountText(), plural.Of(v.Topics, "topic"), v.groupsBackText(v.GroupsBackSeconds, "groups go back at most %s"))
 	if headline != headReady {
 		return "a failover now " + s
 	}
 	return s
 }
 
-// copied says how far a first copy has come.
-func (j *joined) copied(blockers []Trouble) string {
+// firstCopyText says how far a first copy has come.
+func (j *mirrorTotals) firstCopyText(blockers []Trouble) string {
 	s := titles(blockers)
 	if j.LossRecords > 0 {
 		s += "; at least " + plural.Of(j.LossRecords, "record") + " to go"
 	}
 	b := j.Backlog
-	// Amount words the bytes and the time to go, which would mislead unless they rest on a measured rate. While the mirror's configured
-	// limit in bytes per second slows the copy (Limited), the time rests on an assumed rate.
+	// Show the remaining bytes and time only if they are based on a measured rate, because they would otherwise mislead. While the mirror's
+	// configured rate limit slows the copy (Limited), the time is based on an assumed rate.
 	measured := b.Rate > 0 && !b.Limited
 	if j.LossRecords > 0 && measured && b.Amount() != "" {
 		s += " (" + b.Amount() + ")"
@@ -100,12 +100,12 @@ func (j *joined) copied(blockers []Trouble) string {
 	return s
 }
 
-func (v *Verdict) costAtLeast() string {
+func (v *Verdict) lossBoundsText() string {
 	var bounds []string
 	if v.LossRecords > 0 {
 		s := "at least " + plural.Of(v.LossRecords, "record")
 		if v.LossBytes > 0 {
-			s += " (" + size(v.LossBytes) + ")"
+			s += " (" + formatBytes(v.LossBytes) + ")"
 		}
 		bounds = append(bounds, s)
 	}
@@ -118,33 +118,34 @@ func (v *Verdict) costAtLeast() string {
 	return "a failover would lose " + strings.Join(bounds, ", and ")
 }
 
-// costInSilence counts back from the source's last answer, because a dead source takes no more records.
-func (j *joined) costInSilence() string {
+// sourceGoneLossText says what a failover would lose while the source is unreachable. The lag is counted back from the source's last
+// response, because a dead source accepts no more records.
+func (j *mirrorTotals) sourceGoneLossText() string {
 	who := "the topic"
 	if j.Topics > 1 {
 		who = "the slowest of " + plural.Of(j.Topics, "topic")
 	}
 	lag := "it is not known how far " + who + " was behind"
-	if s := Age(j.safe, j.heard); s >= 0 {
+	if s := Age(j.safe, j.lastResponse); s >= 0 {
 		lag = who + " was at most " + Duration(s) + " behind"
 	}
 	return fmt.Sprintf("a failover loses what was not mirrored by then%s, and any later writes. At its last answer, %s; %s",
-		j.amount(), lag, j.groupsBack(Age(j.groups.Safe, j.heard), "group offsets were at most %s behind"))
+		j.lossAmountText(), lag, j.groupsBackText(Age(j.groups.Safe, j.lastResponse), "group offsets were at most %s behind"))
 }
 
-func listed(names []string) string { return problem.Some(names, 3) }
+func shortList(names []string) string { return problem.ListFirst(names, 3) }
 
-func capital(s string) string { return strings.ToUpper(s[:1]) + s[1:] }
+func capitalise(s string) string { return strings.ToUpper(s[:1]) + s[1:] }
 
 func titles(troubles []Trouble) string {
 	var all []string
 	for _, t := range troubles {
 		all = append(all, t.Title)
 	}
-	return listed(all)
+	return shortList(all)
 }
 
-func also(blockers []Trouble) string {
+func alsoText(blockers []Trouble) string {
 	if len(blockers) == 0 {
 		return ""
 	}

@@ -8,22 +8,23 @@ import (
 
 // These are the kinds of troubles with zero_loss.
 const (
-	KindUnprotected = "unprotected" // a failover might lose records of a topic that the key names
+	KindUnprotected = "unprotected" // a failover might lose records of a topic that zero_loss selects
 	KindHeld        = "held"        // clients wait for the other cluster
-	KindReplicas    = "replicas"    // a cluster's settings weaken a protection that holds otherwise
+	KindReplicas    = "replicas"    // a cluster's settings weaken the protection, which is otherwise in force
 )
 
-// ZeroLoss says which topics a lost source would leave whole.
+// ZeroLoss is the part of the verdict that reports on the zero_loss setting. It says which topics would keep all acknowledged records if
+// the source were lost now.
 type ZeroLoss struct {
 	Text   string                     `json:"text"`
 	Topics []zeroloss.TopicProtection `json:"topics"`
-	// Transactions is nil unless they are to be protected.
+	// Transactions is nil unless zero_loss is configured to protect transactions.
 	Transactions *zeroloss.TxnProtection `json:"transactions,omitempty"`
-	// Acks0 are clients whose writes no front can hold.
+	// Acks0 lists the clients that produce with acks=0. Their writes are unprotected, because a front has no acknowledgement to hold back.
 	Acks0 []zeroloss.Acks0Client `json:"acks0,omitempty"`
 	// LiftedUntil is set while an operator keeps the hold lifted.
 	LiftedUntil time.Time `json:"lifted_until,omitzero"`
 }
 
-// Counted returns findings about a mirror as troubles, for a caller that adds them to a finished verdict.
+// Counted converts findings about a mirror into troubles, for a caller that adds them to a finished verdict.
 func (fs *Findings) Counted(mirror string) []Trouble { return fs.troubles(mirror) }

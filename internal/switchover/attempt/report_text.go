@@ -110,7 +110,7 @@ func (a *switchFailover) groupsAndTxnsText(parts []*ledger.Partition) (text stri
 // Until then the backlog is final, because the fronts forward no writes. Afterwards the mirror starts again.
 func (s *switchLeader) stalledError(mirror string, k partkey.Key, what string) error {
 	progress := s.Progress(mirror)
-	if behind, t := progress.Holds(k.String()); t != nil && t.Cause != "" {
+	if behind, t := progress.Obstacle(k.String()); t != nil && t.Cause != "" {
 		if amount := progress.Backlog.Amount(); amount != "" {
 			what += " (the mirror lacks " + amount + ")"
 		}

@@ -84,6 +84,6 @@ func gateOf(c comparison, active []string, found map[string]time.Time) switchove
 	}
 }
 
-func topics(names []string) string { return problem.Counted("topic", names, 3) }
+func topics(names []string) string { return problem.ListCounted("topic", names, 3) }
 
 func duration(d time.Duration) string { return verdict.Duration(d.Seconds()) }

@@ -15,10 +15,10 @@ const maxNamed = 3
 func (r Result) Assurance() string {
 	var left []string
 	if topics := r.Topics(LeftOut); len(topics) > 0 {
-		left = append(left, "topic "+problem.Some(topics, maxNamed))
+		left = append(left, "topic "+problem.ListFirst(topics, maxNamed))
 	}
 	if topics := r.Topics(OldestSkipped); len(topics) > 0 {
-		left = append(left, "the records of "+problem.Some(topics, maxNamed)+" from before topics.begin_at")
+		left = append(left, "the records of "+problem.ListFirst(topics, maxNamed)+" from before topics.begin_at")
 	}
 	if len(r.found[MaybeHidden]) > 0 {
 		left = append(left, "any topic that Lockstep's user may not describe")
@@ -68,8 +68,8 @@ func (r Result) describe(k Kind, commands *problem.Commands) (cause, before, aft
 			names = append(names, key.String())
 		}
 	}
-	topics := problem.Some(r.Topics(k), maxNamed)
-	parts := problem.Some(names, maxNamed)
+	topics := problem.ListFirst(r.Topics(k), maxNamed)
+	parts := problem.ListFirst(names, maxNamed)
 	first := r.found[k][0].Topic
 	state := commands.Sprintf("%s shows its state", problem.Run("describe --topic", first))
 	seeStatus := commands.Sprintf("%s names records that have stayed behind", problem.Run("status"))

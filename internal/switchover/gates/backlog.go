@@ -47,7 +47,7 @@ func (s *checker) checkBacklog(f *findings, far []string, keepsUp bool) {
 // waitRemedy returns the remedy for partitions that will reach the right state by themselves. It advises waiting, unless the partitions
 // make no progress.
 func (f *findings) waitRemedy(p *verdict.Progress, partitions []string) string {
-	stood := p.StoodStill(partitions)
+	stood := p.StallText(partitions)
 	if stood == "" {
 		return f.commands.Sprintf("wait; %s shows the progress", problem.Run("status"))
 	}

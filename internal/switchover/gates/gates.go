@@ -219,7 +219,7 @@ func (f *findings) gate() switchover.Gate {
 	return g
 }
 
-func some(noun string, names []string) string { return problem.Counted(noun, names, 3) }
+func some(noun string, names []string) string { return problem.ListCounted(noun, names, 3) }
 
 // quoted makes a name that a client has chosen safe to show.
 func quoted(name string) string { return problem.Name(name, 200) }

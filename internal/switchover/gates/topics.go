@@ -179,7 +179,7 @@ func (s *checker) checkPartitions(_ context.Context, f *findings) {
 			remedy = "run " + s.command(f, "failback --all")
 		}
 		no := f.refuse
-		if t.transient && s.progress.StoodStill(troubled[t]) == "" {
+		if t.transient && s.progress.StallText(troubled[t]) == "" {
 			no = f.refuseForNow
 		}
 		no(someWithVerb("partition", troubled[t], "is", "are")+" "+t.state, remedy)

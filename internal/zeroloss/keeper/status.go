@@ -170,7 +170,7 @@ func summary(protected []string, all int) string {
 	return "Zero loss: " + plural.Of(all, "topic") + " protected now (" + listNames(protected) + ")."
 }
 
-func listNames(names []string) string { return problem.Some(names, 3) }
+func listNames(names []string) string { return problem.ListFirst(names, 3) }
 
 // causeText returns the explanation of t's cause for the operator.
 func causeText(t zeroloss.TopicProtection) string {

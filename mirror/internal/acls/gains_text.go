@@ -98,7 +98,7 @@ func (w GainReporter) problem(why gainReason, gains []Gain) problem.Problem {
 	for _, g := range gains {
 		rules = append(rules, problem.Name(g.Rule.String(), 300))
 	}
-	acls := problem.Counted("ACL", rules, examples)
+	acls := problem.ListCounted("ACL", rules, examples)
 	switch why {
 	case noAuthorizer:
 		return problem.Problem{
@@ -151,7 +151,7 @@ func guessedUsers(gains []Gain, examples int) string {
 	for _, g := range gains {
 		places = append(places, problem.Name(g.Guess.User.Place, 300))
 	}
-	return "it is not known under which principal the " + gains[0].Guess.At + " sees the user at " + problem.Some(places, examples)
+	return "it is not known under which principal the " + gains[0].Guess.At + " sees the user at " + problem.ListFirst(places, examples)
 }
 
 // ruleClause returns the end of a message about an uncertain gain, which says which ACL the gain depends on. It returns "" if no ACL causes

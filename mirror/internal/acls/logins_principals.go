@@ -110,14 +110,14 @@ func UnmappedProblems(n principals.Translator, unmapped []ledger.ACL) (found []p
 	if len(freed) > 0 {
 		found = append(found, problem.Problem{
 			Kind: "deny_not_copied", Title: "No switch", Blocks: true, Remedy: principals.Remedy,
-			Cause: "the DENY rules of " + problem.Some(freed, examples) + " are not copied (" +
+			Cause: "the DENY rules of " + problem.ListFirst(freed, examples) + " are not copied (" +
 				why + "), so clients could do there what is forbidden now",
 		})
 	}
 	if len(others) > 0 {
 		found = append(found, problem.Problem{
 			Kind: "acls_not_copied", Title: "Left behind", Remedy: principals.Remedy,
-			Cause: "the ACLs of " + problem.Some(others, examples) + " are not copied, because " + why,
+			Cause: "the ACLs of " + problem.ListFirst(others, examples) + " are not copied, because " + why,
 		})
 	}
 	return found

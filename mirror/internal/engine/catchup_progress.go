@@ -139,7 +139,7 @@ func (p *Partition) addSourceToReport(left *ledger.Left) {
 	var caughtUpAt time.Time
 	var fellBack bool
 	p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) {
-		caughtUpAt = m.Safe(left.Offset)
+		caughtUpAt = m.SafeTime(left.Offset)
 		fellBack = m.FellBack(left.Offset)
 	})
 	if h := p.probe.high; h.at.After(caughtUpAt) && left.Offset >= left.SourceEnd {

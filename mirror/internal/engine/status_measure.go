@@ -35,15 +35,15 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		high = h.offset
 		// Only a fetch shows that a new leader has the same records at these offsets.
 		if s.Verified == p.src.Epoch {
-			meter.Told(h.offset, h.at, position)
+			meter.ObserveWatermark(h.offset, h.at, position)
 		}
 	}
 	r.Limited = s.Limited
 	r.Singly = s.WhyNotMerged
 	r.Distant = s.Distant
 	r.TCPWindow = s.TCPWindow
-	r.SourceError, r.DestinationError = p.errorByCluster(s, meter.Refusal)
-	if f, ok := errors.AsType[*fault.Error](meter.Refusal); ok {
+	r.SourceError, r.DestinationError = p.errorByCluster(s, meter.WriteError)
+	if f, ok := errors.AsType[*fault.Error](meter.WriteError); ok {
 		r.DestinationKind = f.Kind
 	}
 	if p.rec == nil || position < 0 || is[aligning](p.state) {
@@ -53,7 +53,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 	if p.tailKnown {
 		inHand = s.FetchedEnd
 	}
-	r.Safe, r.Stored = meter.Safe(inHand), meter.Safe(position)
+	r.Safe, r.Stored = meter.SafeTime(inHand), meter.SafeTime(position)
 	r.Queued = s.Busy
 	r.Held = s.Stall
 	if high >= 0 {
@@ -61,12 +61,12 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 	}
 	var pace exposure.Pace
 	if p.rec.State == epoch.StatePaused || p.fillingForRecopy() {
-		meter.Paused()
+		meter.ResetPace()
 	} else if r.Records >= 0 {
-		pace = meter.Pace(exposure.Sighting{At: now, Position: inHand, Lag: r.Records, Bytes: s.Bytes})
+		pace = meter.Pace(exposure.Observation{At: now, Position: inHand, Lag: r.Records, Bytes: s.Bytes})
 		r.Pace = pace.Bytes
 		r.Gain = pace.Gain
-		r.Still = pace.Still
+		r.Still = pace.StalledFor
 	}
 	if pace.Bytes > 0 && pace.Offsets > 0 {
 		// The records being copied now give a better size estimate than the mean of all earlier records.
@@ -75,7 +75,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		r.Bytes = int64(float64(r.Records) * float64(s.Bytes) / float64(s.Records))
 	}
 	if r.Records == 0 && !r.Queued {
-		meter.Wrote(nil) // Clear the write error. A recovery may have found that the batch was written despite the error.
+		meter.SetWriteError(nil) // Clear the write error. A recovery may have found that the batch was written despite the error.
 	}
 }
 

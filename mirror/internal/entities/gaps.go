@@ -55,7 +55,7 @@ func (g gapSet) list() (out []Gap) {
 	for r, about := range g {
 		slices.Sort(about)
 		out = append(out, Gap{
-			Cause:  strings.Replace(r.cause, "%s", problem.Some(about, maxNamed), 1),
+			Cause:  strings.Replace(r.cause, "%s", problem.ListFirst(about, maxNamed), 1),
 			Remedy: r.remedy,
 			Denied: r.denied,
 			Fault:  r.fault,

@@ -12,11 +12,11 @@ import (
 )
 
 // SyncedUntil returns, for the verdict, the time up to which the source's commits have been copied to the destination.
-func (s *Sync) SyncedUntil() verdict.Groups {
+func (s *Sync) SyncedUntil() verdict.GroupSync {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.health.denied {
-		return verdict.Groups{Why: s.health.deniedWhy}
+		return verdict.GroupSync{Why: s.health.deniedWhy}
 	}
 	return s.health.syncedUntil
 }
@@ -190,8 +190,8 @@ func (s *Sync) Summaries() []verdict.Group {
 			if e.dst.At < 0 || e.part.lastSyncDone {
 				again, lag = -1, -1
 			}
-			sum.Again = verdict.Add(sum.Again, again)
-			sum.Lag = verdict.Add(sum.Lag, lag)
+			sum.Again = verdict.AddKnown(sum.Again, again)
+			sum.Lag = verdict.AddKnown(sum.Lag, lag)
 			if reason == Synced {
 				reason = s.displayedReason(e)
 			}

@@ -27,7 +27,7 @@ type syncHealth struct {
 
 	skips       []verdict.Trouble
 	deniedWhy   string
-	syncedUntil verdict.Groups
+	syncedUntil verdict.GroupSync
 }
 
 // An offset is shown as waiting after blockedShowAfter at the commit barrier. Status warns of the wait after blockedWarnAfter.
@@ -185,7 +185,7 @@ func quoteSome(names []string) string {
 	for i, name := range names {
 		quoted[i] = quote(name)
 	}
-	return problem.Some(quoted, 5)
+	return problem.ListFirst(quoted, 5)
 }
 
 // quote makes a name that a client has chosen safe to show.

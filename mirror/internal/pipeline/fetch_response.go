@@ -137,7 +137,7 @@ func (p *Pipeline) applyFetchResponse(token uint64, spec fetchSpec, a *kmsg.Fetc
 		p.ws.changes.Add(1)
 	}
 	p.stats.Verified = spec.current
-	p.exposure.Told(a.HighWatermark, spec.requestedAt, p.tail.Position)
+	p.exposure.ObserveWatermark(a.HighWatermark, spec.requestedAt, p.tail.Position)
 	if p.awaitsOpenUntil && a.HighWatermark >= 0 {
 		p.walk.Open.Until = max(a.HighWatermark, a.LastStableOffset)
 		p.awaitsOpenUntil = false

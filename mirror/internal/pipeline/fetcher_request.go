@@ -75,7 +75,7 @@ func (f *fetcher) fetch(
 	case resp.ErrorCode != 0:
 		return list, -1, fmt.Errorf("fetch: %w", kerr.ErrorForCode(resp.ErrorCode))
 	default:
-		f.ws.SourceQuota.Note(resp.ThrottleMillis)
+		f.ws.SourceQuota.ObserveThrottle(resp.ThrottleMillis)
 		list, last, err = f.dispatchResponse(session, list, sent, resp, buf)
 	}
 	if err != nil {

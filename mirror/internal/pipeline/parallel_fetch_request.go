@@ -89,7 +89,7 @@ func (r *rangeReader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 		q.conn.Close()
 		return err
 	}
-	r.f.ws.SourceQuota.Note(resp.ThrottleMillis)
+	r.f.ws.SourceQuota.ObserveThrottle(resp.ThrottleMillis)
 	if kconn.Throttled(resp) {
 		return errThrottled
 	}

@@ -70,7 +70,7 @@ func (p *Pipeline) applyProduceResponse(it *queueItem, a *kmsg.ProduceResponseTo
 	if outcome != produce.OK {
 		err := kerr.ErrorForCode(a.ErrorCode)
 		p.ws.Metrics.ProduceErrors.WithLabelValues(fault.Code(err)).Inc()
-		p.exposure.Wrote(err)
+		p.exposure.SetWriteError(err)
 		p.lastErr = fmt.Sprintf("produce to the destination: %v", err)
 	}
 	switch outcome {
@@ -85,7 +85,7 @@ func (p *Pipeline) applyProduceResponse(it *queueItem, a *kmsg.ProduceResponseTo
 	case produce.Rejected: // The batch was not appended, and won't be until a setting changes.
 		// The error is stored for the verdict, so that the verdict gives the same advice during retries as when the partition is FAILED.
 		rejection := produce.RejectionError(a.ErrorCode, a.ErrorMessage, it.size)
-		p.exposure.Wrote(rejection)
+		p.exposure.SetWriteError(rejection)
 		if it.merged > 0 { // Sent separately, the batches may be accepted, or the error will name the right batch.
 			p.handleMergeFailure(it, kerr.ErrorForCode(a.ErrorCode))
 			return false
@@ -149,7 +149,7 @@ func (p *Pipeline) confirm(it *queueItem, base int64) {
 
 	p.stats.LastAppend = now
 	p.writeTimes = [2]time.Duration{p.writeTimes[1], now.Sub(p.takenAt)}
-	p.exposure.Wrote(nil)
+	p.exposure.SetWriteError(nil)
 	p.stats.Bytes += int64(it.size)
 	p.stats.Records += it.vEnd - it.base
 	p.met.Bytes.Add(float64(it.size))
@@ -177,7 +177,7 @@ func (p *Pipeline) handleRequestError(it *queueItem, sure bool, err error) {
 	}
 	p.inflight = nil
 	p.lastErr = err.Error()
-	p.exposure.Wrote(err)
+	p.exposure.SetWriteError(err)
 	if !sure {
 		p.markUnsure(p.inflightBase)
 		p.countBrokenConn(it, err)

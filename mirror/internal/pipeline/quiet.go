@@ -83,7 +83,7 @@ func (p *Pipeline) moveTo(side int, l *brokerLoop) {
 func (p *Pipeline) activate() {
 	if v := p.confirmation; v != nil {
 		p.applyConfirmation()
-		p.exposure.Rested(exposure.Sighting{At: p.stats.LastFetch, Position: p.tail.Position, Bytes: p.stats.Bytes})
+		p.exposure.ObserveIdle(exposure.Observation{At: p.stats.LastFetch, Position: p.tail.Position, Bytes: p.stats.Bytes})
 		p.confirmation = nil
 		v.mu.Lock()
 		v.idle--
@@ -136,7 +136,7 @@ func (p *Pipeline) applyConfirmation() {
 		p.stats.CaughtUp = respondedAt
 		p.reachedEndAt = respondedAt
 		p.caughtUpAt = requestedAt
-		p.exposure.Told(p.stats.SourceHigh, requestedAt, p.tail.Position)
+		p.exposure.ObserveWatermark(p.stats.SourceHigh, requestedAt, p.tail.Position)
 	}
 }
 

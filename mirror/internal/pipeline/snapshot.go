@@ -110,7 +110,7 @@ func (p *Pipeline) snapshot() Snapshot {
 		Distant:         p.limitedByDistance(),
 		TxnBuffer:       TxnBufferState{SpoolErr: p.spoolErr()},
 	}
-	s.DurableAsOf = p.exposure.Safe(s.DurableEnd)
+	s.DurableAsOf = p.exposure.SafeTime(s.DurableEnd)
 	if s.SourceDrainedAt.Before(s.DurableAsOf) {
 		s.DurableAsOf = s.SourceDrainedAt
 	}

@@ -235,7 +235,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []producePa
 	if err != nil {
 		return err
 	}
-	w.ws.DestQuota.Note(resp.ThrottleMillis)
+	w.ws.DestQuota.ObserveThrottle(resp.ThrottleMillis)
 	due, left := dispatchProduceResponse(list, v, resp, w.trips.eagerness())
 	due.send(w.ws)
 	w.awaitLingering(ctx, due.lingered)

@@ -37,7 +37,7 @@ func (c Clusters) Tiering(ctx context.Context, tiered []string) (r needs.Compari
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
 		topics := byCause[cause]
 		r.Warn(fmt.Sprintf("the destination's disks get all that the source keeps in tiered storage for %s (%s), because %s",
-			plural.Of(len(topics), "topic"), problem.Some(topics, 5), cause),
+			plural.Of(len(topics), "topic"), problem.ListFirst(topics, 5), cause),
 			"let the destination tier them, or give its disks room for the topics' whole retention")
 	}
 	return r, local, nil

@@ -77,7 +77,7 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 	if len(missing) > 0 {
 		what := "user " + missing[0]
 		if len(missing) > 1 {
-			what = plural.Of(len(missing), "user") + " (" + problem.Some(missing, mostUsers) + ")"
+			what = plural.Of(len(missing), "user") + " (" + problem.ListFirst(missing, mostUsers) + ")"
 		}
 		r.Found = []problem.Problem{{
 			Blocks: true, Cause: "the destination lacks " + what,
@@ -100,7 +100,7 @@ func withoutEntry(names []string, seen map[needs.Login]bool, instances int) need
 		}
 	}
 	if len(unseen) > 0 {
-		r.Warn("the users file has no entry for "+problem.Counted("SCRAM user", unseen, 10)+" of the source, which no front has seen",
+		r.Warn("the users file has no entry for "+problem.ListCounted("SCRAM user", unseen, 10)+" of the source, which no front has seen",
 			"add an entry for each, or list principals that don't move in acls.exclude_principals")
 	}
 	return r

@@ -278,7 +278,7 @@ func TestGates(t *testing.T) {
 	aligning := func(still time.Duration) func(*rig) {
 		return func(r *rig) {
 			r.parts[1].Record.State = epoch.StateLogAlignment
-			r.progress.Still = map[string]time.Duration{"orders-1": still}
+			r.progress.StalledFor = map[string]time.Duration{"orders-1": still}
 		}
 	}
 	for _, c := range []struct {

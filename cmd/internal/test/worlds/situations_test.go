@@ -118,7 +118,7 @@ func TestALongFirstCopyIsCopyingThroughout(t *testing.T) {
 		}
 		s.start(standby)
 		s.start(primary)
-		time.Sleep(verdict.StillAfter + time.Second)
+		time.Sleep(verdict.StallAfter + time.Second)
 		all, _ := s.headsFor(primary, verdict.IsReady, verdict.Ready, verdict.IsCopying)
 		require.Regexp(s, `^Copying: 1 partition behind; at least \d+ records to go`, all)
 	})

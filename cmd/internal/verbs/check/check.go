@@ -125,7 +125,7 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 	short := slices.Clone(args)
 	for i, arg := range args {
 		if names, ok := arg.([]string); ok && len(names) > mostNames {
-			short[i] = "[" + problem.Some(names, mostNames) + "]"
+			short[i] = "[" + problem.ListFirst(names, mostNames) + "]"
 		}
 	}
 	detail := k.inNames(format, args)

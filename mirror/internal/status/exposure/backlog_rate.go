@@ -2,63 +2,70 @@ package exposure
 
 import "time"
 
-// paceWindow is the least time that a pace covers once a backlog is that old. A quota lets a burst through and then
-// nothing for many seconds, so a shorter one would swing between too fast and standing still.
+// paceWindow is the minimum period over which the catch-up rate is averaged, once a backlog is that old. A quota allows a burst and then
+// nothing for many seconds. Over a shorter period, the rate would swing between too high and zero.
 const paceWindow = 30 * time.Second
 
-// Sighting is a partition at one moment.
-type Sighting struct {
+// Observation is a partition's mirroring position, lag and copied bytes at one moment. Comparing two observations shows how fast the
+// partition is catching up.
+type Observation struct {
 	At       time.Time
-	Position int64 // how far it is mirrored
-	Lag      int64 // offsets
-	Bytes    int64 // that were mirrored so far
+	Position int64 // how far the partition is mirrored
+	Lag      int64 // in offsets
+	Bytes    int64 // the total mirrored so far
 }
 
-// Pace says how a partition's backlog is being worked off.
+// Pace holds the rates at which a lagging partition is catching up with the source, and the time for which it has made no progress.
 type Pace struct {
-	// Bytes and Offsets are mirrored each second, and the lag shrinks by Gain offsets. Each is 0 while it is unknown.
+	// Bytes and Offsets are the amounts mirrored per second. Gain is the offsets per second by which the lag shrinks. Each is 0 while it is
+	// unknown.
 	Bytes, Offsets, Gain float64
-	// Still is for how long the partition has had a backlog and has not moved.
-	Still time.Duration
+	// StalledFor is how long the partition has had a backlog without making progress.
+	StalledFor time.Duration
 }
 
-// pacer keeps the sightings with which the newest one is compared.
-type pacer struct {
-	base, next Sighting // next becomes the base when it is paceWindow old
-	// behind is the first one since base that has a backlog. The leap from none says nothing about whether it shrinks.
-	behind Sighting
-	moved  Sighting // the first one with a backlog at the present position
+// paceBaseline holds earlier observations of a lagging partition's position and lag. The newest observation is compared with them to
+// compute how fast the partition is catching up.
+type paceBaseline struct {
+	base, next Observation // next becomes the base when it is paceWindow old
+	// behind is the first observation since base that has a backlog. Gain is measured from behind, because the jump from no lag to some lag
+	// doesn't show whether the lag is shrinking.
+	behind Observation
+	moved  Observation // the first observation with a backlog at the current position
 }
 
-// Rested takes the last moment of a time without a backlog, in which nobody may have measured. Rates then count from there.
-func (m *Meter) Rested(s Sighting) {
-	m.level = s
-	m.pacer = nil
+// ObserveIdle stores the last moment of a period without a backlog, during which the partition may not have been measured. Rates are then
+// computed from that moment.
+func (m *Meter) ObserveIdle(s Observation) {
+	m.caughtUp = s
+	m.baseline = nil
 	if s.Bytes == m.rateBytes && s.At.Sub(m.rateAt) > ratePeriod {
 		m.rate = 0
 		m.rateAt = s.At.Add(-ratePeriod)
 	}
 }
 
-// Paused makes the pace count from the next sighting, because an operator's pause says nothing about how fast records arrive.
-func (m *Meter) Paused() {
-	m.level = Sighting{}
-	m.pacer = nil
+// ResetPace restarts the measurement of the catch-up rate at the next observation. Call it for a paused partition, because an operator's
+// pause says nothing about how fast records arrive.
+func (m *Meter) ResetPace() {
+	m.caughtUp = Observation{}
+	m.baseline = nil
 }
 
-// Pace takes a sighting, and returns the pace since the partition fell behind, or about that of the last minute.
-func (m *Meter) Pace(s Sighting) Pace {
+// Pace stores an observation, and returns the catch-up rates. The rates cover the time since the partition fell behind, but at most about
+// the last minute.
+func (m *Meter) Pace(s Observation) Pace {
 	if s.Lag == 0 {
-		m.level = s
-		m.pacer = nil
+		m.caughtUp = s
+		m.baseline = nil
 		return Pace{}
 	}
-	if m.pacer == nil {
-		m.pacer = &pacer{m.level, m.level, m.level, m.level}
+	if m.baseline == nil {
+		m.baseline = &paceBaseline{m.caughtUp, m.caughtUp, m.caughtUp, m.caughtUp}
 	}
-	x := m.pacer
-	if x.base.At.IsZero() || s.Position < x.moved.Position { // a cut or a new copy moves it back
-		*x = pacer{s, s, s, s}
+	x := m.baseline
+	if x.base.At.IsZero() || s.Position < x.moved.Position { // a truncation or a new copy moves the position back
+		*x = paceBaseline{s, s, s, s}
 	}
 	if s.At.Sub(x.next.At) >= paceWindow {
 		x.base = x.next
@@ -79,6 +86,6 @@ func (m *Meter) Pace(s Sighting) Pace {
 	}
 	return Pace{
 		Bytes: perSecond(s.Bytes-x.base.Bytes, x.base.At), Offsets: perSecond(s.Position-x.base.Position, x.base.At),
-		Gain: perSecond(x.behind.Lag-s.Lag, x.behind.At), Still: s.At.Sub(x.moved.At),
+		Gain: perSecond(x.behind.Lag-s.Lag, x.behind.At), StalledFor: s.At.Sub(x.moved.At),
 	}
 }

@@ -1,7 +1,7 @@
-// Package exposure measures how much of one partition a failover would lose, in time.
+// Package exposure measures how much of one partition a failover would lose, as a period of time.
 //
-// Records' timestamps can't tell that, because producers choose them. But if the source answers a question that was sent
-// at time t with the high watermark h, then every record that it acknowledged to acks=all before t lies below h. Once
+// Records' timestamps can't be used for this, because producers choose them. Instead, suppose that a request is sent to the source at time
+// t, and that the response has the high watermark h. Then every record that the source acknowledged with acks=all before t is below h. Once
 // the mirror has reached h, a failover loses nothing that is older than t. Only this process's clock is involved.
 package exposure
 
@@ -10,95 +10,101 @@ import (
 	"time"
 )
 
-// maxMarks bounds the memory of a partition that is far behind.
-const maxMarks = 32
+// maxSamples limits the memory used for a partition that is far behind.
+const maxSamples = 32
 
-// mark says that the source had nothing at or above high when it was asked.
-type mark struct {
-	high  int64
-	asked time.Time
+// watermarkSample is a high watermark that the source returned, with the time at which the request was sent. Once the copy reaches that
+// watermark, a failover loses no record that was acknowledged before that time.
+type watermarkSample struct {
+	high        int64
+	requestedAt time.Time
 }
 
-// Meter holds what was measured of one partition. Its zero value knows nothing. The partition's lock guards it.
+// Meter measures one mirrored partition for the verdict: how many seconds of writes a failover would lose, and how fast the partition is
+// copied. The zero value has no measurements. The partition's lock guards the Meter.
 type Meter struct {
-	marks []mark // offsets and times both rise
-	// furthest is the highest position at which the source has answered.
+	samples []watermarkSample // in ascending order of both offset and time
+	// furthest is the highest position that the mirror had reached when a response of the source arrived.
 	furthest int64
 
-	// Refusal is the destination's newest error since it last took a batch.
-	Refusal error
+	// WriteError is the newest error from the destination since it last accepted a batch.
+	WriteError error
 
 	rate      float64
 	rateBytes int64
 	rateAt    time.Time
-	level     Sighting // the newest one without a backlog, if pacer is nil
-	pacer     *pacer
+	caughtUp  Observation // the newest observation without a backlog; valid if baseline is nil
+	baseline  *paceBaseline
 }
 
-// Told notes the source's answer to a question that was sent at asked. position is how far the log is mirrored.
-func (m *Meter) Told(high int64, asked time.Time, position int64) {
-	n := len(m.marks)
+// ObserveWatermark stores the high watermark that the source returned for a request sent at requestedAt. position is how far the log is
+// mirrored.
+func (m *Meter) ObserveWatermark(high int64, requestedAt time.Time, position int64) {
+	n := len(m.samples)
 	m.furthest = max(m.furthest, position)
 	if high < max(position, 0) {
 		// A high watermark below what is mirrored comes from a new leader that has not caught up, or from a log that was truncated or
 		// replaced. It would make the copy look complete.
 		return
 	}
-	if n > 0 && !asked.After(m.marks[n-1].asked) {
-		return // A response to a request that is at least as new is recorded already, and the times in marks must rise.
+	if n > 0 && !requestedAt.After(m.samples[n-1].requestedAt) {
+		return // A response to a request that is at least as new is stored already, and the samples' times must rise.
 	}
 
-	for n > 0 && m.marks[n-1].high >= high {
+	for n > 0 && m.samples[n-1].high >= high {
 		n--
 	}
-	m.marks = append(m.marks[:n], mark{high, asked})
-	if passed := m.reached(position); passed > 0 {
-		m.marks = slices.Delete(m.marks, 0, passed)
+	m.samples = append(m.samples[:n], watermarkSample{high, requestedAt})
+	if passed := m.newestReached(position); passed > 0 {
+		m.samples = slices.Delete(m.samples, 0, passed)
 	}
-	if len(m.marks) > maxMarks {
-		m.thin()
+	if len(m.samples) > maxSamples {
+		m.dropOneSample()
 	}
 }
 
-// thin drops the mark whose neighbours are closest in time. That can only make a loss look larger.
-func (m *Meter) thin() {
-	gap := func(i int) time.Duration { return m.marks[i+1].asked.Sub(m.marks[i-1].asked) }
+// dropOneSample drops the sample whose neighbours are closest in time. Dropping a sample can only make the loss look larger, never smaller.
+func (m *Meter) dropOneSample() {
+	gap := func(i int) time.Duration { return m.samples[i+1].requestedAt.Sub(m.samples[i-1].requestedAt) }
 	best := 1
-	for i := 2; i < len(m.marks)-1; i++ {
+	for i := 2; i < len(m.samples)-1; i++ {
 		if gap(i) < gap(best) {
 			best = i
 		}
 	}
-	m.marks = slices.Delete(m.marks, best, best+1)
+	m.samples = slices.Delete(m.samples, best, best+1)
 }
 
-// reached returns the index of the newest mark at or below offset, or -1.
-func (m *Meter) reached(offset int64) int {
+// newestReached returns the index of the newest sample whose high watermark is at or below offset, or -1.
+func (m *Meter) newestReached(offset int64) int {
 	i := 0
-	for i < len(m.marks) && m.marks[i].high <= offset {
+	for i < len(m.samples) && m.samples[i].high <= offset {
 		i++
 	}
 	return i - 1
 }
 
-// Safe returns a time before which the source acknowledged nothing at or above offset. It is zero if none is known.
-func (m *Meter) Safe(offset int64) time.Time {
-	if i := m.reached(offset); i >= 0 {
-		return m.marks[i].asked
+// SafeTime returns a time before which the source acknowledged no record at or above offset. It returns the zero time if no such time is
+// known.
+func (m *Meter) SafeTime(offset int64) time.Time {
+	if i := m.newestReached(offset); i >= 0 {
+		return m.samples[i].requestedAt
 	}
 	return time.Time{}
 }
 
-// FellBack reports whether the log has been further than offset. The time when it was last caught up says nothing then.
+// FellBack reports whether the mirror's position was once beyond offset. In that case, the time at which the partition was last caught up
+// is no longer valid.
 func (m *Meter) FellBack(offset int64) bool { return offset < m.furthest }
 
-// Wrote notes the result of a write to the destination.
-func (m *Meter) Wrote(err error) { m.Refusal = err }
+// SetWriteError stores the result of a write to the destination. err is nil for a success.
+func (m *Meter) SetWriteError(err error) { m.WriteError = err }
 
-// ratePeriod is the least time over which a rate is averaged.
+// ratePeriod is the minimum time over which a rate is averaged.
 const ratePeriod = 2 * time.Second
 
-// Rate takes the bytes that were mirrored so far, and returns the recent bytes a second, or -1 at first.
+// Rate returns the recent throughput in bytes per second, or -1 if there is no measurement yet. bytes is the total that has been mirrored
+// so far.
 func (m *Meter) Rate(bytes int64, now time.Time) float64 {
 	d := now.Sub(m.rateAt)
 	if m.rateAt.IsZero() {

@@ -13,17 +13,17 @@ func at(second int) time.Time { return time.Unix(int64(1000+second), 0) }
 // A mirror that never catches up, but stays 3 s behind, loses 3 s.
 func TestSteadyLag(t *testing.T) {
 	var m Meter
-	require.Zero(t, m.Safe(0))
+	require.Zero(t, m.SafeTime(0))
 	for s := 3; s < 500; s++ {
-		m.Told(int64(10*s), at(s), int64(10*(s-3)))
+		m.ObserveWatermark(int64(10*s), at(s), int64(10*(s-3)))
 	}
-	require.Equal(t, at(496), m.Safe(4960))
-	require.Equal(t, at(499), m.Safe(4990))
-	require.Zero(t, m.Safe(100), "the destination has lost its tail")
+	require.Equal(t, at(496), m.SafeTime(4960))
+	require.Equal(t, at(499), m.SafeTime(4990))
+	require.Zero(t, m.SafeTime(100), "the destination has lost its tail")
 	require.True(t, m.FellBack(100))
 	require.False(t, m.FellBack(4960))
-	m.Told(7, at(600), 4990)
-	require.Equal(t, at(499), m.Safe(4990), "a source with a shorter log vouches for nothing")
+	m.ObserveWatermark(7, at(600), 4990)
+	require.Equal(t, at(499), m.SafeTime(4990), "a source with a shorter log vouches for nothing")
 }
 
 // No missing record was acknowledged before the time that Safe returns.
@@ -36,15 +36,15 @@ func TestSafeNeverFlatters(t *testing.T) {
 			for range rapid.IntRange(0, 3).Draw(t, "written") {
 				acked = append(acked, at(s))
 			}
-			m.Told(int64(len(acked)), at(s), int64(position))
+			m.ObserveWatermark(int64(len(acked)), at(s), int64(position))
 			position = min(position+rapid.IntRange(0, pace).Draw(t, "mirrored"), len(acked))
-			safe := m.Safe(int64(position))
+			safe := m.SafeTime(int64(position))
 			if position == len(acked) {
 				require.Equal(t, at(s), safe)
 			} else {
 				require.False(t, acked[position].Before(safe))
 			}
-			require.LessOrEqual(t, len(m.marks), maxMarks)
+			require.LessOrEqual(t, len(m.samples), maxSamples)
 		}
 	})
 }

@@ -5,14 +5,16 @@ import (
 	"time"
 )
 
-// quotaMemory bridges the answers without a throttle time that come between two throttled ones.
+// quotaMemory is how long a cluster still counts as throttling after a throttle time has ended. It is needed because responses without a
+// throttle time arrive between two throttled responses.
 const quotaMemory = 15 * time.Second
 
-// Quota remembers that a cluster has throttled the mirror. It is safe for concurrent use.
+// Quota remembers whether a cluster's quota has throttled the mirror recently, so that the verdict can give throttling as the cause of a
+// lag. It is safe for concurrent use.
 type Quota struct{ until atomic.Int64 }
 
-// Note takes an answer's throttle time.
-func (q *Quota) Note(millis int32) {
+// ObserveThrottle stores the throttle time of a response.
+func (q *Quota) ObserveThrottle(millis int32) {
 	if millis > 0 {
 		q.until.Store(time.Now().Add(quotaMemory).UnixMilli() + int64(millis))
 	}
