@@ -72,7 +72,7 @@ func (c Comparison) Quotas(ctx context.Context, o QuotaOptions) (Compared, error
 
 func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, error) {
 	d, err := k.Compare(ctx, entities.Mirror{
-		Name:        wavenote.Whole(c.Notes, c.Mirror),
+		Name:        wavenote.MirrorOf(c.Notes, c.Mirror),
 		Source:      c.Source,
 		Destination: c.Destination,
 		Notes:       c.Notes,

@@ -32,7 +32,7 @@ func (f *TopicFilter) Within(view *ledger.View, s *waves.Selection, name string)
 	if s == nil {
 		return f
 	}
-	return (*TopicFilter)(topicrules.Within(f.rules(), func(topic string) bool { return wavenote.Has(view, s, name, topic) }))
+	return (*TopicFilter)(topicrules.Within(f.rules(), func(topic string) bool { return wavenote.HandlesTopic(view, s, name, topic) }))
 }
 
 // wholeMirror returns the mirror that s is a wave of. If s is not a wave, it returns s.
@@ -47,14 +47,14 @@ func (s *runningMirror) wholeMirror() *runningMirror {
 // current or former waves.
 func (s *runningMirror) sameWholeMirror(name string) bool {
 	whole := s.wholeMirror().o.Name
-	return slices.Contains(s.o.Waves.Waves(), name) || wavenote.Whole(s.m.opts.View, name) == whole
+	return slices.Contains(s.o.Waves.Waves(), name) || wavenote.MirrorOf(s.m.opts.View, name) == whole
 }
 
 // partitionsToHandOver returns the partitions that this instance must hand over now, each with the name of its new mirror or wave. The
 // whole mirror also hands over the partitions of its former waves.
 func (s *runningMirror) partitionsToHandOver() map[*ledger.Partition]string {
 	view, sel := s.m.opts.View, s.o.Waves
-	if sel == nil || len(wavenote.Dissenters(view, sel, time.Now())) > 0 {
+	if sel == nil || len(wavenote.InstancesWithOtherWaves(view, sel, time.Now())) > 0 {
 		return nil
 	}
 	out := map[*ledger.Partition]string{}
@@ -90,7 +90,7 @@ func (s *runningMirror) partitionsToHandOver() map[*ledger.Partition]string {
 // clients can write to the partition, or what the partition does next.
 func canHandOver(view *ledger.View, e *ledger.Partition, to string) bool {
 	r := e.Record
-	if !wavenote.Together(view, r.Mirror, to) || r.State == epoch.StateStopping || e.Pending() {
+	if !wavenote.CanReassign(view, r.Mirror, to) || r.State == epoch.StateStopping || e.Pending() {
 		return false
 	}
 	was := view.Role(e)
@@ -109,7 +109,7 @@ func (s *runningMirror) leftByRemovedWave(e *ledger.Partition, to string) bool {
 	view, r := s.m.opts.View, e.Record
 	stoppedForFormerWave := s.m.mirrorByName(r.Mirror) == nil && r.State == epoch.StateStopped
 	// The clients of both mirrors must be on the same cluster with no switch under way, and the partition must be due to fail back.
-	return stoppedForFormerWave && wavenote.Together(view, r.Mirror, to) && view.Role(e).Restarts()
+	return stoppedForFormerWave && wavenote.CanReassign(view, r.Mirror, to) && view.Role(e).Restarts()
 }
 
 // handOver moves partitions to the wave or mirror that the configuration now assigns them to. It must run on the goroutine that starts the
@@ -156,7 +156,7 @@ func (s *runningMirror) handOver(ctx context.Context) error {
 func (c *sharedSource) followWaves(ctx context.Context) {
 	whole := c.parts[0].wholeMirror()
 	view := whole.m.opts.View
-	ours := func(n *ledger.Note) bool { return wavenote.Whole(view, n.ID) == whole.o.Name }
+	ours := func(n *ledger.Note) bool { return wavenote.MirrorOf(view, n.ID) == whole.o.Name }
 	if len(whole.o.Waves.Waves()) == 0 && !slices.ContainsFunc(wavenote.WaveNote.All(view), ours) {
 		return
 	}

@@ -23,7 +23,7 @@ func (s *runningMirror) siblings() []wavenote.Sibling {
 	return wavenote.Siblings(s.m.opts.View, s.o.Name, s.sourceID())
 }
 
-func (s *runningMirror) departedGroups() []string { return wavenote.Gone(s.siblings()) }
+func (s *runningMirror) departedGroups() []string { return wavenote.MovedGroups(s.siblings()) }
 
 // hasMoved returns a function that reports whether a consumer group has moved to the destination with any wave or mirror of this source. A
 // group whose switch is still FENCED doesn't count as moved, because that switch still copies the group's configs.

@@ -19,7 +19,7 @@ type needsSampler struct {
 	sampler.Sampler
 	s         *session
 	side      epoch.Side
-	connNeeds needs.Held
+	connNeeds needs.ConnNeeds
 
 	closing  bool           // the connection is to close, so that the client logs in again and its login can be tried at the other cluster
 	diverted *divertedLogin // not nil while the client's login is sent to the other cluster
@@ -32,7 +32,7 @@ func (s *session) beginSampling() {
 	}
 	h := s.frontState.sampler
 	if h == nil {
-		h = &needsSampler{s: s, connNeeds: needs.Held{}}
+		h = &needsSampler{s: s, connNeeds: needs.ConnNeeds{}}
 		h.Listener = h
 		s.frontState.sampler = h
 	}
@@ -42,7 +42,7 @@ func (s *session) beginSampling() {
 }
 
 // setLoginIdentity fills in the parts of the client's login that don't come from SASL: the certificate's subject and the listener. If any
-// listener has its own settings for reaching the brokers ([needs.Ways]), these parts are the same at both clusters.
+// listener has its own settings for reaching the brokers ([needs.Routes]), these parts are the same at both clusters.
 func (h *needsSampler) setLoginIdentity() {
 	s := h.s
 	if !slices.ContainsFunc(s.p.listeners, func(l *listener) bool { return l.At != [2]BrokerListener{} }) {
@@ -86,8 +86,8 @@ func (s *session) brokerCertSubject() string {
 	return ""
 }
 
-func (h *needsSampler) clientInfo() needs.Sighting {
-	return needs.Sighting{Client: *h.s.frontState.client, Library: h.Library, At: time.Now()}
+func (h *needsSampler) clientInfo() needs.ExampleClient {
+	return needs.ExampleClient{Client: *h.s.frontState.client, Library: h.Library, At: time.Now()}
 }
 
 // OnNeed implements [sampler.Listener]. It stores something that the client relies on in Options.Needs.

@@ -177,7 +177,7 @@ func TestSettleWaitsOnlyForWhatMayMoveW30(t *testing.T) {
 			r := throttlingFront(t, 8, row.before)
 			r.produce(1, 2)
 			r.answered(t, 1)
-			r.SetRules(&waves.Rules{Siblings: true, Topics: map[string]waves.Closed{row.closed: {Mirror: "other"}}})
+			r.SetRules(&waves.Rules{Siblings: true, Topics: map[string]waves.ClosedTopic{row.closed: {Mirror: "other"}}})
 			require.Equal(t, row.waits, inASecond(t, r.Settle) != nil)
 			r.answered(t, 2)
 			require.NoError(t, inASecond(t, r.Settle))

@@ -17,7 +17,7 @@ func (x *exchange) ObserveRefusal(what string) { x.s.recordRefusal(x.hdr.Key, wh
 
 func (s *session) recordRefusal(key int16, what string) {
 	if c := s.frontState.client; c != nil && s.homes() != nil {
-		s.p.refusals.Note(waves.Refusal{
+		s.p.refusals.Add(waves.Refusal{
 			Wave:   s.front.mirror,
 			Client: c.ID,
 			Host:   c.Host,

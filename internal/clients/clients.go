@@ -1,15 +1,16 @@
-// Package clients says who a front's client is, for all subjects that tell clients apart. The packages below it find out whether the
-// clients will work on the other cluster, as README.md explains.
+// Package clients defines how a front identifies a client. All parts of Lockstep that distinguish clients use this definition. The
+// subpackages find out whether the clients will work on the other cluster, as README.md explains.
 package clients
 
 import "cmp"
 
-// Client stands for the connections that a front can't tell apart.
+// Client identifies a Kafka client of a front by its client id, host and TLS certificate. Connections that are equal in all of these count
+// as one client.
 type Client struct {
-	Front   string `json:"front"` // the mirror that its listener names
+	Front   string `json:"front"` // the mirror for which the client's listener is configured
 	ID      string `json:"id"`
 	Host    string `json:"host"`
-	Subject string `json:"subject,omitempty"` // of its certificate
+	Subject string `json:"subject,omitempty"` // the subject of the client's TLS certificate
 }
 
 // Compare orders clients by their ids.

@@ -540,7 +540,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 
 	for _, p := range s.o.View.All() { // its waves end with it
 		wave := mirrorOf(p)
-		if wave == r.Mirror || wavenote.Whole(s.o.View, wave) != r.Mirror || ledger.IsDrillTopic(p.Topic) {
+		if wave == r.Mirror || wavenote.MirrorOf(s.o.View, wave) != r.Mirror || ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
 		if !epoch.CanDelete(stateOf(p)) {
@@ -575,7 +575,7 @@ func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partiti
 	mirrors := map[string]bool{}
 	for _, p := range found {
 		mirrors[mirrorOf(p)] = true
-		mirrors[wavenote.Whole(s.o.View, mirrorOf(p))] = true
+		mirrors[wavenote.MirrorOf(s.o.View, mirrorOf(p))] = true
 	}
 	for m := range mirrors {
 		if old := s.o.View.MirrorSettings(m); old != nil && old.Deleted {

@@ -273,7 +273,7 @@ func (s *Service) Lag(p *ledger.Partition) (sourceEnd, lag int64) {
 
 // WaveOf returns the mirror that a wave is cut out of, by the configuration or else by the ledger. It is empty for any other name.
 func WaveOf(v *ledger.View, declared []Mirror, name string) string {
-	whole := wavenote.Whole(v, name)
+	whole := wavenote.MirrorOf(v, name)
 	if i := slices.IndexFunc(declared, func(m Mirror) bool { return m.Name == name }); i >= 0 {
 		whole = declared[i].Whole
 	}
@@ -293,7 +293,7 @@ func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 	declared := s.Declared()
 	get := func(name string) *MirrorStatus {
 		if by[name] == nil {
-			name = wavenote.Shown(s.o.View, name)
+			name = wavenote.DisplayName(s.o.View, name)
 		}
 		if by[name] == nil {
 			by[name] = &MirrorStatus{Name: name, WaveOf: WaveOf(s.o.View, declared, name), States: map[ledger.State]int{}, Lag: -1}

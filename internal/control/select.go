@@ -219,7 +219,7 @@ func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change boo
 		}
 		// topics has those of which some partition belongs to the mirror. Their other partitions count too if they may be on their
 		// way: both names are parts of one mirror, their clients are on the same cluster, and neither is being switched.
-		return topics[p.Topic] && wavenote.Together(s.o.View, mirrorOf(p), mirror)
+		return topics[p.Topic] && wavenote.CanReassign(s.o.View, mirrorOf(p), mirror)
 	}
 }
 
@@ -259,7 +259,7 @@ func (s *Service) known(name string) bool {
 		return true
 	}
 	return slices.ContainsFunc(s.o.View.All(), func(p *ledger.Partition) bool {
-		return mirrorOf(p) == name || wavenote.Whole(s.o.View, mirrorOf(p)) == name
+		return mirrorOf(p) == name || wavenote.MirrorOf(s.o.View, mirrorOf(p)) == name
 	})
 }
 

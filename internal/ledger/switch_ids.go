@@ -149,7 +149,7 @@ func (v *View) EachFailoverProducers(yield func(*producers.FailoverState) bool) 
 
 // ClientsMovedWithin reports whether clients may have moved to this cluster less than d ago. That is so if, in that time, any partition was
 // failed over or a switch decided to fail partitions over. It doesn't read the clock if neither has ever happened.
-func (v *View) StoppedWithin(d time.Duration) bool {
+func (v *View) ClientsMovedWithin(d time.Duration) bool {
 	at := max(v.index.notes.lastFailoverMillis.Load(), v.switches.lastInboundMillis.Load())
 	return at > 0 && time.Since(time.UnixMilli(at)) < d
 }

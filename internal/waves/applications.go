@@ -8,40 +8,45 @@ import (
 	"strings"
 )
 
-// Application is the clients that must move together whatever they write: those whose ids differ only by instance, those
-// that share a group or a transactional id, and those of a Connect cluster.
+// Application is a set of clients that must move to the other cluster in the same wave, whichever topics they write. Clients form one
+// application if their client ids differ only in a per-process suffix, if they share a group or a transactional id, or if they belong to
+// one Kafka Connect cluster.
 type Application struct {
-	Name   string   `json:"name"` // the start of one of its ids, or its group
-	IDs    []string `json:"ids"`  // expressions that match them all
+	Name   string   `json:"name"` // the beginning of one of the client ids, or the application's group
+	IDs    []string `json:"ids"`  // regular expressions that together match all of the client ids
 	Writes []string `json:"writes,omitempty"`
 	Reads  []string `json:"reads,omitempty"`
 	Groups []string `json:"groups,omitempty"`
 	Hosts  int      `json:"hosts"`
-	// Vague has those of its ids that a client library has chosen, and that come from several hosts. They may be several applications.
+	// Vague lists the application's client ids that are a client library's default, and that are used on several hosts. Such an id may
+	// belong to several applications.
 	Vague []string `json:"vague,omitempty"`
-	// Asleep says that no front has seen it. A group has offsets, and its id is the one that Java would make up.
+	// Asleep means that no front has observed the application. The application is inferred from a group that has committed offsets, and has
+	// the client id that a Java consumer would generate for that group.
 	Asleep bool `json:"asleep,omitempty"`
 }
 
-// idForm is an ending by which the instances or threads of one application differ.
-type idForm struct {
+// idSuffix is a pattern for a suffix, such as a UUID or a number, by which the client ids of one application's processes or threads differ.
+// It is used to recognise that such clients belong together.
+type idSuffix struct {
 	re   *regexp.Regexp
 	tail string
 }
 
-func idForms() (forms []idForm) {
+func idSuffixes() (forms []idSuffix) {
 	for _, tail := range []string{
 		`-[0-9a-f]{8}-[0-9a-f]{4}-.*`,           // a UUID, as in Kafka Streams
-		`-[0-9a-f]{8,10}-[0-9a-z]{5}(-[0-9]+)*`, // a pod of a deployment
+		`-[0-9a-f]{8,10}-[0-9a-z]{5}(-[0-9]+)*`, // the suffix of a pod of a Kubernetes Deployment
 		`(-[0-9]+)+`,
 	} {
-		forms = append(forms, idForm{regexp.MustCompile(`\A(?s:(.+?)` + tail + `)\z`), tail})
+		forms = append(forms, idSuffix{regexp.MustCompile(`\A(?s:(.+?)` + tail + `)\z`), tail})
 	}
 	return forms
 }
 
-// stemOf returns what an id has in common with those of the other instances, and an expression for all of them.
-func stemOf(forms []idForm, id string) (stem, pattern string) {
+// stemOf returns a client id without its per-process suffix, and a regular expression that matches the ids of all the application's
+// processes.
+func stemOf(forms []idSuffix, id string) (stem, pattern string) {
 	for _, f := range forms {
 		if found := f.re.FindStringSubmatch(id); found != nil {
 			return found[1], Literal(found[1]) + f.tail
@@ -50,7 +55,8 @@ func stemOf(forms []idForm, id string) (stem, pattern string) {
 	return id, Literal(id)
 }
 
-// Literal returns the expression that matches only one name. It is printable ASCII, so it stays text wherever it is shown.
+// Literal returns a regular expression that matches only the given name. The expression is printable ASCII, so it can safely be shown
+// anywhere.
 func Literal(name string) string {
 	var b strings.Builder
 	for _, r := range regexp.QuoteMeta(name) {
@@ -63,18 +69,19 @@ func Literal(name string) string {
 	return b.String()
 }
 
-// stock reports whether a client library makes up ids with this stem.
-func stock(stem string) bool {
+// isDefaultID reports whether stem is the beginning of the client ids that some client library generates by default.
+func isDefaultID(stem string) bool {
 	return slices.Contains([]string{
 		"", "producer", "consumer", "adminclient", "rdkafka", "sarama", "kgo", "kafkajs", "console-producer", "console-consumer",
 	}, stem) ||
 		strings.HasPrefix(stem, "kafka-python") || strings.HasPrefix(stem, "aiokafka")
 }
 
-// sets joins names into sets, each of which is known by its least name.
-type sets map[string]string
+// unionFind is a disjoint-set structure over strings, used to group client ids into applications. Each set is represented by its smallest
+// string.
+type unionFind map[string]string
 
-func (s sets) of(name string) string {
+func (s unionFind) find(name string) string {
 	for {
 		next, joined := s[name]
 		if !joined {
@@ -87,9 +94,9 @@ func (s sets) of(name string) string {
 	}
 }
 
-func (s sets) join(a, b string) {
-	a = s.of(a)
-	b = s.of(b)
+func (s unionFind) union(a, b string) {
+	a = s.find(a)
+	b = s.find(b)
 	if a != b {
 		s[max(a, b)] = min(a, b)
 	}
@@ -97,19 +104,20 @@ func (s sets) join(a, b string) {
 
 func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
 
-// applications sorts some uses into applications. No expression of one matches an id of another.
-func applications(uses []Use) []*Application {
-	forms := idForms()
+// groupApplications groups the clients in uses into applications. No regular expression of one application matches a client id of another
+// application.
+func groupApplications(uses []Use) []*Application {
+	forms := idSuffixes()
 	stems := map[string]string{}
 	patterns := map[string]string{}
-	same := sets{}
+	same := unionFind{}
 	users := map[Fact]string{}
 	for _, u := range uses {
 		if _, known := stems[u.ID]; !known {
 			stems[u.ID], patterns[u.ID] = stemOf(forms, u.ID)
 		}
 		if other, shared := users[u.fact()]; shared {
-			same.join(other, stems[u.ID])
+			same.union(other, stems[u.ID])
 		} else if !u.Kind.OfTopic() {
 			users[u.fact()] = stems[u.ID]
 		}
@@ -117,7 +125,7 @@ func applications(uses []Use) []*Application {
 	clusters := connectIDs(uses)
 	for _, ids := range clusters {
 		for _, id := range ids {
-			same.join(stems[ids[0]], stems[id])
+			same.union(stems[ids[0]], stems[id])
 		}
 	}
 	ids := slices.Sorted(maps.Keys(stems))
@@ -128,7 +136,7 @@ func applications(uses []Use) []*Application {
 			re := regexp.MustCompile(`\A(?s:` + pattern + `)\z`)
 			for i, _ := slices.BinarySearch(ids, stem); i < len(ids) && strings.HasPrefix(ids[i], stem); i++ {
 				if re.MatchString(ids[i]) {
-					same.join(stem, stems[ids[i]])
+					same.union(stem, stems[ids[i]])
 				}
 			}
 		}
@@ -137,7 +145,7 @@ func applications(uses []Use) []*Application {
 	hosts := map[[2]string]bool{}
 	stockHosts := map[string]string{}
 	for _, u := range uses {
-		name := same.of(stems[u.ID])
+		name := same.find(stems[u.ID])
 		if by[name] == nil {
 			by[name] = &Application{Name: name, Asleep: true}
 		}
@@ -149,13 +157,13 @@ func applications(uses []Use) []*Application {
 		}
 		if first, seen := stockHosts[stems[u.ID]]; seen && first != u.Host {
 			a.Vague = append(a.Vague, stems[u.ID])
-		} else if stock(stems[u.ID]) {
+		} else if isDefaultID(stems[u.ID]) {
 			stockHosts[stems[u.ID]] = u.Host
 		}
-		a.take(u, patterns[u.ID])
+		a.addUse(u, patterns[u.ID])
 	}
 	for _, group := range slices.Sorted(maps.Keys(clusters)) {
-		a := by[same.of(stems[clusters[group][0]])]
+		a := by[same.find(stems[clusters[group][0]])]
 		a.IDs = append(a.IDs, connectAdmin(group))
 		a.Name = group
 	}
@@ -175,7 +183,7 @@ func applications(uses []Use) []*Application {
 	return all
 }
 
-func (a *Application) take(u Use, pattern string) {
+func (a *Application) addUse(u Use, pattern string) {
 	a.IDs = append(a.IDs, pattern)
 	switch {
 	case u.Kind == Writes:

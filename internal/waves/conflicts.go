@@ -7,30 +7,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
-// Estate describes the mirrors of one source, and their clients.
-type Estate struct {
+// Topology describes all mirrors and waves of one source: which topics and clients belong to each, what the clients use, and which of them
+// have moved. It is used to check whether one mirror or wave can be switched by itself, and to propose waves.
+type Topology struct {
 	Uses   []Use
 	Topics map[string]string // the mirror of each topic
-	Moved  map[string]bool   // for each mirror, whether its clients are on the destination
+	Moved  map[string]bool   // for each mirror, whether the mirror's clients are on the destination
 	// MirrorOf returns the mirror with which a client moves.
 	MirrorOf func(clients.Client) string
-	// Named returns the wave that names a group, or "". It may be nil.
-	Named func(group string) string
+	// WaveOfGroup returns the wave whose patterns match a group, or "". The function may be nil.
+	WaveOfGroup func(group string) string
 }
 
-// Conflict is a use that a switch would break.
+// Conflict is a client's use of a topic, group or transactional id that a switch would break. After the switch, the client and the resource
+// would belong to different clusters.
 type Conflict struct {
 	Use
-	Mirror string // the client's
-	// Other is the mirror of the topic, the wave that names the group, or the mirror of With. That is a client that shares the
-	// group or the transactional id.
+	Mirror string // the client's mirror or wave
+	// Other is the mirror or wave of the resource. For a topic, this is the topic's mirror. For a group that a wave's patterns match, it is
+	// that wave. Otherwise it is the mirror of With, which is another client that uses the same group or transactional id.
 	Other string
 	With  clients.Client
 }
 
-// Conflicts returns what would break if a mirror's clients were on the other cluster, in the order of Uses. It leaves out
-// what is broken between other mirrors already.
-func (e *Estate) Conflicts(mirror string) (found []Conflict) {
+// Conflicts returns the uses that would break if a mirror's clients moved to the other cluster, in the order of e.Uses. It omits conflicts
+// that involve only other mirrors.
+func (e *Topology) Conflicts(mirror string) (found []Conflict) {
 	moved := func(m string) bool { return e.Moved[m] != (m == mirror) }
 	own := map[Fact]Use{}
 	for _, u := range e.Uses {
@@ -42,7 +44,7 @@ func (e *Estate) Conflicts(mirror string) (found []Conflict) {
 		c := Conflict{Use: u, Mirror: e.MirrorOf(u.Client)}
 		if u.Kind.OfTopic() {
 			c.Other = e.Topics[u.Name]
-		} else if wave := e.named(u.Name); u.Kind == Joins && wave != "" {
+		} else if wave := e.waveOfGroup(u.Name); u.Kind == Joins && wave != "" {
 			c.Other = wave
 		} else if with, shared := own[u.fact()]; shared {
 			c.Other = mirror
@@ -51,9 +53,9 @@ func (e *Estate) Conflicts(mirror string) (found []Conflict) {
 				c.Last = with.Last
 			}
 		}
-		_, here := e.Moved[c.Mirror]
+		_, known := e.Moved[c.Mirror]
 		switch {
-		case !here, c.Other == "", c.Mirror != mirror && c.Other != mirror, moved(c.Mirror) == moved(c.Other):
+		case !known, c.Other == "", c.Mirror != mirror && c.Other != mirror, moved(c.Mirror) == moved(c.Other):
 		case u.Kind.Reading() && moved(c.Mirror):
 		default:
 			found = append(found, c)
@@ -62,14 +64,15 @@ func (e *Estate) Conflicts(mirror string) (found []Conflict) {
 	return found
 }
 
-// users sorts the names of one kind: own are those that a mirror's clients use, and others those that anybody else does.
-func (e *Estate) users(mirror string, kind Kind) (own, others map[string]bool) {
+// namesUsed returns the names that clients use in the way that kind describes. own has the names that the given mirror's clients use, and
+// others has the names that the clients of the source's other mirrors use.
+func (e *Topology) namesUsed(mirror string, kind Kind) (own, others map[string]bool) {
 	own = map[string]bool{}
 	others = map[string]bool{}
 	for _, u := range e.Uses {
 		m := e.MirrorOf(u.Client)
-		switch _, here := e.Moved[m]; {
-		case u.Kind != kind || !here:
+		switch _, known := e.Moved[m]; {
+		case u.Kind != kind || !known:
 		case m == mirror:
 			own[u.Name] = true
 		default:
@@ -79,19 +82,19 @@ func (e *Estate) users(mirror string, kind Kind) (own, others map[string]bool) {
 	return own, others
 }
 
-func (e *Estate) named(group string) string {
-	if e.Named == nil {
+func (e *Topology) waveOfGroup(group string) string {
+	if e.WaveOfGroup == nil {
 		return ""
 	}
-	return e.Named(group)
+	return e.WaveOfGroup(group)
 }
 
-// Groups returns the sorted groups that move with a mirror: those that it names, among the used and some listed ones, and those
-// that no wave names and only its clients use.
-func (e *Estate) Groups(mirror string, listed ...string) []string {
-	own, others := e.users(mirror, Joins)
+// Groups returns the groups that move with a mirror or wave, sorted. A group moves if the wave's patterns match it, and it is either in use
+// or in listed. A group also moves if no wave's patterns match it, and only this mirror's clients use it.
+func (e *Topology) Groups(mirror string, listed ...string) []string {
+	own, others := e.namesUsed(mirror, Joins)
 	for _, name := range slices.Concat(listed, slices.Collect(maps.Keys(own)), slices.Collect(maps.Keys(others))) {
-		if wave := e.named(name); wave == mirror {
+		if wave := e.waveOfGroup(name); wave == mirror {
 			own[name] = true
 		} else if wave != "" || others[name] {
 			delete(own, name)
@@ -100,22 +103,22 @@ func (e *Estate) Groups(mirror string, listed ...string) []string {
 	return slices.Sorted(maps.Keys(own))
 }
 
-// Bystanders returns the transactional ids that only the clients of other mirrors use.
-func (e *Estate) Bystanders(mirror string) map[string]bool {
-	own, others := e.users(mirror, Transacts)
+// OthersTransactionalIDs returns the transactional ids that only the clients of other mirrors use.
+func (e *Topology) OthersTransactionalIDs(mirror string) map[string]bool {
+	own, others := e.namesUsed(mirror, Transacts)
 	maps.DeleteFunc(others, func(name string, _ bool) bool { return own[name] })
 	return others
 }
 
-// Staying reports whether a topic belongs to another mirror, whose clients are on the source.
-func (e *Estate) Staying(mirror, topic string) bool {
+// Staying reports whether a topic belongs to a mirror other than the given one, and that other mirror's clients are on the source.
+func (e *Topology) Staying(mirror, topic string) bool {
 	of := e.Topics[topic]
 	return of != "" && of != mirror && !e.Moved[of]
 }
 
-// Inputs returns the staying topics that a mirror's clients read. A topic's value is true if one of them reads beyond the last
-// stable offset.
-func (e *Estate) Inputs(mirror string) map[string]bool {
+// Inputs returns the topics that a mirror's clients read, and that stay on the source with another mirror. A topic's value is true if one
+// of the clients reads the topic with read_uncommitted.
+func (e *Topology) Inputs(mirror string) map[string]bool {
 	inputs := map[string]bool{}
 	for _, u := range e.Uses {
 		if u.Kind.Reading() && e.Staying(mirror, u.Name) && e.MirrorOf(u.Client) == mirror {

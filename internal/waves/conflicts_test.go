@@ -15,7 +15,7 @@ import (
 )
 
 // works says what the clusters allow, without the package's rules.
-func works(e *waves.Estate) bool {
+func works(e *waves.Topology) bool {
 	for _, u := range e.Uses {
 		here := e.Moved[u.Front]
 		there := e.Moved[e.Topics[u.Name]]
@@ -35,7 +35,7 @@ func TestConflictsAreExactlyWhatASwitchWouldBreak(t *testing.T) {
 	for seed := range uint64(2000) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		pick := func() string { return mirrors[rnd.IntN(len(mirrors))] }
-		e := &waves.Estate{
+		e := &waves.Topology{
 			Topics:   map[string]string{},
 			Moved:    map[string]bool{},
 			MirrorOf: func(c clients.Client) string { return c.Front },
@@ -66,7 +66,7 @@ func TestWhatGoesAlong(t *testing.T) {
 	use := func(front, id string, kind waves.Kind, name string, ago time.Duration) waves.Use {
 		return waves.Use{Client: clients.Client{Front: front, ID: id}, Kind: kind, Name: name, Last: now.Add(-ago)}
 	}
-	e := &waves.Estate{
+	e := &waves.Topology{
 		Topics:   map[string]string{"a": "a", "b": "b", "b2": "b", "c": "c"},
 		Moved:    map[string]bool{"a": false, "b": false, "c": true},
 		MirrorOf: func(c clients.Client) string { return c.Front },
@@ -82,7 +82,7 @@ func TestWhatGoesAlong(t *testing.T) {
 	})
 	require.Equal(t, []string{"came over", "own"}, e.Groups("a"))
 	require.Equal(t, map[string]bool{"b": false, "b2": true}, e.Inputs("a"))
-	require.Equal(t, map[string]bool{"theirs": true}, e.Bystanders("a"))
+	require.Equal(t, map[string]bool{"theirs": true}, e.OthersTransactionalIDs("a"))
 	found := e.Conflicts("a")
 	require.Len(t, found, 1)
 	require.Equal(t, "split", found[0].Name)
@@ -93,7 +93,7 @@ func TestATableStaysBounded(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	known := func(f waves.Fact) string { return map[string]string{"t": "t"}[f.Name] }
 	flood := func(prefix, topic string) {
-		for i := range waves.MostUses + 10 {
+		for i := range waves.MaxUses + 10 {
 			table.Note(clients.Client{ID: fmt.Sprint(prefix, i)}, waves.Fact{Name: topic}, now)
 		}
 	}
@@ -106,7 +106,7 @@ func TestATableStaysBounded(t *testing.T) {
 	table.Uses(now, known)
 	flood("client", "t")
 	uses, _ = table.Uses(now, known)
-	require.Len(t, uses, waves.MostUses, "the junk has made room, and clients at work are kept")
+	require.Len(t, uses, waves.MaxUses, "the junk has made room, and clients at work are kept")
 
 	now = now.Add(time.Hour)
 	table.Uses(now, known)

@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// connectIDs returns the client ids of each Kafka Connect cluster, by its group. A worker's clients share no name, and its tasks can't do
-// without each other, so they must move in one wave. They are known by the ids that Connect makes up on a host whose worker reads the
-// config topic. Each of uses is something that a front has seen a client do, such as joining a group.
+// connectIDs returns the client ids of each Kafka Connect cluster, keyed by the cluster's group. All clients of a Connect cluster must move
+// in one wave, because they depend on each other. But they share no group or other name. So connectIDs finds the hosts on which a worker
+// reads the config topic, and looks on those hosts for the client ids that Connect generates.
 func connectIDs(uses []Use) map[string][]string {
-	readers := map[string][]string{} // of a config topic, by host
+	readers := map[string][]string{} // the ids of the clients that read a Connect config topic, by host
 	for _, u := range uses {
 		if strings.HasSuffix(u.ID, "-configs") {
 			readers[u.Host] = append(readers[u.Host], u.ID)
@@ -28,8 +28,9 @@ func connectIDs(uses []Use) map[string][]string {
 	store := regexp.MustCompile(`-(configs|configs-leader|offsets|statuses)\z`)
 	for _, u := range uses {
 		for _, group := range onHost[u.Host] {
-			// A task's client id doesn't name its Connect cluster, so each one on a worker's host counts. The ids of a worker's clients for
-			// the config, offset and status topics begin with the group, which tells apart two clusters on one host.
+			// A task's client id doesn't contain the name of its Connect cluster, so every task on a worker's host is included. The ids of
+			// a worker's clients for the config, offset and status topics begin with the group. That prefix distinguishes two Connect
+			// clusters on one host.
 			if task.MatchString(u.ID) || (store.MatchString(u.ID) && strings.HasPrefix(u.ID, group+"-")) {
 				clusters[group] = append(clusters[group], u.ID)
 			}
@@ -38,5 +39,6 @@ func connectIDs(uses []Use) map[string][]string {
 	return clusters
 }
 
-// connectAdmin matches the admin client of a cluster's workers, which no front sees use a topic.
+// connectAdmin returns a regular expression for the client id of the admin client of a Connect cluster's workers. The fronts never observe
+// that client using a topic, so the id must be added separately.
 func connectAdmin(group string) string { return Literal(group) + "-(.*-)?shared-admin" }

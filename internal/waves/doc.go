@@ -1,13 +1,13 @@
-// Package waves has the rules for mirrors of one source whose clients move at different times. It does no I/O and reads
-// no clock.
+// Package waves has the rules for mirrors and waves of one source whose clients move at different times. It does no I/O and reads no clock.
 //
-// The destination shows the topics that stay, read-only and at the source's offsets. So a client that has moved can read
-// everything, and the mirrors need only an order: a topic moves with its writers, and no earlier than its readers.
+// The destination serves read-only copies of the topics that stay on the source, at the source's offsets. So a client that has moved can
+// read every topic, and the switches only need the right order. A topic must move together with its writers, and no earlier than its
+// readers.
 //
-//   - usage.go has what the fronts see, and usage_table.go collects it within bounds.
-//   - conflicts.go judges a switch by that, and says which groups move with it.
-//   - selection.go says which wave of a mirror has a topic, a group or a client.
-//   - applications.go and connect.go join clients to applications, and plan.go proposes their waves.
-//   - rules.go says what a front refuses on the source after other mirrors have moved.
-//   - homes.go says where a topic or a group can be changed, and refusals.go keeps who was refused.
+//   - usage.go defines what the fronts observe of their clients, and usage_table.go collects a bounded number of these observations.
+//   - conflicts.go uses the observations to check a switch, and to find the groups that move with the switch.
+//   - selection.go assigns topics, groups and clients to the waves of a mirror.
+//   - applications.go and connect.go group clients into applications, and plan.go proposes waves for the applications.
+//   - rules.go defines what a front refuses on the source after other mirrors have moved.
+//   - homes.go defines on which cluster a topic or a group can be changed, and refusals.go remembers the clients that were refused.
 package waves

@@ -8,54 +8,63 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Home says where a topic or a group lives. The other cluster has at most a copy, and a change of that would be lost.
+// Home says which cluster a topic or a group belongs to while some waves or mirrors have moved and others have not. The other cluster has
+// at most a copy. Fronts refuse changes to the copy, because such changes would be lost.
 type Home struct {
-	// Mirror is the one with whose clients it moves. It is empty if that is the asking front's own, or if none has it.
+	// Mirror is the mirror or wave that the topic or group moves with. Mirror is empty if that is the front's own mirror, or if the topic
+	// or group belongs to no mirror.
 	Mirror string
 	Side   epoch.Side
-	Moving bool // that mirror's clients are behind a fence
-	Copied bool // it is a topic that the destination has too
+	Moving bool // Mirror's clients are being switched, and their requests are waiting.
+	Copied bool // whether this is a topic that has a copy on the destination
 }
 
-// HomeOf returns the home of what belongs to a mirror whose switch has a state.
+// HomeOf returns the home of a mirror's topics and groups, given the state of the mirror's switch.
 func HomeOf(mirror string, st epoch.Switch) Home {
-	// A planned switch takes topics and groups away from FENCED on, when clients wait. A switch from a lost source (Lost) does so for as
-	// long as it is under way, which is until its state is Settled.
+	// In a planned switch, topics and groups count as moving from the state FENCED on, when clients' requests wait. In a switch from a lost
+	// source, they count as moving until the switch has finished (Settled).
 	moving := st.Step >= epoch.SwitchFenced || (st.Lost && !st.Settled())
 	return Home{Mirror: mirror, Side: st.Side, Moving: moving}
 }
 
-// Elsewhere reports whether it lives on the other cluster than a side.
+// Elsewhere reports whether the topic or group belongs to another mirror or wave, and is not on the given cluster.
 func (h Home) Elsewhere(side epoch.Side) bool { return h.Mirror != "" && h.Side != side }
 
-// Away reports whether a client on a side (the source or the destination) can't change the topic or group, because the change would be
-// lost.
+// Away reports whether a client on the given cluster must not change the topic or group, because the change would be lost.
 func (h Home) Away(side epoch.Side) bool {
 	if h.Elsewhere(side) {
 		return true
 	}
-	// It is still on the client's cluster, but another mirror's switch may be taking it away.
+	// The topic or group is still on the client's cluster, but another mirror's switch may be moving it away.
 	return h.Mirror != "" && h.Moving
 }
 
-// Homes answers for one front. Only the methods with a context may block.
+// Homes is the interface through which a front looks up which cluster each topic and group belongs to, while some waves or mirrors have
+// moved and others have not. Only the methods that take a context may block.
 type Homes interface {
-	// Name returns that of a topic in the ledger, or "".
+	// Name returns the name of the mirrored topic with the given id, or "" if the ledger has no such topic.
 	Name(id [16]byte) string
-	// Topic takes a name or an id.
+	// Topic returns the home of the topic with the given name. If name is empty, Topic uses the id.
 	Topic(name string, id [16]byte) Home
-	// Group is not sure of a group that only the source can tell about.
+	// Group returns the home of a group. sure is false if the home depends on whether the group exists on the source. The caller must then
+	// use Find.
 	Group(name string) (_ Home, sure bool)
-	// Find asks the source about such groups. Its error is about those that it leaves out.
+	// Find determines the homes of groups by querying the source. The error applies to the groups that are missing from the result.
 	Find(ctx context.Context, groups []string) (map[string]Home, error)
-	// Anchors returns a moved topic for each of some groups that has offsets in one on the source.
+	// Anchors finds the given groups that have committed offsets, on the source, for a topic that has moved away. It returns one such topic
+	// for each of these groups.
 	Anchors(ctx context.Context, groups []string) (map[string]string, error)
-	// Birthplace says where a topic of some name would live. It is not sure of one that its creator must claim.
+	// Birthplace returns the home that a new topic with the given name would have. sure is false if the name must first be reserved with
+	// Claim.
 	Birthplace(name string) (_ Home, sure bool)
-	// Homeless reports whether a write on the destination must claim its topic first.
+	// Homeless reports whether a topic has no home yet, so that its name must be reserved with Claim before a client writes to it on the
+	// destination.
 	Homeless(name string) bool
-	// Claim tries to give such topics their home on a side, and returns where each lives. Its error is about those that it leaves out.
-	// unasked says that the client has merely named them. The destination may then create them, but they get no home by that.
+	// Claim tries to reserve the names of new topics for the given cluster, and returns the home of each topic. The error applies to the
+	// topics that are missing from the result.
+	//
+	// unasked means that the client has only requested the topics' metadata. The destination may then create the topics automatically, but
+	// they don't get a home yet.
 	Claim(ctx context.Context, side epoch.Side, topics []string, unasked bool) (map[string]Home, error)
 	// Ask sends a request to a cluster, with Lockstep's own login.
 	Ask(ctx context.Context, side epoch.Side, req kmsg.Request) (kmsg.Response, error)

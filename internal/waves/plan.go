@@ -11,40 +11,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
-// Plan is the graph of a mirror's applications and topics, cut into the smallest waves that can move one after another.
+// Plan is a proposal for dividing a mirror's applications and topics into the smallest waves that can be switched one after another.
 type Plan struct {
-	// Waves has first those that have moved, and then the proposed ones in their order.
-	Waves []Planned `json:"waves"`
-	// Rest has the topics that stay with the mirror, because no front has seen their writers.
+	// Waves lists the waves that have already moved, followed by the proposed waves in the order in which they can move.
+	Waves []PlannedWave `json:"waves"`
+	// Rest lists the topics that belong to no wave of the plan, because no front has observed a client writing to them.
 	Rest []string `json:"rest"`
 }
 
-// Planned is one wave of a [Plan].
-type Planned struct {
+// PlannedWave is one wave in a proposal for dividing a mirror into waves. It has the applications and topics that move together, and their
+// place in the order of switches.
+type PlannedWave struct {
 	Name string `json:"name"`
-	// Step is 0 for a wave that has moved. Otherwise the wave can move once those of all lower steps have.
+	// Step is 0 for a wave that has moved. Any other wave can move once all waves with a lower Step have moved.
 	Step         int            `json:"step"`
 	Applications []*Application `json:"applications"`
 	Topics       []string       `json:"topics"`
-	Holder       *Holder        `json:"holder,omitempty"` // only of a large one
+	Holder       *Hub           `json:"holder,omitempty"` // set only for a wave with at least MinAppsForHub applications
 }
 
-// Holder is the topic or the application without which a wave would fall into the smallest parts.
-type Holder struct {
+// Hub is the topic or application that does most to tie a large proposed wave together. Without the hub, the wave would fall into the
+// smallest parts. It shows the operator where to split the wave.
+type Hub struct {
 	Topic       string `json:"topic,omitempty"`
 	Application string `json:"application,omitempty"`
-	Largest     int    `json:"largest"` // how many applications the largest part would have
+	Largest     int    `json:"largest"` // the number of applications in the largest part that would remain without the hub
 }
 
 const (
-	// Large is the least number of applications for which a wave's holder is looked for.
-	Large = 5
-	// suspects bounds the topics and applications that are tried as a holder.
-	suspects = 40
+	// MinAppsForHub is the number of applications from which a proposed wave gets a [Hub].
+	MinAppsForHub = 5
+	// maxHubCandidates limits how many topics and applications are tried as a wave's [Hub].
+	maxHubCandidates = 40
 )
 
-// Wave returns what a proposed wave selects.
-func (p *Planned) Wave() Wave {
+// Wave returns the definition that selects the proposed wave's topics, groups and clients.
+func (p *PlannedWave) Wave() Wave {
 	w := Wave{Name: p.Name}
 	for _, topic := range p.Topics {
 		w.Topics = append(w.Topics, Literal(topic))
@@ -58,11 +60,12 @@ func (p *Planned) Wave() Wave {
 	return w
 }
 
-// Propose plans the waves of a mirror. parts are its name and those of its waves, and taken are further names that no wave may
-// get. offsets has the topics in which each group has committed offsets, and adds the readers that are asleep.
-func (e *Estate) Propose(parts, taken []string, offsets map[string][]string) Plan {
+// Propose plans the waves of a mirror. parts has the mirror's name, followed by the names of its existing waves. taken has further names
+// that no new wave may get. offsets lists the topics in which each group has committed offsets, so that the plan includes consumers that
+// are not running.
+func (e *Topology) Propose(parts, taken []string, offsets map[string][]string) Plan {
 	var plan Plan
-	staying, moved := e.sortUses(parts, offsets)
+	staying, moved := e.splitUses(parts, offsets)
 	topics := map[string][]string{}
 	for _, topic := range slices.Sorted(maps.Keys(e.Topics)) {
 		topics[e.Topics[topic]] = append(topics[e.Topics[topic]], topic)
@@ -74,7 +77,7 @@ func (e *Estate) Propose(parts, taken []string, offsets map[string][]string) Pla
 	}
 	for _, name := range parts {
 		if e.Moved[name] {
-			plan.Waves = append(plan.Waves, Planned{Name: name, Applications: applications(moved[name]), Topics: topics[name]})
+			plan.Waves = append(plan.Waves, PlannedWave{Name: name, Applications: groupApplications(moved[name]), Topics: topics[name]})
 			names[name] = true
 			continue
 		}
@@ -83,11 +86,11 @@ func (e *Estate) Propose(parts, taken []string, offsets map[string][]string) Pla
 		}
 	}
 	names[parts[0]] = true
-	g := newGraph(applications(staying), free)
+	g := newGraph(groupApplications(staying), free)
 	unfit := regexp.MustCompile(`[^A-Za-z0-9._]+`)
-	var proposed []Planned
+	var proposed []PlannedWave
 	for _, part := range g.order() {
-		p := g.planned(part)
+		p := g.toWave(part)
 		stem := cmp.Or(strings.Trim(unfit.ReplaceAllString(p.Applications[0].Name, "-"), "-."), "wave")
 		p.Name = stem
 		for n := 2; names[p.Name]; n++ {
@@ -99,12 +102,13 @@ func (e *Estate) Propose(parts, taken []string, offsets map[string][]string) Pla
 		proposed = append(proposed, p)
 		names[p.Name] = true
 	}
-	slices.SortFunc(proposed, func(a, b Planned) int { return cmp.Or(cmp.Compare(a.Step, b.Step), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(proposed, func(a, b PlannedWave) int { return cmp.Or(cmp.Compare(a.Step, b.Step), cmp.Compare(a.Name, b.Name)) })
 	return Plan{append(plan.Waves, proposed...), slices.Sorted(maps.Keys(free))}
 }
 
-// sortUses returns the uses of the clients that have yet to move, with those of sleeping groups, and the others by wave.
-func (e *Estate) sortUses(parts []string, offsets map[string][]string) (staying []Use, moved map[string][]Use) {
+// splitUses splits the uses of a mirror's clients by whether the clients have moved. staying has the uses of the clients that have not
+// moved, and made-up uses for the groups in offsets that no front has observed. moved has the uses of the other clients, by wave.
+func (e *Topology) splitUses(parts []string, offsets map[string][]string) (staying []Use, moved map[string][]Use) {
 	moved = map[string][]Use{}
 	seen := map[string]bool{}
 	for _, u := range e.Uses {
@@ -130,7 +134,8 @@ func (e *Estate) sortUses(parts []string, offsets map[string][]string) (staying 
 	return staying, moved
 }
 
-// graph has a node for each application, and then one for each topic that is written. An edge leads to what must move no later.
+// graph is the directed graph of applications and topics from which waves are proposed. An edge from A to B means that B must move no later
+// than A. The nodes are the applications, followed by the topics that they write.
 type graph struct {
 	apps   []*Application
 	topics []string
@@ -163,7 +168,8 @@ func newGraph(apps []*Application, free map[string]bool) *graph {
 	return g
 }
 
-// component is a set of nodes that can only move together.
+// component is a strongly connected component of the graph of applications and topics. Its nodes can only move to the other cluster
+// together, so it becomes one proposed wave.
 type component struct {
 	nodes []int
 	step  int
@@ -177,26 +183,27 @@ func (g *graph) order() []component {
 	return g.components(all)
 }
 
-// components returns the strongly connected components among some nodes, each after all that it leads to. This is Tarjan's algorithm.
+// components returns the strongly connected components of the subgraph with the given nodes, using Tarjan's algorithm. Each component comes
+// after all components that its edges lead to.
 func (g *graph) components(among []int) (found []component) {
-	type mark struct {
+	type nodeState struct {
 		index, low, step int // step is set when the node's component is complete
 	}
-	marks := make(map[int]*mark, len(among))
+	states := make(map[int]*nodeState, len(among))
 	for _, n := range among {
-		marks[n] = &mark{}
+		states[n] = &nodeState{}
 	}
 	var stack []int
 	var visit func(n int)
 	count := 0
 	visit = func(n int) {
 		count++
-		m, bottom := marks[n], len(stack)
+		m, bottom := states[n], len(stack)
 		m.index = count
 		m.low = count
 		stack = append(stack, n)
 		for _, next := range g.edges[n] {
-			o := marks[next]
+			o := states[next]
 			if o != nil && o.index == 0 {
 				visit(next)
 			}
@@ -210,33 +217,33 @@ func (g *graph) components(among []int) (found []component) {
 		c := component{nodes: slices.Sorted(slices.Values(stack[bottom:])), step: 1}
 		for _, member := range c.nodes {
 			for _, next := range g.edges[member] {
-				if o := marks[next]; o != nil {
+				if o := states[next]; o != nil {
 					c.step = max(c.step, o.step+1)
 				}
 			}
 		}
 		for _, member := range c.nodes {
-			marks[member].step = c.step
+			states[member].step = c.step
 		}
 		found = append(found, c)
 		stack = stack[:bottom]
 	}
 	for _, n := range among {
-		if marks[n].index == 0 {
+		if states[n].index == 0 {
 			visit(n)
 		}
 	}
 	return found
 }
 
-// size returns how many of some sorted nodes are applications.
-func (g *graph) size(nodes []int) int {
+// countApps returns how many of the nodes are applications. nodes must be sorted.
+func (g *graph) countApps(nodes []int) int {
 	n, _ := slices.BinarySearch(nodes, len(g.apps))
 	return n
 }
 
-func (g *graph) planned(c component) Planned {
-	p := Planned{Step: c.step}
+func (g *graph) toWave(c component) PlannedWave {
+	p := PlannedWave{Step: c.step}
 	for _, n := range c.nodes {
 		if n < len(g.apps) {
 			p.Applications = append(p.Applications, g.apps[n])
@@ -245,21 +252,21 @@ func (g *graph) planned(c component) Planned {
 		}
 	}
 	slices.Sort(p.Topics)
-	if len(p.Applications) >= Large {
-		p.Holder = g.holder(c.nodes)
+	if len(p.Applications) >= MinAppsForHub {
+		p.Holder = g.findHub(c.nodes)
 	}
 	return p
 }
 
-// holder finds the topic or application that does most to tie a large wave together, so that the operator knows where to split it. It
-// leaves out each of the nodes with the most edges in turn, and measures the largest part that remains.
-func (g *graph) holder(nodes []int) (best *Holder) {
+// findHub finds the topic or application that does most to tie a large wave together, so that the operator knows where to split the wave.
+// It tries the nodes that have the most edges. It removes each of these nodes in turn, and measures the largest part that remains.
+func (g *graph) findHub(nodes []int) (best *Hub) {
 	tried := slices.Clone(nodes)
 	slices.SortFunc(tried, func(a, b int) int { return cmp.Or(cmp.Compare(len(g.edges[b]), len(g.edges[a])), cmp.Compare(b, a)) })
-	for _, without := range tried[:min(len(tried), suspects)] {
-		h := &Holder{}
+	for _, without := range tried[:min(len(tried), maxHubCandidates)] {
+		h := &Hub{}
 		for _, c := range g.components(slices.DeleteFunc(slices.Clone(nodes), func(n int) bool { return n == without })) {
-			h.Largest = max(h.Largest, g.size(c.nodes))
+			h.Largest = max(h.Largest, g.countApps(c.nodes))
 		}
 		if without < len(g.apps) {
 			h.Application = g.apps[without].Name

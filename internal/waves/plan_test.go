@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-func whole(uses ...waves.Use) *waves.Estate {
-	e := &waves.Estate{
+func whole(uses ...waves.Use) *waves.Topology {
+	e := &waves.Topology{
 		Uses:     uses,
 		Topics:   map[string]string{},
 		Moved:    map[string]bool{"dc1": false},
@@ -32,9 +32,9 @@ func does(id string, kind waves.Kind, name string) waves.Use {
 }
 
 // cut returns an estate after the proposed waves have been put into the file.
-func cut(t *testing.T, e *waves.Estate, planned []waves.Planned) *waves.Estate {
+func cut(t *testing.T, e *waves.Topology, planned []waves.PlannedWave) *waves.Topology {
 	var all []waves.Wave
-	out := &waves.Estate{Uses: e.Uses, Topics: map[string]string{}, Moved: map[string]bool{"dc1": false}}
+	out := &waves.Topology{Uses: e.Uses, Topics: map[string]string{}, Moved: map[string]bool{"dc1": false}}
 	for _, p := range planned {
 		require.NotContains(t, out.Moved, p.Name)
 		require.Regexp(t, `^[A-Za-z0-9._-]+$`, p.Name)
@@ -45,11 +45,11 @@ func cut(t *testing.T, e *waves.Estate, planned []waves.Planned) *waves.Estate {
 	for topic := range e.Topics {
 		out.Topics[topic] = s.OfTopic(topic)
 	}
-	out.MirrorOf, out.Named = s.OfClient, s.OfGroup
+	out.MirrorOf, out.WaveOfGroup = s.OfClient, s.OfGroup
 	return out
 }
 
-func randomEstate(rnd *rand.Rand) *waves.Estate {
+func randomEstate(rnd *rand.Rand) *waves.Topology {
 	stems := []string{"a", "a-1", "ab", "a.b", "", "rdkafka", "it's", "ü\n\u202e", "(", "dc1", "x-0a1b2c3d", "x", "y", "z"}
 	tails := []string{"", "", "-1", "-2-3", "-0a1b2c3d-4e5f-StreamThread-1", "-7d9f8b6c5-x2k4j"}
 	var uses []waves.Use
@@ -70,8 +70,8 @@ func TestProposedWavesPassTheirChecksThereAndBack(t *testing.T) {
 			require.NotEqual(t, "dc1", e.MirrorOf(u.Client), "seed %d: no wave has %q", seed, u.ID)
 		}
 		rnd.Shuffle(len(planned), func(i, j int) { planned[i], planned[j] = planned[j], planned[i] })
-		slices.SortStableFunc(planned, func(a, b waves.Planned) int { return a.Step - b.Step })
-		planned = append(planned, waves.Planned{Name: "dc1"})
+		slices.SortStableFunc(planned, func(a, b waves.PlannedWave) int { return a.Step - b.Step })
+		planned = append(planned, waves.PlannedWave{Name: "dc1"})
 		for _, p := range planned {
 			if p.Step > 1 {
 				require.NotEmpty(t, cut(t, before, planned[:len(planned)-1]).Conflicts(p.Name), "seed %d: %s could move first",
@@ -112,7 +112,7 @@ func TestAPlan(t *testing.T) {
 	}, got)
 	require.Equal(t, []string{"prices"}, plan.Rest)
 	require.True(t, plan.Waves[0].Applications[0].Asleep)
-	require.Equal(t, &waves.Holder{Topic: "audit", Largest: 1}, plan.Waves[1].Holder)
+	require.Equal(t, &waves.Hub{Topic: "audit", Largest: 1}, plan.Waves[1].Holder)
 	require.Equal(t, []string{"producer"}, plan.Waves[1].Applications[1].Vague)
 
 	e = cut(t, e, plan.Waves[:3])

@@ -7,37 +7,40 @@ import (
 	"time"
 )
 
-// MostRefused is how many refused clients are kept for each wave. Clients choose their ids, so there must be a bound.
-const MostRefused = 5
+// MaxRefusals is how many refused clients are remembered for each wave. A limit is needed because clients can use any number of client ids.
+const MaxRefusals = 5
 
-// Refusal is the last thing that a client was refused because it lives on the other cluster.
+// Refusal describes a client's latest request that a front refused because the topic or group belongs to the other cluster. It shows
+// operators which clients are in the wrong wave.
 type Refusal struct {
-	Wave   string    `json:"wave"` // the client's at that time, or else its mirror
+	Wave   string    `json:"wave"` // the client's wave at the time of the refusal, or else the client's mirror
 	Client string    `json:"client"`
 	Host   string    `json:"host"`
 	API    string    `json:"api"`
-	What   string    `json:"what"` // as in: the topic "orders"
+	What   string    `json:"what"` // the refused topic or group, in the form: the topic "orders"
 	At     time.Time `json:"at"`
 }
 
-// Refusals collects those of one instance's fronts. Its zero value is ready, and it is safe for concurrent use.
+// Refusals remembers the last few clients of each wave that one instance's fronts have refused, because a topic or group belongs to the
+// other cluster. The zero value is ready for use, and Refusals is safe for concurrent use.
 type Refusals struct {
 	mu     sync.Mutex
 	byWave map[string][]Refusal // the newest first
 }
 
-// Note takes a refusal that is newer than all before it. It never waits for long, so an event loop may call it.
-func (rs *Refusals) Note(r Refusal) {
+// Add stores a refusal, which must be newer than all refusals that were added before. Add never blocks for long, so an event loop may call
+// it.
+func (rs *Refusals) Add(r Refusal) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	if rs.byWave == nil {
 		rs.byWave = map[string][]Refusal{}
 	}
 	others := slices.DeleteFunc(rs.byWave[r.Wave], func(o Refusal) bool { return o.Client == r.Client })
-	rs.byWave[r.Wave] = slices.Insert(others[:min(len(others), MostRefused-1)], 0, r)
+	rs.byWave[r.Wave] = slices.Insert(others[:min(len(others), MaxRefusals-1)], 0, r)
 }
 
-// All returns a copy of what is kept, in no order.
+// All returns a copy of the stored refusals, in no particular order.
 func (rs *Refusals) All() (all []Refusal) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -47,8 +50,8 @@ func (rs *Refusals) All() (all []Refusal) {
 	return all
 }
 
-// Latest joins the lists of several instances within the same bound, the newest first. It keeps a refusal for as long as a use
-// is [Recent], so that of a nightly job is still there in the morning.
+// Latest merges the refusals of several instances, and returns at most [MaxRefusals] for each wave, the newest first. It drops only
+// refusals that are older than [Recent], so the refusal of a nightly job is still shown in the morning.
 func Latest(now time.Time, lists ...[]Refusal) []Refusal {
 	newestFirst := func(a, b Refusal) int {
 		return cmp.Or(b.At.Compare(a.At), cmp.Compare(a.Wave, b.Wave), cmp.Compare(a.Client, b.Client))
@@ -56,7 +59,7 @@ func Latest(now time.Time, lists ...[]Refusal) []Refusal {
 	var joined Refusals
 	for _, r := range slices.Backward(slices.SortedFunc(slices.Values(slices.Concat(lists...)), newestFirst)) {
 		if now.Sub(r.At) < Recent {
-			joined.Note(r)
+			joined.Add(r)
 		}
 	}
 	return slices.SortedFunc(slices.Values(joined.All()), newestFirst)

@@ -14,12 +14,12 @@ func TestTheLatestRefusalsOfEachWaveAreKept(t *testing.T) {
 		return Refusal{Wave: wave, Client: client, At: now.Add(-ago)}
 	}
 	var one Refusals
-	one.Note(refusal("billing", "gone", Recent))
-	one.Note(refusal("billing", "nightly", 8*time.Hour))
+	one.Add(refusal("billing", "gone", Recent))
+	one.Add(refusal("billing", "nightly", 8*time.Hour))
 	for i := 1000; i > 0; i-- {
-		one.Note(refusal("dc1", fmt.Sprint("job-", i), time.Duration(i)*time.Second))
+		one.Add(refusal("dc1", fmt.Sprint("job-", i), time.Duration(i)*time.Second))
 	}
-	require.Len(t, one.All(), 2+MostRefused, "many ids in one wave push out nothing of another")
+	require.Len(t, one.All(), 2+MaxRefusals, "many ids in one wave push out nothing of another")
 
 	other := []Refusal{refusal("dc1", "job-3", 0)}
 	require.Equal(t, []Refusal{

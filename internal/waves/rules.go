@@ -2,57 +2,69 @@ package waves
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// Rules say what a front does beyond its own switch. A front without any passes everything, and notes nothing. They never
-// change once a front has them.
+// Rules tell a front how to handle its clients when the source has other mirrors or waves. They list the topics and groups that the front
+// must refuse because these have moved to the other cluster.
+//
+// A front without Rules passes every request on, and doesn't track what its clients use. Rules must not be changed once a front has them.
 type Rules struct {
 	// Siblings says that the front's source has other mirrors.
 	Siblings bool
-	// Topics are closed on the source. IDs has their names, by every id that a client may know.
-	Topics map[string]Closed
+	// Topics has the topics that clients may no longer use on the source, by name. IDs maps every id by which a client may know such a
+	// topic to the topic's name.
+	Topics map[string]ClosedTopic
 	IDs    map[[16]byte]string
-	// Groups are closed there too, and each has moved with the mirror that it names.
+	// Groups has the groups that clients may no longer use on the source. It maps each group to the mirror with which the group has moved.
 	Groups map[string]string
-	// Homes says what lives on the other cluster. It is nil while the front's clients and all siblings' are on one.
+	// Homes looks up which topics and groups belong to the other cluster. It is nil while the clients of all the source's mirrors and waves
+	// are on the same cluster.
 	Homes Homes
 }
 
-// Closed describes a topic that is closed.
-type Closed struct {
+// ClosedTopic describes a topic for which fronts refuse writes on the source, because the switch of another mirror or wave has moved the
+// topic or is moving it.
+type ClosedTopic struct {
 	Mirror string
-	Moved  bool // otherwise its switch may still be given up, or a failover is bringing it back, and it can be read
+	// If Moved is false, clients can still read the topic. The topic's switch may then still be abandoned, or a failover is bringing the
+	// topic back.
+	Moved bool
 }
 
-// Topic is a mirror topic.
+// Topic is the name and the ids of a mirrored topic, and whether the topic is still being copied. It is the input from which a front's
+// [Rules] list the topics to refuse on the source.
 type Topic struct {
 	Name string
 	IDs  [][16]byte
-	// Follows says that it is still copied. The source may have got it after the switch.
+	// Follows means that the topic is still being copied from the source. That is possible after a switch, if the topic was created on the
+	// source later.
 	Follows bool
 }
 
-// Leaving reports whether a mirror's topics and groups are out of the source's hands, or about to be.
+// Leaving reports whether a mirror's topics and groups have left the source or are about to leave it, given the state of the mirror's
+// switch.
 func Leaving(st epoch.Switch) bool {
 	return st.Side == epoch.SideDestination || st.Step >= epoch.SwitchFenced
 }
 
-// Close adds what another mirror of the front's source has taken away, in the state that its switch has.
+// Close adds the topics and groups of another mirror of the front's source to those that the front refuses on the source. st is the state
+// of that mirror's switch. Close adds nothing unless that mirror is [Leaving].
 func (r *Rules) Close(mirror string, st epoch.Switch, topics []Topic, groups []string) {
 	r.Siblings = true
 	if !Leaving(st) {
 		return
 	}
 	if r.Topics == nil {
-		r.Topics = map[string]Closed{}
+		r.Topics = map[string]ClosedTopic{}
 		r.IDs = map[[16]byte]string{}
 		r.Groups = map[string]string{}
 	}
-	// A failover brings all waves back, each at its own pace. The clients of those that arrive first are no strays.
+	// A failover brings all waves back to the source, each at its own pace. The clients that arrive first are on the right cluster, so the
+	// other waves' topics must not count as moved.
 	moved := st.Side == epoch.SideDestination && !st.Lost
 	for _, t := range topics {
 		if moved && st.Settled() && t.Follows {
 			continue
 		}
-		r.Topics[t.Name] = Closed{Mirror: mirror, Moved: moved}
+		r.Topics[t.Name] = ClosedTopic{Mirror: mirror, Moved: moved}
 		for _, id := range t.IDs {
 			if id != [16]byte{} {
 				r.IDs[id] = t.Name
@@ -66,10 +78,10 @@ func (r *Rules) Close(mirror string, st epoch.Switch, topics []Topic, groups []s
 	}
 }
 
-// Topic finds a closed topic by its name or its id. r may be nil.
-func (r *Rules) Topic(name string, id [16]byte) (string, Closed, bool) {
+// Topic looks up a topic that is closed on the source, by its name or, if name is empty, by its id. r may be nil.
+func (r *Rules) Topic(name string, id [16]byte) (string, ClosedTopic, bool) {
 	if r == nil {
-		return "", Closed{}, false
+		return "", ClosedTopic{}, false
 	}
 	if name == "" {
 		name = r.IDs[id]

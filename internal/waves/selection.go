@@ -13,43 +13,46 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
-// Wave names a part of a mirror. All its lists but Networks hold RE2 expressions that match a whole name.
+// Wave is the definition of a wave: its name, and the patterns that select its topics, groups and clients from a mirror. All lists except
+// Networks hold RE2 expressions that must match a whole name.
 type Wave struct {
 	Name                    string
 	Topics, Groups          []string
 	IDs, Subjects, Networks []string
 }
 
-// Selection says which wave of a mirror has a topic, a group or a client. The first that matches has it, and the mirror itself
-// has the rest. It never changes, but for the topics that waves adopt.
+// Selection assigns each topic, group and client of a mirror to one of the mirror's waves. The first wave whose patterns match wins, and
+// whatever matches no wave belongs to the mirror itself. A Selection is immutable, except for its [Adoptions].
 type Selection struct {
 	mirror, digest string
-	waves          []compiled
-	adopted        *Adoptions // it may be nil
+	waves          []compiledWave
+	adopted        *Adoptions // may be nil
 }
 
-// Adoptions has the wave of each topic that no wave names, and that one's client has created. Its zero value has none.
+// Adoptions assigns to waves the topics that match no wave's patterns, but that a wave's client has created. It maps each such topic to
+// that client's wave, and is replaced atomically. The zero value has no topics.
 type Adoptions = atomic.Pointer[map[string]string]
 
-// With returns a selection that also goes by adoptions.
+// With returns a copy of the selection that also assigns topics according to a.
 func (s *Selection) With(a *Adoptions) *Selection { return &Selection{s.mirror, s.digest, s.waves, a} }
 
-// Writes reports whether a wave names any topic. Otherwise its clients only read.
+// Writes reports whether a wave has any pattern for topics. The clients of a wave without such patterns only read.
 func (s *Selection) Writes(wave string) bool {
-	return s.first(func(w compiled) bool { return w.name == wave && w.topics != nil }) != s.mirror
+	return s.firstMatch(func(w compiledWave) bool { return w.name == wave && w.topics != nil }) != s.mirror
 }
 
-type compiled struct {
+// compiledWave is a wave's definition with its regular expressions and networks parsed, ready for matching topics, groups and clients.
+type compiledWave struct {
 	name                          string
 	topics, groups, ids, subjects *regexp.Regexp // nil matches nothing
 	networks                      []netip.Prefix
 }
 
-// Select compiles a mirror's waves, of which there may be none.
+// Select compiles the definitions of a mirror's waves into a Selection. waves may be empty.
 func Select(mirror string, waves ...Wave) (*Selection, error) {
 	s := &Selection{mirror: mirror}
 	for _, w := range waves {
-		c := compiled{name: w.Name}
+		c := compiledWave{name: w.Name}
 		for into, list := range map[**regexp.Regexp][]string{
 			&c.topics:   w.Topics,
 			&c.groups:   w.Groups,
@@ -79,7 +82,7 @@ func Select(mirror string, waves ...Wave) (*Selection, error) {
 	return s, nil
 }
 
-// ParseNetwork reads an address with or without the length of its prefix.
+// ParseNetwork parses a network in CIDR notation, or a single IP address.
 func ParseNetwork(text string) (netip.Prefix, error) {
 	if one, err := netip.ParseAddr(text); err == nil {
 		return netip.PrefixFrom(one, one.BitLen()), nil
@@ -91,10 +94,10 @@ func ParseNetwork(text string) (netip.Prefix, error) {
 	return network, nil
 }
 
-// Mirror returns the name of the mirror that the waves are cut out of.
+// Mirror returns the name of the mirror that the waves are part of.
 func (s *Selection) Mirror() string { return s.mirror }
 
-// Digest is equal for selections that are written alike, and empty for one without waves. s may be nil.
+// Digest returns a hash of the waves' definitions, or "" if there are no waves. s may be nil.
 func (s *Selection) Digest() string {
 	if s == nil {
 		return ""
@@ -102,7 +105,7 @@ func (s *Selection) Digest() string {
 	return s.digest
 }
 
-// Waves returns their names in order. s may be nil.
+// Waves returns the names of the waves, in the order of their definitions. s may be nil.
 func (s *Selection) Waves() (names []string) {
 	for i := 0; s != nil && i < len(s.waves); i++ {
 		names = append(names, s.waves[i].name)
@@ -115,7 +118,7 @@ func (s *Selection) Has(name string) bool {
 	return s != nil && (name == s.mirror || slices.Contains(s.Waves(), name))
 }
 
-func (s *Selection) first(has func(compiled) bool) string {
+func (s *Selection) firstMatch(has func(compiledWave) bool) string {
 	if i := slices.IndexFunc(s.waves, has); i >= 0 {
 		return s.waves[i].name
 	}
@@ -124,9 +127,9 @@ func (s *Selection) first(has func(compiled) bool) string {
 
 func matches(re *regexp.Regexp, name string) bool { return re != nil && re.MatchString(name) }
 
-// OfTopic returns the wave that names a topic or has adopted it, or else the mirror.
+// OfTopic returns the wave whose patterns match a topic, or else the wave whose client has created the topic, or else the mirror.
 func (s *Selection) OfTopic(topic string) string {
-	wave := s.first(func(w compiled) bool { return matches(w.topics, topic) })
+	wave := s.firstMatch(func(w compiledWave) bool { return matches(w.topics, topic) })
 	if wave != s.mirror || s.adopted == nil {
 		return wave
 	}
@@ -136,31 +139,35 @@ func (s *Selection) OfTopic(topic string) string {
 	return wave
 }
 
-// OfGroup returns the wave that names a group, or "". Any other group goes with its members.
+// OfGroup returns the wave whose patterns match a group, or "" if there is none. A group that matches no wave moves with its members.
 func (s *Selection) OfGroup(group string) string {
-	if wave := s.first(func(w compiled) bool { return matches(w.groups, group) }); wave != s.mirror {
+	if wave := s.firstMatch(func(w compiledWave) bool { return matches(w.groups, group) }); wave != s.mirror {
 		return wave
 	}
 	return ""
 }
 
-// OfClient returns the wave that names a client, or else the mirror.
+// OfClient returns the wave whose patterns or networks match a client, or else the mirror.
 func (s *Selection) OfClient(c clients.Client) string {
-	host, _ := netip.ParseAddr(c.Host) // no network contains an address that is none
-	return s.first(func(w compiled) bool {
+	host, _ := netip.ParseAddr(c.Host) // An invalid address matches no network.
+	return s.firstMatch(func(w compiledWave) bool {
 		switch {
 		case matches(w.ids, c.ID):
 			return true
 		case c.Subject != "" && matches(w.subjects, c.Subject):
-			// A client without a certificate has no subject, and must not be taken by a pattern that matches the empty text.
+			// A client without a certificate has an empty subject. Such a client must not be selected by a pattern that matches the empty
+			// string.
 			return true
 		}
 		return slices.ContainsFunc(w.networks, func(n netip.Prefix) bool { return n.Contains(host.WithZone("").Unmap()) })
 	})
 }
 
-// Inherit returns the state with which a wave begins, and whether it has to be stored. own is what an earlier wave of its name has
-// left. Its topics bring marks of the mirror's switch along, and its clients know the epochs that they were shown (W11).
+// Inherit returns the switch state with which a new wave begins, and whether that state differs from own and so must be stored. own is the
+// state that an earlier wave of the same name has left behind.
+//
+// The new state is based on the mirror's state, for two reasons. The wave's topics carry sequence numbers of the mirror's switch. And the
+// wave's clients remember the leader epochs that the mirror's front has shown them (W11).
 func Inherit(own, mirror epoch.Switch) (_ epoch.Switch, differs bool) {
 	next := mirror
 	next.Seq = max(own.Seq, mirror.Seq)

@@ -9,16 +9,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
-// Kind says what a client does with a name.
+// Kind is the way in which a client uses a topic, a group or a transactional id, such as writing, reading or joining. Fronts track these
+// uses to find out which clients must move together.
 type Kind uint8
 
-// These are the kinds. The first three name a topic.
+// These are the kinds of use. The first three are uses of a topic.
 const (
 	Writes Kind = iota
-	Reads       // also beyond the last stable offset
+	Reads       // The client reads with read_uncommitted, and so beyond the last stable offset.
 	ReadsCommitted
-	Joins     // it is a member of the group, or commits for it
-	Transacts // it uses the transactional id
+	Joins     // The client is a member of the group, or commits offsets for the group.
+	Transacts // The client uses the transactional id.
 	kinds
 )
 
@@ -40,20 +41,22 @@ func (k *Kind) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// OfTopic reports whether the name is a topic's.
+// OfTopic reports whether k is a use of a topic.
 func (k Kind) OfTopic() bool { return k < Joins }
 
 // Reading reports whether the client reads a topic.
 func (k Kind) Reading() bool { return k == Reads || k == ReadsCommitted }
 
-// Fact is one thing that a client does.
+// Fact is one action that a front has observed in a request, such as writing to topic T or joining group G, without the client that sent
+// the request. Fronts collect facts to find out which clients must move together.
 type Fact struct {
 	Kind Kind
 	ByID bool // Name holds the 16 bytes of a topic's id
 	Name string
 }
 
-// Use is a fact about a client, and when it was last seen.
+// Use says that a certain client writes or reads a topic, joins a group or uses a transactional id, and when a front last observed this.
+// Uses determine which clients must move together, and in which order waves can be switched.
 type Use struct {
 	clients.Client
 	Kind Kind
@@ -62,43 +65,46 @@ type Use struct {
 }
 
 const (
-	// Renewal is how often a connection's facts are noted again, and how often an instance tells the others of that.
+	// Renewal is how often a front refreshes the uses of an open connection, and how often an instance writes the refreshed uses to the
+	// ledger.
 	Renewal = time.Minute
-	// goneAfter is the age at which a use no longer belongs to a client that is at work.
-	goneAfter = 3 * Renewal
-	// Recent is how long a use forbids a switch. An older one is worth a warning, because the job may never run again.
+	// inactiveAfter is how long after its last observation a use no longer counts as belonging to a running client.
+	inactiveAfter = 3 * Renewal
+	// Recent is how long after its last observation a conflicting use forbids a switch. An older use causes only a warning, because the
+	// client may never run again.
 	Recent = 25 * time.Hour
-	// Memory is how long a use is kept. It covers monthly jobs.
+	// Memory is how long a use is remembered. The time is long enough for monthly jobs.
 	Memory = 35 * 24 * time.Hour
 )
 
-// Merge returns each fact of the lists once, with its newest time, sorted by client. It leaves out what a client did at one
-// front before it was given the address of another, and the former users of a group or a transactional id.
+// Merge combines lists of uses. The result has each use once, with its latest time, and is sorted by client. Merge omits two kinds of
+// outdated uses: a client's uses at one front from before the client was pointed at another front, and the uses of clients that formerly
+// used a group or a transactional id.
 func Merge(lists ...[]Use) []Use {
-	type deed struct {
+	type useKey struct {
 		Fact
 		id string
 	}
-	deedOf := func(u Use) deed {
+	keyOf := func(u Use) useKey {
 		if u.Kind.OfTopic() {
-			return deed{u.fact(), u.ID}
+			return useKey{u.fact(), u.ID}
 		}
-		return deed{Fact: u.fact()}
+		return useKey{Fact: u.fact()}
 	}
 	all := slices.Concat(lists...)
 	slices.SortFunc(all, func(a, b Use) int {
 		return cmp.Or(a.Compare(b.Client), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name), b.Last.Compare(a.Last))
 	})
 	all = slices.CompactFunc(all, func(a, b Use) bool { return a.Client == b.Client && a.fact() == b.fact() })
-	newest := map[deed]Use{}
+	newest := map[useKey]Use{}
 	for _, u := range all {
-		if d := deedOf(u); !newest[d].Last.After(u.Last) {
+		if d := keyOf(u); !newest[d].Last.After(u.Last) {
 			newest[d] = u
 		}
 	}
 	return slices.DeleteFunc(all, func(u Use) bool {
-		n := newest[deedOf(u)]
-		return (n.Front != u.Front || !u.Kind.OfTopic()) && n.Last.Sub(u.Last) > goneAfter
+		n := newest[keyOf(u)]
+		return (n.Front != u.Front || !u.Kind.OfTopic()) && n.Last.Sub(u.Last) > inactiveAfter
 	})
 }
 

@@ -11,28 +11,31 @@ import (
 )
 
 const (
-	// MostUses bounds a table, because clients choose their ids and the names that they ask for.
-	MostUses = 20_000
-	// longestName is far above the length of any real group's name.
-	longestName = 1024
+	// MaxUses is the maximum number of entries in a [Table]. A limit is needed because clients can use any number of client ids and names.
+	MaxUses = 20_000
+	// maxNameLen is the length of the longest name that a [Table] stores. It is far above the length of any real group's name.
+	maxNameLen = 1024
 )
 
-// Table collects what one instance's fronts see. Its zero value is ready, and it is safe for concurrent use.
+// Table collects which topics, groups and transactional ids each client of one instance's fronts uses. The data is needed to check the
+// order of waves, and to propose waves. The zero value is ready for use, and a Table is safe for concurrent use.
 type Table struct {
 	mu     sync.Mutex
-	last   map[entry]time.Time
-	missed time.Time // when a fact last found no room
+	last   map[tableKey]time.Time
+	missed time.Time // when a fact was last dropped for lack of room
 }
 
-type entry struct {
+// tableKey is a client together with one of its actions, such as writing to a topic. It is the key under which a [Table] stores when the
+// action was last observed.
+type tableKey struct {
 	clients.Client
 	Fact
 }
 
-// Note records a fact: something that a client does, such as writing to a topic or joining a group. It never waits for long, so an event
-// loop may call it.
+// Note stores that a client has done something, such as writing to a topic or joining a group. Note never blocks for long, so an event loop
+// may call it.
 func (t *Table) Note(c clients.Client, f Fact, at time.Time) {
-	if len(f.Name) > longestName {
+	if len(f.Name) > maxNameLen {
 		// Clients choose the names, and could otherwise fill the instance's memory with long ones.
 		return
 	}
@@ -43,18 +46,18 @@ func (t *Table) Note(c clients.Client, f Fact, at time.Time) {
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	was, known := t.last[entry{c, f}]
+	was, known := t.last[tableKey{c, f}]
 	switch {
-	case !known && len(t.last) >= MostUses:
+	case !known && len(t.last) >= MaxUses:
 		t.missed = at
 	case t.last == nil:
-		t.last = map[entry]time.Time{{c, f}: at}
+		t.last = map[tableKey]time.Time{{c, f}: at}
 	case at.After(was):
-		t.last[entry{c, f}] = at
+		t.last[tableKey{c, f}] = at
 	}
 }
 
-// Clear forgets everything.
+// Clear empties the table.
 func (t *Table) Clear() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -62,23 +65,27 @@ func (t *Table) Clear() {
 	t.missed = time.Time{}
 }
 
-// Uses returns the facts in no order, and when one was last missed. topic returns the name of a mirror topic, or "" for any
-// other. Uses also makes room: it forgets what is too old, what is about other topics, and what a crowded table can spare.
+// Uses returns the stored uses in no particular order, and the time when a use was last dropped for lack of room. The function topic must
+// return the name of a mirrored topic, or "" for any other topic.
+//
+// Uses also cleans the table up. It removes old entries and entries about topics that are not mirrored. If the table is nearly full, it
+// evicts further entries.
 func (t *Table) Uses(now time.Time, topic func(Fact) string) (uses []Use, missed time.Time) {
 	t.mu.Lock()
 	all := maps.Clone(t.last)
 	t.mu.Unlock()
-	names := make(map[entry]string, len(all))
+	names := make(map[tableKey]string, len(all))
 	for e, at := range all {
 		name := e.Name
 		if e.Kind.OfTopic() {
 			name = topic(e.Fact)
 		}
-		if now.Sub(at) < Memory && (name != "" || now.Sub(at) <= goneAfter) { // until then the mirror may just not know the topic yet
+		if now.Sub(at) < Memory && (name != "" || now.Sub(at) <= inactiveAfter) {
+			// A recent entry for an unknown topic is kept, because the mirror may not have discovered the topic yet.
 			names[e] = name
 		}
 	}
-	forgot := thin(names, all, now)
+	forgot := evict(names, all, now)
 	for e, name := range names {
 		if name != "" {
 			uses = append(uses, Use{Client: e.Client, Kind: e.Kind, Name: name, Last: all[e]})
@@ -97,11 +104,12 @@ func (t *Table) Uses(now time.Time, topic func(Fact) string) (uses []Use, missed
 	return uses, t.missed
 }
 
-// thin takes facts of clients that have gone out of a crowded table. The first to go are the transactional ids that a client has
-// replaced, because some take a new one for each transaction. If that is not enough, the oldest quarter goes, and thin returns true.
-func thin(kept map[entry]string, last map[entry]time.Time, now time.Time) (forgot bool) {
-	const crowded = MostUses * 9 / 10
-	if len(kept) <= crowded {
+// evict removes entries of inactive clients from kept if the table is nearly full. It first removes the transactional ids that a client has
+// replaced, because some clients use a new id for each transaction. If that is not enough, evict removes the inactive entries among the
+// oldest quarter, and returns true if there were any.
+func evict(kept map[tableKey]string, last map[tableKey]time.Time, now time.Time) (forgot bool) {
+	const nearlyFull = MaxUses * 9 / 10
+	if len(kept) <= nearlyFull {
 		return false
 	}
 	newest := map[clients.Client]time.Time{}
@@ -110,9 +118,11 @@ func thin(kept map[entry]string, last map[entry]time.Time, now time.Time) (forgo
 			newest[e.Client] = last[e]
 		}
 	}
-	maps.DeleteFunc(kept, func(e entry, _ string) bool { return e.Kind == Transacts && newest[e.Client].Sub(last[e]) > goneAfter })
+	maps.DeleteFunc(kept, func(e tableKey, _ string) bool {
+		return e.Kind == Transacts && newest[e.Client].Sub(last[e]) > inactiveAfter
+	})
 	before := len(kept)
-	if before <= crowded {
+	if before <= nearlyFull {
 		return false
 	}
 	times := make([]time.Time, 0, before)
@@ -120,6 +130,8 @@ func thin(kept map[entry]string, last map[entry]time.Time, now time.Time) (forgo
 		times = append(times, last[e])
 	}
 	slices.SortFunc(times, time.Time.Compare)
-	maps.DeleteFunc(kept, func(e entry, _ string) bool { return !last[e].After(times[before/4]) && now.Sub(last[e]) >= goneAfter })
+	maps.DeleteFunc(kept, func(e tableKey, _ string) bool {
+		return !last[e].After(times[before/4]) && now.Sub(last[e]) >= inactiveAfter
+	})
 	return len(kept) < before
 }

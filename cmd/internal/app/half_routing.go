@@ -41,7 +41,7 @@ func (a *app) routes(c *config.Config) admin.Routes {
 				return
 			}
 			if c.Named() {
-				admin.SayWay(w, h.waves.Way())
+				admin.SayWay(w, h.waves.Direction())
 			}
 			each[h.index][pattern](w, r)
 		}

@@ -58,7 +58,7 @@ func (s *switches) maxBytesPerSecond(mirror string) int64 { return (*s.rates.Loa
 // uncleanElections reports whether a topic is mirrored with support for unclean leader elections. A setting made with a
 // verb overrides the configuration, and a wave has its mirror's until it gets one.
 func (h *half) uncleanElections(mirror, topic string) bool {
-	set := cmp.Or(h.view.MirrorSettings(mirror), h.view.MirrorSettings(wavenote.Whole(h.view, mirror)))
+	set := cmp.Or(h.view.MirrorSettings(mirror), h.view.MirrorSettings(wavenote.MirrorOf(h.view, mirror)))
 	return set.SupportsUnclean(topic, (*h.switches.unclean.Load())[mirror])
 }
 

@@ -19,11 +19,11 @@ import (
 
 // newProver makes what tries the users file and the listeners' ports. It reads both ledgers, because either cluster may be lost.
 func (a *app) newProver(c *config.Config) (err error) {
-	o := usercheck.Options{Config: c, Users: a.users, Dial: a.process.net.DialContext, Seen: func(now time.Time) []needs.Seen {
+	o := usercheck.Options{Config: c, Users: a.users, Dial: a.process.net.DialContext, Seen: func(now time.Time) []needs.Observations {
 		if !c.Paired() || a.users == nil {
 			return nil
 		}
-		seen := []needs.Seen{a.needs.Seen(now)}
+		seen := []needs.Observations{a.needs.Seen(now)}
 		for _, h := range a.halves {
 			for _, t := range neednote.All(h.view, now) {
 				seen = append(seen, t.Logins(now))
@@ -54,7 +54,7 @@ func (h *half) newMonitor(c *config.Config) {
 		Census:    h.proxy.Census,
 		TryLogins: h.proxy.TryLogins,
 		Logger:    h.log,
-		Fronts:    slices.ContainsFunc(c.Mirrors, func(m config.Mirror) bool { return h.proxy.Front(m.Name) != nil }),
+		HasFronts: slices.ContainsFunc(c.Mirrors, func(m config.Mirror) bool { return h.proxy.Front(m.Name) != nil }),
 		Mirrors:   func() map[string]*switchover.Mirror { return h.waves.Mirrors() },
 	})
 	m := monitor.New(monitor.Options{
@@ -76,7 +76,7 @@ func (h *half) newMonitor(c *config.Config) {
 		ClientTroubles: h.clients.Troubles,
 		Unknowns:       h.clients.Unknowns,
 		FirstSite:      h.cluster() == sites.First,
-		Direction:      func() sites.Direction { return h.waves.Way() },
+		Direction:      func() sites.Direction { return h.waves.Direction() },
 		Swapped:        slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.Sides()[h.cluster().Side()]) }),
 	})
 	h.reg.MustRegister(m.Collector())

@@ -131,8 +131,8 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 	out.Coverage = func() verdict.Coverage { return h.monitor.Coverage(m.Name) }
 	out.Unknowns = func() []string { return h.clients.Unknowns(m.Name) }
 	out.Gains = func() []problem.Problem { return h.clients.Gains(m.Name) }
-	out.RetestLogins = func(ctx context.Context) error { return h.clients.RenewProofs(ctx, m.Name) }
-	out.LoginResults = func(since time.Time) ([]problem.Problem, int) { return h.clients.Arrival(m.Name, since) }
+	out.RetestLogins = func(ctx context.Context) error { return h.clients.RenewLoginReports(ctx, m.Name) }
+	out.LoginResults = func(since time.Time) ([]problem.Problem, int) { return h.clients.CheckMovedClients(m.Name, since) }
 	if h.keeper != nil {
 		out.ReportLoss = h.keeper.Report
 	}

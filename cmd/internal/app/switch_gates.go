@@ -20,7 +20,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 			Orphan: func(topic string) *deletenote.Deletion { return deletenote.Orphan(h.view, topic) },
 			Comparer: parity.Clusters{
 				Config: m, Login: running.Destination, Source: c.Source, Destination: c.Destination, Notes: h.view,
-				MostGroups: gates.GroupsCompared, Renaming: h.renaming(running),
+				MaxGroups: gates.GroupsCompared, Renaming: h.renaming(running),
 			},
 			Unfenced: h.view.ClientLocation(c.Mirror).Unfenced,
 			Seats:    seatnote.Reader{View: h.view}, TwoSites: running.Paired(), Clients: h.clients,

@@ -69,7 +69,7 @@ func (h *half) ownFindings() verdict.Findings {
 	count, last := h.proxy.DroppedCommits(h.cluster().Side())
 	dropped.AddDroppedCommits(count, last, time.Now())
 	if h.keeper == nil {
-		return slices.Concat(h.self.findings(), h.clients.Alone(), dropped)
+		return slices.Concat(h.self.findings(), h.clients.FindingsWithoutFront(), dropped)
 	}
 	return slices.Concat(h.self.findings(), h.keeper.Stalls(), dropped)
 }

@@ -122,7 +122,7 @@ func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 	return indented.String()
 }
 
-func remarksOn(w *waves.Planned) (all []string) {
+func remarksOn(w *waves.PlannedWave) (all []string) {
 	if h := w.Holder; h != nil {
 		holder := "application " + problem.Quoted(h.Application)
 		if h.Topic != "" {

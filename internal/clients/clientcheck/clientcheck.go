@@ -1,8 +1,9 @@
-// Package clientcheck keeps the answer current to whether the fronts' clients would work on a cluster, and whether they do once they
-// are there. Package needs has the rules.
+// Package clientcheck continuously checks whether the fronts' clients would work on a cluster, and whether they do work after they have
+// moved to that cluster. Package needs has the rules.
 //
-// It asks no cluster. The gates of a switch read what both offer every few seconds, and leave that here. instance_notes.go exchanges the
-// fronts' tables with the other instances, and login_trials.go has them try the logins.
+// This package doesn't query the clusters. The gates of a switch read both clusters' versions, settings, users and ACLs every few seconds,
+// and pass the results to [Service.SetOffers]. instance_notes.go shares what the fronts have observed with the other instances.
+// login_trials.go makes all instances test the clients' logins.
 package clientcheck
 
 import (
@@ -25,67 +26,72 @@ import (
 
 // Options configures a [Service]. All fields but Prover are required.
 type Options struct {
-	ID      string     // of this instance
-	Side    epoch.Side // of the ledger's cluster, for the fronts
-	View    *ledger.View
-	Writer  *ledger.Writer
-	Table   *needs.Table
-	Prover  *usercheck.Prover
-	Fronts  bool // this instance has any
-	Mirrors func() map[string]*switchover.Mirror
-	Census  func() clientnote.Census
-	// TryLogins must return when ctx ends.
+	ID        string     // this instance's id
+	Side      epoch.Side // whether the fronts treat the ledger's cluster as the source or as the destination
+	View      *ledger.View
+	Writer    *ledger.Writer
+	Table     *needs.Table
+	Prover    *usercheck.Prover
+	HasFronts bool // whether this instance has a front
+	Mirrors   func() map[string]*switchover.Mirror
+	Census    func() clientnote.Census
+	// TryLogins tests the logins of a mirror's clients at the other cluster. It must return when ctx ends.
 	TryLogins func(ctx context.Context, mirror string)
 	Logger    *slog.Logger
 }
 
-// Service judges for the cluster of one ledger. It is safe for concurrent use.
+// Service checks whether one cluster supports everything that the fronts' clients rely on, such as their logins and API versions. It shares
+// its observations with the other instances through that cluster's ledger. It is safe for concurrent use.
 type Service struct {
 	o Options
 
-	mu       sync.Mutex
-	offers   map[string]needs.Offers // by mirror
-	judged   time.Time               // of the next two
-	all      needs.Seen
-	troubles map[judgement]judged
+	mu          sync.Mutex
+	offers      map[string]needs.Offers // by mirror
+	refreshedAt time.Time               // when observed and findings were last reset
+	observed    needs.Observations
+	findings    map[findingsKey]cachedFindings
 }
 
-// judged is what the verdict takes from a judgement.
-type judged struct {
+// cachedFindings is the cached result of checking one mirror's clients against a cluster. It has the problems and the open questions that
+// the verdict shows.
+type cachedFindings struct {
 	troubles []problem.Problem
 	unknowns []string
 }
 
-type judgement struct {
-	mirror string
-	here   bool
+// findingsKey is the key under which the result of checking a mirror's clients is cached. It consists of the mirror's name, and of whether
+// the clients have already moved to the checked cluster.
+type findingsKey struct {
+	mirror       string
+	clientsMoved bool
 }
 
-// New starts no goroutine.
+// New returns a Service. It starts no goroutine.
 func New(o Options) *Service { return &Service{o: o, offers: map[string]needs.Offers{}} }
 
-func (s *Service) seen(now time.Time) needs.Seen {
+func (s *Service) observations(now time.Time) needs.Observations {
 	own := s.o.Table.Seen(now)
-	if s.o.Fronts {
-		own.Proofs = []needs.Proof{s.o.Prover.Proof().Of(s.o.ID)}
+	if s.o.HasFronts {
+		own.Proofs = []needs.LoginReport{s.o.Prover.Proof().Of(s.o.ID)}
 	}
 	return needs.Merge(own, neednote.Read(s.o.View, s.o.ID, now))
 }
 
-// Case returns what is known now of a mirror's clients, with the offers that were read last.
-func (s *Service) Case(mirror string) needs.Case {
+// Input returns what all instances currently know about a mirror's clients, together with the latest data that was read from the two
+// clusters.
+func (s *Service) Input(mirror string) needs.Input {
 	now := time.Now()
-	all := s.seen(now)
+	all := s.observations(now)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.caseOf(mirror, all, now)
+	return s.inputLocked(mirror, all, now)
 }
 
-// caseOf needs mu.
-func (s *Service) caseOf(mirror string, all needs.Seen, now time.Time) needs.Case {
+// inputLocked builds the result of [Service.Input]. The caller must hold s.mu.
+func (s *Service) inputLocked(mirror string, all needs.Observations, now time.Time) needs.Input {
 	mirrors := s.o.Mirrors()
-	c := needs.Case{
-		Now: now, Mirror: mirror, To: s.o.Side, Silent: s.o.View.SilentAt(),
+	c := needs.Input{
+		Now: now, Mirror: mirror, To: s.o.Side, UnreachableAt: s.o.View.SilentAt(),
 		Offers: s.offers[mirror], Copied: func(topic string) bool {
 			for _, m := range mirrors {
 				if m.TopicOfAnyWave(topic) {
@@ -102,56 +108,59 @@ func (s *Service) caseOf(mirror string, all needs.Seen, now time.Time) needs.Cas
 	return c
 }
 
-// Keep takes what the gates have read.
-func (s *Service) Keep(mirror string, o needs.Offers) {
+// SetOffers stores the versions, settings, users and ACLs that the gates have read from a mirror's two clusters.
+func (s *Service) SetOffers(mirror string, o needs.Offers) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.offers[mirror] = o
-	delete(s.troubles, judgement{mirror, false})
+	delete(s.findings, findingsKey{mirror, false})
 }
 
-// judgeEach is how long a judgement lasts for each row that it has cost.
-const judgeEach = time.Millisecond
+// cacheTimePerRow, multiplied by the number of observed needs, is how long findings are cached. So a more expensive check is repeated less
+// often.
+const cacheTimePerRow = time.Millisecond
 
 // Troubles returns a mirror's findings for the verdict. It does not block.
 func (s *Service) Troubles(mirror string) []problem.Problem { return s.judge(mirror).troubles }
 
-// Unknowns returns what could stop a mirror's clients if they came to the ledger's cluster. It does not block.
+// Unknowns returns the open questions that could prevent a mirror's clients from working on the ledger's cluster. It does not block.
 func (s *Service) Unknowns(mirror string) []string { return s.judge(mirror).unknowns }
 
-func (s *Service) judge(mirror string) judged {
+func (s *Service) judge(mirror string) cachedFindings {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	where := s.o.View.ClientLocation(mirror)
-	if now.Sub(s.judged) >= judgeEach*time.Duration(len(s.all.Rows)) {
-		s.all = s.seen(now)
-		s.judged = now
-		s.troubles = map[judgement]judged{}
+	if now.Sub(s.refreshedAt) >= cacheTimePerRow*time.Duration(len(s.observed.Rows)) {
+		s.observed = s.observations(now)
+		s.refreshedAt = now
+		s.findings = map[findingsKey]cachedFindings{}
 	}
-	k := judgement{mirror, where.OnThisCluster}
-	if _, known := s.troubles[k]; !known {
-		c := s.caseOf(mirror, s.all, now)
-		c.Source.Keeping = nil // only a check shows what all topics' configs would be compared for
+	k := findingsKey{mirror, where.OnThisCluster}
+	if _, known := s.findings[k]; !known {
+		c := s.inputLocked(mirror, s.observed, now)
+		c.Source.Durability = nil // Skip the comparison of all topics' configs, because the verdict doesn't show its findings.
 		if where.OnThisCluster {
-			s.troubles[k] = judged{troubles: needs.Troubles(needs.Arrived(c, where.Since), now)}
+			s.findings[k] = cachedFindings{troubles: needs.Troubles(needs.JudgeAfterSwitch(c, where.Since), now)}
 		} else {
 			found := needs.Judge(c)
-			s.troubles[k] = judged{append(needs.Troubles(found, now), warnings(c.Gains)...), needs.Unknowns(c, found)}
+			s.findings[k] = cachedFindings{append(needs.Troubles(found, now), asWarnings(c.Gains)...), needs.Unknowns(c, found)}
 		}
 	}
-	return s.troubles[k]
+	return s.findings[k]
 }
 
-// Gains returns what users would gain on the ledger's cluster, by the last check that could compare the ACLs. It does not block.
+// Gains returns the additional rights that users would get on the ledger's cluster, according to the last successful comparison of the
+// ACLs. It does not block.
 func (s *Service) Gains(mirror string) []problem.Problem {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return warnings(s.offers[mirror].Gains)
+	return asWarnings(s.offers[mirror].Gains)
 }
 
-// warnings is for gains. They forbid a planned switch, but a failover is still better than none.
-func warnings(gains []problem.Problem) []problem.Problem {
+// asWarnings returns a copy of gains in which no problem blocks. Users' additional rights forbid a planned switch, but a failover is still
+// better than an outage.
+func asWarnings(gains []problem.Problem) []problem.Problem {
 	gains = slices.Clone(gains)
 	for i := range gains {
 		gains[i].Blocks = false
@@ -159,25 +168,27 @@ func warnings(gains []problem.Problem) []problem.Problem {
 	return gains
 }
 
-// Alone returns the findings of an instance that has no front, but swaps logins or has ports of its own.
-func (s *Service) Alone() (found verdict.Findings) {
+// FindingsWithoutFront returns the problems with logins on an instance that has no front, but whose listeners swap logins or connect to
+// special broker ports.
+func (s *Service) FindingsWithoutFront() (found verdict.Findings) {
 	now := time.Now()
 	p := s.o.Prover.Proof()
-	if p != nil && !s.o.Fronts {
-		for _, t := range needs.Troubles(needs.Alone(p.Of(s.o.ID), now), now) {
+	if p != nil && !s.o.HasFronts {
+		for _, t := range needs.Troubles(needs.JudgeWithoutFront(p.Of(s.o.ID), now), now) {
 			found.Add("", "", t)
 		}
 	}
 	return found
 }
 
-// Arrival says how the clients fare that have moved to the ledger's cluster since a time.
-func (s *Service) Arrival(mirror string, since time.Time) (refused []problem.Problem, awaited int) {
-	c := s.Case(mirror)
-	for _, f := range needs.Arrived(c, since) {
+// CheckMovedClients checks the clients that moved to the ledger's cluster at the time since. It returns the problems of the clients that
+// are refused, and the number of logins that have not reached the cluster yet.
+func (s *Service) CheckMovedClients(mirror string, since time.Time) (refused []problem.Problem, awaited int) {
+	c := s.Input(mirror)
+	for _, f := range needs.JudgeAfterSwitch(c, since) {
 		if f.Kind == needs.KindRefused {
 			refused = append(refused, f.Problem)
 		}
 	}
-	return refused, needs.Awaited(c, since)
+	return refused, needs.CountAwaitedLogins(c, since)
 }

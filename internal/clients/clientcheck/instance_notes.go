@@ -16,44 +16,48 @@ import (
 )
 
 const (
-	// These say how soon the other instances hear of an urgent change, of any other, and that nothing has changed.
-	urgentPace = time.Second
-	changePace = 10 * time.Second
-	steadyPace = 5 * time.Minute
-	// noteRate slows a large note down, in bytes a second.
+	// These intervals determine how soon an instance writes its clients' needs to the ledger: after an urgent change, after any other
+	// change, and when nothing has changed.
+	urgentInterval = time.Second
+	changeInterval = 10 * time.Second
+	idleInterval   = 5 * time.Minute
+	// noteRate limits the rate at which the ledger note is written, in bytes per second. A large note is therefore written less often.
 	noteRate = 20 << 10
-	// orphanedAfter is when the note of an instance that has ended passes to another. Ids may change with every start.
+	// orphanedAfter is how long after an instance has ended another instance takes over its ledger note. The first instance may never
+	// return under the same id, because ids may change with every start.
 	orphanedAfter = time.Minute
 )
 
-// Run keeps this instance's note current, and follows requests for trials, until ctx ends.
+// Run keeps the ledger note about this instance's clients up to date, and carries out requests to test logins. It runs until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
-	if !s.o.Fronts {
+	if !s.o.HasFronts {
 		return nil
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.followTrials(ctx) })
-	w := sharer{Service: s}
-	for backoff.Sleep(ctx, urgentPace) {
-		if err := w.share(ctx, time.Now()); err != nil && ctx.Err() == nil {
+	w := publisher{Service: s}
+	for backoff.Sleep(ctx, urgentInterval) {
+		if err := w.publish(ctx, time.Now()); err != nil && ctx.Err() == nil {
 			s.o.Logger.Debug("the other instances don't know yet what this one's clients rely on", "err", err)
 		}
 	}
 	return nil
 }
 
-type sharer struct {
+// publisher is the state of the loop that writes to the ledger what this instance's clients rely on, for the other instances to read. It
+// remembers what it wrote last and when, to limit the rate of writes.
+type publisher struct {
 	*Service
-	tended, noted time.Time
-	version       needs.Version
-	proof         *needs.Proof
-	size          int
+	prunedAt, publishedAt time.Time
+	version               needs.Version
+	report                *needs.LoginReport
+	size                  int
 }
 
-func (w *sharer) share(ctx context.Context, now time.Time) error {
-	if now.Sub(w.tended) >= waves.Renewal {
-		w.tended = now
+func (w *publisher) publish(ctx context.Context, now time.Time) error {
+	if now.Sub(w.prunedAt) >= waves.Renewal {
+		w.prunedAt = now
 		connected := map[clientnote.Client]bool{}
 		for _, c := range w.o.Census().Clients {
 			connected[c] = true
@@ -61,36 +65,38 @@ func (w *sharer) share(ctx context.Context, now time.Time) error {
 		w.o.Table.Tend(now, func(c clients.Client) bool { return connected[clientnote.Client{ID: c.ID, Host: c.Host}] })
 	}
 	version := w.o.Table.Version()
-	proof := w.o.Prover.Proof()
-	pace := steadyPace
-	if version.Urgent != w.version.Urgent || proof != w.proof || !neednote.Has(w.o.View, w.o.ID) { // another has taken it while this one was cut off
+	report := w.o.Prover.Proof()
+	pace := idleInterval
+	if version.Urgent != w.version.Urgent || report != w.report || !neednote.Has(w.o.View, w.o.ID) {
+		// The note is missing if another instance took it over while this instance was disconnected.
 		pace = 0
 	} else if version != w.version {
-		pace = changePace
+		pace = changeInterval
 	}
-	if now.Sub(w.noted) < max(pace, time.Duration(w.size/noteRate)*time.Second) || !w.o.View.Fresh() {
+	if now.Sub(w.publishedAt) < max(pace, time.Duration(w.size/noteRate)*time.Second) || !w.o.View.Fresh() {
 		return nil
 	}
 	taken := w.inherit(now)
-	note := neednote.Note(w.o.ID, needs.Merge(w.o.Table.Seen(now)).Storable(w.seen(now)), proof, now)
+	note := neednote.Note(w.o.ID, needs.Merge(w.o.Table.Seen(now)).Storable(w.observations(now)), report, now)
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	if err := w.o.Writer.PutNotes(ctx, note); err != nil {
 		return err
 	}
-	w.noted = now
+	w.publishedAt = now
 	w.version = version
-	w.proof = proof
+	w.report = report
 	w.size = len(note.Value)
 	return w.o.Writer.PutNotes(ctx, taken...)
 }
 
-// inherit takes over what this instance's predecessor has seen, and what instances have seen that are gone. It returns tombstones
-// for the notes that its own replaces. If two instances inherit the same, no harm is done.
-func (w *sharer) inherit(now time.Time) (taken []*ledger.Note) {
+// inherit adds to this instance's table the needs from the ledger notes of processes that have ended: this instance's previous process, and
+// instances that are gone. It returns tombstones for the notes of the instances that are gone. It is harmless if two instances inherit the
+// same note.
+func (w *publisher) inherit(now time.Time) (taken []*ledger.Note) {
 	for _, t := range neednote.All(w.o.View, now) {
 		switch {
-		case t.ID == w.o.ID && w.noted.IsZero():
+		case t.ID == w.o.ID && w.publishedAt.IsZero():
 			w.o.Table.Inherit(t.Seen(now))
 		case t.ID != w.o.ID && !t.Running && now.Sub(t.Ended) > orphanedAfter:
 			w.o.Table.Inherit(t.Seen(now))

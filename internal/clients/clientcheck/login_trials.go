@@ -13,45 +13,48 @@ import (
 // trialLimit is how long the fronts wait for their clients to log in again.
 const trialLimit = 15 * time.Second
 
-// TryLogins asks every instance to try the logins of a mirror's clients at the ledger's cluster. It returns when all have a new
-// answer, or their time is over.
+// TryLogins makes every instance test the logins of a mirror's clients at the ledger's cluster. It returns when every login has a new
+// result, or after a timeout.
 func (s *Service) TryLogins(ctx context.Context, mirror string) error {
-	ctx, cancel := context.WithTimeout(ctx, trialLimit+3*urgentPace)
+	ctx, cancel := context.WithTimeout(ctx, trialLimit+3*urgentInterval)
 	defer cancel()
-	asked := time.Now()
-	trial := neednote.Trial{At: asked.UTC(), Mirror: mirror}
+	requested := time.Now()
+	trial := neednote.Trial{At: requested.UTC(), Mirror: mirror}
 	if err := s.o.Writer.PutNotes(ctx, neednote.TrialNote.New(neednote.TrialID, trial)); err != nil {
 		return err
 	}
-	for needs.Untried(s.Case(mirror), asked) {
-		if !backoff.Sleep(ctx, urgentPace/4) {
-			break // the check names those that are left
+	for needs.AwaitsTrials(s.Input(mirror), requested) {
+		if !backoff.Sleep(ctx, urgentInterval/4) {
+			break // The check that follows reports the logins that are still untested.
 		}
 	}
 	return nil
 }
 
 const (
-	// freshFor outlasts the time for which `lockstep switch` repeats a request. The trials of many users would otherwise never end.
-	freshFor = 3 * time.Minute
-	// renewalLimit may be shorter than the trials, because an instance that has begun them withholds its earlier successes.
+	// trialReuseTime is how long a request to test the users file is reused instead of being made again. It is longer than the time for
+	// which `lockstep switch` retries. Otherwise each retry would restart the tests, and with many users the tests would never finish.
+	trialReuseTime = 3 * time.Minute
+	// renewalLimit is how long RenewLoginReports waits for new results. The tests may take longer. That is safe, because an instance stops
+	// reporting its earlier successes as soon as it begins new tests.
 	renewalLimit = 10 * time.Second
 )
 
-// RenewProofs has every instance try its users file, unless that was asked for lately. A key may have been revoked since its last trial.
-func (s *Service) RenewProofs(ctx context.Context, mirror string) error {
+// RenewLoginReports makes every instance test the credentials in its users file again, because a credential may have been revoked since its
+// last test. It makes no new request if there is a recent one.
+func (s *Service) RenewLoginReports(ctx context.Context, mirror string) error {
 	if p := s.o.Prover.Proof(); p == nil || !p.Ways.Swap() {
 		return nil
 	}
 	t := s.lastTrial()
-	if age := time.Since(t.At); age > freshFor || age < -renewalLimit {
+	if age := time.Since(t.At); age > trialReuseTime || age < -renewalLimit {
 		t = neednote.Trial{At: time.Now().UTC(), Mirror: mirror, FileOnly: true}
 		if err := s.o.Writer.PutNotes(ctx, neednote.TrialNote.New(neednote.TrialID, t)); err != nil {
 			return err
 		}
 	}
-	for time.Since(t.At) < renewalLimit && s.Case(mirror).Seen.ProvenBefore(t.At) {
-		if !backoff.Sleep(ctx, urgentPace/4) {
+	for time.Since(t.At) < renewalLimit && s.Input(mirror).Seen.ProvenBefore(t.At) {
+		if !backoff.Sleep(ctx, urgentInterval/4) {
 			return ctx.Err()
 		}
 	}
@@ -59,19 +62,21 @@ func (s *Service) RenewProofs(ctx context.Context, mirror string) error {
 }
 
 func (s *Service) lastTrial() neednote.Trial {
-	t, _ := neednote.TrialNote.Value(s.o.View, neednote.TrialID) // one that can't be read asks for nothing
+	t, _ := neednote.TrialNote.Value(s.o.View, neednote.TrialID) // An unreadable note counts as no request.
 	return t
 }
 
-// followTrials acts on each request that is made while this instance runs. A newer one ends the one before.
+// followTrials carries out each request to test logins that is made while this instance runs. A new request for the clients' logins cancels
+// the tests of the previous request.
 func (s *Service) followTrials(ctx context.Context) {
 	if s.o.View.WaitReady(ctx) != nil {
 		return
 	}
 	end := func() {}
 	defer func() { end() }()
-	for last := s.lastTrial(); backoff.Sleep(ctx, urgentPace); {
-		// A request that is read late, as after a cut link or an import, has nobody waiting for it.
+	for last := s.lastTrial(); backoff.Sleep(ctx, urgentInterval); {
+		// Ignore an old request, because nobody waits for its results any more. A request can be read late after a network outage or an
+		// import of the ledger.
 		if t := s.lastTrial(); !t.At.Equal(last.At) && time.Since(t.At).Abs() < time.Minute {
 			s.o.Prover.Again(t.At)
 			last = t

@@ -10,9 +10,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A static member that comes back to a cluster finds its own earlier member id
-// there until that one's session ends, and is fenced by it (W4). The member left
-// before the stop, so the session ends within one session timeout of the stop.
+// A static member that moves back to a cluster may find that the coordinator still has the member's earlier member id. The coordinator then
+// fences the member until the earlier session expires (W4). The member left the cluster before the failover, so that session expires within
+// one session timeout after the failover.
 const (
 	// usualSession is the default of group.consumer.max.session.timeout.ms. It also
 	// covers the 45 s that classic members use by default.
@@ -21,38 +21,40 @@ const (
 	longestSession = 30 * time.Minute
 )
 
-// groupErrors makes a member that has moved join anew. r stands behind the group id.
-func groupErrors(s Stops, hdr protocol.RequestHeader, r *kbin.Reader) Edit {
+// editGroupErrors returns an Edit that replaces fatal errors, so that a group member that has moved joins its group again. r must be
+// positioned after the request's group id.
+func editGroupErrors(s Failovers, hdr protocol.RequestHeader, r *kbin.Reader) Edit {
 	switch hdr.Key {
 	case protocol.KeyHeartbeat, protocol.KeySyncGroup:
-		return leadingCode(func(code int16) int16 { return classicCode(s, code) })
+		return editLeadingCode(func(code int16) int16 { return mapClassicError(s, code) })
 	case protocol.KeyJoinGroup:
 		session := time.Duration(r.Int32()) * time.Millisecond
-		return leadingCode(func(code int16) int16 {
-			if code == kerr.FencedInstanceID.Code && s.StoppedWithin(session) {
+		return editLeadingCode(func(code int16) int16 {
+			if code == kerr.FencedInstanceID.Code && s.ClientsMovedWithin(session) {
 				return kerr.UnknownMemberID.Code
 			}
 			return code
 		})
 	case protocol.KeyOffsetCommit:
 		member := r.Int32() > 0 // tools and consumers without a subscription commit with the epoch -1
-		return decoded(hdr, func(a *kmsg.OffsetCommitResponse) {
+		return editDecoded(hdr, func(a *kmsg.OffsetCommitResponse) {
 			for _, t := range a.Topics {
 				for i, p := range t.Partitions {
-					t.Partitions[i].ErrorCode = classicCode(s, memberCode(s, member, p.ErrorCode))
+					t.Partitions[i].ErrorCode = mapClassicError(s, mapMemberError(s, member, p.ErrorCode))
 				}
 			}
 		})
 	}
 	r.CompactBytes() // the member id
-	// Only a join has the epoch 0. A member that leaves sends -1, or -2 if it is static, and may well live on: Kafka Streams leaves
-	// after a failed commit in order to join again.
+	// Only a joining member sends the epoch 0. A leaving member sends -1, or -2 if it is static. A leaving member needs a recoverable error
+	// too, because it may keep running. For example, Kafka Streams leaves after a failed commit in order to join again.
 	member := r.Int32() != 0
-	return leadingCode(func(code int16) int16 { return memberCode(s, member, code) })
+	return editLeadingCode(func(code int16) int16 { return mapMemberError(s, member, code) })
 }
 
-// retryOffsetFetch is for a member that got partitions just before it moved. Java's poll would throw UNKNOWN_MEMBER_ID
-// (CommitRequestManager.handleGroupLevelError). Now it asks again until a heartbeat has made it join here.
+// retryOffsetFetch replaces UNKNOWN_MEMBER_ID in an OffsetFetch response with a retriable error. A member gets UNKNOWN_MEMBER_ID if it was
+// assigned partitions just before it moved, and Java's poll would throw that error (CommitRequestManager.handleGroupLevelError). With the
+// retriable error, the member retries until a heartbeat has made it join the group on this cluster.
 func retryOffsetFetch(a *kmsg.OffsetFetchResponse) {
 	for i := range a.Groups {
 		if g := &a.Groups[i]; g.ErrorCode == kerr.UnknownMemberID.Code {
@@ -61,30 +63,31 @@ func retryOffsetFetch(a *kmsg.OffsetFetchResponse) {
 	}
 }
 
-// classicCode is for the requests of a classic member that don't name its session
-// timeout. After the usual one it sends the member to JoinGroup, which names it.
-func classicCode(s Stops, code int16) int16 {
+// mapClassicError replaces FENCED_INSTANCE_ID for those requests of a classic member that don't contain the member's session timeout.
+// Within usualSession of a failover, the member gets UNKNOWN_MEMBER_ID. Later it gets REBALANCE_IN_PROGRESS, and so sends a JoinGroup
+// request, which contains the session timeout.
+func mapClassicError(s Failovers, code int16) int16 {
 	switch {
 	case code != kerr.FencedInstanceID.Code:
-	case s.StoppedWithin(usualSession):
+	case s.ClientsMovedWithin(usualSession):
 		return kerr.UnknownMemberID.Code
-	case s.StoppedWithin(longestSession):
+	case s.ClientsMovedWithin(longestSession):
 		return kerr.RebalanceInProgress.Code
 	}
 	return code
 }
 
-// memberCode is for the protocols in which the broker assigns (KIP-848). Java takes
-// all three errors for fatal (ConsumerHeartbeatRequestManager and its base class).
-// member says that the client has joined, which may have been on the other cluster.
-func memberCode(s Stops, member bool, code int16) int16 {
+// mapMemberError replaces three errors of the group protocols in which the broker assigns the partitions (KIP-848). Java treats all three
+// as fatal (ConsumerHeartbeatRequestManager and its base class). member is true if the client has already joined the group, on either
+// cluster.
+func mapMemberError(s Failovers, member bool, code int16) int16 {
 	switch {
 	case member && code == kerr.GroupIDNotFound.Code:
-		// The group is only committed offsets here. A join makes it a group.
+		// On this cluster, the group has only committed offsets so far. The error makes the member join, and the join creates the group.
 		return kerr.UnknownMemberID.Code
-	case member && code == kerr.FencedInstanceID.Code && s.StoppedWithin(usualSession):
+	case member && code == kerr.FencedInstanceID.Code && s.ClientsMovedWithin(usualSession):
 		return kerr.UnknownMemberID.Code
-	case code == kerr.UnreleasedInstanceID.Code && s.StoppedWithin(usualSession):
+	case code == kerr.UnreleasedInstanceID.Code && s.ClientsMovedWithin(usualSession):
 		return kerr.CoordinatorLoadInProgress.Code
 	}
 	return code

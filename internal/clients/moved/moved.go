@@ -1,6 +1,6 @@
-// Package moved changes requests and answers for clients that followed an address
-// from the source to this cluster. It translates topic ids, and it turns errors
-// that would end such a client into errors from which the client recovers.
+// Package moved edits requests and responses for running clients that have moved from the source to this cluster without changing their
+// bootstrap address. It translates topic ids. It also replaces errors that would be fatal to such a client with errors from which the
+// client recovers.
 //
 // The package does no I/O. Its functions run on the proxy's event loops.
 package moved
@@ -17,8 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Edit changes the body of an answer, perhaps in place. A nil Edit stands for an
-// answer that stays as it is.
+// Edit is a function that changes the body of a broker's response before the response goes to a client that has moved between clusters. It
+// may change the body in place. A nil Edit leaves the response unchanged.
 type Edit func(body []byte) ([]byte, error)
 
 // Then returns an Edit that applies e and then next. Either may be nil.
@@ -38,47 +38,51 @@ func (e Edit) Then(next Edit) Edit {
 	}
 }
 
-// Stops tells how long ago clients may have moved.
-type Stops interface {
-	// StoppedWithin tells whether a partition was stopped less than d ago.
-	StoppedWithin(d time.Duration) bool
+// Failovers reports whether a partition was recently failed over to this cluster. The proxy replaces most fatal errors only for some time
+// after a failover, when the errors may be caused by a client's move.
+type Failovers interface {
+	// ClientsMovedWithin reports whether a partition was failed over less than d ago, so that clients may have moved to this cluster in
+	// that time.
+	ClientsMovedWithin(d time.Duration) bool
 }
 
-// Members knows some of the members of this cluster's groups.
+// Members provides facts about the members of this cluster's consumer groups. The proxy uses the facts to decide whether a static member
+// was fenced by a real duplicate, or only by its own member id from before it moved.
 type Members interface {
-	// Issued tells whether a member has its id from this cluster.
+	// Issued reports whether this cluster issued the member's id.
 	Issued(group, member string) bool
-	// Seated tells whether a group has brought its members along at the last switch, so that none is left from an earlier stay.
+	// Seated reports whether the last switch created seats for the group's members. If so, the group has no stale members from the last
+	// time that the clients used this cluster.
 	Seated(group string) bool
 }
 
-// Concerns tells whether [Errors] needs to see the requests of an API now.
-func Concerns(s Stops, key, version int16) bool {
+// NeedsEdit reports whether [Errors] may currently change the responses of the given API and version.
+func NeedsEdit(s Failovers, key, version int16) bool {
 	switch key {
 	case protocol.KeyConsumerGroupHeartbeat, protocol.KeyShareGroupHeartbeat, protocol.KeyStreamsGroupHeartbeat:
 		return true
 	case protocol.KeyJoinGroup, protocol.KeySyncGroup, protocol.KeyHeartbeat:
-		return version >= 3 && s.StoppedWithin(longestSession)
+		return version >= 3 && s.ClientsMovedWithin(longestSession)
 	case protocol.KeyOffsetCommit:
-		return version >= 7 && s.StoppedWithin(producers.Retention)
+		return version >= 7 && s.ClientsMovedWithin(producers.Retention)
 	case protocol.KeyOffsetFetch:
-		return version >= 9 && s.StoppedWithin(usualSession)
+		return version >= 9 && s.ClientsMovedWithin(usualSession)
 	case protocol.KeyProduce:
-		return version >= 3 && s.StoppedWithin(producers.Retention)
+		return version >= 3 && s.ClientsMovedWithin(producers.Retention)
 	case protocol.KeyAddPartitionsToTxn, protocol.KeyAddOffsetsToTxn, protocol.KeyTxnOffsetCommit:
-		return s.StoppedWithin(producers.Retention)
+		return s.ClientsMovedWithin(producers.Retention)
 	}
 	return false
 }
 
-// Errors returns what changes the error codes in the answer to a request. It reads
-// only the first fields of the request's body. members may be nil.
-func Errors(s Stops, members Members, hdr protocol.RequestHeader, body []byte) Edit {
-	if !Concerns(s, hdr.Key, hdr.Version) {
+// Errors returns an Edit that replaces fatal error codes in the response to a request, or nil if no edit is needed. It reads only the first
+// fields of the request's body. members may be nil.
+func Errors(s Failovers, members Members, hdr protocol.RequestHeader, body []byte) Edit {
+	if !NeedsEdit(s, hdr.Key, hdr.Version) {
 		return nil
 	}
 	if hdr.Key == protocol.KeyOffsetFetch {
-		return decoded(hdr, retryOffsetFetch)
+		return editDecoded(hdr, retryOffsetFetch)
 	}
 	// Each of the other requests begins with a group id or a transactional id.
 	r := kbin.Reader{Src: body}
@@ -96,29 +100,31 @@ func Errors(s Stops, members Members, hdr protocol.RequestHeader, body []byte) E
 	case protocol.KeyProduce, protocol.KeyAddPartitionsToTxn, protocol.KeyAddOffsetsToTxn, protocol.KeyTxnOffsetCommit:
 		return TransactionErrors(hdr)
 	}
-	// A static member that has moved here may meet its own member id from an earlier stay on this cluster, and be fenced by it.
-	// groupErrors lets such a member recover, but only soon after a failover. With unmoved, the member gets the error as it is,
-	// because it has a real rival. q has the request's group and member id.
+	// A static member that has moved back to this cluster may be fenced by its own earlier member id. editGroupErrors lets such a member
+	// recover, but only soon after a failover. If the member can't have an earlier id, a real duplicate has fenced it. Then s becomes
+	// noFailovers, so that the member gets the error unchanged. q has the request's group and member id.
 	if q := seats.ParseRequest(hdr.Key, hdr.Version, body); q != nil && members != nil {
 		switch {
 		case members.Seated(q.Group):
-			s = unmoved{} // The last switch has created the group's members here anew, so none is left from an earlier stay.
+			s = noFailovers{} // The last switch created the group's members on this cluster anew, so the group has no stale members.
 		case hdr.Key == protocol.KeyConsumerGroupHeartbeat:
-			// A member of the consumer protocol has the same id on every cluster, so its id proves nothing.
+			// A member of the consumer protocol has the same id on every cluster, so the id doesn't show where the member joined.
 		case members.Issued(q.Group, q.Client.ID):
-			s = unmoved{} // The member has joined on this cluster.
+			s = noFailovers{} // The member has joined on this cluster.
 		}
 	}
-	return groupErrors(s, hdr, &r)
+	return editGroupErrors(s, hdr, &r)
 }
 
-// unmoved is for a member that can't meet its own earlier id. If it is fenced, it has a rival.
-type unmoved struct{}
+// noFailovers is a [Failovers] that never reports a failover, so that fencing errors reach the client unchanged. It is used for a static
+// group member that can only have been fenced by a real duplicate.
+type noFailovers struct{}
 
-func (unmoved) StoppedWithin(time.Duration) bool { return false }
+func (noFailovers) ClientsMovedWithin(time.Duration) bool { return false }
 
-// leadingCode edits an answer whose error code follows its throttle time.
-func leadingCode(change func(code int16) int16) Edit {
+// editLeadingCode returns an Edit that applies change to the error code of a response. The response must begin with the throttle time and
+// the error code.
+func editLeadingCode(change func(code int16) int16) Edit {
 	return func(body []byte) ([]byte, error) {
 		if len(body) < 6 {
 			return nil, protocol.ErrShort
@@ -128,8 +134,8 @@ func leadingCode(change func(code int16) int16) Edit {
 	}
 }
 
-// decoded edits an answer as a kmsg struct.
-func decoded[R kmsg.Response](hdr protocol.RequestHeader, change func(R)) Edit {
+// editDecoded returns an Edit that decodes a response into a kmsg struct, applies change, and encodes the struct again.
+func editDecoded[R kmsg.Response](hdr protocol.RequestHeader, change func(R)) Edit {
 	key, version := hdr.Key, hdr.Version
 	return func(body []byte) ([]byte, error) {
 		r := kmsg.ResponseForKey(key)

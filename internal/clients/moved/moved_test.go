@@ -14,7 +14,7 @@ import (
 
 type stoppedAgo time.Duration
 
-func (s stoppedAgo) StoppedWithin(d time.Duration) bool { return time.Duration(s) < d }
+func (s stoppedAgo) ClientsMovedWithin(d time.Duration) bool { return time.Duration(s) < d }
 
 // codeOf returns an answer's error code, or that of its first group or partition, which it adds if need be.
 func codeOf(r kmsg.Response) reflect.Value {

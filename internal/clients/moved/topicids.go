@@ -2,17 +2,19 @@ package moved
 
 import "github.com/lockstep-kafka/lockstep/protocol"
 
-// IDs translates topic ids. Both methods return any other id as it is.
+// IDs translates between the two ids of a mirrored topic: the id that clients see, and the id that this cluster's brokers use. Both methods
+// return the id of any other topic unchanged.
 type IDs interface {
-	// Own returns the brokers' id for one under which clients know a mirror topic.
+	// Own returns the brokers' id of a mirrored topic, given an id by which clients know the topic.
 	Own(id [16]byte) [16]byte
-	// Shown returns the id that clients see for the brokers' id of a mirror topic.
+	// Shown returns the id that clients see for a mirrored topic, given the brokers' id.
 	Shown(own [16]byte) [16]byte
 }
 
-// TopicIDs puts the brokers' ids into a request, in place. The Edit gives each
-// topic of the answer the id that it was asked with, or else the id that is shown.
-// A request that can't be read is left for the broker to refuse.
+// TopicIDs replaces the topic ids in a request with the brokers' ids, in place. It returns an Edit that translates the ids in the response
+// back. Each topic in the response gets the id that the request used for the topic, or else the id from [IDs.Shown].
+//
+// TopicIDs leaves a malformed request unchanged, and the broker then refuses the request.
 func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 	if !protocol.HasTopicIDs(key, version) {
 		return nil
@@ -21,15 +23,16 @@ func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 	if err != nil {
 		return nil
 	}
-	var asked map[[16]byte][16]byte
+	var clientIDs map[[16]byte][16]byte
 	if key == protocol.KeyConsumerGroupHeartbeat {
-		// The ids say what the member has. Its next assignment must fit the metadata.
+		// These ids list the member's current assignment. The response must not reuse them, because the next assignment must have the same
+		// ids as Metadata responses.
 		for _, id := range found {
 			*id = ids.Own(*id)
 		}
 	} else {
 		var changed bool
-		asked, changed = translate(ids, found)
+		clientIDs, changed = translate(ids, found)
 		if !changed && (key == protocol.KeyProduce || key == protocol.KeyFetch) {
 			return nil
 		}
@@ -37,7 +40,7 @@ func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 	return func(body []byte) ([]byte, error) {
 		found, err := protocol.AnswerTopicIDs(key, version, body)
 		for _, id := range found {
-			if as, ok := asked[*id]; ok {
+			if as, ok := clientIDs[*id]; ok {
 				*id = as
 			} else {
 				*id = ids.Shown(*id)
@@ -47,21 +50,21 @@ func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 	}
 }
 
-// translate returns the client's ids by those that the broker gets. If a request
-// names one topic by two ids, the answer could not be told apart, so one of them
-// stays and is answered UNKNOWN_TOPIC_ID.
-func translate(ids IDs, found []*[16]byte) (asked map[[16]byte][16]byte, changed bool) {
-	asked = make(map[[16]byte][16]byte)
+// translate replaces the ids in found with the brokers' ids, and returns a map from each broker's id to the client's id. A request may
+// contain two ids of the same topic, and the two parts of the response would then be indistinguishable. So translate leaves one of the two
+// ids unchanged, and the broker responds to that id with UNKNOWN_TOPIC_ID.
+func translate(ids IDs, found []*[16]byte) (clientIDs map[[16]byte][16]byte, changed bool) {
+	clientIDs = make(map[[16]byte][16]byte)
 	for _, id := range found {
-		asked[*id] = *id
+		clientIDs[*id] = *id
 	}
 	for _, id := range found {
 		own := ids.Own(*id)
-		if as, taken := asked[own]; own != *id && (!taken || as == *id) {
-			asked[own] = *id
+		if as, taken := clientIDs[own]; own != *id && (!taken || as == *id) {
+			clientIDs[own] = *id
 			*id = own
 			changed = true
 		}
 	}
-	return asked, changed
+	return clientIDs, changed
 }

@@ -10,14 +10,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// NoRetry is the log start offset that makes Java abort a transaction on
-// UNKNOWN_PRODUCER_ID. With -1, or with a start above its last acknowledged offset
-// (-1 if there is none), it sends the batch again until its delivery timeout
-// (TransactionManager.canRetry).
+// NoRetry is a log start offset for Produce responses. Together with UNKNOWN_PRODUCER_ID, it makes the Java producer abort its transaction.
+//
+// The producer would instead resend the batch until its delivery timeout if the log start offset were -1, or above the producer's last
+// acknowledged offset (TransactionManager.canRetry). That offset is -1 before the first acknowledgement.
 const NoRetry = -2
 
-// AbortBatch answers a transactional batch so that Java, librdkafka and franz-go
-// abort the transaction and keep the producer.
+// AbortBatch fills in the response to a transactional batch so that Java, librdkafka and franz-go abort the transaction and keep the
+// producer.
 func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
 	p.ErrorCode = kerr.UnknownProducerID.Code
 	p.BaseOffset = -1
@@ -26,34 +26,35 @@ func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
 	p.ErrorMessage = new("the transaction began before a failover: abort it and begin another")
 }
 
-// ReplacesProducer tells whether a client can go on only with a new producer, and so
-// needs the fatal INVALID_PRODUCER_ID_MAPPING. Kafka Streams then makes one, while an
-// abortable error from a commit ends its thread (StreamsProducer.commitTransaction).
-// kafka-python 3.0 keeps its id if a transaction fails at its first request, so it would
-// fail for ever (AddPartitionsToTxnHandler in transaction_manager.py). A front lets
-// that request succeed instead, whoever sends it.
+// ReplacesProducer reports whether a client can recover only by creating a new producer. Such a client must get the fatal error
+// INVALID_PRODUCER_ID_MAPPING. There are two cases:
+//
+//   - Kafka Streams creates a new producer after the fatal error. An abortable error from a commit would end its thread instead
+//     (StreamsProducer.commitTransaction).
+//   - kafka-python 3.0 keeps its producer id if the first request of a transaction fails, so it would fail for ever
+//     (AddPartitionsToTxnHandler in transaction_manager.py). Behind a front, that first request succeeds instead, for every client library.
 func ReplacesProducer(hdr protocol.RequestHeader) bool {
 	beginsTransaction := hdr.Key == protocol.KeyAddPartitionsToTxn || hdr.Key == protocol.KeyAddOffsetsToTxn
 	return IsStreams(hdr) || (beginsTransaction && bytes.HasPrefix(hdr.ClientID, []byte("kafka-python")))
 }
 
-// IsStreams tells whether a client belongs to Kafka Streams.
+// IsStreams reports whether a request comes from a Kafka Streams application.
 func IsStreams(hdr protocol.RequestHeader) bool {
 	return bytes.Contains(hdr.ClientID, []byte(seats.StreamsClient))
 }
 
-// TransactionErrors replaces INVALID_PRODUCER_ID_MAPPING, which the coordinator
-// here answers to a producer of the source and which is fatal since Kafka 4.0, by
-// an error that only ends the transaction (W5).
+// TransactionErrors returns an Edit that replaces INVALID_PRODUCER_ID_MAPPING with an error that only aborts the transaction (W5). This
+// cluster's coordinator returns INVALID_PRODUCER_ID_MAPPING to a producer that got its id from the source, and the error is fatal since
+// Kafka 4.0.
 func TransactionErrors(hdr protocol.RequestHeader) Edit {
-	// Java has no case for the code in the answer to TxnOffsetCommit, so even Streams would die of it.
+	// Java doesn't handle INVALID_PRODUCER_ID_MAPPING in a TxnOffsetCommit response, so the error would be fatal even to Kafka Streams.
 	streamsCommits := IsStreams(hdr) && hdr.Key == protocol.KeyTxnOffsetCommit
 	if ReplacesProducer(hdr) && !streamsCommits {
 		return nil
 	}
 	switch hdr.Key {
 	case protocol.KeyProduce:
-		return decoded(hdr, func(a *kmsg.ProduceResponse) {
+		return editDecoded(hdr, func(a *kmsg.ProduceResponse) {
 			for _, t := range a.Topics {
 				for i, p := range t.Partitions {
 					if p.ErrorCode == kerr.InvalidProducerIDMapping.Code {
@@ -63,7 +64,7 @@ func TransactionErrors(hdr protocol.RequestHeader) Edit {
 			}
 		})
 	case protocol.KeyAddPartitionsToTxn:
-		return decoded(hdr, func(a *kmsg.AddPartitionsToTxnResponse) {
+		return editDecoded(hdr, func(a *kmsg.AddPartitionsToTxnResponse) {
 			for _, t := range a.Topics {
 				for i, p := range t.Partitions {
 					t.Partitions[i].ErrorCode = abortable(p.ErrorCode, kerr.UnknownProducerID)
@@ -71,12 +72,12 @@ func TransactionErrors(hdr protocol.RequestHeader) Edit {
 			}
 		})
 	case protocol.KeyTxnOffsetCommit:
-		// Java takes UNKNOWN_PRODUCER_ID for fatal in this answer.
+		// Java treats UNKNOWN_PRODUCER_ID as fatal in a TxnOffsetCommit response.
 		with := kerr.TransactionAbortable
 		if hdr.Version < 4 || streamsCommits {
 			with = kerr.UnknownMemberID
 		}
-		return decoded(hdr, func(a *kmsg.TxnOffsetCommitResponse) {
+		return editDecoded(hdr, func(a *kmsg.TxnOffsetCommitResponse) {
 			for _, t := range a.Topics {
 				for i, p := range t.Partitions {
 					t.Partitions[i].ErrorCode = abortable(p.ErrorCode, with)
@@ -84,7 +85,7 @@ func TransactionErrors(hdr protocol.RequestHeader) Edit {
 			}
 		})
 	}
-	return leadingCode(func(code int16) int16 { return abortable(code, kerr.UnknownProducerID) })
+	return editLeadingCode(func(code int16) int16 { return abortable(code, kerr.UnknownProducerID) })
 }
 
 func abortable(code int16, with *kerr.Error) int16 {

@@ -1,4 +1,4 @@
-// Package neednote stores what the clients of each instance's fronts rely on.
+// Package neednote defines the ledger notes in which each instance stores what the clients of its fronts rely on.
 package neednote
 
 import (
@@ -10,8 +10,8 @@ import (
 )
 
 var (
-	// note holds what the clients of an instance's fronts rely on, and what each cluster has answered. It has no secret.
-	note = ledger.Declare[stored]("needs", ledger.PerInstance, "5932dfae").Loose()
+	// note holds what the clients of an instance's fronts rely on, and whether each cluster has accepted it. The note contains no secret.
+	note = ledger.Declare[noteValue]("needs", ledger.PerInstance, "5932dfae").Loose()
 	// TrialNote holds an operator's last request to try the clients' logins.
 	TrialNote = ledger.Declare[Trial]("try-logins", ledger.PerCluster, "5932dfae").Loose()
 )
@@ -19,49 +19,54 @@ var (
 // TrialID is the id of the only TrialNote.
 const TrialID = "last"
 
-// Trial asks each instance to try the logins of one mirror's or wave's clients.
+// Trial is an operator's request, stored in the ledger, that every instance test the logins of one mirror's or wave's clients at the other
+// cluster.
 type Trial struct {
 	At     time.Time `json:"at"`
 	Mirror string    `json:"mirror"`
-	// FileOnly asks for the trials of the users file alone, which disturb no client.
+	// FileOnly restricts the tests to the credentials in the users file. These tests disturb no client.
 	FileOnly bool `json:"file_only,omitempty"`
 }
 
-type stored struct {
+// noteValue is the JSON value of the ledger note in which an instance reports on its clients. It has what the clients rely on, and the
+// results of the instance's test logins.
+type noteValue struct {
 	At time.Time `json:"at"`
-	needs.Seen
-	Proof *needs.Proof `json:"proof,omitempty"`
+	needs.Observations
+	Proof *needs.LoginReport `json:"proof,omitempty"`
 }
 
-// Note returns an instance's note. It leaves rows out until the rest fits. proof may be nil.
-func Note(instance string, s needs.Seen, proof *needs.Proof, now time.Time) *ledger.Note {
+// Note builds the ledger note with what an instance's clients rely on. It drops rows until the note fits the ledger's size limit. report
+// may be nil.
+func Note(instance string, s needs.Observations, report *needs.LoginReport, now time.Time) *ledger.Note {
 	for {
-		if n := note.New(instance, stored{now.UTC(), s, proof}); len(n.Value) <= ledger.MaxNoteBytes || len(s.Rows) == 0 {
+		if n := note.New(instance, noteValue{now.UTC(), s, report}); len(n.Value) <= ledger.MaxNoteBytes || len(s.Rows) == 0 {
 			return n
 		}
 		s = s.Thinned()
 	}
 }
 
-// Told is one instance's note.
-type Told struct {
+// InstanceNote is one instance's report of what its clients rely on, as read from the ledger. It also says whether the process that wrote
+// the report is still running.
+type InstanceNote struct {
 	*ledger.Note
-	Running bool      // the process that has written it still runs
-	Ended   time.Time // otherwise about then
-	stored  *stored
+	Running bool      // whether the process that wrote the note is still running
+	Ended   time.Time // roughly when the process ended, if Running is false
+	value   *noteValue
 }
 
-// All returns the notes that can be read.
-func All(v *ledger.View, now time.Time) (all []Told) {
+// All returns every instance's note about its clients' needs, except the unreadable notes.
+func All(v *ledger.View, now time.Time) (all []InstanceNote) {
 	instances := v.Instances()
 	for _, n := range note.All(v) {
-		s, _ := note.Shared(v, n.ID) // [Read] names its instance as silent
+		s, _ := note.Shared(v, n.ID) // [Read] reports the instance of an unreadable note as silent.
 		if s == nil {
 			continue
 		}
-		t := Told{Note: n, Ended: s.At, stored: s}
+		t := InstanceNote{Note: n, Ended: s.At, value: s}
 
-		// A note from before the instance's last start is that of an earlier process.
+		// A note that is older than the instance's last start was written by an earlier process.
 		i := slices.IndexFunc(instances, func(i *ledger.Instance) bool { return i.ID == n.ID })
 		if i >= 0 && !s.At.Before(instances[i].Started) {
 			t.Running = now.Before(instances[i].Lease)
@@ -72,12 +77,13 @@ func All(v *ledger.View, now time.Time) (all []Told) {
 	return all
 }
 
-// Seen returns the note's rows. Its connections are open, and its proof holds, for as long as its process runs.
-func (t Told) Seen(now time.Time) needs.Seen {
-	s := t.stored.Seen
+// Seen returns the needs in the note. If the process that wrote the note has ended, Seen treats the process's client connections as closed,
+// and omits the results of its test logins.
+func (t InstanceNote) Seen(now time.Time) needs.Observations {
+	s := t.value.Observations
 	s.Rows = slices.Clone(s.Rows)
 	if t.Running {
-		s.Proofs = []needs.Proof{t.stored.Proof.Of(t.ID)}
+		s.Proofs = []needs.LoginReport{t.value.Proof.Of(t.ID)}
 	}
 	for i := range s.Rows {
 		if r := &s.Rows[i]; r.Open && t.Running {
@@ -90,41 +96,41 @@ func (t Told) Seen(now time.Time) needs.Seen {
 	return s
 }
 
-// Logins is [Told.Seen] without the rows of other kinds, which are many.
-func (t Told) Logins(now time.Time) needs.Seen {
-	t.stored = &stored{Seen: t.stored.Logins()}
+// Logins is like [InstanceNote.Seen], but returns only the rows about logins. The other rows can be numerous.
+func (t InstanceNote) Logins(now time.Time) needs.Observations {
+	t.value = &noteValue{Observations: t.value.Logins()}
 	return t.Seen(now)
 }
 
-// firstNote is how long an instance may take for its first note.
-const firstNote = 15 * time.Second
+// firstNoteLimit is how long after its start an instance may have no ledger note, before it is reported as silent.
+const firstNoteLimit = 15 * time.Second
 
-// Read joins the notes of all processes except the running one of the instance self, which may be empty.
-func Read(v *ledger.View, self string, now time.Time) needs.Seen {
-	parts := []needs.Seen{{}}
-	told := map[string]bool{self: true}
+// Read merges the needs from all instances' ledger notes. It skips the note of the running process of the instance self. self may be empty.
+func Read(v *ledger.View, self string, now time.Time) needs.Observations {
+	parts := []needs.Observations{{}}
+	reported := map[string]bool{self: true}
 	for _, t := range All(v, now) {
-		told[t.ID] = told[t.ID] || t.Running
+		reported[t.ID] = reported[t.ID] || t.Running
 		if t.ID != self || !t.Running {
 			parts = append(parts, t.Seen(now))
 		}
 	}
 	for _, i := range v.Instances() {
 		hasFront := func(mirror string) bool { return v.SwitchAcks(mirror)[i.ID].Front }
-		if told[i.ID] || !now.Before(i.Lease) || !slices.ContainsFunc(v.SwitchedMirrors(), hasFront) {
+		if reported[i.ID] || !now.Before(i.Lease) || !slices.ContainsFunc(v.SwitchedMirrors(), hasFront) {
 			continue
 		}
-		parts[0].Proofs = append(parts[0].Proofs, needs.Proof{Instance: i.ID, Untold: true})
-		if now.Sub(i.Started) > firstNote {
+		parts[0].Proofs = append(parts[0].Proofs, needs.LoginReport{Instance: i.ID, Untold: true})
+		if now.Sub(i.Started) > firstNoteLimit {
 			parts[0].Silent = append(parts[0].Silent, i.ID)
 		}
 	}
 	return needs.Merge(parts...)
 }
 
-// Has reports whether the ledger has a note of an instance's newest process.
+// Has reports whether the ledger has a note that the instance has written since its last start.
 func Has(v *ledger.View, instance string) bool {
-	s, _ := note.Shared(v, instance) // one that can't be read is replaced
+	s, _ := note.Shared(v, instance) // An unreadable note counts as missing, so that the instance replaces it.
 	return s != nil && !slices.ContainsFunc(v.Instances(), func(i *ledger.Instance) bool {
 		return i.ID == instance && s.At.Before(i.Started)
 	})

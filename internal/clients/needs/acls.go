@@ -12,46 +12,49 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// AllowEveryone is a key of the authorizer. Brokers list it if it is set, but hide its value.
+// AllowEveryone is the authorizer's config that opens all resources without ACLs to everybody. DescribeConfigs lists the key if it is set,
+// but hides the value.
 const AllowEveryone = "allow.everyone.if.no.acl.found"
 
-// right is the permission that a use needs, in Kafka's terms and in those of kafka-acls.sh. A use is a Row which says that a
-// login has written to or read from a topic, joined a group, or used a transactional id. Row.Name names that resource.
-type right struct {
+// requiredRight is the ACL resource type and operation that a client needs in order to write a topic, read a topic, join a group or use a
+// transactional id. It also has their spelling for kafka-acls.sh.
+type requiredRight struct {
 	resource   kmsg.ACLResourceType
 	operation  kmsg.ACLOperation
 	flag, verb string
 }
 
-func rightFor(k Kind) right {
+func rightFor(k Kind) requiredRight {
 	switch k {
 	case Writes:
-		return right{kmsg.ACLResourceTypeTopic, kmsg.ACLOperationWrite, "topic", "Write"}
+		return requiredRight{kmsg.ACLResourceTypeTopic, kmsg.ACLOperationWrite, "topic", "Write"}
 	case Reads:
-		return right{kmsg.ACLResourceTypeTopic, kmsg.ACLOperationRead, "topic", "Read"}
+		return requiredRight{kmsg.ACLResourceTypeTopic, kmsg.ACLOperationRead, "topic", "Read"}
 	case Joins:
-		return right{kmsg.ACLResourceTypeGroup, kmsg.ACLOperationRead, "group", "Read"}
+		return requiredRight{kmsg.ACLResourceTypeGroup, kmsg.ACLOperationRead, "group", "Read"}
 	}
-	return right{kmsg.ACLResourceTypeTransactionalId, kmsg.ACLOperationWrite, "transactional-id", "Write"}
+	return requiredRight{kmsg.ACLResourceTypeTransactionalId, kmsg.ACLOperationWrite, "transactional-id", "Write"}
 }
 
-// principal returns the name that the users file gives a login at a side, or else the brokers' default. It is "" if neither is known.
-func (c *Case) principal(l Login, side epoch.Side) string {
-	way := c.way(l, side)
-	if !way.Swap && !way.Identity {
+// principal returns the principal of a login on one cluster. This is the principal from the users file, or else the one that brokers derive
+// by default. It returns "" if neither is known.
+func (c *Input) principal(l Login, side epoch.Side) string {
+	route := c.route(l, side)
+	if !route.Swap && !route.Identity {
 		l.Subject = ""
 	}
-	if swaps(c.Ways.of(l)) {
-		if p := c.Entries.Principal(l, side); p != "" || way.Swap {
+	if swapsLogins(c.Routes.of(l)) {
+		if p := c.Entries.Principal(l, side); p != "" || route.Swap {
 			return p
 		}
 	}
 	if l.Mechanism != "" && l.User == "" {
 		return ""
 	}
-	return "User:" + cmp.Or(l.User, l.Subject, way.Subject, "ANONYMOUS")
+	return "User:" + cmp.Or(l.User, l.Subject, route.Subject, "ANONYMOUS")
 }
 
+// aclsByPrincipal is a cluster's ACLs, indexed by principal. It is used to work out whether the cluster would authorize a client.
 type aclsByPrincipal map[string][]kadm.DescribedACL
 
 func (r *Rights) index() aclsByPrincipal {
@@ -62,7 +65,7 @@ func (r *Rights) index() aclsByPrincipal {
 	return by
 }
 
-// covers reports whether an ACL is about the resource of a use.
+// covers reports whether an ACL applies to the topic, group or transactional id in r.
 func covers(a kadm.DescribedACL, r Row) bool {
 	return matchesName(a, r.Name) && a.Type == rightFor(r.Kind).resource
 }
@@ -80,8 +83,8 @@ func matchesName(a kadm.DescribedACL, name string) bool {
 	return false
 }
 
-// allow reports whether the ACLs let a principal make the use r. It gives a rule for one host the benefit of the doubt, because
-// it is not known which address of Lockstep the brokers see.
+// allow reports whether the ACLs allow a principal the access that r describes. Lockstep doesn't know which of its addresses the brokers
+// see. So allow assumes that an Allow for one host applies, and that a Deny for one host doesn't.
 func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 	need := rightFor(r.Kind)
 	for _, principal := range []string{user, "User:*"} {
@@ -90,7 +93,7 @@ func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 			case !covers(a, r):
 				// The ACL is about another resource.
 			case a.Operation != need.operation && a.Operation != kadm.OpAll:
-				// It is about another operation.
+				// The ACL is about another operation.
 			case a.Permission == kmsg.ACLPermissionTypeAllow:
 				allowed = true
 			case a.Host == "*":
@@ -101,8 +104,8 @@ func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 	return allowed
 }
 
-// guarded reports whether any ACL is about the resource of a use, whomever it names. [AllowEveryone] opens only the other resources.
-func (by aclsByPrincipal) guarded(r Row) bool {
+// anyCovers reports whether any principal has an ACL for the resource in r. [AllowEveryone] has no effect on such a resource.
+func (by aclsByPrincipal) anyCovers(r Row) bool {
 	for _, acls := range by {
 		if slices.ContainsFunc(acls, func(a kadm.DescribedACL) bool { return covers(a, r) }) {
 			return true
@@ -111,105 +114,110 @@ func (by aclsByPrincipal) guarded(r Row) bool {
 	return false
 }
 
-// mayBeOpen reports whether the brokers list [AllowEveryone]. Kafka hides its value, but a file seldom repeats the default.
+// mayBeOpen reports whether the brokers may allow everybody to use resources without ACLs. Kafka hides the value of [AllowEveryone]. If the
+// key is set at all, the value is probably true, because false is the default.
 func (o *Offer) mayBeOpen() bool {
 	return slices.ContainsFunc(o.Settings[AllowEveryone].Values, func(v string) bool { return v != "false" })
 }
 
-// knownClosed reports whether the brokers show the configs of their file, and don't have [AllowEveryone] among them.
+// knownClosed reports whether [AllowEveryone] is certainly off: the brokers show the configs from their properties file, and these configs
+// don't turn it on.
 func (o *Offer) knownClosed() bool {
 	return o.Settings["principal.builder.class"].Values != nil && !o.mayBeOpen()
 }
 
-// access is what is known of a use at the destination. The gravest comes first.
-type access int
+// accessStatus says whether the destination's ACLs allow a client's access to a topic, group or transactional id. If they don't, it says
+// why the source allows the access. After granted, the values are ordered from the most to the least serious.
+type accessStatus int
 
 const (
-	granted    access = iota
-	notCopied         // an ACL of the source allows it
-	wasOpen           // the source allows it because its resource has no ACL
-	wasOutside        // the source has no authorizer
-	notProven         // it may be a super user's, or the principal may be another than it seems
+	granted            accessStatus = iota
+	notCopied                       // An ACL allows the access only on the source.
+	openOnSource                    // The source allows the access because the resource has no ACL.
+	noSourceAuthorizer              // The source has no authorizer.
+	accessUnknown                   // The client may be a super user, or may have another principal than expected.
 )
 
-// accessTo takes only an ACL of the destination for a proof. Without one, it looks for the reason why the source allows a use.
-// A no needs evidence that this reason does not hold at the destination. here has the source's ACLs, and there the
-// destination's.
-func (j *judge) accessTo(r Row, here, there aclsByPrincipal) access {
-	// was and will are the client's principals on the source and on the destination. Each is "" if it is not known.
-	was := j.principal(r.Login, j.To.Other())
-	will := j.principal(r.Login, j.To)
-	from := j.Source.Rights // nil if they could not be read; Checked says that the source has an authorizer
-	// named says that the principal on the destination is certain. Otherwise an ACL for another name may be the client's.
-	named := will != "" && j.keepsItsName(r)
+// accessTo determines whether the destination would allow the access that r describes. It returns granted only if an ACL of the destination
+// allows the access. Otherwise it looks for the reason why the source allows the access. It returns accessUnknown unless there is evidence
+// that this reason doesn't apply to the destination.
+func (j *judge) accessTo(r Row, sourceACLs, destACLs aclsByPrincipal) accessStatus {
+	// Each principal is "" if it is not known.
+	sourcePrincipal := j.principal(r.Login, j.To.Other())
+	destPrincipal := j.principal(r.Login, j.To)
+	from := j.Source.Rights // nil if the source's ACLs could not be read
+	// Unless the principal on the destination is certain, an ACL for another principal may apply to the client.
+	certain := destPrincipal != "" && j.principalIsCertain(r)
 	switch {
-	case there.allow(r, will):
+	case destACLs.allow(r, destPrincipal):
 		return granted
 	case from == nil:
-		return notProven
-	case from.Checked && will != "" && was == "":
-		return notCopied // The source has accepted the use under an unknown principal, so one of its ACLs is taken to allow it.
-	case from.Checked && will != "" && here.allow(r, was):
-		return notCopied // The source's ACLs allow the use, and the destination's don't.
-	case from.Checked && (!j.Source.mayBeOpen() || here.guarded(r)):
-		return notProven // Neither an ACL nor AllowEveryone explains why the source allows it, so it may be a super user's.
-	case !from.Checked && !named:
-		return notProven // The source has no ACLs, and the destination's may know the client by another name.
+		return accessUnknown
+	case from.HasAuthorizer && destPrincipal != "" && sourcePrincipal == "":
+		// The source has allowed the access to an unknown principal, so assume that one of the source's ACLs allows it.
+		return notCopied
+	case from.HasAuthorizer && destPrincipal != "" && sourceACLs.allow(r, sourcePrincipal):
+		return notCopied // The source's ACLs allow the access, and the destination's don't.
+	case from.HasAuthorizer && (!j.Source.mayBeOpen() || sourceACLs.anyCovers(r)):
+		// Neither an ACL nor AllowEveryone explains why the source allows the access, so the client may be a super user.
+		return accessUnknown
+	case !from.HasAuthorizer && !certain:
+		return accessUnknown // The source has no ACLs, and the destination's may know the client by another name.
 	}
 	closed := j.Destination.knownClosed()
-	if there.guarded(r) {
-		closed = named // or else one of those ACLs may be the client's
+	if destACLs.anyCovers(r) {
+		closed = certain // If the principal is uncertain, one of the resource's ACLs may apply to the client.
 	}
 	switch {
 	case !closed:
-		return notProven
-	case from.Checked:
-		return wasOpen
+		return accessUnknown
+	case from.HasAuthorizer:
+		return openOnSource
 	}
-	return wasOutside
+	return noSourceAuthorizer
 }
 
-// keepsItsName reports whether the destination's ACLs know a login by the name that Lockstep expects. That holds for SCRAM, for PLAIN,
-// and for a login that Lockstep makes itself. Brokers may map the names of other logins.
-func (j *judge) keepsItsName(r Row) bool {
-	return r.SCRAM() || r.Mechanism == "PLAIN" || j.way(r.Login, j.To).Swap
+// principalIsCertain reports whether the destination is sure to give a login the principal that Lockstep expects. This is true for SCRAM,
+// for PLAIN, and for swapped logins. Brokers may map the names of other logins.
+func (j *judge) principalIsCertain(r Row) bool {
+	return r.SCRAM() || r.Mechanism == "PLAIN" || j.route(r.Login, j.To).Swap
 }
 
-// rights names each use that no ACL of the destination allows.
-func (j *judge) rights() {
-	uses := where(slices.Concat(j.needs[Writes], j.needs[Reads], j.needs[Joins], j.needs[Transacts]), func(r Row) bool {
+// checkRights reports the clients' accesses to topics, groups and transactional ids that no ACL of the destination allows.
+func (j *judge) checkRights() {
+	uses := filterRows(slices.Concat(j.needs[Writes], j.needs[Reads], j.needs[Joins], j.needs[Transacts]), func(r Row) bool {
 		return !strings.HasPrefix(r.Name, ByID)
 	})
 	to := j.Destination.Rights
 	if to == nil {
-		j.unreadRights(where(uses, j.current))
+		j.reportUnreadACLs(filterRows(uses, j.isCurrent))
 		return
 	}
-	if !to.Checked {
+	if !to.HasAuthorizer {
 		return
 	}
-	here := cmp.Or(j.Source.Rights, &Rights{}).index()
-	there := to.index()
-	each(uses, func(r Row) access { return j.accessTo(r, here, there) }, func(a access, rows []Row) {
+	sourceACLs := cmp.Or(j.Source.Rights, &Rights{}).index()
+	destACLs := to.index()
+	forEachGroup(uses, func(r Row) accessStatus { return j.accessTo(r, sourceACLs, destACLs) }, func(a accessStatus, rows []Row) {
 		const what, grantEach = "clients that lack rights", "Grant each right, also to a super user, whom Lockstep can't recognise."
-		why := "the ACLs there don't give " + j.lacking(rows)
-		grant := j.grant(rows[0])
+		why := "the ACLs there don't give " + j.describeRights(rows)
+		grant := j.grantCommand(rows[0])
 		switch a {
 		case notCopied:
-			j.unmet(GateRights, what, rows, why,
+			j.reportUnmet(GateRights, what, rows, why,
 				"Set the mirror's acls.enabled and acls.writes_at_once to true, or grant each right yourself.", grant)
-		case wasOpen:
-			j.unmet(GateRights, what, rows, why+", which only the source allows without an ACL ("+AllowEveryone+")", grantEach, grant)
-		case wasOutside:
-			j.unmet(GateRights, what, rows, why, grantEach, grant)
+		case openOnSource:
+			j.reportUnmet(GateRights, what, rows, why+", which only the source allows without an ACL ("+AllowEveryone+")", grantEach, grant)
+		case noSourceAuthorizer:
+			j.reportUnmet(GateRights, what, rows, why, grantEach, grant)
 		default:
-			cause := "the destination may refuse " + who(rows) + ", because " + why
+			cause := "the destination may refuse " + describeClients(rows) + ", because " + why
 			remedy := "Grant each right, unless its brokers allow that in another way, as for a super user."
-			if j.Source.Rights != nil && j.Source.Rights.Checked {
+			if j.Source.Rights != nil && j.Source.Rights.HasAuthorizer {
 				remedy += " Grant it on the source too, because the destination may not allow more."
 			}
-			if slices.ContainsFunc(rows, j.current) {
-				j.notKnown(GateRights, UnknownRights, cause, remedy, grant)
+			if slices.ContainsFunc(rows, j.isCurrent) {
+				j.reportUnknown(GateRights, UnknownRights, cause, remedy, grant)
 			} else {
 				j.warn(GateRights, cause, remedy, grant)
 			}
@@ -217,15 +225,15 @@ func (j *judge) rights() {
 	})
 }
 
-func (j *judge) unreadRights(rows []Row) {
+func (j *judge) reportUnreadACLs(rows []Row) {
 	if len(rows) > 0 {
-		j.notKnown(GateRights, UnknownRights, "the destination may refuse "+who(rows)+", because its ACLs could not be read",
+		j.reportUnknown(GateRights, UnknownRights, "the destination may refuse "+describeClients(rows)+", because its ACLs could not be read",
 			"Make sure that they cover every client.", nil)
 	}
 }
 
-// lacking names the first few rights that some uses need.
-func (j *judge) lacking(rows []Row) string {
+// describeRights lists the first few of the rights that the rows require, for a message.
+func (j *judge) describeRights(rows []Row) string {
 	var all []string
 	for _, r := range rows {
 		holder := "the user of a login with " + r.Mechanism
@@ -236,11 +244,12 @@ func (j *judge) lacking(rows []Row) string {
 		need := rightFor(r.Kind)
 		all = append(all, holder+" "+need.verb+" on "+strings.ReplaceAll(need.flag, "-", " ")+" "+quoted(r.Name))
 	}
-	return problem.ListFirst(sorted(all), examples)
+	return problem.ListFirst(sorted(all), maxExamples)
 }
 
-// grant returns the command that allows a use, or nil if its principal is not known.
-func (j *judge) grant(r Row) problem.Command {
+// grantCommand returns the kafka-acls.sh command that allows the access in r on the destination. It returns nil if the client's principal
+// is not known.
+func (j *judge) grantCommand(r Row) problem.Command {
 	principal := j.principal(r.Login, j.To)
 	need := rightFor(r.Kind)
 	if principal == "" {

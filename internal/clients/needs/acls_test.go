@@ -27,8 +27,8 @@ func TestAUseThatNoACLOfTheDestinationAllowsIsNeverProven(t *testing.T) {
 		}}}
 	}
 	listed := []string{""} // Kafka hides the value
-	closed := cluster{rights: &Rights{Checked: true}}
-	open := cluster{rights: &Rights{Checked: true}, everyone: listed}
+	closed := cluster{rights: &Rights{HasAuthorizer: true}}
+	open := cluster{rights: &Rights{HasAuthorizer: true}, everyone: listed}
 	openToOthers := cluster{rights: allowing("User:other"), everyone: listed}
 	app, kerberos := Login{Mechanism: "PLAIN", User: "app"}, Login{Mechanism: "GSSAPI"}
 	const no, unknown, proven = "no", "unknown", "proven"
@@ -87,7 +87,7 @@ func TestUnknowns(t *testing.T) {
 	login := Need{Kind: LogsIn, Login: app}
 	writes := Need{Kind: Writes, Login: app, Name: "orders"}
 	superUser := func(s *scene) {
-		s.Source.Rights.Checked, s.Destination.Rights.Checked = true, true
+		s.Source.Rights.HasAuthorizer, s.Destination.Rights.HasAuthorizer = true, true
 		s.used(writes)
 	}
 	for name, c := range map[string]struct {

@@ -13,8 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// worst returns the value of the broker that is hardest on clients.
-func (o *Offer) worst(r rule) (value string, shown bool) {
+// strictestValue returns the value of r's config that restricts clients most, among the values of the cluster's brokers. shown is false if
+// no broker shows the config.
+func (o *Offer) strictestValue(r configRule) (value string, shown bool) {
 	values := o.Settings[r.key].Values
 	if len(values) == 0 {
 		return "", false
@@ -32,20 +33,23 @@ func (o *Offer) worst(r rule) (value string, shown bool) {
 }
 
 func (o *Offer) inMillis(key string, unit time.Duration) string {
-	value, _ := o.worst(rule{key: key, worse: lower})
+	value, _ := o.strictestValue(configRule{key: key, worse: lower})
 	if n, err := strconv.ParseInt(value, 10, 32); err == nil && n >= 0 {
 		return strconv.FormatInt(n*unit.Milliseconds(), 10)
 	}
 	return value
 }
 
-func (o *Offer) is(key, value string) bool { return slices.Contains(o.Settings[key].Values, value) }
+func (o *Offer) hasSetting(key, value string) bool {
+	return slices.Contains(o.Settings[key].Values, value)
+}
 
-// Compared says how many of the settings that clients can feel both clusters show.
-func (o *Offers) Compared() string {
-	all := rules()
+// SettingsSummary returns the message for a comparison of broker configs that found no problem. The message says how many of the configs
+// that affect clients could be compared.
+func (o *Offers) SettingsSummary() string {
+	all := brokerRules()
 	total := len(all)
-	n := len(slices.DeleteFunc(all, func(r rule) bool {
+	n := len(slices.DeleteFunc(all, func(r configRule) bool {
 		return o.Source.Settings[r.key].Values == nil || o.Destination.Settings[r.key].Values == nil
 	}))
 	text := "the destination's brokers are no stricter in " + plural.Of(n, "setting") + " that clients can feel"
@@ -57,114 +61,116 @@ func (o *Offers) Compared() string {
 
 var plainValue = regexp.MustCompile(`^[-\w.,]{1,100}$`)
 
-func show(value string) string {
+func formatValue(value string) string {
 	if value == "" || plainValue.MatchString(value) {
 		return cmp.Or(value, "not set")
 	}
 	return quoted(value)
 }
 
-// asked returns a need as the config would say it.
-func asked(r Row) string {
+// neededValue returns the value that the clients of r rely on, in the format of a broker config.
+func neededValue(r Row) string {
 	if r.Kind == Assignor || r.Kind == Creates {
 		return r.Name
 	}
 	return strconv.FormatInt(r.Value, 10)
 }
 
-// refusedBy returns the needs that a value of a broker config does not allow, and what the most demanding of them does. A need
-// is something that the fronts have seen clients rely on, such as a session timeout, and each has a row. r is the rule for the
-// config, and r.worse(a, b) reports whether a is stricter than b.
-func (j *judge) refusedBy(r rule, value string) (rows []Row, does, wanted string) {
-	here, known := j.Source.worst(r) // the source's value of the config
-	rows = where(j.needs[r.need], func(row Row) bool {
+// refusedBy returns the clients' needs, such as session timeouts, that brokers would refuse if r's config had the given value. does
+// describes the most demanding of these needs, and wanted is the value to recommend for the config. r.worse(a, b) reports whether a is
+// stricter than b.
+func (j *judge) refusedBy(r configRule, value string) (rows []Row, does, wanted string) {
+	sourceValue, known := j.Source.strictestValue(r)
+	rows = filterRows(j.needs[r.need], func(row Row) bool {
 		_, exists := j.Source.Topics[row.Name]
 		switch {
-		case row.API != r.api.Int16() || !r.worse(value, asked(row)):
-			return false // Not refused: the config is about another API, or the value allows what the clients ask for.
-		case known && r.worse(here, asked(row)):
-			return false // The source now refuses it too, so no working client relies on it any more.
+		case row.API != r.api.Int16() || !r.worse(value, neededValue(row)):
+			return false // The config is about another API, or the value allows what the clients request.
+		case known && r.worse(sourceValue, neededValue(row)):
+			return false // The source now refuses the need too, so no working client relies on the need any more.
 		}
 
-		// Creates means that a client has asked for the metadata of an absent topic. It relies on automatic creation only if
-		// the source has in fact created that topic.
+		// Creates means that a client has requested the metadata of a topic that didn't exist. The client relies on automatic creation only
+		// if the source has in fact created that topic.
 		return row.Kind != Creates || exists
 	})
-	if now := where(rows, j.current); len(now) > 0 {
+	if now := filterRows(rows, j.isCurrent); len(now) > 0 {
 		rows = now
 	}
 	for _, row := range rows {
-		if wanted == "" || r.worse(wanted, asked(row)) {
-			wanted = asked(row)
+		if wanted == "" || r.worse(wanted, neededValue(row)) {
+			wanted = neededValue(row)
 		}
 	}
-	does = strings.Replace(r.does, "%s", show(wanted), 1)
+	does = strings.Replace(r.description, "%s", formatValue(wanted), 1)
 	if r.need == Creates || r.need == Deletes {
 		wanted = "true"
 	}
-	return rows, does, cmp.Or(here, wanted)
+	return rows, does, cmp.Or(sourceValue, wanted)
 }
 
-func (j *judge) settings() {
+func (j *judge) checkSettings() {
 	to := &j.Destination
 	var hidden []string
 	differences := map[string][]string{} // by gate
-	for _, r := range rules() {
-		if r.aboutLogins() && j.Ways.Swap() {
-			continue // the clusters are meant to differ in these, and the trials of the logins tell whether that works
+	for _, r := range brokerRules() {
+		if r.aboutLogins() && j.Routes.Swap() {
+			// With swapped logins, the clusters are meant to differ in these configs. The test logins show whether the logins work.
+			continue
 		}
-		here, known := j.Source.worst(r)
-		there, shown := to.worst(r)
+		sourceValue, known := j.Source.strictestValue(r)
+		destValue, shown := to.strictestValue(r)
 		if !shown {
-			if rows, does, _ := j.refusedBy(r, r.usual); len(rows) > 0 {
-				j.notKnown(GateSettings, unknownLimits,
-					"it is not known whether the destination allows "+does+", as used by "+who(rows)+", because its brokers hide "+r.key,
+			if rows, does, _ := j.refusedBy(r, r.kafkaDefault); len(rows) > 0 {
+				j.reportUnknown(GateSettings, unknownLimits,
+					"it is not known whether the destination allows "+does+", as used by "+describeClients(rows)+", because its brokers hide "+r.key,
 					"Ask whoever runs it.", nil)
 			} else if known && to.Settings != nil {
 				hidden = append(hidden, r.key)
 			}
 			continue
 		}
-		if rows, does, wanted := j.refusedBy(r, there); len(rows) > 0 {
-			remedy := "Set " + r.key + "=" + show(wanted) + " on those brokers and restart them, or change the clients."
+		if rows, does, wanted := j.refusedBy(r, destValue); len(rows) > 0 {
+			remedy := "Set " + r.key + "=" + formatValue(wanted) + " on those brokers and restart them, or change the clients."
 			command := problem.Command(nil)
 			if to.Settings[r.key].Dynamic {
 				remedy = "Change the clients, or the setting."
 				command = to.Tool("kafka-configs.sh", "--alter", "--entity-type",
 					"brokers", "--entity-default", "--add-config", r.key+"=["+wanted+"]")
 			}
-			j.unmet(GateSettings, "clients because of "+r.key, rows,
-				"the brokers there have "+r.key+"="+show(there)+", which rules out "+does, remedy, command)
-		} else if known && r.worse(there, here) {
-			differences[r.gate] = append(differences[r.gate], r.key+" is "+show(there)+" in place of "+show(here))
+			j.reportUnmet(GateSettings, "clients because of "+r.key, rows,
+				"the brokers there have "+r.key+"="+formatValue(destValue)+", which rules out "+does, remedy, command)
+		} else if known && r.worse(destValue, sourceValue) {
+			differences[r.gate] = append(differences[r.gate], r.key+" is "+formatValue(destValue)+" in place of "+formatValue(sourceValue))
 		}
 	}
 	if d := differences[""]; len(d) > 0 {
-		j.warn(GateSettings, "no client was seen to depend on these settings of the destination: "+listed(d),
+		j.warn(GateSettings, "no client was seen to depend on these settings of the destination: "+joinWithAnd(d),
 			"Give its brokers the source's values if you are not sure.", nil)
 	}
 	if d := differences[GateSafety]; len(d) > 0 {
-		j.warn(GateSafety, "the destination's brokers keep data less safely, because "+listed(d), "Give them the source's values.", nil)
+		j.warn(GateSafety, "the destination's brokers keep data less safely, because "+joinWithAnd(d), "Give them the source's values.", nil)
 	}
 	if len(hidden) > 0 {
-		j.warn(GateSettings, "it is not known how the destination compares in "+some("setting", hidden)+", which it hides or lacks",
+		j.warn(GateSettings, "it is not known how the destination compares in "+countAndList("setting", hidden)+", which it hides or lacks",
 			"Ask whoever runs it.", nil)
 	}
 }
 
-// topics finds clients whose topics can't be there.
-func (j *judge) topics() {
+// checkTopics reports the clients that create topics with more replicas than the destination has brokers. It also reports the clients that
+// use topics which the destination lacks and no mirror copies.
+func (j *judge) checkTopics() {
 	to := &j.Destination
-	wide := where(j.needs[Replicas], func(r Row) bool { return int(r.Value) > to.Brokers })
-	j.unmet(GateSettings, "new topics", wide,
+	wide := filterRows(j.needs[Replicas], func(r Row) bool { return int(r.Value) > to.Brokers })
+	j.reportUnmet(GateSettings, "new topics", wide,
 		"new topics are to have more replicas than the "+plural.Of(to.Brokers, "broker")+" there can hold",
 		"Add brokers, or lower the clients' replication factor.", nil)
-	left := where(slices.Concat(j.needs[Writes], j.needs[Reads]), func(r Row) bool {
-		_, here := j.Source.Topics[r.Name]
-		_, there := to.Topics[r.Name]
-		return here && !there && !j.Copied(r.Name)
+	left := filterRows(slices.Concat(j.needs[Writes], j.needs[Reads]), func(r Row) bool {
+		_, onSource := j.Source.Topics[r.Name]
+		_, onDest := to.Topics[r.Name]
+		return onSource && !onDest && !j.Copied(r.Name)
 	})
-	j.unmet(GateTopics, "clients whose topics it lacks",
-		left, "the brokers there lack "+some("topic", namesOf(left))+", which no mirror selects",
+	j.reportUnmet(GateTopics, "clients whose topics it lacks",
+		left, "the brokers there lack "+countAndList("topic", namesOf(left))+", which no mirror selects",
 		"Select each with topics.include and topics.exclude, or create it there if it may begin empty.", nil)
 }

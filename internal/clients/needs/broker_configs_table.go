@@ -8,128 +8,132 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// This table has each config of Kafka's brokers that a client can feel. testdata/other_settings.txt has all others, with the
-// reason. TestMoveBetweenClustersThatDiffer fails for a key of a real broker that neither names.
+// This file lists every broker config that can affect a client. testdata/other_settings.txt lists all other configs, with the reasons why
+// they don't matter. TestMoveBetweenClustersThatDiffer fails if a real broker has a config that is in neither file.
 
-// rule says which difference in a config is worth a word, and which clients depend on it.
-type rule struct {
+// configRule is a rule for comparing one broker or topic config between the source and the destination. It says which values are worse for
+// clients, and which observed behaviour of clients depends on the config.
+type configRule struct {
 	key string
-	// worse reports whether a value may refuse or harm what the source's value, or a client's own, allows.
+	// worse reports whether value is stricter or less safe than the value than, which is the source's value or the value that a client
+	// needs.
 	worse func(value, than string) bool
-	gate  string // empty for GateSettings
+	gate  string // the gate that shows a difference; empty means GateSettings
 
-	need  Kind // empty if no request shows who depends on it
-	api   kmsg.Key
-	usual string // Kafka's default, for brokers that hide the key
-	does  string // what those clients need; %s is their value
+	need         Kind // the kind of need that depends on the config; empty if no request reveals such a need
+	api          kmsg.Key
+	kafkaDefault string // the value to assume if the brokers hide the config
+	description  string // describes the need in messages; %s stands for the clients' value
 }
 
 // aboutLogins reports whether a config says how clients log in, or how a login becomes a principal.
-func (r rule) aboutLogins() bool {
+func (r configRule) aboutLogins() bool {
 	family, _, _ := strings.Cut(r.key, ".")
 	return slices.Contains([]string{"sasl", "ssl", "principal"}, family)
 }
 
 const autoCreate = "auto.create.topics.enable"
 
-func rules() []rule {
+func brokerRules() []configRule {
 	const noLimit = "2147483647"
-	return slices.Concat([]rule{
+	return slices.Concat([]configRule{
 		{
-			key:   "transaction.max.timeout.ms",
-			worse: lower,
-			need:  TransactionTimeout,
-			usual: "900000",
-			does:  "a transaction.timeout.ms of %s",
+			key:          "transaction.max.timeout.ms",
+			worse:        lower,
+			need:         TransactionTimeout,
+			kafkaDefault: "900000",
+			description:  "a transaction.timeout.ms of %s",
 		},
-		{key: "group.max.session.timeout.ms", worse: lower, need: SessionTimeout, usual: "1800000", does: "a session.timeout.ms of %s"},
-		{key: "group.min.session.timeout.ms", worse: higher, need: SessionTimeout, usual: "6000", does: "a session.timeout.ms of %s"},
-		{key: "group.consumer.assignors", worse: fewer, need: Assignor, usual: "uniform,range", does: "the assignor %s"},
-		{key: "group.max.size", worse: lower, need: Members, api: kmsg.Heartbeat, usual: noLimit, does: "%s members"},
-		{key: "group.consumer.max.size", worse: lower, need: Members, api: kmsg.ConsumerGroupHeartbeat, usual: noLimit, does: "%s members"},
-		{key: "group.streams.max.size", worse: lower, need: Members, api: kmsg.StreamsGroupHeartbeat, usual: noLimit, does: "%s members"},
-		{key: "group.share.max.size", worse: lower, need: Members, api: kmsg.ShareGroupHeartbeat, usual: "200", does: "%s members"},
-		{key: "socket.request.max.bytes", worse: lower, need: RequestBytes, usual: "104857600", does: "requests of %s bytes or more"},
+		{key: "group.max.session.timeout.ms", worse: lower, need: SessionTimeout, kafkaDefault: "1800000", description: "a session.timeout.ms of %s"},
+		{key: "group.min.session.timeout.ms", worse: higher, need: SessionTimeout, kafkaDefault: "6000", description: "a session.timeout.ms of %s"},
+		{key: "group.consumer.assignors", worse: lacksItem, need: Assignor, kafkaDefault: "uniform,range", description: "the assignor %s"},
+		{key: "group.max.size", worse: lower, need: Members, api: kmsg.Heartbeat, kafkaDefault: noLimit, description: "%s members"},
+		{key: "group.consumer.max.size", worse: lower, need: Members, api: kmsg.ConsumerGroupHeartbeat, kafkaDefault: noLimit, description: "%s members"},
+		{key: "group.streams.max.size", worse: lower, need: Members, api: kmsg.StreamsGroupHeartbeat, kafkaDefault: noLimit, description: "%s members"},
+		{key: "group.share.max.size", worse: lower, need: Members, api: kmsg.ShareGroupHeartbeat, kafkaDefault: "200", description: "%s members"},
+		{key: "socket.request.max.bytes", worse: lower, need: RequestBytes, kafkaDefault: "104857600", description: "requests of %s bytes or more"},
 		{
-			key:   "offset.metadata.max.bytes",
-			worse: lower,
-			need:  CommitBytes,
-			usual: "4096",
-			does:  "commits with %s bytes of metadata or more",
+			key:          "offset.metadata.max.bytes",
+			worse:        lower,
+			need:         CommitBytes,
+			kafkaDefault: "4096",
+			description:  "commits with %s bytes of metadata or more",
 		},
-		{key: "delete.topic.enable", worse: off, need: Deletes, usual: "true", does: "the deletion of topics"},
-		// Managed clusters that hide this key mostly have it off.
-		{key: autoCreate, worse: off, need: Creates, usual: "false", does: "topics that are created on demand, such as %s"},
+		{key: "delete.topic.enable", worse: turnedOff, need: Deletes, kafkaDefault: "true", description: "the deletion of topics"},
+		// Most managed clusters that hide this config have it set to false.
+		{key: autoCreate, worse: turnedOff, need: Creates, kafkaDefault: "false", description: "topics that are created on demand, such as %s"},
 	},
 		// These limits are reached by all clients together, or after a long time.
-		alike("", lower, `connections.max.idle.ms fetch.max.bytes group.share.max.share.sessions max.connection.creation.rate max.connections
+		rulesFor("", lower, `connections.max.idle.ms fetch.max.bytes group.share.max.share.sessions max.connection.creation.rate max.connections
 			max.connections.per.ip max.incremental.fetch.session.cache.slots max.request.partition.size.limit offsets.commit.timeout.ms
 			producer.id.expiration.ms sasl.server.max.receive.size telemetry.max.bytes transactional.id.expiration.ms
 			delegation.token.expiry.time.ms delegation.token.max.lifetime.ms remote.fetch.max.wait.ms remote.list.offsets.request.timeout.ms
 			sasl.oauthbearer.clock.skew.seconds`),
-		// Mirror topics bring their own values, but a topic that clients create later gets these.
-		alike("", lower, "log.message.timestamp.after.max.ms log.message.timestamp.before.max.ms message.max.bytes log.segment.bytes"),
-		alike("", other, "compression.type log.cleanup.policy log.message.timestamp.type log.cleaner.max.compaction.lag.ms num.partitions"),
-		// These say who a client is, and what it may do.
-		alike("", other, `alter.config.policy.class.name client.quota.callback.class connections.max.reauth.ms create.topic.policy.class.name
+		// Mirrored topics have their own values for these configs, but a topic that clients create later gets the brokers' values.
+		rulesFor("", lower, "log.message.timestamp.after.max.ms log.message.timestamp.before.max.ms message.max.bytes log.segment.bytes"),
+		rulesFor("", differs, "compression.type log.cleanup.policy log.message.timestamp.type log.cleaner.max.compaction.lag.ms num.partitions"),
+		// These configs determine a client's identity and what the client is allowed to do.
+		rulesFor("", differs, `alter.config.policy.class.name client.quota.callback.class connections.max.reauth.ms create.topic.policy.class.name
 			max.connections.per.ip.overrides principal.builder.class sasl.kerberos.principal.to.local.rules sasl.kerberos.service.name
 			sasl.oauthbearer.expected.audience sasl.oauthbearer.expected.issuer sasl.oauthbearer.scope.claim.name sasl.oauthbearer.sub.claim.name
 			ssl.client.auth ssl.principal.mapping.rules`),
-		alike("", fewer, "group.share.assignors replica.selector.class sasl.enabled.mechanisms"),
-		alike("", narrower, "group.consumer.migration.policy"),
-		alike("", off, "log.cleaner.enable transaction.two.phase.commit.enable"),
+		rulesFor("", lacksItem, "group.share.assignors replica.selector.class sasl.enabled.mechanisms"),
+		rulesFor("", narrower, "group.consumer.migration.policy"),
+		rulesFor("", turnedOff, "log.cleaner.enable transaction.two.phase.commit.enable"),
 
-		alike(GateSafety, lower,
+		rulesFor(GateSafety, lower,
 			`default.replication.factor log.cleaner.delete.retention.ms log.cleaner.min.compaction.lag.ms log.retention.bytes
 			log.retention.ms min.insync.replicas offsets.retention.minutes offsets.topic.replication.factor share.coordinator.state.topic.min.isr
 			share.coordinator.state.topic.replication.factor transaction.state.log.min.isr transaction.state.log.replication.factor`),
-		alike(GateSafety, higher, "log.flush.interval.messages log.flush.interval.ms log.flush.scheduler.interval.ms"),
-		alike(GateSafety, on, "unclean.leader.election.enable"),
+		rulesFor(GateSafety, higher, "log.flush.interval.messages log.flush.interval.ms log.flush.scheduler.interval.ms"),
+		rulesFor(GateSafety, turnedOn, "unclean.leader.election.enable"),
 	)
 }
 
-func alike(gate string, worse func(value, than string) bool, keys string) (all []rule) {
+func rulesFor(gate string, worse func(value, than string) bool, keys string) (all []configRule) {
 	for key := range strings.FieldsSeq(keys) {
-		all = append(all, rule{key: key, worse: worse, gate: gate})
+		all = append(all, configRule{key: key, worse: worse, gate: gate})
 	}
 	return all
 }
 
-// SettingKeys returns the brokers' configs that an [Offer] is to have. Those that the table lacks have rules of their own.
+// SettingKeys returns the keys of the broker configs that must be read into an [Offer]. These are the keys of brokerRules, and a few keys
+// that special checks use.
 func SettingKeys() []string {
 	keys := []string{
 		"log.retention.hours", "log.retention.minutes", "group.coordinator.rebalance.protocols", "group.initial.rebalance.delay.ms",
 		"transaction.partition.verification.enable", AllowEveryone,
 	}
-	for _, r := range rules() {
+	for _, r := range brokerRules() {
 		keys = append(keys, r.key)
 	}
 	return keys
 }
 
-// limit reads a config in which null and negative numbers mean "unlimited".
-func limit(value string) int64 {
+// parseLimit parses the value of a config in which null and negative numbers mean "unlimited".
+func parseLimit(value string) int64 {
 	if n, err := strconv.ParseInt(value, 10, 64); err == nil && n >= 0 {
 		return n
 	}
 	return 1<<63 - 1
 }
 
-func lower(value, than string) bool  { return limit(value) < limit(than) }
-func higher(value, than string) bool { return limit(value) > limit(than) }
-func other(value, than string) bool  { return value != than }
-func off(value, than string) bool    { return value == "false" && than != "false" }
-func on(value, than string) bool     { return value == "true" && than != "true" }
+func lower(value, than string) bool     { return parseLimit(value) < parseLimit(than) }
+func higher(value, than string) bool    { return parseLimit(value) > parseLimit(than) }
+func differs(value, than string) bool   { return value != than }
+func turnedOff(value, than string) bool { return value == "false" && than != "false" }
+func turnedOn(value, than string) bool  { return value == "true" && than != "true" }
 
-// fewer reports whether a list lacks an item of another. Kafka 3 names its assignors by their classes, and Kafka 4 in short.
-func fewer(value, than string) bool {
+// lacksItem reports whether the list than has an item that is missing from the list value. It ignores package names and the suffix
+// "Assignor", because Kafka 3 lists assignors by class name and Kafka 4 by short name.
+func lacksItem(value, than string) bool {
 	return slices.ContainsFunc(strings.Split(than, ","), func(item string) bool {
 		item = strings.TrimSpace(item[strings.LastIndex(item, ".")+1:])
-		return !lists(value, strings.TrimSuffix(item, "Assignor"))
+		return !listContains(value, strings.TrimSuffix(item, "Assignor"))
 	})
 }
 
-// narrower compares the ways in which a group may change its protocol.
+// narrower reports whether the migration policy value forbids a change of group protocol that the policy than allows.
 func narrower(value, than string) bool {
-	return !strings.EqualFold(value, than) && !lists(value, "bidirectional") && !lists(than, "disabled")
+	return !strings.EqualFold(value, than) && !listContains(value, "bidirectional") && !listContains(than, "disabled")
 }

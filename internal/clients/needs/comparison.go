@@ -2,18 +2,19 @@ package needs
 
 import "github.com/lockstep-kafka/lockstep/internal/problem"
 
-// Comparison says how both clusters differ in one kind of things, such as users or quotas. An error beside it is one that may pass.
+// Comparison is the result of comparing the source and the destination in one respect, such as users or quotas. It has the problems that
+// were found, or a message for the case that there are none. An error that is returned together with a Comparison may be temporary.
 type Comparison struct {
-	Well  string // what holds if nothing is found
-	Found []problem.Problem
+	OKText string // the message to show if Found is empty
+	Found  []problem.Problem
 }
 
-// NotKnown adds a question that could not be answered. what ends the sentence "it is not known".
-func (c *Comparison) NotKnown(what, why, remedy string) {
+// AddUnknown adds a problem which says that something could not be determined. what completes the sentence "it is not known …".
+func (c *Comparison) AddUnknown(what, why, remedy string) {
 	c.Found = append(c.Found, problem.Problem{Unknown: what, Cause: "it is not known " + what + ", because " + why, Remedy: remedy})
 }
 
-// Warn adds a difference that blocks nothing.
+// Warn adds a difference that doesn't block a switch.
 func (c *Comparison) Warn(cause, remedy string) {
 	c.Found = append(c.Found, problem.Problem{Cause: cause, Remedy: remedy})
 }

@@ -1,11 +1,13 @@
-// Package needs answers one question: will the clients that the fronts have seen work on the other cluster? It does no I/O
-// and reads no clock.
+// Package needs decides whether the clients that the fronts have observed will work on the other cluster. A need is something that a client
+// relies on, such as a login, an API version or a timeout. The package does no I/O and reads no clock.
 //
-//   - need.go has what a client can rely on, and table.go collects it within bounds.
-//   - offer.go has what a cluster gives its clients.
-//   - judge.go holds the one against the other, with the rules in logins.go, api_versions.go, broker_configs.go, acls.go and durability.go.
-//   - logins_results.go has what an instance has tried with its users file, and logins_swapped.go judges that.
-//   - refused_after_switch.go finds the clients that a cluster has turned away since they moved there.
+//   - need.go defines the needs, and table.go collects a bounded number of them.
+//   - offer.go describes what a cluster provides to its clients.
+//   - judge.go compares the needs with what the clusters provide. Its rules are in logins.go, api_versions.go, broker_configs.go, acls.go
+//     and durability.go.
+//   - logins_results.go defines the results of an instance's test logins with its users file, and logins_swapped.go evaluates these
+//     results.
+//   - refused_after_switch.go finds the clients that a cluster has refused since they moved to it.
 //
 // `lockstep check`, the gates of a switch, the verdict and the drill all show these findings.
 package needs

@@ -14,12 +14,12 @@ import (
 
 // These are the kinds of findings in the verdict.
 const (
-	KindUnmet    = "clients_unmet"    // the other cluster would refuse them
-	KindGain     = "clients_gain"     // the destination would allow users what the source refuses them
-	KindUnproven = "clients_unproven" // a trial of logins would tell
-	KindUnserved = "clients_unserved" // the front refuses them
-	KindRefused  = "clients_refused"  // the cluster that they have moved to refuses them
-	KindConfig   = "config"           // the users file needs attention
+	KindUnmet    = "clients_unmet"    // The other cluster would refuse the clients.
+	KindGain     = "clients_gain"     // The destination would give users rights that they don't have on the source.
+	KindUnproven = "clients_unproven" // Only a test would show whether the logins work.
+	KindUnserved = "clients_unserved" // The front refuses the clients.
+	KindRefused  = "clients_refused"  // The clients have moved, and their new cluster refuses them.
+	KindConfig   = "config"           // The users file needs attention.
 )
 
 // These are the gates of a switch that show the findings.
@@ -33,12 +33,12 @@ const (
 	GateSafety   = "safety"
 )
 
-// IsGate reports whether a gate is one of those.
+// IsGate reports whether name is one of the gates that show this package's findings.
 func IsGate(name string) bool {
 	return slices.Contains([]string{GateUsers, GateVersions, GateMembers, GateSettings, GateRights, GateTopics, GateSafety}, name)
 }
 
-// These are the unknowns of findings.
+// These are the open questions that a finding can have in its field Unknown.
 const (
 	UnknownLogins = "whether the destination accepts the clients' logins"
 	UnknownRights = "whether the clients have their rights on the destination"
@@ -47,35 +47,37 @@ const (
 	unknownOffer  = "what the destination offers to clients"
 )
 
-// atWork is how long a client counts as running after it was last seen.
-const atWork = 10 * time.Minute
+// activeTimeout is how long a client counts as running after a front last observed it.
+const activeTimeout = 10 * time.Minute
 
-// Finding is a need that is not met, or a difference between the clusters. One that blocks forbids a planned switch.
+// Finding is one result of checking whether clients would work on the destination. It reports something that clients rely on and the
+// destination doesn't provide, or another difference between the clusters. A blocking finding forbids a planned switch.
 type Finding struct {
 	problem.Problem
 	Gate string
-	// Last is when a client last relied on it. It is zero if only a check shows the finding.
-	Last    time.Time
-	Mild    bool // the verdict only warns, because no client is known to be refused
-	Passing bool // it ends by itself, so a switch waits
+	// Last is when a client last relied on the subject of the finding. If Last is zero, the verdict omits the finding, and only the gates
+	// and `lockstep check` show it.
+	Last          time.Time
+	WarnInVerdict bool // The verdict shows the finding only as a warning, because no client is known to be refused.
+	Transient     bool // The problem goes away by itself, so a switch waits instead of failing.
 }
 
-// Troubles returns the findings that the verdict shows. It has no --force, so only a client that is at work makes it say no. The
-// differences that no client depends on stay out, because they would keep an alert firing for good.
+// Troubles returns the findings that the verdict shows. An operator can't override the verdict with --force, so a finding blocks only if it
+// affects a running client. Troubles omits the differences that no client depends on, because they would keep an alert firing permanently.
 func Troubles(found []Finding, now time.Time) (troubles []problem.Problem) {
 	for _, f := range found {
 		if !f.Last.IsZero() {
-			f.Blocks = f.Blocks && !f.Mild && now.Sub(f.Last) <= atWork
+			f.Blocks = f.Blocks && !f.WarnInVerdict && now.Sub(f.Last) <= activeTimeout
 			troubles = append(troubles, f.Problem)
 		}
 	}
 	return troubles
 }
 
-// Unknowns returns what could stop the clients, although no finding says no to it. Unlike a trouble it raises no alert, so it may
-// be something that Lockstep can never find out.
-func Unknowns(c Case, found []Finding) (unknowns []string) {
-	if len(c.Seen.Rows) > 0 && !c.read() {
+// Unknowns returns the open questions that could prevent the clients from working on the destination. Unlike the results of [Troubles], an
+// open question raises no alert. So it may be a question that Lockstep can never resolve.
+func Unknowns(c Input, found []Finding) (unknowns []string) {
+	if len(c.Seen.Rows) > 0 && !c.bothRead() {
 		unknowns = append(unknowns, unknownOffer)
 	}
 	for _, f := range found {
@@ -86,42 +88,45 @@ func Unknowns(c Case, found []Finding) (unknowns []string) {
 	return unknowns
 }
 
-// Case is all that a judgement rests on.
-type Case struct {
-	Now    time.Time
-	Mirror string     // or a wave
-	To     epoch.Side // the side that is the destination
-	Seen   Seen       // of that mirror
-	Silent time.Time  // when the destination last failed to answer Lockstep itself
+// Input is all the data from which [Judge] decides whether a mirror's clients would work on the destination. It has what the fronts have
+// observed of the clients, what both clusters provide, and how Lockstep's listeners connect to the clusters.
+type Input struct {
+	Now           time.Time
+	Mirror        string       // the name of the mirror or wave
+	To            epoch.Side   // the cluster that counts as the destination in this check
+	Seen          Observations // what the fronts have observed of the mirror's clients
+	UnreachableAt time.Time    // when the destination last failed to respond to Lockstep's own requests
 	Offers
-	Copied  func(topic string) bool // whether a mirror will bring a topic
-	Ways    Ways
-	Entries Entries // nil if Ways is
+	Copied  func(topic string) bool // reports whether some mirror copies the topic to the destination
+	Routes  Routes
+	Entries Entries // the entries of the users file; nil if Routes is nil
 }
 
+// judge is the working state of one check of whether clients would work on the destination. It indexes what the clients rely on, and
+// collects the findings.
 type judge struct {
-	Case
-	next  successors
-	needs map[Kind][]Row // what the source has accepted
-	there answers        // of the destination
-	found []Finding
+	Input
+	latest      latestNeeds
+	needs       map[Kind][]Row // the needs that the destination must meet
+	destResults clusterResults // which needs the destination has accepted or refused
+	found       []Finding
 }
 
-// newJudge collects the needs that the destination must meet. A need is something that a client relies on, such as a login or
-// an API version. Each row has one need, the cluster (Side) at which a front has seen it, and whether that cluster accepted it.
-func newJudge(c Case) *judge {
-	c.Seen.Rows = c.named(where(c.Seen.Rows, func(r Row) bool { return c.Now.Sub(r.Last) <= waves.Memory }))
-	j := &judge{Case: c, next: successorsIn(c.Seen.Rows), needs: map[Kind][]Row{}, there: answersOf(c.Seen.Rows, c.To)}
+// newJudge collects the needs that the destination must meet. A need is something that a client relies on, such as a login or an API
+// version. Each row has one need, the cluster (Side) at which a front observed the need, and whether that cluster accepted the need.
+func newJudge(c Input) *judge {
+	c.Seen.Rows = c.resolveTopicIDs(filterRows(c.Seen.Rows, func(r Row) bool { return c.Now.Sub(r.Last) <= waves.Memory }))
+	j := &judge{Input: c, latest: latestNeedsIn(c.Seen.Rows), needs: map[Kind][]Row{}, destResults: resultsAt(c.Seen.Rows, c.To)}
 	for _, r := range c.Seen.Rows {
 		switch {
 		case !r.acceptedFromClient():
-			// The brokers have refused it, or a front has only tried it in a client's place. So no working client relies on it.
-		case r.Side == c.To && !r.Kind.lasting():
-			// It was seen at the destination, which therefore meets it. A lasting need, such as a timeout, counts all the same,
-			// because a client states it once and then relies on it at either cluster.
-		case j.recent(r) || !j.next.replaced(r):
-			// An old need may be that of a monthly job. So it counts too, unless its clients have since come back with another
-			// one in its place, as with a newer API version after an upgrade.
+			// The brokers have refused the need, or only a front has tested it. So no working client relies on the need.
+		case r.Side == c.To && !r.Kind.isSentOnce():
+			// The destination has accepted the need, and therefore meets it. A need such as a session timeout is checked even then, because
+			// a client sends the value once and goes on relying on it at either cluster.
+		case j.isRecent(r) || !j.latest.replaced(r):
+			// An old need counts too, because it may belong to a monthly job. The exception is an old need that its clients have since
+			// replaced, for example with a newer API version after an upgrade.
 			j.needs[r.Kind] = append(j.needs[r.Kind], r)
 		}
 	}
@@ -131,34 +136,36 @@ func newJudge(c Case) *judge {
 	return j
 }
 
-// Judge says what stands between the source's clients and the destination. The findings that block come first.
-func Judge(c Case) []Finding {
+// Judge returns the problems that the source's clients would have on the destination. The blocking findings come first.
+func Judge(c Input) []Finding {
 	j := newJudge(c)
-	j.logins()
-	j.swapped()
-	j.prepared()
-	j.unserved()
-	j.gaps()
-	if c.read() {
-		j.versions()
-		j.protocols()
-		j.settings()
-		j.topics()
-		j.rights()
-		j.safety()
+	j.checkLogins()
+	j.checkSwappedLogins()
+	j.checkInstances()
+	j.checkUnserved()
+	j.checkMissingData()
+	if c.bothRead() {
+		j.checkVersions()
+		j.checkGroupProtocols()
+		j.checkSettings()
+		j.checkTopics()
+		j.checkRights()
+		j.checkSafety()
 	}
 	rank := map[bool]int{false: 1}
 	slices.SortStableFunc(j.found, func(a, b Finding) int { return rank[a.Blocks] - rank[b.Blocks] })
 	return j.found
 }
 
-func (j *judge) recent(r Row) bool { return j.Now.Sub(r.Last) <= waves.Recent }
+func (j *judge) isRecent(r Row) bool { return j.Now.Sub(r.Last) <= waves.Recent }
 
-// current reports whether a need forbids a switch. That of a nightly job does.
-func (j *judge) current(r Row) bool { return j.recent(r) && !j.next.replaced(r) }
+// isCurrent reports whether a need is still in use, so that a switch is forbidden unless the destination meets the need. The need of a
+// nightly job counts as in use.
+func (j *judge) isCurrent(r Row) bool { return j.isRecent(r) && !j.latest.replaced(r) }
 
-// unmet adds that the destination would refuse the clients of some rows, if there are any. why ends a sentence.
-func (j *judge) unmet(gate, what string, rows []Row, why, remedy string, command problem.Command) {
+// reportUnmet adds a finding that the destination would refuse the clients in rows. It does nothing if rows is empty. why is the text that
+// follows "because" in the message.
+func (j *judge) reportUnmet(gate, what string, rows []Row, why, remedy string, command problem.Command) {
 	if len(rows) == 0 {
 		return
 	}
@@ -166,35 +173,35 @@ func (j *judge) unmet(gate, what string, rows []Row, why, remedy string, command
 		Gate:    gate,
 		Problem: problem.Problem{Kind: KindUnmet, Title: "the destination would refuse " + what, Remedy: remedy, Command: command},
 	}
-	if now := where(rows, j.current); len(now) > 0 {
-		f.Last = lastOf(now)
+	if now := filterRows(rows, j.isCurrent); len(now) > 0 {
+		f.Last = lastUsed(now)
 		f.Blocks = true
 		rows = now
 	}
-	f.Cause = "the destination would refuse " + who(rows) + ", because " + why
-	if last := lastOf(rows); !f.Blocks || j.Now.Sub(last) > atWork {
+	f.Cause = "the destination would refuse " + describeClients(rows) + ", because " + why
+	if last := lastUsed(rows); !f.Blocks || j.Now.Sub(last) > activeTimeout {
 		f.Cause += " (last seen so at " + last.UTC().Format(time.RFC3339) + ")"
 	}
 	j.found = append(j.found, f)
 }
 
-// warn adds what only a check shows.
+// warn adds a warning that the gates and `lockstep check` show, and that the verdict omits.
 func (j *judge) warn(gate, cause, remedy string, command problem.Command) {
 	j.found = append(j.found, Finding{Gate: gate, Problem: problem.Problem{Cause: cause, Remedy: remedy, Command: command}})
 }
 
-// notKnown is warn for something that could not be found out, and that could stop clients.
-func (j *judge) notKnown(gate, unknown, cause, remedy string, command problem.Command) {
+// reportUnknown adds a warning about something that could not be determined, and that could prevent clients from working.
+func (j *judge) reportUnknown(gate, unknown, cause, remedy string, command problem.Command) {
 	j.found = append(j.found, Finding{
 		Gate:    gate,
 		Problem: problem.Problem{Unknown: unknown, Cause: cause, Remedy: remedy, Command: command},
 	})
 }
 
-// gaps says what the fronts have not told.
-func (j *judge) gaps() {
+// checkMissingData warns if the list of the clients' needs is incomplete, because an instance has not reported or has dropped some needs.
+func (j *judge) checkMissingData() {
 	if len(j.Seen.Silent) > 0 {
-		j.notKnown(GateSettings, unknownNeeds, "it is not known what the clients of "+some("instance", j.Seen.Silent)+" rely on",
+		j.reportUnknown(GateSettings, unknownNeeds, "it is not known what the clients of "+countAndList("instance", j.Seen.Silent)+" rely on",
 			"Run the newest release on all instances.", nil)
 	}
 	if j.Now.Sub(j.Seen.Missed) <= waves.Recent {
@@ -207,15 +214,15 @@ func (j *judge) gaps() {
 	}
 }
 
-func lastOf(rows []Row) (last time.Time) {
+func lastUsed(rows []Row) (last time.Time) {
 	for _, r := range rows {
 		last = later(last, r.Last)
 	}
 	return last
 }
 
-// who names the first few clients of some rows. A row without any stands for the members of a group.
-func who(rows []Row) string {
+// describeClients lists the first few clients in rows, for a message. A row without clients represents the members of a group.
+func describeClients(rows []Row) string {
 	var clients, groups []string
 	more := false
 	for _, r := range rows {
@@ -224,8 +231,9 @@ func who(rows []Row) string {
 			groups = append(groups, quoted(r.Name))
 		}
 
-		// The client library is named where the operator has to upgrade it. It chooses the API versions, which Speaks and
-		// Unserved are about. And librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses.
+		// The message includes the client library if the operator has to upgrade the library. This applies to Speaks and Unserved, because
+		// the library chooses the API versions. It also applies to a wrong SCRAM nonce, which librdkafka sends before 2.6.1 and Kafka 4
+		// refuses.
 		wrongNonce := r.Kind == LogsIn && r.Value == WrongNonce
 		libraryMatters := r.Kind == Speaks || r.Kind == Unserved || wrongNonce
 		for _, c := range r.Clients {
@@ -239,25 +247,25 @@ func who(rows []Row) string {
 	clients = sorted(clients)
 	switch n := len(clients); {
 	case len(groups) > 0:
-		return "the members of " + some("group", groups)
-	case more || n > examples:
-		return "clients such as " + listed(clients[:min(n, 2)])
+		return "the members of " + countAndList("group", groups)
+	case more || n > maxExamples:
+		return "clients such as " + joinWithAnd(clients[:min(n, 2)])
 	case n > 1:
-		return "clients " + listed(clients)
+		return "clients " + joinWithAnd(clients)
 	}
 	return "client " + clients[0]
 }
 
 func sorted(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
 
-func listed(names []string) string {
+func joinWithAnd(names []string) string {
 	if n := len(names) - 1; n > 0 {
 		return strings.Join(names[:n], ", ") + " and " + names[n]
 	}
 	return names[0]
 }
 
-func some(noun string, names []string) string { return problem.ListCounted(noun, names, 10) }
+func countAndList(noun string, names []string) string { return problem.ListCounted(noun, names, 10) }
 
 func quoted(name string) string { return problem.Name(name, 100) }
 
@@ -268,8 +276,8 @@ func namesOf(rows []Row) (names []string) {
 	return names
 }
 
-// each calls do for the rows of each key, in order. It leaves out those with the zero key.
-func each[K cmp.Ordered](rows []Row, key func(Row) K, do func(K, []Row)) {
+// forEachGroup groups the rows by key, and calls do for each group in the order of the keys. It skips the rows whose key is the zero value.
+func forEachGroup[K cmp.Ordered](rows []Row, key func(Row) K, do func(K, []Row)) {
 	by := map[K][]Row{}
 	var zero K
 	for _, r := range rows {

@@ -17,7 +17,7 @@ import (
 
 // scene has two equal clusters of Kafka 3.9 with the topic orders.
 type scene struct {
-	Case
+	Input
 	table Table
 	id    string // of the client that acts
 }
@@ -35,12 +35,12 @@ func newScene() *scene {
 			Settings:  map[string]Setting{},
 			Rights:    &Rights{},
 			Topics:    map[string]Topic{"orders": {Replicas: 3}},
-			Keeping: &Keeping{
+			Durability: &Durability{
 				Topics: map[string]map[string]string{"orders": {"cleanup.policy": "delete"}},
 			},
 		}
 	}
-	return &scene{id: "shop", Case: Case{
+	return &scene{id: "shop", Input: Input{
 		Now:    time.Unix(1e9, 0),
 		Mirror: "m",
 		To:     epoch.SideDestination,
@@ -49,16 +49,16 @@ func newScene() *scene {
 	}}
 }
 
-func (s *scene) note(k Key) Held {
-	held := Held{}
+func (s *scene) note(k Key) ConnNeeds {
+	held := ConnNeeds{}
 	s.pass(time.Second)
 	k.Front = "m"
-	s.table.Note(k, Sighting{Client: clients.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, held)
+	s.table.Note(k, ExampleClient{Client: clients.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, held)
 	return held
 }
 
 func (s *scene) pass(d time.Duration)         { s.Now = s.Now.Add(d) }
-func (s *scene) uses(n Need) Held             { return s.note(Key{Need: n}) }
+func (s *scene) uses(n Need) ConnNeeds        { return s.note(Key{Need: n}) }
 func (s *scene) used(n Need)                  { s.table.Release(s.uses(n), s.Now) }
 func (s *scene) there(n Need, refusal string) { s.note(Key{Need: n, Side: s.To, Refusal: refusal}) }
 
@@ -78,16 +78,16 @@ func (s *scene) set(key, source string, destination ...string) {
 }
 
 func (s *scene) keeps(key, source, destination string) {
-	s.Source.Keeping.Topics["orders"][key], s.Destination.Keeping.Topics["orders"][key] = source, destination
+	s.Source.Durability.Topics["orders"][key], s.Destination.Durability.Topics["orders"][key] = source, destination
 }
 
 func (s *scene) upgrade() {
 	s.Destination.APIs[0].SupportedFeatures = []kmsg.ApiVersionsResponseSupportedFeature{{Name: "metadata.version", MaxVersion: 25}}
 }
 
-func (s *scene) current() Case {
+func (s *scene) current() Input {
 	s.Seen = Merge(s.table.Seen(s.Now))
-	return s.Case
+	return s.Input
 }
 
 func said(found []Finding) string {
@@ -302,21 +302,21 @@ func TestArrived(t *testing.T) {
 		"a broker always closes": {Closed, func(s *scene) { s.there(login, Closed); s.there(login, Closed); s.there(login, Closed) }},
 		"a broker dies under many connections": {nothing, func(s *scene) {
 			s.pass(time.Second)
-			for range 10 * closesThatCount {
+			for range 10 * minClosesForRefusal {
 				k := Key{Need: login, Side: s.To, Refusal: Closed}
 				k.Front = "m"
-				s.table.Note(k, Sighting{Client: clients.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, nil)
+				s.table.Note(k, ExampleClient{Client: clients.Client{Front: "m", ID: s.id, Host: "10.0.0.1"}, At: s.Now}, nil)
 			}
 		}},
 		"a cluster is down": {nothing, func(s *scene) {
-			for range closesThatCount {
+			for range minClosesForRefusal {
 				s.there(login, Closed)
 			}
-			s.Silent = s.Now
+			s.UnreachableAt = s.Now
 		}},
 		"it closes when it is back": {Closed, func(s *scene) {
-			s.Silent = s.Now
-			for range closesThatCount {
+			s.UnreachableAt = s.Now
+			for range minClosesForRefusal {
 				s.there(login, Closed)
 			}
 		}},
@@ -329,11 +329,11 @@ func TestArrived(t *testing.T) {
 			s.used(writes)
 			s.used(login)
 			moved := s.Now
-			require.Equal(t, 1, Awaited(s.current(), moved))
+			require.Equal(t, 1, CountAwaitedLogins(s.current(), moved))
 			c.play(s)
-			require.Regexp(t, c.want, said(Arrived(s.current(), moved)))
+			require.Regexp(t, c.want, said(JudgeAfterSwitch(s.current(), moved)))
 			s.there(login, "")
-			require.Zero(t, Awaited(s.current(), moved))
+			require.Zero(t, CountAwaitedLogins(s.current(), moved))
 		})
 	}
 }
@@ -345,8 +345,8 @@ func TestOnlyALibraryWithAWrongNonceIsAwaitedByItsName(t *testing.T) {
 		s.used(Need{Kind: LogsIn, Login: app, Library: "named", Value: oddity})
 		moved := s.Now
 		s.there(Need{Kind: LogsIn, Login: app}, "")
-		require.Equal(t, want, Awaited(s.current(), moved))
+		require.Equal(t, want, CountAwaitedLogins(s.current(), moved))
 		s.there(Need{Kind: LogsIn, Login: app, Library: "named"}, "FAILED")
-		require.Zero(t, Awaited(s.current(), moved))
+		require.Zero(t, CountAwaitedLogins(s.current(), moved))
 	}
 }

@@ -9,15 +9,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Alert begins the refusal of a broker that has ended a TLS handshake.
-const Alert = "the alert "
+// TLSAlertPrefix begins the text of a refusal if the broker has aborted the TLS handshake with an alert.
+const TLSAlertPrefix = "the alert "
 
-// Entrance returns the part of a login that needs no secret.
+// Entrance returns the part of a login that can be tested without a secret: the SASL mechanism, the certificate's subject and the listener.
 func (l Login) Entrance() Need {
 	return Need{Kind: Connects, Login: Login{Mechanism: l.Mechanism, Subject: l.Subject, Listener: l.Listener}}
 }
 
-func (l Login) named() string {
+func (l Login) describe() string {
 	switch {
 	case l.User != "":
 		return quoted(l.User) + " with " + l.Mechanism
@@ -32,90 +32,93 @@ func (l Login) named() string {
 func usersOf(rows []Row) string {
 	var names []string
 	for _, r := range rows {
-		names = append(names, r.named())
+		names = append(names, r.describe())
 	}
-	return some("user", names)
+	return countAndList("user", names)
 }
 
-// standing is what is known of a login at the destination. The gravest comes first.
-type standing int
+// loginStatus says whether a client's login would work on the destination, or why it would fail, or that it is untested. After loginWorks,
+// the values are ordered from the most to the least serious.
+type loginStatus int
 
 const (
-	proven standing = iota
-	delegated
-	absent
-	strictNonce
-	rejected
+	loginWorks loginStatus = iota
+	usesDelegationToken
+	userMissing
+	nonceRefused
+	loginRefused
 	untried
 	untriable
 )
 
-// barred says why the destination's listener would not take a login from anybody, or returns "".
-func (j *judge) barred(r Row) string {
-	way := j.way(r.Login, j.To)
-	switch known := len(j.Destination.APIs) > 0 && way.Port == 0; {
-	case way.Swap:
+// listenerRefusal returns the reason why the destination's listener would refuse this kind of login for every user. It returns "" if no
+// such reason is known.
+func (j *judge) listenerRefusal(r Row) string {
+	route := j.route(r.Login, j.To)
+	switch known := len(j.Destination.APIs) > 0 && route.Port == 0; {
+	case route.Swap:
 		return ""
 	case known && r.Mechanism == "" && j.Destination.SASL:
 		return "only the brokers there demand a SASL login"
 	case known && r.Mechanism != "" && !j.Destination.SASL:
 		return "the listener there takes no SASL login"
 	}
-	if no := j.there.refusal(r.Entrance()); no != "" {
+	if no := j.destResults.refusal(r.Entrance()); no != "" {
 		return "the brokers there have answered a trial with " + no
 	}
 	return ""
 }
 
-// standing judges a login that the source has accepted. j.there has the destination's responses to clients and to trials. In a
-// trial, a front tests a client's login at the other cluster.
-func (j *judge) standing(r Row) standing {
+// loginStatusOf determines whether a login that the source has accepted would work on the destination. It uses the destination's responses
+// to clients and to trials. In a trial, a front tests a client's login at the other cluster.
+func (j *judge) loginStatusOf(r Row) loginStatus {
 	knows := func(o Offer) bool { return slices.Contains(o.Users[r.User], r.Mechanism) }
-	_, accepted := j.there.accepted[r.Gist()]
-	no := j.there.refusal(r.Need) // the error, if the newest response was one
-	// Users has the SCRAM users that a cluster lists, and is nil if they could not be read. A managed cluster keeps its users
-	// elsewhere, and may list none. Then a trial decides.
+	_, accepted := j.destResults.accepted[r.Gist()]
+	no := j.destResults.refusal(r.Need) // the error, if the destination's latest response was an error
+	// Users has the SCRAM users that a cluster lists, and is nil if the list could not be read. A managed cluster stores its users
+	// elsewhere, and may list none. In that case only a test login shows whether the user exists.
 	lacks := r.SCRAM() && j.Destination.Users != nil && !knows(j.Destination)
 	listsAny := len(j.Destination.Users) > 0
 	openAndListsOthers := listsAny && r.Open
 	works := accepted && no == ""
-	// librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses. Library is empty if the client has
-	// not told the brokers its library's name.
+	// librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses. Library is empty if the client has not sent
+	// its library's name to the brokers.
 	namelessWrongNonce := r.Value == WrongNonce && r.Library == ""
 	switch {
-	case j.barred(r) != "":
-		return proven // it is named for that already
+	case j.listenerRefusal(r) != "":
+		return loginWorks // Another finding already reports that the listener refuses this kind of login.
 	case r.Value == Delegated:
-		return delegated
+		return usesDelegationToken
 	case lacks && listsAny && knows(j.Source):
-		return absent // Both clusters list their users, and only the source has this one.
+		return userMissing // Both clusters list their users, and only the source has this user.
 	case lacks && !accepted && knows(j.Source):
-		return absent // Only the source lists the user, and no login has worked at the destination.
+		return userMissing // Only the source lists the user, and no login has worked at the destination.
 	case lacks && !accepted && openAndListsOthers:
-		return absent // The destination lists other users, a client is logged in as this one, and no login has worked there.
-	case works && (!namelessWrongNonce || !j.Destination.kafka4()):
-		// The destination has accepted the login. That proves nothing for a nameless library with a wrong nonce at Kafka 4. All
-		// nameless libraries share one result, so the accepted login may have been that of a correct one.
-		return proven
-	case r.Value == WrongNonce && j.Destination.kafka4():
-		return strictNonce
+		return userMissing // A client is logged in as this user. The destination lists only other users, and has never accepted the login.
+	case works && (!namelessWrongNonce || !j.Destination.hasKafka4()):
+		// The destination has accepted the login. The exception in the condition is for Kafka 4 and an unnamed library that sends a wrong
+		// nonce. All unnamed libraries share one result, so the accepted login may have come from a correct library.
+		return loginWorks
+	case r.Value == WrongNonce && j.Destination.hasKafka4():
+		return nonceRefused
 	case no != "":
-		return rejected
-	case r.SCRAM() && j.there.logins[r.Login]: // both libraries log in at the source, so they have the same password
-		return proven
-	case r.Triable() && !swaps(j.Ways.of(r.Login)) && !j.there.withheld[r.Gist()]:
+		return loginRefused
+	case r.SCRAM() && j.destResults.logins[r.Login]:
+		// The login has worked with another library. The source accepts both libraries, so both use the same password.
+		return loginWorks
+	case r.Triable() && !swapsLogins(j.Routes.of(r.Login)) && !j.destResults.withheld[r.Gist()]:
 		return untried
 	}
 	return untriable
 }
 
-// ProvenBefore reports whether some instance has yet to end the trials that were asked for at a time.
-func (s Seen) ProvenBefore(asked time.Time) bool {
-	return slices.ContainsFunc(s.Proofs, func(p Proof) bool { return len(p.Ways) > 0 && p.Asked.Before(asked) })
+// ProvenBefore reports whether some instance has not yet finished the test logins that were requested at the given time.
+func (s Observations) ProvenBefore(requested time.Time) bool {
+	return slices.ContainsFunc(s.Proofs, func(p LoginReport) bool { return len(p.Ways) > 0 && p.Asked.Before(requested) })
 }
 
-// Untried reports whether a login that is in use has had no trial since a time, although it can have one.
-func Untried(c Case, since time.Time) bool {
+// AwaitsTrials reports whether some login is in use and can be tested, but has not been tested at the destination since the given time.
+func AwaitsTrials(c Input, since time.Time) bool {
 	tried := map[Need]bool{}
 	users := map[Login]bool{}
 	for _, r := range c.Seen.Rows {
@@ -128,96 +131,100 @@ func Untried(c Case, since time.Time) bool {
 	if c.Seen.ProvenBefore(since) {
 		return true
 	}
-	// stillRefused takes a row of the kind Connects, which has only a login's mechanism and certificate. If the destination has
-	// refused those earlier, a new trial must show whether that has been mended.
+	// stillRefused takes a row of the kind Connects, which has only a login's mechanism and certificate. If the destination has refused
+	// that combination before, a new test must show whether the problem has been fixed.
 	stillRefused := func(r Row) bool {
-		if !j.passes(r) || r.Last.Before(since) {
-			return false // Lockstep swaps this login, so no front tries it. Or no client has used it since that time.
+		if !j.testedByFront(r) || r.Last.Before(since) {
+			// No front tests this login, because Lockstep swaps it, or because no client has used it since the given time.
+			return false
 		}
-		return !tried[r.Gist()] && j.there.refusal(r.Need) != ""
+		return !tried[r.Gist()] && j.destResults.refusal(r.Need) != ""
 	}
 	awaitsTrial := func(r Row) bool {
 		switch {
-		case swaps(j.Ways.of(r.Login)):
-			return false // Its listener swaps logins, so the instances try the credentials of the users file instead.
+		case swapsLogins(j.Routes.of(r.Login)):
+			return false // The client's listener swaps logins, so the instances test the credentials of the users file instead.
 		case r.Last.Before(since):
-			return false // It is not in use.
+			return false // The login is not in use.
 		case !r.Triable() || tried[r.Gist()]:
-			return false // It can have no trial, or has had one.
+			return false // The login can't be tested, or has been tested already.
 		}
 
-		// If the same login was tried with another client library (users), that will do. franz-go 1.20 names its library only
-		// on its first connections, so a trial under that name would never come. But a library with a wrong nonce needs its own
-		// trial, because Kafka 4 refuses it whatever the password. So does one that the destination has refused.
-		return r.Value == WrongNonce || !users[r.Login] || j.there.refusal(r.Need) != ""
+		// A test of the same login with another client library is normally enough. franz-go 1.20 sends its name only on its first
+		// connections, so a test under that name would never happen.
+		//
+		// There are two exceptions. A library that sends a wrong nonce needs its own test, because Kafka 4 refuses the library whatever the
+		// password is. A library that the destination has refused needs its own test too.
+		return r.Value == WrongNonce || !users[r.Login] || j.destResults.refusal(r.Need) != ""
 	}
 	return slices.ContainsFunc(j.needs[Connects], stillRefused) || slices.ContainsFunc(j.needs[LogsIn], awaitsTrial)
 }
 
-// Logins returns those of the source's clients that forbid a switch if the destination lacks them, without their subjects.
-func Logins(c Case) map[Login]bool {
+// CurrentLogins returns the SASL logins that the source's clients currently use. A switch is forbidden if the destination lacks one of
+// them. Each login in the result has only its mechanism and user.
+func CurrentLogins(c Input) map[Login]bool {
 	j := newJudge(c)
 	all := map[Login]bool{}
-	for _, r := range where(j.needs[LogsIn], j.current) {
+	for _, r := range filterRows(j.needs[LogsIn], j.isCurrent) {
 		all[Login{Mechanism: r.Mechanism, User: r.User}] = true
 	}
 	return all
 }
 
-func (j *judge) logins() {
+func (j *judge) checkLogins() {
 	const what = "logins"
-	try := j.try()
-	each(j.needs[Connects], j.barred, func(why string, rows []Row) {
-		if r := rows[0]; r.Subject != "" && strings.Contains(why, Alert) {
-			j.unmet(GateUsers, what, rows, why,
+	try := j.tryLoginsCommand()
+	forEachGroup(j.needs[Connects], j.listenerRefusal, func(why string, rows []Row) {
+		if r := rows[0]; r.Subject != "" && strings.Contains(why, TLSAlertPrefix) {
+			j.reportUnmet(GateUsers, what, rows, why,
 				"Add the issuer of the certificate "+quoted(r.Subject)+" to the truststore of those brokers, and try again.", try)
 			return
 		}
-		if len(j.Ways) > 0 {
-			j.unmet(GateUsers, what, rows, why,
+		if len(j.Routes) > 0 {
+			j.reportUnmet(GateUsers, what, rows, why,
 				fmt.Sprintf("Put a port of the destination that takes this kind of login into listeners[%d].at.",
-					j.Ways.Index(rows[0].Login)), nil)
+					j.Routes.Index(rows[0].Login)), nil)
 			return
 		}
-		j.unmet(GateUsers, what, rows, why,
+		j.reportUnmet(GateUsers, what, rows, why,
 			"Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
 	})
-	// withoutSASL has the clients without a SASL login that the destination could refuse all the same. way says how Lockstep
-	// would connect them to it.
-	withoutSASL := where(j.needs[Connects], func(r Row) bool {
-		way := j.way(r.Login, j.To)
+	// withoutSASL has the clients that use no SASL, and that the destination could still refuse. route says how Lockstep would connect such
+	// a client to the destination.
+	withoutSASL := filterRows(j.needs[Connects], func(r Row) bool {
+		route := j.route(r.Login, j.To)
 		if r.Mechanism != "" {
-			return false // It uses SASL, and is judged by its row of the kind LogsIn, which has the user.
+			return false // The client uses SASL. Its row of the kind LogsIn, which has the user, is checked instead.
 		}
 
-		// The destination may refuse a TLS certificate, whose Subject is the client's own or the one that the listener shows
-		// for all. And a Port other than 0 is a listener of the brokers that Lockstep's own connections have not tested.
-		showsCertificate := r.Subject+way.Subject != "" && way.TLS
-		return showsCertificate || way.Port != 0
+		// The destination may refuse a TLS certificate, which is either the client's own or the one that the listener uses for all clients.
+		// The destination may also refuse connections to a Port other than 0, because Lockstep's own connections don't test that port.
+		showsCertificate := r.Subject+route.Subject != "" && route.TLS
+		return showsCertificate || route.Port != 0
 	})
-	each(where(slices.Concat(j.needs[LogsIn], withoutSASL), j.passes), j.standing, func(s standing, rows []Row) {
+	forEachGroup(filterRows(slices.Concat(j.needs[LogsIn], withoutSASL), j.testedByFront), j.loginStatusOf, func(s loginStatus, rows []Row) {
 		first := rows[0]
 		switch s {
-		case delegated:
-			j.unmet(GateUsers, what, rows, "delegation tokens are valid only on the source",
+		case usesDelegationToken:
+			j.reportUnmet(GateUsers, what, rows, "delegation tokens are valid only on the source",
 				"Give those clients a login of their own, or end them for the switch.", nil)
-		case absent:
-			j.unmet(GateUsers, what, rows, "the brokers there lack "+usersOf(rows), "Create each user there with the same password.",
+		case userMissing:
+			j.reportUnmet(GateUsers, what, rows, "the brokers there lack "+usersOf(rows), "Create each user there with the same password.",
 				j.Destination.Tool("kafka-configs.sh", "--alter", "--entity-type", "users",
 					"--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
-		case strictNonce:
-			j.unmet(GateUsers, what, rows, "the library sends a wrong nonce in its SCRAM login, which Kafka 4 no longer accepts",
+		case nonceRefused:
+			j.reportUnmet(GateUsers, what, rows, "the library sends a wrong nonce in its SCRAM login, which Kafka 4 no longer accepts",
 				"Upgrade the library, in the case of librdkafka to 2.6.1 or later.", nil)
-		case rejected:
-			j.unmet(GateUsers, what, rows, "the brokers there have refused the login of "+usersOf(rows),
+		case loginRefused:
+			j.reportUnmet(GateUsers, what, rows, "the brokers there have refused the login of "+usersOf(rows),
 				"Give each user the same credentials there, and try again.", try)
 		default:
-			j.unproven(where(rows, j.current), s == untried, try)
+			j.reportUntested(filterRows(rows, j.isCurrent), s == untried, try)
 		}
 	})
 }
 
-func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
+func (j *judge) reportUntested(rows []Row, triable bool, try problem.Command) {
 	if len(rows) == 0 {
 		return
 	}
@@ -226,9 +233,9 @@ func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
 		Unknown: UnknownLogins,
 		Title:   "logins not proven on the destination",
 		Remedy:  "Try each login on the destination yourself.",
-		Cause:   "it is not known whether the destination accepts the login of " + usersOf(rows) + ", as used by " + who(rows),
+		Cause:   "it is not known whether the destination accepts the login of " + usersOf(rows) + ", as used by " + describeClients(rows),
 	}}
-	if slices.ContainsFunc(rows, func(r Row) bool { return j.there.withheld[r.Gist()] }) {
+	if slices.ContainsFunc(rows, func(r Row) bool { return j.destResults.withheld[r.Gist()] }) {
 		f.Remedy = "Try each login yourself, because Lockstep sends a login that came with TLS only to brokers whose certificate it verifies."
 	}
 	if slices.ContainsFunc(rows, func(r Row) bool { return r.Value == Fragile }) {
@@ -237,7 +244,7 @@ func (j *judge) unproven(rows []Row, triable bool, try problem.Command) {
 	if triable {
 		f.Remedy = "Try the logins while the clients run, which closes one connection of each user and library."
 		f.Command = try
-		f.Last = lastOf(where(rows, func(r Row) bool { return r.Open }))
+		f.Last = lastUsed(filterRows(rows, func(r Row) bool { return r.Open }))
 	}
 	j.found = append(j.found, f)
 }

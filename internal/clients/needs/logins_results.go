@@ -15,44 +15,47 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Way says how the clients of one of Lockstep's listeners enter one cluster.
-type Way struct {
-	Swap     bool   `json:"swap,omitempty"` // Lockstep verifies them, and logs in for them
-	Port     int    `json:"port,omitempty"` // 0 is the one that Lockstep uses itself
+// Route describes how one of Lockstep's listeners connects its clients to one cluster: whether it swaps their logins, which broker port it
+// uses, and with which TLS identity.
+type Route struct {
+	Swap     bool   `json:"swap,omitempty"` // Lockstep verifies the clients' credentials, and logs in on their behalf.
+	Port     int    `json:"port,omitempty"` // the brokers' port; 0 means the port that Lockstep uses itself
 	TLS      bool   `json:"-"`
 	Identity bool   `json:"-"` // the brokers see the subject of each client's certificate
-	Subject  string `json:"-"` // or else this one, if any
+	Subject  string `json:"-"` // the certificate subject that the brokers see for all clients, if Identity is false; may be empty
 }
 
-// Ways has those of each listener, by side. It is nil unless some listener swaps logins or has a port of its own.
-type Ways [][2]Way
+// Routes describes how each of Lockstep's listeners connects its clients to each of the two clusters. It is indexed by listener and then by
+// cluster. It is nil unless some listener swaps logins or connects to a special broker port.
+type Routes [][2]Route
 
-// Index returns a login's listener. The clients of one that has been removed count for the first.
-func (w Ways) Index(l Login) int {
+// Index returns the index of the listener that a login uses. If that listener has been removed, Index returns 0, for the first listener.
+func (w Routes) Index(l Login) int {
 	if l.Listener < 0 || l.Listener >= len(w) {
 		return 0
 	}
 	return l.Listener
 }
 
-func (w Ways) of(l Login) (both [2]Way) {
+func (w Routes) of(l Login) (both [2]Route) {
 	if len(w) > 0 {
 		both = w[w.Index(l)]
 	}
 	return both
 }
 
-func swaps(both [2]Way) bool { return both[0].Swap || both[1].Swap }
+func swapsLogins(both [2]Route) bool { return both[0].Swap || both[1].Swap }
 
-// Swap reports whether any listener swaps logins at either side.
-func (w Ways) Swap() bool { return slices.ContainsFunc(w, swaps) }
+// Swap reports whether any listener swaps logins at either cluster.
+func (w Routes) Swap() bool { return slices.ContainsFunc(w, swapsLogins) }
 
-// Pass reports whether the clients of any listener log in at both clusters themselves.
-func (w Ways) Pass() bool {
-	return len(w) == 0 || slices.ContainsFunc(w, func(both [2]Way) bool { return !swaps(both) })
+// Pass reports whether some listener passes its clients' logins through to both clusters.
+func (w Routes) Pass() bool {
+	return len(w) == 0 || slices.ContainsFunc(w, func(both [2]Route) bool { return !swapsLogins(both) })
 }
 
-// Claim returns the part of a login by which the users file knows it. SASL outranks a certificate.
+// Claim returns the part of a login by which the login is looked up in the users file. If the login uses SASL, Claim drops the
+// certificate's subject.
 func (l Login) Claim() Login {
 	if l.Mechanism != "" {
 		l.Subject = ""
@@ -60,9 +63,9 @@ func (l Login) Claim() Login {
 	return l
 }
 
-// verifiable reports whether a need is a whole login of a kind that an entry of the users file can have. That file has the
-// passwords and certificate subjects by which Lockstep verifies clients itself. A need of the kind Connects has only a
-// mechanism and a certificate's subject. One of the kind LogsIn has a SASL login's user too.
+// verifiable reports whether a need is a complete login that could match an entry of the users file. That file has the passwords and
+// certificate subjects with which Lockstep verifies clients itself. A need of the kind Connects has only a SASL mechanism and a
+// certificate's subject. A need of the kind LogsIn also has the SASL user.
 func (n Need) verifiable() bool {
 	if n.Mechanism == "" {
 		return n.Kind == Connects && n.Subject != ""
@@ -71,80 +74,87 @@ func (n Need) verifiable() bool {
 		return false // Without the user's name, which some mechanisms hide, no entry can be looked up.
 	}
 
-	// The users file has passwords, and only these mechanisms prove one.
+	// The users file has passwords, and only SCRAM and PLAIN use a password.
 	return n.SCRAM() || n.Mechanism == "PLAIN"
 }
 
-// Logins leaves out the rows of all other kinds.
-func (s Seen) Logins() Seen {
-	s.Rows = where(s.Rows, func(r Row) bool { return r.Kind.login() })
+// Logins returns a copy of s that has only the rows about logins.
+func (s Observations) Logins() Observations {
+	s.Rows = filterRows(s.Rows, func(r Row) bool { return r.Kind.isLogin() })
 	return s
 }
 
-// Claims adds the logins that each instance is to test at the clusters with the credentials of its users file. It takes them
-// from the rows, each of which is a login or another need that a front has seen.
-func (s Seen) Claims(w Ways, now time.Time, into map[Login]bool) {
+// Claims adds the logins that each instance must test with the credentials of its users file to the set into. These are the logins in s
+// that real clients have used at listeners which swap logins.
+func (s Observations) Claims(w Routes, now time.Time, into map[Login]bool) {
 	for _, r := range s.Rows {
 		if !r.verifiable() || !r.acceptedFromClient() {
-			continue // No entry can have this login, or no client is known to work with it: it was refused, or only a front has tried it.
+			continue // The users file can't have this login, or no client is known to have logged in with it successfully.
 		}
 
-		// The users file matters only at a listener that swaps logins. A login that no client has used for waves.Memory is
-		// taken to be gone.
-		if swaps(w.of(r.Login)) && now.Sub(r.Last) <= waves.Memory {
+		// The users file matters only at a listener that swaps logins. A login that no client has used for waves.Memory is ignored.
+		if swapsLogins(w.of(r.Login)) && now.Sub(r.Last) <= waves.Memory {
 			into[r.Claim()] = true
 		}
 	}
 }
 
-// Current leaves out the logins that no longer forbid a switch, because they are old or their clients have others now.
-func (s Seen) Current(now time.Time) Seen {
-	s.Rows = where(s.Rows, newJudge(Case{Now: now, Seen: s}).current)
+// Current returns a copy of s without the rows that can no longer forbid a switch. These are old rows, and rows whose clients have changed
+// to other logins.
+func (s Observations) Current(now time.Time) Observations {
+	s.Rows = filterRows(s.Rows, newJudge(Input{Now: now, Seen: s}).isCurrent)
 	return s
 }
 
-// Entries are those of the users file.
+// Entries looks up principals in the users file. That file lists the users whose logins Lockstep swaps, with each user's account on each
+// cluster.
 type Entries interface {
-	// Principal returns what a side's ACLs call the user of a login, or "" if no entry tells.
+	// Principal returns the principal of a login's user in the given cluster's ACLs, or "" if the users file doesn't determine the
+	// principal.
 	Principal(l Login, side epoch.Side) string
-	// Principals returns all that have an entry.
+	// Principals returns the principals, on the given cluster, of all users in the users file.
 	Principals(side epoch.Side) map[string]bool
 }
 
-// State is what an instance knows of a login or a port at one cluster. The ledger stores these words.
+// State is the result of an instance's test of a login or a broker port at one cluster, such as accepted, failed or pending. The values are
+// stored in the ledger.
 type State string
 
-// These are the states.
+// These are the values of [State].
 const (
-	Accepted State = "accepted"
-	Partly   State = "partly" // only one of the entry's two passwords is accepted
-	Failed   State = "failed"
-	Missing  State = "missing" // the users file has no entry
-	Unsafe   State = "unsafe"  // it is not tried, because its secret would be less protected
-	Pending  State = "pending" // it has had no trial yet, or no answer
+	Accepted       State = "accepted"
+	PartlyAccepted State = "partly" // only one of the entry's two passwords is accepted
+	Failed         State = "failed"
+	Missing        State = "missing" // the users file has no entry
+	Unsafe         State = "unsafe"  // The login is not tested, because the test would protect its secret less well.
+	Pending        State = "pending" // The test has not run yet, or has got no response.
 )
 
-// Result is what the logins of an [Outcome] have in common.
+// Result is the result of a test login at one cluster: whether the login worked and why not, and whether real clients use the login. Logins
+// with an equal Result are grouped into one [Outcome].
 type Result struct {
 	Side  epoch.Side `json:"side"`
-	Swap  bool       `json:"swap,omitempty"` // they are those that Lockstep makes for the users, and not their clients' own
+	Swap  bool       `json:"swap,omitempty"` // The test used the credentials that Lockstep swaps in, and not the client's own.
 	State State      `json:"state"`
 	Why   string     `json:"why,omitempty"`
-	Seen  bool       `json:"seen,omitempty"` // a front has seen them in use
-	Felt  bool       `json:"felt,omitempty"` // lately, they have failed for a client too
+	Seen  bool       `json:"seen,omitempty"` // A front has observed clients that use the login.
+	Felt  bool       `json:"felt,omitempty"` // The login has recently failed for a real client too.
 }
 
-// Outcome lists the logins that have one result.
+// Outcome summarises all the logins for which an instance's test logins had the same result. It has that result, the number of logins, and
+// a few user names for messages.
 type Outcome struct {
 	Result
 	Count int      `json:"count"`
-	Names []string `json:"names,omitempty"` // of the first few users
-	// Marks has a short hash of each seen login's name, in order. So a login of which the instance has not heard yet is not taken
-	// for proven, and 10,000 long subjects still fit into a note.
+	Names []string `json:"names,omitempty"` // the names of the first few users
+	// Marks is the sorted concatenation of short hashes, one for each login that a front has observed. The hashes show which logins the
+	// instance has tested, so that an untested login doesn't count as accepted. They are short enough that 10,000 logins with long
+	// certificate subjects fit into a ledger note.
 	Marks string `json:"marks,omitempty"`
 }
 
-// Port is one that the key at of a listener names.
+// Port is the result of testing a special broker port, to which one of Lockstep's listeners connects its clients. The listener's config key
+// "at" sets that port.
 type Port struct {
 	Side     epoch.Side `json:"side"`
 	Listener int        `json:"listener"`
@@ -153,108 +163,115 @@ type Port struct {
 	Why      string     `json:"why,omitempty"`
 }
 
-// Proof is what one instance has found out by trying its users file and its listeners' ports. It has no secret, nor a hash of one.
-type Proof struct {
+// LoginReport is one instance's report on whether the logins in its users file, and the broker ports of its listeners, work at each
+// cluster. The instance stores the report in the ledger for the checks before a switch. The report contains no secret, and no hash of a
+// secret.
+type LoginReport struct {
 	Instance string `json:"-"`
-	Untold   bool   `json:"-"` // the instance runs, but has no note yet
+	Untold   bool   `json:"-"` // The instance is running, but has not stored a report in the ledger yet.
 
-	Ways     Ways      `json:"ways"`
+	Ways     Routes    `json:"ways"`
 	Ports    []Port    `json:"ports,omitempty"`
 	Outcomes []Outcome `json:"outcomes,omitempty"`
-	Asked    time.Time `json:"asked,omitzero"` // of the newest request after which it has tried everything
+	Asked    time.Time `json:"asked,omitzero"` // the time of the latest request for which the instance has finished all tests
 
-	Broken string    `json:"broken,omitempty"` // what is wrong with its files
-	Digest string    `json:"digest,omitempty"` // of the entries' names and principals
-	Since  time.Time `json:"since,omitzero"`   // when that last changed
+	Broken string    `json:"broken,omitempty"` // the error, if the instance's users file or a file that it refers to is broken
+	Digest string    `json:"digest,omitempty"` // a hash of the names and principals in the users file
+	Since  time.Time `json:"since,omitzero"`   // when Digest last changed
 }
 
-// Of returns a copy with its instance's name. p is nil if that instance has no ways.
-func (p *Proof) Of(instance string) Proof {
-	named := *cmp.Or(p, &Proof{})
+// Of returns a copy of the report with Instance set. p is nil for an instance that neither swaps logins nor uses special broker ports, and
+// Of then returns an empty report.
+func (p *LoginReport) Of(instance string) LoginReport {
+	named := *cmp.Or(p, &LoginReport{})
 	named.Instance = instance
 	return named
 }
 
-// These keep a proof below half of a note.
+// These limits keep a LoginReport below half of the maximum size of a ledger note.
 const (
-	markLen     = 8
-	mostMarks   = 40_000
-	mostResults = 30
-	mostNames   = 5
+	hashLen    = 8
+	maxHashes  = 40_000
+	maxResults = 30
+	maxNames   = 5
 )
 
-func markOf(l Login) string {
+func loginHash(l Login) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%d %q %q %q", l.Listener, l.Mechanism, l.User, l.Claim().Subject))
-	return base64.RawURLEncoding.EncodeToString(sum[:])[:markLen]
+	return base64.RawURLEncoding.EncodeToString(sum[:])[:hashLen]
 }
 
-// Tally collects results within bounds. Its zero value is ready.
+// Tally groups the results of single test logins into a bounded list of [Outcome] values, for an instance's report in the ledger. The zero
+// value is ready for use.
 type Tally struct {
-	outcomes []Outcome
-	marks    [][]string
-	marked   int
+	outcomes  []Outcome
+	hashes    [][]string
+	hashCount int
 }
 
-// Add takes the result of one login.
+// Add adds the result of one test login.
 func (t *Tally) Add(l Login, r Result) {
 	same := func(o Outcome) bool { return o.Result == r }
-	if len(t.outcomes) >= mostResults && !slices.ContainsFunc(t.outcomes, same) {
+	if len(t.outcomes) >= maxResults && !slices.ContainsFunc(t.outcomes, same) {
 		r.Why = ""
 	}
 	i := slices.IndexFunc(t.outcomes, same)
 	if i < 0 {
 		i = len(t.outcomes)
 		t.outcomes = append(t.outcomes, Outcome{Result: r})
-		t.marks = append(t.marks, nil)
+		t.hashes = append(t.hashes, nil)
 	}
 	o := &t.outcomes[i]
 	o.Count++
-	if r.State != Accepted && len(o.Names) < mostNames {
+	if r.State != Accepted && len(o.Names) < maxNames {
 		o.Names = append(o.Names, quoted(cmp.Or(l.User, l.Subject)))
 	}
-	if r.Seen && t.marked < mostMarks {
-		t.marks[i] = append(t.marks[i], markOf(l))
-		t.marked++
+	if r.Seen && t.hashCount < maxHashes {
+		t.hashes[i] = append(t.hashes[i], loginHash(l))
+		t.hashCount++
 	}
 }
 
-// Outcomes returns all that was added.
+// Outcomes returns the added logins, grouped by result.
 func (t *Tally) Outcomes() []Outcome {
 	for i := range t.outcomes {
-		t.outcomes[i].Marks = strings.Join(sorted(t.marks[i]), "")
+		t.outcomes[i].Marks = strings.Join(sorted(t.hashes[i]), "")
 	}
 	return t.outcomes
 }
 
-// resultOf returns what the instance knows of a seen login.
-func (p *Proof) resultOf(mark string, side epoch.Side) (State, string) {
+// resultOf returns the instance's result for the login with the given hash at one cluster, and the reason for the result. It returns
+// Pending if the report doesn't have the login.
+func (p *LoginReport) resultOf(hash string, side epoch.Side) (State, string) {
 	for _, o := range p.Outcomes {
-		if o.Side == side && o.has(mark) {
+		if o.Side == side && o.has(hash) {
 			return o.State, o.Why
 		}
 	}
 	return Pending, ""
 }
 
-// felt reports whether a seen login has lately failed for a client of the instance.
-func (p *Proof) felt(l Login, side epoch.Side) bool {
-	return slices.ContainsFunc(p.Outcomes, func(o Outcome) bool { return o.Felt && o.Side == side && o.has(markOf(l)) })
+// failedForClient reports whether a login has recently failed at the given cluster for a real client of the instance.
+func (p *LoginReport) failedForClient(l Login, side epoch.Side) bool {
+	return slices.ContainsFunc(p.Outcomes, func(o Outcome) bool { return o.Felt && o.Side == side && o.has(loginHash(l)) })
 }
 
-func (o Outcome) has(mark string) bool {
-	_, found := sort.Find(len(o.Marks)/markLen, func(i int) int { return cmp.Compare(mark, o.Marks[i*markLen:][:markLen]) })
+func (o Outcome) has(hash string) bool {
+	_, found := sort.Find(len(o.Marks)/hashLen, func(i int) int { return cmp.Compare(hash, o.Marks[i*hashLen:][:hashLen]) })
 	return found
 }
 
-func (o Outcome) users() string {
+func (o Outcome) describeUsers() string {
 	if o.Count > len(o.Names) {
 		return fmt.Sprintf("%d users (%s and %d more)", o.Count, strings.Join(o.Names, ", "), o.Count-len(o.Names))
 	}
-	return some("user", o.Names)
+	return countAndList("user", o.Names)
 }
 
 // Explain says what is wrong with the logins of an outcome that is not [Accepted].
-func (o Outcome) Explain(cluster string) (cause, remedy string) { return o.explain(o.users(), cluster) }
+func (o Outcome) Explain(cluster string) (cause, remedy string) {
+	return o.explain(o.describeUsers(), cluster)
+}
 
 func (r Result) explain(users, cluster string) (cause, remedy string) {
 	what := "the password that the users file has for " + users
@@ -265,24 +282,24 @@ func (r Result) explain(users, cluster string) (cause, remedy string) {
 	case r.State == Missing:
 		return "the users file has no entry for " + users, "Add an entry for each user."
 	case r.State == Failed && r.Swap:
-		return what + " fails at " + cluster + aside(r.Why), "Correct each user's sasl in the users file, or its account at that cluster."
+		return what + " fails at " + cluster + inParentheses(r.Why), "Correct each user's sasl in the users file, or its account at that cluster."
 	case r.State == Failed:
-		return what + " fails at " + cluster + aside(r.Why),
+		return what + " fails at " + cluster + inParentheses(r.Why),
 			"Give both client.password_file and that cluster the password that the clients have."
-	case r.State == Partly:
+	case r.State == PartlyAccepted:
 		return cluster + " accepts only one of the two passwords that the users file has for " + users, finishChange
 	case r.State == Unsafe:
 		return what + " is not tried at " + cluster,
 			"Try it yourself, because Lockstep sends it only to brokers whose certificate it verifies."
 	}
-	return what + " is not proven at " + cluster + " yet" + aside(r.Why), awaitTrial().Words
+	return what + " is not proven at " + cluster + " yet" + inParentheses(r.Why), awaitTrialAdvice().Words
 }
 
-// finishChange fits whichever of the two passwords the cluster has.
+// finishChange is the advice for an unfinished change of password. The text fits whether the cluster has the old password or the new one.
 const finishChange = "Finish the change of password: " +
 	"set the new one at that cluster, give it to all clients, and then remove the old one from client.password_file."
 
-func awaitTrial() problem.Text {
+func awaitTrialAdvice() problem.Text {
 	return problem.Say("Wait for the next trial, or run %s on that machine.", problem.Run("check"))
 }
 
@@ -290,13 +307,13 @@ func awaitTrial() problem.Text {
 func (p Port) Explain(cluster string) (cause, remedy string) {
 	what := fmt.Sprintf("port %d of %s, to which listeners[%d] leads,", p.Number, cluster, p.Listener)
 	if p.State == Failed {
-		return what + " can't be used" + aside(p.Why),
+		return what + " can't be used" + inParentheses(p.Why),
 			fmt.Sprintf("Correct listeners[%d].at, or let each broker listen at that port, on a host of its own.", p.Listener)
 	}
-	return what + " is not proven yet", awaitTrial().Words
+	return what + " is not proven yet", awaitTrialAdvice().Words
 }
 
-func aside(why string) string {
+func inParentheses(why string) string {
 	if why == "" {
 		return ""
 	}

@@ -10,87 +10,92 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// A row is something that a front has seen clients rely on, such as a login. Where a listener swaps logins, the rows only say
-// who the clients are. Whether they work is in each instance's [Proof]: its results of trying the credentials of its users file
-// at both clusters.
+// This file checks swapped logins. For a listener that swaps logins, the fronts' observations only show which users the clients log in as.
+// Whether these users work is in each instance's [LoginReport], which has the results of testing the credentials of the users file at both
+// clusters.
 
-// rollout is how long the instances' users may differ. Kubernetes takes up to two minutes to bring a changed Secret into a pod.
-const rollout = 5 * time.Minute
+// rolloutTime is how long the instances' users files may differ before a warning is shown. Kubernetes takes up to two minutes to update a
+// changed Secret in a pod.
+const rolloutTime = 5 * time.Minute
 
-// way returns how Lockstep connects the clients of a login to one cluster: whether it swaps the login, and at which port. c.To
-// is the destination's side.
-func (c *Case) way(l Login, side epoch.Side) Way {
+// route returns how Lockstep connects the clients of a login to one cluster: whether it swaps the login, and which port it uses. c.To is
+// the destination.
+func (c *Input) route(l Login, side epoch.Side) Route {
 	switch {
-	case len(c.Ways) > 0:
-		return c.Ways.of(l)[side]
+	case len(c.Routes) > 0:
+		return c.Routes.of(l)[side]
 	case side == c.To:
-		return Way{TLS: c.Destination.TLS, Identity: true}
+		return Route{TLS: c.Destination.TLS, Identity: true}
 	}
-	return Way{TLS: c.Source.TLS, Identity: true}
+	return Route{TLS: c.Source.TLS, Identity: true}
 }
 
-func (c *Case) role(side epoch.Side) string {
+func (c *Input) clusterLabel(side epoch.Side) string {
 	if side == c.To {
 		return "the destination"
 	}
 	return "the source"
 }
 
-func (c *Case) try() problem.Command {
+func (c *Input) tryLoginsCommand() problem.Command {
 	return problem.Run("switch --mirror", c.Mirror, "--check", "--try-logins")
 }
 
-// passes reports whether a login is judged by a front's trial, in which the client's own login is tested at the destination.
-// Otherwise the instances' proofs decide.
-func (j *judge) passes(r Row) bool {
+// testedByFront reports whether a login is checked by a front, which tests the client's own login at the destination. Otherwise the
+// instances' tests of the users file decide whether the login works.
+func (j *judge) testedByFront(r Row) bool {
 	switch {
-	case j.way(r.Login, j.To).Swap:
+	case j.route(r.Login, j.To).Swap:
 		return false // Lockstep logs in at the destination for the client.
 	case r.Kind != LogsIn || !r.verifiable():
-		return true // The users file can have no password for it, so only a front can try it.
+		return true // The users file can't have a password for this login, so only a front can test the login.
 	}
 
 	// If the listener swaps logins at the source, the instances try the password of the users file at the destination.
-	return !swaps(j.Ways.of(r.Login))
+	return !swapsLogins(j.Routes.of(r.Login))
 }
 
-// shared is something that several instances have found.
-type shared[T comparable] struct {
+// reported pairs a value from the instances' reports about logins, such as a problem, with the instances that have reported that value. It
+// lets one message cover all these instances.
+type reported[T comparable] struct {
 	what      T
 	instances []string
 	rows      []Row
 }
 
-func share[T comparable](all []shared[T], what T, instance string, rows ...Row) []shared[T] {
-	i := slices.IndexFunc(all, func(s shared[T]) bool { return s.what == what })
+func addReported[T comparable](all []reported[T], what T, instance string, rows ...Row) []reported[T] {
+	i := slices.IndexFunc(all, func(s reported[T]) bool { return s.what == what })
 	if i < 0 {
 		i = len(all)
-		all = append(all, shared[T]{what: what})
+		all = append(all, reported[T]{what: what})
 	}
 	all[i].instances = append(all[i].instances, instance)
 	all[i].rows = rows
 	return all
 }
 
-func (s shared[T]) on() string { return "on " + some("instance", sorted(s.instances)) + ", " }
+func (s reported[T]) messagePrefix() string {
+	return "on " + countAndList("instance", sorted(s.instances)) + ", "
+}
 
-// doubt is a result other than [Accepted], in words.
-type doubt struct {
+// loginProblem describes a test of a login or a broker port that has not succeeded. It has the test's result, and the cause and the remedy
+// to show to the operator.
+type loginProblem struct {
 	Result
 	cause, remedy string
 }
 
-// doubts returns what the instances lack for the logins of some rows at a side.
-func (j *judge) doubts(rows []Row, side epoch.Side) (all []shared[doubt]) {
+// loginProblems returns the problems that the instances report for the logins in rows at one cluster.
+func (j *judge) loginProblems(rows []Row, side epoch.Side) (all []reported[loginProblem]) {
 	for _, p := range j.Seen.Proofs {
 		var results []Result
 		by := map[Result][]Row{}
 		for _, r := range rows {
-			got := Result{Side: side, Swap: j.way(r.Login, side).Swap}
-			if its := p.Ways.of(r.Login); !swaps(its) || its[side].Swap != got.Swap {
-				continue // alike names that instance
+			got := Result{Side: side, Swap: j.route(r.Login, side).Swap}
+			if its := p.Ways.of(r.Login); !swapsLogins(its) || its[side].Swap != got.Swap {
+				continue // checkInstancesAgree reports that this instance's listeners differ.
 			}
-			got.State, got.Why = p.resultOf(markOf(r.Login), side)
+			got.State, got.Why = p.resultOf(loginHash(r.Login), side)
 			if got.State != Accepted {
 				by[got] = append(by[got], r)
 				if len(by[got]) == 1 {
@@ -103,158 +108,160 @@ func (j *judge) doubts(rows []Row, side epoch.Side) (all []shared[doubt]) {
 			for _, row := range by[r] {
 				names = append(names, quoted(cmp.Or(row.User, row.Subject)))
 			}
-			cause, remedy := r.explain(some("user", names), j.role(side))
-			all = share(all, doubt{r, cause, remedy}, p.Instance, by[r]...)
+			cause, remedy := r.explain(countAndList("user", names), j.clusterLabel(side))
+			all = addReported(all, loginProblem{r, cause, remedy}, p.Instance, by[r]...)
 		}
 	}
 	return all
 }
 
-// unseen returns the same for the entries whose clients no front has seen.
-func (j *judge) unseen() (all []shared[doubt]) {
+// unseenLoginProblems returns the problems that the instances report for entries of the users file whose clients no front has observed.
+func (j *judge) unseenLoginProblems() (all []reported[loginProblem]) {
 	for _, p := range j.Seen.Proofs {
 		for _, o := range p.Outcomes {
 			if !o.Seen && o.State != Accepted {
-				cause, remedy := o.Explain(j.role(o.Side))
-				all = share(all, doubt{o.Result, cause, remedy}, p.Instance)
+				cause, remedy := o.Explain(j.clusterLabel(o.Side))
+				all = addReported(all, loginProblem{o.Result, cause, remedy}, p.Instance)
 			}
 		}
 	}
 	return all
 }
 
-// ports returns the same for the listeners' ports at the destination.
-func (j *judge) ports() (all []shared[doubt]) {
+// portProblems returns the problems that the instances report for the broker ports to which their listeners connect at the destination.
+func (j *judge) portProblems() (all []reported[loginProblem]) {
 	for _, p := range j.Seen.Proofs {
 		for _, port := range p.Ports {
 			if port.Side == j.To && port.State != Accepted {
-				cause, remedy := port.Explain(j.role(j.To))
-				all = share(all, doubt{Result{State: port.State}, cause, remedy}, p.Instance)
+				cause, remedy := port.Explain(j.clusterLabel(j.To))
+				all = addReported(all, loginProblem{Result{State: port.State}, cause, remedy}, p.Instance)
 			}
 		}
 	}
 	return all
 }
 
-// lacks adds a finding that the verdict shows as a warning, even if it forbids a planned switch.
-func (j *judge) lacks(p problem.Problem, passing bool) {
-	j.found = append(j.found, Finding{Problem: p, Gate: GateUsers, Last: j.Now, Mild: true, Passing: passing})
+// reportAsWarning adds a finding that the verdict shows as a warning, even if the finding forbids a planned switch.
+func (j *judge) reportAsWarning(p problem.Problem, passing bool) {
+	j.found = append(j.found, Finding{Problem: p, Gate: GateUsers, Last: j.Now, WarnInVerdict: true, Transient: passing})
 }
 
-func (j *judge) awaits(d shared[doubt]) {
+func (j *judge) reportPending(d reported[loginProblem]) {
 	p := problem.Problem{
 		Kind:    KindUnproven,
 		Unknown: UnknownLogins,
 		Blocks:  true,
 		Title:   "logins not proven yet",
-		Cause:   d.on() + d.what.cause,
+		Cause:   d.messagePrefix() + d.what.cause,
 		Remedy:  d.what.remedy,
 	}
-	p.Named = awaitTrial().Commands.In(p.Remedy)
-	j.lacks(p, true)
+	p.Named = awaitTrialAdvice().Commands.In(p.Remedy)
+	j.reportAsWarning(p, true)
 }
 
-// swapped judges the clients that the users file must know.
-func (j *judge) swapped() {
-	rows := where(slices.Concat(j.needs[Connects], j.needs[LogsIn]), func(r Row) bool {
-		return !j.passes(r) && (r.Kind == LogsIn || r.Mechanism == "")
+// checkSwappedLogins checks the observed clients that need an entry in the users file.
+func (j *judge) checkSwappedLogins() {
+	rows := filterRows(slices.Concat(j.needs[Connects], j.needs[LogsIn]), func(r Row) bool {
+		return !j.testedByFront(r) && (r.Kind == LogsIn || r.Mechanism == "")
 	})
-	j.unverifiable(where(rows, func(r Row) bool { return j.way(r.Login, j.To).Swap }))
-	rows = where(rows, func(r Row) bool { return r.verifiable() && j.barred(r) == "" })
-	// A password that the source accepts is the one that its clients have, and that Lockstep will ask them for.
-	asked := where(rows, func(r Row) bool { return r.Mechanism != "" && !j.way(r.Login, j.To.Other()).Swap })
-	for _, d := range slices.Concat(j.doubts(rows, j.To), j.doubts(asked, j.To.Other())) {
+	j.reportUnverifiable(filterRows(rows, func(r Row) bool { return j.route(r.Login, j.To).Swap }))
+	rows = filterRows(rows, func(r Row) bool { return r.verifiable() && j.listenerRefusal(r) == "" })
+	// Check the file's password at the source too. If the source accepts that password, it is the one that the clients have. After a
+	// switch, Lockstep will require that password from the clients.
+	withPassword := filterRows(rows, func(r Row) bool { return r.Mechanism != "" && !j.route(r.Login, j.To.Other()).Swap })
+	for _, d := range slices.Concat(j.loginProblems(rows, j.To), j.loginProblems(withPassword, j.To.Other())) {
 		switch w := d.what; {
 		case w.Side != j.To && w.State == Missing:
 		case w.State == Failed:
-			j.unmet(GateUsers, "logins", d.rows, d.on()+w.cause, andTry(w.remedy), j.try())
+			j.reportUnmet(GateUsers, "logins", d.rows, d.messagePrefix()+w.cause, andTry(w.remedy), j.tryLoginsCommand())
 		case w.State == Missing && w.Swap:
-			j.unmet(GateUsers, "logins", d.rows, d.on()+w.cause, w.remedy, nil)
-		case !slices.ContainsFunc(d.rows, j.current):
-		case w.State == Partly:
-			j.lacks(problem.Problem{
+			j.reportUnmet(GateUsers, "logins", d.rows, d.messagePrefix()+w.cause, w.remedy, nil)
+		case !slices.ContainsFunc(d.rows, j.isCurrent):
+		case w.State == PartlyAccepted:
+			j.reportAsWarning(problem.Problem{
 				Kind:   KindConfig,
 				Title:  "a change of password is not finished",
-				Cause:  d.on() + w.cause,
+				Cause:  d.messagePrefix() + w.cause,
 				Remedy: w.remedy,
 			}, false)
 		case w.State == Missing, w.State == Unsafe:
-			j.notKnown(GateUsers, UnknownLogins, d.on()+w.cause, w.remedy, nil)
+			j.reportUnknown(GateUsers, UnknownLogins, d.messagePrefix()+w.cause, w.remedy, nil)
 		default:
-			j.awaits(d)
+			j.reportPending(d)
 		}
 	}
-	j.idle(j.To, rows)
-	j.idle(j.To.Other(), j.working(j.To.Other())) // see shutOut
+	j.checkIdleLogins(j.To, rows)
+	j.checkIdleLogins(j.To.Other(), j.activeSwappedAt(j.To.Other())) // reportLockedOut reports the logins of running clients on their current cluster.
 }
 
-// prepared judges the entries, ports and files of each instance, whichever clients were seen.
-func (j *judge) prepared() {
-	// Each w is about entries of the users file that a cluster has not accepted. Swap says that the login in question is the
-	// one that Lockstep makes there, and not the client's own. Felt says that it has lately failed for a client too.
-	for _, d := range j.unseen() {
+// checkInstances checks each instance's users file and broker ports, regardless of which clients the fronts have observed.
+func (j *judge) checkInstances() {
+	// Each w is about entries of the users file that a cluster has not accepted. w.Swap means that the test used the credentials that
+	// Lockstep swaps in, and not the client's own. w.Felt means that the login has recently failed for a real client too.
+	for _, d := range j.unseenLoginProblems() {
 		switch w := d.what; {
-		case w.Felt && w.Side != j.To: // see shutOut
+		case w.Felt && w.Side != j.To: // reportLockedOut reports this case.
 		case w.Swap && w.State == Failed:
-			j.failing(d, w.Side == j.To)
+			j.reportFailingEntries(d, w.Side == j.To)
 		case w.Swap && w.Side == j.To:
-			j.awaits(d)
-		case w.Side == j.To || (!w.Swap && w.State != Partly):
-			// A client's own password is in doubt. No front has seen these logins, so their SASL mechanism is a guess, and the
-			// check only warns. Partly means that only one of an entry's two passwords works, which is reported only for the
-			// destination.
-			j.warn(GateUsers, d.on()+w.cause, w.remedy, nil)
+			j.reportPending(d)
+		case w.Side == j.To || (!w.Swap && w.State != PartlyAccepted):
+			// The test of a client's own password has not succeeded. This is only a warning, because no front has observed these logins, so
+			// the test had to guess their SASL mechanism. PartlyAccepted means that only one of an entry's two passwords works, and is
+			// reported only for the destination.
+			j.warn(GateUsers, d.messagePrefix()+w.cause, w.remedy, nil)
 		}
 	}
-	for _, d := range j.ports() {
+	for _, d := range j.portProblems() {
 		if d.what.State != Failed {
-			j.awaits(d)
+			j.reportPending(d)
 			continue
 		}
 		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
 			Kind:   KindUnmet,
 			Blocks: true,
 			Title:  "clients would not reach the destination",
-			Cause:  d.on() + d.what.cause,
+			Cause:  d.messagePrefix() + d.what.cause,
 			Remedy: d.what.remedy,
 		}})
 	}
-	j.files()
-	j.alike()
+	j.checkUsersFiles()
+	j.checkInstancesAgree()
 }
 
-// failing names entries that no client needs right now.
-func (j *judge) failing(d shared[doubt], blocks bool) {
+// reportFailingEntries reports entries of the users file whose logins fail, but which no client is using at the moment.
+func (j *judge) reportFailingEntries(d reported[loginProblem], blocks bool) {
 	p := problem.Problem{
 		Kind:   KindConfig,
 		Blocks: blocks,
 		Title:  "logins of the users file fail",
-		Cause:  d.on() + d.what.cause,
+		Cause:  d.messagePrefix() + d.what.cause,
 		Remedy: d.what.remedy,
 	}
 	if j.Mirror != "" {
 		p.Remedy = andTry(p.Remedy)
-		p.Command = j.try()
+		p.Command = j.tryLoginsCommand()
 	}
-	j.lacks(p, false)
+	j.reportAsWarning(p, false)
 }
 
 func andTry(remedy string) string { return strings.TrimSuffix(remedy, ".") + ", and try again." }
 
-// unverifiable names the clients that no entry could help.
-func (j *judge) unverifiable(rows []Row) {
+// reportUnverifiable reports the clients whose logins Lockstep can't verify, whatever the users file contains.
+func (j *judge) reportUnverifiable(rows []Row) {
 	const because = "Lockstep verifies the logins for that cluster, and "
-	each(rows, func(r Row) string {
-		why, _ := r.beyondEntries()
+	forEachGroup(rows, func(r Row) string {
+		why, _ := r.whyUnverifiable()
 		return why
 	}, func(why string, rows []Row) {
-		_, remedy := rows[0].beyondEntries()
-		j.unmet(GateUsers, "logins", rows, because+why, remedy, nil)
+		_, remedy := rows[0].whyUnverifiable()
+		j.reportUnmet(GateUsers, "logins", rows, because+why, remedy, nil)
 	})
 }
 
-// beyondEntries says why Lockstep refuses a login whatever the users file has, or returns "".
-func (n Need) beyondEntries() (why, remedy string) {
+// whyUnverifiable returns the reason why Lockstep refuses a login whatever the users file contains, and a remedy. It returns empty strings
+// if there is no such reason.
+func (n Need) whyUnverifiable() (why, remedy string) {
 	const other = "Give those clients a password or a certificate that the users file has, or a listener with client_logins: pass."
 	switch {
 	case n.Value == WrongNonce:
@@ -270,12 +277,13 @@ func (n Need) beyondEntries() (why, remedy string) {
 	return "", ""
 }
 
-// files names the instances whose users file is broken. That is serious, because a user may be revoked only in the file.
-func (j *judge) files() {
-	var broken []shared[string]
+// checkUsersFiles reports the instances whose users file is broken. A broken file is serious, because the file may be the only place where
+// a user has been revoked.
+func (j *judge) checkUsersFiles() {
+	var broken []reported[string]
 	for _, p := range j.Seen.Proofs {
 		if p.Broken != "" {
-			broken = share(broken, p.Broken, p.Instance)
+			broken = addReported(broken, p.Broken, p.Instance)
 		}
 	}
 	for _, b := range broken {
@@ -283,27 +291,28 @@ func (j *judge) files() {
 			Kind:   KindConfig,
 			Blocks: true,
 			Title:  "a users file is broken",
-			Cause:  b.on() + "the users may not be those that the files list (" + b.what + ")",
+			Cause:  b.messagePrefix() + "the users may not be those that the files list (" + b.what + ")",
 			Remedy: "Mend the file. Until then, a user that was removed from it may still log in, and Lockstep can't start.",
 		}})
 	}
 }
 
-// alike names the instances that would treat a client otherwise than the others do.
-func (j *judge) alike() {
-	var digests []shared[string]
+// checkInstancesAgree reports the instances that would treat a client differently from the other instances, because their listeners or
+// users files differ.
+func (j *judge) checkInstancesAgree() {
+	var digests []reported[string]
 	var changed time.Time
-	var untold, plain, keyed, behind []string
+	var unreported, plain, keyed, behind []string
 	for _, p := range j.Seen.Proofs {
 		if p.Untold {
-			untold = append(untold, p.Instance)
+			unreported = append(unreported, p.Instance)
 			continue
 		}
 		if p.Digest != "" {
-			digests = share(digests, p.Digest, p.Instance)
+			digests = addReported(digests, p.Digest, p.Instance)
 			changed = later(changed, p.Since)
 		}
-		if p.Ways.lack(j.Ways) {
+		if p.Ways.lack(j.Routes) {
 			behind = append(behind, p.Instance)
 		}
 		for _, o := range j.Seen.Proofs {
@@ -313,26 +322,27 @@ func (j *judge) alike() {
 			}
 		}
 	}
-	if len(untold) > 0 && len(j.Ways) > 0 {
-		j.awaits(shared[doubt]{what: doubt{cause: "nothing is proven yet", remedy: awaitTrial().Words}, instances: untold})
+	if len(unreported) > 0 && len(j.Routes) > 0 {
+		j.reportPending(reported[loginProblem]{what: loginProblem{cause: "nothing is proven yet", remedy: awaitTrialAdvice().Words}, instances: unreported})
 	}
 	if len(plain) > 0 {
 		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
 			Kind: KindUnmet, Blocks: true, Title: "the instances treat logins differently",
 			Cause: "logins are swapped, or go to another port, on " +
-				some("instance", sorted(keyed)) + " but not on " + some("instance", sorted(plain)),
+				countAndList("instance", sorted(keyed)) + " but not on " + countAndList("instance", sorted(plain)),
 			Remedy: "Give all instances the same client_logins and the same listeners in the same order, and restart those that you change.",
 		}})
-	} else if len(behind) > 0 { // only `lockstep check` has a file with which no instance runs
-		j.warn(GateUsers, "logins are swapped, or go to another port, in this file but not on "+some("instance", sorted(behind)),
+	} else if len(behind) > 0 {
+		// This happens only in `lockstep check`, which can be given a configuration that no running instance uses.
+		j.warn(GateUsers, "logins are swapped, or go to another port, in this file but not on "+countAndList("instance", sorted(behind)),
 			"Restart each instance with this file.", nil)
 	}
-	if len(digests) > 1 && j.Now.Sub(changed) > rollout {
+	if len(digests) > 1 && j.Now.Sub(changed) > rolloutTime {
 		var groups []string
 		for _, d := range digests {
-			groups = append(groups, some("instance", sorted(d.instances)))
+			groups = append(groups, countAndList("instance", sorted(d.instances)))
 		}
-		j.lacks(problem.Problem{
+		j.reportAsWarning(problem.Problem{
 			Kind:   KindConfig,
 			Title:  "the instances have different users",
 			Cause:  "the users or their principals differ between " + strings.Join(sorted(groups), " and "),
@@ -341,17 +351,20 @@ func (j *judge) alike() {
 	}
 }
 
-// lack reports whether some listener swaps logins or leads to a special port of the brokers in other, but not in w. Each has
-// the listeners of one instance or file, so a client would be treated differently depending on where it connects. Port 0 is the
-// one that Lockstep itself uses. Other ports' numbers may differ between sites.
-func (w Ways) lack(other Ways) bool {
+// lack reports whether some listener swaps logins or connects to a special broker port in other, but not in w. w and other each describe
+// the listeners of one instance or configuration file. After such a difference, a client's treatment depends on the instance that the
+// client connects to.
+//
+// lack doesn't compare the numbers of special ports, because they may differ between sites. Port 0 means the port that Lockstep itself
+// uses.
+func (w Routes) lack(other Routes) bool {
 	for i, both := range other {
 		for side, o := range both {
 			own := w.of(Login{Listener: i})[side]
 			switch {
 			case len(w) > 0 && i >= len(w):
-				// w has no such listener, so no client can meet a difference. An empty w stands for listeners that all have the
-				// defaults.
+				// w has no such listener, so no client can notice a difference. An empty w means that all listeners have the default
+				// settings.
 			case o.Swap && !own.Swap:
 				return true
 			case o.Port != 0 && own.Port == 0:
@@ -362,33 +375,33 @@ func (w Ways) lack(other Ways) bool {
 	return false
 }
 
-// shutOut names the clients that can't use the destination, on which they are, by the instances' proofs. That needs no switch. It
-// returns their logins.
-func (j *judge) shutOut() map[Login]bool {
+// reportLockedOut reports the clients that are on the destination and can't use it, according to the instances' test logins. This can
+// happen without any switch. reportLockedOut returns the logins of these clients.
+func (j *judge) reportLockedOut() map[Login]bool {
 	named := map[Login]bool{}
-	refuses := func(d shared[doubt], clients string) {
+	refuses := func(d reported[loginProblem], clients string) {
 		j.found = append(j.found, Finding{Last: j.Now, Problem: problem.Problem{
 			Kind:   KindRefused,
 			Blocks: true,
 			Title:  "clients can't use the destination",
-			Cause:  d.on() + d.what.cause + clients,
+			Cause:  d.messagePrefix() + d.what.cause + clients,
 			Remedy: d.what.remedy,
 		}})
 	}
-	for _, d := range j.doubts(j.working(j.To), j.To) {
+	for _, d := range j.loginProblems(j.activeSwappedAt(j.To), j.To) {
 		if d.what.State == Failed || d.what.State == Missing {
-			refuses(d, ", which shuts out "+who(d.rows))
+			refuses(d, ", which shuts out "+describeClients(d.rows))
 			for _, r := range d.rows {
 				named[r.Login] = true
 			}
 		}
 	}
-	for _, d := range j.unseen() {
+	for _, d := range j.unseenLoginProblems() {
 		if d.what.Side == j.To && d.what.Felt {
 			refuses(d, "")
 		}
 	}
-	for _, d := range j.ports() {
+	for _, d := range j.portProblems() {
 		if d.what.State == Failed {
 			refuses(d, "")
 		}
@@ -396,44 +409,49 @@ func (j *judge) shutOut() map[Login]bool {
 	return named
 }
 
-// swappedAt returns the logins that Lockstep would verify for a side, wherever they were seen. It takes only those that the
-// users file can have, and with which a real client has logged in, so that a stranger's failed login raises no alarm.
+// swappedAt returns the observed logins that Lockstep would swap at the given cluster, whichever cluster they were observed at. It returns
+// only logins that the users file can have, and with which a real client has logged in. So a stranger's failed login raises no alarm.
 func (j *judge) swappedAt(side epoch.Side) []Row {
-	return where(j.Seen.Rows, func(r Row) bool {
-		return r.verifiable() && r.acceptedFromClient() && j.way(r.Login, side).Swap
+	return filterRows(j.Seen.Rows, func(r Row) bool {
+		return r.verifiable() && r.acceptedFromClient() && j.route(r.Login, side).Swap
 	})
 }
 
-// working returns those whose clients run. One with only a certificate renews no row while the brokers refuse its user, so the
-// proofs count too. It does not ask whether a login was replaced, because clients with other logins share default ids.
-func (j *judge) working(side epoch.Side) []Row {
-	return where(j.swappedAt(side), func(r Row) bool {
-		return j.Now.Sub(r.Last) <= atWork || slices.ContainsFunc(j.Seen.Proofs, func(p Proof) bool { return p.felt(r.Login, side) })
+// activeSwappedAt returns the logins from swappedAt whose clients are running. A client counts as running if a front has observed it
+// recently, or if an instance reports that its login has recently failed. The second test is for clients that have only a certificate,
+// whose rows are not refreshed while the brokers refuse their user.
+//
+// activeSwappedAt doesn't check whether a client has changed to another login, because clients with different logins can share a default
+// client id.
+func (j *judge) activeSwappedAt(side epoch.Side) []Row {
+	return filterRows(j.swappedAt(side), func(r Row) bool {
+		return j.Now.Sub(r.Last) <= activeTimeout || slices.ContainsFunc(j.Seen.Proofs, func(p LoginReport) bool { return p.failedForClient(r.Login, side) })
 	})
 }
 
-// idle warns of the failing logins at a side that are not among the rows which another rule judges.
-func (j *judge) idle(side epoch.Side, judged []Row) {
+// checkIdleLogins warns about the swapped logins that fail at one cluster. It skips the logins in judged, which another rule checks.
+func (j *judge) checkIdleLogins(side epoch.Side, judged []Row) {
 	named := map[Login]bool{}
 	for _, r := range judged {
 		named[r.Login] = true
 	}
-	for _, d := range j.doubts(where(j.swappedAt(side), func(r Row) bool { return !named[r.Login] }), side) {
+	for _, d := range j.loginProblems(filterRows(j.swappedAt(side), func(r Row) bool { return !named[r.Login] }), side) {
 		if d.what.State == Failed {
-			j.failing(d, false)
+			j.reportFailingEntries(d, false)
 		}
 	}
 }
 
-// Alone judges an instance in front of the one cluster that a migration has left. It has no front, so it knows no clients.
-func Alone(p Proof, now time.Time) []Finding {
-	j := newJudge(Case{Now: now, To: epoch.SideDestination, Ways: p.Ways, Seen: Seen{Proofs: []Proof{p}}})
-	j.shutOut()
-	for _, d := range j.unseen() {
+// JudgeWithoutFront checks the test logins of an instance that serves the only cluster that remains after a migration. Such an instance has
+// no front, so it has no observations of clients.
+func JudgeWithoutFront(p LoginReport, now time.Time) []Finding {
+	j := newJudge(Input{Now: now, To: epoch.SideDestination, Routes: p.Ways, Seen: Observations{Proofs: []LoginReport{p}}})
+	j.reportLockedOut()
+	for _, d := range j.unseenLoginProblems() {
 		if d.what.State == Failed && !d.what.Felt {
-			j.failing(d, false)
+			j.reportFailingEntries(d, false)
 		}
 	}
-	j.files()
+	j.checkUsersFiles()
 	return j.found
 }

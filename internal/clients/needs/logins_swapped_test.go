@@ -19,7 +19,7 @@ const from, to = epoch.SideSource, epoch.SideDestination
 // swapScene has the instances a and b, and a destination that swaps logins.
 type swapScene struct {
 	*scene
-	a, b Proof
+	a, b LoginReport
 }
 
 type renamed struct{ Entries }
@@ -29,26 +29,26 @@ func (renamed) Principal(l Login, side epoch.Side) string {
 }
 
 func newSwapScene() *swapScene {
-	s := &swapScene{scene: newScene(), a: Proof{Instance: "a"}, b: Proof{Instance: "b"}}
+	s := &swapScene{scene: newScene(), a: LoginReport{Instance: "a"}, b: LoginReport{Instance: "b"}}
 	s.Entries = renamed{}
-	s.leads(Way{}, Way{Swap: true})
+	s.leads(Route{}, Route{Swap: true})
 	return s
 }
 
-func (s *swapScene) leads(source, destination Way) {
-	s.Ways = Ways{{source, destination}}
-	s.a.Ways, s.b.Ways = s.Ways, s.Ways
+func (s *swapScene) leads(source, destination Route) {
+	s.Routes = Routes{{source, destination}}
+	s.a.Ways, s.b.Ways = s.Routes, s.Routes
 }
 
-func (s *swapScene) tells(p *Proof, l Login, r Result) {
+func (s *swapScene) tells(p *LoginReport, l Login, r Result) {
 	var t Tally
-	r.Swap = s.Ways[0][r.Side].Swap
+	r.Swap = s.Routes[0][r.Side].Swap
 	t.Add(l, r)
 	p.Outcomes = append(p.Outcomes, t.Outcomes()...)
 }
 
 // proves has a client log in. Instance a accepts that at both sides, and b has these results.
-func (s *swapScene) proves(n Need, source, destination State) Held {
+func (s *swapScene) proves(n Need, source, destination State) ConnNeeds {
 	s.used(n.Entrance())
 	for side, state := range []State{source, destination} {
 		s.tells(&s.a, n.Login, Result{Side: epoch.Side(side), State: Accepted, Seen: true})
@@ -57,9 +57,9 @@ func (s *swapScene) proves(n Need, source, destination State) Held {
 	return s.uses(n)
 }
 
-func (s *swapScene) current() Case {
+func (s *swapScene) current() Input {
 	c := s.scene.current()
-	c.Seen.Proofs = []Proof{s.a, s.b}
+	c.Seen.Proofs = []LoginReport{s.a, s.b}
 	return c
 }
 
@@ -68,8 +68,8 @@ func TestJudgeWithWays(t *testing.T) {
 	login := Need{Kind: LogsIn, Login: app}
 	cert := Login{Subject: "CN=app"}.Entrance()
 	nobody := Login{}.Entrance()
-	back := func(s *swapScene) { s.leads(Way{Swap: true}, Way{}); s.Destination.SASL = true }
-	port := func(s *swapScene) { s.leads(Way{}, Way{Port: 9500}); s.Destination.SASL = true }
+	back := func(s *swapScene) { s.leads(Route{Swap: true}, Route{}); s.Destination.SASL = true }
+	port := func(s *swapScene) { s.leads(Route{}, Route{Port: 9500}); s.Destination.SASL = true }
 	writes := func(s *swapScene, there string) {
 		of := func(principal string) *Rights {
 			return &Rights{
@@ -118,10 +118,10 @@ func TestJudgeWithWays(t *testing.T) {
 			no, `instance b, the password .* fails at the source`, func(s *swapScene) { s.proves(login, Failed, Accepted) },
 		},
 		"one of two passwords": {
-			warns, `the source accepts only one .*: finish the change`, func(s *swapScene) { s.proves(login, Partly, Accepted) },
+			warns, `the source accepts only one .*: finish the change`, func(s *swapScene) { s.proves(login, PartlyAccepted, Accepted) },
 		},
 		"that on the way back": {
-			warns, `only one of the two .*: finish the change`, func(s *swapScene) { back(s); s.proves(login, Accepted, Partly) },
+			warns, `only one of the two .*: finish the change`, func(s *swapScene) { back(s); s.proves(login, Accepted, PartlyAccepted) },
 		},
 		"refused on the way back": {
 			no, `the password .* fails at the destination`, func(s *swapScene) { back(s); s.proves(login, Accepted, Failed) },
@@ -151,7 +151,7 @@ func TestJudgeWithWays(t *testing.T) {
 			no, `2.6.1`, func(s *swapScene) { s.proves(Need{Kind: LogsIn, Login: app, Value: WrongNonce}, Accepted, Accepted) },
 		},
 		"a listener that passes": {
-			"", "", func(s *swapScene) { s.Ways = append(s.Ways, [2]Way{}); s.uses(Login{Listener: 1}.Entrance()) },
+			"", "", func(s *swapScene) { s.Routes = append(s.Routes, [2]Route{}); s.uses(Login{Listener: 1}.Entrance()) },
 		},
 		"an unseen account fails": {
 			forbids, `instance b, .*"app" fails`, func(s *swapScene) { s.tells(&s.b, app, Result{Side: to, State: Failed}) },
@@ -160,12 +160,12 @@ func TestJudgeWithWays(t *testing.T) {
 		"an unseen password fails": {
 			hints, `fails at the source`, func(s *swapScene) { s.tells(&s.b, app, Result{Side: from, State: Failed}) },
 		},
-		"a new instance":             {waits, `instance b, nothing`, func(s *swapScene) { s.b = Proof{Instance: "b", Untold: true} }},
+		"a new instance":             {waits, `instance b, nothing`, func(s *swapScene) { s.b = LoginReport{Instance: "b", Untold: true} }},
 		"one that does not swap":     {no, `not on instance b`, func(s *swapScene) { s.proves(login, Pending, Pending); s.b.Ways = nil }},
 		"a file that none has taken": {hints, `in this file but not on 2 instances`, func(s *swapScene) { s.a.Ways, s.b.Ways = nil, nil }},
 		"a broken file":              {no, `instance b, .*line 2`, func(s *swapScene) { s.b.Broken = "line 2" }},
 		"a rollout":                  {"", "", differ},
-		"one that is stuck":          {warns, `instance a and instance b`, func(s *swapScene) { differ(s); s.pass(rollout + 1) }},
+		"one that is stuck":          {warns, `instance a and instance b`, func(s *swapScene) { differ(s); s.pass(rolloutTime + 1) }},
 		"renamed rights":             {"", "", func(s *swapScene) { writes(s, "User:sa-17") }},
 		"rights under the old name":  {no, `"User:sa-17" Write`, func(s *swapScene) { writes(s, "User:app") }},
 		"a port without SASL":        {"", "", func(s *swapScene) { port(s); s.uses(nobody); s.tried(nobody, "") }},
@@ -182,7 +182,7 @@ func TestJudgeWithWays(t *testing.T) {
 			},
 		},
 		"another limit":      {hints, `max.connections is 1 `, func(s *swapScene) { s.set("max.connections", "2", "1") }},
-		"a port without TLS": {hints, `without TLS`, func(s *swapScene) { s.leads(Way{TLS: true}, Way{Port: 9500}) }},
+		"a port without TLS": {hints, `without TLS`, func(s *swapScene) { s.leads(Route{TLS: true}, Route{Port: 9500}) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSwapScene()
@@ -195,7 +195,7 @@ func TestJudgeWithWays(t *testing.T) {
 			require.Len(t, found, 1)
 			word := map[bool]string{true: "no", false: "warns"}
 			gate, verdict := word[found[0].Blocks], "-"
-			if found[0].Passing {
+			if found[0].Transient {
 				gate = "waits"
 			}
 			for _, p := range Troubles(found, s.Now) {
@@ -210,9 +210,9 @@ func TestJudgeWithWays(t *testing.T) {
 func TestARemovedUserIsNamedWhileItCountsAsRunning(t *testing.T) {
 	s := newSwapScene()
 	s.table.Release(s.proves(Login{Subject: "CN=app"}.Entrance(), Missing, Missing), s.Now)
-	require.Regexp(t, `^no: on instance b, .* no entry .* shuts out client "shop"`, said(Arrived(s.current(), time.Time{})))
-	s.pass(atWork + 1)
-	require.Empty(t, Arrived(s.current(), time.Time{}))
+	require.Regexp(t, `^no: on instance b, .* no entry .* shuts out client "shop"`, said(JudgeAfterSwitch(s.current(), time.Time{})))
+	s.pass(activeTimeout + 1)
+	require.Empty(t, JudgeAfterSwitch(s.current(), time.Time{}))
 }
 
 func TestAProofOfManyUsersIsSmallAndKnowsEach(t *testing.T) {
@@ -223,12 +223,12 @@ func TestAProofOfManyUsersIsSmallAndKnowsEach(t *testing.T) {
 		tally.Add(login(i), Result{Side: from, State: Accepted, Seen: true})
 		tally.Add(login(i), Result{Side: to, State: Failed, Why: login(i).Subject, Seen: true})
 	}
-	p := Proof{Outcomes: tally.Outcomes()}
+	p := LoginReport{Outcomes: tally.Outcomes()}
 	b, err := json.Marshal(p)
 	require.NoError(t, err)
 	require.Less(t, len(b), 200<<10)
 	for i := range users + 1 {
-		state, _ := p.resultOf(markOf(login(i)), to)
+		state, _ := p.resultOf(loginHash(login(i)), to)
 		require.Equal(t, map[bool]State{true: Failed, false: Pending}[i < users], state)
 	}
 }

@@ -11,87 +11,97 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Kind says what a client relies on. The ledger stores these words.
+// Kind is the category of a [Need], which is something that a client relies on, such as a login, an API version or a session timeout. The
+// values are stored in the ledger.
 type Kind string
 
-// These are the kinds, each with the fields of [Need] that it uses.
+// These are the kinds of needs. Each comment says what the client does, and which fields of [Need] have the details.
 const (
-	Connects Kind = "connects" // Mechanism and Subject: the part of a login that needs no secret
-	LogsIn   Kind = "logs_in"  // Login and Library; Value may be WrongNonce, Delegated or Fragile
+	// The client connects with the SASL Mechanism and the certificate Subject. This part of a login needs no secret.
+	Connects Kind = "connects"
+	LogsIn   Kind = "logs_in" // The client logs in with Login and Library. Value may be WrongNonce, Delegated or Fragile.
 
-	Speaks   Kind = "speaks"   // API at version Value, on a connection that has asked for the versions
-	Assumes  Kind = "assumes"  // the same on a connection that has not
-	Unserved Kind = "unserved" // API at a version Value that the front does not offer
-	Protocol Kind = "protocol" // API is the heartbeat of its group's protocol
+	Speaks   Kind = "speaks"   // The client uses version Value of API, on a connection on which it has sent ApiVersions.
+	Assumes  Kind = "assumes"  // The client uses version Value of API, on a connection on which it has not sent ApiVersions.
+	Unserved Kind = "unserved" // The client uses version Value of API, which the front doesn't support.
+	Protocol Kind = "protocol" // The client uses the group protocol whose heartbeat request is API.
 
-	TransactionTimeout Kind = "transaction_timeout" // Value in milliseconds
-	SessionTimeout     Kind = "session_timeout"     // Value in milliseconds
-	Assignor           Kind = "assignor"            // Name of the one that the coordinator is to use
-	Members            Kind = "members"             // Value members are in the group Name, whose heartbeat is API
-	RequestBytes       Kind = "request_bytes"       // Value, rounded down
-	CommitBytes        Kind = "commit_bytes"        // Value of an offset's metadata, rounded down
-	Replicas           Kind = "replicas"            // Value for a topic that it creates
-	Deletes            Kind = "deletes"             // any topic
-	Creates            Kind = "creates"             // the absent topic Name, by asking for its metadata
+	TransactionTimeout Kind = "transaction_timeout" // The client's transaction timeout is Value milliseconds.
+	SessionTimeout     Kind = "session_timeout"     // The client's session timeout is Value milliseconds.
+	Assignor           Kind = "assignor"            // The client requests the server-side assignor Name.
+	Members            Kind = "members"             // The group Name has Value members, and their heartbeat request is API.
+	RequestBytes       Kind = "request_bytes"       // The client sends requests of Value bytes, rounded down.
+	CommitBytes        Kind = "commit_bytes"        // The client commits offsets with Value bytes of metadata, rounded down.
+	Replicas           Kind = "replicas"            // The client creates a topic with Value replicas.
+	Deletes            Kind = "deletes"             // The client deletes topics.
+	// The client requests the metadata of the missing topic Name, which may create the topic.
+	Creates Kind = "creates"
 
-	Writes    Kind = "writes"    // Login, to the topic Name
-	Reads     Kind = "reads"     // Login, from the topic Name
-	Joins     Kind = "joins"     // Login, the group Name
-	Transacts Kind = "transacts" // Login, with the transactional id Name
-	Finds     Kind = "finds"     // Login, the leader or the coordinator of Name; only refusals are noted
+	Writes    Kind = "writes"    // The client writes to the topic Name as Login.
+	Reads     Kind = "reads"     // The client reads the topic Name as Login.
+	Joins     Kind = "joins"     // The client joins the group Name as Login.
+	Transacts Kind = "transacts" // The client uses the transactional id Name as Login.
+	Finds     Kind = "finds"     // The client looks up the leader or the coordinator of Name as Login. Only refusals are stored.
 )
 
-// These are the values of LogsIn.
+// These are the values of [Need.Value] for the kind LogsIn.
 const (
-	WrongNonce = 1 + iota // its last SCRAM message does not repeat the broker's nonce
-	Delegated             // it logs in with a delegation token
-	Fragile               // its library would not survive a diverted login
+	WrongNonce = 1 + iota // The client's last SCRAM message doesn't repeat the broker's nonce.
+	Delegated             // The client logs in with a delegation token.
+	Fragile               // The client's library could fail if a front diverted a login to the other cluster for a test.
 )
 
-// ByID begins the name of a topic of which a front knows only the id. The id follows in hexadecimal digits.
+// ByID is the prefix of a need's Name if the front knows only the topic's id. The id follows in hexadecimal digits.
 const ByID = "id:"
 
-func (k Kind) login() bool { return k == Connects || k == LogsIn }
+func (k Kind) isLogin() bool { return k == Connects || k == LogsIn }
 
-// use reports whether the brokers authorise a need by its name.
-func (k Kind) use() bool {
+// isAccess reports whether the kind is an access to a topic, a group or a transactional id, which brokers authorise by the resource's name.
+func (k Kind) isAccess() bool {
 	return k == Writes || k == Reads || k == Joins || k == Transacts || k == Finds
 }
 
-// lasting reports whether a client says a need once, and then relies on it over all its connections, on either cluster.
-func (k Kind) lasting() bool { return k == TransactionTimeout || k == SessionTimeout || k == Assignor }
+// isSentOnce reports whether a client sends a need of this kind only once, and then relies on it on all connections and on either cluster.
+func (k Kind) isSentOnce() bool {
+	return k == TransactionTimeout || k == SessionTimeout || k == Assignor
+}
 
-// single reports whether a client has only one need of a kind at a time. A newer need of that kind then replaces the older one,
-// which would otherwise go on forbidding a switch.
-func (k Kind) single() bool {
+// isExclusive reports whether a client has only one need of this kind at a time. A newer need of such a kind replaces the older need, which
+// would otherwise go on forbidding a switch.
+func (k Kind) isExclusive() bool {
 	switch {
-	case k.login() || k.lasting():
+	case k.isLogin() || k.isSentOnce():
 		return true // A client has one login, and one value for each of its timeouts and for its assignor.
 	case k == Speaks || k == Assumes:
-		return true // It uses one version of each API.
+		return true // A client uses one version of each API.
 	}
-	return k == Protocol // Its group has one protocol.
+	return k == Protocol // A client's group has one protocol.
 }
 
-// held reports whether a need lasts as long as its connection. The others are events. Transactional ids count as such, because
-// some clients take a new one for each transaction.
-func (k Kind) held() bool { return k.single() || k == Writes || k == Reads || k == Joins }
+// lastsWithConn reports whether a need of this kind counts as in use until the client's connection closes. Needs of the other kinds are
+// single events. The use of a transactional id is an event too, because some clients use a new id for each transaction.
+func (k Kind) lastsWithConn() bool { return k.isExclusive() || k == Writes || k == Reads || k == Joins }
 
-// Login says who a client is to the brokers. It never holds a secret.
+// Login is the identity with which a client authenticates: its SASL mechanism and user, and the subject of its TLS certificate. It never
+// holds a secret.
 type Login struct {
-	Mechanism string `json:"mechanism,omitempty"` // of SASL
-	User      string `json:"user,omitempty"`      // empty if the mechanism hides it
-	Subject   string `json:"subject,omitempty"`   // of a certificate that the front passes on; with [Ways], exactly that of the client's own
-	Listener  int    `json:"listener,omitempty"`  // its index in [Ways]
+	Mechanism string `json:"mechanism,omitempty"` // the SASL mechanism
+	User      string `json:"user,omitempty"`      // the SASL user; empty if the mechanism hides the user
+	// Subject is the subject of the certificate that the front passes on to the brokers. If there are [Routes], Subject is exactly the
+	// subject of the client's own certificate.
+	Subject  string `json:"subject,omitempty"`
+	Listener int    `json:"listener,omitempty"` // the index of the client's listener in [Routes]
 }
 
-// SCRAM reports whether only the client itself can prove a login, because the broker challenges it.
+// SCRAM reports whether the login uses a SCRAM mechanism. A front can't replay such a login, because only the client can respond to the
+// broker's challenge.
 func (l Login) SCRAM() bool { return strings.HasPrefix(l.Mechanism, "SCRAM-") }
 
-// Repeatable reports whether a login is one token that any cluster can be shown.
+// Repeatable reports whether the login consists of a single token, which a front can replay at any cluster.
 func (l Login) Repeatable() bool { return l.Mechanism == "PLAIN" || l.Mechanism == "OAUTHBEARER" }
 
-// Need is one thing that a client relies on.
+// Need is one thing that a client relies on a cluster to support, such as a login, an API version, a timeout or access to a topic. Fronts
+// derive needs from clients' requests, and Lockstep checks them against the other cluster before a switch.
 type Need struct {
 	Kind Kind `json:"kind"`
 	Login
@@ -101,8 +111,8 @@ type Need struct {
 	Value   int64  `json:"value,omitempty"`
 }
 
-// Triable reports whether a front can test a client's login at the other cluster before a switch. To divert a SCRAM login, the
-// front lets the other cluster challenge the client, and then closes the connection.
+// Triable reports whether a front can test a client's login at the other cluster before a switch. To test a SCRAM login, the front diverts
+// a real login of the client to the other cluster, and then closes the connection.
 func (n Need) Triable() bool {
 	switch n.Value {
 	case Delegated:
@@ -115,30 +125,32 @@ func (n Need) Triable() bool {
 	return n.SCRAM() || n.Repeatable()
 }
 
-// Gist is what an acceptance must share with a refusal to be about the same thing.
+// Gist returns the need without the fields that can differ between an acceptance and a refusal of the same need. The result is the key by
+// which acceptances and refusals are matched.
 func (n Need) Gist() Need {
 	switch {
 	case n.Kind == LogsIn && n.Repeatable():
 		n.Library = ""
 	case n.Kind == LogsIn:
-		n.Value = 0 // a refusal may come before the nonce
+		n.Value = 0 // The broker may refuse the login before the client has sent its nonce.
 	}
 	return n
 }
 
-// These refusals are no error codes.
+// These are the values of [Key.Refusal] that are not Kafka errors.
 const (
-	Closed   = "a closed connection" // the broker has ended it in place of an answer
-	Withheld = "withheld"            // the front has made no trial, because the secret would have been less protected
+	Closed   = "a closed connection" // The broker closed the connection instead of responding.
+	Withheld = "withheld"            // The front didn't test the login, because the test would have protected the secret less well.
 )
 
-// Key says what one cluster has answered to a need.
+// Key identifies a row in the table of what clients rely on. It consists of one need, such as a login or an API version, the front and the
+// cluster at which the need was observed, and whether that cluster refused the need.
 type Key struct {
 	Front string     `json:"front"` // the client's wave, or else its mirror
 	Side  epoch.Side `json:"side"`
 	Need
 	Refusal string `json:"refusal,omitempty"` // empty if the brokers have accepted it
-	Tried   bool   `json:"tried,omitempty"`   // a front has asked in the client's place
+	Tried   bool   `json:"tried,omitempty"`   // The request was a front's test, and did not come from a client.
 }
 
 // acceptedFromClient reports whether the brokers have accepted the need from a client itself, and not in a front's trial.
@@ -151,47 +163,50 @@ func (k Key) compare(o Key) int {
 		cmp.Compare(k.Front, o.Front), cmp.Compare(k.Side, o.Side), cmp.Compare(k.Refusal, o.Refusal), cmp.Compare(k.Listener, o.Listener))
 }
 
-// Sighting is a client that has shown a need.
-type Sighting struct {
+// ExampleClient is a client that a front has observed relying on something, such as a login, with the time of the observation. A [Row]
+// keeps a few of them, so that messages can say which clients are affected.
+type ExampleClient struct {
 	clients.Client
-	Library string    `json:"library,omitempty"` // as it tells the brokers (KIP-511)
+	Library string    `json:"library,omitempty"` // the library's name, as the client sends it to the brokers (KIP-511)
 	At      time.Time `json:"at"`
 }
 
-// Row is a need with examples of its clients. A table has a row for each need and not for each client, so a fleet that takes new
-// client ids at each start does not fill it.
+// Row is an entry in the table of what clients rely on. It has one need, such as a login or an API version, one cluster's response to that
+// need, and a few example clients. The table has no row for each client, so applications that use new client ids at each start don't fill
+// it.
 type Row struct {
 	Key
-	Open    bool       `json:"open,omitempty"`  // a connection that has shown it is still there
-	Last    time.Time  `json:"last"`            // when a client last relied on it
-	Times   int        `json:"times,omitempty"` // of a refusal
-	Clients []Sighting `json:"clients"`         // the newest first
-	More    bool       `json:"more,omitempty"`  // there were others
+	Open    bool            `json:"open,omitempty"`  // A connection that relies on the need is still open.
+	Last    time.Time       `json:"last"`            // when a client last relied on the need
+	Times   int             `json:"times,omitempty"` // how often the need was refused
+	Clients []ExampleClient `json:"clients"`         // the newest first
+	More    bool            `json:"more,omitempty"`  // More clients had the need than Clients lists.
 }
 
-const examples = 3
+const maxExamples = 3
 
-// shown returns when a request last showed the need.
-func (r *Row) shown() time.Time {
+// lastRequested returns the time of the last observed request that had the need.
+func (r *Row) lastRequested() time.Time {
 	if len(r.Clients) == 0 {
 		return r.Last
 	}
 	return r.Clients[0].At
 }
 
-// join adds another row of the same key. It makes a new list of clients, so copies of a row may share theirs.
-func (r *Row) join(o Row) {
+// merge merges another row with the same key into r. It allocates a new list of clients, so copies of a row may safely share their list.
+func (r *Row) merge(o Row) {
 	r.Open = r.Open || o.Open
 	r.More = r.More || o.More
 	r.Times = max(r.Times, o.Times)
 	r.Last = later(r.Last, o.Last)
 	all := slices.Concat(o.Clients, r.Clients)
-	slices.SortStableFunc(all, func(a, b Sighting) int { return b.At.Compare(a.At) })
+	slices.SortStableFunc(all, func(a, b ExampleClient) int { return b.At.Compare(a.At) })
 	r.Clients = all[:0]
 	for _, c := range all {
 		switch {
-		case slices.ContainsFunc(r.Clients, func(has Sighting) bool { return has.Client == c.Client }):
-		case len(r.Clients) == examples, len(r.Clients) == 1 && r.Kind.use(): // uses are many
+		case slices.ContainsFunc(r.Clients, func(has ExampleClient) bool { return has.Client == c.Client }):
+		case len(r.Clients) == maxExamples, len(r.Clients) == 1 && r.Kind.isAccess():
+			// Rows about accesses are numerous, so each keeps only one client.
 			r.More = true
 		default:
 			r.Clients = append(r.Clients, c)
@@ -206,16 +221,17 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-// Seen is what one instance, or all together, know of their clients.
-type Seen struct {
-	Rows   []Row     `json:"rows"`
-	Missed time.Time `json:"missed,omitzero"` // when a need last found no room
-	Silent []string  `json:"-"`               // the instances with a front that have told nothing
-	Proofs []Proof   `json:"-"`               // of each instance with a front that runs
+// Observations is a snapshot of what the fronts' clients rely on, such as logins and API versions, as observed by one instance or by all
+// instances. It also has the results of the instances' test logins. The checks before a switch compare it with the other cluster.
+type Observations struct {
+	Rows   []Row         `json:"rows"`
+	Missed time.Time     `json:"missed,omitzero"` // when a need was last dropped for lack of room
+	Silent []string      `json:"-"`               // the instances that have a front, but have stored no report in the ledger
+	Proofs []LoginReport `json:"-"`               // the report of each running instance that has a front
 }
 
-// Merge returns each key once, in a fixed order.
-func Merge(parts ...Seen) (all Seen) {
+// Merge combines several Observations. The result has one row for each key, and the rows are sorted.
+func Merge(parts ...Observations) (all Observations) {
 	places := map[Key]int{}
 	for _, s := range parts {
 		all.Missed = later(all.Missed, s.Missed)
@@ -223,7 +239,7 @@ func Merge(parts ...Seen) (all Seen) {
 		all.Proofs = append(all.Proofs, s.Proofs...)
 		for _, r := range s.Rows {
 			if i, known := places[r.Key]; known {
-				all.Rows[i].join(r)
+				all.Rows[i].merge(r)
 			} else {
 				places[r.Key] = len(all.Rows)
 				all.Rows = append(all.Rows, r)
@@ -234,53 +250,57 @@ func Merge(parts ...Seen) (all Seen) {
 	return all
 }
 
-// Of returns the rows of a mirror or a wave. sel may be nil. A client that was seen before its wave was declared counts for that wave.
-func (s Seen) Of(mirror string, sel *waves.Selection) Seen {
-	waveOf := map[clients.Client]string{} // a client is in many rows
-	belongs := func(c Sighting) bool {
+// Of returns a copy of s that has only the rows of one mirror or wave. sel may be nil. A client belongs to the wave that selects it now,
+// even if the client was observed before that wave was configured.
+func (s Observations) Of(mirror string, sel *waves.Selection) Observations {
+	waveOf := map[clients.Client]string{} // a cache, because a client appears in many rows
+	belongs := func(c ExampleClient) bool {
 		if waveOf[c.Client] == "" {
 			waveOf[c.Client] = sel.OfClient(c.Client)
 		}
 		return waveOf[c.Client] == mirror
 	}
-	s.Rows = where(s.Rows, func(r Row) bool {
+	s.Rows = filterRows(s.Rows, func(r Row) bool {
 		if sel == nil || len(r.Clients) == 0 || r.Clients[0].Front != sel.Mirror() {
 			return r.Front == mirror
 		}
 		switch {
 		case r.Tried:
-			return true // A front has tried this login at the other cluster, and the result holds for every wave.
+			return true // A front has tested this login at the other cluster, and the result applies to every wave.
 		case r.More && r.Front == mirror:
-			return true // The row lists only some of its clients. The others may belong to the wave under which it was stored.
+			// The row lists only some of its clients. The unlisted clients may belong to the wave under which the row was stored.
+			return true
 		}
 		return slices.ContainsFunc(r.Clients, belongs)
 	})
 	return s
 }
 
-// Storable leaves out the refused logins of users whom no cluster has accepted, because such a name may be a mistyped password.
-func (s Seen) Storable(all Seen) Seen {
+// Storable returns a copy of s that is safe to store in the ledger. It omits the refused logins of users that no cluster has accepted
+// according to all, because such a user name may be a mistyped password.
+func (s Observations) Storable(all Observations) Observations {
 	users := map[string]bool{"": true}
 	for _, r := range all.Rows {
 		users[r.User] = users[r.User] || r.Refusal == ""
 	}
-	s.Rows = where(s.Rows, func(r Row) bool { return r.Refusal == "" || users[r.User] })
+	s.Rows = filterRows(s.Rows, func(r Row) bool { return r.Refusal == "" || users[r.User] })
 	return s
 }
 
-// Thinned leaves out a quarter of the rows: first the uses, which are many, and of each kind the oldest.
-func (s Seen) Thinned() Seen {
+// Thinned returns a copy of s without a quarter of the rows. It first drops the rows about accesses to topics, groups and transactional
+// ids, which are numerous. Among those rows, and then among the rest, it drops the oldest first.
+func (s Observations) Thinned() Observations {
 	rank := map[bool]int{true: 1}
 	rows := slices.SortedStableFunc(slices.Values(s.Rows), func(a, b Row) int {
-		return cmp.Or(rank[a.Kind.use()]-rank[b.Kind.use()], b.Last.Compare(a.Last))
+		return cmp.Or(rank[a.Kind.isAccess()]-rank[b.Kind.isAccess()], b.Last.Compare(a.Last))
 	})
 	keep := len(rows) * 3 / 4
-	s.Missed = later(s.Missed, lastOf(rows[keep:]))
+	s.Missed = later(s.Missed, lastUsed(rows[keep:]))
 	s.Rows = rows[:keep]
 	return s
 }
 
-func where(rows []Row, keep func(Row) bool) (kept []Row) {
+func filterRows(rows []Row, keep func(Row) bool) (kept []Row) {
 	for _, r := range rows {
 		if keep(r) {
 			kept = append(kept, r)
@@ -289,44 +309,50 @@ func where(rows []Row, keep func(Row) bool) (kept []Row) {
 	return kept
 }
 
-// successors knows, for the kinds of which a client has one need at a time, the need that each client id has shown last.
-type successors map[slot]successor
+// latestNeeds maps each client id to the login, API versions, timeouts and other single-valued settings that the client used last. It is
+// used to recognise older values that a client has since replaced, and that therefore no longer matter for a switch.
+type latestNeeds map[needSlot]latestNeed
 
-type slot struct {
+// needSlot is the key of [latestNeeds]. It identifies one setting of which a client has only one value at a time, such as the client's
+// login or its version of one API.
+type needSlot struct {
 	kind Kind
 	api  int16
 	id   string
 }
 
-type successor struct {
+// latestNeed is the value that a client used last for one of its settings, such as its login or its version of one API, with the time of
+// that use. It shows whether the client has replaced an older value.
+type latestNeed struct {
 	Need
 	at time.Time
 }
 
-func slotOf(n Need, c Sighting) slot {
+func slotOf(n Need, c ExampleClient) needSlot {
 	if n.Kind == Speaks || n.Kind == Assumes {
-		return slot{Speaks, n.API, c.ID}
+		return needSlot{Speaks, n.API, c.ID}
 	}
-	return slot{n.Kind, 0, c.ID}
+	return needSlot{n.Kind, 0, c.ID}
 }
 
-func successorsIn(rows []Row) successors {
-	s := successors{}
+func latestNeedsIn(rows []Row) latestNeeds {
+	s := latestNeeds{}
 	for _, r := range rows {
 		for _, c := range r.Clients {
-			// A slot is one client id and one kind of need. The newest need in it wins, but only if the client has really
-			// worked with it. A refused request, or a front's trial, doesn't show that the client has given up its older need.
-			if k := slotOf(r.Need, c); r.Kind.single() && r.acceptedFromClient() && c.At.After(s[k].at) {
-				s[k] = successor{r.Need, c.At}
+			// A slot is one client id and one kind of need. Keep the newest need for each slot, but only if the brokers accepted the need
+			// from the client itself. A refused request, or a front's test, doesn't show that the client has given up its older need.
+			if k := slotOf(r.Need, c); r.Kind.isExclusive() && r.acceptedFromClient() && c.At.After(s[k].at) {
+				s[k] = latestNeed{r.Need, c.At}
 			}
 		}
 	}
 	return s
 }
 
-// replaced reports whether the clients of a row have left, and have come back with another need in its place.
-func (s successors) replaced(r Row) bool {
-	return !r.Open && r.Kind.single() && !slices.ContainsFunc(r.Clients, func(c Sighting) bool {
+// replaced reports whether all clients of a row have disconnected, and have since used another need of the same kind, such as a newer API
+// version.
+func (s latestNeeds) replaced(r Row) bool {
+	return !r.Open && r.Kind.isExclusive() && !slices.ContainsFunc(r.Clients, func(c ExampleClient) bool {
 		next := s[slotOf(r.Need, c)]
 		return next.Need == r.Need || !next.at.After(c.At)
 	})

@@ -12,59 +12,68 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Offer is what a cluster gives its clients. A part that is nil is not known, and whoever has failed to read it says so.
+// Offer describes what a cluster provides to its clients: its API versions, broker configs, topics, users and ACLs. Lockstep compares it
+// with what the clients rely on before a switch. A nil field is not known, and the code that failed to read the field reports the failure.
 type Offer struct {
 	Bootstrap []string
-	// Lockstep's own login tells what its listener of the brokers asks for. Clients use the same, unless their [Way] has a port.
+	// SASL and TLS say what the brokers' listener requires, judging by Lockstep's own login. Clients use the same listener, unless their
+	// [Route] has a special port.
 	SASL, TLS bool
 
 	Brokers, Racks int
-	APIs           []*kmsg.ApiVersionsResponse // of each broker that answers
+	APIs           []*kmsg.ApiVersionsResponse // the response of each broker that responded
 	Topics         map[string]Topic
 
-	Settings map[string]Setting
-	Users    map[string][]string // their SCRAM mechanisms
-	Rights   *Rights
-	Keeping  *Keeping
-	Groups   []Need // of the kind Members
+	Settings   map[string]Setting
+	Users      map[string][]string // the SCRAM mechanisms of each user
+	Rights     *Rights
+	Durability *Durability
+	Groups     []Need // the sizes of the cluster's groups, as needs of the kind Members
 }
 
-// Topic is what the metadata says of one.
+// Topic is the id and the replication factor of a topic, from a cluster's Metadata response. It is used to compare the topic between the
+// source and the destination.
 type Topic struct {
 	ID       [16]byte
-	Replicas int // the fewest of any partition
+	Replicas int // the lowest number of replicas among the partitions
 }
 
-// Setting is a config of the brokers.
+// Setting holds the values that one broker config has across a cluster's brokers, for comparison with the other cluster.
 type Setting struct {
-	Values  []string // each that some broker has; null is ""
-	Dynamic bool     // it can be changed without a restart
+	Values  []string // the distinct values among the brokers; null is ""
+	Dynamic bool     // whether the config can be changed without a restart
 }
 
-// Rights are a cluster's ACLs.
+// Rights holds a cluster's ACLs, and whether the cluster has an authorizer. It is used to predict whether the cluster would authorize the
+// clients.
 type Rights struct {
-	Checked bool // it has an authorizer
-	ACLs    []kadm.DescribedACL
+	HasAuthorizer bool
+	ACLs          []kadm.DescribedACL
 }
 
-// Keeping holds the values of [KeepingKeys] that are in force for a mirror's topics.
-type Keeping struct {
+// Durability holds, for each of a mirror's topics on one cluster, the configs that determine how safely records are kept, such as
+// min.insync.replicas and retention.ms. It is used to warn if the destination is less safe than the source. [DurabilityKeys] lists the
+// configs.
+type Durability struct {
 	At     time.Time
 	Topics map[string]map[string]string
 }
 
-// Offers are those of a mirror's two clusters.
+// Offers holds what a mirror's source and destination each provide to clients, such as API versions, configs, users and ACLs. The checks
+// before a switch compare the two.
 type Offers struct {
 	Source, Destination Offer
-	// Gains are the problems of [KindGain] that the last comparison of their ACLs has found.
+	// Gains lists the rights that users would have only on the destination, according to the last comparison of the clusters' ACLs. The
+	// problems have the kind [KindGain].
 	Gains []problem.Problem
 }
 
-// read reports whether both clusters have answered at some time.
-func (o *Offers) read() bool { return len(o.Source.APIs) > 0 && len(o.Destination.APIs) > 0 }
+// bothRead reports whether both clusters have responded at least once.
+func (o *Offers) bothRead() bool { return len(o.Source.APIs) > 0 && len(o.Destination.APIs) > 0 }
 
-// Complete fills in what could not be read this time, so that a slow answer does not turn a no into a yes.
-func (o *Offer) Complete(earlier Offer) {
+// FillFrom copies the fields that could not be read this time from an earlier Offer. Otherwise a slow response could make a failing check
+// pass.
+func (o *Offer) FillFrom(earlier Offer) {
 	if o.Settings == nil {
 		o.Settings = earlier.Settings
 	}
@@ -77,15 +86,16 @@ func (o *Offer) Complete(earlier Offer) {
 	if o.Rights == nil {
 		o.Rights = earlier.Rights
 	}
-	if o.Keeping == nil {
-		o.Keeping = earlier.Keeping
+	if o.Durability == nil {
+		o.Durability = earlier.Durability
 	}
 }
 
-// Versions returns the range of an API's versions that every broker has. It may be empty.
+// Versions returns the range of an API's versions that every broker supports. The range is empty if oldest is greater than newest.
 func (o *Offer) Versions(key kmsg.Key) (oldest, newest int16) {
 	newest = 1<<15 - 1
-	if req := key.Request(); req != nil { // a later release may have noted an API that this one does not know
+	if req := key.Request(); req != nil {
+		// req is nil if a later release of Lockstep has stored an API that this release doesn't know.
 		newest = req.MaxVersion()
 	}
 	for _, r := range o.APIs {
@@ -96,7 +106,8 @@ func (o *Offer) Versions(key kmsg.Key) (oldest, newest int16) {
 		oldest = max(oldest, r.ApiKeys[i].MinVersion)
 		newest = min(newest, r.ApiKeys[i].MaxVersion)
 	}
-	if key == kmsg.Produce && o.kafka4() { // it lists the versions that it has dropped, for librdkafka's sake (KAFKA-18659)
+	if key == kmsg.Produce && o.hasKafka4() {
+		// Kafka 4 advertises the Produce versions that it has removed, for librdkafka's sake (KAFKA-18659).
 		oldest = max(oldest, 3)
 	}
 	return oldest, newest
@@ -108,29 +119,29 @@ func (o *Offer) Has(key kmsg.Key) bool {
 	return oldest <= newest
 }
 
-func (o *Offer) kafka4() bool { return slices.ContainsFunc(o.APIs, kafka4) }
+func (o *Offer) hasKafka4() bool { return slices.ContainsFunc(o.APIs, isKafka4) }
 
-// kafka4 reports whether a broker runs Kafka 4.0 or later. Brokers hide from version 3 of ApiVersions that they support a
-// feature which may be 0 (KAFKA-17492), so metadata.version tells it too.
-func kafka4(r *kmsg.ApiVersionsResponse) bool {
+// isKafka4 reports whether a broker runs Kafka 4.0 or later. Version 3 of the ApiVersions response omits features whose level may be 0
+// (KAFKA-17492), such as group.version. So isKafka4 also checks metadata.version.
+func isKafka4(r *kmsg.ApiVersionsResponse) bool {
 	const firstLevel = 22 // the first metadata.version of Kafka 4.0, which also introduced the feature group.version
 	return slices.ContainsFunc(r.SupportedFeatures, func(x kmsg.ApiVersionsResponseSupportedFeature) bool {
 		return x.Name == "group.version" || (x.Name == "metadata.version" && x.MaxVersion >= firstLevel)
 	})
 }
 
-// LacksFeature reports whether a broker has a feature at level 0, at which it doesn't list it. Before Kafka 4.0, no feature
-// governed a protocol.
+// LacksFeature reports whether some broker has a feature turned off. A feature that is off has level 0, and the broker doesn't list it.
+// LacksFeature ignores brokers before Kafka 4.0, where no feature controlled a group protocol.
 func (o *Offer) LacksFeature(name string) bool {
 	return slices.ContainsFunc(o.APIs, func(r *kmsg.ApiVersionsResponse) bool {
 		on := slices.ContainsFunc(r.FinalizedFeatures, func(x kmsg.ApiVersionsResponseFinalizedFeature) bool {
 			return x.Name == name && x.MaxVersionLevel > 0
 		})
-		return kafka4(r) && r.FinalizedFeaturesEpoch >= 0 && !on
+		return isKafka4(r) && r.FinalizedFeaturesEpoch >= 0 && !on
 	})
 }
 
-// Tool returns a command of one of Kafka's tools for the cluster.
+// Tool returns a command line that runs one of Kafka's tools against the cluster.
 func (o *Offer) Tool(tool string, args ...string) problem.Command {
 	c := problem.Tool(tool, "--bootstrap-server", strings.Join(o.Bootstrap, ","))
 	if o.SASL || o.TLS {
@@ -139,9 +150,9 @@ func (o *Offer) Tool(tool string, args ...string) problem.Command {
 	return c.With(args...)
 }
 
-// named returns the rows with the names of the topics that a front has known only by id. A row says what clients rely on. Newer
-// requests have only a topic's id, and the row's Name is then ByID and that id, which no ACL would match.
-func (o *Offers) named(rows []Row) []Row {
+// resolveTopicIDs returns a copy of rows in which topic ids are replaced with topic names. Newer requests contain only a topic's id. The
+// row's Name then consists of ByID and that id, and would match no ACL.
+func (o *Offers) resolveTopicIDs(rows []Row) []Row {
 	var names map[string]string
 	rows = slices.Clone(rows)
 	for i, r := range rows {

@@ -11,22 +11,24 @@ import (
 )
 
 const (
-	// refusalLife is how long a refusal is shown. Many applications end at the first one, so it must outlast their silence.
+	// refusalLife is how long a refusal is reported after it last occurred. The time is long, because many applications exit at the first
+	// refusal and send no further requests.
 	refusalLife = time.Hour
-	// closesThatCount tells a broker that refuses from one that restarts.
-	closesThatCount = 3
+	// minClosesForRefusal is how many closed connections count as a refusal. Fewer may only mean that a broker is restarting.
+	minClosesForRefusal = 3
 )
 
-// answers are those of one cluster, by the gist of each need.
-type answers struct {
+// clusterResults is an index of the logins, API versions and other needs of clients that one cluster has accepted or refused, and when. It
+// is used to look up the cluster's latest response to a need. Needs are keyed by [Need.Gist].
+type clusterResults struct {
 	accepted map[Need]time.Time
-	refused  map[Need]Row // the newest error
+	refused  map[Need]Row // the latest refusal of each need
 	withheld map[Need]bool
-	logins   map[Login]bool // that work with some library
+	logins   map[Login]bool // the logins that work with at least one client library
 }
 
-func answersOf(rows []Row, side epoch.Side) answers {
-	a := answers{map[Need]time.Time{}, map[Need]Row{}, map[Need]bool{}, map[Login]bool{}}
+func resultsAt(rows []Row, side epoch.Side) clusterResults {
+	a := clusterResults{map[Need]time.Time{}, map[Need]Row{}, map[Need]bool{}, map[Login]bool{}}
 	accept := func(n Need, at time.Time) { a.accepted[n] = later(a.accepted[n], at) }
 	for _, r := range rows {
 		n := r.Gist()
@@ -38,13 +40,15 @@ func answersOf(rows []Row, side epoch.Side) answers {
 			if r.Last.After(a.refused[n].Last) {
 				a.refused[n] = r
 			}
-		case r.Kind.use():
-			accept(n, r.shown())
+		case r.Kind.isAccess():
+			accept(n, r.lastRequested())
 			n.Kind = Finds
-			accept(n, r.shown())
-		case r.Kind.lasting():
-			accept(n, r.shown())
-		default: // while a user is logged in, somebody who guesses its password proves nothing
+			accept(n, r.lastRequested())
+		case r.Kind.isSentOnce():
+			accept(n, r.lastRequested())
+		default:
+			// The need counts as accepted while its connection is open. So a stranger's wrong password doesn't make a logged-in user count
+			// as refused.
 			accept(n, r.Last)
 		}
 	}
@@ -56,45 +60,47 @@ func answersOf(rows []Row, side epoch.Side) answers {
 	return a
 }
 
-// refusal returns the cluster's last word on a need, if that is an error.
-func (a answers) refusal(n Need) string {
+// refusal returns the error in the cluster's latest response to a need, or "" if that response was not an error.
+func (a clusterResults) refusal(n Need) string {
 	if r := a.refused[n.Gist()]; r.Last.After(a.accepted[n.Gist()]) {
 		return r.Refusal
 	}
 	return ""
 }
 
-// Arrived judges clients that have moved to the destination at a time. It names those that are refused what the source had
-// accepted. So a stranger with a wrong password, or a client that failed on the source too, raises no alarm.
-func Arrived(c Case, moved time.Time) []Finding {
+// JudgeAfterSwitch checks the clients that moved to the destination at the time moved. It reports a refusal only if the source had accepted
+// the same need. So a stranger with a wrong password, or a client that failed on the source too, raises no alarm.
+func JudgeAfterSwitch(c Input, moved time.Time) []Finding {
 	j := newJudge(c)
-	before := answersOf(j.Seen.Rows, c.To.Other())
+	before := resultsAt(j.Seen.Rows, c.To.Other())
 	const uncreated = "no topic, because auto.create.topics.enable is false there"
-	shut := j.shutOut()
+	shut := j.reportLockedOut()
 	refusal := func(r Row) string {
 		n := r.Gist()
 		_, worked := before.accepted[n]
 		switch {
-		case r.Kind.login() && shut[r.Login]:
+		case r.Kind.isLogin() && shut[r.Login]:
 		case r.Side != c.To, r.Tried, r.Last.Before(moved), c.Now.Sub(r.Last) > refusalLife, c.Now.Sub(moved) > waves.Memory:
 		case r.Kind == Creates && j.neverCreated(r):
 			return uncreated
-		case r.Refusal == Closed && (r.Times < closesThatCount || !r.Last.After(c.Silent)): // a load balancer closes while the brokers are down
-		case !worked, before.refused[n].Refusal == r.Refusal && !r.Kind.login():
-		case r.Last.After(j.there.accepted[n]) && (!r.Kind.lasting() || !j.next.replaced(r)): // clients with other logins share default ids
+		case r.Refusal == Closed && (r.Times < minClosesForRefusal || !r.Last.After(c.UnreachableAt)):
+			// A load balancer also closes connections while the brokers are down.
+		case !worked, before.refused[n].Refusal == r.Refusal && !r.Kind.isLogin():
+		case r.Last.After(j.destResults.accepted[n]) && (!r.Kind.isSentOnce() || !j.latest.replaced(r)):
+			// A replaced login is still reported, because clients with different logins can share a default client id.
 			return r.Refusal
 		}
 		return ""
 	}
-	byLockstep := func(r Row) bool { return r.Kind.login() && j.way(r.Login, c.To).Swap }
-	j.unverified(where(j.Seen.Rows, func(r Row) bool { return byLockstep(r) && refusal(r) != "" }))
-	each(where(j.Seen.Rows, func(r Row) bool { return !byLockstep(r) }), refusal, func(refusal string, rows []Row) {
-		cause := "since the switch, the destination answers " + who(rows) + " with " + refusal
-		if users := where(rows, func(r Row) bool { return r.User != "" }); len(users) > 0 {
+	byLockstep := func(r Row) bool { return r.Kind.isLogin() && j.route(r.Login, c.To).Swap }
+	j.reportRefusedByLockstep(filterRows(j.Seen.Rows, func(r Row) bool { return byLockstep(r) && refusal(r) != "" }))
+	forEachGroup(filterRows(j.Seen.Rows, func(r Row) bool { return !byLockstep(r) }), refusal, func(refusal string, rows []Row) {
+		cause := "since the switch, the destination answers " + describeClients(rows) + " with " + refusal
+		if users := filterRows(rows, func(r Row) bool { return r.User != "" }); len(users) > 0 {
 			cause += ", for " + usersOf(users)
 		}
-		if named := where(rows, func(r Row) bool { return r.Name != "" }); len(named) > 0 {
-			cause += " (asked for " + problem.ListFirst(sorted(namesOf(named)), examples) + ")"
+		if named := filterRows(rows, func(r Row) bool { return r.Name != "" }); len(named) > 0 {
+			cause += " (asked for " + problem.ListFirst(sorted(namesOf(named)), maxExamples) + ")"
 		}
 		j.found = append(j.found, Finding{Last: c.Now, Problem: problem.Problem{
 			Kind:    KindRefused,
@@ -105,18 +111,18 @@ func Arrived(c Case, moved time.Time) []Finding {
 			Command: problem.Run("switch --mirror", c.Mirror, "--back"),
 		}})
 	})
-	j.unserved()
+	j.checkUnserved()
 	return j.found
 }
 
-// unverified names the clients that Lockstep itself has refused in the destination's place.
-func (j *judge) unverified(rows []Row) {
+// reportRefusedByLockstep reports the clients whose logins Lockstep itself has refused, because it swaps logins for the destination.
+func (j *judge) reportRefusedByLockstep(rows []Row) {
 	const unlisted = "the users file lacks the entry or the password"
-	each(rows, func(r Row) string {
-		why, _ := r.beyondEntries()
+	forEachGroup(rows, func(r Row) string {
+		why, _ := r.whyUnverifiable()
 		return cmp.Or(why, unlisted)
 	}, func(why string, rows []Row) {
-		_, remedy := rows[0].beyondEntries()
+		_, remedy := rows[0].whyUnverifiable()
 		if why == unlisted {
 			why = why + " of " + usersOf(rows)
 			remedy = "Correct the users file."
@@ -125,56 +131,58 @@ func (j *judge) unverified(rows []Row) {
 			Kind:    KindRefused,
 			Blocks:  true,
 			Title:   "Lockstep refuses clients",
-			Cause:   "since the switch, Lockstep refuses " + who(rows) + ", because " + why,
+			Cause:   "since the switch, Lockstep refuses " + describeClients(rows) + ", because " + why,
 			Remedy:  remedy + " Then restart the clients that have ended, or move them all back.",
 			Command: problem.Run("switch --mirror", j.Mirror, "--back"),
 		}})
 	})
 }
 
-// neverCreated reports whether a client waits in vain for a topic that the source would have created.
-// r says that the client has asked for the metadata of the absent topic r.Name.
+// neverCreated reports whether a client is waiting for a topic that the source would have created automatically, and that the destination
+// won't create. r says that the client has requested the metadata of the missing topic r.Name.
 func (j *judge) neverCreated(r Row) bool {
 	_, exists := j.Destination.Topics[r.Name]
 	switch {
 	case exists:
 		return false
-	case !j.Source.is(autoCreate, "true") || !j.Destination.is(autoCreate, "false"):
-		return false // The source would not have created it either, or the destination still may.
+	case !j.Source.hasSetting(autoCreate, "true") || !j.Destination.hasSetting(autoCreate, "false"):
+		return false // The source would not have created the topic either, or the destination may still create it.
 	}
 
-	// The destination's list of topics may be out of date. The other rows say what the fronts have seen clients do. If the
-	// destination (j.To) has accepted a request for that name, such as a write or a read, the topic is taken to exist.
+	// The destination's list of topics may be out of date, so check the requests that the fronts have observed. If the destination (j.To)
+	// has accepted a request for that name, such as a write or a read, assume that the topic exists.
 	return !slices.ContainsFunc(j.Seen.Rows, func(o Row) bool {
-		usesTopic := o.Side == j.To && o.Kind.use() && o.Name == r.Name
+		usesTopic := o.Side == j.To && o.Kind.isAccess() && o.Name == r.Name
 		return usesTopic && o.Refusal == ""
 	})
 }
 
-// Awaited counts the logins that were in use at a switch, and that the destination has neither accepted nor refused since.
-// The report of a switch waits a little for them. moved is the time of the switch, and c.To is the destination. Each row is one
-// login with one client library at one cluster.
-func Awaited(c Case, moved time.Time) int {
-	rows := where(c.Seen.Rows, func(r Row) bool { return r.Kind == LogsIn && !r.Tried && !r.Last.Before(moved) })
-	answered := map[Need]bool{}
+// CountAwaitedLogins counts the logins that were in use at a switch, and that the destination has neither accepted nor refused since. The
+// report of a switch waits briefly for these logins. moved is the time of the switch, and c.To is the destination. Each row is one login
+// with one client library at one cluster.
+func CountAwaitedLogins(c Input, moved time.Time) int {
+	rows := filterRows(c.Seen.Rows, func(r Row) bool { return r.Kind == LogsIn && !r.Tried && !r.Last.Before(moved) })
+	responded := map[Need]bool{}
 	users := map[Login]bool{}
 	awaited := map[Login]bool{}
 	for _, r := range rows {
 		if r.Side == c.To {
-			answered[r.Gist()] = true
+			responded[r.Gist()] = true
 			users[r.Login] = true
 		}
 	}
 	for _, r := range rows {
 		switch {
 		case r.Refusal != "":
-			// No client was working with a login that was refused, so none is expected to come with it.
+			// No working client used a refused login, so the login is not expected at the destination.
 		case !users[r.Login]:
 			awaited[r.Login] = true // The destination has not seen this login with any library.
-		case r.Value == WrongNonce && !answered[r.Gist()]:
-			// librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses. So the same user's success
-			// with another library proves nothing for it. Other libraries are not told apart, because franz-go 1.20 names
-			// itself only on its first connections, and so would be awaited under that name for ever.
+		case r.Value == WrongNonce && !responded[r.Gist()]:
+			// librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses. So such a library is awaited even if
+			// the same user has logged in with another library.
+			//
+			// Other libraries are not awaited separately. franz-go 1.20 sends its name only on its first connections, so a login under that
+			// name would be awaited for ever.
 			awaited[r.Login] = true
 		}
 	}

@@ -11,169 +11,179 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// MostRows bounds each kind in a table, and all refusals together. So many topics can't crowd out a login.
-const MostRows = 2000
+// MaxRows is the maximum number of rows that a table has for each kind of need. All refusals together have one further limit of this size.
+// The limits are separate so that many topics can't displace a login.
+const MaxRows = 2000
 
-// Table collects the needs that one instance's fronts see. A need is something that a client relies on, such as a login or a
-// timeout. A Table's zero value is ready, and it is safe for concurrent use. No method holds its lock for longer than a copy of
-// the rows takes, so an event loop may call them.
+// Table collects the needs that one instance's fronts observe, for the checks before a switch. A need is something that a client relies on,
+// such as a login or a timeout.
+//
+// The zero value is ready for use, and a Table is safe for concurrent use. No method holds the lock for longer than it takes to copy the
+// rows, so an event loop may call the methods.
 type Table struct {
 	mu      sync.Mutex
-	rows    map[Key]*entry
-	counts  map[Kind]int // by shelf
+	rows    map[Key]*tableRow
+	counts  map[Kind]int // the number of rows for each result of Key.limitClass
 	missed  time.Time
-	refused time.Time // of the newest refusal
+	refused time.Time // the time of the latest refusal
 	version Version
 }
 
-// Version counts a table's changes. A client that repeats itself makes none.
+// Version counts the changes to a [Table] of what clients rely on, so that an instance knows when to write the table to the ledger again. A
+// client that only repeats its requests causes no change.
 type Version struct {
 	Any    int64
-	Urgent int64 // those that other instances should hear of at once
+	Urgent int64 // counts the changes that must reach the other instances at once
 }
 
-type entry struct {
+// tableRow is the in-memory form of a row in the [Table] of what clients rely on. It adds a count of the open connections that rely on the
+// row, to show whether the row is still in use.
+type tableRow struct {
 	Row
-	open    int       // the connections that hold it
+	open    int       // the number of open connections that rely on the need
 	counted time.Time // when Times last rose
 }
 
-// Held is the needs of one connection.
-type Held map[*entry]struct{}
+// ConnNeeds is the set of needs, such as a login or an API version, that one client connection relies on. The [Table] counts these needs as
+// in use until the connection closes.
+type ConnNeeds map[*tableRow]struct{}
 
-func (k Key) shelf() Kind {
-	if k.Refusal != "" && !k.Tried { // anybody can cause these
+func (k Key) limitClass() Kind {
+	if k.Refusal != "" && !k.Tried { // Refusals have a separate limit, because anybody can cause them.
 		return ""
 	}
 	return k.Kind
 }
 
-// entry returns nil if a new key finds no room.
-func (t *Table) entry(k Key, at time.Time) *entry {
+// findOrAdd returns the row for a key, and adds the row if it is missing. It returns nil if there is no room for a new row.
+func (t *Table) findOrAdd(k Key, at time.Time) *tableRow {
 	if e := t.rows[k]; e != nil {
 		return e
 	}
-	if t.counts[k.shelf()] >= MostRows {
-		if k.shelf() != "" && k.Kind != Unserved {
+	if t.counts[k.limitClass()] >= MaxRows {
+		if k.limitClass() != "" && k.Kind != Unserved {
 			t.missed = later(t.missed, at)
 		}
 		return nil
 	}
 	if t.rows == nil {
-		t.rows = map[Key]*entry{}
+		t.rows = map[Key]*tableRow{}
 		t.counts = map[Kind]int{}
 	}
-	t.rows[k] = &entry{Row: Row{Key: k}}
-	t.counts[k.shelf()]++
-	t.changed(!k.Kind.use() || k.Refusal != "")
+	t.rows[k] = &tableRow{Row: Row{Key: k}}
+	t.counts[k.limitClass()]++
+	t.bumpVersion(!k.Kind.isAccess() || k.Refusal != "")
 	return t.rows[k]
 }
 
-// changed raises the version, so that the other instances get the table anew. With urgent, they should get it at once.
-func (t *Table) changed(urgent bool) {
+// bumpVersion raises the table's version, so that the table is written to the ledger again. With urgent, the table should be written at
+// once.
+func (t *Table) bumpVersion(urgent bool) {
 	t.version.Any++
 	if urgent {
 		t.version.Urgent++
 	}
 }
 
-// Note takes what a cluster has answered to a client. held belongs to that connection, and may be nil.
-func (t *Table) Note(k Key, c Sighting, held Held) {
+// Note stores that a cluster has accepted or refused a client's need. conn is the set of needs of the client's connection, and may be nil.
+func (t *Table) Note(k Key, c ExampleClient, conn ConnNeeds) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.entry(k, c.At)
+	e := t.findOrAdd(k, c.At)
 	if e == nil {
 		return
 	}
 
-	// A client that merely repeats itself makes no change, or the table would be stored in the ledger again and again. stale
-	// says that no client has relied on the need for a minute, and that no open connection does.
+	// A repeated request doesn't change the version, or the table would be written to the ledger again and again. stale means that no
+	// client has relied on the need for a minute, and that no open connection relies on it.
 	stale := c.At.Sub(e.Last) > time.Minute && e.open == 0
-	refusedSince := !t.refused.Before(e.shown()) // Some need has been refused since a request last showed this one.
+	refusedSince := !t.refused.Before(e.lastRequested()) // Some need has been refused since the last request with this need.
 	switch {
 	case k.Tried:
-		t.changed(true) // A front has tested a login at the other cluster, and a check may be waiting for the result.
-	case k.Kind.login() && (stale || t.cameBack(e)):
-		t.changed(true) // A login is back after a break or a switch, and the report of a switch waits to hear of it.
+		t.bumpVersion(true) // A front has tested a login at the other cluster, and a check may be waiting for the result.
+	case k.Kind.isLogin() && (stale || t.lastAtOtherCluster(e)):
+		t.bumpVersion(true) // A login is in use again after a break or a switch, and the report of a switch waits for such logins.
 	case stale:
-		t.changed(false) // The other instances would take the need for one that is no longer in use.
+		t.bumpVersion(false) // Without an update, the other instances would assume that the need is no longer in use.
 	case refusedSince || k.Refusal != "":
-		t.changed(false) // This is a refusal, or an acceptance which may show that an earlier refusal is over.
+		t.bumpVersion(false) // This is a refusal, or an acceptance which may show that an earlier refusal is over.
 	}
 
 	if k.Refusal != "" {
 		if stale {
 			e.Times = 0
 		}
-		e.count(c.At)
+		e.countRefusal(c.At)
 		t.refused = c.At
-	} else if _, has := held[e]; !has && held != nil && k.Kind.held() {
-		held[e] = struct{}{}
+	} else if _, has := conn[e]; !has && conn != nil && k.Kind.lastsWithConn() {
+		conn[e] = struct{}{}
 		e.open++
 		if e.open == 1 {
-			t.changed(false)
+			t.bumpVersion(false)
 		}
 	}
-	e.join(Row{Last: c.At, Clients: []Sighting{c}})
+	e.merge(Row{Last: c.At, Clients: []ExampleClient{c}})
 }
 
-// closesApart is the least time between two closed connections that both count. A broker that dies closes all its connections at once.
-const closesApart = 200 * time.Millisecond
+// minCloseInterval is the minimum time between two closed connections that count as separate refusals. A broker that dies closes all its
+// connections at once, and that must count only once.
+const minCloseInterval = 200 * time.Millisecond
 
-func (e *entry) count(refused time.Time) {
-	if e.Refusal == Closed && refused.Sub(e.counted) < closesApart {
+func (e *tableRow) countRefusal(refused time.Time) {
+	if e.Refusal == Closed && refused.Sub(e.counted) < minCloseInterval {
 		return
 	}
 	e.Times++
 	e.counted = refused
 }
 
-// cameBack reports whether a need was last shown at the other cluster. The report of a switch waits to hear of such logins.
-func (t *Table) cameBack(e *entry) bool {
+// lastAtOtherCluster reports whether the latest request with e's need went to the other cluster. The report of a switch waits for such
+// logins.
+func (t *Table) lastAtOtherCluster(e *tableRow) bool {
 	k := e.Key
 	k.Side = k.Side.Other()
 	other := t.rows[k]
-	return other != nil && other.shown().After(e.shown())
+	return other != nil && other.lastRequested().After(e.lastRequested())
 }
 
-// Release ends the needs of a connection.
-func (t *Table) Release(held Held, at time.Time) {
+// Release is called when a client connection closes. It stores that the connection no longer relies on its needs, and empties conn.
+func (t *Table) Release(conn ConnNeeds, at time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for e := range held {
+	for e := range conn {
 		e.open--
 		e.Last = at
 		if e.open == 0 {
-			t.changed(false)
+			t.bumpVersion(false)
 		}
 	}
-	clear(held)
+	clear(conn)
 }
 
-// Inherit takes over what an instance has seen that has ended.
-func (t *Table) Inherit(s Seen) {
+// Inherit adds the needs that an instance had observed before it ended.
+func (t *Table) Inherit(s Observations) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.missed = later(t.missed, s.Missed)
 	for _, r := range s.Rows {
-		if e := t.entry(r.Key, r.Last); e != nil {
-			e.join(r)
+		if e := t.findOrAdd(r.Key, r.Last); e != nil {
+			e.merge(r)
 		}
 	}
 }
 
-// Version tells whether a table has changed.
+// Version returns the table's current version. Callers compare versions to find out whether the table has changed.
 func (t *Table) Version() Version {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.version
 }
 
-// Seen returns the rows in no order.
-func (t *Table) Seen(now time.Time) Seen {
+// Seen returns a snapshot of the table, with the rows in no particular order.
+func (t *Table) Seen(now time.Time) Observations {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := Seen{Rows: make([]Row, 0, len(t.rows)), Missed: t.missed}
+	s := Observations{Rows: make([]Row, 0, len(t.rows)), Missed: t.missed}
 	for _, e := range t.rows {
 		e.Open = e.open > 0
 		if e.Open {
@@ -184,34 +194,35 @@ func (t *Table) Seen(now time.Time) Seen {
 	return s
 }
 
-// Tend forgets what is too old, and the oldest rows of a crowded kind. It renews the lasting needs of clients that are connected.
+// Tend removes the rows that are too old, and the oldest rows of each kind that is near its limit. It also refreshes the rows for the
+// timeouts and assignors of clients that are still connected.
 func (t *Table) Tend(now time.Time, connected func(clients.Client) bool) {
 	rows := t.Seen(now).Rows
 	slices.SortFunc(rows, func(a, b Row) int { return b.Last.Compare(a.Last) })
-	next := successorsIn(rows)
+	next := latestNeedsIn(rows)
 	counts := map[Kind]int{}
-	// Other applications on a host may have the same default client id, so somebody must still transact or be in a group.
-	goesOn := map[Kind]bool{}
-	for _, r := range where(rows, func(r Row) bool { return now.Sub(r.Last) <= waves.Recent }) {
+	// A connected client id doesn't show that a timeout is still in use, because other applications on the host may have the same default
+	// client id. So also require that some client has recently used transactions or groups.
+	inUse := map[Kind]bool{}
+	for _, r := range filterRows(rows, func(r Row) bool { return now.Sub(r.Last) <= waves.Recent }) {
 		if r.API == kmsg.EndTxn.Int16() {
-			goesOn[TransactionTimeout] = true
+			inUse[TransactionTimeout] = true
 		} else if r.Kind == Protocol {
-			goesOn[SessionTimeout] = true
-			goesOn[Assignor] = true
+			inUse[SessionTimeout] = true
+			inUse[Assignor] = true
 		}
 	}
 	var renewed, forgotten []Row
 	for _, r := range rows {
-		counts[r.shelf()]++
+		counts[r.limitClass()]++
 
-		// A client states its timeouts and its assignor only once, which makes them lasting needs. They would be forgotten
-		// while it still relies on them. So they are renewed while it is connected, unless it has since stated another value
-		// (replaced).
-		stillHolds := goesOn[r.Kind] && r.Refusal == "" && !next.replaced(r)
+		// A client sends its timeouts and its assignor only once, so their rows would expire while the client still relies on them. Refresh
+		// these rows while the client is connected, unless the client has since sent another value.
+		stillHolds := inUse[r.Kind] && r.Refusal == "" && !next.replaced(r)
 		switch {
-		case stillHolds && slices.ContainsFunc(r.Clients, func(c Sighting) bool { return connected(c.Client) }):
+		case stillHolds && slices.ContainsFunc(r.Clients, func(c ExampleClient) bool { return connected(c.Client) }):
 			renewed = append(renewed, r)
-		case now.Sub(r.Last) > waves.Memory, counts[r.shelf()] > MostRows*3/4:
+		case now.Sub(r.Last) > waves.Memory, counts[r.limitClass()] > MaxRows*3/4:
 			forgotten = append(forgotten, r)
 		}
 	}
@@ -225,8 +236,8 @@ func (t *Table) Tend(now time.Time, connected func(clients.Client) bool) {
 	for _, r := range forgotten {
 		if e := t.rows[r.Key]; e != nil && e.open == 0 && e.Last.Equal(r.Last) {
 			delete(t.rows, r.Key)
-			t.counts[r.shelf()]--
-			if r.Refusal == "" && r.Kind.held() {
+			t.counts[r.limitClass()]--
+			if r.Refusal == "" && r.Kind.lastsWithConn() {
 				t.missed = later(t.missed, r.Last)
 			}
 		}

@@ -18,27 +18,27 @@ func TestManyClientsMakeOneRow(t *testing.T) {
 	s := newScene()
 	s.uses(Need{Kind: Connects})
 	before := s.table.Version()
-	for i := range 10 * MostRows {
+	for i := range 10 * MaxRows {
 		s.id = strconv.Itoa(i)
 		s.used(Need{Kind: Connects})
 	}
 	rows := s.current().Seen.Rows
 	require.Len(t, rows, 1)
-	require.Len(t, rows[0].Clients, examples)
+	require.Len(t, rows[0].Clients, maxExamples)
 	require.True(t, rows[0].Open && rows[0].More)
 	require.Equal(t, before, s.table.Version(), "nothing new has to be written")
 }
 
 func TestNoKindCrowdsAnotherOut(t *testing.T) {
 	s := newScene()
-	for i := range 10 * MostRows {
+	for i := range 10 * MaxRows {
 		s.used(Need{Kind: Writes, Name: strconv.Itoa(i)})
 		s.there(Need{Kind: LogsIn, Login: Login{User: strconv.Itoa(i)}}, "FAILED")
 	}
 	s.logsIn(Need{Kind: LogsIn, Login: Login{Mechanism: "PLAIN", User: "app"}})
 	seen := s.current().Seen
-	require.Len(t, seen.Rows, 2*MostRows+2)
-	require.Len(t, seen.Storable(seen).Rows, MostRows+2, "a refused name may be a password")
+	require.Len(t, seen.Rows, 2*MaxRows+2)
+	require.Len(t, seen.Storable(seen).Rows, MaxRows+2, "a refused name may be a password")
 	require.Regexp(t, `user "app".*\n.*only some were compared`, said(Judge(s.current())))
 	s.pass(waves.Memory + time.Second)
 	s.table.Tend(s.Now, nobody)

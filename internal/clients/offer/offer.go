@@ -1,4 +1,4 @@
-// Package offer reads the settings and rights of a cluster that package needs holds the clients against.
+// Package offer reads a cluster's broker configs, topic configs and ACLs. Package needs compares them with what the clients rely on.
 package offer
 
 import (
@@ -18,8 +18,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 )
 
-// describe asks only for some keys, because a broker has hundreds.
-func describe(
+// describeConfigs reads the given config keys of the named brokers or topics. It doesn't request all keys, because a broker has hundreds.
+func describeConfigs(
 	ctx context.Context,
 	cl *kgo.Client,
 	kind kmsg.ConfigResourceType,
@@ -48,20 +48,21 @@ func describe(
 	return resp.Resources, nil
 }
 
-// Settings reads the configs of each broker that clients can feel.
-func Settings(ctx context.Context, cl *kgo.Client, brokers kadm.BrokerDetails) (map[string]needs.Setting, error) {
+// ReadSettings reads from each broker the configs that can affect clients.
+func ReadSettings(ctx context.Context, cl *kgo.Client, brokers kadm.BrokerDetails) (map[string]needs.Setting, error) {
 	var ids []string
 	for _, b := range brokers {
 		ids = append(ids, strconv.Itoa(int(b.NodeID)))
 	}
-	described, err := describe(ctx, cl, kmsg.ConfigResourceTypeBroker, ids, needs.SettingKeys())
+	described, err := describeConfigs(ctx, cl, kmsg.ConfigResourceTypeBroker, ids, needs.SettingKeys())
 	if err != nil {
 		return nil, err
 	}
 	all := map[string]needs.Setting{}
 	for _, r := range described {
 		for _, c := range r.Configs {
-			if c.IsSensitive && c.Name != needs.AllowEveryone { // that is how a broker shows a key of its file that it does not know
+			if c.IsSensitive && c.Name != needs.AllowEveryone {
+				// A broker marks a key from its properties file as sensitive if it doesn't know the key.
 				continue
 			}
 			values := append(all[c.Name].Values, *cmp.Or(c.Value, new("")))
@@ -72,21 +73,21 @@ func Settings(ctx context.Context, cl *kgo.Client, brokers kadm.BrokerDetails) (
 	return all, nil
 }
 
-// Keeping reads how safely a cluster keeps those of its topics that are selected.
-func Keeping(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails, selected func(string) bool) (*needs.Keeping, error) {
+// ReadDurability reads the configs that determine how safely a cluster keeps the records of the selected topics.
+func ReadDurability(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails, selected func(string) bool) (*needs.Durability, error) {
 	names := slices.DeleteFunc(topics.Names(), func(name string) bool { return !selected(name) })
-	described, err := describe(ctx, cl, kmsg.ConfigResourceTypeTopic, names, needs.KeepingKeys())
+	described, err := describeConfigs(ctx, cl, kmsg.ConfigResourceTypeTopic, names, needs.DurabilityKeys())
 	if err != nil {
 		return nil, err
 	}
-	k := &needs.Keeping{At: time.Now(), Topics: map[string]map[string]string{}}
+	k := &needs.Durability{At: time.Now(), Topics: map[string]map[string]string{}}
 	var last map[string]string
 	for _, r := range described {
 		values := map[string]string{}
 		for _, c := range r.Configs {
 			values[c.Name] = *cmp.Or(c.Value, new(""))
 		}
-		if !maps.Equal(values, last) { // most topics are alike, and can share their values
+		if !maps.Equal(values, last) { // Most topics have the same values, and can share one map.
 			last = values
 		}
 		k.Topics[r.ResourceName] = last
@@ -94,11 +95,11 @@ func Keeping(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails, sele
 	return k, nil
 }
 
-// Rights reads a cluster's ACLs.
-func Rights(ctx context.Context, cl *kgo.Client) (*needs.Rights, error) {
+// ReadRights reads a cluster's ACLs.
+func ReadRights(ctx context.Context, cl *kgo.Client) (*needs.Rights, error) {
 	described, err := kadm.NewClient(cl).DescribeACLs(ctx,
 		kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts().Deny().DenyHosts().Operations())
-	r := &needs.Rights{Checked: true}
+	r := &needs.Rights{HasAuthorizer: true}
 	for _, d := range described {
 		err = cmp.Or(err, d.Err)
 		r.ACLs = append(r.ACLs, d.Described...)

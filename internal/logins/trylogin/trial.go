@@ -20,7 +20,7 @@ import (
 // Trial is one login, with the way that its client would take to the other cluster.
 type Trial struct {
 	Key       needs.Key
-	Client    needs.Sighting
+	Client    needs.ExampleClient
 	Bootstrap []string
 	OwnPort   bool // Lockstep itself uses another, so it is not known whether this one demands SASL
 	Dial      func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -52,7 +52,7 @@ func (t Trial) enter(ctx context.Context) (c *kconn.Conn, err error) {
 			break
 		}
 		if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
-			return nil, refusedError(needs.Alert + problem.Name(alert.Err.Error(), 100))
+			return nil, refusedError(needs.TLSAlertPrefix + problem.Name(alert.Err.Error(), 100))
 		}
 	}
 	if err != nil || t.Key.Mechanism == "" {

@@ -68,7 +68,7 @@ func (ts *Trials) claim(k needs.Key) bool {
 		ts.swept = now
 		maps.DeleteFunc(ts.next, func(_ needs.Key, due time.Time) bool { return due.Before(now) })
 	}
-	if now.Before(ts.next[k]) || len(ts.next) >= 2*needs.MostRows {
+	if now.Before(ts.next[k]) || len(ts.next) >= 2*needs.MaxRows {
 		return false
 	}
 	ts.next[k] = now.Add(afterSilence)
@@ -78,7 +78,7 @@ func (ts *Trials) claim(k needs.Key) bool {
 	return true
 }
 
-func (ts *Trials) note(k needs.Key, c needs.Sighting, refusal string) {
+func (ts *Trials) note(k needs.Key, c needs.ExampleClient, refusal string) {
 	c.At = time.Now()
 	ts.mu.Lock()
 	if refusal == "" || refusal == needs.Withheld {

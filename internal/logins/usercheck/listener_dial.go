@@ -31,7 +31,7 @@ const dialLimit = 3 * time.Second
 
 // way is how the clients of one listener enter one cluster. Like them, it never shows Lockstep's own certificate.
 type way struct {
-	needs.Way
+	needs.Route
 	side       epoch.Side
 	listener   int
 	bootstrap  []string
@@ -47,8 +47,8 @@ func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
 	l := &p.o.Config.Listeners[listener]
 	c := p.o.Config.Sides()[side]
 	w := &way{
-		Way:  needs.Way{Swap: l.Swaps(c), Port: l.At[c.Name].Port, TLS: c.TLS.Enabled && !l.At[c.Name].Plaintext},
-		side: side, listener: listener, bootstrap: c.Bootstrap, safe: !l.TLS.Enabled,
+		Route: needs.Route{Swap: l.Swaps(c), Port: l.At[c.Name].Port, TLS: c.TLS.Enabled && !l.At[c.Name].Plaintext},
+		side:  side, listener: listener, bootstrap: c.Bootstrap, safe: !l.TLS.Enabled,
 		dialer: (&kconn.Dialer{ClientID: clientid.Proxy, DialFunc: p.o.Dial, DialTimeout: dialLimit, MaxFrame: 1 << 20}).Init(),
 	}
 	if !w.TLS {

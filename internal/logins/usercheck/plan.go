@@ -165,7 +165,7 @@ func (p *Prover) guesses(side epoch.Side) (attempts []attempt) {
 	for i, w := range ways {
 		switch {
 		case slices.ContainsFunc(ways, w.yieldsTo):
-		case slices.ContainsFunc(ways[:i], func(o *way) bool { return o.Way == w.Way && o.safe == w.safe }):
+		case slices.ContainsFunc(ways[:i], func(o *way) bool { return o.Route == w.Route && o.safe == w.safe }):
 		case w.Swap:
 			attempts = append(attempts, attempt{way: w})
 		default:

@@ -45,13 +45,13 @@ type run struct {
 	missing []needs.Login
 	heard   map[*users.Account]time.Time // of each one's last outcome that is accounted for
 
-	next           needs.Proof
+	next           needs.LoginReport
 	stale          bool      // next lacks a result
 	request, again time.Time // the operator's last request by its own clock, and by this one
 }
 
 func (p *Prover) newRun() *run {
-	r := &run{Prover: p, heard: map[*users.Account]time.Time{}, next: needs.Proof{Ways: p.told}}
+	r := &run{Prover: p, heard: map[*users.Account]time.Time{}, next: needs.LoginReport{Ways: p.told}}
 	for _, both := range p.ways {
 		for _, w := range both {
 			if w.Port != 0 {
@@ -69,7 +69,7 @@ func (p *Prover) Run(ctx context.Context) error {
 }
 
 // Once tries everything once, or as much as it can before ctx ends.
-func (p *Prover) Once(ctx context.Context) *needs.Proof {
+func (p *Prover) Once(ctx context.Context) *needs.LoginReport {
 	r := p.newRun()
 	r.work(ctx, true)
 	r.publish()
@@ -205,7 +205,7 @@ func (r *run) due(now time.Time, once bool) map[lane][]*task {
 }
 
 // review takes in what has happened besides the trials.
-func (r *run) review(now time.Time, seen []needs.Seen) {
+func (r *run) review(now time.Time, seen []needs.Observations) {
 	table := r.o.Users.Table()
 	claims := map[needs.Login]bool{}
 	for _, s := range seen {

@@ -145,7 +145,7 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 	}
 	worst := firstOf(results, needs.Pending, needs.Failed, unoffered, needs.Accepted)
 	if worst.state == needs.Failed && slices.Contains(results, result{state: needs.Accepted}) {
-		return result{state: needs.Partly}
+		return result{state: needs.PartlyAccepted}
 	}
 	return worst
 }
@@ -155,7 +155,7 @@ func tryAny(ctx context.Context, u *users.User, attempts []attempt) result {
 	var results []result
 	for _, a := range attempts {
 		r := a.try(ctx, u)
-		if r.state == needs.Accepted || r.state == needs.Partly {
+		if r.state == needs.Accepted || r.state == needs.PartlyAccepted {
 			return r
 		}
 		results = append(results, r)

@@ -31,7 +31,7 @@ type Options struct {
 	// Own has Lockstep's own client of each side, which tells the brokers. Nothing is tried at a side without one.
 	Own [2]*kgo.Client
 	// Seen returns what the fronts have seen, in any number of parts.
-	Seen func(now time.Time) []needs.Seen
+	Seen func(now time.Time) []needs.Observations
 }
 
 // Prover is safe for concurrent use. A nil Prover has nothing to prove.
@@ -40,9 +40,9 @@ type Prover struct {
 	Files []tlsconf.Reloader
 
 	o     Options
-	told  needs.Ways
+	told  needs.Routes
 	ways  [][2]*way
-	proof atomic.Pointer[needs.Proof]
+	proof atomic.Pointer[needs.LoginReport]
 	asked atomic.Pointer[time.Time]
 }
 
@@ -55,7 +55,7 @@ func New(o Options) (*Prover, error) {
 		return nil, nil
 	}
 	n := len(o.Config.Listeners)
-	p := &Prover{o: o, told: make(needs.Ways, n), ways: make([][2]*way, n)}
+	p := &Prover{o: o, told: make(needs.Routes, n), ways: make([][2]*way, n)}
 	for i := range n {
 		for side := range epoch.Side(2) {
 			w, err := p.newWay(i, side)
@@ -63,7 +63,7 @@ func New(o Options) (*Prover, error) {
 				return nil, fmt.Errorf("listeners[%d]: %w", i, err)
 			}
 			p.ways[i][side] = w
-			p.told[i][side] = w.Way
+			p.told[i][side] = w.Route
 		}
 	}
 	p.asked.Store(&time.Time{})
@@ -72,7 +72,7 @@ func New(o Options) (*Prover, error) {
 }
 
 // Proof returns the results so far, which nobody may change. The pointer stays the same for as long as they do.
-func (p *Prover) Proof() *needs.Proof {
+func (p *Prover) Proof() *needs.LoginReport {
 	if p == nil {
 		return nil
 	}
@@ -87,9 +87,9 @@ func (p *Prover) Again(asked time.Time) {
 }
 
 // Describe adds the listeners' ways and the users' principals to a case.
-func (p *Prover) Describe(c *needs.Case) {
+func (p *Prover) Describe(c *needs.Input) {
 	if p != nil {
-		c.Ways = p.told
+		c.Routes = p.told
 		c.Entries = entries{p.o.Users.Table()}
 	}
 }

@@ -133,7 +133,7 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 			continue
 		}
 		if by[r.Mirror] == nil && shown[r.Mirror] == "" {
-			shown[r.Mirror] = wavenote.Shown(view, r.Mirror)
+			shown[r.Mirror] = wavenote.DisplayName(view, r.Mirror)
 		}
 		mirror := cmp.Or(shown[r.Mirror], r.Mirror)
 		if by[mirror] == nil {

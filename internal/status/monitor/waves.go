@@ -112,7 +112,7 @@ func (m *Monitor) addWaves(o *Overview) {
 // switchNameOf returns the name of the switch whose state says which cluster a wave's clients use. Until the wave has been split off from
 // its mirror, this is the mirror's switch.
 func (m *Monitor) switchNameOf(d control.Mirror) string {
-	if wavenote.Whole(m.o.View, d.Name) == d.Name {
+	if wavenote.MirrorOf(m.o.View, d.Name) == d.Name {
 		return d.Whole
 	}
 	return d.Name

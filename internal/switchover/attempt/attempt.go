@@ -106,7 +106,7 @@ func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report
 		Attempt:   p.st.Attempt,
 		State:     p.st.State(),
 		Back:      p.check.Back,
-		Direction: s.Way(),
+		Direction: s.Direction(),
 		By:        r.By,
 		At:        time.Now().UTC(),
 		Check:     p.check,
@@ -119,7 +119,7 @@ func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report
 		return &a.report, nil
 	}
 	if left := s.WavesLeft(r.Move); len(left) > 0 {
-		cause, remedy := s.Remain(left)
+		cause, remedy := s.DescribeRemaining(left)
 		p.check.Gates = append(p.check.Gates, switchover.Warn("waves", cause+", so the move is not over", remedy))
 	}
 

@@ -441,7 +441,7 @@ func (a *switchFailover) checkGroups(ctx context.Context) error {
 	}
 
 	if len(skips) > 0 {
-		a.Warnings = append(a.Warnings, a.Commands.Keep(skipWarning(a.m.Mirror, a.s.Way().To, skips)))
+		a.Warnings = append(a.Warnings, a.Commands.Keep(skipWarning(a.m.Mirror, a.s.Direction().To, skips)))
 	}
 	if len(apart) > 0 {
 		a.Warnings = append(a.Warnings,

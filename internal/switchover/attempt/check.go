@@ -75,14 +75,14 @@ func (s *switchLeader) clusterWithoutClients(st ledger.Switch) sites.Cluster {
 func (s *switchLeader) makePlan(ctx context.Context, r request, m *switchover.Mirror) *switchPlan {
 	ctx, cancel := transit.WithTimeout(ctx, checkLimit)
 	defer cancel()
-	m = s.Apart(m)
+	m = s.WithoutMovedGroups(m)
 	p := &switchPlan{m: m, st: s.State(r.Mirror), states: s.States(r.Mirror), other: s.otherCluster(m)}
 	p.states[s.Cluster] = p.st.Switch
 	gates := []switchover.Gate{s.stateGate(r)}
 	if left := s.WavesLeft(r.Move); r.allClients && len(left) > 0 {
-		cause, remedy := s.Remain(left)
+		cause, remedy := s.DescribeRemaining(left)
 		gates[0] = switchover.RefuseEvenForced("waves", cause,
-			problem.Say("%s; %s moves only the clients of no wave", remedy, s.Towards(r.Mirror, r.To)))
+			problem.Say("%s; %s moves only the clients of no wave", remedy, s.SwitchCommand(r.Mirror, r.To)))
 	}
 	switch {
 	case gates[0].Level == switchover.No:
@@ -125,7 +125,7 @@ func (s *switchLeader) runClusterGates(ctx context.Context, r request, p *switch
 
 // summariseGates combines the gates' results into the result of the whole check. m may be nil if a gate refuses the switch.
 func (s *switchLeader) summariseGates(r request, m *switchover.Mirror, st ledger.Switch, gates []switchover.Gate) *switchover.Check {
-	c := &switchover.Check{Mirror: r.Mirror, State: st.State(), Back: r.To != s.Cluster, Direction: s.Way(), At: time.Now().UTC(), Gates: gates}
+	c := &switchover.Check{Mirror: r.Mirror, State: st.State(), Back: r.To != s.Cluster, Direction: s.Direction(), At: time.Now().UTC(), Gates: gates}
 	for i := range gates {
 		// Refuse the switch if copying the backlog at its measured rate takes longer than --max-pause. The other parts of the estimated
 		// pause are rounded up, so they can't prove that the pause would be too long.
@@ -212,7 +212,7 @@ func (s *switchLeader) stateGate(r request) switchover.Gate {
 			problem.Say("if %s is to keep the clients, run %s", s.Name(r.To), lost))
 	case states.ClientsPer(later) == r.To && here.Settled():
 		return switchover.RefuseEvenForced(name, "the clients are on "+s.clusterPhrase(r.To)+" already",
-			problem.Say("%s moves them", s.Towards(r.Mirror, r.To.Other())))
+			problem.Say("%s moves them", s.SwitchCommand(r.Mirror, r.To.Other())))
 	case !s.frontsLeader().View.Fresh():
 		return switchover.RefuseEvenForced(name, "this instance can't read the ledger of "+s.clusterPhrase(r.To.Other()),
 			problem.Say("if that cluster is lost, run %s", lost))

@@ -50,10 +50,10 @@ func (s *switchLeader) runUpkeep(ctx context.Context, mirror string, inherited i
 			}
 			if came && st.Instance == s.ID && !st.Lost {
 				// this only avoids a warning, so the error is ignored
-				wg.Go(func() { _ = s.DismissAlong(ctx, mirror, epoch.SideSource) })
+				wg.Go(func() { _ = s.DismissMovedMembers(ctx, mirror, epoch.SideSource) })
 			}
 			if st.Side == epoch.SideSource && s.Cluster == sites.First {
-				wg.Go(func() { s.KeepInputs(ctx, mirror) })
+				wg.Go(func() { s.SyncInputOffsets(ctx, mirror) })
 			}
 			if st.Side == epoch.SideSource {
 				s.keepMirroring(ctx, mirror, st)
@@ -141,9 +141,9 @@ func (s *switchLeader) removeMovedMembers(ctx context.Context, mirror string) {
 	// Skip this if the clients of another mirror or wave are on this cluster. A group that no front has seen yet may belong to those
 	// clients, and its members would then still be active here.
 	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.EffectiveState(name).Side == s.Cluster.Side() }) {
-		_, err = groupmove.RemoveReaders(ctx, m.Destination, s.Apart(m).Group, m.Topic)
+		_, err = groupmove.RemoveReaders(ctx, m.Destination, s.WithoutMovedGroups(m).Group, m.Topic)
 	}
-	err = cmp.Or(err, s.DismissAlong(ctx, mirror, epoch.SideDestination))
+	err = cmp.Or(err, s.DismissMovedMembers(ctx, mirror, epoch.SideDestination))
 	if err != nil && ctx.Err() == nil {
 		s.Logger.Warn("the clients that have left stay members of their groups here until their sessions end", "mirror", mirror, "err", err)
 	}

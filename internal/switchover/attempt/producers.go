@@ -114,7 +114,7 @@ func (a *attempt) txnIDEntries(
 	var inits map[string]txnnote.ProducerInits
 	if lost && a.to.side == epoch.SideDestination {
 		ending = a.s.TxnNotes(a.m.Mirror).LatestSnapshot(ending)
-		inits = a.s.TxnNotes(wavenote.Whole(a.s.View, a.m.Mirror)).ProducerInits()
+		inits = a.s.TxnNotes(wavenote.MirrorOf(a.s.View, a.m.Mirror)).ProducerInits()
 	}
 	h.book = book
 	h.ending = cmp.Or(ending, &txnnote.Snapshot{})
@@ -180,7 +180,7 @@ func (a *attempt) txnIDEntries(
 // recentlyInitialised returns a function that reports whether a producer has recently sent InitProducerId for a transactional id. The
 // fronts store these requests in the ledgers. The function reads those entries only when needed, because clients are waiting.
 func (a *attempt) recentlyInitialised() func(id string) bool {
-	whole := wavenote.Whole(a.s.View, a.m.Mirror)
+	whole := wavenote.MirrorOf(a.s.View, a.m.Mirror)
 	own := sync.OnceValue(a.s.TxnNotes(whole).ProducerInits)
 	others := sync.OnceValue(a.s.frontsLeader().TxnNotes(whole).ProducerInits)
 	return func(id string) bool { return slices.Concat(own()[id], others()[id]).Recent(time.Now()) }

@@ -57,7 +57,7 @@ func (s *switchLeader) report(mirror string) (*switchover.Report, error) {
 		}
 	}
 	r.State = st.State()
-	r.Direction = s.Way()
+	r.Direction = s.Direction()
 	// After a move to the destination, the report lists the clients that the destination refuses, and counts the logins that have not
 	// happened there yet.
 	movedToDestination := r.Outcome == switchover.Switched && !r.Back
@@ -189,5 +189,5 @@ func (s *switchLeader) sumClients(ctx context.Context, mirror string, st ledger.
 
 // checkCommand returns the `lockstep switch --check` command for a switch of the mirror to the cluster to.
 func (s *switchLeader) checkCommand(mirror string, to sites.Cluster) problem.Command {
-	return slices.Insert(s.Towards(mirror, to), 2, "--check")
+	return slices.Insert(s.SwitchCommand(mirror, to), 2, "--check")
 }

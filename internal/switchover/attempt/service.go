@@ -128,8 +128,8 @@ func (s *switchLeader) lead(ctx context.Context) {
 	}
 	for {
 		changed := s.View.SwitchChanged()
-		arranged := s.Arranged()
-		for _, mirror := range s.Joined() {
+		arranged := s.LayoutChanged()
+		for _, mirror := range s.SwitchesJoined() {
 			if !kept[mirror] {
 				kept[mirror] = true
 				wg.Go(func() { s.runUpkeep(ctx, mirror, inherited[mirror]) })

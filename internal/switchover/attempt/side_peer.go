@@ -100,7 +100,7 @@ func (o *peer) peerGates(ctx context.Context, r request, p *switchPlan) []switch
 		p.other = readOnlySource{o.singleLedger}
 		return s.unmirroredBackGates(ctx, r, p.m)
 	case apart:
-		remedy := problem.Say("give up the writes here with %s", s.Towards(r.Mirror, r.To).With("--discard-local"))
+		remedy := problem.Say("give up the writes here with %s", s.SwitchCommand(r.Mirror, r.To).With("--discard-local"))
 		return []switchover.Gate{
 			switchover.RefuseEvenForced(switchBackGate, "both clusters take writes, because the source was switched with --source-lost", remedy),
 		}

@@ -86,7 +86,7 @@ func (s *switchLeader) lastCheck(mirror string) (_ switchover.Check, known bool)
 		Mirror:    mirror,
 		State:     st.State(),
 		Back:      r.To != s.Cluster,
-		Direction: s.Way(),
+		Direction: s.Direction(),
 		At:        time.Now().UTC(),
 		Gates:     []switchover.Gate{state},
 		Verdict:   "Ready to switch: not known yet",

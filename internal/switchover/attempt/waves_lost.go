@@ -101,9 +101,9 @@ func (a *attempt) formerWaves() []string {
 	// Switched lists the mirrors and waves that have had a front or a switch. Whole returns the mirror of a wave, and returns any other
 	// name unchanged.
 	return slices.DeleteFunc(view.SwitchedMirrors(), func(name string) bool {
-		whole := wavenote.Whole(view, name)
+		whole := wavenote.MirrorOf(view, name)
 		switch {
-		case whole == name || whole != wavenote.Whole(view, a.m.Mirror):
+		case whole == name || whole != wavenote.MirrorOf(view, a.m.Mirror):
 			return true // Omit the name, because it is not a wave of this mirror.
 		case a.m.Waves.Has(name):
 			return true // Omit the wave, because it is still configured and so fails over too.

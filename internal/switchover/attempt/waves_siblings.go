@@ -66,10 +66,10 @@ func (a *attempt) announceGroups(ctx context.Context) error {
 			return fmt.Errorf("the cluster that clients leave does not list its groups: %w", err)
 		}
 	}
-	c, err := s.NoteAlong(ctx, m.Mirror, returns, slices.DeleteFunc(listed.Groups(), func(name string) bool {
+	c, err := s.UpdateMoveSet(ctx, m.Mirror, returns, slices.DeleteFunc(listed.Groups(), func(name string) bool {
 		return name == ledger.Group
 	})...)
-	a.unmovedTxnIDs = c.Estate.Bystanders(m.Mirror)
+	a.unmovedTxnIDs = c.Topology.OthersTransactionalIDs(m.Mirror)
 	return err
 }
 
@@ -89,7 +89,7 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 			return got, err
 		}
 	}
-	c, err := a.s.NoteAlong(ctx, a.m.Mirror, true)
+	c, err := a.s.UpdateMoveSet(ctx, a.m.Mirror, true)
 	if err != nil {
 		return got, err
 	}
@@ -101,13 +101,13 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 	meet := a.awaitInputs
 	commit := func() error { return places.Commit(ctx, a.m.Destination, a.s.LogOf) }
 	if a.req.To == sites.Second {
-		noting.Go(func() error { return a.s.NoteEnds(ctx, a.m, c.Estate) })
+		noting.Go(func() error { return a.s.StoreEnds(ctx, a.m, c.Topology) })
 	} else {
 		from, to = to, from
 		meet = a.raiseAboveInputs
 		commit = func() error { return a.commitOnSource(ctx, c, places) }
-		for topic := range c.Estate.Topics {
-			if c.Estate.Staying(a.m.Mirror, topic) {
+		for topic := range c.Topology.Topics {
+			if c.Topology.Staying(a.m.Mirror, topic) {
 				// Include every topic that stays, because the fronts only sample what clients read, and a client must never see a leader
 				// epoch decrease.
 				c.Read[topic] = false
@@ -145,8 +145,8 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 
 // stayingMirrorOf returns the other mirror or wave that a topic belongs to, if the clients of that mirror or wave are on the source.
 // Otherwise it returns "". c.Estate.Topics has the mirror or wave of each topic in the ledger.
-func (a *siblingWaves) stayingMirrorOf(c *routing.Company, topic string) string {
-	of := c.Estate.Topics[topic]
+func (a *siblingWaves) stayingMirrorOf(c *routing.MoveScope, topic string) string {
+	of := c.Topology.Topics[topic]
 	sel := a.m.Waves
 	ownerUnknown := of == "" && sel != nil
 	if ownerUnknown && a.req.To == sites.Second && a.m.TopicOfAnyWave(topic) {
@@ -155,7 +155,7 @@ func (a *siblingWaves) stayingMirrorOf(c *routing.Company, topic string) string 
 		// consumers need.
 		of = sel.OfTopic(topic)
 	}
-	if moved, sibling := c.Estate.Moved[of]; of == a.m.Mirror || moved || !sibling {
+	if moved, sibling := c.Topology.Moved[of]; of == a.m.Mirror || moved || !sibling {
 		return ""
 	}
 	return of
@@ -175,8 +175,8 @@ func (a *siblingWaves) hasCopy(k partkey.Key, source *ask.Picture) bool {
 // awaitInputs waits until every instance can serve the moving clients' positions in the topics of other mirrors. This requires a checkpoint
 // in the ledger, because a position may lie in a hole after the last record. While the switch's ledger note lists a topic, the instances
 // that mirror the topic store their checkpoints immediately.
-func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.Company, offsets groupmove.Offsets, got *failoverResult) error {
-	if err := a.s.StoreAlong(ctx, a.m.Mirror, c.Along); err != nil {
+func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.MoveScope, offsets groupmove.Offsets, got *failoverResult) error {
+	if err := a.s.StoreMoveSet(ctx, a.m.Mirror, c.MoveSet); err != nil {
 		return err
 	}
 	read := func(topic string, _ bool) bool {
@@ -273,7 +273,7 @@ func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.Company, offs
 
 // failedInputError returns an error if a partition in needs is FAILED. The check before a switch refuses the switch for such a partition.
 // So clients shouldn't wait for a partition that has failed after the check either.
-func (a *siblingWaves) failedInputError(c *routing.Company, needs map[partkey.Key]int64) error {
+func (a *siblingWaves) failedInputError(c *routing.MoveScope, needs map[partkey.Key]int64) error {
 	for _, k := range slices.SortedFunc(maps.Keys(needs), partkey.Compare) {
 		p := a.s.View.Partition(k.Topic, k.Partition)
 		if p != nil && p.Record != nil && p.Record.State == epoch.StateFailed {
@@ -285,7 +285,7 @@ func (a *siblingWaves) failedInputError(c *routing.Company, needs map[partkey.Ke
 }
 
 // lagError returns an error that explains why a copy has not reached its offset in needs. last holds the source's log ends.
-func (a *siblingWaves) lagError(c *routing.Company, needs map[partkey.Key]int64, last ends.Cluster) error {
+func (a *siblingWaves) lagError(c *routing.MoveScope, needs map[partkey.Key]int64, last ends.Cluster) error {
 	k := slices.MinFunc(slices.Collect(maps.Keys(needs)), partkey.Compare)
 	if e := last.Of[k]; e != nil && e.Stable < needs[k] {
 		// Only committed records are copied, and this switch doesn't pause the producer of the open transaction.
@@ -298,7 +298,7 @@ func (a *siblingWaves) lagError(c *routing.Company, needs map[partkey.Key]int64,
 
 // raiseAboveInputs computes what the fronts must add to the source's leader epochs, for clients that have seen the destination's epochs of
 // other mirrors' topics (W11). It also removes from offsets the topics that the source has deleted and created again.
-func (a *siblingWaves) raiseAboveInputs(ctx context.Context, c *routing.Company, offsets groupmove.Offsets, got *failoverResult) error {
+func (a *siblingWaves) raiseAboveInputs(ctx context.Context, c *routing.MoveScope, offsets groupmove.Offsets, got *failoverResult) error {
 	var epochs [2]ends.Cluster
 	for i, cl := range []*kgo.Client{a.m.Destination, a.m.Source} {
 		p, err := ask.Topics(ctx, cl, c.Inputs...)
@@ -322,7 +322,7 @@ func (a *siblingWaves) raiseAboveInputs(ctx context.Context, c *routing.Company,
 
 // commitOnSource overwrites the groups' offsets on the source with their offsets on the destination. The fronts have refused these groups
 // on the source, so the source's offsets are out of date even if they are higher.
-func (a *siblingWaves) commitOnSource(ctx context.Context, c *routing.Company, places groupmove.Snapshot) error {
+func (a *siblingWaves) commitOnSource(ctx context.Context, c *routing.MoveScope, places groupmove.Snapshot) error {
 	// A failure to remove the members matters only if it prevents an offset commit.
 	_, stay := groupmove.RemoveReaders(ctx, a.m.Source, func(group string) bool {
 		return c.Has(group) && !a.seats.Has(group)

@@ -30,13 +30,13 @@ func WithOneLedger(halves [2]*routing.Service, o Options) *Service {
 
 // Driven also returns the mirrors and waves for which this instance has no front, because the instance's other listeners may pass on writes
 // to their topics.
-func (r oneLedger) Driven() []string                                 { return r.s.second.Joined() }
+func (r oneLedger) Driven() []string                                 { return r.s.second.SwitchesJoined() }
 func (oneLedger) decide(f sites.Facts) sites.Decision                { return sites.DecideAlone(f) }
 func (oneLedger) refuses(ledger.Switch) bool                         { return false }
 func (oneLedger) warnIfShut(context.Context, string, sites.Decision) {} // doWithoutLedger and attend log the cause instead
 
 func (oneLedger) splitOffWave(ctx context.Context, h *routing.Service, wave, mirror string) error {
-	return h.CutOut(ctx, wave, mirror)
+	return h.InitWave(ctx, wave, mirror)
 }
 
 // ledgerWait is how long a front waits for a ledger to be read before it decides without that ledger.
@@ -85,7 +85,7 @@ func (r oneLedger) doWithoutLedger(ctx context.Context) {
 					"mirror", mirror)
 			default:
 				s.o.Logger.Warn("the front is shut until the ledger on the destination is read; if its clients are on the source, a command opens it",
-					"mirror", mirror, "command", s.second.Towards(mirror, sites.First).With("--lost").String())
+					"mirror", mirror, "command", s.second.SwitchCommand(mirror, sites.First).With("--lost").String())
 			}
 		}
 		s.restartFileLock.End()
@@ -112,7 +112,7 @@ func (s *Service) OpenWithoutLedger(ctx context.Context, r switchover.Move) (*sw
 	}
 	s.o.Logger.Warn("the front shows the source without the ledger's word, until that is read", "mirror", r.Mirror, "by", r.By)
 	return &switchover.Report{
-		Mirror: r.Mirror, State: "FREE", Back: true, Direction: s.second.Way(), By: r.By, At: time.Now().UTC(), Outcome: switchover.Switched,
+		Mirror: r.Mirror, State: "FREE", Back: true, Direction: s.second.Direction(), By: r.By, At: time.Now().UTC(), Outcome: switchover.Switched,
 		Warnings: []string{
 			"this holds for instance " + s.ID +
 				" alone, until it can read the ledger; restart the clients that have ever been on the destination",

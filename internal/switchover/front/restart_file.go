@@ -77,7 +77,7 @@ func (s *Service) renewIfNoSiblingMoved(ctx context.Context, mirror string, rais
 		return
 	}
 	defer s.restartFileLock.End()
-	if s.second.AtRest(mirror) {
+	if s.second.SiblingsIdle(mirror) {
 		s.writeRestartFile(mirror, raise)
 	}
 }
@@ -90,10 +90,10 @@ func (s *Service) removeRestartFiles(ctx context.Context, mirror string, keepOwn
 	}
 	defer s.restartFileLock.End()
 	for _, name := range append(s.second.Siblings(mirror), mirror) {
-		// Siblings are the other mirrors and waves of the same source. AtRest is false once a sibling of name leaves the source. The front
-		// of name must then refuse the topics and groups that have moved, and only the ledger lists them.
+		// Siblings are the other mirrors and waves of the same source. SiblingsIdle is false once a sibling of name leaves the source. The
+		// front of name must then refuse the topics and groups that have moved, and only the ledger lists them.
 		ownIsVoid := name == mirror && !keepOwn
-		if ownIsVoid || !s.second.AtRest(name) {
+		if ownIsVoid || !s.second.SiblingsIdle(name) {
 			err = errors.Join(err, s.removeRestartFile(name))
 		}
 	}

@@ -81,7 +81,7 @@ func (s *Service) Run(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() { s.doWithoutLedger(ctx) })
 	for more := true; more; {
-		wait := s.changeWaiter(ctx, s.second.Arranged())
+		wait := s.changeWaiter(ctx, s.second.LayoutChanged())
 		for _, d := range s.updateDrivers() {
 			if d.end == nil {
 				running, stop := context.WithCancel(ctx)

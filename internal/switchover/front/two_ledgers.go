@@ -62,7 +62,7 @@ func (twoLedgers) splitOffWave(ctx context.Context, h *routing.Service, wave, mi
 	case h.State(mirror).Seq == 0:
 		return ledger.ErrOvertaken // the mirror's first state is about to be stored
 	}
-	return h.CutOut(ctx, wave, mirror)
+	return h.InitWave(ctx, wave, mirror)
 }
 
 // copyDecisions copies the outcome of each switch from the other cluster's ledger into the ledger of cluster c. Every instance does so,

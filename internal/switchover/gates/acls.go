@@ -24,8 +24,8 @@ const (
 
 // readACLs returns the set of a cluster's ACLs, or nil if the cluster has no authorizer.
 func (c *cluster) readACLs(ctx context.Context) (rules map[string]bool, err error) {
-	c.offer.Rights, err = offer.Rights(ctx, c.cl)
-	if err != nil || !c.offer.Rights.Checked {
+	c.offer.Rights, err = offer.ReadRights(ctx, c.cl)
+	if err != nil || !c.offer.Rights.HasAuthorizer {
 		return nil, err
 	}
 	rules = map[string]bool{}

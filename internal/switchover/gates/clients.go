@@ -19,8 +19,8 @@ import (
 // ClientNeeds gives the gates what the fronts have observed about the clients' needs, such as API versions and logins. It also stores what
 // the gates have read about both clusters, for later use in the verdict.
 type ClientNeeds interface {
-	Case(mirror string) needs.Case
-	Keep(mirror string, o needs.Offers)
+	Input(mirror string) needs.Input
+	SetOffers(mirror string, o needs.Offers)
 }
 
 func (s *checker) checkVersions(_ context.Context, f *findings) {
@@ -37,7 +37,7 @@ func (c *cluster) setting(ctx context.Context, key string) ([]string, error) {
 }
 
 func (c *cluster) settings(ctx context.Context) (map[string]needs.Setting, error) {
-	return c.configs.Get(ctx, func() (map[string]needs.Setting, error) { return offer.Settings(ctx, c.cl, c.meta.Brokers) })
+	return c.configs.Get(ctx, func() (map[string]needs.Setting, error) { return offer.ReadSettings(ctx, c.cl, c.meta.Brokers) })
 }
 
 func (s *checker) checkSettings(ctx context.Context, f *findings) {
@@ -48,7 +48,7 @@ func (s *checker) checkSettings(ctx context.Context, f *findings) {
 			f.requestFailed("which limits the brokers of the "+c.name+" set for clients", err, s.Comparer.GrantSettings(c.name))
 		}
 	}
-	f.okText = s.offers.Compared()
+	f.okText = s.offers.SettingsSummary()
 }
 
 // configReusePerTopic, multiplied by the number of topics, is how long periodic checks reuse the topics' configs, so that these checks stay
@@ -59,15 +59,15 @@ func (s *checker) checkSafety(ctx context.Context, f *findings) {
 	f.okText = "the destination keeps the records as safely as the source does"
 	// k has the topic configs that decide how safely the destination keeps records, as an earlier check has read them. It is nil if no
 	// check has read them yet.
-	k := s.known.Destination.Keeping
-	readBefore := k != nil && s.known.Source.Keeping != nil
+	k := s.known.Destination.Durability
+	readBefore := k != nil && s.known.Source.Durability != nil
 	if s.Periodic && readBefore && time.Since(k.At) < configReusePerTopic*time.Duration(len(k.Topics)) {
 		return // A periodic check reuses recent configs, because describing every topic's configs is costly.
 	}
 
 	for _, c := range []*cluster{s.src, s.dst} {
 		var err error
-		c.offer.Keeping, err = offer.Keeping(ctx, c.cl, c.meta.Topics, s.Topic)
+		c.offer.Durability, err = offer.ReadDurability(ctx, c.cl, c.meta.Topics, s.Topic)
 		if err != nil {
 			f.requestFailed("how safely the "+c.name+" keeps its topics", err, f.suggestCheck())
 		}
@@ -97,16 +97,16 @@ func (s *checker) countMembers(groups []groupmove.Group) {
 // belongs to.
 func (s *checker) checkClientNeeds(gates []*findings) {
 	c := s.known
-	s.offers.Source.Complete(c.Source)
-	s.offers.Destination.Complete(c.Destination)
-	s.Clients.Keep(s.Mirror, s.offers)
+	s.offers.Source.FillFrom(c.Source)
+	s.offers.Destination.FillFrom(c.Destination)
+	s.Clients.SetOffers(s.Mirror, s.offers)
 	c.Offers = s.offers
 	for _, found := range needs.Judge(c) {
 		f := gates[slices.IndexFunc(gates, func(f *findings) bool { return f.name == found.Gate })]
 		switch {
 		case !found.Blocks:
 			f.notKnown(found.Unknown, found.Cause, f.commands.Keep(found.ToDo()))
-		case found.Passing, found.Gate == needs.GateRights && f.transient > 0:
+		case found.Transient, found.Gate == needs.GateRights && f.transient > 0:
 			// a missing right is temporary too if the mirror is about to copy ACLs
 			f.refuseForNow(found.Cause, f.commands.Keep(found.ToDo()))
 		default:

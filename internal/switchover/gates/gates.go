@@ -71,7 +71,7 @@ type checker struct {
 	Options
 	src, dst *cluster
 	offers   needs.Offers
-	known    needs.Case // the clients' needs and what the clusters support, as known before this run
+	known    needs.Input // the clients' needs and what the clusters support, as known before this run
 	progress verdict.Progress
 	parts    []*ledger.Partition // the partitions of the topics that the mirror selects
 	orphans  map[string]*deletenote.Deletion
@@ -103,7 +103,7 @@ func Run(ctx context.Context, o Options) []switchover.Gate {
 	if slices.ContainsFunc(first, func(g switchover.Gate) bool { return g.Unforceable }) {
 		return first
 	}
-	s.known = o.Clients.Case(o.Mirror)
+	s.known = o.Clients.Input(o.Mirror)
 	rest := runConcurrently(ctx, []check{
 		{needs.GateVersions, s.checkVersions},
 		{"partitions", s.checkPartitions},

@@ -16,7 +16,7 @@ import (
 type Comparer interface {
 	Gains(ctx context.Context, topics []string) ([]problem.Problem, error)
 	Offer(role string, meta kadm.Metadata, apis []*kmsg.ApiVersionsResponse) needs.Offer
-	Users(ctx context.Context, into *needs.Offers, known needs.Case) (needs.Comparison, error)
+	Users(ctx context.Context, into *needs.Offers, known needs.Input) (needs.Comparison, error)
 	GroupConfigs(context.Context) (needs.Comparison, error)
 	Quotas(context.Context) (needs.Comparison, error)
 	Tiering(ctx context.Context, tiered []string) (_ needs.Comparison, local []string, _ error)
@@ -34,7 +34,7 @@ func (f *findings) notKnown(unknown, cause, remedy string) {
 // addComparison adds the result of a comparison of the clusters to the findings. If err is set, the argument what completes the warning "it
 // is not known …".
 func (f *findings) addComparison(what string, r needs.Comparison, err error) {
-	f.okText = r.Well
+	f.okText = r.OKText
 	for _, p := range r.Found {
 		if p.Blocks {
 			f.refuse(p.Cause, p.Remedy)
@@ -48,7 +48,7 @@ func (f *findings) addComparison(what string, r needs.Comparison, err error) {
 }
 
 func (s *checker) checkUsers(ctx context.Context, f *findings) {
-	seen := needs.Logins(s.known)
+	seen := needs.CurrentLogins(s.known)
 	r, err := s.Comparer.Users(ctx, &s.offers, s.known)
 	f.addComparison("whether the destination has the source's users", r, err)
 	switch {
@@ -56,10 +56,10 @@ func (s *checker) checkUsers(ctx context.Context, f *findings) {
 		// The source lists SCRAM users, or fronts have seen clients log in, so there were users to compare.
 	case err != nil || len(r.Found) > 0:
 		// The comparison has failed or has found problems, and addComparison has reported that.
-	case !s.known.Ways.Pass():
+	case !s.known.Routes.Pass():
 		// Every listener swaps logins. The instances test those logins at the destination themselves, so it doesn't matter that no client
 		// was seen.
-	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Ways) > 0:
+	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Routes) > 0:
 		// Clients probably log in, because Lockstep itself needs SASL at the source, or because some listener swaps logins or has a port of
 		// its own.
 		f.notKnown(needs.UnknownLogins,

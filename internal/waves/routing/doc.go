@@ -1,7 +1,10 @@
-// Package routing keeps each client, topic and group of a source on the cluster where its wave is. Package waves has the rules.
+// Package routing keeps each client, topic and group of a source on the cluster that its wave uses. Package waves has the rules.
 //
-//   - layout.go gives each wave its front, and siblings.go has the fronts close what has moved with another wave or mirror.
-//   - homes.go says on which cluster a topic or a group lives, and topic_claims.go decides that for a new topic.
-//   - usage.go shares what the fronts have seen their clients use. By that, gates.go judges a switch, and propose.go proposes waves.
-//   - moving_groups.go finds the groups that move with a wave, and offset_sync.go goes on copying their offsets in the topics that stay.
+//   - layout.go gives each wave its front. siblings.go makes the fronts refuse the topics and groups that have moved with another wave or
+//     mirror.
+//   - homes.go looks up which cluster a topic or a group belongs to, and topic_claims.go chooses the cluster for a new topic.
+//   - usage.go shares among the instances which topics and groups the clients use. With this data, gates.go checks a switch, and propose.go
+//     proposes waves.
+//   - moving_groups.go finds the groups that move with a wave. offset_sync.go keeps copying these groups' offsets for the topics that stay
+//     on the source.
 package routing

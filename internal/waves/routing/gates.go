@@ -21,7 +21,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Gates says whether the waves allow a planned switch. It asks each ledger, because the topics change hands in all.
+// Gates checks whether the waves allow a planned switch. It checks the ledger of each cluster, because topics are reassigned between waves
+// in every ledger.
 func (s *Service) Gates(r switchover.Move, m *switchover.Mirror) (found []switchover.Gate) {
 	for h := range s.Ledgers {
 		found = s.halves[h.Cluster].wavesGate(m)
@@ -32,7 +33,8 @@ func (s *Service) Gates(r switchover.Move, m *switchover.Mirror) (found []switch
 	return append(found, s.Forward().orderGates(r)...)
 }
 
-// wavesGate says whether all instances agree on a mirror's waves, and whether each has what it selects.
+// wavesGate checks that all instances have the same waves for a mirror, and that the ledger has assigned each topic to the wave that
+// selects it.
 func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	const name = "waves"
 	view, sel := s.View, m.Waves
@@ -44,15 +46,16 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 		g.Transient = true
 		return []switchover.Gate{g}
 	}
-	if ids := slices.DeleteFunc(wavenote.Dissenters(view, sel, time.Now()), func(id string) bool { return id == s.ID }); len(ids) > 0 {
+	if ids := slices.DeleteFunc(wavenote.InstancesWithOtherWaves(view, sel, time.Now()), func(id string) bool { return id == s.ID }); len(ids) > 0 {
 		return []switchover.Gate{
 			switchover.RefuseEvenForced(name, "instance "+switchover.FirstFew(ids)+" has other waves in mirror "+sel.Mirror(),
 				"give all instances the same file"),
 		}
 	}
-	// Such a wave would stay behind without clients, and keep its groups closed on the cluster that they go to.
+	// Wait for waves that were removed from the configuration, but are still in the ledger. Such a wave would stay behind without clients,
+	// and the fronts would go on refusing its groups on the cluster that the clients move to.
 	if ending := slices.DeleteFunc(slices.Clone(view.SwitchedMirrors()), func(wave string) bool {
-		return wavenote.Whole(view, wave) != m.Mirror || !s.removed(wave) || len(s.Partitions(wave)) > 0
+		return wavenote.MirrorOf(view, wave) != m.Mirror || !s.isRemovedWave(wave) || len(s.Partitions(wave)) > 0
 	}); len(ending) > 0 {
 		return notYet("wave "+switchover.FirstFew(ending)+" has left the file, and is still being removed from the ledger",
 			"check again in a moment")
@@ -60,19 +63,20 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	if len(sel.Waves()) == 0 && len(s.Siblings(m.Mirror)) == 0 {
 		return nil
 	}
-	unborn := slices.DeleteFunc(sel.Waves(), func(wave string) bool { return wavenote.WaveNote.Find(view, wave) != nil })
-	if len(unborn) > 0 || s.Selection(m.Mirror).Digest() != sel.Digest() {
+	unstored := slices.DeleteFunc(sel.Waves(), func(wave string) bool { return wavenote.WaveNote.Find(view, wave) != nil })
+	if len(unstored) > 0 || s.Selection(m.Mirror).Digest() != sel.Digest() {
 		return notYet("the waves of mirror "+sel.Mirror()+" are being set up", "check again in a moment")
 	}
 	coming := map[string]bool{}
 	stuck := map[string]bool{}
 	view.Each(func(p *ledger.Partition) {
-		if p.Record == nil || ledger.IsDrillTopic(p.Topic) || wavenote.Whole(view, p.Record.Mirror) != sel.Mirror() {
+		if p.Record == nil || ledger.IsDrillTopic(p.Topic) || wavenote.MirrorOf(view, p.Record.Mirror) != sel.Mirror() {
 			return
 		}
 		switch from, to := p.Record.Mirror, sel.OfTopic(p.Topic); {
 		case from == to, from != m.Mirror && to != m.Mirror:
-		case !wavenote.Together(view, from, to): // the ledger's word stands, and the order is checked by that
+		case !wavenote.CanReassign(view, from, to):
+			// The topic can't be reassigned now. The assignment in the ledger remains valid, and orderGates uses that assignment.
 		case p.Stopped():
 			stuck[p.Topic] = true
 		default:
@@ -93,8 +97,8 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	return nil
 }
 
-// WavesLeft returns the waves that a planned switch of their mirror's own clients to the destination leaves behind, in the
-// order of the file.
+// WavesLeft returns the waves that stay on the source when a planned switch moves the rest of their mirror to the destination. The waves
+// are in the order of the configuration.
 func (s *Service) WavesLeft(r switchover.Move) []string {
 	if r.To == sites.First || r.Lost || s.IsWave(r.Mirror) {
 		return nil
@@ -102,24 +106,25 @@ func (s *Service) WavesLeft(r switchover.Move) []string {
 	return slices.DeleteFunc(s.Selection(r.Mirror).Waves(), func(wave string) bool { return !s.OnFirstCluster(wave) })
 }
 
-// conflictsNamed bounds the clients that one gate names.
-const conflictsNamed = 3
+// maxConflictsListed limits how many clients or topics one gate lists in its message.
+const maxConflictsListed = 3
 
-// leastWatch is the time in which every member names its group: by default, no protocol's heartbeats are more than 5 s apart.
-// A group that no front has seen would not move with its clients.
-const leastWatch = 6 * time.Second
+// minObservationTime is how long the fronts must have observed their clients before a switch, because a group that no front has observed
+// would not move with its clients. Every member sends its group id in each heartbeat. By default, heartbeats are at most 5 s apart in every
+// group protocol.
+const minObservationTime = 6 * time.Second
 
-// orderGates says whether a mirror's clients can move while those of its siblings, the other mirrors and waves of its source, stay where
-// they are. It goes by what the fronts have seen clients write, read and join (seen.Uses). A conflict is a client that the switch would
-// part from a topic, a group or a transactional id that it needs.
+// orderGates checks whether a mirror's clients can move while the clients of the source's other mirrors and waves stay where they are. It
+// uses what the fronts have observed clients write, read and join. A conflict is a client that the switch would separate from a topic, a
+// group or a transactional id that the client needs.
 func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
-	f := s.families()
+	f := s.siblingIndex()
 	if len(f.siblings(r.Mirror)) == 0 {
 		return nil
 	}
-	seen := s.seen()
+	seen := s.allUses()
 	now := time.Now()
-	e := s.estate(f, r.Mirror, seen.Uses)
+	e := s.topology(f, r.Mirror, seen.Uses)
 	var recent, old []waves.Conflict
 	for _, c := range e.Conflicts(r.Mirror) {
 		if now.Sub(c.Last) < waves.Recent {
@@ -128,13 +133,13 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 			old = append(old, c)
 		}
 	}
-	silent, starting := s.unwatched(f, r.Mirror)
+	silent, starting := s.unreportedInstances(f, r.Mirror)
 	inputs, coming := s.unreadyInputs(r, e)
-	found := slices.Concat(silent, s.conflicts(r, recent, true), inputs, s.conflicts(r, old, false))
-	// Since is when the fronts began to watch, and comes from the instances' reports in the ledger. If clients were seen but Since is zero,
-	// no instance has stored a report yet, so the watch has only just begun.
+	found := slices.Concat(silent, s.conflictProblems(r, recent, true), inputs, s.conflictProblems(r, old, false))
+	// Since is when the fronts began to observe their clients, and comes from the instances' reports in the ledger. If there are uses but
+	// Since is zero, no instance has stored a report yet, so the observation has only just begun.
 	firstNoteDue := seen.Since.IsZero() && len(seen.Uses) > 0
-	if now.Sub(seen.Since) < leastWatch || firstNoteDue {
+	if now.Sub(seen.Since) < minObservationTime || firstNoteDue {
 		found = append(found, problem.Problem{
 			Blocks: true,
 			Cause:  "the fronts have only just begun to watch, and may not have seen every group yet",
@@ -144,18 +149,19 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	if now.Sub(seen.Missed) < waves.Recent {
 		found = append(found, problem.Problem{
 			Cause: fmt.Sprintf("the fronts have missed some of what their clients do, because an instance keeps at most %d uses of names",
-				waves.MostUses),
+				waves.MaxUses),
 			Remedy: "check the order yourself; a client that is on the wrong side gets an error",
 		})
 	}
 	if len(found) == 0 {
 		return []switchover.Gate{
-			{Name: "order", Level: switchover.OK, Text: "no client is parted from what it writes or reads, " + watched(seen.Since, now)},
+			{Name: "order", Level: switchover.OK, Text: "no client is parted from what it writes or reads, " + describeObservation(seen.Since, now)},
 		}
 	}
 	g := switchover.GateOf(found...)
-	// Passing makes a switch wait for the "no" to end, instead of refusing. Waiting doesn't mend a recent conflict, or an instance that
-	// still hasn't reported long after its start. Nor does it mend a stuck copy of a sibling's topic that the clients read (!coming).
+	// A gate that fails only temporarily makes the switch wait instead of being refused. Waiting doesn't help with a recent conflict, or
+	// with an instance that still hasn't reported long after its start. Nor does waiting help if the clients read another mirror's topic
+	// whose copying is stuck (!coming).
 	staysSilent := len(silent) > 0 && !starting
 	lasts := len(recent) > 0 || staysSilent || !coming
 	g.Name = "order"
@@ -163,16 +169,17 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	return []switchover.Gate{g}
 }
 
-func watched(since, now time.Time) string {
+func describeObservation(since, now time.Time) string {
 	if since.IsZero() {
 		return "but no front has watched yet"
 	}
 	return "as far as the fronts have seen in " + now.Sub(since).Round(time.Second).String()
 }
 
-// unwatched finds the running fronts that have not reported what their clients do, as those of an earlier release never do. They would not
-// refuse the moved topics on the source either. starting says that all of them have just started.
-func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, starting bool) {
+// unreportedInstances reports the running instances that have a front, but have not stored in the ledger what their clients use. An
+// instance of an earlier release never stores this, and would not refuse the moved topics on the source either. starting is true if all
+// these instances have only just started.
+func (s *Service) unreportedInstances(f siblingIndex, mirror string) (_ []problem.Problem, starting bool) {
 	ids := map[string]bool{}
 	starting = true
 	for _, name := range append(f.siblings(mirror), mirror) {
@@ -180,11 +187,11 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 			i := s.View.Instance(id)
 			switch {
 			case !m.Front || id == s.ID:
-				// The instance has no front. Or it is this one, which knows its own clients without a report.
+				// The instance has no front. Or it is this instance, which needs no report about its own clients.
 			case i == nil || !time.Now().Before(i.Lease):
 				// The instance has left, or has stopped renewing its lease in the ledger, so no report can be expected.
-			case !wavenote.Watches(s.View, i):
-				// It has stored no report since its start, so a conflict among its clients would go unnoticed.
+			case !wavenote.HasReported(s.View, i):
+				// The instance has stored no report since its start, so a conflict among its clients would go unnoticed.
 				ids[id] = true
 				starting = starting && time.Since(i.Started) < switchover.ArmTimeout
 			}
@@ -199,17 +206,17 @@ func (s *Service) unwatched(f families, mirror string) (_ []problem.Problem, sta
 	}}, starting
 }
 
-func (s *Service) conflicts(r switchover.Move, all []waves.Conflict, blocks bool) (found []problem.Problem) {
+func (s *Service) conflictProblems(r switchover.Move, all []waves.Conflict, blocks bool) (found []problem.Problem) {
 	all = slices.CompactFunc(all, func(a, b waves.Conflict) bool { return a.ID == b.ID })
-	for _, c := range all[:min(len(all), conflictsNamed)] {
+	for _, c := range all[:min(len(all), maxConflictsListed)] {
 		p := problem.Problem{Blocks: blocks, Cause: s.describeConflict(c)}
-		p.Advise("%s", s.mend(r, c))
+		p.Advise("%s", s.conflictRemedy(r, c))
 		if !blocks {
 			p.Cause += fmt.Sprintf(", last seen %s ago", plural.Of(int64(time.Since(c.Last)/(24*time.Hour)), "day"))
 		}
 		found = append(found, p)
 	}
-	if more := len(all) - conflictsNamed; more > 0 {
+	if more := len(all) - maxConflictsListed; more > 0 {
 		found[len(found)-1].Cause += fmt.Sprintf(" (and %s more)", plural.Of(more, "client"))
 	}
 	return found
@@ -217,8 +224,8 @@ func (s *Service) conflicts(r switchover.Move, all []waves.Conflict, blocks bool
 
 func clientName(c clients.Client) string { return "client " + switchover.Quote(c.ID) + " at " + c.Host }
 
-// called returns "wave NAME" or "mirror NAME".
-func (s *Service) called(name string) string {
+// label returns "wave NAME" or "mirror NAME".
+func (s *Service) label(name string) string {
 	if s.IsWave(name) {
 		return "wave " + name
 	}
@@ -226,8 +233,8 @@ func (s *Service) called(name string) string {
 }
 
 func (s *Service) describeConflict(c waves.Conflict) string {
-	who := clientName(c.Client) + " of " + s.called(c.Mirror)
-	other := s.called(c.Other)
+	who := clientName(c.Client) + " of " + s.label(c.Mirror)
+	other := s.label(c.Other)
 	switch {
 	case c.Kind == waves.Writes:
 		return fmt.Sprintf("%s writes to topic %s of %s", who, c.Name, other)
@@ -242,7 +249,7 @@ func (s *Service) describeConflict(c waves.Conflict) string {
 		switchover.Quote(c.Name), who, clientName(c.With), other)
 }
 
-func (s *Service) mend(r switchover.Move, c waves.Conflict) problem.Text {
+func (s *Service) conflictRemedy(r switchover.Move, c waves.Conflict) problem.Text {
 	join := "give that client the address of the front of " + c.Other
 	switch sel := s.Selection(c.Other); {
 	case sel == nil || sel.Mirror() != c.Front:
@@ -257,14 +264,14 @@ func (s *Service) mend(r switchover.Move, c waves.Conflict) problem.Text {
 	case !c.Kind.Reading():
 		return problem.Text{Words: join}
 	case r.To == sites.First:
-		return problem.Say("go back in reverse order, first with %s", s.Towards(c.Other, sites.First))
+		return problem.Say("go back in reverse order, first with %s", s.SwitchCommand(c.Other, sites.First))
 	}
-	return problem.Say("move the readers first with %s, or %s", s.Towards(c.Mirror, sites.Second), join)
+	return problem.Say("move the readers first with %s, or %s", s.SwitchCommand(c.Mirror, sites.Second), join)
 }
 
-// unreadyInputs finds the topics of other mirrors that the moving clients read (their inputs), and whose copies are out of date. coming
-// says that each of these problems ends by itself, as with a new partition.
-func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []problem.Problem, coming bool) {
+// unreadyInputs reports the topics of other mirrors that the moving clients read, and whose copies are out of date. coming is true if all
+// of these problems will go away by themselves, as with a new partition.
+func (s *Service) unreadyInputs(r switchover.Move, e *waves.Topology) (found []problem.Problem, coming bool) {
 	if r.To == sites.First {
 		return nil, true
 	}
@@ -287,7 +294,7 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Estate) (found []pro
 		p.Advise("ask %s why", problem.Run("describe"))
 		found = append(found, p)
 	}
-	for _, topic := range replaced[:min(len(replaced), conflictsNamed)] {
+	for _, topic := range replaced[:min(len(replaced), maxConflictsListed)] {
 		p := problem.Problem{
 			Blocks: true,
 			Cause:  "topic " + topic + " was deleted and created again, and the clients would get the copy of the old one",
@@ -303,27 +310,29 @@ func headsForMirroring(p *ledger.Partition) bool {
 	return p.Record != nil && p.Record.State != epoch.StateFailed && p.Desired() == epoch.StateMirroring
 }
 
-// dropsSoon is how long a switch waits for topics.delete_after.
-const dropsSoon = time.Minute
+// maxDeletionWait is how long a switch is prepared to wait until topics.delete_after deletes an outdated copy.
+const maxDeletionWait = time.Minute
 
-// replacedInputs returns the staying topics whose copies have the records of an earlier topic of that name, sorted. coming says that
-// each copy is about to be dropped, or that the ledger has yet to note what becomes of it.
-func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []string, coming bool) {
+// replacedInputs returns the sorted topics of other mirrors that were deleted and created again on the source, and whose copies still have
+// the old topic's records. It considers only topics that stay on the source. coming is true if each such copy is about to be deleted, or if
+// the ledger doesn't say yet what happens to the copy.
+func (s *Service) replacedInputs(mirror string, e *waves.Topology) (topics []string, coming bool) {
 	coming = true
 	for _, f := range deletenote.All(s.View) {
 		if f.Recreated && e.Staying(mirror, f.Topic) && deletenote.Orphan(s.View, f.Topic) != nil {
 			m := s.Mirrors()[f.Mirror]
-			// With topics.delete_after, Lockstep deletes the old copy by itself, and then mirrors the new topic. It doesn't if the source
-			// has lost many topics at once (Disaster), because the copy may be the last.
+			// With topics.delete_after, Lockstep deletes the old copy by itself, and then mirrors the new topic. But Lockstep keeps the
+			// copy if the source has lost many topics at once (Disaster), because the records may exist nowhere else.
 			expires := m != nil && m.DeleteAfter > 0 && f.Cause != deletenote.Disaster
-			expiresSoon := expires && time.Until(f.At.Add(m.DeleteAfter)) < dropsSoon
+			expiresSoon := expires && time.Until(f.At.Add(m.DeleteAfter)) < maxDeletionWait
 			aboutToGo := expiresSoon || f.Step == deletenote.Dropping
 			topics = append(topics, f.Topic)
 			// Waiting helps only if the deletion is near or under way (Dropping), and has not failed (Error).
 			coming = coming && f.Error == "" && aboutToGo
 		}
 	}
-	refused, _, _ := s.Control.Topics(control.Selection{}) // only a pattern can be wrong
+	// Topics fails only for an invalid pattern, and this selection has no pattern.
+	refused, _, _ := s.Control.Topics(control.Selection{})
 	for _, t := range refused {
 		if t.Replaced && e.Staying(mirror, t.Topic) && deletenote.CopyOf(s.View, t.Topic).Follows {
 			topics = append(topics, t.Topic)
@@ -333,8 +342,8 @@ func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []strin
 	return slices.Compact(topics), coming
 }
 
-// Remain says that some waves are left, and how to move them.
-func (s *Service) Remain(waves []string) (cause string, remedy problem.Text) {
+// DescribeRemaining returns a message which says that the given waves are still on the source, and advice on how to move them.
+func (s *Service) DescribeRemaining(waves []string) (cause string, remedy problem.Text) {
 	return "the clients of wave " + strings.Join(waves, ", ") + " are still on the source",
-		problem.Say("switch each of them, beginning with %s", s.Towards(waves[0], sites.Second))
+		problem.Say("switch each of them, beginning with %s", s.SwitchCommand(waves[0], sites.Second))
 }

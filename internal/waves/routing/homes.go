@@ -13,20 +13,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// homes implements [waves.Homes] for the front of a mirror. It reads the ledger at each question, so a new topic or group
-// changes no front's rules.
+// homes looks up, for the front of one mirror or wave, which cluster each topic and group belongs to. It implements [waves.Homes]. It reads
+// the instance's copy of the ledger at every call, so a front needs no new rules when a topic or group is created.
 type homes struct {
 	s        *Service
 	mirror   string
 	siblings []string
 }
 
-// Homes tells the front of a mirror where the topics and groups of its siblings live.
+// Homes returns the [waves.Homes] with which a mirror's front looks up the cluster of each topic and group. siblings lists the source's
+// other mirrors and waves.
 func (s *Service) Homes(mirror string, siblings []string) waves.Homes {
 	return homes{s, mirror, siblings}
 }
 
-func (h homes) of(mirror string) waves.Home {
+func (h homes) homeOf(mirror string) waves.Home {
 	if !slices.Contains(h.siblings, mirror) {
 		return waves.Home{}
 	}
@@ -42,8 +43,8 @@ func (h homes) Name(id [16]byte) string {
 	return name
 }
 
-// Topic says with which other mirror or wave a topic moves, and on which cluster it lives. The zero Home means that no other has it. Topic
-// goes by the ledger, and for a topic that the ledger lacks by the wave that names it.
+// Topic returns the other mirror or wave that a topic moves with, and the cluster that the topic belongs to. It returns the zero Home if
+// the topic belongs to no other mirror or wave. Topic uses the ledger, or the waves' patterns if the ledger doesn't have the topic.
 func (h homes) Topic(name string, id [16]byte) waves.Home {
 	view := h.s.View
 	if name == "" {
@@ -51,19 +52,20 @@ func (h homes) Topic(name string, id [16]byte) waves.Home {
 	}
 	switch p, sel := view.Partition(name, 0), h.s.Selection(h.mirror); {
 	case p != nil && p.Record != nil:
-		home := h.of(p.Record.Mirror)
+		home := h.homeOf(p.Record.Mirror)
 		home.Copied = p.Record.Begun()
-		if topicOf(view, p).Follows { // the source may have got it after the switch
+		if topicOf(view, p).Follows { // The topic is still being copied. It may have been created on the source after the switch.
 			home.Side = epoch.SideSource
-		} else if p.Mark() == 0 { // an operator has failed it over, so each cluster has its own
+		} else if p.Mark() == 0 { // An operator has failed the topic over without a switch, so each cluster has an independent topic.
 			return waves.Home{}
 		}
 		return home
 	case name == "" || sel == nil:
-		// The ledger has no topic with this id, or this instance has no configuration of waves (sel) that could name the topic.
+		// The ledger has no topic with this id, or this instance has no definition of waves (sel) to match the topic against.
 	case h.s.IsWave(sel.OfTopic(name)) && h.s.selects(sel.OfTopic(name), name):
-		// The topic is not mirrored yet. But a wave's patterns name it and the wave would mirror it, so it lives with that wave's clients.
-		return h.of(sel.OfTopic(name))
+		// The topic is not mirrored yet. But it matches a wave's patterns, and the wave would mirror it. So the topic belongs to the
+		// cluster of that wave's clients.
+		return h.homeOf(sel.OfTopic(name))
 	}
 	return waves.Home{}
 }
@@ -73,21 +75,23 @@ func (s *Service) selects(mirror, topic string) bool {
 	return m != nil && m.Topic(topic)
 }
 
-// Group goes by the groups that have moved, and by the wave that names it. Any other may be new, or one that stays.
+// Group returns the home of a group that the ledger lists as moved, or that matches a wave's patterns. Any other group may be new, or may
+// be one that stays on the source. For such a group, sure is false if this front's wave has moved and the rest of its mirror has not.
 func (h homes) Group(name string) (_ waves.Home, sure bool) {
 	for _, mirror := range append([]string{h.mirror}, h.siblings...) {
-		if _, found := slices.BinarySearch(h.s.Along(mirror).Groups, name); found && waves.Leaving(h.s.EffectiveState(mirror)) {
-			return h.of(mirror), true
+		if _, found := slices.BinarySearch(h.s.MoveSet(mirror).Groups, name); found && waves.Leaving(h.s.EffectiveState(mirror)) {
+			return h.homeOf(mirror), true
 		}
 	}
 	sel := h.s.Selection(h.mirror)
 	if sel != nil && sel.OfGroup(name) != "" {
-		return h.of(sel.OfGroup(name)), true
+		return h.homeOf(sel.OfGroup(name)), true
 	}
 	return waves.Home{}, !h.s.IsWave(h.mirror) || h.s.OnFirstCluster(h.mirror) || !h.s.OnFirstCluster(sel.Mirror())
 }
 
-// Find gives the groups that the source has to the mirror that the waves are cut out of. So it does with those that its clients have used.
+// Find queries the source for the groups. A group belongs to the mirror that the waves are part of if the group exists on the source, or if
+// a client that has not moved has used the group.
 func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home, error) {
 	m, err := h.s.Mirror(h.mirror)
 	if err != nil {
@@ -95,28 +99,30 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	there, err := groupmove.Exist(ctx, m.Source, groups)
+	onSource, err := groupmove.Exist(ctx, m.Source, groups)
 	found := map[string]waves.Home{}
-	e := h.s.estate(h.s.families(), h.mirror, h.s.seen().Uses)
+	e := h.s.topology(h.s.siblingIndex(), h.mirror, h.s.allUses().Uses)
 	stays := func(name string) bool {
-		return there[name] || slices.ContainsFunc(e.Uses, func(u waves.Use) bool {
+		return onSource[name] || slices.ContainsFunc(e.Uses, func(u waves.Use) bool {
 			return u.Kind == waves.Joins && u.Name == name && !e.Moved[e.MirrorOf(u.Client)]
 		})
 	}
 	for _, name := range groups {
-		// At two sites the source gets a copy of a new group, which its wave may have adopted during the question.
+		// Look the group up again, because a wave may have adopted the group during the query. With two sites, a wave's new group is copied
+		// to the source, so its existence on the source would mislead.
 		if home, sure := h.Group(name); sure {
 			found[name] = home
 		} else if stays(name) && m.Waves != nil {
-			found[name] = h.of(m.Waves.Mirror())
-		} else if _, told := there[name]; told {
+			found[name] = h.homeOf(m.Waves.Mirror())
+		} else if _, known := onSource[name]; known {
 			found[name] = waves.Home{}
 		}
 	}
 	return found, err
 }
 
-// Anchors asks the source, where those offsets stay as they were at the topics' switch.
+// Anchors implements [waves.Homes]. It queries the source, which keeps the groups' offsets for moved topics as they were at the topics'
+// switch.
 func (h homes) Anchors(ctx context.Context, groups []string) (map[string]string, error) {
 	m, err := h.s.Mirror(h.mirror)
 	if err != nil {
@@ -138,7 +144,7 @@ func (h homes) Ask(ctx context.Context, side epoch.Side, req kmsg.Request) (kmsg
 	return m.Client(side).Request(ctx, req)
 }
 
-// deletedSince returns the topics that a mirror's clients have deleted since their switch. The source may still have them.
+// deletedSince returns the topics that a mirror's clients have deleted since their switch. These topics may still exist on the source.
 func (s *Service) deletedSince(mirror string) (topics []waves.Topic) {
 	for _, f := range deletenote.All(s.View) {
 		if f.Mirror == mirror && f.Switched && f.BlocksMirroring(s.View) {

@@ -15,37 +15,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// A wave is a sibling of the mirror that it is cut out of, whose listeners it shares. This file has what differs: its front comes
-// and goes with the configuration, and its switch begins as a copy of that mirror's.
+// A wave mostly works like another mirror of the same source, and shares the listeners of the mirror that it is part of. This file handles
+// the two differences. A wave's front is added and removed as the configuration changes. And a wave's switch state begins as a copy of the
+// mirror's switch state.
 
-// layout is this instance's fronts, and the selections by which they share listeners. It is immutable.
-type layout struct {
-	fronts     map[string]switchover.Front // by mirror or wave
-	selections map[string]*waves.Selection // likewise
-	replaced   chan struct{}               // closed then
+// frontLayout is an immutable snapshot of this instance's fronts, one for each mirror and wave. It also has the waves' definitions, which
+// assign the clients of a shared listener to these fronts.
+type frontLayout struct {
+	fronts     map[string]switchover.Front // by the name of the mirror or wave
+	selections map[string]*waves.Selection // by the name of the mirror or wave
+	replaced   chan struct{}               // closed when a new layout replaces this one
 }
 
-// Arranged returns a channel that is closed when the fronts or the waves change.
-func (s *Service) Arranged() <-chan struct{} { return s.layout.Load().replaced }
+// LayoutChanged returns a channel that is closed when the fronts or the waves change.
+func (s *Service) LayoutChanged() <-chan struct{} { return s.layout.Load().replaced }
 
-// AllFronts returns this instance's fronts by mirror or wave. The caller must not change them.
+// AllFronts returns this instance's fronts, by the name of the mirror or wave. The caller must not change the map.
 func (s *Service) AllFronts() map[string]switchover.Front { return s.Forward().layout.Load().fronts }
 
-// Front returns one of them, or nil.
+// Front returns this instance's front for a mirror or wave, or nil if there is none.
 func (s *Service) Front(mirror string) switchover.Front { return s.AllFronts()[mirror] }
 
-// Selection returns the one in effect for a mirror or a wave. It is nil for a name that this instance doesn't know.
+// Selection returns the definition of waves that is in effect for a mirror or a wave. It returns nil for a name that this instance doesn't
+// know.
 func (s *Service) Selection(name string) *waves.Selection { return s.layout.Load().selections[name] }
 
-// IsWave reports whether a name is that of a wave in effect.
+// IsWave reports whether name is one of the waves that are currently in effect.
 func (s *Service) IsWave(name string) bool {
 	sel := s.Selection(name)
 	return sel != nil && sel.Mirror() != name
 }
 
-// arrange puts the configured selections into effect. A change waits for the end of any attempt, because a client that changed
-// its front meanwhile could get past both fences. The caller holds s.ruling.
-func (s *Service) arrange() {
+// updateLayout puts the configured waves into effect. It postpones a change while any switch is under way. Otherwise a client could be
+// reassigned to another front during the switch, and neither front would make its requests wait. The caller must hold s.rulesMu.
+func (s *Service) updateLayout() {
 	mirrors := s.Mirrors()
 	was := s.layout.Load()
 	wanted := map[string]*waves.Selection{}
@@ -62,7 +65,7 @@ func (s *Service) arrange() {
 			return
 		}
 	}
-	next := &layout{maps.Clone(s.o.Fronts), wanted, make(chan struct{})}
+	next := &frontLayout{maps.Clone(s.o.Fronts), wanted, make(chan struct{})}
 	for _, mirror := range slices.Collect(maps.Keys(next.fronts)) {
 		if sel := wanted[mirror]; sel != nil {
 			maps.Copy(next.fronts, s.o.Split(sel))
@@ -72,8 +75,8 @@ func (s *Service) arrange() {
 	close(was.replaced)
 }
 
-// CutOut gives a new wave the state of its mirror.
-func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
+// InitWave stores a new wave in the ledger, with a copy of its mirror's switch state.
+func (s *Service) InitWave(ctx context.Context, wave, mirror string) error {
 	own := s.State(wave)
 	whole := s.State(mirror)
 	if !whole.Settled() {
@@ -82,8 +85,9 @@ func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
 	if err := s.TxnNotes(mirror).CopyTo(ctx, s.TxnNotes(wave), whole.Side); err != nil {
 		return err
 	}
-	// A ledger that was made anew meets a wave that has counted its own states in the other one. If it named a later state than
-	// that has, the other ledger would pass for lost, and follow no switch any more.
+	// If this ledger was created anew, the wave may already have its own sequence of switch states in the other ledger. The copied state
+	// must not refer to a later state than the other ledger has. Otherwise the other ledger would be considered lost, and would no longer
+	// follow any switch.
 	if other := s.Cluster.Other(); s.HasOwnState(wave, other) && s.States(wave).ClientsPer(other) == other {
 		whole.LeaderSeq = min(whole.LeaderSeq, s.Stored(wave, other).Seq)
 	}
@@ -95,37 +99,38 @@ func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
 	return s.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 }
 
-// removed reports whether a name in the ledger is that of a wave which is in no instance's configuration any more, and whose clients are on
-// the same cluster as its mirror's. The mirror can then take the wave's topics back.
-func (s *Service) removed(wave string) bool {
-	mirror := wavenote.Whole(s.View, wave)
+// isRemovedWave reports whether a name in the ledger belongs to a wave that no instance has in its configuration any more, and whose topics
+// its mirror can take back. For that, the wave's clients must be on the same cluster as the mirror's clients.
+func (s *Service) isRemovedWave(wave string) bool {
+	mirror := wavenote.MirrorOf(s.View, wave)
 	sel := s.Selection(mirror)
 	switch {
 	case mirror == wave:
-		// Whole returns a wave's mirror, and any other name unchanged. So this is no wave.
+		// MirrorOf returns the mirror for a wave, and any other name unchanged. So this name is not a wave.
 		return false
 	case sel == nil:
-		// This instance doesn't know the wave's mirror, so it can't tell which waves that has.
+		// This instance doesn't know the wave's mirror, and so doesn't know the mirror's waves either.
 		return false
 	case s.Selection(wave) != nil:
 		// This instance's configuration still has the wave.
 		return false
-	case len(wavenote.Dissenters(s.View, sel, time.Now())) > 0:
+	case len(wavenote.InstancesWithOtherWaves(s.View, sel, time.Now())) > 0:
 		// Another running instance is configured with different waves, and may still run this one.
 		return false
 	}
-	// The mirror can take the wave's topics back only while both have their clients on one side, and neither is being switched.
-	return wavenote.Together(s.View, wave, mirror)
+	// The mirror can take the wave's topics back only while the clients of both are on the same cluster, and neither is being switched.
+	return wavenote.CanReassign(s.View, wave, mirror)
 }
 
-// putBack ends the waves that no instance has any more, once their mirror has all that was theirs.
-func (s *Service) putBack(ctx context.Context) error {
+// retireRemovedWaves deletes from the ledger the waves that no instance is configured with any more. It deletes a wave only after the
+// wave's mirror has taken over all of the wave's partitions.
+func (s *Service) retireRemovedWaves(ctx context.Context) error {
 	view := s.View
 	for _, wave := range view.SwitchedMirrors() {
-		if !s.removed(wave) {
+		if !s.isRemovedWave(wave) {
 			continue
 		}
-		mirror := wavenote.Whole(view, wave)
+		mirror := wavenote.MirrorOf(view, wave)
 		next := s.State(mirror)
 		own := s.State(wave)
 		left := len(s.Partitions(wave)) > 0
@@ -133,8 +138,8 @@ func (s *Service) putBack(ctx context.Context) error {
 		// next and own are the switch states of the mirror and of the wave. Raise is what a front adds to the leader epochs. The wave's
 		// clients would ignore metadata with lower epochs than they have seen, so the mirror must add at least as much (W11).
 		raisesLess := next.Raise < own.Raise
-		// A failed-over partition takes writes only if its switch's state number (Seq) has reached the one that ordered the failover. The
-		// partitions that the wave has left to hand over would become read-only under a mirror with a lower number.
+		// A failed-over partition accepts writes only if the sequence number (Seq) of its switch is at least the number at which the
+		// failover was ordered. So the wave's remaining partitions would become read-only under a mirror with a lower number.
 		stateBehind := left && next.Side == epoch.SideDestination && next.Seq < own.Seq
 		if raisesLess || stateBehind {
 			next.Seq++
@@ -156,20 +161,21 @@ func (s *Service) putBack(ctx context.Context) error {
 	return nil
 }
 
-// agrees fails if this instance sorts the clients otherwise than the one that drives a mirror's attempt.
-func (s *Service) agrees(mirror string) error {
+// checkSameWaves returns an error if this instance's definition of the waves differs from that of the instance that drives the mirror's
+// switch.
+func (s *Service) checkSameWaves(mirror string) error {
 	sel := s.Selection(mirror)
 	if sel == nil {
-		sel = s.Selection(wavenote.Whole(s.View, mirror))
+		sel = s.Selection(wavenote.MirrorOf(s.View, mirror))
 	}
-	if sel != nil && sel.Digest() != s.Along(mirror).Selection {
+	if sel != nil && sel.Digest() != s.MoveSet(mirror).Selection {
 		return errors.New("it has other waves in its file")
 	}
 	return nil
 }
 
-// Joined returns the mirrors and waves in whose switches this instance takes part.
-func (s *Service) Joined() []string {
+// SwitchesJoined returns the mirrors and waves in whose switches this instance takes part.
+func (s *Service) SwitchesJoined() []string {
 	l := s.layout.Load()
 	names := slices.AppendSeq(s.View.SwitchedMirrors(), maps.Keys(l.fronts))
 	for name := range l.selections {

@@ -20,31 +20,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// A mirror's clients may read the topics of its siblings. Those are not stopped, so no last sync covers them. The attempt
-// itself waits until their copies have all that the clients have read, and carries the groups' offsets for them (W31).
+// A mirror's clients may read topics of the source's other mirrors and waves. The switch doesn't fail those topics over, so no final sync
+// of group offsets covers them. Instead, the switch itself waits until the copies have every record that the clients have read, and then
+// copies the groups' offsets for those topics (W31).
 
-// Company is what goes along with a mirror's clients.
-type Company struct {
-	wavenote.Along
-	Estate *waves.Estate
-	// Read has the staying topics that they read. A topic's value is true if they may be beyond its last stable offset.
+// MoveScope describes what a switch must handle besides a mirror's own topics, when the source has other mirrors or waves. It has the
+// consumer groups that move with the clients, and the other mirrors' topics that the clients read.
+type MoveScope struct {
+	wavenote.MoveSet
+	Topology *waves.Topology
+	// Read has the topics that the moving clients read, and that stay on the source. A topic's value is true if the clients may have read
+	// beyond the last stable offset.
 	Read map[string]bool
 }
 
-// NoteAlong finds a mirror's company and stores it. With keep, the groups that the note has stay in it.
-func (s *Service) NoteAlong(ctx context.Context, mirror string, keep bool, listed ...string) (*Company, error) {
-	f := s.families()
-	seen := s.seen()
-	was := s.Along(mirror)
-	c := &Company{Estate: s.estate(f, mirror, seen.Uses)}
-	c.Groups = c.Estate.Groups(mirror, listed...)
-	c.Read = c.Estate.Inputs(mirror)
+// UpdateMoveSet determines which groups move with a mirror's clients, and which other mirrors' topics the clients read. It stores the
+// result in the ledger. With keep, the groups that are already stored remain in the result.
+func (s *Service) UpdateMoveSet(ctx context.Context, mirror string, keep bool, listed ...string) (*MoveScope, error) {
+	f := s.siblingIndex()
+	seen := s.allUses()
+	was := s.MoveSet(mirror)
+	c := &MoveScope{Topology: s.topology(f, mirror, seen.Uses)}
+	c.Groups = c.Topology.Groups(mirror, listed...)
+	c.Read = c.Topology.Inputs(mirror)
 	c.Selection = s.Selection(mirror).Digest()
 	if keep {
 		c.Groups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(c.Groups, was.Groups))))
 	}
-	for topic := range c.Estate.Topics {
-		if time.Since(seen.Missed) < waves.Recent && c.Estate.Staying(mirror, topic) {
+	for topic := range c.Topology.Topics {
+		if time.Since(seen.Missed) < waves.Recent && c.Topology.Staying(mirror, topic) {
 			c.Read[topic] = true
 		}
 	}
@@ -52,51 +56,52 @@ func (s *Service) NoteAlong(ctx context.Context, mirror string, keep bool, liste
 		c.Cluster = cmp.Or(f.cluster[name], c.Cluster)
 	}
 	c.Inputs = slices.Sorted(maps.Keys(c.Read))
-	return c, s.StoreAlong(ctx, mirror, c.Along)
+	return c, s.StoreMoveSet(ctx, mirror, c.MoveSet)
 }
 
-// Moves returns a function that reports whether a group moves with a mirror's clients, by what the fronts have noted so far.
+// Moves returns a function that reports whether a group moves with a mirror's clients, according to what the fronts have observed so far.
 func (s *Service) Moves(mirror string) func(group string) bool {
 	if len(s.Siblings(mirror)) == 0 {
 		return func(string) bool { return true }
 	}
-	e := s.estate(s.families(), mirror, s.seen().Uses)
-	used := Company{Along: wavenote.Along{Groups: e.Groups(mirror)}}
-	noted := Company{}
+	e := s.topology(s.siblingIndex(), mirror, s.allUses().Uses)
+	used := MoveScope{MoveSet: wavenote.MoveSet{Groups: e.Groups(mirror)}}
+	stored := MoveScope{}
 	if waves.Leaving(s.EffectiveState(mirror)) {
-		noted.Along = *s.Along(mirror)
+		stored.MoveSet = *s.MoveSet(mirror)
 	}
 	return func(group string) bool {
-		if used.Has(group) || noted.Has(group) {
-			// Fronts have seen the mirror's clients use the group, or their switch has listed it in the ledger among those that move.
+		if used.Has(group) || stored.Has(group) {
+			// Fronts have observed the mirror's clients using the group, or the mirror's switch has listed the group in the ledger as
+			// moving.
 			return true
 		}
-		// A group that the wave's patterns name moves too, even if no front has seen it.
-		return e.Named != nil && e.Named(group) == mirror
+		// A group that matches the wave's patterns moves too, even if no front has observed the group.
+		return e.WaveOfGroup != nil && e.WaveOfGroup(group) == mirror
 	}
 }
 
-// StoreAlong stores a company, unless the ledger has it.
-func (s *Service) StoreAlong(ctx context.Context, mirror string, along wavenote.Along) error {
-	if reflect.DeepEqual(along, *s.Along(mirror)) {
+// StoreMoveSet writes a mirror's [wavenote.MoveSet] to the ledger, unless the ledger already has the same value.
+func (s *Service) StoreMoveSet(ctx context.Context, mirror string, set wavenote.MoveSet) error {
+	if reflect.DeepEqual(set, *s.MoveSet(mirror)) {
 		return nil
 	}
-	if err := s.Writer.PutNotes(ctx, wavenote.AlongNote.New(mirror, along)); err != nil {
+	if err := s.Writer.PutNotes(ctx, wavenote.MoveSetNote.New(mirror, set)); err != nil {
 		return fmt.Errorf("store the groups that move in the ledger: %w", err)
 	}
 	return nil
 }
 
-// Has reports whether a group goes along.
-func (c *Company) Has(group string) bool {
+// Has reports whether a group moves with the mirror's clients.
+func (c *MoveScope) Has(group string) bool {
 	_, found := slices.BinarySearch(c.Groups, group)
 	return found
 }
 
-// DismissAlong empties the moved groups on the side that they have left. Until their sessions end, a sibling's check would take the
-// members for clients that are still there.
-func (s *Service) DismissAlong(ctx context.Context, mirror string, left epoch.Side) error {
-	c := Company{Along: *s.Along(mirror)}
+// DismissMovedMembers removes the members of the moved groups from the cluster that they have left. Otherwise the checks of another mirror
+// or wave would mistake these members for running clients, until the members' sessions expired.
+func (s *Service) DismissMovedMembers(ctx context.Context, mirror string, left epoch.Side) error {
+	c := MoveScope{MoveSet: *s.MoveSet(mirror)}
 	m, err := s.Mirror(mirror)
 	if err == nil && len(c.Groups) > 0 {
 		_, err = groupmove.RemoveReaders(ctx, m.Client(left), c.Has, func(string) bool { return true })
@@ -104,10 +109,10 @@ func (s *Service) DismissAlong(ctx context.Context, mirror string, left epoch.Si
 	return err
 }
 
-// NoteEnds runs while a mirror's clients wait for their switch. It stores the source's end offsets of the topics that stay, so that moved
-// clients never see an end go back on the copies. It leaves out a partition whose leader doesn't answer in time, because that must not hold
-// up the switch of another mirror.
-func (s *Service) NoteEnds(ctx context.Context, m *switchover.Mirror, e *waves.Estate) error {
+// StoreEnds stores in the ledger the source's end offsets of the topics that stay on the source, so that moved clients never see a lower
+// end offset on the copies. It runs while a mirror's clients wait for their switch. It skips a partition whose leader doesn't respond in
+// time, because another mirror's partition must not delay the switch.
+func (s *Service) StoreEnds(ctx context.Context, m *switchover.Mirror, e *waves.Topology) error {
 	topics := slices.DeleteFunc(slices.Sorted(maps.Keys(e.Topics)), func(topic string) bool { return !e.Staying(m.Mirror, topic) })
 	if len(topics) == 0 {
 		return nil
@@ -116,18 +121,19 @@ func (s *Service) NoteEnds(ctx context.Context, m *switchover.Mirror, e *waves.E
 	defer cancel()
 	var stable, high ask.Listed
 	var both sync.WaitGroup
-	both.Go(func() { stable, _ = ask.Offsets(brief, m.Source, logread.Stable, topics...) }) // each partition has its own error
+	// The result has an error for each partition that failed.
+	both.Go(func() { stable, _ = ask.Offsets(brief, m.Source, logread.Stable, topics...) })
 	high, _ = ask.Offsets(brief, m.Source, logread.HighWatermark, topics...)
 	both.Wait()
 	ends := wavenote.Ends{}
 	for k, end := range high.Known() {
 		p := s.View.Partition(k.Topic, k.Partition)
 		if p == nil || p.Record == nil {
-			// The ledger knows no copy of the partition.
+			// The ledger has no entry for a copy of the partition.
 			continue
 		}
-		// Moved clients could be told a lower end if the copy lags. They could also if its progress (Position) was stored in the ledger
-		// only lately, as its checkpoint, because other instances may not have read that yet.
+		// Moved clients could get a lower end offset in two cases. The copy may be lagging. Or the copy's progress was stored in the ledger
+		// only recently, so that other instances may not have read it yet.
 		if end > p.Position() || (p.Checkpoint != nil && time.Since(p.Checkpoint.At) < time.Minute) {
 			ends.Add(p, min(max(stable.Of(k.Topic, k.Partition).Offset, 0), end), end)
 		}

@@ -13,17 +13,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// inputsPace is the time between two copies of the offsets that moved groups have in topics that stay.
-const inputsPace = 5 * time.Second
+// offsetSyncInterval is the time between two syncs of the offsets that moved groups have committed for topics that stay on the first
+// cluster.
+const offsetSyncInterval = 5 * time.Second
 
-// KeepInputs does for those offsets what no mirror does, because the topics are copied in the other direction. Without it, the
-// groups would go back to where they stood at their switch if the second cluster were lost. s is the first half.
-func (s *Service) KeepInputs(ctx context.Context, mirror string) {
+// SyncInputOffsets periodically copies moved groups' offsets from the second cluster back to the first, for the topics that stay on the
+// first cluster. No mirror copies these offsets, because the topics are mirrored in the opposite direction. Without this sync, a loss of
+// the second cluster would set the groups back to their offsets at the time of their switch.
+//
+// s must be the Service of the first cluster.
+func (s *Service) SyncInputOffsets(ctx context.Context, mirror string) {
 	second := s.Forward()
 	var carried groupmove.Snapshot
-	for failing := false; backoff.Sleep(ctx, inputsPace); {
-		c := Company{Along: *second.Along(mirror)}
-		if len(c.Groups) == 0 || !s.comesFirst() || !slices.ContainsFunc(second.Siblings(mirror), second.OnFirstCluster) {
+	for failing := false; backoff.Sleep(ctx, offsetSyncInterval); {
+		c := MoveScope{MoveSet: *second.MoveSet(mirror)}
+		if len(c.Groups) == 0 || !s.hasLowestID() || !slices.ContainsFunc(second.Siblings(mirror), second.OnFirstCluster) {
 			continue
 		}
 		m, err := second.Mirror(mirror)
@@ -31,7 +35,7 @@ func (s *Service) KeepInputs(ctx context.Context, mirror string) {
 			continue
 		}
 		try, cancel := context.WithTimeout(ctx, time.Minute)
-		e := second.estate(second.families(), mirror, nil)
+		e := second.topology(second.siblingIndex(), mirror, nil)
 		places, err := groupmove.ReadSnapshot(try, m.Destination, m.Source, c.Has, func(topic string) bool { return e.Staying(mirror, topic) })
 		if err == nil && len(places.All()) > 0 && !reflect.DeepEqual(places, carried) {
 			err = s.awaitOutput(try, mirror)
@@ -50,21 +54,21 @@ func (s *Service) KeepInputs(ctx context.Context, mirror string) {
 	}
 }
 
-// comesFirst reports whether this instance has the least id of those that live.
-func (s *Service) comesFirst() bool {
+// hasLowestID reports whether this instance has the lowest id among the running instances.
+func (s *Service) hasLowestID() bool {
 	return s.View.Fresh() && !slices.ContainsFunc(s.View.Instances(), func(i *ledger.Instance) bool {
 		return i.ID < s.ID && time.Now().Before(i.Lease)
 	})
 }
 
-// awaitOutput waits until this half's copies have all that their source has now (R9).
+// awaitOutput waits until the moved waves' topics are copied to s's cluster, up to the end offsets that the other cluster has now (R9).
 func (s *Service) awaitOutput(ctx context.Context, mirror string) error {
 	m, err := s.Mirror(mirror)
 	if err != nil {
 		return err
 	}
-	e := s.Forward().estate(s.Forward().families(), mirror, nil)
-	there, err := ends.Reader{
+	e := s.Forward().topology(s.Forward().siblingIndex(), mirror, nil)
+	sourceEnds, err := ends.Reader{
 		Client: m.Source,
 		Wanted: func(topic string, _ bool) bool { return e.Moved[e.Topics[topic]] },
 		Stable: true,
@@ -73,14 +77,14 @@ func (s *Service) awaitOutput(ctx context.Context, mirror string) error {
 		return err
 	}
 	s.View.Until(ctx, func() bool {
-		for k, end := range there.Of {
+		for k, end := range sourceEnds.Of {
 			if p := s.View.Partition(k.Topic, k.Partition); p.Flows() && p.Position() >= end.High {
-				delete(there.Of, k)
+				delete(sourceEnds.Of, k)
 			}
 		}
-		return len(there.Of) == 0
+		return len(sourceEnds.Of) == 0
 	})
-	if len(there.Of) > 0 || !s.View.Fresh() {
+	if len(sourceEnds.Of) > 0 || !s.View.Fresh() {
 		return errors.New("what they have written has not been copied yet")
 	}
 	return nil

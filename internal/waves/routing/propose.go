@@ -17,16 +17,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// sleepers is the topics in which each group of a source has offsets.
-type sleepers struct {
+// groupTopics is a cached list of the topics for which each consumer group of a source has committed offsets. It lets a proposal of waves
+// include consumers that are not running.
+type groupTopics struct {
 	topics map[string][]string
 	err    error
 	at     time.Time
 }
 
-// wholes returns the mirrors that a request is about.
-func (s *Service) wholes(name string) ([]string, error) {
-	hasFront := func(m string) bool { return s.HasFront(m) || s.Front(m) != nil } // the ledger learns of this instance's a moment later
+// requestedMirrors returns the mirrors that an operator's request about waves applies to. These are all mirrors with a front if name is
+// empty, and otherwise the named mirror or the named wave's mirror.
+func (s *Service) requestedMirrors(name string) ([]string, error) {
+	// This instance's own front appears in the ledger only after a short delay.
+	hasFront := func(m string) bool { return s.HasFront(m) || s.Front(m) != nil }
 	if name == "" {
 		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.layout.Load().selections)), func(m string) bool {
 			return s.IsWave(m) || !hasFront(m)
@@ -47,9 +50,10 @@ func (s *Service) wholes(name string) ([]string, error) {
 	return []string{name}, nil
 }
 
-// Watch begins or ends a watch. Its end makes the fronts forget what they have seen.
+// Watch makes the fronts begin or stop tracking what their clients use, for `lockstep waves --watch`. When the tracking stops, the fronts
+// discard their observations.
 func (s *Service) Watch(ctx context.Context, w switchover.WatchRequest) (*switchover.Proposals, error) {
-	mirrors, err := s.wholes(w.Mirror)
+	mirrors, err := s.requestedMirrors(w.Mirror)
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +61,7 @@ func (s *Service) Watch(ctx context.Context, w switchover.WatchRequest) (*switch
 	for _, mirror := range mirrors {
 		if !w.On {
 			notes = append(notes, wavenote.WatchNote.Tombstone(mirror))
-		} else if !s.asked(mirror) {
+		} else if !s.watchRequested(mirror) {
 			notes = append(notes, wavenote.WatchNote.New(mirror, time.Now().UTC()))
 		}
 	}
@@ -67,11 +71,13 @@ func (s *Service) Watch(ctx context.Context, w switchover.WatchRequest) (*switch
 	return s.Propose(ctx, w.Mirror)
 }
 
-func (s *Service) asked(mirror string) bool { return wavenote.WatchNote.Find(s.View, mirror) != nil }
+func (s *Service) watchRequested(mirror string) bool {
+	return wavenote.WatchNote.Find(s.View, mirror) != nil
+}
 
-// Propose plans the waves of a mirror, or of all. It changes nothing.
+// Propose plans the waves of the named mirror, or of all mirrors if name is empty. It changes nothing.
 func (s *Service) Propose(ctx context.Context, name string) (*switchover.Proposals, error) {
-	mirrors, err := s.wholes(name)
+	mirrors, err := s.requestedMirrors(name)
 	if err != nil {
 		return nil, err
 	}
@@ -80,45 +86,46 @@ func (s *Service) Propose(ctx context.Context, name string) (*switchover.Proposa
 	}
 	out := &switchover.Proposals{Mirrors: []switchover.Proposal{}}
 	for _, mirror := range mirrors {
-		p := switchover.Proposal{Mirror: mirror, At: time.Now().UTC(), Watching: s.asked(mirror) || len(s.Siblings(mirror)) > 0}
+		p := switchover.Proposal{Mirror: mirror, At: time.Now().UTC(), Watching: s.watchRequested(mirror) || len(s.Siblings(mirror)) > 0}
 		if p.Watching {
-			s.fill(ctx, &p)
+			s.buildProposal(ctx, &p)
 		}
 		out.Mirrors = append(out.Mirrors, p)
 	}
 	return out, nil
 }
 
-func (s *Service) fill(ctx context.Context, p *switchover.Proposal) {
-	f := s.survey()
-	seen := s.seen()
-	e := s.estate(f, p.Mirror, seen.Uses)
+func (s *Service) buildProposal(ctx context.Context, p *switchover.Proposal) {
+	f := s.fullSiblingIndex()
+	seen := s.allUses()
+	e := s.topology(f, p.Mirror, seen.Uses)
 	parts := append([]string{p.Mirror}, s.Selection(p.Mirror).Waves()...)
-	asleep := s.sleepers(ctx, p.Mirror, e)
+	committed := s.readGroupTopics(ctx, p.Mirror, e)
 	taken := slices.DeleteFunc(slices.Clone(f.names), func(name string) bool { return slices.Contains(parts, name) })
 	p.Since = seen.Since
-	p.Plan = e.Propose(parts, taken, asleep.topics)
+	p.Plan = e.Propose(parts, taken, committed.topics)
 	if p.Since.IsZero() {
 		p.Since = p.At
 	}
-	if asleep.err != nil {
+	if committed.err != nil {
 		p.Warnings = append(p.Warnings,
-			fmt.Sprintf("readers that are asleep are missing, because the source did not tell its groups' offsets (%v)", asleep.err))
+			fmt.Sprintf("readers that are asleep are missing, because the source did not tell its groups' offsets (%v)", committed.err))
 	}
 	if p.At.Sub(seen.Missed) < waves.Memory {
 		p.Warnings = append(p.Warnings,
-			fmt.Sprintf("some clients are missing, because an instance keeps at most %d uses of names", waves.MostUses))
+			fmt.Sprintf("some clients are missing, because an instance keeps at most %d uses of names", waves.MaxUses))
 	}
-	unwatched, _ := s.unwatched(f, p.Mirror)
+	unwatched, _ := s.unreportedInstances(f, p.Mirror)
 	for _, silent := range unwatched {
 		p.Warnings = append(p.Warnings, silent.Cause)
 	}
 }
 
-// sleepers asks the source at most once a minute, because the page keeps asking.
-func (s *Service) sleepers(ctx context.Context, mirror string, e *waves.Estate) sleepers {
+// readGroupTopics returns the topics for which each of the source's groups has committed offsets. It queries the source at most once a
+// minute, because the status page keeps requesting proposals.
+func (s *Service) readGroupTopics(ctx context.Context, mirror string, e *waves.Topology) groupTopics {
 	s.mu.Lock()
-	found := s.asleep[mirror]
+	found := s.groupTopics[mirror]
 	s.mu.Unlock()
 	m, err := s.Mirror(mirror)
 	if time.Since(found.at) < waves.Renewal || err != nil || m.Group == nil {
@@ -126,8 +133,8 @@ func (s *Service) sleepers(ctx context.Context, mirror string, e *waves.Estate) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	offsets, err := groupmove.Committed(ctx, m.Source, s.Apart(m).Group, func(topic string) bool { return e.Staying("", topic) })
-	found = sleepers{map[string][]string{}, err, time.Now()}
+	offsets, err := groupmove.Committed(ctx, m.Source, s.WithoutMovedGroups(m).Group, func(topic string) bool { return e.Staying("", topic) })
+	found = groupTopics{map[string][]string{}, err, time.Now()}
 	for group, of := range offsets {
 		if group != ledger.Group {
 			found.topics[group] = slices.Sorted(maps.Keys(of))
@@ -135,6 +142,6 @@ func (s *Service) sleepers(ctx context.Context, mirror string, e *waves.Estate) 
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.asleep[mirror] = found
+	s.groupTopics[mirror] = found
 	return found
 }

@@ -12,71 +12,77 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Options are what the second half needs for the waves. Uses and Split may be nil without fronts.
+// Options connects the routing [Service] to this instance's fronts. Only the Service of the second cluster, to which the waves move, uses
+// the options. Uses and Split may be nil if the instance has no fronts.
 type Options struct {
 	Fronts map[string]switchover.Front // by mirror
-	// Split puts a selection into effect on its mirror's front, and returns the fronts of the waves.
+	// Split applies a definition of waves to the front of the waves' mirror, and returns the fronts of the waves.
 	Split func(*waves.Selection) map[string]switchover.Front
-	// Uses is where the fronts note what their clients do.
+	// Uses is the table in which the fronts store which topics and groups their clients use.
 	Uses *waves.Table
-	// Adopted is what the mirrors' selections go by. The service keeps it as the ledger has it. It may be nil.
+	// Adopted has the topics that belong to a wave because the wave's clients created them. The Service updates Adopted from the ledger,
+	// and the mirrors' selections read it. It may be nil.
 	Adopted *waves.Adoptions
 }
 
-// Service keeps the mirrors of one source apart, for one half. At two sites, waves move from the first cluster to the second, and
-// go back in reverse order. So the second half has their fronts' rules, and its ledger has what the fronts have seen.
+// Service lets the mirrors and waves of one source be switched separately. It tells the fronts which topics and groups to refuse, shares
+// what the clients use, and checks the order of switches. An instance has one Service for each cluster that has a ledger.
+//
+// With two sites, waves move from the first cluster to the second, and move back in reverse order. So the second cluster's Service sets the
+// fronts' rules, and the second cluster's ledger stores the fronts' observations.
 type Service struct {
 	*switchover.ClusterPart
 	o      Options
 	halves *[2]*Service
 
-	ruling   sync.Mutex // orders the changes of the fronts' rules
-	layout   atomic.Pointer[layout]
-	watching atomic.Bool
-	told     atomic.Pointer[told]
+	rulesMu   sync.Mutex // serialises changes to the fronts' rules
+	layout    atomic.Pointer[frontLayout]
+	tracking  atomic.Bool
+	published atomic.Pointer[publishedUses]
 
-	mu       sync.Mutex
-	asleep   map[string]sleepers
-	outcomes map[outcome]time.Time
+	mu          sync.Mutex
+	groupTopics map[string]groupTopics
+	claimCache  map[claimCacheKey]time.Time
 }
 
-// New returns a service for each half that the pair has. They do nothing until Run.
+// New returns a Service for each of p's clusters that has a ledger. A Service does nothing until Run is called.
 func New(p *switchover.ClusterPair, o Options) [2]*Service {
 	var halves [2]*Service
 	for h := range p.Ledgers {
-		s := &Service{ClusterPart: h, halves: &halves, asleep: map[string]sleepers{}, outcomes: map[outcome]time.Time{}}
+		s := &Service{ClusterPart: h, halves: &halves, groupTopics: map[string]groupTopics{}, claimCache: map[claimCacheKey]time.Time{}}
 		if h.Cluster == sites.Second {
 			s.o = o
 		}
-		s.layout.Store(&layout{fronts: s.o.Fronts, replaced: make(chan struct{})})
+		s.layout.Store(&frontLayout{fronts: s.o.Fronts, replaced: make(chan struct{})})
 		halves[h.Cluster] = s
 	}
 	return halves
 }
 
-// Forward returns the half whose cluster the waves move to.
+// Forward returns the Service of the second cluster, to which the waves move.
 func (s *Service) Forward() *Service { return s.halves[sites.Second] }
 
-// SetMirrors replaces the half's mirrors, and puts their waves into effect.
+// SetMirrors replaces the mirrors into s's cluster, and puts their waves into effect.
 func (s *Service) SetMirrors(mirrors map[string]*switchover.Mirror) {
 	s.ClusterPart.SetMirrors(mirrors)
-	s.ruling.Lock()
-	defer s.ruling.Unlock()
-	s.arrange()
+	s.rulesMu.Lock()
+	defer s.rulesMu.Unlock()
+	s.updateLayout()
 }
 
-// Run keeps the fronts' rules and the notes about their clients current until ctx ends.
+// Run keeps the fronts' rules, and the ledger notes about the fronts' clients, up to date until ctx ends.
 func (s *Service) Run(ctx context.Context) {
 	if s.AwaitLedger(ctx) {
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		wg.Go(func() { s.keepRules(ctx) })
-		(&watcher{s: s}).run(ctx)
+		(&usagePublisher{s: s}).run(ctx)
 	}
 }
 
-// Way names the clusters of a half, and is empty unless the configuration names them.
-func (s *Service) Way() sites.Direction {
+// Direction returns the names of the other cluster and of s's cluster, as the source and the destination. The names are empty unless the
+// configuration gives the clusters names.
+func (s *Service) Direction() sites.Direction {
 	w := sites.Direction{From: s.Names[s.Cluster.Other()], To: s.Names[s.Cluster]}
 	if len(s.Selection(s.Whole).Waves()) > 0 {
 		w.Whole = s.Whole
@@ -84,8 +90,8 @@ func (s *Service) Way() sites.Direction {
 	return w
 }
 
-// Towards suggests the planned switch of a mirror or a wave to a cluster.
-func (s *Service) Towards(mirror string, to sites.Cluster) problem.Command {
+// SwitchCommand returns the command to suggest for a planned switch of a mirror or a wave to the given cluster.
+func (s *Service) SwitchCommand(mirror string, to sites.Cluster) problem.Command {
 	if mirror == s.Whole && len(s.WavesLeft(switchover.Move{Mirror: mirror, To: to})) == 0 {
 		return problem.Run("switch --to", s.Name(to))
 	}

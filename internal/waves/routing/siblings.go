@@ -14,34 +14,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Mirrors of one source are siblings. The front of each must close the topics and groups that have left the source with
-// another (W30), so it takes part in the switches of all.
+// Mirrors and waves of the same source are called siblings. Each sibling's front must refuse, on the source, the topics and groups that
+// have moved with another sibling (W30). So each front takes part in the switches of all its siblings.
 
-// families says which mirrors are siblings, by the ledger and by this instance's configuration. It is empty if there is only
-// one mirror.
-type families struct {
+// siblingIndex lists all mirrors and waves with their source clusters and topics, in order to find those that share a source (siblings). It
+// is built from the ledger and this instance's configuration. It is normally left empty if there is only one mirror.
+type siblingIndex struct {
 	names   []string
-	sources map[string][]string // by mirror: the ids and the addresses under which its source is known
+	sources map[string][]string // for each mirror, the cluster ids and bootstrap addresses of its source
 	cluster map[string]string
 	topics  map[string][]waves.Topic
 }
 
-func (s *Service) families() families { return s.familiesOf(2) }
+func (s *Service) siblingIndex() siblingIndex { return s.buildSiblingIndex(2) }
 
-// Siblings returns the other mirrors of a mirror's source, sorted.
-func (s *Service) Siblings(mirror string) []string { return s.families().siblings(mirror) }
+// Siblings returns the other mirrors and waves that have the same source as the given mirror, sorted.
+func (s *Service) Siblings(mirror string) []string { return s.siblingIndex().siblings(mirror) }
 
-// survey is families even for a single mirror.
-func (s *Service) survey() families { return s.familiesOf(1) }
+// fullSiblingIndex is like siblingIndex, but builds the index even if there is only one mirror.
+func (s *Service) fullSiblingIndex() siblingIndex { return s.buildSiblingIndex(1) }
 
-func (s *Service) familiesOf(least int) (f families) {
+func (s *Service) buildSiblingIndex(least int) (f siblingIndex) {
 	mirrors := s.Mirrors()
 	view := s.View
 	names := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(view.SwitchedMirrors(), maps.Keys(mirrors)))))
 	if len(names) < least {
 		return f
 	}
-	f = families{names, map[string][]string{}, map[string]string{}, map[string][]waves.Topic{}}
+	f = siblingIndex{names, map[string][]string{}, map[string]string{}, map[string][]waves.Topic{}}
 	known := func(mirror, cluster string) {
 		if cluster != "" && !slices.Contains(f.sources[mirror], cluster) {
 			f.sources[mirror] = append(f.sources[mirror], cluster)
@@ -52,7 +52,8 @@ func (s *Service) familiesOf(least int) (f families) {
 		if m := mirrors[name]; m != nil {
 			f.sources[name] = slices.Clone(m.Bootstrap)
 		}
-		if along, _ := wavenote.AlongNote.Shared(view, name); along != nil { // the records tell the same
+		if along, _ := wavenote.MoveSetNote.Shared(view, name); along != nil {
+			// An unreadable note can be ignored, because the partitions' ledger entries have the same cluster id.
 			known(name, along.Cluster)
 		}
 	}
@@ -74,7 +75,7 @@ func topicOf(view *ledger.View, p *ledger.Partition) waves.Topic {
 	}
 }
 
-func (f families) siblings(mirror string) (names []string) {
+func (f siblingIndex) siblings(mirror string) (names []string) {
 	for _, name := range f.names {
 		if name != mirror && slices.ContainsFunc(f.sources[name], func(x string) bool { return slices.Contains(f.sources[mirror], x) }) {
 			names = append(names, name)
@@ -83,12 +84,13 @@ func (f families) siblings(mirror string) (names []string) {
 	return names
 }
 
-// SetRules gives each front of this instance the rules that follow from the view. It reports whether any has some.
+// SetRules computes the rules for each of this instance's fronts from the ledger, and gives them to the fronts. It reports whether any
+// front has rules.
 func (s *Service) SetRules() (ruled bool) {
-	s.ruling.Lock()
-	defer s.ruling.Unlock()
-	s.arrange()
-	f := s.families()
+	s.rulesMu.Lock()
+	defer s.rulesMu.Unlock()
+	s.updateLayout()
+	f := s.siblingIndex()
 	if s.o.Adopted != nil && len(f.names) > 0 {
 		s.o.Adopted.Store(new(wavenote.Adopted(s.View)))
 	}
@@ -102,7 +104,7 @@ func (s *Service) SetRules() (ruled bool) {
 	}
 	for mirror, front := range s.layout.Load().fronts {
 		var r *waves.Rules
-		if s.asked(mirror) {
+		if s.watchRequested(mirror) {
 			r = &waves.Rules{}
 		}
 		siblings := f.siblings(mirror)
@@ -113,7 +115,7 @@ func (s *Service) SetRules() (ruled bool) {
 			if own, home := s.EffectiveState(mirror), waves.HomeOf(name, s.EffectiveState(name)); home.Away(own.Side) || !own.Settled() {
 				r.Homes = s.Homes(mirror, siblings)
 			}
-			r.Close(name, s.EffectiveState(name), topics[name], s.Along(name).Groups)
+			r.Close(name, s.EffectiveState(name), topics[name], s.MoveSet(name).Groups)
 		}
 		front.SetRules(r)
 		ruled = ruled || r != nil
@@ -121,31 +123,34 @@ func (s *Service) SetRules() (ruled bool) {
 	return ruled
 }
 
-// Along returns an empty note for one that is missing or can't be read. The mirror's groups then stay open on the source, where
-// their members find its topics closed.
-func (s *Service) Along(mirror string) *wavenote.Along {
-	along, _ := wavenote.AlongNote.Shared(s.View, mirror)
-	return cmp.Or(along, &wavenote.Along{})
+// MoveSet returns the ledger note that lists the groups which move with a mirror. It returns an empty value if the note is missing or
+// unreadable. The fronts then don't refuse the mirror's groups on the source, but they still refuse the mirror's topics.
+func (s *Service) MoveSet(mirror string) *wavenote.MoveSet {
+	along, _ := wavenote.MoveSetNote.Shared(s.View, mirror)
+	return cmp.Or(along, &wavenote.MoveSet{})
 }
 
-// keepRules follows the changes that no state of a switch announces. A switch takes new topics in behind its fence, so those
-// must be closed before it compares the clusters.
+// keepRules updates the fronts' rules periodically, because some changes come without a new switch state. In particular, a switch includes
+// new topics while it is FENCED. The fronts must refuse those topics before the switch compares the clusters, so keepRules polls faster in
+// that state.
 func (s *Service) keepRules(ctx context.Context) {
 	fenced := func(mirror string) bool { return s.State(mirror).Step == epoch.SwitchFenced }
 	for ctx.Err() == nil {
 		changed := s.View.SwitchChanged()
 		pause := switchover.RetryPause
-		s.watching.Store(s.SetRules())
-		if s.watching.Load() && slices.ContainsFunc(s.View.SwitchedMirrors(), fenced) {
+		s.tracking.Store(s.SetRules())
+		if s.tracking.Load() && slices.ContainsFunc(s.View.SwitchedMirrors(), fenced) {
 			pause = switchover.QuickPause
 		}
 		backoff.SleepOrWake(ctx, pause, changed)
 	}
 }
 
-// CloseSource does this instance's part of a mirror's fence beyond that mirror's own front. The rules are in effect already.
+// CloseSource does this instance's work for a switch in the state FENCED, apart from the work of the switching mirror's own front. It waits
+// for the siblings' fronts and for the syncs of groups to settle, and stores the clients' latest uses in the ledger. The fronts' new rules
+// must already be in effect.
 func (s *Service) CloseSource(ctx context.Context, mirror string, st ledger.Switch) error {
-	if err := s.agrees(mirror); err != nil && !s.IsForeign(st) {
+	if err := s.checkSameWaves(mirror); err != nil && !s.IsForeign(st) {
 		return err
 	}
 	for _, name := range s.Siblings(mirror) {
@@ -158,10 +163,11 @@ func (s *Service) CloseSource(ctx context.Context, mirror string, st ledger.Swit
 	if err := s.Copier().SettleGroups(ctx); err != nil {
 		return err
 	}
-	return s.tellNews(ctx, mirror)
+	return s.publishNewUses(ctx, mirror)
 }
 
-// SiblingsSeq grows with each state of a sibling's switch, which outdates a check.
+// SiblingsSeq returns a number that grows whenever another mirror or wave of the same source changes its switch state. Such a change makes
+// earlier checks of this mirror outdated.
 func (s *Service) SiblingsSeq(mirror string) (sum int64) {
 	for _, name := range s.Siblings(mirror) {
 		sum += s.State(name).Seq
@@ -169,17 +175,19 @@ func (s *Service) SiblingsSeq(mirror string) (sum int64) {
 	return sum
 }
 
-// AtRest reports whether no sibling has left the source, or is about to. Only then can a front do without the ledger.
-func (s *Service) AtRest(mirror string) bool {
+// SiblingsIdle reports whether all other mirrors and waves of the source are in the state FREE, so that none has left the source or is
+// about to leave. Only then can a front work without the ledger.
+func (s *Service) SiblingsIdle(mirror string) bool {
 	return !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.State(name).State() != "FREE" })
 }
 
-// Apart returns a mirror without the groups that belong to the destination since a sibling's switch.
-func (s *Service) Apart(m *switchover.Mirror) *switchover.Mirror {
-	var gone Company
+// WithoutMovedGroups returns m, or a copy of m that excludes the groups which the switch of another mirror or wave has moved to the
+// destination.
+func (s *Service) WithoutMovedGroups(m *switchover.Mirror) *switchover.Mirror {
+	var gone MoveScope
 	for _, name := range s.Siblings(m.Mirror) {
 		if waves.Leaving(s.EffectiveState(name)) {
-			gone.Groups = append(gone.Groups, s.Along(name).Groups...)
+			gone.Groups = append(gone.Groups, s.MoveSet(name).Groups...)
 		}
 	}
 	if m.Group == nil || len(gone.Groups) == 0 {

@@ -21,24 +21,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// While a wave has moved and its mirror has not, a topic that no wave names can be born on either cluster. So a front stores a
-// claim, reads the ledger to its end, and goes on only if the other side has none. Of two rivals, at least the later one sees the
-// other. If both do, the destination's gives way.
+// While a wave has moved and the rest of its mirror has not, clients on both clusters could create a topic that matches no wave's patterns.
+// So a front first reserves the topic's name for its client's cluster, by storing a claim in the ledger. The front then reads the ledger to
+// its end, and goes on only if the other cluster has no claim to the name.
 //
-// A claim only bridges the time until there is a lasting fact: the topic on the source, or the note of its adoption.
+// Of two competing fronts, at least the later one finds the other's claim. If each finds the other's claim, the claim for the destination
+// is withdrawn.
+//
+// A claim is needed only until something permanent shows where the topic belongs. That is either the topic's existence on the source, or
+// the ledger note which says that a wave has adopted the topic.
 
 const (
-	// rivalWait is how long a claim of the source waits for one of the destination to win or to give way.
+	// rivalWait is how long a front that claims a topic's name for the source waits until a competing claim for the destination wins or is
+	// withdrawn.
 	rivalWait = time.Second
-	// recall is how long an instance repeats an outcome, because clients ask for a missing topic several times a second.
-	recall = timing.ClaimLife / 8
+	// claimCacheTime is how long an instance reuses the result of a claim to a topic's name. Clients request a missing topic several times
+	// a second.
+	claimCacheTime = timing.ClaimLife / 8
 )
 
 var errContested = errors.New("a client on the other cluster has just asked for a topic of that name")
 
-// unnamed reports whether the mirror would copy a topic that is not in the ledger yet, and belongs to no wave. Nothing says then on which
-// cluster it is to be created.
-func (h homes) unnamed(name string) bool {
+// isUnassigned reports whether the mirror would copy a topic that is not in the ledger yet and belongs to no wave. Nothing determines on
+// which cluster such a topic must be created.
+func (h homes) isUnassigned(name string) bool {
 	s := h.s
 	sel := s.Selection(h.mirror)
 	switch {
@@ -49,14 +55,15 @@ func (h homes) unnamed(name string) bool {
 		// The topic is mirrored already, and the ledger says by which mirror or wave.
 		return false
 	case sel.OfTopic(name) != sel.Mirror():
-		// A wave's patterns name the topic, or the wave has adopted it because one of its clients created it.
+		// The topic matches a wave's patterns, or belongs to a wave because one of the wave's clients created it.
 		return false
 	}
 	return s.selects(sel.Mirror(), name)
 }
 
-// contested reports whether such topics must be claimed, because clients on both clusters could create the same one.
-func (h homes) contested() bool {
+// needsClaims reports whether clients on both clusters could currently create the same topic. The name of a new topic that belongs to no
+// wave must then be reserved in the ledger first.
+func (h homes) needsClaims() bool {
 	s := h.s
 	sel := s.Selection(h.mirror)
 	m := s.Mirrors()[h.mirror]
@@ -65,36 +72,38 @@ func (h homes) contested() bool {
 		// This instance doesn't know the mirror.
 		return false
 	case m.Peer != nil:
-		// A second Lockstep runs in front of the source, and would not hear that a wave has adopted a topic. So such topics always belong
-		// to the mirror.
+		// A second Lockstep runs in front of the source, and can't find out that a wave has adopted a topic. So a topic that matches no
+		// wave's patterns always belongs to the mirror.
 		return false
 	case !s.OnFirstCluster(sel.Mirror()):
-		// The clients that belong to no wave have left the source too, so such topics live with them on the destination.
+		// The clients that belong to no wave have left the source too, so a topic that belongs to no wave is created on the destination.
 		return false
 	}
 	// Clients can create a topic on both clusters only if some wave has left the source, or is leaving it.
 	return slices.ContainsFunc(sel.Waves(), func(wave string) bool { return waves.Leaving(s.EffectiveState(wave)) })
 }
 
-// Birthplace lets a moved wave without topics create none, because a console creates topics for others.
+// Birthplace implements [waves.Homes]. A moved wave that has no patterns for topics can't create topics on the destination. The reason is
+// that such a client, for example an admin console, creates topics for other clients.
 func (h homes) Birthplace(name string) (_ waves.Home, sure bool) {
 	sel := h.s.Selection(h.mirror)
-	if sel == nil || !h.unnamed(name) {
+	if sel == nil || !h.isUnassigned(name) {
 		return h.Topic(name, [16]byte{}), true
 	}
-	home := h.of(sel.Mirror())
+	home := h.homeOf(sel.Mirror())
 	if h.s.OnFirstCluster(h.mirror) {
-		return home, home.Moving || !h.contested()
+		return home, home.Moving || !h.needsClaims()
 	}
-	return home, !sel.Writes(h.mirror) || !h.contested()
+	return home, !sel.Writes(h.mirror) || !h.needsClaims()
 }
 
 // Homeless implements [waves.Homes].
 func (h homes) Homeless(name string) bool {
-	if !h.unnamed(name) || !h.contested() {
+	if !h.isUnassigned(name) || !h.needsClaims() {
 		return false
 	}
-	if first := h.s.Halves[sites.First]; first != nil { // a topic that is copied to the source lives here, however it was created
+	if first := h.s.Halves[sites.First]; first != nil {
+		// A topic that is being copied to the source belongs to the destination, however it was created.
 		p := first.View.Partition(name, 0)
 		return p == nil || p.Record == nil || !p.Record.State.Active()
 	}
@@ -110,80 +119,85 @@ func (h homes) Claim(ctx context.Context, side epoch.Side, topics []string, unas
 		return nil, err
 	case sel == nil || h.s.EffectiveState(h.mirror).Side != side:
 		return nil, errors.New("the client is being switched")
-	case !h.s.View.Fresh(): // the client's other requests wait behind this one
+	case !h.s.View.Fresh(): // Fail at once, because the client's other requests wait behind this request.
 		return nil, errors.New("the destination's ledger can't be read")
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	c := &claim{s: h.s, m: m, sel: sel, side: side, open: slices.Clone(topics), homes: map[string]waves.Home{}}
+	c := &nameClaim{s: h.s, m: m, sel: sel, side: side, undecided: slices.Clone(topics), homes: map[string]waves.Home{}}
 	switch {
-	case unasked && !c.createsUnasked(ctx):
+	case unasked && !c.autoCreatesTopics(ctx):
 		err = errors.New("the brokers create no topic on demand")
 	case side == epoch.SideSource:
-		err = c.forSource(ctx)
+		err = c.claimForSource(ctx)
 	case unasked:
-		err = c.forNobody(ctx)
+		err = c.allowAutoCreate(ctx)
 	default:
-		err = c.forWave(ctx)
+		err = c.claimForWave(ctx)
 	}
-	if err == nil && len(c.open) > 0 {
+	if err == nil && len(c.undecided) > 0 {
 		err = errContested
 	}
 	return c.homes, err
 }
 
-// claim is one call of [homes.Claim].
-type claim struct {
-	s     *Service
-	m     *switchover.Mirror
-	sel   *waves.Selection
-	side  epoch.Side
-	open  []string
-	homes map[string]waves.Home
+// nameClaim is the state of one attempt to reserve the names of new topics for one cluster, so that clients can't create the same topic on
+// both clusters. It tracks the topics that are still undecided, and the cluster that each decided topic belongs to.
+type nameClaim struct {
+	s         *Service
+	m         *switchover.Mirror
+	sel       *waves.Selection
+	side      epoch.Side
+	undecided []string
+	homes     map[string]waves.Home
 }
 
-// give decides some of the open topics for a mirror or a wave, and reports whether there were any.
-func (c *claim) give(mirror string, side epoch.Side, has func(topic string) bool) bool {
-	before := len(c.open)
-	c.open = slices.DeleteFunc(c.open, func(topic string) bool {
+// assign assigns the undecided topics for which has returns true to the given mirror or wave, and to the given cluster. It reports whether
+// there were any such topics.
+func (c *nameClaim) assign(mirror string, side epoch.Side, has func(topic string) bool) bool {
+	before := len(c.undecided)
+	c.undecided = slices.DeleteFunc(c.undecided, func(topic string) bool {
 		if !has(topic) {
 			return false
 		}
 		c.homes[topic] = waves.Home{Mirror: mirror, Side: side}
 		return true
 	})
-	return len(c.open) < before
+	return len(c.undecided) < before
 }
 
-// heedAdoptions reads the notes themselves, because the selection may lag behind them.
-func (c *claim) heedAdoptions() {
+// assignAdopted assigns each undecided topic that a wave has adopted to that wave. It reads the ledger notes directly, because c.sel may
+// not have the latest adoptions yet.
+func (c *nameClaim) assignAdopted() {
 	for _, wave := range c.sel.Waves() {
-		if c.give(wave, c.s.EffectiveState(wave).Side, func(topic string) bool { return wavenote.HasAdopted(c.s.View, wave, topic) }) {
+		if c.assign(wave, c.s.EffectiveState(wave).Side, func(topic string) bool { return wavenote.HasAdopted(c.s.View, wave, topic) }) {
 			c.s.SetRules()
 		}
 	}
 }
 
-// heedSource leaves a topic where it is. Adoptions come first, because at two sites the source gets copies of those topics.
-func (c *claim) heedSource(ctx context.Context) error {
-	there, err := ask.Topics(ctx, c.m.Source, c.open...)
-	c.heedAdoptions()
+// assignExisting assigns each undecided topic that exists on the source to the source. It assigns the topics that waves have adopted first,
+// because with two sites the source has copies of those topics.
+func (c *nameClaim) assignExisting(ctx context.Context) error {
+	onSource, err := ask.Topics(ctx, c.m.Source, c.undecided...)
+	c.assignAdopted()
 	if err == nil {
-		err = there.Unsure()
+		err = onSource.Unsure()
 	}
 	if err != nil {
 		return fmt.Errorf("the source does not say whether it has the topic: %w", err)
 	}
-	c.give(c.sel.Mirror(), epoch.SideSource, func(topic string) bool { return there.Topic(topic).Err == nil })
+	c.assign(c.sel.Mirror(), epoch.SideSource, func(topic string) bool { return onSource.Topic(topic).Err == nil })
 	return nil
 }
 
-// stake stores a claim for each open topic that has no rival yet. If it has stored any, now has all earlier claims.
-func (c *claim) stake(ctx context.Context) (own map[string]*ledger.Note, now ledger.SyncedView, err error) {
+// storeClaims stores a claim in the ledger for each undecided topic that the other cluster has not claimed. If it has stored any claim, it
+// then reads the ledger to its end, so the result now includes all earlier claims.
+func (c *nameClaim) storeClaims(ctx context.Context) (own map[string]*ledger.Note, now ledger.SyncedView, err error) {
 	own = map[string]*ledger.Note{}
-	rivals := c.rivals(c.s.View)
+	rivals := c.rivalClaims(c.s.View)
 	var notes []*ledger.Note
-	for _, topic := range c.open {
+	for _, topic := range c.undecided {
 		if !rivals[topic] && own[topic] == nil {
 			own[topic] = wavenote.Claim(c.side, topic)
 			notes = append(notes, own[topic])
@@ -196,45 +210,47 @@ func (c *claim) stake(ctx context.Context) (own map[string]*ledger.Note, now led
 	return own, now, err
 }
 
-func (c *claim) rivals(v *ledger.View) map[string]bool { return wavenote.Claimed(v, c.side.Other()) }
+func (c *nameClaim) rivalClaims(v *ledger.View) map[string]bool {
+	return wavenote.Claimed(v, c.side.Other())
+}
 
-func (c *claim) forSource(ctx context.Context) error {
-	c.heedAdoptions()
-	c.give(c.sel.Mirror(), c.side, func(topic string) bool { return c.s.recalls(outcome{won: topic}) })
+func (c *nameClaim) claimForSource(ctx context.Context) error {
+	c.assignAdopted()
+	c.assign(c.sel.Mirror(), c.side, func(topic string) bool { return c.s.isCached(claimCacheKey{won: topic}) })
 	began := time.Now()
-	own, now, err := c.stake(ctx)
+	own, now, err := c.storeClaims(ctx)
 	if err != nil || len(own) == 0 {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, rivalWait)
 	defer cancel()
 	c.s.View.Until(ctx, func() bool {
-		rivals := c.rivals(now.View()) // a winner's claim stays, so one that is gone has given way
-		c.heedAdoptions()
-		c.give(c.sel.Mirror(), c.side, func(topic string) bool {
+		rivals := c.rivalClaims(now.View()) // A winning claim stays in the ledger, so a claim that has disappeared was withdrawn.
+		c.assignAdopted()
+		c.assign(c.sel.Mirror(), c.side, func(topic string) bool {
 			won := own[topic] != nil && !rivals[topic]
 			if won {
-				c.s.remember(outcome{won: topic}, began)
+				c.s.cacheResult(claimCacheKey{won: topic}, began)
 			}
 			return won
 		})
-		return !slices.ContainsFunc(c.open, func(topic string) bool { return own[topic] != nil })
+		return !slices.ContainsFunc(c.undecided, func(topic string) bool { return own[topic] != nil })
 	})
 	return nil
 }
 
-func (c *claim) forWave(ctx context.Context) error {
-	if err := c.heedSource(ctx); err != nil {
+func (c *nameClaim) claimForWave(ctx context.Context) error {
+	if err := c.assignExisting(ctx); err != nil {
 		return err
 	}
-	own, now, err := c.stake(ctx)
+	own, now, err := c.storeClaims(ctx)
 	if err != nil || len(own) == 0 {
 		return err
 	}
-	rivals := c.rivals(now.View())
-	c.heedAdoptions()
+	rivals := c.rivalClaims(now.View())
+	c.assignAdopted()
 	var notes []*ledger.Note
-	for _, topic := range c.open {
+	for _, topic := range c.undecided {
 		switch {
 		case own[topic] == nil:
 		case rivals[topic]:
@@ -243,19 +259,20 @@ func (c *claim) forWave(ctx context.Context) error {
 			notes = append(notes, wavenote.Adopt(c.m.Mirror, topic))
 		}
 	}
-	defer c.heedAdoptions()
+	defer c.assignAdopted()
 	return c.s.Writer.PutNotes(ctx, notes...)
 }
 
-// forNobody lets the destination create topics without a home. A producer writes only once it has seen partitions, and until then
-// its Metadata request looks like a reader's.
-func (c *claim) forNobody(ctx context.Context) error {
-	if err := c.heedSource(ctx); err != nil {
+// allowAutoCreate lets the destination create topics automatically, without assigning the topics to a cluster yet. The Metadata request
+// must succeed, because a producer writes only after it has got a topic's partitions. But the request must not decide the topic's cluster,
+// because it could also come from a consumer.
+func (c *nameClaim) allowAutoCreate(ctx context.Context) error {
+	if err := c.assignExisting(ctx); err != nil {
 		return err
 	}
-	rivals := c.rivals(c.s.View)
+	rivals := c.rivalClaims(c.s.View)
 	var notes []*ledger.Note
-	for _, topic := range c.open {
+	for _, topic := range c.undecided {
 		if !rivals[topic] && wavenote.UnwrittenNote.Find(c.s.View, topic) == nil {
 			notes = append(notes, wavenote.UnwrittenNote.New(topic, time.Now().UTC()))
 		}
@@ -263,47 +280,51 @@ func (c *claim) forNobody(ctx context.Context) error {
 	if err := c.s.Writer.PutNotes(ctx, notes...); err != nil {
 		return err
 	}
-	c.give("", c.side, func(topic string) bool { return !rivals[topic] })
+	c.assign("", c.side, func(topic string) bool { return !rivals[topic] })
 	return nil
 }
 
-// createsUnasked is true unless the client's cluster says that it creates no topic for a Metadata request.
-func (c *claim) createsUnasked(ctx context.Context) bool {
+// autoCreatesTopics reports whether the client's cluster may create a topic for a Metadata request. It returns false only if the brokers
+// show auto.create.topics.enable=false.
+func (c *nameClaim) autoCreatesTopics(ctx context.Context) bool {
 	cl := c.m.Client(c.side)
-	if c.s.recalls(outcome{createsNone: cl}) {
+	if c.s.isCached(claimCacheKey{noAutoCreate: cl}) {
 		return false
 	}
 	creates := ask.BrokerSetting(ctx, cl, "auto.create.topics.enable") != "false"
 	if !creates {
-		c.s.remember(outcome{createsNone: cl}, time.Now())
+		c.s.cacheResult(claimCacheKey{noAutoCreate: cl}, time.Now())
 	}
 	return creates
 }
 
-// outcome is something that an instance need not find out again for a while. One of its fields is set.
-type outcome struct {
-	won         string      // the source has won this name
-	createsNone *kgo.Client // this cluster creates no topic on demand
+// claimCacheKey identifies a result that an instance caches briefly while it decides on which cluster new topics may be created. The result
+// is either that a topic's name is reserved for the source, or that a cluster doesn't create topics automatically. Exactly one field is
+// set.
+type claimCacheKey struct {
+	won          string      // a topic's name that is reserved for the source
+	noAutoCreate *kgo.Client // the client of a cluster that doesn't create topics automatically
 }
 
-func (s *Service) remember(o outcome, at time.Time) {
+func (s *Service) cacheResult(o claimCacheKey, at time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.outcomes[o] = at
+	s.claimCache[o] = at
 }
 
-func (s *Service) recalls(o outcome) bool {
+func (s *Service) isCached(o claimCacheKey) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return time.Since(s.outcomes[o]) < recall
+	return time.Since(s.claimCache[o]) < claimCacheTime
 }
 
-// endClaims removes the claims that this instance has seen for their whole life, so no two clocks need to agree.
-func (w *watcher) endClaims(ctx context.Context) error {
+// expireClaims deletes from the ledger the claims to topic names that have expired. It measures a claim's age from when this instance first
+// read the claim, so the instances' clocks need not agree.
+func (w *usagePublisher) expireClaims(ctx context.Context) error {
 	s := w.s
 	seen := map[string]time.Time{}
 	s.mu.Lock()
-	maps.DeleteFunc(s.outcomes, func(_ outcome, at time.Time) bool { return time.Since(at) >= recall })
+	maps.DeleteFunc(s.claimCache, func(_ claimCacheKey, at time.Time) bool { return time.Since(at) >= claimCacheTime })
 	s.mu.Unlock()
 	var over []*ledger.Note
 	for _, n := range slices.Concat(wavenote.Claims(s.View, epoch.SideSource), wavenote.Claims(s.View, epoch.SideDestination)) {

@@ -15,20 +15,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// watchPace is how soon the other instances hear of something new that a client does.
-const watchPace = 2 * time.Second
+// publishInterval is how often an instance checks whether its clients use new topics or groups, and writes these to the ledger.
+const publishInterval = 2 * time.Second
 
-// told is what this instance has last noted in the ledger. Its keys have no times.
-type told map[waves.Use]bool
+// publishedUses is the set of clients' uses of topics, groups and transactional ids that this instance last wrote to the ledger. It shows
+// which uses are new and must still be written. The field Last of each key is zero.
+type publishedUses map[waves.Use]bool
 
-func (t *told) lacks(u waves.Use) bool {
+func (t *publishedUses) lacks(u waves.Use) bool {
 	u.Last = time.Time{}
 	return t == nil || !(*t)[u]
 }
 
-// ownUses returns what this instance's fronts have seen their clients do, such as writing to a topic or joining a group. The callback
-// returns a topic's name, or "" to leave out a topic that has no bearing on the order of waves.
-func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
+// ownUses returns what this instance's fronts have observed their clients do, such as writing to a topic or joining a group. It omits the
+// topics that don't affect the order of waves, for which the callback returns "".
+func (s *Service) ownUses(now time.Time) (seen wavenote.Usage) {
 	if s.o.Uses == nil {
 		return seen
 	}
@@ -45,7 +46,7 @@ func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
 			// The ledger has no topic of this name, so the topic is not mirrored.
 			return ""
 		case ledger.IsDrillTopic(name):
-			// The topic only serves a drill, and is no application's.
+			// The topic exists only for a drill, and no application uses it.
 			return ""
 		}
 		return name
@@ -53,20 +54,20 @@ func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
 	return seen
 }
 
-// seen returns what all fronts have seen.
-func (s *Service) seen() wavenote.Seen {
+// allUses returns what the fronts of all instances have observed their clients use.
+func (s *Service) allUses() wavenote.Usage {
 	now := time.Now()
 	all := s.ownUses(now)
 	for _, n := range wavenote.All(s.View) {
-		all.Add(n.Seen(now))
+		all.Add(n.Usage(now))
 	}
 	all.Uses = slices.DeleteFunc(waves.Merge(all.Uses), func(u waves.Use) bool { return now.Sub(u.Last) > waves.Memory })
 	return all
 }
 
-// estate describes the source of a mirror.
-func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Estate {
-	e := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}}
+// topology builds the [waves.Topology] of the given mirror's source.
+func (s *Service) topology(f siblingIndex, mirror string, uses []waves.Use) *waves.Topology {
+	e := &waves.Topology{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}}
 	selections := s.layout.Load().selections
 	sorted := map[clients.Client]string{}
 	e.MirrorOf = func(c clients.Client) string {
@@ -76,7 +77,7 @@ func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Est
 		return cmp.Or(sorted[c], c.Front)
 	}
 	if sel := selections[mirror]; sel != nil {
-		e.Named = sel.OfGroup
+		e.WaveOfGroup = sel.OfGroup
 	}
 	for _, name := range append(f.siblings(mirror), mirror) {
 		e.Moved[name] = !s.OnFirstCluster(name)
@@ -87,85 +88,88 @@ func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Est
 	return e
 }
 
-// tellNews notes what the ledger does not know yet of a mirror's clients. They are behind their fence, so that is all.
-func (s *Service) tellNews(ctx context.Context, mirror string) error {
+// publishNewUses writes to the ledger the uses by a mirror's clients that this instance has not written yet. The mirror's switch is making
+// these clients' requests wait, so no further uses can appear.
+func (s *Service) publishNewUses(ctx context.Context, mirror string) error {
 	now := time.Now()
-	known := s.told.Load()
-	news := s.ownUses(now)
-	e := s.estate(families{}, mirror, nil)
-	news.Uses = slices.DeleteFunc(news.Uses, func(u waves.Use) bool { return e.MirrorOf(u.Client) != mirror || !known.lacks(u) })
-	if len(news.Uses) == 0 && now.Sub(news.Missed) > waves.Renewal {
+	known := s.published.Load()
+	unpublished := s.ownUses(now)
+	e := s.topology(siblingIndex{}, mirror, nil)
+	unpublished.Uses = slices.DeleteFunc(unpublished.Uses, func(u waves.Use) bool { return e.MirrorOf(u.Client) != mirror || !known.lacks(u) })
+	if len(unpublished.Uses) == 0 && now.Sub(unpublished.Missed) > waves.Renewal {
 		return nil
 	}
-	if err := s.Writer.PutNotes(ctx, wavenote.News(s.ID, mirror, news, now)); err != nil {
+	if err := s.Writer.PutNotes(ctx, wavenote.NewUses(s.ID, mirror, unpublished, now)); err != nil {
 		return fmt.Errorf("note what its clients read: %w", err)
 	}
 	return nil
 }
 
-// watcher keeps this instance's note current.
-type watcher struct {
-	s       *Service
-	earlier wavenote.Seen // without its uses, which are in the table
-	noted   time.Time
-	claims  map[string]time.Time // when it first saw each
+// usagePublisher is the background loop that writes to the ledger which topics and groups this instance's clients use, for the other
+// instances to read. The loop also removes obsolete waves and expired claims to topic names from the ledger.
+type usagePublisher struct {
+	s           *Service
+	earlier     wavenote.Usage // the times Since and Missed of earlier observations; their uses are in the table
+	publishedAt time.Time
+	claims      map[string]time.Time // when this instance first read each claim to a topic's name
 }
 
-func (w *watcher) run(ctx context.Context) {
+func (w *usagePublisher) run(ctx context.Context) {
 	s := w.s
-	// A switch waits for an instance's first note, so the first looks come quickly.
-	for pause := switchover.QuickPause; backoff.Sleep(ctx, pause); pause = min(2*pause, watchPace) {
+	// The first pauses are short, because a switch waits for every instance's first ledger note.
+	for pause := switchover.QuickPause; backoff.Sleep(ctx, pause); pause = min(2*pause, publishInterval) {
 		if !s.View.Fresh() || s.View.Instance(s.ID) == nil {
 			continue
 		}
 		try, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
-		if err := w.note(try); err != nil && ctx.Err() == nil {
+		if err := w.publish(try); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("the other instances don't know yet what this one's clients write and read", "err", err)
 		}
-		if err := s.putBack(try); err != nil && ctx.Err() == nil {
+		if err := s.retireRemovedWaves(try); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("a wave that has left the file stays in the ledger for now", "err", err)
 		}
-		if err := w.endClaims(try); err != nil && ctx.Err() == nil {
+		if err := w.expireClaims(try); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("old claims to the names of new topics stay in the ledger for now", "err", err)
 		}
 		cancel()
 	}
 }
 
-func (w *watcher) note(ctx context.Context) error {
+func (w *usagePublisher) publish(ctx context.Context) error {
 	s := w.s
 	now := time.Now()
-	if !s.watching.Load() || s.o.Uses == nil {
-		return w.forget(ctx)
+	if !s.tracking.Load() || s.o.Uses == nil {
+		return w.discardUses(ctx)
 	}
-	w.earlier.Add(wavenote.Seen{Since: now})
+	w.earlier.Add(wavenote.Usage{Since: now})
 	taken := w.inherit(now)
 	seen := s.ownUses(now)
-	known := s.told.Load()
-	if len(taken) == 0 && now.Sub(w.noted) < waves.Renewal && !slices.ContainsFunc(seen.Uses, known.lacks) {
+	known := s.published.Load()
+	if len(taken) == 0 && now.Sub(w.publishedAt) < waves.Renewal && !slices.ContainsFunc(seen.Uses, known.lacks) {
 		return nil
 	}
 	seen.Add(w.earlier)
 	if err := s.Writer.PutNotes(ctx, wavenote.Note(s.ID, seen, now)); err != nil {
 		return err
 	}
-	all := told{}
+	all := publishedUses{}
 	for _, u := range seen.Uses {
 		u.Last = time.Time{}
 		all[u] = true
 	}
-	w.noted = now
-	s.told.Store(&all)
+	w.publishedAt = now
+	s.published.Store(&all)
 	if err := s.Writer.PutNotes(ctx, taken...); err != nil {
 		return err
 	}
 	return s.adoptGroups(ctx)
 }
 
-// forget removes all that this instance has noted, after its watch has ended.
-func (w *watcher) forget(ctx context.Context) error {
+// discardUses deletes this instance's observations from the ledger and from memory, after the fronts have stopped tracking what their
+// clients use.
+func (w *usagePublisher) discardUses(ctx context.Context) error {
 	s := w.s
-	if w.noted.IsZero() {
+	if w.publishedAt.IsZero() {
 		return nil
 	}
 	var own []*ledger.Note
@@ -177,35 +181,35 @@ func (w *watcher) forget(ctx context.Context) error {
 	if err := s.Writer.PutNotes(ctx, own...); err != nil {
 		return err
 	}
-	*w = watcher{s: s}
-	s.told.Store(nil)
+	*w = usagePublisher{s: s}
+	s.published.Store(nil)
 	s.o.Uses.Clear()
 	return nil
 }
 
-// inherit takes over what this instance's predecessor has seen, and what instances have seen that are gone. It returns
-// tombstones for the notes that its own replaces.
-func (w *watcher) inherit(now time.Time) (taken []*ledger.Note) {
+// inherit adds to this instance's table the uses from the ledger notes of this instance's previous process, and of instances that are gone.
+// It returns tombstones for the notes that this instance's own note replaces.
+func (w *usagePublisher) inherit(now time.Time) (taken []*ledger.Note) {
 	s := w.s
 	heir := !slices.ContainsFunc(s.View.Instances(), func(i *ledger.Instance) bool {
-		return i.ID < s.ID && now.Before(i.Lease) && wavenote.Watches(s.View, i)
+		return i.ID < s.ID && now.Before(i.Lease) && wavenote.HasReported(s.View, i)
 	})
 	for _, n := range wavenote.All(s.View) {
 		i := s.View.Instance(n.Instance)
 		own := n.Instance == s.ID
 		switch {
-		case own && !n.News && !w.noted.IsZero():
+		case own && !n.Incremental && !w.publishedAt.IsZero():
 			continue
-		case own && !n.News:
+		case own && !n.Incremental:
 		case own, heir && (i == nil || now.Sub(i.Lease) > waves.Renewal):
-			if n.News && !s.State(n.ID).Settled() {
-				continue // the attempt relies on it
+			if n.Incremental && !s.State(n.ID).Settled() {
+				continue // A switch is under way, and relies on this note.
 			}
 			taken = append(taken, n.Tombstone())
 		default:
 			continue
 		}
-		seen := n.Seen(now)
+		seen := n.Usage(now)
 		for _, u := range seen.Uses {
 			s.o.Uses.Note(u.Client, waves.Fact{Kind: u.Kind, Name: u.Name}, u.Last)
 		}
@@ -215,14 +219,15 @@ func (w *watcher) inherit(now time.Time) (taken []*ledger.Note) {
 	return taken
 }
 
-// adoptGroups adds the groups that clients have begun to use after their switch to those that have moved with it.
+// adoptGroups adds the groups that clients have begun to use after their switch to the ledger's list of the groups that moved with that
+// switch.
 func (s *Service) adoptGroups(ctx context.Context) error {
-	f := s.families()
+	f := s.siblingIndex()
 	for _, mirror := range f.names {
 		if s.EffectiveState(mirror).State() != "POINTED" || len(f.siblings(mirror)) == 0 {
 			continue
 		}
-		if _, err := s.NoteAlong(ctx, mirror, true); err != nil {
+		if _, err := s.UpdateMoveSet(ctx, mirror, true); err != nil {
 			return err
 		}
 	}

@@ -27,6 +27,6 @@ func TestAnEndThatWasToldHoldsUntilAStopOrACut(t *testing.T) {
 		ends := Ends{}
 		ends.Add(p, 10, 11)
 		c.change(p.Record)
-		require.Equal(t, c.want, Told(oneNote{EndsNote.New("readers", ends)}, "readers", p).High, name)
+		require.Equal(t, c.want, EndAtSwitch(oneNote{EndsNote.New("readers", ends)}, "readers", p).High, name)
 	}
 }

@@ -7,43 +7,48 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// AlongNote holds the groups that move with a mirror's clients, and what those read of other mirrors.
-var AlongNote = ledger.Declare[Along]("switch-along", ledger.PerMirror, "d50186c5").Loose()
+// MoveSetNote holds the groups that move with a mirror's clients, and the other mirrors' topics that these clients read.
+var MoveSetNote = ledger.Declare[MoveSet]("switch-along", ledger.PerMirror, "d50186c5").Loose()
 
-// Along is written before the fence of a mirror whose source has other mirrors. It lies in the same ledger partition as the
-// switch's state.
-type Along struct {
-	Cluster string   `json:"cluster"`          // the source's id
+// MoveSet is the ledger note that lists the consumer groups which move in a mirror's switch, and the other mirrors' topics that the moving
+// clients read. It is written before the switch reaches FENCED, if the source has other mirrors or waves. It is stored in the same ledger
+// partition as the switch's state.
+type MoveSet struct {
+	Cluster string   `json:"cluster"`          // the source's cluster id
 	Groups  []string `json:"groups,omitempty"` // sorted
 	Inputs  []string `json:"inputs,omitempty"` // sorted
-	// Selection is the digest of the waves by which the attempt sorts the clients.
+	// Selection is the hash of the waves' definitions on the instance that drives the switch.
 	Selection string `json:"selection,omitempty"`
 }
 
-// Sibling is another mirror of the same source that has been switched, or is about to be.
+// Sibling describes another mirror or wave of the same source that has been switched, or is about to be switched. It has the state of that
+// switch and the groups that move, so that other mirrors can stop syncing those groups.
 type Sibling struct {
 	Name   string
 	Switch ledger.Switch
-	*Along
+	*MoveSet
 }
 
-// Siblings returns those of a mirror whose source has the id cluster.
+// Siblings returns the other mirrors and waves of the given mirror's source that have a [MoveSet] in the ledger. cluster is the source's
+// cluster id.
 func Siblings(v *ledger.View, mirror, cluster string) (all []Sibling) {
 	for _, name := range v.SwitchedMirrors() {
 		if name == mirror {
 			continue
 		}
-		// Without the note a group is synced as if it had stayed, which never overwrites what its members commit.
-		if along, _ := AlongNote.Shared(v, name); along != nil && along.Cluster == cluster {
+		// If the note is unreadable, the sibling's groups are synced as if they had not moved. That is safe, because the sync never
+		// overwrites what a group's members commit.
+		if along, _ := MoveSetNote.Shared(v, name); along != nil && along.Cluster == cluster {
 			all = append(all, Sibling{name, v.Switch(name), along})
 		}
 	}
 	return all
 }
 
-// Gone returns the sorted groups that have left the source with any of the siblings, or are behind its fence. A switch from a
-// lost source carries no offsets itself, so until its end they are synced as before.
-func Gone(siblings []Sibling) (groups []string) {
+// MovedGroups returns the sorted groups that have left the source with one of the siblings, or whose sibling's switch has reached FENCED.
+// It omits the groups of an unfinished switch from a lost source. Such a switch copies no offsets itself, so the normal sync of its groups
+// must go on until the switch ends.
+func MovedGroups(siblings []Sibling) (groups []string) {
 	for _, s := range siblings {
 		if waves.Leaving(s.Switch.Switch) && !s.Switch.Lost {
 			groups = append(groups, s.Groups...)

@@ -7,30 +7,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// adoptedNote holds that a wave has a topic which no wave names, because one of its clients has created or first written it after their switch.
+// adoptedNote holds that a wave has adopted a topic. A wave adopts a topic that matches no wave's patterns if, after the wave's switch, one
+// of its clients creates the topic or is the first to write to it.
 var adoptedNote = ledger.Declare[time.Time]("wave-topic.*", ledger.PerMirror, "14f2fcff")
 
-// Adopt returns the note that gives a topic to a wave. Whoever has read a later state of the wave's switch has read it too.
+// Adopt returns the ledger note that assigns a topic to a wave. An instance that has read a later state of the wave's switch is sure to
+// have read this note too.
 func Adopt(wave, topic string) *ledger.Note {
 	return adoptedNote.With(topic).New(wave, time.Now().UTC())
 }
 
-// HasAdopted reports whether that note exists.
+// HasAdopted reports whether the ledger has a note that assigns the topic to the wave.
 func HasAdopted(v ledger.Notes, wave, topic string) bool {
 	return adoptedNote.With(topic).Find(v, wave) != nil
 }
 
-// JustAdopted returns the wave that has adopted a topic within the last minute, or "". Later, the file may give it to another.
+// JustAdopted returns the wave that has adopted a topic within the last minute, or "". It ignores older adoptions, because the
+// configuration may since have assigned the topic to another wave.
 func JustAdopted(v *ledger.View, topic string) string {
 	for _, n := range adoptedNote.With(topic).All(v) {
-		if at, _ := adoptedNote.Read(n); at != nil && time.Since(*at) < time.Minute { // the selection needs no readable time
+		if at, _ := adoptedNote.Read(n); at != nil && time.Since(*at) < time.Minute {
+			// A note whose time is unreadable is skipped here, but [Adopted] still includes it.
 			return n.ID
 		}
 	}
 	return ""
 }
 
-// Adopted returns the wave of each such topic. If two waves have created one at once, the one with the lesser name has it.
+// Adopted maps each adopted topic to the wave that has adopted it. If two waves have created the same topic at once, the wave whose name
+// sorts first gets the topic.
 func Adopted(v *ledger.View) map[string]string {
 	waves := map[string]string{}
 	prefix := adoptedNote.With("").Name()
@@ -42,12 +47,12 @@ func Adopted(v *ledger.View) map[string]string {
 	return waves
 }
 
-// Tombstones returns those that end a wave.
+// Tombstones returns the tombstones that delete a wave's notes from the ledger.
 func Tombstones(v *ledger.View, wave string) (all []*ledger.Note) {
 	for topic, of := range Adopted(v) {
 		if of == wave {
 			all = append(all, adoptedNote.With(topic).Tombstone(wave), UnwrittenNote.Tombstone(topic))
 		}
 	}
-	return append(all, EndsNote.Tombstone(wave), AlongNote.Tombstone(wave), WaveNote.Tombstone(wave))
+	return append(all, EndsNote.Tombstone(wave), MoveSetNote.Tombstone(wave), WaveNote.Tombstone(wave))
 }

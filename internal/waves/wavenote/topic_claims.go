@@ -9,10 +9,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// claimNote holds that a front is about to give a new topic its home on one side.
+// claimNote holds a front's reservation of a new topic's name for one cluster.
 var claimNote = ledger.Declare[time.Time]("wave-claim.*", ledger.PerTask, "53227ffc")
 
-// UnwrittenNote holds that a moved client has had a topic created by merely naming it, which gives it no home.
+// UnwrittenNote holds that a moved client's Metadata request has created a topic. Such a topic doesn't belong to either cluster yet.
 var UnwrittenNote = ledger.Declare[time.Time]("wave-unwritten", ledger.PerTopic, "53227ffc")
 
 func claimsOf(side epoch.Side) ledger.Subject[time.Time] {
@@ -22,15 +22,17 @@ func claimsOf(side epoch.Side) ledger.Subject[time.Time] {
 	return claimNote.With("destination")
 }
 
-// Claim returns a side's claim to a topic's name. Each has a key of its own, so the removal of one never takes a later one along.
+// Claim returns a ledger note that reserves a topic's name for one cluster. Each claim has a unique key, so deleting an old claim never
+// deletes a later claim to the same name.
 func Claim(side epoch.Side, topic string) *ledger.Note {
 	return claimsOf(side).New(topic+"/"+rand.Text()[:13], time.Now().UTC())
 }
 
-// Claims returns those of a side. Their keys say all, so one that can't be read counts too.
+// Claims returns the ledger notes that reserve topic names for the given cluster. It includes notes with unreadable values, because a
+// claim's key has all the information.
 func Claims(v *ledger.View, side epoch.Side) []*ledger.Note { return claimsOf(side).All(v) }
 
-// Claimed returns the names that a side claims.
+// Claimed returns the topic names that are reserved for the given cluster.
 func Claimed(v *ledger.View, side epoch.Side) map[string]bool {
 	topics := map[string]bool{}
 	for _, n := range Claims(v, side) {

@@ -13,22 +13,25 @@ import (
 
 var (
 	// usesNote holds what the clients of an instance's fronts write and read.
-	usesNote = ledger.Declare[stored]("uses", ledger.PerInstance, "d50186c5").Loose()
-	// newsNote holds what an instance had yet to note of a mirror's clients at their fence. Its id is the mirror, so whoever has
-	// read the instance's acknowledgement has read it too.
-	newsNote = ledger.Declare[stored]("uses-new.*", ledger.PerInstance, "d50186c5").Loose()
+	usesNote = ledger.Declare[usesValue]("uses", ledger.PerInstance, "d50186c5").Loose()
+	// newUsesNote holds the latest uses by a mirror's clients when their switch reached FENCED. It has only the uses that the instance had
+	// not stored yet. The note's id is the mirror's name, so whoever has read the instance's acknowledgement of FENCED has read this note
+	// too.
+	newUsesNote = ledger.Declare[usesValue]("uses-new.*", ledger.PerInstance, "d50186c5").Loose()
 )
 
-// Seen is what one instance, or all together, know of their clients.
-type Seen struct {
-	Since  time.Time // when the watch began
+// Usage lists which topics, groups and transactional ids the clients use, as observed by the fronts of one instance or of all instances. It
+// also says since when the fronts have been observing, and whether observations were dropped. It is the input for checking and proposing
+// waves.
+type Usage struct {
+	Since  time.Time // when the fronts began to observe their clients
 	Missed time.Time // when a use was last left out for lack of room
 	Uses   []waves.Use
 }
 
-// Add takes in what another has seen.
-func (s *Seen) Add(o Seen) {
-	// Since is when fronts began to watch their clients. The earliest time counts, and zero means that none is known.
+// Add merges another instance's observations into s.
+func (s *Usage) Add(o Usage) {
+	// Since is when the fronts began to observe their clients. Keep the earliest time. Zero means that the time is not known.
 	if s.Since.IsZero() || (!o.Since.IsZero() && o.Since.Before(s.Since)) {
 		s.Since = o.Since
 	}
@@ -38,20 +41,25 @@ func (s *Seen) Add(o Seen) {
 	s.Uses = append(s.Uses, o.Uses...)
 }
 
-type stored struct {
-	At      time.Time      `json:"at"`
-	Since   time.Time      `json:"since,omitzero"`
-	Missed  time.Time      `json:"missed,omitzero"`
-	Clients []storedClient `json:"clients"`
+// usesValue is the JSON value of a ledger note in which an instance reports which topics, groups and transactional ids its clients use. The
+// uses are grouped by client.
+type usesValue struct {
+	At      time.Time    `json:"at"`
+	Since   time.Time    `json:"since,omitzero"`
+	Missed  time.Time    `json:"missed,omitzero"`
+	Clients []clientUses `json:"clients"`
 }
 
-type storedClient struct {
+// clientUses is one client's part of the ledger note about what clients use. It lists the topics, groups and transactional ids that the
+// client uses, and how long ago each use was last observed.
+type clientUses struct {
 	clients.Client
-	Ages map[waves.Kind]map[string]int64 `json:"ages"` // in seconds before At, by name
+	// for each kind of use and each name, how many seconds before the note's At the use was last observed
+	Ages map[waves.Kind]map[string]int64 `json:"ages"`
 }
 
-func (s *stored) seen() Seen {
-	out := Seen{Since: s.Since, Missed: s.Missed}
+func (s *usesValue) usage() Usage {
+	out := Usage{Since: s.Since, Missed: s.Missed}
 	for _, c := range s.Clients {
 		for kind, names := range c.Ages {
 			for name, age := range names {
@@ -67,19 +75,19 @@ func (s *stored) seen() Seen {
 	return out
 }
 
-// note leaves out the oldest uses until the rest fits.
-func note(subject ledger.Subject[stored], id string, s Seen, now time.Time) *ledger.Note {
+// buildNote encodes s as a ledger note. It drops the oldest uses until the note fits the ledger's size limit.
+func buildNote(subject ledger.Subject[usesValue], id string, s Usage, now time.Time) *ledger.Note {
 	uses := waves.Merge(s.Uses)
 	slices.SortStableFunc(uses, func(a, b waves.Use) int { return b.Last.Compare(a.Last) })
 	for {
-		out := stored{At: now.UTC(), Since: s.Since.UTC(), Missed: s.Missed.UTC()}
+		out := usesValue{At: now.UTC(), Since: s.Since.UTC(), Missed: s.Missed.UTC()}
 		places := map[clients.Client]int{}
 		for _, u := range uses {
 			i, known := places[u.Client]
 			if !known {
 				i = len(out.Clients)
 				places[u.Client] = len(out.Clients)
-				out.Clients = append(out.Clients, storedClient{u.Client, map[waves.Kind]map[string]int64{}})
+				out.Clients = append(out.Clients, clientUses{u.Client, map[waves.Kind]map[string]int64{}})
 			}
 			ages := out.Clients[i].Ages
 			if ages[u.Kind] == nil {
@@ -99,48 +107,52 @@ func note(subject ledger.Subject[stored], id string, s Seen, now time.Time) *led
 	}
 }
 
-// Note returns the note of all that an instance has seen.
-func Note(instance string, s Seen, now time.Time) *ledger.Note {
-	return note(usesNote, instance, s, now)
+// Note returns the ledger note with all uses that an instance has observed.
+func Note(instance string, s Usage, now time.Time) *ledger.Note {
+	return buildNote(usesNote, instance, s, now)
 }
 
-// News returns the note that an instance writes before it acknowledges a mirror's fence.
-func News(instance, mirror string, s Seen, now time.Time) *ledger.Note {
-	return note(newsNote.With(url.PathEscape(instance)), mirror, s, now)
+// NewUses returns the ledger note with the latest uses by a mirror's clients. An instance writes this note before it acknowledges that the
+// mirror's switch is FENCED.
+func NewUses(instance, mirror string, s Usage, now time.Time) *ledger.Note {
+	return buildNote(newUsesNote.With(url.PathEscape(instance)), mirror, s, now)
 }
 
-// Watches reports whether an instance has noted what it sees since its start. One of an earlier release never does.
-func Watches(v ledger.Notes, i *ledger.Instance) bool {
-	s, _ := usesNote.Shared(v, i.ID) // one that can't be read tells nothing
+// HasReported reports whether an instance has stored its clients' uses in the ledger since it started. An instance of an earlier release
+// never stores them.
+func HasReported(v ledger.Notes, i *ledger.Instance) bool {
+	s, _ := usesNote.Shared(v, i.ID) // An unreadable note counts as missing.
 	return s != nil && !s.At.Before(i.Started)
 }
 
-// Stored is one note.
-type Stored struct {
+// UsageNote is one instance's report of which topics and groups its clients use, as read from the ledger. It is either the full report, or
+// the increment that the instance wrote during a switch.
+type UsageNote struct {
 	*ledger.Note
-	Instance string
-	News     bool
+	Instance    string
+	Incremental bool
 
-	value *stored // nil if it can't be read
+	value *usesValue // nil if the note is unreadable
 }
 
-// Seen returns what the note says. One that can't be read may say anything, and so counts as a miss.
-func (s Stored) Seen(now time.Time) Seen {
+// Usage returns the uses in the note. An unreadable note could contain any use, so Usage then sets Missed to now, as if uses had been
+// dropped.
+func (s UsageNote) Usage(now time.Time) Usage {
 	if s.value == nil {
-		return Seen{Missed: now}
+		return Usage{Missed: now}
 	}
-	return s.value.seen()
+	return s.value.usage()
 }
 
-// All returns the notes of all instances, in no order.
-func All(v *ledger.View) (all []Stored) {
+// All returns all instances' ledger notes about what clients use, in no particular order.
+func All(v *ledger.View) (all []UsageNote) {
 	for n := range v.EachNote {
-		s := Stored{Note: n, Instance: n.ID}
+		s := UsageNote{Note: n, Instance: n.ID}
 		subject := usesNote
-		if escaped, ok := strings.CutPrefix(n.Subject, newsNote.With("").Name()); ok {
-			s.Instance, _ = url.PathUnescape(escaped) // a broken name is no instance's
-			s.News = true
-			subject = newsNote.With(escaped)
+		if escaped, ok := strings.CutPrefix(n.Subject, newUsesNote.With("").Name()); ok {
+			s.Instance, _ = url.PathUnescape(escaped) // A malformed name becomes "", which matches no instance.
+			s.Incremental = true
+			subject = newUsesNote.With(escaped)
 		} else if n.Subject != usesNote.Name() {
 			continue
 		}

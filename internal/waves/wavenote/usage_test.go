@@ -15,7 +15,7 @@ import (
 
 func TestANoteKeepsTheNewestUsesThatFit(t *testing.T) {
 	now := time.Unix(1e9, 0).UTC()
-	seen := Seen{Since: now.Add(-time.Hour)}
+	seen := Usage{Since: now.Add(-time.Hour)}
 	for i := range 2000 {
 		seen.Uses = append(seen.Uses, waves.Use{
 			Client: clients.Client{Front: "a", ID: "\"<\n", Host: "::1"},
@@ -28,8 +28,8 @@ func TestANoteKeepsTheNewestUsesThatFit(t *testing.T) {
 	require.LessOrEqual(t, len(n.Value), ledger.MaxNoteBytes)
 	value, err := usesNote.Read(n)
 	require.NoError(t, err)
-	got := value.seen()
+	got := value.usage()
 	require.Greater(t, len(got.Uses), 500)
 	require.Equal(t, waves.Merge(seen.Uses[:len(got.Uses)]), waves.Merge(got.Uses))
-	require.Equal(t, Seen{Since: seen.Since, Missed: seen.Uses[len(got.Uses)].Last}, Seen{Since: got.Since, Missed: got.Missed})
+	require.Equal(t, Usage{Since: seen.Since, Missed: seen.Uses[len(got.Uses)].Last}, Usage{Since: got.Since, Missed: got.Missed})
 }

@@ -6,5 +6,5 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// WatchNote holds when an operator asked a mirror's fronts to note what their clients do.
+// WatchNote holds when an operator told a mirror's fronts to track what their clients use.
 var WatchNote = ledger.Declare[time.Time]("watch", ledger.PerMirror, "e27316a4")

@@ -60,7 +60,7 @@ func (r *ReturnHandler) replaceProducerIDs(version int16, body []byte) {
 // needsOrdering returns the decoded Produce request if the broker may not have seen one of its producers under the new producer id yet.
 // Otherwise it returns nil. For such a producer, the broker can't notice that one batch has overtaken another (W17).
 func (r *ReturnHandler) needsOrdering(hdr protocol.RequestHeader, frame []byte) *protocol.ProduceRequest {
-	if hdr.Key != protocol.KeyProduce || r.epochShift == 0 || !r.StoppedWithin(producers.Retention) {
+	if hdr.Key != protocol.KeyProduce || r.epochShift == 0 || !r.ClientsMovedWithin(producers.Retention) {
 		return nil
 	}
 	q := &protocol.ProduceRequest{}

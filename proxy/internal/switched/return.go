@@ -51,7 +51,7 @@ func NewReturnHandler(epochShift int32, justReturned bool, members moved.Members
 }
 
 // ClientsMovedWithin reports whether the clients came back to the source less than d ago.
-func (r *ReturnHandler) StoppedWithin(d time.Duration) bool { return time.Since(r.returnedAt) < d }
+func (r *ReturnHandler) ClientsMovedWithin(d time.Duration) bool { return time.Since(r.returnedAt) < d }
 
 // Intercepts reports whether EditRequest must be called for a request.
 func (r *ReturnHandler) Intercepts(hdr protocol.RequestHeader) bool {
@@ -62,7 +62,7 @@ func (r *ReturnHandler) Intercepts(hdr protocol.RequestHeader) bool {
 		return true
 	}
 	// A coordinator may return a fatal error to a moved client that it doesn't know. The error must be replaced with a recoverable one.
-	return moved.Concerns(r, hdr.Key, hdr.Version)
+	return moved.NeedsEdit(r, hdr.Key, hdr.Version)
 }
 
 // TopicsVersion always returns 0, because this Lockstep mirrors no topics into the source.

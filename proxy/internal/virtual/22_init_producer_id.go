@@ -18,7 +18,7 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 		badRequest(x, err)
 	case q.TransactionalID == nil:
 		h.markProducerID(x, q)
-	case q.ProducerID >= 0 && h.moves.StoppedWithin(producers.Retention):
+	case q.ProducerID >= 0 && h.moves.ClientsMovedWithin(producers.Retention):
 		h.initMoved(x, q, func(r *kmsg.InitProducerIDResponse) { ReplyWithUnusedID(x, q, r) })
 	default:
 		x.Forward()

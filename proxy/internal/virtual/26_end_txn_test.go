@@ -20,7 +20,7 @@ type notedStop struct {
 	stop *producers.FailoverState
 }
 
-func (notedStop) StoppedWithin(time.Duration) bool                                  { return true }
+func (notedStop) ClientsMovedWithin(time.Duration) bool                             { return true }
 func (o notedStop) EachFailoverProducers(yield func(*producers.FailoverState) bool) { yield(o.stop) }
 
 func TestW5SinkThatOutranTheMirror(t *testing.T) {

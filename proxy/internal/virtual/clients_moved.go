@@ -10,7 +10,7 @@ import (
 // movesView is the part of the in-memory ledger (ledger.View) that the handlers read to serve clients that have moved from the source. It
 // provides the topic ids of both clusters, and the producers' state at each failover.
 type movesView interface {
-	moved.Stops
+	moved.Failovers
 	TopicID() ledger.ID
 	TopicIDs(topic string) ledger.TopicIDs
 	TopicByAlias(id [16]byte) (string, bool)
@@ -22,7 +22,7 @@ var _ movesView = (*ledger.View)(nil)
 
 // needsEdit reports whether a request with this API key and version must go through EditRequest.
 func (h *Handlers) needsEdit(hdr protocol.RequestHeader) bool {
-	return h.moves != nil && (protocol.HasTopicIDs(hdr.Key, hdr.Version) || moved.Concerns(h.moves, hdr.Key, hdr.Version))
+	return h.moves != nil && (protocol.HasTopicIDs(hdr.Key, hdr.Version) || moved.NeedsEdit(h.moves, hdr.Key, hdr.Version))
 }
 
 // EditRequest puts the brokers' topic ids into a request just before it is sent, and returns the edit to apply to the response. fromHandler

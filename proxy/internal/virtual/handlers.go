@@ -165,7 +165,7 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 			return h.handleInitProducerID
 		}
 	case protocol.KeyEndTxn:
-		if h.moves != nil && h.moves.StoppedWithin(producers.Retention) {
+		if h.moves != nil && h.moves.ClientsMovedWithin(producers.Retention) {
 			return h.handleEndTxn
 		}
 	}

@@ -55,7 +55,7 @@ func (p *fetchPart) endMarker(c *cursor, out batchSelection, end int64) protocol
 // endsFromSource returns the end offsets that the source may have reported to a wave's clients before their switch.
 func (h *Handlers) endsFromSource(x Exchange, p *ledger.Partition) wavenote.End {
 	if f, ok := x.(FrontNamer); ok {
-		return wavenote.Told(h.notes, f.Front(), p)
+		return wavenote.EndAtSwitch(h.notes, f.Front(), p)
 	}
 	return wavenote.End{}
 }

@@ -8,11 +8,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 )
 
-// Offer returns the part of a cluster's offer that needs no further question.
+// Offer returns the part of a cluster's [needs.Offer] that follows from the cluster's Metadata and ApiVersions responses. Offer sends no
+// request.
 func (c Clusters) Offer(role string, meta kadm.Metadata, apis []*kmsg.ApiVersionsResponse) needs.Offer {
-	way := c.way(role)
+	conn := c.connConfig(role)
 	o := needs.Offer{
-		Bootstrap: way.Bootstrap, SASL: way.SASL.Mechanism != "", TLS: way.TLS.Enabled,
+		Bootstrap: conn.Bootstrap, SASL: conn.SASL.Mechanism != "", TLS: conn.TLS.Enabled,
 		Brokers: len(meta.Brokers), APIs: apis, Topics: make(map[string]needs.Topic, len(meta.Topics)),
 	}
 	racks := map[string]bool{}
@@ -32,10 +33,10 @@ func (c Clusters) Offer(role string, meta kadm.Metadata, apis []*kmsg.ApiVersion
 	return o
 }
 
-// GrantSettings is the remedy for brokers that refuse to tell their settings.
+// GrantSettings returns advice on how to give Lockstep the right to describe a cluster's broker configs.
 func (c Clusters) GrantSettings(role string) string { return c.Grant(role, rights.Settings()) }
 
-// GrantGroups is the remedy for a cluster that refuses some operations on groups.
+// GrantGroups returns advice on how to give Lockstep the rights for the given operations on the given groups.
 func (c Clusters) GrantGroups(role string, groups []string, operations ...string) string {
 	var grants []rights.Grant
 	for _, name := range groups {

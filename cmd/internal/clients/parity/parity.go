@@ -1,6 +1,8 @@
-// Package parity finds what clients rely on at the source besides records and offsets, and would lack at the destination:
-// groups' configs, quotas, users and tiered storage. It also reads what each cluster offers to clients, for package needs (offer.go).
-// `lockstep check` and a switch's gates both ask it. It changes nothing.
+// Package parity finds what clients rely on at the source, besides records and offsets, and what the destination doesn't provide. It
+// compares groups' configs, quotas, users and tiered storage. For package needs, it also reads what each cluster offers to clients
+// (offer.go).
+//
+// `lockstep check` and the gates of a switch both use this package. The package changes nothing on either cluster.
 package parity
 
 import (
@@ -24,31 +26,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// Clusters are the two clusters of a mirror.
+// Clusters holds the configuration and the Kafka clients of a mirror's source and destination. Its methods compare the two clusters' users,
+// quotas, group configs, ACLs and tiered storage.
 type Clusters struct {
 	Config              *config.Mirror
 	Login               config.Destination
 	Source, Destination *kgo.Client
-	Notes               ledger.Notes // of the destination's ledger; nil if there is none
-	MostGroups          int          // 0 compares all
+	Notes               ledger.Notes // the notes in the destination's ledger; nil if the destination has no ledger
+	MaxGroups           int          // the maximum number of groups to compare; 0 means no limit
 	Renaming            mirror.Renaming
 }
 
-func login(d config.Destination) config.Source {
+func asSource(d config.Destination) config.Source {
 	return config.Source{Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL}
 }
 
-// way returns how Lockstep reaches one of the clusters.
-func (c Clusters) way(role string) config.Source {
+// connConfig returns the addresses and credentials with which Lockstep connects to the source or the destination.
+func (c Clusters) connConfig(role string) config.Source {
 	if role == rights.OnDestination {
-		return login(c.Login)
+		return asSource(c.Login)
 	}
 	return c.Config.Source
 }
 
-// Grant is the remedy for missing rights.
+// Grant returns advice with the commands that give Lockstep the missing rights on a cluster.
 func (c Clusters) Grant(role string, grants []rights.Grant) string {
-	return "run `" + strings.Join(rights.Commands(role, c.way(role), grants), "` and `") + "`"
+	return "run `" + strings.Join(rights.Commands(role, c.connConfig(role), grants), "` and `") + "`"
 }
 
 func (c Clusters) comparison() mirror.Comparison {
@@ -57,20 +60,20 @@ func (c Clusters) comparison() mirror.Comparison {
 		Source:      c.Source,
 		Destination: c.Destination,
 		Notes:       c.Notes,
-		MostGroups:  c.MostGroups,
+		MostGroups:  c.MaxGroups,
 		Renaming:    c.Renaming,
 	}
 }
 
-func (c Clusters) result(noun string, found mirror.Compared, needs func(role string) []rights.Grant) (r needs.Comparison) {
+func (c Clusters) toComparison(noun string, found mirror.Compared, needs func(role string) []rights.Grant) (r needs.Comparison) {
 	switch {
 	case found.Due > 0:
-		r.Well = fmt.Sprintf("the destination takes the %s of %ss that the next sync or a switch makes",
+		r.OKText = fmt.Sprintf("the destination takes the %s of %ss that the next sync or a switch makes",
 			plural.Of(found.Due, "change"), noun)
 	case found.InStep > 0:
-		r.Well = "the destination has the source's " + plural.Of(found.InStep, noun)
+		r.OKText = "the destination has the source's " + plural.Of(found.InStep, noun)
 	default:
-		r.Well = "the source has no " + noun + " to copy"
+		r.OKText = "the source has no " + noun + " to copy"
 	}
 	for _, g := range found.Gaps {
 		if g.Denied != "" {
@@ -85,7 +88,7 @@ func (c Clusters) result(noun string, found mirror.Compared, needs func(role str
 func (c Clusters) GroupConfigs(ctx context.Context) (needs.Comparison, error) {
 	m := c.Config
 	if !m.Groups.Enabled {
-		return needs.Comparison{Well: "they are not compared, because groups.enabled is false"}, nil
+		return needs.Comparison{OKText: "they are not compared, because groups.enabled is false"}, nil
 	}
 	groups, err := mirror.NewTopicFilter(m.Groups.Include, m.Groups.Exclude)
 	if err != nil {
@@ -99,25 +102,26 @@ func (c Clusters) GroupConfigs(ctx context.Context) (needs.Comparison, error) {
 	if err != nil {
 		return needs.Comparison{}, err
 	}
-	r := c.result("group config", found, func(role string) []rights.Grant { return rights.GroupConfigs(m, role) })
+	r := c.toComparison("group config", found, func(role string) []rights.Grant { return rights.GroupConfigs(m, role) })
 	if slices.ContainsFunc(found.Gaps, func(g mirror.Gap) bool { return g.Denied != "" }) {
 		return r, nil
 	}
-	return r, c.groupDefaults(ctx, &r)
+	return r, c.compareGroupDefaults(ctx, &r)
 }
 
-// groupDefaults compares what a group without configs gets. Only a restart of the brokers changes that, so it can't follow.
-func (c Clusters) groupDefaults(ctx context.Context, r *needs.Comparison) error {
+// compareGroupDefaults warns if the two clusters have different default configs for groups. Lockstep can't copy the defaults, because
+// changing them takes a restart of the brokers.
+func (c Clusters) compareGroupDefaults(ctx context.Context, r *needs.Comparison) error {
 	group := rights.SampleGroup(c.Config)
-	there, err := defaultsOf(ctx, c.Source, group)
-	if err != nil || len(there) == 0 {
+	source, err := readGroupDefaults(ctx, c.Source, group)
+	if err != nil || len(source) == 0 {
 		return err
 	}
-	here, err := defaultsOf(ctx, c.Destination, group)
+	dest, err := readGroupDefaults(ctx, c.Destination, group)
 	var differ []string
-	for _, key := range slices.Sorted(maps.Keys(there)) {
-		if v, known := here[key]; known && v != there[key] {
-			differ = append(differ, problem.Name(key+"="+v, 200)+" in place of "+problem.Name(there[key], 100))
+	for _, key := range slices.Sorted(maps.Keys(source)) {
+		if v, known := dest[key]; known && v != source[key] {
+			differ = append(differ, problem.Name(key+"="+v, 200)+" in place of "+problem.Name(source[key], 100))
 		}
 	}
 	if len(differ) > 0 {
@@ -127,8 +131,9 @@ func (c Clusters) groupDefaults(ctx context.Context, r *needs.Comparison) error 
 	return err
 }
 
-// defaultsOf returns nothing for brokers that refuse. The comparison of the groups names a right that is needed.
-func defaultsOf(ctx context.Context, cl *kgo.Client, group string) (map[string]string, error) {
+// readGroupDefaults returns the configs that a group gets from the brokers' defaults. It returns nil if the brokers refuse the request,
+// because the comparison of the groups' own configs already reports missing rights.
+func readGroupDefaults(ctx context.Context, cl *kgo.Client, group string) (map[string]string, error) {
 	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.GroupConfigs() || group == "" {
 		return nil, err
 	}
@@ -141,11 +146,11 @@ func defaultsOf(ctx context.Context, cl *kgo.Client, group string) (map[string]s
 	return c.Values, nil
 }
 
-// QuotaOptions returns what a configuration says about a mirror's quotas.
+// QuotaOptions builds the options for copying a mirror's quotas from the configuration.
 func QuotaOptions(m *config.Mirror, dst config.Destination) (mirror.QuotaOptions, error) {
 	acls, err := mirror.NewACLOptions(nil, nil, m.ACLs.ExcludePrincipals)
-	o := mirror.QuotaOptions{Copy: m.CopiesQuotas(), Exclude: acls.Users, SourceUser: rights.User(m.Source), User: rights.User(login(dst))}
-	// Brokers have rules that map the names of certificates, tickets and tokens.
+	o := mirror.QuotaOptions{Copy: m.CopiesQuotas(), Exclude: acls.Users, SourceUser: rights.User(m.Source), User: rights.User(asSource(dst))}
+	// Lockstep isn't sure of its own principal if it logs in with a certificate, a ticket or a token, because brokers can map those names.
 	switch how := dst.SASL.Mechanism; {
 	case how == "":
 		o.Sure = dst.TLS.CertFile == ""
@@ -158,12 +163,12 @@ func QuotaOptions(m *config.Mirror, dst config.Destination) (mirror.QuotaOptions
 // Quotas compares the client quotas.
 func (c Clusters) Quotas(ctx context.Context) (needs.Comparison, error) {
 	if c.Config.CopyQuotas == config.CopyQuotasNever {
-		return needs.Comparison{Well: "they are not compared, because copy_quotas is never"}, nil
+		return needs.Comparison{OKText: "they are not compared, because copy_quotas is never"}, nil
 	}
 	o, err := QuotaOptions(c.Config, c.Login)
 	if err != nil {
 		return needs.Comparison{}, err
 	}
 	found, err := c.comparison().Quotas(ctx, o)
-	return c.result("quota", found, func(role string) []rights.Grant { return rights.Quotas(c.Config, role) }), err
+	return c.toComparison("quota", found, func(role string) []rights.Grant { return rights.Quotas(c.Config, role) }), err
 }

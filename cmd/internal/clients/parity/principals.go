@@ -13,18 +13,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// Renaming returns how principals are renamed on the way to one of a configuration's clusters. files may be nil.
+// Renaming returns the rules for renaming principals when Lockstep copies ACLs and quotas to the given cluster. files may be nil.
 func Renaming(c *config.Config, files *users.Files, to epoch.Side) mirror.Renaming {
 	if files == nil || !c.Paired() {
 		return mirror.Renaming{}
 	}
 	sides := c.Sides()
 	passes := func(l config.Listener) bool { return !slices.ContainsFunc(sides[:], l.Swaps) }
-	return mirror.Renaming{Users: files, To: to, Unlisted: slices.ContainsFunc(c.Listeners, passes), Certificates: certificates(c)}
+	return mirror.Renaming{Users: files, To: to, Unlisted: slices.ContainsFunc(c.Listeners, passes), Certificates: certificatesShown(c)}
 }
 
-// certificates returns those that the brokers see on the connections of the listeners that verify logins.
-func certificates(c *config.Config) *users.Certificates {
+// certificatesShown returns the TLS certificates that each cluster's brokers get on the connections that Lockstep opens for clients. It
+// covers only the listeners that swap logins.
+func certificatesShown(c *config.Config) *users.Certificates {
 	var all users.Certificates
 	sides := c.Sides()
 	for _, l := range c.Listeners {
@@ -48,26 +49,27 @@ func certificates(c *config.Config) *users.Certificates {
 	return &all
 }
 
-// ACLOptions returns what a configuration says about a mirror's ACLs and quotas.
+// ACLOptions builds the options for copying a mirror's ACLs and quotas from the configuration.
 func ACLOptions(m *config.Mirror, dst config.Destination) (mirror.ACLOptions, error) {
 	o, err := mirror.NewACLOptions(m.ACLs.Include, m.ACLs.Exclude, m.ACLs.ExcludePrincipals)
 	if err == nil {
 		o.Enabled = m.ACLs.Enabled
 		o.DryRun = m.ACLs.DryRun
 		o.AtOnce = m.ACLs.WritesAtOnce
-		o.Tool = aclTool(login(dst))
+		o.Tool = aclTool(asSource(dst))
 		o.Quotas, err = QuotaOptions(m, dst)
 	}
 	return o, err
 }
 
-// aclTool returns kafka-acls.sh with the flags that reach a cluster.
+// aclTool returns the command kafka-acls.sh, with the flags for connecting to the given cluster.
 func aclTool(at config.Source) problem.Command {
 	cluster := needs.Offer{Bootstrap: at.Bootstrap, SASL: at.SASL.Mechanism != "", TLS: at.TLS.Enabled}
 	return cluster.Tool("kafka-acls.sh")
 }
 
-// Gains says what users would gain at the destination as it is now. topics are the mirrored ones.
+// Gains reports the rights that users would have on the destination, with its current ACLs, and don't have on the source. topics lists the
+// mirrored topics.
 func (c Clusters) Gains(ctx context.Context, topics []string) ([]problem.Problem, error) {
 	o, filter, err := c.aclSelection()
 	if err != nil {
@@ -85,8 +87,8 @@ func (c Clusters) aclSelection() (mirror.ACLOptions, *mirror.TopicFilter, error)
 	return o, filter, err
 }
 
-// GainsOnReturn says what users would gain if they returned from the destination to the source, while nothing mirrors that way.
-// topics are the mirrored ones.
+// GainsOnReturn reports the additional rights that users would get by moving back from the destination to the source, when no mirror runs
+// in that direction. topics lists the mirrored topics.
 func (c Clusters) GainsOnReturn(ctx context.Context, topics []string) ([]problem.Problem, error) {
 	o, filter, err := c.aclSelection()
 	if err != nil {
@@ -98,12 +100,12 @@ func (c Clusters) GainsOnReturn(ctx context.Context, topics []string) ([]problem
 	return back.Gains(ctx, o, filter, topics, true)
 }
 
-// Principals names those whose ACLs can't be copied, because the users file does not rename them.
+// Principals reports the principals whose ACLs can't be copied, because the users file gives them no name on the destination.
 func (c Clusters) Principals(ctx context.Context) (needs.Comparison, error) {
 	o, topics, err := c.aclSelection()
 	if err != nil {
 		return needs.Comparison{}, err
 	}
 	found, err := c.comparison().UnnamedACLs(ctx, o, topics)
-	return needs.Comparison{Well: "the users file has the principal of each ACL that the mirror selects", Found: found}, err
+	return needs.Comparison{OKText: "the users file has the principal of each ACL that the mirror selects", Found: found}, err
 }

@@ -15,10 +15,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// Tiering finds those of the source's tiered topics whose copies are not tiered and won't be, and returns them too.
+// Tiering reports the topics that use tiered storage on the source, but whose copies don't and won't use it. Tiering also returns the names
+// of these topics, in local.
 func (c Clusters) Tiering(ctx context.Context, tiered []string) (r needs.Comparison, local []string, _ error) {
 	if len(tiered) == 0 {
-		return needs.Comparison{Well: "no topic of the mirror has remote storage"}, nil, nil
+		return needs.Comparison{OKText: "no topic of the mirror has remote storage"}, nil, nil
 	}
 	keys, err := mirror.NewConfigFilter(c.Config.Configs.Include, c.Config.Configs.Exclude)
 	if err != nil {
@@ -33,7 +34,7 @@ func (c Clusters) Tiering(ctx context.Context, tiered []string) (r needs.Compari
 	for _, topic := range local {
 		byCause[refused[topic].Error()] = append(byCause[refused[topic].Error()], topic)
 	}
-	r.Well = fmt.Sprintf("the destination keeps %s in tiered storage, as the source does", plural.Of(len(tiered), "topic"))
+	r.OKText = fmt.Sprintf("the destination keeps %s in tiered storage, as the source does", plural.Of(len(tiered), "topic"))
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
 		topics := byCause[cause]
 		r.Warn(fmt.Sprintf("the destination's disks get all that the source keeps in tiered storage for %s (%s), because %s",

@@ -23,61 +23,63 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// mostUsers keeps a switch's report, which the ledger stores, small enough.
-const mostUsers = 1000
+// maxUsersListed limits how many missing users a finding lists, so that a switch's report stays small enough for the ledger.
+const maxUsersListed = 1000
 
 // errNoSCRAM means that a cluster is older than Kafka 2.7, or hides the API.
 var errNoSCRAM = errors.New("no API")
 
-// Users reads the SCRAM users into the offers, and names each that only the source has. Passwords can't be read, so users can't
-// be copied. It leaves the logins that the fronts have seen to package needs, which also names their clients, and so it does
-// with the entries of the users file.
-func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Case) (r needs.Comparison, _ error) {
+// Users reads both clusters' SCRAM users into the offers, and reports each user that exists only on the source. Lockstep can't copy users,
+// because passwords can't be read.
+//
+// Users skips the logins that the fronts have observed, and the users that have an entry in the users file. Package needs checks those
+// logins, and also reports which clients use them.
+func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Input) (r needs.Comparison, _ error) {
 	staying, err := mirror.NewACLOptions(nil, nil, c.Config.ACLs.ExcludePrincipals)
 	if err != nil {
 		return r, err
 	}
-	seen := needs.Logins(known)
+	seen := needs.CurrentLogins(known)
 	entered := map[string]bool{}
-	if known.Ways.Swap() {
+	if known.Routes.Swap() {
 		entered = known.Entries.Principals(known.To.Other())
 	}
-	there, errThere := logins(ctx, c.Source)
-	moving := slices.DeleteFunc(slices.Sorted(maps.Keys(there)), func(name string) bool {
+	sourceUsers, sourceErr := listSCRAMUsers(ctx, c.Source)
+	moving := slices.DeleteFunc(slices.Sorted(maps.Keys(sourceUsers)), func(name string) bool {
 		return name == c.Config.Source.SASL.Username || entered["User:"+name] ||
 			slices.ContainsFunc(staying.Users, func(re *regexp.Regexp) bool { return re.MatchString("User:" + name) })
 	})
-	if !known.Ways.Pass() {
-		return withoutEntry(moving, seen, len(known.Seen.Proofs)), nil
+	if !known.Routes.Pass() {
+		return compareWithUsersFile(moving, seen, len(known.Seen.Proofs)), nil
 	}
-	into.Source.Users = there
-	if errThere == nil && len(there)+len(seen) == 0 {
-		return needs.Comparison{Well: "the source has no SCRAM users"}, nil
+	into.Source.Users = sourceUsers
+	if sourceErr == nil && len(sourceUsers)+len(seen) == 0 {
+		return needs.Comparison{OKText: "the source has no SCRAM users"}, nil
 	}
-	here, err := logins(ctx, c.Destination)
-	into.Destination.Users = here
+	destUsers, err := listSCRAMUsers(ctx, c.Destination)
+	into.Destination.Users = destUsers
 	switch {
-	case errThere != nil:
-		return r, c.unlisted(&r, rights.OnSource, errThere)
-	case err != nil && len(there) > 0:
-		return r, c.unlisted(&r, rights.OnDestination, err)
+	case sourceErr != nil:
+		return r, c.handleListError(&r, rights.OnSource, sourceErr)
+	case err != nil && len(sourceUsers) > 0:
+		return r, c.handleListError(&r, rights.OnDestination, err)
 	}
 	var missing []string
 	for _, name := range moving {
-		for _, m := range there[name] {
-			if !slices.Contains(here[name], m) && !seen[needs.Login{Mechanism: m, User: name}] {
+		for _, m := range sourceUsers[name] {
+			if !slices.Contains(destUsers[name], m) && !seen[needs.Login{Mechanism: m, User: name}] {
 				missing = append(missing, problem.Name(name, 200)+" with "+m)
 			}
 		}
 	}
-	r.Well = "the destination has the source's SCRAM users, whose passwords can't be compared"
+	r.OKText = "the destination has the source's SCRAM users, whose passwords can't be compared"
 	if len(seen) > 0 {
-		r.Well = "the destination has accepted the " + plural.Of(len(seen), "login") + " that the fronts have seen"
+		r.OKText = "the destination has accepted the " + plural.Of(len(seen), "login") + " that the fronts have seen"
 	}
 	if len(missing) > 0 {
 		what := "user " + missing[0]
 		if len(missing) > 1 {
-			what = plural.Of(len(missing), "user") + " (" + problem.ListFirst(missing, mostUsers) + ")"
+			what = plural.Of(len(missing), "user") + " (" + problem.ListFirst(missing, maxUsersListed) + ")"
 		}
 		r.Found = []problem.Problem{{
 			Blocks: true, Cause: "the destination lacks " + what,
@@ -87,11 +89,12 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Cas
 	return r, nil
 }
 
-// withoutEntry is the result if every listener swaps logins. The users file then says who moves, so the source's list is only a hint.
-func withoutEntry(names []string, seen map[needs.Login]bool, instances int) needs.Comparison {
-	r := needs.Comparison{Well: "the logins of the users file are proven on " + plural.Of(instances, "instance") + " for the destination"}
+// compareWithUsersFile returns the result of [Clusters.Users] when every listener swaps logins. The users file then determines which users
+// move. So a SCRAM user of the source that has no entry in the file causes only a warning.
+func compareWithUsersFile(names []string, seen map[needs.Login]bool, instances int) needs.Comparison {
+	r := needs.Comparison{OKText: "the logins of the users file are proven on " + plural.Of(instances, "instance") + " for the destination"}
 	if instances == 0 {
-		r.Well = "no instance runs, so only this machine has tried the users file"
+		r.OKText = "no instance runs, so only this machine has tried the users file"
 	}
 	var unseen []string
 	for _, name := range names {
@@ -106,22 +109,23 @@ func withoutEntry(names []string, seen map[needs.Login]bool, instances int) need
 	return r
 }
 
-// unlisted turns a lasting error into a warning, and returns any other.
-func (c Clusters) unlisted(r *needs.Comparison, role string, err error) error {
+// handleListError handles an error from listing a cluster's users. It adds a permanent error to r as a warning, and returns any other
+// error.
+func (c Clusters) handleListError(r *needs.Comparison, role string, err error) error {
 	const what = "whether the destination has the source's users"
 	switch {
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
-		r.NotKnown(what, "Lockstep's user may not list them on the "+role, c.Grant(role, rights.Users()))
+		r.AddUnknown(what, "Lockstep's user may not list them on the "+role, c.Grant(role, rights.Users()))
 	case errors.Is(err, errNoSCRAM):
-		r.NotKnown(what, "the "+role+" has no API for that", "compare them yourself")
+		r.AddUnknown(what, "the "+role+" has no API for that", "compare them yourself")
 	default:
 		return fmt.Errorf("list the users of the %s: %w", role, err)
 	}
 	return nil
 }
 
-// logins returns the SCRAM mechanisms of each user.
-func logins(ctx context.Context, cl *kgo.Client) (map[string][]string, error) {
+// listSCRAMUsers returns the SCRAM mechanisms of each user of a cluster.
+func listSCRAMUsers(ctx context.Context, cl *kgo.Client) (map[string][]string, error) {
 	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.Offer(kmsg.DescribeUserSCRAMCredentials, 0) {
 		return nil, cmp.Or(err, errNoSCRAM)
 	}

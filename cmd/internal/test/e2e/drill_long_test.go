@@ -203,7 +203,7 @@ func TestDrill(t *testing.T) {
 	require.Equal(t, before, records(), "states, epochs and generations of the real topics")
 	at, _ := committedOffset(ctx, t, s.dst.Bootstrap(), "drilled", table)
 	require.EqualValues(t, 11, at)
-	require.False(t, s.view.StoppedWithin(time.Hour), "the proxy would treat real clients as if they had moved")
+	require.False(t, s.view.ClientsMovedWithin(time.Hour), "the proxy would treat real clients as if they had moved")
 
 	t.Log("a named topic that is not mirrored fails the drill")
 	s.says("pause", "--topic", busy)

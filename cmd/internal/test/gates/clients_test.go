@@ -25,7 +25,7 @@ func TestOnlyARegularCheckReusesTheConfigsOfTopics(t *testing.T) {
 		require.Equal(t, switchover.OK, r.gateNamed(needs.GateSafety).Level)
 		_, err := r.src.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "min.insync.replicas", Value: new("2")}}, "orders")
 		require.NoError(t, err)
-		r.Periodic, r.offers.Destination.Keeping.At = true, time.Now()
+		r.Periodic, r.offers.Destination.Durability.At = true, time.Now()
 		require.Equal(t, switchover.OK, r.gateNamed(needs.GateSafety).Level)
 		r.Periodic = false
 		require.Contains(t, r.gateNamed(needs.GateSafety).Text, "min.insync.replicas")
@@ -40,7 +40,7 @@ func TestASwitchWaitsOnlyForAnACLThatWillBeCopied(t *testing.T) {
 		require.NoError(t, err)
 		r.rows = []needs.Row{{
 			Key:  needs.Key{Need: needs.Need{Kind: needs.Writes, Name: "orders", Login: needs.Login{Mechanism: "PLAIN", User: "app"}}},
-			Open: true, Last: time.Now(), Clients: []needs.Sighting{{Client: clients.Client{ID: "shop"}, At: time.Now()}},
+			Open: true, Last: time.Now(), Clients: []needs.ExampleClient{{Client: clients.Client{ID: "shop"}, At: time.Now()}},
 		}}
 		for _, c := range []struct {
 			planned         []string

@@ -66,18 +66,18 @@ func (r *rig) Fresh() bool                     { return !r.stale }
 func (r *rig) All() []*ledger.Partition        { return r.parts }
 func (r *rig) TopicIDs(string) ledger.TopicIDs { return r.ids }
 
-func (r *rig) Case(mirror string) needs.Case {
-	return needs.Case{
+func (r *rig) Input(mirror string) needs.Input {
+	return needs.Input{
 		Now:    time.Now(),
 		Mirror: mirror,
 		To:     epoch.SideDestination,
 		Copied: r.Topic,
 		Offers: r.offers,
-		Seen:   needs.Seen{Rows: r.rows},
+		Seen:   needs.Observations{Rows: r.rows},
 	}
 }
 
-func (r *rig) Keep(_ string, o needs.Offers) { r.offers = o }
+func (r *rig) SetOffers(_ string, o needs.Offers) { r.offers = o }
 
 func (r *rig) Note(subject, id string) *ledger.Note {
 	if subject == beginnote.Local.Name() && r.begun != nil {
@@ -225,7 +225,7 @@ func (r *rig) run() []switchover.Gate {
 		Source:      r.Source,
 		Destination: r.Destination,
 		Notes:       r.Ledger,
-		MostGroups:  gates.GroupsCompared,
+		MaxGroups:   gates.GroupsCompared,
 	}
 	return gates.Run(r.t.Context(), r.Options)
 }

@@ -31,7 +31,7 @@ import (
 // company returns the proposal for 30 teams of ten applications. Two teams have moved their last readers, and the applications
 // that check orders all write to one topic.
 func company(movedApp string) switchover.Proposal {
-	e := &waves.Estate{Topics: map[string]string{"archive": "dc1", "audit": "dc1"}, Moved: map[string]bool{"first": true}}
+	e := &waves.Topology{Topics: map[string]string{"archive": "dc1", "audit": "dc1"}, Moved: map[string]bool{"first": true}}
 	moved := map[string]bool{}
 	e.MirrorOf = func(c clients.Client) string { return map[bool]string{true: "first", false: "dc1"}[moved[c.ID]] }
 	use := func(id string, kind waves.Kind, topic string) {

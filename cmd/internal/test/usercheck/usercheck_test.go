@@ -63,12 +63,12 @@ users_file: %s/users*`, r.listenerKeys, r.addrs[0], r.addrs[1], r.clusterKeys, d
 	require.NoError(t, err)
 	r.Users, err = users.Open(r.Config)
 	require.NoError(t, err)
-	r.Seen = func(now time.Time) []needs.Seen {
-		var s needs.Seen
+	r.Seen = func(now time.Time) []needs.Observations {
+		var s needs.Observations
 		for _, l := range r.seen {
 			s.Rows = append(s.Rows, needs.Row{Key: needs.Key{Need: needs.Need{Kind: needs.LogsIn, Login: l}}, Last: now})
 		}
-		return []needs.Seen{s}
+		return []needs.Observations{s}
 	}
 	p, err := usercheck.New(r.Options)
 	require.NoError(t, err)
@@ -106,7 +106,7 @@ func start(ctx context.Context, p *usercheck.Prover) (stop func()) {
 
 type states = map[needs.State]int
 
-func statesAt(p *needs.Proof, side epoch.Side) states {
+func statesAt(p *needs.LoginReport, side epoch.Side) states {
 	all := states{}
 	for _, o := range p.Outcomes {
 		if o.Side == side {

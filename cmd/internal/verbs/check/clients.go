@@ -28,7 +28,7 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 	if err != nil {
 		return // another step reports it
 	}
-	c := needs.Case{Now: time.Now(), Mirror: m.Name, To: epoch.SideDestination, Copied: filter.Match}
+	c := needs.Input{Now: time.Now(), Mirror: m.Name, To: epoch.SideDestination, Copied: filter.Match}
 	if k.first {
 		c.To = epoch.SideSource
 	}
@@ -40,7 +40,7 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 	c.Destination = k.offer(ctx, both, rights.OnDestination, dst, filter.Match)
 	k.prover.Describe(&c)
 	users, err := both.Users(ctx, &c.Offers, c)
-	settings := needs.Comparison{Well: c.Compared()}
+	settings := needs.Comparison{OKText: c.SettingsSummary()}
 	for _, f := range needs.Judge(c) {
 		f.Remedy = f.Named.Keep(f.ToDo())
 		switch f.Gate {
@@ -83,10 +83,10 @@ func (k *checker) offer(ctx context.Context, both parity.Clusters, role string, 
 		}
 	}
 	o := both.Offer(role, all.Metadata, apis)
-	o.Settings, err = offer.Settings(ctx, s.cl, all.Brokers)
+	o.Settings, err = offer.ReadSettings(ctx, s.cl, all.Brokers)
 	unknown("which limits the brokers of the "+role+" set for clients", err)
-	o.Keeping, err = offer.Keeping(ctx, s.cl, all.Topics, selected)
+	o.Durability, err = offer.ReadDurability(ctx, s.cl, all.Topics, selected)
 	unknown("how safely the "+role+" keeps its topics", err)
-	o.Rights, _ = offer.Rights(ctx, s.cl) // the users need the same right, and their step asks for it
+	o.Rights, _ = offer.ReadRights(ctx, s.cl) // the users need the same right, and their step asks for it
 	return o
 }

@@ -83,6 +83,6 @@ func (k *checker) report(mirror, what string, r needs.Comparison, err error) {
 	if err != nil {
 		k.notKnown("how the clusters' "+what+" compare", mirror, what, "they can't be compared: %v", err)
 	} else if len(r.Found) == 0 {
-		k.add(OK, mirror, what, "%v", errors.New(r.Well))
+		k.add(OK, mirror, what, "%v", errors.New(r.OKText))
 	}
 }

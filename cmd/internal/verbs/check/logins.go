@@ -25,8 +25,8 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 	if broken != nil {
 		k.add(Fail, "file", "users_file", "%s", broken.Error())
 	}
-	var seen []needs.Seen
-	o := usercheck.Options{Config: c, Users: files, Dial: network.Of(ctx).DialContext, Seen: func(time.Time) []needs.Seen { return seen }}
+	var seen []needs.Observations
+	o := usercheck.Options{Config: c, Users: files, Dial: network.Of(ctx).DialContext, Seen: func(time.Time) []needs.Observations { return seen }}
 	for i, s := range sides {
 		if s == nil {
 			continue
@@ -55,7 +55,7 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 }
 
 // proven reports one side. A password that no client was seen with only warns, because its mechanism is a guess.
-func (k *checker) proven(proof *needs.Proof, side epoch.Side, name string) {
+func (k *checker) proven(proof *needs.LoginReport, side epoch.Side, name string) {
 	report := func(fails bool, state needs.State, explain func(string) (string, string)) {
 		level := Warn
 		p := problem.Problem{}

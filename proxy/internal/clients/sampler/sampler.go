@@ -150,7 +150,7 @@ func (e *Sampler) ExpectNoResponse() { e.current.NoResponse = true }
 
 // ObserveWrite must be called for each topic of a Produce request. The sampler doesn't need the records.
 func (e *Sampler) ObserveWrite(topic []byte, hash ledger.TopicHash) {
-	if _, known := e.written[hash]; known || e.current.Key != protocol.KeyProduce || len(e.written) >= needs.MostRows {
+	if _, known := e.written[hash]; known || e.current.Key != protocol.KeyProduce || len(e.written) >= needs.MaxRows {
 		return
 	}
 	if e.written == nil {
