@@ -62,7 +62,7 @@ func (x *fillerSweeper) sweep(ctx context.Context, parts map[partkey.Key]*ledger
 		var err error
 		if start < e.Log.Spans[0].PStart {
 			if was, ok := x.swept[k]; !ok || was != start {
-				start, err = fill.Partition{Client: m.client, Topic: k.Topic, Partition: k.Partition}.Sweep(ctx)
+				start, err = fill.Partition{Client: m.client, Topic: k.Topic, Partition: k.Partition}.DeleteLeadingFiller(ctx)
 			}
 			if err == nil {
 				swept[k] = start

@@ -81,7 +81,7 @@ func refusePolicy(c *kfake.Cluster, refused func(to string, validateOnly bool) b
 func TestFewFillsAreUnfinishedAndEachIsSealed(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
-		const partitions, room = fill.AtOnce + 2, 400_001
+		const partitions, room = fill.MaxConcurrent + 2, 400_001
 		src, dst := filledPair(t, partitions, "compact")
 		var mu sync.Mutex
 		unfinished, most := map[int32]bool{}, 0
@@ -102,7 +102,7 @@ func TestFewFillsAreUnfinishedAndEachIsSealed(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		require.Empty(t, unfinished)
-		require.LessOrEqual(t, most, fill.AtOnce)
+		require.LessOrEqual(t, most, fill.MaxConcurrent)
 	})
 }
 
@@ -209,10 +209,10 @@ func TestThePolicyChangesByWayOfCompact(t *testing.T) {
 func TestAStopWaitsForAFill(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
-		src, dst := filledPair(t, fill.AtOnce+1, "compact")
+		src, dst := filledPair(t, fill.MaxConcurrent+1, "compact")
 		onFiller(dst, func(int32, protocol.Batch) { time.Sleep(100 * time.Millisecond) })
-		x := startFilling(t, src, dst, fill.Long)
-		for n := range int32(fill.AtOnce + 1) {
+		x := startFilling(t, src, dst, fill.LongFillOffsets)
+		for n := range int32(fill.MaxConcurrent + 1) {
 			eventually(t, "the partition is excused, whether it has a seat or not", func() bool {
 				p := x.m.mirrors[0].engine.Partition("t", n)
 				return p != nil && x.view.Fill("t", n) != nil && p.CatchUpProgress("").Excused

@@ -22,42 +22,45 @@ import (
 )
 
 const (
-	patience = 2 * time.Minute // bounds each wait for brokers or instances
-	workers  = 8               // topics, partitions or groups at a time
+	waitTimeout = 2 * time.Minute // limits each wait for brokers or instances
+	workers     = 8               // how many topics, partitions or groups are handled concurrently
 )
 
-// Options holds the operator's decisions. Only Destination is required.
+// Options configures a detach command: how to reach the destination cluster, and which flags the operator has given. Only Destination is
+// required.
 type Options struct {
-	Destination []kgo.Opt // reaches the brokers, not a proxy
+	Destination []kgo.Opt // must connect to the brokers, not to a proxy
 
-	Translate     bool     // give a topic other offsets, although it could keep them
-	Rewrite       bool     // write a topic once more if the brokers show other records than Lockstep
-	DiscardHidden bool     // a rewrite may delete hidden records of which there is no copy
-	AsIs          bool     // readers may meet what Lockstep has hidden
-	IgnoreEpochs  bool     // committed leader epochs say nothing about the offsets
-	SkipGroups    []string // these keep their offsets
+	Translate     bool     // translate the groups' offsets even if the topic could keep its offsets
+	Rewrite       bool     // rewrite a topic's log if the brokers show other records than Lockstep does
+	DiscardHidden bool     // allow the deletion of hidden records that exist nowhere else
+	AsIs          bool     // accept that consumers at the brokers get records that Lockstep has hidden
+	IgnoreEpochs  bool     // don't check committed offsets against their leader epochs
+	SkipGroups    []string // groups whose committed offsets are left unchanged
 
-	// Progress is told of each step before it begins. It may be called concurrently.
+	// Progress is called with a description of each step, before the step begins. It may be called concurrently.
 	Progress func(step string)
 }
 
-// Session is one command's access to the destination.
+// Session holds the connections to the destination's brokers and ledger for one run of `lockstep detach` or `lockstep recopy`. Its methods
+// carry out these commands.
 type Session struct {
 	o      Options
-	run    string // see ledger.Detachment.RunID
+	runID  string // identifies this command in the ledger, as ledger.Detachment.RunID
 	cl     *kgo.Client
 	adm    *kadm.Client
 	topics *ask.Shared
 	view   *ledger.View
 	writer *ledger.Writer
 
-	acquiring turn.Turn // keeps two partitions from fencing each other in the ledger
+	// acquiring serialises the ledger writes of a rewrite, so that the writes for two partitions don't fence each other's transactions.
+	acquiring turn.Turn
 }
 
 // With reads the ledger, and calls f with a session that ends when f returns.
 func With(ctx context.Context, o Options, f func(context.Context, *Session) error) (err error) {
-	quiet := slog.New(slog.DiscardHandler)
-	s := &Session{o: o, run: rand.Text(), view: ledger.NewView(ledger.ViewOptions{Client: o.Destination, Logger: quiet})}
+	discard := slog.New(slog.DiscardHandler)
+	s := &Session{o: o, runID: rand.Text(), view: ledger.NewView(ledger.ViewOptions{Client: o.Destination, Logger: discard})}
 	s.cl, err = kgo.NewClient(append(slices.Clone(o.Destination), kgo.MetadataMinAge(100*time.Millisecond))...)
 	if err != nil {
 		return fmt.Errorf("client for the destination: %w", err)
@@ -65,7 +68,7 @@ func With(ctx context.Context, o Options, f func(context.Context, *Session) erro
 	defer s.cl.Close()
 	s.adm = kadm.NewClient(s.cl)
 	s.topics = ask.Share(s.cl)
-	s.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: o.Destination, View: s.view, Logger: quiet})
+	s.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: o.Destination, View: s.view, Logger: discard})
 	if err != nil {
 		return err
 	}
@@ -79,7 +82,7 @@ func With(ctx context.Context, o Options, f func(context.Context, *Session) erro
 	g.Go(func() error { return s.view.Run(following) })
 	g.Go(func() error {
 		defer stop()
-		reading, cancel := transit.WithTimeout(ctx, patience)
+		reading, cancel := transit.WithTimeout(ctx, waitTimeout)
 		defer cancel()
 		if err := s.view.WaitReady(reading); err != nil {
 			return err
@@ -89,7 +92,7 @@ func With(ctx context.Context, o Options, f func(context.Context, *Session) erro
 	return g.Wait()
 }
 
-// Partitions returns all mirror partitions.
+// Partitions returns all mirrored partitions that the destination's ledger describes.
 func (s *Session) Partitions() []*ledger.Partition { return s.view.All() }
 
 func (s *Session) partitionsOf(topic string) (out []*ledger.Partition) {
@@ -97,23 +100,23 @@ func (s *Session) partitionsOf(topic string) (out []*ledger.Partition) {
 	return out
 }
 
-func (s *Session) say(format string, a ...any) {
+func (s *Session) reportProgress(format string, a ...any) {
 	if s.o.Progress != nil {
 		s.o.Progress(fmt.Sprintf(format, a...))
 	}
 }
 
-// passingError marks an error after which retry tries again.
-type passingError struct{ error }
+// retriableError wraps an error to mark it as temporary, so that the function retry repeats the failed call.
+type retriableError struct{ error }
 
-func (e passingError) Unwrap() error { return e.error }
+func (e retriableError) Unwrap() error { return e.error }
 
-// retry calls f until it succeeds, fails for good, or has used up the patience.
+// retry calls f until it succeeds, returns an error that is not retriable, or waitTimeout has passed.
 func retry(ctx context.Context, f func() error) error {
 	for began := time.Now(); ; {
 		err := f()
-		passing := kerr.IsRetriable(err) || errors.As(err, &passingError{})
-		if !passing || time.Since(began) > patience {
+		retriable := kerr.IsRetriable(err) || errors.As(err, &retriableError{})
+		if !retriable || time.Since(began) > waitTimeout {
 			return err
 		}
 		if !backoff.Sleep(ctx, 100*time.Millisecond) {

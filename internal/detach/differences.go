@@ -12,52 +12,55 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Kind says why a reader at the brokers gets a record otherwise than through Lockstep.
+// Kind is the reason why a consumer that reads directly from the brokers gets a record that it wouldn't get, or would get in another form,
+// through Lockstep.
 type Kind string
 
-// These are the kinds. Lockstep hides the records of all but the last.
+// These are the kinds of difference. Lockstep hides the records of all kinds except Header.
 const (
-	Own     Kind = "own"     // Lockstep's record of a stop, or filler
-	Copies  Kind = "copies"  // records that the log holds more than once
-	Cut     Kind = "cut"     // removed by a failback or an unclean election, or written past the proxy
-	Deleted Kind = "deleted" // below the source's log start
-	Header  Kind = "header"  // records with the header protocol.DeltaHeader
+	Own      Kind = "own"     // Lockstep's own records: the record of a failover, or filler
+	Copies   Kind = "copies"  // records that the log holds more than once
+	Diverged Kind = "cut"     // truncated by a failback or an unclean election, or written directly at the brokers
+	Deleted  Kind = "deleted" // below the source's log start offset
+	Header   Kind = "header"  // records with the header protocol.DeltaHeader
 )
 
-// Difference sums up one kind of records in one partition.
+// Difference summarises the records of one partition that, for one reason (Kind), look different at the brokers than through Lockstep. A
+// detach reports differences so that the operator knows what consumers will get afterwards.
 type Difference struct {
 	Partition int32 `json:"partition"`
 	Kind      Kind  `json:"kind"`
 	Records   int64 `json:"records"`
-	First     int64 `json:"first_offset"` // at the brokers
+	First     int64 `json:"first_offset"` // First and Last are the brokers' offsets
 	Last      int64 `json:"last_offset"`
-	// Until estimates when retention will have removed them. It is nil if no time limit applies.
+	// Until estimates when retention will have removed the records. It is nil if the topic has no time limit.
 	Until *time.Time `json:"until"`
 
-	newest int64 // the highest timestamp up to Last, which retention must pass
+	newest int64 // the highest timestamp in the log up to Last; retention waits for it to expire
 }
 
-// survey is the result of reading one partition.
-type survey struct {
+// logScan is the result of reading a partition's whole log before a detach. It describes how the records and offsets at the brokers differ
+// from those that clients see through Lockstep.
+type logScan struct {
 	*log
-	front       front // what the detach will delete, and the survey has left out
-	differences []Difference
-	bytes       int64 // of the live batches
-	firstLive   int64 // physical offset of the first record that Lockstep shows, or the end
-	firstShown  int64 // that record's offset through Lockstep
-	shifted     bool  // a record has another offset at the brokers
+	prefix        hiddenPrefix // the beginning of the log, which the scan skips if the detach will delete it
+	differences   []Difference
+	bytes         int64 // total size of the visible batches
+	firstVisibleP int64 // the broker's offset of the first visible record, or the log's end if there is none
+	firstVisibleV int64 // the offset that clients see for the first visible record
+	shifted       bool  // some record has a different offset at the brokers than through Lockstep
 }
 
-// survey reads the whole log, and sets New in the given offsets.
-func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
-	out := &survey{log: l, firstLive: -1}
+// scan reads the whole log to find its differences. It also translates the given group offsets, and stores each result in the field New.
+func (l *log) scan(ctx context.Context, offsets []*Offset) (*logScan, error) {
+	out := &logScan{log: l, firstVisibleP: -1}
 	offsets = slices.SortedFunc(slices.Values(offsets), func(a, b *Offset) int { return cmp.Compare(a.Old, b.Old) })
-	t := l.tabulator(func(r Row) error {
-		if out.firstLive < 0 {
-			out.firstLive = r.New
+	t := l.newTableBuilder(func(r Row) error {
+		if out.firstVisibleP < 0 {
+			out.firstVisibleP = r.New
 		}
 		if r.From == 0 && r.Step == 0 {
-			out.firstShown = r.To + 1
+			out.firstVisibleV = r.To + 1
 		}
 		// A row maps the offsets From to To, as clients see them through Lockstep, to the brokers' offsets from New on. A row with a
 		// step of 0 covers a hole, so it can't show that a record has another offset at the brokers.
@@ -70,13 +73,13 @@ func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
 	var newest int64
 	err := l.each(ctx, l.end, false, func(b batch) error {
 		newest = max(newest, b.MaxTimestamp())
-		below, err := t.take(b)
+		below, err := t.addBatch(b)
 		if err != nil || b.IsControl() || b.NumRecords() == 0 {
 			return err
 		}
 		first := max(b.P, l.start)
-		note := func(kind Kind, offsets int64) {
-			out.note(Difference{
+		addDifference := func(kind Kind, offsets int64) {
+			out.addDifference(Difference{
 				Kind:    kind,
 				Records: min(offsets, int64(b.NumRecords())),
 				First:   first,
@@ -84,16 +87,16 @@ func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
 				newest:  newest,
 			})
 		}
-		if !b.live() {
-			note(l.hiddenKind(b), b.PEnd-first)
+		if !b.visible() {
+			addDifference(l.hiddenKind(b), b.PEnd-first)
 			return nil
 		}
 		out.bytes += int64(b.Size())
 		if below > 0 {
-			note(Deleted, below)
+			addDifference(Deleted, below)
 		}
 		if b.flags&epoch.FlagRenumbered != 0 {
-			note(Header, b.PEnd-first)
+			addDifference(Header, b.PEnd-first)
 		}
 		return nil
 	})
@@ -103,7 +106,8 @@ func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
 	return out, t.finish()
 }
 
-// hiddenKind takes a dead batch for a copy if the live log has its offsets under the same leader epoch.
+// hiddenKind returns the reason why a batch is hidden. The batch counts as a duplicate (Copies) if the visible log has the same offsets
+// with the same leader epoch.
 func (l *log) hiddenKind(b batch) Kind {
 	_, stamped := b.ReadStamp()
 	chain := l.Log.Chain
@@ -111,7 +115,7 @@ func (l *log) hiddenKind(b batch) Kind {
 	if b.flags&epoch.FlagRenumbered != 0 {
 		count, err := protocol.VirtualCount(b.Batch)
 		if err != nil {
-			return Cut
+			return Diverged
 		}
 		last = b.V + count - 1
 	}
@@ -119,16 +123,17 @@ func (l *log) hiddenKind(b batch) Kind {
 	case b.flags&epoch.FlagHidden != 0, fill.Is(b.Batch):
 		return Own
 	case !stamped:
-		return Cut
+		return Diverged
 	case last < l.Log.Start:
 		return Deleted
-	case chain.At(last) == b.Epoch, b.verdict == epoch.Late && b.Epoch > chain.Newest(): // an unfinished rewrite left the latter
+	case chain.At(last) == b.Epoch, b.visibility == epoch.Late && b.Epoch > chain.Newest():
+		// the second condition matches batches that an unfinished rewrite has left behind
 		return Copies
 	}
-	return Cut
+	return Diverged
 }
 
-func (s *survey) note(d Difference) {
+func (s *logScan) addDifference(d Difference) {
 	for i := range s.differences {
 		if sum := &s.differences[i]; sum.Kind == d.Kind {
 			sum.Records += d.Records
@@ -141,16 +146,16 @@ func (s *survey) note(d Difference) {
 	s.differences = append(s.differences, d)
 }
 
-// differsFrom reports whether a reader at the brokers meets a difference at or after physical offset p.
-func (s *survey) differsFrom(p int64) bool {
+// differsFrom reports whether the log has a difference at or after the broker's offset p.
+func (s *logScan) differsFrom(p int64) bool {
 	return slices.ContainsFunc(s.differences, func(d Difference) bool { return d.Last >= p })
 }
 
-// expiry returns when retention will have deleted a record with the given timestamp. Brokers delete whole segments, and
-// a segment takes newer records for up to segment.ms.
+// expiry returns the time by which retention will have deleted a record with the given timestamp, or nil if no time limit applies. It adds
+// segment.ms, because brokers delete only whole segments, and a segment accepts newer records for that long.
 func (c configs) expiry(timestamp int64) *time.Time {
 	const century = 100 * 365 * 24 * 3600 * 1000
-	if !c.policy("delete") || timestamp <= 0 || timestamp > 10*century {
+	if !c.hasPolicy("delete") || timestamp <= 0 || timestamp > 10*century {
 		return nil
 	}
 	for _, key := range []string{"retention.ms", "segment.ms"} {

@@ -17,26 +17,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Move is the translation of one group's offsets in one topic.
+// Move is the list of one consumer group's committed offsets in one topic, before and after a detach. It is stored in the ledger, so that
+// the detach can be resumed or undone.
 type Move = ledger.GroupTranslation
 
-// Offset is a group's offset in one partition, through Lockstep and at the brokers.
+// Offset is a group's committed position in one partition, in two numberings: the offset that the group has through Lockstep, and the
+// matching offset at the brokers.
 type Offset = ledger.TranslatedOffset
 
-// group is a group that has offsets in a topic now.
+// group is a consumer group or share group on the destination, with its current offsets in one topic. A detach uses it to find the offsets
+// that must be translated.
 type group struct {
 	kadm.ListedGroup
-	offsets map[int32]kadm.Offset // empty for a share group, whose offsets are the brokers' anyway
-	starts  map[int32]kadm.Offset // those of a share group, where it has records left to read
+	offsets map[int32]kadm.Offset // committed offsets; empty for a share group, which already uses the brokers' offsets
+	starts  map[int32]kadm.Offset // a share group's start offsets, for the partitions in which it has records left to read
 }
 
-func (g group) share() bool { return strings.EqualFold(g.GroupType, "share") }
+func (g group) isShareGroup() bool { return strings.EqualFold(g.GroupType, "share") }
 
-func (g group) active() bool { return !g.share() && g.State != "Empty" && g.State != "Dead" }
+func (g group) hasMembers() bool { return !g.isShareGroup() && g.State != "Empty" && g.State != "Dead" }
 
-// seesAllGroups fails unless the user may describe the cluster. Without that right, brokers silently list only some
-// groups (KafkaApis.handleListGroupsRequest).
-func (s *Session) seesAllGroups(ctx context.Context) error {
+// checkGroupsListable fails unless Lockstep's user has Describe on the cluster. Without that right, brokers silently list only some groups
+// (KafkaApis.handleListGroupsRequest).
+func (s *Session) checkGroupsListable(ctx context.Context) error {
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.IncludeClusterAuthorizedOperations = true
 	resp, err := req.RequestWith(ctx, s.cl)
@@ -49,14 +52,14 @@ func (s *Session) seesAllGroups(ctx context.Context) error {
 	return err
 }
 
-// groups returns each topic's groups in order, except those that the operator has told it to skip.
+// groups returns, for each topic, the groups that have offsets in it, sorted by name. It leaves out Options.SkipGroups.
 func (s *Session) groups(ctx context.Context, topics []string) (map[string][]group, error) {
 	out := map[string][]group{}
 	if len(topics) == 0 {
 		return out, nil
 	}
 	var listed kadm.ListedGroups
-	err := s.seesAllGroups(ctx)
+	err := s.checkGroupsListable(ctx)
 	if err == nil {
 		listed, err = s.adm.ListGroups(ctx)
 	}
@@ -75,7 +78,7 @@ func (s *Session) groups(ctx context.Context, topics []string) (map[string][]gro
 	for i, g := range sorted {
 		for topic, offsets := range found[i] {
 			of := group{ListedGroup: g, offsets: offsets}
-			if of.share() {
+			if of.isShareGroup() {
 				of.offsets = nil
 				of.starts = offsets
 			}
@@ -85,12 +88,12 @@ func (s *Session) groups(ctx context.Context, topics []string) (map[string][]gro
 	return out, err
 }
 
-// offsetsOf returns a group's offsets in the given topics. Of a share group it returns all topics, with the
-// partitions in which it is not done.
+// offsetsOf returns a group's committed offsets in the given topics. For a share group, it returns all of the group's topics, with the
+// start offsets of the partitions that have records left to read.
 func (s *Session) offsetsOf(ctx context.Context, g group, topics ...string) (out kadm.Offsets, err error) {
 	err = retry(ctx, func() error {
 		out = kadm.Offsets{}
-		if !g.share() {
+		if !g.isShareGroup() {
 			return s.fetchOffsets(ctx, g.Group, topics, &out)
 		}
 		all, err := s.adm.DescribeShareGroupOffsets(ctx, g.Group)
@@ -113,7 +116,8 @@ func (s *Session) offsetsOf(ctx context.Context, g group, topics ...string) (out
 	return nil, fmt.Errorf("read the offsets of group %s: %w", problem.Quoted(g.Group), err)
 }
 
-// offsetError concerns a group's offset in one topic, and none of the other topics.
+// offsetError is the error for one partition in an OffsetFetch response. It names the topic, so that the detach can continue with the other
+// topics.
 type offsetError struct {
 	topic     string
 	partition int32
@@ -125,8 +129,8 @@ func (e *offsetError) Error() string {
 }
 func (e *offsetError) Unwrap() error { return e.err }
 
-// fetchOffsets fails while an open transaction may still commit an old offset. It names each partition, because a
-// request for all of them leaves out those whose first commit is pending.
+// fetchOffsets reads a group's committed offsets. It fails while an open transaction may still commit an offset that is not translated. The
+// request lists each partition, because a request for all partitions would leave out those whose first commit is pending.
 func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string, into *kadm.Offsets) error {
 	asked := kmsg.OffsetFetchRequestGroup{Group: name, MemberEpoch: -1}
 	for _, topic := range topics {
@@ -166,7 +170,7 @@ func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string
 	return kerr.ErrorForCode(resp.Groups[0].ErrorCode)
 }
 
-// moves returns the moves that are stored for a topic.
+// moves returns the groups' offset translations that the ledger has for a topic.
 func (s *Session) moves(topic string) ([]Move, error) {
 	out := []Move{}
 	prefix := s.view.GroupTranslationID(topic, "")
@@ -182,7 +186,7 @@ func (s *Session) moves(topic string) ([]Move, error) {
 	return out, nil
 }
 
-// storeMoves writes moves to the ledger, or deletes them there unless keep is set.
+// storeMoves writes the moves to the ledger if keep is set. Otherwise it deletes them from the ledger.
 func (s *Session) storeMoves(ctx context.Context, topic string, moves []Move, keep bool) error {
 	return inParallel(ctx, moves, func(ctx context.Context, _ int, m Move) error {
 		n := ledger.GroupTranslationNote.New(s.view.GroupTranslationID(topic, m.Group), m)
@@ -193,11 +197,12 @@ func (s *Session) storeMoves(ctx context.Context, topic string, moves []Move, ke
 	})
 }
 
-// commit gives a group the new offsets of its move, or the old ones, and reads them back. It keeps each commit's
-// metadata, in which Kafka Streams stores its time.
+// commit commits the new offsets of m for its group, or the old offsets if undo is set, and reads them back. It keeps each commit's
+// metadata, in which Kafka Streams stores its stream time.
 //
-// A new offset gets no leader epoch. The old epoch is above the brokers', and a consumer would wait for it for ever.
-func (s *Session) commit(ctx context.Context, topic string, m Move, back bool) error {
+// A new offset is committed without a leader epoch. The old epoch is higher than the brokers' epoch, so a consumer would wait for ever for
+// the brokers to reach it.
+func (s *Session) commit(ctx context.Context, topic string, m Move, undo bool) error {
 	g := group{ListedGroup: kadm.ListedGroup{Group: m.Group}}
 	return retry(ctx, func() error {
 		offsets, err := s.offsetsOf(ctx, g, topic)
@@ -210,12 +215,12 @@ func (s *Session) commit(ctx context.Context, topic string, m Move, back bool) e
 			want := now
 			want.At = o.New
 			want.LeaderEpoch = -1
-			if back {
+			if undo {
 				want.At = o.Old
 				want.LeaderEpoch = o.OldEpoch
 			}
 			switch {
-			case !ok, now == want: // an offset that has expired or was deleted stays so
+			case !ok, now == want: // don't recreate an offset that has expired or was deleted
 			case now.At == o.Old, now.At == o.New:
 				due.Add(want)
 			default:
@@ -227,22 +232,22 @@ func (s *Session) commit(ctx context.Context, topic string, m Move, back bool) e
 		if len(due) == 0 {
 			return nil
 		}
-		if err := s.inCharge(ctx, topic); err != nil {
+		if err := s.checkNotTakenOver(ctx, topic); err != nil {
 			return err
 		}
 		if err := s.adm.CommitAllOffsets(ctx, m.Group, due); err != nil {
 			return fmt.Errorf("commit for group %s, which needs Read on it and must have no members: %w", problem.Quoted(m.Group), err)
 		}
-		return passingError{fmt.Errorf("group %s doesn't keep its offsets: stop its consumers", problem.Quoted(m.Group))}
+		return retriableError{fmt.Errorf("group %s doesn't keep its offsets: stop its consumers", problem.Quoted(m.Group))}
 	})
 }
 
-func (s *Session) commitAll(ctx context.Context, topic string, moves []Move, back bool) error {
+func (s *Session) commitAll(ctx context.Context, topic string, moves []Move, undo bool) error {
 	return inParallel(ctx, moves, func(ctx context.Context, _ int, m Move) error {
 		if slices.Contains(s.o.SkipGroups, m.Group) {
 			return nil
 		}
-		s.say("%s: committing for group %s", topic, problem.Quoted(m.Group))
-		return s.commit(ctx, topic, m, back)
+		s.reportProgress("%s: committing for group %s", topic, problem.Quoted(m.Group))
+		return s.commit(ctx, topic, m, undo)
 	})
 }

@@ -8,16 +8,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A detach translates a commit's offset, and leaves its metadata as it is. If that metadata counts from the offset, the
-// application takes other records for done at the brokers, and skips them.
+// A detach translates a commit's offset, but doesn't change the commit's metadata. Some applications list their finished records in the
+// metadata, relative to the offset. At the brokers, such an application would treat the wrong records as finished, and skip them.
 
-// GroupWait is a group whose commits have metadata that may not hold at the brokers.
+// GroupWait identifies a consumer group that should not move to the brokers yet. The group has committed metadata that may refer to offsets
+// which the detach changes.
 type GroupWait struct {
 	Group      string  `json:"group"`
 	Partitions []int32 `json:"partitions"`
 }
 
-// findGroupWaits names the groups that have committed unknown metadata with an offset for which moved returns true.
+// findGroupWaits sets r.GroupWaits. A group is listed if one of its commits has metadata in an unknown format, and moved returns true for
+// that commit's offset.
 func (r *Report) findGroupWaits(moved func(group string, partition int32, offset int64) bool) {
 	r.GroupWaits = nil
 	for _, g := range r.groups {
@@ -34,8 +36,8 @@ func (r *Report) findGroupWaits(moved func(group string, partition int32, offset
 	}
 }
 
-// findGroupWaitsAtLevel is for a topic that is detached with its offsets. The level itself counts as moved, because the
-// end of the old offsets is stored as that.
+// findGroupWaitsAtLevel sets r.GroupWaits for a topic that has been detached with the same offsets. A commit exactly at SameFrom counts as
+// moved too, because the log's end offset from before the detach is translated to SameFrom.
 func (r *Report) findGroupWaitsAtLevel() {
 	d := ledger.Detachment{SameOffsetsFrom: r.SameFrom}
 	r.findGroupWaits(func(_ string, partition int32, offset int64) bool {
@@ -44,8 +46,8 @@ func (r *Report) findGroupWaitsAtLevel() {
 	})
 }
 
-// findGroupWaitsInMoves is for a topic that gets other offsets. A commit that keeps its offset counts as moved if the
-// records behind it don't keep theirs, and a rewrite moves them all.
+// findGroupWaitsInMoves sets r.GroupWaits for a topic whose offsets are translated. Even an unchanged offset counts as moved if other
+// records of the partition get different offsets. With a rewrite, every offset counts as moved.
 func (r *Report) findGroupWaitsInMoves(rewrite bool) {
 	moves := map[string][]*Offset{}
 	for _, m := range r.Groups {
@@ -54,12 +56,12 @@ func (r *Report) findGroupWaitsInMoves(rewrite bool) {
 	r.findGroupWaits(func(group string, partition int32, offset int64) bool {
 		i := slices.IndexFunc(moves[group], func(o *Offset) bool { return o.Partition == partition })
 		if i < 0 {
-			return false // its first commit was at the brokers
+			return false // the group's first commit in this partition was made at the brokers
 		}
 		o := moves[group][i]
 		if r.State == ledger.Detached && offset != o.New {
-			return false // it has committed at the brokers since
+			return false // the group has committed at the brokers since the detach
 		}
-		return o.New != o.Old || r.surveys[partition].shifted || rewrite
+		return o.New != o.Old || r.scans[partition].shifted || rewrite
 	})
 }

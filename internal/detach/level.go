@@ -16,20 +16,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// A topic that was filled is never behind at the brokers, so the log that clients see can skip forward to theirs. All
-// of that happens during one hold:
+// In a topic that was filled, the brokers' offsets are never lower than the offsets that clients see. So the offsets that clients see can
+// jump forward to equal the brokers' offsets. The code calls this levelling. All its steps happen during one short pause of the clients:
 //
-//  1. While producers wait, each log gets a span that begins at the brokers' end E, at offset E.
-//  2. While only groups wait, their offsets are read, and stored with the new ones.
-//  3. One write says that the topic is detached. From then on groups store the brokers' offsets.
-//  4. The new offsets are committed. Until then the proxies know the old ones by the notes of step 2.
+//  1. While producers wait, each partition gets a new span (a range of the log) at the broker's end offset. In this span, clients see the
+//     broker's offsets.
+//  2. While only groups wait, their committed offsets are read, and stored in the ledger together with the translated offsets.
+//  3. One ledger write marks the topic as detached. From then on, groups' commits are stored as the brokers' offsets.
+//  4. The translated offsets are committed. Until then, the proxies recognise the old offsets by the ledger notes of step 2.
 //
-// A command that is killed before step 3 leaves an ordinary topic with a hole. After it, the next one repeats step 4.
+// If the command is killed before step 3, the topic is an ordinary topic with a hole in its offsets. If it is killed after step 3, the next
+// command repeats step 4.
 
-// perHold bounds the partitions of one hold, unless a single topic has more.
-const perHold = 200
+// maxPausedPartitions limits how many partitions are detached in one pause of the clients. A single topic with more partitions gets a pause
+// of its own.
+const maxPausedPartitions = 200
 
-// levelAll detaches the topics that are not done yet. An error becomes the obstacle of the topics in its hold.
+// levelAll detaches, with the same offsets, each topic whose detach is not finished. Several topics share one pause of the clients, and an
+// error becomes an obstacle of all topics in that pause.
 func (s *Session) levelAll(ctx context.Context, reports []*Report) error {
 	due := slices.DeleteFunc(slices.Clone(reports), func(r *Report) bool { return r.State == ledger.Detached && !r.Unfinished })
 	for len(due) > 0 && ctx.Err() == nil {
@@ -37,15 +41,15 @@ func (s *Session) levelAll(ctx context.Context, reports []*Report) error {
 		partitions := len(s.partitionsOf(due[0].Topic))
 		for ; n < len(due); n++ {
 			partitions += len(s.partitionsOf(due[n].Topic))
-			if partitions > perHold {
+			if partitions > maxPausedPartitions {
 				break
 			}
 		}
 		err := s.level(ctx, due[:n])
 		for _, r := range due[:n] {
-			s.look(r)
+			s.readState(r)
 			if err != nil {
-				r.object("%v", err)
+				r.addObstacle("%v", err)
 			} else if err := s.findWaits(ctx, r); err != nil {
 				r.Warnings = append(r.Warnings, fmt.Sprintf("it is not known whether clients must wait: %v", err))
 			}
@@ -59,26 +63,26 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 	var ahead []*ledger.Partition
 	for _, r := range without(reports, ledger.Detached) {
 		ahead = append(ahead, slices.DeleteFunc(s.partitionsOf(r.Topic), func(p *ledger.Partition) bool {
-			return stopped(p) && p.Log.Lead() == 0
+			return isStopped(p) && p.Log.Lead() == 0
 		})...)
 	}
-	s.say("letting the clients of %s wait", plural.Of(len(reports), "topic"))
-	return s.holding(ctx, reports, len(ahead) > 0, func(ctx context.Context, h *hold) error {
-		if err := h.levelLogs(ctx, ahead); err != nil {
+	s.reportProgress("letting the clients of %s wait", plural.Of(len(reports), "topic"))
+	return s.withClientsPaused(ctx, reports, len(ahead) > 0, func(ctx context.Context, pause *clientPause) error {
+		if err := pause.levelLogs(ctx, ahead); err != nil {
 			return err
 		}
-		s.say("reading the groups' offsets")
+		s.reportProgress("reading the groups' offsets")
 		same := map[string][]int64{}
 		for _, r := range reports {
 			same[r.Topic] = s.sameFrom(r)
 		}
-		commits, err := h.planCommits(ctx, same)
+		commits, err := pause.planCommits(ctx, same)
 		if err != nil {
 			return err
 		}
-		s.say("detaching")
-		h.doubt = true
-		if err := h.change(ctx, func(r *Report, d *ledger.Detachment) {
+		s.reportProgress("detaching")
+		pause.inDoubt = true
+		if err := pause.updateNotes(ctx, func(r *Report, d *ledger.Detachment) {
 			if d.Step != ledger.Detached {
 				skipped := s.skipped(r.Topic, same[r.Topic])
 				d.Step = ledger.Detached
@@ -88,38 +92,41 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 		}); err != nil {
 			return err
 		}
-		s.say("committing for %s", plural.Of(len(commits), "group"))
+		s.reportProgress("committing for %s", plural.Of(len(commits), "group"))
 		if err := s.commitLevelled(ctx, reports[0].Topic, commits); err != nil {
 			return err
 		}
-		s.say("letting the groups go on")
-		if err := h.forgetMoves(ctx); err != nil {
+		s.reportProgress("letting the groups go on")
+		if err := pause.deleteMoves(ctx); err != nil {
 			return err
 		}
-		h.doubt = false
+		pause.inDoubt = false
 		return nil
 	})
 }
 
-// sameFrom returns ledger.Detachment.SameOffsetsFrom for a topic whose logs are level.
+// sameFrom returns, by partition, the first offset that is the same through Lockstep and at the brokers
+// (ledger.Detachment.SameOffsetsFrom). The topic's offsets must already have jumped forward.
 func (s *Session) sameFrom(r *Report) []int64 {
 	if r.State == ledger.Detached {
 		return r.SameFrom
 	}
-	same := make([]int64, len(r.surveys))
-	for i, found := range r.surveys {
-		if found.differsBelowLevel() {
+	same := make([]int64, len(r.scans))
+	for i, found := range r.scans {
+		if found.differsBeforeJump() {
 			same[i] = s.view.Partition(r.Topic, found.Partition).Log.Open().PStart
 		}
 	}
 	return same
 }
 
-// skipped returns ledger.Detachment.JumpStarts for a topic whose logs are level.
+// skipped returns, by partition, the offset at which the forward jump begins (ledger.Detachment.JumpStarts). The topic's offsets must
+// already have jumped.
 func (s *Session) skipped(topic string, same []int64) []int64 {
 	skipped := slices.Clone(same)
 	for i := range same {
-		// Earlier releases take readers over the jump with an empty batch. A longer one needs several, and they would stand within it meanwhile.
+		// Earlier releases move a consumer across the jump with an empty batch. A jump of more than MaxInt32 offsets needs several batches,
+		// and between them the consumer's position would lie inside the jump.
 		if from := s.view.Partition(topic, int32(i)).Log.Skipped(); from < same[i] && same[i]-from <= math.MaxInt32 {
 			skipped[i] = from
 		}
@@ -130,48 +137,51 @@ func (s *Session) skipped(topic string, same []int64) []int64 {
 	return skipped
 }
 
-// differsBelowLevel reports whether any offset that clients may have stored is another one at the brokers. To level a log is to make
-// the offsets that clients see jump forward to the brokers', so only offsets from before that jump can differ.
-func (s *survey) differsBelowLevel() bool {
+// differsBeforeJump reports whether any offset that clients may have stored is different at the brokers. The detach makes the offsets that
+// clients see jump forward to the brokers' offsets, so only offsets from before that jump can differ.
+func (s *logScan) differsBeforeJump() bool {
 	if s.shifted {
-		// The survey has found a record with another offset at the brokers.
+		// The scan has found a record with a different offset at the brokers.
 		return true
 	}
-	// An earlier command may have levelled a log whose records are gone by now. The open span, the newest stretch of the log, begins
-	// at the clients' offset VStart. A failover begins it where the copy ended, at Left.Offset, and levelling begins a later one.
+	// An earlier command may have made the offsets jump in a log whose records have since been deleted. The start of the newest span (range
+	// of the log) shows this. After a failover, that span begins where the copy ended, at Left.Offset. After a jump, it begins at a higher
+	// offset.
 	failoverKnown := s.Left != nil && s.Left.Offset >= 0
 	return failoverKnown && s.Left.Offset != s.Log.Open().VStart
 }
 
-// levelLogs stores the level of each partition, and lets the producers go on once every instance has it.
-func (h *hold) levelLogs(ctx context.Context, parts []*ledger.Partition) error {
+// levelLogs stores each partition's offset jump in the ledger. When every instance has acknowledged the change, it lets the producers
+// continue.
+func (h *clientPause) levelLogs(ctx context.Context, parts []*ledger.Partition) error {
 	if len(parts) == 0 {
 		return nil
 	}
 	s := h.s
-	s.say("reading the ends of %s", plural.Of(len(parts), "partition"))
+	s.reportProgress("reading the ends of %s", plural.Of(len(parts), "partition"))
 	logs := make([]*log, len(parts))
 	next := make([]*epoch.Log, len(parts))
 	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) (err error) {
-		logs[i], next[i], err = s.levelled(ctx, p)
+		logs[i], next[i], err = s.planLevel(ctx, p)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	s.say("levelling %s", plural.Of(len(parts), "partition"))
-	homes := map[int32][]int{}
+	s.reportProgress("levelling %s", plural.Of(len(parts), "partition"))
+	byLedgerPartition := map[int32][]int{}
 	for i, p := range parts {
-		homes[p.LedgerPartition] = append(homes[p.LedgerPartition], i)
+		byLedgerPartition[p.LedgerPartition] = append(byLedgerPartition[p.LedgerPartition], i)
 	}
-	earlier := h.doubt
-	h.doubt = true
+	earlier := h.inDoubt
+	h.inDoubt = true
 	var g errgroup.Group
-	for home, which := range homes {
+	for ledgerPartition, which := range byLedgerPartition {
 		g.Go(func() error {
 			return retry(ctx, func() error {
-				// After a migration no instance may own the partitions. One that does takes them back (M19).
-				if err := s.writer.Acquire(ctx, home); err != nil {
+				// After a migration, it may be that no instance owns this ledger partition. If an instance does own it, that instance
+				// acquires it again afterwards (M19).
+				if err := s.writer.Acquire(ctx, ledgerPartition); err != nil {
 					return err
 				}
 				return inParallel(ctx, which, func(ctx context.Context, _, i int) error { return logs[i].storeLevel(ctx, next[i]) })
@@ -181,30 +191,32 @@ func (h *hold) levelLogs(ctx context.Context, parts []*ledger.Partition) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	s.say("waiting until every instance has the new offsets")
+	s.reportProgress("waiting until every instance has the new offsets")
 	if err := h.awaitInstances(ctx); err != nil {
 		return err
 	}
-	h.doubt = earlier
-	return h.change(ctx, func(_ *Report, d *ledger.Detachment) { d.PauseWrites = false })
+	h.inDoubt = earlier
+	return h.updateNotes(ctx, func(_ *Report, d *ledger.Detachment) { d.PauseWrites = false })
 }
 
-// levelled returns a partition's log as it is, and as it is to be.
-func (s *Session) levelled(ctx context.Context, p *ledger.Partition) (l *log, next *epoch.Log, err error) {
+// planLevel returns a partition's current log, and the offset mapping (next) in which the offsets that clients see have jumped to the
+// broker's offsets.
+func (s *Session) planLevel(ctx context.Context, p *ledger.Partition) (l *log, next *epoch.Log, err error) {
 	err = retry(ctx, func() error {
 		l, err = s.open(ctx, p.Topic, p.Partition)
 		if err != nil {
 			return err
 		}
-		// A producer with acks=1 has been told the offsets of records that the followers lack yet.
+		// Wait for the high watermark to reach the log's end. A producer with acks=1 has already received the offsets of records that the
+		// followers don't have yet.
 		var end int64
 		if err := l.listOffset(ctx, logread.LogEnd, &end); err != nil {
 			return err
 		}
 		if end > l.end {
-			return passingError{fmt.Errorf("the replicas of %s don't catch up, or somebody writes to it past Lockstep", l)}
+			return retriableError{fmt.Errorf("the replicas of %s don't catch up, or somebody writes to it past Lockstep", l)}
 		}
-		chain, err := l.brokerChain(ctx)
+		chain, err := l.brokerEpochs(ctx)
 		if err != nil {
 			return err
 		}
@@ -217,9 +229,9 @@ func (s *Session) levelled(ctx context.Context, p *ledger.Partition) (l *log, ne
 	return l, next, err
 }
 
-// brokerChain returns the leader's epochs in the open span. It asks where each one's predecessor ends, because the
-// cleaner may have removed the batches that would show it.
-func (l *log) brokerChain(ctx context.Context) (chain epoch.Chain, _ error) {
+// brokerEpochs returns the broker's leader epochs, with their start offsets, for the newest span (range) of the log. It uses
+// OffsetForLeaderEpoch requests, because the log cleaner may have removed the batches at which the epochs begin.
+func (l *log) brokerEpochs(ctx context.Context) (chain epoch.Chain, _ error) {
 	span := l.Log.Open()
 	var found []epoch.Entry
 	for at := l.leader.LeaderEpoch; ; {
@@ -246,30 +258,32 @@ func (l *log) brokerChain(ctx context.Context) (chain epoch.Chain, _ error) {
 	return chain, nil
 }
 
-// storeLevel writes a partition's record, whose part of the ledger has been acquired.
+// storeLevel stores the offset mapping next in the partition's state in the ledger. The caller must have acquired the ledger partition that
+// holds this state.
 func (l *log) storeLevel(ctx context.Context, next *epoch.Log) error {
 	s := l.s
-	if err := s.inCharge(ctx, l.Topic); err != nil {
+	if err := s.checkNotTakenOver(ctx, l.Topic); err != nil {
 		return err
 	}
 	p := s.view.Partition(l.Topic, l.Partition)
 	switch {
-	case stopped(p) && slices.Equal(p.Log.Spans, next.Spans):
-		return nil // an earlier try has landed
-	case !stopped(p) || *p.Log.Open() != *l.Log.Open():
+	case isStopped(p) && slices.Equal(p.Log.Spans, next.Spans):
+		return nil // the write of an earlier try has succeeded
+	case !isStopped(p) || *p.Log.Open() != *l.Log.Open():
 		return fmt.Errorf("the ledger's record of %s has changed: run the command again", l)
 	}
 	r := p.Record.Next()
 	r.Log = *next
 	if err := s.writer.Put(ctx, r); err != nil {
-		return passingError{err}
+		return retriableError{err}
 	}
 	return nil
 }
 
-// unlevel takes a detach back. The holes stay, so only offsets below them have changed their meaning.
+// unlevel undoes a detach with the same offsets. The jump stays in the log as a hole, so only the offsets below the jump change their
+// meaning.
 func (s *Session) unlevel(ctx context.Context, r *Report) error {
-	return s.holding(ctx, []*Report{r}, false, func(ctx context.Context, h *hold) error {
+	return s.withClientsPaused(ctx, []*Report{r}, false, func(ctx context.Context, pause *clientPause) error {
 		groups, err := s.groups(ctx, []string{r.Topic})
 		if err != nil {
 			return err
@@ -279,7 +293,8 @@ func (s *Session) unlevel(ctx context.Context, r *Report) error {
 		if len(r.Obstacles) > 0 {
 			return nil
 		}
-		// Members at the brokers have committed their leader epochs, which would look like a truncation here.
+		// Consumers at the brokers have committed the brokers' leader epochs. Through Lockstep, these epochs would look like a log
+		// truncation, so commit the offsets again without an epoch.
 		var commits []pendingCommit
 		for _, g := range r.groups {
 			c := pendingCommit{group: g}
@@ -293,10 +308,10 @@ func (s *Session) unlevel(ctx context.Context, r *Report) error {
 				commits = append(commits, c)
 			}
 		}
-		if err := errors.Join(s.commitLevelled(ctx, r.Topic, commits), h.forgetMoves(ctx)); err != nil {
+		if err := errors.Join(s.commitLevelled(ctx, r.Topic, commits), pause.deleteMoves(ctx)); err != nil {
 			return err
 		}
-		h.doubt = true
-		return h.put(ctx, []*ledger.Note{ledger.DetachedNote.Tombstone(r.Topic)})
+		pause.inDoubt = true
+		return pause.putNotes(ctx, []*ledger.Note{ledger.DetachedNote.Tombstone(r.Topic)})
 	})
 }

@@ -17,64 +17,67 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Wait is a partition in which an offset that is stored outside of groups may lie below the level.
+// Wait describes a partition for which applications that store their own offsets must stay on Lockstep after a detach. The detach made the
+// partition's offsets jump forward, and a stored offset from before the jump would be wrong at the brokers.
 type Wait struct {
 	Partition int32 `json:"partition"`
-	// Record says that the partition has had no record since it was levelled.
-	Record bool `json:"record,omitempty"`
-	// Readers are the ids of clients that still read below the level through Lockstep.
+	// NeedsRecord means that no record has been written to the partition since the jump.
+	NeedsRecord bool `json:"record,omitempty"`
+	// Readers are the ids of the clients that still read records from before the jump through Lockstep.
 	Readers []string `json:"readers,omitempty"`
-	// Instances have not told who reads through them.
+	// Instances are the instances that have not reported which clients read through them.
 	Instances []string `json:"instances,omitempty"`
 }
 
 // checkLevel finds the obstacles for a topic that is to keep its offsets.
 func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Partition, conf configs) error {
 	if s.o.Translate || s.o.Rewrite {
-		r.object("a detach with the same offsets has begun: finish it, or run %s first", problem.Run("detach --undo --topic", r.Topic))
+		r.addObstacle("a detach with the same offsets has begun: finish it, or run %s first", problem.Run("detach --undo --topic", r.Topic))
 	}
 	for _, p := range parts {
 		switch lead := p.Log.Lead(); {
 		case s.view.WritesBlocked(p) || s.view.ReadersMustWait(p):
-			r.object("a switch is not decided yet: look at %s", problem.Run("status"))
+			r.addObstacle("a switch is not decided yet: look at %s", problem.Run("status"))
 			return nil
 		case lead < 0:
-			r.object("partition %d is %s behind at the brokers, because its source had more holes than same_offsets left room for: "+
+			r.addObstacle("partition %d is %s behind at the brokers, because its source had more holes than same_offsets left room for: "+
 				"stop its consumers and add --translate", p.Partition, plural.Of(-lead, "offset"))
 			return nil
 		}
 	}
-	r.Groups = []Move{} // those of an interrupted command don't count
-	if err := s.surveyAll(ctx, r, parts, r.plan(r.groups), conf); err != nil {
+	r.Groups = []Move{} // ignore the translations that an interrupted command has stored
+	if err := s.scanAll(ctx, r, parts, r.planMoves(r.groups), conf); err != nil {
 		return err
 	}
-	r.Jumps = slices.ContainsFunc(r.surveys, (*survey).differsBelowLevel)
-	r.findGroupWaits(func(_ string, partition int32, _ int64) bool { return r.surveys[partition].differsBelowLevel() })
+	r.Jumps = slices.ContainsFunc(r.scans, (*logScan).differsBeforeJump)
+	r.findGroupWaits(func(_ string, partition int32, _ int64) bool { return r.scans[partition].differsBeforeJump() })
 	s.checkInstances(r)
 	s.checkOffsets(r)
-	if err := s.checkFronts(ctx, r); err != nil {
+	if err := s.checkPrefixes(ctx, r); err != nil {
 		return err
 	}
-	// A header that readers don't know harms none of them, and every compacted topic would need a rewrite for it.
-	for _, found := range r.surveys {
+	// Ignore Lockstep's extra record header. An unknown header harms no consumer, and otherwise every compacted topic would need a rewrite.
+	for _, found := range r.scans {
 		found.differences = slices.DeleteFunc(slices.Clone(found.differences), func(d Difference) bool { return d.Kind == Header })
 	}
-	if !s.o.AsIs && slices.ContainsFunc(r.surveys, func(found *survey) bool { return len(found.differences) > 0 }) {
+	if !s.o.AsIs && slices.ContainsFunc(r.scans, func(found *logScan) bool { return len(found.differences) > 0 }) {
 		r.checkReaders(conf, r.groups)
 	}
 	return s.checkRights(ctx, r, false)
 }
 
-// checkMoved looks at a topic that is detached with its offsets.
-func (s *Session) checkMoved(ctx context.Context, r *Report) error {
+// checkDetached checks a topic that has already been detached with the same offsets, to find out which clients can't move to the brokers
+// yet.
+func (s *Session) checkDetached(ctx context.Context, r *Report) error {
 	if r.Unfinished {
 		s.checkInstances(r)
 	}
 	return s.findWaits(ctx, r)
 }
 
-// findWaits looks at the partitions that have other offsets below their level. An application stores the offset after the
-// last record that it has read or written, so it is past the level only after a record.
+// findWaits sets r.Waits and r.GroupWaits, for the partitions whose records from before the jump have different offsets at the brokers. An
+// application stores the offset after the last record that it has read or written. So its stored offset can be beyond the jump only if a
+// record has been written since.
 func (s *Session) findWaits(ctx context.Context, r *Report) error {
 	r.findGroupWaitsAtLevel()
 	census := clientnote.All(s.view, time.Now())
@@ -98,15 +101,15 @@ func (s *Session) findWaits(ctx context.Context, r *Report) error {
 				"so its offsets differ again: move its clients now", l)
 		}
 		written, err := l.writtenSince(ctx, same)
-		w.Record = !written
+		w.NeedsRecord = !written
 		waits[i] = w
 		return err
 	})
-	r.Waits = slices.DeleteFunc(waits, func(w Wait) bool { return !w.Record && len(w.Readers)+len(w.Instances) == 0 })
+	r.Waits = slices.DeleteFunc(waits, func(w Wait) bool { return !w.NeedsRecord && len(w.Readers)+len(w.Instances) == 0 })
 	return err
 }
 
-var errRecord = errors.New("a record")
+var errRecordFound = errors.New("a record")
 
 // writtenSince reports whether the log has had a committed record at or above an offset.
 func (l *log) writtenSince(ctx context.Context, from int64) (bool, error) {
@@ -119,21 +122,21 @@ func (l *log) writtenSince(ctx context.Context, from int64) (bool, error) {
 		if aborted || b.IsControl() || b.NumRecords() == 0 {
 			return nil
 		}
-		return errRecord
+		return errRecordFound
 	})
-	if errors.Is(err, errRecord) {
+	if errors.Is(err, errRecordFound) {
 		return true, nil
 	}
 	return false, err
 }
 
-// checkUnlevel objects to the undo of a detach with the same offsets.
+// checkUnlevel adds the obstacles for undoing a detach with the same offsets.
 func (s *Session) checkUnlevel(r *Report) {
 	if r.State != ledger.Detached {
 		return
 	}
 	if r.Unfinished {
-		r.object("some groups may still lack their new offsets: run %s first", problem.Run("detach --topic", r.Topic))
+		r.addObstacle("some groups may still lack their new offsets: run %s first", problem.Run("detach --topic", r.Topic))
 		return
 	}
 	d := s.view.Detachment(r.Topic)
@@ -145,7 +148,7 @@ func (s *Session) checkUnlevel(r *Report) {
 			}
 		}
 		if len(below) > 0 {
-			r.object("group %s stands at an offset of the brokers that Lockstep would take for another record, in partition %s: "+
+			r.addObstacle("group %s stands at an offset of the brokers that Lockstep would take for another record, in partition %s: "+
 				"let it read on, or name it in --skip-group if it stays at the brokers", problem.Quoted(g.Group), strings.Join(below, ", "))
 		}
 	}

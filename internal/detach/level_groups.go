@@ -18,15 +18,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// pendingCommit holds the offsets that one group is to get.
+// pendingCommit holds the offsets that a detach has yet to commit for one consumer group.
 type pendingCommit struct {
 	group   group
 	offsets kadm.Offsets
 }
 
-// planCommits reads the groups' offsets, and stores the old and the new one of each that has to change. For a topic that is
-// detached already, only the stored old offsets are still to change, because any other has been committed since.
-func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pendingCommit, error) {
+// planCommits reads the groups' offsets, and returns the commits that the detach must make. It stores each old offset and its translation
+// in the ledger.
+//
+// If a topic is already detached, planCommits uses the stored translations. Only an offset that still equals the stored old offset is
+// changed, because any other offset was committed after the detach.
+func (h *clientPause) planCommits(ctx context.Context, same map[string][]int64) ([]pendingCommit, error) {
 	s := h.s
 	groups, err := s.groups(ctx, slices.Sorted(maps.Keys(same)))
 	if err != nil {
@@ -35,18 +38,18 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 	commits := map[string]pendingCommit{}
 	notes := map[string]*ledger.Note{}
 	for _, r := range h.reports {
-		r.groups = groups[r.Topic] // they may have committed since the check
+		r.groups = groups[r.Topic] // the groups may have committed since the check
 		stored, err := s.moves(r.Topic)
 		if err != nil {
 			return nil, err
 		}
 		r.Groups = stored
 		if r.State != ledger.Detached {
-			r.Groups, err = s.translated(ctx, r.Topic, groups[r.Topic], ledger.Detachment{SameOffsetsFrom: same[r.Topic]})
+			r.Groups, err = s.translateOffsets(ctx, r.Topic, groups[r.Topic], ledger.Detachment{SameOffsetsFrom: same[r.Topic]})
 			if err != nil {
 				return nil, err
 			}
-			for _, m := range stored { // of a command that was interrupted
+			for _, m := range stored { // delete the translations that an interrupted command has stored
 				id := s.view.GroupTranslationID(r.Topic, m.Group)
 				notes[id] = ledger.GroupTranslationNote.Tombstone(id)
 			}
@@ -72,7 +75,7 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 			}
 		}
 	}
-	return slices.Collect(maps.Values(commits)), h.put(ctx, slices.Collect(maps.Values(notes)))
+	return slices.Collect(maps.Values(commits)), h.putNotes(ctx, slices.Collect(maps.Values(notes)))
 }
 
 // needsCommit reports whether a group's committed offset has yet to be replaced. o.Old is the offset that the group had through
@@ -80,22 +83,23 @@ func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pend
 func needsCommit(committed kadm.Offset, o *Offset) bool {
 	switch {
 	case committed.At != o.Old:
-		// The offset has been replaced already, or the group has committed another one since.
+		// The offset has already been replaced, or the group has since committed a different offset.
 		return false
 	case o.New != o.Old:
 		// The position has another offset at the brokers.
 		return true
 	}
-	// The offset stays the same, but its leader epoch is one that Lockstep has shown, which may be above the brokers'. That would
+	// The offset stays the same, but its leader epoch came from Lockstep and may be higher than the brokers' epoch. Such an epoch would
 	// stall a consumer at the brokers, so the offset is committed again without an epoch.
 	return committed.LeaderEpoch >= 0 && committed.LeaderEpoch == o.OldEpoch
 }
 
-// translated returns each group's move in a topic whose logs are level.
-func (s *Session) translated(ctx context.Context, topic string, groups []group, d ledger.Detachment) ([]Move, error) {
+// translateOffsets translates each group's committed offsets in a topic to the brokers' offsets. The topic's offsets must already have
+// jumped forward.
+func (s *Session) translateOffsets(ctx context.Context, topic string, groups []group, d ledger.Detachment) ([]Move, error) {
 	plan := Report{Groups: []Move{}}
 	var all []*Offset
-	for _, offsets := range plan.plan(groups) {
+	for _, offsets := range plan.planMoves(groups) {
 		all = append(all, offsets...)
 	}
 	return plan.Groups, inParallel(ctx, all, func(ctx context.Context, _ int, o *Offset) error {
@@ -107,15 +111,15 @@ func (s *Session) translated(ctx context.Context, topic string, groups []group, 
 			t := translate.Partition{Client: s.cl, Topic: topic, Partition: o.Partition, Log: s.view.Partition(topic, o.Partition).Log}
 			o.New, err = t.ToBrokers(ctx, o.Old)
 			if err != nil {
-				return passingError{fmt.Errorf("translate offset %d of %s-%d: %w", o.Old, topic, o.Partition, err)}
+				return retriableError{fmt.Errorf("translate offset %d of %s-%d: %w", o.Old, topic, o.Partition, err)}
 			}
 			return nil
 		})
 	})
 }
 
-// forgetMoves deletes the stored moves of the hold's topics.
-func (h *hold) forgetMoves(ctx context.Context) error {
+// deleteMoves deletes the offset translations of the paused topics from the ledger.
+func (h *clientPause) deleteMoves(ctx context.Context) error {
 	var notes []*ledger.Note
 	for _, r := range h.reports {
 		stored, err := h.s.moves(r.Topic)
@@ -126,19 +130,21 @@ func (h *hold) forgetMoves(ctx context.Context) error {
 			notes = append(notes, ledger.GroupTranslationNote.Tombstone(h.s.view.GroupTranslationID(r.Topic, m.Group)))
 		}
 	}
-	return h.put(ctx, notes)
+	return h.putNotes(ctx, notes)
 }
 
-// perTransaction bounds the groups in one transaction, so that a command that runs out of time has done a part.
-const perTransaction = 50
+// maxGroupsPerTxn limits the number of groups in one transaction, so that a command that runs out of time has still made progress.
+const maxGroupsPerTxn = 50
 
-// commitLevelled commits the new offsets, and waits until they are in force. The groups' members may be running. They
-// would never replace the offset of a partition that gets no records, and its leader epoch would stall them at the brokers.
-// Commands that work on other topics at the same time must give other names.
+// commitLevelled commits the new offsets, and waits until they are in effect. It also commits for groups with running members. The members
+// themselves would never replace the offset of a partition that gets no records, and that offset's leader epoch would stall them at the
+// brokers.
+//
+// name becomes part of the transactional id, so commands that run concurrently on different topics must pass different names.
 func (s *Session) commitLevelled(ctx context.Context, name string, commits []pendingCommit) error {
 	busy := make([]bool, len(commits))
 	err := inParallel(ctx, commits, func(ctx context.Context, i int, c pendingCommit) error {
-		busy[i] = c.group.active()
+		busy[i] = c.group.hasMembers()
 		if busy[i] {
 			return nil
 		}
@@ -158,25 +164,26 @@ func (s *Session) commitLevelled(ctx context.Context, name string, commits []pen
 	if err != nil || len(running) == 0 {
 		return err
 	}
-	// Later versions of these requests belong to a protocol in which each transaction gets a new epoch (KIP-890).
+	// Use Kafka 3.6's request versions. With later versions, each transaction would get a new producer epoch (KIP-890).
 	cl, err := kgo.NewClient(append(slices.Clone(s.o.Destination), kgo.MaxVersions(kversion.V3_6_0()))...)
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
-	for some := range slices.Chunk(running, perTransaction) {
+	for some := range slices.Chunk(running, maxGroupsPerTxn) {
 		if err := commitInTransaction(ctx, cl, ledger.TransactionalIDPrefix+"detach-"+name, some); err != nil {
 			return fmt.Errorf("commit for groups that have members: %w", err)
 		}
 	}
 	return inParallel(ctx, running, func(ctx context.Context, _ int, c pendingCommit) error {
-		_, err := s.offsetsOf(ctx, c.group, slices.Collect(maps.Keys(c.offsets))...) // it waits for the transaction's end
+		// offsetsOf waits until the transaction has ended
+		_, err := s.offsetsOf(ctx, c.group, slices.Collect(maps.Keys(c.offsets))...)
 		return err
 	})
 }
 
-// commitInTransaction commits for groups that have members. A coordinator takes that from a transactional producer that
-// names no member, as those before KIP-447 do.
+// commitInTransaction commits offsets for groups that have members. A coordinator accepts such a commit from a transactional producer that
+// gives no member id, as producers did before KIP-447.
 func commitInTransaction(ctx context.Context, cl *kgo.Client, id string, commits []pendingCommit) error {
 	var producer *kmsg.InitProducerIDResponse
 	err := retry(ctx, func() (err error) {
@@ -262,7 +269,7 @@ func (c pendingCommit) commitAs(ctx context.Context, cl *kgo.Client, txn *kmsg.A
 
 func transactionError(code int16) error {
 	if code == kerr.ConcurrentTransactions.Code {
-		return passingError{kerr.ConcurrentTransactions}
+		return retriableError{kerr.ConcurrentTransactions}
 	}
 	return kerr.ErrorForCode(code)
 }

@@ -15,134 +15,138 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
 )
 
-// A topic that keeps its offsets also keeps its log start, so the brokers must delete what lies in front of it. But those
-// may be the last copies of records that the source has lost. So the operator decides, unless nobody can miss them.
+// A topic that keeps its offsets must also keep its log start offset, so the brokers must delete the records below it. But these may be the
+// last copies of records that the source has lost. So the operator must consent, unless the records are of no value to anybody.
 
-// front is the filler and the source's deleted records with which a log begins.
-type front struct {
-	end     int64 // physical; 0 if there is none
-	records int64 // without the filler
-	bytes   int64 // of its live batches
-	// kept counts those that retention would keep, without the last batch. Batches are mirrored and purged whole, so that one
-	// is there in the usual course of things.
-	kept int64
-	goes bool // the detach deletes it
+// hiddenPrefix describes the records at the beginning of a broker's log that lie below the log start offset that clients see. They are left
+// over from the fill, or the source has deleted them. A detach deletes them, because the brokers would show them.
+type hiddenPrefix struct {
+	end     int64 // the broker's offset after the prefix; 0 if there is no prefix
+	records int64 // number of records, not counting filler
+	bytes   int64 // size of the prefix's batches that only the log start offset hides
+	// unexpired counts the records that retention would not delete yet, except those of the last batch. Batches are mirrored and deleted
+	// whole, so it is normal that one such batch remains.
+	unexpired  int64
+	willDelete bool // the detach will delete the prefix
 }
 
-// findFront reads a log up to its first record that is not of the front.
-func (l *log) findFront(ctx context.Context, conf configs) (f front, _ error) {
+// findPrefix reads the log from its start, up to the first record that is neither filler nor deleted by the source.
+func (l *log) findPrefix(ctx context.Context, conf configs) (f hiddenPrefix, _ error) {
 	expired := int64(-1)
-	if ms, err := strconv.ParseInt(conf.get("retention.ms"), 10, 64); err == nil && ms >= 0 && conf.policy("delete") {
+	if ms, err := strconv.ParseInt(conf.get("retention.ms"), 10, 64); err == nil && ms >= 0 && conf.hasPolicy("delete") {
 		expired = time.Now().UnixMilli() - ms
 	}
-	var last int64 // the records of the previous batch that may still count as kept
-	t := l.tabulator(func(Row) error { return nil })
+	var last int64 // the previous batch's unexpired records, which are counted only if another batch follows
+	t := l.newTableBuilder(func(Row) error { return nil })
 	err := l.each(ctx, l.Log.Open().PStart, false, func(b batch) error {
 		first := max(b.P, l.start)
-		offsets, err := t.take(b)
+		offsets, err := t.addBatch(b)
 		switch {
 		case err != nil:
 			return err
 		case b.IsControl() || b.NumRecords() == 0:
 			return nil
-		case !b.live() && fill.Is(b.Batch):
+		case !b.visible() && fill.Is(b.Batch):
 			f.end = b.PEnd
 			return nil
-		case !b.live() && l.hiddenKind(b) == Deleted:
+		case !b.visible() && l.hiddenKind(b) == Deleted:
 			offsets = b.PEnd - first
 		case offsets == 0:
-			return errRecord
+			return errRecordFound
 		}
-		if b.live() {
+		if b.visible() {
 			f.bytes += int64(b.Size())
 		}
 		records := min(offsets, int64(b.NumRecords()))
 		f.end = first + offsets
 		f.records += records
-		f.kept += last
+		f.unexpired += last
 		last = 0
 		switch {
 		case b.MaxTimestamp() >= 0 && b.MaxTimestamp() < expired:
-		case b.live():
+		case b.visible():
 			last = records
 		default:
-			f.kept += records
+			f.unexpired += records
 		}
 		if f.end < b.PEnd {
-			return errRecord
+			return errRecordFound
 		}
 		return nil
 	})
-	if errors.Is(err, errRecord) {
+	if errors.Is(err, errRecordFound) {
 		err = nil
 	}
 	return f, err
 }
 
-// surveyBehindFront surveys a log as it will be after the detach.
-func (l *log) surveyBehindFront(ctx context.Context, offsets []*Offset, conf configs) (*survey, error) {
-	if conf.policy("compact") && !conf.policy("delete") { // the brokers refuse DeleteRecords
-		return l.survey(ctx, offsets)
+// scanAfterPrefix scans the log as it will be after the detach. It skips the hidden prefix if the detach will delete the prefix.
+func (l *log) scanAfterPrefix(ctx context.Context, offsets []*Offset, conf configs) (*logScan, error) {
+	if conf.hasPolicy("compact") && !conf.hasPolicy("delete") { // the brokers refuse DeleteRecords for such a topic
+		return l.scan(ctx, offsets)
 	}
-	f, err := l.findFront(ctx, conf)
+	f, err := l.findPrefix(ctx, conf)
 	if err != nil {
 		return nil, err
 	}
-	f.goes = f.end > l.start && (f.kept == 0 || l.s.o.DiscardHidden)
-	if f.goes {
+	f.willDelete = f.end > l.start && (f.unexpired == 0 || l.s.o.DiscardHidden)
+	if f.willDelete {
 		l.start = f.end
 	}
-	found, err := l.survey(ctx, offsets)
+	found, err := l.scan(ctx, offsets)
 	if err != nil {
 		return nil, err
 	}
-	// f.kept counts the records at the log's beginning that the source has deleted although they have not expired, and for which the
-	// operator is asked. But retention.bytes deletes young records too, and the two clusters end their segments at different offsets.
-	// If the rest of the log reaches half of that limit, retention is taken for the cause, and nobody is asked.
+	// The source has deleted f.unexpired records before their time limit, which normally needs the operator's consent. But retention.bytes
+	// deletes young records too, and the two clusters end their segments at different offsets. So if the rest of the log reaches half of
+	// retention.bytes, assume that retention has deleted the records.
 	limit, err := strconv.ParseInt(conf.get("retention.bytes"), 10, 64)
-	sizeLimited := err == nil && limit >= 0 && conf.policy("delete")
+	sizeLimited := err == nil && limit >= 0 && conf.hasPolicy("delete")
 	if sizeLimited && found.bytes-f.bytes >= limit/2 {
-		f.kept = 0
+		f.unexpired = 0
 	}
-	found.front = f
+	found.prefix = f
 	return found, nil
 }
 
-// checkFronts objects if the detach would bring deleted records back, or can't delete them.
-func (s *Session) checkFronts(ctx context.Context, r *Report) error {
-	wouldReappear := func(found *survey) bool { return found.front.kept > 0 && !found.front.goes }
-	if i := slices.IndexFunc(r.surveys, wouldReappear); i >= 0 && !s.o.AsIs {
-		r.object("the brokers still have %s in partition %d that the source has deleted, and would show them again: "+
-			"add --discard-hidden to delete these last copies, or --as-is to keep them", plural.Of(r.surveys[i].front.records, "record"), i)
+// checkPrefixes adds an obstacle if the detach would make deleted records readable again, or if Lockstep's user has no right to delete
+// them.
+func (s *Session) checkPrefixes(ctx context.Context, r *Report) error {
+	wouldReappear := func(found *logScan) bool { return found.prefix.unexpired > 0 && !found.prefix.willDelete }
+	if i := slices.IndexFunc(r.scans, wouldReappear); i >= 0 && !s.o.AsIs {
+		r.addObstacle("the brokers still have %s in partition %d that the source has deleted, and would show them again: "+
+			"add --discard-hidden to delete these last copies, or --as-is to keep them", plural.Of(r.scans[i].prefix.records, "record"), i)
 	}
-	i := slices.IndexFunc(r.surveys, func(found *survey) bool { return found.front.goes })
+	i := slices.IndexFunc(r.scans, func(found *logScan) bool { return found.prefix.willDelete })
 	if i < 0 {
 		return nil
 	}
-	denied, err := fill.Undeletable(ctx, r.surveys[i].broker(), []string{r.Topic})
+	denied, err := fill.Undeletable(ctx, r.scans[i].broker(), []string{r.Topic})
 	if len(denied) > 0 {
-		r.object("Lockstep's user lacks DELETE on topic %s, whose logs must begin at the brokers where they do through Lockstep: grant that", r.Topic)
+		r.addObstacle("Lockstep's user lacks DELETE on topic %s, whose logs must begin at the brokers where they do through Lockstep: grant that", r.Topic)
 	}
 	return err
 }
 
-// deleteFronts comes before the levelling, so that a command that is run again finds what is left.
-func (s *Session) deleteFronts(ctx context.Context, r *Report) error {
-	return inParallel(ctx, r.surveys, func(ctx context.Context, _ int, l *survey) error {
-		if !l.front.goes {
+// deletePrefixes deletes the records below the log start offset that clients see. It runs before the offsets jump forward, so that a
+// repeated command still finds the records that are left.
+func (s *Session) deletePrefixes(ctx context.Context, r *Report) error {
+	return inParallel(ctx, r.scans, func(ctx context.Context, _ int, l *logScan) error {
+		if !l.prefix.willDelete {
 			return nil
 		}
-		s.say("%s: deleting what lies in front of the log's start", l)
-		if l.front.records > 0 && l.firstShown > l.Log.Start { // the start lies in a hole, and would move to the next record
-			if err := s.writer.PutNotes(ctx, trimnote.Subject.New(l.Key(), trimnote.Of(l.PartitionState, l.Log.Start, l.front.end))); err != nil {
+		s.reportProgress("%s: deleting what lies in front of the log's start", l)
+		if l.prefix.records > 0 && l.firstVisibleV > l.Log.Start {
+			// The log start offset lies in a hole. Store it in the ledger, or the deletion would move it to the next record.
+			if err := s.writer.PutNotes(ctx, trimnote.Subject.New(l.Key(), trimnote.Of(l.PartitionState, l.Log.Start, l.prefix.end))); err != nil {
 				return err
 			}
 		}
 		var at kadm.Offsets
-		at.AddOffset(l.Topic, l.Partition, l.front.end, -1)
+		at.AddOffset(l.Topic, l.Partition, l.prefix.end, -1)
 		err := retry(ctx, func() error {
-			answers, err := s.adm.DeleteRecords(ctx, at)
-			return errors.Join(err, answers.Error())
+			responses, err := s.adm.DeleteRecords(ctx, at)
+			return errors.Join(err, responses.Error())
 		})
 		if err != nil {
 			return fmt.Errorf("delete what lies in front of the start of %s: %w", l, err)

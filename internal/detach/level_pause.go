@@ -13,56 +13,57 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-var errHoldOver = fmt.Errorf("clients may wait for %v, and that was not enough: run the command again, on a machine near the brokers",
+var errPauseTimeout = fmt.Errorf("clients may wait for %v, and that was not enough: run the command again, on a machine near the brokers",
 	ledger.MaxDetachPause/2)
 
-// hold is a short time in which the proxies let some topics' clients wait. It ends by itself (ledger.MaxDetachPause).
-type hold struct {
+// clientPause is a short period in which the proxies make the clients of some topics wait, so that a detach can change the topics' offsets.
+// The pause expires by itself after ledger.MaxDetachPause.
+type clientPause struct {
 	s       *Session
 	reports []*Report
-	// doubt is set while a write may have landed, or may still land, that some instance has not seen. Clients must then
-	// wait until the hold has run out.
-	doubt bool
+	// inDoubt is set while some instance may not have read a ledger write of the detach, or the write may still be in flight. The command
+	// must not end the pause then, so clients wait until the pause expires.
+	inDoubt bool
 }
 
-// holding calls work during a hold. Every commit through a proxy has been answered by then, and every write too if
-// writes is set.
-func (s *Session) holding(ctx context.Context, reports []*Report, writes bool, work func(context.Context, *hold) error) error {
-	h := &hold{s: s, reports: reports}
-	// An instance that has died is waited for now, while no client waits.
-	if err := h.takeCharge(ctx); err != nil {
+// withClientsPaused calls work while the topics' clients wait. Before work is called, every offset commit through a proxy has received its
+// response. If writes is set, the same is true for every Produce request.
+func (s *Session) withClientsPaused(ctx context.Context, reports []*Report, writes bool, work func(context.Context, *clientPause) error) error {
+	pause := &clientPause{s: s, reports: reports}
+	// If an instance has died, wait for its lease to expire now, before any client has to wait.
+	if err := pause.takeOver(ctx); err != nil {
 		return err
 	}
-	limited, cancel := context.WithTimeoutCause(ctx, ledger.MaxDetachPause/2, errHoldOver)
+	limited, cancel := context.WithTimeoutCause(ctx, ledger.MaxDetachPause/2, errPauseTimeout)
 	defer cancel()
 	id := rand.Text()
-	err := h.change(limited, func(_ *Report, d *ledger.Detachment) {
+	err := pause.updateNotes(limited, func(_ *Report, d *ledger.Detachment) {
 		d.PauseID = id
 		d.PauseWrites = writes
 	})
 	if err == nil {
-		err = h.awaitInstances(limited)
+		err = pause.awaitInstances(limited)
 	}
 	if err == nil {
-		err = work(limited, h)
+		err = work(limited, pause)
 	}
 	if err != nil && limited.Err() != nil && !errors.Is(err, context.Cause(limited)) {
 		err = fmt.Errorf("%w: %w", context.Cause(limited), err)
 	}
-	if h.doubt {
+	if pause.inDoubt {
 		return err
 	}
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
-	return errors.Join(err, h.change(last, func(_ *Report, d *ledger.Detachment) {
+	return errors.Join(err, pause.updateNotes(last, func(_ *Report, d *ledger.Detachment) {
 		d.PauseID = ""
 		d.PauseWrites = false
 	}))
 }
 
-// takeCharge makes this session the one that works on the topics.
-func (h *hold) takeCharge(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// takeOver stores in the ledger that this session is the command that works on the topics, and waits for the instances to acknowledge that.
+func (h *clientPause) takeOver(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	var notes []*ledger.Note
 	for _, r := range h.reports {
@@ -70,25 +71,26 @@ func (h *hold) takeCharge(ctx context.Context) error {
 			return errTakenOver
 		}
 		d := h.s.view.Detachment(r.Topic)
-		d.RunID = h.s.run
+		d.RunID = h.s.runID
 		d.TopicID = h.s.view.TopicIDs(r.Topic).Own
 		if d.Step == "" {
 			d.Step = ledger.Levelling
 		}
-		h.doubt = h.doubt || d.PauseID != "" // an earlier command has left its work in doubt
+		h.inDoubt = h.inDoubt || d.PauseID != "" // an earlier command has not ended its pause
 		notes = append(notes, ledger.DetachedNote.New(r.Topic, d))
 	}
 	if err := h.s.writer.PutNotes(ctx, notes...); err != nil {
 		return err
 	}
-	if h.doubt {
+	if h.inDoubt {
 		return h.s.awaitInstances(ctx)
 	}
 	return h.awaitInstances(ctx)
 }
 
-// change writes the topics' notes anew. It leaves out a topic whose note has been deleted.
-func (h *hold) change(ctx context.Context, edit func(*Report, *ledger.Detachment)) error {
+// updateNotes applies edit to each topic's detach state, and stores the results in the ledger. It skips a topic whose state has been
+// deleted from the ledger.
+func (h *clientPause) updateNotes(ctx context.Context, edit func(*Report, *ledger.Detachment)) error {
 	var notes []*ledger.Note
 	for _, r := range h.reports {
 		d := h.s.view.Detachment(r.Topic)
@@ -98,24 +100,24 @@ func (h *hold) change(ctx context.Context, edit func(*Report, *ledger.Detachment
 		edit(r, &d)
 		notes = append(notes, ledger.DetachedNote.New(r.Topic, d))
 	}
-	return h.put(ctx, notes)
+	return h.putNotes(ctx, notes)
 }
 
-func (h *hold) put(ctx context.Context, notes []*ledger.Note) error {
+func (h *clientPause) putNotes(ctx context.Context, notes []*ledger.Note) error {
 	if len(notes) == 0 {
 		return nil
 	}
 	for _, r := range h.reports {
-		if err := h.s.inCharge(ctx, r.Topic); err != nil {
+		if err := h.s.checkNotTakenOver(ctx, r.Topic); err != nil {
 			return err
 		}
 	}
 	return h.s.writer.PutNotes(ctx, notes...)
 }
 
-// awaitInstances waits until each instance that may serve clients has acknowledged the topics' notes, and the records that
-// were written during a hold.
-func (h *hold) awaitInstances(ctx context.Context) error {
+// awaitInstances waits until each instance that may serve clients has acknowledged the topics' detach states. The instances must also
+// acknowledge the partition states that were stored in the ledger during the pause.
+func (h *clientPause) awaitInstances(ctx context.Context) error {
 	view, err := h.s.view.Sync(ctx, time.Now()) // an instance may have just registered
 	if err != nil {
 		return errors.Join(errStale, context.Cause(ctx))

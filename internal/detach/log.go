@@ -28,7 +28,8 @@ func (s *Session) describe(ctx context.Context, topic string) (kadm.TopicDetail,
 	return md.Topic(topic), nil
 }
 
-// log is a STOPPED partition's physical log at one moment.
+// log is a snapshot of a failed-over partition: its state in the ledger, its leader, and the broker's start and end offsets. A detach uses
+// it to read and change the broker's log directly.
 type log struct {
 	s *Session
 	*ledger.PartitionState
@@ -38,29 +39,29 @@ type log struct {
 
 func (l *log) String() string { return partkey.Of(l.Topic, l.Partition).String() }
 
-// stopped reports whether a partition is STOPPED and has no command to leave that state.
-func stopped(p *ledger.Partition) bool {
+// isStopped reports whether a partition is STOPPED, and no failback has been requested for it.
+func isStopped(p *ledger.Partition) bool {
 	if p == nil || p.Record == nil || p.Log.Open() == nil {
 		return false
 	}
 	r, c := p.Record, p.Command
 	// A failback counts as soon as its command is in the ledger, even if the instance that mirrors the partition has not handled it.
-	starting := r.Desired == epoch.StateMirroring || (p.Pending() && c.Desired == epoch.StateMirroring)
+	failingBack := r.Desired == epoch.StateMirroring || (p.Pending() && c.Desired == epoch.StateMirroring)
 	switch {
 	case r.State != epoch.StateStopped || p.Log.Open().Kind != epoch.Native:
-		// The failover is not complete. It ends by opening a native span, the stretch of the log that takes clients' writes.
+		// The failover is not complete. Its last step opens a native span, which is the range of the log that clients write to.
 		return false
 	case r.Cleaner != nil:
-		// The mirror has changed topic configs to keep the log cleaner off while it rebuilt a compacted log, and has yet to restore
-		// them.
+		// The mirror has changed topic configs to suspend the log cleaner while it rebuilt a compacted log. It has not restored the configs
+		// yet.
 		return false
 	}
-	return !starting
+	return !failingBack
 }
 
 func (s *Session) open(ctx context.Context, topic string, partition int32) (*log, error) {
 	p := s.view.Partition(topic, partition)
-	if !stopped(p) {
+	if !isStopped(p) {
 		return nil, problem.Errorf("%s is not STOPPED: run %s first", partkey.Of(topic, partition), problem.Run("failover --topic", topic))
 	}
 	l := &log{s: s, PartitionState: p.Record}
@@ -73,7 +74,7 @@ func (s *Session) open(ctx context.Context, topic string, partition int32) (*log
 		if err != nil {
 			return err
 		}
-		return l.whole(ctx)
+		return l.checkNoLoss(ctx)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", l, err)
@@ -108,13 +109,14 @@ func (l *log) listOffset(ctx context.Context, m logread.Which, into *int64) erro
 	if err == nil {
 		*into = offset
 	} else if ask.Passing(err) {
-		return passingError{err}
+		return retriableError{err}
 	}
 	return err
 }
 
-// whole fails if an unclean election has taken records below the open span, and no owner has mended the ledger yet (H4).
-func (l *log) whole(ctx context.Context) error {
+// checkNoLoss fails if an unclean leader election has removed records from before the log's newest span (range), and no instance has
+// corrected the ledger yet (H4).
+func (l *log) checkNoLoss(ctx context.Context) error {
 	span := l.Log.Open()
 	kept := l.end
 	if l.leader.LeaderEpoch > max(span.PEpoch, l.Checked) {
@@ -133,31 +135,34 @@ func (l *log) whole(ctx context.Context) error {
 	return nil
 }
 
-// batch is a physical batch and what the proxy makes of it.
+// batch is a record batch as the broker stores it, together with the way the proxy treats it: whether clients see it, and with which
+// offsets and leader epoch.
 type batch struct {
 	protocol.Batch
 	epoch.Placed
-	verdict epoch.Verdict
-	flags   uint8 // of its stamp
-	aborted bool  // known only in a read of committed records
+	visibility epoch.Verdict
+	flags      uint8 // the flags that the mirror has stamped into the batch's header
+	aborted    bool  // set only if the log is read with read_committed
 }
 
-func (b batch) live() bool { return b.verdict == epoch.Live }
+func (b batch) visible() bool { return b.visibility == epoch.Live }
 
-// shown returns a live batch as clients of the proxy get it. It may change b's bytes.
-func (b batch) shown(r *protocol.Recoder) (protocol.Batch, error) {
-	out, _, err := logread.Restore(r, b.Batch, b.V, b.Epoch) // only its records are compared
+// asClientsSee returns a visible batch with the offsets and the leader epoch that the proxy gives it. It may change b's bytes.
+func (b batch) asClientsSee(r *protocol.Recoder) (protocol.Batch, error) {
+	out, _, err := logread.Restore(r, b.Batch, b.V, b.Epoch) // the second result is not needed, because only the records are compared
 	return out, err
 }
 
-// each calls f for the batches from the log's start to physical offset end. If committed is set, end must be stable.
+// each calls f for each batch from the log's start up to the broker's offset end. If committed is set, end must not exceed the last stable
+// offset.
 func (l *log) each(ctx context.Context, end int64, committed bool, f func(batch) error) error {
-	// The owner has judged everything below the open span, so a gap there comes from the cleaner.
+	// Tolerate gaps below the newest span (range of the log). The mirror has already checked those batches, so only the log cleaner can
+	// have made a gap.
 	walker := l.Log.Walk(0, false).Lenient(l.Log.Open().PStart)
 	return logread.Each(l.start, end, func(at int64) (logread.Chunk, error) {
 		c, err := l.read(ctx, at, end, committed)
 		if errors.Is(err, kerr.OffsetOutOfRange) && l.listOffset(ctx, logread.Start, &l.start) == nil && l.start > at {
-			return logread.Chunk{Next: l.start}, nil // retention has passed the reader
+			return logread.Chunk{Next: l.start}, nil // retention has deleted the offset that was to be read next
 		}
 		if err != nil {
 			return c, fmt.Errorf("read %s at the brokers' offset %d: %w", l, at, err)
@@ -165,23 +170,24 @@ func (l *log) each(ctx context.Context, end int64, committed bool, f func(batch)
 		return c, nil
 	}, func(raw protocol.Batch, aborted bool) error {
 		b := batch{Batch: raw, aborted: aborted}
-		if err := b.judge(&l.Log, walker); err != nil {
+		if err := b.classify(&l.Log, walker); err != nil {
 			return fmt.Errorf("%s: %w", l, err)
 		}
 		return f(b)
 	})
 }
 
-func (b *batch) judge(l *epoch.Log, w *epoch.Walker) error {
+func (b *batch) classify(l *epoch.Log, w *epoch.Walker) error {
 	h := logread.Header(b.Batch)
 	b.flags = h.Flags
-	if i := l.SpanAtP(h.P); i >= 0 && l.Spans[i].PEnd >= 0 && h.P >= l.Spans[i].PEnd { // the proxy jumps over these (M7)
+	if i := l.SpanAtP(h.P); i >= 0 && l.Spans[i].PEnd >= 0 && h.P >= l.Spans[i].PEnd {
+		// the proxy skips the batches beyond a span's end (M7)
 		b.Placed, _ = l.Classify(h)
-		b.verdict = epoch.DeadRange
+		b.visibility = epoch.DeadRange
 		return nil
 	}
-	b.Placed, b.verdict = w.Next(h)
-	if b.verdict == epoch.Invalid {
+	b.Placed, b.visibility = w.Next(h)
+	if b.visibility == epoch.Invalid {
 		return fmt.Errorf("this version can't read the batch at the brokers' offset %d", b.P)
 	}
 	return nil
@@ -194,12 +200,12 @@ func (l *log) read(ctx context.Context, at, end int64, committed bool) (c logrea
 		var code *kerr.Error
 		switch {
 		case err == nil && c.End < l.end:
-			// The log may have been cut since it was opened.
-			return passingError{errors.New("the leader shows less than it did before")}
+			// The broker may have truncated the log since its end offset was read.
+			return retriableError{errors.New("the leader shows less than it did before")}
 		case err == nil, errors.Is(err, logread.ErrBroken), errors.As(err, &code) && !code.Retriable:
 			return err
 		}
-		return passingError{errors.Join(err, l.findLeader(ctx))}
+		return retriableError{errors.Join(err, l.findLeader(ctx))}
 	})
 	return c, err
 }

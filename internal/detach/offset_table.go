@@ -11,32 +11,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Row translates the old offsets From to To, both included. A reader at such an offset through Lockstep gets the same
-// next record as a reader at Translate(offset) at the brokers.
+// Row is a row of the table that translates the offsets from before a detach to the brokers' offsets. It covers the old offsets From to To,
+// both included. A consumer at an old offset through Lockstep gets the same next record as a consumer at Translate(offset) at the brokers.
 type Row struct {
 	From, To int64
 	New      int64
-	Step     int64 // 1, or 0 where the old offsets have no records and all lead to the next one
+	Step     int64 // Step is 1, or 0 if the old offsets are a hole. All offsets of a hole translate to the next record's offset.
 }
 
-// Translate returns the brokers' offset for an old one in the row.
+// Translate returns the brokers' offset for an old offset that the row covers.
 func (r Row) Translate(old int64) int64 { return r.New + r.Step*(old-r.From) }
 
-// tabulator turns the batches of a log into rows that cover every offset from 0 on. It keeps only one row.
-type tabulator struct {
+// tableBuilder builds the table that translates the offsets that clients saw through Lockstep to the brokers' offsets. It is given a log's
+// batches in order, and emits rows that cover every offset from 0 on. It keeps only one row in memory.
+type tableBuilder struct {
 	*log
 	recoder *protocol.Recoder
 	emit    func(Row) error
-	row     Row // not emitted yet
+	row     Row // the current row, which is not emitted yet
 }
 
-func (l *log) tabulator(emit func(Row) error) *tabulator {
-	return &tabulator{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), emit: emit, row: Row{To: -1}}
+func (l *log) newTableBuilder(emit func(Row) error) *tableBuilder {
+	return &tableBuilder{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), emit: emit, row: Row{To: -1}}
 }
 
-// take adds a batch, and returns how many of its offsets the brokers have below the start that Lockstep shows.
-func (t *tabulator) take(b batch) (below int64, err error) {
-	if !b.live() || b.P >= t.Log.Open().PStart {
+// addBatch adds a batch's offsets to the table. It returns how many of the batch's offsets still exist at the brokers, but lie below the
+// log start offset that clients see.
+func (t *tableBuilder) addBatch(b batch) (below int64, err error) {
+	if !b.visible() || b.P >= t.Log.Open().PStart {
 		return 0, nil
 	}
 	runs, err := translate.Runs(t.recoder, b.Batch, b.Placed, b.flags)
@@ -45,13 +47,13 @@ func (t *tabulator) take(b batch) (below int64, err error) {
 		skip := min(max(t.Log.Start-r.V, gone), r.N)
 		below += skip - gone
 		if skip < r.N && err == nil {
-			err = t.add(Row{From: r.V + skip, To: r.V + r.N - 1, New: r.P + skip, Step: 1})
+			err = t.addRow(Row{From: r.V + skip, To: r.V + r.N - 1, New: r.P + skip, Step: 1})
 		}
 	}
 	return below, err
 }
 
-func (t *tabulator) add(r Row) error {
+func (t *tableBuilder) addRow(r Row) error {
 	next := t.row.To + 1
 	if next > 0 {
 		if r.From == next && r.Step == t.row.Step && r.New == t.row.Translate(next) {
@@ -69,34 +71,36 @@ func (t *tabulator) add(r Row) error {
 	return nil
 }
 
-// finish adds the open span, whose row has no end because producers may go on.
-func (t *tabulator) finish() error {
+// finish adds the row for the newest span (range of the log), and emits the remaining rows. That row has no end, because producers may
+// still write.
+func (t *tableBuilder) finish() error {
 	p := max(t.Log.Open().PStart, t.start)
 	open := Row{From: t.Log.NativeEnd(p), To: math.MaxInt64, New: p, Step: 1}
 	if d := t.s.view.Detachment(t.Topic); d.InJump(t.Partition, &t.Log, t.Log.Open().VStart-1) {
-		// The old end leads to the open span, and the offsets after it are the brokers' already.
+		// The end offset from before the jump translates to the start of the newest span. All higher offsets are already the brokers'
+		// offsets.
 		end := d.JumpStarts[t.Partition]
-		if err := t.add(Row{From: end, To: end, New: p}); err != nil {
+		if err := t.addRow(Row{From: end, To: end, New: p}); err != nil {
 			return err
 		}
 		open.From = max(end+1, t.start)
 		open.New = open.From
 	}
-	if err := t.add(open); err != nil {
+	if err := t.addRow(open); err != nil {
 		return err
 	}
 	return t.emit(t.row)
 }
 
 func (l *log) table(ctx context.Context, f func(Row) error) error {
-	t := l.tabulator(f)
-	if err := l.each(ctx, l.Log.Open().PStart, false, func(b batch) error { _, err := t.take(b); return err }); err != nil {
+	t := l.newTableBuilder(f)
+	if err := l.each(ctx, l.Log.Open().PStart, false, func(b batch) error { _, err := t.addBatch(b); return err }); err != nil {
 		return err
 	}
 	return t.finish()
 }
 
-// Table calls f with the rows of a detached partition, in order.
+// Table calls f with each row of a detached partition's offset translation table, in order.
 func (s *Session) Table(ctx context.Context, topic string, partition int32, f func(Row) error) error {
 	l, err := s.openDetached(ctx, topic, partition)
 	if err != nil {
@@ -123,7 +127,8 @@ func (s *Session) Translate(ctx context.Context, topic string, partition int32, 
 	return at, err
 }
 
-// openDetached refuses other topics, because a rewrite may still change their new offsets.
+// openDetached opens a partition of a detached topic. It refuses a topic that is not detached, because a rewrite may still change that
+// topic's offsets at the brokers.
 func (s *Session) openDetached(ctx context.Context, topic string, partition int32) (*log, error) {
 	if s.view.Detachment(topic).Step != ledger.Detached {
 		return nil, problem.Errorf("topic %s is not detached, so its new offsets are not final: run %s first",

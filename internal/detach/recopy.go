@@ -24,33 +24,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// No request lowers the offsets of a log, so only a new topic gets the source's back. The mirror makes one when it finds
-// its copy deleted. This file deletes a copy, if the source has all that it holds.
+// No Kafka request can lower a log's offsets, so a copy gets the source's offsets back only as a new topic. The mirror creates the topic
+// again when it finds the copy deleted. This file deletes a copy, after checking that the source has everything that the copy has.
 
-// Recopy is the result for one topic.
+// Recopy is the result of `lockstep recopy` for one topic. It says whether the topic's copy was deleted so that it is mirrored again, or
+// what prevented the deletion.
 type Recopy struct {
 	Topic   string `json:"topic"`
 	Deleted bool   `json:"deleted"`
-	// Obstacles keep the copy from being deleted. Each says what to do.
+	// Obstacles are the problems that prevent the deletion of the copy. Each message says what the operator should do.
 	Obstacles []string `json:"obstacles"`
-	// Commands are those that the obstacles name.
+	// Commands are the commands that the messages in Obstacles suggest.
 	Commands problem.Commands `json:"commands,omitempty"`
 }
 
-// RecopyOptions holds the operator's decisions. Source is required.
+// RecopyOptions configures `lockstep recopy`, which deletes a topic's copy so that it is mirrored again. Source is required.
 type RecopyOptions struct {
 	// Source returns a new client of a mirror's source. It may be called concurrently.
 	Source       func(mirror string) (*kgo.Client, error)
-	Check        bool // change nothing
-	DiscardLocal bool // delete even what the source lacks
+	Check        bool // only report the obstacles, and change nothing
+	DiscardLocal bool // delete the copy even if it has records or offsets that the source lacks
 }
 
-// Shifted reports whether a partition that is mirrored has lost the source's offsets at the brokers.
+// Shifted reports whether a partition that has not failed over no longer has the source's offsets at the destination's brokers.
 func (s *Session) Shifted(p *ledger.Partition) bool {
 	return s.view.Fill(p.Topic, p.Partition).Shifted(p) && p.Record.State != epoch.StateStopped
 }
 
-// Recopy deletes the copies of some topics, so that they are mirrored again. It leaves a topic with an obstacle as it is.
+// Recopy deletes the copies of the topics, so that they are mirrored again. It doesn't delete a topic that has an obstacle.
 func (s *Session) Recopy(ctx context.Context, o RecopyOptions, topics ...string) ([]*Recopy, error) {
 	var groups map[string][]group
 	if !o.DiscardLocal {
@@ -72,7 +73,7 @@ func (s *Session) Recopy(ctx context.Context, o RecopyOptions, topics ...string)
 }
 
 func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups []group) error {
-	parts, err := s.mirrored(r.Topic)
+	parts, err := s.mirroringPartitions(r.Topic)
 	if err != nil {
 		return err
 	}
@@ -82,20 +83,20 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 	}
 	defer cl.Close()
 	if !o.DiscardLocal {
-		hidden, errHidden := s.hiddenHere(ctx, r, parts)
-		readers, errReaders := readersHere(ctx, kadm.NewClient(cl), r.Topic, groups)
+		hidden, errHidden := s.checkDivergedRecords(ctx, r, parts)
+		readers, errReaders := checkCopyReaders(ctx, kadm.NewClient(cl), r.Topic, groups)
 		r.Obstacles = slices.Concat(r.Obstacles, hidden, readers)
 		if errHidden != nil || errReaders != nil {
 			return errors.Join(errHidden, errReaders)
 		}
 	}
-	// Reading the logs can take long, so source and ledger are asked afterwards.
+	// Reading the logs can take long, so the source and the ledger are checked only afterwards.
 	starts, err := sourceStarts(ctx, cl, parts)
 	if err != nil {
 		return err
 	}
 	if !o.DiscardLocal {
-		r.Obstacles = append(r.Obstacles, s.olderHere(ctx, r.Topic, starts)...)
+		r.Obstacles = append(r.Obstacles, s.checkOlderRecords(ctx, r.Topic, starts)...)
 	}
 	if len(r.Obstacles) > 0 || o.Check {
 		return nil
@@ -103,28 +104,28 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 	if err := (&log{s: s, PartitionState: parts[0].Record}).findLeader(ctx); err != nil {
 		return err
 	}
-	if _, err := s.mirrored(r.Topic); err != nil {
+	if _, err := s.mirroringPartitions(r.Topic); err != nil {
 		return err
 	}
 	err = s.writer.PutNotes(ctx, deletenote.AnnounceRecopy(parts[0].Record, time.Now()))
 	if err != nil {
 		return fmt.Errorf("note the recopy in the ledger: %w", err)
 	}
-	answer, err := s.adm.DeleteTopic(ctx, r.Topic)
-	if answer.Err != nil { // without an answer, the copy may be gone all the same
-		_ = s.writer.PutNotes(ctx, deletenote.CancelRecopy(r.Topic)) // otherwise the note expires
+	resp, err := s.adm.DeleteTopic(ctx, r.Topic)
+	if resp.Err != nil { // The broker has refused the deletion. If no response had arrived, the copy might be gone all the same.
+		_ = s.writer.PutNotes(ctx, deletenote.CancelRecopy(r.Topic)) // if this write fails, the ledger note expires by itself
 	}
 	if err != nil {
-		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.Explained(err, answer.ErrMessage))
+		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.Explained(err, resp.ErrMessage))
 	}
 	r.Deleted = true
-	s.awaitNotice(ctx, r.Topic, parts[0].Record.TopicID)
+	s.awaitDeletionNoticed(ctx, r.Topic, parts[0].Record.TopicID)
 	return nil
 }
 
-// awaitNotice waits until the ledger no longer vouches for a deleted copy, so that a status right after the command is
-// true. Without a running instance nobody notices, but nobody gives a verdict either.
-func (s *Session) awaitNotice(ctx context.Context, topic string, deleted ledger.ID) {
+// awaitDeletionNoticed waits until the ledger shows that the copy is deleted, so that `lockstep status` is correct right after the command.
+// If no instance is running, the wait times out. That is harmless, because no verdict is given without an instance either.
+func (s *Session) awaitDeletionNoticed(ctx context.Context, topic string, deleted ledger.ID) {
 	ctx, cancel := context.WithTimeout(ctx, timing.Lease)
 	defer cancel()
 	for deletenote.CopyOf(s.view, topic).Here == deleted && !deletenote.Of(s.view, topic).CopyGone() {
@@ -134,8 +135,9 @@ func (s *Session) awaitNotice(ctx context.Context, topic string, deleted ledger.
 	}
 }
 
-// mirrored returns a topic's partitions. It fails unless all follow their source, and nobody is about to end that.
-func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
+// mirroringPartitions returns a topic's partitions. It fails unless all of them are MIRRORING, and neither a failover nor a switch is under
+// way.
+func (s *Session) mirroringPartitions(topic string) ([]*ledger.Partition, error) {
 	parts := s.partitionsOf(topic)
 	if !s.view.Fresh() || len(parts) == 0 {
 		return nil, errors.New("the ledger has changed, or can't be read to its end: run the command again")
@@ -145,11 +147,11 @@ func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
 			return nil, p.Err
 		}
 		r, c := p.Record, p.Command
-		// A failover counts as soon as its command is in the ledger, even if the instance that mirrors the partition has not handled
-		// it.
-		stopping := r.Desired == epoch.StateStopped || (p.Pending() && c.Desired == epoch.StateStopped)
+		// A failover counts as soon as its command is in the ledger, even if the instance that mirrors the partition has not handled the
+		// command.
+		failingOver := r.Desired == epoch.StateStopped || (p.Pending() && c.Desired == epoch.StateStopped)
 		switch {
-		case stopping || r.State == epoch.StateStopped:
+		case failingOver || r.State == epoch.StateStopped:
 			return nil, errors.New("it is failed over, so the source may lack its records: fail back first")
 		case r.State != epoch.StateMirroring || p.Log.Open() == nil:
 			return nil, problem.Errorf("partition %d is in %s, and only MIRRORING shows that the source has its records: look at %s",
@@ -161,7 +163,8 @@ func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
 	return parts, nil
 }
 
-// sourceStarts returns where the source's logs begin. It fails unless they are the mirrored ones, and reach as far.
+// sourceStarts returns the log start offsets of a topic on the source. It fails if the source's topic is not the topic that was mirrored,
+// or if one of its logs ends before the copy's log.
 func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Partition) (starts ask.Listed, _ error) {
 	r := parts[0].Record
 	var ends ask.Listed
@@ -174,7 +177,7 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 		return starts, fmt.Errorf("the source doesn't show the topic, so the copy may be the only one: %w", err)
 	}
 	id := ledger.ID(md.Topic(r.Topic).ID)
-	// The topic is not the mirrored one if the cluster is another one, or if the ledger knows the topic's id and that has changed.
+	// The topic is not the mirrored topic if the cluster id or the topic id differs from the ledger's. The ledger may lack the topic id.
 	if md.Cluster != r.SourceCluster || (!r.SourceTopicID.IsZero() && id != r.SourceTopicID) {
 		return starts, problem.Errorf("the source has another topic of that name, so the copy may be the only one: look at %s",
 			problem.Run("status"))
@@ -192,12 +195,12 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 	return starts, nil
 }
 
-// startFollows is how long a mirror gets to follow the source's log start.
-const startFollows = 10 * time.Second
+// logStartWait is how long a recopy waits for the mirror to advance the copy's log start offset to the source's.
+const logStartWait = 10 * time.Second
 
-// olderHere objects if the copy shows records that the source has deleted.
-func (s *Session) olderHere(ctx context.Context, topic string, starts ask.Listed) []string {
-	ctx, cancel := context.WithTimeout(ctx, startFollows)
+// checkOlderRecords returns an obstacle if the copy shows records that the source has deleted.
+func (s *Session) checkOlderRecords(ctx context.Context, topic string, starts ask.Listed) []string {
+	ctx, cancel := context.WithTimeout(ctx, logStartWait)
 	defer cancel()
 	for {
 		parts := s.partitionsOf(topic)
@@ -217,11 +220,11 @@ func (s *Session) olderHere(ctx context.Context, topic string, starts ask.Listed
 	}
 }
 
-// hiddenHere objects to hidden records that the source has never had, or has lost.
-func (s *Session) hiddenHere(ctx context.Context, r *Recopy, parts []*ledger.Partition) ([]string, error) {
+// checkDivergedRecords returns an obstacle if the copy has hidden records that the source has never had, or has lost.
+func (s *Session) checkDivergedRecords(ctx context.Context, r *Recopy, parts []*ledger.Partition) ([]string, error) {
 	topic := parts[0].Topic
 	counts := make([]int64, len(parts))
-	s.say("%s: reading the log", topic)
+	s.reportProgress("%s: reading the log", topic)
 	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) error {
 		l := &log{s: s, PartitionState: p.Record}
 		err := retry(ctx, func() error {
@@ -233,12 +236,13 @@ func (s *Session) hiddenHere(ctx context.Context, r *Recopy, parts []*ledger.Par
 		if err != nil {
 			return fmt.Errorf("%s: %w", l, err)
 		}
-		// The mirror goes on, and only a record that is newer than the end knows all epochs below that.
+		// The mirror is still running, so read the partition's state in the ledger again. Only a state that is newer than l.end lists all
+		// leader epochs below l.end.
 		if now := s.view.Partition(topic, p.Partition); now != nil && now.Record != nil && now.Log.Open() != nil {
 			l.PartitionState = now.Record
 		}
 		return l.each(ctx, l.end, false, func(b batch) error {
-			if !b.live() && !b.IsControl() && l.hiddenKind(b) == Cut {
+			if !b.visible() && !b.IsControl() && l.hiddenKind(b) == Diverged {
 				counts[i] += int64(b.NumRecords())
 			}
 			return nil
@@ -256,17 +260,18 @@ func (s *Session) hiddenHere(ctx context.Context, r *Recopy, parts []*ledger.Par
 		plural.Of(all, "hidden record"), problem.Run("diverged export --topic", topic))}, err
 }
 
-// readersHere objects to groups whose offsets would not come back, because they read the copy and not the source.
-func readersHere(ctx context.Context, source *kadm.Client, topic string, groups []group) (obstacles []string, _ error) {
+// checkCopyReaders returns an obstacle for each group that consumes the copy instead of the source. The mirror would not restore such a
+// group's offsets.
+func checkCopyReaders(ctx context.Context, source *kadm.Client, topic string, groups []group) (obstacles []string, _ error) {
 	for _, g := range groups {
-		there, err := hasOffsets(ctx, source, g, topic)
+		onSource, err := hasOffsets(ctx, source, g, topic)
 		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 			return obstacles, fmt.Errorf("read the source's offsets of group %s: %w", problem.Quoted(g.Group), err)
 		}
-		// The mirror brings back only offsets that the source has. So a group would lose its position if it has members that read the
-		// copy, or if the source has no offsets of it for the topic.
+		// The mirror restores only offsets that the source has. So a group would lose its position if it has members on the destination, or
+		// if it has no offsets for the topic on the source.
 		hasMembers := g.State != "Empty" && g.State != "Dead"
-		if hasMembers || !there {
+		if hasMembers || !onSource {
 			obstacles = append(obstacles,
 				fmt.Sprintf("group %s reads the copy, and would lose its offsets: note them, and add --discard-local",
 					problem.Quoted(g.Group)))
@@ -275,9 +280,9 @@ func readersHere(ctx context.Context, source *kadm.Client, topic string, groups 
 	return obstacles, nil
 }
 
-// hasOffsets reports whether a cluster has a group of the same name and kind that reads a topic.
+// hasOffsets reports whether adm's cluster has offsets in the topic for a group with the same name and type as g.
 func hasOffsets(ctx context.Context, adm *kadm.Client, g group, topic string) (bool, error) {
-	if g.share() {
+	if g.isShareGroup() {
 		described, err := adm.DescribeShareGroupOffsets(ctx, g.Group)
 		return len(described[g.Group].Offsets[topic]) > 0, errors.Join(err, described.Error())
 	}

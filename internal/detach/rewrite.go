@@ -15,92 +15,96 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Kafka can't rename a topic, and deleting one takes its id and its groups' offsets with it. So a rewrite appends the
-// clean copy to the same partition, and then deletes everything in front of it:
+// Kafka can't rename a topic, and deleting a topic also deletes its id and its groups' offsets. So a rewrite appends a clean copy of the
+// visible records to the same partition, and then deletes everything before the copy. In the picture, "old" is the old log with its hidden
+// records, and "native" is the range that clients write to:
 //
-//	before   │ mirrored, copies, cut │ native │
-//	copied   │ mirrored, copies, cut │ native │ copy │        the copy is stamped, and therefore hidden
-//	stored   │ dead                           │ copy │ native  one ledger write
-//	trimmed                                   │ copy │ native
+//	before    │ old    │ native │
+//	copied    │ old    │ native │ copy │          the copy is still hidden, by the stamps in its headers
+//	stored    │ hidden          │ copy │ native   one ledger write
+//	trimmed                     │ copy │ native
 //
-// After every step the partition is an ordinary mirror partition with its old offsets and epochs. That is why a rewrite
-// can be interrupted, and why a detach can be undone after one.
+// After every step, the partition is an ordinary mirrored partition, in which clients see the old offsets and epochs. So a rewrite can be
+// interrupted, and a detach can be undone after a rewrite.
 
-// rewriting is one command's rewrite of a topic.
-type rewriting struct {
-	topic    string
-	conf     configs           // as the command found them
-	original map[string]string // see ledger.Detachment.Configs
-	leaving  bool
-	unheld   bool // an earlier command has begun, and its configs were not in effect
+// rewriteJob holds the parameters for rewriting one topic. A rewrite (`lockstep detach --rewrite`) replaces each partition's log with a
+// copy that has no hidden records.
+type rewriteJob struct {
+	topic             string
+	conf              configs           // the topic's configs when the command began
+	original          map[string]string // the original values of the configs that the rewrite overrides; "" means not set
+	undoing           bool
+	overridesReverted bool // an earlier command began the rewrite, but its config overrides were no longer in effect
 }
 
-// rewrite takes a closed topic through Rewriting to Detaching. If leaving is set, it does only what an undo needs.
-func (s *Session) rewrite(ctx context.Context, topic string, leaving bool) error {
+// rewrite rewrites a topic that is closed at the proxies. The topic's detach step goes through Rewriting to Detaching. If undoing is set,
+// rewrite does only the work that an undo needs.
+func (s *Session) rewrite(ctx context.Context, topic string, undoing bool) error {
 	original := s.view.Detachment(topic).Configs
 	now, err := s.configs(ctx, topic)
 	if err != nil {
 		return err
 	}
-	job := rewriting{topic: topic, conf: now, leaving: leaving, unheld: len(now.unheld(original)) > 0}
+	job := rewriteJob{topic: topic, conf: now, undoing: undoing, overridesReverted: len(now.revertedKeys(original)) > 0}
 	if original == nil {
-		original, err = s.originals(ctx, topic, now)
+		original, err = s.originalConfigs(ctx, topic, now)
 		if err != nil {
 			return err
 		}
-		if err := s.forgetTries(ctx, topic); err != nil {
+		if err := s.deleteFirstTries(ctx, topic); err != nil {
 			return err
 		}
-		if err := s.advance(ctx, topic, ledger.Rewriting, original); err != nil {
+		if err := s.setStep(ctx, topic, ledger.Rewriting, original); err != nil {
 			return err
 		}
-		s.say("%s: waiting until every instance holds its producers", topic)
+		s.reportProgress("%s: waiting until every instance holds its producers", topic)
 		if err := s.awaitInstances(ctx); err != nil {
 			return err
 		}
 	}
 	job.original = original
-	// The cleaner would keep an unfinished copy instead of the records shown (H1), so an undo finishes that copy.
-	if _, compacted := original["cleanup.policy"]; (!leaving || compacted) && !s.onlyConfigsLeft(ctx, job) {
-		// Each try that fails leaves a hidden copy on the disk, so there are few.
+	// In a compacted topic, even an undo must finish the copy. Otherwise the log cleaner would keep the unfinished copy's hidden records,
+	// and remove the visible records (H1).
+	if _, compacted := original["cleanup.policy"]; (!undoing || compacted) && !s.onlyConfigsLeft(ctx, job) {
+		// Try at most three times, because each failed try leaves a hidden copy on the disk.
 		err := s.rewriteAll(ctx, job)
 		for try := 1; errors.Is(err, errDisturbed) && try < 3 && ctx.Err() == nil; try++ {
-			s.say("%s: trying again, because %v", topic, err)
+			s.reportProgress("%s: trying again, because %v", topic, err)
 			err = s.rewriteAll(ctx, job)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	// An instance with the old record would tell producers wrong offsets.
+	// An instance that still had the partition's old state from the ledger would return wrong offsets to producers.
 	if err := s.awaitInstances(ctx); err != nil {
 		return err
 	}
-	s.say("%s: restoring its configs", topic)
-	if err := s.restore(ctx, topic, original); err != nil {
+	s.reportProgress("%s: restoring its configs", topic)
+	if err := s.restoreConfigs(ctx, topic, original); err != nil {
 		return err
 	}
-	return s.advance(ctx, topic, ledger.Detaching, nil)
+	return s.setStep(ctx, topic, ledger.Detaching, nil)
 }
 
-// rewriteAll rewrites the partitions that still differ.
-func (s *Session) rewriteAll(ctx context.Context, job rewriting) error {
+// rewriteAll rewrites the partitions in which the brokers still show other records than Lockstep does.
+func (s *Session) rewriteAll(ctx context.Context, job rewriteJob) error {
 	topic, original := job.topic, job.original
-	s.say("%s: switching retention and compaction off", topic)
-	held := heldConfigs()
+	s.reportProgress("%s: switching retention and compaction off", topic)
+	overrides := configOverrides()
 	parts := s.partitionsOf(topic)
-	if err := s.setConfigs(ctx, topic, original, held); err != nil {
+	if err := s.setConfigs(ctx, topic, original, overrides); err != nil {
 		return err
 	}
-	defer s.keepHeld(ctx, topic, original)()
+	defer s.keepOverrides(ctx, topic, original)()
 	copiers := make([]*copier, len(parts))
-	failures := make([]error, len(parts)) // one failure must not waste the other copies
+	failures := make([]error, len(parts)) // a failure in one partition must not cancel the copies of the others
 	_ = inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) error {
-		copiers[i], failures[i] = s.prepare(ctx, job, p.Partition)
+		copiers[i], failures[i] = s.prepareCopy(ctx, job, p.Partition)
 		return nil
 	})
-	held["segment.bytes"] = original["segment.bytes"]
-	if err := s.setConfigs(ctx, topic, original, held); err != nil {
+	overrides["segment.bytes"] = original["segment.bytes"]
+	if err := s.setConfigs(ctx, topic, original, overrides); err != nil {
 		return err
 	}
 	_ = inParallel(ctx, copiers, func(ctx context.Context, i int, c *copier) error {
@@ -112,8 +116,8 @@ func (s *Session) rewriteAll(ctx context.Context, job rewriting) error {
 	return cmp.Or(failures...)
 }
 
-// prepare readies a partition for its copy. It returns nil if the partition can do without one.
-func (s *Session) prepare(ctx context.Context, job rewriting, partition int32) (*copier, error) {
+// prepareCopy prepares a partition for its rewrite, and returns the copier. It returns nil if the partition needs no copy.
+func (s *Session) prepareCopy(ctx context.Context, job rewriteJob, partition int32) (*copier, error) {
 	var l *log
 	err := retry(ctx, func() (err error) {
 		var written int64
@@ -125,9 +129,9 @@ func (s *Session) prepare(ctx context.Context, job rewriting, partition int32) (
 		case err != nil:
 			return err
 		case l.stable < l.end:
-			return passingError{fmt.Errorf("%s has an open transaction: end its producer, and wait for the transaction's timeout", l)}
-		case written > l.end: // such as those of an earlier try
-			return passingError{fmt.Errorf("%s has writes that its replicas lack: look at the brokers, and end whoever writes there", l)}
+			return retriableError{fmt.Errorf("%s has an open transaction: end its producer, and wait for the transaction's timeout", l)}
+		case written > l.end: // for example, the writes of an earlier try
+			return retriableError{fmt.Errorf("%s has writes that its replicas lack: look at the brokers, and end whoever writes there", l)}
 		}
 		return nil
 	})
@@ -138,52 +142,54 @@ func (s *Session) prepare(ctx context.Context, job rewriting, partition int32) (
 	if err != nil {
 		return nil, err
 	}
-	found, err := l.survey(ctx, nil)
+	found, err := l.scan(ctx, nil)
 	switch {
-	case err != nil, len(found.differences) == 0, job.leaving && !found.differsFrom(l.Log.Open().PStart):
+	case err != nil, len(found.differences) == 0, job.undoing && !found.differsFrom(l.Log.Open().PStart):
 		return nil, err
-	case found.differsFrom(found.firstLive):
+	case found.differsFrom(found.firstVisibleP):
 	case first == nil:
-		return nil, l.trim(ctx, found.firstLive)
-	case l.Log.Spans[0].PStart >= slices.Max(append(first.Copies, 0)): // the last copy was compared and stored
-		if first.Keep {
+		return nil, l.trim(ctx, found.firstVisibleP)
+	case l.Log.Spans[0].PStart >= slices.Max(append(first.Copies, 0)):
+		// the latest copy has already been verified, and stored in the ledger
+		if first.KeepOldLog {
 			return nil, nil
 		}
-		return nil, l.trim(ctx, found.firstLive)
+		return nil, l.trim(ctx, found.firstVisibleP)
 	}
-	// This deletes nothing. It shows that the user may delete, and that the leader has switched its cleaner off.
+	// This request deletes nothing. Its success shows that Lockstep's user may delete records, and that the leader has switched compaction
+	// off.
 	if err := l.trim(ctx, l.start); err != nil {
 		return nil, err
 	}
-	c, err := l.copier(job)
+	c, err := l.newCopier(job)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.choose(ctx, first, found, job.unheld); err != nil || !job.conf.pads(job.original) {
+	if err := c.chooseRecords(ctx, first, found, job.overridesReverted); err != nil || !job.conf.canPad(job.original) {
 		return c, err
 	}
 	return c, c.pad(ctx)
 }
 
-// replace appends the copy, compares it, and puts it in the old log's place.
+// replace appends the copy and verifies it. It then makes the copy visible in place of the old log.
 func (c *copier) replace(ctx context.Context) error {
-	c.s.say("%s: copying", c)
-	if err := c.appending(ctx, func(a *appender) error { return c.copy(ctx, a) }); err != nil {
+	c.s.reportProgress("%s: copying", c)
+	if err := c.withAppender(ctx, func(a *appender) error { return c.copy(ctx, a) }); err != nil {
 		return err
 	}
-	c.s.say("%s: comparing the copy", c)
-	next, err := c.verified(ctx)
+	c.s.reportProgress("%s: comparing the copy", c)
+	next, err := c.verify(ctx)
 	if err != nil {
 		return err
 	}
-	if err := c.store(ctx, next); err != nil || c.first.Keep {
+	if err := c.store(ctx, next); err != nil || c.first.KeepOldLog {
 		return err
 	}
-	c.s.say("%s: deleting the old log", c)
+	c.s.reportProgress("%s: deleting the old log", c)
 	return c.trim(ctx, c.span.PStart)
 }
 
-// store replaces the virtual log in the ledger.
+// store replaces the partition's offset mapping (its virtual log) in the ledger with next.
 func (l *log) store(ctx context.Context, next *epoch.Log) error {
 	s := l.s
 	note := ledger.RewrittenNote.New(l.Key(), ledger.RewrittenLog{Lineage: l.Lineage, Gen: l.Log.LastGen})
@@ -195,41 +201,42 @@ func (l *log) store(ctx context.Context, next *epoch.Log) error {
 	}
 	defer s.acquiring.End()
 	return retry(ctx, func() error {
-		if err := s.inCharge(ctx, l.Topic); err != nil {
+		if err := s.checkNotTakenOver(ctx, l.Topic); err != nil {
 			return err
 		}
-		// After a migration no instance may own the partition. One that does takes it back, as after any fencing (M19).
+		// After a migration, it may be that no instance owns this ledger partition. If an instance does own it, Kafka fences that instance,
+		// which then acquires the partition again (M19).
 		if err := s.writer.Acquire(ctx, ledger.PartitionOf(l.Topic, l.Partition)); err != nil {
 			return err
 		}
 		switch p := s.view.Partition(l.Topic, l.Partition); {
-		case stopped(p) && slices.Equal(p.Log.Spans, next.Spans):
-			return nil // an earlier try has landed
-		case !stopped(p) || *p.Log.Open() != *l.Log.Open():
+		case isStopped(p) && slices.Equal(p.Log.Spans, next.Spans):
+			return nil // the write of an earlier try has succeeded
+		case !isStopped(p) || *p.Log.Open() != *l.Log.Open():
 			return fmt.Errorf("%w: the ledger's record of %s has changed", errDisturbed, l)
 		default:
 			r := p.Record.Next()
 			r.Log = *next
 			if err := s.writer.Put(ctx, r); err != nil {
-				return passingError{err}
+				return retriableError{err}
 			}
 			return nil
 		}
 	})
 }
 
-// trim deletes the records below a physical offset.
+// trim deletes the records below the given offset of the broker.
 func (l *log) trim(ctx context.Context, below int64) error {
 	var at kadm.Offsets
 	at.AddOffset(l.Topic, l.Partition, below, -1)
 	err := retry(ctx, func() error {
-		if err := l.s.inCharge(ctx, l.Topic); err != nil {
+		if err := l.s.checkNotTakenOver(ctx, l.Topic); err != nil {
 			return err
 		}
-		answers, err := l.s.adm.DeleteRecords(ctx, at)
-		err = errors.Join(err, answers.Error())
+		responses, err := l.s.adm.DeleteRecords(ctx, at)
+		err = errors.Join(err, responses.Error())
 		if errors.Is(err, kerr.PolicyViolation) {
-			return passingError{err} // the leader has not heard of the new cleanup.policy yet
+			return retriableError{err} // the leader has not applied the new cleanup.policy yet
 		}
 		return err
 	})

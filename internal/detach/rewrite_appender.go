@@ -16,28 +16,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A request holds one batch for a partition, and each hole in a log begins a batch. So a copy can't afford to wait for
-// each answer, or for the replicas. It sends ahead on one connection with acks=1. Now and then, and at its end, a batch
-// goes with acks=all, which vouches for all before it. Whatever goes wrong in between moves a base offset or changes a
+// A Produce request has only one batch for a partition, and each hole in the log begins a new batch. So a rewrite would be too slow if it
+// waited for each response, or for the replicas. It therefore pipelines its requests on one connection, with acks=1. Occasionally, and at
+// the end, it sends a batch with acks=all, which also confirms all earlier batches. Any failure in between changes a base offset or a
 // leader epoch, and the copy is then not used.
 const (
-	ahead       = 64       // requests without an answer
-	unconfirmed = 16 << 20 // bytes that the replicas may lack
+	maxInFlight          = 64       // requests that may be waiting for a response
+	maxUnreplicatedBytes = 16 << 20 // bytes that may be sent between two requests with acks=all
 )
 
-// appender appends batches to a log, each of which must land right after the one before.
+// appender is a pipelining producer that writes the copy when a detach rewrites a partition. It checks that each batch lands directly after
+// the previous batch.
 type appender struct {
 	*log
 	cl      *kgo.Client
 	sent    sentHook
-	answers []chan error // oldest first
+	results []chan error // one channel for each request in flight, oldest first
 
-	held   protocol.Batch // the newest batch, which may be the last
-	heldAt int64
-	bytes  int // since the last acks=all
+	pending       protocol.Batch // the newest batch; it is not sent yet, because the last batch needs acks=all
+	pendingOffset int64
+	bytes         int // bytes sent since the last request with acks=all
 }
 
-// sentHook tells that a Produce is on the wire, so that the next one can't overtake it.
+// sentHook is a Kafka client hook that signals when a Produce request has been written to the connection. The appender waits for the
+// signal, so that its next request can't overtake this one.
 type sentHook chan struct{}
 
 func (h sentHook) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
@@ -46,8 +48,8 @@ func (h sentHook) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ tim
 	}
 }
 
-// appending calls f with an appender, and returns when all that f has added is confirmed or has failed.
-func (l *log) appending(ctx context.Context, f func(*appender) error) (err error) {
+// withAppender calls f with an appender. It returns when every batch that f has added is replicated or has failed.
+func (l *log) withAppender(ctx context.Context, f func(*appender) error) (err error) {
 	a := &appender{log: l, sent: make(sentHook, 1)}
 	a.cl, err = kgo.NewClient(append(slices.Clone(l.s.o.Destination),
 		kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(), kgo.WithHooks(a.sent))...)
@@ -56,43 +58,43 @@ func (l *log) appending(ctx context.Context, f func(*appender) error) (err error
 	}
 	defer a.cl.Close()
 	err = f(a)
-	if err == nil && a.held != nil {
+	if err == nil && a.pending != nil {
 		return a.confirm(ctx)
 	}
-	for len(a.answers) > 0 { // the next try must find the log at rest
+	for len(a.results) > 0 { // wait for all writes in flight, so that none lands during the next try
 		_ = a.await(0)
 	}
 	return err
 }
 
-// add takes a batch that must land at physical offset at. It keeps b.
+// add queues a batch that must land at the broker's offset at. It keeps a reference to b.
 func (a *appender) add(ctx context.Context, b protocol.Batch, at int64) (err error) {
-	a.bytes += len(a.held)
+	a.bytes += len(a.pending)
 	switch {
-	case a.held == nil:
-	case a.bytes >= unconfirmed:
+	case a.pending == nil:
+	case a.bytes >= maxUnreplicatedBytes:
 		err = a.confirm(ctx)
 	default:
 		err = a.send(ctx)
 	}
-	a.held = b
-	a.heldAt = at
+	a.pending = b
+	a.pendingOffset = at
 	return err
 }
 
 func (a *appender) send(ctx context.Context) error {
-	if err := errors.Join(a.await(ahead-1), a.s.inCharge(ctx, a.Topic)); err != nil {
+	if err := errors.Join(a.await(maxInFlight-1), a.s.checkNotTakenOver(ctx, a.Topic)); err != nil {
 		return err
 	}
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	leader := a.cl.Broker(int(a.leader.Leader))
-	b := a.held
-	at := a.heldAt
-	a.answers = append(a.answers, answer)
+	b := a.pending
+	at := a.pendingOffset
+	a.results = append(a.results, result)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		answer <- a.produce(ctx, leader, b, at)
+		result <- a.produce(ctx, leader, b, at)
 	}()
 	select {
 	case <-a.sent:
@@ -105,13 +107,13 @@ func (a *appender) send(ctx context.Context) error {
 	return nil
 }
 
-// await takes the answers that have come, and waits until at most so many are left. It returns the first failure.
-func (a *appender) await(left int) error {
-	// Each request in flight has a channel in a.answers. The loop waits for the oldest response while more than left are outstanding.
-	// After that it takes only responses that are in their channels already, so that a failure shows early.
-	for len(a.answers) > left || (len(a.answers) > 0 && len(a.answers[0]) > 0) {
-		err := <-a.answers[0]
-		a.answers = a.answers[1:]
+// await collects the responses that have arrived, and waits until at most maxLeft requests are in flight. It returns the first failure.
+func (a *appender) await(maxLeft int) error {
+	// The loop waits for the oldest response while more than maxLeft requests are in flight. After that, it collects only the responses
+	// that have already arrived, so that a failure is noticed early.
+	for len(a.results) > maxLeft || (len(a.results) > 0 && len(a.results[0]) > 0) {
+		err := <-a.results[0]
+		a.results = a.results[1:]
 		if err != nil {
 			return err
 		}
@@ -119,23 +121,23 @@ func (a *appender) await(left int) error {
 	return nil
 }
 
-// confirm sends the held batch after all others, and waits for the replicas.
+// confirm waits for all requests in flight, and then sends the pending batch with acks=all.
 func (a *appender) confirm(ctx context.Context) (err error) {
-	for len(a.answers) > 0 {
+	for len(a.results) > 0 {
 		failed := a.await(0)
 		if err == nil {
 			err = failed
 		}
 	}
-	err = errors.Join(err, a.s.inCharge(ctx, a.Topic))
+	err = errors.Join(err, a.s.checkNotTakenOver(ctx, a.Topic))
 	if err != nil {
 		return err
 	}
 	a.bytes = 0
-	return a.produce(ctx, a.broker(), a.held, a.heldAt)
+	return a.produce(ctx, a.broker(), a.pending, a.pendingOffset)
 }
 
-// produce sends one batch, with the acks of the leader's client.
+// produce sends one batch. The acks setting comes from the client that leader belongs to.
 func (a *appender) produce(ctx context.Context, leader *kgo.Broker, b protocol.Batch, at int64) error {
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = -1
@@ -150,13 +152,13 @@ func (a *appender) produce(ctx context.Context, leader *kgo.Broker, b protocol.B
 	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
 		return kconn.ErrNonsense
 	}
-	answer := resp.Topics[0].Partitions[0]
-	switch err := kerr.ErrorForCode(answer.ErrorCode); {
+	part := resp.Topics[0].Partitions[0]
+	switch err := kerr.ErrorForCode(part.ErrorCode); {
 	case kerr.IsRetriable(err):
 		return fmt.Errorf("%w: write to %s: %w", errDisturbed, a, err)
 	case err != nil:
 		return fmt.Errorf("write %d bytes to %s: %w", len(b), a, err)
-	case answer.BaseOffset != at:
+	case part.BaseOffset != at:
 		return fmt.Errorf("%w: somebody writes to %s at the brokers, and has to stop for a rewrite", errDisturbed, a)
 	}
 	return nil

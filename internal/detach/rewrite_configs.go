@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 )
 
+// configs holds a topic's configs by name, as the destination's brokers describe them.
 type configs map[string]kadm.Config
 
 func (c configs) get(key string) string {
@@ -27,7 +28,7 @@ func (c configs) get(key string) string {
 	return entry.MaybeValue()
 }
 
-func (c configs) policy(word string) bool { return strings.Contains(c.get("cleanup.policy"), word) }
+func (c configs) hasPolicy(word string) bool { return strings.Contains(c.get("cleanup.policy"), word) }
 
 func (s *Session) configs(ctx context.Context, topic string) (configs, error) {
 	all, err := s.adm.DescribeTopicConfigs(ctx, topic)
@@ -44,9 +45,10 @@ func (s *Session) configs(ctx context.Context, topic string) (configs, error) {
 	return out, nil
 }
 
-// heldConfigs keep the brokers from cleaning, deleting, refusing or restamping records while both logs exist. They also
-// allow DeleteRecords, which brokers refuse on a topic that is only compacted.
-func heldConfigs() map[string]string {
+// configOverrides returns the topic configs that a rewrite sets while both the old log and its copy exist. They keep the brokers from
+// compacting, deleting or refusing records, and from changing timestamps. They also allow DeleteRecords, which brokers refuse for a topic
+// that is only compacted.
+func configOverrides() map[string]string {
 	const never = "9223372036854775807"
 	return map[string]string{
 		"cleanup.policy":                      "delete",
@@ -57,44 +59,45 @@ func heldConfigs() map[string]string {
 		"message.timestamp.before.max.ms":     never,
 		"message.timestamp.after.max.ms":      never,
 		"message.timestamp.difference.max.ms": never,
-		"segment.bytes":                       strconv.Itoa(smallSegment), // only until the partitions are padded
+		"segment.bytes":                       strconv.Itoa(smallSegment), // only until the padding is written (see copier.pad)
 	}
 }
 
-// dispensable reports whether a rewrite is still correct without a held config. A broker that refuses a timestamp
-// from the future, or a batch that it has compressed anew, fails the copy and harms nothing.
-func dispensable(key string) bool {
+// isOptional reports whether a rewrite is still correct without overriding a config. At worst, the broker then refuses a timestamp from the
+// future, or a batch that it has recompressed. That makes the copy fail, but damages nothing.
+func isOptional(key string) bool {
 	return key == "segment.bytes" || key == "message.timestamp.after.max.ms" || key == "compression.type"
 }
 
-// emptyValue stands for a topic's own value that is empty, because "" stands for none. An empty cleanup.policy keeps
-// records for ever, and the default doesn't. Brokers trim values, so an earlier release restores this one rightly too.
+// emptyValue represents a topic config that is set to the empty string, because "" means that the config is not set. The difference
+// matters: an empty cleanup.policy keeps records for ever, and the default doesn't. Brokers trim config values, so an earlier release
+// restores this value correctly too.
 const emptyValue = " "
 
-// originals returns the topic's own values of the configs that a rewrite will change. It has the brokers validate
-// that change and the way back, and leaves out the dispensable configs that they refuse.
-func (s *Session) originals(ctx context.Context, topic string, now configs) (map[string]string, error) {
+// originalConfigs returns the topic's own values of the configs that a rewrite will override. It has the brokers validate both the
+// overrides and their reversal. It leaves out the optional configs that the brokers refuse.
+func (s *Session) originalConfigs(ctx context.Context, topic string, now configs) (map[string]string, error) {
 	needed := map[string]string{}
 	wanted := map[string]string{}
 	own := map[string]string{}
-	for key, held := range heldConfigs() {
+	for key, override := range configOverrides() {
 		c, known := now[key]
 		// retention.ms is always listed, so that the result is never empty.
-		if key != "retention.ms" && (!known || now.get(key) == held) {
+		if key != "retention.ms" && (!known || now.get(key) == override) {
 			continue
 		}
 		if c.Source == kmsg.ConfigSourceDynamicTopicConfig {
 			own[key] = cmp.Or(now.get(key), emptyValue)
 		}
-		if dispensable(key) {
-			wanted[key] = held
+		if isOptional(key) {
+			wanted[key] = override
 		} else {
-			needed[key] = held
+			needed[key] = override
 		}
 	}
-	granted, _, err := trial.Configs(needed, wanted, func(held map[string]string) error {
-		return cmp.Or(alter(ctx, s.adm.ValidateAlterTopicConfigs, topic, changesTo(held, held)),
-			alter(ctx, s.adm.ValidateAlterTopicConfigs, topic, changesTo(held, own)))
+	granted, _, err := trial.Configs(needed, wanted, func(override map[string]string) error {
+		return cmp.Or(alter(ctx, s.adm.ValidateAlterTopicConfigs, topic, changesTo(override, override)),
+			alter(ctx, s.adm.ValidateAlterTopicConfigs, topic, changesTo(override, own)))
 	})
 	if err != nil {
 		return nil, fmt.Errorf("a rewrite has to change %s of topic %s and to restore that: %w",
@@ -106,16 +109,17 @@ func (s *Session) originals(ctx context.Context, topic string, now configs) (map
 	return granted, nil
 }
 
-// pads reports whether the segments are small while a rewrite changes the given configs.
-func (c configs) pads(original map[string]string) bool {
+// canPad reports whether the topic has small segments during a rewrite, which the padding needs. original holds the configs that the
+// rewrite overrides.
+func (c configs) canPad(original map[string]string) bool {
 	_, changed := original["segment.bytes"]
 	return changed || c.get("segment.bytes") == strconv.Itoa(smallSegment)
 }
 
-// unheld returns the sorted keys that a rewrite has changed and that don't have their held values.
-func (c configs) unheld(original map[string]string) (keys []string) {
-	for key, held := range heldConfigs() {
-		if _, changed := original[key]; changed && key != "segment.bytes" && c.get(key) != held {
+// revertedKeys returns the sorted names of the configs that a rewrite has overridden, but that no longer have the overriding value.
+func (c configs) revertedKeys(original map[string]string) (keys []string) {
+	for key, override := range configOverrides() {
+		if _, changed := original[key]; changed && key != "segment.bytes" && c.get(key) != override {
 			keys = append(keys, key)
 		}
 	}
@@ -123,16 +127,18 @@ func (c configs) unheld(original map[string]string) (keys []string) {
 	return keys
 }
 
-// holdEvery is well below the 15 s for which an idle cleaner sleeps by default.
-const holdEvery = time.Second
+// overrideCheckInterval is how often a rewrite checks its config overrides. It is well below the 15 s for which an idle log cleaner sleeps
+// by default.
+const overrideCheckInterval = time.Second
 
-// keepHeld sets the held configs again whenever something has set them back, until the returned function is called.
-// That makes a loss rare, and only the comparison with the first try makes it known.
-func (s *Session) keepHeld(ctx context.Context, topic string, original map[string]string) (end func()) {
-	done := make(chan struct{}) // not a context, because a request that is given up could land after the restoring one
+// keepOverrides sets the config overrides again whenever somebody reverts them, until the returned function is called. The log cleaner then
+// rarely gets to remove records. If it does, only the comparison with the first try detects the loss (see firstTry).
+func (s *Session) keepOverrides(ctx context.Context, topic string, original map[string]string) (end func()) {
+	// done is not a context, because a cancelled request could still take effect after the configs are restored.
+	done := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		tick := time.NewTicker(holdEvery)
+		tick := time.NewTicker(overrideCheckInterval)
 		defer tick.Stop()
 		for {
 			select {
@@ -141,15 +147,15 @@ func (s *Session) keepHeld(ctx context.Context, topic string, original map[strin
 			case <-tick.C:
 			}
 			now, err := s.configs(ctx, topic)
-			keys := now.unheld(original)
-			if err != nil || len(keys) == 0 || s.inCharge(ctx, topic) != nil {
+			keys := now.revertedKeys(original)
+			if err != nil || len(keys) == 0 || s.checkNotTakenOver(ctx, topic) != nil {
 				continue
 			}
-			s.say("%s: something has set %s back, so it is changed again; pause whatever manages the topic's configs",
+			s.reportProgress("%s: something has set %s back, so it is changed again; pause whatever manages the topic's configs",
 				topic, strings.Join(keys, ", "))
-			held := heldConfigs()
-			maps.DeleteFunc(held, func(key, _ string) bool { return !slices.Contains(keys, key) })
-			_ = alter(ctx, s.adm.AlterTopicConfigs, topic, changesTo(held, held)) // the next look tries again
+			overrides := configOverrides()
+			maps.DeleteFunc(overrides, func(key, _ string) bool { return !slices.Contains(keys, key) })
+			_ = alter(ctx, s.adm.AlterTopicConfigs, topic, changesTo(overrides, overrides)) // after an error, the next tick tries again
 		}
 	})
 	return func() {
@@ -158,7 +164,7 @@ func (s *Session) keepHeld(ctx context.Context, topic string, original map[strin
 	}
 }
 
-// changesTo gives the keys their values. "" removes the topic's own value.
+// changesTo returns the changes that set each config in keys to its value in values. The value "" removes the topic's own setting.
 func changesTo(keys, values map[string]string) (changes []kadm.AlterConfig) {
 	for key := range keys {
 		c := kadm.AlterConfig{Op: kadm.DeleteConfig, Name: key}
@@ -171,12 +177,13 @@ func changesTo(keys, values map[string]string) (changes []kadm.AlterConfig) {
 	return changes
 }
 
-// alterFunc changes topics' configs, or only validates the change.
+// alterFunc is an admin client's method that either changes topic configs or only validates the change. It lets one helper send both kinds
+// of request.
 type alterFunc func(context.Context, []kadm.AlterConfig, ...string) (kadm.AlterConfigsResponses, error)
 
 func alter(ctx context.Context, send alterFunc, topic string, changes []kadm.AlterConfig) error {
-	answers, err := send(ctx, changes, topic)
-	for _, a := range answers {
+	responses, err := send(ctx, changes, topic)
+	for _, a := range responses {
 		err = errors.Join(err, trial.Explained(a.Err, a.ErrMessage))
 	}
 	return err
@@ -184,7 +191,7 @@ func alter(ctx context.Context, send alterFunc, topic string, changes []kadm.Alt
 
 // setConfigs sets the given keys to their values in one request.
 func (s *Session) setConfigs(ctx context.Context, topic string, keys, values map[string]string) error {
-	if err := s.inCharge(ctx, topic); err != nil {
+	if err := s.checkNotTakenOver(ctx, topic); err != nil {
 		return err
 	}
 	changes := changesTo(keys, values)
@@ -194,16 +201,16 @@ func (s *Session) setConfigs(ctx context.Context, topic string, keys, values map
 	return s.awaitConfigs(ctx, topic, changes)
 }
 
-// restore gives a topic its own configs back.
-func (s *Session) restore(ctx context.Context, topic string, original map[string]string) error {
+// restoreConfigs sets the configs that a rewrite has overridden back to their original values.
+func (s *Session) restoreConfigs(ctx context.Context, topic string, original map[string]string) error {
 	err := s.setConfigs(ctx, topic, original, original)
 	if !trial.Refused(err) {
 		return err
 	}
-	// Confluent Cloud lets a topic go from delete to both policies only by way of compact. No validation shows that while
-	// the topic still has both.
+	// Confluent Cloud lets cleanup.policy change from delete to compact,delete only by way of compact. The validation before the rewrite
+	// can't detect this, because the topic still has both policies then.
 	now, failure := s.configs(ctx, topic)
-	becomesCompacted := failure == nil && !now.policy("compact") && strings.Contains(now.policyAfter(original), "compact")
+	becomesCompacted := failure == nil && !now.hasPolicy("compact") && strings.Contains(now.policyAfter(original), "compact")
 	if becomesCompacted {
 		compact := map[string]string{"cleanup.policy": "compact"}
 		err = s.setConfigs(ctx, topic, compact, compact)
@@ -222,7 +229,8 @@ func (s *Session) restore(ctx context.Context, topic string, original map[string
 		err, strings.Join(own, ", "))
 }
 
-// policyAfter returns the cleanup policy that a topic gets back from a rewrite, or "" if that is unchanged or unknown.
+// policyAfter returns the cleanup.policy that the topic will have when a rewrite has restored its configs. It returns "" if the rewrite
+// doesn't change the policy, or if the policy is unknown.
 func (c configs) policyAfter(original map[string]string) string {
 	own, changed := original["cleanup.policy"]
 	if own != "" || !changed {
@@ -236,38 +244,38 @@ func (c configs) policyAfter(original map[string]string) string {
 	return ""
 }
 
-// onlyConfigsLeft reports whether an earlier command has rewritten all partitions. Holding the configs again would then
-// undo what an operator has restored by hand.
-func (s *Session) onlyConfigsLeft(ctx context.Context, job rewriting) bool {
+// onlyConfigsLeft reports whether an earlier command has rewritten all partitions, so that only the configs remain to be restored.
+// Overriding the configs again would then undo what an operator has restored by hand.
+func (s *Session) onlyConfigsLeft(ctx context.Context, job rewriteJob) bool {
 	r := &Report{Topic: job.topic}
-	return job.unheld && s.surveyAll(ctx, r, s.partitionsOf(job.topic), nil, job.conf) == nil && *r.Same
+	return job.overridesReverted && s.scanAll(ctx, r, s.partitionsOf(job.topic), nil, job.conf) == nil && *r.Same
 }
 
-// awaitConfigs waits until every broker knows the changes.
+// awaitConfigs waits until every broker has applied the changes.
 func (s *Session) awaitConfigs(ctx context.Context, topic string, changes []kadm.AlterConfig) error {
 	return retry(ctx, func() error {
 		p, err := ask.Topics(ctx, s.cl)
 		for _, b := range p.Brokers {
-			err = errors.Join(err, s.knowsConfigs(ctx, b.NodeID, topic, changes))
+			err = errors.Join(err, s.checkBrokerConfigs(ctx, b.NodeID, topic, changes))
 		}
 		return err
 	})
 }
 
-func (s *Session) knowsConfigs(ctx context.Context, broker int32, topic string, changes []kadm.AlterConfig) error {
+func (s *Session) checkBrokerConfigs(ctx context.Context, broker int32, topic string, changes []kadm.AlterConfig) error {
 	all, err := ask.TopicConfigs(ctx, s.cl.Broker(int(broker)), topic)
-	if _, answered := errors.AsType[*kerr.Error](err); answered {
+	if _, responded := errors.AsType[*kerr.Error](err); responded {
 		return err
 	} else if err != nil {
-		return passingError{err}
+		return retriableError{err}
 	}
 	for _, c := range changes {
-		// Own says whether the topic itself sets the config, and a change without a value removes that setting. The broker has not
-		// applied the change if it lacks a config that was set, still has one that was removed, or has another value.
+		// Own says whether the topic itself sets the config. A change without a value removes that setting, and any other change must show
+		// up with its value.
 		set := all[topic].Own[c.Name]
 		shouldBeSet := c.Value != nil
 		if set != shouldBeSet || (set && all[topic].Values[c.Name] != *c.Value) {
-			return passingError{fmt.Errorf("broker %d has not heard of the new %s of topic %s", broker, c.Name, topic)}
+			return retriableError{fmt.Errorf("broker %d has not heard of the new %s of topic %s", broker, c.Name, topic)}
 		}
 	}
 	return nil

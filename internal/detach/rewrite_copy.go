@@ -15,41 +15,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// errDisturbed means that a copy can't be used. It is hidden, and the next one replaces it along with the old log.
+// errDisturbed means that a rewrite's copy can't be used. The copy stays hidden, and the next try deletes it together with the old log.
 var errDisturbed = errors.New("the copy was disturbed")
 
-// copier appends a log's committed, live records to its end.
+// copier rewrites one partition for a detach. It appends a copy of the log's visible, committed records to the end of the same log, so that
+// the old log with its hidden records can be deleted.
 type copier struct {
 	*log
 	recoder *protocol.Recoder
-	span    epoch.Span // the copy; PEnd grows with it
-	chain   epoch.Chain
-	v       int64 // the virtual end of the copy
-	read    tally // of the records that were read
+	span    epoch.Span // the range of the log that holds the copy; PEnd grows with each batch
+	epochs  epoch.Chain
+	v       int64        // the end of the copy, as an offset that clients see
+	read    recordDigest // digest of the records that were read
 
 	limit     int              // max.message.bytes
-	compacted bool             // before and after the rewrite
-	gathered  []protocol.Batch // neighbours that become one batch
-	size      int              // of those
-	stamp     protocol.Stamp   // of those, without their offsets
+	compacted bool             // the topic is compacted before and after the rewrite
+	gathered  []protocol.Batch // consecutive batches that will be merged into one
+	size      int              // total size of the gathered batches
+	stamp     protocol.Stamp   // the header stamp for the gathered batches, without their offsets
 
 	first    *firstTry
-	earlier  []int64 // the earlier copies that are read too
-	expected tally   // of the records below first.End
+	earlier  []int64      // the broker's start offsets of earlier tries' copies, which are read in addition to the log
+	expected recordDigest // the digest that the records below first.End must have
 }
 
-func (l *log) copier(job rewriting) (c *copier, err error) {
-	c = &copier{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), chain: l.Log.Chain}
+func (l *log) newCopier(job rewriteJob) (c *copier, err error) {
+	c = &copier{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), epochs: l.Log.Chain}
 	_, c.compacted = job.original["cleanup.policy"]
 	c.limit, err = strconv.Atoi(job.conf.get("max.message.bytes"))
 	if err != nil {
 		return nil, fmt.Errorf("max.message.bytes of topic %s: %w", c.Topic, err)
 	}
-	// The generation stays, because the notes about producers refer to it. Its late writes can't become live, as each
-	// batch must land exactly where it is expected.
+	// The copy reuses the log's generation (the span number in batch headers), because the ledger notes about producers refer to it. A
+	// delayed write of that generation can't become visible, because each batch of the copy must land exactly at the expected offset.
 	c.span = epoch.Span{Kind: epoch.Mirrored, Gen: l.Log.LastGen, VStart: -1, PStart: l.end, PEnd: l.end, PEpoch: l.leader.LeaderEpoch}
 	if first := l.Log.Spans[0]; l.start <= first.PStart {
-		c.begin(first.VStart)
+		c.setStart(first.VStart)
 	}
 	return c, nil
 }
@@ -57,15 +58,15 @@ func (l *log) copier(job rewriting) (c *copier, err error) {
 // smallSegment is the least segment.bytes that Kafka 4 accepts.
 const smallSegment = 1 << 20
 
-// pad writes hidden records with ancient timestamps until the brokers must have begun a new segment.
+// pad writes hidden records with very old timestamps, until the brokers must have begun a new segment. The copy then shares no segment with
+// the old log.
 //
-// A segment keeps the highest timestamp of its deleted records. If the copy began in the old log's last segment, a
-// look-up by time would search only that one and find nothing (UnifiedLog.searchOffsetInLocalLog), and retention would
-// stop at it.
+// A segment keeps the highest timestamp of its deleted records. If the copy began in the old log's last segment, a look-up by time would
+// search only that segment and find nothing (UnifiedLog.searchOffsetInLocalLog). Retention would also stop at that segment.
 func (c *copier) pad(ctx context.Context) error {
 	noise := make([]byte, min(c.limit, smallSegment)*2/3+1)
-	_, _ = rand.Read(noise) // a broker that compresses must not shrink it
-	err := c.appending(ctx, func(a *appender) error {
+	_, _ = rand.Read(noise) // random bytes, so that compression at the broker can't shrink the padding
+	err := c.withAppender(ctx, func(a *appender) error {
 		for size := 0; size <= smallSegment; size += len(noise) {
 			if err := c.write(ctx, a, paddingBatch(noise), protocol.Stamp{Flags: epoch.FlagHidden, Gen: c.span.Gen}); err != nil {
 				return err
@@ -79,7 +80,7 @@ func (c *copier) pad(ctx context.Context) error {
 
 func paddingBatch(value []byte) protocol.Batch {
 	r := kmsg.Record{Key: []byte("lockstep.padding"), Value: value}
-	r.Length = int32(len(r.AppendTo(nil)) - 1) // without the length itself, which is one byte while it is 0
+	r.Length = int32(len(r.AppendTo(nil)) - 1) // subtract the length field itself, which takes one byte while its value is 0
 	b := kmsg.RecordBatch{Magic: 2, FirstTimestamp: 1, MaxTimestamp: 1, NumRecords: 1, Records: r.AppendTo(nil)}
 	const afterLength, afterCRC = 12, 21
 	raw := b.AppendTo(nil)
@@ -91,9 +92,9 @@ func paddingBatch(value []byte) protocol.Batch {
 func (c *copier) copy(ctx context.Context, a *appender) error {
 	splitter := protocol.NewRecoder(protocol.DefaultMaxOut)
 	early, all, err := c.digest(ctx, c.earlier, c.first.End, func(b batch, shown protocol.Batch, from int64) error {
-		c.begin(from)
-		if b.Epoch > c.chain.Newest() { // the ledger lacks the later epochs of the open span
-			c.chain = c.chain.Assign(b.Epoch, b.V)
+		c.setStart(from)
+		if b.Epoch > c.epochs.Newest() { // the ledger doesn't list the leader epochs that began while clients were writing
+			c.epochs = c.epochs.Assign(b.Epoch, b.V)
 		}
 		if shown == nil {
 			return nil
@@ -110,34 +111,36 @@ func (c *copier) copy(ctx context.Context, a *appender) error {
 	return c.flush(ctx, a)
 }
 
-// begin keeps the start that clients were shown, so that no group's offset falls out of range.
-func (c *copier) begin(v int64) {
+// setStart sets the copy's start offset, unless it is already set. The copy keeps the log start offset that clients have seen, so that no
+// group's offset falls out of range.
+func (c *copier) setStart(v int64) {
 	if c.span.VStart < 0 {
 		c.v = max(v, c.Log.Start)
 		c.span.VStart = c.v
 	}
 }
 
-// firstKept returns a live batch's first virtual offset that neither the source nor the brokers have deleted.
+// firstKept returns the first offset of a visible batch that neither the source nor the destination's brokers have deleted. The result is
+// an offset as clients see it.
 func (l *log) firstKept(b batch, recoder *protocol.Recoder) (int64, error) {
 	from := max(b.V+max(l.start-b.P, 0), l.Log.Start)
 	if b.P >= l.start || b.flags&epoch.FlagRenumbered == 0 {
 		return from, nil
 	}
-	t := &tabulator{log: l, recoder: recoder, row: Row{To: -1}, emit: func(r Row) error {
-		if r.From == 0 { // the offsets before the first record
+	t := &tableBuilder{log: l, recoder: recoder, row: Row{To: -1}, emit: func(r Row) error {
+		if r.From == 0 { // this row covers the offsets before the first record
 			from = r.To + 1
 		}
 		return nil
 	}}
-	_, err := t.take(b)
+	_, err := t.addBatch(b)
 	return from, err
 }
 
-// mergedBytes is how large neighbours grow together.
-const mergedBytes = 128 << 10
+// maxMergedBytes limits the size of a batch that is merged from consecutive batches.
+const maxMergedBytes = 128 << 10
 
-// gather takes a batch without holes, and writes what it can't be merged with.
+// gather queues a batch without holes for merging. If the batch can't be merged with the queued batches, gather writes those first.
 func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, leaderEpoch int32) error {
 	if len(c.gathered) > 0 && !c.canMerge(b, leaderEpoch) {
 		if err := c.flush(ctx, a); err != nil {
@@ -150,22 +153,22 @@ func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, lead
 	return nil
 }
 
-// canMerge reports whether b can become one batch with those that are gathered, of which there must be at least one.
+// canMerge reports whether b can be merged with the gathered batches. At least one batch must be gathered.
 func (c *copier) canMerge(b protocol.Batch, leaderEpoch int32) bool {
 	switch {
 	case c.stamp.Epoch != leaderEpoch:
-		// Each copied batch has a stamp in its header, with the leader epoch that clients are shown for all its records. Merging
-		// would give some of them a wrong epoch.
+		// A copied batch stores one leader epoch in its header, which clients see for all its records. Merging would give some records a
+		// wrong epoch.
 		return false
-	case c.size+len(b) > min(mergedBytes, c.limit/2):
-		// The merged batch would grow beyond mergedBytes, or come too near max.message.bytes, above which the broker refuses it.
+	case c.size+len(b) > min(maxMergedBytes, c.limit/2):
+		// The merged batch would exceed maxMergedBytes, or come too near the broker's max.message.bytes.
 		return false
 	}
 	// Among other things, b must begin where the last batch ends, and use the same codec.
 	return c.gathered[len(c.gathered)-1].MergesWith(b)
 }
 
-// flush writes the gathered batches, as one if that fits.
+// flush writes the gathered batches. It merges them into one batch if the result is not too large.
 func (c *copier) flush(ctx context.Context, a *appender) (err error) {
 	list := c.gathered
 	c.gathered = nil
@@ -198,7 +201,7 @@ func (c *copier) flush(ctx context.Context, a *appender) (err error) {
 	return nil
 }
 
-// write stamps a batch and appends it to the copy.
+// write stores stamp in the batch's header, and appends the batch to the copy.
 func (c *copier) write(ctx context.Context, a *appender, b protocol.Batch, stamp protocol.Stamp) error {
 	if err := b.WriteStamp(stamp); err != nil {
 		return err
@@ -209,14 +212,15 @@ func (c *copier) write(ctx context.Context, a *appender, b protocol.Batch, stamp
 	return a.add(ctx, b, at)
 }
 
-// verified returns the virtual log that consists of the copy, after reading the copy through it.
-func (c *copier) verified(ctx context.Context) (*epoch.Log, error) {
+// verify returns the offset mapping (virtual log) in which only the copy is visible. It first reads the copy through that mapping, and
+// fails if the records differ from those of the old log.
+func (c *copier) verify(ctx context.Context) (*epoch.Log, error) {
 	end := c.Log.NativeEnd(c.end)
-	c.begin(end)
+	c.setStart(end)
 	only := c.Log
 	only.Spans = []epoch.Span{c.span}
-	only.Chain = c.chain
-	only.MaxEpoch = max(only.MaxEpoch, c.chain.Newest())
+	only.Chain = c.epochs
+	only.MaxEpoch = max(only.MaxEpoch, c.epochs.Newest())
 	if c.span.PEnd == c.span.PStart {
 		only.Spans = nil
 	}

@@ -15,37 +15,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A rewrite switches retention and compaction off, but anybody may switch them on again, and managers of topics such
-// as Strimzi's do. The cleaner then drops old records in favour of their hidden copies (H1). So a copy is compared
-// with what the partition showed before the first try, and not with what it shows now.
+// A rewrite switches retention and compaction off. But anybody may switch them on again, and topic managers such as Strimzi's do. The log
+// cleaner then removes old records in favour of their hidden copies (H1). So a copy is compared with the records that the partition had
+// before the first try, and not with its current records.
 
-// firstNote holds what a partition showed before the first try of a rewrite.
-var firstNote = ledger.Declare[firstTry]("rewrite-first", ledger.PerPartition, "0b84c99")
+// firstTryNote holds what a partition showed before the first try of a rewrite.
+var firstTryNote = ledger.Declare[firstTry]("rewrite-first", ledger.PerPartition, "0b84c99")
 
-// firstTry describes a partition before anything was appended to it, and the tries since.
+// firstTry is the ledger note that describes a partition's visible records before a detach first tried to rewrite it. A later try compares
+// the records with the note, to detect that retention or compaction has removed some.
 type firstTry struct {
-	End   int64 `json:"end"` // the virtual end; the tally covers the records below it
-	Tally tally `json:"tally"`
-	// Copies holds the physical offset at which each try began, oldest first.
+	End    int64        `json:"end"` // the end offset that clients saw; Digest covers the records below it
+	Digest recordDigest `json:"tally"`
+	// Copies holds the broker's offset at which each try's copy begins, oldest first.
 	Copies []int64 `json:"copies"`
-	// Keep says that the operator has accepted a copy that differs, so the old log must stay.
-	Keep bool `json:"keep,omitempty"`
+	// KeepOldLog means that the operator has accepted a copy that differs from Digest. The old log must then not be deleted.
+	KeepOldLog bool `json:"keep,omitempty"`
 }
 
-// tally stands for a sequence of records with their offsets, leader epochs and timestamps.
-type tally struct {
-	Records int64  `json:"records"` // -1 if they are unknown
+// recordDigest is the count and the checksum of a sequence of records, including their offsets, leader epochs and timestamps. A rewrite
+// compares digests to verify that its copy has the same records as the old log.
+type recordDigest struct {
+	Records int64  `json:"records"` // -1 if the records are unknown
 	Sum     string `json:"sum"`
 }
 
-// firstTry returns the partition's note, or nil before the first try.
-func (l *log) firstTry() (*firstTry, error) { return firstNote.Get(l.s.view, l.Key()) }
+// firstTry returns the partition's firstTry note from the ledger, or nil if no rewrite has been tried.
+func (l *log) firstTry() (*firstTry, error) { return firstTryNote.Get(l.s.view, l.Key()) }
 
-// forgetTries deletes the notes of a topic's earlier rewrite.
-func (s *Session) forgetTries(ctx context.Context, topic string) error {
+// deleteFirstTries deletes the firstTry notes that an earlier rewrite of the topic has left in the ledger.
+func (s *Session) deleteFirstTries(ctx context.Context, topic string) error {
 	for _, p := range s.partitionsOf(topic) {
-		if p.Record != nil && firstNote.Find(s.view, p.Record.Key()) != nil {
-			if err := s.putNote(ctx, topic, firstNote.Tombstone(p.Record.Key())); err != nil {
+		if p.Record != nil && firstTryNote.Find(s.view, p.Record.Key()) != nil {
+			if err := s.putNote(ctx, topic, firstTryNote.Tombstone(p.Record.Key())); err != nil {
 				return err
 			}
 		}
@@ -53,13 +55,15 @@ func (s *Session) forgetTries(ctx context.Context, topic string) error {
 	return nil
 }
 
-// choose finds the records that the next copy must have. They are the old log's if that is as it was. Otherwise the
-// earlier copies make up for what the brokers have removed from it. unheld says that the configs were found set back.
-func (c *copier) choose(ctx context.Context, first *firstTry, found *survey, unheld bool) (err error) {
+// chooseRecords decides from where the next copy reads its records. If the old log is unchanged since the first try, the copy reads only
+// the old log. Otherwise the hidden copies of earlier tries supply the records that the brokers have removed. overridesReverted means that
+// the rewrite's config overrides were found reverted.
+func (c *copier) chooseRecords(ctx context.Context, first *firstTry, found *logScan, overridesReverted bool) (err error) {
 	if first == nil {
 		first = &firstTry{End: c.Log.NativeEnd(c.end)}
-		if open := c.Log.Open().PStart; unheld && found.differsFrom(open) { // an earlier release has tried, and has noted nothing
-			first.Tally.Records = -1
+		if open := c.Log.Open().PStart; overridesReverted && found.differsFrom(open) {
+			// an earlier release has tried a rewrite, and stored no note in the ledger
+			first.Digest.Records = -1
 			first.Copies = []int64{open}
 		}
 	}
@@ -69,26 +73,26 @@ func (c *copier) choose(ctx context.Context, first *firstTry, found *survey, unh
 		return err
 	}
 	if len(first.Copies) == 0 {
-		first.Tally = c.expected
+		first.Digest = c.expected
 	}
-	if c.expected != first.Tally {
+	if c.expected != first.Digest {
 		c.earlier = first.Copies
 		c.expected, _, err = c.digest(ctx, c.earlier, first.End, nil)
 		if err != nil {
 			return err
 		}
 	}
-	first.Keep = c.expected != first.Tally
-	if first.Keep && !c.s.o.AsIs {
-		return c.changed()
+	first.KeepOldLog = c.expected != first.Digest
+	if first.KeepOldLog && !c.s.o.AsIs {
+		return c.changedError()
 	}
 	first.Copies = append(slices.Clone(first.Copies), c.end)
-	return c.s.putNote(ctx, c.Topic, firstNote.New(c.Key(), *first))
+	return c.s.putNote(ctx, c.Topic, firstTryNote.New(c.Key(), *first))
 }
 
-func (c *copier) changed() error {
+func (c *copier) changedError() error {
 	was := "an unknown number"
-	if n := c.first.Tally.Records; n >= 0 {
+	if n := c.first.Digest.Records; n >= 0 {
 		was = fmt.Sprint(n)
 	}
 	return problem.Errorf("%s no longer has the records that it had before the first try (%s now, %s then), because something has switched "+
@@ -98,15 +102,17 @@ func (c *copier) changed() error {
 		c, plural.Of(int(c.expected.Records), "record"), was, problem.Run("detach --as-is --topic", c.Topic))
 }
 
-// eachShown gets a live batch, and the first virtual offset that counts. shown is nil for markers and aborted batches.
-type eachShown func(b batch, shown protocol.Batch, from int64) error
+// visibleBatchFunc is the callback that a rewrite calls for each visible batch that it reads. shown is the batch as clients get it, or nil
+// for a marker or an aborted batch. The callback must ignore records below the offset from.
+type visibleBatchFunc func(b batch, shown protocol.Batch, from int64) error
 
-// digest reads everything that a read_committed client of the proxy gets, and passes it to f, which may be nil. It
-// returns the tallies of the records below a virtual offset, and of all.
+// digest reads all records that a read_committed consumer gets through the proxy, and passes their batches to f, which may be nil. It
+// returns two digests: early covers the records before the offset below (as clients see it), and all covers every record.
 //
-// It first reads the hidden copies that begin at the given physical offsets. Each holds the start of the log, so the
-// newest goes first, and each further one and then the log itself go on where the one before has ended.
-func (l *log) digest(ctx context.Context, copies []int64, below int64, f eachShown) (early, all tally, err error) {
+// copies holds the broker's start offsets of hidden copies from earlier tries, which are read first. Each copy holds a beginning of the
+// log. digest reads the newest copy first, then the older copies, and then the log itself. Each read continues at the offset where the
+// previous read ended.
+func (l *log) digest(ctx context.Context, copies []int64, below int64, f visibleBatchFunc) (early, all recordDigest, err error) {
 	sum := sha256.New()
 	recoder := protocol.NewRecoder(protocol.DefaultMaxOut)
 	var head []byte
@@ -117,13 +123,13 @@ func (l *log) digest(ctx context.Context, copies []int64, below int64, f eachSho
 		}
 		return int64(len(b))
 	}
-	now := func() tally { return tally{all.Records, hex.EncodeToString(sum.Sum(nil))} }
+	now := func() recordDigest { return recordDigest{all.Records, hex.EncodeToString(sum.Sum(nil))} }
 	take := func(in *log, b batch) error {
 		from, err := in.firstKept(b, recoder)
 		from = max(from, next)
 		var shown protocol.Batch
 		if err == nil && !b.aborted && !b.IsControl() {
-			shown, err = b.shown(recoder)
+			shown, err = b.asClientsSee(recoder)
 		}
 		if err == nil && shown != nil {
 			err = recoder.Records(shown, func(r protocol.RecordView) bool {
@@ -155,7 +161,7 @@ func (l *log) digest(ctx context.Context, copies []int64, below int64, f eachSho
 		part := *l
 		part.start = max(l.start, start)
 		if err := part.each(ctx, end, true, func(b batch) error {
-			if b.verdict != epoch.Late || b.VEnd <= next {
+			if b.visibility != epoch.Late || b.VEnd <= next {
 				return nil
 			}
 			err := take(&part, b)
@@ -167,7 +173,7 @@ func (l *log) digest(ctx context.Context, copies []int64, below int64, f eachSho
 		end = start
 	}
 	err = l.each(ctx, l.end, true, func(b batch) error {
-		if !b.live() {
+		if !b.visible() {
 			return nil
 		}
 		return take(l, b)

@@ -16,8 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// checkRights objects to each right that the run will need and the user lacks. Consumers are down during a run, so it
-// must not find that out half-way. The rights to read have been tried by reading.
+// checkRights adds an obstacle for each right that the detach will need and that Lockstep's user lacks. Consumers are down during a detach,
+// so a missing right must not be discovered half-way. The rights to read need no check, because the command has already used them.
 func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) error {
 	needs := map[string][]kadm.ACLOperation{s.view.Name(): {kmsg.ACLOperationWrite}, r.Topic: {kmsg.ACLOperationRead}}
 	if rewrite {
@@ -29,7 +29,7 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 	}
 	for _, t := range md.Topics.Sorted() {
 		if lacks := trial.Lacking(t, needs[t.Topic]...); lacks != "" {
-			r.object("Lockstep's user lacks %s on topic %s: grant that", lacks, t.Topic)
+			r.addObstacle("Lockstep's user lacks %s on topic %s: grant that", lacks, t.Topic)
 		}
 	}
 	for _, m := range r.Groups {
@@ -38,30 +38,30 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 		}
 		switch err := trial.Group(ctx, s.cl, m.Group); {
 		case errors.Is(err, kerr.GroupAuthorizationFailed):
-			r.object("Lockstep's user lacks READ on group %s, which a commit needs: grant that", problem.Quoted(m.Group))
+			r.addObstacle("Lockstep's user lacks READ on group %s, which a commit needs: grant that", problem.Quoted(m.Group))
 		case err != nil:
 			return err
 		}
 	}
-	if !rewrite && !r.Keeps {
+	if !rewrite && !r.KeepsOffsets {
 		return nil
 	}
 	err = trial.Transaction(ctx, s.cl, ledger.TransactionalIDPrefix+"check")
 	if errors.Is(err, kerr.TransactionalIDAuthorizationFailed) {
-		r.object("Lockstep's user lacks WRITE on transactional ids with the prefix %q: grant that", ledger.TransactionalIDPrefix)
+		r.addObstacle("Lockstep's user lacks WRITE on transactional ids with the prefix %q: grant that", ledger.TransactionalIDPrefix)
 		return nil
 	}
 	return err
 }
 
-// checkConfigs tries the changes of configs that a rewrite will make.
+// checkConfigs has the brokers validate the config changes that a rewrite will make.
 func (s *Session) checkConfigs(ctx context.Context, r *Report, conf configs) {
-	original, err := s.originals(ctx, r.Topic, conf)
+	original, err := s.originalConfigs(ctx, r.Topic, conf)
 	switch {
-	case errors.Is(err, kerr.TopicAuthorizationFailed) && len(r.Obstacles) > 0: // checkRights has named it
+	case errors.Is(err, kerr.TopicAuthorizationFailed) && len(r.Obstacles) > 0: // checkRights has already reported the missing right
 	case err != nil:
-		r.object("%v; without a rewrite, %s changes no configs", err, problem.Run("detach --as-is --topic", r.Topic))
-	case !conf.pads(original):
+		r.addObstacle("%v; without a rewrite, %s changes no configs", err, problem.Run("detach --as-is --topic", r.Topic))
+	case !conf.canPad(original):
 		r.Warnings = append(r.Warnings, "the brokers refuse a small segment.bytes, so the copy shares a segment with the old log: "+
 			"until retention or compaction has replaced that segment, a look-up by time may find nothing")
 	}

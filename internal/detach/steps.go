@@ -15,23 +15,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// Detach hands topics over to the brokers, or goes on where an earlier call ended. checked is the result of Check. A
-// topic with an obstacle there is left as it is. Every topic without an obstacle in the result is detached.
+// Detach hands topics over to the brokers, or resumes an interrupted detach. checked is the result of Check, and Detach skips each topic
+// that has an obstacle in checked. Every topic without an obstacle in the result is detached.
 func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, error) {
-	kept, due := byWay(unhindered(checked))
-	if err := eachTopic(ctx, kept, s.deleteFronts); err != nil {
+	kept, due := splitByMethod(withoutObstacles(checked))
+	if err := eachTopic(ctx, kept, s.deletePrefixes); err != nil {
 		return nil, err
 	}
-	if err := s.levelAll(ctx, unhindered(kept)); err != nil {
+	if err := s.levelAll(ctx, withoutObstacles(kept)); err != nil {
 		return nil, err
 	}
 	due = without(due, ledger.Detached)
-	if err := s.takeCharge(ctx, due, ledger.Detaching); err != nil {
+	if err := s.takeOver(ctx, due, ledger.Detaching); err != nil {
 		return nil, err
 	}
 	err := eachTopic(ctx, due, func(ctx context.Context, r *Report) error {
-		// A rewrite copies the log without the records that Lockstep hides. An interrupted one is taken up again, even without
-		// --rewrite. A new one needs that flag, and is skipped if readers at the brokers would get the same records anyway.
+		// A rewrite copies the log without the records that Lockstep hides. An interrupted rewrite is resumed even without --rewrite. A new
+		// rewrite needs that flag, and is skipped if consumers at the brokers would get the same records anyway.
 		if r.State == ledger.Rewriting || (s.o.Rewrite && !*r.Same) {
 			return s.rewrite(ctx, r.Topic, false)
 		}
@@ -40,8 +40,8 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 	if err != nil {
 		return nil, err
 	}
-	// Groups could commit until the topics were closed, so only now are their offsets final.
-	due = unhindered(due)
+	// Check again. Groups could commit until the topics were closed, so their offsets are final only now.
+	due = withoutObstacles(due)
 	var topics []string
 	for _, r := range due {
 		topics = append(topics, r.Topic)
@@ -55,46 +55,48 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 		*due[i] = *r
 	}
 	err = eachTopic(ctx, due, func(ctx context.Context, r *Report) error {
-		if err := s.storeMoves(ctx, r.Topic, r.unstored, true); err != nil {
+		if err := s.storeMoves(ctx, r.Topic, r.unstoredMoves, true); err != nil {
 			return err
 		}
 		if err := s.commitAll(ctx, r.Topic, r.Groups, false); err != nil {
 			return err
 		}
-		return s.advance(ctx, r.Topic, ledger.Detached, nil)
+		return s.setStep(ctx, r.Topic, ledger.Detached, nil)
 	})
-	s.conclude(checked)
-	s.dropStops(ctx, unhindered(due))
+	s.finishReports(checked)
+	s.deleteFailoverDescriptions(ctx, withoutObstacles(due))
 	return checked, err
 }
 
-// dropStops keeps a rebuild of the ledger from bringing the old offsets back. Instances do the same, if any runs.
-func (s *Session) dropStops(ctx context.Context, detached []*Report) {
+// deleteFailoverDescriptions removes the detached topics from ledger.FailoversTopic, so that a rebuild of the ledger can't bring their old
+// offsets back. Running instances do the same, so a failure is only reported.
+func (s *Session) deleteFailoverDescriptions(ctx context.Context, detached []*Report) {
 	var topics []string
 	for _, r := range detached {
 		topics = append(topics, r.Topic)
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	if err := rescue.DropFailovers(ctx, s.cl, topics...); err != nil {
-		s.say("topic %s still describes the old offsets, until an instance runs: %v", ledger.FailoversTopic, err)
+		s.reportProgress("topic %s still describes the old offsets, until an instance runs: %v", ledger.FailoversTopic, err)
 	}
 }
 
-// conclude notes the states after a run, and warns of groups that read both a finished topic and another one.
-func (s *Session) conclude(reports []*Report) {
+// finishReports updates the topics' states in the reports after a detach or an undo. It adds a warning for each group that reads both a
+// finished and an unfinished topic.
+func (s *Session) finishReports(reports []*Report) {
 	behind := map[string]string{}
 	for _, r := range reports {
-		s.look(r)
+		s.readState(r)
 		if len(r.Obstacles) > 0 {
 			for _, g := range r.groups {
 				behind[g.Group] = r.Topic
 			}
 		}
 	}
-	for _, r := range unhindered(reports) {
+	for _, r := range withoutObstacles(reports) {
 		for _, m := range r.Groups {
-			if topic, ok := behind[m.Group]; ok && r.Keeps {
+			if topic, ok := behind[m.Group]; ok && r.KeepsOffsets {
 				r.Warnings = append(r.Warnings,
 					fmt.Sprintf("group %s also reads topic %s, which is not done: move its consumers only after that",
 						problem.Quoted(m.Group), topic))
@@ -107,10 +109,10 @@ func (s *Session) conclude(reports []*Report) {
 	}
 }
 
-// byWay parts the topics that keep their offsets from those that get others.
-func byWay(reports []*Report) (kept, translated []*Report) {
+// splitByMethod separates the topics that keep their offsets from the topics whose offsets are translated.
+func splitByMethod(reports []*Report) (kept, translated []*Report) {
 	for _, r := range reports {
-		if r.Keeps {
+		if r.KeepsOffsets {
 			kept = append(kept, r)
 		} else {
 			translated = append(translated, r)
@@ -125,19 +127,19 @@ func without(reports []*Report, state ledger.DetachStep) []*Report {
 
 // CheckUndo returns the obstacles for Undo, and changes nothing.
 func (s *Session) CheckUndo(ctx context.Context, topics ...string) ([]*Report, error) {
-	reports, err := s.reports(ctx, topics, func(r *Report) bool { return r.State == ledger.Detached || len(r.Groups) > 0 })
+	reports, err := s.newReports(ctx, topics, func(r *Report) bool { return r.State == ledger.Detached || len(r.Groups) > 0 })
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range reports {
-		if r.Keeps {
+		if r.KeepsOffsets {
 			s.checkUnlevel(r)
 			continue
 		}
 		r.checkMembers(r.groups)
 		for _, g := range r.groups {
 			if r.committedAtBrokers(g) {
-				r.object("group %s has committed at the brokers, and Lockstep would take that offset for another record: "+
+				r.addObstacle("group %s has committed at the brokers, and Lockstep would take that offset for another record: "+
 					"name it in --skip-group if it stays at the brokers", problem.Quoted(g.Group))
 			}
 		}
@@ -147,13 +149,13 @@ func (s *Session) CheckUndo(ctx context.Context, topics ...string) ([]*Report, e
 	})
 }
 
-// committedAtBrokers reports whether a group has an offset that the detach can't account for, so that a consumer must have committed
-// it directly at the brokers. A group's move in r.Groups holds its offsets through Lockstep (Old) and their translations (New).
+// committedAtBrokers reports whether a consumer of the group must have committed directly at the brokers. That is so if the group has an
+// offset that doesn't match its stored translation in r.Groups.
 func (r *Report) committedAtBrokers(g group) bool {
 	done := r.State == ledger.Detached
 	i := slices.IndexFunc(r.Groups, func(m Move) bool { return m.Group == g.Group })
 	if i < 0 {
-		return done && !g.share() // otherwise its move is not stored yet, or is deleted already
+		return done && !g.isShareGroup() // during a detach or an undo, the group's translation may be not yet stored, or already deleted
 	}
 	unchanged := 0
 	for _, o := range r.Groups[i].Offsets {
@@ -171,20 +173,20 @@ func (r *Report) committedAtBrokers(g group) bool {
 	return unchanged < len(g.offsets)
 }
 
-// Undo gives the groups their old offsets back, and lets the proxies serve the topics again. It takes back an
-// unfinished Detach too. checked is the result of CheckUndo, and a topic with an obstacle there is left as it is.
+// Undo commits the groups' old offsets again, and lets the proxies serve the topics again. It also undoes an unfinished Detach. checked is
+// the result of CheckUndo, and Undo skips each topic that has an obstacle in checked.
 func (s *Session) Undo(ctx context.Context, checked []*Report) ([]*Report, error) {
-	kept, due := byWay(without(unhindered(checked), Attached))
+	kept, due := splitByMethod(without(withoutObstacles(checked), Attached))
 	for _, r := range kept {
 		if err := s.unlevel(ctx, r); err != nil {
-			r.object("%v", err)
+			r.addObstacle("%v", err)
 		}
 	}
-	if err := s.takeCharge(ctx, due, ledger.Reattaching); err != nil {
+	if err := s.takeOver(ctx, due, ledger.Reattaching); err != nil {
 		return nil, err
 	}
 	err := eachTopic(ctx, due, s.undo)
-	s.conclude(checked)
+	s.finishReports(checked)
 	return checked, err
 }
 
@@ -194,7 +196,7 @@ func (s *Session) undo(ctx context.Context, r *Report) (err error) {
 			return err
 		}
 	}
-	// A command that has just lost the topic may have stored more.
+	// Read the translations again. The command from which this session has just taken the topic over may have stored more of them.
 	r.Groups, err = s.moves(r.Topic)
 	if err != nil {
 		return err
@@ -214,65 +216,65 @@ var (
 	errStale     = errors.New("the ledger can't be read to its end")
 )
 
-// takeCharge makes this session the one that works on the topics, and closes them at the proxies. An unfinished rewrite
-// keeps its step.
-func (s *Session) takeCharge(ctx context.Context, reports []*Report, step ledger.DetachStep) error {
+// takeOver stores in the ledger that this session is the command that works on the topics. It also sets their detach step, which closes
+// them at the proxies. A topic with an unfinished rewrite stays in the step Rewriting.
+func (s *Session) takeOver(ctx context.Context, reports []*Report, step ledger.DetachStep) error {
 	err := eachTopic(ctx, reports, func(ctx context.Context, r *Report) error {
 		if s.state(r.Topic) != r.State {
 			return errTakenOver
 		}
 		d := s.view.Detachment(r.Topic)
-		d.RunID = s.run
+		d.RunID = s.runID
 		d.TopicID = s.view.TopicIDs(r.Topic).Own
 		if d.Step != ledger.Rewriting {
 			d.Step = step
 		}
-		ctx, cancel := context.WithTimeout(ctx, patience)
+		ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 		defer cancel()
 		return s.writer.PutNotes(ctx, ledger.DetachedNote.New(r.Topic, d))
 	})
-	reports = unhindered(reports)
+	reports = withoutObstacles(reports)
 	if err != nil || len(reports) == 0 {
 		return err
 	}
-	s.say("waiting until every instance has closed %s", plural.Of(len(reports), "topic"))
+	s.reportProgress("waiting until every instance has closed %s", plural.Of(len(reports), "topic"))
 	return s.awaitInstances(ctx)
 }
 
-// inCharge fails if a later command has taken the topic. It is asked before every change.
-func (s *Session) inCharge(ctx context.Context, topic string) error {
+// checkNotTakenOver fails if a later command has taken the topic over. It is called before every change.
+func (s *Session) checkNotTakenOver(ctx context.Context, topic string) error {
 	return retry(ctx, func() error {
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case !s.view.Fresh():
-			return passingError{errStale}
-		case s.view.Detachment(topic).RunID != s.run:
+			return retriableError{errStale}
+		case s.view.Detachment(topic).RunID != s.runID:
 			return errTakenOver
 		}
 		return nil
 	})
 }
 
-// putNote writes a note about a topic that this session is in charge of.
+// putNote stores a ledger note about a topic, unless a later command has taken the topic over.
 func (s *Session) putNote(ctx context.Context, topic string, n *ledger.Note) error {
-	if err := s.inCharge(ctx, topic); err != nil {
+	if err := s.checkNotTakenOver(ctx, topic); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	return s.writer.PutNotes(ctx, n)
 }
 
-func (s *Session) advance(ctx context.Context, topic string, step ledger.DetachStep, configs map[string]string) error {
+func (s *Session) setStep(ctx context.Context, topic string, step ledger.DetachStep, configs map[string]string) error {
 	d := s.view.Detachment(topic)
 	d.Step = step
 	d.Configs = configs
 	return s.putNote(ctx, topic, ledger.DetachedNote.New(topic, d))
 }
 
-// awaitInstances waits until each instance that may serve clients has read the ledger as far as this session, and has
-// no earlier write in flight (H10).
+// awaitInstances waits until each instance that may serve clients has read the ledger as far as this session has, and has no earlier write
+// in flight (H10).
 func (s *Session) awaitInstances(ctx context.Context) error {
 	var positions [ledger.Partitions]int64
 	for n := range positions {
@@ -282,7 +284,7 @@ func (s *Session) awaitInstances(ctx context.Context) error {
 	return retry(ctx, func() error {
 		view, read := s.view.SyncedSince(began) // an instance may have just registered
 		if !read || !view.Fresh() {
-			return passingError{errStale}
+			return retriableError{errStale}
 		}
 		var behind []string
 		for _, i := range view.Instances() {
@@ -292,7 +294,7 @@ func (s *Session) awaitInstances(ctx context.Context) error {
 			}
 		}
 		if len(behind) > 0 {
-			return passingError{
+			return retriableError{
 				problem.Errorf("these instances have not seen the change: %s; look at %s",
 					strings.Join(behind, ", "), problem.Run("instances")),
 			}

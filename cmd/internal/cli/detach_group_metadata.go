@@ -30,7 +30,7 @@ func (d *detachFlags) addGroupWaits(a *answer, reports []*detach.Report) {
 			"its commits have metadata that may count from the old offsets, as Parallel Consumer's does",
 			problem.Name(w.Group, len(w.Group)), r.Topic))
 		switch {
-		case r.Keeps:
+		case r.KeepsOffsets:
 			a.say("  Leave its consumers at the address that they use now, until it has finished a record from after the detach in %s, "+
 				"or commits without metadata.",
 				problem.ListCounted("partition", numbers(w.Partitions), mostEntries))

@@ -31,7 +31,7 @@ func summariseDetach(reports []*detach.Report) detachSummary {
 		switch {
 		case len(r.Obstacles) > 0:
 			s.left = append(s.left, r.Topic)
-		case r.Keeps:
+		case r.KeepsOffsets:
 			s.kept = append(s.kept, r.Topic)
 			if r.Jumps {
 				s.jumping = append(s.jumping, r.Topic)
@@ -184,7 +184,7 @@ func waitText(a *answer, w detach.Wait) string {
 			quoted[i] = problem.Name(id, len(id))
 		}
 		return "keep " + someOf(quoted) + " running until it has read the records from before the detach"
-	case w.Record:
+	case w.NeedsRecord:
 		return "it needs a new record, because none has been written since the detach; write one if no producer will"
 	}
 	return a.commands.Sprintf("instance %s has not told who reads through it; if %s shows it as gone, start it or forget it",
@@ -193,11 +193,11 @@ func waitText(a *answer, w detach.Wait) string {
 
 func meaningOf(kind detach.Kind) string {
 	return map[detach.Kind]string{
-		detach.Own:     "Lockstep's filler, or its JSON with key lockstep.span.N",
-		detach.Copies:  "records a second time",
-		detach.Cut:     "records that were cut or bypassed the proxy",
-		detach.Deleted: "records that the source has deleted",
-		detach.Header:  "an extra header, " + protocol.DeltaHeader,
+		detach.Own:      "Lockstep's filler, or its JSON with key lockstep.span.N",
+		detach.Copies:   "records a second time",
+		detach.Diverged: "records that were cut or bypassed the proxy",
+		detach.Deleted:  "records that the source has deleted",
+		detach.Header:   "an extra header, " + protocol.DeltaHeader,
 	}[kind]
 }
 

@@ -64,7 +64,7 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	f.TimeVar(&d.until, "until", time.Time{}, []string{time.RFC3339}, "only records with this timestamp or an earlier one")
 	f.Int64Var(&d.first, "from-offset", 0, "only records that had this offset or a higher one")
 	f.Int64Var(&d.last, "to-offset", -1, "only records that had this offset or a lower one; -1: no bound")
-	f.BoolVar(&d.im.Compacted, "compacted", false, "write to compacted topics too, where an old record replaces a newer one with its key")
+	f.BoolVar(&d.im.AllowCompacted, "compacted", false, "write to compacted topics too, where an old record replaces a newer one with its key")
 	f.BoolVar(&d.im.SkipTransactions, "skip-transactions", false,
 		"leave out the records of transactions, which exactly-once applications have repeated")
 	f.BoolVar(&d.im.DryRun, "dry-run", false, "count the records, and write nothing")
@@ -79,7 +79,7 @@ this cluster, but no longer than two minutes after the failover or after that pr
 
 // retryWait begins a command's wait for retries.
 func retryWait(cmd *cobra.Command) writeback.Wait {
-	return writeback.Wait{Began: time.Now(), Tell: func(until time.Time) {
+	return writeback.Wait{Began: time.Now(), Notify: func(until time.Time) {
 		if isTerminal(cmd.ErrOrStderr()) {
 			fmt.Fprintf(cmd.ErrOrStderr(), "Waiting up to %v for producers that may still send some of these records again.\n",
 				time.Until(until).Round(time.Second))
@@ -112,7 +112,7 @@ func (d *importFlags) check() error {
 func (d *importFlags) selected(l *diverged.Line) bool {
 	if mirror := d.parts.sel.Mirror; mirror != "" {
 		switch p := d.im.View.Partition(l.Topic, l.Partition); {
-		case p == nil && d.im.Paired != mirror:
+		case p == nil && d.im.PairedMirror != mirror:
 			// The ledger lacks the partition, so nothing shows that it belongs to this mirror. The exception is an installation
 			// at two sites. It has only one mirror, whose name is in Paired, and all partitions count for that.
 			return false
@@ -162,7 +162,7 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	d.im.Chosen = d.chosen
 	d.im.Wait = retryWait(cmd)
 	if conf.Paired() {
-		d.im.Paired = conf.Mirrors[0].Name
+		d.im.PairedMirror = conf.Mirrors[0].Name
 	}
 	d.im.Source = func(ctx context.Context, mirror string) (s *diverged.Source, err error) {
 		if !d.withoutSource {
@@ -222,7 +222,7 @@ func printImported(cmd *cobra.Command, n diverged.Imported, im *diverged.Import)
 	skipped(n.NotChosen, "the flags don't choose")
 	skipped(n.SentAgain, "producers have sent again")
 	skipped(n.Shown, "the cluster already has at their own offsets")
-	skipped(n.Before, "an import or append has already written or found here")
+	skipped(n.WrittenBefore, "an import or append has already written or found here")
 	skipped(n.OnSource, "an import or append has already written or found on the mirror's source")
 	if im.SkipTransactions {
 		skipped(n.Transactional, "transactions have written")

@@ -77,7 +77,7 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 		if err != nil {
 			return err
 		}
-		diverged.AwaitCuts(ctx, v, append(d.uncut(v), originals...))
+		diverged.AwaitTruncations(ctx, v, append(d.uncut(v), originals...))
 		for _, k := range originals {
 			if v.Partition(k.Topic, k.Partition) == nil {
 				open = append(open, unjudged{k.Topic, k.Partition, diverged.ErrNotCompared.Error()})
@@ -88,7 +88,7 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 			return errors.Join(unjudgedError(open), err)
 		}
 		for _, p := range all {
-			s, err := r.Current(ctx, v, p)
+			s, err := r.Scan(ctx, v, p)
 			if err != nil {
 				return err
 			}
@@ -96,7 +96,7 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 			if err != nil {
 				return err
 			}
-			why := s.Unjudged()
+			why := s.Incomplete()
 			if why != nil {
 				open = append(open, unjudged{p.Topic, p.Partition, why.Error()})
 			}
@@ -122,7 +122,7 @@ func (d *partitionFlags) selects(p *ledger.Partition) bool {
 // uncut returns the selected partitions that are about to be cut.
 func (d *partitionFlags) uncut(v *ledger.View) (keys []partkey.Key) {
 	for _, p := range v.All() {
-		if d.selects(p) && diverged.Uncut(v, p) {
+		if d.selects(p) && diverged.AwaitsTruncation(v, p) {
 			keys = append(keys, partkey.Of(p.Topic, p.Partition))
 		}
 	}

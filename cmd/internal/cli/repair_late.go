@@ -205,7 +205,7 @@ type lateRange struct {
 func lateRowOf(g late.Range) lateRow {
 	return lateRow{
 		Topic: g.Topic, Partition: g.Partition, Appended: g.Appended, SentAgain: g.SentAgain, Undecided: g.Undecided, Gone: g.Gone,
-		FailedBack: g.FailedBack, Deleted: g.Deleted, Gained: g.Gained,
+		FailedBack: g.FailedBack, Deleted: g.Deleted, Gained: g.NeverMirrored,
 	}
 }
 
@@ -358,9 +358,9 @@ none. Consumers with read_uncommitted also see a transaction that was aborted.
 				return &usageError{errors.New("name what to append: --topic, --regex or --all")}
 			}
 			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
-				return src.Append(cmd.Context(), late.Appender{
-					Compacted: compacted,
-					Named:     d.sel.Topics, Wait: retryWait(cmd), Done: func(g late.Range, n int64) {
+				return src.Append(cmd.Context(), late.AppendOptions{
+					AllowCompacted: compacted,
+					Named:          d.sel.Topics, Wait: retryWait(cmd), Done: func(g late.Range, n int64) {
 						l.rows = append(l.rows, lateRowOf(g))
 						l.rows[len(l.rows)-1].Records = n
 					},

@@ -1,5 +1,5 @@
-// Package clientnote tells who still comes through Lockstep after topics have been detached. Each instance notes its own
-// clients, and `lockstep status` and `lockstep detach --check` read the notes of all.
+// Package clientnote tracks which clients still connect through Lockstep after topics have been detached. Each instance stores its own
+// clients in a ledger note. `lockstep status` and `lockstep detach --check` read the notes of all instances.
 package clientnote
 
 import (
@@ -15,42 +15,45 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// note holds the clients that still come through an instance.
+// note holds the clients that still connect through an instance.
 var note = ledger.Declare[Census]("clients", ledger.PerInstance, "fa9c864").Loose()
 
 const (
-	// Quiet is how long nobody must have come before Lockstep can be switched off. Idle clients ask for metadata every
-	// five minutes.
-	Quiet = 10 * time.Minute
-	// Most bounds each list of one instance, because clients choose their names.
-	Most = 1000
+	// IdlePeriod is how long no client must have been connected before Lockstep can be switched off. Even idle clients request metadata
+	// every five minutes.
+	IdlePeriod = 10 * time.Minute
+	// MaxListed limits the length of each list in an instance's note. A limit is needed because clients choose their own ids.
+	MaxListed = 1000
 
-	pace  = time.Second
-	renew = 20 * time.Second
-	life  = 3 * renew
+	pollInterval  = time.Second
+	renewInterval = 20 * time.Second
+	noteLifetime  = 3 * renewInterval
 )
 
-// Client stands for the open connections of one client id from one address.
+// Client identifies a Kafka client that is still connected to Lockstep after a detach. It represents all open connections with one client
+// id from one address.
 type Client struct {
 	ID   string `json:"id"`
 	Host string `json:"host"`
 }
 
-// Straggler is a client that reads offsets of a partition that the brokers number differently.
+// Straggler identifies a client that can't move to the brokers yet after a detach. The client still reads a part of a partition in which
+// the brokers have different offsets than Lockstep shows.
 type Straggler struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Client    string `json:"client"`
 }
 
-// Census is what one instance, or all together, know of their clients.
+// Census lists the clients that still use Lockstep after a detach, for one instance or for all instances together. It shows the operator
+// when Lockstep can be switched off.
 type Census struct {
 	At      time.Time `json:"at"`
 	Clients []Client  `json:"clients"`
-	// Left is when the last client left, or the instance started. It is zero while Clients has any.
+	// Left is the time when the last client disconnected, or when the instance started. It is zero while Clients is not empty.
 	Left       time.Time   `json:"left,omitzero"`
 	Stragglers []Straggler `json:"stragglers,omitempty"`
-	// Silent lists the instances that may serve clients and have not told of them.
+	// Silent lists the instances that may be serving clients, but have no current list of clients in the ledger.
 	Silent []string `json:"silent,omitempty"`
 }
 
@@ -63,28 +66,29 @@ func (c *Census) sort() {
 	c.Stragglers = slices.Compact(c.Stragglers)
 }
 
-// All joins the notes of all instances. The clients of one that has ended count as having left then.
+// All merges the ledger notes of all instances. If an instance has ended, its clients count as disconnected since the time of its last
+// note.
 func All(v *ledger.View, now time.Time) Census {
 	all := Census{At: now, Clients: []Client{}}
-	told := map[string]bool{}
+	reported := map[string]bool{}
 	for _, i := range v.Instances() {
 		c, err := note.Value(v, i.ID)
 		switch {
 		case now.After(i.ServesUntil):
-		case err != nil || now.Sub(c.At) > life || c.At.Before(i.Started):
+		case err != nil || now.Sub(c.At) > noteLifetime || c.At.Before(i.Started):
 			all.Silent = append(all.Silent, i.ID)
 		default:
 			all.Clients = append(all.Clients, c.Clients...)
 			all.Stragglers = append(all.Stragglers, c.Stragglers...)
-			told[i.ID] = true
+			reported[i.ID] = true
 		}
 	}
 	for _, n := range note.All(v) {
 		c, err := note.Read(n)
-		if err != nil { // its clients may have come until now
+		if err != nil { // assume that the instance had clients until now
 			c = &Census{Left: now}
 		}
-		if !told[n.ID] && len(c.Clients) > 0 {
+		if !reported[n.ID] && len(c.Clients) > 0 {
 			c.Left = c.At
 		}
 		if c.Left.After(all.Left) {
@@ -98,19 +102,19 @@ func All(v *ledger.View, now time.Time) Census {
 	return all
 }
 
-// Publish keeps an instance's note current while any topic is detached, until ctx ends.
-func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, take func() Census, log *slog.Logger) {
+// Publish keeps an instance's ledger note up to date while any topic is detached. It returns when ctx ends.
+func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, snapshot func() Census, log *slog.Logger) {
 	var last Census
-	for backoff.Sleep(ctx, pace) {
+	for backoff.Sleep(ctx, pollInterval) {
 		if !v.Fresh() || !v.AnyDetached() || !v.AnyFilled() {
 			continue
 		}
-		c := take()
+		c := snapshot()
 		now := time.Now()
 		c.sort()
-		c.Clients = c.Clients[:min(len(c.Clients), Most)]
+		c.Clients = c.Clients[:min(len(c.Clients), MaxListed)]
 		c.At = last.At
-		if reflect.DeepEqual(c, last) && now.Sub(last.At) < renew {
+		if reflect.DeepEqual(c, last) && now.Sub(last.At) < renewInterval {
 			continue
 		}
 		c.At = now
@@ -122,21 +126,22 @@ func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, t
 	}
 }
 
-// put also deletes the notes of instances that ended long ago, because ids may change with every start.
+// put stores an instance's note in the ledger. It also deletes the notes of instances that ended long ago, because an instance's id may
+// change with every restart.
 func put(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, c Census) error {
 	notes := []*ledger.Note{note.New(id, c)}
 	for _, n := range note.All(v) {
-		// A note that can't be read goes too, or it would keep Lockstep from being switched off for good.
-		if old, _ := note.Value(v, n.ID); n.ID != id && c.At.Sub(old.At) > Quiet {
+		// Delete an unreadable note too. Otherwise the status would never report that Lockstep can be switched off.
+		if old, _ := note.Value(v, n.ID); n.ID != id && c.At.Sub(old.At) > IdlePeriod {
 			notes = append(notes, n.Tombstone())
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, renew)
+	ctx, cancel := context.WithTimeout(ctx, renewInterval)
 	defer cancel()
 	return w.PutNotes(ctx, notes...)
 }
 
-// Name returns a copy of a client id that is short enough to keep.
+// Name returns a copy of a client id, shortened so that it can be stored in the ledger.
 func Name[S string | []byte](id S) string {
 	return strings.Clone(strings.ToValidUTF8(string(id[:min(len(id), 128)]), "?"))
 }

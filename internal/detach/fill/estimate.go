@@ -16,13 +16,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A log without holes is filled to the base of its first batch, and then has the source's offsets for all its records.
-// Holes are not copied, so a log that has them falls behind with each one. It is filled to the source's end, which covers
-// all that it has, and further by the room for those to come.
+// If the source's log has no holes, the copy is filled up to the base offset of the first batch. All its records then have the source's
+// offsets.
+//
+// Holes are not copied, so with each hole the copy's offsets fall further behind the source's. The copy of a log with holes is therefore
+// filled up to the source's end offset, which makes up for all existing holes. It is then filled further by same_offsets.room, for future
+// holes.
 
-// Holes reports whether a source topic that is not compacted has holes. It asks for transactional producers, and reads
-// samples of the logs, so it can miss transactions that ended long ago.
-func Holes(ctx context.Context, source *kgo.Client, topic string) (bool, error) {
+// HasHoles reports whether a source topic that is not compacted has holes. It looks for transactional producers, and reads samples of the
+// logs. So it can miss transactions that ended long ago.
+func HasHoles(ctx context.Context, source *kgo.Client, topic string) (bool, error) {
 	starts, ends, err := ask.Bounds(ctx, source, logread.HighWatermark, topic)
 	if err != nil {
 		return false, err
@@ -35,7 +38,7 @@ func Holes(ctx context.Context, source *kgo.Client, topic string) (bool, error) 
 			filled = append(filled, k.Partition)
 		}
 	}
-	// Brokers before 2.8 don't know this request, and the samples must do.
+	// Brokers before Kafka 2.8 don't support this request. Only the samples are used then.
 	producers, _ := kadm.NewClient(source).DescribeProducers(ctx, all)
 	transactional := func(p kadm.DescribedProducer) bool { return p.CoordinatorEpoch >= 0 || p.CurrentTxnStartOffset >= 0 }
 	if slices.ContainsFunc(producers.SortedProducers(), transactional) {
@@ -53,12 +56,13 @@ func Holes(ctx context.Context, source *kgo.Client, topic string) (bool, error) 
 	return false, nil
 }
 
-// samples is how many places of a topic are read. They go round its partitions, and from the logs' starts to their ends.
+// samples is the number of places at which HasHoles reads a topic. The places rotate through the partitions, and move from the logs' starts
+// to their ends.
 const samples = 16
 
 func sample(ctx context.Context, source *kgo.Client, topic string, partition int32, at int64) (holes bool, _ error) {
 	records, err := fetch(ctx, source, topic, partition, at, 32<<10)
-	if errors.Is(err, kerr.OffsetOutOfRange) { // retention has just passed it
+	if errors.Is(err, kerr.OffsetOutOfRange) { // retention has just deleted the offset
 		return false, nil
 	}
 	for err == nil && !holes {
@@ -85,72 +89,77 @@ func fetch(ctx context.Context, source *kgo.Client, topic string, partition int3
 	return a.RecordBatches, nil
 }
 
-// First describes the first batch that will be mirrored.
-type First struct {
-	Base     int64 // it may lie below the offset asked for, because batches are mirrored whole
-	Timeless bool
-	// Sure says that there is such a batch, and that it has records which no transaction can take back.
-	Sure bool
+// FirstBatch describes the first batch that will be mirrored from a source partition. It determines the offset up to which the copy is
+// filled, and the timestamp of the fill's records.
+type FirstBatch struct {
+	Base        int64 // the batch's base offset; it may be below the requested offset, because batches are mirrored whole
+	NoTimestamp bool
+	// Definite means that the batch exists, and has records that belong to no transaction and so can't be aborted.
+	Definite bool
 }
 
-// FirstAt reads the source's batch that holds an offset.
-func FirstAt(ctx context.Context, source *kgo.Client, topic string, partition int32, offset int64) (First, error) {
+// FirstBatchAt describes the source's batch that contains the given offset.
+func FirstBatchAt(ctx context.Context, source *kgo.Client, topic string, partition int32, offset int64) (FirstBatch, error) {
 	records, err := fetch(ctx, source, topic, partition, offset, 1)
 	if b, _, none := protocol.NextBatch(records); none == nil {
 		sure := b.NumRecords() > 0 && !b.IsTransactional() && !b.IsControl()
-		return First{Base: min(offset, b.BaseOffset()), Timeless: b.MaxTimestamp() < 0, Sure: sure}, nil
+		return FirstBatch{Base: min(offset, b.BaseOffset()), NoTimestamp: b.MaxTimestamp() < 0, Definite: sure}, nil
 	}
-	return First{Base: offset}, err
+	return FirstBatch{Base: offset}, err
 }
 
-// AtOnce is how many partitions one mirror of an instance fills at a time. Each keeps one thread of a broker busy.
-const AtOnce = 4
+// MaxConcurrent is how many partitions an instance fills at a time for one mirror. Each fill keeps one thread of a broker busy.
+const MaxConcurrent = 4
 
-// Long is the number of offsets from which a fill takes minutes. [AtOnce] long fills and as many short ones may be begun and
-// unfinished, so that a new topic doesn't wait for hours.
-const Long = 1_000_000_000
+// LongFillOffsets is the number of offsets from which a fill counts as long, because it takes minutes. Up to [MaxConcurrent] long fills and
+// as many short fills may be unfinished at a time, so that a new topic doesn't wait for hours.
+const LongFillOffsets = 1_000_000_000
 
-// usualRate is how many offsets a second one partition takes at an idle Kafka 4.3.
+// usualRate is how many offsets a second one partition's fill advances on an idle Kafka 4.3 broker.
 const usualRate = 9e6
 
-// Bytes returns about how many bytes each replica takes for some offsets.
+// Bytes estimates how many bytes each replica stores for a fill of the given number of offsets.
 func Bytes(offsets int64) int64 { return int64(float64(offsets) * 0.85) }
 
-// Pace is how fast some partitions are filled side by side.
-type Pace struct {
-	Rate    float64 // offsets a second, of all together
+// Speed is the rate at which a cluster's brokers can fill several partitions concurrently. It is used to estimate the time and the disk
+// space that fills need.
+type Speed struct {
+	Rate    float64 // offsets a second, summed over all partitions
 	Streams int
 }
 
-// Usual returns the pace of idle brokers.
-func Usual(brokers int) Pace {
-	n := max(min(brokers, AtOnce), 1)
-	return Pace{Rate: usualRate * float64(n), Streams: n}
+// UsualSpeed returns the typical fill speed of a cluster with the given number of idle brokers.
+func UsualSpeed(brokers int) Speed {
+	n := max(min(brokers, MaxConcurrent), 1)
+	return Speed{Rate: usualRate * float64(n), Streams: n}
 }
 
-// Takes estimates the time for fills of total offsets, of which the longest has most. A partition that is left alone gets
-// between its share of the rate and all of it, depending on what limits the brokers. The estimate takes the geometric mean.
-func (p Pace) Takes(total, most int64) time.Duration {
+// Duration estimates the time for several fills. total is the sum of their offsets, and longest is the number of offsets of the longest
+// fill.
+//
+// When only one fill remains, its rate lies between its share of Rate and the whole of Rate, depending on what limits the brokers. The
+// estimate uses the geometric mean of the two.
+func (p Speed) Duration(total, longest int64) time.Duration {
 	n := float64(max(p.Streams, 1))
-	alone := p.Rate / n * math.Sqrt(min(n, AtOnce))
+	alone := p.Rate / n * math.Sqrt(min(n, MaxConcurrent))
 	const century = 100 * 365 * 24 * 3600
-	return time.Duration(min(max(float64(total)/p.Rate, float64(most)/alone), century) * float64(time.Second))
+	return time.Duration(min(max(float64(total)/p.Rate, float64(longest)/alone), century) * float64(time.Second))
 }
 
-// Peak returns about how many bytes of filler are on the disks at most, for one replica of each partition. With Kafka's
-// defaults, a finished segment goes within six minutes. An unfinished fill also keeps its last segment, of up to 1 GiB.
-func (p Pace) Peak(fills []int64) int64 {
+// PeakBytes estimates the most disk space that the fills' records take at any time, for one replica of each partition. With Kafka's
+// defaults, a finished segment is deleted within six minutes. An unfinished fill also keeps its last segment, of up to 1 GiB.
+func (p Speed) PeakBytes(fills []int64) int64 {
 	const lingers, segment = 6 * time.Minute, 1 << 30
 	var total, unfinished int64
 	var long, short int
 	for _, n := range slices.Backward(slices.Sorted(slices.Values(fills))) {
 		total += n
 		begun := &short
-		if n >= Long {
+		if n >= LongFillOffsets {
 			begun = &long
 		}
 		*begun++
-		if *begun <= AtOnce {
+		if *begun <= MaxConcurrent {
 			unfinished += min(Bytes(n), segment)
 		}
 	}

@@ -1,11 +1,14 @@
-// Package fill advances an empty partition to a chosen offset. A broker can't be told an offset, so it gets batches of
-// empty records, which are deleted again at once. estimate.go says how far to go, and what that costs. trial.go finds out
-// whether a cluster allows a fill, and how fast it is. replace.go says whether a log that has records may get another fill.
+// Package fill advances an empty partition to a chosen offset. Kafka has no API to set a partition's offset. So the package writes batches
+// of empty records, called filler, and deletes them again at once. estimate.go computes how far to fill, and what that costs. trial.go
+// tests whether a cluster allows a fill, and measures its speed. replace.go decides whether a log that has records may be deleted and
+// filled again.
 //
-// An overshoot can't be undone. So every process writes as the same idempotent producer, and a batch's sequence number is
-// its offset. The broker then takes a batch only at the place that it was made for, whether it is a retry or comes from
-// an owner that was replaced. But a broker forgets a producer with such old timestamps at its next check, within ten
-// minutes. So a batch is also sent only right after the leader has shown that the log ends at its place.
+// A fill that goes too far can't be undone. So every process writes as the same idempotent producer, and uses a batch's offset as its
+// sequence number. The broker then accepts a batch only at the intended offset, even if the batch is a retry or comes from an instance that
+// has been replaced.
+//
+// But the filler's timestamps are so old that the broker expires the producer's state at its next check, within ten minutes. So, in
+// addition, a batch is sent only right after the leader has reported that the log ends at the batch's offset.
 package fill
 
 import (
@@ -29,53 +32,61 @@ import (
 )
 
 const (
-	// firstProducer and the ids above it mark filler. Neither a broker nor Lockstep gives them to a client.
+	// firstProducer is the lowest producer id that marks a batch as filler. Neither a broker nor Lockstep gives such an id to a client.
 	firstProducer = math.MaxInt64 - math.MaxInt16
-	// perBatch is the size at which brokers take the most offsets a second.
-	perBatch = 100_000
-	timeout  = 30 * time.Second
-	// fresh is how long a log's end counts as known. A take-over lasts longer.
-	fresh = 3 * time.Second
-	// followers is how long the last deletion waits for the other replicas.
-	followers = 2 * time.Second
-	// sealTime lies further from 0 and from today than any segment.ms in use: it is in 1990.
-	sealTime = 20 * 365 * 24 * 3600 * 1000
+	// recordsPerBatch is the batch size at which brokers accept the most offsets a second.
+	recordsPerBatch = 100_000
+	timeout         = 30 * time.Second
+	// maxEndAge is how long the fill relies on an end offset that the leader has reported. Another instance needs longer than that to take
+	// the partition over.
+	maxEndAge = 3 * time.Second
+	// followerWait is how long the last DeleteRecords request waits for the followers.
+	followerWait = 2 * time.Second
+	// rollTimestamp is a timestamp that makes the broker begin a new segment. It lies in 1990, which is further from both 0 and today than
+	// any segment.ms in use.
+	rollTimestamp = 20 * 365 * 24 * 3600 * 1000
 )
 
 // ErrForeign means that the log holds records that are not filler. Nothing was deleted.
 var ErrForeign = errors.New("somebody else has written to the partition")
 
-// Partition is a partition that holds nothing but filler. Its cleanup.policy must allow DeleteRecords.
+// Partition is a destination partition that is to be filled, with the settings for its fill. The partition must contain only the fill's
+// empty records, and its cleanup.policy must allow DeleteRecords.
 type Partition struct {
-	Client    *kgo.Client // reaches the brokers, not a proxy
+	Client    *kgo.Client // must connect to the brokers, not to a proxy
 	Topic     string
 	Partition int32
 	Limit     *ratelimit.Limiter // may be nil
-	// Round is 0 for a new partition. A log that begins anew needs another value, which all its owners must agree on.
+	// Round selects the filler's producer id. It is 0 for a new partition. A log that is filled again needs a different value, and all
+	// instances that fill the log must use the same value.
 	Round int16
-	// Discard is the offset below which all records are deleted, whether they are filler or not.
-	Discard int64
-	// Timeless says that the records to come have no timestamp. Retention would give them that of the filler.
-	Timeless bool
-	// Seal says that no record may come for long. Brokers never free a log's last segment for DeleteRecords, so the last
-	// record of the filler then gets a timestamp that begins a segment.
-	Seal bool
+	// DiscardBelow is the offset below which all records are deleted, whether they are filler or not.
+	DiscardBelow int64
+	// NoTimestamp means that the records that will be mirrored have no timestamp. The filler then has none either, because retention would
+	// apply the filler's timestamp to those records.
+	NoTimestamp bool
+	// RollSegment means that no record may follow the filler for a long time. DeleteRecords never frees a log's last segment. So the last
+	// filler record then gets a timestamp that makes the broker begin a new segment.
+	RollSegment bool
 }
 
-// leader is the partition under one leader epoch.
+// leader is the connection to the leader of a partition that is being filled, with the log's start and end offsets. It is valid for one
+// leader epoch.
 type leader struct {
 	kmsg.Requestor
 	logread.Target
-	start, end int64
-	asked      time.Time // when the request that told the end was made
+	start, end   int64
+	endCheckedAt time.Time // when the request was sent whose response gave end
 }
 
-// stale reports whether another owner may have written since the end was told. The monotonic clock stands still while a
-// machine is suspended, so the wall clock counts too.
-func (l leader) stale() bool { return max(time.Since(l.asked), time.Since(l.asked.Round(0))) > fresh }
+// stale reports whether l.end is so old that another instance may have written to the partition since. It checks the wall clock too,
+// because the monotonic clock stands still while a machine is suspended.
+func (l leader) stale() bool {
+	return max(time.Since(l.endCheckedAt), time.Since(l.endCheckedAt.Round(0))) > maxEndAge
+}
 
-// look asks where the log begins and ends.
-func (p Partition) look(ctx context.Context) (l leader, err error) {
+// findLeader finds the partition's leader, and requests the log start offset and the high watermark from it.
+func (p Partition) findLeader(ctx context.Context) (l leader, err error) {
 	l.Requestor, l.Target, err = ask.Leader(ctx, p.Client, p.Topic, p.Partition)
 	if err != nil {
 		return l, err
@@ -84,7 +95,7 @@ func (p Partition) look(ctx context.Context) (l leader, err error) {
 	if err != nil {
 		return l, err
 	}
-	l.asked = time.Now()
+	l.endCheckedAt = time.Now()
 	l.end, err = logread.OffsetOf(ctx, l.Requestor, logread.HighWatermark, l.Target)
 	return l, err
 }
@@ -92,7 +103,7 @@ func (p Partition) look(ctx context.Context) (l leader, err error) {
 // Is reports whether a batch is filler.
 func Is(b protocol.Batch) bool { return b.ProducerID() >= firstProducer }
 
-// fillerEnd returns where the filler ends that begins at an offset.
+// fillerEnd returns the end offset of the filler that begins at from. If other records follow the filler, it also returns ErrForeign.
 func (l leader) fillerEnd(ctx context.Context, from int64) (int64, error) {
 	end := l.end
 	err := logread.Each(from, l.end, func(at int64) (logread.Chunk, error) {
@@ -114,7 +125,7 @@ func (p Partition) Clear(ctx context.Context) (end int64, err error) {
 }
 
 func (p Partition) clear(ctx context.Context) (leader, error) {
-	l, err := p.look(ctx)
+	l, err := p.findLeader(ctx)
 	if err != nil {
 		return l, err
 	}
@@ -124,17 +135,17 @@ func (p Partition) clear(ctx context.Context) (leader, error) {
 	case written > l.end:
 		return l, fmt.Errorf("a write waits for the replicas: %w", kerr.OffsetNotAvailable)
 	}
-	_, err = l.fillerEnd(ctx, max(l.start, p.Discard))
+	_, err = l.fillerEnd(ctx, max(l.start, p.DiscardBelow))
 	if err == nil && l.start < l.end {
-		err = l.delete(ctx, l.end, followers)
+		err = l.delete(ctx, l.end, followerWait)
 	}
 	return l, err
 }
 
-// Sweep deletes the filler in front of a log's records, and returns the log's start. Brokers store their log starts only
-// once a minute, so a crash can bring filler back.
-func (p Partition) Sweep(ctx context.Context) (start int64, _ error) {
-	l, err := p.look(ctx)
+// DeleteLeadingFiller deletes the filler that precedes a log's records, and returns the log start offset. Brokers store their log start
+// offsets only once a minute, so a crash can bring deleted filler back.
+func (p Partition) DeleteLeadingFiller(ctx context.Context) (start int64, _ error) {
+	l, err := p.findLeader(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -145,29 +156,29 @@ func (p Partition) Sweep(ctx context.Context) (start int64, _ error) {
 	if start <= l.start {
 		return l.start, nil
 	}
-	return start, l.delete(ctx, start, followers)
+	return start, l.delete(ctx, start, followerWait)
 }
 
-// Advance writes filler until the log ends at target, or for about the given time. It returns the end as the broker tells
-// it afterwards, with no filler left below. A log that is beyond target stays so.
+// Advance writes filler until the log ends at target, or until about the time within has passed. It then deletes the filler, and returns
+// the end offset that the broker reports. If the log already ends beyond target, Advance writes nothing.
 func (p Partition) Advance(ctx context.Context, target int64, within time.Duration) (int64, error) {
 	l, err := p.clear(ctx)
 	if err != nil || l.end >= target {
 		return l.end, err
 	}
-	// This deletes nothing. It shows that filler can be deleted, before there is any.
+	// This request deletes nothing. It checks that deleting is possible, before any filler is written.
 	if err := l.delete(ctx, l.end, 0); err != nil {
 		return 0, err
 	}
 	turn, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
-	var b batch
-	for most := int64(perBatch); l.end < target; {
-		n, timestamp := p.next(target-l.end, most)
+	var b fillerBatch
+	for most := int64(recordsPerBatch); l.end < target; {
+		n, timestamp := p.nextBatch(target-l.end, most)
 		if err := b.build(int32(n), timestamp); err != nil {
 			return 0, err
 		}
-		raw := b.at(l.end, p.Round)
+		raw := b.encodeAt(l.end, p.Round)
 		if p.Limit.Wait(turn, len(raw)) != nil || l.stale() {
 			break
 		}
@@ -180,35 +191,37 @@ func (p Partition) Advance(ctx context.Context, target int64, within time.Durati
 			return 0, fmt.Errorf("write filler at offset %d: %w", l.end, err)
 		}
 		l.end += n
-		l.asked = sent
+		l.endCheckedAt = sent
 		if turn.Err() != nil {
 			break
 		}
 	}
-	var wait time.Duration // followers hear of a deletion only with their next fetch, which would slow each turn down
+	// Wait for the followers only at the end of the fill. They learn of a deletion only with their next fetch, which would slow every call
+	// down.
+	var wait time.Duration
 	if l.end == target {
-		wait = followers
+		wait = followerWait
 	}
-	// Each batch has landed where the one before ended, so all below is filler.
+	// Each batch has landed where the previous batch ended, so everything below l.end is filler.
 	if err := l.delete(ctx, l.end, wait); err != nil {
 		return 0, err
 	}
 	return p.Clear(ctx)
 }
 
-// next returns the size and the timestamp of the next batch. The timestamp is 0 if it can be. Deleted records with a later
-// one hide the others from look-ups by time, until their segment is gone. And 0 makes the first mirrored batch begin a
-// segment, so that the brokers free the filler's space.
-func (p Partition) next(left, most int64) (n, timestamp int64) {
+// nextBatch returns the number of records and the timestamp for the next filler batch. The timestamp is 0 where possible, for two reasons.
+// Deleted records with a later timestamp would hide other records from look-ups by time, until their segment is deleted. And after the
+// timestamp 0, the first mirrored batch begins a new segment, so the brokers can free the filler's disk space.
+func (p Partition) nextBatch(remaining, most int64) (n, timestamp int64) {
 	switch {
-	case p.Timeless:
-		return min(left, most), -1
-	case !p.Seal:
-		return min(left, most), 0
-	case left > 1:
-		return min(left-1, most), 0
+	case p.NoTimestamp:
+		return min(remaining, most), -1
+	case !p.RollSegment:
+		return min(remaining, most), 0
+	case remaining > 1:
+		return min(remaining-1, most), 0
 	}
-	return 1, sealTime
+	return 1, rollTimestamp
 }
 
 func (l leader) append(ctx context.Context, raw []byte, at int64) error {
@@ -235,8 +248,8 @@ func (l leader) append(ctx context.Context, raw []byte, at int64) error {
 	return nil
 }
 
-// delete moves the leader's log start. The leader also waits for every replica on a live broker, even for one that is stuck
-// outside of the ISR. So it is enough if the leader has done it when the wait is over.
+// delete advances the log start offset to below. The leader waits for the replicas on all running brokers, even for a replica that is stuck
+// outside the ISR. So a request that times out counts as a success if the leader itself has deleted the records.
 func (l leader) delete(ctx context.Context, below int64, wait time.Duration) error {
 	req := kmsg.NewPtrDeleteRecordsRequest()
 	req.TimeoutMillis = int32(wait.Milliseconds())
@@ -265,11 +278,12 @@ func (l leader) delete(ctx context.Context, below int64, wait time.Duration) err
 	return nil
 }
 
-// batch is filler whose records are compressed once.
-type batch struct{ kmsg.RecordBatch }
+// fillerBatch is a batch of the empty records that a fill writes. Its records are compressed once, and the batch is then sent again and
+// again with a new header.
+type fillerBatch struct{ kmsg.RecordBatch }
 
 // build gives the batch n records. They have an empty key, because a compacted topic refuses records without one.
-func (b *batch) build(n int32, timestamp int64) error {
+func (b *fillerBatch) build(n int32, timestamp int64) error {
 	b.FirstTimestamp = timestamp
 	b.MaxTimestamp = timestamp
 	if b.NumRecords == n {
@@ -277,7 +291,7 @@ func (b *batch) build(n int32, timestamp int64) error {
 	}
 	var plain, rec []byte
 	for i := range n {
-		rec = binary.AppendVarint(append(rec[:0], 0, 0), int64(i)) // attributes, time and offset
+		rec = binary.AppendVarint(append(rec[:0], 0, 0), int64(i)) // attributes, timestamp delta and offset delta
 		rec = append(rec, 0, 1, 0)                                 // an empty key, no value and no headers
 		plain = append(binary.AppendVarint(plain, int64(len(rec))), rec...)
 	}
@@ -292,8 +306,8 @@ func (b *batch) build(n int32, timestamp int64) error {
 	return enc.Close()
 }
 
-// at returns the batch for an offset.
-func (b *batch) at(offset int64, round int16) []byte {
+// encodeAt returns the batch's bytes, with the producer id and the sequence number for writing it at the given offset.
+func (b *fillerBatch) encodeAt(offset int64, round int16) []byte {
 	const lengthAt, crcAt, checked = 8, 17, 21
 	b.ProducerID = firstProducer + int64(round)
 	b.FirstSequence = int32(offset & math.MaxInt32)

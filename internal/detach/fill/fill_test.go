@@ -54,7 +54,7 @@ func (r *rig) advance(target int64, within time.Duration) int64 {
 func TestAdvanceEndsAtTheTarget(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, nil)
-		require.EqualValues(t, perBatch, r.advance(250_001, 0), "a turn without time writes one batch")
+		require.EqualValues(t, recordsPerBatch, r.advance(250_001, 0), "a turn without time writes one batch")
 		require.EqualValues(t, 250_001, r.advance(250_001, time.Minute))
 		require.EqualValues(t, 250_001, r.advance(7, time.Minute))
 
@@ -68,14 +68,14 @@ func TestAFormerOwnerCannotOvershoot(t *testing.T) {
 		r := newRig(t, nil)
 		former, err := r.clear(t.Context())
 		require.NoError(t, err)
-		var b batch
+		var b fillerBatch
 		require.NoError(t, b.build(70, 0))
-		require.NoError(t, former.append(t.Context(), b.at(0, 0), 0)) // it is killed before it deletes this
+		require.NoError(t, former.append(t.Context(), b.encodeAt(0, 0), 0)) // it is killed before it deletes this
 		r.holds(0, 70)
 		require.EqualValues(t, 100, r.advance(100, time.Minute))
 
-		require.NoError(t, former.append(t.Context(), b.at(0, 0), 0), "a retry")
-		require.ErrorIs(t, former.append(t.Context(), b.at(70, 0), 70), kerr.OutOfOrderSequenceNumber)
+		require.NoError(t, former.append(t.Context(), b.encodeAt(0, 0), 0), "a retry")
+		require.ErrorIs(t, former.append(t.Context(), b.encodeAt(70, 0), 70), kerr.OutOfOrderSequenceNumber)
 		r.holds(100, 100)
 	})
 }
@@ -91,7 +91,7 @@ func TestOtherRecordsAreNotDeleted(t *testing.T) {
 		require.ErrorIs(t, err, ErrForeign)
 		r.holds(10, 11)
 
-		r.Round, r.Discard = 1, 11 // unless the log begins anew
+		r.Round, r.DiscardBelow = 1, 11 // unless the log begins anew
 		require.EqualValues(t, 100, r.advance(100, time.Minute))
 
 		// A former owner that takes one more turn leaves alone what the next one has mirrored.
@@ -117,21 +117,21 @@ func TestAdvanceKeepsToTheLimit(t *testing.T) {
 		r := newRig(t, nil)
 		r.Limit = &ratelimit.Limiter{}
 		r.Limit.Set(ratelimit.Rates{Live: 100, All: 100}, time.Now())
-		require.LessOrEqual(t, r.advance(10*perBatch, 300*time.Millisecond), int64(perBatch))
+		require.LessOrEqual(t, r.advance(10*recordsPerBatch, 300*time.Millisecond), int64(recordsPerBatch))
 	})
 }
 
 func TestCostIsThatOfTheBatches(t *testing.T) {
-	var b batch
-	require.NoError(t, b.build(perBatch, 0))
-	require.InEpsilon(t, len(b.at(0, 0)), Bytes(perBatch), 0.1, "%d bytes", len(b.at(0, 0)))
+	var b fillerBatch
+	require.NoError(t, b.build(recordsPerBatch, 0))
+	require.InEpsilon(t, len(b.encodeAt(0, 0)), Bytes(recordsPerBatch), 0.1, "%d bytes", len(b.encodeAt(0, 0)))
 }
 
 func TestHolesAndFirst(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, ctx := newRig(t, nil), t.Context()
 		holes := func() bool {
-			found, err := Holes(ctx, r.Client, "t")
+			found, err := HasHoles(ctx, r.Client, "t")
 			require.NoError(t, err)
 			return found
 		}
@@ -147,9 +147,9 @@ func TestHolesAndFirst(t *testing.T) {
 		}
 		require.False(t, holes())
 		for offset, want := range map[int64]int64{0: 0, 10: 10, 15: 10, 20: 20} {
-			first, err := FirstAt(ctx, r.Client, "t", 0, offset)
+			first, err := FirstBatchAt(ctx, r.Client, "t", 0, offset)
 			require.NoError(t, err)
-			require.Equal(t, First{Base: want, Sure: offset < 20}, first)
+			require.Equal(t, FirstBatch{Base: want, Definite: offset < 20}, first)
 		}
 
 		txn := r.client(kgo.TransactionalID("x"))
@@ -157,9 +157,9 @@ func TestHolesAndFirst(t *testing.T) {
 		require.NoError(t, txn.ProduceSync(ctx, kgo.StringRecord("x")).FirstErr())
 		require.NoError(t, txn.EndTransaction(ctx, kgo.TryCommit))
 		require.True(t, holes())
-		first, err := FirstAt(ctx, r.Client, "t", 0, 20)
+		first, err := FirstBatchAt(ctx, r.Client, "t", 0, 20)
 		require.NoError(t, err)
-		require.False(t, first.Sure, "a transaction may have been aborted")
+		require.False(t, first.Definite, "a transaction may have been aborted")
 	})
 }
 
@@ -176,11 +176,11 @@ func (r *rig) refuseDeletion(with *kerr.Error) {
 
 // leave writes n records of filler, and doesn't delete them.
 func (r *rig) leave(n int32) {
-	l, err := r.look(r.t.Context())
+	l, err := r.findLeader(r.t.Context())
 	require.NoError(r.t, err)
-	var b batch
+	var b fillerBatch
 	require.NoError(r.t, b.build(n, 0))
-	require.NoError(r.t, l.append(r.t.Context(), b.at(l.end, 0), l.end))
+	require.NoError(r.t, l.append(r.t.Context(), b.encodeAt(l.end, 0), l.end))
 }
 
 func TestAStuckFollowerHoldsNoFillUp(t *testing.T) {
@@ -203,7 +203,7 @@ func TestAnOwnerThatHasSleptWritesNothing(t *testing.T) {
 		r := newRig(t, nil)
 		r.ControlKey(int16(kmsg.DeleteRecords), func(kmsg.Request) (kmsg.Response, error, bool) {
 			r.DropControl()
-			r.SleepControl(func() { time.Sleep(fresh) })
+			r.SleepControl(func() { time.Sleep(maxEndAge) })
 			return nil, nil, false
 		})
 		require.Zero(t, r.advance(100, time.Minute))
@@ -218,7 +218,7 @@ func TestSweepDeletesOnlyTheFillerInFront(t *testing.T) {
 		r.leave(7)
 		require.NoError(t, r.client().ProduceSync(t.Context(), kgo.StringRecord("mine")).FirstErr())
 		for range 2 {
-			start, err := r.Sweep(t.Context())
+			start, err := r.DeleteLeadingFiller(t.Context())
 			require.NoError(t, err)
 			require.EqualValues(t, 12, start)
 			r.holds(12, 13)
@@ -232,12 +232,12 @@ func TestOnlyTheLastRecordSealsTheFiller(t *testing.T) {
 		want [][2]int64
 	}{
 		"records follow": {Partition{}, [][2]int64{{10, 0}, {10, 0}}},
-		"none follows":   {Partition{Seal: true}, [][2]int64{{10, 0}, {9, 0}, {1, sealTime}}},
-		"without a time": {Partition{Seal: true, Timeless: true}, [][2]int64{{10, -1}, {10, -1}}},
+		"none follows":   {Partition{RollSegment: true}, [][2]int64{{10, 0}, {9, 0}, {1, rollTimestamp}}},
+		"without a time": {Partition{RollSegment: true, NoTimestamp: true}, [][2]int64{{10, -1}, {10, -1}}},
 	} {
 		var got [][2]int64
 		for left := int64(20); left > 0; {
-			n, timestamp := x.next(left, 10)
+			n, timestamp := x.nextBatch(left, 10)
 			got, left = append(got, [2]int64{n, timestamp}), left-n
 		}
 		require.Equal(t, x.want, got, name)
@@ -245,13 +245,13 @@ func TestOnlyTheLastRecordSealsTheFiller(t *testing.T) {
 }
 
 func TestPace(t *testing.T) {
-	p := Pace{Rate: 4e6, Streams: 4}
-	require.Equal(t, 100*time.Second, p.Takes(400e6, 10e6))
-	require.Equal(t, 200*time.Second, p.Takes(400e6, 400e6), "between 100 and 400 s")
-	require.Equal(t, 100*time.Second, Pace{Rate: 4e6, Streams: 1}.Takes(400e6, 400e6))
+	p := Speed{Rate: 4e6, Streams: 4}
+	require.Equal(t, 100*time.Second, p.Duration(400e6, 10e6))
+	require.Equal(t, 200*time.Second, p.Duration(400e6, 400e6), "between 100 and 400 s")
+	require.Equal(t, 100*time.Second, Speed{Rate: 4e6, Streams: 1}.Duration(400e6, 400e6))
 
-	require.Equal(t, Bytes(100e6), p.Peak([]int64{50e6, 50e6}))
+	require.Equal(t, Bytes(100e6), p.PeakBytes([]int64{50e6, 50e6}))
 	many := slices.Repeat([]int64{50e6}, 10_000)
-	require.Equal(t, p.Peak(many[:1000]), p.Peak(many), "it doesn't grow with the partitions")
-	require.Less(t, p.Peak(append(many, 1e12)), int64(3e9))
+	require.Equal(t, p.PeakBytes(many[:1000]), p.PeakBytes(many), "it doesn't grow with the partitions")
+	require.Less(t, p.PeakBytes(append(many, 1e12)), int64(3e9))
 }

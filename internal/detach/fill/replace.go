@@ -11,30 +11,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// KeptError is a lasting reason why a log is not replaced without an operator.
-type KeptError string
+// NotReplaceableError is a permanent reason why Lockstep doesn't delete, fill and mirror a partition's copy again by itself. An operator
+// must then decide about the copy.
+type NotReplaceableError string
 
-func (e KeptError) Error() string { return string(e) }
+func (e NotReplaceableError) Error() string { return string(e) }
 
 const (
-	errLarge  KeptError = "the copy is too large or too old"
-	errOthers KeptError = "the copy has records that were cut, repeated or written by others"
+	errLarge  NotReplaceableError = "the copy is too large or too old"
+	errOthers NotReplaceableError = "the copy has records that were cut, repeated or written by others"
 
-	// mostReplaced is how many bytes of a partition are copied again unasked.
-	mostReplaced = 64 << 20
+	// maxReplacedBytes is the size of the largest copy of a partition that Lockstep replaces without an operator.
+	maxReplacedBytes = 64 << 20
 )
 
-// Copy is a mirrored log that is to be deleted, filled and mirrored again in the same partition.
+// Copy describes a partition's mirrored log that Lockstep wants to replace, because the log needs a longer fill. The log is to be deleted,
+// filled and mirrored again within the same partition.
 type Copy struct {
 	Log      *epoch.Log
-	From, To int64 // where its first fill has ended, and about where the next one will
-	Begun    bool  // an earlier try was interrupted, and may have left its batches
+	From, To int64 // From is where the first fill ended, and To is about where the next fill will end
+	Begun    bool  // an earlier try was interrupted, and may have left its batches in the log
 }
 
-// Replaceable reads the partition, and returns the end below which it holds nothing but a small copy. Otherwise it returns
-// a [KeptError].
+// Replaceable reads the partition, and checks that it contains nothing but a small copy. It returns the end offset up to which it has
+// checked. If the copy must not be replaced automatically, it returns a [NotReplaceableError].
 func (p Partition) Replaceable(ctx context.Context, c Copy) (end int64, _ error) {
-	l, err := p.look(ctx)
+	l, err := p.findLeader(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -44,30 +46,32 @@ func (p Partition) Replaceable(ctx context.Context, c Copy) (end int64, _ error)
 	case err != nil:
 		return 0, err
 	case len(denied) > 0:
-		return 0, KeptError("its user lacked Delete on the topic")
+		return 0, NotReplaceableError("its user lacked Delete on the topic")
 	case configs[p.Topic].Compacts():
-		return 0, KeptError("the topic has become compacted")
+		return 0, NotReplaceableError("the topic has become compacted")
 	}
-	size, span, err := l.measure(ctx, c)
+	size, timeRange, err := l.measure(ctx, c)
 	switch {
 	case err != nil:
 		// The log can't be read, or holds more than a small copy.
 	case size <= 0:
 		// The partition has no mirrored records, so deleting it loses nothing, and nothing is copied twice.
 	case c.Begun:
-		// An earlier try may have hidden or deleted the old copy already, so the limits below must not keep it from being finished.
+		// An earlier try may already have hidden or deleted the old copy. The replacement must then be finished, so the limits below don't
+		// apply.
 	case l.start > c.From:
-		// The log no longer begins where the fill ended, so the copy is old enough to have lost records. It is left to the operator.
+		// The log no longer begins where the fill ended, so the copy is old enough to have lost records. The operator must decide about
+		// such a copy.
 		err = errLarge
-	case !oneSegment(configs[p.Topic], size, span, c.To-l.end):
+	case !fitsOneSegment(configs[p.Topic], size, timeRange, c.To-l.end):
 		// The old copy, the filler and the new copy would not fit into one segment, so a search by time could miss records (H35).
 		err = errLarge
 	}
 	return l.end, err
 }
 
-// measure returns the bytes of a copy, and the milliseconds between its oldest and its newest batch.
-func (l leader) measure(ctx context.Context, c Copy) (size, span int64, _ error) {
+// measure returns the size of a copy in bytes, and the milliseconds between its oldest and its newest batch.
+func (l leader) measure(ctx context.Context, c Copy) (size, timeRange int64, _ error) {
 	oldest, newest := int64(math.MaxInt64), int64(-1)
 	walker := c.Log.Walk(0, false).Lenient(c.Log.Open().PStart)
 	err := logread.Each(l.start, l.end, func(at int64) (logread.Chunk, error) {
@@ -83,13 +87,13 @@ func (l leader) measure(ctx context.Context, c Copy) (size, span int64, _ error)
 		if c.Begun && h.Gen < c.Log.Spans[0].Gen {
 			return nil
 		}
-		if _, verdict := walker.Next(h); verdict != epoch.Live {
+		if _, visibility := walker.Next(h); visibility != epoch.Live {
 			return errOthers
 		}
 		oldest = min(oldest, b.MaxTimestamp())
 		newest = max(newest, b.MaxTimestamp())
 		size += int64(b.Size())
-		if size > mostReplaced {
+		if size > maxReplacedBytes {
 			return errLarge
 		}
 		return nil
@@ -97,12 +101,13 @@ func (l leader) measure(ctx context.Context, c Copy) (size, span int64, _ error)
 	return size, newest - oldest, err
 }
 
-// oneSegment reports whether a copy, some offsets of filler and the same copy again fit into one segment. A broker looks
-// for a time only in the first segment that has had a later one. So deleted records would hide their copies in the next.
-func oneSegment(c ask.Configs, size, span, offsets int64) bool {
+// fitsOneSegment reports whether the old copy, the given number of filler records and the new copy fit into one segment. A broker looks a
+// timestamp up only in the first segment that has ever had a later timestamp. So the old copy's deleted records would hide the new copy's
+// records in the next segment.
+func fitsOneSegment(c ask.Configs, size, timeRange, offsets int64) bool {
 	filler := Bytes(offsets)
 	if codec := c.Values["compression.type"]; codec != "producer" && codec != "zstd" {
-		filler = 10 * offsets // that is its size without compression
+		filler = 10 * offsets // the size of the filler without compression
 	}
-	return 2*size+filler <= c.Int("segment.bytes")/10*9 && span < c.Int("segment.ms")-max(c.Int("segment.jitter.ms"), 0)
+	return 2*size+filler <= c.Int("segment.bytes")/10*9 && timeRange < c.Int("segment.ms")-max(c.Int("segment.jitter.ms"), 0)
 }

@@ -19,25 +19,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 )
 
-// TryPolicy has the brokers validate the configs that let a compacted topic delete its filler. It changes nothing. If
-// [trial.Refused] holds for the error, the topic can't be filled.
+// TryPolicy has the brokers validate the configs that a compacted topic needs so that its filler can be deleted. It changes nothing. If
+// [trial.Refused] returns true for the error, the topic can't be filled.
 func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
 	all, err := ask.TopicConfigs(ctx, cl, topic)
 	switch {
 	case err != nil:
 		return fmt.Errorf("describe configs of topic %s: %w", topic, err)
-	case !all[topic].Compacts(): // a refusal would say nothing about the change from compact
+	case !all[topic].Compacts(): // the validation must start from cleanup.policy=compact to be meaningful
 		return fmt.Errorf("topic %s is not compacted yet", topic)
 	case all[topic].Deletes():
 		return nil
 	}
-	answers, err := kadm.NewClient(cl).ValidateAlterTopicConfigs(ctx, []kadm.AlterConfig{
+	responses, err := kadm.NewClient(cl).ValidateAlterTopicConfigs(ctx, []kadm.AlterConfig{
 		{
 			Name:  "cleanup.policy",
 			Value: new("delete,compact"),
 		}, {Name: "retention.ms", Value: new("-1")}, {Name: "retention.bytes", Value: new("-1")},
 	}, topic)
-	for _, a := range answers {
+	for _, a := range responses {
 		err = cmp.Or(err, trial.Explained(a.Err, a.ErrMessage))
 	}
 	if err != nil {
@@ -46,8 +46,8 @@ func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
 	return nil
 }
 
-// Undeletable returns the topics on which the user lacks Delete. They needn't exist. It asks to delete nothing in a
-// partition that none has, and a broker looks at the right first.
+// Undeletable returns the topics on which Lockstep's user lacks the Delete right. The topics needn't exist. Undeletable sends DeleteRecords
+// for a partition number that no topic has. That deletes nothing, and the broker checks the right before the partition.
 func Undeletable(ctx context.Context, broker kmsg.Requestor, topics []string) (denied []string, _ error) {
 	req := kmsg.NewPtrDeleteRecordsRequest()
 	for _, topic := range topics {
@@ -68,16 +68,16 @@ func Undeletable(ctx context.Context, broker kmsg.Requestor, topics []string) (d
 	return denied, nil
 }
 
-// Measure fills the first partitions of a new topic side by side, for some turns. The first turn doesn't count, because a
-// broker has yet to compile its code then.
-func Measure(ctx context.Context, cl *kgo.Client, topic string, partitions int, turn time.Duration, turns int) (Pace, error) {
+// Measure measures the fill speed, by filling the first partitions of a new topic concurrently. It fills for the given number of turns,
+// each of the duration turn. The first turn is not measured, because the broker's JVM is still compiling the code then.
+func Measure(ctx context.Context, cl *kgo.Client, topic string, partitions int, turn time.Duration, turns int) (Speed, error) {
 	rates := make([]float64, partitions)
 	g, ctx := errgroup.WithContext(ctx)
 	for i := range rates {
 		g.Go(func() error {
 			p := Partition{Client: cl, Topic: topic, Partition: int32(i)}
 			from, err := p.Advance(ctx, math.MaxInt64, turn)
-			for kerr.IsRetriable(err) && backoff.Sleep(ctx, 100*time.Millisecond) { // the topic is new
+			for kerr.IsRetriable(err) && backoff.Sleep(ctx, 100*time.Millisecond) { // the brokers may not have the new topic yet
 				from, err = p.Advance(ctx, math.MaxInt64, turn)
 			}
 			began := time.Now()
@@ -90,14 +90,14 @@ func Measure(ctx context.Context, cl *kgo.Client, topic string, partitions int, 
 		})
 	}
 	if err := g.Wait(); err != nil {
-		return Pace{}, err
+		return Speed{}, err
 	}
-	pace := Pace{Streams: partitions}
+	speed := Speed{Streams: partitions}
 	for _, r := range rates {
-		pace.Rate += r
+		speed.Rate += r
 	}
-	if pace.Rate > 0 {
-		return pace, nil
+	if speed.Rate > 0 {
+		return speed, nil
 	}
-	return Pace{}, errors.New("the brokers answer too slowly for any filler to be written")
+	return Speed{}, errors.New("the brokers answer too slowly for any filler to be written")
 }

@@ -11,19 +11,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Only a mirror's cut tells which records of a log the other cluster lacks. After a switch, it takes a moment until the mirror
-// back has cut each partition, and no answer about such a partition is complete before that.
+// Which records of a log the other cluster lacks is known only after a mirror has truncated the log. After a switch, the mirror in the
+// opposite direction needs a moment to truncate each partition. Until then, any report about such a partition is incomplete.
 
-// ErrNotCompared is the reason why a partition can't be judged before its cut.
+// ErrNotCompared means that a partition's diverged records are not known yet, because no mirror has truncated the partition.
 var ErrNotCompared = errors.New("its log has not been compared with the other cluster's yet")
 
-// Uncut reports whether a partition has records that clients wrote here, and is about to be cut to what the source has.
-func Uncut(view *ledger.View, p *ledger.Partition) bool {
+// AwaitsTruncation reports whether a partition has records that clients wrote on this cluster, and is about to be truncated to the records
+// that the source has.
+func AwaitsTruncation(view *ledger.View, p *ledger.Partition) bool {
 	r := p.Record
 	switch {
 	case r == nil:
 		return false
-	case r.Log.Open() == nil: // a copy that is being filled, or whose source has deleted the topic, may stay so for long
+	case r.Log.Open() == nil:
+		// Nothing is mirrored yet. That can last long if the copy is being filled, or if the source has deleted the topic.
 		return r.State == epoch.StateLogAlignment && r.Error == "" && view.Fill(p.Topic, p.Partition) == nil
 	case r.Log.Open().Kind != epoch.Native:
 		return false
@@ -35,18 +37,18 @@ func Uncut(view *ledger.View, p *ledger.Partition) bool {
 	return r.State == epoch.StateLogAlignment
 }
 
-// cutWait is how long [AwaitCuts] waits for the next cut.
-const cutWait = 20 * time.Second
+// truncationWait is how long [AwaitTruncations] waits for the next partition to be truncated.
+const truncationWait = 20 * time.Second
 
-// AwaitCuts waits until some partitions have entries in the ledger and are cut. It gives up when none has got there for a while,
-// because no Lockstep may be running.
-func AwaitCuts(ctx context.Context, view *ledger.View, keys []partkey.Key) {
+// AwaitTruncations waits until each of the partitions has a ledger entry and is truncated. It gives up if no further partition gets that
+// far within truncationWait, because it may be that no instance is running.
+func AwaitTruncations(ctx context.Context, view *ledger.View, keys []partkey.Key) {
 	done := func(k partkey.Key) bool {
 		p := view.Partition(k.Topic, k.Partition)
-		return p != nil && (!Uncut(view, p) || p.Record.Error != "")
+		return p != nil && (!AwaitsTruncation(view, p) || p.Record.Error != "")
 	}
 	for keys = slices.DeleteFunc(slices.Clone(keys), done); len(keys) > 0; {
-		limited, cancel := context.WithTimeout(ctx, cutWait)
+		limited, cancel := context.WithTimeout(ctx, truncationWait)
 		view.Until(limited, func() bool { return slices.ContainsFunc(keys, done) })
 		cancel()
 		before := len(keys)

@@ -89,11 +89,11 @@ func (x *phys) list(l *epoch.Log) (recs []string, ranges []Range, unknown int) {
 	log := &memlog.Log{All: x.batch, Start: x.batch[0].BaseOffset(), End: x.p}
 	f, err := newScan(&ledger.PartitionState{Log: *l}, nil, false).run(x.t.Context(), log)
 	require.NoError(x.t, err)
-	var pts []point
+	var pts []recordSummary
 	require.NoError(x.t, f.each(x.t.Context(), log, func(r Record) error {
 		require.Equal(x.t, []Header{{Key: []byte("h"), Value: []byte{0xff}}}, r.Headers)
 		recs = append(recs, fmt.Sprintf("%d(%d) %s %s", r.Offset, r.Epoch, r.Value, r.Origin))
-		pts = append(pts, point{v: r.Offset, time: r.Timestamp, epoch: r.Epoch, origin: r.Origin})
+		pts = append(pts, recordSummary{v: r.Offset, time: r.Timestamp, epoch: r.Epoch, origin: r.Origin})
 		return nil
 	}))
 	return recs, rangesOf(pts), f.unknown
@@ -213,11 +213,11 @@ func TestStartInside(t *testing.T) {
 }
 
 func TestNewer(t *testing.T) {
-	require.True(t, newer(2, 1))
-	require.False(t, newer(1, 1))
-	require.False(t, newer(1, 2))
-	require.True(t, newer(3, epoch.MaxGeneration))
-	require.False(t, newer(epoch.MaxGeneration, 3))
+	require.True(t, isNewerGeneration(2, 1))
+	require.False(t, isNewerGeneration(1, 1))
+	require.False(t, isNewerGeneration(1, 2))
+	require.True(t, isNewerGeneration(3, epoch.MaxGeneration))
+	require.False(t, isNewerGeneration(epoch.MaxGeneration, 3))
 }
 
 // Just after a switch, the mirror back has an entry for a partition before it has taken the log over.
@@ -227,9 +227,9 @@ func TestALogWithoutSpansIsNotJudged(t *testing.T) {
 	log := &memlog.Log{All: x.batch, End: x.p}
 	f, err := newScan(&ledger.PartitionState{State: epoch.StateLogAlignment}, nil, false).run(t.Context(), log)
 	require.NoError(t, err)
-	require.Empty(t, f.dead)
+	require.Empty(t, f.hidden)
 	require.Zero(t, f.unknown)
-	require.ErrorIs(t, f.unjudged, ErrNotCompared)
+	require.ErrorIs(t, f.incomplete, ErrNotCompared)
 }
 
 // A failback has cut back to offset 1 for a transaction, although both logs were the same up to offset 3. Nothing is copied again yet.
@@ -246,12 +246,12 @@ func TestOnlyTheSourceKnowsWhatACopyHasNotReached(t *testing.T) {
 	list := func(down error) (values []string, unjudged error) {
 		f, err := newScan(r, nil, false).run(t.Context(), log)
 		require.NoError(t, err)
-		f.onSource = func(_ context.Context, id identity) (bool, error) { return id.v == 1, down }
+		f.onSource = func(_ context.Context, id recordIdentity) (bool, error) { return id.v == 1, down }
 		require.NoError(t, f.each(t.Context(), log, func(r Record) error {
 			values = append(values, string(r.Value))
 			return nil
 		}))
-		return values, f.unjudged
+		return values, f.incomplete
 	}
 	values, unjudged := list(nil)
 	require.Equal(t, []string{"open2", "lost3"}, values)

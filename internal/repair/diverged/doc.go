@@ -1,16 +1,16 @@
-// Package diverged finds the records that a cut has removed from a partition's virtual log, after a failback or an
-// unclean election on the source. Their dead batches stay in the destination's physical log until retention removes
-// them.
+// Package diverged finds the records that Lockstep has truncated from a partition, after a failback or after an unclean leader election on
+// the source. Lockstep truncates by hiding batches, so the records stay in the broker's log until retention removes them.
 //
-// The stamps and the ledger suffice to tell dead batches from live ones (scan.go). Batches that clients wrote while the
-// partition was STOPPED have no stamps. Their offsets follow from the description of that stop, even if the ledger no
-// longer has that span.
+// The ledger and the stamps (the source's offset and epoch in a mirrored batch's header) show which batches are hidden (scan.go). Batches
+// that clients wrote after a failover have no stamps. The offsets that clients saw for these batches follow from the stored description of
+// that failover, even if the ledger no longer describes that range of the log.
 //
-// Every committed record of a dead batch is reported (scan_result.go), with two exceptions that both need a proof: the live
-// log has the same record (live_batches.go), or it has had it until retention or the cleaner came (epoch_history.go).
+// Every committed record of a hidden batch is reported (scan_result.go), with two exceptions that must both be proven. Either the visible
+// log has the same record (visible_batches.go), or the visible log had the record until retention or compaction removed it
+// (epoch_history.go).
 //
-// A record is reported only with evidence that the cluster in use lacks it. A log that no mirror has cut yet gives none
-// (await_cut.go), and where a copy is behind, only its source can tell (lookup.go).
+// A record is reported only if there is evidence that the cluster in use lacks it. A log that no mirror has truncated yet gives no such
+// evidence (await_truncation.go). If the copy is behind its source, the record must be looked up on the source (lookup.go).
 //
-// [Import] writes the records of an export back as new ones. It doesn't trust the file, and looks each record up first.
+// [Import] writes the records of an export back as new records. It doesn't trust the file, and first looks each record up.
 package diverged

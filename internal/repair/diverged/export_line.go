@@ -15,14 +15,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
-// Line is one record of an export.
+// Line is one line of the JSON file that `lockstep diverged export` writes and `lockstep diverged import` reads. It holds one diverged
+// record with its topic and partition.
 type Line struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Record
 }
 
-// maxLine holds the largest record that can be written back, in base64.
+// maxLine limits the length of a line. It is enough for the largest record that can be written back, in base64.
 const maxLine = 128 << 20
 
 // eachLine calls f for the records of an export.
@@ -44,14 +45,15 @@ func eachLine(from io.Reader, f func(*Line) error) error {
 	return lines.Err()
 }
 
-// parseLine insists on every field that has a meaning, because a value that is merely missing would become a tombstone.
+// parseLine decodes one line of an export. It requires every field that affects the import, because a missing value would otherwise be
+// written as a tombstone.
 func parseLine(text []byte) (*Line, error) {
 	var fields map[string]json.RawMessage
 	if err := json.Unmarshal(text, &fields); err != nil {
 		return nil, err
 	}
 	for _, name := range []string{"topic", "partition", "offset", "epoch", "timestamp", "key", "value"} {
-		// Kafka allows a null key or value. Any other null would be read as 0 or "", and pass for what the export said.
+		// Kafka allows a null key or value. A null in any other field would silently be decoded as 0 or "".
 		nullable := name == "key" || name == "value"
 		if v, ok := fields[name]; !ok || (string(v) == "null" && !nullable) {
 			return nil, fmt.Errorf("it has no %s", name)
@@ -70,7 +72,7 @@ func parseLine(text []byte) (*Line, error) {
 			return nil, errors.New("a number of its producer is negative")
 		}
 	}
-	if l.Origin == Late { // a start may have mirrored it since
+	if l.Origin == Late { // a failback may have mirrored the record since the export
 		return nil, problem.Errorf("it is a late record, which %s appends", problem.Run("late append --all"))
 	}
 	return &l, nil

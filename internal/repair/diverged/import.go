@@ -15,96 +15,103 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
-// Import writes the records of an export to their STOPPED partitions, as new records.
+// Import is one run of `lockstep diverged import`. It reads an export of diverged records, and appends them as new records to their
+// partitions, which must be STOPPED.
 type Import struct {
 	File io.ReadSeeker
-	// Selected reports whether a line's partition is meant, and Chosen whether its record is.
+	// Selected reports whether the operator has selected a line's topic and partition. Chosen reports whether the line's record passes the
+	// operator's other filters.
 	Selected, Chosen func(*Line) bool
 	Destination      []kgo.Opt
-	View             *ledger.View // the destination's ledger; must be running
-	// Source returns what is needed to ask a mirror's source, or nil if it is not to be asked. A record that was written
-	// back or sent again on that side has come here with the mirror.
+	View             *ledger.View // the in-memory copy of the destination's ledger, which must be running
+	// Source returns the access to a mirror's source, or nil if the source must not be queried. The source matters because a record may
+	// have been written back or sent again on the source, and then mirrored to this cluster.
 	Source func(ctx context.Context, mirror string) (*Source, error)
-	// Paired names the mirror of an installation at two sites, and is empty for any other.
-	Paired string
-	// Compacted lets old values replace newer ones in compacted topics. Without it, their records are skipped.
-	Compacted        bool
+	// PairedMirror is the mirror's name if the installation has two sites. Otherwise it is empty.
+	PairedMirror string
+	// AllowCompacted allows writes to compacted topics, where an old value may replace a newer value. Without it, the records of compacted
+	// topics are skipped.
+	AllowCompacted   bool
 	SkipTransactions bool
 	DryRun           bool
-	Wait             writeback.Wait // for retries; a dry run doesn't wait
+	Wait             writeback.Wait // waits for producers' retries; a dry run doesn't wait
 
-	cl      *kgo.Client
-	sources map[string]*Source // by mirror
-	splits  writeback.Splits
-	retries map[partkey.Key]*writeback.Retries
-	awaited map[partkey.Key]*ledger.PartitionState // the partitions in which retries may still arrive
-	here    *lookup
-	risks   risks
+	cl          *kgo.Client
+	sources     map[string]*Source // by mirror
+	splits      writeback.SplitTxns
+	retries     map[partkey.Key]*writeback.Retries
+	awaited     map[partkey.Key]*ledger.PartitionState // the partitions in which producers' retries may still arrive
+	destination *recordLookup
+	rules       importRules
 }
 
-// Source is a mirror's source.
+// Source holds the client options and the ledger of a mirror's source cluster. An import uses them to skip records that were already
+// written back or sent again on that cluster.
 type Source struct {
 	Client []kgo.Opt
-	Ledger *ledger.View // nil if it has none
+	Ledger *ledger.View // nil if the source has no ledger
 
 	written *writeback.Written
 }
 
-// Imported counts an export's records by what became of them.
+// Imported is the result of `lockstep diverged import`. It counts how many of the file's records were written, and how many were skipped
+// for each reason.
 type Imported struct {
-	Records   int64 `json:"records"`           // written by this run, or to be written after a dry run
-	Before    int64 `json:"written_before"`    // settled here, by an import or an append of late records
-	OnSource  int64 `json:"written_on_source"` // the same, on the other side
-	SentAgain int64 `json:"sent_again"`        // by their producers
-	Shown     int64 `json:"shown"`             // at their own offsets, so they had never diverged
-	NotChosen int64 `json:"not_chosen"`
-	Split     int64 `json:"split"` // chosen, but not with the rest of their transactions
-	// Compacted were skipped in the CompactedTopics, and BesideCompacted in other topics, because transactions tie them to those.
+	Records       int64 `json:"records"`           // written by this run; in a dry run, the records that would be written
+	WrittenBefore int64 `json:"written_before"`    // handled on this cluster by an earlier import, or by an append of late records
+	OnSource      int64 `json:"written_on_source"` // handled on the source by an earlier import or append
+	SentAgain     int64 `json:"sent_again"`        // sent again by their producers
+	Shown         int64 `json:"shown"`             // visible at their own offsets, so they never diverged
+	NotChosen     int64 `json:"not_chosen"`
+	Split         int64 `json:"split"` // skipped because only a part of their transaction was chosen
+	// Compacted counts the records that were skipped in the CompactedTopics. BesideCompacted counts the records of other topics that were
+	// skipped because they may share a transaction with those records.
 	Compacted       int64    `json:"compacted,omitempty"`
 	CompactedTopics []string `json:"compacted_topics,omitempty"`
 	BesideCompacted int64    `json:"beside_compacted,omitempty"`
-	// Transactional are the records of transactions. With SkipTransactions they were skipped, and otherwise they are among Records.
+	// Transactional counts the records of transactions. With SkipTransactions, they were skipped. Otherwise they are also counted in
+	// Records.
 	Transactional int64 `json:"transactional,omitempty"`
 }
 
-// fate is what becomes of a chosen record.
-type fate uint8
+// importAction is what an import does with one record of the file: skip it, only mark it as written in the ledger, or write it.
+type importAction uint8
 
 const (
-	skip fate = iota
-	settle
+	skip importAction = iota
+	markWritten
 	write
 )
 
-// Run checks the whole file before it writes the first record, and a dry run ends after the same checks. After an error,
-// Records counts those that are known to be committed.
+// Run imports the file. It checks the whole file before it writes the first record, and a dry run ends after these checks. After an error,
+// Records counts the records that are known to be committed.
 func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
 	im.cl, err = kgo.NewClient(im.Destination...)
 	if err != nil {
 		return Imported{}, err
 	}
 	defer im.cl.Close()
-	im.here = newLookup(im.cl)
+	im.destination = newRecordLookup(im.cl)
 	if err := im.readConfigs(ctx); err != nil {
 		return Imported{}, err
 	}
-	if err := im.survey(ctx); err != nil {
+	if err := im.analyse(ctx); err != nil {
 		return Imported{}, err
 	}
 	var topics kadm.TopicsSet
-	var units writeback.Units
+	var units writeback.AtomicUnits
 	plan := writeback.NewWritten(im.View)
-	stops := map[*ledger.PartitionState]bool{}
-	plain := map[string]bool{}
-	n, err := im.each(ctx, plan, func(stop *ledger.PartitionState, r writeback.Record, f fate) error {
+	states := map[*ledger.PartitionState]bool{}
+	unmirrored := map[string]bool{}
+	n, err := im.each(ctx, plan, func(state *ledger.PartitionState, r writeback.Record, f importAction) error {
 		if f == write {
-			if err := im.risks.refuses(r); err != nil {
+			if err := im.rules.checkWritable(r); err != nil {
 				return err
 			}
-			if stop.State == "" { // see original
-				plain[r.Topic] = true
+			if state.State == "" { // the ledger has no entry for the partition; see placeholderState
+				unmirrored[r.Topic] = true
 			} else {
-				stops[stop] = true
+				states[state] = true
 			}
 			topics.Add(r.Topic)
 			units.Add(r)
@@ -115,7 +122,7 @@ func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
 		return plan.Add(r.Record)
 	})
 	if err == nil {
-		err = writeback.Writable(im.View, stops, plain)
+		err = writeback.Writable(im.View, states, unmirrored)
 	}
 	switch {
 	case err != nil:
@@ -131,9 +138,9 @@ func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
 }
 
 func (im *Import) awaitRetries(ctx context.Context) error {
-	for k, stop := range im.awaited {
+	for k, state := range im.awaited {
 		x := im.retries[k]
-		err := im.Wait.For(ctx, x, writeback.Moved(im.View, stop), func() error { return im.searchHere(ctx, x, stop) })
+		err := im.Wait.For(ctx, x, writeback.MovedAt(im.View, state), func() error { return im.searchDestination(ctx, x, state) })
 		if err != nil {
 			return fmt.Errorf("%s: wait for records that are sent again: %w", k, err)
 		}
@@ -141,8 +148,8 @@ func (im *Import) awaitRetries(ctx context.Context) error {
 	return nil
 }
 
-func (im *Import) write(ctx context.Context, topics kadm.TopicsSet, units *writeback.Units) (Imported, error) {
-	w, err := writeback.New(ctx, im.Destination, im.View, topics.Topics(), im.Compacted, units)
+func (im *Import) write(ctx context.Context, topics kadm.TopicsSet, units *writeback.AtomicUnits) (Imported, error) {
+	w, err := writeback.New(ctx, im.Destination, im.View, topics.Topics(), im.AllowCompacted, units)
 	if err != nil {
 		return Imported{}, err
 	}
@@ -156,20 +163,20 @@ func (im *Import) write(ctx context.Context, topics kadm.TopicsSet, units *write
 		}
 		return err
 	}
-	n, err := im.each(ctx, w.Written, func(stop *ledger.PartitionState, r writeback.Record, f fate) error {
+	n, err := im.each(ctx, w.Written, func(state *ledger.PartitionState, r writeback.Record, f importAction) error {
 		switch _, checked := topics[r.Topic]; {
 		case f == skip:
-			w.Pass(r)
+			w.Skip(r)
 			return nil
-		case f == settle:
-			return w.Settle(r)
+		case f == markWritten:
+			return w.MarkWritten(r)
 		case !checked:
 			return fmt.Errorf("the file has changed during the import, and now has topic %s too", r.Topic)
 		}
-		if stop.State == "" { // see original
-			stop = nil
+		if state.State == "" { // the ledger has no entry for the partition; see placeholderState
+			state = nil
 		}
-		if due, err := w.Add(ctx, stop, r); !due {
+		if due, err := w.Add(ctx, state, r); !due {
 			return err
 		}
 		return commit()
@@ -194,13 +201,14 @@ func (im *Import) lines(ctx context.Context, f func(*Line) error) error {
 	})
 }
 
-// survey finds the transactions that the choice splits, and the records that were sent again.
-func (im *Import) survey(ctx context.Context) error {
+// analyse reads the file to find the transactions of which only some records are chosen. It then searches the logs for records that their
+// producers have sent again.
+func (im *Import) analyse(ctx context.Context) error {
 	im.sources = map[string]*Source{}
-	im.splits = writeback.Splits{}
+	im.splits = writeback.SplitTxns{}
 	im.retries = map[partkey.Key]*writeback.Retries{}
-	here := writeback.NewWritten(im.View)
-	stops := map[partkey.Key]*ledger.PartitionState{}
+	written := writeback.NewWritten(im.View)
+	states := map[partkey.Key]*ledger.PartitionState{}
 	im.awaited = map[partkey.Key]*ledger.PartitionState{}
 	err := im.lines(ctx, func(l *Line) error {
 		if !im.Selected(l) {
@@ -208,22 +216,22 @@ func (im *Import) survey(ctx context.Context) error {
 		}
 		r := l.record()
 		chosen := im.Chosen(l)
-		stop, err := im.unwritten(ctx, here, r, chosen, &Imported{})
-		if stop == nil {
+		state, err := im.stateIfUnwritten(ctx, written, r, chosen, &Imported{})
+		if state == nil {
 			return err
 		}
 		im.splits.Add(r, chosen)
 		if chosen {
 			k := partkey.Of(l.Topic, l.Partition)
-			if stops[k] == nil {
-				stops[k] = stop
+			if states[k] == nil {
+				states[k] = state
 				im.retries[k] = &writeback.Retries{}
 			}
 			im.retries[k].Want(r)
-			if l.Origin != Direct { // a producer at the brokers doesn't move to another cluster
-				im.awaited[k] = stops[k]
+			if l.Origin != Direct { // a producer that writes directly to the brokers doesn't move to another cluster
+				im.awaited[k] = states[k]
 			}
-			im.risks.add(r)
+			im.rules.add(r)
 		}
 		return nil
 	})
@@ -231,24 +239,24 @@ func (im *Import) survey(ctx context.Context) error {
 		return err
 	}
 	im.splits.End()
-	for k, stop := range stops {
-		if err := im.search(ctx, im.retries[k], stop); err != nil {
+	for k, state := range states {
+		if err := im.search(ctx, im.retries[k], state); err != nil {
 			return fmt.Errorf("%s: look for records that were sent again: %w", k, err)
 		}
 	}
 	return nil
 }
 
-func (im *Import) searchHere(ctx context.Context, x *writeback.Retries, stop *ledger.PartitionState) error {
-	return x.Search(ctx, writeback.LogOf(im.cl, stop.Topic, stop.Partition), &stop.Log)
+func (im *Import) searchDestination(ctx context.Context, x *writeback.Retries, state *ledger.PartitionState) error {
+	return x.Search(ctx, writeback.LogOf(im.cl, state.Topic, state.Partition), &state.Log)
 }
 
-func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger.PartitionState) error {
-	err := im.searchHere(ctx, x, stop)
+func (im *Import) search(ctx context.Context, x *writeback.Retries, state *ledger.PartitionState) error {
+	err := im.searchDestination(ctx, x, state)
 	if err != nil {
 		return err
 	}
-	source := im.sources[stop.Mirror]
+	source := im.sources[state.Mirror]
 	if source == nil {
 		return nil
 	}
@@ -257,17 +265,18 @@ func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger
 		return err
 	}
 	defer cl.Close()
-	if err := x.SearchSource(ctx, writeback.LogOf(cl, stop.Topic, stop.Partition), &stop.Log); err != nil {
+	if err := x.SearchSource(ctx, writeback.LogOf(cl, state.Topic, state.Partition), &state.Log); err != nil {
 		return fmt.Errorf("the mirror's source: %w\nTo import without asking it, add --without-source", err)
 	}
 	return nil
 }
 
-// each calls f for the chosen records. stop is their partition, unless they are skipped.
+// each calls f for each chosen record, with the action for that record. state is the partition's state in the ledger, and may be nil for a
+// skipped record.
 func (im *Import) each(
 	ctx context.Context,
-	here *writeback.Written,
-	f func(stop *ledger.PartitionState, _ writeback.Record, _ fate) error,
+	written *writeback.Written,
+	f func(state *ledger.PartitionState, _ writeback.Record, _ importAction) error,
 ) (n Imported, _ error) {
 	err := im.lines(ctx, func(l *Line) error {
 		if !im.Selected(l) || !im.Chosen(l) {
@@ -276,77 +285,77 @@ func (im *Import) each(
 		}
 		r := l.record()
 		is := skip
-		stop, err := im.unwritten(ctx, here, r, true, &n)
-		if stop != nil {
-			is, err = im.judge(ctx, stop, r, &n)
+		state, err := im.stateIfUnwritten(ctx, written, r, true, &n)
+		if state != nil {
+			is, err = im.decide(ctx, state, r, &n)
 		}
 		if err != nil {
 			return err
 		}
-		return f(stop, r, is)
+		return f(state, r, is)
 	})
 	return n, err
 }
 
-// unwritten returns a record's partition, or nil if either side has written the record back. For a record that is not
-// chosen, it doesn't fail over the partition's state or over the source.
-func (im *Import) unwritten(
+// stateIfUnwritten returns the ledger state of a record's partition, or nil if the record has already been written back on either cluster.
+// For a record that is not chosen, it doesn't query the source, and doesn't fail if the partition is not writable.
+func (im *Import) stateIfUnwritten(
 	ctx context.Context,
-	here *writeback.Written,
+	written *writeback.Written,
 	r writeback.Record,
 	chosen bool,
 	n *Imported,
 ) (*ledger.PartitionState, error) {
-	if has, err := here.Has(r.Record); has || err != nil {
-		n.Before++
+	if has, err := written.Has(r.Record); has || err != nil {
+		n.WrittenBefore++
 		return nil, err
 	}
-	stop, err := im.stopped(r)
-	if im.Paired != "" && im.View.Partition(r.Topic, r.Partition) == nil {
-		stop, err = im.original(ctx, r, err)
+	state, err := im.writableState(r)
+	if im.PairedMirror != "" && im.View.Partition(r.Topic, r.Partition) == nil {
+		state, err = im.placeholderState(ctx, r, err)
 	}
 	switch {
 	case !chosen:
-		return stop, nil
+		return state, nil
 	case err != nil:
 		return nil, err
 	}
-	if has, err := im.onSource(ctx, stop.Mirror, r); has || err != nil {
+	if has, err := im.writtenOnSource(ctx, state.Mirror, r); has || err != nil {
 		n.OnSource++
 		return nil, err
 	}
-	return stop, nil
+	return state, nil
 }
 
-// judge decides about a record that was not written back yet, and counts it.
-func (im *Import) judge(ctx context.Context, stop *ledger.PartitionState, r writeback.Record, n *Imported) (fate, error) {
+// decide returns the action for a record that has not been written back yet, and counts the record in n.
+func (im *Import) decide(ctx context.Context, state *ledger.PartitionState, r writeback.Record, n *Imported) (importAction, error) {
 	k := partkey.Of(r.Topic, r.Partition)
-	shown, err := im.shows(ctx, stop, identity{r.Offset, r.LeaderEpoch, r.Content()})
+	shown, err := im.isVisible(ctx, state, recordIdentity{r.Offset, r.LeaderEpoch, r.Content()})
 	if shown || err != nil {
 		n.Shown++
 		return skip, err
 	}
 	for _, again := range im.retries[k].Find(r) {
-		// The source's retry counts only if the mirror has brought it here.
+		// A retry on the source counts only if the mirror has copied it to this cluster.
 		is, err := !again.OnSource, error(nil)
 		if !is {
-			is, err = im.shows(ctx, stop, identity{again.Offset, again.Epoch, again.Content})
+			is, err = im.isVisible(ctx, state, recordIdentity{again.Offset, again.Epoch, again.Content})
 		}
 		if is || err != nil {
 			n.SentAgain++
-			return settle, err
+			return markWritten, err
 		}
 	}
-	_, transactional := transactorOf(r)
+	_, transactional := txnProducerOf(r)
 	switch {
 	case transactional && im.SkipTransactions:
 		n.Transactional++
-	case im.risks.replaces(r):
+	case im.rules.mayOverwrite(r):
 		if i, listed := slices.BinarySearch(n.CompactedTopics, r.Topic); !listed {
 			n.CompactedTopics = slices.Insert(n.CompactedTopics, i, r.Topic)
 		}
 		n.Compacted++
-	case im.risks.tears(r):
+	case im.rules.wouldSplitTxn(r):
 		n.BesideCompacted++
 	case im.splits.Has(r):
 		n.Split++
@@ -360,26 +369,26 @@ func (im *Import) judge(ctx context.Context, stop *ledger.PartitionState, r writ
 	return skip, nil
 }
 
-// shows reports whether clients find a record here at its own offset. An export of an earlier release may have taken such records for
-// diverged ones, even with the origin direct and without their leader epoch.
-func (im *Import) shows(ctx context.Context, stop *ledger.PartitionState, id identity) (bool, error) {
-	if id.epoch >= 0 && stop.Log.Chain.At(id.v) > id.epoch { // a later leader has written that offset here
+// isVisible reports whether clients of this cluster can read a record at its own offset. An earlier release may have exported such a record
+// as diverged by mistake, even with the origin "direct" and without its leader epoch.
+func (im *Import) isVisible(ctx context.Context, state *ledger.PartitionState, id recordIdentity) (bool, error) {
+	if id.epoch >= 0 && state.Log.Chain.At(id.v) > id.epoch { // on this cluster, the offset belongs to a later leader epoch
 		return false, nil
 	}
-	virtual := &stop.Log
-	if virtual.Open() == nil { // see original
+	virtual := &state.Log
+	if virtual.Open() == nil { // the partition was never mirrored, so clients see the brokers' offsets; see placeholderState
 		virtual = nil
 	}
-	k := partkey.Of(stop.Topic, stop.Partition)
-	shown, err := im.here.shows(ctx, k, virtual, id)
+	k := partkey.Of(state.Topic, state.Partition)
+	shown, err := im.destination.isVisible(ctx, k, virtual, id)
 	if err != nil {
 		return false, fmt.Errorf("%s: %w", k, err)
 	}
 	return shown, nil
 }
 
-// stopped returns the ledger record of a record's partition, if clients may write to it.
-func (im *Import) stopped(r writeback.Record) (*ledger.PartitionState, error) {
+// writableState returns the ledger state of a record's partition. It fails unless clients may write to the partition.
+func (im *Import) writableState(r writeback.Record) (*ledger.PartitionState, error) {
 	p := im.View.Partition(r.Topic, r.Partition)
 	switch {
 	case p == nil:
@@ -395,17 +404,18 @@ func (im *Import) stopped(r writeback.Record) (*ledger.PartitionState, error) {
 	return p.Record, nil
 }
 
-// original returns a record without a state and a log for a partition that the other site copies from here. Clients may have
-// been sent back to it before it had followed them. Any other partition that the ledger lacks may be unrelated.
-func (im *Import) original(ctx context.Context, r writeback.Record, otherwise error) (*ledger.PartitionState, error) {
-	s, err := im.source(ctx, im.Paired)
+// placeholderState returns an empty ledger state for a partition that this cluster's ledger lacks, but that the other site mirrors from
+// this cluster. That happens if the clients were switched back before this cluster had mirrored the partition. For any other partition it
+// returns the error otherwise, because the partition may be unrelated to the export.
+func (im *Import) placeholderState(ctx context.Context, r writeback.Record, otherwise error) (*ledger.PartitionState, error) {
+	s, err := im.source(ctx, im.PairedMirror)
 	if s == nil || s.Ledger == nil || s.Ledger.Partition(r.Topic, r.Partition) == nil {
 		return nil, cmp.Or(err, otherwise)
 	}
-	return &ledger.PartitionState{Mirror: im.Paired, Topic: r.Topic, Partition: r.Partition}, nil
+	return &ledger.PartitionState{Mirror: im.PairedMirror, Topic: r.Topic, Partition: r.Partition}, nil
 }
 
-// source returns nil if a mirror's source is not to be asked.
+// source returns the access to a mirror's source, or nil if the source must not be queried.
 func (im *Import) source(ctx context.Context, mirror string) (_ *Source, err error) {
 	s, asked := im.sources[mirror]
 	if !asked {
@@ -421,7 +431,7 @@ func (im *Import) source(ctx context.Context, mirror string) (_ *Source, err err
 	return s, nil
 }
 
-func (im *Import) onSource(ctx context.Context, mirror string, r writeback.Record) (bool, error) {
+func (im *Import) writtenOnSource(ctx context.Context, mirror string, r writeback.Record) (bool, error) {
 	s, err := im.source(ctx, mirror)
 	if s == nil || s.written == nil {
 		return false, err

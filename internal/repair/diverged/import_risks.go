@@ -15,29 +15,30 @@ import (
 // configsWait is how long the destination may take to describe the topics.
 const configsWait = 30 * time.Second
 
-// risks knows from the topics' configs which records an import must not or can't write.
+// importRules decides, from the topics' configs, which records an import must skip and which records the brokers would refuse.
 //
-// All records of a compacted topic count as a risk. A search for newer records with the same key would prove nothing: the
+// Any record of a compacted topic might overwrite a newer value. A search for newer records with the same key would prove nothing: the log
 // cleaner may have removed a tombstone, and a client may write the key during the import.
-type risks struct {
+type importRules struct {
 	configs   map[string]ask.Configs
 	overwrite bool
-	// tied have a record that is skipped in a compacted topic. Before KIP-890, nothing tells a producer's transactions apart
-	// across partitions, so all of them are skipped.
-	tied map[transactor]bool
+	// skippedProducers holds the producers that have a skipped record in a compacted topic. Before KIP-890, a producer's transactions can't
+	// be told apart across partitions. So all transactions of these producers are skipped.
+	skippedProducers map[txnProducer]bool
 }
 
-// transactor is one epoch of a transactional producer.
-type transactor struct {
+// txnProducer identifies a transactional producer by its id and epoch. An import uses it to find the records that may belong to the same
+// transaction.
+type txnProducer struct {
 	id    int64
 	epoch int16
 }
 
-func transactorOf(r writeback.Record) (_ transactor, transactional bool) {
+func txnProducerOf(r writeback.Record) (_ txnProducer, transactional bool) {
 	if p := r.Producer; p != nil && p.Commit > 0 {
-		return transactor{p.ID, p.Epoch}, true
+		return txnProducer{p.ID, p.Epoch}, true
 	}
-	return transactor{}, false
+	return txnProducer{}, false
 }
 
 func (im *Import) readConfigs(ctx context.Context) error {
@@ -53,31 +54,33 @@ func (im *Import) readConfigs(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, configsWait)
 	defer cancel()
-	im.risks = risks{overwrite: im.Compacted, tied: map[transactor]bool{}}
-	im.risks.configs, _ = ask.TopicConfigs(ctx, im.cl, slices.Sorted(maps.Keys(topics))...) // each has its own error
+	im.rules = importRules{overwrite: im.AllowCompacted, skippedProducers: map[txnProducer]bool{}}
+	im.rules.configs, _ = ask.TopicConfigs(ctx, im.cl, slices.Sorted(maps.Keys(topics))...) // each topic's result has its own error
 	return nil
 }
 
-// add must have seen every chosen record before tears is asked.
-func (x *risks) add(r writeback.Record) {
-	if who, transactional := transactorOf(r); transactional && x.replaces(r) {
-		x.tied[who] = true
+// add remembers the producer of a transactional record that is skipped in a compacted topic. Call add for every chosen record before
+// calling wouldSplitTxn.
+func (x *importRules) add(r writeback.Record) {
+	if who, transactional := txnProducerOf(r); transactional && x.mayOverwrite(r) {
+		x.skippedProducers[who] = true
 	}
 }
 
-// replaces reports whether a record could replace a newer value without the operator's consent.
-func (x *risks) replaces(r writeback.Record) bool {
+// mayOverwrite reports whether writing a record could replace a newer value in a compacted topic, without the operator's consent.
+func (x *importRules) mayOverwrite(r writeback.Record) bool {
 	return !x.overwrite && x.configs[r.Topic].Compacts()
 }
 
-// tears reports whether a record's transaction may have another record that is skipped.
-func (x *risks) tears(r writeback.Record) bool {
-	who, transactional := transactorOf(r)
-	return transactional && x.tied[who]
+// wouldSplitTxn reports whether another record of r's transaction may be skipped, so that writing r would import only a part of the
+// transaction.
+func (x *importRules) wouldSplitTxn(r writeback.Record) bool {
+	who, transactional := txnProducerOf(r)
+	return transactional && x.skippedProducers[who]
 }
 
-// refuses returns the error with which the write of a record is certain to fail.
-func (x *risks) refuses(r writeback.Record) error {
+// checkWritable returns an error if writing the record is certain to fail.
+func (x *importRules) checkWritable(r writeback.Record) error {
 	c := x.configs[r.Topic]
 	size := len(r.Key) + len(r.Value)
 	for _, h := range r.Headers {
@@ -86,7 +89,7 @@ func (x *risks) refuses(r writeback.Record) error {
 	switch limit := c.Int("max.message.bytes"); {
 	case c.Err != nil:
 		return fmt.Errorf("read the configs of topic %s on the destination: %w", r.Topic, c.Err)
-	case limit >= 0 && int64(size) > max(limit, writeback.LeastBatchLimit):
+	case limit >= 0 && int64(size) > max(limit, writeback.MinBatchLimit):
 		return fmt.Errorf("%s: the record that had offset %d has %d bytes, and max.message.bytes is %d: raise that, or choose other records",
 			partkey.Of(r.Topic, r.Partition), r.Offset, size, limit)
 	}

@@ -18,69 +18,71 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// lookup finds out whether a cluster shows its clients a certain record. It reads only around the offsets that it is asked about.
-// It is not safe for concurrent use.
-type lookup struct {
+// recordLookup checks whether a cluster's clients can read a given record at a given offset. It fetches and caches only the records near
+// the requested offsets. It is not safe for concurrent use.
+type recordLookup struct {
 	cl      *kgo.Client
-	windows map[partkey.Key]*window
-	records int // in all windows
+	ranges  map[partkey.Key]*cachedRange
+	records int // the total number of cached records
 }
 
-// window holds the records of a partition in the offsets [from, to), by offset.
-type window struct {
+// cachedRange is a recordLookup's cache for one partition. It holds the leader epoch and the checksum of each visible record in the offsets
+// [from, to).
+type cachedRange struct {
 	from, to int64
-	records  map[int64]identity
+	records  map[int64]recordIdentity
 }
 
 const (
-	// mostRecords bounds the memory of a lookup, at about 100 MB.
-	mostRecords = 1 << 20
-	// lookupWait is how long a cluster may take to say where an offset lies.
+	// maxCachedRecords limits the memory of a recordLookup to about 100 MB.
+	maxCachedRecords = 1 << 20
+	// lookupWait limits the time for finding the broker's offset of a record.
 	lookupWait = 30 * time.Second
 )
 
-func newLookup(cl *kgo.Client) *lookup {
-	return &lookup{cl: cl, windows: map[partkey.Key]*window{}}
+func newRecordLookup(cl *kgo.Client) *recordLookup {
+	return &recordLookup{cl: cl, ranges: map[partkey.Key]*cachedRange{}}
 }
 
-// shows reports whether clients find a record at its offset. virtual is the partition's virtual log, or nil if the client
-// sees the same offsets as they do. A record without a leader epoch matches any.
-func (l *lookup) shows(ctx context.Context, k partkey.Key, virtual *epoch.Log, want identity) (bool, error) {
-	w := l.windows[k]
+// isVisible reports whether clients can read the record want at its offset. virtual is the partition's offset mapping, or nil if l.cl
+// already sees the offsets that clients see. If want has no leader epoch, it matches any epoch.
+func (l *recordLookup) isVisible(ctx context.Context, k partkey.Key, virtual *epoch.Log, want recordIdentity) (bool, error) {
+	w := l.ranges[k]
 	if w == nil || want.v < w.from || want.v >= w.to {
 		loaded, err := l.load(ctx, k, virtual, want.v)
 		if err != nil {
 			return false, fmt.Errorf("look for the record at offset %d: %w", want.v, err)
 		}
 		w = loaded
-		l.keep(k, w)
+		l.cache(k, w)
 	}
 	has, ok := w.records[want.v]
-	// The offset alone proves nothing, because after a failover the two clusters may have different records there.
+	// The offset alone proves nothing, because after a failover the two clusters may have different records at the same offset.
 	sameContent := ok && has.content == want.content
-	sameEpoch := want.epoch < 0 || has.epoch == want.epoch // A negative epoch stands for none.
+	sameEpoch := want.epoch < 0 || has.epoch == want.epoch // a negative epoch means that the record has none
 	return sameContent && sameEpoch, nil
 }
 
-// keep replaces a partition's window. The others stay while there is room, because a file may mix its partitions.
-func (l *lookup) keep(k partkey.Key, w *window) {
-	before := l.windows[k]
+// cache replaces a partition's cached range. The ranges of other partitions are kept up to maxCachedRecords, because a file may interleave
+// the records of several partitions.
+func (l *recordLookup) cache(k partkey.Key, w *cachedRange) {
+	before := l.ranges[k]
 	if before != nil {
 		l.records -= len(before.records)
 	}
-	if l.records+len(w.records) > mostRecords {
-		clear(l.windows)
+	if l.records+len(w.records) > maxCachedRecords {
+		clear(l.ranges)
 		l.records = 0
 	}
-	l.windows[k] = w
+	l.ranges[k] = w
 	l.records += len(w.records)
 }
 
-var errWindowFull = errors.New("the window is full")
+var errRangeFull = errors.New("the window is full")
 
-// load reads the window that begins at offset v.
-func (l *lookup) load(ctx context.Context, k partkey.Key, virtual *epoch.Log, v int64) (*window, error) {
-	w := &window{from: v, to: math.MaxInt64, records: map[int64]identity{}}
+// load reads the range of records that begins at offset v.
+func (l *recordLookup) load(ctx context.Context, k partkey.Key, virtual *epoch.Log, v int64) (*cachedRange, error) {
+	w := &cachedRange{from: v, to: math.MaxInt64, records: map[int64]recordIdentity{}}
 	p, exists, err := l.locate(ctx, k, virtual, v)
 	if err != nil || !exists {
 		return w, err
@@ -92,28 +94,29 @@ func (l *lookup) load(ctx context.Context, k partkey.Key, virtual *epoch.Log, v 
 	}
 	size := 0
 	err = physical.Batches(ctx, max(p, start), end, func(b protocol.Batch) error {
-		at, live := placeIn(virtual, b)
+		at, visible := placeIn(virtual, b)
 		switch {
-		case !live || b.IsControl():
+		case !visible || b.IsControl():
 			return nil
 		case size >= runBytes && at.V > v:
 			w.to = at.V
-			return errWindowFull
+			return errRangeFull
 		}
 		size += len(b)
-		return restored(b, at.V, at.Epoch, 0, func(r writeback.Record) error {
-			w.records[r.Offset] = identity{r.Offset, r.LeaderEpoch, r.Content()}
+		return eachRestoredRecord(b, at.V, at.Epoch, 0, func(r writeback.Record) error {
+			w.records[r.Offset] = recordIdentity{r.Offset, r.LeaderEpoch, r.Content()}
 			return nil
 		})
 	})
-	if errors.Is(err, errWindowFull) {
+	if errors.Is(err, errRangeFull) {
 		return w, nil
 	}
 	return w, err
 }
 
-// locate returns the offset from which the client has to read, and whether the cluster has the partition at all.
-func (l *lookup) locate(ctx context.Context, k partkey.Key, virtual *epoch.Log, v int64) (p int64, exists bool, _ error) {
+// locate returns the offset from which l.cl must fetch to get the record that clients see at v. It also reports whether the cluster has the
+// partition.
+func (l *recordLookup) locate(ctx context.Context, k partkey.Key, virtual *epoch.Log, v int64) (p int64, exists bool, _ error) {
 	ctx, cancel := transit.WithTimeout(ctx, lookupWait, l.cl)
 	defer cancel()
 	err := ask.Persist(ctx, func() error {
@@ -135,10 +138,10 @@ func (l *lookup) locate(ctx context.Context, k partkey.Key, virtual *epoch.Log, 
 	return p, exists, err
 }
 
-// placeIn says where clients see a batch, and whether they do.
+// placeIn returns the offset and leader epoch that clients see for a batch, and whether the batch is visible.
 func placeIn(virtual *epoch.Log, b protocol.Batch) (epoch.Placed, bool) {
 	if virtual == nil {
 		return epoch.Placed{V: b.BaseOffset(), Epoch: b.PartitionLeaderEpoch()}, true
 	}
-	return writeback.Live(virtual, b)
+	return writeback.Visible(virtual, b)
 }

@@ -16,99 +16,107 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
-// Reader reads the destination physically, with Lockstep's own credentials. It is not safe for concurrent use.
+// Reader finds diverged records by reading the destination's logs directly from the brokers, with Lockstep's own credentials. It is not
+// safe for concurrent use.
 type Reader struct {
-	cl      *kgo.Client
-	stops   rescue.Failovers // nil until they are read
-	connect Connect
-	sources map[string]*source // by mirror
+	cl        *kgo.Client
+	failovers rescue.Failovers // the stored descriptions of past failovers; nil until they are read
+	connect   Connect
+	sources   map[string]*sourceLookup // by mirror
 }
 
-// Connect returns the options of a client of a mirror's source, which sees the offsets that clients see there.
+// Connect is a function that returns the Kafka client options for a mirror's source cluster. A Reader uses it to look records up on the
+// source, so the client must see the same offsets as the source's ordinary clients.
 type Connect func(ctx context.Context, mirror string) ([]kgo.Opt, error)
 
-// source is a mirror's source. After an error it is not asked again, because each question could take long.
-type source struct {
-	*lookup
+// sourceLookup looks records up on a mirror's source cluster, and remembers the first error. After an error, the source is not queried
+// again, because each query could take long.
+type sourceLookup struct {
+	*recordLookup
 	err error
 }
 
-// NewReader returns a reader that uses cl, which must connect to the destination's brokers and not to a proxy. It calls connect
-// only if a source has to be asked.
+// NewReader returns a reader that uses cl, which must connect to the destination's brokers and not to a proxy. The reader calls connect
+// only if it must query a source.
 func NewReader(cl *kgo.Client, connect Connect) *Reader {
-	return &Reader{cl: cl, connect: connect, sources: map[string]*source{}}
+	return &Reader{cl: cl, connect: connect, sources: map[string]*sourceLookup{}}
 }
 
 // Close closes the connections to the sources.
 func (r *Reader) Close() {
 	for _, s := range r.sources {
-		if s.lookup != nil {
+		if s.recordLookup != nil {
 			s.cl.Close()
 		}
 	}
 }
 
-// Current scans a mirror partition for its dead records, while a mirror may run. view must follow the ledger.
-func (r *Reader) Current(ctx context.Context, view *ledger.View, p *ledger.Partition) (*Partition, error) {
+// Scan reads a mirrored partition to find its hidden records. A mirror may be running meanwhile. view must keep reading the ledger during
+// the call.
+func (r *Reader) Scan(ctx context.Context, view *ledger.View, p *ledger.Partition) (*Partition, error) {
 	out := &Partition{key: partkey.Of(p.Topic, p.Partition), log: writeback.LogOf(r.cl, p.Topic, p.Partition)}
 	if p.Err != nil {
 		return nil, fmt.Errorf("%s: %w", out.key, p.Err)
 	}
-	scan := func(rec *ledger.PartitionState) (*found, error) {
+	scan := func(rec *ledger.PartitionState) (*scanResult, error) {
 		if rec != p.Record {
-			r.stops = nil // the change may have been a stop or a start
+			r.failovers = nil // the ledger entry has changed, perhaps by a failover or a failback
 		}
 		return r.scan(ctx, rec, out.log)
 	}
-	f, err := settled(p.Record, scan, func() (*ledger.PartitionState, error) { return newestRecord(ctx, view, out.key) })
+	f, err := scanUntilStable(p.Record, scan, func() (*ledger.PartitionState, error) { return newestState(ctx, view, out.key) })
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", out.key, err)
 	}
-	rec := f.branch.record
+	rec := f.history.state
 	if rec.State != epoch.StateStopped {
-		f.onSource = func(ctx context.Context, id identity) (bool, error) { return r.onSource(ctx, rec.Mirror, out.key, id) }
+		f.onSource = func(ctx context.Context, id recordIdentity) (bool, error) {
+			return r.onSource(ctx, rec.Mirror, out.key, id)
+		}
 	}
-	if p.Record.Log.Open() != nil && Uncut(view, p) { // without a span, the scan has seen whether there are any records
-		f.unjudged = ErrNotCompared
+	if p.Record.Log.Open() != nil && AwaitsTruncation(view, p) {
+		// if nothing is mirrored yet, the scan itself has set the error if the log has records
+		f.incomplete = ErrNotCompared
 	}
-	out.found = f
+	out.result = f
 	return out, nil
 }
 
-func (r *Reader) onSource(ctx context.Context, mirror string, k partkey.Key, id identity) (has bool, _ error) {
+func (r *Reader) onSource(ctx context.Context, mirror string, k partkey.Key, id recordIdentity) (has bool, _ error) {
 	s := r.sources[mirror]
 	if s == nil {
 		s = r.dial(ctx, mirror)
 		r.sources[mirror] = s
 	}
 	if s.err == nil {
-		has, s.err = s.shows(ctx, k, nil, id)
+		has, s.err = s.isVisible(ctx, k, nil, id)
 	}
 	return has, s.err
 }
 
-func (r *Reader) dial(ctx context.Context, mirror string) *source {
+func (r *Reader) dial(ctx context.Context, mirror string) *sourceLookup {
 	opts, err := r.connect(ctx, mirror)
 	if err != nil {
-		return &source{err: err}
+		return &sourceLookup{err: err}
 	}
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {
-		return &source{err: err}
+		return &sourceLookup{err: err}
 	}
-	return &source{lookup: newLookup(cl)}
+	return &sourceLookup{recordLookup: newRecordLookup(cl)}
 }
 
-// mostScans is more than a failback with a rebuild needs.
-const mostScans = 8
+// maxScans limits how often a log is scanned while its ledger entry keeps changing. It is more than a failback needs, even if the failback
+// rebuilds a compacted log.
+const maxScans = 8
 
-// settled scans a log until the partition's ledger entry, its Record, is the same before and after. The entry lists the spans, which are
-// the stretches of the log that clients see. By an outdated entry, all batches of a newer span would seem hidden (dead), and be exported
-// as diverged although clients read them.
-func settled(rec *ledger.PartitionState, scan func(*ledger.PartitionState) (*found, error), newest func() (*ledger.PartitionState, error)) (*found, error) {
-	for range mostScans {
+// scanUntilStable repeats a scan until the partition's ledger entry has the same spans before and after the scan. Spans are the ranges of
+// the log that clients see. With an outdated entry, all batches of a newer span would seem hidden, and would be exported as diverged
+// although clients can read them.
+func scanUntilStable(rec *ledger.PartitionState, scan func(*ledger.PartitionState) (*scanResult, error), newest func() (*ledger.PartitionState, error)) (*scanResult, error) {
+	for range maxScans {
 		f, err := scan(rec)
-		if err != nil || len(f.dead) == 0 {
+		if err != nil || len(f.hidden) == 0 {
 			return f, err
 		}
 		now, err := newest()
@@ -123,7 +131,8 @@ func settled(rec *ledger.PartitionState, scan func(*ledger.PartitionState) (*fou
 	return nil, errors.New("its mirror began anew each time that the log was read: pause the topic, and run this command again")
 }
 
-// sameSpans reports whether a scan by ledger entry a still holds under the later entry b. Log.Open is the newest span, or nil.
+// sameSpans reports whether a scan that used the ledger entry a is still valid under the later entry b. Log.Open returns the newest span
+// (range of the log), or nil.
 func sameSpans(a, b *ledger.PartitionState) bool {
 	x := a.Log.Open()
 	y := b.Log.Open()
@@ -131,15 +140,15 @@ func sameSpans(a, b *ledger.PartitionState) bool {
 	case a.Lineage != b.Lineage || a.Log.LastGen != b.Log.LastGen:
 		return false // The log has begun a new history (Lineage), or the mirror has a new number for its batches (LastGen).
 	case x == y:
-		return true // Neither has any span, or they share the newest one.
+		return true // Neither entry has a span, or both share the newest span.
 	}
 	return x != nil && y != nil && *x == *y
 }
 
-// ledgerWait bounds the wait for the ledger's end.
+// ledgerWait limits the time for reading the ledger to its end.
 const ledgerWait = time.Minute
 
-func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledger.PartitionState, error) {
+func newestState(ctx context.Context, view *ledger.View, k partkey.Key) (*ledger.PartitionState, error) {
 	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
 	defer cancel()
 	now, err := view.Sync(ctx, time.Now())
@@ -147,25 +156,25 @@ func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledge
 		return nil, err
 	}
 	p := now.Partition(k.Topic, k.Partition)
-	// Without a Record, p only means that the partition's ledger entry can't be read if p.Err says so. Otherwise the entry is gone.
+	// If p has neither a state nor an error, the partition's ledger entry has been deleted.
 	if p == nil || (p.Record == nil && p.Err == nil) {
 		return nil, errors.New("it was removed from the ledger while its log was read")
 	}
 	return p.Record, p.Err
 }
 
-func (r *Reader) scan(ctx context.Context, rec *ledger.PartitionState, physical writeback.Log) (*found, error) {
-	id, compacted, err := r.look(ctx, rec.Topic)
-	if err == nil && r.stops == nil {
-		r.stops, err = rescue.ReadFailovers(ctx, r.cl)
+func (r *Reader) scan(ctx context.Context, rec *ledger.PartitionState, physical writeback.Log) (*scanResult, error) {
+	id, compacted, err := r.describeTopic(ctx, rec.Topic)
+	if err == nil && r.failovers == nil {
+		r.failovers, err = rescue.ReadFailovers(ctx, r.cl)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return newScan(rec, r.stops.Of(id, rec.Partition), compacted).run(ctx, physical)
+	return newScan(rec, r.failovers.Of(id, rec.Partition), compacted).run(ctx, physical)
 }
 
-func (r *Reader) look(ctx context.Context, topic string) (_ ledger.ID, compacted bool, _ error) {
+func (r *Reader) describeTopic(ctx context.Context, topic string) (_ ledger.ID, compacted bool, _ error) {
 	t, err := ask.Topic(ctx, r.cl, topic)
 	if err != nil {
 		return ledger.ID{}, false, fmt.Errorf("the topic on the destination: %w", err)
@@ -177,24 +186,25 @@ func (r *Reader) look(ctx context.Context, topic string) (_ ledger.ID, compacted
 	return ledger.ID(t.ID), configs[topic].Compacts(), nil
 }
 
-// Partition is the result of scanning a mirror partition.
+// Partition is the result of scanning one mirrored partition for diverged records. Its methods list these records.
 type Partition struct {
-	key   partkey.Key
-	log   writeback.Log
-	found *found
+	key    partkey.Key
+	log    writeback.Log
+	result *scanResult
 }
 
-// Unknown returns the number of batches whose virtual offsets are unknown. They were written past the proxy, or belong to
-// a native span whose description is gone.
-func (p *Partition) Unknown() int { return p.found.unknown }
+// Unknown returns the number of batches for which it is unknown at which offsets clients saw them. Such batches were written directly at
+// the brokers, or were written by clients after a failover whose description no longer exists.
+func (p *Partition) Unknown() int { return p.result.unknown }
 
-// Unjudged returns why the partition may have more diverged records than [Partition.Each] has found, or nil.
-func (p *Partition) Unjudged() error { return p.found.unjudged }
+// Incomplete returns the reason why the partition may have more diverged records than [Partition.Each] has found. It returns nil if the
+// list is complete.
+func (p *Partition) Incomplete() error { return p.result.incomplete }
 
-// Each calls f for every diverged record in physical order, so the oldest history comes first. The record is valid only
-// during the call.
+// Each calls f for every diverged record, in the order of the broker's log, so the records that were written first come first. The record
+// is valid only during the call.
 func (p *Partition) Each(ctx context.Context, f func(Record) error) error {
-	if err := p.found.each(ctx, p.log, f); err != nil {
+	if err := p.result.each(ctx, p.log, f); err != nil {
 		return fmt.Errorf("%s: %w", p.key, err)
 	}
 	return nil
@@ -202,9 +212,9 @@ func (p *Partition) Each(ctx context.Context, f func(Record) error) error {
 
 // Ranges returns the diverged records, grouped by leader epoch.
 func (p *Partition) Ranges(ctx context.Context) ([]Range, error) {
-	var pts []point
+	var pts []recordSummary
 	err := p.Each(ctx, func(r Record) error {
-		pts = append(pts, point{v: r.Offset, time: r.Timestamp, epoch: r.Epoch, origin: r.Origin})
+		pts = append(pts, recordSummary{v: r.Offset, time: r.Timestamp, epoch: r.Epoch, origin: r.Origin})
 		return nil
 	})
 	return rangesOf(pts), err

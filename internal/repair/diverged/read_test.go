@@ -49,7 +49,7 @@ func TestTheLedgerChangesWhileTheLogIsRead(t *testing.T) {
 			w.mirror(2)
 			old := w.record()
 			change(w)
-			f, err := settled(old, func(r *ledger.PartitionState) (*found, error) {
+			f, err := scanUntilStable(old, func(r *ledger.PartitionState) (*scanResult, error) {
 				return newScan(r, w.stops, true).run(t.Context(), &w.phys)
 			}, func() (*ledger.PartitionState, error) { return w.record(), nil })
 			require.NoError(t, err)

@@ -2,12 +2,12 @@ package diverged
 
 import "github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 
-// Record is a diverged record as it was shown. Bytes are base64 in JSON; nil
-// ones are null.
+// Record is a diverged record in the JSON format of an export, with the offset and the leader epoch that clients saw. Byte slices are
+// encoded as base64, and nil slices as null.
 type Record struct {
 	Offset    int64    `json:"offset"`
 	Epoch     int32    `json:"epoch"`
-	Timestamp int64    `json:"timestamp"` // ms
+	Timestamp int64    `json:"timestamp"` // in milliseconds
 	Key       []byte   `json:"key"`
 	Value     []byte   `json:"value"`
 	Headers   []Header `json:"headers"`
@@ -16,13 +16,13 @@ type Record struct {
 	Producer *writeback.Producer `json:"producer,omitempty"`
 }
 
-// Header is one of a record's headers; both parts are base64 in JSON.
+// Header is a Kafka record header in the JSON format of an export. Its key and its value are encoded as base64.
 type Header struct {
 	Key   []byte `json:"key"`
 	Value []byte `json:"value"`
 }
 
-// RecordOf returns r as an export holds it.
+// RecordOf converts r to the format of an export.
 func RecordOf(r writeback.Record, origin Origin) Record {
 	headers := make([]Header, len(r.Headers))
 	for i, h := range r.Headers {

@@ -16,106 +16,110 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Origin says how a diverged record came here.
+// Origin says how a diverged record got into the log: for example, whether the mirror copied it or a client wrote it. Exports show the
+// origin of each record.
 type Origin string
 
 // These are the possible origins.
 const (
-	Mirrored Origin = "mirrored" // from the source
-	Native   Origin = "native"   // written here by a client, while STOPPED
-	Direct   Origin = "direct"   // written past the proxy, while mirrored; it has the brokers' offset and epoch -1
-	Late     Origin = "late"     // still on the source, beyond a stop
+	Mirrored Origin = "mirrored" // copied from the source
+	Native   Origin = "native"   // written by a client while the partition was STOPPED
+	Direct   Origin = "direct"   // written directly at the brokers during mirroring; has the brokers' offset and the epoch -1
+	Late     Origin = "late"     // exists only on the source, beyond the offset of the failover
 )
 
-// place is where a batch lies or lay in a virtual log.
-type place struct {
+// batchPosition is the offset range and the leader epoch that clients see, or once saw, for a batch, together with the batch's origin. An
+// export reports diverged records with these numbers instead of the broker's.
+type batchPosition struct {
 	v, vEnd int64
-	epoch   int32 // as it was shown
+	epoch   int32 // the leader epoch that clients saw
 	origin  Origin
 }
 
-// dead is a batch that Lockstep hides from clients. Those that it shows are live.
-type dead struct {
-	place
-	p int64 // physical base offset
-	// earlier says that it belongs to a log that the present one has replaced as a whole.
+// hiddenBatch describes a batch that is in the broker's log, but that Lockstep hides from clients. A scan collects these batches, because
+// their records may have diverged.
+type hiddenBatch struct {
+	batchPosition
+	p int64 // the broker's base offset
+	// earlier means that the batch belongs to an earlier log of the partition, which the present log has replaced as a whole.
 	earlier bool
-	adopted bool // it was written before Lockstep took the topic over
-	kept    bool // the start that followed it has kept it
+	adopted bool // the batch was written before Lockstep took the topic over
+	kept    bool // the next failback after the batch was written did not truncate it
 
-	undone bool   // its transaction was aborted, or has not ended
-	marker *place // of the commit of its transaction
+	uncommitted bool           // the batch's transaction was aborted, or has not ended
+	marker      *batchPosition // the position of the commit marker of the batch's transaction
 }
 
-// scan takes a partition's physical batches in order, and collects where the live and the dead ones lie.
+// scan is one pass over a partition's log at the broker, in search of diverged records. It classifies each batch as visible or hidden, and
+// works out at which offsets clients saw the batch.
 type scan struct {
-	*found
-	walker *epoch.Walker
-	zone   *zone
-	stops  []*rescue.Failover // that begin after the batches so far, oldest first
-	open   map[int64][]int    // transactional dead batches not decided yet, by producer id
-	err    error
+	*scanResult
+	walker      *epoch.Walker
+	clientRange *clientRange
+	failovers   []*rescue.Failover // the failovers that lie after the batches read so far, oldest first
+	open        map[int64][]int    // by producer id: the indexes of the hidden batches whose transaction has no marker yet
+	err         error
 }
 
-// zone is a stretch of the log that clients have written, and that the ledger may have forgotten. It tells at which offsets they saw its
-// batches.
-//
-// The ledger describes a log as a list of stretches, called spans. Clients have written the native ones, and the mirror the others. Only
-// the mirror's batches are stamped, which means that their headers carry the source's offset and a generation. That is a counter, and a
-// mirrored span shows only the batches of its own generation.
-type zone struct {
-	start   int64 // physical
+// clientRange is a range of the broker's log that clients wrote, after a failover or before Lockstep took the topic over. The ledger may no
+// longer describe the range. A scan uses it to compute the offsets and leader epochs that clients saw for the range's batches.
+type clientRange struct {
+	start   int64 // the broker's offset
 	o       epoch.Opening
-	end     int64 // physical, or 0 if only the ledger's spans tell it
+	end     int64 // the broker's offset, or 0 if the end must be derived from the ledger's spans
 	adopted bool
 }
 
-// newScan returns a scan that begins at a partition's physical log start. stops are the partition's descriptions. If
-// compacted is set, it tolerates gaps, because the cleaner may have removed batches.
-func newScan(r *ledger.PartitionState, stops []*rescue.Failover, compacted bool) *scan {
-	// The chain has collapsed at the log start, and would make the deleted batches of a closed native span look cut.
+// newScan returns a scan that begins at the start of a partition's log at the broker. failovers are the stored descriptions of the
+// partition's failovers. If compacted is set, the scan tolerates gaps, because the log cleaner may have removed batches.
+func newScan(r *ledger.PartitionState, failovers []*rescue.Failover, compacted bool) *scan {
+	// Ignore the log start offset. The ledger has dropped the leader epochs below it, so deleted batches that clients once wrote would
+	// otherwise look truncated.
 	whole := r.Log
 	whole.Start = 0
 	s := &scan{
-		found: &found{log: &whole, start: r.Log.Start, compacted: compacted, branch: newBranch(r, stops)},
-		stops: stops, open: map[int64][]int{},
+		scanResult: &scanResult{log: &whole, start: r.Log.Start, compacted: compacted, history: newVisibleHistory(r, failovers)},
+		failovers:  failovers, open: map[int64][]int{},
 	}
-	// The first unstamped batches may be from before Lockstep took the topic over, when clients saw the brokers' offsets. Without a zone,
-	// they could pass for writes past the proxy, because the ledger may have dropped their span. The failback that takes a topic over
-	// gives its log a Lineage, the id of its history.
+	// The first batches that the mirror didn't write may be from before Lockstep took the topic over, when clients saw the brokers'
+	// offsets. The ledger may no longer describe them, so without a clientRange they would look like direct writes at the brokers. A log
+	// that a failback has taken over has a Lineage, the id of its history.
 	if all := whole.Spans; len(all) > 0 && r.Lineage != "" && mayHaveAdopted(&all[0]) {
-		s.zone = &zone{adopted: true}
+		s.clientRange = &clientRange{adopted: true}
 	}
 	return s
 }
 
-// mayHaveAdopted reports whether a log with this first span may have batches from before Lockstep took the topic over.
+// mayHaveAdopted reports whether a log may have batches from before Lockstep took the topic over. first is the log's first span (range) in
+// the ledger.
 func mayHaveAdopted(first *epoch.Span) bool {
 	switch {
 	case first.PStart > 0:
-		return true // The span begins above the brokers' offset 0, so they may lie in front of it.
+		return true // The span begins above the broker's offset 0, so such batches may precede it.
 	case first.PEnd == 0:
-		return true // The span's live batches end at offset 0, so it has none, and all that it covers may be such batches.
+		return true // The span has no visible batches, so all batches that it covers may be from before the takeover.
 	}
-	// A failover raises the leader epochs of the native span that it opens (Bump). One without that is the topic as it was taken over.
+	// A failover raises the leader epochs (Bump) of the span that it opens for clients' writes. So a span of clients' writes with a Bump of
+	// 0 is the topic as Lockstep took it over.
 	return first.Kind == epoch.Native && first.Bump == 0
 }
 
-// header is [logread.Header] with the length of a renumbered batch.
+// header returns [logread.Header] of b. For a batch whose records the mirror has renumbered, it adds the number of offsets that clients
+// see.
 func header(b protocol.Batch) epoch.Batch {
 	h := logread.Header(b)
 	if h.VCount == 0 {
-		h.VCount, _ = protocol.VirtualCount(b) // after an error it is 0, and the header's count applies
+		h.VCount, _ = protocol.VirtualCount(b) // after an error, VCount is 0, and the header's count applies
 	}
 	return h
 }
 
-// take classifies the next batch.
-func (s *scan) take(b protocol.Batch) {
+// addBatch classifies the next batch of the broker's log.
+func (s *scan) addBatch(b protocol.Batch) {
 	h := header(b)
-	s.described(h.P)
+	s.enterClientRange(h.P)
 	pl, v := s.log.Classify(h)
-	if _, live := writeback.Live(s.log, b); live {
+	if _, visible := writeback.Visible(s.log, b); visible {
 		if s.walker == nil {
 			s.walker = s.log.Walk(pl.V, false)
 			if s.compacted {
@@ -128,179 +132,188 @@ func (s *scan) take(b protocol.Batch) {
 	}
 	switch {
 	case h.Stamped && h.Flags&epoch.FlagHidden != 0:
-		s.opening(b)
+		s.readOpeningBatch(b)
 		return
-	case (h.P < s.begins() || len(s.log.Spans) == 0) && fill.Is(b): // a broker's crash can bring it back
+	case (h.P < s.firstSpanStart() || len(s.log.Spans) == 0) && fill.Is(b): // a broker's crash can bring deleted filler back
 		return
-	case len(s.log.Spans) == 0: // the mirror has not taken the log over, so the source may have all of it
-		s.unjudged = ErrNotCompared
+	case len(s.log.Spans) == 0: // the mirror has not taken the log over yet, so the source may have all its records
+		s.incomplete = ErrNotCompared
 		return
 	case v == epoch.Invalid:
 		s.unknown++
 		return
-	case coming(s.branch.record, h):
-		s.live.interrupt()
+	case willBecomeVisible(s.history.state, h):
+		s.visible.endRun()
 		return
-	case v == epoch.Live && s.zone.endsAtLiveBatch():
-		// The ledger knows this batch, so the forgotten stretch is over, and its offsets must not be given to later batches.
-		s.zone = nil
+	case v == epoch.Live && s.clientRange.endsAtVisibleBatch():
+		// The ledger describes this batch, so the clientRange has ended. Its offsets must not be applied to later batches.
+		s.clientRange = nil
 	}
-	d := s.placed(h, pl, v == epoch.Live)
-	s.branch.take(h, &d, v == epoch.Live)
+	d := s.locateBatch(h, pl, v == epoch.Live)
+	s.history.addBatch(h, &d, v == epoch.Live)
 	switch {
 	case h.Control:
-		s.marker(b, d.place)
+		s.endTransaction(b, d.batchPosition)
 	case v == epoch.Live:
-		s.live.add(h, d.place, len(b))
+		s.visible.add(h, d.batchPosition, len(b))
 	default:
 		if d.origin == Direct {
 			s.unknown++
 		}
-		d.undone = d.origin != Mirrored && b.IsTransactional()
-		if d.undone {
-			s.open[b.ProducerID()] = append(s.open[b.ProducerID()], len(s.dead))
+		d.uncommitted = d.origin != Mirrored && b.IsTransactional()
+		if d.uncommitted {
+			s.open[b.ProducerID()] = append(s.open[b.ProducerID()], len(s.hidden))
 		}
-		s.live.interrupt()
-		s.dead = append(s.dead, d)
+		s.visible.endRun()
+		s.hidden = append(s.hidden, d)
 	}
 }
 
-// endsAtLiveBatch reports whether the zone began at a failover, and its end is not known. z may be nil.
-func (z *zone) endsAtLiveBatch() bool { return z != nil && z.end == 0 && !z.adopted }
+// endsAtVisibleBatch reports whether the next visible batch ends the range. That is so if the range began at a failover, and its end is not
+// known. z may be nil.
+func (z *clientRange) endsAtVisibleBatch() bool { return z != nil && z.end == 0 && !z.adopted }
 
-// coming reports whether a batch is hidden only because the mirror writes its generation first and shows it later. It does so when it
-// rebuilds a compacted topic, writes its buffered records at a failover, or writes batches again after a change of the leader epoch. No
-// cut has removed such a batch, so it has not diverged.
-func coming(r *ledger.PartitionState, h epoch.Batch) bool {
+// willBecomeVisible reports whether a batch is hidden only because the mirror has not made it visible yet. Such a batch was not truncated,
+// so it has not diverged.
+//
+// The mirror writes batches under a new generation (span number) before it stores their span in three cases: when it rebuilds a compacted
+// topic, when it writes its buffered records at a failover, and when it writes batches again after a change of the leader epoch.
+func willBecomeVisible(r *ledger.PartitionState, h epoch.Batch) bool {
 	open := r.Log.Open()
 	switch {
 	case !h.Stamped:
 		return false // The mirror has not written the batch.
 	case open == nil || open.Kind != epoch.Mirrored:
-		return false // The log is not being mirrored into.
+		return false // The partition is not being mirrored.
 	case h.P < open.PStart:
-		return false // The batch is older than the newest span, so it is not waiting to be shown.
+		return false // The batch lies before the newest span, so it can't become visible any more.
 	case r.Log.HasGeneration(h.Gen):
-		return false // Its generation is shown already, so the batch is hidden for another reason.
+		return false // A span already has the batch's generation, so the batch is hidden for another reason.
 	case h.Gen == r.Log.LastGen:
-		return true // Its generation is the newest one that was given out, and has no span yet.
+		return true // The batch has the newest generation, which has no span yet.
 	}
 	// r.Shadow is the new copy of a compacted topic that is being rebuilt, and will replace the log that clients see.
 	return r.Shadow != nil && r.Shadow.Log.HasGeneration(h.Gen)
 }
 
-// begins returns the physical start of the first span.
-func (s *scan) begins() int64 {
+// firstSpanStart returns the broker's offset at which the first span (range of the log) in the ledger begins, or 0 if there is no span.
+func (s *scan) firstSpanStart() int64 {
 	if len(s.log.Spans) == 0 {
 		return 0
 	}
 	return s.log.Spans[0].PStart
 }
 
-// described begins the zone of the newest stop at or below physical offset p.
-func (s *scan) described(p int64) {
-	for i, d := range slices.Backward(s.stops) {
+// enterClientRange sets s.clientRange from the newest failover at or below the broker's offset p, if the scan has not passed that failover
+// yet.
+func (s *scan) enterClientRange(p int64) {
+	for i, d := range slices.Backward(s.failovers) {
 		if d.Span.PStart <= p {
-			s.zone = &zone{
+			s.clientRange = &clientRange{
 				start: d.Span.PStart,
 				end:   max(d.End, 0),
 				o:     epoch.Opening{LMO: d.Span.VStart, Bump: d.Span.Bump, Gen: d.Log.LastGen},
 			}
-			s.stops = s.stops[i+1:]
+			s.failovers = s.failovers[i+1:]
 			return
 		}
 	}
 }
 
-// opening remembers where a native stretch began, from the batch with which an earlier release has opened it.
-func (s *scan) opening(b protocol.Batch) {
-	s.live.interrupt()
+// readOpeningBatch sets s.clientRange from the hidden batch that earlier releases wrote at a failover, to mark where clients' writes begin.
+func (s *scan) readOpeningBatch(b protocol.Batch) {
+	s.visible.endRun()
 	err := protocol.Records(b, func(r protocol.RecordView) bool {
 		var o epoch.Opening
 		if json.Unmarshal(r.Value, &o) == nil && o.V == 1 {
-			s.zone = &zone{start: b.NextOffset(), o: o}
+			s.clientRange = &clientRange{start: b.NextOffset(), o: o}
 		}
 		return false
 	})
 	s.err = cmp.Or(s.err, err)
 }
 
-// placed finds the offsets and the epoch that clients saw. If nothing tells them, the batch keeps the brokers' offsets.
-func (s *scan) placed(h epoch.Batch, pl epoch.Placed, live bool) dead {
-	d := dead{p: h.P, earlier: h.P < s.begins()}
-	zoned := s.zone != nil && h.P >= s.zone.start && !s.behind(h.P)
+// locateBatch finds the offsets and the leader epoch that clients saw for a batch. If these are unknown, the batch keeps the broker's
+// offsets.
+func (s *scan) locateBatch(h epoch.Batch, pl epoch.Placed, visible bool) hiddenBatch {
+	d := hiddenBatch{p: h.P, earlier: h.P < s.firstSpanStart()}
+	inClientRange := s.clientRange != nil && h.P >= s.clientRange.start && !s.beyondClientRange(h.P)
 	switch {
 	case h.Stamped:
-		if s.zone != nil && (s.zone.adopted || newer(h.Gen, s.zone.o.Gen)) {
-			s.zone = nil // a new generation ends the native stretch
+		if s.clientRange != nil && (s.clientRange.adopted || isNewerGeneration(h.Gen, s.clientRange.o.Gen)) {
+			s.clientRange = nil // a batch from a later period of mirroring ends the range that clients wrote
 		}
-		d.place = place{h.V, pl.VEnd, h.Epoch, Mirrored}
+		d.batchPosition = batchPosition{h.V, pl.VEnd, h.Epoch, Mirrored}
 		if !d.earlier && pl.Span >= 0 {
-			// The batch lies within a span (pl.Span is -1 otherwise). But if its generation is older than the first span's, it was still
-			// written for a log that has been replaced since.
-			d.earlier = s.log.Spans[0].Kind == epoch.Mirrored && newer(s.log.Spans[0].Gen, h.Gen)
+			// The batch lies within a span (otherwise pl.Span is -1). But if its generation is older than the first span's, the batch was
+			// written for a log that has since been replaced.
+			d.earlier = s.log.Spans[0].Kind == epoch.Mirrored && isNewerGeneration(s.log.Spans[0].Gen, h.Gen)
 		}
-	case s.ofNativeSpan(pl, live, zoned):
-		d.place = place{pl.V, pl.VEnd, pl.Epoch, Native}
+	case s.ofNativeSpan(pl, visible, inClientRange):
+		d.batchPosition = batchPosition{pl.V, pl.VEnd, pl.Epoch, Native}
 		d.adopted = s.log.Spans[pl.Span].Bump == 0
-	case zoned:
-		v := h.P - s.zone.start + s.zone.o.LMO
-		d.place = place{v, v + h.Count, h.PEpoch + s.zone.o.Bump, Native}
-		d.adopted = s.zone.adopted
+	case inClientRange:
+		v := h.P - s.clientRange.start + s.clientRange.o.LMO
+		d.batchPosition = batchPosition{v, v + h.Count, h.PEpoch + s.clientRange.o.Bump, Native}
+		d.adopted = s.clientRange.adopted
 	default:
-		d.place = place{h.P, h.PEnd(), -1, Direct}
+		d.batchPosition = batchPosition{h.P, h.PEnd(), -1, Direct}
 	}
 	return d
 }
 
-// ofNativeSpan reports whether clients saw an unstamped batch at the offsets that a native span of the ledger gives it.
-func (s *scan) ofNativeSpan(pl epoch.Placed, live, zoned bool) bool {
+// ofNativeSpan reports whether pl has the offsets at which clients saw a batch that the mirror didn't write. pl must come from a native
+// span, which is a range of clients' writes that the ledger still describes.
+func (s *scan) ofNativeSpan(pl epoch.Placed, visible, inClientRange bool) bool {
 	switch {
 	case pl.Span < 0 || s.log.Spans[pl.Span].Kind != epoch.Native || pl.V < 0:
-		return false // No native span gives it an offset.
-	case live || !zoned:
-		return true // Clients still see it there, or no zone could say otherwise.
+		return false // No native span gives the batch an offset.
+	case visible || !inClientRange:
+		return true // Clients still see the batch at these offsets, or no clientRange gives it other offsets.
 	}
-	// A native span also takes in the batches of the later ones that a cut has removed. So it counts only if it began after the zone.
-	return s.zone.start < s.log.Spans[pl.Span].PStart
+	// After a truncation, a native span also covers the batches of the later spans that were removed. So use the span only if it began
+	// after the clientRange.
+	return s.clientRange.start < s.log.Spans[pl.Span].PStart
 }
 
-// behind reports whether p lies beyond the zone, because a span of the ledger begins between the zone's start and p.
-func (s *scan) behind(p int64) bool {
-	if s.zone.end > 0 {
-		return p >= s.zone.end
+// beyondClientRange reports whether the broker's offset p lies after the end of s.clientRange. If that end is unknown, the range ends where
+// the ledger's next span begins.
+func (s *scan) beyondClientRange(p int64) bool {
+	if s.clientRange.end > 0 {
+		return p >= s.clientRange.end
 	}
 	i := s.log.SpanAtP(p)
-	for i >= 0 && s.log.Spans[i].PEnd == s.log.Spans[i].PStart { // a stop lays such a span over batches that were cut
+	for i >= 0 && s.log.Spans[i].PEnd == s.log.Spans[i].PStart { // skip empty spans, which a failover places over truncated batches
 		i--
 	}
-	return i >= 0 && s.log.Spans[i].PStart > s.zone.start
+	return i >= 0 && s.log.Spans[i].PStart > s.clientRange.start
 }
 
-// newer reports whether generation a was given out after b; numbers wrap.
-func newer(a, b int16) bool {
+// isNewerGeneration reports whether the generation (span number) a was assigned after b. The numbers wrap around.
+func isNewerGeneration(a, b int16) bool {
 	d := (int32(a) - int32(b)) & 0x7fff
 	return d > 0 && d < 0x4000
 }
 
-// marker decides the dead batches of a transaction. The cleaner empties a marker only when no record is left for it.
-func (s *scan) marker(b protocol.Batch, at place) {
+// endTransaction applies the transaction marker b to the hidden batches of its transaction. The log cleaner empties a marker only when none
+// of the transaction's records is left.
+func (s *scan) endTransaction(b protocol.Batch, at batchPosition) {
 	if b.IsCommitMarker() {
 		for _, i := range s.open[b.ProducerID()] {
-			s.dead[i].undone = false
-			s.dead[i].marker = &at
+			s.hidden[i].uncommitted = false
+			s.hidden[i].marker = &at
 		}
 	}
 	delete(s.open, b.ProducerID())
 }
 
-// run scans the whole log. It leaves out the transactions that are still open, because an import could not take them
-// back.
-func (s *scan) run(ctx context.Context, physical writeback.Log) (*found, error) {
+// run scans the whole log. The result leaves out transactions that are still open, because an import of their records could not be undone
+// if they were aborted later.
+func (s *scan) run(ctx context.Context, physical writeback.Log) (*scanResult, error) {
 	start, end, err := physical.Ends(ctx)
 	if err == nil {
 		err = physical.Batches(ctx, start, end, func(b protocol.Batch) error {
-			s.take(b)
+			s.addBatch(b)
 			return nil
 		})
 	}
@@ -310,7 +323,7 @@ func (s *scan) run(ctx context.Context, physical writeback.Log) (*found, error) 
 	case s.err != nil:
 		return nil, fmt.Errorf("a batch can't be read: %w", s.err)
 	}
-	s.branch.end(s.dead)
-	s.dead = slices.DeleteFunc(s.dead, func(d dead) bool { return d.undone })
-	return s.found, nil
+	s.history.finish(s.hidden)
+	s.hidden = slices.DeleteFunc(s.hidden, func(d hiddenBatch) bool { return d.uncommitted })
+	return s.scanResult, nil
 }

@@ -13,65 +13,67 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// found is the result of a scan. It is not safe for concurrent use.
-type found struct {
+// scanResult holds the positions of a partition's visible and hidden batches, as a scan of the broker's log has found them. Its methods
+// decide which hidden records have diverged. It is not safe for concurrent use.
+type scanResult struct {
 	log       *epoch.Log
-	start     int64 // virtual
+	start     int64 // the log start offset that clients see
 	compacted bool
-	live      live
-	dead      []dead
-	branch    *branch
-	unknown   int // batches whose virtual offsets are unknown
-	// onSource asks the source whether it has a record. It is nil if the partition is no copy.
-	onSource func(context.Context, identity) (bool, error)
-	unjudged error // why some records can't be judged, and are left out
+	visible   visibleIndex
+	hidden    []hiddenBatch
+	history   *visibleHistory
+	unknown   int // the number of batches for which the offsets that clients saw are unknown
+	// onSource reports whether the source has a record. It is nil if the partition is STOPPED, and so follows no source.
+	onSource   func(context.Context, recordIdentity) (bool, error)
+	incomplete error // the reason why some records could not be checked, and are left out
 }
 
-// errFar ends a read when the next dead batch is far ahead.
-var errFar = errors.New("far away")
+// errFarAhead ends a read when the next hidden batch is more than maxReadGap offsets ahead.
+var errFarAhead = errors.New("far away")
 
-const farAway = 10_000 // offsets
+const maxReadGap = 10_000 // in offsets
 
-// identity tells records apart. Several generations may hold the same record.
-type identity struct {
+// recordIdentity identifies a record by the offset and leader epoch that clients saw, and by its content. It is used to recognise the same
+// record in several batches, because the mirror may have written a record more than once.
+type recordIdentity struct {
 	v       int64
 	epoch   int32
 	content writeback.Content
 }
 
-// each calls f for every diverged record, in physical order. A dead record has diverged unless the live log shows it, or
-// has provably had it until retention or the cleaner came.
-func (f *found) each(ctx context.Context, physical writeback.Log, each func(Record) error) error {
-	met := map[identity]bool{}
-	records := func(d *dead, b protocol.Batch) error {
+// each calls its callback for every diverged record, in the order of the broker's log. A hidden record has diverged unless the visible log
+// has the same record, or provably had it until retention or compaction removed it.
+func (f *scanResult) each(ctx context.Context, physical writeback.Log, each func(Record) error) error {
+	seen := map[recordIdentity]bool{}
+	records := func(d *hiddenBatch, b protocol.Batch) error {
 		var commit int64
 		if d.marker != nil {
-			commit = max(d.marker.v, d.vEnd) // a marker behind the span has only the brokers' offset
+			commit = max(d.marker.v, d.vEnd) // for a marker beyond the span's end, only the broker's offset is known
 		}
-		return restored(b, d.v, d.epoch, commit, func(r writeback.Record) error {
-			if f.removed(d, r.Offset) {
+		return eachRestoredRecord(b, d.v, d.epoch, commit, func(r writeback.Record) error {
+			if f.removedByCleanup(d, r.Offset) {
 				return nil
 			}
-			id := identity{r.Offset, d.epoch, r.Content()}
-			if shown, err := f.shows(ctx, physical, id.v, id.epoch, id.content); shown || met[id] || err != nil {
+			id := recordIdentity{r.Offset, d.epoch, r.Content()}
+			if shown, err := f.isVisible(ctx, physical, id.v, id.epoch, id.content); shown || seen[id] || err != nil {
 				return err
 			}
-			met[id] = true
-			if !f.lacking(ctx, d, id) {
+			seen[id] = true
+			if !f.provenMissing(ctx, d, id) {
 				return context.Cause(ctx)
 			}
 			return each(RecordOf(r, d.origin))
 		})
 	}
-	// One read covers neighbouring dead batches.
-	for rest := f.dead; len(rest) > 0; {
+	// Hidden batches that lie close together are fetched in one read.
+	for rest := f.hidden; len(rest) > 0; {
 		err := physical.Batches(ctx, rest[0].p, rest[len(rest)-1].p+1, func(b protocol.Batch) error {
-			for len(rest) > 0 && rest[0].p < b.BaseOffset() { // the cleaner has removed it since
+			for len(rest) > 0 && rest[0].p < b.BaseOffset() { // the log cleaner has removed the batch since the scan
 				rest = rest[1:]
 			}
 			switch {
-			case len(rest) == 0, rest[0].p-b.NextOffset() > farAway:
-				return errFar
+			case len(rest) == 0, rest[0].p-b.NextOffset() > maxReadGap:
+				return errFarAhead
 			case rest[0].p > b.BaseOffset():
 				return nil
 			}
@@ -79,59 +81,65 @@ func (f *found) each(ctx context.Context, physical writeback.Log, each func(Reco
 			rest = rest[1:]
 			return records(d, b)
 		})
-		if !errors.Is(err, errFar) {
+		if !errors.Is(err, errFarAhead) {
 			return err
 		}
 	}
 	return nil
 }
 
-// lacking reports whether there is evidence that the cluster in use lacks a record which the live log doesn't show.
-func (f *found) lacking(ctx context.Context, d *dead, id identity) bool {
+// provenMissing reports whether there is evidence that the cluster in use lacks a record. The caller has checked that the record is not
+// visible on this cluster.
+func (f *scanResult) provenMissing(ctx context.Context, d *hiddenBatch, id recordIdentity) bool {
 	switch {
-	case f.onSource == nil: // this cluster is the one in use
+	case f.onSource == nil: // this cluster is the cluster in use
 		return true
-	case d.origin == Direct: // it has never been anywhere else
+	case d.origin == Direct: // the record has never been on another cluster
 		return true
-	case id.v < f.live.end(): // the mirror has gone past its offset
+	case id.v < f.visible.end(): // the mirror has already copied the source's log beyond this offset
 		return true
-	case f.cutAsUnshared(d, id.v):
+	case f.truncatedAsUnshared(d, id.v):
 		return true
 	}
-	// The mirror may be about to copy it again.
+	// The mirror may be about to copy the record again, so look it up on the source.
 	has, err := f.onSource(ctx, id)
 	if err != nil {
-		f.unjudged = fmt.Errorf("the copy is behind, and the source can't be asked: %w", err)
+		f.incomplete = fmt.Errorf("the copy is behind, and the source can't be asked: %w", err)
 		return false
 	}
 	return !has
 }
 
-// cutAsUnshared reports whether a failback has cut the record at offset v because the source's log ended before it, which proves that the
-// source lacks it. A failback also cuts records that the source has: all of a log that it replaces, and those that follow the first of a
-// transaction which it can't keep (R7).
-func (f *found) cutAsUnshared(d *dead, v int64) bool {
-	cut := f.branch.record.Cut
+// truncatedAsUnshared reports whether a failback has truncated the record at offset v because the source's log ended before it. That proves
+// that the source lacks the record.
+//
+// A failback also truncates records that the source has, in two cases: when it replaces the whole log, and when the records follow the
+// first record of a transaction that it can't keep (R7).
+func (f *scanResult) truncatedAsUnshared(d *hiddenBatch, v int64) bool {
+	truncation := f.history.state.Cut
 	if d.origin != Native || d.earlier {
-		return false // No client has written it here (Native), or it belongs to a log that was replaced as a whole (earlier).
+		// The record was not written by a client on this cluster (Native), or it belongs to a log that was replaced as a whole (earlier).
+		return false
 	}
-	// cut is the latest failback's, or nil if that is unknown. Below cut.Same, it has cut only because of a transaction.
-	return cut != nil && v >= cut.Same
+	// truncation describes the latest failback, and is nil if that is unknown. Below truncation.Same, records were truncated only because
+	// of a transaction.
+	return truncation != nil && v >= truncation.Same
 }
 
-// removed reports whether clients miss the record at offset v of a hidden (dead) batch only because retention or the cleaner has removed
-// the copy that they saw. Such a record has not diverged.
-func (f *found) removed(d *dead, v int64) bool {
-	// Retention has passed the offset if it lies below the log start, or before the first batch that clients still see (live).
-	trimmed := v < f.start || (len(f.live.runs) > 0 && v < f.live.runs[0].v)
-	// That is not enough: the leader epochs must also prove that the log which clients see has once had this very record.
-	return (f.compacted || trimmed) && f.branch.had(d, v)
+// removedByCleanup reports whether the record at offset v of a hidden batch had a visible duplicate, which retention or compaction has
+// removed. Such a record has not diverged.
+func (f *scanResult) removedByCleanup(d *hiddenBatch, v int64) bool {
+	// Retention has deleted the offset if it lies below the log start offset, or before the first visible batch.
+	trimmed := v < f.start || (len(f.visible.runs) > 0 && v < f.visible.runs[0].v)
+	// The leader epochs must also prove that the visible log once had this very record.
+	return (f.compacted || trimmed) && f.history.hadRecord(d, v)
 }
 
-// restored calls f for the records of a physical batch, as clients saw them at offset v under leader epoch e.
-func restored(b protocol.Batch, v int64, e int32, commit int64, f func(writeback.Record) error) (err error) {
+// eachRestoredRecord gives a batch from the broker the base offset v and the leader epoch e that clients saw, and calls f for each of its
+// records.
+func eachRestoredRecord(b protocol.Batch, v int64, e int32, commit int64, f func(writeback.Record) error) (err error) {
 	p := b.BaseOffset()
-	b, _, err = logread.Restore(protocol.NewRecoder(protocol.DefaultMaxOut), b, v, e) // an export has no type of time
+	b, _, err = logread.Restore(protocol.NewRecoder(protocol.DefaultMaxOut), b, v, e) // an export doesn't include the timestamp type
 	if err == nil {
 		err = writeback.Records(b, commit, f)
 	}
@@ -141,20 +149,21 @@ func restored(b protocol.Batch, v int64, e int32, commit int64, f func(writeback
 	return nil
 }
 
-// Range is a stretch of diverged records of one leader epoch.
+// Range summarises the diverged records of a partition that have the same leader epoch and origin: their offsets, their number and their
+// timestamps. `lockstep diverged` lists these ranges.
 type Range struct {
 	First   int64  `json:"first_offset"`
 	Last    int64  `json:"last_offset"`
 	Epoch   int32  `json:"epoch"`
 	Origin  Origin `json:"origin"`
 	Records int64  `json:"records"`
-	MinTime int64  `json:"min_timestamp"` // ms
+	MinTime int64  `json:"min_timestamp"` // in milliseconds
 	MaxTime int64  `json:"max_timestamp"`
 }
 
 // rangesOf groups records into ranges. Holes within an epoch don't split a range.
-func rangesOf(recs []point) []Range {
-	slices.SortFunc(recs, func(a, b point) int { return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.v, b.v)) })
+func rangesOf(recs []recordSummary) []Range {
+	slices.SortFunc(recs, func(a, b recordSummary) int { return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.v, b.v)) })
 	var out []Range
 	for _, r := range recs {
 		if n := len(out); n > 0 && out[n-1].Epoch == r.epoch && out[n-1].Origin == r.origin {
@@ -170,7 +179,8 @@ func rangesOf(recs []point) []Range {
 	return out
 }
 
-type point struct {
+// recordSummary is a diverged record without its key, value and headers. It holds just enough to group the records into Ranges.
+type recordSummary struct {
 	v, time int64
 	epoch   int32
 	origin  Origin

@@ -17,35 +17,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
-// Appender says how late records are appended.
-type Appender struct {
-	// Compacted allows topics in which a late record replaces a newer one.
-	Compacted bool
-	// Named are the topics that the operator has named. Only such a topic is filled if it was never mirrored.
+// AppendOptions configures `lockstep late append`, which appends the late records of the former source to the cluster in use.
+type AppendOptions struct {
+	// AllowCompacted allows appending to compacted topics, in which a late record may replace a newer record with the same key.
+	AllowCompacted bool
+	// Named are the topics that the operator has given by name. A topic that was never mirrored gets late records only if it is in Named.
 	Named []string
-	Wait  writeback.Wait // for retries
+	Wait  writeback.Wait // waits for producers' retries
 	// Done is called for each range that could be read, with the number of records that are committed.
 	Done func(g Range, records int64)
 }
 
-// target is a topic of the destination.
-type target struct {
+// targetTopic describes a topic of the destination to which late records are to be appended. It is used to check beforehand that the append
+// is possible and safe.
+type targetTopic struct {
 	partitions int
 	compacted  bool
 	err        error
 }
 
 // Append appends the selected late records, and returns the ranges that it could not finish.
-func (s *Source) Append(ctx context.Context, a Appender) (bad []Range, _ error) {
+func (s *Source) Append(ctx context.Context, a AppendOptions) (bad []Range, _ error) {
 	c, err := s.connect()
 	if err != nil {
 		return nil, err
 	}
 	defer c.close()
 	var ranges []*Range
-	var units writeback.Units
+	var units writeback.AtomicUnits
 	bad, err = s.walk(ctx, c, func(g *Range) (err error) {
-		if g.found != nil && len(g.found.markers) > 0 {
+		if g.scan != nil && len(g.scan.markers) > 0 {
 			err = g.eachMissing(ctx, s.View, func(r writeback.Record) error {
 				units.Add(r)
 				return nil
@@ -63,24 +64,25 @@ func (s *Source) Append(ctx context.Context, a Appender) (bad []Range, _ error) 
 	if err != nil {
 		return bad, err
 	}
-	run := appending{Source: s, units: &units, failed: map[string]error{}, appended: map[*Range]int64{}}
+	run := appender{Source: s, units: &units, failed: map[string]error{}, appended: map[*Range]int64{}}
 	defer run.close()
 	for name, t := range targets {
 		if t.err == nil {
 			run.topics = append(run.topics, name)
 		}
 	}
-	for _, bundle := range bundles(ranges, units.Linked()) {
-		for _, g := range bundle {
-			if why := a.refuses(g, targets[g.Topic]); why != nil && !g.empty() { // markers and aborted records don't count
+	for _, linked := range groupByTransactions(ranges, units.Linked()) {
+		for _, g := range linked {
+			if why := a.checkTarget(g, targets[g.Topic]); why != nil && !g.empty() {
+				// refuse only if a record would be written; markers and aborted records don't count
 				g.Err = g.eachMissing(ctx, s.View, func(writeback.Record) error { return why })
 				g.refused = true
-			} else if g.found != nil && g.found.here != nil {
-				g.Err = a.Wait.For(ctx, &g.found.retries, writeback.Moved(s.View, g.here), func() error { return s.searchRetries(ctx, g) })
+			} else if g.scan != nil && g.scan.destination != nil {
+				g.Err = a.Wait.For(ctx, &g.scan.retries, writeback.MovedAt(s.View, g.state), func() error { return s.searchRetries(ctx, g) })
 			}
 		}
-		err := run.bundle(ctx, bundle)
-		for _, g := range bundle {
+		err := run.appendLinked(ctx, linked)
+		for _, g := range linked {
 			a.Done(*g, run.appended[g])
 			if g.Err != nil {
 				bad = append(bad, *g)
@@ -94,7 +96,7 @@ func (s *Source) Append(ctx context.Context, a Appender) (bad []Range, _ error) 
 }
 
 func (g *Range) eachMissing(ctx context.Context, view *ledger.View, f func(writeback.Record) error) error {
-	return g.each(ctx, writeback.NewWritten(view), func(r writeback.Record, is standing) error {
+	return g.each(ctx, writeback.NewWritten(view), func(r writeback.Record, is recordStatus) error {
 		if is != missing {
 			return nil
 		}
@@ -102,8 +104,8 @@ func (g *Range) eachMissing(ctx context.Context, view *ledger.View, f func(write
 	})
 }
 
-// bundles groups the ranges that share transactions, and keeps their order otherwise.
-func bundles(ranges []*Range, linked [][]partkey.Key) (all [][]*Range) {
+// groupByTransactions groups the ranges that share transactions. Otherwise it keeps the order of the ranges.
+func groupByTransactions(ranges []*Range, linked [][]partkey.Key) (all [][]*Range) {
 	parent := map[partkey.Key]partkey.Key{}
 	root := func(k partkey.Key) partkey.Key {
 		for up, ok := parent[k]; ok; up, ok = parent[k] {
@@ -130,31 +132,31 @@ func bundles(ranges []*Range, linked [][]partkey.Key) (all [][]*Range) {
 	return all
 }
 
-// targetsOf describes the destination's topics for which the source has something.
-func targetsOf(ctx context.Context, cl *kgo.Client, ranges []*Range) (map[string]target, error) {
-	out := map[string]target{}
+// targetsOf describes the destination's topics for which the source may have late records.
+func targetsOf(ctx context.Context, cl *kgo.Client, ranges []*Range) (map[string]targetTopic, error) {
+	out := map[string]targetTopic{}
 	for _, g := range ranges {
 		if !g.empty() {
-			out[g.Topic] = target{}
+			out[g.Topic] = targetTopic{}
 		}
 	}
 	if len(out) == 0 {
 		return out, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	meta, err := metadata(ctx, cl)
 	if err != nil {
 		return nil, err
 	}
-	configs, _ := ask.TopicConfigs(ctx, cl, slices.Collect(maps.Keys(out))...) // each has its own error
+	configs, _ := ask.TopicConfigs(ctx, cl, slices.Collect(maps.Keys(out))...) // each topic's result has its own error
 	for topic, c := range configs {
-		out[topic] = target{partitions: len(meta.Topics[topic].Partitions), err: c.Err, compacted: c.Compacts()}
+		out[topic] = targetTopic{partitions: len(meta.Topics[topic].Partitions), err: c.Err, compacted: c.Compacts()}
 	}
 	return out, nil
 }
 
-func (a *Appender) refuses(g *Range, t target) error {
+func (a *AppendOptions) checkTarget(g *Range, t targetTopic) error {
 	const tool = "kafka-topics.sh --bootstrap-server LOCKSTEP --%s --topic %s --partitions %d"
 	again := problem.Run("late append --topic", g.Topic)
 	switch {
@@ -165,9 +167,9 @@ func (a *Appender) refuses(g *Range, t target) error {
 	case int(g.Partition) >= t.partitions:
 		return problem.Errorf("the topic has no such partition here: add it with "+tool+", and run %s",
 			"alter", g.Topic, g.partitions, again)
-	case g.here == nil && !slices.Contains(a.Named, g.Topic):
+	case g.state == nil && !slices.Contains(a.Named, g.Topic):
 		return problem.Errorf("the topic was never mirrored, so the one here may be unrelated. To append to it all the same, run %s", again)
-	case t.compacted && !a.Compacted:
+	case t.compacted && !a.AllowCompacted:
 		return problem.Errorf("%w. If that is what you want, run %s", writeback.ErrCompacted, again.With("--compacted"))
 	}
 	return nil

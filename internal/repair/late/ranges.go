@@ -23,25 +23,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// gainedNote holds how far a partition has been appended that the source has gained after a stop. Its id ends in the
-// source's topic id, because no stop identifies such a partition.
+// gainedNote holds how far the late records of a never mirrored partition have been appended. The source got such a partition after a
+// failover. No failover identifies the partition, so the note's id ends in the source's topic id.
 var gainedNote = ledger.Declare[latenote.Appended]("late-gained", ledger.PerTopic, "4ed9678")
 
-// look holds the source's answers.
-type look struct {
-	meta        kadm.Metadata
-	start, high offsets
-	forks       map[string]int64
-	ledger      *ledger.View // nil if the source has none
+// sourceSnapshot holds the metadata, the log offsets and the ledger of the former source cluster, as read at one time. The ranges of late
+// records are computed from it.
+type sourceSnapshot struct {
+	meta           kadm.Metadata
+	start, high    offsetMap
+	divergeOffsets map[string]int64
+	ledger         *ledger.View // nil if the source has no ledger
 }
 
-// offsets are those that the leaders have told.
-type offsets map[partkey.Key]int64
+// offsetMap holds the result of ListOffsets requests to the source, by partition. A partition is missing if its leader has not responded.
+type offsetMap map[partkey.Key]int64
 
-// Ranges asks the source where the late records of the selected partitions lie, and returns them sorted. It fails only
-// if the source as a whole can't be used.
+// Ranges queries the source for the offset ranges of the selected partitions' late records, and returns the ranges sorted. It fails only if
+// the source as a whole can't be used.
 func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
-	ctx, cancel := transit.WithTimeout(ctx, patience)
+	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	cl, err := kgo.NewClient(s.Client...)
 	if err != nil {
@@ -52,7 +53,7 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the source does not answer: %w", err)
 	}
-	l := look{meta: p.Metadata}
+	l := sourceSnapshot{meta: p.Metadata}
 	known := false
 	stopped := map[string][]*ledger.PartitionState{}
 	for _, p := range s.View.All() {
@@ -66,11 +67,11 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	if !known {
 		return nil, fmt.Errorf("source.bootstrap leads to cluster %s, from which no STOPPED topic was mirrored", l.meta.Cluster)
 	}
-	topics, led := s.choose(ctx, cl, &l, stopped)
-	l.start = list(ctx, p, topics, logread.Start)
-	l.high = list(ctx, p, topics, logread.HighWatermark)
-	l.forks = latenote.Forks(ctx, kadm.NewClient(cl), led)
-	// Its ledger is read after the ends, so it knows of any failback that moved them.
+	topics, led := s.chooseTopics(ctx, cl, &l, stopped)
+	l.start = listOffsets(ctx, p, topics, logread.Start)
+	l.high = listOffsets(ctx, p, topics, logread.HighWatermark)
+	l.divergeOffsets = latenote.DivergeOffsets(ctx, kadm.NewClient(cl), led)
+	// Read the source's ledger after the end offsets. The ledger then shows any failback that has moved these offsets.
 	l.ledger, err = SourceLedger(ctx, s.Client)
 	if err != nil {
 		return nil, err
@@ -82,11 +83,11 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	return slices.DeleteFunc(out, func(g Range) bool { return !s.Partition(g.Partition) }), nil
 }
 
-// choose returns the topics to look at, and the stopped partitions that have a leader on the source.
-func (s *Source) choose(
+// chooseTopics returns the topics that may have late records, and the STOPPED partitions that have a leader on the source.
+func (s *Source) chooseTopics(
 	ctx context.Context,
 	cl *kgo.Client,
-	l *look,
+	l *sourceSnapshot,
 	stopped map[string][]*ledger.PartitionState,
 ) (topics []string, led []*ledger.PartitionState) {
 	topics = slices.Collect(maps.Keys(stopped))
@@ -95,16 +96,17 @@ func (s *Source) choose(
 		retired := f.CopyGone() && f.Cause == deletenote.Retired && f.SourceID == ledger.ID(t.ID)
 		switch {
 		case s.View.HasTopic(name):
-			// The topic was mirrored here. It has late records only if it has failed over, and then topics lists it already.
+			// The topic was mirrored to this cluster. It has late records only if it has failed over, and then it is already in topics.
 		case retired:
-			// The records of a topic that clients have deleted here are not late.
+			// Clients have deleted the topic on this cluster, so its records on the source are not late.
 		case s.Topic(name) && s.Mirrors(name, t.IsInternal):
-			// The command selects the topic, and the mirror would have copied it, but it never came here. All its records are late.
+			// The command selects the topic, and the mirror would have copied it, but it was never mirrored. All its records are late.
 			topics = append(topics, name)
 		}
 	}
 	for name, recs := range stopped {
-		if _, listed := l.meta.Topics[name]; !listed { // only a question by name tells a missing right from a missing topic
+		if _, listed := l.meta.Topics[name]; !listed {
+			// only a Metadata request that names the topic distinguishes a missing right from a missing topic
 			t, err := ask.Topic(ctx, cl, name)
 			t.Err = err
 			l.meta.Topics[name] = t
@@ -119,76 +121,78 @@ func (s *Source) choose(
 	return topics, led
 }
 
-// list leaves out the partitions whose leader doesn't answer.
-func list(ctx context.Context, p *ask.Picture, topics []string, mark logread.Which) offsets {
-	ctx, cancel := context.WithTimeout(ctx, patience/5) // a silent broker must leave time for the other questions
+// listOffsets returns one offset for each partition of the topics. It leaves out the partitions whose leader doesn't respond.
+func listOffsets(ctx context.Context, p *ask.Picture, topics []string, which logread.Which) offsetMap {
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout/5) // a broker that doesn't respond must leave time for the other requests
 	defer cancel()
-	return maps.Collect(p.Offsets(ctx, mark, p.Keys(topics...)).Known())
+	return maps.Collect(p.Offsets(ctx, which, p.Keys(topics...)).Known())
 }
 
-// rangesOf returns a range for each partition of a topic that has failed over (stopped). It adds one for each that the source has gained,
-// which is a partition that was never mirrored here.
-func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.PartitionState) (out []Range) {
+// rangesOf returns a range for each failed-over partition of a topic, which stopped lists. It adds a range for each partition of the source
+// that was never mirrored to this cluster.
+func (s *Source) rangesOf(l *sourceSnapshot, topic string, stopped []*ledger.PartitionState) (out []Range) {
 	for _, r := range stopped {
 		out = append(out, s.stoppedRange(l, r))
 	}
 	t := l.meta.Topics[topic]
 	rulesOutGains := func(g Range) bool {
-		// After a failback, the source's further partitions hold copies of this cluster's records. An error may concern them too, unless
-		// it only says that one partition's leader doesn't respond.
-		return g.FailedBack || (g.Err != nil && !errors.Is(g.Err, errSilent))
+		// After a failback, the source's additional partitions hold copies of this cluster's records. A range's error may also apply to
+		// these partitions, unless the error only says that one partition's leader doesn't respond.
+		return g.FailedBack || (g.Err != nil && !errors.Is(g.Err, errNoResponse))
 	}
-	if t.Err != nil || s.copiesFromHere(l, topic) || slices.ContainsFunc(out, rulesOutGains) {
+	if t.Err != nil || s.mirrorsFromDestination(l, topic) || slices.ContainsFunc(out, rulesOutGains) {
 		return out
 	}
 	for n := range int32(len(t.Partitions)) {
-		g := Range{Topic: topic, Partition: n, Gained: true, partitions: len(t.Partitions)}
+		g := Range{Topic: topic, Partition: n, NeverMirrored: true, partitions: len(t.Partitions)}
 		switch p := s.View.Partition(topic, n); {
 		case p == nil && len(stopped) > 0:
-			g.here = stopped[0]
+			g.state = stopped[0]
 		case p == nil:
 		case p.Record != nil && p.Record.State == epoch.StateStopped && !latenote.Stopped(p.Record):
-			g.here = p.Record // it was added here too, or stopped before it had mirrored anything
+			g.state = p.Record // the partition was added on this cluster too, or failed over before anything was mirrored
 		default:
 			continue
 		}
 		id := fmt.Sprintf("%s/%d/%s", topic, n, ledger.ID(t.ID))
-		g.progress = func(next, records int64) *ledger.Note {
+		g.progressNote = func(next, records int64) *ledger.Note {
 			return gainedNote.New(id, latenote.Appended{Next: next, Records: records})
 		}
-		g.done = func() (latenote.Appended, error) { return gainedNote.Value(s.View, id) }
+		g.readProgress = func() (latenote.Appended, error) { return gainedNote.Value(s.View, id) }
 		if l.ledger != nil {
-			g.leaveOutOwn(s.Self, l.ledger.Partition(topic, n))
+			g.excludeOwnRecords(s.Self, l.ledger.Partition(topic, n))
 		}
 		if !g.FailedBack {
-			g.place(l, 0)
+			g.setOffsets(l, 0)
 		}
 		out = append(out, g)
 	}
 	return out
 }
 
-// leaveOutOwn is for a partition that was never mirrored here. What the source has copied from it is not late, and appending it would
-// duplicate it. self is this cluster's id, and theirs is the partition in the source's ledger, or nil.
-func (g *Range) leaveOutOwn(self string, theirs *ledger.Partition) {
-	if g.here == nil {
-		return // The ledger has no stopped partition of the topic here.
+// excludeOwnRecords adjusts the range of a partition that was never mirrored to this cluster. Records that the source has mirrored from
+// this cluster are not late, and appending them would duplicate them. self is this cluster's id. theirs is the partition's entry in the
+// source's ledger, or nil.
+func (g *Range) excludeOwnRecords(self string, theirs *ledger.Partition) {
+	if g.state == nil {
+		return // This cluster's ledger has no STOPPED partition of the topic.
 	}
 	if theirs == nil || theirs.Record == nil || theirs.Record.SourceCluster != self {
 		return // The source has not copied the partition from this cluster.
 	}
 	switch r := theirs.Record; {
 	case r.State != epoch.StateStopped:
-		g.Gained = false
+		g.NeverMirrored = false
 		g.FailedBack = true
-	case latenote.Stopped(r) && r.SourceTopicID == g.here.TopicID: // a cluster that came back empty has another topic
-		g.Gained = false
-		g.fork = r.Left.Offset
+	case latenote.Stopped(r) && r.SourceTopicID == g.state.TopicID:
+		// compare the topic ids, because a cluster that was rebuilt empty has a different topic of the same name
+		g.NeverMirrored = false
+		g.divergeOffset = r.Left.Offset
 	}
 }
 
-// copiesFromHere reports whether the source's topic is a mirror of this cluster's, so that its records came from here.
-func (s *Source) copiesFromHere(l *look, topic string) (copies bool) {
+// mirrorsFromDestination reports whether the source's topic is a copy of this cluster's topic, so that its records came from this cluster.
+func (s *Source) mirrorsFromDestination(l *sourceSnapshot, topic string) (copies bool) {
 	if l.ledger == nil || s.View.HasTopic(topic) {
 		return false
 	}
@@ -198,38 +202,40 @@ func (s *Source) copiesFromHere(l *look, topic string) (copies bool) {
 	return copies
 }
 
-// mayCopyFrom reports whether a partition of the source's ledger may be a copy of a cluster's, directly or through other clusters.
+// mayCopyFrom reports whether a partition in the source's ledger may have been mirrored from the given cluster, directly or through other
+// clusters.
 func mayCopyFrom(p *ledger.Partition, cluster string) bool {
 	if p.Record == nil {
-		return true // Its entry can't be read. If it were a copy, this cluster's own records would be appended again as late ones.
+		// The ledger entry can't be read, so assume a copy. Otherwise this cluster's own records might be appended again as late records.
+		return true
 	}
 	return p.Record.SourceCluster == cluster || slices.Contains(p.Record.Path, cluster)
 }
 
 var (
-	errRecreated = errors.New("the source's topic was deleted and created again, so its records belong to another topic")
-	errHeld      = problem.Errorf("the clients use the source, or a switch is under way, so none of its records is late: "+
+	errRecreated   = errors.New("the source's topic was deleted and created again, so its records belong to another topic")
+	errSourceInUse = problem.Errorf("the clients use the source, or a switch is under way, so none of its records is late: "+
 		"%s shows where the clients are",
 		problem.Run("status"))
-	errSilent = errors.New("the source does not answer for the partition: run the command again when it has a leader there")
+	errNoResponse = errors.New("the source does not answer for the partition: run the command again when it has a leader there")
 )
 
-func (s *Source) stoppedRange(l *look, r *ledger.PartitionState) Range {
+func (s *Source) stoppedRange(l *sourceSnapshot, r *ledger.PartitionState) Range {
 	t := l.meta.Topics[r.Topic]
-	g := Range{Topic: r.Topic, Partition: r.Partition, here: r, open: r.Left.Open, partitions: len(t.Partitions)}
-	g.progress = func(next, records int64) *ledger.Note {
-		return latenote.AppendedNote.New(r.Key(), latenote.Appended{Stop: r.Left.At, Next: next, Records: records})
+	g := Range{Topic: r.Topic, Partition: r.Partition, state: r, openTxns: r.Left.Open, partitions: len(t.Partitions)}
+	g.progressNote = func(next, records int64) *ledger.Note {
+		return latenote.AppendedNote.New(r.Key(), latenote.Appended{FailoverAt: r.Left.At, Next: next, Records: records})
 	}
-	fork, answered := l.forks[r.Key()]
+	fork, responded := l.divergeOffsets[r.Key()]
 	_, unread := latenote.SeenNote.Get(s.View, r.Key())
 	switch {
 	case r.SourceCluster != "" && l.meta.Cluster != r.SourceCluster:
 		g.Err = fmt.Errorf("source.bootstrap leads to cluster %s, but the partition was mirrored from %s", l.meta.Cluster, r.SourceCluster)
-	case latenote.SeenOf(s.View, r).Over, l.ledger != nil && latenote.FailedBack(s.Self, r, l.ledger.Partition(r.Topic, r.Partition)):
+	case latenote.SeenOf(s.View, r).FailedBack, l.ledger != nil && latenote.FailedBack(s.Self, r, l.ledger.Partition(r.Topic, r.Partition)):
 		g.FailedBack = true
-	case s.View.WritesBlocked(s.View.Partition(r.Topic, r.Partition)): // the source's newer records are the clients' ordinary ones
-		g.Err = errHeld
-	case unread != nil: // it may say that the source has failed back, and its records are then our own
+	case s.View.WritesBlocked(s.View.Partition(r.Topic, r.Partition)): // clients may still use the source, so its newer records are not late
+		g.Err = errSourceInUse
+	case unread != nil: // the unreadable note may say that the source has failed back, and so holds this cluster's own records
 		g.Err = unread
 	case errors.Is(t.Err, kerr.UnknownTopicOrPartition):
 		g.Deleted = true
@@ -237,25 +243,25 @@ func (s *Source) stoppedRange(l *look, r *ledger.PartitionState) Range {
 		g.Err = fmt.Errorf("the topic can't be read on the source: %w", t.Err)
 	case !r.SourceTopicID.IsZero() && t.ID != (kadm.TopicID{}) && ledger.ID(t.ID) != r.SourceTopicID:
 		g.Err = errRecreated
-	case !answered:
-		g.Err = errSilent
+	case !responded:
+		g.Err = errNoResponse
 	default:
-		g.fork = fork
-		g.done = func() (latenote.Appended, error) { return latenote.AppendedOf(s.View, r) }
-		g.place(l, r.Left.Epoch)
+		g.divergeOffset = fork
+		g.readProgress = func() (latenote.Appended, error) { return latenote.AppendedOf(s.View, r) }
+		g.setOffsets(l, r.Left.Epoch)
 	}
 	return g
 }
 
-// place sets the range's offsets, unless it has an error. The source had the leader epoch e before any record was
-// appended.
-func (g *Range) place(l *look, e int32) {
-	done, err := g.done()
+// setOffsets sets the range's offsets, or its Err if they can't be determined. e is a leader epoch that the source had before any late
+// record was appended.
+func (g *Range) setOffsets(l *sourceSnapshot, e int32) {
+	done, err := g.readProgress()
 	g.Err = err
-	offset := func(of offsets) int64 {
+	offset := func(of offsetMap) int64 {
 		n, ok := of[partkey.Of(g.Topic, g.Partition)]
 		if !ok && g.Err == nil {
-			g.Err = errSilent
+			g.Err = errNoResponse
 		}
 		return n
 	}
@@ -264,11 +270,12 @@ func (g *Range) place(l *look, e int32) {
 	if g.Err != nil {
 		return
 	}
-	from := g.fork
-	for _, t := range g.open {
+	from := g.divergeOffset
+	for _, t := range g.openTxns {
 		from = min(from, t.First)
 	}
-	// A new leader may have lost appended records and given their offsets to others. Then only the records can tell.
+	// Skip the offsets that are already appended only if the leader epoch is unchanged. A new leader may have lost the appended records,
+	// and reused their offsets. Each record must then be checked by itself.
 	g.leaderEpoch = l.meta.Topics[g.Topic].Partitions[g.Partition].LeaderEpoch
 	if g.leaderEpoch == e {
 		from = max(from, done.Next)
@@ -276,12 +283,13 @@ func (g *Range) place(l *look, e int32) {
 	g.From = max(from, start)
 	g.Appended = done.Records
 	g.To = max(high, g.From)
-	g.Gone = max(start-max(g.fork, done.Next), 0)
+	g.Gone = max(start-max(g.divergeOffset, done.Next), 0)
 }
 
-// walk surveys each selected range and calls f for it. If either fails, the rest of that topic gets an error too, and
-// the other topics go on. walk then asks both clusters again, as it does at the beginning, so it ends soon if one has
-// gone. It returns the ranges that have an error.
+// walk prepares each selected range for reading, and calls f for it. It returns the ranges that have an error.
+//
+// If the preparation or f fails, the topic's remaining ranges get an error too, and walk continues with the other topics. Before it
+// continues, walk queries both clusters again, so that it ends soon if a cluster has become unreachable.
 func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad []Range, _ error) {
 	seen := map[string]bool{}
 	failed := map[string]error{}
@@ -291,7 +299,7 @@ func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad
 		if err != nil {
 			return bad, err
 		}
-		here, err := metadata(ctx, c.destination)
+		destMeta, err := metadata(ctx, c.destination)
 		if err != nil {
 			return bad, err
 		}
@@ -305,7 +313,7 @@ func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad
 				g.Err = failed[g.Topic]
 			}
 			if g.Err == nil {
-				g.Err = s.survey(ctx, c, here, &g)
+				g.Err = s.prepareRange(ctx, c, destMeta, &g)
 				if g.Err == nil {
 					g.Err = f(&g)
 				}
@@ -315,7 +323,7 @@ func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad
 				bad = append(bad, g)
 			}
 			if again {
-				failed[g.Topic] = leftOutAfter(&g)
+				failed[g.Topic] = skippedAfterError(&g)
 				break
 			}
 		}
@@ -328,12 +336,12 @@ func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad
 
 func (g *Range) empty() bool { return g.From >= g.To && g.Gone == 0 }
 
-func leftOutAfter(g *Range) error {
+func skippedAfterError(g *Range) error {
 	return fmt.Errorf("it was left out after the error of partition %d", g.Partition)
 }
 
 func metadata(ctx context.Context, destination *kgo.Client) (kadm.Metadata, error) {
-	ctx, cancel := transit.WithTimeout(ctx, patience)
+	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	meta, err := ask.All(ctx, destination)
 	if err != nil {

@@ -11,14 +11,14 @@ import (
 
 func TestWhatTheSourceHasCopiedFromHereIsNotLate(t *testing.T) {
 	judge := func(from string, topic byte, state epoch.State) Range {
-		g := Range{Gained: true, here: &ledger.PartitionState{TopicID: ledger.ID{1}}}
+		g := Range{NeverMirrored: true, state: &ledger.PartitionState{TopicID: ledger.ID{1}}}
 		theirs := &ledger.PartitionState{State: state, SourceCluster: from, SourceTopicID: ledger.ID{topic}, Left: &ledger.Left{Offset: 28}}
-		g.leaveOutOwn("here", &ledger.Partition{Record: theirs})
-		g.here = nil
+		g.excludeOwnRecords("here", &ledger.Partition{Record: theirs})
+		g.state = nil
 		return g
 	}
-	require.Equal(t, Range{fork: 28}, judge("here", 1, epoch.StateStopped))
+	require.Equal(t, Range{divergeOffset: 28}, judge("here", 1, epoch.StateStopped))
 	require.Equal(t, Range{FailedBack: true}, judge("here", 1, epoch.StateMirroring))
-	require.Equal(t, Range{Gained: true}, judge("here", 2, epoch.StateStopped))
-	require.Equal(t, Range{Gained: true}, judge("elsewhere", 1, epoch.StateMirroring))
+	require.Equal(t, Range{NeverMirrored: true}, judge("here", 2, epoch.StateStopped))
+	require.Equal(t, Range{NeverMirrored: true}, judge("elsewhere", 1, epoch.StateMirroring))
 }

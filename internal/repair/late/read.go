@@ -1,5 +1,6 @@
-// Package late reads the records that a source has and a failed-over cluster lacks, and appends them here: those that
-// the stop left behind, and those written to the source afterwards, also to partitions and topics that are new there.
+// Package late reads late records from the former source, and appends them to the cluster that was failed over to ("this cluster"). Late
+// records were not mirrored before the failover, or were written to the source afterwards. They include the records of partitions and
+// topics that are new on the source.
 package late
 
 import (
@@ -19,10 +20,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
-// patience is how long a cluster may take to answer.
-const patience = 30 * time.Second
+// responseTimeout is how long a cluster may take to respond.
+const responseTimeout = 30 * time.Second
 
-// Range is the stretch of a source partition in which late records wait.
+// Range is the range of offsets in which one partition of the former source has late records. It also holds the counts and the errors that
+// `lockstep late` reports for the partition.
 type Range struct {
 	Topic     string
 	Partition int32
@@ -30,36 +32,39 @@ type Range struct {
 	Err error
 	// Deleted reports that the source no longer has the topic. The range is empty then.
 	Deleted bool
-	// Gained reports that the partition was never mirrored, so all its records are late.
-	Gained bool
+	// NeverMirrored reports that the partition was never mirrored, so all its records are late.
+	NeverMirrored bool
 
 	From, To int64 // To is the source's high watermark
-	// Undecided offsets belong to transactions that are open on the source.
+	// Undecided counts the offsets of transactions that are still open on the source.
 	Undecided int64
-	// Gone offsets were removed from the source before anybody took them.
+	// Gone counts the offsets that the source deleted before their records were mirrored or appended.
 	Gone int64
-	// Appended records are here already.
+	// Appended counts the records that have already been appended to this cluster.
 	Appended int64
-	// SentAgain records are here too, because their producers have repeated them. They are counted while they are read.
+	// SentAgain counts the records that this cluster already has because their producers sent them again. The count grows while the range
+	// is read.
 	SentAgain int64
-	// FailedBack reports that the source mirrors from here. The range is empty then.
+	// FailedBack reports that the source now mirrors from this cluster. The range is empty then.
 	FailedBack bool
 
-	fork int64       // below it, only records of the transactions that were left out are late
-	open []epoch.Txn // those transactions
-	// leaderEpoch is the source's when the range was placed, or -1 if it has none.
+	// divergeOffset is the offset from which the source's log differs from the copy. Below it, only the records of openTxns are late.
+	divergeOffset int64
+	openTxns      []epoch.Txn // the transactions that the failover left out because they were open
+	// leaderEpoch is the source's leader epoch at the time when From and To were set, or -1 if the source reports none.
 	leaderEpoch int32
-	// here is the record that must stay STOPPED during an append. It is nil for a topic that the ledger doesn't know.
-	here *ledger.PartitionState
-	// done reads the note that says how far the records have been appended, and progress returns a new one.
-	done       func() (latenote.Appended, error)
-	progress   func(next, records int64) *ledger.Note
-	partitions int     // of the source's topic
-	found      *survey // nil if the range is empty
-	refused    bool    // nothing may be written to the partition
+	// state is the ledger state of the partition that must stay STOPPED during an append. It is nil for a topic that is not in the ledger.
+	state *ledger.PartitionState
+	// readProgress reads the ledger note that says how far the records have been appended. progressNote returns a new such note.
+	readProgress func() (latenote.Appended, error)
+	progressNote func(next, records int64) *ledger.Note
+	partitions   int        // the number of partitions of the source's topic
+	scan         *rangeScan // nil if the range is empty
+	refused      bool       // no record may be written to the destination's partition
 }
 
-// Source reads late records from one mirror's source.
+// Source gives access to the late records on one mirror's former source cluster. Its methods list the records, read them, or append them to
+// the destination.
 type Source struct {
 	Mirror              string
 	Client, Destination []kgo.Opt
@@ -67,14 +72,14 @@ type Source struct {
 	View                *ledger.View // the destination's ledger
 	// Mirrors reports whether the mirror's configuration selects a topic.
 	Mirrors func(topic string, internal bool) bool
-	// Topic and Partition report what the operator has selected.
+	// Topic and Partition report whether the operator has selected a topic or a partition.
 	Topic     func(name string) bool
 	Partition func(n int32) bool
 }
 
 // SourceLedger reads a source's ledger to its end. It returns nil if the source has none.
 func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ error) {
-	ctx, cancel := transit.WithTimeout(ctx, patience)
+	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	cl, err := kgo.NewClient(source...)
 	if err != nil {
@@ -91,6 +96,7 @@ func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ erro
 	return v, nil
 }
 
+// clients holds the Kafka clients for the source and the destination, while late records are read or appended.
 type clients struct{ source, destination *kgo.Client }
 
 func (s *Source) connect() (c clients, err error) {
@@ -110,7 +116,7 @@ func (c clients) close() {
 	c.destination.Close()
 }
 
-// Read calls each for the late records of the selected partitions, in order, and done after each partition that it has
+// Read calls the function each for every late record of the selected partitions, in order. It calls done after each partition that it has
 // finished. A record is valid only during the call. Read returns the ranges that have an error.
 func (s *Source) Read(ctx context.Context, each func(writeback.Record) error, done func(Range)) (bad []Range, _ error) {
 	c, err := s.connect()
@@ -119,7 +125,7 @@ func (s *Source) Read(ctx context.Context, each func(writeback.Record) error, do
 	}
 	defer c.close()
 	return s.walk(ctx, c, func(g *Range) error {
-		err := g.each(ctx, writeback.NewWritten(s.View), func(r writeback.Record, is standing) error {
+		err := g.each(ctx, writeback.NewWritten(s.View), func(r writeback.Record, is recordStatus) error {
 			if is == sentAgain {
 				g.SentAgain++
 			}
@@ -143,14 +149,14 @@ func ReadCommitted(ctx context.Context, source []kgo.Opt, topic string, partitio
 	cl, err := kgo.NewClient(append(slices.Clone(source),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(from)}}),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-		kgo.KeepControlRecords(), // the range may end in a marker
+		kgo.KeepControlRecords(), // the last offset of the range may be a transaction marker
 	)...)
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
 	for next := from; next < to; {
-		limit, cancel := transit.WithTimeout(ctx, patience, cl)
+		limit, cancel := transit.WithTimeout(ctx, responseTimeout, cl)
 		got := cl.PollFetches(limit)
 		cancel()
 		if err := got.Err(); err != nil {

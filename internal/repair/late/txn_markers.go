@@ -14,43 +14,47 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A range is read up to the high watermark, and its markers say what is committed. A read_committed consumer would stop
-// at the first open transaction, where it has half of those that overlap with it, and nothing that is committed later.
+// A range is read up to the high watermark, and its transaction markers show which records are committed. A read_committed consumer would
+// not do, because it stops at the first open transaction. It would get only a part of the transactions that overlap the open transaction,
+// and none of the later committed records.
 
-// survey is what a first read of a range has found.
-type survey struct {
-	there   writeback.Log
-	here    writeback.Log      // nil if the destination lacks the partition
-	markers map[int64][]marker // by producer id, in order
-	retries writeback.Retries
-	decided int64 // no late record below this offset waits for its marker
+// rangeScan is the result of the first pass over a range of late records: the transaction markers in the range, and the records that
+// producers have sent again. The second pass uses it to decide which records to append.
+type rangeScan struct {
+	source       writeback.Log
+	destination  writeback.Log         // nil if the destination lacks the partition
+	markers      map[int64][]txnMarker // by producer id, in order
+	retries      writeback.Retries
+	decidedBelow int64 // below this offset, no late record belongs to an open transaction
 }
 
-type marker struct {
+// txnMarker is the offset and the outcome of a transaction marker on the source. It shows whether the producer's preceding late records are
+// committed.
+type txnMarker struct {
 	offset int64
 	commit bool
 }
 
-// has reports whether a batch's offsets are missing here. The fork is the offset from which the source's log differs from the copy. Below
-// it, the copy lacks only the transactions that were open at the failover, which has left them out.
-func (g *Range) has(b protocol.Batch) bool {
-	return b.NextOffset() > g.fork || g.leftOut(b)
+// includes reports whether a batch of the source has offsets that the copy lacks. The copy lacks everything from divergeOffset on. Below
+// divergeOffset, it lacks only the transactions that were open at the failover.
+func (g *Range) includes(b protocol.Batch) bool {
+	return b.NextOffset() > g.divergeOffset || g.openAtFailover(b)
 }
 
-func (g *Range) leftOut(b protocol.Batch) bool {
-	return b.IsTransactional() && slices.ContainsFunc(g.open, func(t epoch.Txn) bool {
+func (g *Range) openAtFailover(b protocol.Batch) bool {
+	return b.IsTransactional() && slices.ContainsFunc(g.openTxns, func(t epoch.Txn) bool {
 		return t.Producer == b.ProducerID() && t.First < b.NextOffset()
 	})
 }
 
-// records calls f for a batch's records that lie in the range and were not written back.
+// records calls f for each late record of a batch. fresh is true if the record has not been written back yet.
 func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Written, f func(r writeback.Record, fresh bool) error) error {
-	leftOut := g.leftOut(b)
+	wasOpen := g.openAtFailover(b)
 	return writeback.Records(b, commit, func(r writeback.Record) error {
 		if r.Offset < g.From {
-			return nil // The batch begins before the range, and this record is no part of it.
+			return nil // The batch begins before the range, and this record lies outside the range.
 		}
-		if r.Offset < g.fork && !leftOut {
+		if r.Offset < g.divergeOffset && !wasOpen {
 			return nil // The record was mirrored before the failover, so it is not late.
 		}
 		r.Topic = g.Topic
@@ -65,10 +69,10 @@ func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Writt
 
 var errChanged = errors.New("the source's log got a new leader epoch while it was read, by an election or a failback: run the command again")
 
-// batches reads the range. A batch of a later leader epoch has replaced those that were there when the range was placed.
-// After a failback it is a copy of this cluster's own records.
+// batches calls f for each batch of the range. It fails at a batch with a later leader epoch than the range's, because that batch has
+// replaced the original records. After a failback, such a batch is a copy of this cluster's own records.
 func (g *Range) batches(ctx context.Context, f func(protocol.Batch) error) error {
-	return g.found.there.Batches(ctx, g.From, g.To, func(b protocol.Batch) error {
+	return g.scan.source.Batches(ctx, g.From, g.To, func(b protocol.Batch) error {
 		if g.leaderEpoch >= 0 && b.PartitionLeaderEpoch() > g.leaderEpoch {
 			return errChanged
 		}
@@ -76,28 +80,28 @@ func (g *Range) batches(ctx context.Context, f func(protocol.Batch) error) error
 	})
 }
 
-// survey reads the range for its markers and its producers. It sets Undecided.
-func (g *Range) survey(ctx context.Context, there writeback.Log, written *writeback.Written) error {
-	g.found = &survey{there: there, markers: map[int64][]marker{}, decided: g.To}
+// scanSource reads the range to collect its transaction markers, and the records that producers may have sent again. It sets Undecided.
+func (g *Range) scanSource(ctx context.Context, source writeback.Log, written *writeback.Written) error {
+	g.scan = &rangeScan{source: source, markers: map[int64][]txnMarker{}, decidedBelow: g.To}
 	type open struct{ first, offsets int64 }
 	waiting := map[int64]open{}
 	err := g.batches(ctx, func(b protocol.Batch) error {
 		switch id := b.ProducerID(); {
 		case b.IsControl():
-			g.found.markers[id] = append(g.found.markers[id], marker{b.BaseOffset(), b.IsCommitMarker()})
+			g.scan.markers[id] = append(g.scan.markers[id], txnMarker{b.BaseOffset(), b.IsCommitMarker()})
 			delete(waiting, id)
-		case !g.has(b) || id < 0:
+		case !g.includes(b) || id < 0:
 		case b.IsTransactional():
 			o, ok := waiting[id]
 			if !ok {
 				o.first = b.BaseOffset()
 			}
-			o.offsets += max(b.NextOffset()-max(b.BaseOffset(), g.fork), 0)
+			o.offsets += max(b.NextOffset()-max(b.BaseOffset(), g.divergeOffset), 0)
 			waiting[id] = o
 		default:
 			return g.records(b, 0, written, func(r writeback.Record, fresh bool) error {
 				if fresh {
-					g.found.retries.Want(r)
+					g.scan.retries.Want(r)
 				}
 				return nil
 			})
@@ -105,33 +109,33 @@ func (g *Range) survey(ctx context.Context, there writeback.Log, written *writeb
 		return nil
 	})
 	for _, o := range waiting {
-		g.found.decided = min(g.found.decided, o.first)
+		g.scan.decidedBelow = min(g.scan.decidedBelow, o.first)
 		g.Undecided += o.offsets
 	}
 	return err
 }
 
-// standing says whether a committed record of a range is still late.
-type standing uint8
+// recordStatus says whether a late record still has to be appended to the destination, or why the destination already has it.
+type recordStatus uint8
 
 const (
-	missing   standing = iota
-	sentAgain          // by its producer, to this cluster
-	settled            // by an earlier append or import
+	missing     recordStatus = iota
+	sentAgain                // the record's producer has sent it again, to this cluster
+	writtenBack              // an earlier append or import has handled the record
 )
 
-// each calls f for the committed records of a range that has been surveyed, in order.
-func (g *Range) each(ctx context.Context, written *writeback.Written, f func(writeback.Record, standing) error) error {
-	if g.found == nil {
+// each calls f for each committed record of the range, in order. The range must have been prepared with prepareRange.
+func (g *Range) each(ctx context.Context, written *writeback.Written, f func(writeback.Record, recordStatus) error) error {
+	if g.scan == nil {
 		return nil
 	}
 	return g.batches(ctx, func(b protocol.Batch) error {
-		if b.IsControl() || !g.has(b) {
+		if b.IsControl() || !g.includes(b) {
 			return nil
 		}
 		var commit int64
 		if b.IsTransactional() {
-			all := g.found.markers[b.ProducerID()]
+			all := g.scan.markers[b.ProducerID()]
 			i := sort.Search(len(all), func(i int) bool { return all[i].offset > b.BaseOffset() })
 			if i == len(all) || !all[i].commit {
 				return nil
@@ -141,8 +145,8 @@ func (g *Range) each(ctx context.Context, written *writeback.Written, f func(wri
 		return g.records(b, commit, written, func(r writeback.Record, fresh bool) error {
 			switch {
 			case !fresh:
-				return f(r, settled)
-			case len(g.found.retries.Find(r)) > 0:
+				return f(r, writtenBack)
+			case len(g.scan.retries.Find(r)) > 0:
 				return f(r, sentAgain)
 			}
 			return f(r, missing)
@@ -150,28 +154,30 @@ func (g *Range) each(ctx context.Context, written *writeback.Written, f func(wri
 	})
 }
 
-// survey prepares a range for reading. here is the destination's metadata.
-func (s *Source) survey(ctx context.Context, c clients, here kadm.Metadata, g *Range) error {
+// prepareRange makes the first pass over a range, and searches the destination for producers' retries. destMeta is the destination's
+// metadata.
+func (s *Source) prepareRange(ctx context.Context, c clients, destMeta kadm.Metadata, g *Range) error {
 	if g.From >= g.To {
 		return nil
 	}
-	if err := g.survey(ctx, writeback.LogOf(c.source, g.Topic, g.Partition), writeback.NewWritten(s.View)); err != nil {
+	if err := g.scanSource(ctx, writeback.LogOf(c.source, g.Topic, g.Partition), writeback.NewWritten(s.View)); err != nil {
 		return fmt.Errorf("read the source: %w", err)
 	}
-	if _, exists := here.Topics[g.Topic].Partitions[g.Partition]; !exists {
+	if _, exists := destMeta.Topics[g.Topic].Partitions[g.Partition]; !exists {
 		return nil
 	}
-	g.found.here = writeback.LogOf(c.destination, g.Topic, g.Partition)
+	g.scan.destination = writeback.LogOf(c.destination, g.Topic, g.Partition)
 	return s.searchRetries(ctx, g)
 }
 
-// searchRetries looks for a surveyed range's records on the destination, which must have the partition.
+// searchRetries searches the destination for records of the range that their producers have sent again. The range must have been scanned,
+// and the destination must have the partition.
 func (s *Source) searchRetries(ctx context.Context, g *Range) error {
 	var l *epoch.Log
 	if p := s.View.Partition(g.Topic, g.Partition); p != nil && p.Record != nil {
 		l = &p.Record.Log
 	}
-	err := g.found.retries.Search(ctx, g.found.here, l)
+	err := g.scan.retries.Search(ctx, g.scan.destination, l)
 	if err != nil {
 		return fmt.Errorf("look here for records that were sent again: %w", err)
 	}

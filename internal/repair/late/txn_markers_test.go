@@ -137,20 +137,20 @@ func (w *failedOver) loseTail() {
 // late checks the late records against the model, and takes them over if it appends.
 func (w *failedOver) late(t *rapid.T, appends bool) {
 	ctx, key := context.Background(), partkey.Of("t", 0)
-	g := Range{Topic: "t", fork: w.fork, open: w.leftOut, done: func() (latenote.Appended, error) { return w.done, nil }}
-	g.place(&look{
-		start: offsets{key: 0}, high: offsets{key: w.source.End},
+	g := Range{Topic: "t", divergeOffset: w.fork, openTxns: w.leftOut, readProgress: func() (latenote.Appended, error) { return w.done, nil }}
+	g.setOffsets(&sourceSnapshot{
+		start: offsetMap{key: 0}, high: offsetMap{key: w.source.End},
 		meta: kadm.Metadata{Topics: kadm.TopicDetails{"t": {Partitions: kadm.PartitionDetails{0: {LeaderEpoch: w.source.Epoch}}}}},
 	}, 0)
 	require.NoError(t, g.Err)
-	require.NoError(t, g.survey(ctx, &w.source, w.written))
-	require.NoError(t, g.found.retries.Search(ctx, &w.here, nil))
+	require.NoError(t, g.scanSource(ctx, &w.source, w.written))
+	require.NoError(t, g.scan.retries.Search(ctx, &w.here, nil))
 	var got, want []string
-	require.NoError(t, g.each(ctx, w.written, func(r writeback.Record, is standing) error {
+	require.NoError(t, g.each(ctx, w.written, func(r writeback.Record, is recordStatus) error {
 		if is == missing {
 			got = append(got, fmt.Sprintf("%d in %d", r.Offset, commitOf(r.Producer)))
 		}
-		if is == settled || !appends {
+		if is == writtenBack || !appends {
 			return nil
 		}
 		return w.written.Add(r.Record)
@@ -169,7 +169,7 @@ func (w *failedOver) late(t *rapid.T, appends bool) {
 	}
 	require.Equal(t, want, got)
 	if appends {
-		w.done.Next = g.found.decided
+		w.done.Next = g.scan.decidedBelow
 	}
 }
 
@@ -213,10 +213,10 @@ func TestFailbackDuringARun(t *testing.T) {
 	var source memlog.Log
 	source.Append(batch.Bytes())
 	g := Range{Topic: "t", To: source.End}
-	require.NoError(t, g.survey(ctx, &source, written))
+	require.NoError(t, g.scanSource(ctx, &source, written))
 
 	source = memlog.Log{Epoch: 1011}
 	source.Append(batch.Bytes())
-	require.ErrorIs(t, g.each(ctx, written, func(writeback.Record, standing) error { return nil }), errChanged)
-	require.ErrorIs(t, g.survey(ctx, &source, written), errChanged)
+	require.ErrorIs(t, g.each(ctx, written, func(writeback.Record, recordStatus) error { return nil }), errChanged)
+	require.ErrorIs(t, g.scanSource(ctx, &source, written), errChanged)
 }

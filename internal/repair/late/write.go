@@ -14,28 +14,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
-// appending is the part of an append that writes.
-type appending struct {
+// appender writes late records to the destination for one run of `lockstep late append`. It tracks how many records are committed, and
+// which topics have failed.
+type appender struct {
 	*Source
 	topics []string
-	units  *writeback.Units
+	units  *writeback.AtomicUnits
 
 	w        *writeback.Writer // nil before the first write, and after an error
-	last     error
+	lastErr  error
 	failed   map[string]error // by topic
-	appended map[*Range]int64 // the records that are committed
+	appended map[*Range]int64 // the number of committed records, by range
 }
 
-func (a *appending) close() {
+func (a *appender) close() {
 	if a.w != nil {
 		a.w.Close()
 		a.w = nil
 	}
 }
 
-// bundle appends ranges that share transactions, and sets the Err of those that it doesn't finish. It returns an error
-// if the whole run must end.
-func (a *appending) bundle(ctx context.Context, all []*Range) error {
+// appendLinked appends a group of ranges that share transactions. It sets Err in each range that it doesn't finish. It returns an error
+// only if the whole run must end.
+func (a *appender) appendLinked(ctx context.Context, all []*Range) error {
 	for _, g := range all {
 		if g.Err == nil && !g.empty() {
 			g.Err = a.failed[g.Topic]
@@ -49,14 +50,14 @@ func (a *appending) bundle(ctx context.Context, all []*Range) error {
 		if err := a.prepare(ctx); err != nil {
 			return err
 		}
-		culprit, a.last = a.write(ctx, all)
-		if a.last == nil {
+		culprit, a.lastErr = a.write(ctx, all)
+		if a.lastErr == nil {
 			return nil
 		}
 		a.close()
 		g := all[culprit]
-		g.Err = fmt.Errorf("append to %s: %w", partkey.Of(g.Topic, g.Partition), a.last)
-		a.failed[g.Topic] = leftOutAfter(g)
+		g.Err = fmt.Errorf("append to %s: %w", partkey.Of(g.Topic, g.Partition), a.lastErr)
+		a.failed[g.Topic] = skippedAfterError(g)
 	}
 	for _, g := range all {
 		if g.Err == nil {
@@ -68,14 +69,15 @@ func (a *appending) bundle(ctx context.Context, all []*Range) error {
 	return ctx.Err()
 }
 
-// prepare makes the writer. After an error it also asks the source, so that the run ends soon if either cluster has gone.
-func (a *appending) prepare(ctx context.Context) (err error) {
+// prepare creates the writer if there is none. After an error, it first queries the source too, so that the run ends soon if either cluster
+// has become unreachable.
+func (a *appender) prepare(ctx context.Context) (err error) {
 	switch {
 	case a.w != nil:
 		return nil
-	case errors.Is(a.last, writeback.ErrFenced):
-		return a.last // two runs would take turns at fencing each other
-	case a.last != nil:
+	case errors.Is(a.lastErr, writeback.ErrFenced):
+		return a.lastErr // otherwise two runs would keep fencing each other
+	case a.lastErr != nil:
 		if _, err := a.Ranges(ctx); err != nil {
 			return err
 		}
@@ -84,39 +86,40 @@ func (a *appending) prepare(ctx context.Context) (err error) {
 	return err
 }
 
-// tally is how far a range has come in the open transaction.
-type tally struct {
+// rangeProgress tracks how far one partition's late records have been appended in the open transaction. The progress is stored in the
+// ledger when the transaction commits.
+type rangeProgress struct {
 	g                        *Range
-	noted                    latenote.Appended
+	stored                   latenote.Appended
 	next, records, sentAgain int64
 }
 
-// write appends the ranges one after the other. Each transaction also notes how far it goes. After an error it returns
-// the index of the range that it was at.
-func (a *appending) write(ctx context.Context, all []*Range) (at int, err error) {
-	var open []*tally
+// write appends the ranges one after the other. Each transaction also stores the ranges' progress in the ledger. After an error, write
+// returns the index of the range that it was appending.
+func (a *appender) write(ctx context.Context, all []*Range) (at int, err error) {
+	var open []*rangeProgress
 	for i, g := range all {
-		t := &tally{g: g}
-		t.noted, err = g.done() // another run may have gone on until the writer fenced it
+		t := &rangeProgress{g: g}
+		t.stored, err = g.readProgress() // read the progress again, because another run may have continued until the writer fenced it
 		if err != nil {
 			return i, err
 		}
-		g.Appended = t.noted.Records
-		t.next = min(t.noted.Next, g.To)
+		g.Appended = t.stored.Records
+		t.next = min(t.stored.Next, g.To)
 		open = append(open, t)
 
-		err = g.each(ctx, a.w.Written, func(r writeback.Record, is standing) error {
-			t.next = max(t.next, min(r.Offset+1, g.found.decided))
+		err = g.each(ctx, a.w.Written, func(r writeback.Record, is recordStatus) error {
+			t.next = max(t.next, min(r.Offset+1, g.scan.decidedBelow))
 			switch is {
-			case settled:
-				a.w.Pass(r)
+			case writtenBack:
+				a.w.Skip(r)
 				return nil
 			case sentAgain:
 				t.sentAgain++
-				return a.w.Settle(r)
+				return a.w.MarkWritten(r)
 			}
 			t.records++
-			if due, err := a.w.Add(ctx, g.here, r); !due {
+			if due, err := a.w.Add(ctx, g.state, r); !due {
 				return err
 			}
 			err := a.commit(ctx, open)
@@ -127,18 +130,18 @@ func (a *appending) write(ctx context.Context, all []*Range) (at int, err error)
 			return i, err
 		}
 		t.next = g.To
-		if g.found != nil {
-			t.next = g.found.decided
+		if g.scan != nil {
+			t.next = g.scan.decidedBelow
 		}
 	}
 	return len(all) - 1, a.commit(ctx, open)
 }
 
-func (a *appending) commit(ctx context.Context, open []*tally) error {
+func (a *appender) commit(ctx context.Context, open []*rangeProgress) error {
 	var notes []*ledger.Note
 	for _, t := range open {
-		if t.next != t.noted.Next || t.records > 0 {
-			notes = append(notes, t.g.progress(t.next, t.noted.Records+t.records))
+		if t.next != t.stored.Next || t.records > 0 {
+			notes = append(notes, t.g.progressNote(t.next, t.stored.Records+t.records))
 		}
 	}
 	if err := a.w.Commit(ctx, notes...); err != nil {
@@ -147,8 +150,8 @@ func (a *appending) commit(ctx context.Context, open []*tally) error {
 	for _, t := range open {
 		a.appended[t.g] += t.records
 		t.g.SentAgain += t.sentAgain
-		t.noted.Next = t.next
-		t.noted.Records += t.records
+		t.stored.Next = t.next
+		t.stored.Records += t.records
 		t.records = 0
 		t.sentAgain = 0
 	}

@@ -1,5 +1,5 @@
-// Package latenote holds the ledger's notes about late records: those that a source has and a STOPPED partition
-// lacks. The partition's owner counts them, and `lockstep late` notes how far it has appended them.
+// Package latenote defines the ledger notes about late records, which the former source has and a STOPPED partition lacks. The instance
+// that mirrored the partition stores how far the late records reach. `lockstep late` stores how far it has appended them.
 package latenote
 
 import (
@@ -13,62 +13,66 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Each of the two notes has one writer, so neither can overwrite the other's news.
+// There are two separate notes so that each has only one writer, and no writer can overwrite the other's updates.
 var (
-	// SeenNote holds how far the source has been written to after a stop.
+	// SeenNote holds how far the source has been written to after a failover.
 	SeenNote = ledger.Declare[Seen]("late", ledger.PerPartition, "9fd705b")
 	// AppendedNote holds how far late records have been appended.
 	AppendedNote = ledger.Declare[Appended]("late-appended", ledger.PerPartition, "9fd705b")
 )
 
-// Seen is what a partition's owner last found at the source.
+// Seen is the ledger note that holds the range of a partition's late records, as Lockstep last observed it on the former source. It lets
+// commands count the late records without querying the source.
 type Seen struct {
-	Stop time.Time `json:"stop"` // identifies the stop: its Left.At
-	From int64     `json:"from"` // the first source offset that is not here
-	End  int64     `json:"end"`  // the source's high watermark
-	At   time.Time `json:"at"`   // when that end was first seen
-	// Over is set once the source mirrors from here. Its log then grows by our
-	// own records, and its failback has cut the late ones.
-	Over bool `json:"over,omitempty"`
+	FailoverAt time.Time `json:"stop"` // identifies the failover; equals Left.At in the partition's state
+	From       int64     `json:"from"` // the first offset of the source that was not mirrored
+	End        int64     `json:"end"`  // the source's high watermark
+	At         time.Time `json:"at"`   // when End was first observed
+	// FailedBack is set once the source mirrors from this cluster. The failback has then truncated the late records, and the source's log
+	// grows only by copies of this cluster's records.
+	FailedBack bool `json:"over,omitempty"`
 }
 
-// Appended says how far the source's late records have been appended here.
+// Appended is the ledger note that says how far `lockstep late append` has appended a partition's late records. The next run continues from
+// there.
 type Appended struct {
-	Stop    time.Time `json:"stop"`
-	Next    int64     `json:"next"` // the source offset to go on with
-	Records int64     `json:"records"`
+	FailoverAt time.Time `json:"stop"`
+	Next       int64     `json:"next"` // the source's offset at which the next append continues
+	Records    int64     `json:"records"`
 }
 
-// Stopped reports whether r is a STOPPED partition that knows where it left its source.
+// Stopped reports whether a partition is STOPPED, and the offset at which its mirroring ended is known.
 func Stopped(r *ledger.PartitionState) bool {
 	return r != nil && r.State == epoch.StateStopped && r.Left != nil && r.Left.Offset >= 0
 }
 
-// SeenOf returns what is known about the source of a [Stopped] partition. In place of a note that can't be read it
-// returns what the stop knew, so the owner notes anew what the source has gained since.
+// SeenOf returns the last observed range of late records for a [Stopped] partition. If the ledger note is missing or unreadable, SeenOf
+// returns the range that was known at the failover. The instance that mirrored the partition then stores a new note if the source's log has
+// grown since.
 func SeenOf(v *ledger.View, r *ledger.PartitionState) Seen {
-	if s, _ := SeenNote.Get(v, r.Key()); s != nil && s.Stop.Equal(r.Left.At) {
+	if s, _ := SeenNote.Get(v, r.Key()); s != nil && s.FailoverAt.Equal(r.Left.At) {
 		return *s
 	}
-	return Seen{Stop: r.Left.At, From: r.Left.Offset, End: max(r.Left.SourceEnd, r.Left.Offset), At: r.Left.Heard}
+	return Seen{FailoverAt: r.Left.At, From: r.Left.Offset, End: max(r.Left.SourceEnd, r.Left.Offset), At: r.Left.Heard}
 }
 
 // AppendedOf returns how far the late records of a [Stopped] partition have been appended.
 func AppendedOf(v *ledger.View, r *ledger.PartitionState) (Appended, error) {
-	if a, err := AppendedNote.Value(v, r.Key()); err != nil || a.Stop.Equal(r.Left.At) {
+	if a, err := AppendedNote.Value(v, r.Key()); err != nil || a.FailoverAt.Equal(r.Left.At) {
 		return a, err
 	}
-	return Appended{Stop: r.Left.At}, nil
+	return Appended{FailoverAt: r.Left.At}, nil
 }
 
-// Count is how much a STOPPED partition lacks of its source.
+// Count says how many late records a STOPPED partition has on the former source, and how many of them have been appended. Lockstep reports
+// it to the operator.
 type Count struct {
-	// Offsets are on the source and not here. Transaction markers and aborted
-	// records have offsets too, so there may be fewer records.
+	// Offsets counts the offsets that the source has and this cluster lacks. Transaction markers and aborted records have offsets too, so
+	// there may be fewer records.
 	Offsets   int64     `json:"offsets"`
 	SourceEnd int64     `json:"source_end"`
-	Seen      time.Time `json:"seen,omitzero"` // when that end was first seen
-	Appended  int64     `json:"appended"`      // records that were appended here
+	Seen      time.Time `json:"seen,omitzero"` // when SourceEnd was first observed
+	Appended  int64     `json:"appended"`      // the number of late records that were appended to this cluster
 }
 
 // CountOf returns a partition's count, or nil if no late record is known.
@@ -78,17 +82,17 @@ func CountOf(v *ledger.View, r *ledger.PartitionState) *Count {
 	}
 	s := SeenOf(v, r)
 	a, _ := AppendedOf(v, r) // an unreadable note only makes the count too high
-	if s.Over {
-		return nil // The source has failed back, which has cut its late records. Its log now grows by copies from this cluster.
+	if s.FailedBack {
+		return nil // The source has failed back, which has truncated its late records. Its log now grows by copies from this cluster.
 	}
 	if s.End <= s.From && a.Records == 0 {
-		return nil // No late record was seen on the source, and none was appended here.
+		return nil // No late record was observed on the source, and none was appended.
 	}
 	return &Count{Offsets: max(s.End-max(s.From, a.Next), 0), SourceEnd: max(s.End, a.Next), Seen: s.At, Appended: a.Records}
 }
 
-// FailedBack reports whether the source has mirrored a partition from cluster
-// self since it stopped here. theirs is its entry in the source's ledger, or nil.
+// FailedBack reports whether the source has mirrored a partition from the cluster self since the partition failed over to self. ours is the
+// partition's state in self's ledger. theirs is its entry in the source's ledger, or nil.
 func FailedBack(self string, ours *ledger.PartitionState, theirs *ledger.Partition) bool {
 	if theirs == nil || theirs.Record == nil {
 		return false
@@ -98,17 +102,16 @@ func FailedBack(self string, ours *ledger.PartitionState, theirs *ledger.Partiti
 		return false
 	}
 	if r.State != epoch.StateStopped {
-		// A start that has cut nothing yet can still be called off.
+		// A failback that has not truncated anything yet can still be cancelled, so it doesn't count.
 		return r.Log.Open() != nil && r.Log.Open().Kind != epoch.Native
 	}
 	return r.Left != nil && (r.Left.Epoch > ours.Left.Epoch || r.Left.At.After(ours.Left.At))
 }
 
-// Forks returns, by record key, the offset from which the source's log differs
-// from what was mirrored. That is below the stop's offset if the source lost
-// the end of its log in a crash, and gave the same offsets to new records.
-// A partition for which the source gave no answer is missing.
-func Forks(ctx context.Context, source *kadm.Client, recs []*ledger.PartitionState) map[string]int64 {
+// DivergeOffsets returns, by the partitions' ledger keys, the offset from which the source's log differs from the copy. Normally that is
+// the offset at which the failover ended the mirroring. It is lower if the source lost the end of its log in a crash, and reused the
+// offsets for new records. A partition is missing from the result if the source didn't respond for it.
+func DivergeOffsets(ctx context.Context, source *kadm.Client, recs []*ledger.PartitionState) map[string]int64 {
 	out := map[string]int64{}
 	var req kadm.OffsetForLeaderEpochRequest
 	for _, r := range recs {
@@ -121,7 +124,7 @@ func Forks(ctx context.Context, source *kadm.Client, recs []*ledger.PartitionSta
 	if len(req) == 0 {
 		return out
 	}
-	got, _ := source.OffsetForLeaderEpoch(ctx, req) // the brokers that answered count
+	got, _ := source.OffsetForLeaderEpoch(ctx, req) // use the responses that have arrived, even if some brokers failed
 	for _, r := range recs {
 		a, ok := got[r.Topic][r.Partition]
 		if !ok || a.Err != nil {
@@ -130,7 +133,7 @@ func Forks(ctx context.Context, source *kadm.Client, recs []*ledger.PartitionSta
 		fork := r.Left.Offset
 		if a.EndOffset >= 0 {
 			fork = min(fork, a.EndOffset)
-			// The source may have lost whole epochs, and then answers for an older one.
+			// If the source has lost whole leader epochs, its response is for an older epoch than the requested one.
 			for _, e := range r.Log.Chain {
 				if a.LeaderEpoch >= 0 && e.Epoch > a.LeaderEpoch {
 					fork = min(fork, e.Start)

@@ -1,6 +1,7 @@
-// Package writeback appends records from another history of a log to its STOPPED partition, each of them once. It serves
-// `lockstep late append` and `lockstep diverged import`.
+// Package writeback appends late or diverged records to their STOPPED partition, each record only once. It serves `lockstep late append`
+// and `lockstep diverged import`.
 //
-// [Written] knows what earlier runs have done, [Retries] what producers have sent again by themselves, and [Units] what
-// belongs into one transaction. [Wait] lets the retries arrive that are still on their way.
+// [Written] is the set of records that earlier runs have appended. [Retries] finds the records that producers have sent again by
+// themselves, and [Wait] waits for the retries that are still on their way. [AtomicUnits] tracks which records must be written in one
+// transaction.
 package writeback

@@ -14,18 +14,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Log is a partition as the addresses of a client show it.
+// Log reads the raw batches of one partition, as a Kafka client gets them from its brokers or proxies. The repair commands use it to search
+// both clusters for records.
 type Log interface {
 	// Ends returns the log start and the high watermark.
 	Ends(ctx context.Context) (start, end int64, _ error)
-	// Batches calls f for the batches that reach into [from, to), with markers and whatever became of their
-	// transactions. f may change a batch, which is valid only during the call.
+	// Batches calls f for each batch that overlaps the offsets [from, to). That includes transaction markers, and the batches of open or
+	// aborted transactions. f may change a batch, which is valid only during the call.
 	Batches(ctx context.Context, from, to int64, f func(protocol.Batch) error) error
 }
 
-// LogOf returns a partition of cl's cluster.
+// LogOf returns a Log that reads a partition through cl.
 func LogOf(cl *kgo.Client, topic string, partition int32) Log { return remoteLog{cl, topic, partition} }
 
+// remoteLog implements Log by sending ListOffsets and Fetch requests to the partition's leader.
 type remoteLog struct {
 	cl        *kgo.Client
 	topic     string
@@ -33,7 +35,7 @@ type remoteLog struct {
 }
 
 func (l remoteLog) Ends(ctx context.Context) (start, end int64, err error) {
-	err = l.ask(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
+	err = l.withLeader(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
 		start, err = logread.OffsetOf(ctx, leader, logread.Start, t)
 		if err == nil {
 			end, err = logread.OffsetOf(ctx, leader, logread.HighWatermark, t)
@@ -48,7 +50,7 @@ func (l remoteLog) Ends(ctx context.Context) (start, end int64, err error) {
 
 func (l remoteLog) Batches(ctx context.Context, from, to int64, f func(protocol.Batch) error) error {
 	return logread.Each(from, to, func(from int64) (c logread.Chunk, err error) {
-		err = l.ask(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
+		err = l.withLeader(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
 			c, err = logread.Read(ctx, leader, logread.Query{Target: t, MaxBytes: 4 << 20, MaxWait: 500 * time.Millisecond}, from, to)
 			return err
 		})
@@ -59,9 +61,9 @@ func (l remoteLog) Batches(ctx context.Context, from, to int64, f func(protocol.
 	}, func(b protocol.Batch, _ bool) error { return f(b) })
 }
 
-// ask calls f with the partition's leader, and waits for an election.
-func (l remoteLog) ask(ctx context.Context, f func(context.Context, kmsg.Requestor, logread.Target) error) error {
-	ctx, cancel := transit.WithTimeout(ctx, patience)
+// withLeader calls f with the partition's leader. It retries while a leader is being elected.
+func (l remoteLog) withLeader(ctx context.Context, f func(context.Context, kmsg.Requestor, logread.Target) error) error {
+	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	return ask.Persist(ctx, func() error {
 		leader, t, err := ask.Leader(ctx, l.cl, l.topic, l.partition)

@@ -14,19 +14,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Record is a record with the offset and leader epoch that it had in its own history.
+// Record is a late or diverged Kafka record that is to be appended to the cluster in use. It carries its original offset and leader epoch,
+// and its producer if that is known.
 type Record struct {
 	*kgo.Record
-	Producer *Producer // nil if the log doesn't tell
+	Producer *Producer // nil if the batch doesn't identify the producer
 }
 
-// Producer says which idempotent or transactional producer has written a record.
+// Producer identifies the idempotent or transactional producer that wrote a record, with the record's sequence number. It is used to
+// recognise the producer's retries, and to keep its transactions whole.
 type Producer struct {
 	ID       int64 `json:"id"`
 	Epoch    int16 `json:"epoch"`
 	Sequence int32 `json:"sequence"`
-	// Commit is the offset of the marker that has committed the record's transaction. It is 0 without a transaction,
-	// because a marker follows its records.
+	// Commit is the offset of the marker that committed the record's transaction, or 0 without a transaction. A real marker can't have the
+	// offset 0, because it follows its records.
 	Commit int64 `json:"commit,omitempty"`
 }
 
@@ -34,7 +36,7 @@ func (r Record) transactional() bool { return r.Producer != nil && r.Producer.Co
 
 func (r Record) idempotent() bool { return r.Producer != nil && r.Producer.Commit == 0 }
 
-// size counts a little for each record too, so that empty ones have some weight.
+// size estimates the record's size in bytes. It includes a fixed overhead, so that empty records count too.
 func (r Record) size() int {
 	n := 32 + len(r.Key) + len(r.Value)
 	for _, h := range r.Headers {
@@ -43,8 +45,8 @@ func (r Record) size() int {
 	return n
 }
 
-// Records calls f for the records of a batch without a stamp. They lack topic and partition, and alias the batch. commit
-// is the offset of its transaction's marker, or 0.
+// Records calls f for each record of a batch. The batch's header must not contain the mirror's stamp (the encoded source offset and epoch).
+// The records have no topic and partition, and share the batch's memory. commit is the offset of the batch's commit marker, or 0.
 func Records(b protocol.Batch, commit int64, f func(Record) error) error {
 	if !b.CheckCRC() {
 		return fmt.Errorf("the batch at offset %d: %w", b.BaseOffset(), protocol.ErrCRC)
@@ -84,13 +86,14 @@ func sequenceAt(b protocol.Batch, delta int32) int32 {
 	return (b.BaseSequence() + delta) & math.MaxInt32
 }
 
-// Content stands for what a record says. Two values are equal only for equal records.
+// Content is a fingerprint of a record's key, value, headers and timestamp. It is used to compare records without keeping them in memory:
+// two Content values are equal only for equal records.
 type Content struct {
 	digest [16]byte // of key, value and headers
 	time   int64
 }
 
-// Content returns the record's content.
+// Content returns the record's fingerprint.
 func (r Record) Content() Content {
 	h := sha256.New()
 	var length [8]byte

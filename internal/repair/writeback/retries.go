@@ -13,71 +13,76 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Retries finds the records of one partition that their producers have sent again after a failover, because the old
-// cluster had stored them and never answered (H19). The zero value is ready. Call Want for every record, then search,
-// and then ask Find.
+// Retries searches one partition for records that their producers have sent again after a failover, because the old cluster stored them but
+// never responded (H19). Such records must not be appended a second time. The zero value is ready for use. Call Want for every record, then
+// Search, and then Find.
 //
-// A retry has the producer id, producer epoch and sequence number of its first try, which is how a broker knows it too.
-// The content must also be equal, because two clusters may give out the same id. A transaction's records are never
-// sent again, because the other cluster's coordinator doesn't know the transaction.
+// A retry has the same producer id, producer epoch and sequence number as the first try, which is also how a broker recognises it. The
+// content must be equal too, because two clusters may assign the same producer id. A transaction's records are never sent again, because
+// the other cluster's coordinator doesn't know the transaction.
 type Retries struct {
-	wanted map[sender]sequences
+	wanted map[producerKey]sequenceRange
 	epoch  int32 // the lowest leader epoch of the wanted records
-	found  map[try][]Retry
-	// resumed has the producers that have written here up to their last wanted record or beyond, or under a newer epoch. Each
-	// writes in order, so none of their retries is still to come.
-	resumed map[sender]bool
-	epochs  map[int64][]int16 // of the wanted producers, by id
+	found  map[retryKey][]Retry
+	// resumed holds the producers from which no more retries can arrive. Such a producer has reached the sequence number of its last wanted
+	// record, or has written with a newer producer epoch. Each producer writes in order, so its retries came before that.
+	resumed map[producerKey]bool
+	epochs  map[int64][]int16 // the epochs of the wanted records' producers, by producer id
 }
 
-type sender struct {
+// producerKey is a producer id with a producer epoch. It is the map key by which records are grouped by their producer.
+type producerKey struct {
 	id    int64
 	epoch int16
 }
 
-// sequences describes a producer's wanted records.
-type sequences struct {
+// sequenceRange holds the lowest and highest sequence number, and the newest timestamp, of one producer's records that are to be appended.
+// It limits the search for the producer's retries.
+type sequenceRange struct {
 	first, last int32
-	newest      time.Time // of their timestamps
+	newest      time.Time // the newest timestamp of the records
 }
 
-type try struct {
-	sender
+// retryKey is the producer id, producer epoch and sequence number of a record. A producer's retry has the same key as the original record,
+// so found retries are stored under it.
+type retryKey struct {
+	producerKey
 	sequence int32
 }
 
-// Retry is a record that may have been sent again, at its place in the log that was searched.
+// Retry describes a record in the searched log that may be a producer's retry of a late or diverged record, because it has the same
+// producer and sequence number.
 type Retry struct {
 	Offset  int64
 	Epoch   int32
 	Content Content
-	// OnSource says that it was found on the mirror's source.
+	// OnSource means that the retry was found on the mirror's source.
 	OnSource bool
 
-	// anyTime says that the broker has replaced the producer's timestamp, and that the id is known to be of another
-	// cluster.
+	// anyTime means that timestamps are not compared. It is set if the broker has replaced the producer's timestamp, and the producer id is
+	// known to come from another cluster.
 	anyTime bool
 }
 
-// Want adds a record to those that are searched for.
+// Want adds r to the records whose retries are searched for.
 func (x *Retries) Want(r Record) {
 	if !r.idempotent() {
 		return
 	}
 	if x.wanted == nil {
 		*x = Retries{
-			wanted:  map[sender]sequences{},
+			wanted:  map[producerKey]sequenceRange{},
 			epoch:   math.MaxInt32,
-			found:   map[try][]Retry{},
-			resumed: map[sender]bool{},
+			found:   map[retryKey][]Retry{},
+			resumed: map[producerKey]bool{},
 			epochs:  map[int64][]int16{},
 		}
 	}
-	who := sender{r.Producer.ID, r.Producer.Epoch}
+	who := producerKey{r.Producer.ID, r.Producer.Epoch}
 	n := r.Producer.Sequence
 	s, ok := x.wanted[who]
 	if !ok {
-		s = sequences{first: n, last: n}
+		s = sequenceRange{first: n, last: n}
 		x.epochs[who.id] = append(x.epochs[who.id], who.epoch)
 	}
 	s.first = min(s.first, n)
@@ -89,8 +94,9 @@ func (x *Retries) Want(r Record) {
 	x.epoch = min(x.epoch, r.LeaderEpoch)
 }
 
-// since returns the virtual offset from which l may hold retries. A failover raises the leader epoch.
-func (x *Retries) since(l *epoch.Log) int64 {
+// searchStart returns the first offset, as clients see it, at which l may hold retries. A failover raises the leader epoch, so retries have
+// a higher epoch than the wanted records.
+func (x *Retries) searchStart(l *epoch.Log) int64 {
 	v := l.Open().VStart
 	for _, e := range l.Chain {
 		if e.Epoch > x.epoch {
@@ -100,8 +106,8 @@ func (x *Retries) since(l *epoch.Log) int64 {
 	return v
 }
 
-// Search looks through what clients have written to a STOPPED partition and can read there. physical is the partition
-// at the brokers, and l its virtual log, or nil if it has none.
+// Search searches the visible records that clients have written to a STOPPED partition. physical reads the partition directly from the
+// brokers. l is the partition's offset mapping from the ledger, or nil if it has none.
 func (x *Retries) Search(ctx context.Context, physical Log, l *epoch.Log) error {
 	if len(x.wanted) == 0 {
 		return nil
@@ -110,28 +116,28 @@ func (x *Retries) Search(ctx context.Context, physical Log, l *epoch.Log) error 
 		l = epoch.Adopt(nil, 0)
 	}
 	start, end, err := physical.Ends(ctx)
-	for i := max(l.SpanAtV(x.since(l)), 0); i < len(l.Spans) && err == nil; i++ {
+	for i := max(l.SpanAtV(x.searchStart(l)), 0); i < len(l.Spans) && err == nil; i++ {
 		s, to := l.Spans[i], end
 		if i+1 < len(l.Spans) {
 			to = min(to, l.Spans[i+1].PStart)
 		}
 		if s.Kind == epoch.Native {
 			err = x.search(ctx, physical, max(start, s.PStart), to, false, func(b protocol.Batch) bool {
-				_, live := Live(l, b)
-				return live
+				_, visible := Visible(l, b)
+				return visible
 			})
 		}
 	}
 	return err
 }
 
-// SearchSource looks through what clients have written to the mirror's source, if they were there in between. The
-// copies in l can't tell, because a stamp takes the producer's place.
-func (x *Retries) SearchSource(ctx context.Context, there Log, l *epoch.Log) error {
+// SearchSource searches the records that clients wrote to the mirror's source, in case the clients have used the source in the meantime.
+// The mirrored copies of these records can't be used, because the mirror overwrites the producer fields in a batch's header.
+func (x *Retries) SearchSource(ctx context.Context, source Log, l *epoch.Log) error {
 	if len(x.wanted) == 0 || l.Open() == nil {
 		return nil
 	}
-	from := x.since(l)
+	from := x.searchStart(l)
 	to := int64(0)
 	for i, s := range l.Spans[:len(l.Spans)-1] {
 		if s.Kind == epoch.Mirrored {
@@ -141,33 +147,33 @@ func (x *Retries) SearchSource(ctx context.Context, there Log, l *epoch.Log) err
 	if from >= to {
 		return nil
 	}
-	start, end, err := there.Ends(ctx)
+	start, end, err := source.Ends(ctx)
 	if err != nil {
 		return err
 	}
-	return x.search(ctx, there, max(from, start), min(to, end), true, func(protocol.Batch) bool { return true })
+	return x.search(ctx, source, max(from, start), min(to, end), true, func(protocol.Batch) bool { return true })
 }
 
-var errEnough = errors.New("every producer has gone on")
+var errSearchDone = errors.New("every producer has gone on")
 
-// search ends when every producer has gone beyond its wanted records, because each writes in order. counts reports whether clients can
-// read a batch.
-func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource bool, counts func(protocol.Batch) bool) error {
-	beyond := map[sender]bool{}
+// search collects the possible retries in the offsets [from, to). It ends early when every producer has passed its wanted records, because
+// each producer writes in order. visible reports whether clients can read a batch.
+func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource bool, visible func(protocol.Batch) bool) error {
+	beyond := map[producerKey]bool{}
 	err := in.Batches(ctx, from, to, func(b protocol.Batch) error {
-		who := sender{producers.ClientProducerID(b.ProducerID()), b.ProducerEpoch()}
+		who := producerKey{producers.ClientProducerID(b.ProducerID()), b.ProducerEpoch()}
 		switch {
 		case x.epochs[who.id] == nil || b.ProducerID() < 0:
 			return nil // The batch has no producer id, or its producer has written none of the records that Want has added.
 		case b.IsTransactional():
 			return nil // A transaction's records are never sent again to another cluster.
-		case !counts(b):
-			return nil // A retry that clients can't read doesn't make up for the record.
+		case !visible(b):
+			return nil // A retry that clients can't read doesn't replace the original record.
 		}
 
 		for _, e := range x.epochs[who.id] {
 			if e < who.epoch {
-				x.resumed[sender{who.id, e}] = true
+				x.resumed[producerKey{who.id, e}] = true
 			}
 		}
 		s, wanted := x.wanted[who]
@@ -180,19 +186,19 @@ func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource b
 			x.resumed[who] = true
 		}
 		switch {
-		case first > last: // the numbers wrap in this batch
+		case first > last: // the sequence numbers wrap around in this batch
 		case last < s.first:
 			return nil
 		case first > s.last && first-s.last < math.MaxInt32/2:
 			beyond[who] = true
 			if len(beyond) == len(x.wanted) {
-				return errEnough
+				return errSearchDone
 			}
 			return nil
 		}
 		return Records(b, 0, func(r Record) error {
 			if p := r.Producer; p != nil && s.first <= p.Sequence && p.Sequence <= s.last {
-				at := try{who, p.Sequence}
+				at := retryKey{who, p.Sequence}
 				again := Retry{r.Offset, r.LeaderEpoch, r.Content(), onSource, b.LogAppendTime() && b.ProducerID() != who.id}
 				if !slices.Contains(x.found[at], again) { // a search may be repeated
 					x.found[at] = append(x.found[at], again)
@@ -201,18 +207,18 @@ func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource b
 			return nil
 		})
 	})
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errSearchDone) {
 		return nil
 	}
 	return err
 }
 
-// Find returns the retries of a record that the searches have met. A nil x has none.
+// Find returns the retries of r that the searches have found. It returns nil if x is nil.
 func (x *Retries) Find(r Record) (all []Retry) {
 	if x == nil || !r.idempotent() {
 		return nil
 	}
-	for _, again := range x.found[try{sender{r.Producer.ID, r.Producer.Epoch}, r.Producer.Sequence}] {
+	for _, again := range x.found[retryKey{producerKey{r.Producer.ID, r.Producer.Epoch}, r.Producer.Sequence}] {
 		if c := r.Content(); c.digest == again.Content.digest && (again.anyTime || c.time == again.Content.time) {
 			all = append(all, again)
 		}
@@ -220,8 +226,9 @@ func (x *Retries) Find(r Record) (all []Retry) {
 	return all
 }
 
-// Live is [epoch.Log.Classify] for a physical batch. Like the proxy, it also heeds where a span's live batches end.
-func Live(l *epoch.Log, b protocol.Batch) (epoch.Placed, bool) {
+// Visible returns the offsets and the leader epoch that clients see for a batch from the broker, and whether the batch is visible. Unlike
+// [epoch.Log.Classify], and like the proxy, it treats a batch beyond its span's end (PEnd) as hidden.
+func Visible(l *epoch.Log, b protocol.Batch) (epoch.Placed, bool) {
 	pl, v := l.Classify(logread.Header(b))
 	return pl, v == epoch.Live && (l.Spans[pl.Span].PEnd < 0 || pl.P < l.Spans[pl.Span].PEnd)
 }

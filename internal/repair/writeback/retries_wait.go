@@ -8,27 +8,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A search finds only the retries that have arrived. One that arrives after its record was written back would double it, so
-// nothing is written back while a producer may still be on its way to this cluster (H19).
+// A search finds only the retries that have already arrived. A retry that arrives after its record was written back would duplicate the
+// record. So nothing is written back while a producer may still be reconnecting to this cluster (H19).
 
 const (
-	// retryTime is how long a producer may go on trying. It is the default delivery.timeout.ms of Java's.
+	// retryTime is how long a producer may keep retrying. It is the Java client's default delivery.timeout.ms.
 	retryTime = 2 * time.Minute
-	// searchPause is the time between two searches for a producer that has not written here yet.
+	// searchPause is the time between two searches for a producer that has not written to this cluster yet.
 	searchPause = time.Second
 )
 
-// Wait is one command's wait for producers. Its limits are points in time, so they don't add up over the partitions.
+// Wait delays the append of late or diverged records until their producers can no longer send them again. One Wait serves a whole command.
+// Its deadlines are points in time, so the waits for several partitions don't add up.
 type Wait struct {
 	Began time.Time
-	// Tell is called once, if the command has to wait. It may be nil.
-	Tell func(until time.Time)
+	// Notify is called once, if the command has to wait. It may be nil.
+	Notify func(until time.Time)
 
-	told bool
+	notified bool
 }
 
-// Moved returns when the clients of a partition came to this cluster. r may be nil.
-func Moved(view *ledger.View, r *ledger.PartitionState) time.Time {
+// MovedAt returns the time at which a partition's clients moved to this cluster. r may be nil.
+func MovedAt(view *ledger.View, r *ledger.PartitionState) time.Time {
 	switch {
 	case r == nil:
 		return time.Time{}
@@ -38,17 +39,17 @@ func Moved(view *ledger.View, r *ledger.PartitionState) time.Time {
 	return view.ClientLocation(r.Mirror).Since
 }
 
-// For repeats a search until each producer has sent its wanted records again or has gone beyond them, or can't be trying any
-// more. x must have been searched once. moved is when the clients came to this cluster.
+// For calls search repeatedly, until no more retries can arrive. That is when each producer has resent or passed its wanted records, or its
+// retryTime is over. x must already have been searched once. moved is the time at which the clients moved to this cluster.
 func (w *Wait) For(ctx context.Context, x *Retries, moved time.Time, search func() error) error {
 	for {
-		until := w.limit(x, moved)
+		until := w.deadline(x, moved)
 		if !time.Now().Before(until) {
 			return nil
 		}
-		if !w.told && w.Tell != nil {
-			w.told = true
-			w.Tell(until)
+		if !w.notified && w.Notify != nil {
+			w.notified = true
+			w.Notify(until)
 		}
 		if !backoff.Sleep(ctx, searchPause) {
 			return context.Cause(ctx)
@@ -60,18 +61,19 @@ func (w *Wait) For(ctx context.Context, x *Retries, moved time.Time, search func
 	}
 }
 
-// limit returns the time after which no producer is expected any more, or zero if all have come.
-func (w *Wait) limit(x *Retries, moved time.Time) (until time.Time) {
+// deadline returns the time after which no more retries are expected. It returns the zero time if all producers have resumed writing.
+func (w *Wait) deadline(x *Retries, moved time.Time) (until time.Time) {
 	for who, s := range x.wanted {
 		if x.resumed[who] {
 			continue
 		}
-		// A producer that was cut off with the other cluster has written there after the failover.
+		// A producer that could reach only the other cluster may have written to it after the failover. Its retry time then begins with its
+		// newest record.
 		last := moved
 		if s.newest.After(last) {
 			last = s.newest
 		}
-		if last.After(w.Began) { // producers choose their timestamps
+		if last.After(w.Began) { // producers choose their timestamps, which may lie in the future
 			last = w.Began
 		}
 		if last.Add(retryTime).After(until) {

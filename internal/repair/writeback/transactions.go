@@ -8,42 +8,45 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Units knows which records must be written all or none (H20). The zero value is ready. Call Add for every record, in
-// the order in which they will be written.
+// AtomicUnits groups late or diverged records into units that must be appended in one transaction, so that no original transaction is
+// appended only in part (H20). The zero value is ready for use. Call Add for every record, in the order in which the records will be
+// written.
 //
-// Within a partition, the marker names a transaction. Across partitions only producer id and epoch do, and before
-// KIP-890 many transactions share those. So all that has the same id and epoch is one unit, if it lies in several
-// partitions.
-type Units struct {
-	of    map[sender]*writings
-	bytes int64 // of all records so far
+// Within a partition, the commit marker identifies a transaction. Across partitions, only the producer id and epoch do, and before KIP-890
+// many transactions share them. So if the records with one id and epoch lie in several partitions, they all form one unit.
+type AtomicUnits struct {
+	of    map[producerKey]*producerTxns
+	bytes int64 // the total size of the records added so far
 }
 
-// writings holds the transactions of one producer epoch.
-type writings struct {
-	parts  map[part]*extent
-	spread bool // over several partitions
-	any    partkey.Key
+// producerTxns describes the transactions that one producer id and epoch has among the records to be appended. If they cover several
+// partitions, they must all be appended in one transaction.
+type producerTxns struct {
+	parts          map[txnPart]*extent
+	multiPartition bool // the transactions cover several partitions
+	firstPartition partkey.Key
 }
 
-// part is what one transaction has written to one partition.
-type part struct {
+// txnPart identifies the records that one transaction wrote to one partition, by the partition and the offset of the commit marker. These
+// records must be appended together.
+type txnPart struct {
 	partkey.Key
 	commit int64
 }
 
-// extent is where a part lies among the records.
+// extent is the position of one transaction's records within the sequence of all records to be appended. It is used to find out where the
+// append may commit, and how large its transactions get.
 type extent struct {
-	from, to int64 // in bytes
-	last     int64 // the offset of its last record
+	from, to int64 // in bytes from the beginning of the sequence
+	last     int64 // the offset of the transaction's last record in its partition
 }
 
-func partOf(r Record) (sender, part) {
-	return sender{r.Producer.ID, r.Producer.Epoch}, part{partkey.Of(r.Topic, r.Partition), r.Producer.Commit}
+func partOf(r Record) (producerKey, txnPart) {
+	return producerKey{r.Producer.ID, r.Producer.Epoch}, txnPart{partkey.Of(r.Topic, r.Partition), r.Producer.Commit}
 }
 
-// Add takes the next record.
-func (u *Units) Add(r Record) {
+// Add adds the next record.
+func (u *AtomicUnits) Add(r Record) {
 	from := u.bytes
 	u.bytes += int64(r.size())
 	if !r.transactional() {
@@ -52,13 +55,13 @@ func (u *Units) Add(r Record) {
 	who, p := partOf(r)
 	w := u.of[who]
 	if w == nil {
-		w = &writings{parts: map[part]*extent{}, any: p.Key}
+		w = &producerTxns{parts: map[txnPart]*extent{}, firstPartition: p.Key}
 		if u.of == nil {
-			u.of = map[sender]*writings{}
+			u.of = map[producerKey]*producerTxns{}
 		}
 		u.of[who] = w
 	}
-	w.spread = w.spread || p.Key != w.any
+	w.multiPartition = w.multiPartition || p.Key != w.firstPartition
 	if w.parts[p] == nil {
 		w.parts[p] = &extent{from: from}
 	}
@@ -66,10 +69,10 @@ func (u *Units) Add(r Record) {
 	w.parts[p].last = r.Offset
 }
 
-// Linked returns the partitions of each unit that has several.
-func (u *Units) Linked() (all [][]partkey.Key) {
+// Linked returns the partitions of each unit that covers several partitions.
+func (u *AtomicUnits) Linked() (all [][]partkey.Key) {
 	for _, w := range u.of {
-		if w.spread {
+		if w.multiPartition {
 			in := map[partkey.Key]bool{}
 			for p := range w.parts {
 				in[p.Key] = true
@@ -80,8 +83,9 @@ func (u *Units) Linked() (all [][]partkey.Key) {
 	return all
 }
 
-// longest returns the most bytes that one transaction must hold, because units overlap all the way.
-func (u *Units) longest() (most int64) {
+// maxTxnBytes returns the size of the largest transaction that the append needs. Units that overlap in the write order must share one
+// transaction.
+func (u *AtomicUnits) maxTxnBytes() (most int64) {
 	var all []extent
 	for _, w := range u.of {
 		whole := extent{from: u.bytes}
@@ -90,7 +94,7 @@ func (u *Units) longest() (most int64) {
 			whole.to = max(whole.to, e.to)
 			all = append(all, *e)
 		}
-		if w.spread {
+		if w.multiPartition {
 			all = append(all, whole)
 		}
 	}
@@ -106,19 +110,19 @@ func (u *Units) longest() (most int64) {
 	return most
 }
 
-// passage follows the records as they are written, and knows whether a unit is written in part.
-type passage struct {
-	units *Units
-	open  map[*extent]bool // the parts that are still to end, of the units that have begun
-	begun map[*writings]bool
+// unitTracker tracks which original transactions a Writer has appended only in part so far. The Writer may commit only when there are none.
+type unitTracker struct {
+	units *AtomicUnits
+	open  map[*extent]bool // the unfinished parts of the units that have begun
+	begun map[*producerTxns]bool
 	ended map[*extent]bool
 }
 
-func newPassage(u *Units) passage {
-	return passage{u, map[*extent]bool{}, map[*writings]bool{}, map[*extent]bool{}}
+func newUnitTracker(u *AtomicUnits) unitTracker {
+	return unitTracker{u, map[*extent]bool{}, map[*producerTxns]bool{}, map[*extent]bool{}}
 }
 
-func (p *passage) pass(r Record) {
+func (p *unitTracker) advance(r Record) {
 	if !r.transactional() {
 		return
 	}
@@ -127,7 +131,7 @@ func (p *passage) pass(r Record) {
 	if w == nil || w.parts[at] == nil || p.ended[w.parts[at]] {
 		return
 	}
-	if w.spread && !p.begun[w] {
+	if w.multiPartition && !p.begun[w] {
 		p.begun[w] = true
 		for _, e := range w.parts {
 			p.open[e] = true
@@ -141,39 +145,45 @@ func (p *passage) pass(r Record) {
 	}
 }
 
-// Splits finds the transactions of which a choice takes some records and leaves others. The zero value is ready.
-type Splits struct{ of map[sender]map[part]*choice }
+// SplitTxns finds the transactions of which the operator's filters for an import choose some records but not all. The import skips these
+// transactions. The zero value is ready for use.
+type SplitTxns struct {
+	of map[producerKey]map[txnPart]*txnSelection
+}
 
-type choice struct{ taken, left bool }
+// txnSelection says whether an import's filters have chosen some records of one transaction, and whether they have omitted some. If both
+// are true, the filters split the transaction.
+type txnSelection struct{ someChosen, someOmitted bool }
 
-// Add takes a record and says whether it is chosen.
-func (s *Splits) Add(r Record, chosen bool) {
+// Add adds a record. chosen says whether the operator's filters have chosen it.
+func (s *SplitTxns) Add(r Record, chosen bool) {
 	if !r.transactional() {
 		return
 	}
 	who, p := partOf(r)
 	if s.of == nil {
-		s.of = map[sender]map[part]*choice{}
+		s.of = map[producerKey]map[txnPart]*txnSelection{}
 	}
 	if s.of[who] == nil {
-		s.of[who] = map[part]*choice{}
+		s.of[who] = map[txnPart]*txnSelection{}
 	}
 	if s.of[who][p] == nil {
-		s.of[who][p] = &choice{}
+		s.of[who][p] = &txnSelection{}
 	}
 	c := s.of[who][p]
-	c.taken = c.taken || chosen
-	c.left = c.left || !chosen
+	c.someChosen = c.someChosen || chosen
+	c.someOmitted = c.someOmitted || !chosen
 }
 
-// End is called after the last Add. A producer epoch with one marker in each partition counts as one transaction.
-func (s *Splits) End() {
+// End must be called after the last Add. If a producer epoch has only one commit marker in each partition, End treats all its records as
+// one transaction.
+func (s *SplitTxns) End() {
 	for _, parts := range s.of {
-		var whole choice
+		var whole txnSelection
 		in := map[partkey.Key]bool{}
 		for p, c := range parts {
 			in[p.Key] = true
-			whole = choice{whole.taken || c.taken, whole.left || c.left}
+			whole = txnSelection{whole.someChosen || c.someChosen, whole.someOmitted || c.someOmitted}
 		}
 		if len(in) == len(parts) {
 			for _, c := range parts {
@@ -184,11 +194,11 @@ func (s *Splits) End() {
 }
 
 // Has reports whether the record's transaction is chosen only in part.
-func (s *Splits) Has(r Record) bool {
+func (s *SplitTxns) Has(r Record) bool {
 	if !r.transactional() {
 		return false
 	}
 	who, p := partOf(r)
 	c := s.of[who][p]
-	return c != nil && c.taken && c.left
+	return c != nil && c.someChosen && c.someOmitted
 }

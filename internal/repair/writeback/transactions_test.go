@@ -16,7 +16,7 @@ import (
 func TestH20NoCommitSplitsATransaction(t *testing.T) {
 	histories.Check(t, func(t *rapid.T) {
 		var all []Record
-		var u Units
+		var u AtomicUnits
 		for partition := range rapid.Int32Range(1, 3).Draw(t, "partitions") {
 			commits := map[int64]int64{}
 			for offset := range rapid.Int64Range(0, 12).Draw(t, "records") {
@@ -43,16 +43,16 @@ func TestH20NoCommitSplitsATransaction(t *testing.T) {
 				return c.transactional() && c.Producer.ID == a.Producer.ID && c.Partition != a.Partition
 			})
 		}
-		p, stretch := newPassage(&u), 0
+		p, stretch := newUnitTracker(&u), 0
 		for i, r := range all {
-			p.pass(r)
+			p.advance(r)
 			split := slices.ContainsFunc(all[:i+1], func(a Record) bool {
 				return slices.ContainsFunc(all[i+1:], func(b Record) bool { return together(a, b) })
 			})
 			require.Equal(t, split, len(p.open) > 0, "after record %d", i)
 			stretch += r.size()
 			if split {
-				require.Greater(t, u.longest(), int64(stretch))
+				require.Greater(t, u.maxTxnBytes(), int64(stretch))
 			} else {
 				stretch = 0
 			}

@@ -21,83 +21,85 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// TransactionalID is the same for every run, so that a second one fences the
-// first. It has the ledger's prefix, for which Lockstep's user has the rights.
+// TransactionalID is the transactional id of every append and import, so that a second run fences the first. It has the ledger's prefix,
+// for which Lockstep's user has the rights.
 const TransactionalID = ledger.TransactionalIDPrefix + "late"
 
-// patience is how long the destination may take to answer.
-const patience = 30 * time.Second
+// responseTimeout is how long the destination may take to respond.
+const responseTimeout = 30 * time.Second
 
-// The Writer sends at most this much at a time. It also commits then, unless that would split a unit.
+// These are the limits of a chunk, which is what the Writer sends at a time. The Writer also commits after each chunk, unless that would
+// split an original transaction.
 const (
 	chunkBytes   = 2 << 20
 	chunkRecords = 10_000
 )
 
-// The brokers abort a transaction at its timeout, however well it gets on. So the first chunk is small, and each further one has
-// what the link has lately carried in chunkTime.
+// The brokers abort a transaction at its timeout, even if it is making progress. So the first chunk is small. Each further chunk has as
+// many bytes as the connection has recently transferred in chunkTime.
 const (
-	leastChunkBytes = 64 << 10
-	chunkTime       = ledger.TransactionTimeout / 4
+	minChunkBytes = 64 << 10
+	chunkTime     = ledger.TransactionTimeout / 4
 )
 
-// A transaction that must hold more than shortBytes gets a second more for each bytesASecond. The others keep the
-// ledger's timeout, because readers wait that long if a run is killed.
+// If a transaction must hold more than shortBytes, its timeout grows by one second for each further bytesPerSecond. Other transactions keep
+// the ledger's timeout, because consumers must wait for the timeout if a run is killed.
 const (
-	shortBytes   = 16 << 20
-	bytesASecond = 2 << 20
+	shortBytes     = 16 << 20
+	bytesPerSecond = 2 << 20
 	// longestTimeout is the brokers' default transaction.max.timeout.ms.
 	longestTimeout = 15 * time.Minute
 )
 
-// Writer writes records to the destination. Each transaction holds some records and the ledger entries that name them.
-// However a run ends, the next one can tell what is written. After an error the Writer must not be used again.
+// Writer is a transactional producer that appends late or diverged records to the destination. Each transaction contains some records, and
+// the ledger entries that mark them as written. So however a run ends, the next run can tell which records are written. After an error, the
+// Writer must not be used again.
 type Writer struct {
-	// Written holds the records of earlier runs, and those added in this one.
+	// Written holds the records that earlier runs have written, and the records that this run has added.
 	Written *Written
 
-	cl       *kgo.Client
-	closed   atomic.Bool
-	patience time.Duration
-	view     *ledger.View
-	limits   map[string]int32 // max.message.bytes by topic
-	passage  passage
-	carries  int // bytes in chunkTime
+	cl         *kgo.Client
+	closed     atomic.Bool
+	timeout    time.Duration
+	view       *ledger.View
+	limits     map[string]int32 // max.message.bytes by topic
+	units      unitTracker
+	chunkLimit int // the bytes that the connection has recently transferred in chunkTime
 
 	// These fields describe the next transaction.
-	begun   bool
-	pending int64
-	chunk   []*kgo.Record // not sent yet
-	size    int
-	stops   map[*ledger.PartitionState]bool
-	plain   map[string]bool // topics that were never mirrored
+	begun      bool
+	pending    int64
+	chunk      []*kgo.Record // the records that are not sent yet
+	size       int
+	states     map[*ledger.PartitionState]bool
+	unmirrored map[string]bool // topics that were never mirrored
 }
 
-// ErrCompacted refuses a write in which old values would replace newer ones.
+// ErrCompacted means that a write was refused because old values would replace newer values in a compacted topic.
 var ErrCompacted = errors.New("the topic is compacted, so an old record would replace what clients have written under its key since")
 
-// ErrFenced ends a run whose transactional id was taken away.
+// ErrFenced means that the broker has fenced the run's transactional producer, so the run must end.
 var ErrFenced = errors.New("another append or import has taken over, or the destination was too slow for so large a transaction")
 
-// New fences earlier runs and waits until view, which must be running,
-// shows all that they committed. What is left to write must be decided after it has returned. units has seen the
-// records that will be added or skipped.
-func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool, units *Units) (_ *Writer, err error) {
-	ctx, cancel := transit.WithTimeout(ctx, patience)
+// New returns a Writer. It fences earlier runs, and waits until view shows everything that they have committed. view must be running. The
+// caller must decide which records are left to write only after New has returned. units must already contain the records that will be added
+// or skipped.
+func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool, units *AtomicUnits) (_ *Writer, err error) {
+	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	w := &Writer{
-		view:     view,
-		patience: patience,
-		limits:   map[string]int32{},
-		Written:  NewWritten(view),
-		stops:    map[*ledger.PartitionState]bool{},
-		plain:    map[string]bool{},
+		view:       view,
+		timeout:    responseTimeout,
+		limits:     map[string]int32{},
+		Written:    NewWritten(view),
+		states:     map[*ledger.PartitionState]bool{},
+		unmirrored: map[string]bool{},
 	}
 	if err := w.readConfigs(ctx, dest, topics, compacted); err != nil {
 		return nil, err
 	}
-	w.passage = newPassage(units)
-	for timeout := timeoutFor(units.longest()); ; timeout = max(timeout/2, ledger.TransactionTimeout) {
+	w.units = newUnitTracker(units)
+	for timeout := timeoutFor(units.maxTxnBytes()); ; timeout = max(timeout/2, ledger.TransactionTimeout) {
 		w.cl, err = kgo.NewClient(append(slices.Clone(dest),
 			kgo.TransactionalID(TransactionalID), kgo.TransactionTimeout(timeout),
 			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytesFn(w.batchLimit),
@@ -117,7 +119,7 @@ func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string
 }
 
 func timeoutFor(size int64) time.Duration {
-	return min(ledger.TransactionTimeout+time.Duration(max(size-shortBytes, 0)/bytesASecond)*time.Second, longestTimeout)
+	return min(ledger.TransactionTimeout+time.Duration(max(size-shortBytes, 0)/bytesPerSecond)*time.Second, longestTimeout)
 }
 
 func (w *Writer) readConfigs(ctx context.Context, dest []kgo.Opt, topics []string, compacted bool) error {
@@ -126,7 +128,7 @@ func (w *Writer) readConfigs(ctx context.Context, dest []kgo.Opt, topics []strin
 		return err
 	}
 	defer cl.Close()
-	all, _ := ask.TopicConfigs(ctx, cl, topics...) // each has its own error
+	all, _ := ask.TopicConfigs(ctx, cl, topics...) // each topic's result has its own error
 	for _, topic := range topics {
 		switch c, limit := all[topic], all[topic].Int("max.message.bytes"); {
 		case c.Err != nil:
@@ -140,13 +142,13 @@ func (w *Writer) readConfigs(ctx context.Context, dest []kgo.Opt, topics []strin
 	return nil
 }
 
-// LeastBatchLimit is the lowest limit for a batch's bytes that the client library accepts.
-const LeastBatchLimit = 512
+// MinBatchLimit is the lowest limit for a batch's bytes that the client library accepts.
+const MinBatchLimit = 512
 
-// batchLimit keeps a topic's own limit within what the client library accepts.
+// batchLimit returns a topic's max.message.bytes, clamped to the range that the client library accepts.
 func (w *Writer) batchLimit(topic string) int32 {
 	if n, ok := w.limits[topic]; ok {
-		return min(max(n, LeastBatchLimit), 64<<20)
+		return min(max(n, MinBatchLimit), 64<<20)
 	}
 	return 1_000_000
 }
@@ -170,7 +172,8 @@ func (w *Writer) fence(ctx context.Context) error {
 // Close aborts what is not committed, and closes the connections.
 func (w *Writer) Close() {
 	if w.begun {
-		_ = w.step(context.Background(), func(ctx context.Context) error { return w.cl.EndTransaction(ctx, kgo.TryAbort) }) // otherwise its timeout aborts it
+		// if the abort fails, the broker aborts the transaction at its timeout
+		_ = w.step(context.Background(), func(ctx context.Context) error { return w.cl.EndTransaction(ctx, kgo.TryAbort) })
 		w.begun = false
 	}
 	w.disconnect()
@@ -182,9 +185,9 @@ func (w *Writer) disconnect() {
 	}
 }
 
-// Add puts a copy of a record into the next transaction, with its key, headers and timestamp. stop is its partition here,
-// or nil if the ledger doesn't know the topic. Add reports whether the caller should commit now.
-func (w *Writer) Add(ctx context.Context, stop *ledger.PartitionState, r Record) (due bool, _ error) {
+// Add puts a copy of a record into the next transaction, with its key, headers and timestamp. state is the partition's state in the
+// destination's ledger, or nil if the topic is not in the ledger. Add reports whether the caller should commit now.
+func (w *Writer) Add(ctx context.Context, state *ledger.PartitionState, r Record) (due bool, _ error) {
 	if err := w.Written.Add(r.Record); err != nil {
 		return false, err
 	}
@@ -195,15 +198,15 @@ func (w *Writer) Add(ctx context.Context, stop *ledger.PartitionState, r Record)
 	w.chunk = append(w.chunk, own)
 	w.size += r.size()
 	w.pending++
-	if stop != nil {
-		w.stops[stop] = true
+	if state != nil {
+		w.states[state] = true
 	} else {
-		w.plain[r.Topic] = true
+		w.unmirrored[r.Topic] = true
 	}
-	w.Pass(r)
-	full := w.size >= max(w.carries, leastChunkBytes) || len(w.chunk) >= chunkRecords
+	w.Skip(r)
+	full := w.size >= max(w.chunkLimit, minChunkBytes) || len(w.chunk) >= chunkRecords
 	switch {
-	case len(w.passage.open) == 0:
+	case len(w.units.open) == 0:
 		return full || w.begun, nil
 	case full:
 		if err := context.Cause(ctx); err != nil {
@@ -214,20 +217,20 @@ func (w *Writer) Add(ctx context.Context, stop *ledger.PartitionState, r Record)
 	return false, nil
 }
 
-// Settle notes a record as written that is here without the Writer's help. A later run then skips it, even if retention
-// has removed the proof.
-func (w *Writer) Settle(r Record) error {
-	w.Pass(r)
+// MarkWritten marks a record as written without writing it, because the destination already has it. A later run then skips the record, even
+// if retention has removed the destination's copy.
+func (w *Writer) MarkWritten(r Record) error {
+	w.Skip(r)
 	return w.Written.Add(r.Record)
 }
 
-// Pass goes past a record that is not to be written.
-func (w *Writer) Pass(r Record) { w.passage.pass(r) }
+// Skip tells the Writer that r will not be written, so that the Writer doesn't keep a transaction open for r.
+func (w *Writer) Skip(r Record) { w.units.advance(r) }
 
 // Pending returns the number of records in the next transaction.
 func (w *Writer) Pending() int64 { return w.pending }
 
-// Commit ends the transaction that holds the added records, and puts the caller's notes into it.
+// Commit commits the transaction that holds the added records. It adds the caller's ledger notes to the same transaction.
 func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 	var entries []*kgo.Record
 	for _, n := range append(w.Written.changes(), notes...) {
@@ -240,7 +243,7 @@ func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	// The entries go last, because the ledger's readers wait while they are uncommitted.
+	// Send the ledger entries last, because the ledger's readers must wait while the entries are uncommitted.
 	err := w.flush(ctx)
 	if err == nil {
 		err = w.send(ctx, entries)
@@ -250,8 +253,8 @@ func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 		err = w.step(ctx, func(ctx context.Context) error { return w.cl.EndTransaction(ctx, kgo.TryCommit) })
 	}
 	w.pending = 0
-	clear(w.stops)
-	clear(w.plain)
+	clear(w.states)
+	clear(w.unmirrored)
 	return err
 }
 
@@ -262,8 +265,8 @@ func (w *Writer) flush(ctx context.Context) error {
 	w.chunk = nil
 	w.size = 0
 	err := w.send(ctx, records)
-	if size >= leastChunkBytes {
-		w.carries = int(min(int64(size)*int64(chunkTime)/int64(time.Since(began)+1), chunkBytes))
+	if size >= minChunkBytes {
+		w.chunkLimit = int(min(int64(size)*int64(chunkTime)/int64(time.Since(began)+1), chunkBytes))
 	}
 	return err
 }
@@ -281,17 +284,18 @@ func (w *Writer) send(ctx context.Context, records []*kgo.Record) error {
 	return w.step(ctx, func(ctx context.Context) error { return w.cl.ProduceSync(ctx, records...).FirstErr() })
 }
 
-// step takes one step of a transaction.
+// step runs f, which is one step of a transaction, with a timeout.
 func (w *Writer) step(ctx context.Context, f func(context.Context) error) error {
-	// An interrupt lets the step finish, so that the transaction can be ended. Left open, it would hold readers up.
-	ctx, cancel := transit.WithTimeout(context.WithoutCancel(ctx), w.patience, w.cl)
+	// Let the step finish even after an interrupt, so that the transaction can be ended. An open transaction would block consumers.
+	ctx, cancel := transit.WithTimeout(context.WithoutCancel(ctx), w.timeout, w.cl)
 	defer cancel()
-	// An idempotent producer ignores its context while a batch is unanswered, and would wait for a dead broker for ever.
+	// Close the client at the timeout. An idempotent producer ignores its context while a batch has no response, and would wait for a dead
+	// broker for ever.
 	defer context.AfterFunc(ctx, w.disconnect)()
 	switch err := f(ctx); {
 	case ctx.Err() != nil:
-		w.begun = false // no abort would get through
-		return fmt.Errorf("the destination has not taken the records within %v", w.patience)
+		w.begun = false // an abort would not reach the broker either
+		return fmt.Errorf("the destination has not taken the records within %v", w.timeout)
 	case errors.Is(err, kerr.ProducerFenced), errors.Is(err, kerr.InvalidProducerEpoch):
 		return fmt.Errorf("%w: %w", ErrFenced, err)
 	default:
@@ -299,20 +303,21 @@ func (w *Writer) step(ctx context.Context, f func(context.Context) error) error 
 	}
 }
 
-// writable does the proxy's check, as these writes go to the brokers directly.
-func (w *Writer) writable() error { return Writable(w.view, w.stops, w.plain) }
+// writable checks that the partitions accept writes. The proxy normally checks that, but these writes go directly to the brokers.
+func (w *Writer) writable() error { return Writable(w.view, w.states, w.unmirrored) }
 
-// Writable says why a Writer would refuse records for some STOPPED partitions, or for topics that were never mirrored.
-func Writable(view *ledger.View, stops map[*ledger.PartitionState]bool, plain map[string]bool) error {
+// Writable returns the reason why a Writer would refuse to write, or nil. states are the ledger states of the STOPPED partitions to be
+// written. unmirrored are the topics to be written that were never mirrored.
+func Writable(view *ledger.View, states map[*ledger.PartitionState]bool, unmirrored map[string]bool) error {
 	if !view.Fresh() {
 		return errors.New("the ledger can't be read to its end")
 	}
-	for topic := range plain {
+	for topic := range unmirrored {
 		if view.HasTopic(topic) {
 			return fmt.Errorf("topic %s is being mirrored now, and takes no writes", topic)
 		}
 	}
-	for was := range stops {
+	for was := range states {
 		p := view.Partition(was.Topic, was.Partition)
 		if !stillStopped(p, was) {
 			return fmt.Errorf("%s is failing back, and takes no more writes", partkey.Of(was.Topic, was.Partition))
@@ -332,18 +337,19 @@ func Writable(view *ledger.View, stops map[*ledger.PartitionState]bool, plain ma
 	return nil
 }
 
-// stillStopped reports whether a partition is known to have stayed STOPPED since its ledger entry was as in was. If it has not, the
-// brokers would acknowledge records that clients may never see. p may be nil.
+// stillStopped reports whether a partition is known to have stayed STOPPED since it had the ledger state was. If it has not, the brokers
+// would acknowledge records that clients may never see. p may be nil.
 func stillStopped(p *ledger.Partition, was *ledger.PartitionState) bool {
 	switch {
 	case p == nil || p.Err != nil:
-		return false // Its ledger entry is gone, or can't be read.
+		return false // The partition's ledger entry is deleted, or can't be read.
 	case !p.Record.State.Writable():
-		return false // It is mirrored again.
+		return false // The partition is being mirrored again.
 	case p.Record.Lineage != was.Lineage:
-		return false // It has failed back in between, because a failback that cuts gives the log's history a new id, its Lineage.
+		// The partition has failed back in between. A failback that truncates gives the log's history a new id, its Lineage.
+		return false
 	}
-	return !p.Pending() // A command that is not obeyed yet may be a failback.
+	return !p.Pending() // A command that is not handled yet may be a failback.
 }
 
 func entryOf(topic string, note *ledger.Note) (*kgo.Record, error) {

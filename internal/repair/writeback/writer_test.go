@@ -34,7 +34,7 @@ func newWriter(t testing.TB) (*kfake.Cluster, *Writer) {
 	t.Cleanup(wg.Wait)
 	wg.Go(func() { _ = view.Run(ctx) })
 	require.NoError(t, view.WaitReady(ctx))
-	w, err := New(ctx, opts, view, nil, false, &Units{})
+	w, err := New(ctx, opts, view, nil, false, &AtomicUnits{})
 	require.NoError(t, err)
 	t.Cleanup(w.Close)
 	return c, w
@@ -43,7 +43,7 @@ func newWriter(t testing.TB) (*kfake.Cluster, *Writer) {
 func TestCommitEndsWhenTheBrokerNeverAnswers(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		c, w := newWriter(t)
-		w.patience = time.Second
+		w.timeout = time.Second
 		c.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
 			c.KeepControl()
 			return nil, nil, true

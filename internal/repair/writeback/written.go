@@ -10,19 +10,25 @@ import (
 )
 
 // writtenNote holds the records that were written back.
-var writtenNote = ledger.Declare[[]run]("written-back", ledger.PerOriginal, "9fd705b")
+var writtenNote = ledger.Declare[[]offsetSet]("written-back", ledger.PerOriginal, "9fd705b")
 
-// blockSize is how many offsets share a note. The note fits the ledger even if each was written by a run of its own.
+// blockSize is how many offsets share one ledger note. The note fits into the ledger even if each offset was written by a separate run of
+// the command.
 const blockSize = 2048
 
-// Written is the set of records that were written back, as one ledger tells it. Leader epoch and offset identify a
-// record within a partition. A topic that was created again uses them a second time, so the timestamp must fit too.
+// Written is the set of late or diverged records that have already been appended, according to one cluster's ledger. It lets a repeated
+// command skip these records.
+//
+// Within a partition, a record is identified by its leader epoch and offset. A topic that was created again reuses both, so the timestamp
+// must match too.
 type Written struct {
 	notes   ledger.Notes
 	blocks  map[blockKey]*block
 	changed map[blockKey]bool
 }
 
+// blockKey identifies a block of blockSize consecutive offsets within one partition and leader epoch. The ledger has one note for each
+// block in which records have been written back.
 type blockKey struct {
 	topic            string
 	partition, epoch int32
@@ -35,14 +41,17 @@ func keyOf(r *kgo.Record) blockKey {
 
 func (k blockKey) id() string { return fmt.Sprintf("%s/%d/%d/%d", k.topic, k.partition, k.epoch, k.n) }
 
+// block is the in-memory form of one ledger note about written-back records. It says which records in a range of blockSize offsets have
+// already been appended.
 type block struct {
-	runs []run
-	ours bool // the last run is this one
+	sets      []offsetSet
+	lastIsOwn bool // this process has added the last element of sets
 }
 
-// run holds the records of a block that one run of an append or an import has written.
-type run struct {
-	Offsets []byte `json:"offsets"` // one bit for each
+// offsetSet is a bitmap of the offsets within one block whose records a single append or import has written back, with the range of their
+// timestamps. It is stored in the ledger, so that a later run skips these records.
+type offsetSet struct {
+	Offsets []byte `json:"offsets"` // one bit for each offset of the block
 	MinTime int64  `json:"minTime"`
 	MaxTime int64  `json:"maxTime"`
 }
@@ -51,7 +60,7 @@ func bitOf(r *kgo.Record) (index int, mask byte) {
 	return int(r.Offset % blockSize / 8), 1 << (r.Offset % 8)
 }
 
-// NewWritten returns the set that a ledger holds. It reads each note once, when it first needs it.
+// NewWritten returns the set that a ledger holds. The set reads each ledger note only once, when the note is first needed.
 func NewWritten(notes ledger.Notes) *Written {
 	return &Written{notes: notes, blocks: map[blockKey]*block{}, changed: map[blockKey]bool{}}
 }
@@ -63,7 +72,7 @@ func (w *Written) block(k blockKey) (*block, error) {
 		if err != nil {
 			return nil, err
 		}
-		b = &block{runs: runs}
+		b = &block{sets: runs}
 		w.blocks[k] = b
 	}
 	return b, nil
@@ -74,8 +83,9 @@ func (w *Written) Has(r *kgo.Record) (bool, error) {
 	b, err := w.block(keyOf(r))
 	i, mask := bitOf(r)
 	at := r.Timestamp.UnixMilli()
-	return err == nil && slices.ContainsFunc(b.runs, func(x run) bool {
-		// With a timestamp outside the run's, it is another record at the same offset, as in a topic that was created again.
+	return err == nil && slices.ContainsFunc(b.sets, func(x offsetSet) bool {
+		// If the timestamp lies outside the set's range, r is a different record with the same offset, for example from a topic that was
+		// created again.
 		hasOffset := i < len(x.Offsets) && x.Offsets[i]&mask != 0
 		return hasOffset && x.MinTime <= at && at <= x.MaxTime
 	}), err
@@ -89,14 +99,14 @@ func (w *Written) Add(r *kgo.Record) error {
 	}
 	i, mask := bitOf(r)
 	at := r.Timestamp.UnixMilli()
-	// The first record that this process adds to the block begins a new run. So does an offset that comes twice, because it belongs to
-	// another history, as of a topic that was created again. If the two shared a run, its wider times could make Has report a record that
-	// was never written.
-	if last := len(b.runs) - 1; !b.ours || (i < len(b.runs[last].Offsets) && b.runs[last].Offsets[i]&mask != 0) {
-		b.runs = append(b.runs, run{MinTime: at, MaxTime: at})
-		b.ours = true
+	// The first record that this process adds to the block begins a new offsetSet. So does an offset that is added twice, because it
+	// belongs to a different log, such as a topic that was created again. If both records shared a set, its wider time range could make Has
+	// report a record that was never written.
+	if last := len(b.sets) - 1; !b.lastIsOwn || (i < len(b.sets[last].Offsets) && b.sets[last].Offsets[i]&mask != 0) {
+		b.sets = append(b.sets, offsetSet{MinTime: at, MaxTime: at})
+		b.lastIsOwn = true
 	}
-	x := &b.runs[len(b.runs)-1]
+	x := &b.sets[len(b.sets)-1]
 	x.Offsets = append(x.Offsets, make([]byte, max(i+1-len(x.Offsets), 0))...)
 	x.Offsets[i] |= mask
 	x.MinTime = min(x.MinTime, at)
@@ -105,10 +115,10 @@ func (w *Written) Add(r *kgo.Record) error {
 	return nil
 }
 
-// changes returns the notes that store what was added since the last call.
+// changes returns the ledger notes that store the records added since the last call.
 func (w *Written) changes() (notes []*ledger.Note) {
 	for k := range w.changed {
-		notes = append(notes, writtenNote.New(k.id(), w.blocks[k].runs))
+		notes = append(notes, writtenNote.New(k.id(), w.blocks[k].sets))
 	}
 	clear(w.changed)
 	return notes

@@ -81,7 +81,7 @@ func TestAFullBlockFitsTheLedger(t *testing.T) {
 	for offset := range int64(blockSize) {
 		r := at(offset, 1_800_000_000_000)
 		require.NoError(t, w.Add(r))
-		w.blocks[keyOf(r)].ours = false
+		w.blocks[keyOf(r)].lastIsOwn = false
 	}
 	changed := w.changes()
 	require.Less(t, len(changed[0].Value), ledger.MaxNoteBytes)

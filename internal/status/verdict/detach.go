@@ -92,9 +92,9 @@ func (res *Result) applyDetached(f *Facts) {
 		})
 	case len(c.Silent) > 0 || c.Left.IsZero():
 		say("it is not known yet who comes through Lockstep", "Look again when all instances are running.")
-	case idle < clientnote.Quiet:
+	case idle < clientnote.IdlePeriod:
 		say(fmt.Sprintf("no client for %s; after %s without one, Lockstep can be switched off",
-			Duration(Age(c.Left, f.Now)), Duration(clientnote.Quiet.Seconds())), "Wait that long, and look again.")
+			Duration(Age(c.Left, f.Now)), Duration(clientnote.IdlePeriod.Seconds())), "Wait that long, and look again.")
 	default:
 		res.Dispensable = true
 		say("Lockstep can be switched off, because it has had no client for "+Duration(idle.Round(time.Second).Seconds()),

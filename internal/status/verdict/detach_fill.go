@@ -14,7 +14,7 @@ type fillTotals struct {
 	done, left int64
 	maxLeft    int64 // the most offsets that any one partition has left
 	begun      int   // partitions whose fill has begun and is not finished
-	pace       fill.Pace
+	pace       fill.Speed
 }
 
 func (f *fillTotals) count(e PartitionFacts) {
@@ -37,7 +37,7 @@ func (f *fillTotals) count(e PartitionFacts) {
 func (f fillTotals) describeProgress(fs Findings) {
 	toGo := "how long that takes is not known yet"
 	if f.pace.Rate > 0 {
-		toGo = "that takes about " + Duration(f.pace.Takes(f.left, f.maxLeft).Seconds()) + " at the present rate"
+		toGo = "that takes about " + Duration(f.pace.Duration(f.left, f.maxLeft).Seconds()) + " at the present rate"
 	}
 	for i := range fs {
 		if fs[i].Kind == KindFill {
@@ -98,5 +98,5 @@ func (w *FillMeter) MeasurePace(c *LedgerCounts, now time.Time) {
 	for _, s := range w.samples {
 		begun += s.begun
 	}
-	f.pace = fill.Pace{Rate: float64(last.done-first.done) / elapsed.Seconds(), Streams: (begun + len(w.samples)/2) / len(w.samples)}
+	f.pace = fill.Speed{Rate: float64(last.done-first.done) / elapsed.Seconds(), Streams: (begun + len(w.samples)/2) / len(w.samples)}
 }

@@ -13,7 +13,7 @@ import (
 
 func TestWhenLockstepCanBeSwitchedOff(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	long := now.Add(-clientnote.Quiet)
+	long := now.Add(-clientnote.IdlePeriod)
 	judge := func(clients clientnote.Census, second PartitionFacts) *Result {
 		c := &LedgerCounts{Name: "dc1"}
 		for topic, e := range map[string]PartitionFacts{"a": {Detach: ledger.Detached}, "b": second} {

@@ -67,7 +67,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	if len(filling) > 0 {
 		progress := f.commands.Sprintf("%s shows the progress, or why there is none", problem.Run("status"))
 		text := someWithVerb("topic", filling, "is", "are") + " still being filled"
-		if fill.Usual(fill.AtOnce).Takes(left, most) <= shortFill {
+		if fill.UsualSpeed(fill.MaxConcurrent).Duration(left, most) <= shortFill {
 			f.refuseForNow(text, "a switch waits for that; "+progress)
 		} else {
 			f.refuse(text, progress)

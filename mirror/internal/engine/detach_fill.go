@@ -62,7 +62,8 @@ type fillScheduler struct {
 	checks sync.Map // topicCheckKey → *topicCheck
 }
 
-// fillLimits is a set of semaphores that limit how many fills of one priority run at the same time. Each semaphore has fill.AtOnce slots.
+// fillLimits is a set of semaphores that limit how many fills of one priority run at the same time. Each semaphore has fill.MaxConcurrent
+// slots.
 type fillLimits struct {
 	steps chan struct{}
 	// short and long limit the unfinished short and long fills. A partition keeps its slot until its fill is done, because the brokers free
@@ -75,7 +76,7 @@ func newFillScheduler(o *FillOptions) *fillScheduler {
 		return nil
 	}
 	f := &fillScheduler{FillOptions: *o}
-	some := func() chan struct{} { return make(chan struct{}, fill.AtOnce) }
+	some := func() chan struct{} { return make(chan struct{}, fill.MaxConcurrent) }
 	for i := range f.limits {
 		f.limits[i] = fillLimits{some(), some(), some()}
 	}
@@ -93,7 +94,7 @@ type topicCheck struct {
 // fillState is the progress of one partition's fill. A fill runs in short steps, and the partition keeps this state from one step to the
 // next.
 type fillState struct {
-	first    *fill.First // the source's batch at the offset start
+	first    *fill.FirstBatch // the source's batch at the offset start
 	start    int64
 	storedAt time.Time
 	slot     fillSlot
@@ -216,7 +217,7 @@ func (f *fillScheduler) room(ctx context.Context, p *Partition) (int64, error) {
 	if f.View.LackedRoom(p.topic) { // the search below reads only samples, and may miss rare transactions
 		return f.Room, nil
 	}
-	switch holes, err := f.checkTopic(ctx, p, func() (bool, error) { return fill.Holes(ctx, f.Source, p.topic) }); {
+	switch holes, err := f.checkTopic(ctx, p, func() (bool, error) { return fill.HasHoles(ctx, f.Source, p.topic) }); {
 	case err != nil:
 		return 0, fmt.Errorf("look for holes in the source's log: %w", err)
 	case holes:
@@ -236,7 +237,7 @@ func (f *fillScheduler) plan(ctx context.Context, p *Partition, start int64) (no
 		}
 	}
 	if p.filling.first == nil || p.filling.start != start {
-		first, err := fill.FirstAt(ctx, f.Source, p.topic, p.partition, start)
+		first, err := fill.FirstBatchAt(ctx, f.Source, p.topic, p.partition, start)
 		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) { // the mirror's own fetch will get this error too
 			return note, fmt.Errorf("read the source's first batch: %w", err)
 		}
@@ -288,7 +289,7 @@ func (f *fillScheduler) advance(ctx context.Context, p *Partition, id ledger.ID,
 	}()
 	own := f.limits[priority.Of(ctx)]
 	slots := own.short
-	if note.Target-end >= fill.Long {
+	if note.Target-end >= fill.LongFillOffsets {
 		slots = own.long
 	}
 	if !p.filling.slot.acquire(ctx, slots) {
@@ -300,8 +301,8 @@ func (f *fillScheduler) advance(ctx context.Context, p *Partition, id ledger.ID,
 	}
 	defer func() { <-own.steps }()
 	log := fill.Partition{
-		Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition, Round: p.filling.round, Discard: p.filling.discard,
-		Timeless: p.filling.first.Timeless, Seal: !p.filling.first.Sure,
+		Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition, Round: p.filling.round, DiscardBelow: p.filling.discard,
+		NoTimestamp: p.filling.first.NoTimestamp, RollSegment: !p.filling.first.Definite,
 	}
 	if p.WaitingFailover() == nil && !p.pipe.Held() {
 		log.Limit = &p.eng.workers.Limit

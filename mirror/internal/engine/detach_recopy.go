@@ -113,7 +113,7 @@ func (p *Partition) planRecopy(ctx context.Context, src conns.Leader) *ledger.Fi
 		return nil
 	}
 	next, err := p.checkRecopyable(ctx, src, *was)
-	if kept, ok := errors.AsType[fill.KeptError](err); ok {
+	if kept, ok := errors.AsType[fill.NotReplaceableError](err); ok {
 		p.slog.Warn("the log has no room for its holes, and is not copied again without a command", "why", kept)
 		why := ledger.HolesNote.New(ledger.PartitionKey(p.topic, p.partition), ledger.HoleRecopy{TopicID: was.TopicID, NoRecopyReason: string(kept)})
 		err = f.Writer.PutNotes(ctx, why)
@@ -143,9 +143,9 @@ func (p *Partition) checkRecopyable(ctx context.Context, src conns.Leader, note 
 	p.mu.Unlock()
 	switch {
 	case !f.MayRecopy:
-		return note, fill.KeptError("the copy may have readers, or serve as a standby")
+		return note, fill.NotReplaceableError("the copy may have readers, or serve as a standby")
 	case f.Room <= 0:
-		return note, fill.KeptError("same_offsets.room is 0, which you must raise first")
+		return note, fill.NotReplaceableError("same_offsets.room is 0, which you must raise first")
 	}
 	ctx, done := p.eng.SourceContext(ctx)
 	defer done()
@@ -169,7 +169,7 @@ func (p *Partition) checkRecopyable(ctx context.Context, src conns.Leader, note 
 		return note, err
 	}
 	if start > firstVisibleOffset(&rec.Log) || end < position {
-		return note, fill.KeptError("the copy had records that the source had deleted")
+		return note, fill.NotReplaceableError("the copy had records that the source had deleted")
 	}
 	note.Room = f.Room
 	note.Reached = read
@@ -207,7 +207,7 @@ func (p *recovering) fillForRecopy(ctx context.Context, r *recoveryRequest, rec 
 	start := firstVisibleOffset(&rec.Log)
 	p.filling.round = max(rec.Log.LastGen, 1)
 	p.filling.discard = r.recopy.checkedEnd
-	end, err := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition, Discard: p.filling.discard}.Clear(ctx)
+	end, err := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition, DiscardBelow: p.filling.discard}.Clear(ctx)
 	if err == nil {
 		_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end)
 	}

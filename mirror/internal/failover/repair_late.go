@@ -63,7 +63,7 @@ func (s *Mirror) watchedPartitions() (recs []*ledger.PartitionState) {
 		}
 	})
 	return slices.DeleteFunc(recs, func(r *ledger.PartitionState) bool {
-		return latenote.SeenOf(view, r).Over || ledger.IsDrillTopic(r.Topic)
+		return latenote.SeenOf(view, r).FailedBack || ledger.IsDrillTopic(r.Topic)
 	})
 }
 
@@ -83,7 +83,7 @@ func (w *lateRecordCounter) check(ctx context.Context) error {
 	if len(recs) == 0 {
 		return nil // After a failover, it is normal that the source doesn't respond.
 	}
-	forks := latenote.Forks(ctx, s.admin, recs)
+	forks := latenote.DivergeOffsets(ctx, s.admin, recs)
 	moved := map[*ledger.PartitionState]latenote.Seen{}
 	for _, r := range recs {
 		was := latenote.SeenOf(view, r)
@@ -93,7 +93,7 @@ func (w *lateRecordCounter) check(ctx context.Context) error {
 			from = was.From
 		}
 		if end != was.End || from != was.From {
-			moved[r] = latenote.Seen{Stop: was.Stop, From: from, End: end, At: ends.At.UTC()}
+			moved[r] = latenote.Seen{FailoverAt: was.FailoverAt, From: from, End: end, At: ends.At.UTC()}
 		}
 	}
 	if err := w.markFailbacks(ctx, recs, moved); err != nil {
@@ -127,7 +127,7 @@ func (w *lateRecordCounter) markFailbacks(ctx context.Context, recs []*ledger.Pa
 		// theirs is the source's ledger, which shows whether a partition has failed back. theirs is nil if the source is not reached
 		// through Lockstep. In that case, bare holds the source's topics that are mirrored copies, and each of these counts as failed back.
 		if bare[r.Topic] || (theirs != nil && latenote.FailedBack(w.s.co.ClusterID(), r, theirs.Partition(r.Topic, r.Partition))) {
-			moved[r] = latenote.Seen{Stop: r.Left.At, Over: true}
+			moved[r] = latenote.Seen{FailoverAt: r.Left.At, FailedBack: true}
 		}
 	}
 	return nil

@@ -40,7 +40,7 @@ func (known abortTails) discount(ctx context.Context, s *Mirror, ends *SourceEnd
 		case seen.End-seen.From > destlog.MaxMarkers:
 			continue // The range is too long to be checked for abort markers.
 		}
-		tail := latenote.Seen{Stop: seen.Stop, From: seen.From, End: seen.End}
+		tail := latenote.Seen{FailoverAt: seen.FailoverAt, From: seen.From, End: seen.End}
 		if known[r.Key()] == tail || s.onlyAborts(ctx, ends.Leaders[partkey.Of(r.Topic, r.Partition)], r, tail) {
 			known[r.Key()] = tail
 			delete(moved, r)

@@ -247,7 +247,7 @@ func (f *fetch) trackStraggler(p *fetchPart) {
 		s.seen = map[clientnote.Straggler]time.Time{}
 	}
 	delete(s.seen, who)
-	if !level && len(s.seen) < clientnote.Most {
+	if !level && len(s.seen) < clientnote.MaxListed {
 		s.seen[who] = f.h.now()
 	}
 }

@@ -87,26 +87,26 @@ func TestDivergedImport(t *testing.T) {
 	refused(a, "cut-orders-0 is MIRRORING, and takes no writes", "--all")
 	require.Equal(t, diverged.Imported{
 		Records:         6,
-		Before:          2,
+		WrittenBefore:   2,
 		Compacted:       2,
 		CompactedTopics: []string{table},
 	}, imports(b, "--all", "--dry-run"))
-	require.Equal(t, diverged.Imported{Records: 6, Before: 2}, imports(b, "-t", topic, "--dry-run"))
+	require.Equal(t, diverged.Imported{Records: 6, WrittenBefore: 2}, imports(b, "-t", topic, "--dry-run"))
 	require.Equal(t, was[:5], s.contents(b.Bootstrap(), topic), "nothing is written so far")
 
 	require.Equal(t, diverged.Imported{Records: 3}, imports(b, "-t", topic, "--key", "x", "--key-base64", "/w=="))
-	require.Equal(t, diverged.Imported{Records: 1, Before: 2},
+	require.Equal(t, diverged.Imported{Records: 1, WrittenBefore: 2},
 		imports(b, "-t", topic, "--since", second(1).Format(time.RFC3339), "--until", second(3).Format(time.RFC3339)))
-	require.Equal(t, diverged.Imported{Records: 1, Before: 1}, imports(b, "-t", topic, "--from-offset", "8", "--to-offset", "9"))
+	require.Equal(t, diverged.Imported{Records: 1, WrittenBefore: 1}, imports(b, "-t", topic, "--from-offset", "8", "--to-offset", "9"))
 	write(few + few)
-	require.Equal(t, diverged.Imported{Records: 2, Before: 2}, imports(b, "-t", table, "--compacted"))
+	require.Equal(t, diverged.Imported{Records: 2, WrittenBefore: 2}, imports(b, "-t", table, "--compacted"))
 
 	s.send(old, topic, 0, "past the proxy", 2)
 	direct, err := a.VerbCmd(ctx, "diverged", "export", "--topic", topic).Output()
 	require.NoError(t, err)
 	write(strings.Join(strings.SplitAfter(string(direct), "\n")[8+many:], ""))
 	require.Equal(t, diverged.Imported{Records: 2}, imports(b, "--all"))
-	require.Equal(t, diverged.Imported{Before: 2}, imports(b, "--all"))
+	require.Equal(t, diverged.Imported{WrittenBefore: 2}, imports(b, "--all"))
 	bypassed := s.contents(b.Bootstrap(), topic)[10:]
 	require.Len(t, bypassed, 2)
 	require.Contains(t, bypassed[1], "past the proxy1=past the proxy1 ")
@@ -123,8 +123,8 @@ func TestDivergedImport(t *testing.T) {
 	_ = killed.Process.Kill()
 	_ = killed.Wait()
 	n := imports(a, "--all")
-	require.Positive(t, n.Before, "the transactions that were committed before the kill")
-	require.Equal(t, diverged.Imported{Records: many + 1 - n.Before, Before: n.Before, OnSource: 9}, n)
+	require.Positive(t, n.WrittenBefore, "the transactions that were committed before the kill")
+	require.Equal(t, diverged.Imported{Records: many + 1 - n.WrittenBefore, WrittenBefore: n.WrittenBefore, OnSource: 9}, n)
 
 	was[7], was[8] = was[8], was[7] // the choice by key took offset 8 first
 	until(ctx, t, "the last commit", func() bool { return len(s.contents(a.Bootstrap(), topic)) >= len(was) })
@@ -137,5 +137,5 @@ func TestDivergedImport(t *testing.T) {
 	b.Stop()
 	write(few)
 	refused(a, "add --without-source", "--all")
-	require.Equal(t, diverged.Imported{Before: 1}, imports(a, "--all", "--key", "y", "--without-source"))
+	require.Equal(t, diverged.Imported{WrittenBefore: 1}, imports(a, "--all", "--key", "y", "--without-source"))
 }

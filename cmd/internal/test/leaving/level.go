@@ -110,13 +110,13 @@ func SameOffsets(t testing.TB, on Stage) {
 	said, _ = s.l.CLI(ctx, "detach", "--check", "--regex", "same-.*")
 	require.True(t, strings.HasPrefix(said, "Detached: 3 topics. "+whichKeep), said)
 	require.NotContains(t, said, "could skip", "neither franz-go's metadata nor that of Streams depends on the offset")
-	require.True(t, waits(compacted)[0].Record)
+	require.True(t, waits(compacted)[0].NeedsRecord)
 	require.NoError(t, on.elect(txn)) // the member validates its position below the level
 	abort(kgo.TryAbort)
 	commit(kgo.TryCommit)
 	s.until(ctx, "only the partition without records is left", func() bool {
 		w := waits(txn)
-		return len(w) == 1 && w[0].Partition == 1 && w[0].Record
+		return len(w) == 1 && w[0].Partition == 1 && w[0].NeedsRecord
 	})
 
 	// The running group's idle partitions have offsets that hold at the brokers.
@@ -231,5 +231,5 @@ func AFillIsInterrupted(t testing.TB, on Stage) {
 	})
 	s.l.Verb(ctx, nil, "stop", "--topic", killed)
 	s.refused(ctx, "partition 0 is 1 offset behind", "--topic", killed)
-	require.False(t, s.detach(ctx, 0, "--translate", "--topic", killed)[0].Keeps)
+	require.False(t, s.detach(ctx, 0, "--translate", "--topic", killed)[0].KeepsOffsets)
 }

@@ -259,11 +259,11 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	repeated := foreign.TallyOf(got(txn, writers[txn]...), sunk).Repeated
 
 	for _, r := range s.detach(ctx, 0, "--regex", "leave-.*") {
-		require.True(t, r.Keeps, r.Topic)
+		require.True(t, r.KeepsOffsets, r.Topic)
 		assert.Equal(t, r.Topic == plain || r.Topic == apps["spark"].Out, slices.Max(r.SameFrom) == 0, r.Topic)
 	}
 	// Connect's workers compare their offsets in the config topic, so that needs a record.
-	require.True(t, s.detach(ctx, 0, "--check", "--topic", "leave-connect-config")[0].Waits[0].Record)
+	require.True(t, s.detach(ctx, 0, "--check", "--topic", "leave-connect-config")[0].Waits[0].NeedsRecord)
 	worker := regexp.MustCompile(`clientId=connect-(127\.0\.0\.1:\d+)`).FindStringSubmatch(logOf("connect"))
 	require.NotNil(t, worker)
 	resume, err := http.NewRequestWithContext(ctx, http.MethodPut, "http://"+worker[1]+"/connectors/sink/resume", nil)

@@ -51,11 +51,11 @@ func tryFillPolicy(ctx context.Context, m *config.Mirror, dst *side, topics int)
 }
 
 // fillPace returns how fast some fills will go, and words what that rests on.
-func fillPace(ctx context.Context, m *config.Mirror, dst *side, fills []int64, total int64) (pace fill.Pace, basis string) {
-	streams := min(len(fills), fill.AtOnce)
-	pace = fill.Usual(min(len(dst.meta.Brokers), streams))
+func fillPace(ctx context.Context, m *config.Mirror, dst *side, fills []int64, total int64) (pace fill.Speed, basis string) {
+	streams := min(len(fills), fill.MaxConcurrent)
+	pace = fill.UsualSpeed(min(len(dst.meta.Brokers), streams))
 	basis = "if the brokers are idle"
-	if pace.Takes(total, slices.Max(fills)) > worthMeasuring {
+	if pace.Duration(total, slices.Max(fills)) > worthMeasuring {
 		err := onProbe(ctx, m, dst, "delete", streams, func(ctx context.Context) error {
 			measured, err := fill.Measure(ctx, dst.cl, probeTopic, streams, time.Second, probeTurns)
 			if err == nil {
@@ -69,7 +69,7 @@ func fillPace(ctx context.Context, m *config.Mirror, dst *side, fills []int64, t
 		}
 	}
 	if limit := float64(m.MaxBytesPerSecond) / float64(fill.Bytes(1e6)) * 1e6; limit > 0 && limit < pace.Rate {
-		return fill.Pace{Rate: limit, Streams: 1}, "under max_bytes_per_second"
+		return fill.Speed{Rate: limit, Streams: 1}, "under max_bytes_per_second"
 	}
 	return pace, basis
 }

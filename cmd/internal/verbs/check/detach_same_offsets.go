@@ -104,7 +104,7 @@ func (k *checker) sameOffsets(
 		"before it copies, it advances %s to the source's offsets%s. That writes about %s of empty records for each replica, "+
 			"of which up to %s lie on the disks until the brokers have removed them. The last partition is mirrored after about %v, %s",
 		plural.Of(len(fills), "partition"), room,
-		cost.Size(float64(fill.Bytes(total))), cost.Size(float64(pace.Peak(fills))), roundUp(pace.Takes(total, slices.Max(fills))), basis)
+		cost.Size(float64(fill.Bytes(total))), cost.Size(float64(pace.PeakBytes(fills))), roundUp(pace.Duration(total, slices.Max(fills))), basis)
 }
 
 func roundUp(d time.Duration) time.Duration { return (d + time.Second - 1).Truncate(time.Second) }
@@ -157,7 +157,7 @@ func fillTargets(
 		g.Go(func() (err error) {
 			holes := always.Match(topic) || configs[topic].Compacts()
 			if !holes {
-				holes, err = fill.Holes(ctx, src.cl, topic)
+				holes, err = fill.HasHoles(ctx, src.cl, topic)
 				if err != nil {
 					return fmt.Errorf("topic %s: %w", topic, err)
 				}
