@@ -47,7 +47,7 @@ type fillerSweeper struct {
 }
 
 // sweep deletes the records of fills that have reappeared in this instance's partitions. starts are the destination's log starts.
-func (x *fillerSweeper) sweep(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.Listed) (failed error) {
+func (x *fillerSweeper) sweep(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.ListedOffsets) (failed error) {
 	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	m := x.s.m

@@ -37,7 +37,7 @@ func (h failoverHooks) Ends(ctx context.Context, recs []*ledger.PartitionState, 
 	return h.s.fetchHighWatermarks(ctx, recs, wait)
 }
 
-func (h failoverHooks) AllTopics(ctx context.Context, knock time.Duration) (*ask.Picture, error) {
+func (h failoverHooks) AllTopics(ctx context.Context, knock time.Duration) (*ask.Snapshot, error) {
 	return h.s.metadataOrFailFast(ctx, nil, knock)
 }
 

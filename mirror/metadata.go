@@ -187,7 +187,7 @@ func filterTopics(c *engine.Cluster, topics map[string]bool) *engine.Cluster {
 const firstResponseTimeout = 10 * time.Second
 
 // fetchBrokers requests a cluster's brokers and its id.
-func fetchBrokers(ctx context.Context, cl *kgo.Client) (p *ask.Picture, err error) {
+func fetchBrokers(ctx context.Context, cl *kgo.Client) (p *ask.Snapshot, err error) {
 	err = withShortTimeout(ctx, cl, func(ctx context.Context) (err error) {
 		p, err = ask.Topics(ctx, cl)
 		return err
@@ -227,7 +227,7 @@ func fetchCluster(ctx context.Context, cl *kgo.Client, topics []string) (*engine
 	return clusterOf(m), nil
 }
 
-func clusterOf(m *ask.Picture) *engine.Cluster {
+func clusterOf(m *ask.Snapshot) *engine.Cluster {
 	c := &engine.Cluster{Brokers: map[int32]string{}, Topics: map[string]*engine.TopicMeta{}, TopicErrors: map[string]error{}}
 	for _, b := range m.Brokers {
 		c.Brokers[b.NodeID] = net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
@@ -269,6 +269,6 @@ func sortedKeys[V any](m map[string]V) []string {
 
 // requestMetadata requests the metadata of topics, or of all topics if topics is nil. It keeps retrying while all brokers are unreachable,
 // because the mirror's loops must outlast a restart of the brokers.
-func requestMetadata(ctx context.Context, cl *kgo.Client, topics []string) (*ask.Picture, error) {
-	return ask.Question{Topics: topics, All: topics == nil, Patient: true}.Ask(ctx, cl)
+func requestMetadata(ctx context.Context, cl *kgo.Client, topics []string) (*ask.Snapshot, error) {
+	return ask.MetadataQuery{Topics: topics, All: topics == nil, WaitForBrokers: true}.Send(ctx, cl)
 }

@@ -236,7 +236,7 @@ func (w *retentionMonitor) compareWithSource(
 		}
 	}
 	if len(still) == 0 {
-		return losses, starts.Unanswered()
+		return losses, starts.ErrExceptRetriable()
 	}
 	source, err := ask.Topics(ctx, w.s.clientForSlowRequests(), names...)
 	if err != nil {
@@ -244,7 +244,7 @@ func (w *retentionMonitor) compareWithSource(
 	}
 	judged, err := w.classifyGaps(ctx, source, still)
 	maps.Copy(losses, judged)
-	return losses, cmp.Or(starts.Unanswered(), err)
+	return losses, cmp.Or(starts.ErrExceptRetriable(), err)
 }
 
 // readCopyStarts updates w.copyStarts. It returns the partitions for which the update has succeeded, and the destination's log starts.
@@ -252,11 +252,11 @@ func (w *retentionMonitor) readCopyStarts(
 	ctx context.Context,
 	parts map[partkey.Key]*ledger.Partition,
 	names []string,
-) ([]partkey.Key, ask.Listed, error) {
+) ([]partkey.Key, ask.ListedOffsets, error) {
 	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	starts, _ := ask.Offsets(ctx, w.s.m.client, logread.Start, names...)
-	failed := starts.Unanswered()
+	failed := starts.ErrExceptRetriable()
 	var meta *engine.Cluster
 	var read []partkey.Key
 	for k, e := range parts {
@@ -387,7 +387,7 @@ func (w *retentionMonitor) publish() {
 // pinEmptied stores in the ledger the log starts of this instance's mirrored partitions that retention has emptied. The proxy derives a
 // log's start from its first record. So without the stored start, the start would jump over a hole before the next record. Physical offsets
 // (P) are the broker's, and virtual offsets (V) are those that clients see.
-func (w *retentionMonitor) pinEmptied(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.Listed) error {
+func (w *retentionMonitor) pinEmptied(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.ListedOffsets) error {
 	m := w.s.m
 	var notes []*ledger.Note
 	for k, e := range parts {

@@ -50,7 +50,7 @@ type startGap struct {
 
 // classifyGaps works out the loss for each gap. A partition is missing from the result if the source has not responded to the lookup of its
 // offset by timestamp.
-func (w *retentionMonitor) classifyGaps(ctx context.Context, source *ask.Picture, gaps []startGap) (map[partkey.Key]retentionLoss, error) {
+func (w *retentionMonitor) classifyGaps(ctx context.Context, source *ask.Snapshot, gaps []startGap) (map[partkey.Key]retentionLoss, error) {
 	byAge := map[int64][]partkey.Key{}
 	for _, x := range gaps {
 		byAge[x.src.Millis] = append(byAge[x.src.Millis], x.Key)
@@ -67,7 +67,7 @@ func (w *retentionMonitor) classifyGaps(ctx context.Context, source *ask.Picture
 		}
 		told := source.Offsets(ctx, logread.After(since), keys)
 		maps.Insert(young, told.Known())
-		failed = errors.Join(failed, told.Unanswered())
+		failed = errors.Join(failed, told.ErrExceptRetriable())
 	}
 	sizes := w.copySizes(ctx, source, slices.DeleteFunc(slices.Clone(gaps), func(x startGap) bool {
 		return x.src.Bytes == topicrules.Unlimited || x.tiered || young[x.Key] >= x.start.deleted
@@ -113,7 +113,7 @@ func (x startGap) loss(young, size int64, sized bool, hasRecords func(from, to i
 }
 
 // copySizes returns how many bytes of records each copy holds. It leaves out a partition unless both clusters report its size.
-func (w *retentionMonitor) copySizes(ctx context.Context, source *ask.Picture, gaps []startGap) map[partkey.Key]int64 {
+func (w *retentionMonitor) copySizes(ctx context.Context, source *ask.Snapshot, gaps []startGap) map[partkey.Key]int64 {
 	if len(gaps) == 0 {
 		return nil
 	}
@@ -162,7 +162,7 @@ var (
 )
 
 // hasRecords reports whether a range of a log has a committed record.
-func hasRecords(ctx context.Context, cluster *ask.Picture, k partkey.Key, from, to int64) (bool, error) {
+func hasRecords(ctx context.Context, cluster *ask.Snapshot, k partkey.Key, from, to int64) (bool, error) {
 	leader, target, err := cluster.Leader(k.Topic, k.Partition)
 	if err != nil {
 		return false, err

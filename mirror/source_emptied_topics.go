@@ -148,7 +148,7 @@ func (w *emptiedDetector) findEmptied(ctx context.Context) (map[string]bool, err
 	ctx, cancel := context.WithTimeout(ctx, emptiedTimeout)
 	defer cancel()
 	starts, _ := ask.Offsets(ctx, w.s.client, logread.Start, sortedKeys(visible)...)
-	if err := starts.Unanswered(); err != nil && len(starts.Topics()) == 0 {
+	if err := starts.ErrExceptRetriable(); err != nil && len(starts.Topics()) == 0 {
 		// A partition for which the source doesn't respond counts as not emptied.
 		return nil, fmt.Errorf("ask the source for its log starts: %w", err)
 	}
@@ -197,7 +197,7 @@ func (w *emptiedDetector) countUnexpired(ctx context.Context, names []string) (m
 	for _, age := range slices.Sorted(maps.Keys(byAge)) {
 		from, _ := ask.Offsets(ctx, dest, logread.After(max(time.Now().Add(clockSlack).UnixMilli()-age, 1)), byAge[age]...)
 		ends, _ := ask.Offsets(ctx, dest, logread.HighWatermark, from.Topics()...)
-		if err := cmp.Or(from.Unanswered(), ends.Unanswered()); err != nil {
+		if err := cmp.Or(from.ErrExceptRetriable(), ends.ErrExceptRetriable()); err != nil {
 			return nil, fmt.Errorf("ask the destination which records have expired: %w", err)
 		}
 		for k, first := range from.Known() {

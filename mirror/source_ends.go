@@ -57,7 +57,7 @@ func (s *runningMirror) fetchHighWatermarks(ctx context.Context, recs []*ledger.
 }
 
 // groupByLeader groups the partitions by their leader's address. For a partition whose leader can't be queried, it stores the reason in e.
-func groupByLeader(e *failover.SourceEnds, resp *ask.Picture, recs []*ledger.PartitionState) map[string][]conns.Target {
+func groupByLeader(e *failover.SourceEnds, resp *ask.Snapshot, recs []*ledger.PartitionState) map[string][]conns.Target {
 	meta := clusterOf(resp)
 	for name, t := range meta.Topics {
 		e.Partitions[name] = int32(len(t.Partitions))
@@ -116,7 +116,7 @@ func queryLeaders(ctx context.Context, e *failover.SourceEnds, pool *conns.Pool,
 // metadataOrFailFast requests the source's metadata of topics, or of all topics if topics is nil. The client library would retry a dead
 // cluster until ctx ends. So if the response takes longer than dialAfter, metadataOrFailFast dials the brokers itself, and fails at once if
 // no broker accepts a connection.
-func (s *runningMirror) metadataOrFailFast(ctx context.Context, topics []string, dialAfter time.Duration) (*ask.Picture, error) {
+func (s *runningMirror) metadataOrFailFast(ctx context.Context, topics []string, dialAfter time.Duration) (*ask.Snapshot, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -296,7 +296,7 @@ func (s *runningMirror) probeEndpoint(ctx context.Context, before []string) (e e
 		dialling.Go(func() { conn, _ = s.o.Source.Dialer.Dial(dctx, addr) })
 	}
 	var c *engine.Cluster
-	var md *ask.Picture
+	var md *ask.Snapshot
 	err = withShortTimeout(ctx, s.client, func(ctx context.Context) (err error) {
 		md, err = requestMetadata(ctx, s.client, ledger.Names())
 		if err != nil {

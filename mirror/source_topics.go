@@ -97,7 +97,7 @@ func (s *topicListCache) createdAfter(topic string, partition int32) time.Time {
 }
 
 // update stores a Metadata response about all topics, unless the response to a later request is already stored.
-func (s *topicListCache) update(all *ask.Picture) {
+func (s *topicListCache) update(all *ask.Snapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before := s.newest
@@ -173,7 +173,7 @@ func (c *sharedSource) findHidden(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ask.Hidden(ctx, c.slowClient, all.Topics, func(topic string) bool {
+	return ask.Undescribable(ctx, c.slowClient, all.Topics, func(topic string) bool {
 		return slices.ContainsFunc(c.parts, func(s *runningMirror) bool { return s.selects(topic, systopic.Is(topic, false)) })
 	})
 }

@@ -74,7 +74,7 @@ func tryCreation(ctx context.Context, dst *kadm.Client, topic string, rf int16, 
 		values[k] = &v
 	}
 	responses, err := dst.ValidateCreateTopics(ctx, 1, rf, values, topic)
-	return cmp.Or(err, trial.Explained(responses[topic].Err, responses[topic].ErrMessage))
+	return cmp.Or(err, trial.WithBrokerMessage(responses[topic].Err, responses[topic].ErrMessage))
 }
 
 // TryHold checks whether the destination accepts any of the sets of configs that suspend compaction of an existing topic. It returns nil if
@@ -87,7 +87,7 @@ func TryHold(ctx context.Context, dst *kadm.Client, topic string) (refusal error
 		}
 		responses, err := dst.ValidateAlterTopicConfigs(ctx, changes, topic)
 		for _, a := range responses {
-			err = cmp.Or(err, trial.Explained(a.Err, a.ErrMessage))
+			err = cmp.Or(err, trial.WithBrokerMessage(a.Err, a.ErrMessage))
 		}
 		if !trial.Refused(err) {
 			return err

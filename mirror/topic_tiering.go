@@ -65,7 +65,7 @@ func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16,
 		responses, failed := dst.ValidateAlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: key, Value: new("true")}}, plain...)
 		addResult(failed, plain...)
 		for _, a := range responses {
-			addResult(trial.Explained(a.Err, a.ErrMessage), a.Name)
+			addResult(trial.WithBrokerMessage(a.Err, a.ErrMessage), a.Name)
 		}
 	}
 	return refused, err

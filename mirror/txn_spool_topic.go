@@ -42,12 +42,12 @@ func (s *spoolFinder) Leader(ctx context.Context, topic string, partition int32,
 // topic share one request.
 type spoolAdmin struct {
 	client   *kgo.Client
-	metadata *ask.Shared
+	metadata *ask.MetadataCache
 	creating singleflight.Group
 }
 
 func newSpoolAdmin(cl *kgo.Client) *spoolAdmin {
-	return &spoolAdmin{client: cl, metadata: ask.Share(cl)}
+	return &spoolAdmin{client: cl, metadata: ask.NewMetadataCache(cl)}
 }
 
 // spoolMetadataTTL is how long a spool's metadata is reused.

@@ -155,13 +155,13 @@ func (s *runningMirror) clientForSlowRequests() *kgo.Client {
 // fullMetadata is the source's Metadata response for all topics, with the time at which it arrived. It is cached so that a mirror and its
 // waves can share one request.
 type fullMetadata struct {
-	all     *ask.Picture
+	all     *ask.Snapshot
 	arrived time.Time
 }
 
 // listTopics returns the metadata of all topics of the source, from a request that was sent after since. The result is a shallow copy, so
 // the caller may set its fields, but must not change the data that they refer to.
-func (c *sharedSource) listTopics(ctx context.Context, since time.Time) (_ *ask.Picture, arrived time.Time, _ error) {
+func (c *sharedSource) listTopics(ctx context.Context, since time.Time) (_ *ask.Snapshot, arrived time.Time, _ error) {
 	l, _, err := c.listing.Get(ctx, time.Now, since, func() (fullMetadata, error) {
 		all, err := requestMetadata(ctx, c.client, nil)
 		if err == nil {

@@ -41,7 +41,7 @@ func (s *session) screen() bool {
 	const at = protocol.FrameSizeLen
 	w, b := s.swap, s.pending
 	key, least := protocol.KeySaslAuthenticate, 0
-	if !w.sasl.Bare() {
+	if !w.sasl.Headerless() {
 		least = minRequest
 	}
 	size, ok, err := protocol.ReadFrameSize(b, least, saslserver.MaxFrame)
@@ -52,7 +52,7 @@ func (s *session) screen() bool {
 		return s.awaitRest()
 	}
 	frame := b[at : at+size]
-	if !w.sasl.Bare() {
+	if !w.sasl.Headerless() {
 		key = int16(binary.BigEndian.Uint16(frame))
 	}
 	opening := !w.sasl.Begun() && (key == protocol.KeyApiVersions || key == protocol.KeySaslHandshake)
@@ -85,7 +85,7 @@ func (s *session) forwardOpening(key int16, size int) bool {
 		return false
 	case n < size:
 		return s.endScreening()
-	case key == protocol.KeySaslHandshake && w.sasl.Take(s.p.ctx, frame).Err != nil: // Take doesn't block for a handshake.
+	case key == protocol.KeySaslHandshake && w.sasl.Handle(s.p.ctx, frame).Err != nil: // Take doesn't block for a handshake.
 		return s.endScreening()
 	}
 	return true

@@ -117,7 +117,7 @@ func (s *session) handleUnverified() bool {
 	}
 
 	key, least := protocol.KeySaslAuthenticate, 0
-	if !w.sasl.Bare() {
+	if !w.sasl.Headerless() {
 		least = minRequest
 		if len(b) < at+least {
 			return s.awaitRest()
@@ -192,7 +192,7 @@ func (s *session) verify(key int16, frame []byte) {
 		defer cancel()
 		var r saslserver.Result
 		err := catchPanic(func() error {
-			r = w.sasl.Take(ctx, frame)
+			r = w.sasl.Handle(ctx, frame)
 			return r.Err
 		})
 		clear(frame)
@@ -227,7 +227,7 @@ func catchPanic(work func() error) (err error) {
 // before a switch. It returns the function that passes the response to the sampler.
 func (s *session) sampleLogin(key int16, frame []byte) func(saslserver.Result) {
 	h := s.frontState.sampler
-	if h != nil && s.swap.sasl.Bare() {
+	if h != nil && s.swap.sasl.Headerless() {
 		h.ObserveToken(frame)
 		return func(r saslserver.Result) {
 			if r.Frame == nil {

@@ -161,7 +161,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 func (h *needsSampler) closeForTrial(pause time.Duration) {
 	s := h.s
 	h.tryWithoutSecret() // this trial needs no new connection from the client
-	if !h.triesTokens() || !h.LoginNeed().Triable() || !s.p.trials.Want(h.trialKey(h.LoginNeed()), *s.frontState.client, pause) {
+	if !h.triesTokens() || !h.LoginNeed().Triable() || !s.p.trials.RequestDiversion(h.trialKey(h.LoginNeed()), *s.frontState.client, pause) {
 		return
 	}
 	if !h.secretStaysSafe() {
@@ -229,7 +229,7 @@ func (h *needsSampler) mayDivert() bool {
 	case s.inflight.len() > 0:
 		// A response from the broker is outstanding, and the other cluster's challenge must not overtake it.
 		return false
-	case !s.p.trials.Wanted(h.trialKey(h.LoginNeed()), *s.frontState.client):
+	case !s.p.trials.ShouldDivert(h.trialKey(h.LoginNeed()), *s.frontState.client):
 		// No trial waits for a login of this client.
 		return false
 	}

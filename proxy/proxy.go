@@ -153,7 +153,7 @@ type Proxy struct {
 	needs        *needs.Table
 	users        *users.Files
 	names        [2]string
-	trials       *trylogin.Trials
+	trials       *trylogin.Scheduler
 	refusals     waves.Refusals
 	socketCounts
 	sleep    func(time.Duration)

@@ -410,7 +410,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 
 	x := &exchange{s: s, hdr: hdr, frame: frame}
 	if h.kind == reqLocal && saslserver.IsSASL(h.key) {
-		x.localResponse = saslserver.OutOfTurn(h.key, h.version).AppendTo(nil)
+		x.localResponse = saslserver.IllegalStateResponse(h.key, h.version).AppendTo(nil)
 	} else if h.kind == reqLocal {
 		x.localResponse = protocol.UnsupportedApiVersionsBody()
 	}

@@ -49,7 +49,7 @@ type Session struct {
 	runID  string // identifies this command in the ledger, as ledger.Detachment.RunID
 	cl     *kgo.Client
 	adm    *kadm.Client
-	topics *ask.Shared
+	topics *ask.MetadataCache
 	view   *ledger.View
 	writer *ledger.Writer
 
@@ -67,7 +67,7 @@ func With(ctx context.Context, o Options, f func(context.Context, *Session) erro
 	}
 	defer s.cl.Close()
 	s.adm = kadm.NewClient(s.cl)
-	s.topics = ask.Share(s.cl)
+	s.topics = ask.NewMetadataCache(s.cl)
 	s.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: o.Destination, View: s.view, Logger: discard})
 	if err != nil {
 		return err

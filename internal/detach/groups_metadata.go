@@ -26,7 +26,7 @@ func (r *Report) findGroupWaits(moved func(group string, partition int32, offset
 		w := GroupWait{Group: g.Group}
 		for _, p := range slices.Sorted(maps.Keys(g.offsets)) {
 			o := g.offsets[p]
-			if !translate.HoldsAtAnyOffset(o.Metadata) && moved(g.Group, p, o.At) {
+			if !translate.ValidAtAnyOffset(o.Metadata) && moved(g.Group, p, o.At) {
 				w.Partitions = append(w.Partitions, p)
 			}
 		}

@@ -104,11 +104,11 @@ func (l *log) target(leaderEpoch int32) logread.Target {
 	return logread.Target{Topic: l.Topic, TopicID: l.TopicID, Partition: l.Partition, Epoch: leaderEpoch}
 }
 
-func (l *log) listOffset(ctx context.Context, m logread.Which, into *int64) error {
+func (l *log) listOffset(ctx context.Context, m logread.OffsetSpec, into *int64) error {
 	offset, err := logread.OffsetOf(ctx, l.broker(), m, l.target(l.leader.LeaderEpoch))
 	if err == nil {
 		*into = offset
-	} else if ask.Passing(err) {
+	} else if ask.Retriable(err) {
 		return retriableError{err}
 	}
 	return err

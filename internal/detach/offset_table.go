@@ -41,7 +41,7 @@ func (t *tableBuilder) addBatch(b batch) (below int64, err error) {
 	if !b.visible() || b.P >= t.Log.Open().PStart {
 		return 0, nil
 	}
-	runs, err := translate.Runs(t.recoder, b.Batch, b.Placed, b.flags)
+	runs, err := translate.OffsetRuns(t.recoder, b.Batch, b.Placed, b.flags)
 	for _, r := range runs {
 		gone := min(max(t.start-r.P, 0), r.N)
 		skip := min(max(t.Log.Start-r.V, gone), r.N)

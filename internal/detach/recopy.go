@@ -116,7 +116,7 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 		_ = s.writer.PutNotes(ctx, deletenote.CancelRecopy(r.Topic)) // if this write fails, the ledger note expires by itself
 	}
 	if err != nil {
-		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.Explained(err, resp.ErrMessage))
+		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.WithBrokerMessage(err, resp.ErrMessage))
 	}
 	r.Deleted = true
 	s.awaitDeletionNoticed(ctx, r.Topic, parts[0].Record.TopicID)
@@ -165,9 +165,9 @@ func (s *Session) mirroringPartitions(topic string) ([]*ledger.Partition, error)
 
 // sourceStarts returns the log start offsets of a topic on the source. It fails if the source's topic is not the topic that was mirrored,
 // or if one of its logs ends before the copy's log.
-func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Partition) (starts ask.Listed, _ error) {
+func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Partition) (starts ask.ListedOffsets, _ error) {
 	r := parts[0].Record
-	var ends ask.Listed
+	var ends ask.ListedOffsets
 	md, err := ask.Topics(ctx, source, r.Topic)
 	err = cmp.Or(err, md.Topic(r.Topic).Err)
 	if err == nil {
@@ -199,7 +199,7 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 const logStartWait = 10 * time.Second
 
 // checkOlderRecords returns an obstacle if the copy shows records that the source has deleted.
-func (s *Session) checkOlderRecords(ctx context.Context, topic string, starts ask.Listed) []string {
+func (s *Session) checkOlderRecords(ctx context.Context, topic string, starts ask.ListedOffsets) []string {
 	ctx, cancel := context.WithTimeout(ctx, logStartWait)
 	defer cancel()
 	for {

@@ -150,7 +150,7 @@ func (a *appender) produce(ctx context.Context, leader *kgo.Broker, b protocol.B
 		return fmt.Errorf("%w: write to %s: %w", errDisturbed, a, err)
 	}
 	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return kconn.ErrNonsense
+		return kconn.ErrBadResponse
 	}
 	part := resp.Topics[0].Partitions[0]
 	switch err := kerr.ErrorForCode(part.ErrorCode); {

@@ -184,7 +184,7 @@ type alterFunc func(context.Context, []kadm.AlterConfig, ...string) (kadm.AlterC
 func alter(ctx context.Context, send alterFunc, topic string, changes []kadm.AlterConfig) error {
 	responses, err := send(ctx, changes, topic)
 	for _, a := range responses {
-		err = errors.Join(err, trial.Explained(a.Err, a.ErrMessage))
+		err = errors.Join(err, trial.WithBrokerMessage(a.Err, a.ErrMessage))
 	}
 	return err
 }

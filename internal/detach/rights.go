@@ -23,8 +23,8 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 	if rewrite {
 		needs[r.Topic] = append(needs[r.Topic], kmsg.ACLOperationWrite, kmsg.ACLOperationDelete, kmsg.ACLOperationAlterConfigs)
 	}
-	md, err := ask.Question{Topics: []string{s.view.Name(), r.Topic}, Rights: true}.Ask(ctx, s.cl)
-	if err := cmp.Or(err, md.Unsure()); err != nil {
+	md, err := ask.MetadataQuery{Topics: []string{s.view.Name(), r.Topic}, Rights: true}.Send(ctx, s.cl)
+	if err := cmp.Or(err, md.TopicErr()); err != nil {
 		return err
 	}
 	for _, t := range md.Topics.Sorted() {

@@ -210,7 +210,7 @@ func (p TopicInfo) ensure(ctx context.Context, adm *kadm.Client) (done bool, err
 	rf := p.Replicas
 	create := func(configs map[string]string) error {
 		resp, err := adm.CreateTopic(ctx, p.partitions(), int16(rf), pointers(configs), p.Name)
-		return trial.Explained(err, resp.ErrMessage)
+		return trial.WithBrokerMessage(err, resp.ErrMessage)
 	}
 	err = create(topicConfigs(rf))
 	if trial.Refused(err) {
@@ -249,7 +249,7 @@ func (p TopicInfo) ValidateCreate(ctx context.Context, adm *kadm.Client) (grante
 	granted, refused, err = trial.Configs(policy, wanted, func(configs map[string]string) error {
 		all, err := adm.ValidateCreateTopics(ctx, p.partitions(), int16(p.Replicas), pointers(configs), p.Name)
 		resp := all[p.Name]
-		err = cmp.Or(err, trial.Explained(resp.Err, resp.ErrMessage))
+		err = cmp.Or(err, trial.WithBrokerMessage(resp.Err, resp.ErrMessage))
 		if err == nil {
 			outcome = resp.Configs
 		}

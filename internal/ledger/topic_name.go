@@ -63,8 +63,8 @@ func topicStatusOf(t kadm.TopicDetail) topicStatus {
 }
 
 // fetchMetadata requests the metadata of topics. It keeps trying through a restart of the brokers, as the ledger's readers and writers do.
-func fetchMetadata(ctx context.Context, cl *kgo.Client, names ...string) (*ask.Picture, error) {
-	return ask.Question{Topics: names, Patient: true}.Ask(ctx, cl)
+func fetchMetadata(ctx context.Context, cl *kgo.Client, names ...string) (*ask.Snapshot, error) {
+	return ask.MetadataQuery{Topics: names, WaitForBrokers: true}.Send(ctx, cl)
 }
 
 // Locate returns the name of a cluster's ledger, or "" if the cluster has none. If a ledger might exist that the user is not authorised to
@@ -78,7 +78,7 @@ func Locate(ctx context.Context, cl *kgo.Client) (string, error) {
 }
 
 // NameIn is like [Locate], for a caller that already has the metadata of the topics in [Names].
-func NameIn(ctx context.Context, cl *kgo.Client, md *ask.Picture) (string, error) {
+func NameIn(ctx context.Context, cl *kgo.Client, md *ask.Snapshot) (string, error) {
 	return chooseName(ctx, kadm.NewClient(cl), topicStatusOf(md.Topic(FormerTopic)), topicStatusOf(md.Topic(Topic)))
 }
 

@@ -5,7 +5,7 @@ import (
 	"strconv"
 )
 
-// WithPort returns an address of the same host. Port 0 leaves it as it is.
+// WithPort returns addr with its port replaced. If port is 0, it returns addr unchanged.
 func WithPort(addr string, port int) string {
 	if host, _, err := net.SplitHostPort(addr); err == nil && port != 0 {
 		return net.JoinHostPort(host, strconv.Itoa(port))

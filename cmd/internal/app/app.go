@@ -63,7 +63,7 @@ type app struct {
 	tls      []tlsconf.Reloader
 	own      tlsconf.Own  // filled only if a listener has a client_identity
 	users    *users.Files // nil unless logins are swapped
-	prover   *usercheck.Prover
+	prover   *usercheck.Checker
 	closes   []func()
 	needs    needs.Table
 	adopted  waves.Adoptions

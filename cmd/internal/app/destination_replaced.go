@@ -140,7 +140,7 @@ func (h *half) identify(ctx context.Context) (identity, error) {
 	case t.Err == nil:
 		id.hasLedger = true
 		id.ledger = t.ID
-	case errors.Is(t.Err, kconn.ErrNonsense):
+	case errors.Is(t.Err, kconn.ErrBadResponse):
 		return identity{}, t.Err
 	}
 	return id, nil
@@ -202,7 +202,7 @@ func (m *mirrorTopics) follow(v *ledger.View) {
 }
 
 // metadata asks the destination about some topics.
-func (h *half) metadata(ctx context.Context, topics ...string) (*ask.Picture, error) {
+func (h *half) metadata(ctx context.Context, topics ...string) (*ask.Snapshot, error) {
 	ctx, cancel := context.WithTimeout(ctx, destinationTimeout)
 	defer cancel()
 	md, err := ask.Topics(ctx, h.client, topics...)

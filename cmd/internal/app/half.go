@@ -159,7 +159,7 @@ func (h *half) ensureLedger(ctx context.Context) error {
 		}
 		wait := pauses.Next()
 		h.log.Warn("the ledger's topic is not ready: nothing is mirrored, and mirror topics are not served", "err", err, "retry_in", wait)
-		if !backoff.Sleep(ctx, backoff.Spread(wait, 2)) {
+		if !backoff.Sleep(ctx, backoff.Jitter(wait, 2)) {
 			return ctx.Err()
 		}
 	}

@@ -103,7 +103,7 @@ func (h *quietHandler) key(r slog.Record) (key toldKey, ok bool) {
 
 // causeOf names a lasting cause. It returns "" for errors that are always logged.
 func causeOf(err error) string {
-	var held *brokerlogin.HeldBackError
+	var held *brokerlogin.BackoffError
 	if errors.As(err, &held) || errors.Is(err, kerr.SaslAuthenticationFailed) {
 		return "credentials"
 	}

@@ -40,7 +40,7 @@ func TestOneWarningForACause(t *testing.T) {
 			log.Warn("source broker: will try again", "mirror", "dc1", "conn", "b:9092", "err", refused)
 			log.With("mirror", "dc1").Warn("sync of topics failed", "err", fmt.Errorf("list topics: %w", kerr.SaslAuthenticationFailed))
 			log.With("mirror", "dc1").WithGroup("g").Warn("sync of group offsets failed", "err", refused)
-			log.Warn("destination metadata not refreshed", "err", fmt.Errorf("dial: %w", &brokerlogin.HeldBackError{In: time.Second}))
+			log.Warn("destination metadata not refreshed", "err", fmt.Errorf("dial: %w", &brokerlogin.BackoffError{In: time.Second}))
 		}
 	}
 	all()
@@ -54,7 +54,7 @@ func TestOneWarningForACause(t *testing.T) {
 	require.Contains(t, out.String(), "more_like_it=19")
 	out.Reset()
 	for range 3 {
-		log.Warn("source broker: will try again", "mirror", "dc1", "conn", "a:9092", "err", kconn.ErrNonsense)
+		log.Warn("source broker: will try again", "mirror", "dc1", "conn", "a:9092", "err", kconn.ErrBadResponse)
 		log.Warn("no error at all")
 		log.Error("told each time", "err", refused)
 	}

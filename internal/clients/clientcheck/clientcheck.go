@@ -31,7 +31,7 @@ type Options struct {
 	View      *ledger.View
 	Writer    *ledger.Writer
 	Table     *needs.Table
-	Prover    *usercheck.Prover
+	Prover    *usercheck.Checker
 	HasFronts bool // whether this instance has a front
 	Mirrors   func() map[string]*switchover.Mirror
 	Census    func() clientnote.Census
@@ -72,7 +72,7 @@ func New(o Options) *Service { return &Service{o: o, offers: map[string]needs.Of
 func (s *Service) observations(now time.Time) needs.Observations {
 	own := s.o.Table.Seen(now)
 	if s.o.HasFronts {
-		own.Proofs = []needs.LoginReport{s.o.Prover.Proof().Of(s.o.ID)}
+		own.Proofs = []needs.LoginReport{s.o.Prover.Report().Of(s.o.ID)}
 	}
 	return needs.Merge(own, neednote.Read(s.o.View, s.o.ID, now))
 }
@@ -172,7 +172,7 @@ func asWarnings(gains []problem.Problem) []problem.Problem {
 // special broker ports.
 func (s *Service) FindingsWithoutFront() (found verdict.Findings) {
 	now := time.Now()
-	p := s.o.Prover.Proof()
+	p := s.o.Prover.Report()
 	if p != nil && !s.o.HasFronts {
 		for _, t := range needs.Troubles(needs.JudgeWithoutFront(p.Of(s.o.ID), now), now) {
 			found.Add("", "", t)

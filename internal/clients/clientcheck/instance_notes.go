@@ -65,7 +65,7 @@ func (w *publisher) publish(ctx context.Context, now time.Time) error {
 		w.o.Table.Tend(now, func(c clients.Client) bool { return connected[clientnote.Client{ID: c.ID, Host: c.Host}] })
 	}
 	version := w.o.Table.Version()
-	report := w.o.Prover.Proof()
+	report := w.o.Prover.Report()
 	pace := idleInterval
 	if version.Urgent != w.version.Urgent || report != w.report || !neednote.Has(w.o.View, w.o.ID) {
 		// The note is missing if another instance took it over while this instance was disconnected.

@@ -43,7 +43,7 @@ const (
 // RenewLoginReports makes every instance test the credentials in its users file again, because a credential may have been revoked since its
 // last test. It makes no new request if there is a recent one.
 func (s *Service) RenewLoginReports(ctx context.Context, mirror string) error {
-	if p := s.o.Prover.Proof(); p == nil || !p.Ways.Swap() {
+	if p := s.o.Prover.Report(); p == nil || !p.Ways.Swap() {
 		return nil
 	}
 	t := s.lastTrial()
@@ -78,7 +78,7 @@ func (s *Service) followTrials(ctx context.Context) {
 		// Ignore an old request, because nobody waits for its results any more. A request can be read late after a network outage or an
 		// import of the ledger.
 		if t := s.lastTrial(); !t.At.Equal(last.At) && time.Since(t.At).Abs() < time.Minute {
-			s.o.Prover.Again(t.At)
+			s.o.Prover.Recheck(t.At)
 			last = t
 			if !t.FileOnly {
 				end()

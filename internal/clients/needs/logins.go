@@ -189,8 +189,8 @@ func (j *judge) checkLogins() {
 		j.reportUnmet(GateUsers, what, rows, why,
 			"Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
 	})
-	// withoutSASL has the clients that use no SASL, and that the destination could still refuse. route says how Lockstep would connect such
-	// a client to the destination.
+	// tryWithoutSASL has the clients that use no SASL, and that the destination could still refuse. route says how Lockstep would connect
+	// such a client to the destination.
 	withoutSASL := filterRows(j.needs[Connects], func(r Row) bool {
 		route := j.route(r.Login, j.To)
 		if r.Mechanism != "" {

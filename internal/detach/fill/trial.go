@@ -38,7 +38,7 @@ func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
 		}, {Name: "retention.ms", Value: new("-1")}, {Name: "retention.bytes", Value: new("-1")},
 	}, topic)
 	for _, a := range responses {
-		err = cmp.Or(err, trial.Explained(a.Err, a.ErrMessage))
+		err = cmp.Or(err, trial.WithBrokerMessage(a.Err, a.ErrMessage))
 	}
 	if err != nil {
 		return fmt.Errorf("add delete to cleanup.policy, which needs AlterConfigs on the topic: %w", err)

@@ -221,7 +221,7 @@ func existingTopics(ctx context.Context, cl *kgo.Client, topics []string) ([]str
 // clampToEnds lowers each offset to at most the end of its partition, and drops the offsets of partitions whose end is unknown. It removes
 // the leader epoch from an offset if the offset or the epoch lies beyond the end. A consumer whose committed leader epoch is above the
 // partition's would otherwise wait for ever.
-func clampToEnds(offsets kadm.Offsets, ends ask.Listed) (out kadm.Offsets) {
+func clampToEnds(offsets kadm.Offsets, ends ask.ListedOffsets) (out kadm.Offsets) {
 	offsets.Each(func(o kadm.Offset) {
 		end := ends.Of(o.Topic, o.Partition)
 		if end.Err != nil {

@@ -65,7 +65,7 @@ func (h DeniedPatterns) Explain(visible int) string {
 // MayFollow returns nil if the broker's Metadata response shows that the user may read OffsetsTopic. With brokers before Kafka 2.3, only
 // the right Describe can be checked.
 func MayFollow(ctx context.Context, cl kmsg.Requestor) error {
-	p, err := ask.Question{Topics: []string{OffsetsTopic}, Rights: true}.Ask(ctx, cl)
+	p, err := ask.MetadataQuery{Topics: []string{OffsetsTopic}, Rights: true}.Send(ctx, cl)
 	if trial.Lacking(p.Topic(OffsetsTopic), kmsg.ACLOperationRead) != "" && p.Topic(OffsetsTopic).Err == nil {
 		return kerr.TopicAuthorizationFailed
 	}

@@ -1,11 +1,11 @@
-// Package ask is the one way to ask a Kafka cluster for its metadata and for the offsets of its logs.
+// Package ask is the one way to request a Kafka cluster's metadata and the offsets of its logs.
 //
-// An answer is fresh unless the caller says otherwise: [Topics], [All] and [Offsets] send their requests after they are
-// called. kadm answers from the client's cache instead, where a deleted topic lives on and a new one is missing. A caller
-// that asks often keeps a [Shared], and tells it how old an answer may be.
+// Results are fresh by default: [Topics], [All] and [Offsets] send new requests on each call. kadm uses the client's cache instead, which
+// may still have a deleted topic and may lack a new one. A caller that needs metadata often keeps a [MetadataCache], and specifies how old
+// a result may be.
 //
-// What a cluster can't tell about one topic or partition is that one's error. It costs the others nothing, and it is
-// never 0 or "absent": see [Absent].
+// If the cluster can't report on one topic or partition, only that topic or partition gets an error. Such a failure is never reported as
+// offset 0 or as a missing topic: see [Absent].
 package ask
 
 import (
@@ -25,38 +25,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
-// Topics asks for the cluster's id, its brokers and the named topics. Without names it asks for no topic.
-func Topics(ctx context.Context, to kmsg.Requestor, names ...string) (*Picture, error) {
-	return Question{Topics: names}.Ask(ctx, to)
+// Topics requests the cluster's id, its brokers and the named topics. Without names, it requests no topics.
+func Topics(ctx context.Context, to kmsg.Requestor, names ...string) (*Snapshot, error) {
+	return MetadataQuery{Topics: names}.Send(ctx, to)
 }
 
-// All is [Topics] for every topic that the user may describe, Kafka's own included.
-func All(ctx context.Context, to kmsg.Requestor) (*Picture, error) {
-	return Question{All: true}.Ask(ctx, to)
+// All is like [Topics], but requests every topic that the user may describe, including Kafka's internal topics.
+func All(ctx context.Context, to kmsg.Requestor) (*Snapshot, error) {
+	return MetadataQuery{All: true}.Send(ctx, to)
 }
 
-// Question is a Metadata request. It never creates a topic.
-type Question struct {
+// MetadataQuery holds the parameters of a Metadata request, such as the topics to describe. The request never creates a topic.
+type MetadataQuery struct {
 	Topics []string
-	All    bool // in place of Topics
-	Rights bool // with what the user may do (KIP-430), which costs the broker time
-	// Patient waits for a cluster whose brokers are all away, as long as the client retries. Otherwise that is an error
-	// after about two seconds.
-	Patient bool
+	All    bool // request all topics, and ignore the field Topics
+	Rights bool // Rights also requests the user's authorised operations (KIP-430), which costs the broker time.
+	// WaitForBrokers keeps the request waiting while all brokers are unreachable, for as long as the client retries. Without
+	// WaitForBrokers, such a request fails after about two seconds.
+	WaitForBrokers bool
 }
 
-// Ask sends the question to a client, which tries several brokers, or to one broker. After an error the picture is empty.
-func (q Question) Ask(ctx context.Context, to kmsg.Requestor) (*Picture, error) {
+// Send sends the Metadata request through a client, which tries several brokers, or to a single broker. After an error, the returned
+// snapshot is empty.
+func (q MetadataQuery) Send(ctx context.Context, to kmsg.Requestor) (*Snapshot, error) {
 	cl, _ := to.(*kgo.Client)
-	p := &Picture{Asked: time.Now(), cl: cl}
-	if cl != nil && !q.Patient {
+	p := &Snapshot{Asked: time.Now(), cl: cl}
+	if cl != nil && !q.WaitForBrokers {
 		var done func()
-		ctx, done = untilAway(ctx, cl)
+		ctx, done = cancelIfUnreachable(ctx, cl)
 		defer done()
 	}
 	defer transit.Of(cl).Await(ctx).End()
 	resp, err := q.request().RequestWith(ctx, to)
-	if away, ok := errors.AsType[awayError](context.Cause(ctx)); ok && err != nil {
+	if away, ok := errors.AsType[unreachableError](context.Cause(ctx)); ok && err != nil {
 		return p, away.error
 	}
 	if err == nil {
@@ -66,17 +67,17 @@ func (q Question) Ask(ctx context.Context, to kmsg.Requestor) (*Picture, error) 
 	case err == nil:
 		p.read(q, resp)
 	case cl != nil:
-		err = kconn.OfClient(cl, err)
+		err = kconn.ExplainClientError(cl, err)
 	}
 	return p, err
 }
 
-func (q Question) request() *kmsg.MetadataRequest {
+func (q MetadataQuery) request() *kmsg.MetadataRequest {
 	req := kmsg.NewPtrMetadataRequest()
 	req.IncludeTopicAuthorizedOperations = q.Rights
 	req.IncludeClusterAuthorizedOperations = q.Rights
 	if !q.All {
-		req.Topics = []kmsg.MetadataRequestTopic{} // nil would mean all
+		req.Topics = []kmsg.MetadataRequestTopic{} // nil would request all topics
 		for _, name := range slices.Compact(slices.Sorted(slices.Values(q.Topics))) {
 			req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 		}
@@ -85,27 +86,28 @@ func (q Question) request() *kmsg.MetadataRequest {
 }
 
 const (
-	// awayAfter is how long a client's own retries last before its brokers are tried one by one.
-	awayAfter = 1500 * time.Millisecond
-	// nextBrokerAfter is how long one broker has before [Any] asks another as well.
+	// probeBrokersAfter is how long the client may retry by itself before [cancelIfUnreachable] tries its brokers one by one.
+	probeBrokersAfter = 1500 * time.Millisecond
+	// nextBrokerAfter is how long [Any] waits for a broker's response before it also tries the next broker.
 	nextBrokerAfter = 300 * time.Millisecond
 )
 
-type awayError struct{ error }
+// unreachableError wraps the error with which a request is cancelled when none of the cluster's brokers can be reached.
+type unreachableError struct{ error }
 
-// untilAway returns a context that ends when every broker has failed. A client would go on for half a minute, and then
-// report the caller's deadline in place of the cause.
-func untilAway(ctx context.Context, cl *kgo.Client) (_ context.Context, done func()) {
+// cancelIfUnreachable returns a context that is cancelled when requests to all of the client's brokers have failed. Without this, the
+// client would retry for half a minute, and then report the caller's deadline instead of the real cause.
+func cancelIfUnreachable(ctx context.Context, cl *kgo.Client) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		for backoff.Sleep(ctx, awayAfter) {
+		for backoff.Sleep(ctx, probeBrokersAfter) {
 			_, err := Any(ctx, cl)
 			if err != nil {
-				_, err = Any(ctx, cl) // the first may only have found old connections closed
+				_, err = Any(ctx, cl) // the first try may have failed only because old connections were closed
 			}
 			if err != nil {
-				cancel(awayError{err})
+				cancel(unreachableError{err})
 			}
 		}
 	})
@@ -115,15 +117,15 @@ func untilAway(ctx context.Context, cl *kgo.Client) (_ context.Context, done fun
 	}
 }
 
-// Any returns the cluster's id and brokers from whichever broker answers first. It tries each of them once, so one that
-// is dead costs little time.
-func Any(ctx context.Context, cl *kgo.Client) (*Picture, error) {
+// Any returns the cluster's id and brokers from the first broker that responds. It tries each broker once, so a dead broker costs little
+// time.
+func Any(ctx context.Context, cl *kgo.Client) (*Snapshot, error) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	brokers := append(cl.DiscoveredBrokers(), cl.SeedBrokers()...)
-	answers := make(chan *Picture, len(brokers))
+	snapshots := make(chan *Snapshot, len(brokers))
 	errs := make(chan error, len(brokers))
 	for asked, failed := 0, 0; ; asked++ {
 		if asked < len(brokers) {
@@ -131,29 +133,30 @@ func Any(ctx context.Context, cl *kgo.Client) (*Picture, error) {
 				if p, err := Topics(ctx, brokers[asked]); err != nil {
 					errs <- err
 				} else {
-					answers <- p
+					snapshots <- p
 				}
 			})
 		}
 		select {
-		case p := <-answers:
+		case p := <-snapshots:
 			return p, nil
 		case err := <-errs:
 			failed++
 			if failed == len(brokers) {
-				return &Picture{}, kconn.OfClient(cl, err)
+				return &Snapshot{}, kconn.ExplainClientError(cl, err)
 			}
 		case <-time.After(nextBrokerAfter):
 		}
 	}
 }
 
-// connectLimit is how long a broker that doesn't answer holds up Connect.
+// connectLimit is the longest time for which an unresponsive broker delays Connect.
 const connectLimit = time.Second
 
-// Connect gives clients a working connection to each broker that they know, as far as that is quickly done. kgo finds an idle
-// connection broken only by using it. After the brokers' restart, a request would so pause for each of them in turn, and kgo's own
-// Metadata gives up at the fourth.
+// Connect gives each client a working connection to each of its known brokers, as far as that is possible within connectLimit.
+//
+// kgo notices a broken idle connection only when it uses the connection. So after the brokers have restarted, a request would back off once
+// for each broker, and kgo's own Metadata request gives up at the fourth broker.
 func Connect(ctx context.Context, clients ...*kgo.Client) {
 	ctx, cancel := context.WithTimeout(ctx, connectLimit)
 	defer cancel()
@@ -163,36 +166,37 @@ func Connect(ctx context.Context, clients ...*kgo.Client) {
 		for _, b := range append(cl.DiscoveredBrokers(), cl.SeedBrokers()...) {
 			asking.Go(func() {
 				if _, err := Topics(ctx, b); err != nil {
-					_, _ = Topics(ctx, b) // whoever needs this broker reports the error
+					_, _ = Topics(ctx, b) // a later request that needs this broker reports the error
 				}
 			})
 		}
 	}
 }
 
-// Absent reports whether err is the metadata's word that a topic or partition does not exist. Any other error proves nothing.
+// Absent reports whether err comes from a Metadata response that shows that a topic or partition does not exist. After any other error, it
+// is unknown whether the topic or partition exists.
 func Absent(err error) bool {
-	_, notHere := errors.AsType[notHereError](err)
+	_, notHere := errors.AsType[missingReplicaError](err)
 	return !notHere && errors.Is(err, kerr.UnknownTopicOrPartition)
 }
 
-// Passing reports whether a later try may succeed: after an election, say, or with a broker that is back.
-func Passing(err error) bool {
+// Retriable reports whether a request that failed with err may succeed later, for example after a leader election or a broker's restart.
+func Retriable(err error) bool {
 	if refused, ok := errors.AsType[*kerr.Error](err); ok {
 		return refused.Retriable
 	}
 	return err != nil && !errors.Is(err, kgo.ErrClientClosed) && !errors.Is(err, logread.ErrBroken)
 }
 
-// firstPause is short, because clients may be waiting for the end of an election.
+// firstPause is the pause before the first retry. It is short, because clients may be waiting for a leader election to finish.
 const firstPause = 20 * time.Millisecond
 
-// Persist repeats try while its error is [Passing], until ctx ends. It returns the last error that the end of ctx has not
-// caused, if there is one.
-func Persist(ctx context.Context, try func() error) (last error) {
+// Retry calls try again as long as its error is [Retriable], until ctx ends. If ctx ends, Retry prefers to return the last error from
+// before the end of ctx.
+func Retry(ctx context.Context, try func() error) (last error) {
 	for wait := backoff.New(firstPause, 250*time.Millisecond); ; {
 		err := try()
-		if !Passing(err) {
+		if !Retriable(err) {
 			return err
 		}
 		if last == nil || ctx.Err() == nil {

@@ -107,7 +107,7 @@ func TestAnErrorIsNeitherZeroNorAbsent(t *testing.T) {
 
 		ends, err = Offsets(t.Context(), r.cl, logread.HighWatermark, "a", "gone")
 		assert.ErrorContains(t, err, "topic gone")
-		assert.NoError(t, ends.Unanswered())
+		assert.NoError(t, ends.ErrExceptRetriable())
 
 		r.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) { return req.ResponseKind(), nil, true })
 		_, err = Topic(t.Context(), r.cl, "a")
@@ -147,7 +147,7 @@ func TestAClusterThatIsAwayNamesTheCause(t *testing.T) {
 		defer cancel()
 		_, err = All(ctx, r.cl)
 		require.ErrorContains(t, err, "refused")
-		assert.ErrorContains(t, Persist(ctx, func() error { _, err := All(ctx, r.cl); return err }), "refused")
+		assert.ErrorContains(t, Retry(ctx, func() error { _, err := All(ctx, r.cl); return err }), "refused")
 		assert.Error(t, ctx.Err(), "Persist goes on to the end")
 	})
 }
@@ -155,7 +155,7 @@ func TestAClusterThatIsAwayNamesTheCause(t *testing.T) {
 func TestSharedAnswersAreAsFreshAsAsked(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
-		s := Share(r.cl)
+		s := NewMetadataCache(r.cl)
 		exists := func(since time.Time, name string) bool {
 			p, err := s.Topics(t.Context(), since, name)
 			assert.NoError(t, err)
@@ -179,12 +179,12 @@ func TestSharedAnswersAreAsFreshAsAsked(t *testing.T) {
 		assert.EqualValues(t, 3, r.asked.Load())
 
 		// A caller that gives up doesn't take the others with it.
-		require.NoError(t, s.asking.Take(t.Context()))
+		require.NoError(t, s.requesting.Take(t.Context()))
 		all.Go(func() { _, _ = s.Topics(ctx, time.Now(), "b") })
 		synctest.Wait()
 		all.Go(func() { assert.True(t, exists(time.Now(), "b")) })
 		synctest.Wait()
-		s.asking.End()
+		s.requesting.End()
 		synctest.Wait()
 		cancel()
 		all.Wait()
@@ -194,7 +194,7 @@ func TestSharedAnswersAreAsFreshAsAsked(t *testing.T) {
 func TestSharedLeadersLastWhileTheyAnswer(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
-		s := Share(r.cl)
+		s := NewMetadataCache(r.cl)
 		end := func(topic string, n int32) logread.Offset {
 			return s.Offsets(t.Context(), logread.HighWatermark, []partkey.Key{partkey.Of(topic, n)}).Of(topic, n)
 		}

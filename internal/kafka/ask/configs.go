@@ -13,14 +13,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
-// Configs are those of a topic, a broker or a group. They are empty if the brokers have answered with an error.
+// Configs holds the DescribeConfigs result for one topic, broker or group. The maps are empty if the brokers responded with an error.
 type Configs struct {
 	Values map[string]string
 	Own    map[string]bool // the keys that are set on the topic or the group itself
 	Err    error
 }
 
-// Int returns a config's number, or -1.
+// Int returns a config's value as a number, or -1 if the config is missing or is not a number.
 func (c Configs) Int(key string) int64 {
 	n, err := strconv.ParseInt(c.Values[key], 10, 64)
 	if err != nil {
@@ -29,14 +29,14 @@ func (c Configs) Int(key string) int64 {
 	return n
 }
 
-// Compacts reports whether a topic's cleanup.policy has compact.
+// Compacts reports whether a topic's cleanup.policy includes "compact".
 func (c Configs) Compacts() bool { return strings.Contains(c.Values["cleanup.policy"], "compact") }
 
-// Deletes reports whether it has delete.
+// Deletes reports whether a topic's cleanup.policy includes "delete".
 func (c Configs) Deletes() bool { return strings.Contains(c.Values["cleanup.policy"], "delete") }
 
-// Describe returns the configs of each name. Unlike with kadm, one that may not be described fails no other. If the request fails,
-// each has its error. The result's error is that of the first name with one.
+// Describe returns the configs of the named resources. Unlike with kadm, a resource that the user may not describe doesn't make the other
+// resources fail. If the whole request fails, every resource gets the request's error. err is the error of the first resource that has one.
 func Describe(ctx context.Context, from kmsg.Requestor, kind kmsg.ConfigResourceType, names ...string) (all map[string]Configs, err error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	resp := kmsg.NewPtrDescribeConfigsResponse()
@@ -48,7 +48,7 @@ func Describe(ctx context.Context, from kmsg.Requestor, kind kmsg.ConfigResource
 	}
 	all = map[string]Configs{}
 	for _, name := range names {
-		all[name] = Configs{Err: cmp.Or(err, kconn.ErrNonsense)}
+		all[name] = Configs{Err: cmp.Or(err, kconn.ErrBadResponse)}
 	}
 	for i := 0; err == nil && i < len(resp.Resources); i++ {
 		r := &resp.Resources[i]
@@ -81,18 +81,18 @@ func BrokerConfigs(ctx context.Context, from kmsg.Requestor, ids ...int32) (map[
 	return Describe(ctx, from, kmsg.ConfigResourceTypeBroker, names...)
 }
 
-// BrokerSetting returns the value that one of a cluster's brokers has for a key. It is "" if that broker doesn't tell.
+// BrokerSetting returns a config's value at one of the cluster's brokers. It returns "" if that broker doesn't report the value.
 func BrokerSetting(ctx context.Context, cl *kgo.Client, key string) string {
 	p, err := Any(ctx, cl)
 	if err != nil || len(p.Brokers) == 0 {
 		return ""
 	}
 	id := p.Brokers[0].NodeID
-	all, _ := BrokerConfigs(ctx, cl, id) // one that can't be read has no values
+	all, _ := BrokerConfigs(ctx, cl, id) // after an error, the broker's configs are empty
 	return all[strconv.Itoa(int(id))].Values[key]
 }
 
-// Versions returns the question for what a broker offers. Brokers require both names in it.
+// Versions returns an ApiVersions request with the client's software name and version, both of which brokers require.
 func Versions() *kmsg.ApiVersionsRequest {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName = "lockstep"

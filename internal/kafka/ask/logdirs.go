@@ -16,17 +16,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Hidden returns the wanted topics that exist although the user may not describe them, sorted. listed is the result of [All], in
-// which brokers silently leave those out. Their log directories name every partition, to any user with Describe on the cluster.
+// Undescribable returns, sorted, the wanted topics that exist although the user may not describe them. listed is the result of [All], from
+// which brokers silently omit such topics. Undescribable finds the topics with DescribeLogDirs, which lists every partition to any user who
+// has Describe on the cluster.
 //
-// Only a nil error proves that no further topic is hidden. It takes an answer from every broker.
-func Hidden(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails, wanted func(topic string) bool) ([]string, error) {
+// The result is known to be complete only if the error is nil, which requires a response from every broker.
+func Undescribable(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails, wanted func(topic string) bool) ([]string, error) {
 	stored, incomplete := storedTopics(ctx, cl, listed)
 	maps.DeleteFunc(stored, func(topic string, _ bool) bool { return listed.Has(topic) || !wanted(topic) })
 	if len(stored) == 0 {
 		return nil, incomplete
 	}
-	// The others were created after the list, or are being deleted.
+	// A topic may also be missing from listed because it was created later, or is being deleted. So request each topic by name.
 	names := slices.Sorted(maps.Keys(stored))
 	byName, err := Topics(ctx, cl, names...)
 	if err != nil {
@@ -38,13 +39,14 @@ func Hidden(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails, wante
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			hidden = append(hidden, name)
 		case err != nil && !Absent(err):
-			incomplete = errors.Join(incomplete, about(partkey.Of(name, wholeTopic), err))
+			incomplete = errors.Join(incomplete, withLocation(partkey.Of(name, wholeTopic), err))
 		}
 	}
 	return hidden, incomplete
 }
 
-// storedTopics returns the topics in all log directories. With an error, it has those of some brokers.
+// storedTopics returns the topics in the log directories of all brokers. Together with an error, it may return the topics of only some
+// brokers.
 func storedTopics(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails) (map[string]bool, error) {
 	cluster, err := Topics(ctx, cl)
 	if err != nil {
@@ -72,27 +74,29 @@ func storedTopics(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails)
 	return stored, coversListed(stored, brokers, listed)
 }
 
-// coversListed holds the log directories against the topics that are known to exist.
+// coversListed checks the topics found in the log directories against the topics that are known to exist. It returns an error if the log
+// directories' list may be incomplete.
 func coversListed(stored map[string]bool, brokers []int32, listed kadm.TopicDetails) error {
 	found := len(listed) == 0
 	for name, t := range listed {
 		found = found || stored[name]
 		for _, p := range t.Partitions {
 			for _, id := range p.Replicas {
-				if !slices.Contains(brokers, id) { // a hidden topic may have all its replicas there
+				if !slices.Contains(brokers, id) { // an unlisted topic may have all its replicas on this broker
 					return fmt.Errorf("broker %d is down", id)
 				}
 			}
 		}
 	}
-	if !found { // a service without disks may answer with empty directories
+	if !found { // a service without disks may respond with empty directories
 		return errors.New("the brokers' log directories don't name the cluster's topics")
 	}
 	return nil
 }
 
-// Sizes returns the bytes that the picture's leaders have on their disks for some partitions. It leaves out those that it isn't told.
-func (p *Picture) Sizes(ctx context.Context, keys []partkey.Key) map[partkey.Key]int64 {
+// Sizes returns the size in bytes of each given partition on its leader's disk. It omits the partitions whose size the leader doesn't
+// report.
+func (p *Snapshot) Sizes(ctx context.Context, keys []partkey.Key) map[partkey.Key]int64 {
 	led := map[int32][]partkey.Key{}
 	for _, k := range keys {
 		leader, _, err := p.locate(k)
@@ -102,10 +106,10 @@ func (p *Picture) Sizes(ctx context.Context, keys []partkey.Key) map[partkey.Key
 	}
 	all := map[partkey.Key]int64{}
 	for leader, keys := range led {
-		sizes, _ := logSizes(ctx, p.cl, leader, keys) // the other directories still count
+		sizes, _ := logSizes(ctx, p.cl, leader, keys) // after an error, use the sizes from the readable directories
 		for _, k := range keys {
-			size, told := sizes[k]
-			if told {
+			size, ok := sizes[k]
+			if ok {
 				all[k] = size
 			}
 		}
@@ -113,7 +117,7 @@ func (p *Picture) Sizes(ctx context.Context, keys []partkey.Key) map[partkey.Key
 	return all
 }
 
-// logSizes asks one broker about some of its partitions, or about all if keys is nil.
+// logSizes requests from one broker the sizes of the given partitions, or of all its partitions if keys is nil.
 func logSizes(ctx context.Context, cl *kgo.Client, broker int32, keys []partkey.Key) (_ map[partkey.Key]int64, failed error) {
 	req := kmsg.NewPtrDescribeLogDirsRequest()
 	byTopic := map[string][]int32{}
@@ -123,11 +127,11 @@ func logSizes(ctx context.Context, cl *kgo.Client, broker int32, keys []partkey.
 	for topic, partitions := range byTopic {
 		req.Topics = append(req.Topics, kmsg.DescribeLogDirsRequestTopic{Topic: topic, Partitions: partitions})
 	}
-	answer, err := cl.Broker(int(broker)).RetriableRequest(ctx, req)
+	raw, err := cl.Broker(int(broker)).RetriableRequest(ctx, req)
 	if err != nil {
 		return nil, fmt.Errorf("broker %d: %w", broker, err)
 	}
-	resp := answer.(*kmsg.DescribeLogDirsResponse)
+	resp := raw.(*kmsg.DescribeLogDirsResponse)
 	failed = kerr.ErrorForCode(resp.ErrorCode)
 	if resp.Version < 3 && len(resp.Dirs) == 0 { // before Kafka 3.2, a refusal has no error code
 		failed = kerr.ClusterAuthorizationFailed
@@ -140,7 +144,7 @@ func logSizes(ctx context.Context, cl *kgo.Client, broker int32, keys []partkey.
 		for _, t := range dir.Topics {
 			for _, p := range t.Partitions {
 				k := partkey.Of(t.Topic, p.Partition)
-				sizes[k] = max(sizes[k], p.Size) // a replica that moves between directories is in both
+				sizes[k] = max(sizes[k], p.Size) // a replica that is moving between two directories is listed twice
 			}
 		}
 	}

@@ -57,7 +57,7 @@ func TestHiddenNeedsEveryLogDirectory(t *testing.T) {
 			require.NoError(t, err)
 			delete(all.Topics, "b")
 			c.spoil(r, all.Topics)
-			hidden, err := Hidden(t.Context(), r.cl, all.Topics, func(string) bool { return true })
+			hidden, err := Undescribable(t.Context(), r.cl, all.Topics, func(string) bool { return true })
 			require.Equal(t, c.hidden, hidden)
 			if c.err == "" {
 				require.NoError(t, err)

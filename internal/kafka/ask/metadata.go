@@ -19,20 +19,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
-// Picture is a cluster's metadata. Topics has an entry for each name that was asked for, with an Err if the topic is
-// absent, hidden from the user, or can't be told about now.
-type Picture struct {
+// Snapshot is a cluster's metadata, such as its brokers, topics and partition leaders, as Metadata responses have reported it. Topics has
+// an entry for each requested name. The entry has an Err if the topic doesn't exist, if the user may not describe it, or if the cluster
+// can't report on it now.
+type Snapshot struct {
 	kadm.Metadata
-	Asked time.Time // no part of it was asked for earlier
+	Asked time.Time // when the oldest part of the snapshot was requested
 
-	cl     *kgo.Client // nil if a single broker was asked
-	all    bool
+	cl  *kgo.Client // nil if the request was sent to a single broker
+	all bool
+	// fenced makes Offsets send the snapshot's leader epochs in its ListOffsets requests.
 	fenced bool
 }
 
-var errUntold = fmt.Errorf("%w: Metadata answer without the topic", kconn.ErrNonsense)
+var errTopicOmitted = fmt.Errorf("%w: Metadata answer without the topic", kconn.ErrBadResponse)
 
-func (p *Picture) read(q Question, resp *kmsg.MetadataResponse) {
+func (p *Snapshot) read(q MetadataQuery, resp *kmsg.MetadataResponse) {
 	p.all = q.All
 	p.Controller = resp.ControllerID
 	p.Topics = make(kadm.TopicDetails, len(resp.Topics))
@@ -45,7 +47,7 @@ func (p *Picture) read(q Question, resp *kmsg.MetadataResponse) {
 	}
 	slices.SortFunc(p.Brokers, func(a, b kadm.BrokerDetail) int { return cmp.Compare(a.NodeID, b.NodeID) })
 	for _, name := range q.Topics {
-		p.Topics[name] = kadm.TopicDetail{Topic: name, Err: errUntold}
+		p.Topics[name] = kadm.TopicDetail{Topic: name, Err: errTopicOmitted}
 	}
 	for _, t := range resp.Topics {
 		if t.Topic == nil {
@@ -65,9 +67,11 @@ func (p *Picture) read(q Question, resp *kmsg.MetadataResponse) {
 	}
 }
 
-// Topic returns a topic, whose Err says why the picture lacks it. A list of all topics leaves out those that the user may
-// not describe, so only a question by name tells them from absent ones.
-func (p *Picture) Topic(name string) kadm.TopicDetail {
+// Topic returns a topic's metadata. If the snapshot lacks the topic, the result's Err gives the reason.
+//
+// A response for all topics omits the topics that the user may not describe. So only a request by name can distinguish such a topic from a
+// topic that doesn't exist.
+func (p *Snapshot) Topic(name string) kadm.TopicDetail {
 	t, ok := p.Topics[name]
 	switch {
 	case ok:
@@ -75,27 +79,28 @@ func (p *Picture) Topic(name string) kadm.TopicDetail {
 	case p.all:
 		return kadm.TopicDetail{Topic: name, Err: kerr.UnknownTopicOrPartition}
 	}
-	return kadm.TopicDetail{Topic: name, Err: errUntold}
+	return kadm.TopicDetail{Topic: name, Err: errTopicOmitted}
 }
 
-// Unsure returns the first error of a topic that is neither there nor [Absent].
-func (p *Picture) Unsure() error {
+// TopicErr returns the first error among the snapshot's topics. It ignores the errors of topics that don't exist (see [Absent]).
+func (p *Snapshot) TopicErr() error {
 	for _, t := range p.Topics.Sorted() {
 		if t.Err != nil && !Absent(t.Err) {
-			return about(partkey.Of(t.Topic, wholeTopic), t.Err)
+			return withLocation(partkey.Of(t.Topic, wholeTopic), t.Err)
 		}
 	}
 	return nil
 }
 
-// Topic asks for one topic. The error is the request's or the topic's.
+// Topic requests the metadata of one topic. It returns the request's error, or else the topic's error.
 func Topic(ctx context.Context, to kmsg.Requestor, name string) (kadm.TopicDetail, error) {
 	p, err := Topics(ctx, to, name)
 	return p.Topic(name), cmp.Or(err, p.Topic(name).Err)
 }
 
-// Keys returns the partitions of topics. A topic with an error has the one key -1, for which [Picture.Offsets] reports that.
-func (p *Picture) Keys(topics ...string) (keys []partkey.Key) {
+// Keys returns the partitions of the given topics. For a topic with an error, it returns a single key with partition -1. [Snapshot.Offsets]
+// reports the topic's error under that key.
+func (p *Snapshot) Keys(topics ...string) (keys []partkey.Key) {
 	for _, name := range topics {
 		t := p.Topic(name)
 		if t.Err != nil {
@@ -111,14 +116,14 @@ func (p *Picture) Keys(topics ...string) (keys []partkey.Key) {
 
 const wholeTopic = -1
 
-// noLeaderError is LEADER_NOT_AVAILABLE in fewer words.
+// noLeaderError is the error for a partition without a leader. It wraps LEADER_NOT_AVAILABLE, and has a shorter message.
 type noLeaderError struct{}
 
 func (noLeaderError) Error() string { return "no leader" }
 func (noLeaderError) Unwrap() error { return kerr.LeaderNotAvailable }
 
 // locate returns the id of a partition's leader.
-func (p *Picture) locate(k partkey.Key) (int32, logread.Target, error) {
+func (p *Snapshot) locate(k partkey.Key) (int32, logread.Target, error) {
 	t := p.Topic(k.Topic)
 	x, ok := t.Partitions[k.Partition]
 	target := logread.Target{Topic: k.Topic, TopicID: t.ID, Partition: k.Partition, Epoch: x.LeaderEpoch}
@@ -133,18 +138,19 @@ func (p *Picture) locate(k partkey.Key) (int32, logread.Target, error) {
 	return x.Leader, target, nil
 }
 
-// Leader returns a partition's leader. The target has its leader epoch, so a broker that no longer leads refuses it.
-func (p *Picture) Leader(topic string, partition int32) (kmsg.Requestor, logread.Target, error) {
+// Leader returns a partition's leader, and the target to use in requests to it. The target contains the leader epoch, so a broker that is
+// no longer the leader refuses these requests.
+func (p *Snapshot) Leader(topic string, partition int32) (kmsg.Requestor, logread.Target, error) {
 	k := partkey.Of(topic, partition)
 	id, target, err := p.locate(k)
 	if err != nil {
-		return nil, target, about(k, err)
+		return nil, target, withLocation(k, err)
 	}
 	return transit.Broker(p.cl, id), target, nil
 }
 
-// about names the place of an error.
-func about(k partkey.Key, err error) error {
+// withLocation adds the name of the topic or partition to an error.
+func withLocation(k partkey.Key, err error) error {
 	switch {
 	case k.Partition == wholeTopic:
 		return fmt.Errorf("topic %s: %w", k.Topic, err)
@@ -154,11 +160,11 @@ func about(k partkey.Key, err error) error {
 	return fmt.Errorf("%v: %w", k, err)
 }
 
-// Leader is [Picture.Leader] for a caller that goes from batch to batch. It takes the client's newest answer about the
-// topic, if that came within the last second. This is safe because a former leader refuses the target.
+// Leader is like [Snapshot.Leader], for a caller that needs the leader again for each batch. It uses the client's cached metadata of the
+// topic if that is at most one second old. This is safe, because a former leader refuses requests with the returned target.
 func Leader(ctx context.Context, cl *kgo.Client, topic string, partition int32) (kmsg.Requestor, logread.Target, error) {
-	q := Question{Topics: []string{topic}}
-	p := &Picture{cl: cl}
+	q := MetadataQuery{Topics: []string{topic}}
+	p := &Snapshot{cl: cl}
 	resp, err := cl.RequestCachedMetadata(ctx, q.request(), time.Second)
 	if err != nil {
 		return nil, logread.Target{}, err

@@ -14,49 +14,54 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// Shared remembers what a cluster has said about topics. It has one request in flight, and those who ask meanwhile share
-// the next one. Its pictures hold only topics and brokers, which nobody may change.
-type Shared struct {
-	cl     *kgo.Client
-	asking turn.Turn
+// MetadataCache caches a cluster's topic metadata, for callers that need it often. It has at most one Metadata request in flight, and the
+// callers that arrive meanwhile share the next request. The snapshots that it returns contain only topics and brokers, and must not be
+// modified.
+type MetadataCache struct {
+	cl         *kgo.Client
+	requesting turn.Turn
 
 	mu      sync.Mutex
-	known   map[string]*memory
-	brokers kadm.BrokerDetails // of the newest answer
-	next    *round             // not sent yet
+	topics  map[string]*cachedTopic
+	brokers kadm.BrokerDetails // from the newest response
+	next    *sharedRequest     // the request that has not been sent yet
 }
 
-type memory struct {
-	topic       kadm.TopicDetail
-	asked, used time.Time
+// cachedTopic is an entry of the [MetadataCache]: one topic's metadata, with the times at which it was requested and last used.
+type cachedTopic struct {
+	topic           kadm.TopicDetail
+	requested, used time.Time
 }
 
-// keptUnused bounds the memory of topics that nobody asks for any more.
+// keptUnused is how long an unused topic stays in the cache.
 const keptUnused = 10 * time.Minute
 
-// round is one request. Its result belongs to whoever has the turn.
-type round struct {
+// sharedRequest is one Metadata request that combines the topics of several concurrent callers of the [MetadataCache]. Only the holder of
+// the lock MetadataCache.requesting may access its result.
+type sharedRequest struct {
 	names []string
-	p     *Picture
+	p     *Snapshot
 	err   error
 }
 
-// Share returns a Shared that knows nothing yet.
-func Share(cl *kgo.Client) *Shared { return &Shared{cl: cl, known: map[string]*memory{}} }
+// NewMetadataCache returns an empty cache.
+func NewMetadataCache(cl *kgo.Client) *MetadataCache {
+	return &MetadataCache{cl: cl, topics: map[string]*cachedTopic{}}
+}
 
-// Topics returns topics as the cluster has shown them to a request that was sent after since, or after this call began.
-// The zero time accepts any earlier answer.
-func (s *Shared) Topics(ctx context.Context, since time.Time, names ...string) (*Picture, error) {
-	p := &Picture{Asked: time.Now(), cl: s.cl, Metadata: kadm.Metadata{Topics: make(kadm.TopicDetails, len(names))}}
-	names = s.recall(p, since, names)
+// Topics returns the metadata of the named topics. Each topic comes from a request that was sent after since, or after this call began. If
+// since is zero, any cached topic is accepted.
+func (s *MetadataCache) Topics(ctx context.Context, since time.Time, names ...string) (*Snapshot, error) {
+	p := &Snapshot{Asked: time.Now(), cl: s.cl, Metadata: kadm.Metadata{Topics: make(kadm.TopicDetails, len(names))}}
+	names = s.fillFromCache(p, since, names)
 	if len(names) == 0 {
 		return p, nil
 	}
 	r := s.join(names)
-	err := s.asking.Take(ctx)
+	err := s.requesting.Take(ctx)
 	if err == nil {
-		defer s.asking.End()
-		names = s.recall(p, since, names)
+		defer s.requesting.End()
+		names = s.fillFromCache(p, since, names)
 		if len(names) == 0 {
 			return p, nil
 		}
@@ -73,39 +78,39 @@ func (s *Shared) Topics(ctx context.Context, since time.Time, names ...string) (
 	return p, nil
 }
 
-// recall puts the topics that are fresh enough into p, and returns the others.
-func (s *Shared) recall(p *Picture, since time.Time, names []string) (lacking []string) {
+// fillFromCache copies into p the cached topics that were requested after since. It returns the names of the remaining topics.
+func (s *MetadataCache) fillFromCache(p *Snapshot, since time.Time, names []string) (lacking []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	p.Brokers = s.brokers
 	for _, name := range names {
-		m := s.known[name]
-		if m == nil || !m.asked.After(since) { // at the same instant, it may have been asked first
+		m := s.topics[name]
+		if m == nil || !m.requested.After(since) { // if the times are equal, the request may have come first
 			lacking = append(lacking, name)
 			continue
 		}
 		p.Topics[name] = m.topic
 		m.used = now
-		if m.asked.Before(p.Asked) {
-			p.Asked = m.asked
+		if m.requested.Before(p.Asked) {
+			p.Asked = m.requested
 		}
 	}
 	return lacking
 }
 
-func (s *Shared) join(names []string) *round {
+func (s *MetadataCache) join(names []string) *sharedRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.next == nil {
-		s.next = &round{}
+		s.next = &sharedRequest{}
 	}
 	s.next.names = append(s.next.names, names...)
 	return s.next
 }
 
-// send sends r, unless another caller has. The caller has the turn.
-func (s *Shared) send(ctx context.Context, r *round) error {
+// send sends r, unless another caller has already sent it. The caller must hold s.requesting.
+func (s *MetadataCache) send(ctx context.Context, r *sharedRequest) error {
 	if r.p != nil {
 		return r.err
 	}
@@ -116,7 +121,7 @@ func (s *Shared) send(ctx context.Context, r *round) error {
 	s.mu.Unlock()
 	p, err := Topics(ctx, s.cl, r.names...)
 	if err != nil && ctx.Err() != nil {
-		return err // the others have their own deadlines, so the next one asks again
+		return err // the other callers have their own deadlines, so the next caller sends r again
 	}
 	r.p = p
 	r.err = err
@@ -126,31 +131,31 @@ func (s *Shared) send(ctx context.Context, r *round) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.brokers = p.Brokers
-	maps.DeleteFunc(s.known, func(_ string, m *memory) bool { return p.Asked.Sub(m.used) > keptUnused })
+	maps.DeleteFunc(s.topics, func(_ string, m *cachedTopic) bool { return p.Asked.Sub(m.used) > keptUnused })
 	for name, t := range p.Topics {
-		s.known[name] = &memory{t, p.Asked, p.Asked}
+		s.topics[name] = &cachedTopic{t, p.Asked, p.Asked}
 	}
 	return nil
 }
 
-// Offsets is [Picture.Offsets] for a caller that polls. It keeps a topic's leaders for as long as they answer. So an offset is
-// always fresh, and a partition is [Absent] only by metadata that has come during this call.
-func (s *Shared) Offsets(ctx context.Context, m logread.Which, keys []partkey.Key) Listed {
+// Offsets is like [Snapshot.Offsets], for a caller that polls. It reuses a topic's cached leaders as long as they respond without an error.
+// The offsets are always fresh. A partition is reported as [Absent] only if metadata that arrived during this call lacks it.
+func (s *MetadataCache) Offsets(ctx context.Context, m logread.OffsetSpec, keys []partkey.Key) ListedOffsets {
 	s.mu.Lock()
 	for _, k := range keys {
-		if was := s.known[k.Topic]; was != nil {
+		if was := s.topics[k.Topic]; was != nil {
 			if x, ok := was.topic.Partitions[k.Partition]; !ok || x.Leader < 0 || was.topic.Err != nil {
-				delete(s.known, k.Topic)
+				delete(s.topics, k.Topic)
 			}
 		}
 	}
 	s.mu.Unlock()
-	p, _ := s.Topics(ctx, time.Time{}, topicsOf(keys)...) // the topics have the error
+	p, _ := s.Topics(ctx, time.Time{}, topicsOf(keys)...) // the error is also stored in each affected topic
 	out := p.Offsets(ctx, m, keys)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, k := range out.Failed() {
-		delete(s.known, k.Topic)
+		delete(s.topics, k.Topic)
 	}
 	return out
 }

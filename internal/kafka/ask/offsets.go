@@ -20,31 +20,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Listed holds one mark of many logs. It is no map, in which a partition without an answer would read as 0.
-type Listed struct {
+// ListedOffsets is the result of ListOffsets requests for many partitions: an offset or an error for each partition. It is not a plain map,
+// because a missing partition would then appear to have offset 0.
+type ListedOffsets struct {
 	of map[partkey.Key]logread.Offset
 }
 
 var errUnlisted = errors.New("the cluster has not listed the partition")
 
-// notHereError is UNKNOWN_TOPIC_OR_PARTITION from the leader of a partition that the metadata has. A broker also says
-// that of a replica which it has given away, or has not loaded yet.
-type notHereError struct{ error }
+// missingReplicaError wraps an UNKNOWN_TOPIC_OR_PARTITION error from the leader of a partition that exists according to the metadata. Such
+// an error doesn't show that the partition is deleted. A broker also returns it for a replica that was moved away, or that is not loaded
+// yet.
+type missingReplicaError struct{ error }
 
-func (e notHereError) Unwrap() error { return e.error }
+func (e missingReplicaError) Unwrap() error { return e.error }
 
-func unknown(err error) logread.Offset { return logread.Offset{Offset: -1, Epoch: -1, Err: err} }
+func failedOffset(err error) logread.Offset { return logread.Offset{Offset: -1, Epoch: -1, Err: err} }
 
-// Of returns the answer about a partition. Its Offset is -1 if and only if it has an Err.
-func (o Listed) Of(topic string, partition int32) logread.Offset {
+// Of returns the result for a partition. The result's Offset is -1 if and only if its Err is set.
+func (o ListedOffsets) Of(topic string, partition int32) logread.Offset {
 	if a, ok := o.of[partkey.Of(topic, partition)]; ok {
 		return a
 	}
-	return unknown(cmp.Or(o.of[partkey.Of(topic, wholeTopic)].Err, errUnlisted))
+	return failedOffset(cmp.Or(o.of[partkey.Of(topic, wholeTopic)].Err, errUnlisted))
 }
 
-// Known yields the offsets that were told, in no order.
-func (o Listed) Known() iter.Seq2[partkey.Key, int64] {
+// Known yields the partitions that have no error, with their offsets, in no particular order.
+func (o ListedOffsets) Known() iter.Seq2[partkey.Key, int64] {
 	return func(yield func(partkey.Key, int64) bool) {
 		for k, a := range o.of {
 			if a.Err == nil && !yield(k, a.Offset) {
@@ -54,13 +56,13 @@ func (o Listed) Known() iter.Seq2[partkey.Key, int64] {
 	}
 }
 
-// Topics returns the topics of which an offset was told.
-func (o Listed) Topics() []string {
+// Topics returns the topics for which at least one partition's offset is known.
+func (o ListedOffsets) Topics() []string {
 	return topicsOf(slices.Collect(maps.Keys(maps.Collect(o.Known()))))
 }
 
 // Failed returns the keys that have an error, in order.
-func (o Listed) Failed() (keys []partkey.Key) {
+func (o ListedOffsets) Failed() (keys []partkey.Key) {
 	for k, a := range o.of {
 		if a.Err != nil {
 			keys = append(keys, k)
@@ -70,40 +72,45 @@ func (o Listed) Failed() (keys []partkey.Key) {
 	return keys
 }
 
-// Err returns nil if every offset was told. Otherwise it returns the first error, or the first that is not [Passing].
-func (o Listed) Err() error { return o.ErrBut(func(partkey.Key, error) bool { return false }) }
-
-// Unanswered is Err for a caller that goes on without single partitions. It leaves out those that are absent, and those
-// that their leader refuses for now.
-func (o Listed) Unanswered() error {
-	return o.ErrBut(func(_ partkey.Key, err error) bool { return kerr.IsRetriable(err) && !errors.Is(err, noLeaderError{}) })
+// Err returns nil if no partition has an error. Otherwise it returns the first error that is not [Retriable], or the first error if all are
+// retriable.
+func (o ListedOffsets) Err() error {
+	return o.ErrExcept(func(partkey.Key, error) bool { return false })
 }
 
-// ErrBut is Err without the errors that the caller excuses.
-func (o Listed) ErrBut(excused func(partkey.Key, error) bool) (first error) {
+// ErrExceptRetriable is like Err, for a caller that can continue without some partitions. It ignores the partitions that don't exist, and
+// those whose leader returned a retriable error code. A partition without a leader is still an error.
+func (o ListedOffsets) ErrExceptRetriable() error {
+	return o.ErrExcept(func(_ partkey.Key, err error) bool { return kerr.IsRetriable(err) && !errors.Is(err, noLeaderError{}) })
+}
+
+// ErrExcept is like Err, but skips the errors for which ignore returns true.
+func (o ListedOffsets) ErrExcept(ignore func(partkey.Key, error) bool) (first error) {
 	for _, k := range o.Failed() {
 		switch err := o.of[k].Err; {
-		case excused(k, err):
-		case !Passing(err):
-			return about(k, err)
+		case ignore(k, err):
+		case !Retriable(err):
+			return withLocation(k, err)
 		case first == nil:
-			first = about(k, err)
+			first = withLocation(k, err)
 		}
 	}
 	return first
 }
 
-// Fenced returns the same picture, whose leaders answer Offsets only in the epochs that it shows.
-func (p *Picture) Fenced() *Picture {
+// Fenced returns a copy of the snapshot whose Offsets method sends the snapshot's leader epochs. A leader then refuses the request if its
+// epoch is different.
+func (p *Snapshot) Fenced() *Snapshot {
 	fenced := *p
 	fenced.fenced = true
 	return &fenced
 }
 
-// Offsets asks the picture's leaders for a mark of some partitions. It asks all at once and each only once, so a broker that
-// fails costs only its own partitions. A log without a record after a time ([logread.After]) answers with its end.
-func (p *Picture) Offsets(ctx context.Context, m logread.Which, keys []partkey.Key) Listed {
-	out := Listed{make(map[partkey.Key]logread.Offset, len(keys))}
+// Offsets requests one kind of offset for the given partitions from their leaders. It contacts all leaders concurrently and doesn't retry,
+// so a failing broker affects only its own partitions. In a query by time ([logread.After]), a partition without a record at or after that
+// time gets its high watermark.
+func (p *Snapshot) Offsets(ctx context.Context, m logread.OffsetSpec, keys []partkey.Key) ListedOffsets {
+	out := ListedOffsets{make(map[partkey.Key]logread.Offset, len(keys))}
 	led := map[int32][]logread.Target{}
 	for _, k := range keys {
 		leader, t, err := p.locate(k)
@@ -111,7 +118,7 @@ func (p *Picture) Offsets(ctx context.Context, m logread.Which, keys []partkey.K
 			t.Epoch = logread.AnyEpoch
 		}
 		if err != nil {
-			out.of[k] = unknown(err)
+			out.of[k] = failedOffset(err)
 		} else {
 			led[leader] = append(led[leader], t)
 		}
@@ -120,16 +127,16 @@ func (p *Picture) Offsets(ctx context.Context, m logread.Which, keys []partkey.K
 	var asking sync.WaitGroup
 	for leader, parts := range led {
 		asking.Go(func() {
-			answers, err := logread.Offsets(ctx, p.cl.Broker(int(leader)), m, parts...)
+			results, err := logread.Offsets(ctx, p.cl.Broker(int(leader)), m, parts...)
 			mu.Lock()
 			defer mu.Unlock()
 			for i, t := range parts {
-				a := unknown(err)
+				a := failedOffset(err)
 				if err == nil {
-					a = answers[i]
+					a = results[i]
 				}
 				if errors.Is(a.Err, kerr.UnknownTopicOrPartition) {
-					a.Err = notHereError{a.Err}
+					a.Err = missingReplicaError{a.Err}
 				}
 				out.of[partkey.Of(t.Topic, t.Partition)] = a
 			}
@@ -143,24 +150,25 @@ func (p *Picture) Offsets(ctx context.Context, m logread.Which, keys []partkey.K
 	return out
 }
 
-// Offsets returns a mark of every partition of the topics. The error is [Listed.Err], and the other partitions' offsets
-// can be used in spite of it.
+// Offsets returns one kind of offset for every partition of the topics. The error is [ListedOffsets.Err]. Even with an error, the offsets
+// of the partitions that succeeded are valid.
 //
-// It follows a leader that has moved or closed its connection, as long as the client would retry. It does not wait for a
-// partition without a leader, or for a broker that is down; [Persist] does.
-func Offsets(ctx context.Context, cl *kgo.Client, m logread.Which, topics ...string) (Listed, error) {
-	all := lists(ctx, cl, topics, m)
+// If a leader has moved or has closed its connection, Offsets retries until the client's retry timeout. It does not wait for a partition
+// without a leader, or for a broker that is down. Use [Retry] for that.
+func Offsets(ctx context.Context, cl *kgo.Client, m logread.OffsetSpec, topics ...string) (ListedOffsets, error) {
+	all := listOffsets(ctx, cl, topics, m)
 	return all[0], all[0].Err()
 }
 
-// Bounds is [Offsets] for the log starts, and after that for a mark at the other end.
-func Bounds(ctx context.Context, cl *kgo.Client, end logread.Which, topics ...string) (starts, ends Listed, _ error) {
-	all := lists(ctx, cl, topics, logread.Start, end)
+// Bounds is like [Offsets], but requests two offsets for each partition: first the log start offset, and then the kind of end offset that
+// end selects.
+func Bounds(ctx context.Context, cl *kgo.Client, end logread.OffsetSpec, topics ...string) (starts, ends ListedOffsets, _ error) {
+	all := listOffsets(ctx, cl, topics, logread.Start, end)
 	return all[0], all[1], cmp.Or(all[0].Err(), all[1].Err())
 }
 
-func lists(ctx context.Context, cl *kgo.Client, topics []string, marks ...logread.Which) []Listed {
-	out := make([]Listed, len(marks))
+func listOffsets(ctx context.Context, cl *kgo.Client, topics []string, kinds ...logread.OffsetSpec) []ListedOffsets {
+	out := make([]ListedOffsets, len(kinds))
 	if len(topics) == 0 {
 		return out
 	}
@@ -169,15 +177,15 @@ func lists(ctx context.Context, cl *kgo.Client, topics []string, marks ...logrea
 		p.fail(topics, err)
 	}
 	keys := p.Keys(slices.Compact(slices.Sorted(slices.Values(topics)))...) // brokers refuse a request that names a partition twice
-	for i, m := range marks {
+	for i, m := range kinds {
 		out[i] = p.Offsets(ctx, m, keys)
-		out[i].follow(ctx, p, m)
+		out[i].retryMoved(ctx, p, m)
 	}
 	return out
 }
 
-// fail gives topics the error of the request that asked for them.
-func (p *Picture) fail(topics []string, err error) {
+// fail stores a failed Metadata request's error in each of the requested topics.
+func (p *Snapshot) fail(topics []string, err error) {
 	if p.Topics == nil {
 		p.Topics = kadm.TopicDetails{}
 	}
@@ -186,16 +194,16 @@ func (p *Picture) fail(topics []string, err error) {
 	}
 }
 
-// follow asks again for the partitions whose leaders have moved. It notes the new ones in p.
-func (o Listed) follow(ctx context.Context, p *Picture, m logread.Which) {
+// retryMoved requests the offsets again for the partitions whose leaders may have moved. It stores the new leaders in p.
+func (o ListedOffsets) retryMoved(ctx context.Context, p *Snapshot, m logread.OffsetSpec) {
 	limit := p.cl.OptValue(kgo.RetryTimeoutFn).(func(int16) time.Duration)(int16(kmsg.ListOffsets))
 	for wait, began := backoff.New(firstPause, 2*time.Second), time.Now(); limit == 0 || time.Since(began) < limit; {
 		moved := slices.DeleteFunc(o.Failed(), func(k partkey.Key) bool {
 			err := o.of[k].Err
-			_, notHere := errors.AsType[notHereError](err)
+			_, notHere := errors.AsType[missingReplicaError](err)
 			if k.Partition == wholeTopic {
-				// The metadata had an error for the whole topic, so there is no leader to follow. The key is dropped from those to
-				// ask again.
+				// The Metadata response had an error for the whole topic, so there is no leader to retry. Returning true removes the key
+				// from the retries.
 				return true
 			}
 			// A leader may have moved if its broker doesn't have the partition, doesn't lead it, or can't be reached.
@@ -211,7 +219,7 @@ func (o Listed) follow(ctx context.Context, p *Picture, m logread.Which) {
 		}
 		maps.Copy(p.Topics, next.Topics)
 		for k, a := range p.Offsets(ctx, m, moved).of {
-			if a.Err == nil || ctx.Err() == nil { // the refusal says more than the deadline
+			if a.Err == nil || ctx.Err() == nil { // if ctx has ended, keep the earlier error, which is more informative
 				o.of[k] = a
 			}
 		}

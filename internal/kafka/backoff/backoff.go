@@ -10,7 +10,7 @@ import (
 // Sleep waits for d, or until ctx ends. It reports whether ctx is still alive.
 func Sleep(ctx context.Context, d time.Duration) bool { return SleepOrWake(ctx, d, nil) }
 
-// SleepOrWake is Sleep, which a value from wake ends early.
+// SleepOrWake is like Sleep, but also returns when it receives from wake.
 func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -22,7 +22,7 @@ func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) boo
 	return ctx.Err() == nil
 }
 
-// Doubled returns first doubled n times, but no more than most.
+// Doubled returns the duration first, doubled n times and capped at most.
 func Doubled(n int, first, most time.Duration) time.Duration {
 	n = max(n, 0)
 	if first > most>>n {
@@ -31,18 +31,18 @@ func Doubled(n int, first, most time.Duration) time.Duration {
 	return first << n
 }
 
-// Spread shortens d at random, by at most 1/part of it, so that those who failed together don't try again together.
-func Spread(d time.Duration, part int) time.Duration {
+// Jitter shortens d by a random amount of at most d/part, so that callers that failed at the same time don't retry at the same time.
+func Jitter(d time.Duration, part int) time.Duration {
 	return d - rand.N(d/time.Duration(part)+1)
 }
 
-// Pauses is a series of pauses, each twice as long as the one before it.
+// Pauses is an exponential back-off for retries: each pause is twice as long as the previous pause, up to a maximum.
 type Pauses struct {
 	first, most time.Duration
 	n           int
 }
 
-// New returns the series that begins with first and grows up to most.
+// New returns a back-off whose pauses begin at the duration first, and are capped at most.
 func New(first, most time.Duration) *Pauses { return &Pauses{first: first, most: most} }
 
 // Next returns the next pause.
@@ -57,5 +57,5 @@ func (p *Pauses) Sleep(ctx context.Context) bool { return Sleep(ctx, p.Next()) }
 // Reset begins the series again.
 func (p *Pauses) Reset() { p.n = 0 }
 
-// After returns the pause that follows last, for a caller that keeps the pause itself. After 0 comes first.
+// After returns the pause that follows the pause last, for a caller that stores the last pause itself. If last is 0, After returns first.
 func After(last, first, most time.Duration) time.Duration { return max(Doubled(1, last, most), first) }

@@ -41,8 +41,8 @@ func TestPausesDoubleUpToTheMost(t *testing.T) {
 func TestSpreadOnlyShortens(t *testing.T) {
 	seen := map[time.Duration]bool{}
 	for range 1000 {
-		seen[Spread(10, 5)] = true
+		seen[Jitter(10, 5)] = true
 	}
 	require.Equal(t, map[time.Duration]bool{8: true, 9: true, 10: true}, seen)
-	require.Zero(t, Spread(0, 2))
+	require.Zero(t, Jitter(0, 2))
 }

@@ -1,20 +1,21 @@
-// Package clientid declares the client ids with which Lockstep talks to brokers. Brokers apply quotas by them, so a copied
-// default quota would throttle one that [Own] lacks.
+// Package clientid declares the client ids that Lockstep sends to brokers. Brokers apply quotas by client id. If an id is missing from
+// [Own], a default quota that was copied from the other cluster would throttle it.
 package clientid
 
 const (
-	// Main is for the records, and for all that has no id of its own.
+	// Main is the client id for mirroring records, and for all work that has no id of its own.
 	Main = "lockstep"
-	// Ledger differs from Main, so that the ledger can have its own quota.
+	// Ledger is the client id for the ledger. It differs from Main, so that the ledger can have its own quota.
 	Ledger = "lockstep-ledger"
-	// Owner is for the group in which the instances share the partitions out.
+	// Owner is the client id for the consumer group that distributes the partitions among the instances.
 	Owner = "lockstep-owner"
-	// Proxy is for the proxy's list of brokers.
+	// Proxy is the client id with which the proxy requests the list of brokers.
 	Proxy = "lockstep-proxy"
-	// Journal is for the journal of zero_loss, for which every protected write waits.
+	// Journal is the client id for the zero-loss journal. Every write to a topic that zero_loss protects waits for that journal.
 	Journal = "lockstep-journal"
 
-	// Fence is for a request that a front sends over a client's connection, and so as that client's user.
+	// Fence is the client id of a request that a front itself sends over a client's broker connection. The request runs as that client's
+	// user.
 	Fence = "lockstep-fence"
 )
 

@@ -19,8 +19,7 @@ type Buffer struct {
 	old   bool // was already idle at the last Pool.Age; guarded by Pool.mu
 }
 
-// Bytes is the response after its header. It must not be used after the last
-// Release.
+// Bytes returns the response without its header. The slice must not be used after the last Release.
 func (b *Buffer) Bytes() []byte { return b.body }
 
 // Empty returns the buffer's memory as an empty slice. A caller that got the buffer from Pool.Get appends to it.
@@ -51,7 +50,7 @@ func (b *Buffer) Release() {
 	b.body = nil
 	b.free = nil
 	b.pool.put(b)
-	if f != nil { // runs after put, so that a goroutine that f wakes can reuse this buffer
+	if f != nil { // f runs after put, so that a goroutine woken by f can reuse this buffer
 		f()
 	}
 }
@@ -64,24 +63,25 @@ const (
 	classCount = (maxShift-minShift)*4 + 1
 )
 
-// Idle buffers of at least largeBuffer bytes share one list. With a sync.Pool per class, each class would keep its own,
-// and the garbage collector would count them as live and let the heap grow by twice their size. The list keeps buffers
-// only while idle and used ones total at most largeKeep bytes.
+// Idle buffers of at least largeBuffer bytes share one list. With a sync.Pool for each size class, each class would keep its own large
+// buffers. The garbage collector would count these as in use, and let the heap grow by twice their size. The list keeps idle buffers only
+// while all large buffers, idle and in use, total at most largeKeep bytes.
 const (
 	largeBuffer = 64 << 10
 	largeKeep   = 32 << 20
 )
 
-// Pool hands out Buffers by size. The zero value is ready for use. The garbage collector frees small idle buffers.
+// Pool is a memory pool that reuses response Buffers by size, to save allocations. The zero value is ready for use. The garbage collector
+// frees small idle buffers.
 type Pool struct {
-	// Keep replaces largeKeep if it is above 0. Set it before the first use.
+	// Keep overrides the limit largeKeep if it is above 0. Set Keep before the first use of the pool.
 	Keep    int
 	classes [classCount]sync.Pool
 
 	mu    sync.Mutex
-	large []*Buffer // idle, newest last
-	idle  int       // bytes in large
-	used  int       // bytes of large ones in use
+	large []*Buffer // idle large buffers, newest last
+	idle  int       // total bytes of the idle large buffers
+	used  int       // total bytes of the large buffers in use
 }
 
 // Room returns the capacity of a new Buffer for n bytes.
@@ -107,7 +107,7 @@ func classFor(n int) (class, size int) {
 // Get returns a Buffer of at least n bytes with one reference.
 func (p *Pool) Get(n int) *Buffer {
 	class, size := classFor(n)
-	b := p.idleFor(class, size)
+	b := p.takeIdle(class, size)
 	if b == nil {
 		b = &Buffer{pool: p, class: class, mem: make([]byte, size)}
 	}
@@ -115,9 +115,9 @@ func (p *Pool) Get(n int) *Buffer {
 	return b
 }
 
-// idleFor returns an idle buffer, or nil. For a small size it takes one of that class. For a large size it takes the
-// smallest one that fits and is at most twice as large.
-func (p *Pool) idleFor(class, size int) *Buffer {
+// takeIdle removes an idle buffer from the pool and returns it, or returns nil. For a small size, it picks a buffer of the same size class.
+// For a large size, it picks the smallest buffer that fits and is at most twice as large.
+func (p *Pool) takeIdle(class, size int) *Buffer {
 	if size < largeBuffer {
 		b, _ := p.classes[class].Get().(*Buffer)
 		return b
@@ -132,7 +132,7 @@ func (p *Pool) idleFor(class, size int) *Buffer {
 			continue
 		}
 		if best < 0 || c <= len(p.large[best].mem) {
-			// The smallest buffer wins, and of two equal ones the newer.
+			// Prefer the smallest buffer. Among buffers of equal size, prefer the newest.
 			best = i
 		}
 	}

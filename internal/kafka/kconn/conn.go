@@ -16,30 +16,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
-// Range is a span of API versions, both ends included.
+// Range is a range of versions of a Kafka API or feature, with both ends included.
 type Range struct{ Min, Max int16 }
 
 // allocFrom is the response size above which a Conn calls Alloc.
 const allocFrom = 8 << 10
 
-// Conn is an authenticated connection that knows its broker's versions. Only one goroutine may use it at a time, but
-// any may call Close. An error from Request or RoundTripRaw other than ErrNotSent leaves it closed.
+// Conn is an authenticated connection to one Kafka broker, together with the API versions that the broker supports. Only one goroutine may
+// use it at a time, but any goroutine may call Close. If Request or RoundTripRaw returns an error other than ErrNotSent, the connection is
+// closed.
 type Conn struct {
-	d        *Dialer
-	addr     string
-	nc       net.Conn // link, or TLS over it
-	link     *transit.Conn
-	corr     int32
-	versions map[int16]Range
-	features map[string]Range
-	reauthAt time.Time // when to renew the SASL session; zero if it never ends
-	sessEnd  time.Time // when the SASL session ends
-	closed   atomic.Bool
-	rtt      time.Duration // 0: nothing answered yet
-	head     []byte        // request header, reused
-	as       *string       // see RequestAs
+	d                *Dialer
+	addr             string
+	nc               net.Conn // the field link, or a TLS connection on top of link
+	link             *transit.Conn
+	corr             int32
+	versions         map[int16]Range
+	features         map[string]Range
+	reauthAt         time.Time // when to renew the SASL session; zero if it never ends
+	sessEnd          time.Time // when the SASL session ends
+	closed           atomic.Bool
+	rtt              time.Duration // the shortest response time; 0 before the first response
+	head             []byte        // request header, reused
+	clientIDOverride *string       // set during RequestAs
 
-	mutedUntil time.Time // end of the last answer's throttle time; zero: none
+	mutedUntil time.Time // when the last response's throttle time ends; zero if not throttled
 
 	// Alloc, if set, returns the Buffer for a response of n bytes, where n exceeds allocFrom. It may block. Set it
 	// before the first request.
@@ -51,11 +52,10 @@ type Conn struct {
 // Addr is the address that was dialled.
 func (c *Conn) Addr() string { return c.addr }
 
-// Features are the broker's supported features (ApiVersions v3+), nil when it
-// names none.
+// Features returns the supported features from the broker's ApiVersions response (v3+), or nil if the response has none.
 func (c *Conn) Features() map[string]Range { return c.features }
 
-// IsLockstep reports whether the other side is a Lockstep proxy.
+// IsLockstep reports whether the peer is a Lockstep proxy rather than a broker.
 func (c *Conn) IsLockstep() bool {
 	_, ok := c.features[LockstepFeature]
 	return ok
@@ -67,8 +67,7 @@ func (c *Conn) Versions(key int16) (Range, bool) {
 	return r, ok
 }
 
-// Version is the highest version of API key in [lo, hi] that the broker
-// speaks.
+// Version returns the highest version of an API, between lo and hi inclusive, that the broker supports.
 func (c *Conn) Version(key, lo, hi int16) (int16, error) {
 	r, ok := c.versions[key]
 	if !ok {
@@ -93,8 +92,8 @@ func (c *Conn) Close() error {
 	return c.nc.Close()
 }
 
-// Closed reports whether the connection is unusable. It closes a connection whose SASL session ran out while it was
-// idle, because the broker would drop it at the next request.
+// Closed reports whether the connection is unusable. If the SASL session has expired while the connection was idle, Closed closes the
+// connection, because the broker would close it at the next request.
 func (c *Conn) Closed() bool {
 	if !c.closed.Load() && !c.sessEnd.IsZero() && time.Now().After(c.sessEnd) {
 		c.Close()
@@ -102,9 +101,8 @@ func (c *Conn) Closed() bool {
 	return c.closed.Load()
 }
 
-// Request sends req at the version that is set in it and decodes the answer,
-// which owns its memory. The wait is bounded by ctx and the dialer's request
-// timeout.
+// Request sends req at the version that is set in req, and decodes the response. The response doesn't refer to pooled memory. ctx and the
+// dialer's request timeout limit the wait.
 func (c *Conn) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	if err := c.WaitThrottle(ctx); err != nil {
 		return nil, err
@@ -115,10 +113,10 @@ func (c *Conn) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, er
 	return c.request(ctx, req)
 }
 
-// RequestAs is [Conn.Request] under another client id than the dialer's.
+// RequestAs is like [Conn.Request], but sends the given client id instead of the dialer's.
 func (c *Conn) RequestAs(ctx context.Context, clientID string, req kmsg.Request) (kmsg.Response, error) {
-	c.as = &clientID
-	defer func() { c.as = nil }()
+	c.clientIDOverride = &clientID
+	defer func() { c.clientIDOverride = nil }()
 	return c.Request(ctx, req)
 }
 
@@ -132,15 +130,15 @@ func (c *Conn) request(ctx context.Context, req kmsg.Request) (kmsg.Response, er
 	resp.SetVersion(req.GetVersion())
 	if err := resp.ReadFrom(append([]byte(nil), buf.Bytes()...)); err != nil {
 		c.Close()
-		return nil, fmt.Errorf("%w: %s v%d from %s: %w", ErrNonsense, kmsg.NameForKey(req.Key()), req.GetVersion(), c.addr, err)
+		return nil, fmt.Errorf("%w: %s v%d from %s: %w", ErrBadResponse, kmsg.NameForKey(req.Key()), req.GetVersion(), c.addr, err)
 	}
 	c.throttle(ThrottleOf(resp))
 	return resp, nil
 }
 
-// RoundTripRaw sends an encoded request and returns the answer in a Buffer with one reference. body is the part after
-// the request header, and only TLS copies it. wait is the time for which the broker may hold the request on purpose,
-// and extends the request timeout.
+// RoundTripRaw sends an encoded request, and returns the response in a Buffer with one reference. body is the request without its header,
+// and is not copied unless the connection uses TLS. wait is how long the broker may delay the response on purpose, and is added to the
+// request timeout.
 func (c *Conn) RoundTripRaw(ctx context.Context, key, version int16, body net.Buffers, wait time.Duration) (*Buffer, error) {
 	if err := c.WaitThrottle(ctx); err != nil {
 		return nil, err
@@ -205,7 +203,7 @@ func (c *Conn) exchange(
 	h = binary.BigEndian.AppendUint16(h, uint16(key))
 	h = binary.BigEndian.AppendUint16(h, uint16(version))
 	h = binary.BigEndian.AppendUint32(h, uint32(c.corr))
-	id := *cmp.Or(c.as, &c.d.ClientID)
+	id := *cmp.Or(c.clientIDOverride, &c.d.ClientID)
 	h = append(binary.BigEndian.AppendUint16(h, uint16(len(id))), id...)
 	if flexible {
 		h = append(h, 0)
@@ -215,14 +213,14 @@ func (c *Conn) exchange(
 	out := make(net.Buffers, 0, len(body)+1)
 	out = append(append(out, h), body...)
 	to := c.nc
-	if c.d.TLS == nil && c.link.Watch(size) {
-		to = c.link.Conn // only the socket itself takes all slices in one call
+	if c.d.TLS == nil && c.link.TrackWrite(size) {
+		to = c.link.Conn // only the unwrapped socket can write all slices in one system call
 	}
 	if n, err := writeAll(to, out); err != nil {
 		return nil, n > 0, err
 	}
 	sentAt := time.Now()
-	// ApiVersions answers have header v0 whatever their version.
+	// ApiVersions responses have header v0 in every version.
 	buf, err := c.read(ctx, flexible && key != int16(kmsg.ApiVersions), sentAt)
 	return buf, true, err
 }
@@ -240,12 +238,12 @@ func (c *Conn) read(ctx context.Context, headerTags bool, sentAt time.Time) (*Bu
 	case c.in[0] == 0x15 && c.in[1] == 3:
 		return nil, fmt.Errorf("%w: the broker's port wants TLS, switch tls on", ErrTLSMismatch)
 	case string(c.in[:4]) == "HTTP":
-		return nil, fmt.Errorf("%w: it is HTTP", ErrNonsense)
+		return nil, fmt.Errorf("%w: it is HTTP", ErrBadResponse)
 	case size < 4:
-		return nil, fmt.Errorf("%w: frame of %d bytes", ErrNonsense, size)
+		return nil, fmt.Errorf("%w: frame of %d bytes", ErrBadResponse, size)
 	}
 	if corr := int32(binary.BigEndian.Uint32(c.in[4:])); corr != c.corr {
-		return nil, fmt.Errorf("%w: frame of %d bytes with correlation id %d, expected %d", ErrNonsense, size, corr, c.corr)
+		return nil, fmt.Errorf("%w: frame of %d bytes with correlation id %d, expected %d", ErrBadResponse, size, corr, c.corr)
 	}
 	if size > c.d.MaxFrame {
 		return nil, fmt.Errorf("%w: it has %d bytes, allowed are %d", ErrFrameTooLarge, size, c.d.MaxFrame)
@@ -270,7 +268,7 @@ func (c *Conn) read(ctx context.Context, headerTags bool, sentAt time.Time) (*Bu
 	return b, nil
 }
 
-// alloc is the Buffer for a response of n bytes.
+// alloc returns the Buffer for a response of n bytes.
 func (c *Conn) alloc(ctx context.Context, n int) (*Buffer, error) {
 	if c.Alloc == nil || n <= allocFrom {
 		return c.d.Pool.Get(n), nil
@@ -279,7 +277,7 @@ func (c *Conn) alloc(ctx context.Context, n int) (*Buffer, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The wait for memory must not count against the broker.
+	// Restart the timeout, because the time spent waiting for memory is not the broker's fault.
 	err = c.nc.SetDeadline(time.Now().Add(c.d.RequestTimeout))
 	if err == nil {
 		err = ctx.Err() // SetDeadline may have overwritten the deadline that a cancellation set
@@ -308,5 +306,5 @@ func skipTags(b []byte) ([]byte, error) {
 		}
 		w = k + m + int(l)
 	}
-	return nil, fmt.Errorf("%w: garbled response header", ErrNonsense)
+	return nil, fmt.Errorf("%w: garbled response header", ErrBadResponse)
 }

@@ -18,24 +18,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
-// LockstepFeature is the feature key that only Lockstep's proxy adds to
-// ApiVersions (hazard H18).
+// LockstepFeature is the feature key that Lockstep's proxy adds to ApiVersions responses. Brokers never send it, so a mirror can
+// distinguish a proxy from a broker (H18).
 const LockstepFeature = "lockstep.proxy"
 
-// Dialer holds the settings for connections to one cluster. Its fields must not change after the first Dial.
+// Dialer opens connections to the brokers of one cluster, and holds their settings, such as TLS, SASL and timeouts. Its fields must not
+// change after the first Dial.
 type Dialer struct {
 	// TLS returns the settings for the next connection to addr. If it is nil, connections are plaintext.
 	TLS  func(addr string) *tls.Config
-	SASL []sasl.Mechanism // the first that the broker offers is used; empty: none
+	SASL []sasl.Mechanism // the first mechanism that the broker offers is used; empty: no login
 
 	ClientID        string
 	SoftwareName    string // for the broker's metrics (KIP-511)
 	SoftwareVersion string
 
-	DialTimeout    time.Duration // TCP, TLS, versions and SASL together; 10 s
-	RequestTimeout time.Duration // 30 s, without the time in which bytes move
+	DialTimeout    time.Duration // for TCP, TLS, ApiVersions and SASL together; default 10 s
+	RequestTimeout time.Duration // default 30 s; the time spent transferring bytes doesn't count
 	SocketBuffer   int           // SO_RCVBUF and SO_SNDBUF in bytes; 0: the system's choice
-	MaxFrame       int32         // largest response accepted, in bytes; 100 MiB
+	MaxFrame       int32         // largest response accepted, in bytes; default 100 MiB
 	Pool           *Pool         // provides the response buffers; dialers may share it
 
 	// DialFunc replaces net.Dialer.DialContext in tests.
@@ -71,8 +72,8 @@ func (d *Dialer) Init() *Dialer {
 	return d
 }
 
-// Dial connects, learns the broker's versions and authenticates. Errors wrap
-// one of this package's sentinels where the cause is known.
+// Dial connects to a broker, requests its API versions, and authenticates. If the cause of a failure is known, the error wraps one of this
+// package's sentinel errors.
 func (d *Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.DialTimeout)
 	defer cancel()
@@ -80,7 +81,7 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)
 	}
-	v := int16(3) // not the newest version, because a broker that lacks it would be asked twice
+	v := int16(3) // not the newest version, which would need a second request at older brokers
 	err = c.apiVersions(ctx, v)
 	if errors.Is(err, ErrClosed) && ctx.Err() == nil {
 		// Some brokers close the connection on a version they don't know.
@@ -135,8 +136,8 @@ func (d *Dialer) open(ctx context.Context, addr string) (*Conn, error) {
 	return &Conn{d: d, addr: addr, nc: nc, link: link}, nil
 }
 
-// apiVersions asks at version v. If the broker answers UNSUPPORTED_VERSION, which has a v0 body, it asks again at
-// version 0.
+// apiVersions sends an ApiVersions request of version v, and stores the result in c. If the broker responds with UNSUPPORTED_VERSION, in a
+// v0 body, apiVersions repeats the request at version 0.
 func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.Version = v
@@ -155,7 +156,7 @@ func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 	resp.Version = v
 	if err := resp.ReadFrom(body); err != nil {
 		c.Close()
-		return fmt.Errorf("%w: ApiVersions from %s: %w", ErrNonsense, c.addr, err)
+		return fmt.Errorf("%w: ApiVersions from %s: %w", ErrBadResponse, c.addr, err)
 	}
 	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
 		c.Close()
@@ -163,7 +164,7 @@ func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 	}
 	if len(resp.ApiKeys) == 0 {
 		c.Close()
-		return fmt.Errorf("%w: ApiVersions from %s names no API", ErrNonsense, c.addr)
+		return fmt.Errorf("%w: ApiVersions from %s names no API", ErrBadResponse, c.addr)
 	}
 	c.versions = make(map[int16]Range, len(resp.ApiKeys))
 	for _, k := range resp.ApiKeys {

@@ -16,8 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 )
 
-// These errors classify a connection's failure, for errors.Is. The error that wraps one says what to do, and Name
-// returns its metric label.
+// These sentinel errors classify a connection's failure, for errors.Is. The error that wraps a sentinel says how to fix the problem. [Name]
+// returns a sentinel's metric label.
 var (
 	ErrRefused     = errors.New("connection refused")
 	ErrUnreachable = errors.New("host unreachable")
@@ -27,9 +27,9 @@ var (
 	ErrCertificate = errors.New("certificate not accepted")
 	ErrCredentials = errors.New("credentials not accepted")
 	ErrMechanism   = errors.New("SASL mechanism not offered")
-	ErrNonsense    = errors.New("answer is not the Kafka protocol")
+	ErrBadResponse = errors.New("answer is not the Kafka protocol")
 	ErrVersion     = errors.New("no version in common")
-	// ErrFrameTooLarge means that an answer exceeds [Dialer.MaxFrame]. The wrapping error names its size.
+	// ErrFrameTooLarge means that a response exceeds [Dialer.MaxFrame]. The wrapping error gives the response's size.
 	ErrFrameTooLarge = errors.New("answer above limits.max_frame_bytes")
 	// ErrNotSent means that no byte of the request was sent, so it had no effect.
 	ErrNotSent = errors.New("request not sent")
@@ -55,7 +55,7 @@ func name(err error) string {
 		{ErrCredentials, "credentials"},
 		{ErrMechanism, "sasl_mechanism"},
 		{ErrFrameTooLarge, "frame_too_large"},
-		{ErrNonsense, "nonsense"},
+		{ErrBadResponse, "nonsense"},
 		{ErrVersion, "version"},
 		{ErrTimeout, "timeout"},
 		{ErrUnreachable, "unreachable"},
@@ -69,7 +69,7 @@ func name(err error) string {
 	return "other"
 }
 
-// IsConnection reports whether err is a failure to connect, to log in or to stay connected, rather than an answer.
+// IsConnection reports whether err is a failure to connect, to log in or to stay connected, rather than an error in a broker's response.
 func IsConnection(err error) bool {
 	for _, e := range []error{
 		ErrRefused, ErrUnreachable, ErrTimeout, ErrClosed, ErrTLSMismatch, ErrCertificate, ErrCredentials, ErrMechanism,
@@ -81,7 +81,7 @@ func IsConnection(err error) bool {
 	return false
 }
 
-// classify wraps a network error with the sentinel that names it.
+// classify wraps a network error with the matching sentinel error.
 func classify(err error) error {
 	var (
 		ne   net.Error
@@ -112,21 +112,23 @@ func classify(err error) error {
 	return err
 }
 
-// errInHandshake tells [OfClient] how far a connection had come, because kgo wraps the errors of a dialer like its own.
+// errInHandshake lets [ExplainClientError] recognise a failed TLS handshake. It is needed because kgo wraps a dialer's errors in the same
+// way as its own.
 var errInHandshake = errors.New("during the TLS handshake")
 
-// OfHandshake is for the error of a TLS handshake in a kgo client's dialer.
-func OfHandshake(err error) error {
+// WrapHandshakeError labels the error of a TLS handshake for [ExplainClientError], if the peer closed or reset the connection. It is for
+// the dialer of a kgo client.
+func WrapHandshakeError(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
 		return fmt.Errorf("%w %w", err, errInHandshake)
 	}
 	return err
 }
 
-// OfClient rewords kgo's errors for a connection that was reset, or closed before its first answer, as a proxy does whose
-// brokers are down. For the latter, kgo names no address, and guesses at a cause that the client's settings may rule out. Other
-// errors stay as they are.
-func OfClient(cl *kgo.Client, err error) error {
+// ExplainClientError rewords kgo's errors for a connection that was reset, or that was closed before the first response. A proxy does this
+// when its brokers are down. kgo's message for a closed connection has no address, and suggests a cause that the client's settings may rule
+// out. Other errors are returned unchanged.
+func ExplainClientError(cl *kgo.Client, err error) error {
 	const away = "its brokers are away if a proxy listens there"
 	early, closed := errors.AsType[*kgo.ErrFirstReadEOF](err)
 	seeds, _ := cl.OptValue(kgo.SeedBrokers).([]string)
@@ -136,9 +138,9 @@ func OfClient(cl *kgo.Client, err error) error {
 	case errors.Is(err, errInHandshake):
 		return fmt.Errorf("%w %w, by %s: that port speaks no TLS, so set tls.enabled to false or name a port with TLS, or %s: %w",
 			ErrClosed, errInHandshake, by, away, io.EOF)
-	case err != nil && strings.Contains(err.Error(), "tls alert record"): // kgo has no type for it
+	case err != nil && strings.Contains(err.Error(), "tls alert record"): // kgo has no type for this error
 		return fmt.Errorf("%w: the port of %s wants TLS, so set tls.enabled to true or name a port without TLS", ErrTLSMismatch, by)
-	case closed && !toldVersions(early):
+	case closed && !receivedAPIVersions(early):
 		return fmt.Errorf("%w at once, by %s: %s, or it wants TLS and tls.enabled is not set: %w", ErrClosed, by, away, io.EOF)
 	case closed && len(logins) == 0:
 		return fmt.Errorf("%w at once, by %s: it wants a SASL login, so set sasl, or %s: %w", ErrClosed, by, away, io.EOF)
@@ -150,5 +152,6 @@ func OfClient(cl *kgo.Client, err error) error {
 	return err
 }
 
-// toldVersions reports whether the broker had answered ApiVersions, so that both sides agree about TLS. Only kgo's text tells that.
-func toldVersions(e *kgo.ErrFirstReadEOF) bool { return strings.Contains(e.Error(), "SASL") }
+// receivedAPIVersions reports whether the broker responded to ApiVersions before it closed the connection. If so, client and broker agree
+// about TLS. kgo reveals this only in the error's text.
+func receivedAPIVersions(e *kgo.ErrFirstReadEOF) bool { return strings.Contains(e.Error(), "SASL") }

@@ -11,22 +11,24 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 )
 
-// Failer is implemented by a sasl.Session that wants to learn of a failed login, and whether the broker refused it.
-type Failer interface {
+// FailureObserver is an optional interface for a sasl.Session that needs to be notified when its login fails. The notification includes
+// whether the broker refused the login.
+type FailureObserver interface {
 	Failed(err error, refused bool)
 }
 
-// Broker is any connection on which one can log in.
+// Broker is a minimal handle to an open broker connection of any kind, over which a SASL login can be run. It consists of the broker's
+// address and a function that sends requests.
 type Broker struct {
-	Addr    string // Kerberos and IAM sign its host
-	Version int16  // of SaslAuthenticate
+	Addr    string // Kerberos and AWS IAM use the host in their signed tokens
+	Version int16  // the version of SaslAuthenticate to use
 	Request func(context.Context, kmsg.Request) (kmsg.Response, error)
 }
 
 // LogIn runs a SASL exchange with the first of the mechanisms that the broker offers. It returns how long the session lasts, or 0 if
 // it has no end (KIP-368).
 func (b Broker) LogIn(ctx context.Context, mechanisms ...sasl.Mechanism) (life time.Duration, _ error) {
-	mech, err := b.agree(ctx, mechanisms)
+	mech, err := b.handshake(ctx, mechanisms)
 	if err != nil {
 		return 0, err
 	}
@@ -34,14 +36,14 @@ func (b Broker) LogIn(ctx context.Context, mechanisms ...sasl.Mechanism) (life t
 	if err != nil {
 		return 0, loginError(ctx, mech.Name(), err)
 	}
-	life, err = b.tokens(ctx, mech.Name(), session, msg)
-	if f, ok := session.(Failer); ok && err != nil {
+	life, err = b.exchangeTokens(ctx, mech.Name(), session, msg)
+	if f, ok := session.(FailureObserver); ok && err != nil {
 		f.Failed(err, errors.Is(err, ErrCredentials))
 	}
 	return life, err
 }
 
-func (b Broker) agree(ctx context.Context, mechanisms []sasl.Mechanism) (sasl.Mechanism, error) {
+func (b Broker) handshake(ctx context.Context, mechanisms []sasl.Mechanism) (sasl.Mechanism, error) {
 	for i := 0; ; i++ {
 		r, err := b.Request(ctx, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: mechanisms[i].Name()})
 		if err != nil {
@@ -58,8 +60,8 @@ func (b Broker) agree(ctx context.Context, mechanisms []sasl.Mechanism) (sasl.Me
 	}
 }
 
-// tokens sends the tokens of a session to the broker.
-func (b Broker) tokens(ctx context.Context, mechanism string, session sasl.Session, msg []byte) (life time.Duration, _ error) {
+// exchangeTokens exchanges SaslAuthenticate messages with the broker until the login is complete. It returns the session's lifetime.
+func (b Broker) exchangeTokens(ctx context.Context, mechanism string, session sasl.Session, msg []byte) (life time.Duration, _ error) {
 	for done := false; !done || msg != nil; {
 		r, err := b.Request(ctx, &kmsg.SASLAuthenticateRequest{Version: b.Version, SASLAuthBytes: msg})
 		if err != nil {
@@ -90,9 +92,9 @@ func (b Broker) tokens(ctx context.Context, mechanism string, session sasl.Sessi
 	return life, nil
 }
 
-// Broker lets the caller log in on a connection whose dialer has no SASL.
+// Broker returns a handle with which the caller can log in on this connection, if the dialer has no SASL mechanism.
 func (c *Conn) Broker() Broker {
-	version, _ := c.Version(int16(kmsg.SASLAuthenticate), 0, 2) // a broker without it refuses the handshake
+	version, _ := c.Version(int16(kmsg.SASLAuthenticate), 0, 2) // a broker without this API refuses the handshake anyway
 	return Broker{Addr: c.addr, Version: version, Request: c.request}
 }
 
@@ -111,8 +113,8 @@ func (c *Conn) authenticate(ctx context.Context) error {
 	return err
 }
 
-// loginError names the cause of a login that ended without the broker's answer. The credentials are to blame only if
-// the time has not run out, because that ends the connection too.
+// loginError classifies the error of a login that ended without a response from the broker. It reports wrong credentials only if the login
+// was not cancelled and did not time out, because a timeout also closes the connection.
 func loginError(ctx context.Context, mechanism string, err error) error {
 	var slow interface{ Timeout() bool }
 	switch {
@@ -124,12 +126,12 @@ func loginError(ctx context.Context, mechanism string, err error) error {
 	return fmt.Errorf("%w: %s: %w", ErrCredentials, mechanism, err)
 }
 
-// longestSession caps a session's lifetime. A token that never expires may end in the year 9999, which overflows a
+// longestSession caps a SASL session's lifetime. A token that never expires may have its expiry in the year 9999, which overflows a
 // Duration.
 const longestSession = 30 * 24 * time.Hour
 
-// MinReauth is the least time between two authentications. Brokers answer ILLEGAL_SASL_STATE if one follows another
-// within a second.
+// MinReauth is the minimum time between two authentications on a connection. Brokers respond with ILLEGAL_SASL_STATE if two authentications
+// are less than a second apart.
 const MinReauth = 1100 * time.Millisecond
 
 // reauthenticate renews a SASL session that is about to end.
@@ -139,7 +141,7 @@ func (c *Conn) reauthenticate(ctx context.Context) error {
 		return nil
 	}
 	if time.Now().Before(c.reauthAt) && time.Now().Before(c.sessEnd) {
-		// The renewal is not due yet. Both times count, because a very short session ends before its renewal is due.
+		// The renewal is not due yet. The session's end is checked too, because a very short session ends before its renewal is due.
 		return nil
 	}
 	if c.Closed() {

@@ -10,19 +10,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio"
 )
 
-// socket is a TCP connection that saves wake-ups with [rawio]. Its waits and deadlines are the runtime's.
+// socket is a TCP connection that reads and writes through [rawio], to avoid waking the Go runtime's monitor thread. Waiting and deadlines
+// are still handled by the runtime.
 type socket struct {
 	net.Conn
 	raw syscall.RawConn
 }
 
 const (
-	// largeRead is the size from which a read is an ordinary call, because long work on its data may follow.
+	// largeRead is the buffer size from which a read uses an ordinary system call instead of rawio, because processing that much data may
+	// take long.
 	largeRead = 64 << 10
 	iovMax    = 1024
 )
 
-// newSocket returns other kinds of connections unchanged.
+// newSocket wraps a TCP connection in a socket. It returns other kinds of connections unchanged.
 func newSocket(nc net.Conn) net.Conn {
 	if t, ok := nc.(*net.TCPConn); ok {
 		if raw, err := t.SyscallConn(); err == nil {
@@ -62,7 +64,7 @@ func (s *socket) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// writeAll changes the slices in bufs. It also counts the bytes that were sent before an error.
+// writeAll writes bufs to nc, and modifies the slices in bufs. It returns the number of bytes sent, even after an error.
 func writeAll(nc net.Conn, bufs net.Buffers) (sent int64, err error) {
 	s, ok := nc.(*socket)
 	if !ok {

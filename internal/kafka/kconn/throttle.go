@@ -12,13 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// A broker that enforces a quota answers at once, names a time in
-// throttle_time_ms, and reads nothing from the connection for that time
-// (KIP-219). A request sent earlier would spend its timeout in the socket, and a
-// Produce that times out has an unknown outcome. So a Conn waits first.
+// A broker that enforces a quota responds at once, with a time in throttle_time_ms. It then reads nothing from the connection for that time
+// (KIP-219). A request that is sent during that time could time out in the socket, and a Produce that times out has an unknown outcome. So
+// a Conn waits for the throttle time before it sends the next request.
 
-// maxThrottle bounds the wait, so that one garbled answer can't silence a
-// connection for weeks.
+// maxThrottle caps the throttle time, so that one garbled response can't block a connection for weeks.
 const maxThrottle = 10 * time.Minute
 
 // ThrottleOf returns how long the client must wait after resp before it sends the next request.
@@ -35,8 +33,8 @@ func throttleTime(millis int32) time.Duration {
 	return min(time.Duration(max(millis, 0))*time.Millisecond, maxThrottle)
 }
 
-// Throttled reports whether resp is the answer of a broker that enforces a
-// quota. Such an answer names no partition and says nothing about any log.
+// Throttled reports whether resp is the empty Fetch response of a broker that enforces a quota. Such a response contains no partition, so
+// it gives no information about any log.
 func Throttled(resp *kmsg.FetchResponse) bool {
 	for i := range resp.Topics {
 		if len(resp.Topics[i].Partitions) > 0 {
@@ -46,14 +44,13 @@ func Throttled(resp *kmsg.FetchResponse) bool {
 	return resp.ErrorCode == 0 && resp.ThrottleMillis > 0
 }
 
-// rawThrottle is ThrottleOf for an encoded answer. It decodes nothing for the
-// usual answers to Fetch and Produce.
+// rawThrottle is like ThrottleOf, for an encoded response. It doesn't need to decode the usual Fetch and Produce responses.
 func rawThrottle(key, version int16, body []byte) time.Duration {
 	switch {
 	case key == int16(kmsg.Fetch) && version >= 1 && len(body) >= 4:
 		return throttleTime(int32(binary.BigEndian.Uint32(body)))
 	case key == int16(kmsg.Produce) && bytes.HasSuffix(body, []byte{0, 0, 0, 0, 0}):
-		return 0 // the answer ends in the throttle time, or in that and a count of 0 tags
+		return 0 // a Produce response ends with the throttle time, perhaps followed by a tag count of 0
 	}
 	resp := kmsg.ResponseForKey(key)
 	if resp == nil {
@@ -61,7 +58,7 @@ func rawThrottle(key, version int16, body []byte) time.Duration {
 	}
 	resp.SetVersion(version)
 	if resp.ReadFrom(body) != nil {
-		return 0 // the caller decodes it too, and reports the error
+		return 0 // the caller also decodes the response, and reports the error
 	}
 	return ThrottleOf(resp)
 }
@@ -72,9 +69,9 @@ func (c *Conn) throttle(d time.Duration) {
 	}
 }
 
-// WaitThrottle waits until the throttle time of the last answer is over. Request
-// and RoundTripRaw call it themselves. A caller can call it first, to build its
-// request from newer facts. The error wraps ErrNotSent; the connection stays open.
+// WaitThrottle waits until the throttle time of the last response is over. Request and RoundTripRaw call it themselves. A caller can call
+// it earlier, to build its request from the data that is current after the wait. If ctx ends, the error wraps ErrNotSent, and the
+// connection stays open.
 func (c *Conn) WaitThrottle(ctx context.Context) error {
 	if c.mutedUntil.IsZero() {
 		return nil

@@ -14,24 +14,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// ErrWithheld means that the broker has records at the offset and did not send
-// them. A later read may succeed.
+// ErrWithheld means that the broker has records at the requested offset, but did not send them. A later read may succeed.
 var ErrWithheld = errors.New("the broker has records there and sends none: " +
 	"its remote storage is slow or over remote.log.manager.fetch.max.bytes.per.second")
 
-// The broker gets firstRemoteWait for the first repetition of a read, and twice
-// as long for each further one. Older brokers give a remote read only the
-// request's own wait.
+// When a Fetch is repeated because the broker withheld records, its maximum wait begins at firstRemoteWait, and doubles up to
+// lastRemoteWait. The reason is that older brokers abandon a read from remote storage when the request's maximum wait is over.
 const (
 	firstRemoteWait = 250 * time.Millisecond
 	lastRemoteWait  = 8 * time.Second
 )
 
-// Query says how to fetch from a partition.
+// Query holds the parameters of a Fetch request for one partition, apart from the offset.
 type Query struct {
 	Target
 	MaxBytes  int32         // a broker sends its first batch even if that is larger
-	MaxWait   time.Duration // for new records
+	MaxWait   time.Duration // how long the broker may wait for new records
 	Committed bool          // READ_COMMITTED
 }
 
@@ -53,26 +51,27 @@ func (q Query) request(broker kmsg.Requestor, from int64) (*kmsg.FetchRequest, e
 	}
 	hi := protocol.MaxVersion(protocol.KeyFetch)
 	if q.TopicID == [16]byte{} {
-		hi = 12 // the last that goes by name
+		hi = 12 // the last version that identifies topics by name
 	}
 	return req, setVersion(broker, req, 4, hi)
 }
 
-// shownEnd returns the offset up to which the leader lets q read.
-func (q Query) shownEnd(a *kmsg.FetchResponseTopicPartition) int64 {
+// readableEnd returns the offset up to which q can read: the response's high watermark, or its last stable offset with READ_COMMITTED.
+func (q Query) readableEnd(a *kmsg.FetchResponseTopicPartition) int64 {
 	if q.Committed && a.LastStableOffset >= 0 {
 		return min(a.HighWatermark, a.LastStableOffset)
 	}
 	return a.HighWatermark
 }
 
-// Fetch returns the leader's answer for one offset. Error codes come back as errors.
+// Fetch fetches from a partition's leader at one offset, and returns the partition's part of the response. Error codes are returned as
+// errors.
 //
-// An answer without records means that the log has none from that offset up to the end that the answer shows. Fetch
-// repeats the request when the broker throttles it (KIP-219) or holds records back (KIP-405); the latter ends in
-// ErrWithheld after about 16 s.
+// A response without records means that the log has no records between that offset and the end offset in the response. Fetch repeats the
+// request if the broker throttles it (KIP-219), or withholds records that are in remote storage (KIP-405). If the records are still
+// withheld after about 16 s, Fetch returns ErrWithheld.
 func Fetch(ctx context.Context, broker kmsg.Requestor, q Query, from int64) (*kmsg.FetchResponseTopicPartition, error) {
-	held := false
+	isWithheld := false
 	for waits := backoff.New(firstRemoteWait, 2*lastRemoteWait); ; {
 		wait := waits.Next()
 		due := time.Now().Add(q.MaxWait)
@@ -80,13 +79,13 @@ func Fetch(ctx context.Context, broker kmsg.Requestor, q Query, from int64) (*km
 		if err != nil || len(a.RecordBatches) > 0 {
 			return a, err
 		}
-		if !held {
-			held, err = withheld(ctx, broker, q, from, a)
+		if !isWithheld {
+			isWithheld, err = withheld(ctx, broker, q, from, a)
 		}
 		switch {
 		case err != nil:
 			return nil, err
-		case !held:
+		case !isWithheld:
 			return a, nil
 		case wait > lastRemoteWait:
 			return nil, fmt.Errorf("fetch at offset %d: %w", from, ErrWithheld)
@@ -98,14 +97,14 @@ func Fetch(ctx context.Context, broker kmsg.Requestor, q Query, from int64) (*km
 	}
 }
 
-// fetchUnthrottled repeats the request until the answer is not a throttled one.
+// fetchUnthrottled repeats the Fetch request as long as the broker sends empty responses because of a quota.
 func fetchUnthrottled(ctx context.Context, broker kmsg.Requestor, q Query, from int64) (*kmsg.FetchResponseTopicPartition, error) {
 	req, err := q.request(broker, from)
 	if err != nil {
 		return nil, err
 	}
 	for {
-		resp, err := req.RequestWith(ctx, broker) // both kinds of broker wait out the throttle time
+		resp, err := req.RequestWith(ctx, broker) // both kconn and kgo wait for the throttle time before they send
 		if err != nil {
 			return nil, err
 		}
@@ -116,7 +115,7 @@ func fetchUnthrottled(ctx context.Context, broker kmsg.Requestor, q Query, from 
 			return nil, fmt.Errorf("fetch: %w", err)
 		}
 		if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-			return nil, fmt.Errorf("%w: Fetch answer without the partition", kconn.ErrNonsense)
+			return nil, fmt.Errorf("%w: Fetch answer without the partition", kconn.ErrBadResponse)
 		}
 		a := &resp.Topics[0].Partitions[0]
 		if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
@@ -126,12 +125,12 @@ func fetchUnthrottled(ctx context.Context, broker kmsg.Requestor, q Query, from 
 	}
 }
 
-// withheld reports whether the log has records that the empty answer a left out.
-// Below the end a log can truly be empty, because a cleaner before Kafka 4 may
-// remove its last batches. Then its last offset is empty too, and the offset
-// asked for lies in the local log.
+// withheld reports whether the broker omitted existing records from an empty Fetch response.
+//
+// An empty response below the log's end can be correct, because before Kafka 4 the log cleaner may remove a log's last batches. In that
+// case, the requested offset is in the broker's local log, and a Fetch at the log's last offset is empty too.
 func withheld(ctx context.Context, broker kmsg.Requestor, q Query, from int64, a *kmsg.FetchResponseTopicPartition) (bool, error) {
-	end := q.shownEnd(a)
+	end := q.readableEnd(a)
 	if from >= end {
 		return false, nil
 	}
@@ -139,7 +138,7 @@ func withheld(ctx context.Context, broker kmsg.Requestor, q Query, from int64, a
 		return false, fmt.Errorf("the leader refers a client without a rack to broker %d: "+
 			"its replica.selector.class must leave Lockstep with the leader", a.PreferredReadReplica)
 	}
-	// This comes first, because a probe of remote storage would use up its quota.
+	// Check the local log's start offset first, because a Fetch from remote storage would use up the quota for remote reads.
 	switch local, err := OffsetOf(ctx, broker, LocalStart, q.Target); {
 	case errors.Is(err, kconn.ErrVersion), errors.Is(err, ErrNoOffset): // the broker has no tiered storage
 	case err != nil || from < local:

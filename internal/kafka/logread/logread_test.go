@@ -147,10 +147,10 @@ func TestOnlyAProvenEndEndsARead(t *testing.T) {
 			leader: oldLeader{all, 50, 50, at20(func([]byte) []byte { return nil })}, to: 50, want: all[:2], err: ErrWithheld,
 		},
 		"only a part of a batch": {
-			leader: oldLeader{all, 50, 50, at20(func(b []byte) []byte { return b[:30] })}, to: 50, want: all[:2], err: kconn.ErrNonsense,
+			leader: oldLeader{all, 50, 50, at20(func(b []byte) []byte { return b[:30] })}, to: 50, want: all[:2], err: kconn.ErrBadResponse,
 		},
 		"only an earlier batch": {
-			leader: oldLeader{all, 50, 50, at20(func([]byte) []byte { return batchAt(10) })}, to: 50, want: all[:2], err: kconn.ErrNonsense,
+			leader: oldLeader{all, 50, 50, at20(func([]byte) []byte { return batchAt(10) })}, to: 50, want: all[:2], err: kconn.ErrBadResponse,
 		},
 		"an unreadable batch": {
 			leader: oldLeader{all, 50, 50, at20(func(b []byte) []byte { b[16] = 1; return b })}, to: 50, want: all[:2], err: ErrBroken,
@@ -188,12 +188,12 @@ func TestOffsetsAnswersEveryPartitionInOrder(t *testing.T) {
 	require.Len(t, asked.Topics, 3, "a topic is named once")
 	require.EqualValues(t, 3, asked.Topics[0].Partitions[0].CurrentLeaderEpoch)
 	require.Equal(t, Offset{Offset: 7, Epoch: 3}, got[0])
-	for i, want := range []error{kerr.NotLeaderForPartition, ErrNoOffset, kconn.ErrNonsense} {
+	for i, want := range []error{kerr.NotLeaderForPartition, ErrNoOffset, kconn.ErrBadResponse} {
 		require.ErrorIs(t, got[i+1].Err, want)
 		require.EqualValues(t, -1, got[i+1].Offset)
 	}
 
-	for m, want := range map[Which][3]int64{HighWatermark: {-1, 0, -1}, Start: {-1, 0, -2}, Stable: {-1, 1, -1}, LogEnd: {-2, 0, -1}} {
+	for m, want := range map[OffsetSpec][3]int64{HighWatermark: {-1, 0, -1}, Start: {-1, 0, -2}, Stable: {-1, 1, -1}, LogEnd: {-2, 0, -1}} {
 		_, err := OffsetOf(t.Context(), b, m, parts[0])
 		require.NoError(t, err)
 		require.Equal(t, want, [3]int64{int64(asked.ReplicaID), int64(asked.IsolationLevel), asked.Topics[0].Partitions[0].Timestamp})

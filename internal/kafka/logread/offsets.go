@@ -12,43 +12,44 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// Which is an offset that a leader keeps for its log.
-type Which int64
+// OffsetSpec selects the offset that a ListOffsets request returns, such as the log start offset, the high watermark, or the first offset
+// at a given time.
+type OffsetSpec int64
 
 const (
 	// HighWatermark is where the log ends for its readers.
-	HighWatermark Which = iota
+	HighWatermark OffsetSpec = iota
 	// Start is the log start offset.
 	Start
-	// Stable is the last stable offset. A new leader answers only when its high watermark has reached the start of its
-	// epoch (KIP-207), so a transaction that had ended never looks open again.
+	// Stable is the last stable offset. A new leader returns it only after its high watermark has reached the start of its leader epoch
+	// (KIP-207). So a transaction that has ended never appears to be open again.
 	Stable
-	// LogEnd includes the records that the followers lack yet.
+	// LogEnd is the log end offset, which includes the records that the followers have not replicated yet.
 	LogEnd
 	// LocalStart is where the log on the broker's own disk begins (KIP-405).
 	LocalStart
-	// timed and the marks above it are times.
+	// timed is the lowest value that encodes a timestamp. Such a value is timed plus the timestamp in milliseconds.
 	timed
 )
 
-// After is the first record whose timestamp is at least millis. A log without one answers with [ErrNoOffset].
-func After(millis int64) Which { return timed + Which(max(millis, 0)) }
+// After selects the first record whose timestamp is at least millis. If the log has no such record, the result is [ErrNoOffset].
+func After(millis int64) OffsetSpec { return timed + OffsetSpec(max(millis, 0)) }
 
 // Timed reports whether m comes from [After].
-func (m Which) Timed() bool { return m >= timed }
+func (m OffsetSpec) Timed() bool { return m >= timed }
 
-// localStartVersion is the first version of ListOffsets that knows LocalStart.
+// localStartVersion is the first version of ListOffsets that supports LocalStart.
 const localStartVersion = 8
 
-// Offset is a leader's answer about one partition.
+// Offset is the ListOffsets result for one partition: an offset with its leader epoch, or an error.
 type Offset struct {
 	Offset int64
 	Epoch  int32 // the leader epoch at that offset, or -1
 	Err    error
 }
 
-// OffsetOf asks a partition's leader for one mark.
-func OffsetOf(ctx context.Context, broker kmsg.Requestor, m Which, t Target) (int64, error) {
+// OffsetOf requests one offset of one partition from the partition's leader.
+func OffsetOf(ctx context.Context, broker kmsg.Requestor, m OffsetSpec, t Target) (int64, error) {
 	all, err := Offsets(ctx, broker, m, t)
 	if err != nil {
 		return -1, err
@@ -56,9 +57,9 @@ func OffsetOf(ctx context.Context, broker kmsg.Requestor, m Which, t Target) (in
 	return all[0].Offset, all[0].Err
 }
 
-// Offsets asks a broker about partitions that it leads, in one ListOffsets request. Unless that fails as a whole, it
-// returns one answer for each of parts. An offset is -1 with an error, and never negative without one.
-func Offsets(ctx context.Context, broker kmsg.Requestor, m Which, parts ...Target) ([]Offset, error) {
+// Offsets sends one ListOffsets request to a broker, for partitions that the broker leads. Unless the whole request fails, it returns one
+// result for each element of parts. A result's offset is -1 if the result has an error, and is never negative otherwise.
+func Offsets(ctx context.Context, broker kmsg.Requestor, m OffsetSpec, parts ...Target) ([]Offset, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
 	timestamp := int64(-1)
@@ -71,8 +72,8 @@ func Offsets(ctx context.Context, broker kmsg.Requestor, m Which, parts ...Targe
 		req.IsolationLevel = 1
 		lo = 2
 	case LogEnd:
-		// This is the id of a debugging replica. Kafka's ReplicaManager.fetchOffset applies an isolation level only to
-		// the id -1, and KafkaApis asks for no right but Describe.
+		// -2 is the id of a debugging replica. Kafka's ReplicaManager.fetchOffset applies an isolation level only to the id -1, so this
+		// request gets the log end offset. KafkaApis requires only the Describe right for it.
 		req.ReplicaID = -2
 	case LocalStart:
 		timestamp = -4
@@ -103,24 +104,24 @@ func Offsets(ctx context.Context, broker kmsg.Requestor, m Which, parts ...Targe
 	if err != nil {
 		return nil, err
 	}
-	if m == LocalStart && resp.Version < localStartVersion { // kgo has chosen it
+	if m == LocalStart && resp.Version < localStartVersion { // kgo chooses the version itself
 		return nil, kconn.ErrVersion
 	}
-	return answers(resp, parts), nil
+	return offsetsFromResponse(resp, parts), nil
 }
 
-func answers(resp *kmsg.ListOffsetsResponse, parts []Target) []Offset {
-	told := make(map[partkey.Key]*kmsg.ListOffsetsResponseTopicPartition, len(parts))
+func offsetsFromResponse(resp *kmsg.ListOffsetsResponse, parts []Target) []Offset {
+	byKey := make(map[partkey.Key]*kmsg.ListOffsetsResponseTopicPartition, len(parts))
 	for _, t := range resp.Topics {
 		for i, p := range t.Partitions {
-			told[partkey.Of(t.Topic, p.Partition)] = &t.Partitions[i]
+			byKey[partkey.Of(t.Topic, p.Partition)] = &t.Partitions[i]
 		}
 	}
 	out := make([]Offset, len(parts))
 	for i, t := range parts {
-		switch a := told[partkey.Of(t.Topic, t.Partition)]; {
+		switch a := byKey[partkey.Of(t.Topic, t.Partition)]; {
 		case a == nil:
-			out[i] = Offset{-1, -1, fmt.Errorf("%w: ListOffsets answer without the partition", kconn.ErrNonsense)}
+			out[i] = Offset{-1, -1, fmt.Errorf("%w: ListOffsets answer without the partition", kconn.ErrBadResponse)}
 		case a.ErrorCode != 0:
 			out[i] = Offset{-1, -1, fmt.Errorf("ListOffsets: %w", kerr.ErrorForCode(a.ErrorCode))}
 		case a.Offset < 0:
@@ -132,5 +133,5 @@ func answers(resp *kmsg.ListOffsetsResponse, parts []Target) []Offset {
 	return out
 }
 
-// ErrNoOffset is an answer with neither an offset nor an error code.
+// ErrNoOffset means that a ListOffsets response had neither an offset nor an error code for the partition.
 var ErrNoOffset = errors.New("ListOffsets: the leader told no offset")

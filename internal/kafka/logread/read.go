@@ -1,7 +1,7 @@
-// Package logread reads a partition's log from its leader, as the broker stores it: its ends (offsets.go), one answer
-// to a Fetch (fetch.go), and the batches between two offsets (read.go).
+// Package logread reads a partition's log from its leader, as the broker stores it. It reads the log's start and end offsets (offsets.go),
+// one Fetch response (fetch.go), or the batches between two offsets (read.go).
 //
-// A broker is a [kconn.Conn] or a broker of a kgo client. The caller finds the leader, and decides when to try again.
+// A broker parameter is a [kconn.Conn], or a broker of a kgo client. The caller finds the leader, and decides when to retry.
 package logread
 
 import (
@@ -21,15 +21,17 @@ import (
 // AnyEpoch is the leader epoch that every leader accepts.
 const AnyEpoch = -1
 
-// Target names a partition and the leader epoch that its broker must have.
+// Target identifies the partition for a Fetch or ListOffsets request, with the leader epoch that the broker must have to accept the
+// request.
 type Target struct {
 	Topic     string
-	TopicID   [16]byte // zero if the cluster has no topic ids; only a Fetch uses it
+	TopicID   [16]byte // zero if the cluster has no topic ids; used only in Fetch requests
 	Partition int32
 	Epoch     int32
 }
 
-// setVersion gives req the highest version from lo to hi that the broker has. A kgo client chooses by itself.
+// setVersion sets req to the highest version between lo and hi that the broker supports. It does nothing for a kgo client, which chooses
+// the version itself.
 func setVersion(broker kmsg.Requestor, req kmsg.Request, lo, hi int16) error {
 	b, ok := broker.(interface {
 		Version(key, lo, hi int16) (int16, error)
@@ -45,28 +47,28 @@ func setVersion(broker kmsg.Requestor, req kmsg.Request, lo, hi int16) error {
 // ErrBroken means that the log holds something other than a valid batch. Reading again doesn't help.
 var ErrBroken = errors.New("not a record batch")
 
-// Chunk is one step through a log.
+// Chunk is the result of one [Read] of a partition's log: the fetched record batches, and the offset at which to continue.
 type Chunk struct {
-	// Records may begin below the offset asked for, and may end inside a batch.
+	// Records may begin below the requested offset, and may end inside a batch.
 	Records []byte
 	Aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction
-	// Next is where to read on. It is always above the offset asked for.
+	// Next is the offset for the next read. It is always above the requested offset.
 	Next int64
 	// End is the high watermark, or the last stable offset in a read of committed records.
 	End int64
 }
 
-// Read returns the beginning of [from, to), where to is an offset that the log is known to have reached.
+// Read returns the first batches in the offset range [from, to). The log must be known to have reached the offset to.
 //
-// A chunk without records proves that the cleaner has removed the rest of the range. A leader whose high watermark or
-// last stable offset is below to, as it may be after an election, proves nothing with its empty answer. That ends in
-// the retriable [kerr.OffsetNotAvailable].
+// A chunk without records means that the log cleaner has removed the rest of the range. After an election, the leader's high watermark or
+// last stable offset may still be below the range's end. An empty response is then inconclusive, so Read returns the retriable
+// [kerr.OffsetNotAvailable].
 func Read(ctx context.Context, broker kmsg.Requestor, q Query, from, to int64) (Chunk, error) {
 	a, err := Fetch(ctx, broker, q, from)
 	if err != nil {
 		return Chunk{}, err
 	}
-	end := q.shownEnd(a)
+	end := q.readableEnd(a)
 	if len(a.RecordBatches) == 0 {
 		if end < to {
 			return Chunk{}, fmt.Errorf("the leader shows the log up to offset %d, not up to %d: %w", end, to, kerr.OffsetNotAvailable)
@@ -83,17 +85,17 @@ func Read(ctx context.Context, broker kmsg.Requestor, q Query, from, to int64) (
 		c.Next = max(c.Next, b.NextOffset())
 	}
 	switch {
-	case c.Next > from: // a broken batch further on is the first of the next chunk
+	case c.Next > from: // if a later batch is broken, the next Read begins with that batch
 		return c, nil
 	case errors.Is(err, protocol.ErrPartialBatch), errors.Is(err, io.EOF):
-		return Chunk{}, fmt.Errorf("%w: no whole batch came for offset %d", kconn.ErrNonsense, from)
+		return Chunk{}, fmt.Errorf("%w: no whole batch came for offset %d", kconn.ErrBadResponse, from)
 	}
 	return Chunk{}, fmt.Errorf("%w: %w", ErrBroken, err)
 }
 
-// Each calls f once for each batch in [from, to), in order, until read or f returns an error. The first batch may begin
-// below from. read is [Read] with the caller's way to find the leader and to try again. Only a read of committed records
-// tells which batches are aborted.
+// Each calls f once for each batch in [from, to), in order, until read or f returns an error. The first batch may begin below from. The
+// function read should wrap [Read], and find the leader and retry as the caller sees fit. f's argument aborted is meaningful only in a read
+// of committed records.
 func Each(from, to int64, read func(from int64) (Chunk, error), f func(b protocol.Batch, aborted bool) error) error {
 	for from < to {
 		c, err := read(from)
@@ -111,7 +113,7 @@ func Each(from, to int64, read func(from int64) (Chunk, error), f func(b protoco
 			if b.NextOffset() <= from {
 				continue
 			}
-			from = b.NextOffset() // before f, which may change the batch's bytes
+			from = b.NextOffset() // read the offset before calling f, which may change the batch's bytes
 			if err := f(b, aborted); err != nil {
 				return err
 			}
@@ -121,8 +123,8 @@ func Each(from, to int64, read func(from int64) (Chunk, error), f func(b protoco
 	return nil
 }
 
-// Header describes a physical batch for package epoch. VCount is 0 for a renumbered batch, because only its records
-// tell it ([protocol.VirtualCount]).
+// Header converts the header of a stored batch into an [epoch.Batch]. If the mirror has renumbered the batch's records, VCount is 0,
+// because only the records show how many of the source's offsets the batch covers ([protocol.VirtualCount]).
 func Header(b protocol.Batch) epoch.Batch {
 	count := int64(b.LastOffsetDelta()) + 1
 	h := epoch.Batch{P: b.BaseOffset(), Count: count, PEpoch: b.PartitionLeaderEpoch(), VCount: count, Control: b.IsControl()}

@@ -5,11 +5,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Restore returns a stored batch as clients see it at offset v under leader epoch e. It changes b in place, unless that is
-// renumbered.
+// Restore converts a stored batch into the batch that clients see, with base offset v and leader epoch e. It changes b in place, unless the
+// mirror has renumbered b's records.
 //
-// merged says that the records have LogAppendTime, but different times, which one batch can't express. Their offsets and
-// times are right. Whoever passes the type of the times on must split the result with [protocol.Recoder.EachAppendTime].
+// merged is true if the records had LogAppendTime on the source, but with different times, which one batch can't express. The offsets and
+// timestamps in the result are still right. A caller that also needs the right timestamp type must split the result with
+// [protocol.Recoder.EachAppendTime].
 func Restore(r *protocol.Recoder, b protocol.Batch, v int64, e int32) (out protocol.Batch, merged bool, err error) {
 	s, _ := b.ReadStamp()
 	if s.Flags&epoch.FlagRenumbered == 0 {
@@ -24,7 +25,8 @@ func Restore(r *protocol.Recoder, b protocol.Batch, v int64, e int32) (out proto
 	return out, logAppend && !out.LogAppendTime() && out.NumRecords() > 0, nil
 }
 
-// RestoreHeader is Restore for a batch whose records stay as they are stored. It doesn't read them, so an event loop may call it.
+// RestoreHeader is like Restore, for a batch in which only the header must change. It doesn't read the records, so an event loop may call
+// it.
 func RestoreHeader(b protocol.Batch, v int64, e int32) {
 	switch s, stamped := b.ReadStamp(); {
 	case !stamped:

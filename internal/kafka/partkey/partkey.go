@@ -1,4 +1,4 @@
-// Package partkey names a partition. It imports nothing of Lockstep, so that every package can use it.
+// Package partkey defines the key that identifies a partition. It imports nothing of Lockstep, so that every package can use it.
 package partkey
 
 import (
@@ -6,7 +6,7 @@ import (
 	"strconv"
 )
 
-// Key names a partition by its topic's name and its number.
+// Key identifies a Kafka partition by its topic's name and its number, for example as the key of a map.
 type Key struct {
 	Topic     string
 	Partition int32

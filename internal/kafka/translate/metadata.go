@@ -6,19 +6,20 @@ import (
 	"regexp"
 )
 
-// HoldsAtAnyOffset reports whether a commit's metadata is known to keep its meaning when the commit's offset is
-// translated. Any other metadata may hold offsets, or count from the committed one, as Parallel Consumer's list of
-// unfinished records does.
-func HoldsAtAnyOffset(metadata string) bool {
-	return metadata == "" || ofStreams(metadata) || memberIDRE.MatchString(metadata)
+// ValidAtAnyOffset reports whether an offset commit's metadata is known to stay valid when the committed offset is translated. Other
+// metadata may contain offsets, or positions relative to the committed offset. An example is Parallel Consumer's list of unfinished
+// records.
+func ValidAtAnyOffset(metadata string) bool {
+	return metadata == "" || isStreamsMetadata(metadata) || memberIDRE.MatchString(metadata)
 }
 
-// memberIDRE matches the id that a coordinator makes of a client's name and a UUID. franz-go commits it as metadata.
+// memberIDRE matches a member id, which a group coordinator builds from a client's name and a UUID. franz-go commits its member id as
+// metadata.
 var memberIDRE = regexp.MustCompile(`^[\w.-]*-[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}$`)
 
-// ofStreams recognises Kafka Streams' TopicPartitionMetadata, which holds only times. It is a version and the
-// partition's time. Version 2 may go on with the processors' times.
-func ofStreams(metadata string) bool {
+// isStreamsMetadata recognises Kafka Streams' TopicPartitionMetadata, which contains timestamps and no offsets. It consists of a version
+// and the partition's time. In version 2, the processors' times may follow.
+func isStreamsMetadata(metadata string) bool {
 	const head = 1 + 8
 	b, err := base64.StdEncoding.DecodeString(metadata)
 	switch {

@@ -32,6 +32,6 @@ func TestWhichMetadataHoldsAtAnyOffset(t *testing.T) {
 		{"a number", "1234", false},
 		{"an offset and a UUID", "done=17;run-0f8fad5b-d9cb-469f-a165-70867728950e", false},
 	} {
-		require.Equal(t, c.holds, translate.HoldsAtAnyOffset(c.metadata), c.what)
+		require.Equal(t, c.holds, translate.ValidAtAnyOffset(c.metadata), c.what)
 	}
 }

@@ -1,6 +1,8 @@
-// Package translate converts single offsets of a mirror partition between the log that clients see and the brokers'.
-// An offset names the next record to read, so a reader gets the same record at both. Only an offset in a mirrored span
-// needs the brokers, whose batches' stamps tell it.
+// Package translate converts single offsets of a mirrored partition between the offsets that clients see (virtual) and the brokers' offsets
+// (physical). An offset identifies the next record to read, so a consumer gets the same record at both offsets.
+//
+// Only an offset in a mirrored range of the log needs requests to the brokers, because the source's offsets are stored in the headers of
+// the mirrored batches.
 package translate
 
 import (
@@ -16,16 +18,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Partition is a mirror partition.
+// Partition converts the offsets of one mirrored partition between the numbering that clients see and the numbering of the destination's
+// brokers.
 type Partition struct {
-	Client    *kgo.Client // reaches the brokers, not a proxy
+	Client    *kgo.Client // must connect directly to the brokers, not to a proxy
 	Topic     string
 	Partition int32
 	Log       *epoch.Log
 }
 
-// ToBrokers returns the brokers' offset for virtual offset v. Beyond the end of an open mirrored span, that is the lowest
-// offset that the next record can get.
+// ToBrokers converts v, an offset as clients see it, into the brokers' offset. If the log ends with mirrored records and v lies beyond
+// them, ToBrokers returns the lowest offset that the next record can get.
 func (t Partition) ToBrokers(ctx context.Context, v int64) (int64, error) {
 	spans := t.Log.Spans
 	i := t.Log.SpanAtV(v)
@@ -35,7 +38,7 @@ func (t Partition) ToBrokers(ctx context.Context, v int64) (int64, error) {
 	s, open := spans[i], i+1 == len(spans)
 	switch p := s.PStart + v - s.VStart; {
 	case s.Kind != epoch.Native:
-	case open || p < t.liveEnd(i):
+	case open || p < t.visibleEnd(i):
 		return p, nil
 	default:
 		return spans[i+1].PStart, nil
@@ -51,7 +54,7 @@ func (t Partition) ToBrokers(ctx context.Context, v int64) (int64, error) {
 	return max(found.P, r.start), err
 }
 
-// FromBrokers returns the virtual offset for the brokers' offset p.
+// FromBrokers converts the brokers' offset p into the offset that clients see.
 func (t Partition) FromBrokers(ctx context.Context, p int64) (int64, error) {
 	spans := t.Log.Spans
 	i := t.Log.SpanAtP(p)
@@ -61,14 +64,14 @@ func (t Partition) FromBrokers(ctx context.Context, p int64) (int64, error) {
 		return spans[0].VStart, nil
 	case open && spans[i].Kind == epoch.Native:
 		return t.Log.NativeEnd(p), nil
-	case !open && p >= t.liveEnd(i):
+	case !open && p >= t.visibleEnd(i):
 		return spans[i+1].VStart, nil
 	case spans[i].Kind == epoch.Native:
 		return min(spans[i].VStart+p-spans[i].PStart, spans[i+1].VStart), nil
 	}
 	r, err := t.reader(ctx, i)
 	for at := max(p, r.start); err == nil && at < r.end; {
-		var runs []Run
+		var runs []OffsetRun
 		runs, at, err = r.read(ctx, at, r.end)
 		for _, run := range runs {
 			if run.P+run.N > p {
@@ -96,29 +99,32 @@ func (t Partition) End(ctx context.Context) (int64, error) {
 	return logread.OffsetOf(ctx, broker, logread.HighWatermark, target)
 }
 
-// liveEnd returns a physical offset from which the closed span i has no live batch.
-func (t Partition) liveEnd(i int) int64 {
+// visibleEnd returns the brokers' offset from which span i of the log has no more batches that clients can see. Span i must not be the last
+// span.
+func (t Partition) visibleEnd(i int) int64 {
 	if end := t.Log.Spans[i].PEnd; end >= 0 {
 		return end
 	}
 	return t.Log.Spans[i+1].PStart
 }
 
-// Run is N offsets in a row that begin at V for clients and at P at the brokers.
-type Run struct{ V, P, N int64 }
+// OffsetRun maps N consecutive offsets between their two numberings. The offsets begin at V as clients see them, and at P in the brokers'
+// log.
+type OffsetRun struct{ V, P, N int64 }
 
-// Runs returns the offsets of a live batch that lies at the given place. flags are those of its stamp.
-func Runs(r *protocol.Recoder, b protocol.Batch, at epoch.Placed, flags uint8) ([]Run, error) {
+// OffsetRuns maps the offsets of a visible batch between the clients' numbering and the brokers'. The parameter at is the batch's position
+// in both numberings. flags are the flags that the mirror stored in the batch's header.
+func OffsetRuns(r *protocol.Recoder, b protocol.Batch, at epoch.Placed, flags uint8) ([]OffsetRun, error) {
 	if flags&epoch.FlagRenumbered == 0 {
-		return []Run{{at.V, at.P, at.PEnd - at.P}}, nil
+		return []OffsetRun{{at.V, at.P, at.PEnd - at.P}}, nil
 	}
 	shown, err := r.Undensify(b, at.V, at.Epoch, flags&epoch.FlagLogAppend != 0)
 	if err != nil {
 		return nil, err
 	}
-	var runs []Run
+	var runs []OffsetRun
 	err = r.Records(shown, func(rec protocol.RecordView) bool {
-		runs = append(runs, Run{V: at.V + int64(rec.OffsetDelta), N: 1})
+		runs = append(runs, OffsetRun{V: at.V + int64(rec.OffsetDelta), N: 1})
 		return true
 	})
 	if err != nil {
@@ -133,20 +139,21 @@ func Runs(r *protocol.Recoder, b protocol.Batch, at epoch.Placed, flags uint8) (
 	return runs, err
 }
 
-// reader reads what the brokers still have of one mirrored span.
-type reader struct {
+// spanReader reads the batches in one mirrored range of a partition's log, as far as the brokers still have them. It is used to find the
+// brokers' offset for an offset that clients see, and the reverse.
+type spanReader struct {
 	log        *epoch.Log
 	broker     kmsg.Requestor
 	query      logread.Query
 	recoder    *protocol.Recoder
 	start, end int64
-	// vStart is the span's first virtual offset, and vEnd a guess at its end.
+	// vStart is the range's first offset as clients see it. vEnd is an estimate of the range's end in the same numbering.
 	vStart, vEnd int64
 }
 
-func (t Partition) reader(ctx context.Context, span int) (r reader, err error) {
+func (t Partition) reader(ctx context.Context, span int) (r spanReader, err error) {
 	s := t.Log.Spans[span]
-	r = reader{log: t.Log, query: logread.Query{MaxBytes: 64 << 10}, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), vStart: s.VStart}
+	r = spanReader{log: t.Log, query: logread.Query{MaxBytes: 64 << 10}, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), vStart: s.VStart}
 	r.broker, r.query.Target, err = ask.Leader(ctx, t.Client, t.Topic, t.Partition)
 	if err != nil {
 		return r, err
@@ -157,7 +164,7 @@ func (t Partition) reader(ctx context.Context, span int) (r reader, err error) {
 	}
 	r.start = max(r.start, s.PStart)
 	if span+1 < len(t.Log.Spans) {
-		r.end = t.liveEnd(span)
+		r.end = t.visibleEnd(span)
 		r.vEnd = t.Log.Spans[span+1].VStart
 		return r, nil
 	}
@@ -166,8 +173,8 @@ func (t Partition) reader(ctx context.Context, span int) (r reader, err error) {
 	return r, err
 }
 
-// read returns the first live runs in [from, to), and the offset after the batches that it has read.
-func (r reader) read(ctx context.Context, from, to int64) (runs []Run, next int64, err error) {
+// read returns the offsets of the first visible batches in [from, to), and the offset after the batches that it has read.
+func (r spanReader) read(ctx context.Context, from, to int64) (runs []OffsetRun, next int64, err error) {
 	for next = from; next < to && len(runs) == 0; {
 		c, err := logread.Read(ctx, r.broker, r.query, next, to)
 		if err != nil {
@@ -176,11 +183,11 @@ func (r reader) read(ctx context.Context, from, to int64) (runs []Run, next int6
 		err = logread.Each(next, min(c.Next, to),
 			func(int64) (logread.Chunk, error) { return c, nil }, func(b protocol.Batch, _ bool) error {
 				h := logread.Header(b)
-				switch at, verdict := r.log.Classify(h); verdict {
+				switch at, class := r.log.Classify(h); class {
 				case epoch.Invalid:
 					return errors.New("this version can't read a batch's stamp")
 				case epoch.Live:
-					more, err := Runs(r.recoder, b, at, h.Flags)
+					more, err := OffsetRuns(r.recoder, b, at, h.Flags)
 					runs = append(runs, more...)
 					return err
 				}
@@ -194,13 +201,14 @@ func (r reader) read(ctx context.Context, from, to int64) (runs []Run, next int6
 	return runs, next, nil
 }
 
-// search finds the first record at or above v. If there is none, it returns the place behind the last one, and false. It
-// guesses as if the holes were spread evenly, and every third step halves the range.
-func (r reader) search(ctx context.Context, v int64) (found Run, ok bool, _ error) {
+// search finds the first record that clients see at offset v or above. If there is no such record, search returns the position after the
+// last record, and false. It interpolates, as if the offsets without records were spread evenly. Every third step bisects the range
+// instead.
+func (r spanReader) search(ctx context.Context, v int64) (found OffsetRun, ok bool, _ error) {
 	lo := r.start
 	hi := r.end
 	hiV := r.vEnd
-	behind := Run{V: r.vStart, P: r.start}
+	behind := OffsetRun{V: r.vStart, P: r.start}
 	for step := 1; lo < hi; step++ {
 		share := min(float64(v-behind.V)/float64(max(hiV-behind.V, 1)), 1)
 		if step%3 == 0 {
@@ -210,7 +218,7 @@ func (r reader) search(ctx context.Context, v int64) (found Run, ok bool, _ erro
 		runs, end, err := r.read(ctx, at, hi)
 		switch {
 		case err != nil:
-			return Run{}, false, err
+			return OffsetRun{}, false, err
 		case len(runs) == 0:
 			hi = at
 			continue
@@ -223,9 +231,9 @@ func (r reader) search(ctx context.Context, v int64) (found Run, ok bool, _ erro
 		}
 		for _, run := range runs {
 			if run.V+run.N > v {
-				return Run{V: max(v, run.V), P: run.P + max(v-run.V, 0)}, true, nil
+				return OffsetRun{V: max(v, run.V), P: run.P + max(v-run.V, 0)}, true, nil
 			}
-			behind = Run{V: run.V + run.N, P: run.P + run.N}
+			behind = OffsetRun{V: run.V + run.N, P: run.P + run.N}
 		}
 		lo = end
 	}

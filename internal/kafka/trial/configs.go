@@ -1,5 +1,5 @@
-// Package trial finds out what brokers allow, before Lockstep depends on it: which topic configs pass their policies,
-// and which rights its user has.
+// Package trial tests what brokers allow, before Lockstep depends on it: which topic configs the brokers' policies accept, and which rights
+// Lockstep's user has.
 package trial
 
 import (
@@ -13,39 +13,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Refused reports whether brokers have turned down a topic's configs. A CreateTopicPolicy or an AlterConfigPolicy
-// answers POLICY_VIOLATION, and some hosted brokers answer INVALID_CONFIG for the same.
+// Refused reports whether err means that the brokers have rejected a topic's configs. A CreateTopicPolicy or an AlterConfigPolicy causes
+// POLICY_VIOLATION. Some hosted brokers respond with INVALID_CONFIG instead.
 func Refused(err error) bool {
 	return errors.Is(err, kerr.PolicyViolation) || errors.Is(err, kerr.InvalidConfig)
 }
 
-// ErrDispensable marks the refusal of a config that the records don't need.
+// ErrDispensable means that the destination has refused a topic config that is not needed for copying the records.
 var ErrDispensable = errors.New("the copy does without a config that the destination refuses")
 
-// Configs returns the needed configs together with as many of the wanted ones as the brokers accept, and the sorted
-// keys of those that they refuse. validate must change nothing. It is called once if nothing is refused.
+// Configs finds out which of the wanted topic configs the brokers accept. granted has the needed configs and the accepted wanted configs.
+// refused has the sorted keys of the remaining wanted configs. validate must not change anything in the cluster. It is called only once if
+// nothing is refused.
 //
-// A policy names its reason only in free text, so each wanted config is tried by itself.
+// A policy gives its reason only as free text, so Configs has to try each wanted config separately.
 func Configs(
 	needed, wanted map[string]string,
 	validate func(map[string]string) error,
 ) (granted map[string]string, refused []string, err error) {
-	all := with(needed, wanted)
+	all := merged(needed, wanted)
 	if err := validate(all); !Refused(err) || len(wanted) == 0 {
 		return all, nil, err
 	}
-	granted = with(needed, nil)
+	granted = merged(needed, nil)
 	err = validate(granted)
 	if err != nil && !Refused(err) {
 		return nil, nil, err
 	}
-	// A policy may also demand a config, such as min.insync.replicas. Then the others get a second try after that one.
+	// A policy may also require a config, such as min.insync.replicas. The configs that were refused before the required config was added
+	// then get a second try.
 	refused = slices.Sorted(maps.Keys(wanted))
 	for again := true; again; {
 		unmet, keys := err != nil, refused
 		refused = nil
 		for _, key := range keys {
-			more := with(granted, map[string]string{key: wanted[key]})
+			more := merged(granted, map[string]string{key: wanted[key]})
 			switch e := validate(more); {
 			case e == nil:
 				granted, err = more, nil
@@ -60,15 +62,15 @@ func Configs(
 	return granted, refused, err
 }
 
-func with(a, b map[string]string) map[string]string {
+func merged(a, b map[string]string) map[string]string {
 	out := map[string]string{}
 	maps.Copy(out, a)
 	maps.Copy(out, b)
 	return out
 }
 
-// Explained adds the broker's own words to an error code. They are quoted, because an operator's policy chooses them.
-func Explained(err error, message string) error {
+// WithBrokerMessage adds the broker's error message to err. The message is quoted, because it may come from an operator's policy.
+func WithBrokerMessage(err error, message string) error {
 	if err == nil || message == "" {
 		return err
 	}

@@ -12,7 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Group sends a heartbeat for an unknown member. That needs Read on the group, as joining and committing do.
+// Group checks that the user has Read on a group, which joining and committing require. It sends a heartbeat for an unknown member, which
+// requires the same right.
 func Group(ctx context.Context, cl kmsg.Requestor, group string) error {
 	req := kmsg.NewPtrHeartbeatRequest()
 	req.Group = group
@@ -24,8 +25,8 @@ func Group(ctx context.Context, cl kmsg.Requestor, group string) error {
 	return refusal(err, "offsets.topic.replication.factor")
 }
 
-// Transaction ends a transaction that doesn't exist, which needs a transactional producer's rights. No producer may
-// use the id.
+// Transaction checks that the user has a transactional producer's rights for a transactional id. It sends EndTxn for a transaction that
+// doesn't exist. The id must not be in use by any producer.
 func Transaction(ctx context.Context, cl kmsg.Requestor, id string) error {
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID = id
@@ -36,23 +37,23 @@ func Transaction(ctx context.Context, cl kmsg.Requestor, id string) error {
 	return refusal(err, "transaction.state.log.replication.factor")
 }
 
-// refusal filters the error of a request that can't succeed. Most of the broker's errors prove that the request was
-// authorised, and become nil.
+// refusal interprets the error of a request that was sent only to test a right, and that can't succeed. Most error codes show that the
+// request was authorised, and refusal returns nil for them.
 func refusal(err error, factor string) error {
-	var answered *kerr.Error
+	var kafkaErr *kerr.Error
 	switch {
 	case errors.Is(err, kerr.GroupAuthorizationFailed), errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
 		return err
 	case errors.Is(err, kerr.CoordinatorNotAvailable), errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("no broker coordinates it: is %s at most the number of brokers that are up? %w", factor, err)
-	case errors.As(err, &answered):
+	case errors.As(err, &kafkaErr):
 		return nil
 	}
 	return err
 }
 
-// Lacking lists the wanted operations that the user may not do on a topic. It returns "" if the broker has not said,
-// so the topic must have been looked up with kadm.WithAuthorizedOps.
+// Lacking lists the wanted operations that the user may not perform on a topic. It returns "" if the broker has not reported the authorised
+// operations, so the topic must have been looked up with kadm.WithAuthorizedOps.
 func Lacking(t kadm.TopicDetail, want ...kadm.ACLOperation) string {
 	if len(t.AuthorizedOperations) == 0 {
 		return ""

@@ -10,10 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 )
 
-// Versions are the versions of each API that a broker offers.
+// Versions holds the API versions that a broker supports, from its ApiVersions response. It is used to check whether the broker has a
+// feature.
 type Versions struct{ *kversion.Versions }
 
-// VersionsOf asks a broker, or any broker of a client.
+// VersionsOf requests the API versions from the given broker, or from any broker of the given client.
 func VersionsOf(ctx context.Context, broker kmsg.Requestor) (Versions, error) {
 	resp, err := ask.Versions().RequestWith(ctx, broker)
 	if err != nil {
@@ -22,20 +23,20 @@ func VersionsOf(ctx context.Context, broker kmsg.Requestor) (Versions, error) {
 	return Versions{kversion.FromApiVersionsResponse(resp)}, kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// Offer reports whether the broker has a version of an API, or a later one.
-func (v Versions) Offer(key kmsg.Key, version int16) bool {
+// Supports reports whether the broker supports the given version of an API, or a later version.
+func (v Versions) Supports(key kmsg.Key, version int16) bool {
 	newest, ok := v.LookupMaxKeyVersion(key.Int16())
 	return ok && newest >= version
 }
 
-// GroupConfigs reports whether the broker keeps configs for groups. They came with Kafka 4.0, as did that version of
-// the heartbeat. An earlier broker fails a whole request that names a group's configs, and logs an error.
-func (v Versions) GroupConfigs() bool { return v.Offer(kmsg.ConsumerGroupHeartbeat, 1) }
+// HasGroupConfigs reports whether the broker supports group configs. They were added in Kafka 4.0, as was version 1 of
+// ConsumerGroupHeartbeat. An older broker fails any whole request that includes a group's configs, and logs an error.
+func (v Versions) HasGroupConfigs() bool { return v.Supports(kmsg.ConsumerGroupHeartbeat, 1) }
 
-// GroupConfigs reads a group's configs, or validates a change of them, whose right includes the other. It returns nil
-// for a broker that has no such configs.
+// GroupConfigs checks that the user may describe a group's configs or, if alter is set, change them. It only validates the change. The
+// right to change configs includes the right to describe them. GroupConfigs returns nil if the broker doesn't support group configs.
 func GroupConfigs(ctx context.Context, broker kmsg.Requestor, group string, alter bool) error {
-	if v, err := VersionsOf(ctx, broker); err != nil || !v.GroupConfigs() {
+	if v, err := VersionsOf(ctx, broker); err != nil || !v.HasGroupConfigs() {
 		return err
 	}
 	var code int16

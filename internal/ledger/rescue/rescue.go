@@ -71,10 +71,10 @@ type brokerLog struct {
 
 // describeTopics returns the metadata of the named topics, or of all topics if none is named. It fails unless each named topic is known
 // either to exist or to be absent.
-func describeTopics(ctx context.Context, cl *kgo.Client, topics ...string) (*ask.Picture, error) {
-	p, err := ask.Question{Topics: topics, All: len(topics) == 0, Patient: true}.Ask(ctx, cl)
+func describeTopics(ctx context.Context, cl *kgo.Client, topics ...string) (*ask.Snapshot, error) {
+	p, err := ask.MetadataQuery{Topics: topics, All: len(topics) == 0, WaitForBrokers: true}.Send(ctx, cl)
 	if err == nil && len(topics) > 0 {
-		err = p.Unsure()
+		err = p.TopicErr()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up the destination's topics: %w", err)
@@ -83,7 +83,7 @@ func describeTopics(ctx context.Context, cl *kgo.Client, topics ...string) (*ask
 }
 
 // logsOf returns the logs of all partitions in the metadata p, by topic and in the order of the partitions.
-func logsOf(ctx context.Context, p *ask.Picture) map[string][]*brokerLog {
+func logsOf(ctx context.Context, p *ask.Snapshot) map[string][]*brokerLog {
 	keys := slices.DeleteFunc(p.Keys(p.Topics.Names()...), func(k partkey.Key) bool { return k.Partition < 0 })
 	starts := p.Fenced().Offsets(ctx, logread.Start, keys)
 	ends := p.Fenced().Offsets(ctx, logread.HighWatermark, keys)

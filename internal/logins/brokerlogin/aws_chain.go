@@ -24,17 +24,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 )
 
-// awsChain logs in with the keys that the AWS SDK finds: in the environment, by a web identity, in the shared files, at
-// a container's endpoint, or at the instance metadata service. Each renewal walks the chain anew, because the SDK reads
-// its files only once.
+// awsChain is the SASL mechanism AWS_MSK_IAM with keys from the AWS SDK's default credential chain. The SDK looks for keys in the
+// environment, through a web identity, in the shared files, at a container's endpoint, and at the instance metadata service. Each renewal
+// builds the chain again, because the SDK reads its files only once.
 type awsChain struct {
 	profile string
-	ofUser  bool // the keys must be the profile's own
-	*renewed[aws.Auth]
+	forUser bool // the login is for a client's user, so the profile must have its own keys or role
+	*credentialCache[aws.Auth]
 }
 
 func newAWSChain(profile string) *awsChain {
-	return &awsChain{profile: profile, renewed: newRenewed[aws.Auth](0)}
+	return &awsChain{profile: profile, credentialCache: newCredentialCache[aws.Auth](0)}
 }
 
 // Name implements sasl.Mechanism.
@@ -55,13 +55,13 @@ func (c *awsChain) Authenticate(ctx context.Context, host string) (sasl.Session,
 	return keys.AsManagedStreamingIAMMechanism().Authenticate(ctx, host)
 }
 
-// try checks the SDK's settings and files, without asking any endpoint for keys.
-func (c *awsChain) try() error {
+// validate checks the SDK's settings and files, without requesting keys from any endpoint.
+func (c *awsChain) validate() error {
 	_, err := c.load(context.Background(), "")
 	return err
 }
 
-// load builds the chain. STS is asked in the given region if the SDK's settings name none.
+// load builds the SDK's credential chain. Requests to STS use the given region if the SDK's settings have no region.
 func (c *awsChain) load(ctx context.Context, region string) (sdk.Config, error) {
 	client := sdkhttp.NewBuildableClient().WithTimeout(endpointTimeout).WithTransportOptions(func(t *http.Transport) {
 		t.DisableKeepAlives = true
@@ -70,31 +70,32 @@ func (c *awsChain) load(ctx context.Context, region string) (sdk.Config, error) 
 		sdkconfig.WithSharedConfigProfile(c.profile), sdkconfig.WithDefaultRegion(region),
 		sdkconfig.WithHTTPClient(client), sdkconfig.WithLogger(logging.Nop{}),
 		sdkconfig.WithEndpointCredentialOptions(func(o *endpointcreds.Options) { o.HTTPClient = client }),
-		// The SDK would name each session of a role anew, and a broker takes that for another principal at a renewal.
+		// By default, the SDK gives each session of a role a new name. At a re-authentication, the broker would treat the new name as a
+		// different principal.
 		sdkconfig.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) {
 			o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main)
 		}),
 		sdkconfig.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) {
 			o.RoleSessionName = cmp.Or(o.RoleSessionName, clientid.Main)
 		}),
-		// The mode "auto" would ask the instance metadata service here.
+		// The mode "auto" would query the instance metadata service while the settings are loaded.
 		sdkconfig.WithDefaultsMode(sdk.DefaultsModeStandard),
-		// renewed repeats and renews, so it must see each failure and the true expiry.
+		// credentialCache does the retries and renewals itself, so the SDK must report each failure and the true expiry.
 		sdkconfig.WithRetryer(func() sdk.Retryer { return sdk.NopRetryer{} }),
 		sdkconfig.WithCredentialsCacheOptions(func(o *sdk.CredentialsCacheOptions) { o.ExpiryWindow = 0 }),
 	)
 	if err != nil {
 		return cfg, fmt.Errorf("the AWS settings in the environment or in the shared files can't be used: %w", err)
 	}
-	if c.ofUser && !slices.ContainsFunc(cfg.ConfigSources, hasOwnKeys) {
+	if c.forUser && !slices.ContainsFunc(cfg.ConfigSources, hasOwnKeys) {
 		return cfg, fmt.Errorf("the AWS profile %q would give this user Lockstep's own role: "+
 			"give it a role_arn, keys or a credential_process", c.profile)
 	}
 	return cfg, nil
 }
 
-// hasOwnKeys reports whether a source of the SDK's settings is a profile that says who its user is. For any other profile, the SDK
-// goes on to the role of the container or the machine (resolveCredsFromProfile in config/resolve_credentials.go).
+// hasOwnKeys reports whether a source of the SDK's settings is a profile with its own role, keys or credential_process. For any other
+// profile, the SDK falls back to the role of the container or the machine (resolveCredsFromProfile in config/resolve_credentials.go).
 func hasOwnKeys(source any) bool {
 	p, _ := source.(sdkconfig.SharedConfig)
 	switch {
@@ -114,17 +115,17 @@ func (c *awsChain) retrieve(ctx context.Context, region string) (keys aws.Auth, 
 	}
 	got, err := cfg.Credentials.Retrieve(ctx)
 	if err != nil {
-		return keys, ends, fmt.Errorf("AWS gave no keys (give Lockstep a role, or set sasl.aws.credentials_file): %w", withoutAnswer(err))
+		return keys, ends, fmt.Errorf("AWS gave no keys (give Lockstep a role, or set sasl.aws.credentials_file): %w", redactAWSError(err))
 	}
-	// While AWS can't renew a role's keys, it goes on accepting those that have expired.
+	// If AWS can't renew a role's keys, it keeps accepting the expired keys. So an expiry in the past is treated as unknown.
 	if got.CanExpire && got.Expires.After(time.Now()) {
 		ends = got.Expires
 	}
 	return aws.Auth{AccessKey: got.AccessKeyID, SecretKey: got.SecretAccessKey, SessionToken: got.SessionToken}, ends, nil
 }
 
-// withoutAnswer drops the free text of an endpoint and the output of a program from an error, as both may hold secrets.
-func withoutAnswer(err error) error {
+// redactAWSError removes an endpoint's free text and a credential_process's output from an error, because both may contain secrets.
+func redactAWSError(err error) error {
 	var (
 		call    *smithy.OperationError
 		refusal smithy.APIError

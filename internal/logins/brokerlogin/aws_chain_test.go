@@ -102,7 +102,7 @@ func TestAWSRolesOfPods(t *testing.T) {
 			}
 			wg.Wait()
 			require.Equal(t, "KEY1 "+x.role+"first", signedWith(t, c))
-			require.WithinDuration(t, c.ends.Add(-12*time.Minute), c.next, time.Minute, "a fifth of an hour before the end")
+			require.WithinDuration(t, c.expiry.Add(-12*time.Minute), c.next, time.Minute, "a fifth of an hour before the end")
 
 			require.NoError(t, os.WriteFile(token, []byte("second"), 0o600))
 			c.next = time.Now()
@@ -111,7 +111,7 @@ func TestAWSRolesOfPods(t *testing.T) {
 			mock.refuse.Store(true)
 			c.next = time.Now()
 			require.Equal(t, "KEY2 "+x.role+"second", signedWith(t, c), "the old keys are still good")
-			c.ends = time.Now()
+			c.expiry = time.Now()
 			for range 50 {
 				_, err := first(t, c, mskBroker)
 				require.ErrorContains(t, err, "AccessDenied")
@@ -180,6 +180,6 @@ func TestUserNeverGetsLockstepsRoleW14(t *testing.T) {
 
 	m, err := ForUser(of("billing"), "")
 	require.NoError(t, err)
-	require.Equal(t, "KEY1 arn:aws:iam::123456789012:role/billing", signedWith(t, m.(*logins).Mechanism.(*awsChain)))
+	require.Equal(t, "KEY1 arn:aws:iam::123456789012:role/billing", signedWith(t, m.(*loginThrottle).Mechanism.(*awsChain)))
 	require.Equal(t, "lockstep", mock.session.Load(), "a broker takes another name for another principal")
 }

@@ -26,7 +26,7 @@ func awsKeys(c config.AWS) (a aws.Auth, err error) {
 		}
 		key, value, ok := strings.Cut(line, "=")
 		if !ok || section != profile {
-			continue // The line is no setting of this profile.
+			continue // The line is not a setting of this profile.
 		}
 		if strings.HasPrefix(line, "#") || strings.HasPrefix(line, ";") {
 			continue // The setting is commented out.

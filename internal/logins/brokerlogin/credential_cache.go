@@ -15,33 +15,34 @@ const (
 	endpointMaxWait = 30 * time.Second
 	// unknownLife is how long a credential is used if its issuer gives no expiry.
 	unknownLife = time.Minute
-	// minRest is the least remaining lifetime with which a credential should start a session. A shorter session can't be
+	// minRemainingLife is the lifetime that a credential should have left when it starts a SASL session. A shorter session can't be
 	// renewed, because brokers require a second between two authentications.
-	minRest = 5 * time.Second
+	minRemainingLife = 5 * time.Second
 )
 
-// renewed holds a credential that expires: a token, temporary keys or a ticket. All connections to a cluster share it.
-// It is renewed after four fifths of its lifetime, in time for the sessions that end with it. After a failure its issuer
-// is not asked again for a while, however many connections want to log in.
-type renewed[T any] struct {
-	most time.Duration // if not 0, it is renewed after this time at the latest
-	turn chan struct{} // a lock that guards the fields below
-	have T
-	ends time.Time // when have expires
-	next time.Time // when to renew it, or to retry after a failure
-	wait time.Duration
-	err  error // of the last try
+// credentialCache caches and renews a credential that expires: an OAuth token, temporary AWS keys or a Kerberos ticket. All connections to
+// a cluster share the credential. It is renewed after four fifths of its lifetime, in time to renew the SASL sessions that expire with it.
+// After a failure, the cache backs off before it contacts the issuer again, however many connections want to log in.
+type credentialCache[T any] struct {
+	maxAge     time.Duration // if not 0, the credential is renewed after this time at the latest
+	turn       chan struct{} // a lock that guards the fields below
+	credential T
+	expiry     time.Time // when the credential expires
+	next       time.Time // when to renew the credential, or to retry after a failure
+	wait       time.Duration
+	err        error // the error of the last renewal
 }
 
-func newRenewed[T any](most time.Duration) *renewed[T] {
-	return &renewed[T]{most: most, turn: make(chan struct{}, 1)}
+func newCredentialCache[T any](maxAge time.Duration) *credentialCache[T] {
+	return &credentialCache[T]{maxAge: maxAge, turn: make(chan struct{}, 1)}
 }
 
-// issuer returns a new credential and its expiry, which is zero if it is unknown.
+// issuer is a function that obtains a new credential, such as an OAuth token, for a [credentialCache]. It also returns the credential's
+// expiry, or the zero time if the expiry is unknown.
 type issuer[T any] func(context.Context) (T, time.Time, error)
 
 // get returns a valid credential, and renews it first if that is due.
-func (r *renewed[T]) get(ctx context.Context, ask issuer[T]) (none T, _ error) {
+func (r *credentialCache[T]) get(ctx context.Context, issue issuer[T]) (none T, _ error) {
 	select {
 	case r.turn <- struct{}{}:
 		defer func() { <-r.turn }()
@@ -49,25 +50,25 @@ func (r *renewed[T]) get(ctx context.Context, ask issuer[T]) (none T, _ error) {
 		return none, fmt.Errorf("wait for new credentials: %w", ctx.Err())
 	}
 	if !time.Now().Before(r.next) {
-		r.renew(ctx, ask)
+		r.renew(ctx, issue)
 	}
-	if r.err == nil || time.Now().Before(r.ends) {
-		return r.have, nil // also when it could not be renewed yet
+	if r.err == nil || time.Now().Before(r.expiry) {
+		return r.credential, nil // after a failed renewal, the old credential is used until it expires
 	}
 	return none, r.err
 }
 
-// renew asks the issuer. The caller holds turn.
-func (r *renewed[T]) renew(ctx context.Context, ask issuer[T]) {
+// renew requests a new credential from the issuer. The caller must hold r.turn.
+func (r *credentialCache[T]) renew(ctx context.Context, issue issuer[T]) {
 	asked := time.Now()
 	limited, cancel := context.WithTimeout(ctx, endpointTimeout)
 	defer cancel()
-	have, ends, err := ask(limited)
+	have, ends, err := issue(limited)
 	r.err = err
 	if err != nil {
-		if !errors.Is(ctx.Err(), context.Canceled) { // that is not the issuer's fault
+		if !errors.Is(ctx.Err(), context.Canceled) { // a cancellation is not the issuer's fault, so it causes no back-off
 			r.wait = backoff.After(r.wait, endpointMinWait, endpointMaxWait)
-			r.next = time.Now().Add(backoff.Spread(r.wait, 2))
+			r.next = time.Now().Add(backoff.Jitter(r.wait, 2))
 		}
 		return
 	}
@@ -75,12 +76,12 @@ func (r *renewed[T]) renew(ctx context.Context, ask issuer[T]) {
 	if !ends.IsZero() {
 		life = ends.Sub(asked)
 	}
-	use := min(life/5*4, life-minRest)
-	if r.most > 0 {
-		use = min(use, r.most)
+	use := min(life/5*4, life-minRemainingLife)
+	if r.maxAge > 0 {
+		use = min(use, r.maxAge)
 	}
-	r.have = have
-	r.ends = asked.Add(life)
+	r.credential = have
+	r.expiry = asked.Add(life)
 	r.next = asked.Add(use)
 	r.wait = 0
 }

@@ -1,3 +1,3 @@
-// Package brokerlogin builds the options of Lockstep's own Kafka clients from the configuration, and the logins that it makes for its
-// clients' users.
+// Package brokerlogin builds the options of Lockstep's own Kafka clients from the configuration. It also builds the SASL mechanisms with
+// which Lockstep logs in at brokers on behalf of its clients.
 package brokerlogin

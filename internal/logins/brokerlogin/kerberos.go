@@ -20,22 +20,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// ticketsEvery is how long a ticket is used while the KDC answers. A ticket lasts for hours, but becomes useless when a
+// ticketMaxAge is how often a ticket is replaced, as long as the KDC responds. A ticket is valid for hours, but becomes useless when a
 // broker gets a new key.
-const ticketsEvery = 5 * time.Minute
+const ticketMaxAge = 5 * time.Minute
 
-// kerberos is the mechanism GSSAPI (RFC 4752). All brokers share one ticket-granting ticket, so that a wrong key is tried
-// seldom and locks no account.
+// kerberos implements the SASL mechanism GSSAPI (RFC 4752) for logins at brokers. The logins at all brokers share one ticket-granting
+// ticket, so that a wrong key is rarely tried and doesn't lock the account.
 type kerberos struct {
 	kdc
-	granting *renewed[ticket]
+	granting *credentialCache[ticket]
 
 	mu       sync.Mutex
-	services map[string]*renewed[ticket] // by principal
+	services map[string]*credentialCache[ticket] // service tickets, by the service's principal
 }
 
 func newKerberos(s config.SASL) *kerberos {
-	return &kerberos{kdc: kdc{s.Username, s.Kerberos}, granting: newRenewed[ticket](ticketsEvery), services: map[string]*renewed[ticket]{}}
+	return &kerberos{kdc: kdc{s.Username, s.Kerberos}, granting: newCredentialCache[ticket](ticketMaxAge), services: map[string]*credentialCache[ticket]{}}
 }
 
 // Name implements sasl.Mechanism.
@@ -45,11 +45,11 @@ func (*kerberos) Name() string { return "GSSAPI" }
 func (k *kerberos) Authenticate(ctx context.Context, addr string) (sasl.Session, []byte, error) {
 	service := k.serviceAt(addr)
 	t, err := k.ticketsFor(service).get(ctx, func(ctx context.Context) (ticket, time.Time, error) {
-		tgt, err := k.granting.get(ctx, func(ctx context.Context) (ticket, time.Time, error) { return detached(ctx, k.logIn) })
+		tgt, err := k.granting.get(ctx, func(ctx context.Context) (ticket, time.Time, error) { return awaitTicket(ctx, k.logIn) })
 		if err != nil {
 			return ticket{}, time.Time{}, err
 		}
-		return detached(ctx, func() (ticket, error) { return k.ticketFor(service, tgt) })
+		return awaitTicket(ctx, func() (ticket, error) { return k.ticketFor(service, tgt) })
 	})
 	if err != nil {
 		return nil, nil, err
@@ -74,18 +74,18 @@ func (k *kerberos) serviceAt(addr string) string {
 	return service + "/" + strings.ToLower(strings.TrimSuffix(host, "."))
 }
 
-func (k *kerberos) ticketsFor(service string) *renewed[ticket] {
+func (k *kerberos) ticketsFor(service string) *credentialCache[ticket] {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.services[service] == nil {
-		k.services[service] = newRenewed[ticket](ticketsEvery)
+		k.services[service] = newCredentialCache[ticket](ticketMaxAge)
 	}
 	return k.services[service]
 }
 
-// detached lets a context end the wait for the KDC. gokrb5 takes no context, but gives each try only 5 s, so the
-// goroutine ends by itself.
-func detached(ctx context.Context, ask func() (ticket, error)) (ticket, time.Time, error) {
+// awaitTicket runs fetch in a goroutine, and waits for the ticket or for the end of ctx. gokrb5 takes no context, but limits each try to 5
+// s, so the goroutine ends by itself.
+func awaitTicket(ctx context.Context, fetch func() (ticket, error)) (ticket, time.Time, error) {
 	type result struct {
 		ticket
 		err error
@@ -93,8 +93,8 @@ func detached(ctx context.Context, ask func() (ticket, error)) (ticket, time.Tim
 	done := make(chan result, 1)
 	go func() {
 		var r result
-		r.err = guarded("the KDC's answer", func() (err error) {
-			r.ticket, err = ask()
+		r.err = catchPanic("the KDC's answer", func() (err error) {
+			r.ticket, err = fetch()
 			return err
 		})
 		done <- r
@@ -133,14 +133,16 @@ func (t ticket) firstToken() ([]byte, error) {
 	return asn1tools.AddASNAppTag(append([]byte(mechanism+request), body...), 0), nil
 }
 
+// kerberosSession is the client's side of one Kerberos (GSSAPI) login at a broker. It holds the ticket's session key, with which it
+// verifies the broker's response.
 type kerberosSession struct{ key types.EncryptionKey }
 
-// Challenge implements sasl.Session. The broker proves that it could read the ticket, and offers its security layers.
-// Kafka uses none of them.
-func (s kerberosSession) Challenge(answer []byte) (bool, []byte, error) {
+// Challenge implements sasl.Session. The broker's response proves that the broker could decrypt the ticket, and offers SASL security
+// layers. Kafka uses no security layer, so Challenge selects none.
+func (s kerberosSession) Challenge(response []byte) (bool, []byte, error) {
 	const noLayer = 1
 	var offer gssapi.WrapToken
-	if err := offer.Unmarshal(answer, true); err != nil {
+	if err := offer.Unmarshal(response, true); err != nil {
 		return false, nil, fmt.Errorf("the broker's answer can't be read (its principal needs AES keys): %w", err)
 	}
 	if ok, _ := offer.Verify(s.key, keyusage.GSSAPI_ACCEPTOR_SEAL); !ok {

@@ -22,24 +22,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin/krb5conf"
 )
 
-// kdc gets Kerberos tickets. It reads its files for each of them, so they can change without a restart. gokrb5's own
-// sessions are not used, because they keep the first files and renew on goroutines that nobody owns.
+// kdc is a client that obtains Kerberos tickets from the key distribution centre for one principal. It rereads krb5.conf and the keytab or
+// ticket cache each time, so these files can change without a restart. It doesn't use gokrb5's own sessions, which never reread the files,
+// and which renew tickets in goroutines that Lockstep can't control.
 type kdc struct {
 	principal string
 	config.Kerberos
 }
 
-// ticket is a Kerberos ticket with what its holder needs to use it.
+// ticket is a Kerberos ticket together with the data needed to use it: the session key, the expiry, and the client's name and realm.
 type ticket struct {
 	messages.Ticket
 	key    types.EncryptionKey
 	ends   time.Time
 	client types.PrincipalName
-	realm  string // the client's
+	realm  string // the client's realm
 }
 
-// guarded turns a panic into an error, because gokrb5's parsers trust the lengths in what they read.
-func guarded(what string, do func() error) (err error) {
+// catchPanic calls do, and turns a panic into an error. gokrb5's parsers can panic, because they don't check the length fields in their
+// input.
+func catchPanic(what string, do func() error) (err error) {
 	defer func() {
 		if recover() != nil {
 			err = fmt.Errorf("%s is damaged", what)
@@ -48,21 +50,21 @@ func guarded(what string, do func() error) (err error) {
 	return do()
 }
 
-// try checks the files, without asking the KDC.
-func (k kdc) try() error {
+// validate checks the Kerberos files, without contacting the KDC.
+func (k kdc) validate() error {
 	_, me, err := k.settings()
 	if err != nil {
 		return err
 	}
 	if k.KeytabFile != "" {
-		_, err = k.keys(me)
+		_, err = k.readKeytab(me)
 	} else {
-		_, err = k.cached(me)
+		_, err = k.readTicketCache(me)
 	}
 	return err
 }
 
-// settings reads krb5.conf, and returns a ticket that has only its client.
+// settings reads krb5.conf. It also returns a ticket in which only the client's name and realm are set.
 func (k kdc) settings() (conf *krb5conf.Config, me ticket, err error) {
 	path := cmp.Or(k.ConfigFile, os.Getenv("KRB5_CONFIG"), "/etc/krb5.conf")
 	conf, err = krb5conf.Read(path)
@@ -81,7 +83,7 @@ func (k kdc) settings() (conf *krb5conf.Config, me ticket, err error) {
 	return conf, me, withUnread(conf, err)
 }
 
-// withUnread names the included files that could not be read, because what is missing may be in them.
+// withUnread adds to err the files that krb5.conf includes and that could not be read, because a missing setting may be in those files.
 func withUnread(conf *krb5conf.Config, err error) error {
 	if err == nil || len(conf.Unread) == 0 {
 		return err
@@ -89,15 +91,15 @@ func withUnread(conf *krb5conf.Config, err error) error {
 	return fmt.Errorf("%w (not everything that krb5.conf includes was read: %w)", err, errors.Join(conf.Unread...))
 }
 
-// keys reads the keytab. The parser's errors are dropped, because they quote the file.
-func (k kdc) keys(me ticket) (*keytab.Keytab, error) {
+// readKeytab reads the keytab. It drops the parser's errors, because they quote the file's secret content.
+func (k kdc) readKeytab(me ticket) (*keytab.Keytab, error) {
 	const key = "sasl.kerberos.keytab_file"
 	b, err := textfile.ReadSecret(key, k.KeytabFile)
 	if err != nil {
 		return nil, err
 	}
 	keys := keytab.New()
-	if guarded("it", func() error { return keys.Unmarshal(b) }) != nil {
+	if catchPanic("it", func() error { return keys.Unmarshal(b) }) != nil {
 		return nil, fmt.Errorf("%s: %s is no keytab, or is damaged", key, k.KeytabFile)
 	}
 	for _, e := range keys.Entries {
@@ -108,15 +110,15 @@ func (k kdc) keys(me ticket) (*keytab.Keytab, error) {
 	return nil, fmt.Errorf("%s: %s has no key of %s: compare sasl.username with the output of klist -k", key, k.KeytabFile, me.holder())
 }
 
-// cached returns the ticket-granting ticket of the ticket cache.
-func (k kdc) cached(me ticket) (ticket, error) {
+// readTicketCache returns the ticket-granting ticket from the ticket cache file.
+func (k kdc) readTicketCache(me ticket) (ticket, error) {
 	const key = "sasl.kerberos.ticket_cache_file"
 	b, err := textfile.ReadSecret(key, k.TicketCacheFile)
 	if err != nil {
 		return me, err
 	}
 	var cache credentials.CCache
-	if guarded("it", func() error { return cache.Unmarshal(b) }) != nil {
+	if catchPanic("it", func() error { return cache.Unmarshal(b) }) != nil {
 		return me, fmt.Errorf("%s: %s is no ticket cache, or is damaged", key, k.TicketCacheFile)
 	}
 	entry, ok := cache.GetEntry(grantingService(me.realm))
@@ -136,7 +138,8 @@ func grantingService(realm string) types.PrincipalName {
 	return types.NewPrincipalName(nametype.KRB_NT_SRV_INST, "krbtgt/"+realm)
 }
 
-// newKDCClient leaves FAST out, because Active Directory doesn't answer its negotiation as gokrb5 expects.
+// newKDCClient returns a gokrb5 client with FAST disabled, because Active Directory doesn't respond to the FAST negotiation as gokrb5
+// expects.
 func newKDCClient(me ticket, keys *keytab.Keytab, conf *krbconfig.Config) *client.Client {
 	return client.NewWithKeytab(me.client.PrincipalNameString(), me.realm, keys, conf, client.DisablePAFXFAST(true))
 }
@@ -148,19 +151,19 @@ func (k kdc) logIn() (ticket, error) {
 		return me, err
 	}
 	if k.KeytabFile == "" {
-		me, err = k.cached(me)
+		me, err = k.readTicketCache(me)
 		if err == nil && time.Now().After(me.ends) {
 			err = fmt.Errorf("sasl.kerberos.ticket_cache_file: the ticket in %s has expired: get a new one with kinit, or use a keytab",
 				k.TicketCacheFile)
 		}
 		return me, err
 	}
-	keys, err := k.keys(me)
+	keys, err := k.readKeytab(me)
 	if err != nil {
 		return me, err
 	}
-	// The KDC answers with the first type for which it has a key, and a keytab may hold only some of them.
-	conf.LibDefaults.DefaultTktEnctypeIDs = heldFirst(conf.LibDefaults.DefaultTktEnctypeIDs, keys, me)
+	// The KDC uses the first requested encryption type for which it has a key, but the keytab may have keys of only some types.
+	conf.LibDefaults.DefaultTktEnctypeIDs = keytabTypesFirst(conf.LibDefaults.DefaultTktEnctypeIDs, keys, me)
 	req, err := messages.NewASReqForTGT(me.realm, conf.Config, me.client)
 	if err != nil {
 		return me, err
@@ -173,20 +176,20 @@ func (k kdc) logIn() (ticket, error) {
 	return me.with(rep.KDCRepFields), nil
 }
 
-// heldFirst moves the encryption types for which a keytab has the client's key to the front.
-func heldFirst(ids []int32, keys *keytab.Keytab, me ticket) []int32 {
-	var held, others []int32
+// keytabTypesFirst reorders the encryption types, so that the types for which the keytab has the client's key come first.
+func keytabTypesFirst(ids []int32, keys *keytab.Keytab, me ticket) []int32 {
+	var inKeytab, others []int32
 	for _, id := range ids {
 		if _, _, err := keys.GetEncryptionKey(me.client, me.realm, 0, id); err == nil {
-			held = append(held, id)
+			inKeytab = append(inKeytab, id)
 		} else {
 			others = append(others, id)
 		}
 	}
-	return slices.Concat(held, others)
+	return slices.Concat(inKeytab, others)
 }
 
-// ticketFor exchanges a ticket-granting ticket for one of a service, which may be in a realm that trusts the client's.
+// ticketFor exchanges a ticket-granting ticket for a service ticket. The service may be in another realm that trusts the client's realm.
 func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
 	conf, _, err := k.settings()
 	if err != nil {
@@ -196,7 +199,7 @@ func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
 	_, host, _ := strings.Cut(name.PrincipalNameString(), "/")
 	realm = cmp.Or(realm, conf.RealmOf(host), t.realm)
 	cl := newKDCClient(t, keytab.New(), conf.Config)
-	defer cl.Destroy() // a referral starts a session
+	defer cl.Destroy() // ends the gokrb5 session that a referral starts
 	exchange := func(name types.PrincipalName, at string) error {
 		_, rep, err := cl.TGSREQGenerateAndExchange(name, at, t.Ticket, t.key, false)
 		if err != nil {
@@ -215,7 +218,7 @@ func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
 	return t, err
 }
 
-// with returns the ticket in a KDC's answer, for the same client.
+// with returns the ticket from a KDC's response, with t's client name and realm.
 func (t ticket) with(rep messages.KDCRepFields) ticket {
 	t.Ticket = rep.Ticket
 	t.key = rep.DecryptedEncPart.Key

@@ -81,7 +81,7 @@ func TestAClosedConnectionGetsNoHintThatTheFileRulesOut(t *testing.T) {
 			cl, err := kgo.NewClient(append(Options(network.Of(t.Context()), []string{ln.Addr().String()}, sec), kgo.RequestRetries(0))...)
 			require.NoError(t, err)
 			defer cl.Close()
-			err = kconn.OfClient(cl, cl.Ping(t.Context()))
+			err = kconn.ExplainClientError(cl, cl.Ping(t.Context()))
 			require.True(t, kconn.IsConnection(err), err)
 			require.ErrorContains(t, err, c.says)
 			require.NotContains(t, err.Error(), c.never)

@@ -17,27 +17,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
-// endpoint gets OAuth tokens with client credentials.
-type endpoint struct {
+// tokenEndpoint is a client of an OAuth token endpoint. It obtains tokens for OAUTHBEARER logins with the client credentials grant, and
+// caches them.
+type tokenEndpoint struct {
 	o config.OAuth
-	*renewed[string]
-	unencoded bool // the way in which the endpoint last took the secret; only a renewal touches it
+	*credentialCache[string]
+	// unencoded is true if the endpoint last accepted the client id and secret without URL encoding. Only a renewal accesses this field.
+	unencoded bool
 }
 
-func newEndpoint(o config.OAuth) *endpoint { return &endpoint{o: o, renewed: newRenewed[string](0)} }
+func newTokenEndpoint(o config.OAuth) *tokenEndpoint {
+	return &tokenEndpoint{o: o, credentialCache: newCredentialCache[string](0)}
+}
 
-// try checks that the configured secrets and files are readable, without contacting the endpoint.
-func (e *endpoint) try() error {
+// validate checks that the configured secrets and files are readable, without contacting the endpoint.
+func (e *tokenEndpoint) validate() error {
 	_, _, err := e.settings()
 	return err
 }
 
 // token returns a valid token.
-func (e *endpoint) token(ctx context.Context) (string, error) { return e.get(ctx, e.issue) }
+func (e *tokenEndpoint) token(ctx context.Context) (string, error) { return e.get(ctx, e.issue) }
 
-func (e *endpoint) issue(ctx context.Context) (string, time.Time, error) {
+func (e *tokenEndpoint) issue(ctx context.Context) (string, time.Time, error) {
 	asked := time.Now()
-	t, err := e.ask(ctx)
+	t, err := e.fetchToken(ctx)
 	switch {
 	case err != nil:
 	case !isToken(t.AccessToken):
@@ -51,7 +55,7 @@ func (e *endpoint) issue(ctx context.Context) (string, time.Time, error) {
 }
 
 // host returns the endpoint's host for messages. The path and query may hold secrets.
-func (e *endpoint) host() string {
+func (e *tokenEndpoint) host() string {
 	u, err := url.Parse(e.o.TokenURL)
 	if err != nil {
 		return "the endpoint"
@@ -59,37 +63,38 @@ func (e *endpoint) host() string {
 	return u.Host
 }
 
-func (e *endpoint) ask(ctx context.Context) (*oauth2.Token, error) {
+func (e *tokenEndpoint) fetchToken(ctx context.Context) (*oauth2.Token, error) {
 	c, hc, err := e.settings()
 	if err != nil {
 		return nil, err
 	}
 	defer hc.CloseIdleConnections()
-	// RFC 6749 has the id and the secret URL-encoded in the header. Kafka's clients by default send them as they are, and
-	// some endpoints take only that. So a refusal is followed by one try in the other way, if that differs.
+	// RFC 6749 requires the client id and secret to be URL-encoded in the header. Kafka's clients send them unencoded by default, and some
+	// endpoints accept only that form. So after a refusal, try once more with the other form, if the two forms differ.
 	differs := url.QueryEscape(c.ClientID) != c.ClientID || url.QueryEscape(c.ClientSecret) != c.ClientSecret
-	t, err := request(ctx, c, *hc, e.unencoded)
+	t, err := requestToken(ctx, c, *hc, e.unencoded)
 	if re, ok := errors.AsType[*oauth2.RetrieveError](err); ok && differs && re.Response.StatusCode < http.StatusTooManyRequests {
-		if other, again := request(ctx, c, *hc, !e.unencoded); again == nil {
+		if other, again := requestToken(ctx, c, *hc, !e.unencoded); again == nil {
 			t = other
 			err = nil
 			e.unencoded = !e.unencoded
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("token endpoint %s: %w", e.host(), explain(err))
+		return nil, fmt.Errorf("token endpoint %s: %w", e.host(), redactOAuthError(err))
 	}
 	return t, nil
 }
 
-func request(ctx context.Context, c *clientcredentials.Config, hc http.Client, unencoded bool) (*oauth2.Token, error) {
+func requestToken(ctx context.Context, c *clientcredentials.Config, hc http.Client, unencoded bool) (*oauth2.Token, error) {
 	if unencoded {
 		hc.Transport = basicAuth{hc.Transport, c.ClientID, c.ClientSecret}
 	}
 	return c.Token(context.WithValue(ctx, oauth2.HTTPClient, &hc))
 }
 
-// basicAuth replaces the header that x/oauth2 has encoded.
+// basicAuth is an HTTP transport that sends the OAuth client id and secret without URL encoding, because some token endpoints accept only
+// that form. It replaces the Authorization header that x/oauth2 has set.
 type basicAuth struct {
 	next       http.RoundTripper
 	id, secret string
@@ -102,9 +107,9 @@ func (b basicAuth) RoundTrip(r *http.Request) (*http.Response, error) {
 	return b.next.RoundTrip(r)
 }
 
-// explain reduces an endpoint's error to the HTTP status and the code from RFC 6749, because its other text may repeat
-// secrets from the request.
-func explain(err error) error {
+// redactOAuthError reduces a token endpoint's error to the HTTP status and the error code from RFC 6749, because the remaining text may
+// repeat secrets from the request.
+func redactOAuthError(err error) error {
 	var re *oauth2.RetrieveError
 	if errors.As(err, &re) {
 		what := "the answer is not that of a token endpoint"
@@ -121,7 +126,7 @@ func explain(err error) error {
 		return fmt.Errorf("HTTP status %s: %s", status, what)
 	}
 	var ue *url.Error
-	if errors.As(err, &ue) { // its text has the whole URL
+	if errors.As(err, &ue) { // the text of a url.Error contains the whole URL
 		return ue.Err
 	}
 	return err
@@ -140,7 +145,7 @@ var oauthErrors = map[string]string{
 var errRedirect = errors.New("the token endpoint answers with a redirect, which would take the secret elsewhere: give its own URL")
 
 // settings reads the files that the configuration names.
-func (e *endpoint) settings() (*clientcredentials.Config, *http.Client, error) {
+func (e *tokenEndpoint) settings() (*clientcredentials.Config, *http.Client, error) {
 	pass, err := secret("sasl.oauth.client_secret", e.o.ClientSecretFile, e.o.ClientSecretEnv)
 	if err != nil {
 		return nil, nil, err
@@ -150,7 +155,7 @@ func (e *endpoint) settings() (*clientcredentials.Config, *http.Client, error) {
 		return nil, nil, err
 	}
 	tc := trust.Config(net.JoinHostPort((&url.URL{Host: e.host()}).Hostname(), "443"))
-	tc.ServerName = "" // the transport fills it in, for a proxy too
+	tc.ServerName = "" // the transport sets the server name itself, also for an HTTP proxy
 	c := &clientcredentials.Config{
 		ClientID: e.o.ClientID, ClientSecret: pass, TokenURL: e.o.TokenURL,
 		Scopes: strings.Fields(e.o.Scope), AuthStyle: oauth2.AuthStyleInHeader,

@@ -19,7 +19,7 @@ func TestTheEncodingOfTheSecretIsRemembered(t *testing.T) {
 		}
 		grant(w, "token", 1000)
 	})
-	e := newEndpoint(config.OAuth{TokenURL: srv.URL, ClientID: "lockstep", ClientSecretFile: write(t, "secret", "a+b/c=")})
+	e := newTokenEndpoint(config.OAuth{TokenURL: srv.URL, ClientID: "lockstep", ClientSecretFile: write(t, "secret", "a+b/c=")})
 	for _, asked := range []int{2, 3, 4} {
 		e.next = time.Now()
 		_, err := e.token(t.Context())

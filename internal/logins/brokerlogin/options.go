@@ -26,7 +26,7 @@ type Security struct {
 	SASL sasl.Mechanism  // nil: none
 }
 
-// NewSecurity reads the files that the configuration names.
+// NewSecurity builds a cluster's TLS and SASL settings, and reads the files that they refer to.
 func NewSecurity(what string, t config.TLS, s config.SASL) (Security, error) {
 	tc, err := t.Client(what)
 	if err != nil {
@@ -37,12 +37,12 @@ func NewSecurity(what string, t config.TLS, s config.SASL) (Security, error) {
 		return Security{}, err
 	}
 	if m != nil {
-		m = newLogins(m, loginsAtOnce, loginPatience)
+		m = newLoginThrottle(m, loginsAtOnce, loginTimeout)
 	}
 	return Security{TLS: tc, SASL: m}, nil
 }
 
-// dialTimeout is for TCP and TLS together.
+// dialTimeout limits the TCP connect and the TLS handshake together.
 const dialTimeout = 10 * time.Second
 
 // dial opens a connection with the TLS settings as they are now.
@@ -60,7 +60,7 @@ func (s Security) dial(ctx context.Context, on network.Net, addr string) (net.Co
 	secured := tls.Client(c, s.TLS.Config(addr))
 	if err := secured.HandshakeContext(ctx); err != nil {
 		_ = c.Close()
-		return nil, kconn.OfHandshake(err)
+		return nil, kconn.WrapHandshakeError(err)
 	}
 	return secured, nil
 }
@@ -77,8 +77,8 @@ func (s Security) TLSFor() func(addr string) *tls.Config {
 func Options(on network.Net, bootstrap []string, sec Security) []kgo.Opt {
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(bootstrap...), kgo.ClientID(clientid.Main),
-		// kgo sends a request to the leaders in its metadata cache. Its default age of 5 s would hide new leaders and
-		// topics for too long.
+		// kgo sends requests to the leaders in its metadata cache. With kgo's default minimum age of 5 s, new leaders and topics would be
+		// noticed too late.
 		kgo.MetadataMinAge(100 * time.Millisecond),
 		kgo.MaxVersions(kconn.ClientVersions()),
 		kgo.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) { return sec.dial(ctx, on, addr) }),
@@ -89,7 +89,7 @@ func Options(on network.Net, bootstrap []string, sec Security) []kgo.Opt {
 	return slices.Clip(append(opts, transit.Options()...))
 }
 
-// Source is Options for a mirror's source.
+// Source returns the kgo client options and the security settings for a mirror's source.
 func Source(on network.Net, s config.Source) ([]kgo.Opt, Security, error) {
 	sec, err := NewSecurity("source "+strings.Join(s.Bootstrap, ","), s.TLS, s.SASL)
 	if err != nil {
@@ -98,7 +98,7 @@ func Source(on network.Net, s config.Source) ([]kgo.Opt, Security, error) {
 	return Options(on, s.Bootstrap, sec), sec, nil
 }
 
-// Destination is Options for the destination.
+// Destination returns the kgo client options and the security settings for the destination.
 func Destination(on network.Net, d config.Destination) ([]kgo.Opt, Security, error) {
 	sec, err := NewSecurity("destination", d.TLS, d.SASL)
 	if err != nil {

@@ -18,8 +18,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// Mechanism returns the configured SASL mechanism, or nil. It reads the secrets once, so that a mistake fails the
-// start. Each login, or each renewal of what expires, reads them again, so new ones take effect without a restart (AU-01).
+// Mechanism returns the configured SASL mechanism, or nil if none is configured. It reads the secrets at once, so that a mistake is found
+// at startup. Each login, or each renewal of an expiring credential, reads the secrets again, so new secrets take effect without a restart
+// (AU-01).
 func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	var m sasl.Mechanism
 	var try func() error
@@ -56,8 +57,8 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 			return err
 		}
 		if s.OAuth.TokenURL != "" {
-			e := newEndpoint(s.OAuth)
-			token, try = e.token, e.try
+			e := newTokenEndpoint(s.OAuth)
+			token, try = e.token, e.validate
 		}
 		m = oauth.Oauth(func(ctx context.Context) (oauth.Auth, error) {
 			t, err := token(ctx)
@@ -66,7 +67,7 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	case "AWS_MSK_IAM":
 		if s.AWS.CredentialsFile == "" {
 			c := newAWSChain(s.AWS.Profile)
-			m, try = c, c.try
+			m, try = c, c.validate
 			break
 		}
 		m = aws.ManagedStreamingIAM(func(context.Context) (aws.Auth, error) { return awsKeys(s.AWS) })
@@ -76,7 +77,7 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 		}
 	case "GSSAPI":
 		k := newKerberos(s)
-		m, try = k, k.try
+		m, try = k, k.validate
 	default:
 		return nil, fmt.Errorf("sasl.mechanism %q is not supported", s.Mechanism)
 	}
@@ -104,8 +105,9 @@ func secret(key, file, env string) (string, error) {
 	return v, nil
 }
 
-// ownPassword is Lockstep's password at a cluster. Only the brokers can revoke it, so the last one stays in use while
-// its file is being written, or is unusable. The instance's check of its own files reports that.
+// ownPassword reads the SASL password of Lockstep's own user at a cluster, and remembers the last password that it could read. That
+// password stays in use while the file is being written or is unusable, because only the brokers can revoke a password. The instance's
+// check of its own files reports an unusable file.
 type ownPassword struct {
 	of   config.SASL
 	last atomic.Pointer[string]

@@ -219,9 +219,9 @@ func TestClientCredentials(t *testing.T) {
 	require.Equal(t, 1, srv.count())
 }
 
-func newTestEndpoint(t *testing.T, url string) *endpoint {
+func newTestEndpoint(t *testing.T, url string) *tokenEndpoint {
 	t.Helper()
-	return newEndpoint(config.OAuth{TokenURL: url, ClientID: "lockstep", ClientSecretFile: write(t, "secret", canary)})
+	return newTokenEndpoint(config.OAuth{TokenURL: url, ClientID: "lockstep", ClientSecretFile: write(t, "secret", canary)})
 }
 
 func TestTokenIsRenewed(t *testing.T) {
@@ -247,7 +247,7 @@ func TestTokenIsRenewed(t *testing.T) {
 	got, err = e.token(t.Context())
 	require.NoError(t, err, "the old one is still good")
 	require.Equal(t, "token-2", got)
-	e.ends, e.next = time.Now(), time.Now()
+	e.expiry, e.next = time.Now(), time.Now()
 	_, err = e.token(t.Context())
 	require.ErrorContains(t, err, "HTTP status 503")
 }
@@ -515,7 +515,7 @@ func TestNoLoginStorm(t *testing.T) {
 		}
 		require.Less(t, tries.Load(), int64(20))
 		require.ErrorContains(t, dial(t.Context()), "not accepted")
-		l := sec.SASL.(*logins)
+		l := sec.SASL.(*loginThrottle)
 		for range 20 {
 			l.mu.Lock()
 			l.next = time.Now()

@@ -12,11 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// A user's clients log in by the thousand after a switch. The end of each such login is told, so a slow one need not be taken for
-// a refusal.
+// These are the limits for logins on behalf of clients. After a switch, thousands of one user's clients may log in at once. The outcome of
+// each such login is reported to the throttle, so the timeout can be long, and a slow login is not mistaken for a refusal.
 const (
-	userLoginsAtOnce  = 256
-	userLoginPatience = endpointTimeout + 5*time.Second
+	userLoginsAtOnce = 256
+	userLoginTimeout = endpointTimeout + 5*time.Second
 )
 
 // Password reads the password of PLAIN or SCRAM. It returns "" for any other mechanism.
@@ -27,8 +27,8 @@ func Password(s config.SASL) (string, error) {
 	return secret("sasl.password", s.PasswordFile, s.PasswordEnv)
 }
 
-// ForUser returns the mechanism with which Lockstep logs in for one of its clients' users, or nil. The caller reads the password,
-// so that it changes together with the user name.
+// ForUser returns the SASL mechanism with which Lockstep logs in on behalf of a client's user, or nil if s has no mechanism. The caller
+// reads the password, so that the password and the user name change together.
 func ForUser(s config.SASL, password string) (m sasl.Mechanism, err error) {
 	switch {
 	case s.Mechanism == "PLAIN":
@@ -37,22 +37,22 @@ func ForUser(s config.SASL, password string) (m sasl.Mechanism, err error) {
 		m, err = SCRAM(s.Mechanism, s.Username, password)
 	case s.Mechanism == "AWS_MSK_IAM" && s.AWS.CredentialsFile == "":
 		c := newAWSChain(s.AWS.Profile)
-		c.ofUser = true
+		c.forUser = true
 		m = c
-		err = c.try()
+		err = c.validate()
 	default:
 		m, err = Mechanism(s)
 	}
 	if m == nil || err != nil {
 		return nil, err
 	}
-	return newLogins(m, userLoginsAtOnce, userLoginPatience), nil
+	return newLoginThrottle(m, userLoginsAtOnce, userLoginTimeout), nil
 }
 
-// SCRAM returns a mechanism that derives its keys only once. [SCRAMHash] must know its name.
+// SCRAM returns a SCRAM mechanism that derives its keys only once. The mechanism's name must be one that [SCRAMHash] supports.
 func SCRAM(mechanism, user, password string) (sasl.Mechanism, error) {
 	client, err := SCRAMHash(mechanism).NewClientUnprepped(user, password, "") // Kafka applies no SASLprep
-	return scramKeeper{mechanism, client}, err
+	return cachingSCRAM{mechanism, client}, err
 }
 
 // SCRAMHash returns the hash of a mechanism, or nil if it is not SCRAM.
@@ -66,26 +66,28 @@ func SCRAMHash(mechanism string) scram.HashGeneratorFcn {
 	return nil
 }
 
-// scramKeeper keeps the keys that it has derived from the password. franz-go's SCRAM spends milliseconds on them at each login.
-type scramKeeper struct {
+// cachingSCRAM is a SASL SCRAM mechanism for logins at brokers that caches the keys derived from the password. franz-go's SCRAM spends
+// milliseconds on deriving the keys again at each login.
+type cachingSCRAM struct {
 	name   string
 	client *scram.Client
 }
 
-func (k scramKeeper) Name() string { return k.name }
+func (k cachingSCRAM) Name() string { return k.name }
 
-func (k scramKeeper) Authenticate(context.Context, string) (sasl.Session, []byte, error) {
+func (k cachingSCRAM) Authenticate(context.Context, string) (sasl.Session, []byte, error) {
 	s := scramSession{k.client.NewConversation()}
 	_, first, err := s.Challenge(nil)
 	return s, first, err
 }
 
+// scramSession is the client's side of one SCRAM login at a broker. It adapts the SCRAM library's conversation to franz-go's sasl.Session.
 type scramSession struct{ *scram.ClientConversation }
 
-func (s scramSession) Challenge(answer []byte) (done bool, token []byte, _ error) {
-	next, err := s.Step(string(answer))
+func (s scramSession) Challenge(response []byte) (done bool, token []byte, _ error) {
+	next, err := s.Step(string(response))
 	switch {
-	case err != nil: // its text quotes the answer
+	case err != nil: // err is dropped, because its text quotes the broker's response
 		return false, nil, errors.New("the broker's answer is malformed, or does not prove that it knows the password")
 	case s.Valid():
 		return true, nil, nil

@@ -16,41 +16,42 @@ import (
 )
 
 const (
-	loginPatience = 2 * time.Second // a login that isn't accepted by then counts as refused
-	loginMinWait  = time.Second
-	loginMaxWait  = 30 * time.Second
-	loginsAtOnce  = 8 // concurrent logins while the credentials are known to be good
+	loginTimeout = 2 * time.Second // a login that isn't accepted within this time counts as refused
+	loginMinWait = time.Second
+	loginMaxWait = 30 * time.Second
+	loginsAtOnce = 8 // concurrent logins while the credentials are known to be good
 )
 
-// logins throttles the logins to a cluster, so that not every connection tries a wrong or locked user. It allows one
-// login at a time until one is accepted. After each refusal it pauses, twice as long each time and up to 30 s. kgo
-// doesn't tell a mechanism about a refusal, so an unfinished login counts as refused after loginPatience.
-type logins struct {
+// loginThrottle wraps a SASL mechanism and throttles its logins at a cluster, so that not every connection tries a wrong password or a
+// locked user. It allows one login at a time until a login is accepted. After each refusal it pauses, twice as long each time and up to 30
+// s. kgo doesn't report a refusal to the mechanism, so a login that is unfinished after a timeout counts as refused.
+type loginThrottle struct {
 	sasl.Mechanism
-	atOnce   int
-	patience time.Duration
-	first    turn.Turn // in the queue; each end of a login wakes only its holder, and not thousands
+	atOnce  int
+	timeout time.Duration
+	// queue orders the waiting logins. When a login ends, only the holder of queue is woken, instead of thousands of waiters.
+	queue turn.Turn
 
-	mu      sync.Mutex
-	open    map[*login]time.Time // logins in progress, with their start times
-	good    bool                 // the last one that ended was accepted
-	refused int                  // in a row
-	next    time.Time            // the earliest time for the next login
-	why     error                // the broker's last error, if known
-	ended   chan struct{}        // closed when one of open ends
+	mu                  sync.Mutex
+	open                map[*loginAttempt]time.Time // logins in progress, with their start times
+	lastAccepted        bool                        // the last login that ended was accepted
+	consecutiveRefusals int
+	next                time.Time     // the earliest time for the next login
+	lastErr             error         // the broker's last error, if known
+	ended               chan struct{} // closed and replaced whenever a login in progress ends
 }
 
-func newLogins(m sasl.Mechanism, atOnce int, patience time.Duration) *logins {
-	return &logins{Mechanism: m, atOnce: atOnce, patience: patience, open: map[*login]time.Time{}, ended: make(chan struct{})}
+func newLoginThrottle(m sasl.Mechanism, atOnce int, timeout time.Duration) *loginThrottle {
+	return &loginThrottle{Mechanism: m, atOnce: atOnce, timeout: timeout, open: map[*loginAttempt]time.Time{}, ended: make(chan struct{})}
 }
 
-// HeldBackError means that a login was not tried, because the previous one was refused.
-type HeldBackError struct {
-	In  time.Duration // until the next one is tried
+// BackoffError is the error of a SASL login that was not attempted, because Lockstep is backing off after the previous login was refused.
+type BackoffError struct {
+	In  time.Duration // the time until the next login may be attempted
 	Why error         // the broker's error, if known
 }
 
-func (e *HeldBackError) Error() string {
+func (e *BackoffError) Error() string {
 	if errors.As(e.Why, new(unfinishedError)) {
 		return fmt.Sprintf("%v, the next one is tried in %s", e.Why, e.In)
 	}
@@ -61,9 +62,10 @@ func (e *HeldBackError) Error() string {
 	return text
 }
 
-func (e *HeldBackError) Unwrap() error { return e.Why }
+func (e *BackoffError) Unwrap() error { return e.Why }
 
-// unfinishedError stands for a login of which nobody has told the end. It may have been slow, or refused.
+// unfinishedError is the error for a SASL login whose outcome was not reported within the timeout. The broker may have been slow, or may
+// have refused the login.
 type unfinishedError struct{ within time.Duration }
 
 func (unfinishedError) Timeout() bool { return true }
@@ -72,20 +74,21 @@ func (e unfinishedError) Error() string {
 	return fmt.Sprintf("the last login did not finish within %s (the broker is slow, or the credentials are wrong)", e.within)
 }
 
-// login is one attempt to log in.
-type login struct {
+// loginAttempt is one SASL login at a broker. It wraps the mechanism's session, and reports the outcome to the [loginThrottle], which backs
+// off after refusals.
+type loginAttempt struct {
 	sasl.Session
-	of *logins
+	throttle *loginThrottle
 }
 
 // Authenticate implements sasl.Mechanism.
-func (l *logins) Authenticate(ctx context.Context, host string) (sasl.Session, []byte, error) {
-	in, err := l.enter(ctx)
+func (l *loginThrottle) Authenticate(ctx context.Context, host string) (sasl.Session, []byte, error) {
+	in, err := l.admit(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	session, msg, err := l.Mechanism.Authenticate(ctx, host)
-	if err != nil { // the broker has seen nothing of it
+	if err != nil { // nothing was sent to the broker, so this is not a refusal
 		l.mu.Lock()
 		l.end(in)
 		l.mu.Unlock()
@@ -95,30 +98,30 @@ func (l *logins) Authenticate(ctx context.Context, host string) (sasl.Session, [
 	return in, msg, nil
 }
 
-// enter waits for a turn.
-func (l *logins) enter(ctx context.Context) (*login, error) {
-	if err := l.first.Take(ctx); err != nil {
+// admit waits until another login may begin, and registers that login. During a back-off, it returns a [BackoffError] instead.
+func (l *loginThrottle) admit(ctx context.Context) (*loginAttempt, error) {
+	if err := l.queue.Take(ctx); err != nil {
 		return nil, fmt.Errorf("wait for another login to end: %w", err)
 	}
-	defer l.first.End()
+	defer l.queue.End()
 	for {
 		l.mu.Lock()
 		now := time.Now()
-		oldest := l.sweep(now)
+		oldest := l.expireOverdue(now)
 		if now.Before(l.next) {
-			err := &HeldBackError{In: time.Until(l.next).Round(100 * time.Millisecond), Why: l.why}
+			err := &BackoffError{In: time.Until(l.next).Round(100 * time.Millisecond), Why: l.lastErr}
 			l.mu.Unlock()
 			return nil, err
 		}
-		if most := 1 + b2i(l.good)*(l.atOnce-1); len(l.open) < most {
-			in := &login{of: l}
+		if most := 1 + b2i(l.lastAccepted)*(l.atOnce-1); len(l.open) < most {
+			in := &loginAttempt{throttle: l}
 			l.open[in] = now
 			l.mu.Unlock()
 			return in, nil
 		}
 		ended := l.ended
 		l.mu.Unlock()
-		wait := time.NewTimer(time.Until(oldest.Add(l.patience)))
+		wait := time.NewTimer(time.Until(oldest.Add(l.timeout)))
 		select {
 		case <-ended:
 		case <-wait.C:
@@ -137,14 +140,15 @@ func b2i(b bool) int {
 	return 0
 }
 
-// sweep counts overdue logins as refused, and returns the start of the oldest remaining one.
-func (l *logins) sweep(now time.Time) (oldest time.Time) {
+// expireOverdue treats the logins that have timed out as refused. It returns the start time of the oldest remaining login.
+func (l *loginThrottle) expireOverdue(now time.Time) (oldest time.Time) {
 	oldest = now
 	for in, began := range l.open {
 		switch {
-		case now.Sub(began) >= l.patience:
+		case now.Sub(began) >= l.timeout:
 			l.end(in)
-			l.refuse(now, cmp.Or[error](l.why, unfinishedError{l.patience})) // a refusal holds until a login is accepted
+			// an earlier refusal's error is kept until a login is accepted
+			l.backOff(now, cmp.Or[error](l.lastErr, unfinishedError{l.timeout}))
 		case began.Before(oldest):
 			oldest = began
 		}
@@ -153,7 +157,7 @@ func (l *logins) sweep(now time.Time) (oldest time.Time) {
 }
 
 // end removes a login and reports whether it was still open.
-func (l *logins) end(in *login) bool {
+func (l *loginThrottle) end(in *loginAttempt) bool {
 	if _, ok := l.open[in]; !ok {
 		return false
 	}
@@ -163,49 +167,49 @@ func (l *logins) end(in *login) bool {
 	return true
 }
 
-// refuse delays the next login. Refusals of concurrent logins count as one.
-func (l *logins) refuse(now time.Time, why error) {
-	l.good = false
-	l.why = why
+// backOff delays the next login after a refusal. Refusals of concurrent logins count as one refusal.
+func (l *loginThrottle) backOff(now time.Time, why error) {
+	l.lastAccepted = false
+	l.lastErr = why
 	if now.Before(l.next) {
 		return
 	}
-	wait := backoff.Doubled(l.refused, loginMinWait, loginMaxWait)
-	l.refused++
-	l.next = now.Add(backoff.Spread(wait, 2))
+	wait := backoff.Doubled(l.consecutiveRefusals, loginMinWait, loginMaxWait)
+	l.consecutiveRefusals++
+	l.next = now.Add(backoff.Jitter(wait, 2))
 }
 
 // Challenge implements sasl.Session.
-func (in *login) Challenge(answer []byte) (bool, []byte, error) {
-	done, msg, err := in.Session.Challenge(answer)
+func (in *loginAttempt) Challenge(response []byte) (bool, []byte, error) {
+	done, msg, err := in.Session.Challenge(response)
 	if err == nil && !done {
 		return done, msg, nil
 	}
-	l := in.of
+	l := in.throttle
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
 	case !l.end(in) && err != nil:
 	case err != nil:
-		l.refuse(time.Now(), nil)
+		l.backOff(time.Now(), nil)
 	default:
-		l.good = true
-		l.refused = 0
+		l.lastAccepted = true
+		l.consecutiveRefusals = 0
 		l.next = time.Time{}
-		l.why = nil
+		l.lastErr = nil
 	}
 	return done, msg, err
 }
 
-// Failed implements kconn.Failer.
-func (in *login) Failed(err error, refused bool) {
-	l := in.of
+// Failed implements [kconn.FailureObserver].
+func (in *loginAttempt) Failed(err error, refused bool) {
+	l := in.throttle
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.end(in)
-	if refused { // also one that was overdue, so that the broker's word replaces the guess
-		l.refuse(time.Now(), err)
+	if refused { // even if the login has timed out, so that the broker's error replaces the unfinishedError
+		l.backOff(time.Now(), err)
 	}
 }
 
-var _ kconn.Failer = (*login)(nil)
+var _ kconn.FailureObserver = (*loginAttempt)(nil)

@@ -1,5 +1,5 @@
-// Package saslserver answers the frames of a client's SASL login as a broker does (SaslServerAuthenticator), and has no socket.
-// Package users verifies the messages in them.
+// Package saslserver responds to the frames of a client's SASL login as a broker's SaslServerAuthenticator does. It does no network I/O.
+// Package users verifies the SASL messages inside the frames.
 package saslserver
 
 import (
@@ -16,7 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// MaxFrame is the size of the largest frame before a login. Some services take a signed token of a few kilobytes as the password.
+// MaxFrame is the size limit for a frame from a client that has not logged in yet. It allows for services whose password is a signed token
+// of a few kilobytes.
 const MaxFrame = 16 << 10
 
 // IsSASL reports whether a request belongs to a login.
@@ -24,28 +25,31 @@ func IsSASL(key int16) bool {
 	return key == protocol.KeySaslHandshake || key == protocol.KeySaslAuthenticate
 }
 
-// Server follows the login of one connection. One goroutine at a time may use it.
+// Server is the server's side of the SASL login on one client connection. It responds to SaslHandshake and SaslAuthenticate requests in a
+// broker's place, so that Lockstep can verify the client itself. Only one goroutine at a time may use it.
 type Server struct {
 	Users *users.Files
 	From  netip.Addr
 
-	proof *users.Proof // nil before the handshake
-	bare  bool
+	exchange   *users.SASLExchange // nil before the handshake
+	headerless bool
 }
 
-// Begun reports whether the client has made its handshake. All its frames must then go to [Server.Take].
-func (s *Server) Begun() bool { return s.proof != nil }
+// Begun reports whether the client has completed the SASL handshake. From then on, all frames of the login must be passed to
+// [Server.Handle].
+func (s *Server) Begun() bool { return s.exchange != nil }
 
-// Bare reports whether the client's frames have no header, as after version 0 of the handshake.
-func (s *Server) Bare() bool { return s.bare }
+// Headerless reports whether the client sends its SASL messages without a request header, as it does after version 0 of the handshake.
+func (s *Server) Headerless() bool { return s.headerless }
 
-// ChangesPassword reports whether a frame is the first message of a user that has two passwords. It changes nothing, and doesn't block.
+// ChangesPassword reports whether a frame is the first SASL message of a user whose password is being changed, and who therefore has two
+// passwords. It doesn't change the Server, and doesn't block.
 func (s *Server) ChangesPassword(frame []byte) bool {
 	if !s.Begun() {
 		return false
 	}
-	if s.bare {
-		return s.proof.ChangesPassword(string(frame))
+	if s.headerless {
+		return s.exchange.ChangesPassword(string(frame))
 	}
 	hdr, err := protocol.ParseRequestHeader(frame)
 	if err != nil || hdr.Key != protocol.KeySaslAuthenticate {
@@ -53,27 +57,29 @@ func (s *Server) ChangesPassword(frame []byte) bool {
 	}
 	var q kmsg.SASLAuthenticateRequest
 	err = protocol.DecodeBody(hdr.Version, frame[hdr.HeaderLen:], &q)
-	return err == nil && s.proof.ChangesPassword(string(q.SASLAuthBytes))
+	return err == nil && s.exchange.ChangesPassword(string(q.SASLAuthBytes))
 }
 
-// Result is what follows from one frame.
+// Result is the outcome of handling one frame of a client's SASL login: the response to send, and the verified user or an error once the
+// login has ended.
 type Result struct {
-	Frame []byte        // the answer with its size, or nil
-	Body  []byte        // the part of it behind the header
-	User  *users.Client // not nil: the login is complete
-	Err   error         // not nil: the connection must close after the answer; it quotes nothing that may be a secret
+	Frame []byte        // the response with its size prefix, or nil
+	Body  []byte        // the response without its size prefix and header
+	User  *users.Client // set when the login is complete
+	// If Err is set, the connection must be closed after the response is sent. Err quotes nothing that may be a secret.
+	Err error
 }
 
 var errMalformed = errors.New("a request of the client's login is malformed")
 
-// Take handles a frame without its size. It may block until ctx ends.
-func (s *Server) Take(ctx context.Context, frame []byte) (r Result) {
-	if s.bare {
-		answer, user, err := s.proof.Step(ctx, string(frame))
+// Handle processes one frame from the client, given without its size prefix. It may block until ctx ends.
+func (s *Server) Handle(ctx context.Context, frame []byte) (r Result) {
+	if s.headerless {
+		resp, user, err := s.exchange.Step(ctx, string(frame))
 		r.User = user
 		r.Err = err
 		if err == nil {
-			r.answer(nil, []byte(answer))
+			r.setResponse(nil, []byte(resp))
 		}
 		return r
 	}
@@ -81,27 +87,27 @@ func (s *Server) Take(ctx context.Context, frame []byte) (r Result) {
 	if api, _ := protocol.LookupAPI(hdr.Key); err != nil || hdr.Version < api.Min || hdr.Version > api.Max {
 		return Result{Err: errMalformed}
 	}
-	var answer kmsg.Response
+	var resp kmsg.Response
 	body := frame[hdr.HeaderLen:]
 	switch {
 	case hdr.Key == protocol.KeySaslHandshake && !s.Begun():
-		answer, r.Err = s.handshake(hdr.Version, body)
+		resp, r.Err = s.handshake(hdr.Version, body)
 	case hdr.Key == protocol.KeySaslAuthenticate && s.Begun():
-		answer, r.User, r.Err = s.authenticate(ctx, hdr.Version, body)
+		resp, r.User, r.Err = s.authenticate(ctx, hdr.Version, body)
 	default:
 		r.Err = fmt.Errorf("the client has sent %s in the middle of its login", kmsg.NameForKey(hdr.Key))
 		if hdr.Key == protocol.KeySaslHandshake {
-			answer = OutOfTurn(hdr.Key, hdr.Version)
+			resp = IllegalStateResponse(hdr.Key, hdr.Version)
 		}
 	}
-	if answer != nil {
-		answer.SetVersion(hdr.Version)
-		r.answer(protocol.AppendResponseHeader(nil, hdr.Key, hdr.Version, hdr.CorrelationID), answer.AppendTo(nil))
+	if resp != nil {
+		resp.SetVersion(hdr.Version)
+		r.setResponse(protocol.AppendResponseHeader(nil, hdr.Key, hdr.Version, hdr.CorrelationID), resp.AppendTo(nil))
 	}
 	return r
 }
 
-func (r *Result) answer(header, body []byte) {
+func (r *Result) setResponse(header, body []byte) {
 	r.Frame = slices.Concat(protocol.AppendFrameSize(nil, len(header)+len(body)), header, body)
 	r.Body = body
 }
@@ -111,34 +117,35 @@ func (s *Server) handshake(version int16, body []byte) (kmsg.Response, error) {
 	if protocol.DecodeBody(version, body, &q) != nil {
 		return nil, errMalformed
 	}
-	answer := &kmsg.SASLHandshakeResponse{SupportedMechanisms: users.Mechanisms()}
-	s.proof = s.Users.NewProof(q.Mechanism, s.From)
-	if s.proof == nil {
-		answer.ErrorCode = kerr.UnsupportedSaslMechanism.Code
-		return answer, fmt.Errorf("only brokers can verify the mechanism %.20q: give such clients a listener with client_logins: pass",
+	resp := &kmsg.SASLHandshakeResponse{SupportedMechanisms: users.Mechanisms()}
+	s.exchange = s.Users.NewProof(q.Mechanism, s.From)
+	if s.exchange == nil {
+		resp.ErrorCode = kerr.UnsupportedSaslMechanism.Code
+		return resp, fmt.Errorf("only brokers can verify the mechanism %.20q: give such clients a listener with client_logins: pass",
 			q.Mechanism)
 	}
-	s.bare = version == 0
-	return answer, nil
+	s.headerless = version == 0
+	return resp, nil
 }
 
-// authenticate tells the client no lifetime, so it never logs in again.
+// authenticate handles a SaslAuthenticate request. The response has no session lifetime, so the client never re-authenticates.
 func (s *Server) authenticate(ctx context.Context, version int16, body []byte) (kmsg.Response, *users.Client, error) {
 	var q kmsg.SASLAuthenticateRequest
 	if protocol.DecodeBody(version, body, &q) != nil {
 		return nil, nil, errMalformed
 	}
-	token, user, err := s.proof.Step(ctx, string(q.SASLAuthBytes))
-	answer := &kmsg.SASLAuthenticateResponse{SASLAuthBytes: []byte(token), ErrorMessage: new("")}
+	token, user, err := s.exchange.Step(ctx, string(q.SASLAuthBytes))
+	resp := &kmsg.SASLAuthenticateResponse{SASLAuthBytes: []byte(token), ErrorMessage: new("")}
 	if err != nil {
-		answer.ErrorCode = kerr.SaslAuthenticationFailed.Code
-		answer.ErrorMessage = new(s.proof.Refusal(err))
+		resp.ErrorCode = kerr.SaslAuthenticationFailed.Code
+		resp.ErrorMessage = new(s.exchange.Refusal(err))
 	}
-	return answer, user, err
+	return resp, user, err
 }
 
-// OutOfTurn returns a broker's answer to a SASL request of a client that is logged in already.
-func OutOfTurn(key, version int16) kmsg.Response {
+// IllegalStateResponse returns the ILLEGAL_SASL_STATE response that a broker sends for a SASL request from a client that is already logged
+// in.
+func IllegalStateResponse(key, version int16) kmsg.Response {
 	if key == protocol.KeySaslHandshake {
 		return &kmsg.SASLHandshakeResponse{Version: version, ErrorCode: kerr.IllegalSaslState.Code}
 	}

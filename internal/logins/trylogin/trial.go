@@ -17,19 +17,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Trial is one login, with the way that its client would take to the other cluster.
+// Trial describes a test of one client's login at the cluster that the client would move to in a switch. It identifies the login, and holds
+// the addresses and TLS settings with which the client would be connected to that cluster.
 type Trial struct {
 	Key       needs.Key
 	Client    needs.ExampleClient
 	Bootstrap []string
-	OwnPort   bool // Lockstep itself uses another, so it is not known whether this one demands SASL
-	Dial      func(ctx context.Context, network, addr string) (net.Conn, error)
-	TLS       func() (func(addr string) *tls.Config, error) // it may block
+	// OwnPort is true if the client would use a different port from Lockstep's own connections. It is then unknown whether that port
+	// requires SASL.
+	OwnPort bool
+	Dial    func(ctx context.Context, network, addr string) (net.Conn, error)
+	TLS     func() (func(addr string) *tls.Config, error) // may block
 }
 
 const dialLimit = 3 * time.Second
 
-// refusedError is a broker's no. Any other error proves nothing.
+// refusedError is the error for a test login that a broker has definitely refused. Any other error leaves unknown whether the login would
+// work.
 type refusedError string
 
 func (e refusedError) Error() string { return string(e) }
@@ -39,8 +43,8 @@ func outcome(err error) (refusal string, known bool) {
 	return string(no), refused || err == nil
 }
 
-// enter connects, and names the mechanism if the login has one.
-func (t Trial) enter(ctx context.Context) (c *kconn.Conn, err error) {
+// connect connects to one of the bootstrap brokers. If the login uses SASL, connect also performs the SASL handshake.
+func (t Trial) connect(ctx context.Context) (c *kconn.Conn, err error) {
 	d := &kconn.Dialer{ClientID: clientid.Proxy, DialFunc: t.Dial, DialTimeout: dialLimit, MaxFrame: 1 << 20}
 	d.TLS, err = t.TLS()
 	if err != nil {
@@ -70,8 +74,9 @@ func (t Trial) enter(ctx context.Context) (c *kconn.Conn, err error) {
 	return c, nil
 }
 
-// send leaves the broker's message out of a refusal, because it might quote the token.
-func send(ctx context.Context, c *kconn.Conn, token []byte) (answer []byte, _ error) {
+// sendToken sends one SaslAuthenticate request, and returns the broker's SASL message. A refusal omits the broker's error message, because
+// that might quote the token.
+func sendToken(ctx context.Context, c *kconn.Conn, token []byte) (response []byte, _ error) {
 	version, err := c.Version(kmsg.SASLAuthenticate.Int16(), 0, 2)
 	if err != nil {
 		return nil, err
@@ -87,8 +92,10 @@ func send(ctx context.Context, c *kconn.Conn, token []byte) (answer []byte, _ er
 	return auth.SASLAuthBytes, nil
 }
 
-// withoutSASL asks for the brokers. One that demands a login closes the connection, and unlike one that has ended, takes the next.
-func (t Trial) withoutSASL(ctx context.Context, c *kconn.Conn) error {
+// tryWithoutSASL tests whether the port works without SASL, by sending a Metadata request. A broker that requires SASL closes the
+// connection, but so does a broker that shuts down. To distinguish the two cases, tryWithoutSASL checks whether the broker accepts a new
+// connection.
+func (t Trial) tryWithoutSASL(ctx context.Context, c *kconn.Conn) error {
 	version, err := c.Version(kmsg.Metadata.Int16(), 1, 12)
 	if err == nil {
 		_, err = c.Request(ctx, &kmsg.MetadataRequest{Version: version, Topics: []kmsg.MetadataRequestTopic{}})
@@ -97,7 +104,7 @@ func (t Trial) withoutSASL(ctx context.Context, c *kconn.Conn) error {
 		return err
 	}
 	t.Bootstrap = []string{c.Broker().Addr}
-	c, err = t.enter(ctx)
+	c, err = t.connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -106,27 +113,27 @@ func (t Trial) withoutSASL(ctx context.Context, c *kconn.Conn) error {
 }
 
 func (t Trial) repeat(ctx context.Context, token []byte) (refusal string, known bool) {
-	c, err := t.enter(ctx)
+	c, err := t.connect(ctx)
 	if err == nil {
 		defer c.Close()
 	}
 	switch {
 	case err == nil && t.OwnPort && t.Key.Mechanism == "":
-		return outcome(t.withoutSASL(ctx, c))
+		return outcome(t.tryWithoutSASL(ctx, c))
 	case token == nil:
 		return outcome(err)
-	case err != nil: // that says nothing about the user
+	case err != nil: // a failure before the token is sent shows nothing about the user's credentials
 		return "", false
 	}
-	answer, err := send(ctx, c, token)
-	if len(answer) > 0 { // OAUTHBEARER first says why it refuses
+	response, err := sendToken(ctx, c, token)
+	if len(response) > 0 { // OAUTHBEARER refuses a token by first sending the reason as a challenge
 		err = refusedError(kerr.SaslAuthenticationFailed.Message)
 	}
 	return outcome(err)
 }
 
 func (t Trial) relay(ctx context.Context, tokens <-chan []byte, challenge func([]byte)) (refusal string, known bool) {
-	c, err := t.enter(ctx)
+	c, err := t.connect(ctx)
 	if err != nil {
 		return "", false
 	}
@@ -135,14 +142,14 @@ func (t Trial) relay(ctx context.Context, tokens <-chan []byte, challenge func([
 		select {
 		case token := <-tokens:
 			defer clear(token)
-			return send(ctx, c, token)
+			return sendToken(ctx, c, token)
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
-	answer, err := pass()
+	response, err := pass()
 	if err == nil {
-		challenge(answer)
+		challenge(response)
 		_, err = pass()
 	}
 	return outcome(err)

@@ -1,8 +1,9 @@
-// Package trylogin tries the logins of a front's clients at the other cluster, and notes the answers in a [needs.Table].
+// Package trylogin tests whether the logins of a front's clients would work at the other cluster, and stores the results in a
+// [needs.Table]. One such test is called a trial.
 //
-// A mechanism and a certificate can be tried at any time. A token of PLAIN or OAUTHBEARER is repeated right after the cluster
-// in use has accepted it, and then wiped. SCRAM can't be repeated, so on an operator's request one login is diverted. A trial's
-// connection carries nothing after the login.
+// A SASL mechanism and a certificate can be tested at any time. A PLAIN or OAUTHBEARER token is sent to the other cluster right after the
+// cluster in use has accepted it, and is then wiped from memory. A SCRAM login can't be replayed. So on an operator's request, one real
+// SCRAM login is diverted to the other cluster. A trial's connection is not used after the login.
 package trylogin
 
 import (
@@ -16,69 +17,74 @@ import (
 )
 
 const (
-	// These are the pauses before a login is tried again. That after a refusal is long enough not to lock an account at once.
+	// These are the pauses before a login is tested again. The pause after a refusal is long enough that the tests don't quickly lock the
+	// account.
 	afterSuccess = time.Hour
 	afterRefusal = 5 * time.Minute
-	afterSilence = time.Minute
+	afterUnknown = time.Minute
 
-	atOnce      = 8 // repeated logins
+	atOnce      = 8 // the limit on concurrent trials started by Repeat
 	queueLimit  = 30 * time.Second
-	divertLimit = 5 * time.Second // a client waits meanwhile
+	divertLimit = 5 * time.Second // the client waits while its login is diverted
 )
 
-// Trials keeps the trials of one proxy apart. It is safe for concurrent use, and no method blocks.
-type Trials struct {
+// Scheduler runs one proxy's tests of clients' logins at the other cluster, and limits how often each login is tested. It is safe for
+// concurrent use, and no method blocks.
+type Scheduler struct {
 	table *needs.Table
 	spawn func(func(context.Context)) bool
 	slots chan struct{}
 
-	mu       sync.Mutex
-	next     map[needs.Key]time.Time // when each is due
-	swept    time.Time
-	requests map[needs.Key]*request // nil unless an operator has asked
-	open     int                    // each cluster's ledger brings requests, so two may overlap
+	mu         sync.Mutex
+	next       map[needs.Key]time.Time // when each login's next trial is due
+	swept      time.Time
+	diversions map[needs.Key]*diversion // nil unless an operator has requested trials
+	// open counts the calls of Open that await their Close. An operator's request can arrive through either cluster's ledger, so two
+	// requests may overlap.
+	open int
 }
 
-// request is the state of one login between Open and Close.
-type request struct {
+// diversion tracks the plan to redirect one real SCRAM login of a user to the other cluster, to test the credentials there. It exists only
+// while an operator's request for such tests is active, between [Scheduler.Open] and [Scheduler.Close].
+type diversion struct {
 	wanted time.Time
 	begun  bool
-	// clients are those that the cluster in use has let in. Any other may have a different password, so neither a yes nor a no
-	// to it would say anything about them.
+	// clients has the clients whose login the cluster in use has accepted. Only their logins are diverted. Any other client may have a
+	// different password, so its result would not apply to these clients.
 	clients map[clients.Client]bool
 }
 
-// New takes the function that starts and owns a goroutine.
-func New(table *needs.Table, spawn func(func(context.Context)) bool) *Trials {
-	return &Trials{table: table, spawn: spawn, slots: make(chan struct{}, atOnce), next: map[needs.Key]time.Time{}}
+// New returns a Scheduler that stores its results in table. spawn starts and owns the goroutine of each trial.
+func New(table *needs.Table, spawn func(func(context.Context)) bool) *Scheduler {
+	return &Scheduler{table: table, spawn: spawn, slots: make(chan struct{}, atOnce), next: map[needs.Key]time.Time{}}
 }
 
-// Due reports whether Repeat would make a trial.
-func (ts *Trials) Due(k needs.Key) bool {
+// Due reports whether a trial of the login is due, so that Repeat would run it.
+func (ts *Scheduler) Due(k needs.Key) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	return !time.Now().Before(ts.next[k])
 }
 
-func (ts *Trials) claim(k needs.Key) bool {
+func (ts *Scheduler) tryBegin(k needs.Key) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	now := time.Now()
-	if now.Sub(ts.swept) >= afterSilence {
+	if now.Sub(ts.swept) >= afterUnknown {
 		ts.swept = now
 		maps.DeleteFunc(ts.next, func(_ needs.Key, due time.Time) bool { return due.Before(now) })
 	}
 	if now.Before(ts.next[k]) || len(ts.next) >= 2*needs.MaxRows {
 		return false
 	}
-	ts.next[k] = now.Add(afterSilence)
-	if ts.requests[k] != nil {
-		ts.requests[k].begun = true
+	ts.next[k] = now.Add(afterUnknown)
+	if ts.diversions[k] != nil {
+		ts.diversions[k].begun = true
 	}
 	return true
 }
 
-func (ts *Trials) note(k needs.Key, c needs.ExampleClient, refusal string) {
+func (ts *Scheduler) storeResult(k needs.Key, c needs.ExampleClient, refusal string) {
 	c.At = time.Now()
 	ts.mu.Lock()
 	if refusal == "" || refusal == needs.Withheld {
@@ -91,9 +97,10 @@ func (ts *Trials) note(k needs.Key, c needs.ExampleClient, refusal string) {
 	ts.table.Note(k, c, nil)
 }
 
-// Repeat makes a trial if it is due, and wipes the token. Without a token, the trial ends after the handshake.
-func (ts *Trials) Repeat(t Trial, token []byte) {
-	if !ts.claim(t.Key) || !ts.spawn(func(ctx context.Context) {
+// Repeat sends a client's token to the other cluster, if a trial of the login is due. It wipes the token in any case. Without a token, the
+// trial ends after the handshake.
+func (ts *Scheduler) Repeat(t Trial, token []byte) {
+	if !ts.tryBegin(t.Key) || !ts.spawn(func(ctx context.Context) {
 		defer clear(token)
 		ctx, cancel := context.WithTimeout(ctx, queueLimit)
 		defer cancel()
@@ -104,51 +111,53 @@ func (ts *Trials) Repeat(t Trial, token []byte) {
 			return
 		}
 		if refusal, known := t.repeat(ctx, token); known {
-			ts.note(t.Key, t.Client, refusal)
+			ts.storeResult(t.Key, t.Client, refusal)
 		}
 	}) {
 		clear(token)
 	}
 }
 
-// Withhold notes that a login is not tried, because its secret would be less protected.
-func (ts *Trials) Withhold(t Trial) {
-	if ts.claim(t.Key) {
-		ts.note(t.Key, t.Client, needs.Withheld)
+// Withhold stores the result that a login is not tested, because its secret would be less well protected on the connection to the other
+// cluster.
+func (ts *Scheduler) Withhold(t Trial) {
+	if ts.tryBegin(t.Key) {
+		ts.storeResult(t.Key, t.Client, needs.Withheld)
 	}
 }
 
-// Open makes every trial due, and allows diversions until Close.
-func (ts *Trials) Open() {
+// Open makes every trial due, and allows SCRAM logins to be diverted to the other cluster until Close is called.
+func (ts *Scheduler) Open() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	clear(ts.next)
 	ts.open++
-	ts.requests = map[needs.Key]*request{}
+	ts.diversions = map[needs.Key]*diversion{}
 }
 
-// Close ends what Open has begun, unless another Open is still in force.
-func (ts *Trials) Close() {
+// Close ends one call of Open. Logins are no longer diverted once every Open has been closed.
+func (ts *Scheduler) Close() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	ts.open--
 	if ts.open == 0 {
-		ts.requests = nil
+		ts.diversions = nil
 	}
 }
 
-// Want takes a client that is logged in, and asks for a trial at its next login. It returns false if one has begun, or was asked
-// for within a pause.
-func (ts *Trials) Want(k needs.Key, c clients.Client, pause time.Duration) bool {
+// RequestDiversion registers a client that is logged in, so that its next login is diverted to the other cluster. It returns false if
+// diversions are not allowed or no trial is due. It also returns false if the trial has already begun, or was last requested less than
+// pause ago.
+func (ts *Scheduler) RequestDiversion(k needs.Key, c clients.Client, pause time.Duration) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if ts.requests == nil || time.Now().Before(ts.next[k]) {
+	if ts.diversions == nil || time.Now().Before(ts.next[k]) {
 		return false
 	}
-	r := ts.requests[k]
+	r := ts.diversions[k]
 	if r == nil {
-		r = &request{clients: map[clients.Client]bool{}}
-		ts.requests[k] = r
+		r = &diversion{clients: map[clients.Client]bool{}}
+		ts.diversions[k] = r
 	}
 	r.clients[c] = true
 	if r.begun || time.Since(r.wanted) < pause {
@@ -158,22 +167,23 @@ func (ts *Trials) Want(k needs.Key, c clients.Client, pause time.Duration) bool 
 	return true
 }
 
-// Wanted reports whether a client's login is to be diverted.
-func (ts *Trials) Wanted(k needs.Key, c clients.Client) bool {
+// ShouldDivert reports whether a client's login is to be diverted to the other cluster, as a trial.
+func (ts *Scheduler) ShouldDivert(k needs.Key, c clients.Client) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	r := ts.requests[k]
+	r := ts.diversions[k]
 	return r != nil && !r.begun && r.clients[c]
 }
 
-// Divert relays the two messages of a SCRAM login, and the challenge between them. It calls end unless it returns false.
-func (ts *Trials) Divert(t Trial, tokens <-chan []byte, challenge func([]byte), end func()) bool {
-	return ts.claim(t.Key) && ts.spawn(func(ctx context.Context) {
+// Divert relays the client's two SCRAM messages to the other cluster, and passes the broker's challenge back between them. If Divert
+// returns true, end is called when the trial is over.
+func (ts *Scheduler) Divert(t Trial, tokens <-chan []byte, challenge func([]byte), end func()) bool {
+	return ts.tryBegin(t.Key) && ts.spawn(func(ctx context.Context) {
 		defer end()
 		ctx, cancel := context.WithTimeout(ctx, divertLimit)
 		defer cancel()
 		if refusal, known := t.relay(ctx, tokens, challenge); known {
-			ts.note(t.Key, t.Client, refusal)
+			ts.storeResult(t.Key, t.Client, refusal)
 		}
 	})
 }

@@ -29,24 +29,25 @@ import (
 
 const dialLimit = 3 * time.Second
 
-// way is how the clients of one listener enter one cluster. Like them, it never shows Lockstep's own certificate.
-type way struct {
+// route holds the settings with which one listener's clients are connected to one cluster's brokers, such as the port and TLS. Test logins
+// use these settings to connect in the same way. As for real clients, Lockstep's own certificate is never presented.
+type route struct {
 	needs.Route
 	side       epoch.Side
 	listener   int
 	bootstrap  []string
 	dialer     *kconn.Dialer
 	protection tlsconf.Protection
-	safe       bool // a client's password is as well protected here as on its way to Lockstep
+	safe       bool // safe is true if this route protects a client's password as well as the client's connection to Lockstep does.
 
-	brokers  atomic.Pointer[[]string] // as the last look at the port has found them
-	answered atomic.Pointer[string]   // the address that did so last
+	brokers     atomic.Pointer[[]string] // the brokers' addresses, as the last tryPort found them
+	lastReached atomic.Pointer[string]   // the last address to which a connection succeeded
 }
 
-func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
+func (p *Checker) newRoute(listener int, side epoch.Side) (*route, error) {
 	l := &p.o.Config.Listeners[listener]
 	c := p.o.Config.Sides()[side]
-	w := &way{
+	w := &route{
 		Route: needs.Route{Swap: l.Swaps(c), Port: l.At[c.Name].Port, TLS: c.TLS.Enabled && !l.At[c.Name].Plaintext},
 		side:  side, listener: listener, bootstrap: c.Bootstrap, safe: !l.TLS.Enabled,
 		dialer: (&kconn.Dialer{ClientID: clientid.Proxy, DialFunc: p.o.Dial, DialTimeout: dialLimit, MaxFrame: 1 << 20}).Init(),
@@ -69,7 +70,7 @@ func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
 	if issuer == nil {
 		return w, err
 	}
-	nobody, err := Nobody()
+	nobody, err := PlaceholderCertificate()
 	p.Files = append(p.Files, issuer)
 	w.Identity = true
 	w.dialer.TLS = func(addr string) *tls.Config {
@@ -87,15 +88,16 @@ func (p *Prover) newWay(listener int, side epoch.Side) (*way, error) {
 	return w, err
 }
 
-// Nobody stands for a client's certificate in a trial of client_identity. No user has its name.
-func Nobody() (*x509.Certificate, error) {
+// PlaceholderCertificate returns a stand-in for a client's certificate, to test client_identity. Its subject is random, so it matches no
+// user.
+func PlaceholderCertificate() (*x509.Certificate, error) {
 	name := pkix.Name{CommonName: "lockstep-check-" + rand.Text()[:8]}
 	subject, err := asn1.Marshal(name.ToRDNSequence())
 	return &x509.Certificate{Subject: name, RawSubject: subject, NotAfter: time.Now().AddDate(100, 0, 0)}, err
 }
 
-// dial keeps the commonest errors short.
-func (w *way) dial(ctx context.Context, addr string) (*kconn.Conn, error) {
+// dial connects to one broker, and shortens the messages of the most common errors.
+func (w *route) dial(ctx context.Context, addr string) (*kconn.Conn, error) {
 	c, err := w.dialer.Dial(ctx, addr)
 	for _, cause := range []error{kconn.ErrRefused, kconn.ErrUnreachable, kconn.ErrTimeout} {
 		if errors.Is(err, cause) {
@@ -105,35 +107,36 @@ func (w *way) dial(ctx context.Context, addr string) (*kconn.Conn, error) {
 	return c, err
 }
 
-// enter connects to any broker. It begins where it last succeeded, so that one dead address does not slow every trial down.
-func (w *way) enter(ctx context.Context) (c *kconn.Conn, err error) {
+// connect connects to any broker. It begins with the address that last worked, so that one dead address does not slow down every trial.
+func (w *route) connect(ctx context.Context) (c *kconn.Conn, err error) {
 	addrs, first := w.bootstrap, 0
 	if more := w.brokers.Load(); more != nil {
 		addrs = slices.Concat(addrs, *more)
 	}
-	if last := w.answered.Load(); last != nil {
+	if last := w.lastReached.Load(); last != nil {
 		first = max(slices.Index(addrs, *last), 0)
 	}
 	for _, addr := range slices.Concat(addrs[first:], addrs[:first]) {
 		c, err = w.dial(ctx, network.WithPort(addr, w.Port))
 		if err == nil {
-			w.answered.Store(&addr)
+			w.lastReached.Store(&addr)
 			break
 		}
 	}
 	return c, err
 }
 
-func (w *way) knock(ctx context.Context, addr string) error {
+func (w *route) probe(ctx context.Context, addr string) error {
 	c, err := w.dial(ctx, addr)
 	if err == nil {
-		_ = c.Close() // it has answered
+		_ = c.Close() // the probe has already succeeded
 	}
 	return err
 }
 
-// tryPort knocks at each broker. One that does not answer Lockstep's own client either is down, which says nothing about the port.
-func (w *way) tryPort(ctx context.Context, own *kgo.Client) result {
+// tryPort tests whether each broker accepts connections on the route's port. A broker that doesn't respond to Lockstep's own client either
+// is down. Such a broker is ignored, because its failure shows nothing about the port.
+func (w *route) tryPort(ctx context.Context, own *kgo.Client) result {
 	meta, err := ask.Topics(ctx, own)
 	if err != nil {
 		return pending(err)
@@ -152,8 +155,8 @@ func (w *way) tryPort(ctx context.Context, own *kgo.Client) result {
 	for i, b := range meta.Brokers {
 		wg.Go(func() {
 			var shut error
-			for range 2 { // a broker may start between the two questions
-				shut = w.knock(ctx, addrs[i])
+			for range 2 { // try twice, because a broker may start between the probe and the ApiVersions request
+				shut = w.probe(ctx, addrs[i])
 				if shut == nil {
 					results[i].state = needs.Accepted
 					return

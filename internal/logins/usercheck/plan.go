@@ -15,50 +15,56 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
-// These are the pauses before the next trial. After a failure or a silence they double, from the first to the second.
+// These are the pauses before a task's next trial. After repeated failures or unknown outcomes, the pause doubles from its initial value up
+// to its maximum.
 const (
-	afterSuccess                = time.Hour
-	afterFailure, afterFailures = time.Minute, 5 * time.Minute // without clients, up to afterSuccess
-	afterSilence, afterSilences = 2 * time.Second, 30 * time.Second
-	portPace                    = 15 * time.Second
-	feltFor                     = 10 * time.Minute // how long a client's failed login counts
+	afterSuccess = time.Hour
+	// If no client was seen with the login, the pause after failures instead doubles from maxAfterFailure up to afterSuccess.
+	afterFailure, maxAfterFailure = time.Minute, 5 * time.Minute
+	afterUnknown, maxAfterUnknown = 2 * time.Second, 30 * time.Second
+	portInterval                  = 15 * time.Second
+	clientFailureTTL              = 10 * time.Minute // how long a real client's failed login stays in the results
 )
 
-// task is one thing to try: a user's login by one way, an unseen user's by any, or a port.
+// task is one test that is repeated periodically, with its latest result and the time at which it is due again. It tests either a user's
+// login at a cluster, or whether the brokers accept connections on a port. If clients of the user were seen, the task connects as they do.
+// Otherwise it succeeds if any plausible way to connect works.
 type task struct {
-	user     *users.User // nil for a port
-	attempts []attempt
-	claims   []needs.Login // the seen logins that it proves
-	sole     bool          // no other task uses its account
+	user           *users.User // nil if the task tests a port
+	attempts       []attempt
+	seenLogins     []needs.Login // the logins seen from real clients that this task tests
+	soleForAccount bool          // no other task uses this task's account
 
 	result
-	due          time.Time
-	begun, tried time.Time // when the last trial began, and the last one that has ended
-	felt         time.Time // when it last failed for a client
-	repeats      int       // trials in a row that have ended as the last one
-	last         needs.State
-	running      bool
+	due            time.Time
+	begun, tried   time.Time // the start times of the last trial, and of the last finished trial
+	clientFailedAt time.Time // when a login with the account last failed for a real client
+	repeats        int       // how many times in a row the last trial's state has been repeated
+	last           needs.State
+	running        bool
 }
 
-// taskKey has a zero attempt for a user that was not seen.
+// taskKey identifies a periodic login test by its user, cluster and login method, so that the test keeps its result when the list of tests
+// is rebuilt. The method (attempt) is zero if no client of the user was seen.
 type taskKey struct {
 	id   users.ID
 	side epoch.Side
 	attempt
 }
 
-func (t *task) way() *way { return t.attempts[0].way }
+func (t *task) route() *route { return t.attempts[0].route }
 
-// account returns nil unless the task tries a login that Lockstep also makes for clients.
+// account returns the account that the task tests, if Lockstep also logs in with that account on behalf of clients. Otherwise it returns
+// nil.
 func (t *task) account() *users.Account {
-	if t.user == nil || !t.way().Swap {
+	if t.user == nil || !t.route().Swap {
 		return nil
 	}
-	return t.user.Accounts[t.way().side]
+	return t.user.Accounts[t.route().side]
 }
 
-// take notes a result. A cluster that does not answer leaves the one before in force.
-func (t *task) take(r result, now time.Time) {
+// storeResult stores a trial's result, and schedules the next trial. If the cluster did not respond, the previous result is kept.
+func (t *task) storeResult(r result, now time.Time) {
 	t.repeats++
 	if r.state != t.last {
 		t.last = r.state
@@ -70,25 +76,25 @@ func (t *task) take(r result, now time.Time) {
 	pause := afterSuccess
 	switch {
 	case r.state == needs.Pending:
-		pause = backoff.Doubled(t.repeats, afterSilence, afterSilences)
+		pause = backoff.Doubled(t.repeats, afterUnknown, maxAfterUnknown)
 	case t.user == nil:
-		pause = portPace
-	case r.state == needs.Failed && len(t.claims) > 0:
-		pause = backoff.Doubled(t.repeats, afterFailure, afterFailures)
+		pause = portInterval
+	case r.state == needs.Failed && len(t.seenLogins) > 0:
+		pause = backoff.Doubled(t.repeats, afterFailure, maxAfterFailure)
 	case r.state == needs.Failed:
-		pause = backoff.Doubled(t.repeats, afterFailures, afterSuccess)
+		pause = backoff.Doubled(t.repeats, maxAfterFailure, afterSuccess)
 	}
 	t.due = now.Add(pause)
 }
 
 func idOf(l needs.Login) users.ID { return users.ID{Username: l.User, Subject: l.Claim().Subject} }
 
-// plan makes the tasks for a table of users. claims holds the seen logins, which are those that clients have lately made through
-// Lockstep. The tasks of an entry that has not changed keep their results.
-func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
+// plan builds the tasks for a table of users. seenLogins has the logins that clients have recently made through Lockstep. If a user's entry
+// has not changed, its tasks keep their results.
+func (r *scheduler) plan(table *users.Table, seenLogins map[needs.Login]bool) {
 	was := r.byKey
 	r.table = table
-	r.claims = claims
+	r.seenLogins = seenLogins
 	r.byKey = map[taskKey]*task{}
 	r.tasks = slices.Clone(r.ports)
 	r.missing = nil
@@ -99,36 +105,36 @@ func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
 			if t == nil || !u.Alike(t.user) {
 				t = &task{user: u, attempts: attempts, result: result{state: needs.Pending}}
 			}
-			t.claims = nil
+			t.seenLogins = nil
 			r.byKey[k] = t
 			r.tasks = append(r.tasks, t)
 		}
 		return r.byKey[k]
 	}
 	seen := map[*users.User]bool{}
-	for _, l := range slices.SortedFunc(maps.Keys(claims), compareLogins) {
+	for _, l := range slices.SortedFunc(maps.Keys(seenLogins), compareLogins) {
 		u := table.Find(idOf(l))
 		seen[u] = true
 		if u == nil {
 			r.missing = append(r.missing, l)
 			continue
 		}
-		for _, w := range r.ways[r.told.Index(l)] {
-			a := attempt{way: w}
+		for _, w := range r.routes[r.listenerSettings.Index(l)] {
+			a := attempt{route: w}
 			if !w.Swap {
 				a.mechanism = l.Mechanism
 			}
-			if w.Swap || a.mechanism != "" { // only a front can try a certificate that passes
+			if w.Swap || a.mechanism != "" { // only a front can test a login by certificate that is not swapped
 				t := add(u, taskKey{u.ID, w.side, a}, a)
-				t.claims = append(t.claims, l)
+				t.seenLogins = append(t.seenLogins, l)
 			}
 		}
 	}
 	for side := range epoch.Side(2) {
-		attempts := r.guesses(side)
+		attempts := r.guessAttempts(side)
 		for _, u := range table.All() {
-			// Nothing has to be guessed for a seen user, whose clients' real logins are tried above. And attempts is empty if no listener
-			// that swaps logins has an address on this side's cluster, so that there is nowhere to try a user.
+			// Skip a user whose clients were seen, because the tasks above test their real logins. Also skip the user if there is no route
+			// to test: attempts is empty if no listener that swaps logins has an address at this cluster.
 			if seen[u] || len(attempts) == 0 {
 				continue
 			}
@@ -143,9 +149,9 @@ func (r *run) plan(table *users.Table, claims map[needs.Login]bool) {
 		uses[t.account()]++
 	}
 	for _, t := range r.tasks {
-		t.sole = uses[t.account()] == 1
+		t.soleForAccount = uses[t.account()] == 1
 	}
-	maps.DeleteFunc(r.heard, func(a *users.Account, _ time.Time) bool { return uses[a] == 0 })
+	maps.DeleteFunc(r.lastOutcomeAt, func(a *users.Account, _ time.Time) bool { return uses[a] == 0 })
 }
 
 func compareLogins(a, b needs.Login) int {
@@ -153,32 +159,33 @@ func compareLogins(a, b needs.Login) int {
 		cmp.Compare(a.Mechanism, b.Mechanism), a.Listener-b.Listener)
 }
 
-// guesses returns how the clients of an unseen user might enter a side. They may never take a way that is less protected than
-// another, so no secret goes there.
-func (p *Prover) guesses(side epoch.Side) (attempts []attempt) {
-	var ways []*way
-	for _, both := range p.ways {
+// guessAttempts returns the login methods to test at a cluster for a user whose clients have not been seen. It omits a route if another
+// route is better protected. The user's clients might never use the weaker route, so no secret is sent over it.
+func (p *Checker) guessAttempts(side epoch.Side) (attempts []attempt) {
+	var routes []*route
+	for _, both := range p.routes {
 		if w := both[side]; (both[0].Swap || both[1].Swap) && len(w.bootstrap) > 0 {
-			ways = append(ways, w)
+			routes = append(routes, w)
 		}
 	}
-	for i, w := range ways {
+	for i, w := range routes {
 		switch {
-		case slices.ContainsFunc(ways, w.yieldsTo):
-		case slices.ContainsFunc(ways[:i], func(o *way) bool { return o.Route == w.Route && o.safe == w.safe }):
+		case slices.ContainsFunc(routes, w.outrankedBy):
+		case slices.ContainsFunc(routes[:i], func(o *route) bool { return o.Route == w.Route && o.safe == w.safe }):
 		case w.Swap:
-			attempts = append(attempts, attempt{way: w})
+			attempts = append(attempts, attempt{route: w})
 		default:
 			for _, m := range slices.Backward(users.Mechanisms()) {
-				attempts = append(attempts, attempt{way: w, mechanism: m, guessed: true})
+				attempts = append(attempts, attempt{route: w, mechanism: m, guessed: true})
 			}
 		}
 	}
 	return attempts
 }
 
-// yieldsTo reports whether another way into the same cluster is the better guess, or the more careful one.
-func (w *way) yieldsTo(o *way) bool {
+// outrankedBy reports whether o, another route to the same cluster, should be tested instead of w, because o is the better guess or is
+// better protected.
+func (w *route) outrankedBy(o *route) bool {
 	switch {
 	case o.Swap != w.Swap:
 		return o.Swap
@@ -188,7 +195,8 @@ func (w *way) yieldsTo(o *way) bool {
 	return !w.Swap && w.safe && !o.safe
 }
 
-// digestOf does not depend on the order of the entries, nor on any secret.
+// digestOf returns a hash of the users' names, subjects and principals. The hash depends neither on the order of the entries nor on any
+// secret.
 func digestOf(table *users.Table) string {
 	if table == nil {
 		return ""

@@ -14,83 +14,89 @@ import (
 )
 
 const (
-	pace = time.Second
-	// atOnce is how many trials a lane runs. A trial gives its place up at the next step of the pace, so those that hang hold no other
-	// up, and trialLimit still bounds their number.
+	stepInterval = time.Second
+	// atOnce is how many trials each queue starts at each step of the scheduler. A trial that is still running at the next step no longer
+	// counts, so hanging trials don't delay other trials. trialLimit still bounds the number of hanging trials.
 	atOnce     = 8
 	trialLimit = 12 * time.Second
 )
 
-// lane holds the trials that depend on the same servers: a cluster, and whoever issues one mechanism's credentials.
-type lane struct {
+// queueKey identifies a queue of test logins that depend on the same servers: one cluster, and the issuer of one SASL mechanism's
+// credentials. Each queue has its own limit on concurrent tests.
+type queueKey struct {
 	side      epoch.Side
 	mechanism string
 }
 
-func (t *task) lane() lane {
+func (t *task) queueKey() queueKey {
 	if a := t.account(); a != nil {
-		return lane{t.way().side, a.Mechanism()}
+		return queueKey{t.route().side, a.Mechanism()}
 	}
-	return lane{side: t.way().side}
+	return queueKey{side: t.route().side}
 }
 
-// run is the state of [Prover.Run]. Only its goroutine uses it.
-type run struct {
-	*Prover
-	table   *users.Table
-	claims  map[needs.Login]bool
-	ports   []*task
-	tasks   []*task // the ports, the seen users, and the others
-	byKey   map[taskKey]*task
-	missing []needs.Login
-	heard   map[*users.Account]time.Time // of each one's last outcome that is accounted for
+// scheduler is the state of the loop that runs the periodic tests of users' logins and of brokers' ports. It decides which tests are due,
+// and publishes their results. Only the goroutine of [Checker.Run] or [Checker.Once] uses it.
+type scheduler struct {
+	*Checker
+	table         *users.Table
+	seenLogins    map[needs.Login]bool
+	ports         []*task
+	tasks         []*task // first the ports, then the users whose clients were seen, then the other users
+	byKey         map[taskKey]*task
+	missing       []needs.Login
+	lastOutcomeAt map[*users.Account]time.Time // the time of each account's last login outcome that has been processed
 
-	next           needs.LoginReport
-	stale          bool      // next lacks a result
-	request, again time.Time // the operator's last request by its own clock, and by this one
+	next  needs.LoginReport
+	stale bool // the field next lacks a new result, and must be rebuilt
+	// request is the time of the operator's last request for new trials, by the requester's clock. requestSeenAt is when the scheduler
+	// noticed that request, by the local clock.
+	request, requestSeenAt time.Time
 }
 
-func (p *Prover) newRun() *run {
-	r := &run{Prover: p, heard: map[*users.Account]time.Time{}, next: needs.LoginReport{Ways: p.told}}
-	for _, both := range p.ways {
+func (p *Checker) newScheduler() *scheduler {
+	r := &scheduler{Checker: p, lastOutcomeAt: map[*users.Account]time.Time{}, next: needs.LoginReport{Ways: p.listenerSettings}}
+	for _, both := range p.routes {
 		for _, w := range both {
 			if w.Port != 0 {
-				r.ports = append(r.ports, &task{attempts: []attempt{{way: w}}, result: result{state: needs.Pending}})
+				r.ports = append(r.ports, &task{attempts: []attempt{{route: w}}, result: result{state: needs.Pending}})
 			}
 		}
 	}
 	return r
 }
 
-// Run makes the trials until ctx ends.
-func (p *Prover) Run(ctx context.Context) error {
-	p.newRun().work(ctx, false)
+// Run tests the logins and ports repeatedly, until ctx ends.
+func (p *Checker) Run(ctx context.Context) error {
+	p.newScheduler().work(ctx, false)
 	return nil
 }
 
-// Once tries everything once, or as much as it can before ctx ends.
-func (p *Prover) Once(ctx context.Context) *needs.LoginReport {
-	r := p.newRun()
+// Once tests each login and port once, or as many as it can before ctx ends, and returns the results.
+func (p *Checker) Once(ctx context.Context) *needs.LoginReport {
+	r := p.newScheduler()
 	r.work(ctx, true)
 	r.publish()
-	return p.Proof()
+	return p.Report()
 }
 
-type ending struct {
+// finishedTrial is the message with which a goroutine reports a finished test of a login or a port to the scheduler. It holds the task and
+// the result.
+type finishedTrial struct {
 	*task
 	got result
 }
 
-func (r *run) work(ctx context.Context, once bool) {
+func (r *scheduler) work(ctx context.Context, once bool) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var stepped time.Time
-	var queues map[lane][]*task
-	ends := make(chan ending)
+	var queues map[queueKey][]*task
+	ends := make(chan finishedTrial)
 	running := 0
-	begin := func(l lane) {
+	begin := func(l queueKey) {
 		if len(queues[l]) == 0 {
 			return
 		}
@@ -101,32 +107,34 @@ func (r *run) work(ctx context.Context, once bool) {
 		running++
 		wg.Go(func() {
 			select {
-			case ends <- ending{t, r.try(ctx, t)}:
+			case ends <- finishedTrial{t, r.try(ctx, t)}:
 			case <-ctx.Done():
 			}
 		})
 	}
 	step := time.NewTimer(0)
 	defer step.Stop()
-	// A trial is one test of a login or a port. With once, the loop ends when each has been tested, and otherwise only with ctx.
+	// A trial is one test of a login or a port. If once is set, the loop ends when every task has had a trial. Otherwise it runs until ctx
+	// ends.
 	for !once || r.unfinished(stepped, running) {
 		select {
 		case <-ctx.Done():
 			return
 		case <-step.C:
 			stepped = time.Now()
-			r.review(stepped, r.o.Seen(stepped))
-			queues = r.due(stepped, once)
+			r.refresh(stepped, r.o.Seen(stepped))
+			queues = r.dueQueues(stepped, once)
 			for l := range queues {
 				for range atOnce {
 					begin(l)
 				}
 			}
-			step.Reset(pace)
+			step.Reset(stepInterval)
 		case e := <-ends:
 			r.end(e, time.Now())
-			if e.got.state != needs.Pending && !e.begun.Before(stepped) { // a dead cluster is not asked any faster than the pace
-				begin(e.lane())
+			if e.got.state != needs.Pending && !e.begun.Before(stepped) {
+				// after an unknown outcome, wait for the next step, to limit the rate of trials at a dead cluster
+				begin(e.queueKey())
 			}
 			running--
 			if running == 0 {
@@ -136,80 +144,85 @@ func (r *run) work(ctx context.Context, once bool) {
 	}
 }
 
-// unfinished reports whether [Prover.Once] has more to do. stepped is when the step timer last fired, or zero before that.
-func (r *run) unfinished(stepped time.Time, running int) bool {
+// unfinished reports whether [Checker.Once] has more to do. stepped is when the step timer last fired, or zero before the first step.
+func (r *scheduler) unfinished(stepped time.Time, running int) bool {
 	switch {
 	case stepped.IsZero():
 		return true // The first step, which plans the tasks, is still to come.
 	case running > 0:
 		return true // Trials are under way.
 	}
-	return slices.ContainsFunc(r.tasks, r.owed) // A login or a port may still be waiting for its trial.
+	return slices.ContainsFunc(r.tasks, r.needsTrial) // A login or a port may still be waiting for its trial.
 }
 
-// try reads only those fields of a task that stay as they are while it runs.
-func (p *Prover) try(ctx context.Context, t *task) result {
+// try runs one trial of a task. It runs outside the scheduler's goroutine, so it reads only the task's fields that don't change during a
+// trial.
+func (p *Checker) try(ctx context.Context, t *task) result {
 	ctx, cancel := context.WithTimeout(ctx, trialLimit)
 	defer cancel()
 	if t.user == nil {
-		return t.way().tryPort(ctx, p.o.Own[t.way().side])
+		return t.route().tryPort(ctx, p.o.Own[t.route().side])
 	}
 	return tryAny(ctx, t.user, t.attempts)
 }
 
-func (r *run) end(e ending, now time.Time) {
-	before := r.standing(e.task)
-	if e.account() != nil && e.got.state == needs.Failed { // a refusal by the first way may have held the others back
+func (r *scheduler) end(e finishedTrial, now time.Time) {
+	before := r.reportedResult(e.task)
+	if e.account() != nil && e.got.state == needs.Failed {
+		// rotate the attempts, because the back-off after the first attempt's refusal may have blocked the others
 		e.attempts = slices.Concat(e.attempts[1:], e.attempts[:1])
 	}
 	e.running = false
 	e.tried = e.begun
-	e.take(e.got, now)
+	e.storeResult(e.got, now)
 	if e.account() != nil && e.got.state != needs.Pending {
-		r.heard[e.account()] = e.account().Last().At
+		r.lastOutcomeAt[e.account()] = e.account().Last().At
 	}
-	r.stale = r.stale || r.standing(e.task) != before
+	r.stale = r.stale || r.reportedResult(e.task) != before
 }
 
-// owed reports whether a task has had no trial since the start, or since the operator's request.
-func (r *run) owed(t *task) bool {
-	return r.o.Own[t.way().side] != nil && (t.tried.IsZero() || t.tried.Before(r.again))
+// needsTrial reports whether a task has had no trial since the scheduler started, or since the operator's last request for new trials.
+func (r *scheduler) needsTrial(t *task) bool {
+	return r.o.Own[t.route().side] != nil && (t.tried.IsZero() || t.tried.Before(r.requestSeenAt))
 }
 
-// standing withholds a success from before the operator's request, because the trials of many users outlast the check that waits.
-func (r *run) standing(t *task) result {
-	if t.state == needs.Accepted && t.tried.Before(r.again) {
+// reportedResult returns the result to publish for a task. A success from before the operator's last request is reported as pending. The
+// reason is that with many users, the check that waits for new results may end before all trials have been repeated.
+func (r *scheduler) reportedResult(t *task) result {
+	if t.state == needs.Accepted && t.tried.Before(r.requestSeenAt) {
 		return result{state: needs.Pending}
 	}
 	return t.result
 }
 
-// due puts those first that are owed, and then those that have waited longest.
-func (r *run) due(now time.Time, once bool) map[lane][]*task {
+// dueQueues sorts the tasks that are due into their queues. The tasks for which needsTrial is true come first, and then the tasks that have
+// waited longest.
+func (r *scheduler) dueQueues(now time.Time, once bool) map[queueKey][]*task {
 	var owed, others []*task
 	for _, t := range r.tasks {
 		switch {
 		case t.running:
-		case r.owed(t):
+		case r.needsTrial(t):
 			owed = append(owed, t)
 		case !once && !t.tried.IsZero() && !now.Before(t.due):
 			others = append(others, t)
 		}
 	}
 	slices.SortStableFunc(others, func(a, b *task) int { return a.due.Compare(b.due) })
-	queues := map[lane][]*task{}
+	queues := map[queueKey][]*task{}
 	for _, t := range append(owed, others...) {
-		queues[t.lane()] = append(queues[t.lane()], t)
+		queues[t.queueKey()] = append(queues[t.queueKey()], t)
 	}
 	return queues
 }
 
-// review takes in what has happened besides the trials.
-func (r *run) review(now time.Time, seen []needs.Observations) {
+// refresh updates the tasks and the published results from everything other than trials: the users file, the logins that fronts have seen,
+// the operator's request, and the outcomes of real clients' logins.
+func (r *scheduler) refresh(now time.Time, seen []needs.Observations) {
 	table := r.o.Users.Table()
-	claims := map[needs.Login]bool{}
+	seenLogins := map[needs.Login]bool{}
 	for _, s := range seen {
-		s.Claims(r.told, now, claims)
+		s.Claims(r.listenerSettings, now, seenLogins)
 	}
 	if table != r.table {
 		if digest := digestOf(table); digest != r.next.Digest {
@@ -217,88 +230,88 @@ func (r *run) review(now time.Time, seen []needs.Observations) {
 			r.next.Since = now.UTC()
 		}
 	}
-	if r.byKey == nil || table != r.table || !maps.Equal(claims, r.claims) {
-		r.plan(table, claims)
+	if r.byKey == nil || table != r.table || !maps.Equal(seenLogins, r.seenLogins) {
+		r.plan(table, seenLogins)
 		r.stale = true
 	}
-	if asked := *r.asked.Load(); !asked.Equal(r.request) {
+	if asked := *r.recheckRequested.Load(); !asked.Equal(r.request) {
 		r.request = asked
-		r.again = now
+		r.requestSeenAt = now
 		r.stale = true
 	}
 	r.next.Broken = ""
 	if err := r.o.Users.Broken(); err != nil {
-		r.next.Broken = words(err)
+		r.next.Broken = errorText(err)
 	}
-	r.overhear(now)
+	r.sampleClientLogins(now)
 	r.publish()
 }
 
-// overhear takes the outcomes of the logins that the proxy has made for clients. They don't tell the way, so for an account with
-// several they only bring the trials forward.
-func (r *run) overhear(now time.Time) {
+// sampleClientLogins updates the tasks from the outcomes of the logins that the proxy has made for real clients. An outcome doesn't show
+// which route the login used. So if several tasks share an account, an outcome only makes their next trials due earlier.
+func (r *scheduler) sampleClientLogins(now time.Time) {
 	for _, t := range r.tasks {
 		a := t.account()
 		if a == nil || t.running {
 			continue
 		}
-		if !t.felt.IsZero() && now.Sub(t.felt) > feltFor {
-			t.felt = time.Time{}
+		if !t.clientFailedAt.IsZero() && now.Sub(t.clientFailedAt) > clientFailureTTL {
+			t.clientFailedAt = time.Time{}
 			r.stale = true
 		}
 		if t.state == needs.Accepted && now.Sub(t.begun) >= afterFailure && a.BrokeOffSince(t.begun) {
-			t.due = now // only a trial can tell why
+			t.due = now // a connection broke during a login, and only a trial can show why
 		}
 		last := a.Last()
 		got := result{state: needs.Accepted}
-		if !last.At.After(r.heard[a]) {
+		if !last.At.After(r.lastOutcomeAt[a]) {
 			continue
 		}
 		if last.Err != nil {
 			got = failed(last.Err)
-			r.stale = r.stale || t.felt.IsZero()
-			t.felt = now
+			r.stale = r.stale || t.clientFailedAt.IsZero()
+			t.clientFailedAt = now
 		}
-		if t.sole {
-			r.heard[a] = last.At
+		if t.soleForAccount {
+			r.lastOutcomeAt[a] = last.At
 			r.stale = r.stale || got != t.result
-			t.take(got, now)
+			t.storeResult(got, now)
 		} else if got.state != t.state && now.Sub(t.begun) >= afterFailure {
 			t.due = now
 		}
 	}
 }
 
-func (r *run) publish() {
-	if !slices.ContainsFunc(r.tasks, r.owed) {
+func (r *scheduler) publish() {
+	if !slices.ContainsFunc(r.tasks, r.needsTrial) {
 		r.next.Asked = r.request
 	}
 	if r.stale {
 		r.stale = false
 		r.next.Ports, r.next.Outcomes = r.results()
 	}
-	if next := r.next; !reflect.DeepEqual(&next, r.proof.Load()) {
-		r.proof.Store(&next)
+	if next := r.next; !reflect.DeepEqual(&next, r.report.Load()) {
+		r.report.Store(&next)
 	}
 }
 
-func (r *run) results() (ports []needs.Port, _ []needs.Outcome) {
+func (r *scheduler) results() (ports []needs.Port, _ []needs.Outcome) {
 	var tally needs.Tally
 	for _, l := range r.missing {
-		for _, w := range r.ways[r.told.Index(l)] {
+		for _, w := range r.routes[r.listenerSettings.Index(l)] {
 			tally.Add(l, needs.Result{Side: w.side, Swap: w.Swap, State: needs.Missing, Seen: true})
 		}
 	}
 	for _, t := range r.tasks {
-		w := t.way()
-		is := r.standing(t)
+		w := t.route()
+		is := r.reportedResult(t)
 		got := needs.Result{
 			Side:  w.side,
 			Swap:  w.Swap,
 			State: is.state,
 			Why:   is.why,
-			Seen:  len(t.claims) > 0,
-			Felt:  t.state == needs.Failed && !t.felt.IsZero(),
+			Seen:  len(t.seenLogins) > 0,
+			Felt:  t.state == needs.Failed && !t.clientFailedAt.IsZero(),
 		}
 		switch {
 		case t.user == nil:
@@ -306,7 +319,7 @@ func (r *run) results() (ports []needs.Port, _ []needs.Outcome) {
 		case !got.Seen:
 			tally.Add(needs.Login{User: t.user.Username, Subject: t.user.Subject}, got)
 		}
-		for _, l := range t.claims {
+		for _, l := range t.seenLogins {
 			tally.Add(l, got)
 		}
 	}

@@ -22,24 +22,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem/plain"
 )
 
+// result is the outcome of testing a user's login or a broker's port: a state such as accepted, failed or pending, and the reason if the
+// test did not succeed.
 type result struct {
 	state needs.State
 	why   string
 }
 
-// unoffered is a failure in which the broker has seen no secret. Any other result of the same login tells more.
+// unoffered is the state of a trial in which the broker did not offer the SASL mechanism, so no secret was sent. Any other result for the
+// same login is more informative.
 const unoffered needs.State = "unoffered"
 
-func failed(err error) result  { return result{needs.Failed, words(err)} }
-func pending(err error) result { return result{needs.Pending, words(err)} }
+func failed(err error) result  { return result{needs.Failed, errorText(err)} }
+func pending(err error) result { return result{needs.Pending, errorText(err)} }
 
-// noise matches what a finding says anyway, and the local ports that would make each failure a different one.
+// noise matches the parts to remove from an error message: phrases that the report contains anyway, and local ports, which would make the
+// text of each failure different.
 var noise = regexp.MustCompile(`^credentials not accepted: |; check the credentials under sasl|\S+:\d+->`)
 
-func words(err error) string {
+func errorText(err error) string {
 	const longest = 400
 	text := []rune(plain.Cause(noise.ReplaceAllString(err.Error(), "")))
-	return strings.Map(func(r rune) rune { // a peer may have chosen some of it
+	return strings.Map(func(r rune) rune { // replace unsafe characters, because a peer may have chosen part of the text
 		if r == '`' || !unicode.IsPrint(r) {
 			return ' '
 		}
@@ -47,7 +51,7 @@ func words(err error) string {
 	}, string(text[:min(len(text), longest)]))
 }
 
-// firstOf returns a result with the first of the states that occurs.
+// firstOf goes through states in order, and returns the first result that has such a state. If there is none, it returns a pending result.
 func firstOf(results []result, states ...needs.State) result {
 	for _, s := range states {
 		if i := slices.IndexFunc(results, func(r result) bool { return r.state == s }); i >= 0 {
@@ -57,9 +61,9 @@ func firstOf(results []result, states ...needs.State) result {
 	return result{state: needs.Pending}
 }
 
-// logIn makes one login, on a connection that carries nothing else.
-func (w *way) logIn(ctx context.Context, a *users.Account) result {
-	c, err := w.enter(ctx)
+// logIn tests one login, on a connection that is used for nothing else.
+func (w *route) logIn(ctx context.Context, a *users.Account) result {
+	c, err := w.connect(ctx)
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return failed(alert.Err)
 	} else if errors.Is(err, kconn.ErrCertificate) {
@@ -85,25 +89,27 @@ func (w *way) logIn(ctx context.Context, a *users.Account) result {
 		}
 		closed += ", as it does if it demands SASL"
 	}
-	switch held, _ := errors.AsType[*brokerlogin.HeldBackError](err); {
-	case held != nil && held.In < trialLimit/2 && backoff.Sleep(ctx, held.In+100*time.Millisecond): // In is rounded
+	switch held, _ := errors.AsType[*brokerlogin.BackoffError](err); {
+	case held != nil && held.In < trialLimit/2 && backoff.Sleep(ctx, held.In+100*time.Millisecond):
+		// wait slightly longer, because In is rounded
 		return w.logIn(ctx, a)
 	case err == nil:
 		return result{state: needs.Accepted}
-	case errors.Is(broke, kconn.ErrClosed) && w.knock(ctx, b.Addr) == nil: // so it has not ended
+	case errors.Is(broke, kconn.ErrClosed) && w.probe(ctx, b.Addr) == nil:
+		// the broker is still up, so it closed the connection to refuse the login
 		return result{needs.Failed, closed}
 	case broke != nil, held != nil, errors.Is(ctx.Err(), context.Canceled):
 		return pending(err)
 	case errors.Is(err, kerr.IllegalSaslState):
 		return result{unoffered, "the listener there takes no SASL login"}
 	case errors.Is(err, kconn.ErrMechanism):
-		return result{unoffered, words(err)}
+		return result{unoffered, errorText(err)}
 	}
 	return failed(err)
 }
 
-// logInWithAny ends at the first login that the broker does not refuse.
-func (w *way) logInWithAny(ctx context.Context, logins []*users.Account) (r result) {
+// logInWithAny tries the logins in order, and returns as soon as a result is not Failed.
+func (w *route) logInWithAny(ctx context.Context, logins []*users.Account) (r result) {
 	for _, l := range logins {
 		r = w.logIn(ctx, l)
 		if r.state != needs.Failed {
@@ -113,11 +119,12 @@ func (w *way) logInWithAny(ctx context.Context, logins []*users.Account) (r resu
 	return r
 }
 
-// attempt is one way to log in for a user.
+// attempt is one method of testing a user's login at a cluster: a listener's connection settings for that cluster, and the SASL mechanism
+// to use.
 type attempt struct {
-	*way
-	mechanism string // of its clients, unless the way swaps
-	guessed   bool   // no client was seen with that
+	*route
+	mechanism string // the clients' SASL mechanism; empty if the route swaps logins
+	guessed   bool   // no client was seen with this mechanism
 }
 
 func (a attempt) try(ctx context.Context, u *users.User) result {
@@ -126,8 +133,8 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 	}
 	switch {
 	case !a.safe:
-		// The trial would send the user's own password to the broker with less protection than clients give it on their way to Lockstep.
-		// So it is not made.
+		// Skip the trial. It would send the user's own password to the broker with less protection than the password has between the
+		// clients and Lockstep.
 		return result{state: needs.Unsafe}
 	case a.guessed && a.mechanism == "PLAIN" && a.protection < tlsconf.Verified:
 		// PLAIN would reveal the password to a broker whose certificate is not verified. No client was seen to take that risk: they may
@@ -135,12 +142,12 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 		return result{state: needs.Unsafe}
 	}
 
-	logins, err := u.AsClient(a.mechanism)
+	accounts, err := u.AsClient(a.mechanism)
 	if err != nil {
 		return failed(err)
 	}
 	var results []result
-	for _, spellings := range logins {
+	for _, spellings := range accounts {
 		results = append(results, a.logInWithAny(ctx, spellings))
 	}
 	worst := firstOf(results, needs.Pending, needs.Failed, unoffered, needs.Accepted)
@@ -150,7 +157,7 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 	return worst
 }
 
-// tryAny ends at the first attempt that works.
+// tryAny tries the attempts in order, and returns as soon as one succeeds.
 func tryAny(ctx context.Context, u *users.User, attempts []attempt) result {
 	var results []result
 	for _, a := range attempts {

@@ -1,9 +1,10 @@
-// Package usercheck tries each entry of the users file, and each port that a listener's key at names, from this machine. Every instance
-// does that all the time, and `lockstep check` once. Package needs judges the results.
+// Package usercheck tests, from this machine, each entry of the users file, and each broker port that is configured under a listener's `at`
+// key. One such test is called a trial. Every instance repeats the trials continuously, and `lockstep check` runs them once. Package needs
+// evaluates the results.
 //
-//   - listener_dial.go enters a cluster as the clients of a listener do, and tries its port.
-//   - trial.go tries a login.
-//   - plan.go says what is tried and when, and scheduler.go does it.
+//   - listener_dial.go connects to a cluster in the same way as for a listener's clients, and tests the port.
+//   - trial.go tests a login.
+//   - plan.go decides what is tested and when, and scheduler.go runs the trials.
 package usercheck
 
 import (
@@ -23,31 +24,34 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
-// Options configures a [Prover].
+// Options configures a [Checker], which tests users' logins and brokers' ports at both clusters.
 type Options struct {
 	Config *config.Config
 	Users  *users.Files // nil if no logins are swapped
 	Dial   func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Own has Lockstep's own client of each side, which tells the brokers. Nothing is tried at a side without one.
+	// Own has Lockstep's own client for each cluster, which is used to list the brokers. Nothing is tested at a cluster whose client is
+	// nil.
 	Own [2]*kgo.Client
-	// Seen returns what the fronts have seen, in any number of parts.
+	// Seen returns the clients' logins that the fronts have observed. The data may be split into any number of parts.
 	Seen func(now time.Time) []needs.Observations
 }
 
-// Prover is safe for concurrent use. A nil Prover has nothing to prove.
-type Prover struct {
-	// Files are its certificates, for the caller to watch.
+// Checker tests whether each user in the users file can log in at both clusters, and whether the brokers accept connections on the ports
+// that are configured for clients. It is safe for concurrent use. A nil Checker has nothing to test.
+type Checker struct {
+	// Files has the TLS files that the Checker uses. The caller should watch them for changes.
 	Files []tlsconf.Reloader
 
-	o     Options
-	told  needs.Routes
-	ways  [][2]*way
-	proof atomic.Pointer[needs.LoginReport]
-	asked atomic.Pointer[time.Time]
+	o                Options
+	listenerSettings needs.Routes
+	routes           [][2]*route
+	report           atomic.Pointer[needs.LoginReport]
+	recheckRequested atomic.Pointer[time.Time]
 }
 
-// New starts no goroutine. It returns nil if all clients log in themselves, where Lockstep does.
-func New(o Options) (*Prover, error) {
+// New returns a Checker, without starting a goroutine. It returns nil if there is nothing to test: no listener swaps logins, and no
+// listener has its own broker port.
+func New(o Options) (*Checker, error) {
 	sides := o.Config.Sides()
 	if !slices.ContainsFunc(o.Config.Listeners, func(l config.Listener) bool {
 		return slices.ContainsFunc(sides[:], func(c config.Cluster) bool { return l.Swaps(c) || l.At[c.Name].Port != 0 })
@@ -55,46 +59,48 @@ func New(o Options) (*Prover, error) {
 		return nil, nil
 	}
 	n := len(o.Config.Listeners)
-	p := &Prover{o: o, told: make(needs.Routes, n), ways: make([][2]*way, n)}
+	p := &Checker{o: o, listenerSettings: make(needs.Routes, n), routes: make([][2]*route, n)}
 	for i := range n {
 		for side := range epoch.Side(2) {
-			w, err := p.newWay(i, side)
+			w, err := p.newRoute(i, side)
 			if err != nil {
 				return nil, fmt.Errorf("listeners[%d]: %w", i, err)
 			}
-			p.ways[i][side] = w
-			p.told[i][side] = w.Route
+			p.routes[i][side] = w
+			p.listenerSettings[i][side] = w.Route
 		}
 	}
-	p.asked.Store(&time.Time{})
-	p.newRun().review(time.Now(), nil)
+	p.recheckRequested.Store(&time.Time{})
+	p.newScheduler().refresh(time.Now(), nil)
 	return p, nil
 }
 
-// Proof returns the results so far, which nobody may change. The pointer stays the same for as long as they do.
-func (p *Prover) Proof() *needs.LoginReport {
+// Report returns the results so far, which must not be modified. It returns the same pointer as long as the results don't change.
+func (p *Checker) Report() *needs.LoginReport {
 	if p == nil {
 		return nil
 	}
-	return p.proof.Load()
+	return p.report.Load()
 }
 
-// Again has everything tried anew. The proof names the time of the request when that is done.
-func (p *Prover) Again(asked time.Time) {
+// Recheck requests a new trial of every login and port. When all these trials have finished, the report contains the time requested.
+func (p *Checker) Recheck(requested time.Time) {
 	if p != nil {
-		p.asked.Store(&asked)
+		p.recheckRequested.Store(&requested)
 	}
 }
 
-// Describe adds the listeners' ways and the users' principals to a case.
-func (p *Prover) Describe(c *needs.Input) {
+// Describe adds the listeners' connection settings and the users' principals to c, the input from which package needs evaluates the
+// results.
+func (p *Checker) Describe(c *needs.Input) {
 	if p != nil {
-		c.Routes = p.told
+		c.Routes = p.listenerSettings
 		c.Entries = entries{p.o.Users.Table()}
 	}
 }
 
-// entries implements [needs.Entries].
+// entries adapts the table of users to [needs.Entries], so that the checks before a switch can look up each user's principal at each
+// cluster.
 type entries struct{ *users.Table }
 
 func (e entries) Principal(l needs.Login, side epoch.Side) string {

@@ -15,22 +15,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 )
 
-// Account is a user's login at one cluster. A reload keeps it, with its tokens and its back-off, unless its settings or its password
-// have changed. It is safe for concurrent use.
+// Account holds the credentials with which Lockstep logs in at one cluster on a user's behalf, and the outcome of the last login. A reload
+// of the users file keeps the Account, with its tokens and its back-off, unless its settings or its password have changed. It is safe for
+// concurrent use.
 type Account struct {
 	settings  config.SASL
 	who       identity
 	password  string
-	mechanism sasl.Mechanism // nil: the brokers ask for no login
-	unusable  error          // not nil: its secret is gone or wrong
+	mechanism sasl.Mechanism // nil if the brokers require no login
+	unusable  error          // set if the account's secret is missing or invalid
 	last      atomic.Pointer[Outcome]
 	brokeOff  atomic.Pointer[time.Time]
 }
 
-// Outcome is how a login has ended.
+// Outcome is the time and the result of a login that Lockstep made at a broker on a user's behalf.
 type Outcome struct {
 	At  time.Time
-	Err error // nil if the broker has accepted it; it holds no secret
+	Err error // nil if the broker accepted the login; never contains a secret
 }
 
 func newAccount(s config.SASL, password string) (*Account, error) {
@@ -42,10 +43,11 @@ func unusableAccount(s config.SASL, why error) *Account {
 	return &Account{settings: s, who: identityOf(s), unusable: why}
 }
 
-// Mechanism returns that of SASL, or "" if the account needs no login.
+// Mechanism returns the name of the account's SASL mechanism, or "" if the account needs no login.
 func (a *Account) Mechanism() string { return a.settings.Mechanism }
 
-// Last returns the newest login that a broker or the issuer of the credentials has decided. It is zero before the first.
+// Last returns the outcome of the most recent login that a broker, or the issuer of the credentials, has accepted or refused. It returns
+// the zero Outcome before the first such login.
 func (a *Account) Last() Outcome {
 	if o := a.last.Load(); o != nil {
 		return *o
@@ -53,13 +55,15 @@ func (a *Account) Last() Outcome {
 	return Outcome{}
 }
 
-// BrokeOffSince reports whether a connection has ended during a login. A broker may refuse like that, or may have stopped.
+// BrokeOffSince reports whether, after the time t, a connection has ended in the middle of a login. The broker may have closed the
+// connection to refuse the login, or may have shut down.
 func (a *Account) BrokeOffSince(t time.Time) bool {
 	at := a.brokeOff.Load()
 	return at != nil && at.After(t)
 }
 
-// LogIn logs in on a connection, or renews its session. It returns how long that lasts, or 0 if it has no end.
+// LogIn logs in on a broker connection, or re-authenticates on it. It returns the lifetime of the SASL session, or 0 if the session never
+// expires.
 func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration, err error) {
 	if a.unusable != nil {
 		a.last.Store(&Outcome{At: time.Now(), Err: a.unusable})
@@ -72,10 +76,10 @@ func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration
 	b.Request = func(ctx context.Context, q kmsg.Request) (r kmsg.Response, _ error) {
 		r, broke = request(ctx, q)
 		if broke != nil {
-			return nil, errBroke
+			return nil, errConnectionEnded
 		}
 		if no, ok := r.(*kmsg.SASLAuthenticateResponse); ok && no.ErrorCode != 0 {
-			no.ErrorMessage = &kerr.TypedErrorForCode(no.ErrorCode).Message // the broker's own words may quote the token
+			no.ErrorMessage = &kerr.TypedErrorForCode(no.ErrorCode).Message // replace the broker's message, which may quote the token
 		}
 		return r, nil
 	}
@@ -84,11 +88,12 @@ func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration
 		a.brokeOff.Store(new(time.Now()))
 		return 0, broke
 	}
-	if !errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, new(*brokerlogin.HeldBackError)) {
+	if !errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, new(*brokerlogin.BackoffError)) {
 		a.last.Store(&Outcome{At: time.Now(), Err: err})
 	}
 	return life, err
 }
 
-// errBroke keeps the end of one broker from holding back the user's logins at the others.
-var errBroke = errors.New("the connection has ended")
+// errConnectionEnded replaces a connection's error during a login, so that the failure doesn't count as a refusal. Otherwise one broker's
+// shutdown would delay the user's logins at the other brokers.
+var errConnectionEnded = errors.New("the connection has ended")

@@ -7,14 +7,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Client is a user together with the credential that one connection has proven. It is immutable.
+// Client is the verified identity of one client connection: the user, and the password or certificate with which the connection
+// authenticated. It is used to check after a reload of the users file whether the connection may stay open. It is immutable.
 type Client struct {
 	*User
-	password  *password // nil for a certificate
+	password  *password // nil if the client authenticated with a certificate
 	mechanism string
 }
 
-// In returns the client as a later table has it. An error says that its credential is gone, so its connection must end.
+// In looks the client up in a newer table of users. It returns an error if the client's entry or password has been removed. The client's
+// connection must then be closed.
 func (c *Client) In(later *Table) (*Client, error) {
 	u := later.Find(c.ID)
 	if u == nil {
@@ -32,8 +34,11 @@ func (c *Client) In(later *Table) (*Client, error) {
 	return now, nil
 }
 
-// KeepsAccount returns an error if a login that Lockstep has made for a user at a side doesn't hold for the user's later entry. A new
-// secret of the same account is no reason, because no client has proven the old one. The next login uses the new one.
+// KeepsAccount checks whether a login that Lockstep has made for u at one cluster is still valid under later, the user's entry after a
+// reload. It returns an error if the account has become unusable, or if the entry now has a different account.
+//
+// A new secret for the same account is not an error, because no client has authenticated with the account's old secret. The next login uses
+// the new secret.
 func (u *User) KeepsAccount(later *User, at epoch.Side) error {
 	was, now := u.Accounts[at], later.Accounts[at]
 	switch {

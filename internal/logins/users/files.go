@@ -15,31 +15,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// Files follows the files that users_file names, and the passwords that those name. It is safe for concurrent use. A nil Files has
-// a nil table.
+// Files loads the users for whom Lockstep swaps logins, and reloads them when their files change. It watches the files that the setting
+// users_file matches, and the password files that they refer to. It is safe for concurrent use. A nil Files has a nil table.
 type Files struct {
 	config *config.Config
 	table  atomic.Pointer[Table]
 
-	// Follow owns these.
-	own    [2]tlsconf.Own
-	watch  watch
-	parsed map[string]parsed // by path
+	// After Open, only the goroutine of Follow uses own, watcher and parsed.
+	own     [2]tlsconf.Own
+	watcher watcher
+	parsed  map[string]parsedFile // by path
 
 	saltKey  string
-	deriving chan struct{} // has a place for each derivation of SCRAM's keys that may run
-	guesses  guesses
+	deriving chan struct{} // a semaphore that limits concurrent derivations of SCRAM keys
+	throttle guessThrottle
 }
 
-// Open reads the files, and refuses any mistake in them. It returns nil if the configuration swaps no logins.
+// Open reads the users files, and returns an error if they contain any mistake. It returns nil if the configuration swaps no logins.
 func Open(c *config.Config) (*Files, error) {
 	if c.UsersFile == "" {
 		return nil, nil
 	}
 	f := &Files{config: c, saltKey: rand.Text(), deriving: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))}
-	f.watch.files = map[fileKey]*watched{}
+	f.watcher.files = map[fileKey]*watchedFile{}
 	for _, path := range matches(c.UsersFile) {
-		f.watch.content(fileKey{usersFile, path})
+		f.watcher.content(fileKey{usersFile, path})
 	}
 	f.load()
 	err := f.Broken()
@@ -49,7 +49,7 @@ func Open(c *config.Config) (*Files, error) {
 	return f, nil
 }
 
-// Table returns the users as they are now. Where a file has a mistake, it has what the file held before.
+// Table returns the current users. For a file that has a mistake, the table keeps the file's earlier entries.
 func (f *Files) Table() *Table {
 	if f == nil {
 		return nil
@@ -57,7 +57,8 @@ func (f *Files) Table() *Table {
 	return f.table.Load()
 }
 
-// Broken returns why Lockstep would not start with the files as they are now, or nil. It names files and lines, and no secret.
+// Broken returns the error that would prevent Lockstep from starting with the current files, or nil. The error gives file names and line
+// numbers, and contains no secret.
 func (f *Files) Broken() error {
 	if f == nil {
 		return nil
@@ -65,10 +66,10 @@ func (f *Files) Broken() error {
 	return f.Table().broken
 }
 
-// paths returns the users files that are watched. A pattern also matches nothing while its folder can't be listed, so only reading
-// a file can show that it is gone.
+// paths returns the users files that are being watched. It doesn't evaluate the glob pattern again, because the pattern also matches
+// nothing while the folder can't be listed. Only a failed read of a file shows that the file is deleted.
 func (f *Files) paths() (paths []string) {
-	for k := range f.watch.files {
+	for k := range f.watcher.files {
 		if k.kind == usersFile {
 			paths = append(paths, k.path)
 		}
@@ -79,27 +80,28 @@ func (f *Files) paths() (paths []string) {
 
 func (f *Files) load() {
 	was := f.Table()
-	r := newReader(f.config, was, &f.own, &f.watch)
+	r := newTableBuilder(f.config, was, &f.own, &f.watcher)
 	for side, c := range f.config.Sides() {
-		r.note("", config.AddOwnLogin(&f.own[side], c.TLS, c.SASL))
+		r.addMistake("", config.AddOwnLogin(&f.own[side], c.TLS, c.SASL))
 	}
 	f.parsed = r.readAll(f.paths(), f.parsed)
-	f.watch.sweep()
+	f.watcher.sweep()
 	f.table.Store(r.Table)
 	if was != nil {
 		close(was.replaced)
 	}
 }
 
-// retryLooks is after how many looks broken files are read again anyway. The cause may be a file that is not watched, such as a keytab.
-const retryLooks = 30
+// retryPolls is the number of polls after which broken files are reloaded even though no change was detected. The error may be caused by a
+// file that is not watched, such as a keytab.
+const retryPolls = 30
 
-// Follow looks at the files until ctx ends.
+// Follow polls the files until ctx ends, and reloads the users when a file has changed.
 func (f *Files) Follow(ctx context.Context, every time.Duration, log *slog.Logger) {
-	for looks := 1; backoff.Sleep(ctx, every); looks++ {
+	for polls := 1; backoff.Sleep(ctx, every); polls++ {
 		before := f.Broken()
-		changed := f.look()
-		if !changed && (before == nil || looks%retryLooks != 0) {
+		changed := f.poll()
+		if !changed && (before == nil || polls%retryPolls != 0) {
 			continue
 		}
 		f.load()
@@ -113,10 +115,10 @@ func (f *Files) Follow(ctx context.Context, every time.Duration, log *slog.Logge
 	}
 }
 
-// look reports whether a file has changed.
-func (f *Files) look() bool {
+// poll checks the files once, and reports whether any file has changed.
+func (f *Files) poll() bool {
 	for _, path := range matches(f.config.UsersFile) {
-		f.watch.expect(fileKey{usersFile, path})
+		f.watcher.expect(fileKey{usersFile, path})
 	}
-	return f.watch.look()
+	return f.watcher.poll()
 }

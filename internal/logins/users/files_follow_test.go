@@ -70,7 +70,7 @@ func (d *followed) renames(name string) string {
 func TestAChangeIsTakenWhenTwoLooksAgree(t *testing.T) {
 	follow(t, func(t *testing.T, d *followed) {
 		first := d.Table()
-		require.Same(t, first, d.after(2*retryLooks))
+		require.Same(t, first, d.after(2*retryPolls))
 		d.write("more.yaml", "users:\n"+entry(named("cy"), withKey("KEY3")))
 		require.Same(t, first, d.after(1), "it may be half written")
 		require.Len(t, d.after(1).All(), 3)
@@ -104,7 +104,7 @@ func TestEachWayToRemoveTheLastUserOfAFile(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			follow(t, func(t *testing.T, d *followed) {
 				remove(d)
-				require.Len(t, d.after(blankLooks).All(), 1)
+				require.Len(t, d.after(blankPolls).All(), 1)
 				require.False(t, d.takes("bob", "hush-bob"))
 				require.Empty(t, d.renames("bob"))
 				require.NoError(t, d.Broken())
@@ -124,7 +124,7 @@ func TestWithoutAnyFileThereAreNoUsersAndNoStart(t *testing.T) {
 		_, err := Open(&d.Config)
 		require.EqualError(t, err, d.Broken().Error())
 		d.write("users.yaml", "")
-		d.after(blankLooks)
+		d.after(blankPolls)
 		require.NoError(t, d.Broken())
 	})
 }
@@ -139,7 +139,7 @@ func TestAUserWithoutItsPasswordFileKeepsOnlyItsPrincipals(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			follow(t, func(t *testing.T, d *followed) {
 				remove(d)
-				d.after(2 * retryLooks)
+				d.after(2 * retryPolls)
 				for _, password := range []string{"hush-bob", "#hush-bob", "# hush-bob"} {
 					require.False(t, d.takes("bob", password))
 				}
@@ -195,7 +195,7 @@ func TestAMistakeHoldsNoOtherRemovalUp(t *testing.T) {
 				require.True(t, d.takes("bob", "hush-bob"), "a slip shuts nobody out")
 
 				d.write("bob", "hush-next")
-				d.after(2 * retryLooks)
+				d.after(2 * retryPolls)
 				require.False(t, d.takes("bob", "hush-bob"), "his password file is still followed")
 				require.True(t, d.takes("bob", "hush-next"))
 				require.Equal(t, "User:KEY2", d.renames("bob"))
@@ -245,7 +245,7 @@ func TestAHalfWrittenFileRevokesNobody(t *testing.T) {
 	follow(t, func(t *testing.T, d *followed) {
 		first := d.Table()
 		for name, whole := range map[string]string{"bob.yaml": "users:\n" + bobs("KEY2"), "bob": "hush-bob\n", "bobs-key": "hush-key"} {
-			for part, looks := range map[int]int{0: blankLooks - 1, 6: 1} {
+			for part, looks := range map[int]int{0: blankPolls - 1, 6: 1} {
 				require.NoError(t, os.WriteFile(filepath.Join(d.dir, name), []byte(whole[:part]), 0o600))
 				d.after(looks)
 				require.NoError(t, os.WriteFile(filepath.Join(d.dir, name), []byte(whole), 0o600))
@@ -267,7 +267,7 @@ func TestAHalfWrittenFileRevokesNobody(t *testing.T) {
 func TestAFileThatKeepsChangingHoldsNoRemovalUp(t *testing.T) {
 	follow(t, func(t *testing.T, d *followed) {
 		d.remove("bob.yaml")
-		for i := range settledLooks + patientLooks {
+		for i := range settledPolls + maxDelayPolls {
 			d.write("key", strings.Repeat("hush", i+1))
 			d.after(1)
 		}

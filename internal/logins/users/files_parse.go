@@ -17,7 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// identity is the part of a login that says who logs in.
+// identity identifies the account that a SASL configuration logs in as, without its secret: for example a user name, an OAuth client id or
+// an AWS profile. It is used to detect that two users would share an account.
 type identity struct{ kind, where, name string }
 
 func identityOf(s config.SASL) identity {
@@ -39,10 +40,10 @@ func identityOf(s config.SASL) identity {
 		}
 		return identity{s.Mechanism, absolute(s.AWS.CredentialsFile), cmp.Or(profile, "default")}
 	}
-	return identity{name: s.Username} // brokers give it the same rights with any mechanism
+	return identity{name: s.Username} // no mechanism, because brokers give a user name the same rights with any mechanism
 }
 
-// fileEntry is an entry as its file has it.
+// fileEntry is one user's entry as it is written in a users file, together with the file's path.
 type fileEntry struct {
 	config.User
 	path string
@@ -56,41 +57,43 @@ func (e fileEntry) id() ID {
 	if e.Client.Subject == "" {
 		return ID{Username: e.Client.Username}
 	}
-	subject, _ := tlsconf.ParseSubject(e.Client.Subject) // The configuration has checked it.
+	subject, _ := tlsconf.ParseSubject(e.Client.Subject) // The subject was validated when the file was parsed.
 	return ID{Subject: subject}
 }
 
-// parsed is a users file with the text that it was made from. Parsing takes most of a reload's time.
-type parsed struct {
+// parsedFile caches the parsed entries of one users file, together with the file's text. An unchanged file then needn't be parsed again,
+// which saves most of a reload's time.
+type parsedFile struct {
 	text    string
 	entries []config.User
 	err     error
 }
 
-// reader makes one table. A mistake takes nothing else with it: a file that can't be parsed keeps the entries that it had, and a
-// changed entry that can't be used stays as it was. The password files of those entries are still followed.
-type reader struct {
+// tableBuilder builds a new [Table] of users from the users files, at startup or at a reload. A mistake affects only its own file or entry.
+// A file that can't be parsed keeps its previous entries, and a changed entry that is unusable keeps its previous form. The password files
+// of such entries are still watched.
+type tableBuilder struct {
 	*Table
 	config   *config.Config
-	was      *Table
+	previous *Table
 	own      *[2]tlsconf.Own
-	watch    *watch
+	watcher  *watcher
 	logins   [2]map[identity]*User
-	mistakes map[string]error // the first of each file
+	mistakes map[string]error // the first mistake in each file, by path
 }
 
-func newReader(c *config.Config, was *Table, own *[2]tlsconf.Own, w *watch) *reader {
-	return &reader{
+func newTableBuilder(c *config.Config, was *Table, own *[2]tlsconf.Own, w *watcher) *tableBuilder {
+	return &tableBuilder{
 		Table:  &Table{byID: map[ID]*User{}, byPrincipal: [2]map[string]*User{{}, {}}, replaced: make(chan struct{})},
-		config: c, was: cmp.Or(was, &Table{}), own: own, watch: w, logins: [2]map[identity]*User{{}, {}}, mistakes: map[string]error{},
+		config: c, previous: cmp.Or(was, &Table{}), own: own, watcher: w, logins: [2]map[identity]*User{{}, {}}, mistakes: map[string]error{},
 	}
 }
 
-func (r *reader) readAll(paths []string, before map[string]parsed) map[string]parsed {
-	files := map[string]parsed{}
+func (r *tableBuilder) readAll(paths []string, before map[string]parsedFile) map[string]parsedFile {
+	files := map[string]parsedFile{}
 	var entries []fileEntry
 	for _, path := range paths {
-		c := r.watch.content(fileKey{usersFile, path})
+		c := r.watcher.content(fileKey{usersFile, path})
 		if c.missing {
 			continue
 		}
@@ -99,17 +102,17 @@ func (r *reader) readAll(paths []string, before map[string]parsed) map[string]pa
 	}
 	if len(files) == 0 {
 		_, err := os.Stat(r.config.UsersFile)
-		r.note("", fmt.Errorf("users file %s: %w", r.config.UsersFile, cmp.Or(errors.Unwrap(err), os.ErrNotExist)))
+		r.addMistake("", fmt.Errorf("users file %s: %w", r.config.UsersFile, cmp.Or(errors.Unwrap(err), os.ErrNotExist)))
 	}
 	r.addAll(entries)
-	r.changes = slices.ContainsFunc(r.all, (*User).ChangesPassword)
+	r.hasPasswordChange = slices.ContainsFunc(r.all, (*User).ChangesPassword)
 	r.broken = r.summary()
 	return files
 }
 
-func (r *reader) parse(path string, c content, before map[string]parsed) parsed {
+func (r *tableBuilder) parse(path string, c fileContent, before map[string]parsedFile) parsedFile {
 	if c.err != nil {
-		return parsed{err: c.err}
+		return parsedFile{err: c.err}
 	}
 	p := before[path]
 	if p.err != nil || p.text != c.text {
@@ -119,15 +122,15 @@ func (r *reader) parse(path string, c content, before map[string]parsed) parsed 
 	return p
 }
 
-func (r *reader) entriesOf(path string, p parsed) (entries []fileEntry) {
+func (r *tableBuilder) entriesOf(path string, p parsedFile) (entries []fileEntry) {
 	if p.err == nil {
 		for _, e := range p.entries {
 			entries = append(entries, fileEntry{e, path})
 		}
 		return entries
 	}
-	r.note(path, fmt.Errorf("users file %s: %w", path, p.err))
-	for _, u := range r.was.all {
+	r.addMistake(path, fmt.Errorf("users file %s: %w", path, p.err))
+	for _, u := range r.previous.all {
 		if u.entry.path == path {
 			entries = append(entries, u.entry)
 		}
@@ -135,12 +138,13 @@ func (r *reader) entriesOf(path string, p parsed) (entries []fileEntry) {
 	return entries
 }
 
-// addAll adds the unchanged entries first and the new ones last. So if two want one name, it stays with the one that has it.
-func (r *reader) addAll(entries []fileEntry) {
+// addAll adds the unchanged entries first, and the new entries last. So if two entries have the same name, the entry that already had the
+// name keeps it.
+func (r *tableBuilder) addAll(entries []fileEntry) {
 	var unchanged, changed, added []int
 	earlier := make([]*User, len(entries))
 	for i, e := range entries {
-		earlier[i] = r.earlier(e)
+		earlier[i] = r.previousUser(e)
 		switch {
 		case earlier[i] == nil:
 			added = append(added, i)
@@ -152,29 +156,29 @@ func (r *reader) addAll(entries []fileEntry) {
 	}
 	users := make([]*User, len(entries))
 	for _, i := range unchanged {
-		users[i] = r.try(entries[i], true)
+		users[i] = r.tryAdd(entries[i], true)
 	}
 	for _, i := range changed {
-		users[i] = r.try(entries[i], false)
+		users[i] = r.tryAdd(entries[i], false)
 	}
 	for _, i := range changed {
 		if users[i] == nil {
-			users[i] = r.try(earlier[i].entry, true)
+			users[i] = r.tryAdd(earlier[i].entry, true)
 		}
 	}
 	for _, i := range added {
-		users[i] = r.try(entries[i], false)
+		users[i] = r.tryAdd(entries[i], false)
 	}
 	r.all = slices.DeleteFunc(users, func(u *User) bool { return u == nil })
 }
 
-// earlier returns the user that an entry's file has had in its place, or nil.
-func (r *reader) earlier(e fileEntry) *User {
+// previousUser returns the user that the same file defined for this entry in the previous table, or nil.
+func (r *tableBuilder) previousUser(e fileEntry) *User {
 	id := e.id()
-	candidates := []*User{r.was.Find(id)}
+	candidates := []*User{r.previous.Find(id)}
 	if id == (ID{}) {
 		for side, c := range r.config.Sides() {
-			candidates = append(candidates, r.was.byPrincipal[side][e.At[c.Name].Principal])
+			candidates = append(candidates, r.previous.byPrincipal[side][e.At[c.Name].Principal])
 		}
 	}
 	for _, u := range candidates {
@@ -185,27 +189,27 @@ func (r *reader) earlier(e fileEntry) *User {
 	return nil
 }
 
-// try returns nil if an entry can't be used. One that is in force already outlasts a mistake in its password files, so that its ACLs
-// keep their principals.
-func (r *reader) try(e fileEntry, inForce bool) *User {
+// tryAdd adds an entry to the table and returns its user, or returns nil if the entry is unusable. An entry that is already in force is
+// kept despite a mistake in its password files, so that the user's ACLs keep their principals.
+func (r *tableBuilder) tryAdd(e fileEntry, inForce bool) *User {
 	u := &User{ID: e.id(), Place: fmt.Sprintf("%s, line %d", e.path, e.Line()), entry: e}
-	var ofSecret error
-	err := r.add(u, e.User, func(err error) { ofSecret = cmp.Or(ofSecret, err) })
-	mistake := cmp.Or(ofSecret, err)
+	var secretErr error
+	err := r.add(u, e.User, func(err error) { secretErr = cmp.Or(secretErr, err) })
+	mistake := cmp.Or(secretErr, err)
 	if mistake != nil {
-		r.note(e.path, fmt.Errorf("users file %s: line %d: %w", e.path, e.Line(), mistake))
+		r.addMistake(e.path, fmt.Errorf("users file %s: line %d: %w", e.path, e.Line(), mistake))
 	}
-	// err says that a name, login or principal is taken or not allowed, which keeps any entry out. ofSecret is a mistake in a password
-	// file, which keeps out only an entry that is new or has changed.
-	if err != nil || (ofSecret != nil && !inForce) {
+	// err means that a name, login or principal is taken or not allowed, which excludes any entry. secretErr is a mistake in a password
+	// file, which excludes only a new or changed entry.
+	if err != nil || (secretErr != nil && !inForce) {
 		r.release(u)
 		return nil
 	}
 	return u
 }
 
-// release gives up the names that a user has claimed.
-func (r *reader) release(u *User) {
+// release frees the name, logins and principals that were reserved for a user.
+func (r *tableBuilder) release(u *User) {
 	if r.byID[u.ID] == u {
 		delete(r.byID, u.ID)
 	}
@@ -219,14 +223,14 @@ func (r *reader) release(u *User) {
 	}
 }
 
-func (r *reader) note(path string, err error) {
+func (r *tableBuilder) addMistake(path string, err error) {
 	if err != nil && r.mistakes[path] == nil {
 		r.mistakes[path] = err
 	}
 }
 
-// summary names the first few broken files.
-func (r *reader) summary() (all error) {
+// summary returns one error that lists the mistakes of the first few broken files.
+func (r *tableBuilder) summary() (all error) {
 	const most = 3
 	for i, path := range slices.Sorted(maps.Keys(r.mistakes)) {
 		switch i {
@@ -241,16 +245,17 @@ func (r *reader) summary() (all error) {
 	return all
 }
 
-// add tells badSecret what is wrong with a password file, and goes on.
-func (r *reader) add(u *User, e config.User, badSecret func(error)) (err error) {
+// add fills in u from its entry, and reserves the user's name, logins and principals. If a password file has a mistake, add passes the
+// error to badSecret, and continues.
+func (r *tableBuilder) add(u *User, e config.User, badSecret func(error)) (err error) {
 	if other := r.byID[u.ID]; other != nil {
 		return fmt.Errorf("client: %q has an entry already (%s)", u.ID, other.Place)
 	} else if u.ID != (ID{}) {
 		r.byID[u.ID] = u
 	}
-	was := cmp.Or(r.was.Find(u.ID), &User{})
+	was := cmp.Or(r.previous.Find(u.ID), &User{})
 	if u.Username != "" {
-		badSecret(r.passwords(u, e.Client.PasswordFile, was))
+		badSecret(r.loadPasswords(u, e.Client.PasswordFile, was))
 	}
 	for side, c := range r.config.Sides() {
 		if c.Name == "" {
@@ -263,10 +268,10 @@ func (r *reader) add(u *User, e config.User, badSecret func(error)) (err error) 
 			if err != nil {
 				badSecret(fmt.Errorf("at.%s: %w", c.Name, err))
 			}
-			err = r.claimLogin(u, side, identityOf(c.SASL))
+			err = r.reserveLogin(u, side, identityOf(c.SASL))
 		}
 		name := u.setPrincipal(side, e.Client, at, swapped)
-		err = cmp.Or(err, r.claimPrincipal(u, side, name))
+		err = cmp.Or(err, r.reservePrincipal(u, side, name))
 		if err != nil {
 			return fmt.Errorf("at.%s: %w", c.Name, err)
 		}
@@ -274,14 +279,14 @@ func (r *reader) add(u *User, e config.User, badSecret func(error)) (err error) 
 	return nil
 }
 
-func (r *reader) passwords(u *User, path string, was *User) error {
-	c := r.watch.content(fileKey{clientPassword, path})
-	if c.err != nil && !c.gone() { // Nothing says that a password was removed.
+func (r *tableBuilder) loadPasswords(u *User, path string, was *User) error {
+	c := r.watcher.content(fileKey{clientPassword, path})
+	if c.err != nil && !c.gone() { // The file is unreadable but not deleted or empty, so keep the previous passwords.
 		u.passwords = was.passwords
 		u.former = was.former
 		return c.err
 	}
-	err := u.takePasswords(c.text, was)
+	err := u.setPasswords(c.text, was)
 	switch {
 	case c.err != nil:
 		return c.err
@@ -291,11 +296,12 @@ func (r *reader) passwords(u *User, path string, was *User) error {
 	return nil
 }
 
-// account returns one even together with an error. It is unusable then, unless the password that it had may still be the right one.
-func (r *reader) account(s config.SASL, was *Account) (*Account, error) {
-	var c content
+// account returns the account for the SASL settings s, and reuses the previous account if nothing has changed. It returns an account even
+// together with an error. That account is unusable, unless the previous password may still be right.
+func (r *tableBuilder) account(s config.SASL, was *Account) (*Account, error) {
+	var c fileContent
 	if s.PasswordFile != "" {
-		c = r.watch.content(fileKey{accountPassword, s.PasswordFile})
+		c = r.watcher.content(fileKey{accountPassword, s.PasswordFile})
 	} else {
 		c.text, c.err = brokerlogin.Password(s)
 	}
@@ -304,8 +310,8 @@ func (r *reader) account(s config.SASL, was *Account) (*Account, error) {
 	}
 	same := was != nil && reflect.DeepEqual(was.settings, s)
 	if c.err != nil {
-		// A read error leaves open what the file holds, so an account with unchanged settings stays as it was. But whoever deletes or
-		// empties the file of a usable account means to take its password away.
+		// After a read error, the file's content is unknown, so an account with unchanged settings is kept. But if the password file of a
+		// usable account was deleted or emptied, the operator wants to remove the password.
 		passwordRemoved := same && c.gone() && was.unusable == nil
 		if same && !passwordRemoved {
 			return was, c.err
@@ -320,7 +326,7 @@ func (r *reader) account(s config.SASL, was *Account) (*Account, error) {
 
 var errOwn = errors.New("this is Lockstep's own user there, whose rights no client may get: give each its own")
 
-func (r *reader) claimLogin(u *User, side int, own identity) error {
+func (r *tableBuilder) reserveLogin(u *User, side int, own identity) error {
 	switch who := u.Accounts[side].who; {
 	case who == identity{}:
 	case who == own:
@@ -334,8 +340,9 @@ func (r *reader) claimLogin(u *User, side int, own identity) error {
 	return nil
 }
 
-// claimPrincipal also takes the name that the brokers see, which a principal in the file does not change.
-func (r *reader) claimPrincipal(u *User, side int, name string) error {
+// reservePrincipal reserves the user's principal at a cluster. It returns an error if the principal belongs to another user or to Lockstep.
+// name is the user name that the brokers see. It must not be Lockstep's either, even if the entry states a different principal.
+func (r *tableBuilder) reservePrincipal(u *User, side int, name string) error {
 	switch p := u.Principals[side]; {
 	case p == "":
 	case p == Everybody:

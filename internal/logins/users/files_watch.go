@@ -14,49 +14,54 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 )
 
-// A half-written file may be valid and lack users or passwords. So a change counts only when several looks in a row have read the
-// same, and a table is made from exactly what they have read.
+// A half-written file may be valid but lack users or passwords. So a change is accepted only after several consecutive polls have read the
+// same content. The table of users is then built from exactly that content.
 const (
-	settledLooks = 2
-	// blankLooks is higher, because a command whose output is redirected leaves the file empty for as long as it runs.
-	blankLooks = 4
-	// patientLooks is how long settled files wait for one that is still changing. A user may be on its way from one to the other.
-	patientLooks = 2
+	settledPolls = 2
+	// blankPolls applies to an empty file. It is higher than settledPolls, because a command whose output is redirected to the file leaves
+	// the file empty for as long as the command runs.
+	blankPolls = 4
+	// maxDelayPolls is for how many polls finished changes are delayed while another file is still changing. The operator may be moving a
+	// user from one file to the other.
+	maxDelayPolls = 2
 )
 
-// kind is the key that names a file.
-type kind string
+// fileKind says whether a watched file is a users file, a client's password file or a cluster account's password file. Its value is the
+// configuration key that refers to the file.
+type fileKind string
 
 const (
-	usersFile       kind = "users_file"
-	clientPassword  kind = "client.password_file"
-	accountPassword kind = "sasl.password_file"
+	usersFile       fileKind = "users_file"
+	clientPassword  fileKind = "client.password_file"
+	accountPassword fileKind = "sasl.password_file"
 )
 
-// content is what one look has read in a file.
-type content struct {
+// fileContent is the result of reading a users file or a password file once: the text or an error, and whether the file is missing or
+// blank.
+type fileContent struct {
 	text    string
-	err     error // It quotes no secret.
+	err     error // never quotes a secret
 	missing bool
-	blank   bool // It has nothing but white space.
+	blank   bool // the file contains only white space
 }
 
-// gone reports whether somebody has taken the content away. Any other error leaves open what the file holds.
-func (c content) gone() bool { return c.missing || c.blank }
+// gone reports whether the file was deleted or emptied. After any other error, the file's content is unknown.
+func (c fileContent) gone() bool { return c.missing || c.blank }
 
-func (c content) equal(o content) bool {
+func (c fileContent) equal(o fileContent) bool {
 	if c.missing || o.missing {
 		return c.missing == o.missing
 	}
 	return c.text == o.text && c.blank == o.blank && fmt.Sprint(c.err) == fmt.Sprint(o.err)
 }
 
+// fileKey identifies a users file or password file that is watched for changes, by its kind and its path.
 type fileKey struct {
-	kind kind
+	kind fileKind
 	path string
 }
 
-func (k fileKey) read() (c content) {
+func (k fileKey) read() (c fileContent) {
 	b, err := config.ReadFile(k.path)
 	b = textfile.UTF8(b)
 	c.missing = errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)
@@ -65,7 +70,7 @@ func (k fileKey) read() (c content) {
 	case k.kind == accountPassword:
 		c.text, c.err = brokerlogin.Password(config.SASL{PasswordFile: k.path})
 	case k.kind == clientPassword && (c.gone() || errors.As(err, new(*fs.PathError))):
-		c.err = whyNoSecret(k)
+		c.err = secretReadError(k)
 	case k.kind == clientPassword && err != nil:
 		c.err = fmt.Errorf("%s: %s is larger than 1 MiB", k.kind, k.path)
 	case err != nil:
@@ -76,8 +81,9 @@ func (k fileKey) read() (c content) {
 	return c
 }
 
-// whyNoSecret leaves the words to package brokerlogin, which knows how much of a file's name may be repeated.
-func whyNoSecret(k fileKey) error {
+// secretReadError returns the error for a password file that could not be read. It gets the message from package brokerlogin, which decides
+// how much of the file's name is safe to show.
+func secretReadError(k fileKey) error {
 	_, err := brokerlogin.ReadSecret(string(k.kind), k.path)
 	if err == nil {
 		return fmt.Errorf("%s: %s is being written", k.kind, k.path)
@@ -85,77 +91,81 @@ func whyNoSecret(k fileKey) error {
 	return err
 }
 
-// watched is one file.
-type watched struct {
-	stamp fs.FileInfo // from before seen was read; nil if there is none
-	seen  content     // at the last look
-	looks int         // how many in a row have seen it
-	taken content     // what tables are made from
-	used  bool        // since the last sweep
+// watchedFile is the polling state of one users file or password file: the content last read, how long that content has been unchanged, and
+// the content that is in force.
+type watchedFile struct {
+	info     fs.FileInfo // the file's metadata from just before seen was read; nil if unavailable
+	seen     fileContent // the content at the last poll
+	polls    int         // how many consecutive polls have found the content in seen
+	accepted fileContent // the content from which tables are built
+	used     bool        // the content was requested since the last sweep
 }
 
-func (w *watched) look(k fileKey) {
-	stamp, _ := os.Stat(k.path) // Reading it says what is wrong.
-	// The stamps spare reading thousands of files. They miss a second write within one tick of the disk's clock.
-	if w.looks >= settledLooks && w.seen.err == nil && sameStamp(stamp, w.stamp) {
-		w.looks++
+func (w *watchedFile) poll(k fileKey) {
+	info, _ := os.Stat(k.path) // If Stat fails, the read below reports the error.
+	// Comparing the files' metadata avoids reading thousands of files at each poll. The comparison misses a second write within one tick of
+	// the file system's clock.
+	if w.polls >= settledPolls && w.seen.err == nil && sameFileInfo(info, w.info) {
+		w.polls++
 		return
 	}
 	now := k.read()
 	if !now.equal(w.seen) {
 		w.seen = now
-		w.looks = 0
+		w.polls = 0
 	}
-	w.stamp = stamp
-	w.looks++
+	w.info = info
+	w.polls++
 }
 
-func sameStamp(a, b fs.FileInfo) bool {
+func sameFileInfo(a, b fs.FileInfo) bool {
 	return a != nil && b != nil && os.SameFile(a, b) && a.Mode() == b.Mode() && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 }
 
-func (w *watched) settled() bool {
+func (w *watchedFile) settled() bool {
 	if w.seen.blank {
-		return w.looks >= blankLooks
+		return w.polls >= blankPolls
 	}
-	return w.looks >= settledLooks
+	return w.polls >= settledPolls
 }
 
-// watch knows the content of each file that the table needs. One goroutine at a time may use it.
-type watch struct {
-	files  map[fileKey]*watched
-	waited int // looks for which settled changes have been held back
+// watcher polls the users files and password files, and keeps the content of each file. It accepts a change only when the file has stopped
+// changing, so that a half-written file is not used. Only one goroutine at a time may use it.
+type watcher struct {
+	files  map[fileKey]*watchedFile
+	waited int // for how many polls settled changes have been delayed
 }
 
-// content reads a file at once if it is not watched yet.
-func (w *watch) content(k fileKey) content {
+// content returns a file's accepted content. If the file is not watched yet, content reads it at once, and begins to watch it.
+func (w *watcher) content(k fileKey) fileContent {
 	f := w.files[k]
 	if f == nil {
-		f = &watched{}
-		f.look(k)
-		f.taken = f.seen
+		f = &watchedFile{}
+		f.poll(k)
+		f.accepted = f.seen
 		w.files[k] = f
 	}
 	f.used = true
-	return f.taken
+	return f.accepted
 }
 
-// expect watches a file that has just appeared. It counts as missing until it has settled.
-func (w *watch) expect(k fileKey) {
+// expect begins to watch a file that has just appeared. The file counts as missing until its content has stopped changing.
+func (w *watcher) expect(k fileKey) {
 	if w.files[k] == nil {
-		w.files[k] = &watched{taken: k.missing()}
+		w.files[k] = &watchedFile{accepted: k.missing()}
 	}
 }
 
-func (k fileKey) missing() content {
-	return content{missing: true, err: &fs.PathError{Op: "open", Path: k.path, Err: syscall.ENOENT}}
+func (k fileKey) missing() fileContent {
+	return fileContent{missing: true, err: &fs.PathError{Op: "open", Path: k.path, Err: syscall.ENOENT}}
 }
 
-// sweep forgets the files that nobody has asked for since the last sweep, and the users files that are deleted.
-func (w *watch) sweep() {
-	maps.DeleteFunc(w.files, func(k fileKey, f *watched) bool {
-		// A users file that has just appeared is missing only in taken. It must stay watched until its content has settled.
-		deleted := k.kind == usersFile && f.taken.missing && f.seen.missing
+// sweep stops watching the files whose content was not requested since the last sweep, and the users files that are deleted.
+func (w *watcher) sweep() {
+	maps.DeleteFunc(w.files, func(k fileKey, f *watchedFile) bool {
+		// For a users file that has just appeared, only f.accepted is missing. Such a file must stay watched until its content has stopped
+		// changing.
+		deleted := k.kind == usersFile && f.accepted.missing && f.seen.missing
 		return !f.used || deleted
 	})
 	for _, f := range w.files {
@@ -163,27 +173,27 @@ func (w *watch) sweep() {
 	}
 }
 
-// look reads the files that may have changed, and reports whether it has taken a change.
-func (w *watch) look() bool {
-	var settled []*watched
+// poll reads the files that may have changed, and reports whether it has accepted a change.
+func (w *watcher) poll() bool {
+	var settled []*watchedFile
 	changing := false
 	for k, f := range w.files {
-		f.look(k)
+		f.poll(k)
 		switch {
-		case f.seen.equal(f.taken):
+		case f.seen.equal(f.accepted):
 		case f.settled():
 			settled = append(settled, f)
 		default:
 			changing = true
 		}
 	}
-	if len(settled) > 0 && changing && w.waited < patientLooks {
+	if len(settled) > 0 && changing && w.waited < maxDelayPolls {
 		w.waited++
 		return false
 	}
 	w.waited = 0
 	for _, f := range settled {
-		f.taken = f.seen
+		f.accepted = f.seen
 	}
 	return len(settled) > 0
 }

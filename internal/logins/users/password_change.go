@@ -9,31 +9,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// Brokers know one password for each user, and its clients can't all change over at the same moment. So while a user has two
-// passwords, Lockstep also verifies its clients at a cluster without swap. It logs in there under the client's own name, with the
-// client's mechanism, and with whichever password the brokers take.
+// Brokers store one password for each user, but a user's clients can't all change their password at the same moment. So while a user has
+// two passwords, Lockstep verifies the user's clients itself, even at a cluster where logins are not swapped. Lockstep then logs in at that
+// cluster with the client's own name and mechanism, and with whichever password the brokers accept.
 
 // ChangesPassword reports whether the user has two passwords.
 func (u *User) ChangesPassword() bool { return len(byLine(u.passwords)) > 1 }
 
 // ChangesPasswords reports whether any user has two passwords.
-func (t *Table) ChangesPasswords() bool { return t != nil && t.changes }
+func (t *Table) ChangesPasswords() bool { return t != nil && t.hasPasswordChange }
 
-// ChangesPassword reports whether the first message of a login names a user that has two passwords. It proves nothing, leaves the
-// proof as it is, and doesn't block.
-func (p *Proof) ChangesPassword(message string) bool {
+// ChangesPassword reports whether the first message of a login is for a user that has two passwords. It doesn't verify the client, doesn't
+// change the exchange, and doesn't block.
+func (p *SASLExchange) ChangesPassword(message string) bool {
 	peek := *p
 	if p.mechanism == "PLAIN" {
 		_, rest, _ := strings.Cut(message, "\x00")
 		peek.name, _, _ = strings.Cut(rest, "\x00")
-		return peek.claimed().ChangesPassword()
+		return peek.namedUser().ChangesPassword()
 	}
 	_, err := peek.scramFirst(message)
-	return err == nil && peek.claimed().ChangesPassword()
+	return err == nil && peek.namedUser().ChangesPassword()
 }
 
-// OwnAccount returns the client's own login, with the user's password that the brokers are most likely to take now: the one that
-// they have accepted last, or else an untried one, or else the one whose refusal is older. The client must have proven a password.
+// OwnAccount returns an account with the client's own name and mechanism, and with the user's password that the brokers are most likely to
+// accept now. It prefers the password that the brokers accepted last, then an untried password, and then the password that was refused
+// longest ago. The client must have authenticated with a password.
 func (c *Client) OwnAccount() *Account {
 	accounts := []*Account{c.password.account(c.mechanism, c.Username)}
 	for _, p := range c.passwords {
@@ -44,17 +45,19 @@ func (c *Client) OwnAccount() *Account {
 	})
 }
 
-// account is shared by all connections, so that one refusal tells them all.
+// account returns the account that logs in with this password and the given mechanism. All connections share the account, so they all react
+// to a single refusal.
 func (p *password) account(mechanism, name string) *Account {
 	a, has := p.accounts.Load(mechanism)
 	if !has {
-		made, _ := newAccount(config.SASL{Mechanism: mechanism, Username: name}, p.text) // An error makes it unusable.
+		made, _ := newAccount(config.SASL{Mechanism: mechanism, Username: name}, p.text) // After an error, the account is unusable.
 		a, _ = p.accounts.LoadOrStore(mechanism, made)
 	}
 	return a.(*Account)
 }
 
-// failedAt returns when the account's last login has failed, or zero if it has not. A broker may refuse by closing the connection.
+// failedAt returns when the account's last login failed, or the zero time if it did not fail. A connection that ended during the login
+// counts as a failure, because a broker may refuse a login in that way.
 func (a *Account) failedAt() time.Time {
 	last := a.Last()
 	brokeOff := a.brokeOff.Load()

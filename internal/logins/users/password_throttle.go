@@ -10,53 +10,59 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// One address may try freeGuesses wrong passwords for one name, and then one in each guessPace.
+// One address may try freeGuesses wrong passwords for one user name at once, and then one more in each guessInterval.
 //
-// The pace can't be much slower. SCRAM doesn't show that two logins have the same wrong password, so a crowd of outdated clients
-// looks like a guesser, and the right password waits behind all of them. At this pace, 300 of them hold it up for 3 s.
+// The interval can't be much longer. SCRAM doesn't reveal that two logins have the same wrong password, so many clients with an outdated
+// password look like an attacker who is guessing. A login with the right password waits behind all of them. With this interval, 300 such
+// clients delay it by 3 s.
 const (
-	freeGuesses = 50
-	guessPace   = 10 * time.Millisecond
+	freeGuesses   = 50
+	guessInterval = 10 * time.Millisecond
 )
 
-// guesses slows down whoever tries passwords. A delayed refusal would not, because nobody has to wait for it. Names and addresses
-// share a fixed number of counters, so that strangers can't fill the memory.
-type guesses [4096]counter
+// guessThrottle limits the rate at which passwords can be guessed, for each pair of client address and user name. It delays the
+// verification itself, because an attacker wouldn't have to wait for a delayed refusal. All pairs share a fixed number of buckets, so that
+// an attacker can't fill the memory.
+type guessThrottle [4096]guessBucket
 
-type counter struct {
-	turn turn.Turn // It guards the other fields, and serves the logins in the order of their arrival.
-	paid time.Time // when the guesses so far are paid off
-	seen [4]uint64 // the marks of the last guesses, newest first
+// guessBucket is one token bucket of the [guessThrottle]. It limits the rate of wrong passwords for the pairs of client address and user
+// name that hash to it.
+type guessBucket struct {
+	turn         turn.Turn // turn guards the other fields, and admits the logins in the order of their arrival.
+	refilledAt   time.Time // when the bucket will be full again after the guesses so far
+	recentHashes [4]uint64 // the hashes of the last wrong passwords, newest first
 }
 
-// verdict is what a login's password has turned out to be.
-type verdict struct {
-	free bool   // It is one that the user has or had, so it is no guess.
-	mark uint64 // a secret hash of the password, or 0 if the mechanism doesn't show the password
+// passwordCheck is the result of comparing a login's password with the user's passwords. The [guessThrottle] uses it to decide whether the
+// login counts as a new guess.
+type passwordCheck struct {
+	known bool   // the user has or had this password, so the login is not a guess
+	hash  uint64 // a keyed hash of the password, or 0 if the mechanism doesn't reveal the password
 }
 
-// judge waits for a turn and then calls verify, which must be quick. Only a new guess uses the turn up. All logins wait alike, because
-// a quick answer to some passwords would let a stranger test passwords without waiting. key is a secret hash.
-func (g *guesses) judge(ctx context.Context, key []byte, verify func() verdict) error {
+// check waits until the rate limit allows another guess, and then calls verify, which must be quick. Only a new wrong password counts
+// against the limit. All logins wait in the same way, because a quick response to some passwords would let an attacker test passwords
+// without waiting. key selects the bucket, and is a keyed hash of the client's address and user name.
+func (g *guessThrottle) check(ctx context.Context, key []byte, verify func() passwordCheck) error {
 	c := &g[int(binary.BigEndian.Uint16(key))%len(g)]
 	err := c.turn.Take(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.turn.End()
-	wait := time.Until(c.paid.Add(-(freeGuesses - 1) * guessPace))
+	wait := time.Until(c.refilledAt.Add(-(freeGuesses - 1) * guessInterval))
 	if wait > 0 && !backoff.Sleep(ctx, wait) {
 		return ctx.Err()
 	}
 	v := verify()
-	repeated := v.mark != 0 && slices.Contains(c.seen[:], v.mark)
-	if v.free || repeated {
+	repeated := v.hash != 0 && slices.Contains(c.recentHashes[:], v.hash)
+	if v.known || repeated {
 		return nil
 	}
-	c.paid = time.Now().Add(max(time.Until(c.paid), 0) + guessPace)
-	if v.mark != 0 {
-		copy(c.seen[1:], c.seen[:])
-		c.seen[0] = v.mark
+	c.refilledAt = time.Now().Add(max(time.Until(c.refilledAt), 0) + guessInterval)
+	if v.hash != 0 {
+		copy(c.recentHashes[1:], c.recentHashes[:])
+		c.recentHashes[0] = v.hash
 	}
 	return nil
 }

@@ -130,9 +130,9 @@ func TestGuessesAreBounded(t *testing.T) {
 					asked = time.Now()
 					err := attempt(t.Context(), d.Files, loginOf(t, mechanism, password))
 					require.Equal(t, password == "hush-next", err == nil, err)
-					require.InEpsilon(t, 500*guessPace, time.Since(asked), 0.02, password)
+					require.InEpsilon(t, 500*guessInterval, time.Since(asked), 0.02, password)
 				}
-				require.InDelta(t, freeGuesses+int(time.Since(began)/guessPace), stop(), 3)
+				require.InDelta(t, freeGuesses+int(time.Since(began)/guessInterval), stop(), 3)
 			})
 		})
 	}

@@ -11,22 +11,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// password is one that a user's clients may log in with. A reload keeps it, with its keys, while its file has it.
+// password is a password with which a user's clients may log in at Lockstep, together with the SCRAM keys derived from it. A reload keeps
+// the value, including its keys, as long as the password file still contains the password.
 type password struct {
 	text     string
-	line     string   // text may be another spelling of this
-	keys     sync.Map // scram.StoredCredentials by mechanism, from the first login that needs them
+	line     string   // the trimmed line of the file; text may differ from it in white space or an escape
+	keys     sync.Map // scram.StoredCredentials by mechanism, derived at the first login that needs them
 	accounts sync.Map // *Account by mechanism; see [Client.OwnAccount]
 }
 
 func (p *password) same(o *password) bool { return p.text == o.text }
 
-// mostFormer is how many removed passwords of a user are remembered.
-const mostFormer = 4
+// maxFormerPasswords is how many removed passwords of a user are remembered.
+const maxFormerPasswords = 4
 
-// takePasswords gives a user the passwords in the text of its client.password_file. If the text has a mistake, the user gets no new
-// password, and keeps those that the text still has.
-func (u *User) takePasswords(text string, was *User) error {
+// setPasswords sets a user's passwords from the text of its client.password_file. If the text has a mistake, no new password is added. The
+// user then keeps only the previous passwords that are still in the text.
+func (u *User) setPasswords(text string, was *User) error {
 	found, err := parsePasswords(text, slices.Concat(was.passwords, was.former))
 	for _, p := range found {
 		i := slices.IndexFunc(was.passwords, p.same)
@@ -38,15 +39,15 @@ func (u *User) takePasswords(text string, was *User) error {
 		}
 	}
 	for _, p := range slices.Concat(was.passwords, was.former) {
-		if len(u.former) < mostFormer && !slices.ContainsFunc(u.passwords, p.same) {
+		if len(u.former) < maxFormerPasswords && !slices.ContainsFunc(u.passwords, p.same) {
 			u.former = append(u.former, p)
 		}
 	}
 	return err
 }
 
-// parsePasswords returns all that may be meant as a password, even together with an error. The error continues a sentence that begins
-// with the file's name, and quotes nothing. known are the passwords that the user has had.
+// parsePasswords returns everything in a password file's text that may be meant as a password, even if it also returns an error. The
+// error's text is meant to follow the file's name, and quotes nothing from the file. known has the user's earlier passwords.
 func parsePasswords(text string, known []*password) (all []*password, mistake error) {
 	note := func(err error) {
 		if mistake == nil {
@@ -55,9 +56,10 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 	}
 	text = strings.TrimSuffix(text, "\x1a") // `copy a+b` on Windows appends Ctrl-Z.
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
-	hashed := 0 // a line that could be a comment or a password
+	hashed := 0 // the number of a line that could be a comment or a password
 	for i, joined := range strings.Split(text, "\n") {
-		// A byte order mark shows where a second file began, even if the first lacked its last line end.
+		// If two files were concatenated, a byte order mark shows where the second file began, even if the first file lacked a final line
+		// break.
 		for written := range strings.SplitSeq(joined, "\ufeff") {
 			line := strings.TrimSpace(written)
 			switch {
@@ -76,7 +78,7 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 					all = append(all, p)
 				}
 			}
-			if len(byLine(all)) > mostLines {
+			if len(byLine(all)) > maxLines {
 				return nil, errTooMany
 			}
 		}
@@ -94,12 +96,13 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 	return all, mistake
 }
 
-// mostLines bounds the work for a file that is no password file.
-const mostLines = 100
+// maxLines limits the work spent on a file that is not really a password file.
+const maxLines = 100
 
 var errTooMany = errors.New("has more than two lines: it holds a password, or the old and the new one")
 
-// isComment is false for a single word, because a generated password may begin with any character.
+// isComment reports whether a line of a password file is a comment. A single word is never a comment, because a generated password may
+// begin with any character.
 func isComment(line string) bool {
 	marked := strings.HasPrefix(line, "#") || strings.HasPrefix(line, "//") || strings.HasPrefix(line, ";")
 	return marked && (strings.ContainsAny(line, " \t") || strings.Trim(line, "#/;") == "")
@@ -109,8 +112,8 @@ func commentedOut(p *password, known []*password) bool {
 	return slices.ContainsFunc(known, func(k *password) bool { return k.line == strings.TrimLeft(p.line, "#") })
 }
 
-// spellings returns the passwords that a line stands for. Nothing tells whether white space around it is a slip or a part of the
-// password, and whoever knows one spelling could guess the other.
+// spellings returns the passwords that a line may mean, such as the line with and without surrounding white space. All are accepted,
+// because it is unknown whether the white space is part of the password. Anyone who knows one spelling could guess the others anyway.
 func spellings(written string) []string {
 	line := strings.TrimSpace(written)
 	if strings.HasPrefix(line, `\#`) {
@@ -119,7 +122,7 @@ func spellings(written string) []string {
 	return []string{line, written}
 }
 
-// byLine groups the spellings of each line.
+// byLine groups the passwords by the line of the file that they come from.
 func byLine(all []*password) (lines [][]*password) {
 	for i, p := range all {
 		if i == 0 || p.line != all[i-1].line {

@@ -8,25 +8,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
 
-// Basis says where a user's principal at a cluster comes from. All but [Stated] assume that the brokers name users as Kafka does by
-// default, which only their configs can show.
-type Basis int
+// PrincipalOrigin says how Lockstep determined a user's principal at a cluster, for example from the user name or from a certificate's
+// subject. All values except [Stated] assume that the brokers derive principals by Kafka's default rules. Only the brokers' configs can
+// confirm that assumption.
+type PrincipalOrigin int
 
-// These are the bases.
+// These are the possible origins of a principal.
 const (
-	Unknown    Basis = iota // nothing tells, as for a token
-	Stated                  // the entry names the principal
-	ByUsername              // of PLAIN or SCRAM
-	ByKerberos              // the first part of a Kerberos principal
-	BySubject               // of the client's certificate, which the brokers see only with client_identity
-	// ByRareSubject is BySubject for a subject that the brokers may spell in another way than the entry does.
+	Unknown    PrincipalOrigin = iota // the principal can't be derived, as with an OAuth token
+	Stated                            // the user's entry states the principal
+	ByUsername                        // the user name of PLAIN or SCRAM
+	ByKerberos                        // the first part of a Kerberos principal
+	BySubject                         // the subject of the client's certificate, which the brokers see only with client_identity
+	// ByRareSubject is like BySubject, but the brokers may format the subject differently from the user's entry.
 	ByRareSubject
-	// NoLogin is for a user without a certificate at brokers that ask for no login. They see Lockstep's connection alone.
+	// NoLogin is for a user without a certificate, at brokers that require no login. These brokers see only Lockstep's connection, and
+	// nothing of the user.
 	NoLogin
 )
 
-// defaultName returns the name that brokers with Kafka's defaults give a user, or "" if the entry doesn't tell it.
-func defaultName(client config.Client, at config.Account, swapped bool) (string, Basis) {
+// defaultName returns the name that brokers with Kafka's default settings give a user, or "" if the name can't be derived from the user's
+// entry.
+func defaultName(client config.Client, at config.Account, swapped bool) (string, PrincipalOrigin) {
 	switch {
 	case swapped && at.SASL.Mechanism == "GSSAPI":
 		return at.SASL.ShortName(), ByKerberos
@@ -62,18 +65,21 @@ func (u *User) setPrincipal(side int, client config.Client, at config.Account, s
 	return name
 }
 
-// Certificate is the one that a listener shows to a cluster's brokers on its clients' behalf.
+// Certificate describes the TLS certificate that a Lockstep listener presents to a cluster's brokers on behalf of its clients. The brokers
+// may derive a client's principal from that certificate.
 type Certificate struct {
-	OfClient bool   // it has the subject of the client's own certificate
-	Subject  string // or else this one; it is "" if the brokers see no certificate
-	// FromCertificates says that the listener asks its clients for certificates.
+	OfClient bool   // the certificate has the same subject as the client's own certificate
+	Subject  string // the subject if OfClient is false; "" if the brokers get no certificate
+	// FromCertificates is true if the listener requests certificates from its clients.
 	FromCertificates bool
 }
 
-// Certificates has one for each listener that verifies logins, by side.
+// Certificates lists, for each of the two clusters, the TLS certificates that Lockstep presents to the brokers on behalf of clients. It has
+// one entry for each listener that verifies logins.
 type Certificates [2][]Certificate
 
-// Shown returns those that a side's brokers may see for a user. With nil, that is the user's own if it has one, or else none.
+// Shown returns the certificates that one cluster's brokers may get for a user. If c is nil, the result is the user's own certificate if
+// the user has one, and otherwise an entry for no certificate.
 func (c *Certificates) Shown(u *User, side epoch.Side) []Certificate {
 	if c == nil {
 		return []Certificate{{OfClient: u.Subject != ""}}

@@ -19,69 +19,71 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 )
 
-// Mechanisms returns those that Lockstep can verify.
+// Mechanisms returns the SASL mechanisms that Lockstep can verify.
 func Mechanisms() []string { return []string{"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"} }
 
 const (
-	// RefusalDelay is the default of a broker's connection.failed.authentication.delay.ms. It also hides how long the verification took.
+	// RefusalDelay is the minimum time before a failed login is refused. It equals the default of a broker's
+	// connection.failed.authentication.delay.ms. The delay also hides how long the verification took.
 	RefusalDelay = 100 * time.Millisecond
-	iterations   = 4096 // Kafka's default, and the least that its clients accept
+	iterations   = 4096 // Kafka's default number of SCRAM iterations, and the minimum that its clients accept
 )
 
-// These errors are for the operator. A client must not learn whether its user exists. None quotes the client, because an unknown name may be
-// a password in the wrong field.
+// These errors are for the operator only, because a client must not learn whether its user exists. They don't quote the client's message,
+// because an unknown user name may be a password that was entered in the wrong field.
 var (
 	errMalformed = errors.New("the SASL message is malformed")
 	errUnknown   = errors.New("the users file has no entry for the client's user name")
-	errForeign   = errors.New("the client wants to act as another user (authorization id)")
+	errAuthzID   = errors.New("the client wants to act as another user (authorization id)")
 	errDelegated = errors.New("the client has a delegation token, which only its own cluster can verify")
 	errNonce     = errors.New("the client's SCRAM nonce is wrong, as that of librdkafka before 2.6.1 is: upgrade the library, or use PLAIN")
 )
 
-// Proof verifies one SASL login of a client. One goroutine at a time may use it.
-type Proof struct {
+// SASLExchange is the server's side of one client's PLAIN or SCRAM login. It verifies the client's SASL messages against the passwords of
+// the users in the users file. Only one goroutine at a time may use it.
+type SASLExchange struct {
 	files     *Files
 	mechanism string
 	from      netip.Addr
-	over      bool
+	finished  bool
 
-	name                    string // which the client claims
-	first, nonce, challenge string // SCRAM's first message, Lockstep's nonce, and its answer
+	name                    string // the user name that the client has sent
+	first, nonce, challenge string // the client's first SCRAM message, Lockstep's nonce, and Lockstep's response
 }
 
-// NewProof returns nil for a mechanism that is not among [Mechanisms].
-func (f *Files) NewProof(mechanism string, from netip.Addr) *Proof {
+// NewProof begins the SASL exchange with a client at the given address. It returns nil if the mechanism is not among [Mechanisms].
+func (f *Files) NewProof(mechanism string, from netip.Addr) *SASLExchange {
 	if !slices.Contains(Mechanisms(), mechanism) {
 		return nil
 	}
-	return &Proof{files: f, mechanism: mechanism, from: from}
+	return &SASLExchange{files: f, mechanism: mechanism, from: from}
 }
 
-// Step takes the client's next message and returns the answer. It returns the client only with the last one, and after that or an error
-// it refuses everything. It may block until ctx ends.
-func (p *Proof) Step(ctx context.Context, message string) (answer string, proven *Client, err error) {
+// Step processes the client's next SASL message, and returns the response. It returns the verified client only for the last message of a
+// successful login. After that message, or after an error, all further calls fail. Step may block until ctx ends.
+func (p *SASLExchange) Step(ctx context.Context, message string) (response string, verified *Client, err error) {
 	began := time.Now()
 	switch {
-	case p.over:
+	case p.finished:
 		err = errMalformed
 	case p.mechanism == "PLAIN":
-		proven, err = p.plain(ctx, message)
+		verified, err = p.plain(ctx, message)
 	case p.first == "":
-		answer, err = p.scramFirst(message)
+		response, err = p.scramFirst(message)
 	default:
-		answer, proven, err = p.scramFinal(ctx, message)
+		response, verified, err = p.scramFinal(ctx, message)
 	}
-	p.over = proven != nil || err != nil
+	p.finished = verified != nil || err != nil
 	if err != nil {
 		backoff.Sleep(ctx, RefusalDelay-time.Since(began))
 		return "", nil, err
 	}
-	return answer, proven, nil
+	return response, verified, nil
 }
 
-// Refusal returns what a broker says to the client in place of an error of Step.
-func (p *Proof) Refusal(err error) string {
-	if errors.Is(err, errForeign) {
+// Refusal returns the error message to send to the client for an error of Step. The message is the same as a broker's.
+func (p *SASLExchange) Refusal(err error) string {
+	if errors.Is(err, errAuthzID) {
 		return "Authentication failed: Client requested an authorization id that is different from username"
 	}
 	if p.mechanism == "PLAIN" {
@@ -90,27 +92,28 @@ func (p *Proof) Refusal(err error) string {
 	return "Authentication failed during authentication due to invalid credentials with SASL mechanism " + p.mechanism
 }
 
-// plain follows RFC 4616.
-func (p *Proof) plain(ctx context.Context, message string) (*Client, error) {
+// plain verifies a PLAIN message (RFC 4616).
+func (p *SASLExchange) plain(ctx context.Context, message string) (*Client, error) {
 	parts := strings.SplitN(message, "\x00", 4)
 	if len(parts) != 3 {
 		return nil, errMalformed
 	}
 	p.name = parts[1]
 	if parts[0] != "" && parts[0] != p.name {
-		return nil, errForeign
+		return nil, errAuthzID
 	}
-	mark := binary.BigEndian.Uint64(p.hash("mark", message))
-	return p.judge(ctx, p.claimed(), mark, func(known *password) bool {
+	passwordHash := binary.BigEndian.Uint64(p.hash("mark", message))
+	return p.verify(ctx, p.namedUser(), passwordHash, func(known *password) bool {
 		return hmac.Equal(p.hash("password", known.text), p.hash("password", parts[2]))
 	})
 }
 
-// scramFirst does not look at the table, so its answer can't tell whether a user exists.
-func (p *Proof) scramFirst(message string) (string, error) {
+// scramFirst returns the challenge for the client's first SCRAM message. It doesn't look the user up, so the challenge can't reveal whether
+// the user exists.
+func (p *SASLExchange) scramFirst(message string) (string, error) {
 	p.first = message
 	p.nonce = rand.Text()
-	talk, challenge, err := p.converse(scram.StoredCredentials{})
+	talk, challenge, err := p.startConversation(scram.StoredCredentials{})
 	if err != nil {
 		return "", errMalformed
 	}
@@ -118,18 +121,18 @@ func (p *Proof) scramFirst(message string) (string, error) {
 	p.challenge = challenge
 	switch {
 	case talk.AuthzID() != "" && talk.AuthzID() != p.name:
-		return "", errForeign
+		return "", errAuthzID
 	case strings.Contains(strings.ToLower(message), ",tokenauth=true"):
 		return "", errDelegated
 	}
 	return challenge, nil
 }
 
-func (p *Proof) scramFinal(ctx context.Context, message string) (answer string, proven *Client, err error) {
+func (p *SASLExchange) scramFinal(ctx context.Context, message string) (response string, verified *Client, err error) {
 	if nonce, _, _ := strings.Cut(p.challenge, ","); !strings.Contains(message, ","+nonce+",") {
 		return "", nil, errNonce
 	}
-	u := p.claimed()
+	u := p.namedUser()
 	keys := map[*password]scram.StoredCredentials{}
 	for _, known := range slices.Concat(u.passwords, u.former) {
 		keys[known], err = p.derive(ctx, known)
@@ -137,19 +140,19 @@ func (p *Proof) scramFinal(ctx context.Context, message string) (answer string, 
 			return "", nil, err
 		}
 	}
-	// A conversation verifies one password, so it is repeated from its start for each.
-	proven, err = p.judge(ctx, u, 0, func(known *password) bool {
-		talk, _, err := p.converse(keys[known])
+	// A SCRAM conversation can verify only one password, so the conversation is replayed from its start for each of the user's passwords.
+	verified, err = p.verify(ctx, u, 0, func(known *password) bool {
+		talk, _, err := p.startConversation(keys[known])
 		if err == nil {
-			answer, err = talk.Step(message)
+			response, err = talk.Step(message)
 		}
 		return err == nil && talk.Valid()
 	})
-	return answer, proven, err
+	return response, verified, err
 }
 
-// converse returns a conversation that has answered the client's first message.
-func (p *Proof) converse(keys scram.StoredCredentials) (_ *scram.ServerConversation, challenge string, _ error) {
+// startConversation returns a new SCRAM conversation that has processed the client's first message, and the resulting challenge.
+func (p *SASLExchange) startConversation(keys scram.StoredCredentials) (_ *scram.ServerConversation, challenge string, _ error) {
 	server, err := brokerlogin.SCRAMHash(p.mechanism).NewServer(func(name string) (scram.StoredCredentials, error) {
 		keys.KeyFactors = p.factors(name)
 		return keys, nil
@@ -162,18 +165,19 @@ func (p *Proof) converse(keys scram.StoredCredentials) (_ *scram.ServerConversat
 	return talk, challenge, err
 }
 
-func (p *Proof) factors(name string) scram.KeyFactors {
+func (p *SASLExchange) factors(name string) scram.KeyFactors {
 	return scram.KeyFactors{Salt: string(p.hash("salt", name)[:24]), Iters: iterations}
 }
 
-func (p *Proof) hash(purpose, text string) []byte {
+func (p *SASLExchange) hash(purpose, text string) []byte {
 	h := hmac.New(sha256.New, []byte(p.files.saltKey+purpose))
 	h.Write([]byte(text))
 	return h.Sum(nil)
 }
 
-// derive takes milliseconds for each password, once. Only half of the cores may do that at a time.
-func (p *Proof) derive(ctx context.Context, known *password) (keys scram.StoredCredentials, _ error) {
+// derive returns the SCRAM keys of a password. Deriving the keys takes milliseconds, so they are cached, and at most half of the cores
+// derive keys at a time.
+func (p *SASLExchange) derive(ctx context.Context, known *password) (keys scram.StoredCredentials, _ error) {
 	if _, has := known.keys.Load(p.mechanism); !has {
 		select {
 		case p.files.deriving <- struct{}{}:
@@ -195,21 +199,22 @@ func (p *Proof) derive(ctx context.Context, known *password) (keys scram.StoredC
 	return keys, err
 }
 
-// claimed returns a user without a password if the name has no entry.
-func (p *Proof) claimed() *User {
+// namedUser returns the user whose name the client has sent. If the name has no entry, it returns an empty user without passwords.
+func (p *SASLExchange) namedUser() *User {
 	if u := p.files.Table().Find(ID{Username: p.name}); u != nil {
 		return u
 	}
 	return &User{}
 }
 
-// judge returns a client of u if one of its passwords fits. See [verdict] for mark.
-func (p *Proof) judge(ctx context.Context, u *User, mark uint64, fits func(*password) bool) (*Client, error) {
+// verify returns a verified client of u if fits is true for one of u's current passwords. It first waits for the rate limit on guesses.
+// passwordHash is a keyed hash of the client's password, or 0 if the mechanism doesn't reveal the password.
+func (p *SASLExchange) verify(ctx context.Context, u *User, passwordHash uint64, fits func(*password) bool) (*Client, error) {
 	known := slices.Concat(u.passwords, u.former)
 	fitting := -1
-	err := p.files.guesses.judge(ctx, p.hash("guess", p.from.String()+" "+p.name), func() verdict {
+	err := p.files.throttle.check(ctx, p.hash("guess", p.from.String()+" "+p.name), func() passwordCheck {
 		fitting = slices.IndexFunc(known, fits)
-		return verdict{free: fitting >= 0, mark: mark}
+		return passwordCheck{known: fitting >= 0, hash: passwordHash}
 	})
 	switch {
 	case err != nil:

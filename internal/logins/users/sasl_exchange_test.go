@@ -75,7 +75,7 @@ func TestOnlyTheRightPasswordSelectsAUserW14(t *testing.T) {
 				require.Equal(t, RefusalDelay, time.Since(began))
 			}
 			_, _, err := converse(t, f, client(m, scram.Auth{Zid: "bob", User: "ann", Pass: "hush"}))
-			require.ErrorIs(t, err, errForeign)
+			require.ErrorIs(t, err, errAuthzID)
 		}
 		_, _, err := converse(t, f, plain.Auth{Zid: "ann", User: "ann", Pass: "hush"}.AsMechanism())
 		require.NoError(t, err)
@@ -111,8 +111,8 @@ func TestSaltDoesNotTellWhoExists(t *testing.T) {
 	}
 	known := salt("ann")
 	d.write("users.yaml", "users: []")
-	f.look()
-	require.True(t, f.look())
+	f.poll()
+	require.True(t, f.poll())
 	f.load()
 	require.Empty(t, f.Table().All())
 	require.Equal(t, known, salt("ann"))
@@ -132,7 +132,7 @@ func FuzzProof(f *testing.F) {
 	f.Fuzz(func(t *testing.T, mechanism uint8, first, second string) {
 		hurried, cancel := context.WithCancel(t.Context())
 		cancel()
-		clear(files.guesses[:])
+		clear(files.throttle[:])
 		p, nonce := files.NewProof(Mechanisms()[mechanism%3], netip.Addr{}), ""
 		for _, message := range []string{first, second} {
 			answer, u, _ := p.Step(hurried, strings.Replace(message, "NONCE", nonce, 1))

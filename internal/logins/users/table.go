@@ -14,40 +14,44 @@ import (
 // Everybody is the principal of an ACL that applies to all users.
 const Everybody = "User:*"
 
-// ID is what a user's clients log in as. One of the two is set, or neither for an entry that only names principals.
+// ID identifies a user by the SASL user name or the certificate subject with which the user's clients log in at Lockstep. At most one of
+// the two fields is set. Both are empty for an entry of the users file that only maps principals between the clusters.
 type ID struct {
 	Username string
-	Subject  string // see tlsconf.Subject
+	Subject  string // in the format of tlsconf.Subject
 }
 
 func (id ID) String() string { return cmp.Or(id.Username, id.Subject) }
 
-// User is one entry of the files. It is immutable.
+// User is one entry of the users file, which lists the users whose logins Lockstep swaps. It holds the credentials that the user's clients
+// present, and the user's account and principal at each cluster. It is immutable.
 type User struct {
 	ID
-	Place string // its file and line, for messages
-	// Principals has its name in each side's ACLs, or "" where that is not known.
+	Place string // the entry's file and line, for messages
+	// Principals has the user's name in each cluster's ACLs, or "" if that name is unknown.
 	Principals [2]string
-	Bases      [2]Basis // of those names
-	// Accounts has its login at each side that swaps, and is nil at the others.
+	Bases      [2]PrincipalOrigin // how each principal was determined
+	// Accounts has the user's account at each cluster where logins are swapped, and nil for a cluster where they are not.
 	Accounts [2]*Account
 
 	entry     fileEntry
-	passwords []*password // of its clients
-	former    []*password // Clients that still have one of these are refused, but are no guessers.
+	passwords []*password // the passwords that the user's clients may use
+	// former has the passwords that were removed. A login with one of them is refused, but doesn't count as a guess.
+	former []*password
 }
 
-// Table is the content of the files at one time. It is immutable. A nil Table belongs to an installation that swaps no logins.
+// Table is an immutable snapshot of all users in the users files, for lookups by login name, certificate subject or principal. The Table is
+// nil in an installation that swaps no logins.
 type Table struct {
-	all         []*User
-	byID        map[ID]*User
-	byPrincipal [2]map[string]*User
-	changes     bool // some user has two passwords
-	broken      error
-	replaced    chan struct{}
+	all               []*User
+	byID              map[ID]*User
+	byPrincipal       [2]map[string]*User
+	hasPasswordChange bool // some user has two passwords
+	broken            error
+	replaced          chan struct{}
 }
 
-// Replaced is closed when [Files.Table] returns a later table.
+// Replaced returns a channel that is closed when [Files.Table] begins to return a newer table.
 func (t *Table) Replaced() <-chan struct{} {
 	if t == nil {
 		return nil
@@ -63,7 +67,7 @@ func (t *Table) All() []*User {
 	return t.all
 }
 
-// Find returns the user whose clients log in with exactly this name or subject, or nil. It proves nothing.
+// Find returns the user whose clients log in with exactly this name or subject, or nil. It doesn't verify any credentials.
 func (t *Table) Find(id ID) *User {
 	if t == nil {
 		return nil
@@ -71,7 +75,7 @@ func (t *Table) Find(id ID) *User {
 	return t.byID[id]
 }
 
-// OfCertificate returns the client of a certificate that TLS has verified, or nil. c may be nil.
+// OfCertificate returns the client for a certificate that TLS has verified, or nil if no user has the certificate's subject. c may be nil.
 func (t *Table) OfCertificate(c *x509.Certificate) *Client {
 	if c == nil {
 		return nil
@@ -83,8 +87,9 @@ func (t *Table) OfCertificate(c *x509.Certificate) *Client {
 	return &Client{User: u}
 }
 
-// Rename returns what a principal of the other side is called at the side to. ok is false if no entry tells. Nothing of such a
-// principal may be copied, because its name may be somebody else's there.
+// Rename translates a principal of the other cluster into the same user's principal at the cluster given by the parameter to. ok is false
+// if no entry has both principals. The ACLs and quotas of such a principal must not be copied, because its name may belong to a different
+// user at the target cluster.
 func (t *Table) Rename(principal string, to epoch.Side) (renamed string, ok bool) {
 	if t == nil || principal == Everybody {
 		return principal, true
@@ -95,8 +100,8 @@ func (t *Table) Rename(principal string, to epoch.Side) (renamed string, ok bool
 	return renamed, renamed != ""
 }
 
-// AsClient returns, for each password of the user's clients, the logins that they may make with PLAIN or SCRAM: one for each spelling.
-// A check tries these at a cluster where logins pass.
+// AsClient returns accounts that log in as the user's clients would, with PLAIN or SCRAM. The result has one list for each of the user's
+// passwords, with one account for each spelling of that password. A check tests these accounts at a cluster where logins are not swapped.
 func (u *User) AsClient(mechanism string) (logins [][]*Account, _ error) {
 	if len(u.passwords) == 0 {
 		return nil, errors.New("client.password_file has no password")

@@ -52,7 +52,7 @@ func (m *Mover) upgradeAll(ctx context.Context) error {
 		return err
 	}
 	// The partitions are counted after the upgrade. The coordinator itself detects any partitions that are added later.
-	var now *ask.Picture
+	var now *ask.Snapshot
 	if err := retry(ctx, func(ctx context.Context) (err error) {
 		now, err = ask.Topics(ctx, m.To.Client, slices.Compact(slices.Sorted(slices.Values(topics)))...)
 		return err

@@ -115,7 +115,7 @@ func (m *Mover) DescribeGroups(ctx context.Context) (*GroupSnapshot, error) {
 func retry(ctx context.Context, try func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	return ask.Persist(ctx, func() error { return try(ctx) })
+	return ask.Retry(ctx, func() error { return try(ctx) })
 }
 
 // Prepare creates the seats while the clients are still working. fresh reports that Prepare has planned seats for groups that had none, so

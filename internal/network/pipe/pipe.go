@@ -1,8 +1,8 @@
 // Package pipe connects a goroutine with an event loop of the same process, without the kernel.
 //
-// A socket pair copies each byte twice, and allocates pages for it in between. A pipe copies it once if the reader is already
-// waiting, because the writer then fills the reader's own buffer. Unlike net.Pipe, it has calls that never wait, and a
-// buffer, so that a small message takes one call on each side.
+// A socket pair copies each byte twice, and allocates kernel pages in between. A pipe copies each byte only once if the reader is already
+// waiting, because the writer then fills the reader's own buffer. Unlike net.Pipe, this pipe has non-blocking calls and a buffer, so a
+// small message takes one call on each side.
 package pipe
 
 import (
@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
-// BufferBytes is how much each end holds for a reader that is not waiting. An end keeps that memory until it is closed.
+// BufferBytes is how many bytes each end buffers while its reader is not waiting. An end keeps the buffer's memory until it is closed.
 const BufferBytes = 32 << 10
 
 // New returns the two ends of a pipe. They are alike, and report errors as sockets do.
@@ -34,24 +34,26 @@ func New() (network.Socket, network.Socket) {
 	return a, b
 }
 
+// end is one of the two ends of an in-memory connection between a goroutine and an event loop. It implements [network.Socket], and buffers
+// the bytes that the other end has written.
 type end struct {
 	mu   *sync.Mutex // guards both ends
 	peer *end
 
-	// lent is the buffer of a Read that waits, or nil. Its length is the part that the peer has filled. The bytes in unread
-	// come after those, so unread is empty while lent has room.
+	// lent is the buffer of a Read call that is waiting, or nil. The peer writes directly into lent, and len(lent) is the number of bytes
+	// written so far. The bytes in unread follow the bytes in lent, so unread is empty while lent has room.
 	lent     []byte
 	unread   bytes.Buffer
 	received time.Time
 
-	shut, closed    bool // it writes no more; it reads no more either
-	reset           bool // the peer reads an error instead of the end of the stream
-	readBy, writeBy time.Time
-	changed         sync.Cond
-	notify          func()
+	writeClosed, closed         bool // this end can no longer write; with closed, it can no longer read either
+	reset                       bool // the peer reads an error instead of the end of the stream
+	readDeadline, writeDeadline time.Time
+	changed                     sync.Cond
+	notify                      func()
 }
 
-// wake tells whoever uses this end that a call may no longer have to wait. mu is held.
+// wake notifies the users of this end that a blocked call may now be able to proceed. mu is held.
 func (e *end) wake() {
 	e.changed.Broadcast()
 	if e.notify != nil {
@@ -63,7 +65,7 @@ func (e *end) wake() {
 func (e *end) wait(deadline time.Time) {
 	if !deadline.IsZero() {
 		defer time.AfterFunc(time.Until(deadline), func() {
-			e.mu.Lock() // so the broadcast can't come before Wait
+			e.mu.Lock() // the lock ensures that the broadcast comes after Wait has begun
 			defer e.mu.Unlock()
 			e.changed.Broadcast()
 		}).Stop()
@@ -71,7 +73,7 @@ func (e *end) wait(deadline time.Time) {
 	e.changed.Wait()
 }
 
-// read is TryRead. mu is held.
+// read implements TryRead. mu is held.
 func (e *end) read(b []byte) (int, error) {
 	switch had := e.unread.Len(); {
 	case e.closed:
@@ -83,19 +85,19 @@ func (e *end) read(b []byte) (int, error) {
 		return e.unread.Read(b)
 	case e.peer.reset:
 		return 0, syscall.ECONNRESET
-	case e.peer.shut:
+	case e.peer.writeClosed:
 		return 0, nil
 	}
 	return 0, syscall.EAGAIN
 }
 
-// write is TryWrite. mu is held.
+// write implements TryWrite. mu is held.
 func (e *end) write(bufs ...[]byte) (done int, _ error) {
 	to := e.peer
 	switch {
 	case e.closed:
 		return 0, net.ErrClosed
-	case e.shut || to.closed:
+	case e.writeClosed || to.closed:
 		return 0, syscall.EPIPE
 	case to.unread.Len() == BufferBytes:
 		return 0, syscall.EAGAIN
@@ -127,7 +129,7 @@ func (e *end) TryWrite(bufs ...[]byte) (int, error) {
 func (e *end) Read(b []byte) (int, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for !passed(e.readBy) {
+	for !passed(e.readDeadline) {
 		switch n, err := e.read(b); {
 		case n > 0:
 			return n, nil
@@ -137,23 +139,24 @@ func (e *end) Read(b []byte) (int, error) {
 		case err == nil:
 			return 0, io.EOF
 		case !errors.Is(err, syscall.EAGAIN):
-			return 0, failed("read", err)
+			return 0, opError("read", err)
 		}
 		if n := e.lend(b); n > 0 {
 			return n, nil
 		}
 	}
-	return 0, failed("read", os.ErrDeadlineExceeded)
+	return 0, opError("read", os.ErrDeadlineExceeded)
 }
 
-// lend waits like wait, and returns how much of b the peer has filled meanwhile. mu is held.
+// lend lets the peer write directly into b, and waits for the next wake or the read deadline. It returns how many bytes the peer has
+// written into b. mu is held.
 func (e *end) lend(b []byte) (filled int) {
-	if e.lent != nil { // another Read waits too
-		e.wait(e.readBy)
+	if e.lent != nil { // another Read is already waiting with its own buffer
+		e.wait(e.readDeadline)
 		return 0
 	}
 	e.lent = b[:0:len(b)]
-	e.wait(e.readBy)
+	e.wait(e.readDeadline)
 	filled = len(e.lent)
 	e.lent = nil
 	return filled
@@ -162,24 +165,24 @@ func (e *end) lend(b []byte) (filled int) {
 func (e *end) Write(b []byte) (done int, _ error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for !passed(e.writeBy) {
+	for !passed(e.writeDeadline) {
 		n, err := e.write(b[done:])
 		done += n
 		switch {
 		case err != nil && !errors.Is(err, syscall.EAGAIN):
-			return done, failed("write", err)
+			return done, opError("write", err)
 		case done == len(b):
 			return done, nil
 		}
-		e.wait(e.writeBy)
+		e.wait(e.writeDeadline)
 	}
-	return done, failed("write", os.ErrDeadlineExceeded)
+	return done, opError("write", os.ErrDeadlineExceeded)
 }
 
 func passed(deadline time.Time) bool { return !deadline.IsZero() && !time.Now().Before(deadline) }
 
-// failed wraps an error as package net does. franz-go decides by these types whether to try a request again.
-func failed(op string, err error) error {
+// opError wraps an error in the same types as package net does. franz-go uses these types to decide whether to retry a request.
+func opError(op string, err error) error {
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		err = os.NewSyscallError(op, errno)
 	}
@@ -196,7 +199,7 @@ func (e *end) change(f func()) {
 }
 
 func (e *end) CloseWrite() error {
-	e.change(func() { e.shut = true })
+	e.change(func() { e.writeClosed = true })
 	return nil
 }
 
@@ -213,7 +216,7 @@ func (e *end) Reset() {
 }
 
 func (e *end) close() {
-	e.shut = true
+	e.writeClosed = true
 	e.closed = true
 	e.unread = bytes.Buffer{}
 	e.notify = nil
@@ -223,7 +226,7 @@ func (e *end) Poll() network.Events {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	gone := e.closed || e.peer.closed
-	hungUp := e.closed || e.peer.shut
+	hungUp := e.closed || e.peer.writeClosed
 	return network.Events{
 		Read:   e.unread.Len() > 0 || hungUp,
 		Write:  e.peer.unread.Len() < BufferBytes || gone,
@@ -254,13 +257,16 @@ func (e *end) setDeadlines(t time.Time, which ...*time.Time) error {
 	return nil
 }
 
-func (e *end) SetDeadline(t time.Time) error      { return e.setDeadlines(t, &e.readBy, &e.writeBy) }
-func (e *end) SetReadDeadline(t time.Time) error  { return e.setDeadlines(t, &e.readBy) }
-func (e *end) SetWriteDeadline(t time.Time) error { return e.setDeadlines(t, &e.writeBy) }
+func (e *end) SetDeadline(t time.Time) error {
+	return e.setDeadlines(t, &e.readDeadline, &e.writeDeadline)
+}
+func (e *end) SetReadDeadline(t time.Time) error  { return e.setDeadlines(t, &e.readDeadline) }
+func (e *end) SetWriteDeadline(t time.Time) error { return e.setDeadlines(t, &e.writeDeadline) }
 func (*end) Retransmits() bool                    { return false }
 func (*end) LocalAddr() net.Addr                  { return address{} }
 func (*end) RemoteAddr() net.Addr                 { return address{} }
 
+// address is the placeholder net.Addr that both ends of an in-memory pipe report as their local and remote address.
 type address struct{}
 
 func (address) Network() string { return "pipe" }

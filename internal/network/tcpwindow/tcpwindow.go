@@ -1,4 +1,4 @@
-// Package tcpwindow says what a broker's socket buffers let one connection carry over a distance.
+// Package tcpwindow estimates how a broker's socket buffers limit the throughput of one connection with a long round trip.
 package tcpwindow
 
 import (
@@ -8,29 +8,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/cost"
 )
 
-// Setting fixes a broker's send buffer, unless it is -1.
+// Setting is the broker config that gives the socket's send buffer a fixed size, unless its value is -1.
 const Setting = "socket.send.buffer.bytes"
 
-// Default is the setting of a stock broker.
+// Default is Kafka's default value for [Setting].
 const Default = 100 << 10
 
-// These are the bytes in a round trip from a broker on Linux, with the setting's default and TLS, and with -1.
-// docs/internals/benchmarking.md says how they were measured.
+// These are the bytes that a broker on Linux sends in one round trip. Stock applies with TLS and the default of [Setting], and Tuned
+// applies with the value -1. docs/internals/benchmarking.md says how they were measured.
 const (
 	Stock = 128 << 10
 	Tuned = 3 << 20
 )
 
-// Small is the largest window that is worth further fetchers, and a warning.
+// Small is the largest TCP window for which Lockstep uses additional fetchers, and warns the operator.
 const Small = 768 << 10
 
-// Window is the bytes that a connection carries in each round trip. The zero value means that none is known.
+// Window is an estimate of a broker connection's TCP window: the bytes that the connection carries in each round trip, with the round-trip
+// time. Together they limit the connection's throughput. The zero value means that the window is unknown.
 type Window struct {
 	Bytes     int
 	RoundTrip time.Duration
 }
 
-// Of estimates the window for a value of the setting.
+// Of estimates the TCP window of a broker that has the given value for [Setting].
 func Of(setting int64, roundTrip time.Duration) Window {
 	if setting <= 0 {
 		return Window{Tuned, roundTrip}
@@ -44,7 +45,7 @@ func (w Window) String() string {
 	return fmt.Sprintf("one connection carries about %s at a round trip of %d ms", w.rate(), w.RoundTrip.Milliseconds())
 }
 
-// Remedy is a whole sentence.
+// Remedy returns a complete sentence that advises the operator how to raise the throughput.
 func (w Window) Remedy() string {
 	return fmt.Sprintf("To let it carry up to %s, set %s=-1 on the source's brokers and restart them.",
 		Window{Tuned, w.RoundTrip}.rate(), Setting)

@@ -12,20 +12,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// meters are those of some clients. franz-go doesn't tell which connection carries a request, so they go by broker.
-type meters struct {
+// clientMeters tracks the network transfers of one or more kgo clients, so that timeouts can pause while bytes are moving. It has one
+// [Meter] for all transfers, and one for each broker. Finer tracking is impossible, because franz-go doesn't reveal which connection
+// carries a request.
+type clientMeters struct {
 	all     Meter
-	brokers sync.Map // *Meter by id
+	brokers sync.Map // *Meter by broker id
 }
 
+// metersKey is the context key under which a kgo client's context stores the client's [clientMeters].
 type metersKey struct{}
 
-func (m *meters) of(broker int32) *Meter {
+func (m *clientMeters) of(broker int32) *Meter {
 	one, _ := m.brokers.LoadOrStore(broker, new(Meter))
 	return one.(*Meter)
 }
 
-func (m *meters) OnBrokerConnect(b kgo.BrokerMetadata, _ time.Duration, nc net.Conn, _ error) {
+func (m *clientMeters) OnBrokerConnect(b kgo.BrokerMetadata, _ time.Duration, nc net.Conn, _ error) {
 	if secured, ok := nc.(*tls.Conn); ok {
 		nc = secured.NetConn()
 	}
@@ -34,27 +37,29 @@ func (m *meters) OnBrokerConnect(b kgo.BrokerMetadata, _ time.Duration, nc net.C
 	}
 }
 
-// Options let [WithTimeout] see the transfers of the clients that get them, all together. Their dialer must [Wrap] its
-// connections. Package brokerlogin sees to both.
+// Options returns kgo options that let [WithTimeout] observe a client's transfers. The transfers of all clients that share the returned
+// options are counted together. The clients' dialer must [Wrap] its connections. Package brokerlogin sets up both the options and the
+// dialer.
 func Options() []kgo.Opt {
-	m := new(meters)
+	m := new(clientMeters)
 	return []kgo.Opt{kgo.WithContext(context.WithValue(context.Background(), metersKey{}, m)), kgo.WithHooks(m)}
 }
 
-// NewClient is kgo.NewClient for a client whose timeouts must not wait for the transfers of others with the same options.
+// NewClient is like kgo.NewClient, but tracks the new client's transfers separately. So the transfers of other clients with the same
+// options don't extend this client's timeouts.
 func NewClient(opts ...kgo.Opt) (*kgo.Client, error) {
 	return kgo.NewClient(slices.Concat(opts, Options())...)
 }
 
-func metersOf(cl *kgo.Client) *meters {
+func metersOf(cl *kgo.Client) *clientMeters {
 	if cl == nil {
 		return nil
 	}
-	m, _ := cl.Context().Value(metersKey{}).(*meters)
+	m, _ := cl.Context().Value(metersKey{}).(*clientMeters)
 	return m
 }
 
-// Of returns the meter of all of a client's transfers, or nil unless it has [Options].
+// Of returns the meter for all of a client's transfers, or nil if the client was created without [Options].
 func Of(cl *kgo.Client) *Meter {
 	if m := metersOf(cl); m != nil {
 		return &m.all
@@ -62,21 +67,24 @@ func Of(cl *kgo.Client) *Meter {
 	return nil
 }
 
-// Broker is cl.Broker, but a request awaits the transfers with that broker. Those with others don't hide its silence.
+// Broker is like cl.Broker, but a request's timeouts pause during transfers with that broker. Transfers with other brokers don't pause the
+// timeouts, so an unresponsive broker is still noticed.
 func Broker(cl *kgo.Client, id int32) kmsg.Requestor {
-	b := broker{to: cl.Broker(int(id))}
+	b := meteredBroker{to: cl.Broker(int(id))}
 	if m := metersOf(cl); m != nil {
 		b.meter = m.of(id)
 	}
 	return b
 }
 
-type broker struct {
+// meteredBroker sends a kgo client's requests to one broker, and pauses each request's timeouts while bytes are moving to or from that
+// broker.
+type meteredBroker struct {
 	to    *kgo.Broker
 	meter *Meter
 }
 
-func (b broker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+func (b meteredBroker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	defer b.meter.Await(ctx).End()
 	return b.to.Request(ctx, req)
 }

@@ -8,60 +8,67 @@ import (
 )
 
 const (
-	// largeWrite is the size from which a write is watched. It is below that of a full TLS record.
+	// largeWrite is the size from which a write's progress is tracked. It is smaller than a full TLS record.
 	largeWrite = 8 << 10
-	// piece is how much is written at a time where the system doesn't tell what has left.
-	piece = 64 << 10
-	// lookEvery is how often the system is asked about a large write.
-	lookEvery = 200 * time.Millisecond
-	// slack is how far the socket's deadline may lag, so that a fast link never has it set again.
+	// writeChunk is how many bytes are written at a time if the operating system doesn't report the progress of sending.
+	writeChunk = 64 << 10
+	// pollInterval is how often the operating system is queried for the progress of a large write.
+	pollInterval = 200 * time.Millisecond
+	// slack is how far the socket's deadline may lag behind the extended deadline. With this slack, a fast connection never needs to update
+	// the socket's deadline.
 	slack = 20 * time.Millisecond
 )
 
-// Conn is a connection whose deadlines are put off by the time of its transfers. One that has passed stays so, which is how
-// a wait is cancelled. Setting the read deadline says that a new answer is awaited.
+// Conn is a network connection that extends its deadlines by the time spent transferring bytes, so that a slow transfer doesn't time out. A
+// deadline that has already passed is never extended, so setting a past deadline cancels a wait. Setting the read deadline signals that a
+// new response is expected.
 //
-// It belongs below TLS, where each byte shows.
+// Conn must be layered below TLS, so that it observes each byte as it arrives.
 type Conn struct {
 	net.Conn
 	Meter
-	outflow outflow // nil if the system doesn't tell
+	outflow outflow // nil if the operating system doesn't report the progress of sending
 
 	mu          sync.Mutex
 	read, write deadline
-	received    time.Time // the latest byte of the present answer; zero before its first
-	sent        time.Time // up to when the present write is excused; zero while none is watched
-	announced   bool      // Watch was called since the last look
-	look        *time.Timer
+	received    time.Time // when the current response's latest byte arrived; zero before its first byte
+	// extendedUntil is the time up to which the current write has extended the deadlines. It is zero while no write is tracked.
+	extendedUntil time.Time
+	announced     bool // TrackWrite was called since the last pollWrite
+	pollTimer     *time.Timer
 }
 
-// outflow returns when the peer has last taken bytes, and whether more wait for it.
+// outflow is a function that queries the operating system for a socket's progress in sending. It returns when the peer last accepted bytes,
+// and whether more bytes are waiting to be sent or acknowledged.
 type outflow func() (last time.Time, more bool)
 
-// Wrap returns nc itself if that is a Conn already.
+// Wrap returns nc wrapped in a Conn, or nc itself if nc is already a Conn.
 func Wrap(nc net.Conn) *Conn {
 	switch c := nc.(type) {
 	case *Conn:
 		return c
-	case interface{ Outflow() (time.Time, bool) }: // a simulated one
+	case interface{ Outflow() (time.Time, bool) }: // a simulated connection
 		return &Conn{Conn: nc, outflow: c.Outflow}
 	}
 	return &Conn{Conn: nc, outflow: outflowOf(nc)}
 }
 
+// deadline is a connection's read or write deadline, which is extended by the time spent transferring bytes. It also remembers the value
+// that is currently set on the socket.
 type deadline struct {
-	clock
-	armed time.Time // what the socket has
+	pausableDeadline
+	armed time.Time // the deadline that is currently set on the socket
 }
 
-func newDeadline(t time.Time) deadline { return deadline{clock{t, time.Now()}, t} }
+func newDeadline(t time.Time) deadline { return deadline{pausableDeadline{t, time.Now()}, t} }
 
-// putOff reports whether the socket needs the new value of armed.
-func (d *deadline) putOff(from, to time.Time) bool {
+// postpone extends the deadline by a transfer's duration, unless the socket's deadline has already passed. It reports whether the caller
+// must set the new value of armed on the socket.
+func (d *deadline) postpone(from, to time.Time) bool {
 	if !d.armed.After(to) {
 		return false
 	}
-	d.excuse(from, to)
+	d.extend(from, to)
 	if d.due.Sub(d.armed) < slack {
 		return false
 	}
@@ -80,7 +87,7 @@ func (c *Conn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
-// SetReadDeadline is that of net.Conn.
+// SetReadDeadline implements net.Conn.
 func (c *Conn) SetReadDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,7 +96,7 @@ func (c *Conn) SetReadDeadline(t time.Time) error {
 	return c.Conn.SetReadDeadline(t)
 }
 
-// SetWriteDeadline is that of net.Conn.
+// SetWriteDeadline implements net.Conn.
 func (c *Conn) SetWriteDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -97,17 +104,17 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 	return c.Conn.SetWriteDeadline(t)
 }
 
-// excuse puts both deadlines off, because an answer can't come while its request leaves, and a broker reads no request while
-// it sends an answer.
-func (c *Conn) excuse(from, to time.Time) {
+// extendDeadlines extends both deadlines by a transfer's duration. Both are extended because a response can't arrive while its request is
+// still being sent, and because a broker reads no request while it sends a response.
+func (c *Conn) extendDeadlines(from, to time.Time) {
 	if !to.After(from) {
 		return
 	}
 	c.mu.Lock()
-	if c.read.putOff(from, to) {
-		_ = c.Conn.SetReadDeadline(c.read.armed) // it fails only on a closed connection
+	if c.read.postpone(from, to) {
+		_ = c.Conn.SetReadDeadline(c.read.armed) // fails only on a closed connection
 	}
-	if c.write.putOff(from, to) {
+	if c.write.postpone(from, to) {
 		_ = c.Conn.SetWriteDeadline(c.write.armed)
 	}
 	c.mu.Unlock()
@@ -122,23 +129,23 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Received notes bytes of the present answer. Read calls it, and so does a proxy in this process that gathers the whole answer
-// before it hands on any. It doesn't block.
+// Received reports to the Conn that bytes of the current response have just arrived, which extends the deadlines. Read calls Received. So
+// does a proxy in this process that collects a whole response before it forwards any bytes. Received doesn't block.
 func (c *Conn) Received() {
 	c.mu.Lock()
 	now := time.Now()
 	from := cmp.Or(c.received, now)
 	c.received = now
 	c.mu.Unlock()
-	c.excuse(from, now)
+	c.extendDeadlines(from, now)
 }
 
 func (c *Conn) Write(b []byte) (done int, _ error) {
 	if len(b) < largeWrite {
 		return c.Conn.Write(b)
 	}
-	most := piece
-	if c.Watch(len(b)) {
+	most := writeChunk
+	if c.TrackWrite(len(b)) {
 		most = len(b)
 	}
 	for done < len(b) {
@@ -148,55 +155,57 @@ func (c *Conn) Write(b []byte) (done int, _ error) {
 		if err != nil {
 			return done, err
 		}
-		c.excuse(from, time.Now())
+		c.extendDeadlines(from, time.Now())
 	}
 	return done, nil
 }
 
-// Watch prepares for a write of size bytes to the wrapped connection. If it returns false, they must go through Write.
+// TrackWrite prepares for a write of size bytes directly to the wrapped connection, and tracks the write's progress if it is large. If
+// TrackWrite returns false, the caller must use Conn.Write instead.
 //
-// A write returns when the socket's buffer has its bytes, which may be megabytes. Only the system sees them leave.
-func (c *Conn) Watch(size int) bool {
+// A write returns as soon as its bytes are in the socket's buffer, which may hold megabytes. So only the operating system can report when
+// the bytes are really sent.
+func (c *Conn) TrackWrite(size int) bool {
 	if size < largeWrite || c.outflow == nil {
 		return size < largeWrite
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.sent.IsZero() {
-		c.look = time.AfterFunc(lookEvery, c.lookAtWrite)
+	if c.extendedUntil.IsZero() {
+		c.pollTimer = time.AfterFunc(pollInterval, c.pollWrite)
 	}
-	c.sent = time.Now()
+	c.extendedUntil = time.Now()
 	c.announced = true
 	return true
 }
 
-func (c *Conn) lookAtWrite() {
+func (c *Conn) pollWrite() {
 	c.mu.Lock()
-	from := c.sent
-	if from.IsZero() { // it was closed
+	from := c.extendedUntil
+	if from.IsZero() { // the connection was closed
 		c.mu.Unlock()
 		return
 	}
 	last, more := c.outflow()
 	if last.After(from) {
-		c.sent = last
+		c.extendedUntil = last
 	}
-	if more || c.announced { // a write that was just announced may not have reached the socket
-		c.look.Reset(lookEvery)
+	if more || c.announced { // right after TrackWrite, the write may not have reached the socket yet
+		c.pollTimer.Reset(pollInterval)
 	} else {
-		c.sent = time.Time{}
+		c.extendedUntil = time.Time{}
 	}
 	c.announced = false
 	c.mu.Unlock()
-	c.excuse(from, last)
+	c.extendDeadlines(from, last)
 }
 
-// Close is that of net.Conn.
+// Close implements net.Conn.
 func (c *Conn) Close() error {
 	c.mu.Lock()
-	c.sent = time.Time{}
-	if c.look != nil {
-		c.look.Stop()
+	c.extendedUntil = time.Time{}
+	if c.pollTimer != nil {
+		c.pollTimer.Stop()
 	}
 	c.mu.Unlock()
 	return c.Conn.Close()

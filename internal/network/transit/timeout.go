@@ -8,10 +8,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// WithTimeout is context.WithTimeout without the time of transfers. Those are the ones that are awaited under the result, as
-// kconn, ask and a ledger's view do by themselves, and all of the given clients.
+// WithTimeout is like context.WithTimeout, but the timeout pauses while bytes are being transferred. This applies to all transfers of the
+// given clients, and to the transfers for which [Meter.Await] is called with the returned context. Packages kconn and ask, and the ledger's
+// reader, call Await themselves.
 //
-// It is for the patience with a peer. A lease, or a limit on how long clients wait, needs a plain timeout.
+// Use WithTimeout to limit the wait for an unresponsive peer. A lease, or a limit on how long clients wait, needs a plain timeout.
 func WithTimeout(ctx context.Context, d time.Duration, clients ...*kgo.Client) (context.Context, context.CancelFunc) {
 	return WithTimeoutCause(ctx, d, context.DeadlineExceeded, clients...)
 }
@@ -19,10 +20,10 @@ func WithTimeout(ctx context.Context, d time.Duration, clients ...*kgo.Client) (
 // WithTimeoutCause is [WithTimeout] with an error for context.Cause.
 func WithTimeoutCause(ctx context.Context, d time.Duration, cause error, clients ...*kgo.Client) (context.Context, context.CancelFunc) {
 	now := time.Now()
-	t := &timeout{clock: clock{now.Add(d), now}, done: make(chan struct{}), cause: cause}
+	t := &timeoutContext{clock: pausableDeadline{now.Add(d), now}, done: make(chan struct{}), cause: cause}
 	t.Context, t.cancel = context.WithCancelCause(Observe(ctx, t.moved))
 	t.mu.Lock()
-	t.timer = time.AfterFunc(d, t.ring)
+	t.timer = time.AfterFunc(d, t.onTimer)
 	t.mu.Unlock()
 	unwatch := context.AfterFunc(t.Context, func() { _ = t.Err() })
 	waits := make([]Wait, len(clients))
@@ -39,27 +40,30 @@ func WithTimeoutCause(ctx context.Context, d time.Duration, cause error, clients
 	})
 }
 
-// timeout has a channel of its own. With that of the embedded context, its children would ask that one for their error, and
-// be Canceled instead of DeadlineExceeded.
-type timeout struct {
+// timeoutContext is the context that [WithTimeout] returns. Its deadline is extended by the time spent transferring bytes, so that a slow
+// transfer can finish.
+//
+// It has its own done channel. If it used the embedded context's channel, child contexts would take their error from the embedded context,
+// and report Canceled instead of DeadlineExceeded.
+type timeoutContext struct {
 	context.Context
 	cancel context.CancelCauseFunc
 	cause  error
 	done   chan struct{}
 
 	mu    sync.Mutex
-	clock clock
+	clock pausableDeadline
 	timer *time.Timer
 	err   error // set when done is closed
 }
 
-func (t *timeout) moved(from, to time.Time) {
+func (t *timeoutContext) moved(from, to time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.clock.excuse(from, to)
+	t.clock.extend(from, to)
 }
 
-func (t *timeout) ring() {
+func (t *timeoutContext) onTimer() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch left := time.Until(t.clock.due); {
@@ -73,8 +77,8 @@ func (t *timeout) ring() {
 	}
 }
 
-// Err also takes over the end of the embedded context.
-func (t *timeout) Err() error {
+// Err implements context.Context. If the embedded context has ended, Err also ends t with the same error.
+func (t *timeoutContext) Err() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.err == nil {
@@ -87,10 +91,12 @@ func (t *timeout) Err() error {
 	return t.err
 }
 
-func (t *timeout) Done() <-chan struct{} {
+func (t *timeoutContext) Done() <-chan struct{} {
 	_ = t.Err()
 	return t.done
 }
 
-// AfterFunc spares package context a goroutine for each child.
-func (t *timeout) AfterFunc(f func()) (stop func() bool) { return context.AfterFunc(t.Context, f) }
+// AfterFunc lets package context cancel child contexts without starting a goroutine for each child.
+func (t *timeoutContext) AfterFunc(f func()) (stop func() bool) {
+	return context.AfterFunc(t.Context, f)
+}

@@ -1,12 +1,12 @@
-// Package transit keeps timeouts from ending a transfer that is merely slow. It has one rule: a timeout's clock stands
-// still from the first to the last byte of a request or an answer.
+// Package transit keeps timeouts from ending a transfer that is merely slow. It has one rule: a timeout is paused from the first to the
+// last byte of a request or a response.
 //
-// A pause between two bytes is excused only when the second has come, so a peer that falls silent is noticed within the
-// timeout. The wait for a first byte always counts, so a loop of retries ends too.
+// The gap between two bytes extends the timeout only when the second byte has arrived. So a peer that stops sending is noticed within the
+// timeout. The wait for a first byte always counts towards the timeout, so a loop of retries times out too.
 //
-//	conn.go     a connection, whose deadlines follow the rule
-//	timeout.go  a context that follows it
-//	client.go   tells such a context of franz-go's connections
+//   - conn.go has a connection whose deadlines follow the rule.
+//   - timeout.go has a context that follows the rule.
+//   - client.go reports the transfers of franz-go's connections to such a context.
 package transit
 
 import (
@@ -16,26 +16,29 @@ import (
 	"time"
 )
 
-// clock is a deadline that transfers put off.
-type clock struct {
-	due     time.Time
-	excused time.Time // up to here, so that transfers side by side count once
+// pausableDeadline is a deadline that moves later by the time spent transferring bytes over the network, so that a slow transfer doesn't
+// time out.
+type pausableDeadline struct {
+	due          time.Time
+	countedUntil time.Time // the end of the last counted transfer, so that overlapping transfers count only once
 }
 
-// excuse stops the clock for the time of a transfer.
-func (k *clock) excuse(from, to time.Time) {
-	if d := min(to.Sub(from), to.Sub(k.excused)); d > 0 {
+// extend moves the deadline later by the part of a transfer's duration that has not been counted yet.
+func (k *pausableDeadline) extend(from, to time.Time) {
+	if d := min(to.Sub(from), to.Sub(k.countedUntil)); d > 0 {
 		k.due = k.due.Add(d)
-		k.excused = to
+		k.countedUntil = to
 	}
 }
 
-// observer is one of those that a context carries.
+// observer is a callback that is notified of the progress of network transfers, for example to extend a timeout. A context carries a linked
+// list of observers, which includes the observers of its parent contexts.
 type observer struct {
 	moved func(from, to time.Time)
 	outer *observer
 }
 
+// observerKey is the context key under which [Observe] stores the callbacks that are notified of the progress of network transfers.
 type observerKey struct{}
 
 func observerOf(ctx context.Context) *observer {
@@ -43,18 +46,20 @@ func observerOf(ctx context.Context) *observer {
 	return o
 }
 
-// Observe returns a context under which moved hears of each stretch of a transfer. moved must not block.
+// Observe returns a context that carries the callback moved. While a transfer is awaited with that context, moved is called for each
+// interval in which bytes were transferred. moved must not block.
 func Observe(ctx context.Context, moved func(from, to time.Time)) context.Context {
 	return context.WithValue(ctx, observerKey{}, &observer{moved, observerOf(ctx)})
 }
 
-// Meter passes the progress of some transfers on to those who wait for them. The zero value is ready to use.
+// Meter reports the progress of network transfers, such as those of one connection, to the contexts that are waiting for these transfers.
+// The contexts can then extend their timeouts. The zero value is ready to use.
 type Meter struct {
 	mu      sync.Mutex
 	waiting []*observer
 }
 
-// Moved says that bytes of one transfer have moved at both times.
+// Moved notifies the waiting contexts that one transfer has made progress between the two given times.
 func (m *Meter) Moved(from, to time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -65,7 +70,7 @@ func (m *Meter) Moved(from, to time.Time) {
 	}
 }
 
-// Await lets the transfers count for ctx's timeouts until the result is ended. A nil Meter has no transfers.
+// Await makes the meter's transfers extend ctx's timeouts, until End is called on the result. On a nil Meter, Await does nothing.
 func (m *Meter) Await(ctx context.Context) Wait { return m.add(observerOf(ctx)) }
 
 func (m *Meter) add(o *observer) Wait {
@@ -78,13 +83,14 @@ func (m *Meter) add(o *observer) Wait {
 	return Wait{m, o}
 }
 
-// Wait is the result of [Meter.Await].
+// Wait is a context's registration with a [Meter]. Until End is called, the network transfers that the meter tracks extend the context's
+// timeouts.
 type Wait struct {
 	m *Meter
 	o *observer
 }
 
-// End must be called once.
+// End removes the registration. It must be called exactly once.
 func (w Wait) End() {
 	if w.m == nil {
 		return

@@ -119,7 +119,7 @@ func (l *recordLookup) load(ctx context.Context, k partkey.Key, virtual *epoch.L
 func (l *recordLookup) locate(ctx context.Context, k partkey.Key, virtual *epoch.Log, v int64) (p int64, exists bool, _ error) {
 	ctx, cancel := transit.WithTimeout(ctx, lookupWait, l.cl)
 	defer cancel()
-	err := ask.Persist(ctx, func() error {
+	err := ask.Retry(ctx, func() error {
 		all, err := ask.Topics(ctx, l.cl, k.Topic)
 		if err != nil {
 			return err

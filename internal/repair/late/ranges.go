@@ -122,7 +122,7 @@ func (s *Source) chooseTopics(
 }
 
 // listOffsets returns one offset for each partition of the topics. It leaves out the partitions whose leader doesn't respond.
-func listOffsets(ctx context.Context, p *ask.Picture, topics []string, which logread.Which) offsetMap {
+func listOffsets(ctx context.Context, p *ask.Snapshot, topics []string, which logread.OffsetSpec) offsetMap {
 	ctx, cancel := context.WithTimeout(ctx, responseTimeout/5) // a broker that doesn't respond must leave time for the other requests
 	defer cancel()
 	return maps.Collect(p.Offsets(ctx, which, p.Keys(topics...)).Known())

@@ -65,7 +65,7 @@ func (l remoteLog) Batches(ctx context.Context, from, to int64, f func(protocol.
 func (l remoteLog) withLeader(ctx context.Context, f func(context.Context, kmsg.Requestor, logread.Target) error) error {
 	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
-	return ask.Persist(ctx, func() error {
+	return ask.Retry(ctx, func() error {
 		leader, t, err := ask.Leader(ctx, l.cl, l.topic, l.partition)
 		if err != nil {
 			return err

@@ -64,8 +64,8 @@ type switchFailover struct {
 	skipped skippedPartitions
 
 	endsReader *endsReader
-	finalEnds  ends.Cluster // the source's log ends, once they no longer change
-	destTopics *ask.Picture // the destination's topics, or nil if they could not be listed
+	finalEnds  ends.Cluster  // the source's log ends, once they no longer change
+	destTopics *ask.Snapshot // the destination's topics, or nil if they could not be listed
 	commands   []ledger.Command
 	// commandTopicIDs has, for each partition with a failover command, the id that the destination's topic had when the command was given.
 	commandTopicIDs map[partkey.Key]ledger.ID

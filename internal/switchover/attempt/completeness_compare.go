@@ -27,7 +27,7 @@ import (
 // sourceReading holds the topics and log ends that a planned switch has read from the source, in order to compare them with the copies and
 // find missing records.
 type sourceReading struct {
-	all          *ask.Picture
+	all          *ask.Snapshot
 	freshList    bool // all was read for this comparison, and not reused from the previous one
 	unlisted     unlistedTopics
 	topics       []completeness.Topic // the topics in all; a topic that moves has no partitions filled in yet
@@ -257,7 +257,7 @@ func (a *switchFailover) readAfterDecision(ctx context.Context) sourceReading {
 	reading.Go(func() { offsets = a.endsAfterDecision(ctx) })
 	c := sourceReading{all: a.recheckedEnds.Topics}
 	reading.Go(func() { c.oldest = a.oldestAfterDecision(ctx) })
-	_ = ask.Persist(ctx, func() error { // if this fails, the report says that the topics could not be listed
+	_ = ask.Retry(ctx, func() error { // if this fails, the report says that the topics could not be listed
 		all, err := ask.All(ctx, a.m.Source)
 		if err == nil {
 			c.all = all
@@ -314,7 +314,7 @@ func (a *switchFailover) endsAfterDecision(ctx context.Context) map[partkey.Key]
 				case resp.Err == nil:
 					offsets[k] = resp.Offset
 				default:
-					return ask.Absent(resp.Err) || !ask.Passing(resp.Err)
+					return ask.Absent(resp.Err) || !ask.Retriable(resp.Err)
 				}
 				return true
 			})

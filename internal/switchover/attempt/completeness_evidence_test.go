@@ -47,7 +47,7 @@ func TestW39AnEchoNeedsTheIDAndTheLedger(t *testing.T) {
 		echoes := func(id kadm.TopicID, byLedger bool) bool {
 			half := &switchover.ClusterPart{View: r.other.View, Copier: func() switchover.Copier { return echoingSource{echoes: byLedger} }}
 			a := &switchFailover{s: &switchLeader{Service: &routing.Service{ClusterPart: half}}, m: m}
-			source := &ask.Picture{Metadata: kadm.Metadata{Topics: kadm.TopicDetails{topic: {Topic: topic, ID: id}}}}
+			source := &ask.Snapshot{Metadata: kadm.Metadata{Topics: kadm.TopicDetails{topic: {Topic: topic, ID: id}}}}
 			found, err := a.findMirroredBack(t.Context(), source)
 			require.NoError(t, err)
 			return found[topic]

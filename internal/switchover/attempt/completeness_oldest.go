@@ -49,10 +49,10 @@ func (a *switchFailover) oldestAfterDecision(ctx context.Context) func(partkey.K
 	}
 }
 
-func logStarts(ctx context.Context, cl *kgo.Client, topics []string) (starts ask.Listed) {
+func logStarts(ctx context.Context, cl *kgo.Client, topics []string) (starts ask.ListedOffsets) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	_ = ask.Persist(ctx, func() (err error) { // each partition has its own error
+	_ = ask.Retry(ctx, func() (err error) { // each partition has its own error
 		starts, err = ask.Offsets(ctx, cl, logread.Start, topics...)
 		return err
 	})

@@ -64,7 +64,7 @@ func (f *endsReader) reusePreFence(v *preFenceEnds, t *ledger.Touched, view *led
 }
 
 // countUnlisted returns the number of topics that clients have written to, but that are neither in f.preFence nor in the later topic list.
-func (f *endsReader) countUnlisted(later *ask.Picture, view *ledger.View) int {
+func (f *endsReader) countUnlisted(later *ask.Snapshot, view *ledger.View) int {
 	if len(f.unlisted) == 0 {
 		return 0
 	}

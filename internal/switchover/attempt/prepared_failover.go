@@ -128,7 +128,7 @@ func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ 
 // The source's log must be stable. The destination must still have the partition, under the leader that acknowledged the copied records.
 // Otherwise the clients could move to a copy that lacks records, because the mirror may notice a deletion or an election only seconds
 // later.
-func mayFailOverLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture) bool {
+func mayFailOverLater(p *ledger.Partition, there ends.Cluster, here *ask.Snapshot) bool {
 	end := there.Of[keyOf(p)]
 	id := ledger.ID(there.Topics.Topics[p.Topic].ID)
 	switch {

@@ -126,7 +126,7 @@ func describeTransactions(ctx context.Context, cl *kgo.Client, states ...string)
 	if err != nil || !slices.ContainsFunc(versions.ApiKeys, isListTransactions) {
 		return nil, false, err
 	}
-	err = ask.Persist(ctx, func() (err error) {
+	err = ask.Retry(ctx, func() (err error) {
 		all, err = tryTransactions(ctx, kadm.NewClient(cl), states)
 		return err
 	})

@@ -23,7 +23,7 @@ func listTopics(ctx context.Context, cl *kgo.Client, m *switchover.Mirror) (kadm
 }
 
 // selectedTopics returns the topics in p that a mirror selects. p must list all topics of a cluster.
-func selectedTopics(p *ask.Picture, m *switchover.Mirror) kadm.TopicDetails {
+func selectedTopics(p *ask.Snapshot, m *switchover.Mirror) kadm.TopicDetails {
 	out := maps.Clone(p.Topics)
 	maps.DeleteFunc(out, func(name string, t kadm.TopicDetail) bool {
 		return t.IsInternal || !m.Topic(name) || ledger.IsDrillTopic(name)
@@ -87,7 +87,7 @@ func lacksPartitions(c deletenote.Copy, t kadm.TopicDetail) bool {
 //
 // A Lockstep in front of the source shows such a copy under the original's topic id. But it does the same for a copy that has failed over
 // and now has the clients' records. So only the source's ledger can distinguish the two cases.
-func (a *switchFailover) findMirroredBack(ctx context.Context, all *ask.Picture) (map[string]bool, error) {
+func (a *switchFailover) findMirroredBack(ctx context.Context, all *ask.Snapshot) (map[string]bool, error) {
 	there := selectedTopics(all, a.m)
 	maps.DeleteFunc(there, func(topic string, _ kadm.TopicDetail) bool { return a.s.View.HasTopic(topic) || a.moving[topic] != nil })
 	if len(there) == 0 {

@@ -27,7 +27,7 @@ type idleTopic struct {
 }
 
 // idleTopic returns a snapshot of the topic if the topic is idle so far, and nil otherwise. starts holds the source's log start offsets.
-func (v *preFenceEnds) idleTopic(view *ledger.View, name string, starts ask.Listed) *idleTopic {
+func (v *preFenceEnds) idleTopic(view *ledger.View, name string, starts ask.ListedOffsets) *idleTopic {
 	t := &idleTopic{version: view.TopicVersion(name)}
 	there := v.ends.Topics.Topics[name]
 	all := true

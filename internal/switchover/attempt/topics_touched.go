@@ -67,8 +67,8 @@ type preFenceEnds struct {
 
 	// The following fields are needed only for the cluster that the clients move to.
 	mirror     string
-	seq        int64        // the sequence number of the state ARMED
-	destTopics *ask.Picture // the destination's topics, or nil
+	seq        int64         // the sequence number of the state ARMED
+	destTopics *ask.Snapshot // the destination's topics, or nil
 	idle       map[string]*idleTopic
 }
 
@@ -92,7 +92,7 @@ func (s *switchLeader) findIdleTopics(ctx context.Context, m *switchover.Mirror,
 
 // destinationTopics lists the destination's topics, and returns nil if that fails. The switch then uses the topics in the ledger instead,
 // and fails all partitions over before it moves the clients.
-func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Picture {
+func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Snapshot {
 	if p, err := ask.All(ctx, m.Destination); err == nil {
 		return p
 	}
@@ -101,7 +101,7 @@ func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Picture {
 
 // refreshDestTopics is like destinationTopics, but refreshes only the topics of the partitions in written. The last records of those
 // partitions may have been copied to a leader that was elected after v was read (H31).
-func (v *preFenceEnds) refreshDestTopics(ctx context.Context, m *switchover.Mirror, written []partkey.Key) *ask.Picture {
+func (v *preFenceEnds) refreshDestTopics(ctx context.Context, m *switchover.Mirror, written []partkey.Key) *ask.Snapshot {
 	names := map[string]bool{}
 	for _, k := range written {
 		names[k.Topic] = true
@@ -127,7 +127,7 @@ func (s *switchLeader) readPreFenceForPeer(ctx context.Context, m *switchover.Mi
 // touchedTopics resolves the hashes of the topics that clients have written to. It returns the names of the topics that it finds in all or
 // in the ledger, and the hashes that it can't resolve. A hash may be that of a topic's name or id. For a mirrored topic, clients use the id
 // that the proxy shows.
-func touchedTopics(touched []ledger.TopicHash, all *ask.Picture, view *ledger.View) (names map[string]bool, unlisted []ledger.TopicHash) {
+func touchedTopics(touched []ledger.TopicHash, all *ask.Snapshot, view *ledger.View) (names map[string]bool, unlisted []ledger.TopicHash) {
 	names = map[string]bool{}
 	found := map[ledger.TopicHash]bool{}
 	match := func(name string, listed ledger.ID) {

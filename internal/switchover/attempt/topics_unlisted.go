@@ -27,7 +27,7 @@ const unlistedCacheTime = 2 * time.Minute
 func findUnlisted(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDetails, wanted func(topic string) bool) unlistedTopics {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	names, err := ask.Hidden(ctx, m.Source, listed, func(topic string) bool { return !systopic.Is(topic, false) && wanted(topic) })
+	names, err := ask.Undescribable(ctx, m.Source, listed, func(topic string) bool { return !systopic.Is(topic, false) && wanted(topic) })
 	return unlistedTopics{names: names, exhaustive: err == nil, at: time.Now()}
 }
 

@@ -163,7 +163,7 @@ func (a *siblingWaves) stayingMirrorOf(c *routing.MoveScope, topic string) strin
 
 // hasCopy reports whether the destination has a copy of the source's partition k. A copy of an earlier topic with the same name doesn't
 // qualify.
-func (a *siblingWaves) hasCopy(k partkey.Key, source *ask.Picture) bool {
+func (a *siblingWaves) hasCopy(k partkey.Key, source *ask.Snapshot) bool {
 	p := a.s.View.Partition(k.Topic, k.Partition)
 	if p == nil || p.Record == nil {
 		return false // The ledger has no readable entry for the partition.

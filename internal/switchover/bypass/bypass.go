@@ -76,7 +76,7 @@ type baseline struct {
 
 // logEnds is a snapshot of the log end offsets of the checked partitions, with the metadata that was used to read them.
 type logEnds struct {
-	topics *ask.Picture
+	topics *ask.Snapshot
 	ends   map[partkey.Key]int64
 	unread []string // the topics with a partition whose log end could not be read
 }
@@ -232,7 +232,7 @@ func (r logEnds) growthSince(was logEnds) (grown map[string][]offsetRange, all b
 
 // findWriters examines each topic that has grown by more offsets than the instances have counted between before and after. It adds the
 // topic to c.writers if the surplus consists of producers' records.
-func (c *comparison) findWriters(ctx context.Context, cluster Cluster, before, after Counts, topics *ask.Picture, grown map[string][]offsetRange) {
+func (c *comparison) findWriters(ctx context.Context, cluster Cluster, before, after Counts, topics *ask.Snapshot, grown map[string][]offsetRange) {
 	ctx, cancel := context.WithTimeout(ctx, readLimit)
 	defer cancel()
 	logs := newRecordCounter(cluster.Client, topics)

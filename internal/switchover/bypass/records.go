@@ -31,12 +31,12 @@ var (
 // Lockstep's own records, which also use up offsets.
 type recordCounter struct {
 	cl        *kgo.Client
-	topics    *ask.Picture
+	topics    *ask.Snapshot
 	bytesLeft int            // how many more bytes may be read
 	own       map[int64]bool // by producer id, whether a transactional producer is Lockstep's own
 }
 
-func newRecordCounter(cl *kgo.Client, topics *ask.Picture) *recordCounter {
+func newRecordCounter(cl *kgo.Client, topics *ask.Snapshot) *recordCounter {
 	return &recordCounter{cl: cl, topics: topics, bytesLeft: readBytes, own: map[int64]bool{}}
 }
 
@@ -81,7 +81,7 @@ func (r *recordCounter) eachBatch(ctx context.Context, s offsetRange, f func(pro
 		if r.bytesLeft <= 0 {
 			return chunk, errTooMuch
 		}
-		err = ask.Persist(ctx, func() (err error) {
+		err = ask.Retry(ctx, func() (err error) {
 			chunk, err = logread.Read(ctx, leader, logread.Query{Target: target, MaxBytes: chunkBytes}, from, s.to)
 			return err
 		})

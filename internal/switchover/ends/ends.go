@@ -28,7 +28,7 @@ type End struct {
 type Cluster struct {
 	At     time.Time
 	Of     map[partkey.Key]*End
-	Topics *ask.Picture // the metadata of all topics of the cluster
+	Topics *ask.Snapshot // the metadata of all topics of the cluster
 }
 
 // Unsettled reports whether any partition's last stable offset differs from its log end. The partition then had unreplicated records or an
@@ -66,7 +66,7 @@ func (r Reader) Read(ctx context.Context) (Cluster, error) {
 
 // ReadAfter is like Read, but calls wait between reading the metadata and requesting the log ends.
 func (r Reader) ReadAfter(ctx context.Context, wait func()) (e Cluster, err error) {
-	err = ask.Persist(ctx, func() (err error) {
+	err = ask.Retry(ctx, func() (err error) {
 		e, err = r.try(ctx, wait)
 		return err
 	})
@@ -101,7 +101,7 @@ func (r Reader) try(ctx context.Context, wait func()) (Cluster, error) {
 
 // applyStable stores the last stable offsets in e. It then requests the high watermarks of the partitions that are not stable up to their
 // log ends.
-func (e Cluster) applyStable(ctx context.Context, keys []partkey.Key, stable ask.Listed) error {
+func (e Cluster) applyStable(ctx context.Context, keys []partkey.Key, stable ask.ListedOffsets) error {
 	if err := stable.Err(); err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (r Reader) Refresh(ctx context.Context, was Cluster, keys []partkey.Key) (C
 }
 
 func (r Reader) refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
-	var stable ask.Listed
+	var stable ask.ListedOffsets
 	var listing sync.WaitGroup
 	if r.Stable {
 		listing.Go(func() { stable = was.Topics.Fenced().Offsets(ctx, logread.Stable, keys) })
@@ -148,7 +148,7 @@ func (r Reader) refresh(ctx context.Context, was Cluster, keys []partkey.Key) (C
 // Renew is like Refresh, but also lists all topics again. It reads the whole cluster again if a wanted topic was created or deleted, or has
 // got more partitions.
 func (r Reader) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
-	var all *ask.Picture
+	var all *ask.Snapshot
 	var unlisted error
 	var listing sync.WaitGroup
 	listing.Go(func() { all, unlisted = ask.All(ctx, r.Client) })
@@ -161,8 +161,8 @@ func (r Reader) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Clu
 	return now, nil
 }
 
-func (r Reader) changed(was, now *ask.Picture) bool {
-	for _, p := range []*ask.Picture{was, now} {
+func (r Reader) changed(was, now *ask.Snapshot) bool {
+	for _, p := range []*ask.Snapshot{was, now} {
 		for name, t := range p.Topics {
 			if !SameTopic(was, now, name) && r.Wanted(name, t.IsInternal) {
 				return true
@@ -174,7 +174,7 @@ func (r Reader) changed(was, now *ask.Picture) bool {
 
 // SameTopic reports whether two Metadata responses have the named topic with the same id and the same number of partitions. If not, the log
 // ends that were read with the first response no longer describe the topic.
-func SameTopic(was, now *ask.Picture, name string) bool {
+func SameTopic(was, now *ask.Snapshot, name string) bool {
 	a := was.Topic(name)
 	b := now.Topic(name)
 	bothListed := a.Err == nil && b.Err == nil
@@ -195,7 +195,7 @@ func (e Cluster) readLogs(ctx context.Context, keys []partkey.Key) error {
 }
 
 // Topics returns the metadata of all topics of a cluster, and the names of the wanted topics.
-func Topics(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (*ask.Picture, []string, error) {
+func Topics(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (*ask.Snapshot, []string, error) {
 	p, err := ask.All(ctx, cl)
 	if err != nil {
 		return p, nil, fmt.Errorf("list topics: %w", err)

@@ -31,7 +31,7 @@ type cluster struct {
 
 	configs      turn.Once[map[string]needs.Setting]
 	activeGroups turn.Once[[]groupmove.Group]
-	stable       turn.Once[ask.Listed]
+	stable       turn.Once[ask.ListedOffsets]
 }
 
 func (s *checker) checkSource(ctx context.Context, f *findings) {

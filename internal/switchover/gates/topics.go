@@ -280,13 +280,13 @@ const (
 )
 
 // stableEnds returns the source's last stable offsets, beyond which nothing can be mirrored.
-func (s *checker) stableEnds(ctx context.Context) (ask.Listed, error) {
-	return s.src.stable.Get(ctx, func() (ask.Listed, error) {
+func (s *checker) stableEnds(ctx context.Context) (ask.ListedOffsets, error) {
+	return s.src.stable.Get(ctx, func() (ask.ListedOffsets, error) {
 		topics := slices.DeleteFunc(s.src.meta.Topics.Names(), func(t string) bool { return !s.Topic(t) })
 		ends, _ := ask.Offsets(ctx, s.src.cl, logread.Stable, topics...)
-		return ends, ends.ErrBut(func(k partkey.Key, err error) bool {
+		return ends, ends.ErrExcept(func(k partkey.Key, err error) bool {
 			_, refused := errors.AsType[*kerr.Error](err)
-			return refused && ask.Passing(err) && s.isNewPartition(k.Topic, k.Partition)
+			return refused && ask.Retriable(err) && s.isNewPartition(k.Topic, k.Partition)
 		})
 	})
 }

@@ -119,7 +119,7 @@ func (s *Service) StoreEnds(ctx context.Context, m *switchover.Mirror, e *waves.
 	}
 	brief, cancel := context.WithTimeout(ctx, switchover.DefaultMaxPause/2)
 	defer cancel()
-	var stable, high ask.Listed
+	var stable, high ask.ListedOffsets
 	var both sync.WaitGroup
 	// The result has an error for each partition that failed.
 	both.Go(func() { stable, _ = ask.Offsets(brief, m.Source, logread.Stable, topics...) })

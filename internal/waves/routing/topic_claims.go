@@ -182,7 +182,7 @@ func (c *nameClaim) assignExisting(ctx context.Context) error {
 	onSource, err := ask.Topics(ctx, c.m.Source, c.undecided...)
 	c.assignAdopted()
 	if err == nil {
-		err = onSource.Unsure()
+		err = onSource.TopicErr()
 	}
 	if err != nil {
 		return fmt.Errorf("the source does not say whether it has the topic: %w", err)

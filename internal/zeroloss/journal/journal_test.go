@@ -66,7 +66,7 @@ func TestALateReaderBeginsAtASnapshot(t *testing.T) {
 			if n == 50 {
 				c.ShufflePartitionLeaders()
 			}
-			require.NoError(t, ask.Persist(t.Context(), func() error { return j.Append(t.Context(), mark(n+1)) }))
+			require.NoError(t, ask.Retry(t.Context(), func() error { return j.Append(t.Context(), mark(n+1)) }))
 			time.Sleep(300 * time.Millisecond)
 		}
 		starts, err := ask.Offsets(t.Context(), fakekafka.Client(t, c), logread.Start, Topic)

@@ -112,7 +112,7 @@ func (l *leader) produce(ctx context.Context, value []byte) (at int64, err error
 		return 0, err
 	}
 	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return 0, fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
+		return 0, fmt.Errorf("%w: Produce answer without the partition", kconn.ErrBadResponse)
 	}
 	a := resp.Topics[0].Partitions[0]
 	return a.BaseOffset + 1, kerr.ErrorForCode(a.ErrorCode)

@@ -29,7 +29,7 @@ func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Repor
 	k.awaitFinalStatuses(ctx, st)
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := ask.Persist(ctx, func() error {
+	if err := ask.Retry(ctx, func() error {
 		return errors.Join(k.Seal(ctx, st.Seq), k.journal.Append(ctx, k.closingEntry(st.Claim)))
 	}); err != nil {
 		return nil, "Zero loss can't be confirmed, because " + causeText(zeroloss.TopicProtection{Cause: zeroloss.JournalUnreadable}) + "."

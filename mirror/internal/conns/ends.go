@@ -25,7 +25,7 @@ type OffsetLookups struct {
 // wanted, such as the high watermark.
 type lookupKind struct {
 	addr  string
-	which logread.Which
+	which logread.OffsetSpec
 }
 
 // lookupQueue holds the offset look-ups that wait for the next shared ListOffsets request to one broker, oldest first. While inFlight is
@@ -60,7 +60,7 @@ func NewOffsetLookups(pool *Pool) *OffsetLookups {
 
 // ListOffset returns the offset of a partition that m selects, such as the high watermark. The request is shared with other callers. The
 // caller must not hold a connection of the pool.
-func (e *OffsetLookups) ListOffset(ctx context.Context, addr, topic string, partition, epoch int32, m logread.Which) (int64, error) {
+func (e *OffsetLookups) ListOffset(ctx context.Context, addr, topic string, partition, epoch int32, m logread.OffsetSpec) (int64, error) {
 	return e.lookUp(ctx, lookupKind{addr, m}, partkey.Of(topic, partition), epoch)
 }
 
@@ -192,7 +192,7 @@ func sendLookups(ctx context.Context, c *kconn.Conn, kind lookupKind, list []*of
 }
 
 // Waiting returns how many calls of [OffsetLookups.ListOffset] wait for the next request to addr.
-func (e *OffsetLookups) Waiting(addr string, m logread.Which) int {
+func (e *OffsetLookups) Waiting(addr string, m logread.OffsetSpec) int {
 	return e.queueLen(lookupKind{addr, m})
 }
 

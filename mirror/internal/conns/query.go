@@ -20,7 +20,7 @@ const (
 
 // ListOffset requests the offset that m selects, such as the high watermark, from a partition's leader. cur is the expected leader epoch,
 // or -1 for any.
-func ListOffset(ctx context.Context, c Broker, topic string, p, cur int32, m logread.Which) (int64, error) {
+func ListOffset(ctx context.Context, c Broker, topic string, p, cur int32, m logread.OffsetSpec) (int64, error) {
 	return logread.OffsetOf(ctx, c, m, Target{Topic: topic, Partition: p, Epoch: cur})
 }
 
@@ -61,7 +61,7 @@ func EndOfEpoch(ctx context.Context, c Broker, topic string, p, cur, epoch int32
 			}
 		}
 	}
-	return 0, 0, fmt.Errorf("%w: OffsetForLeaderEpoch answer without the partition", kconn.ErrNonsense)
+	return 0, 0, fmt.Errorf("%w: OffsetForLeaderEpoch answer without the partition", kconn.ErrBadResponse)
 }
 
 // Target identifies the partition that a request is for, and the leader epoch that the partition's leader is expected to have.
@@ -101,7 +101,7 @@ func DeleteRecords(ctx context.Context, c *kconn.Conn, topic string, p int32, be
 	}
 	topics := r.(*kmsg.DeleteRecordsResponse).Topics
 	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
-		return fmt.Errorf("%w: DeleteRecords answer without the partition", kconn.ErrNonsense)
+		return fmt.Errorf("%w: DeleteRecords answer without the partition", kconn.ErrBadResponse)
 	}
 	return kerr.ErrorForCode(topics[0].Partitions[0].ErrorCode)
 }

@@ -17,7 +17,7 @@ func (p *Partition) withSource(ctx context.Context, src conns.Leader, f func(con
 	return p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) error { return f(ctx, c) })
 }
 
-func (p *Partition) sourceOffset(ctx context.Context, src conns.Leader, which logread.Which) (int64, error) {
+func (p *Partition) sourceOffset(ctx context.Context, src conns.Leader, which logread.OffsetSpec) (int64, error) {
 	ctx, done := p.eng.SourceContext(ctx)
 	defer done()
 	return p.eng.ends.src.ListOffset(ctx, src.Addr, p.topic, p.partition, src.Epoch, which)

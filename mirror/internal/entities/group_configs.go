@@ -61,9 +61,9 @@ func (g *groupConfigAPI) readFromSource(ctx context.Context, cl *kgo.Client, kno
 func (g *groupConfigAPI) list(ctx context.Context, cl *kgo.Client, known Values) (names []string, _ error) {
 	if !g.canList.Load() {
 		switch v, err := trial.VersionsOf(ctx, cl); {
-		case err != nil || !v.GroupConfigs():
+		case err != nil || !v.HasGroupConfigs():
 			return nil, err
-		case !v.Offer(kmsg.ListConfigResources, 1):
+		case !v.Supports(kmsg.ListConfigResources, 1):
 			listed, err := kadm.NewClient(cl).ListGroups(ctx)
 			// Groups that had configs earlier are included, because configs outlive their group.
 			return append(listed.Groups(), entitiesOf(known)...), err
@@ -86,7 +86,7 @@ func (g *groupConfigAPI) list(ctx context.Context, cl *kgo.Client, known Values)
 }
 
 func (g *groupConfigAPI) readFromDestination(ctx context.Context, cl *kgo.Client, some ...Values) (readResult, error) {
-	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.GroupConfigs() {
+	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.HasGroupConfigs() {
 		return readResult{}, err
 	}
 	keys := map[string]string{}
@@ -134,7 +134,7 @@ func (*groupConfigAPI) alter(ctx context.Context, cl *kgo.Client, changes map[st
 	switch v, err := trial.VersionsOf(ctx, cl); {
 	case err != nil:
 		return nil, err
-	case !v.GroupConfigs():
+	case !v.HasGroupConfigs():
 		return nil, errUnsupported
 	}
 	return topicadmin.Groups.ValidateEach(ctx, cl, changes)

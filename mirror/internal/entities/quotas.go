@@ -151,7 +151,7 @@ func (q quotaAPI) readFromSource(ctx context.Context, cl *kgo.Client, _ Values, 
 func (quotaAPI) readFromDestination(ctx context.Context, cl *kgo.Client, _ ...Values) (readResult, error) {
 	resp, err := kmsg.NewPtrDescribeClientQuotasRequest().RequestWith(ctx, cl)
 	if err != nil {
-		if v, failed := trial.VersionsOf(ctx, cl); failed == nil && !v.Offer(kmsg.DescribeClientQuotas, 0) {
+		if v, failed := trial.VersionsOf(ctx, cl); failed == nil && !v.Supports(kmsg.DescribeClientQuotas, 0) {
 			// The cluster is older than Kafka 2.6.
 			err = errUnsupported
 		}
@@ -167,7 +167,7 @@ func (quotaAPI) readFromDestination(ctx context.Context, cl *kgo.Client, _ ...Va
 			r.values.Put(w.String(), v.Key, strconv.FormatFloat(v.Value, 'f', -1, 64))
 		}
 	}
-	return r, trial.Explained(kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage))
+	return r, trial.WithBrokerMessage(kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage))
 }
 
 func stringOrEmpty(s *string) string {
@@ -243,7 +243,7 @@ func alterQuotas(ctx context.Context, cl *kgo.Client, changes map[string]topicru
 			for _, part := range e.Entity {
 				w[part.Type] = stringOrEmpty(part.Name)
 			}
-			switch err := trial.Explained(kerr.ErrorForCode(e.ErrorCode), stringOrEmpty(e.ErrorMessage)); {
+			switch err := trial.WithBrokerMessage(kerr.ErrorForCode(e.ErrorCode), stringOrEmpty(e.ErrorMessage)); {
 			case isPermanent(err):
 				maps.Copy(refused, refuseAll(map[string]topicrules.Plan{w.String(): changes[w.String()]}, err))
 			case err != nil:

@@ -68,7 +68,7 @@ type Source interface {
 	// Ends requests the high watermarks of the given partitions.
 	Ends(ctx context.Context, recs []*ledger.PartitionState, wait SourceTimeouts) *SourceEnds
 	// AllTopics lists all topics. If no metadata has arrived after the given duration, the brokers are dialled.
-	AllTopics(ctx context.Context, knock time.Duration) (*ask.Picture, error)
+	AllTopics(ctx context.Context, knock time.Duration) (*ask.Snapshot, error)
 	// Ledger returns a copy of the source's ledger that was up to date at since or later. view is nil if the source is not reached through
 	// Lockstep. In that case, bare holds the source's topics that are themselves mirrored copies, whose proxy is being bypassed.
 	Ledger(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error)

@@ -160,7 +160,7 @@ func (*part) HaltIfCaughtUp(*completenote.SourceEnds, Permit) (done, soon bool) 
 func (*part) SwitchProgress() SwitchProgress                                    { return NotComplete }
 func (*part) Stop()                                                             {}
 
-func (*rig) AllTopics(context.Context, time.Duration) (*ask.Picture, error) {
+func (*rig) AllTopics(context.Context, time.Duration) (*ask.Snapshot, error) {
 	return nil, errors.New("it lists nothing")
 }
 

@@ -92,5 +92,5 @@ const (
 
 // Pause returns how long to wait before a retry, after n earlier failures in a row.
 func Pause(n int, first, most time.Duration) time.Duration {
-	return backoff.Spread(backoff.Doubled(n, first, most), 5)
+	return backoff.Jitter(backoff.Doubled(n, first, most), 5)
 }

@@ -32,7 +32,7 @@ const (
 // coordinators itself, because kgo's sharding would retry a whole batch of groups when only one group fails.
 type groupClient struct {
 	cl      *kgo.Client
-	leaders *ask.Shared
+	leaders *ask.MetadataCache
 	*coordinatorCache
 
 	// These fields cache recent responses, which the waves of a mirror share.
@@ -70,7 +70,7 @@ func newGroupClient(opts []kgo.Opt) (*groupClient, error) {
 	}
 	return &groupClient{
 		cl:               cl,
-		leaders:          ask.Share(cl),
+		leaders:          ask.NewMetadataCache(cl),
 		coordinatorCache: &coordinatorCache{coords: map[string]int32{}, apis: map[int32]brokerAPIs{}},
 	}, nil
 }
@@ -111,7 +111,7 @@ func (c *groupClient) list(ctx context.Context, limit time.Duration) (groups map
 		}
 	}
 	if n == 0 {
-		return nil, missing, fmt.Errorf("no broker lists its groups: %w", kconn.OfClient(c.cl, missing))
+		return nil, missing, fmt.Errorf("no broker lists its groups: %w", kconn.ExplainClientError(c.cl, missing))
 	}
 	return groups, missing, nil
 }

@@ -61,7 +61,7 @@ func (s *Sync) readFeedEnds(ctx context.Context) {
 	}
 }
 
-func byPartition(listed ask.Listed) map[int32]int64 {
+func byPartition(listed ask.ListedOffsets) map[int32]int64 {
 	out := map[int32]int64{}
 	for k, offset := range listed.Known() {
 		out[k.Partition] = offset

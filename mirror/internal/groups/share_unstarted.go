@@ -70,7 +70,7 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 		w.notAtEndUntil = s.now().Add(resetConfigTTL)
 		return nil
 	}
-	var ends ask.Listed
+	var ends ask.ListedOffsets
 	if err == nil {
 		for p := range blank {
 			topics = append(topics, p.Topic)

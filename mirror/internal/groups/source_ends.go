@@ -32,7 +32,7 @@ const (
 
 // listOffsets returns the high watermark or the log start offset of each partition whose leader responds. For a partition that the cluster
 // has deleted, it returns 0, because no more records will come from that partition.
-func (c *groupClient) listOffsets(ctx context.Context, keys []partkey.Key, which logread.Which) map[partkey.Key]sourceEnd {
+func (c *groupClient) listOffsets(ctx context.Context, keys []partkey.Key, which logread.OffsetSpec) map[partkey.Key]sourceEnd {
 	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
 	defer cancel()
 	listed := c.leaders.Offsets(ctx, which, keys)
@@ -70,7 +70,7 @@ func sameTopics(ctx context.Context, broker kmsg.Requestor, parts []*Partition) 
 		switch t := p.Topic(name); {
 		case t.Err == nil:
 			same[name] = id == t.ID || id == none || t.ID == none
-		case ask.Passing(t.Err) && !ask.Absent(t.Err):
+		case ask.Retriable(t.Err) && !ask.Absent(t.Err):
 			err = t.Err
 		}
 	}

@@ -326,7 +326,7 @@ func (p *Pipeline) handleOmitted(token uint64) {
 	if p.token != token || !p.running {
 		return
 	}
-	p.ws.Metrics.FetchErrors.WithLabelValues(fault.Code(kconn.ErrNonsense)).Inc()
+	p.ws.Metrics.FetchErrors.WithLabelValues(fault.Code(kconn.ErrBadResponse)).Inc()
 	p.lastErr = "fetch from the source: its broker's answer leaves the partition out"
 	p.publishStatus()
 	p.backOff()

@@ -80,7 +80,7 @@ func (f *fetcher) fetch(
 	}
 	if err != nil {
 		conn.Close()
-		return list, -1, fmt.Errorf("%w: Fetch v%d: %w", kconn.ErrNonsense, v, err)
+		return list, -1, fmt.Errorf("%w: Fetch v%d: %w", kconn.ErrBadResponse, v, err)
 	}
 	return list, last, nil
 }

@@ -242,7 +242,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []producePa
 	if left != 0 {
 		// The batches that got no response would stay in flight for ever. The error makes their outcome unknown.
 		conn.Close()
-		return fmt.Errorf("%w: Produce answer names %d partitions, sent were %d", kconn.ErrNonsense, len(list)-left, len(list))
+		return fmt.Errorf("%w: Produce answer names %d partitions, sent were %d", kconn.ErrBadResponse, len(list)-left, len(list))
 	}
 	return nil
 }

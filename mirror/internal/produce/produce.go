@@ -55,7 +55,7 @@ func Decode(c *kconn.Conn, version int16, body []byte) (*kmsg.ProduceResponse, e
 	resp.Version = version
 	if err := resp.ReadFrom(body); err != nil {
 		c.Close()
-		return nil, fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, version, err)
+		return nil, fmt.Errorf("%w: Produce v%d: %w", kconn.ErrBadResponse, version, err)
 	}
 	return resp, nil
 }
@@ -64,7 +64,7 @@ func Decode(c *kconn.Conn, version int16, body []byte) (*kmsg.ProduceResponse, e
 // and stores each partition's result in its Append.
 func SendAll(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*Append) error {
 	hi := protocol.MaxVersion(protocol.KeyProduce)
-	errMissing := fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
+	errMissing := fmt.Errorf("%w: Produce answer without the partition", kconn.ErrBadResponse)
 	list := make([]Append, len(all))
 	byKey := map[partkey.Key]*Append{}
 	names := map[[16]byte]string{}

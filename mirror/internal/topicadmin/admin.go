@@ -304,7 +304,7 @@ func (a *Admin) awaitLeaders(ctx context.Context, topic string, n int) (*kadm.To
 		}
 		if !pauses.Sleep(ctx) {
 			return nil, fmt.Errorf("topic %s was created on the destination but has not got leaders for its %d partitions: %w",
-				topic, n, errors.Join(ctx.Err(), err, p.Unsure()))
+				topic, n, errors.Join(ctx.Err(), err, p.TopicErr()))
 		}
 	}
 }
@@ -324,7 +324,7 @@ const servingTimeout = 10 * time.Second
 // awaitServing waits until the leaders of a new topic serve requests for its partitions. Metadata shows the leaders at once, but a broker
 // needs some milliseconds to set up each partition. A short wait is worthwhile, because partitions that begin mirroring together share
 // their ledger writes. After servingTimeout, the remaining partitions retry by themselves.
-func awaitServing(ctx context.Context, p *ask.Picture, topic string) {
+func awaitServing(ctx context.Context, p *ask.Snapshot, topic string) {
 	ctx, cancel := context.WithTimeout(ctx, servingTimeout)
 	defer cancel()
 	for left, pauses := p.Keys(topic), backoff.New(10*time.Millisecond, 200*time.Millisecond); ; {

@@ -68,7 +68,7 @@ func (s *Syncer) roomForHidden(ctx context.Context, topic string, partitions int
 		return max(have.Int("retention.bytes")-keep, 0), nil
 	}
 	starts, _ := ask.Offsets(ctx, s.local.Client, logread.Start, topic)
-	if err := starts.Unanswered(); err != nil {
+	if err := starts.ErrExceptRetriable(); err != nil {
 		return 0, refuse("authorization", "list start offsets of topic %s on the destination: %w", topic, err)
 	}
 	var most int64

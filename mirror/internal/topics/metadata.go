@@ -22,7 +22,7 @@ type Metadata struct {
 // the response has another error for the topic, which leaves open whether the topic exists.
 type Listing func(topic string) (_ *Metadata, sure bool)
 
-func listingOf(p *ask.Picture) Listing {
+func listingOf(p *ask.Snapshot) Listing {
 	return func(topic string) (*Metadata, bool) {
 		t := p.Topic(topic)
 		if t.Err != nil {

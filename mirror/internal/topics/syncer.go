@@ -73,7 +73,7 @@ type SourceLedger interface {
 type Snapshot struct {
 	Began, Listed time.Time // when the snapshot was requested, and when the topic list arrived
 	Cluster       string
-	Metadata      *ask.Picture                // the metadata of the selected topics
+	Metadata      *ask.Snapshot               // the metadata of the selected topics
 	Found         map[string]kadm.TopicDetail // the topics that are selected
 	Skipped       map[string]string           // the reason for each topic that matches topics.include but is not selected
 	// Unproxied has the source's topics that are themselves copies, if the mirror reads the source's brokers directly and not through their

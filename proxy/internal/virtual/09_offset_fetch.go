@@ -56,7 +56,7 @@ func keepsState(q *kmsg.OffsetFetchRequest, metadata *string) bool {
 	if metadata == nil || *metadata == "" {
 		return false
 	}
-	return q.RequireStable || !translate.HoldsAtAnyOffset(*metadata)
+	return q.RequireStable || !translate.ValidAtAnyOffset(*metadata)
 }
 
 // fetchedOffsets lists the mirror partitions' entries in an OffsetFetch response. Refusing an entry fails the whole group. The reason is

@@ -43,7 +43,7 @@ type shareBatch struct {
 	// restored and runs are the source form and the offset mapping of a batch whose records the mirror has renumbered. They are nil if the
 	// batch can't be read.
 	restored []byte
-	runs     []translate.Run
+	runs     []translate.OffsetRun
 }
 
 func (b *shareBatch) renumbered() bool {
@@ -144,7 +144,7 @@ func (f *shareFetch) decode(done func()) {
 			if err != nil {
 				continue
 			}
-			b.runs, err = translate.Runs(r, b.batch, epoch.Placed{P: e.P, PEnd: e.PEnd(), V: e.V, Epoch: e.Epoch}, e.Flags)
+			b.runs, err = translate.OffsetRuns(r, b.batch, epoch.Placed{P: e.P, PEnd: e.PEnd(), V: e.V, Epoch: e.Epoch}, e.Flags)
 			if err == nil {
 				b.restored = whole
 			}
@@ -197,7 +197,7 @@ func (f *shareFetch) checkNewLeaders(done func()) {
 type rangeSplitter struct {
 	ranges []acquiredRange // the broker's ranges that are not processed yet
 	shown  []acquiredRange
-	runs   []translate.Run // the ranges in shown, each with the broker's offset for it
+	runs   []translate.OffsetRun // the ranges in shown, each with the broker's offset for it
 	hidden []acknowledgement
 }
 
@@ -225,7 +225,7 @@ func (s *rangeSplitter) hide(r acquiredRange) {
 
 // show adds the acquired offsets within run to the visible ranges, and hides the acquired offsets before run. It reports whether run had
 // any acquired offsets.
-func (s *rangeSplitter) show(run translate.Run) (some bool) {
+func (s *rangeSplitter) show(run translate.OffsetRun) (some bool) {
 	s.takeBelow(run.P, s.hide)
 	s.takeBelow(run.P+run.N, func(r acquiredRange) {
 		p := r.FirstOffset
@@ -240,7 +240,7 @@ func (s *rangeSplitter) show(run translate.Run) (some bool) {
 			s.runs[i].N = s.runs[i].N + n
 			s.shown[i].LastOffset = v + n - 1
 		} else {
-			s.runs = append(s.runs, translate.Run{V: v, P: p, N: n})
+			s.runs = append(s.runs, translate.OffsetRun{V: v, P: p, N: n})
 			s.shown = append(s.shown, acquiredRange{FirstOffset: v, LastOffset: v + n - 1, DeliveryCount: r.DeliveryCount})
 		}
 		some = true
@@ -295,7 +295,7 @@ func (f *shareFetch) filterPart(g *acquiredPart) (hidden []acknowledgement, ok b
 	}
 	a.Records = records
 	a.AcquiredRecords = s.shown
-	return s.hidden, !slices.ContainsFunc(s.runs, func(r translate.Run) bool { return !g.part.unacked.add(r) })
+	return s.hidden, !slices.ContainsFunc(s.runs, func(r translate.OffsetRun) bool { return !g.part.unacked.add(r) })
 }
 
 // appendAcquired appends to records each batch that has an offset in one of the sorted ranges. The filter is needed because several source
@@ -316,13 +316,13 @@ func appendAcquired(records, batches []byte, ranges []acquiredRange) []byte {
 
 // restore gives a visible batch the form that it has on the source, and returns the mapping between its client-visible offsets and the
 // broker's.
-func (b *shareBatch) restore(at epoch.Placed) []translate.Run {
+func (b *shareBatch) restore(at epoch.Placed) []translate.OffsetRun {
 	if b.renumbered() {
 		return b.runs
 	}
 	logread.RestoreHeader(b.batch, at.V, at.Epoch)
 	b.restored = b.batch
-	return []translate.Run{{V: at.V, P: at.P, N: at.PEnd - at.P}}
+	return []translate.OffsetRun{{V: at.V, P: at.P, N: at.PEnd - at.P}}
 }
 
 // parkedRange is a range of the broker's offsets that a share group member has locked, but that the proxy can neither deliver nor skip yet.

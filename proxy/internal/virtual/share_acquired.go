@@ -31,7 +31,7 @@ const maxUnackedRuns = 20_000
 // broker's offsets. The proxy translates the member's acknowledgements with this list. It can't use the ledger, because after a truncation
 // the same offset refers to another record, which the member has never seen. The ranges are disjoint, and sorted by the offsets that
 // clients see.
-type unackedOffsets []translate.Run
+type unackedOffsets []translate.OffsetRun
 
 // overlap returns the indexes [i, j) of the runs that overlap the client-visible offsets [from, to).
 func (h unackedOffsets) overlap(from, to int64) (i, j int) {
@@ -40,16 +40,16 @@ func (h unackedOffsets) overlap(from, to int64) (i, j int) {
 }
 
 // clip returns the part of r that lies in the client-visible offsets [from, to). The result may have a length of 0 or less.
-func clip(r translate.Run, from, to int64) translate.Run {
+func clip(r translate.OffsetRun, from, to int64) translate.OffsetRun {
 	v := max(r.V, from)
-	return translate.Run{V: v, P: r.P + v - r.V, N: min(r.V+r.N, to) - v}
+	return translate.OffsetRun{V: v, P: r.P + v - r.V, N: min(r.V+r.N, to) - v}
 }
 
 // add remembers a delivered range. It returns false if the member already has a different record at one of the offsets, or has too many
 // unacknowledged ranges.
-func (h *unackedOffsets) add(r translate.Run) bool {
+func (h *unackedOffsets) add(r translate.OffsetRun) bool {
 	i, j := h.overlap(r.V, r.V+r.N)
-	if len(*h) >= maxUnackedRuns || slices.ContainsFunc((*h)[i:j], func(o translate.Run) bool { return o.P-o.V != r.P-r.V }) {
+	if len(*h) >= maxUnackedRuns || slices.ContainsFunc((*h)[i:j], func(o translate.OffsetRun) bool { return o.P-o.V != r.P-r.V }) {
 		return false
 	}
 	h.replace(r.V, r.V+r.N, r)
@@ -57,7 +57,7 @@ func (h *unackedOffsets) add(r translate.Run) bool {
 }
 
 // replace removes the client-visible offsets [from, to), and inserts runs in their place.
-func (h *unackedOffsets) replace(from, to int64, runs ...translate.Run) {
+func (h *unackedOffsets) replace(from, to int64, runs ...translate.OffsetRun) {
 	i, j := h.overlap(from, to)
 	if i < j {
 		if before := clip((*h)[i], 0, from); before.N > 0 {

@@ -430,7 +430,7 @@ func TestHeldOffsets(t *testing.T) {
 					p, ok := model[at]
 					fits = fits && (!ok || p == at+shift)
 				}
-				require.Equal(rt, fits, h.add(translate.Run{V: v, P: v + shift, N: n}))
+				require.Equal(rt, fits, h.add(translate.OffsetRun{V: v, P: v + shift, N: n}))
 				for at := v; fits && at < v+n; at++ {
 					model[at] = at + shift
 				}

@@ -134,7 +134,7 @@ func (c Clusters) compareGroupDefaults(ctx context.Context, r *needs.Comparison)
 // readGroupDefaults returns the configs that a group gets from the brokers' defaults. It returns nil if the brokers refuse the request,
 // because the comparison of the groups' own configs already reports missing rights.
 func readGroupDefaults(ctx context.Context, cl *kgo.Client, group string) (map[string]string, error) {
-	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.GroupConfigs() || group == "" {
+	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.HasGroupConfigs() || group == "" {
 		return nil, err
 	}
 	all, err := ask.Describe(ctx, cl, kmsg.ConfigResourceTypeGroupConfig, group)

@@ -126,7 +126,7 @@ func (c Clusters) handleListError(r *needs.Comparison, role string, err error) e
 
 // listSCRAMUsers returns the SCRAM mechanisms of each user of a cluster.
 func listSCRAMUsers(ctx context.Context, cl *kgo.Client) (map[string][]string, error) {
-	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.Offer(kmsg.DescribeUserSCRAMCredentials, 0) {
+	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.Supports(kmsg.DescribeUserSCRAMCredentials, 0) {
 		return nil, cmp.Or(err, errNoSCRAM)
 	}
 	described, err := kadm.NewClient(cl).DescribeUserSCRAMs(ctx)

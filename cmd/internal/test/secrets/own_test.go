@@ -134,7 +134,7 @@ func (r *rig) sentTo(m sasl.Mechanism, broker string) string {
 	if err != nil {
 		return "error: " + err.Error()
 	}
-	if throttled, ok := session.(kconn.Failer); ok { // A user's next login would wait for the end of this one.
+	if throttled, ok := session.(kconn.FailureObserver); ok { // A user's next login would wait for the end of this one.
 		throttled.Failed(io.EOF, false)
 	}
 	return string(message)

@@ -48,7 +48,7 @@ func key(name string) string {
 	return "sasl: {mechanism: PLAIN, password_file: pw, username: " + name + "}"
 }
 
-func (r *rig) prover(t testing.TB) *usercheck.Prover {
+func (r *rig) prover(t testing.TB) *usercheck.Checker {
 	dir := t.TempDir()
 	tlstest.Write(t, filepath.Join(dir, "pw"), []byte("pw"))
 	for i, part := range slices.Collect(slices.Chunk(r.entries, 500)) {
@@ -97,7 +97,7 @@ func inWorld(t *testing.T, names []string, f func(*world.World, *rig, [2]*world.
 	})
 }
 
-func start(ctx context.Context, p *usercheck.Prover) (stop func()) {
+func start(ctx context.Context, p *usercheck.Checker) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = p.Run(ctx) })
@@ -129,11 +129,11 @@ func TestTrialsKeepTheirPausesAndOutlastAnOutage(t *testing.T) {
 		clusters[passing].Down()
 		clusters[swapping].Down()
 		asked := time.Now()
-		p.Again(asked)
+		p.Recheck(asked)
 		time.Sleep(time.Minute)
-		require.Equal(w, asked, p.Proof().Asked)
-		require.Equal(w, states{needs.Accepted: 1}, statesAt(p.Proof(), passing))
-		require.Equal(w, states{needs.Failed: 1}, statesAt(p.Proof(), swapping))
+		require.Equal(w, asked, p.Report().Asked)
+		require.Equal(w, states{needs.Accepted: 1}, statesAt(p.Report(), passing))
+		require.Equal(w, states{needs.Failed: 1}, statesAt(p.Report(), swapping))
 	})
 }
 
@@ -146,10 +146,10 @@ func TestAnEarlierSuccessDoesNotAnswerARequest(t *testing.T) {
 		defer start(w.Context(), p)()
 		for range 2 {
 			time.Sleep(time.Minute)
-			require.Equal(w, states{needs.Accepted: 1}, statesAt(p.Proof(), passing))
-			p.Again(time.Now())
+			require.Equal(w, states{needs.Accepted: 1}, statesAt(p.Report(), passing))
+			p.Recheck(time.Now())
 			time.Sleep(2 * time.Second)
-			require.Equal(w, states{needs.Pending: 1}, statesAt(p.Proof(), passing))
+			require.Equal(w, states{needs.Pending: 1}, statesAt(p.Report(), passing))
 		}
 	})
 }
@@ -243,8 +243,8 @@ func TestATrialShowsTheClientsCertificateAndNeverLocksteps(t *testing.T) {
 		r.listenerKeys = keys
 		p := r.prover(t)
 		t.Cleanup(start(t.Context(), p))
-		require.Eventually(t, func() bool { return statesAt(p.Proof(), swapping)[needs.Pending] == 0 }, time.Minute, 10*time.Millisecond)
-		require.Equal(t, states{want: 1}, statesAt(p.Proof(), swapping), keys)
+		require.Eventually(t, func() bool { return statesAt(p.Report(), swapping)[needs.Pending] == 0 }, time.Minute, 10*time.Millisecond)
+		require.Equal(t, states{want: 1}, statesAt(p.Report(), swapping), keys)
 	}
 }
 
@@ -266,6 +266,6 @@ func TestAHangingTokenEndpointHoldsNoOtherTrialUp(t *testing.T) {
 	r.enter("app", key("app"))
 	p := r.prover(t)
 	defer start(t.Context(), p)()
-	require.Eventually(t, func() bool { return statesAt(p.Proof(), swapping)[needs.Accepted] == 1 }, time.Minute, 10*time.Millisecond)
-	require.Greater(t, statesAt(p.Proof(), swapping)[needs.Pending], hanging/2)
+	require.Eventually(t, func() bool { return statesAt(p.Report(), swapping)[needs.Accepted] == 1 }, time.Minute, 10*time.Millisecond)
+	require.Greater(t, statesAt(p.Report(), swapping)[needs.Pending], hanging/2)
 }

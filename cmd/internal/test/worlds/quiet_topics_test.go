@@ -34,7 +34,7 @@ func (s *twoParts) afterSurvey(f func() error) (wait func()) {
 	return wg.Wait
 }
 
-func (s *twoParts) offset(which logread.Which) int64 {
+func (s *twoParts) offset(which logread.OffsetSpec) int64 {
 	all, err := ask.Offsets(s.Context(), s.producer, which, "t0")
 	require.NoError(s, err)
 	return all.Of("t0", 0).Offset

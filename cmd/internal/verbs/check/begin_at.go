@@ -38,7 +38,7 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 		first, endsErr = ask.Offsets(ctx, src.cl, logread.After(at.UnixMilli()), names...)
 	}
 	here, hereErr := ask.Topics(ctx, dst.cl, names...)
-	err = cmp.Or(err, endsErr, hereErr, here.Unsure())
+	err = cmp.Or(err, endsErr, hereErr, here.TopicErr())
 	if err != nil {
 		k.add(Warn, m.Name, what, "what it leaves out is unknown: %v", err)
 		return nil

@@ -72,13 +72,13 @@ type checker struct {
 	c            *config.Config
 	findings     []Finding
 	load         load
-	noHold       error             // why the destination would not keep its cleaner off the probe
-	lost         []string          // topics that a lost ledger has left behind
-	name         string            // of the destination
-	prover       *usercheck.Prover // see logins
-	users        *users.Files      // nil if there are none, or they are broken
-	words        *strings.Replacer // nil unless the clusters have names
-	sourceLedger *ledger.View      // nil unless both clusters have one
+	noHold       error              // why the destination would not keep its cleaner off the probe
+	lost         []string           // topics that a lost ledger has left behind
+	name         string             // of the destination
+	prover       *usercheck.Checker // see logins
+	users        *users.Files       // nil if there are none, or they are broken
+	words        *strings.Replacer  // nil unless the clusters have names
+	sourceLedger *ledger.View       // nil unless both clusters have one
 	// first says that the destination is the first of two clusters, which the fronts call their source.
 	first bool
 }

@@ -30,7 +30,7 @@ func (k *checker) withRecords(
 	names := slices.Sorted(maps.Keys(full))
 	there, err := ask.Topics(ctx, src.cl, names...)
 	var v *ledger.View
-	err = cmp.Or(err, there.Unsure())
+	err = cmp.Or(err, there.TopicErr())
 	if err == nil {
 		v, err = src.ledger(ctx)
 	}

@@ -57,7 +57,7 @@ func tryIdentity(ctx context.Context, s *side, settings config.TLS, port int, is
 	if err != nil {
 		return Fail, err.Error()
 	}
-	nobody, err := usercheck.Nobody()
+	nobody, err := usercheck.PlaceholderCertificate()
 	if err != nil {
 		return Fail, err.Error()
 	}

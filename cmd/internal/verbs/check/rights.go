@@ -68,7 +68,7 @@ func (k *checker) spoolRights(ctx context.Context, s *side) {
 	if _, err := ask.Topic(ctx, s.cl, sample); errors.Is(err, kerr.TopicAuthorizationFailed) {
 		lacks = append(lacks, "DESCRIBE")
 	}
-	all, _ := ask.Question{All: true, Rights: true}.Ask(ctx, s.cl) // other steps report a cluster that does not answer
+	all, _ := ask.MetadataQuery{All: true, Rights: true}.Send(ctx, s.cl) // other steps report a cluster that does not answer
 	for _, t := range all.Topics.Sorted() {
 		l := trial.Lacking(t, kmsg.ACLOperationAlter, kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete)
 		if l != "" && strings.HasPrefix(t.Topic, prefix) {

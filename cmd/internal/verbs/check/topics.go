@@ -28,7 +28,7 @@ func (k *checker) topics(
 	filter *mirror.TopicFilter,
 	src, dst *side,
 ) (kadm.TopicDetails, kadm.ResourceConfigs) {
-	listed, err := ask.Question{All: true, Rights: true}.Ask(ctx, src.cl)
+	listed, err := ask.MetadataQuery{All: true, Rights: true}.Send(ctx, src.cl)
 	if err != nil {
 		k.add(Fail, m.Name, "topics", "can't be listed: %v", err)
 		return nil, nil
@@ -78,8 +78,8 @@ func (k *checker) topics(
 		return selected, configs
 	}
 	k.requestSize(ctx, m, dst, largest)
-	have, err := ask.Question{Topics: names, Rights: true}.Ask(ctx, dst.cl)
-	if err := cmp.Or(err, have.Unsure()); err != nil {
+	have, err := ask.MetadataQuery{Topics: names, Rights: true}.Send(ctx, dst.cl)
+	if err := cmp.Or(err, have.TopicErr()); err != nil {
 		k.add(Fail, m.Name, "destination topics", "can't be listed (needs Describe on each of them): %v", err)
 		return selected, configs
 	}
@@ -220,7 +220,7 @@ func mirrorsInLedger(ctx context.Context, s *side) (map[string]string, error) {
 func withRecords(ctx context.Context, s *side, names []string) (map[string]map[int32]int64, error) {
 	starts, ends, _ := ask.Bounds(ctx, s.cl, logread.HighWatermark, names...)
 	absent := func(_ partkey.Key, err error) bool { return ask.Absent(err) }
-	if err := cmp.Or(starts.ErrBut(absent), ends.ErrBut(absent)); err != nil {
+	if err := cmp.Or(starts.ErrExcept(absent), ends.ErrExcept(absent)); err != nil {
 		return nil, fmt.Errorf("offsets can't be listed: %w", err)
 	}
 	full := map[string]map[int32]int64{}

@@ -17,7 +17,7 @@ func (k *checker) zeroLossTransactions(ctx context.Context, m *config.Mirror, sr
 		for i := 0; s != nil && i < len(s.meta.Brokers); i++ {
 			id := s.meta.Brokers[i].NodeID
 			v, err := trial.VersionsOf(ctx, s.cl.Broker(int(id))) // another check names a broker that does not answer
-			if err == nil && !v.Offer(kmsg.DescribeTransactions, 0) {
+			if err == nil && !v.Supports(kmsg.DescribeTransactions, 0) {
 				fit = false
 				k.add(Fail, s.where, what, "no transaction could end at broker %d: zero_loss.transactions needs Kafka 3.0 or later", id)
 			}

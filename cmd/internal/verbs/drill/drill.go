@@ -268,7 +268,7 @@ func until(ctx context.Context, try func() error) error {
 }
 
 // offsets lists the topics' offsets, and tries again while a partition has none.
-func offsets(ctx context.Context, cl *kgo.Client, m logread.Which, topics []string) (l ask.Listed, err error) {
+func offsets(ctx context.Context, cl *kgo.Client, m logread.OffsetSpec, topics []string) (l ask.ListedOffsets, err error) {
 	err = until(ctx, func() (err error) {
 		l, err = ask.Offsets(ctx, cl, m, topics...)
 		return err

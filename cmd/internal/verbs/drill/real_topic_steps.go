@@ -99,7 +99,7 @@ func (d *drill) measureNamed(ctx context.Context) (string, error) {
 // measure finds out what a loss of the source would cost at this moment, and how soon those records arrive. It asks the
 // destination first, so the result is never too low.
 func (d *drill) measure(ctx context.Context, topics []string) (string, error) {
-	var here, stable, high ask.Listed
+	var here, stable, high ask.ListedOffsets
 	var errs [3]error
 	for range 2 { // the first round opens the connections, which would count as lag
 		here, errs[0] = offsets(ctx, d.proxy, logread.HighWatermark, topics)

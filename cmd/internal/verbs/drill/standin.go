@@ -80,7 +80,7 @@ func (d *drill) create(ctx context.Context) (string, error) {
 // allowed makes sure that a cluster will let the stand-ins be deleted, before any exists. Brokers tell a user's rights
 // on a name even if no topic has it (KIP-430).
 func (d *drill) allowed(ctx context.Context, side string, cl *kgo.Client) error {
-	p, err := ask.Question{Topics: d.standIns[:1], Rights: true}.Ask(ctx, cl)
+	p, err := ask.MetadataQuery{Topics: d.standIns[:1], Rights: true}.Send(ctx, cl)
 	if err != nil {
 		return fmt.Errorf("the %s does not answer: %w", side, err)
 	}

@@ -32,7 +32,7 @@ func Enforced(ctx context.Context, cl *kgo.Client) (bool, error) {
 // Missing returns the part of each grant that the client's user lacks, or of which the brokers don't tell. It asks them
 // what the user may do instead of reading their ACLs, which say nothing of super users. It changes nothing.
 func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Grant, _ error) {
-	q := ask.Question{Rights: true}
+	q := ask.MetadataQuery{Rights: true}
 	for _, g := range grants {
 		if g.Kind == Topic {
 			q.Topics = append(q.Topics, g.sample())
@@ -43,7 +43,7 @@ func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Gra
 	if known := cl.DiscoveredBrokers(); len(known) > 0 {
 		broker = known[0]
 	}
-	meta, err := q.Ask(ctx, broker)
+	meta, err := q.Send(ctx, broker)
 	if err != nil {
 		return nil, fmt.Errorf("ask for the rights on topics: %w", err)
 	}

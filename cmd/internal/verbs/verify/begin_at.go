@@ -42,7 +42,7 @@ func (r *run) omit(ctx context.Context, parts []*partition) {
 
 // begun returns the topics whose partitions all have a log, and reports the others. Until then the proxy answers with
 // NOT_LEADER_OR_FOLLOWER, which clients retry, and a fill can last for hours.
-func (r *run) begun(ctx context.Context, names []string, topics *ask.Picture) []string {
+func (r *run) begun(ctx context.Context, names []string, topics *ask.Snapshot) []string {
 	refusing := map[string]bool{}
 	for _, k := range topics.Offsets(ctx, logread.HighWatermark, topics.Keys(names...)).Failed() {
 		refusing[k.Topic] = true

@@ -27,7 +27,7 @@ type cluster struct {
 	maxBytes int32         // of an answer
 	patience time.Duration
 	read     func(bytes int)
-	leaders  *ask.Shared
+	leaders  *ask.MetadataCache
 }
 
 const answerBytes = 4 << 20
@@ -41,8 +41,8 @@ func (c *cluster) id(ctx context.Context) (string, error) {
 }
 
 // topics returns the named topics, or all if none is named.
-func (c *cluster) topics(ctx context.Context, names ...string) (*ask.Picture, error) {
-	p, err := ask.Question{Topics: names, All: len(names) == 0}.Ask(ctx, c.cl)
+func (c *cluster) topics(ctx context.Context, names ...string) (*ask.Snapshot, error) {
+	p, err := ask.MetadataQuery{Topics: names, All: len(names) == 0}.Send(ctx, c.cl)
 	if err != nil {
 		return nil, fmt.Errorf("metadata of the %s: %w", c.what, err)
 	}
@@ -60,7 +60,7 @@ func (c *cluster) retry(ctx context.Context, f func() error) error {
 	began := time.Now()
 	for pauses := backoff.New(50*time.Millisecond, time.Second); ; {
 		err := f()
-		if _, moved := errors.AsType[*movedError](err); moved || ctx.Err() != nil || !ask.Passing(err) {
+		if _, moved := errors.AsType[*movedError](err); moved || ctx.Err() != nil || !ask.Retriable(err) {
 			return err
 		}
 		if time.Since(began) > c.patience {
@@ -112,7 +112,7 @@ func (c *cluster) outOfRange(ctx context.Context, at partkey.Key, from int64) er
 	return fmt.Errorf("%w: the log ends at %d now: it was cut while it was read; run it again", kerr.OffsetOutOfRange, end)
 }
 
-func (c *cluster) offset(ctx context.Context, at partkey.Key, m logread.Which) (int64, error) {
+func (c *cluster) offset(ctx context.Context, at partkey.Key, m logread.OffsetSpec) (int64, error) {
 	all, _ := ask.Offsets(ctx, c.cl, m, at.Topic) // the other partitions' errors don't count
 	a := all.Of(at.Topic, at.Partition)
 	return a.Offset, a.Err
@@ -152,14 +152,14 @@ func (c *cluster) wait(ctx context.Context, n int) error {
 
 // ends returns the log start and the last stable offset of every partition of the topics. It fails only if the cluster
 // as a whole doesn't answer.
-func (c *cluster) ends(ctx context.Context, topics []string) (starts, ends ask.Listed, err error) {
-	lasting := func(_ partkey.Key, err error) bool { return !ask.Passing(err) }
+func (c *cluster) ends(ctx context.Context, topics []string) (starts, ends ask.ListedOffsets, err error) {
+	lasting := func(_ partkey.Key, err error) bool { return !ask.Retriable(err) }
 	err = c.retry(ctx, func() error {
 		starts, ends, _ = ask.Bounds(ctx, c.cl, logread.Stable, topics...)
-		return cmp.Or(starts.ErrBut(lasting), ends.ErrBut(lasting))
+		return cmp.Or(starts.ErrExcept(lasting), ends.ErrExcept(lasting))
 	})
-	if len(ends.Topics()) == 0 && ends.Unanswered() != nil {
-		return starts, ends, fmt.Errorf("offsets of the %s: %w", c.what, cmp.Or(err, ends.Unanswered()))
+	if len(ends.Topics()) == 0 && ends.ErrExceptRetriable() != nil {
+		return starts, ends, fmt.Errorf("offsets of the %s: %w", c.what, cmp.Or(err, ends.ErrExceptRetriable()))
 	}
 	return starts, ends, nil
 }

@@ -69,7 +69,7 @@ func (r *run) connect(what string, opts []kgo.Opt) (*cluster, error) {
 		what:     what,
 		cl:       cl,
 		adm:      kadm.NewClient(cl),
-		leaders:  ask.Share(cl),
+		leaders:  ask.NewMetadataCache(cl),
 		limit:    r.limit,
 		maxBytes: answerBytes,
 		patience: r.o.Patience,
@@ -168,7 +168,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 	}
 	srcConfigs := r.src.configs(ctx, both)
 	dstConfigs := r.dst.configs(ctx, both)
-	var starts, ends [2]ask.Listed
+	var starts, ends [2]ask.ListedOffsets
 	order := []side{onDestination, onSource}
 	if r.o.CaughtUp {
 		slices.Reverse(order) // gives the destination time to reach the source's end
@@ -212,7 +212,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 			p.dst = half{c: r.dst, configs: dstConfigs[n]}
 			for _, x := range []struct {
 				into *int64
-				from ask.Listed
+				from ask.ListedOffsets
 			}{
 				{&p.src.start, starts[onSource]},
 				{&p.src.end, ends[onSource]},

@@ -9,7 +9,7 @@ import (
 
 // Read is read(2).
 func Read(fd int, p []byte) (int, error) {
-	if raceDetector { // it must see the write to p
+	if raceDetector { // the race detector must observe the write to p
 		return syscall.Read(fd, p)
 	}
 	return result(syscall.RawSyscall(syscall.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p))))
@@ -18,13 +18,14 @@ func Read(fd int, p []byte) (int, error) {
 // Write is write(2).
 func Write(fd int, p []byte) (int, error) { return Writev(fd, [][]byte{p}) }
 
-// These bound an unannounced write, during which the garbage collector can't stop the goroutine.
+// These constants limit the size of a write that bypasses the scheduler, because the garbage collector can't stop the goroutine during such
+// a write.
 const (
 	maxBytes   = 1 << 20
 	maxBuffers = 32
 )
 
-// Writev is writev(2). A large write is an ordinary call.
+// Writev is writev(2). A write that exceeds maxBytes or maxBuffers uses an ordinary system call, which notifies the scheduler.
 func Writev(fd int, bufs [][]byte) (int, error) {
 	var iov [maxBuffers]syscall.Iovec
 	size := 0

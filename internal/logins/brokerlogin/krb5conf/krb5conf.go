@@ -1,5 +1,5 @@
-// Package krb5conf reads a krb5.conf as Java does, and gives gokrb5 only the settings that it understands. gokrb5's own
-// parser refuses a whole file for one value that is new to it, and reads no included file.
+// Package krb5conf reads a krb5.conf as Java does, and passes on only the settings that gokrb5 understands. gokrb5's own parser rejects the
+// whole file if one value is unknown, and doesn't read included files.
 package krb5conf
 
 import (
@@ -20,19 +20,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// Config is a krb5.conf with the files that it includes.
+// Config holds the Kerberos settings from a krb5.conf and from the files that it includes.
 type Config struct {
 	*krbconfig.Config
-	// Unread has the errors of included files. They stop nothing, because a container often has only the main file.
+	// Unread has the errors of included files that could not be read. These errors are not fatal, because a container often has only the
+	// main file.
 	Unread []error
 }
 
-// setting is a line NAME = VALUE, in a section and perhaps in braces.
+// setting is one NAME = VALUE line of a krb5.conf, together with the section and any braces that enclose the line.
 type setting struct {
 	in          []string
 	name, value string
 }
 
+// parser collects the settings of a krb5.conf and of the files that it includes.
 type parser struct {
 	read     func(path string) ([]byte, error)
 	seen     []string
@@ -40,7 +42,7 @@ type parser struct {
 	unread   []error
 }
 
-// Read reads a file and those that it includes.
+// Read reads a krb5.conf and the files that it includes.
 func Read(path string) (*Config, error) { return read(path, config.ReadFile) }
 
 func read(path string, file func(path string) ([]byte, error)) (*Config, error) {
@@ -67,7 +69,7 @@ func read(path string, file func(path string) ([]byte, error)) (*Config, error) 
 
 var (
 	includeRE  = regexp.MustCompile(`^include(dir)?\s+(.+)`)
-	includedRE = regexp.MustCompile(`^(?:[\w-]+|[^.].*\.conf)$`) // no backup of an editor or a package manager
+	includedRE = regexp.MustCompile(`^(?:[\w-]+|[^.].*\.conf)$`) // excludes the backup files of editors and package managers
 	lineEndRE  = regexp.MustCompile(`\r\n?|\n`)
 	commentRE  = regexp.MustCompile(`[#;].*`)
 )
@@ -82,7 +84,7 @@ func (p *parser) file(path string) error {
 		return err
 	}
 	var in []string // the section, and the names of the open braces
-	var name string // of the last setting, whose brace may be on the next line
+	var name string // the last setting's name; its opening brace may be on the next line
 	for i, line := range lineEndRE.Split(string(textfile.UTF8(b)), -1) {
 		line = strings.TrimSpace(commentRE.ReplaceAllString(line, ""))
 		before, value, isSetting := strings.Cut(line, "=")
@@ -131,7 +133,8 @@ func (p *parser) include(path string, isDir bool) {
 	}
 }
 
-// libDefaults takes the first value of each setting. One that gokrb5 can't read keeps its default.
+// libDefaults applies the section [libdefaults]. If a setting is repeated, its first value is used. A setting that gokrb5 can't parse keeps
+// its default.
 func (c *Config) libDefaults(settings []setting) {
 	const section = "[libdefaults]\n"
 	first := map[string]string{}
@@ -150,7 +153,8 @@ func (c *Config) libDefaults(settings []setting) {
 	if parsed, err := krbconfig.NewFromString(understood); err == nil {
 		c.LibDefaults = parsed.LibDefaults
 	}
-	// permitted_enctypes only narrows the choice. The types with SHA-1 stay in front, because every broker's JVM has them.
+	// permitted_enctypes only filters the default encryption types, and doesn't reorder them. The types with SHA-1 stay first, because
+	// every broker's JVM supports them.
 	permitted := enctypes(cmp.Or(first["permitted_enctypes"], "DEFAULT"))
 	asked := func(name string) []int32 {
 		if first[name] != "" {
@@ -166,7 +170,8 @@ func words(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
 
-// enctypes returns those of a list that gokrb5 has. As for MIT, a word may name a family, or remove with a minus.
+// enctypes parses a list of encryption types, and returns the types that gokrb5 supports. As in MIT Kerberos, a word may be a family of
+// types, and a leading minus removes types.
 func enctypes(list string) (ids []int32) {
 	aes := []int32{
 		etypeID.AES256_CTS_HMAC_SHA1_96, etypeID.AES128_CTS_HMAC_SHA1_96,
@@ -213,7 +218,7 @@ func (c *Config) KDCs(realm string) []string {
 	return nil
 }
 
-// RealmOf returns the realm that domain_realm gives a host, or "". A domain counts with or without its leading dot.
+// RealmOf returns the realm to which the section [domain_realm] maps a host, or "". A domain matches with or without its leading dot.
 func (c *Config) RealmOf(host string) string {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	realm := c.DomainRealm[host]
